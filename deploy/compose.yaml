@@ -39,6 +39,8 @@ x-settings: &settings
   FLOTILLA_SERVICES_CONSUL_LISTEN: 0.0.0.0:8500
   FLOTILLA_SERVICES_DNS_ENABLED: "true"
   FLOTILLA_SERVICES_DNS_LISTEN: 0.0.0.0:8600
+  FLOTILLA_SERVICES_KAFKA_ENABLED: "true"
+  FLOTILLA_SERVICES_KAFKA_LISTEN: 0.0.0.0:9092
   FLOTILLA_SERVICES_MEMBERS_ENABLED: "true"
   FLOTILLA_SERVICES_MEMBERS_LISTEN: 0.0.0.0:7400
   FLOTILLA_SERVICES_PUBSUB_ENABLED: "true"
@@ -56,13 +58,15 @@ x-settings: &settings
   FLOTILLA_TRACES_SHARE: 1
 
 services:
+  # Kafka clients connect to the addresses that the nodes advertise. These suit clients on the host; for clients in
+  # containers, remove FLOTILLA_SERVICES_KAFKA_ADVERTISE.
   n1:
     <<: *node
     # Only this service builds: parallel builds would contend for the image name.
     build:
       context: ..
       dockerfile: deploy/Dockerfile
-    environment: { <<: *settings, FLOTILLA_NODE: 1 }
+    environment: { <<: *settings, FLOTILLA_NODE: 1, FLOTILLA_SERVICES_KAFKA_ADVERTISE: "127.0.0.1:7231" }
     ports:
       - 127.0.0.1:7101:7101
       - 127.0.0.1:7111:7301 # sample
@@ -76,10 +80,11 @@ services:
       - 127.0.0.1:7181:7304 # pubsub
       - 127.0.0.1:7191:7305 # chat
       - 127.0.0.1:7211:9000 # s3
+      - 127.0.0.1:7231:9092 # kafka
     volumes: ["n1:/var/lib/flotilla"]
   n2:
     <<: *node
-    environment: { <<: *settings, FLOTILLA_NODE: 2 }
+    environment: { <<: *settings, FLOTILLA_NODE: 2, FLOTILLA_SERVICES_KAFKA_ADVERTISE: "127.0.0.1:7232" }
     ports:
       - 127.0.0.1:7102:7101
       - 127.0.0.1:7112:7301
@@ -93,10 +98,11 @@ services:
       - 127.0.0.1:7182:7304
       - 127.0.0.1:7192:7305
       - 127.0.0.1:7212:9000
+      - 127.0.0.1:7232:9092
     volumes: ["n2:/var/lib/flotilla"]
   n3:
     <<: *node
-    environment: { <<: *settings, FLOTILLA_NODE: 3 }
+    environment: { <<: *settings, FLOTILLA_NODE: 3, FLOTILLA_SERVICES_KAFKA_ADVERTISE: "127.0.0.1:7233" }
     ports:
       - 127.0.0.1:7103:7101
       - 127.0.0.1:7113:7301
@@ -110,6 +116,7 @@ services:
       - 127.0.0.1:7183:7304
       - 127.0.0.1:7193:7305
       - 127.0.0.1:7213:9000
+      - 127.0.0.1:7233:9092
     volumes: ["n3:/var/lib/flotilla"]
 
   # Runs programs, schedules, MapReduce jobs and streams. Programs see this container, not the host.

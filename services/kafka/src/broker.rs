@@ -5,19 +5,19 @@
 
 use crate::error_code::ErrorCode;
 use client::ClusterTopology;
-use parking_lot::RwLock;
 use proto::NodeId;
 use service_host::Host;
 use service_partitions::Log;
 use service_recipes::stable_hash;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// What the connections and tasks of a node share.
 pub(crate) struct Broker {
     pub(crate) host: Host,
     pub(crate) log: Log,
     /// `None` until the first view of the cluster has arrived.
-    view: RwLock<Option<Arc<BrokerView>>>,
+    view: watch::Sender<Option<Arc<BrokerView>>>,
 }
 
 /// A broker as clients reach it.
@@ -34,7 +34,7 @@ pub(crate) struct BrokerView {
     pub(crate) topology: ClusterTopology,
     /// The brokers that clients should know, by id.
     pub(crate) brokers: Vec<BrokerInfo>,
-    /// Whether this node reaches the cluster. If not, it leads and coordinates nothing, and `brokers` is out of date.
+    /// Whether this node reaches the cluster. If not, it leads and coordinates nothing.
     pub(crate) is_connected: bool,
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn broker_id(node: NodeId) -> i32 {
 
 impl Broker {
     pub(crate) fn new(host: &Host) -> Self {
-        Self { host: host.clone(), log: Log::of(host), view: RwLock::default() }
+        Self { host: host.clone(), log: Log::of(host), view: watch::Sender::new(None) }
     }
 
     pub(crate) fn id(&self) -> i32 {
@@ -53,11 +53,15 @@ impl Broker {
     }
 
     pub(crate) fn view(&self) -> Option<Arc<BrokerView>> {
-        self.view.read().clone()
+        self.view.borrow().clone()
+    }
+
+    pub(crate) async fn wait_for_first_view(&self) {
+        drop(self.view.subscribe().wait_for(Option::is_some).await);
     }
 
     pub(crate) fn set_view(&self, view: BrokerView) {
-        *self.view.write() = Some(Arc::new(view));
+        self.view.send_replace(Some(Arc::new(view)));
     }
 
     /// The broker that coordinates the group or transactional id whose state is at `key`.

@@ -26,7 +26,7 @@ macro_rules! message {
     ($(
         $(#[$attribute:meta])*
         $visibility:vis struct $name:ident {
-            $($(#[$field_attribute:meta])* $field:ident: $type:ty $([$versions:pat])? $(= $default:expr)?),+ $(,)?
+            $($(#[$field_attribute:meta])* $field:ident: $type:ty $([$versions:expr])? $(= $default:expr)?),+ $(,)?
         }
     )+) => {$(
         $(#[$attribute])*
@@ -65,7 +65,7 @@ macro_rules! message {
     (@default) => { Default::default() };
     (@default $default:expr) => { $default };
     (@has $coder:ident) => { true };
-    (@has $coder:ident $versions:pat) => { matches!($coder.version(), $versions) };
+    (@has $coder:ident $versions:expr) => { ($versions).contains(&$coder.version()) };
 }
 pub(crate) use message;
 

@@ -2,7 +2,7 @@
 //! metadata or gives up.
 
 use crate::codec::{DecodeError, Decoder, Encoder, Wire};
-use proto::Code;
+use proto::{Code, FailureOutcome};
 use service_partitions::{BatchError, Error};
 
 macro_rules! error_codes {
@@ -125,9 +125,9 @@ impl From<&Error> for ErrorCode {
             Error::FencedProducer(_) => Self::InvalidProducerEpoch,
             Error::NotInTransaction(_) => Self::InvalidTxnState,
             Error::Store(error) => match error.code {
-                Code::InsufficientStorage => Self::KafkaStorageError,
                 // Clients take this code to mean that a write may have taken effect.
-                Code::Timeout => Self::RequestTimedOut,
+                _ if error.outcome == FailureOutcome::Unknown => Self::RequestTimedOut,
+                Code::InsufficientStorage => Self::KafkaStorageError,
                 Code::BadRequest => Self::InvalidRequest,
                 // Clients refresh their metadata and retry, perhaps at another node.
                 _ => Self::NotLeaderOrFollower,

@@ -1,7 +1,98 @@
-//! The Kafka protocol for the partitioned log.
+//! The Kafka protocol for the partitioned log: each node is a *broker* for stock Kafka clients.
+//!
+//! ```text
+//!   connection ──▶ request ──▶ dispatch ──┬──▶ produce, fetch, list_offsets, admin ──▶ the log (services/partitions)
+//!    frames, sasl   header, codec         ├──▶ group, transaction ──▶ the space flotilla-kafka
+//!                                         └──▶ metadata, find_coordinator ──▶ broker ◀── liveness
+//! ```
+//!
+//! Any broker serves any partition, because the log orders appends in the cluster. Clients are still told one *leader* for each
+//! partition, and one *coordinator* for each consumer group and transactional id: the node that leads the shard of its keys.
+//! So a broker holds nothing that another would have to take over.
+//!
+//! # What is missing
+//! - The protocol is about that of Kafka 2.8: no topic ids, fetch sessions, share groups or server-side assignment.
+//! - Message formats from before Kafka 0.11, SASL mechanisms other than PLAIN, and client quotas.
 
+mod admin;
+mod api_versions;
 mod broker;
 mod codec;
+mod connection;
 mod context;
 mod dispatch;
 mod error_code;
+mod fetch;
+mod find_coordinator;
+mod group;
+mod list_offsets;
+mod liveness;
+mod metadata;
+mod partition_lookup;
+mod pending_offsets;
+mod produce;
+mod request;
+mod sasl;
+mod settings;
+mod transaction;
+
+use broker::Broker;
+use connection::{RequestBudget, serve_connection};
+use service_host::{CustomSetting, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
+use std::sync::Arc;
+
+/// The protected space of consumer groups and transactions.
+const SPACE: &str = "flotilla-kafka";
+
+/// Creates the service for the binary's catalog.
+pub fn service() -> impl Service {
+    KafkaService
+}
+
+struct KafkaService;
+
+impl Service for KafkaService {
+    fn name(&self) -> &'static str {
+        "kafka"
+    }
+
+    fn description(&self) -> &'static str {
+        "Serves topics to Kafka clients. `message_bytes_max` bounds a whole request; `message_timeout_ms` bounds the time \
+         until a client has authenticated, where tokens are required."
+    }
+
+    fn required_services(&self) -> &'static [&'static str] {
+        &["topics"]
+    }
+
+    fn settings(&self) -> Settings {
+        settings::default_settings()
+    }
+
+    fn custom_settings(&self) -> Vec<CustomSetting> {
+        let own = [settings::ADVERTISE, settings::AUTO_CREATE_TOPICS, settings::DEFAULT_PARTITIONS];
+        own.into_iter().chain(group::SETTINGS).collect()
+    }
+
+    fn parts(&self, host: &Host) -> Parts {
+        let broker = Arc::new(Broker::new(host));
+        let monitor = Task::on_every_node("brokers", with_state(&broker, liveness::monitor_brokers));
+        let expiry =
+            with_state(&broker, |broker, _| async move { match group::expire_forever(&broker).await {} });
+        let sweep =
+            with_state(
+                &broker,
+                |broker, _| async move { match transaction::sweep_forever(&broker).await {} },
+            );
+        let budget = RequestBudget::default();
+        let listener = Listener::tcp(settings::LISTENER, Right::Read, move |_, connection| {
+            serve_connection(broker.clone(), budget.clone(), connection)
+        });
+        Parts::new()
+            .routes(liveness::routes())
+            .listener(listener.asking_itself())
+            .task(monitor.survive_pauses())
+            .task(Task::on_every_node("offsets", expiry))
+            .task(Task::on_every_node("transactions", sweep))
+    }
+}

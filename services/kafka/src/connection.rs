@@ -1,0 +1,245 @@
+//! One client's connection: three stages with a bounded queue between each two.
+//!
+//! ```text
+//!   socket ──▶ read frames ──▶ start requests, in order ──▶ await responses and write them, in order ──▶ socket
+//! ```
+//! A Produce request is started by enqueuing its batches, so many wait for their commits at once. Any other request runs alone,
+//! as all do in Kafka. Reading continues meanwhile, so a waiting request learns that its client has gone.
+
+mod framing;
+
+pub(crate) use framing::RequestBudget;
+
+use crate::broker::Broker;
+use crate::codec::{Encoder, Wire};
+use crate::context::RequestContext;
+use crate::dispatch::Request;
+use crate::error_code::ErrorCode;
+use crate::produce::ProducePipeline;
+use crate::request::{RequestHeader, decode_request, supported_versions};
+use crate::sasl::SaslState;
+use framing::{Frame, FrameReader, write_frame};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use service_host::{Connection, ConnectionAuth, Failure};
+use std::future::{pending, ready};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{mpsc, oneshot, watch};
+
+/// How many frames are read ahead of the request that is starting.
+const READ_AHEAD_MAX: usize = 8;
+
+/// How many Produce requests of a connection wait for their commits.
+const PIPELINE_DEPTH_MAX: usize = 256;
+
+/// A response; `None` for a request that has none. An error closes the connection.
+type PendingResponse = BoxFuture<'static, Result<Option<Encoder>, Failure>>;
+
+/// Serves a client until it disconnects or breaks the protocol.
+pub(crate) async fn serve_connection(
+    broker: Arc<Broker>,
+    budget: RequestBudget,
+    connection: Connection,
+) -> Result<(), Failure> {
+    broker.wait_for_first_view().await;
+    let (auth, peer, frame_bytes_max) =
+        (connection.pass(), connection.peer(), connection.message_bytes_max());
+    let (input, output) = tokio::io::split(connection);
+    let (frame_sender, frames) = mpsc::channel(READ_AHEAD_MAX);
+    let (responses, response_receiver) = mpsc::channel(PIPELINE_DEPTH_MAX);
+    let (close_input, input_open) = watch::channel(());
+    let reader = FrameReader::new(input, budget, frame_bytes_max);
+    let (sasl, pipeline) = Default::default();
+    let pause_count = broker.host.pause_count();
+    let session = ClientSession {
+        broker,
+        auth: auth.clone(),
+        peer,
+        pause_count,
+        input_open,
+        sasl,
+        pipeline,
+        responses,
+    };
+    let read_and_start = async {
+        let read = async {
+            read_frames(reader, &auth, frame_sender).await;
+            drop(close_input);
+        };
+        tokio::join!(read, session.start_requests(frames));
+        pending().await
+    };
+    // Requests that were read are served even if the input has ended: a producer with acks=0 does not wait before it closes.
+    tokio::select! {
+        never = read_and_start => never,
+        written = write_responses(output, response_receiver) => written,
+    }
+}
+
+async fn read_frames(
+    mut reader: FrameReader<impl AsyncRead + Unpin>,
+    auth: &ConnectionAuth,
+    frames: mpsc::Sender<Result<Frame, Failure>>,
+) {
+    while let Some(frame) = reader.read_frame(|| auth.is_good()).await.transpose() {
+        let is_last = frame.is_err();
+        if frames.send(frame).await.is_err() || is_last {
+            return;
+        }
+    }
+}
+
+async fn write_responses(
+    mut output: impl AsyncWrite + Unpin,
+    mut responses: mpsc::Receiver<PendingResponse>,
+) -> Result<(), Failure> {
+    while let Some(response) = responses.recv().await {
+        if let Some(response) = response.await? {
+            write_frame(&mut output, response.into_segments()).await?;
+        }
+    }
+    Ok(())
+}
+
+/// The stage that starts requests, with the connection's state.
+struct ClientSession {
+    broker: Arc<Broker>,
+    auth: ConnectionAuth,
+    peer: SocketAddr,
+    /// How often the process had been paused when the client connected.
+    pause_count: u64,
+    input_open: watch::Receiver<()>,
+    sasl: SaslState,
+    pipeline: ProducePipeline,
+    responses: mpsc::Sender<PendingResponse>,
+}
+
+impl ClientSession {
+    /// After an error, the earlier requests still get their responses before the connection closes.
+    async fn start_requests(mut self, mut frames: mpsc::Receiver<Result<Frame, Failure>>) {
+        let pipeline = self.pipeline.clone();
+        let ended = async {
+            loop {
+                let frame = tokio::select! {
+                    biased;
+                    () = pipeline.broken() => return Err("an append failed; later ones must not overtake it".into()),
+                    frame = frames.recv() => frame,
+                };
+                let Some(frame) = frame else { return Ok(None) };
+                self.start_request(frame?).await?;
+            }
+        };
+        let ended = ended.await;
+        drop(self.enqueue(ready(ended)).await);
+    }
+
+    async fn start_request(&mut self, Frame { bytes, memory }: Frame) -> Result<(), Failure> {
+        if self.sasl == SaslState::AwaitsBareCredentials {
+            self.sasl.check_credentials(&self.auth, &bytes)?;
+            return self.enqueue(ready(Ok(Some(Encoder::new(0, false))))).await;
+        }
+        let (header, request) = decode_request(bytes)?;
+        match request {
+            Request::ApiVersions(request) => {
+                let error_code = match request {
+                    Some(request) if request.is_valid(header.version) => ErrorCode::None,
+                    Some(_) => ErrorCode::InvalidRequest,
+                    None => ErrorCode::UnsupportedVersion,
+                };
+                self.respond(&header, &supported_versions(error_code)).await
+            }
+            Request::SaslHandshake(request) => {
+                let response = self.sasl.handshake(header.version, &request);
+                self.respond_to_sasl(&header, &response, response.error_code).await
+            }
+            Request::SaslAuthenticate(request) => {
+                let response = self.sasl.authenticate(&self.auth, &request)?;
+                self.respond_to_sasl(&header, &response, response.error_code).await
+            }
+            _ if !self.auth.is_good() || self.sasl == SaslState::AwaitsAuthenticate => {
+                Err("client sent a request before it authenticated with SASL PLAIN".into())
+            }
+            Request::Produce(request) => {
+                let mut encoder = header.start_response();
+                let response = self.pipeline.start(&self.context(header), request, memory).await?;
+                self.enqueue(async move {
+                    Ok(response.await?.map(|response| {
+                        response.encode(&mut encoder);
+                        encoder
+                    }))
+                })
+                .await
+            }
+            Request::Serial(handler) => {
+                let (encoder, (done, finished)) = (header.start_response(), oneshot::channel::<()>());
+                let must_be_recent = header.must_be_recent();
+                // The handler runs when the last stage polls it, after all earlier responses are written.
+                let mut response = handler(self.context(header), encoder);
+                if must_be_recent {
+                    response = self.unless_paused(response)?;
+                }
+                self.enqueue(response.map(|response| {
+                    drop((done, memory));
+                    response.map(Some)
+                }))
+                .await?;
+                drop(finished.await);
+                Ok(())
+            }
+        }
+    }
+
+    /// Closes the connection instead of running `handler` after a pause. Its request may have waited in the socket for so
+    /// long that the client has repeated it at another broker, and gone on.
+    fn unless_paused(
+        &self,
+        handler: BoxFuture<'static, Result<Encoder, Failure>>,
+    ) -> Result<BoxFuture<'static, Result<Encoder, Failure>>, Failure> {
+        const PAUSED: &str = "the node was paused, so the client must repeat its request";
+        let guarded = self.broker.host.run_unless_paused(handler);
+        if self.broker.host.pause_count() != self.pause_count {
+            return Err(PAUSED.into());
+        }
+        Ok(guarded.map(|response| response.unwrap_or_else(|_| Err(PAUSED.into()))).boxed())
+    }
+
+    fn context(&self, header: RequestHeader) -> RequestContext {
+        RequestContext {
+            broker: self.broker.clone(),
+            version: header.version,
+            caller: self.auth.caller(),
+            client_id: header.client_id,
+            peer: self.peer,
+            input_open: self.input_open.clone(),
+        }
+    }
+
+    /// A client gets one attempt per connection.
+    async fn respond_to_sasl(
+        &self,
+        header: &RequestHeader,
+        response: &(impl Wire + Sync),
+        error_code: ErrorCode,
+    ) -> Result<(), Failure> {
+        self.respond(header, response).await?;
+        if error_code != ErrorCode::None && self.sasl != SaslState::Complete {
+            return Err("client failed to authenticate".into());
+        }
+        Ok(())
+    }
+
+    async fn respond(&self, header: &RequestHeader, response: &(impl Wire + Sync)) -> Result<(), Failure> {
+        let mut encoder = header.start_response();
+        response.encode(&mut encoder);
+        self.enqueue(ready(Ok(Some(encoder)))).await
+    }
+
+    async fn enqueue(
+        &self,
+        response: impl Future<Output = Result<Option<Encoder>, Failure>> + Send + 'static,
+    ) -> Result<(), Failure> {
+        self.responses.send(Box::pin(response)).await.map_err(|_| "connection is closed".into())
+    }
+}

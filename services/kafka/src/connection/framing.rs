@@ -1,0 +1,189 @@
+//! Frames, which are a 32-bit length and that many bytes, and the memory that request frames may take.
+//!
+//! A frame's body is read only once its memory is reserved. Until then it stays in the socket, and TCP slows the client down.
+
+use bytes::{BufMut, Bytes};
+use service_host::Failure;
+use std::io::{self, IoSlice};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+/// The memory for unanswered requests, of all connections and of one. Both exceed the largest frame that settings allow.
+const NODE_BYTES_MAX: usize = 256 << 20;
+const CONNECTION_BYTES_MAX: usize = 32 << 20;
+
+/// Each connection may hold one frame of this size outside these budgets, so that producers cannot starve heartbeats. A
+/// client that has not authenticated gets no more.
+const SMALL_FRAME_BYTES_MAX: usize = 16 << 10;
+
+/// What a request costs in memory besides its frame.
+const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
+
+/// A response that takes longer closes the connection, because it holds memory that other clients wait for.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The node's memory for requests, and how long a client may take to fill what it has reserved.
+#[derive(Clone)]
+pub(crate) struct RequestBudget {
+    bytes: Arc<Semaphore>,
+    read_timeout: Duration,
+}
+
+impl Default for RequestBudget {
+    fn default() -> Self {
+        Self { bytes: Arc::new(Semaphore::new(NODE_BYTES_MAX)), read_timeout: Duration::from_secs(30) }
+    }
+}
+
+/// A request's bytes, without the length.
+pub(super) struct Frame {
+    pub(super) bytes: Bytes,
+    /// Hold it for as long as the request takes memory.
+    pub(super) memory: Vec<OwnedSemaphorePermit>,
+}
+
+pub(super) struct FrameReader<R> {
+    input: BufReader<R>,
+    frame_bytes_max: usize,
+    node_budget: RequestBudget,
+    connection_budget: Arc<Semaphore>,
+    small_frame_slot: Arc<Semaphore>,
+}
+
+impl<R: AsyncRead + Unpin> FrameReader<R> {
+    pub(super) fn new(input: R, node_budget: RequestBudget, frame_bytes_max: usize) -> Self {
+        Self {
+            input: BufReader::new(input),
+            frame_bytes_max,
+            node_budget,
+            connection_budget: Arc::new(Semaphore::new(CONNECTION_BYTES_MAX)),
+            small_frame_slot: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// The next frame; `None` at the end of the input. The first bytes of HTTP and of TLS read as a length above any limit.
+    pub(super) async fn read_frame(
+        &mut self,
+        is_authenticated: impl Fn() -> bool,
+    ) -> Result<Option<Frame>, Failure> {
+        let claimed = match self.input.read_i32().await {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+            claimed => claimed?,
+        };
+        let Some(length) = usize::try_from(claimed).ok().filter(|length| *length <= self.frame_bytes_max)
+        else {
+            return Err(
+                format!("request length is not within 0 to {}: {claimed}", self.frame_bytes_max).into()
+            );
+        };
+        let memory = self.reserve(length, is_authenticated).await?;
+        let mut bytes = Vec::with_capacity(length);
+        timeout(self.node_budget.read_timeout, async {
+            while let missing @ 1.. = length - bytes.len() {
+                if self.input.read_buf(&mut (&mut bytes).limit(missing)).await? == 0 {
+                    return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
+                }
+            }
+            Ok(())
+        })
+        .await??;
+        Ok(Some(Frame { bytes: bytes.into(), memory }))
+    }
+
+    async fn reserve(
+        &mut self,
+        length: usize,
+        is_authenticated: impl Fn() -> bool,
+    ) -> Result<Vec<OwnedSemaphorePermit>, Failure> {
+        let is_small = length <= SMALL_FRAME_BYTES_MAX;
+        if !is_authenticated() {
+            // Once the slot is free, the previous frame has been handled, and it may have held the credentials.
+            let slot = self.small_frame_slot.clone().acquire_owned().await?;
+            if is_small {
+                return Ok(vec![slot]);
+            }
+            if !is_authenticated() {
+                return Err(
+                    format!("request is too long for a client that has not authenticated: {length}").into()
+                );
+            }
+        }
+        let cost = u32::try_from(length + REQUEST_OVERHEAD_BYTES)?;
+        let (connection, node) = (self.connection_budget.clone(), self.node_budget.bytes.clone());
+        let budgeted = async {
+            Ok(vec![connection.acquire_many_owned(cost).await?, node.acquire_many_owned(cost).await?])
+        };
+        tokio::select! {
+            biased;
+            slot = self.small_frame_slot.clone().acquire_owned(), if is_small => Ok(vec![slot?]),
+            memory = budgeted => memory,
+        }
+    }
+}
+
+/// Writes the concatenation of `segments` as one frame.
+pub(super) async fn write_frame(
+    output: &mut (impl AsyncWrite + Unpin),
+    segments: Vec<Bytes>,
+) -> Result<(), Failure> {
+    let length = i32::try_from(segments.iter().map(Bytes::len).sum::<usize>())?.to_be_bytes();
+    let mut slices = vec![IoSlice::new(&length)];
+    slices.extend(segments.iter().map(|segment| IoSlice::new(segment)));
+    let mut unwritten = &mut slices[..];
+    let write = async {
+        while !unwritten.is_empty() {
+            match output.write_vectored(unwritten).await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => IoSlice::advance_slices(&mut unwritten, written),
+            }
+        }
+        output.flush().await
+    };
+    Ok(timeout(WRITE_TIMEOUT, write).await??)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::io::Cursor;
+
+    fn reader(budget: &RequestBudget, lengths: &[usize]) -> FrameReader<Cursor<Vec<u8>>> {
+        let frame = |length: &usize| [&(*length as u32).to_be_bytes()[..], &vec![7; *length]].concat();
+        let input = lengths.iter().map(frame).collect::<Vec<_>>().concat();
+        FrameReader::new(Cursor::new(input), budget.clone(), 1 << 20)
+    }
+
+    /// While other connections hold the node's memory, a large frame waits and a small one does not.
+    #[tokio::test]
+    async fn only_large_frames_wait_for_memory() {
+        let budget = RequestBudget { bytes: Arc::new(Semaphore::new(150_000)), ..RequestBudget::default() };
+        let held = reader(&budget, &[100_000]).read_frame(|| true).await.unwrap();
+        let mut second = reader(&budget, &[100_000]);
+        let mut waiting = Box::pin(second.read_frame(|| true));
+        assert!((&mut waiting).now_or_never().is_none());
+        assert_eq!(reader(&budget, &[100]).read_frame(|| true).await.unwrap().unwrap().bytes.len(), 100);
+        drop(held);
+        assert_eq!(waiting.await.unwrap().unwrap().bytes, vec![7; 100_000]);
+    }
+
+    /// A client without credentials cannot reserve any of the node's memory.
+    #[tokio::test]
+    async fn large_frames_need_authentication() {
+        assert!(reader(&RequestBudget::default(), &[100_000]).read_frame(|| false).await.is_err());
+    }
+
+    /// A frame arrives whole through a socket that takes a few bytes at a time.
+    #[tokio::test]
+    async fn partial_writes_are_continued() {
+        let (mut output, input) = tokio::io::duplex(3);
+        let segments = ["abcd", "", "efg", ""].map(Bytes::from).to_vec();
+        let mut reader = FrameReader::new(input, RequestBudget::default(), 100);
+        let (written, read) = tokio::join!(write_frame(&mut output, segments), reader.read_frame(|| true));
+        written.unwrap();
+        assert_eq!(read.unwrap().unwrap().bytes, "abcdefg");
+    }
+}

@@ -1,0 +1,166 @@
+//! Fetch: waits until the partitions have enough for a consumer, and returns their batches as they are stored.
+//!
+//! There are no fetch sessions. The session id 0 in every response tells clients to name all their partitions each time.
+
+mod reading;
+
+use crate::codec::message;
+use crate::context::RequestContext;
+use crate::error_code::ErrorCode;
+use crate::partition_lookup::{PartitionLookup, isolation, wire_offset};
+use bytes::Bytes;
+use reading::{FetchCursor, read_partitions};
+use service_host::Right;
+use service_partitions::{Isolation, Partition};
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
+
+/// A longer wait ends early, with what there is. The connection's later requests wait for this one.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+message! {
+    struct FetchRequest {
+        replica_id: i32,
+        max_wait_ms: i32,
+        min_bytes: i32,
+        max_bytes: i32,
+        isolation_level: i8,
+        session_id: i32 [7..],
+        session_epoch: i32 [7..] = -1,
+        topics: Vec<FetchTopic>,
+        forgotten_topics: Vec<ForgottenTopic> [7..],
+        rack_id: String [11..],
+    }
+    struct FetchTopic { topic: String, partitions: Vec<FetchPartition> }
+    struct FetchPartition {
+        partition: i32,
+        current_leader_epoch: i32 [9..] = -1,
+        fetch_offset: i64,
+        last_fetched_epoch: i32 [12..] = -1,
+        log_start_offset: i64 [5..] = -1,
+        partition_max_bytes: i32,
+    }
+    struct ForgottenTopic { topic: String, partitions: Vec<i32> }
+    struct FetchResponse {
+        throttle_time_ms: i32,
+        error_code: ErrorCode [7..],
+        session_id: i32 [7..],
+        topics: Vec<FetchedTopic>,
+    }
+    struct FetchedTopic { topic: String, partitions: Vec<FetchedPartition> }
+    struct FetchedPartition {
+        partition_index: i32,
+        error_code: ErrorCode,
+        high_watermark: i64 = -1,
+        last_stable_offset: i64 = -1,
+        log_start_offset: i64 [5..] = -1,
+        aborted_transactions: Option<Vec<AbortedRange>>,
+        preferred_read_replica: i32 [11..] = -1,
+        records: Bytes,
+    }
+    struct AbortedRange { producer_id: i64, first_offset: i64 }
+}
+
+pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> FetchResponse {
+    // The epochs 0 and -1 mark a full request; any other continues a session.
+    if !matches!(request.session_epoch, -1 | 0) {
+        return FetchResponse { error_code: ErrorCode::FetchSessionIdNotFound, ..Default::default() };
+    }
+    let (mut lookup, mut cursors) = (PartitionLookup::new(context, Right::Read), Vec::new());
+    let (isolation, mut refusals) = (isolation(request.isolation_level), Vec::new());
+    for topic in &request.topics {
+        for wanted in &topic.partitions {
+            let partition = lookup.find(&topic.topic, wanted.partition, wanted.current_leader_epoch).await;
+            let cursor = partition.and_then(|partition| {
+                let offset = u64::try_from(wanted.fetch_offset).map_err(|_| ErrorCode::OffsetOutOfRange)?;
+                Ok(FetchCursor::new(partition, offset, byte_count(wanted.partition_max_bytes), isolation?))
+            });
+            refusals.push(cursor.map(|cursor| cursors.push(cursor)).err());
+        }
+    }
+    // An error is reported at once.
+    let may_wait = !refusals.is_empty() && refusals.iter().all(Option::is_none);
+    let wait = Duration::from_millis(request.max_wait_ms.try_into().unwrap_or(0)).min(WAIT_MAX);
+    long_poll(context, &request, &mut cursors, if may_wait { wait } else { Duration::ZERO }).await;
+
+    let (mut refusals, mut cursors) = (refusals.into_iter(), cursors.into_iter());
+    let mut answer = |wanted: FetchPartition| {
+        let answer = match refusals.next().flatten() {
+            Some(error_code) => FetchedPartition { error_code, ..Default::default() },
+            None => describe(cursors.next().expect("each partition that was not refused has a cursor")),
+        };
+        FetchedPartition { partition_index: wanted.partition, ..answer }
+    };
+    let topics = request.topics.into_iter().map(|topic| FetchedTopic {
+        topic: topic.topic,
+        partitions: topic.partitions.into_iter().map(&mut answer).collect(),
+    });
+    FetchResponse { topics: topics.collect(), ..Default::default() }
+}
+
+/// Fills the cursors, as soon as they have `min_bytes` or an error, or else after `wait`.
+async fn long_poll(
+    context: &RequestContext,
+    request: &FetchRequest,
+    cursors: &mut [FetchCursor],
+    wait: Duration,
+) {
+    let (broker, deadline) = (&context.broker, Instant::now() + wait);
+    let (min_bytes, max_bytes) = (byte_count(request.min_bytes), byte_count(request.max_bytes));
+    let partitions: Vec<Partition> = cursors.iter().map(|cursor| cursor.partition.clone()).collect();
+    let watch = broker.log.watch(&partitions);
+    let mut is_last_round = wait.is_zero() || min_bytes == 0;
+    // Reading again is worthwhile once the partitions have grown to this size.
+    let mut awaited_size = 0;
+    loop {
+        for (cursor, bounds) in cursors.iter_mut().zip(broker.log.bounds_of(&partitions).await) {
+            cursor.set_bounds(bounds);
+        }
+        is_last_round |= cursors.iter().any(FetchCursor::has_failed);
+        let size: u64 = cursors.iter().map(FetchCursor::partition_bytes).sum();
+        if is_last_round || (size >= awaited_size && cursors.iter().any(FetchCursor::has_more)) {
+            let bytes = read_partitions(broker, cursors, max_bytes).await;
+            // If a limit held something back, waiting would not add to the response.
+            if is_last_round
+                || bytes >= min_bytes
+                || cursors.iter().any(|it| it.has_failed() || it.has_more())
+            {
+                return;
+            }
+            awaited_size = size + (min_bytes - bytes) as u64;
+            // A request that waits holds none of the node's memory for responses.
+            cursors.iter_mut().for_each(FetchCursor::discard_batches);
+        }
+        tokio::select! {
+            biased;
+            () = context.closed() => return,
+            () = sleep_until(deadline) => is_last_round = true,
+            () = watch.changed() => {}
+        }
+    }
+}
+
+fn describe(cursor: FetchCursor) -> FetchedPartition {
+    let bounds = match cursor.bounds {
+        Ok(bounds) => bounds,
+        Err(error_code) => return FetchedPartition { error_code, ..Default::default() },
+    };
+    let fetched = cursor.fetched.unwrap_or_default();
+    let aborted = fetched.aborted.iter().map(|aborted| AbortedRange {
+        producer_id: aborted.producer_id,
+        first_offset: wire_offset(aborted.first_offset),
+    });
+    FetchedPartition {
+        high_watermark: wire_offset(bounds.end_offset),
+        last_stable_offset: wire_offset(bounds.stable_offset),
+        log_start_offset: wire_offset(bounds.start_offset),
+        aborted_transactions: (cursor.isolation == Isolation::ReadCommitted).then(|| aborted.collect()),
+        records: fetched.batches,
+        ..Default::default()
+    }
+}
+
+/// A negative count is none.
+fn byte_count(count: i32) -> usize {
+    count.try_into().unwrap_or(0)
+}

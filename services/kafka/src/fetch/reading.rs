@@ -1,0 +1,160 @@
+//! Reads the partitions of one Fetch within the request's limits and the node's memory for responses.
+//!
+//! As in Kafka, partitions are served in the request's order, which clients rotate, and only the first batch of a response may
+//! exceed the limits: a consumer then always makes progress.
+
+use crate::broker::Broker;
+use crate::error_code::ErrorCode;
+use crate::partition_lookup::CONCURRENT_READS_MAX;
+use bytes::Bytes;
+use futures_util::future::join_all;
+use service_partitions::{Error, FetchedBatches, Isolation, Log, Partition, PartitionBounds};
+use service_recipes::stable_hash;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The most that one response reads, whatever the client allows. No batch is larger.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+
+/// The memory for all of a node's responses, from their reading until they are written.
+const NODE_BYTES_MAX: usize = 256 << 20;
+
+/// One partition of a Fetch, and what has been read of it.
+pub(super) struct FetchCursor {
+    pub(super) partition: Partition,
+    pub(super) isolation: Isolation,
+    offset: u64,
+    bytes_max: usize,
+    /// The latest bounds, which contain `offset`, or why the partition cannot be read.
+    pub(super) bounds: Result<PartitionBounds, ErrorCode>,
+    pub(super) fetched: Option<FetchedBatches>,
+}
+
+impl FetchCursor {
+    pub(super) fn new(partition: Partition, offset: u64, bytes_max: usize, isolation: Isolation) -> Self {
+        Self {
+            partition,
+            isolation,
+            offset,
+            bytes_max,
+            bounds: Ok(PartitionBounds::default()),
+            fetched: None,
+        }
+    }
+
+    pub(super) fn set_bounds(&mut self, bounds: Result<PartitionBounds, Error>) {
+        self.bounds = match bounds {
+            Ok(bounds) if (bounds.start_offset..=bounds.end_offset).contains(&self.offset) => Ok(bounds),
+            Ok(_) => Err(ErrorCode::OffsetOutOfRange),
+            Err(error) => Err(error.into()),
+        };
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.bounds.is_err()
+    }
+
+    /// Whether the consumer may see records beyond those that have been read.
+    pub(super) fn has_more(&self) -> bool {
+        let next_offset = self.fetched.as_ref().map_or(self.offset, |fetched| fetched.next_offset);
+        self.bounds.is_ok_and(|bounds| match self.isolation {
+            Isolation::ReadCommitted => next_offset < bounds.stable_offset,
+            Isolation::ReadUncommitted => next_offset < bounds.end_offset,
+        })
+    }
+
+    pub(super) fn partition_bytes(&self) -> u64 {
+        self.bounds.map_or(0, |bounds| bounds.bytes)
+    }
+
+    pub(super) fn discard_batches(&mut self) {
+        self.fetched = None;
+    }
+
+    /// The most that a read returns: the partition's limit, or one batch that exceeds it.
+    fn read_bytes_max(&self) -> usize {
+        let most =
+            self.bytes_max.max(self.partition.topic.config.max_message_bytes()).min(RESPONSE_BYTES_MAX);
+        most.min(self.partition_bytes().try_into().unwrap_or(usize::MAX))
+    }
+
+    async fn read(&self, log: &Log, bytes_left: usize) -> Result<FetchedBatches, ErrorCode> {
+        let bytes_max = self.bytes_max.min(bytes_left);
+        Ok(log.fetch(&self.partition, self.bounds?, self.offset, bytes_max, self.isolation).await?)
+    }
+}
+
+struct ResponseBudget(Arc<Semaphore>);
+
+impl Default for ResponseBudget {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(NODE_BYTES_MAX)))
+    }
+}
+
+/// Batches that return their share of the [`ResponseBudget`] when they have been written.
+struct BudgetedBatches {
+    batches: Bytes,
+    _memory: Option<OwnedSemaphorePermit>,
+}
+
+impl AsRef<[u8]> for BudgetedBatches {
+    fn as_ref(&self) -> &[u8] {
+        &self.batches
+    }
+}
+
+/// Reads the cursors that have more, several at a time. Returns the size of what they hold then.
+pub(super) async fn read_partitions(broker: &Broker, cursors: &mut [FetchCursor], max_bytes: usize) -> usize {
+    let mut ready: Vec<&mut FetchCursor> = cursors.iter_mut().filter(|cursor| cursor.has_more()).collect();
+    let Some(largest) = ready.iter().map(|cursor| cursor.read_bytes_max()).max() else { return 0 };
+    let wanted: usize = ready.iter().map(|cursor| cursor.read_bytes_max()).sum();
+    if wanted.min(max_bytes) > RESPONSE_BYTES_MAX {
+        // The client does not know of this limit, so it may not rotate. Each step of progress selects another start.
+        let progress = ready.iter().fold(0_u64, |sum, cursor| sum.wrapping_add(cursor.offset));
+        let start = stable_hash(&[], progress) % ready.len() as u64;
+        ready.rotate_left(start as usize);
+    }
+    let mut bytes_left = max_bytes.min(RESPONSE_BYTES_MAX);
+    // One reservation for the whole response, so that no two requests wait for each other's.
+    let reserved = wanted.min(bytes_left).max(largest) as u32;
+    let budget = broker.host.shared::<ResponseBudget>().0.clone();
+    let mut memory = budget.acquire_many_owned(reserved).await.expect("the budget is never closed");
+    let (mut ready, mut bytes) = (&mut ready[..], 0);
+    while !ready.is_empty() && (bytes == 0 || bytes_left > 0) {
+        let count = concurrent_reads(ready.iter().map(|cursor| cursor.read_bytes_max()), bytes_left);
+        let (wave, rest) = std::mem::take(&mut ready).split_at_mut(count);
+        let reads = join_all(wave.iter().map(|cursor| cursor.read(&broker.log, bytes_left))).await;
+        for (cursor, read) in wave.iter_mut().zip(reads) {
+            match read {
+                Ok(mut fetched) => {
+                    let size = fetched.batches.len();
+                    if bytes == 0 || size <= cursor.bytes_max.min(bytes_left) {
+                        let _memory = memory.split(size.min(memory.num_permits()));
+                        fetched.batches =
+                            Bytes::from_owner(BudgetedBatches { batches: fetched.batches, _memory });
+                        (cursor.fetched, bytes) = (Some(fetched), bytes + size);
+                    }
+                    // A batch that was too large counts too, or a request could have every partition read in vain.
+                    bytes_left = bytes_left.saturating_sub(size);
+                }
+                Err(error_code) => cursor.bounds = Err(error_code),
+            }
+        }
+        // After a failure of the store, each further read could take a timeout.
+        if wave.iter().any(|cursor| matches!(cursor.bounds, Err(ErrorCode::NotLeaderOrFollower))) {
+            break;
+        }
+        ready = rest;
+    }
+    bytes
+}
+
+/// How many of the reads with these largest sizes fit into `bytes_left` together; at least one.
+fn concurrent_reads(sizes: impl Iterator<Item = usize>, bytes_left: usize) -> usize {
+    let totals = sizes.scan(0, |total, size| {
+        *total += size;
+        Some(*total)
+    });
+    totals.take(CONCURRENT_READS_MAX).take_while(|total| *total <= bytes_left).count().max(1)
+}

@@ -1,0 +1,38 @@
+//! FindCoordinator: the broker for a consumer group or a transactional id.
+
+use crate::broker::BrokerInfo;
+use crate::codec::message;
+use crate::context::RequestContext;
+use crate::error_code::ErrorCode;
+
+const GROUP: i8 = 0;
+const TRANSACTION: i8 = 1;
+
+message! {
+    struct FindCoordinatorRequest { key: String, key_type: i8 [1..] }
+    struct FindCoordinatorResponse {
+        throttle_time_ms: i32 [1..],
+        error_code: ErrorCode,
+        error_message: Option<String> [1..],
+        node_id: i32 = -1,
+        host: String,
+        port: i32 = -1,
+    }
+}
+
+pub(crate) async fn find_coordinator(
+    context: &RequestContext,
+    request: FindCoordinatorRequest,
+) -> FindCoordinatorResponse {
+    let key = match request.key_type {
+        GROUP => Ok(crate::group::routing_key(&request.key)),
+        TRANSACTION => Ok(crate::transaction::record_key(&request.key)),
+        _ => Err(ErrorCode::InvalidRequest),
+    };
+    match key.and_then(|key| context.broker.coordinator_of(key.as_bytes())) {
+        Ok(BrokerInfo { id, host, port }) => {
+            FindCoordinatorResponse { node_id: id, host, port, ..Default::default() }
+        }
+        Err(error_code) => FindCoordinatorResponse { error_code, ..Default::default() },
+    }
+}

@@ -1,0 +1,170 @@
+//! Which nodes are live brokers. Each node asks every other for its advertised address, several times a second.
+//!
+//! Nothing is stored. A registration under a lease would take the lease's time and an election to disappear, while a killed
+//! process refuses the very next probe. A node answers only while its own reads succeed, so a node that is cut off from the
+//! majority is not advertised either.
+
+use crate::broker::{Broker, BrokerInfo, BrokerView, broker_id};
+use crate::settings::{ADVERTISE, AdvertisedAddress, LISTENER};
+use axum::Json;
+use axum::extract::State;
+use client::{ClusterTopology, Consistency, TopologyNode};
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use proto::NodeId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use service_host::{Failure, Host, Right, Routes};
+use service_recipes::{from_json, missing_space_as_empty};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+const PROBE_INTERVAL: Duration = Duration::from_millis(300);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
+
+/// A broker is dead after this many failed probes in a row. Counting probes, not time, keeps a pause of this process from
+/// condemning the others.
+const PROBE_FAILURES_MAX: u32 = 2;
+
+/// This node is cut off after this many failed reads in a row. They take longer than an election.
+const READ_FAILURES_MAX: u32 = 3;
+const READ_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What a node tells the others about its Kafka listener.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+struct KafkaBrokerStatus {
+    /// The host that clients connect to.
+    host: String,
+    /// The port that clients connect to.
+    port: u16,
+    /// Whether the node accepts clients and reaches the cluster.
+    is_serving: bool,
+}
+
+/// This node's status, which its task writes and its route reads.
+#[derive(Default)]
+struct OwnStatus(Mutex<KafkaBrokerStatus>);
+
+pub(crate) fn routes() -> Routes {
+    Routes::new().route("GET /broker", Right::Read, get_status, "getBroker", "Read this node's Kafka address")
+}
+
+async fn get_status(State(host): State<Host>) -> Json<KafkaBrokerStatus> {
+    Json(host.shared::<OwnStatus>().0.lock().clone())
+}
+
+/// Keeps the broker's view up to date until the node stops.
+pub(crate) async fn monitor_brokers(broker: Arc<Broker>, host: Host) -> Result<(), Failure> {
+    let own = host.shared::<OwnStatus>();
+    let topology = host.client().cluster().await?;
+    let listed = topology.nodes.iter().find(|node| node.id == host.node());
+    let http = &listed.ok_or("the cluster does not list this node yet")?.http;
+    let listen = host.door_address(LISTENER).unwrap_or_default();
+    let address = host.custom_setting::<AdvertisedAddress>(&ADVERTISE).resolve(listen, http);
+    let (name, port) = address.ok_or("services.kafka.listen has no address for the listener `kafka`")?;
+    if broker.id() < 0 {
+        return Err(format!("a Kafka broker's node id must be at most {}", i32::MAX).into());
+    }
+    *own.0.lock() = KafkaBrokerStatus { host: name, port, is_serving: true };
+    tokio::select! {
+        () = host.stopping() => own.0.lock().is_serving = false,
+        never = probe_cluster(&host, &own) => match never {},
+        never = probe_brokers(&broker, &own, topology) => match never {},
+    }
+    Ok(())
+}
+
+/// Finds out whether this node reaches the cluster.
+async fn probe_cluster(host: &Host, own: &OwnStatus) -> Infallible {
+    let client = host.client().with_consistency(Consistency::Linearizable);
+    let (mut failures, mut key) = (0_u32, 0_u64);
+    loop {
+        let next = Instant::now() + READ_INTERVAL;
+        let read = timeout(READ_INTERVAL, client.get(format!("kafka-probe/{key}"))).await;
+        if read.is_ok_and(|read| missing_space_as_empty(read).is_ok()) {
+            failures = 0;
+        } else {
+            // Another key is likely in another group: one group without a quorum does not cut this node off.
+            (failures, key) = (failures.saturating_add(1), key + 1);
+        }
+        let is_serving = failures < READ_FAILURES_MAX;
+        if std::mem::replace(&mut own.0.lock().is_serving, is_serving) && !is_serving {
+            tracing::warn!(node = %host.node(), "cannot reach the cluster; sending Kafka clients to other nodes");
+        }
+        sleep_until(next).await;
+    }
+}
+
+async fn probe_brokers(broker: &Broker, own: &OwnStatus, mut topology: ClusterTopology) -> Infallible {
+    let host = &broker.host;
+    let mut live = LiveBrokers::default();
+    loop {
+        let probes = topology.nodes.iter().map(|node| async move { (node.id, probe(host, own, node).await) });
+        let (statuses, newer) =
+            tokio::join!(join_all(probes), timeout(PROBE_TIMEOUT, host.client().cluster()));
+        live.update(statuses);
+        if let Ok(Ok(newer)) = newer {
+            topology = newer;
+        }
+        let is_connected = own.0.lock().is_serving;
+        broker.set_view(BrokerView { topology: topology.clone(), brokers: live.list(), is_connected });
+        sleep(PROBE_INTERVAL).await;
+    }
+}
+
+/// A node's status; `None` if it does not answer or does not run the service.
+async fn probe(host: &Host, own: &OwnStatus, node: &TopologyNode) -> Option<KafkaBrokerStatus> {
+    if node.id == host.node() {
+        return Some(own.0.lock().clone());
+    }
+    from_json(&timeout(PROBE_TIMEOUT, host.look(&node.http, "/v1/kafka/broker")).await.ok()?.ok()?)
+}
+
+/// The live brokers, each with the number of its latest probes that failed.
+#[derive(Default)]
+struct LiveBrokers(BTreeMap<NodeId, (BrokerInfo, u32)>);
+
+impl LiveBrokers {
+    /// Applies one round of probes of all the cluster's nodes.
+    fn update(&mut self, statuses: Vec<(NodeId, Option<KafkaBrokerStatus>)>) {
+        let mut before = std::mem::take(&mut self.0);
+        for (node, status) in statuses {
+            let entry = match status {
+                Some(KafkaBrokerStatus { host, port, is_serving }) => {
+                    is_serving.then(|| (BrokerInfo { id: broker_id(node), host, port: port.into() }, 0))
+                }
+                None => before.remove(&node).map(|(broker, failures)| (broker, failures + 1)),
+            };
+            self.0.extend(
+                entry.filter(|(_, failures)| *failures < PROBE_FAILURES_MAX).map(|entry| (node, entry)),
+            );
+        }
+    }
+
+    fn list(&self) -> Vec<BrokerInfo> {
+        self.0.values().map(|(broker, _)| broker.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A broker survives one lost probe but not two, and leaves at once if it says so or the cluster drops it.
+    #[test]
+    fn brokers_come_and_go() {
+        let mut live = LiveBrokers::default();
+        let mut round = |answers: &[Option<bool>]| {
+            let status = |is_serving| KafkaBrokerStatus { host: "h".into(), port: 1, is_serving };
+            live.update((1..).map(NodeId).zip(answers.iter().map(|answer| answer.map(status))).collect());
+            Vec::from_iter(live.list().iter().map(|broker| broker.id))
+        };
+        assert_eq!(round(&[Some(true), Some(true), None]), [1, 2]);
+        assert_eq!(round(&[Some(true), None, Some(true)]), [1, 2, 3]);
+        assert_eq!(round(&[Some(true), None, Some(true)]), [1, 3]);
+        assert_eq!(round(&[Some(false), Some(true)]), [2]);
+    }
+}

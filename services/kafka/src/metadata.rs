@@ -1,0 +1,263 @@
+//! Metadata and DescribeCluster: the brokers, the topics, and the leader of each partition.
+
+use crate::broker::{BrokerInfo, BrokerView, broker_id};
+use crate::codec::message;
+use crate::context::RequestContext;
+use crate::error_code::ErrorCode;
+use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH};
+use crate::settings::{AUTO_CREATE_TOPICS, DEFAULT_PARTITIONS, PartitionCount, Switch};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use service_host::{Failure, Right};
+use service_partitions::{Error, Partition, Topic, TopicConfig, check_topic_name};
+use std::collections::HashSet;
+use std::sync::Arc;
+
+/// How many topics one request creates. The client asks again for the others.
+const CREATIONS_MAX: usize = 100;
+
+/// The authorized operations of a request that did not ask for them.
+const NOT_REQUESTED: i32 = i32::MIN;
+
+/// Bits of Kafka's ACL operations.
+const READ: i32 = 1 << 3;
+const WRITE: i32 = 1 << 4;
+const CREATE: i32 = 1 << 5;
+const DELETE: i32 = 1 << 6;
+const ALTER: i32 = 1 << 7;
+const DESCRIBE: i32 = 1 << 8;
+const DESCRIBE_CONFIGS: i32 = 1 << 10;
+const ALTER_CONFIGS: i32 = 1 << 11;
+const IDEMPOTENT_WRITE: i32 = 1 << 12;
+
+message! {
+    struct MetadataRequest {
+        topics: Option<Vec<MetadataRequestTopic>>,
+        allow_auto_topic_creation: bool [4..] = true,
+        include_cluster_authorized_operations: bool [8..],
+        include_topic_authorized_operations: bool [8..],
+    }
+    struct MetadataRequestTopic { name: String }
+    struct MetadataResponse {
+        throttle_time_ms: i32 [3..],
+        brokers: Vec<BrokerMetadata>,
+        cluster_id: Option<String> [2..],
+        controller_id: i32 [1..],
+        topics: Vec<TopicMetadata>,
+        cluster_authorized_operations: i32 [8..],
+    }
+    struct BrokerMetadata { node_id: i32, host: String, port: i32, rack: Option<String> [1..] }
+    struct TopicMetadata {
+        error_code: ErrorCode,
+        name: String,
+        is_internal: bool [1..],
+        partitions: Vec<PartitionMetadata>,
+        topic_authorized_operations: i32 [8..] = NOT_REQUESTED,
+    }
+    struct PartitionMetadata {
+        error_code: ErrorCode,
+        partition_index: i32,
+        leader_id: i32,
+        leader_epoch: i32 [7..],
+        replica_nodes: Vec<i32>,
+        isr_nodes: Vec<i32>,
+        offline_replicas: Vec<i32> [5..],
+    }
+
+    struct DescribeClusterRequest { include_cluster_authorized_operations: bool }
+    struct DescribeClusterResponse {
+        throttle_time_ms: i32,
+        error_code: ErrorCode,
+        error_message: Option<String>,
+        cluster_id: String,
+        controller_id: i32,
+        brokers: Vec<DescribedBroker>,
+        cluster_authorized_operations: i32,
+    }
+    struct DescribedBroker { broker_id: i32, host: String, port: i32, rack: Option<String> }
+}
+
+/// Fails, which closes the connection, if this node cannot read the topics. The response has no error code for that, and a
+/// client would believe an empty list; after a disconnection it asks another broker.
+pub(crate) async fn metadata(
+    context: &RequestContext,
+    request: MetadataRequest,
+) -> Result<MetadataResponse, Failure> {
+    connected_view(context)?;
+    // Version 0 has no null, and asks for all topics with an empty list.
+    let topics = match request.topics.filter(|topics| context.version > 0 || !topics.is_empty()) {
+        Some(topics) => named_topics(context, topics, request.allow_auto_topic_creation).await?,
+        None => visible_topics(context).await?,
+    };
+    let view = connected_view(context)?;
+    let describe = |(name, topic): FoundTopic| match topic {
+        Ok(topic) => TopicMetadata {
+            partitions: describe_partitions(&view, &topic),
+            topic_authorized_operations: match request.include_topic_authorized_operations {
+                true => topic_operations(context, &name),
+                false => NOT_REQUESTED,
+            },
+            name,
+            ..Default::default()
+        },
+        Err(error_code) => TopicMetadata { error_code, name, ..Default::default() },
+    };
+    let brokers = view.brokers.iter().cloned();
+    Ok(MetadataResponse {
+        throttle_time_ms: 0,
+        brokers: brokers
+            .map(|BrokerInfo { id, host, port }| BrokerMetadata { node_id: id, host, port, rack: None })
+            .collect(),
+        cluster_id: Some(view.topology.name.clone()),
+        controller_id: controller_id(&view),
+        topics: topics.into_iter().map(describe).collect(),
+        cluster_authorized_operations: cluster_operations(
+            context,
+            request.include_cluster_authorized_operations,
+        ),
+    })
+}
+
+pub(crate) async fn describe_cluster(
+    context: &RequestContext,
+    request: DescribeClusterRequest,
+) -> Result<DescribeClusterResponse, Failure> {
+    let view = connected_view(context)?;
+    let brokers = view.brokers.iter().cloned();
+    Ok(DescribeClusterResponse {
+        cluster_id: view.topology.name.clone(),
+        controller_id: controller_id(&view),
+        brokers: brokers
+            .map(|BrokerInfo { id, host, port }| DescribedBroker { broker_id: id, host, port, rack: None })
+            .collect(),
+        cluster_authorized_operations: cluster_operations(
+            context,
+            request.include_cluster_authorized_operations,
+        ),
+        ..Default::default()
+    })
+}
+
+fn connected_view(context: &RequestContext) -> Result<Arc<BrokerView>, Failure> {
+    context
+        .broker
+        .view()
+        .filter(|view| view.is_connected)
+        .ok_or_else(|| "this node cannot reach the cluster".into())
+}
+
+/// Every broker takes administrative requests, but clients want one named.
+fn controller_id(view: &BrokerView) -> i32 {
+    view.brokers.first().map_or(-1, |broker| broker.id)
+}
+
+type FoundTopic = (String, Result<Arc<Topic>, ErrorCode>);
+
+/// The topics that the caller may read, except those whose names only other interfaces allow.
+async fn visible_topics(context: &RequestContext) -> Result<Vec<FoundTopic>, Error> {
+    let mut topics = context.broker.log.list_topics().await?;
+    topics.retain(|topic| check_name(context, &topic.name).is_ok());
+    Ok(topics.into_iter().map(|topic| (topic.name.clone(), Ok(topic))).collect())
+}
+
+async fn named_topics(
+    context: &RequestContext,
+    mut topics: Vec<MetadataRequestTopic>,
+    allows_creation: bool,
+) -> Result<Vec<FoundTopic>, Error> {
+    let mut seen = HashSet::new();
+    topics.retain(|topic| seen.insert(topic.name.clone()));
+    let lookups = stream::iter(topics).map(|topic| find_topic(context, topic.name));
+    let mut found: Vec<FoundTopic> = lookups.buffered(CONCURRENT_READS_MAX).try_collect().await?;
+    if allows_creation && context.broker.host.custom_setting::<Switch>(&AUTO_CREATE_TOPICS).0 {
+        let missing =
+            found.iter_mut().filter(|(_, topic)| matches!(topic, Err(ErrorCode::UnknownTopicOrPartition)));
+        let mut creations_left = CREATIONS_MAX;
+        for (name, topic) in missing {
+            *topic = match context.authorize_topic(Right::Write, name) {
+                Err(denied) => Err(denied),
+                Ok(()) if creations_left == 0 => Err(ErrorCode::LeaderNotAvailable),
+                Ok(()) => {
+                    let created = create_topic(context, name).await;
+                    creations_left = if created.is_ok() { creations_left - 1 } else { 0 };
+                    created
+                }
+            };
+        }
+    }
+    Ok(found)
+}
+
+/// Bypasses the cache: a client that has just changed a topic through another broker expects to see the change.
+async fn find_topic(context: &RequestContext, name: String) -> Result<FoundTopic, Error> {
+    let topic = match check_name(context, &name) {
+        Ok(()) => match context.broker.log.fresh_topic(&name).await {
+            Err(Error::UnknownTopic(_)) => Err(ErrorCode::UnknownTopicOrPartition),
+            topic => Ok(topic?),
+        },
+        Err(error_code) => Err(error_code),
+    };
+    Ok((name, topic))
+}
+
+fn check_name(context: &RequestContext, name: &str) -> Result<(), ErrorCode> {
+    context.authorize_topic(Right::Read, name)?;
+    check_topic_name(name).map_err(|_| ErrorCode::InvalidTopicException)
+}
+
+async fn create_topic(context: &RequestContext, name: &str) -> Result<Arc<Topic>, ErrorCode> {
+    let (host, log) = (&context.broker.host, &context.broker.log);
+    let PartitionCount(partitions) = host.custom_setting(&DEFAULT_PARTITIONS);
+    let topic = match log.create_topic(name, partitions, TopicConfig::default()).await {
+        Err(Error::TopicExists(_)) => log.fresh_topic(name).await,
+        created => created,
+    };
+    topic.map_err(|error| {
+        // The response has no room for the reason.
+        tracing::warn!(node = %host.node(), topic = name, %error, "cannot create a topic for a Kafka client");
+        ErrorCode::LeaderNotAvailable
+    })
+}
+
+fn describe_partitions(view: &BrokerView, topic: &Arc<Topic>) -> Vec<PartitionMetadata> {
+    let partitions = (0..topic.partitions).filter_map(|index| Partition::new(topic.clone(), index).ok());
+    partitions.zip(0..).map(|(partition, index)| describe_partition(view, &partition, index)).collect()
+}
+
+/// The replicas are the nodes of the shard's Raft group, after the leader. Those that are live brokers count as in sync.
+fn describe_partition(view: &BrokerView, partition: &Partition, partition_index: i32) -> PartitionMetadata {
+    let key = partition.routing_key();
+    let leader = view.leader_of(key.as_bytes()).map(|leader| leader.id);
+    let group = view.topology.group(view.topology.group_of(view.topology.shard_of(&key)));
+    let members = group.into_iter().flat_map(|group| &group.replicas).map(|node| broker_id(*node));
+    let replica_nodes: Vec<i32> =
+        leader.into_iter().chain(members.filter(|id| Some(*id) != leader)).collect();
+    let (isr_nodes, offline_replicas) =
+        replica_nodes.iter().partition(|id| view.brokers.iter().any(|broker| broker.id == **id));
+    PartitionMetadata {
+        error_code: if leader.is_some() { ErrorCode::None } else { ErrorCode::LeaderNotAvailable },
+        partition_index,
+        leader_id: leader.unwrap_or(-1),
+        leader_epoch: LEADER_EPOCH,
+        replica_nodes,
+        isr_nodes,
+        offline_replicas,
+    }
+}
+
+fn topic_operations(context: &RequestContext, topic: &str) -> i32 {
+    let reading = READ | DESCRIBE | DESCRIBE_CONFIGS;
+    match context.authorize_topic(Right::Write, topic) {
+        Ok(()) => reading | WRITE | CREATE | DELETE | ALTER | ALTER_CONFIGS,
+        Err(_) => reading,
+    }
+}
+
+/// No caller may alter the cluster through this protocol.
+fn cluster_operations(context: &RequestContext, is_requested: bool) -> i32 {
+    // Only a token for all topics covers the empty name.
+    match context.authorize_topic(Right::Write, "") {
+        _ if !is_requested => NOT_REQUESTED,
+        Ok(()) => DESCRIBE | DESCRIBE_CONFIGS | CREATE | IDEMPOTENT_WRITE,
+        Err(_) => DESCRIBE | DESCRIBE_CONFIGS,
+    }
+}

@@ -1,0 +1,70 @@
+//! The checks that every request for a partition passes: permission, existence and the leader epoch.
+
+use crate::context::RequestContext;
+use crate::error_code::ErrorCode;
+use service_host::Right;
+use service_partitions::{Isolation, Partition, check_topic_name};
+
+/// The epoch of every leader. Kafka's clients use epochs to detect a log that a new leader has truncated. Here only committed
+/// records are ever visible, so a partition has one epoch for life.
+pub(crate) const LEADER_EPOCH: i32 = 0;
+
+/// How many topics or partitions of one request are read at once.
+pub(crate) const CONCURRENT_READS_MAX: usize = 32;
+
+/// Finds the partitions that one request names.
+pub(crate) struct PartitionLookup<'a> {
+    context: &'a RequestContext,
+    right: Right,
+    /// A failure of the store answers for the rest of the request, since each further one could take a timeout.
+    outage: Option<ErrorCode>,
+}
+
+impl<'a> PartitionLookup<'a> {
+    pub(crate) fn new(context: &'a RequestContext, right: Right) -> Self {
+        let is_connected = context.broker.view().is_some_and(|view| view.is_connected);
+        Self { context, right, outage: (!is_connected).then_some(ErrorCode::NotLeaderOrFollower) }
+    }
+
+    /// `leader_epoch` is the client's; -1 if it knows none.
+    pub(crate) async fn find(
+        &mut self,
+        topic: &str,
+        index: i32,
+        leader_epoch: i32,
+    ) -> Result<Partition, ErrorCode> {
+        self.context.authorize_topic(self.right, topic)?;
+        let (Ok(()), Ok(index)) = (check_topic_name(topic), u32::try_from(index)) else {
+            return Err(ErrorCode::UnknownTopicOrPartition);
+        };
+        self.outage.map_or(Ok(()), Err)?;
+        let partition = self.context.broker.log.partition(topic, index).await.map_err(ErrorCode::from);
+        if partition.as_ref().is_err_and(|code| *code != ErrorCode::UnknownTopicOrPartition) {
+            self.outage = Some(ErrorCode::NotLeaderOrFollower);
+        }
+        self.outage.map_or(Ok(()), Err)?;
+        match leader_epoch {
+            -1 | LEADER_EPOCH => partition,
+            1.. => partition.and(Err(ErrorCode::UnknownLeaderEpoch)),
+            _ => partition.and(Err(ErrorCode::FencedLeaderEpoch)),
+        }
+    }
+
+    pub(crate) fn has_outage(&self) -> bool {
+        self.outage.is_some()
+    }
+}
+
+/// The isolation that a request's `isolation_level` stands for.
+pub(crate) fn isolation(level: i8) -> Result<Isolation, ErrorCode> {
+    match level {
+        0 => Ok(Isolation::ReadUncommitted),
+        1 => Ok(Isolation::ReadCommitted),
+        _ => Err(ErrorCode::InvalidRequest),
+    }
+}
+
+/// An offset as Kafka's signed number.
+pub(crate) fn wire_offset(offset: u64) -> i64 {
+    i64::try_from(offset).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,163 @@
+//! Produce: validates a request's batches, enqueues them in the log, and answers once they are committed.
+//!
+//! Every `acks` waits for the same commit by a majority; `acks=0` only omits the response. After a failure of the store, the
+//! connection takes no further request and closes. The producer then sends all that is unanswered again, in its order.
+
+mod validation;
+
+use crate::codec::message;
+use crate::context::RequestContext;
+use crate::error_code::ErrorCode;
+use crate::partition_lookup::{PartitionLookup, wire_offset};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use service_host::{Failure, Right};
+use service_partitions::{AppendSequence, Error, PendingAppend};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::time::{Instant, timeout_at};
+use validation::{BatchRules, Rejection, validate_batches};
+
+/// A shorter timeout, or a negative one, is raised to this: an append that is given up still takes effect.
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+message! {
+    struct ProduceRequest { transactional_id: Option<String> [3..], acks: i16, timeout_ms: i32, topics: Vec<ProduceTopic> }
+    struct ProduceTopic { name: String, partitions: Vec<ProducePartition> }
+    struct ProducePartition { index: i32, records: Option<Bytes> }
+    struct ProduceResponse { topics: Vec<ProducedTopic>, throttle_time_ms: i32 [1..] }
+    struct ProducedTopic { name: String, partitions: Vec<ProducedPartition> }
+    struct ProducedPartition {
+        index: i32,
+        error_code: ErrorCode,
+        base_offset: i64 = -1,
+        log_append_time_ms: i64 [2..] = -1,
+        log_start_offset: i64 [5..] = -1,
+        record_errors: Vec<RecordError> [8..],
+        error_message: Option<String> [8..],
+    }
+    struct RecordError { batch_index: i32, error_message: Option<String> }
+}
+
+/// The Produce requests of one connection. Clones share their state.
+#[derive(Clone, Default)]
+pub(crate) struct ProducePipeline {
+    sequence: AppendSequence,
+    is_broken: watch::Sender<bool>,
+}
+
+/// A batch that is enqueued, with the timestamp that the broker gave it or -1.
+type Enqueued = Result<(PendingAppend, i64), Rejection>;
+
+impl ProducePipeline {
+    /// Completes when the store has failed a request.
+    pub(crate) async fn broken(&self) {
+        drop(self.is_broken.subscribe().wait_for(|is_broken| *is_broken).await);
+    }
+
+    /// Enqueues the request's batches. The returned future gives the response, if the client wants one.
+    pub(crate) async fn start(
+        &self,
+        context: &RequestContext,
+        request: ProduceRequest,
+        memory: Vec<OwnedSemaphorePermit>,
+    ) -> Result<impl Future<Output = Result<Option<ProduceResponse>, Failure>> + use<>, Failure> {
+        let timeout = Duration::from_millis(request.timeout_ms.try_into().unwrap_or(0)).max(TIMEOUT_MIN);
+        let (deadline, acks) = (Instant::now() + timeout, request.acks);
+        let enqueued = self.enqueue(context, &request).await?;
+        let pipeline = self.clone();
+        // The log holds the batches until it answers, so their memory stays reserved after a timeout or a disconnection.
+        let outcomes = tokio::spawn(async move {
+            let outcomes = join_all(enqueued.into_iter().map(|enqueued| pipeline.finish(enqueued))).await;
+            drop(memory);
+            outcomes
+        });
+        let mut response = timed_out_response(request);
+        Ok(async move {
+            let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+            if let Ok(outcomes) = timeout_at(deadline, outcomes).await {
+                for (partition, outcome) in partitions.zip(outcomes?) {
+                    *partition = ProducedPartition { index: partition.index, ..outcome };
+                }
+            }
+            let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+            match acks {
+                // Only a closed connection can tell this producer that something is wrong.
+                0 if partitions.any(|partition| partition.error_code != ErrorCode::None) => {
+                    Err("a Produce request with acks=0 failed".into())
+                }
+                0 => Ok(None),
+                _ => Ok(Some(response)),
+            }
+        })
+    }
+
+    /// Returns one result for each partition of the request, in order.
+    async fn enqueue(
+        &self,
+        context: &RequestContext,
+        request: &ProduceRequest,
+    ) -> Result<Vec<Enqueued>, Failure> {
+        let (mut lookup, mut batches) = (PartitionLookup::new(context, Right::Write), Vec::new());
+        for topic in &request.topics {
+            for ProducePartition { index, records } in &topic.partitions {
+                let partition = match request.acks {
+                    // These versions carry the message formats from before Kafka 0.11. They are advertised only because
+                    // librdkafka does not compress for a broker that lacks them.
+                    _ if context.version < 3 => Err(ErrorCode::UnsupportedVersion),
+                    -1..=1 => lookup.find(&topic.name, *index, -1).await,
+                    _ => Err(ErrorCode::InvalidRequiredAcks),
+                };
+                batches.push(partition.map(|partition| (partition, records.clone().unwrap_or_default())));
+            }
+        }
+        if lookup.has_outage() {
+            self.is_broken.send_replace(true);
+        }
+        let rules =
+            BatchRules { version: context.version, has_transactional_id: request.transactional_id.is_some() };
+        let validated = validate_batches(&context.broker.host, rules, batches).await?;
+        let log = &context.broker.log;
+        let enqueued = validated.into_iter().map(|valid| {
+            valid.map(|valid| {
+                (log.append_in(&self.sequence, &valid.partition, valid.batch), valid.log_append_time_ms)
+            })
+        });
+        Ok(enqueued.collect())
+    }
+
+    async fn finish(&self, enqueued: Enqueued) -> ProducedPartition {
+        let committed = async {
+            let (append, log_append_time_ms) = enqueued?;
+            let appended = append.await.inspect_err(|error| {
+                if matches!(error, Error::Store(_)) {
+                    self.is_broken.send_replace(true);
+                }
+            })?;
+            Ok(ProducedPartition {
+                base_offset: wire_offset(appended.base_offset),
+                log_append_time_ms,
+                ..Default::default()
+            })
+        };
+        committed.await.unwrap_or_else(|Rejection { error_code, error_message }| ProducedPartition {
+            error_code,
+            error_message,
+            ..Default::default()
+        })
+    }
+}
+
+/// The response as it stands until the outcomes are known.
+fn timed_out_response(request: ProduceRequest) -> ProduceResponse {
+    let timed_out = |partition: ProducePartition| ProducedPartition {
+        index: partition.index,
+        error_code: ErrorCode::RequestTimedOut,
+        ..Default::default()
+    };
+    let topics = request.topics.into_iter().map(|topic| ProducedTopic {
+        name: topic.name,
+        partitions: topic.partitions.into_iter().map(timed_out).collect(),
+    });
+    ProduceResponse { topics: topics.collect(), throttle_time_ms: 0 }
+}

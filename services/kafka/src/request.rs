@@ -1,0 +1,134 @@
+//! Turns a frame into a request by its header and the dispatch table, and starts the frame of its response.
+
+use crate::api_versions::{ApiVersionRange, ApiVersionsResponse};
+use crate::codec::{DecodeError, Decoder, Encoder, Wire};
+use crate::dispatch::{APIS, Request};
+use crate::error_code::ErrorCode;
+use bytes::Bytes;
+
+const API_VERSIONS_KEY: i16 = 18;
+
+/// Why a frame is not a request. The connection closes without a response, as Kafka's does.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RequestError {
+    #[error(transparent)]
+    Malformed(#[from] DecodeError),
+    #[error("request has an unsupported API key or version: key {key}, version {version}")]
+    Unsupported { key: i16, version: i16 },
+}
+
+pub(crate) struct RequestHeader {
+    key: i16,
+    pub(crate) version: i16,
+    is_flexible: bool,
+    correlation_id: i32,
+    pub(crate) client_id: String,
+}
+
+impl RequestHeader {
+    /// Whether a late copy of the request would do harm. `OffsetCommit` would move offsets back, and the requests of
+    /// transactions, which do not name their transaction, would reach the producer's next one.
+    pub(crate) fn must_be_recent(&self) -> bool {
+        matches!(self.key, 8 | 22 | 24..=26 | 28)
+    }
+
+    /// An encoder that holds the response's header.
+    pub(crate) fn start_response(&self) -> Encoder {
+        let mut encoder = Encoder::new(self.version, self.is_flexible);
+        self.correlation_id.encode(&mut encoder);
+        // A client must be able to read this response before it knows which versions the broker speaks.
+        if self.key != API_VERSIONS_KEY {
+            encoder.put_no_tagged_fields();
+        }
+        encoder
+    }
+}
+
+/// Decodes a frame without its length prefix.
+pub(crate) fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), RequestError> {
+    let mut decoder = Decoder::new(frame, 0, false);
+    let (key, version) = (i16::decode(&mut decoder)?, i16::decode(&mut decoder)?);
+    let correlation_id = i32::decode(&mut decoder)?;
+    let client_id = Option::<String>::decode(&mut decoder)?.unwrap_or_default();
+    let header = RequestHeader { key, version: 0, is_flexible: false, correlation_id, client_id };
+    match APIS.iter().find(|api| api.key == key && api.versions.contains(&version)) {
+        Some(api) => {
+            let is_flexible = version >= api.first_flexible_version;
+            let mut decoder = decoder.with_version(version, is_flexible);
+            decoder.skip_tagged_fields()?;
+            Ok((RequestHeader { version, is_flexible, ..header }, (api.decode)(&mut decoder)?))
+        }
+        // The response has version 0, and tells the client which version to try next.
+        None if key == API_VERSIONS_KEY => Ok((header, Request::ApiVersions(None))),
+        None => Err(RequestError::Unsupported { key, version }),
+    }
+}
+
+/// The response to ApiVersions.
+pub(crate) fn supported_versions(error_code: ErrorCode) -> ApiVersionsResponse {
+    let ranges = APIS.iter().map(|api| ApiVersionRange {
+        api_key: api.key,
+        min_version: *api.versions.start(),
+        max_version: *api.versions.end(),
+    });
+    ApiVersionsResponse { error_code, api_keys: ranges.collect(), throttle_time_ms: 0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    /// `PROPTEST_RNG_SEED` selects another.
+    const SEED: u64 = 0x5eed;
+
+    fn config() -> ProptestConfig {
+        let default = ProptestConfig::default();
+        let rng_seed =
+            if default.rng_seed == RngSeed::Random { RngSeed::Fixed(SEED) } else { default.rng_seed };
+        ProptestConfig { cases: 500, rng_seed, ..default }
+    }
+
+    /// Every version of every API, with a header whose client id is null.
+    fn headers() -> impl Iterator<Item = Vec<u8>> {
+        APIS.iter().flat_map(|api| {
+            let header =
+                |version: i16| [&api.key.to_be_bytes()[..], &version.to_be_bytes(), b"corr\xff\xff"].concat();
+            api.versions.clone().map(header)
+        })
+    }
+
+    /// Mostly small numbers in both encodings, so that decoding gets past the first length prefix.
+    fn body() -> impl Strategy<Value = Vec<u8>> {
+        let piece = prop_oneof![
+            4 => (0..3_u8).prop_map(|number| vec![number]),
+            2 => (-1..3_i16).prop_map(|number| number.to_be_bytes().to_vec()),
+            4 => (-1..3_i32).prop_map(|number| number.to_be_bytes().to_vec()),
+            1 => vec(any::<u8>(), 1..6),
+        ];
+        vec(piece, 0..60).prop_map(|pieces| pieces.concat())
+    }
+
+    /// The table has one row per key, in order.
+    #[test]
+    fn keys_are_unique() {
+        assert!(APIS.is_sorted_by(|first, second| first.key < second.key));
+    }
+
+    proptest! {
+        #![proptest_config(config())]
+
+        /// No body makes the decoder of any version of any API panic.
+        #[test]
+        fn decoding_never_panics(body in body()) {
+            drop(decode_request(body.clone().into()));
+            for header in headers() {
+                let decoded = decode_request([&header[..], &body].concat().into());
+                let is_unsupported = matches!(decoded, Err(RequestError::Unsupported { .. }));
+                prop_assert!(!is_unsupported);
+            }
+        }
+    }
+}
