@@ -42,6 +42,12 @@ struct UnverifiedSignature {
     proof: Proof,
 }
 
+/// A signature that was made with the caller's key.
+struct VerifiedSignature {
+    /// `None` for version 2, which signs no chunks.
+    chunk_verifier: Option<ChunkSignatureVerifier>,
+}
+
 enum Proof {
     V2(v2::Proof),
     V4(v4::Proof),
@@ -60,11 +66,12 @@ enum Validity {
 pub(crate) async fn authenticate(
     host: &Host,
     head: &Parts,
+    query: &Query,
     host_bucket: Option<&str>,
 ) -> Result<AuthenticatedCaller, S3Error> {
     let claim = match host.authenticator().mode() {
         TokenMode::Off => None,
-        TokenMode::Optional | TokenMode::Required => UnverifiedSignature::parse(head, host_bucket)?,
+        TokenMode::Optional | TokenMode::Required => UnverifiedSignature::parse(head, query, host_bucket)?,
     };
     admit(host, head, claim).await
 }
@@ -92,11 +99,13 @@ async fn admit(
         let why = "the access key id is unknown, or its token was revoked or has expired";
         return Err(S3Error::new(ErrorCode::InvalidAccessKeyId, why));
     }
-    let signer = keys.into_iter().find(|(_, key)| claim.proof.is_signed_with(&key.secret_access_key));
-    let (caller, key) = signer.ok_or_else(|| claim.proof.mismatch_error())?;
+    let signer = keys
+        .into_iter()
+        .find_map(|(caller, key)| Some((caller, claim.proof.verify(&key.secret_access_key)?)));
+    let (caller, VerifiedSignature { chunk_verifier }) =
+        signer.ok_or_else(|| claim.proof.mismatch_error())?;
     claim.validity.check(now_s(host).await?)?;
     authorizer.authorize(&caller)?;
-    let chunk_verifier = claim.proof.into_chunk_verifier(&key.secret_access_key);
     Ok(AuthenticatedCaller { caller, authorizer: Some(authorizer.clone()), chunk_verifier })
 }
 
@@ -124,8 +133,7 @@ impl AuthenticatedCaller {
 
 impl UnverifiedSignature {
     /// `None` for an anonymous request.
-    fn parse(head: &Parts, host_bucket: Option<&str>) -> Result<Option<Self>, S3Error> {
-        let query = Query::parse(head.uri.query().unwrap_or_default())?;
+    fn parse(head: &Parts, query: &Query, host_bucket: Option<&str>) -> Result<Option<Self>, S3Error> {
         let has_any = |names: [&str; 2]| names.iter().any(|name| query.get(name).is_some());
         let header = head.headers.get(AUTHORIZATION).map(|value| value.to_str().unwrap_or_default());
         let claim = match (
@@ -134,11 +142,11 @@ impl UnverifiedSignature {
             has_any(["AWSAccessKeyId", "Signature"]),
         ) {
             (None, false, false) => return Ok(None),
-            (None, true, false) => v4::parse_url(head, &query),
-            (None, false, true) => v2::parse_url(head, &query, host_bucket),
+            (None, true, false) => v4::parse_url(head, query),
+            (None, false, true) => v2::parse_url(head, query, host_bucket),
             (Some(header), false, false) => match header.split_once(' ') {
-                Some((v4::ALGORITHM, fields)) => v4::parse_header(head, &query, fields),
-                Some(("AWS", credentials)) => v2::parse_header(head, &query, host_bucket, credentials),
+                Some((v4::ALGORITHM, fields)) => v4::parse_header(head, query, fields),
+                Some(("AWS", credentials)) => v2::parse_header(head, query, host_bucket, credentials),
                 Some(("Bearer", _)) => {
                     Err(access_denied("S3 takes no token; sign with a key from `flotilla token create --s3`"))
                 }
@@ -154,17 +162,13 @@ impl UnverifiedSignature {
 }
 
 impl Proof {
-    fn is_signed_with(&self, secret: &str) -> bool {
+    /// `None` unless the signature was made with `secret`.
+    fn verify(&self, secret: &str) -> Option<VerifiedSignature> {
         match self {
-            Self::V2(proof) => proof.is_signed_with(secret),
-            Self::V4(proof) => proof.is_signed_with(secret),
-        }
-    }
-
-    fn into_chunk_verifier(self, secret: &str) -> Option<ChunkSignatureVerifier> {
-        match self {
-            Self::V2(_) => None,
-            Self::V4(proof) => Some(proof.into_chunk_verifier(secret)),
+            Self::V2(proof) => {
+                proof.is_signed_with(secret).then_some(VerifiedSignature { chunk_verifier: None })
+            }
+            Self::V4(proof) => Some(VerifiedSignature { chunk_verifier: Some(proof.verify(secret)?) }),
         }
     }
 

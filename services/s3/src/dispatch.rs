@@ -87,7 +87,9 @@ impl Endpoint {
                     post::authenticate(&self.host, &head, &target, body).boxed().await?;
                 (authenticated, RequestBody::Form(Box::new(form)))
             }
-            _ => (auth::authenticate(&self.host, &head, host_bucket).await?, RequestBody::Unread(body)),
+            _ => {
+                (auth::authenticate(&self.host, &head, &query, host_bucket).await?, RequestBody::Unread(body))
+            }
         };
         let operation = operation?;
         if operation != Operation::ListBuckets {

@@ -102,19 +102,29 @@ impl ClusterFileReader {
     pub(crate) async fn load_content(&self, file: &SiteFile) -> Result<SiteFile, Failure> {
         let mut file = file.clone();
         let ContentLocation::Cluster(stored) = file.content.clone() else { return Ok(file) };
+        let mut plain = None;
+        if (INLINE_BYTES_MAX as u64 + 1..=CACHED_BYTES_MAX).contains(&file.bytes) {
+            plain = Some(self.load_cached(&stored, PLAIN, None).await?);
+        }
         let has_useful_size = (COMPRESSED_MIN as u64..=COMPRESSED_BYTES_MAX).contains(&file.bytes);
         if has_useful_size && is_compressible(&file.content_type) {
-            let gzip = self.load_cached(&stored, GZIP).await?;
+            let gzip = self.load_cached(&stored, GZIP, plain.clone()).await?;
             let bytes = gzip.len() as u64;
             file.gzip = (bytes < file.bytes / 10 * 9).then_some((ContentLocation::Memory(gzip), bytes));
         }
-        if (INLINE_BYTES_MAX as u64 + 1..=CACHED_BYTES_MAX).contains(&file.bytes) {
-            file.content = ContentLocation::Memory(self.load_cached(&stored, PLAIN).await?);
+        if let Some(plain) = plain {
+            file.content = ContentLocation::Memory(plain);
         }
         Ok(file)
     }
 
-    async fn load_cached(&self, file: &ClusterFile, representation: u64) -> Result<Bytes, Failure> {
+    /// `plain` is the file's content, if the caller has it already.
+    async fn load_cached(
+        &self,
+        file: &ClusterFile,
+        representation: u64,
+        plain: Option<Bytes>,
+    ) -> Result<Bytes, Failure> {
         let ClusterFile { objects, object } = file;
         // Not by ETag: a writer can choose content with another file's MD5.
         let name = format!("{}/{}#{:x}", object.path.bucket(), object.path.key(), object.info.version);
@@ -126,7 +136,10 @@ impl ClusterFileReader {
         if let Some(bytes) = self.cache.cached_chunk(&name, representation) {
             return Ok(bytes);
         }
-        let mut bytes = objects.read_all(object, COMPRESSED_BYTES_MAX).await?;
+        let mut bytes = match plain {
+            Some(plain) => plain,
+            None => objects.read_all(object, COMPRESSED_BYTES_MAX).await?,
+        };
         if representation == GZIP {
             bytes = spawn_blocking(move || gzip_compress(&bytes)).await??.into();
         }

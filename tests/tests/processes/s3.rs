@@ -22,6 +22,13 @@ struct S3Response {
 }
 
 impl S3Response {
+    async fn read_from(mut stream: TcpStream) -> Self {
+        let mut body = String::new();
+        stream.read_to_string(&mut body).await.expect("answered");
+        let status = body.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
+        Self { status, headers: HeaderMap::new(), body }
+    }
+
     fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().expect("text"))
     }
@@ -55,14 +62,17 @@ impl Endpoint {
 
     /// Sends what an HTTP client would not, closes the sending side, and reads the answer.
     async fn send_raw(&self, line: &str, headers: &str, body: &[u8]) -> S3Response {
+        let mut stream = self.start_request(line, headers, body).await;
+        stream.shutdown().await.expect("closed");
+        S3Response::read_from(stream).await
+    }
+
+    /// Sends the beginning of a request, and leaves the connection open.
+    async fn start_request(&self, line: &str, headers: &str, body: &[u8]) -> TcpStream {
         let mut stream = TcpStream::connect(&self.address).await.expect("connected");
         let head = format!("{line} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\r\n", self.address);
         stream.write_all(&[head.as_bytes(), body].concat()).await.expect("sent");
-        stream.shutdown().await.expect("closed");
-        let mut body = String::new();
-        stream.read_to_string(&mut body).await.expect("answered");
-        let status = body.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
-        S3Response { status, headers: HeaderMap::new(), body }
+        stream
     }
 }
 
@@ -75,7 +85,9 @@ async fn bad_input_gets_the_documented_response() {
         "services.s3.enabled=true",
         &format!("services.s3.listen={address}"),
         "services.s3.domain=s3.localhost",
+        "services.s3.message_timeout_ms=5000",
         "http.allowed_hosts=app.example",
+        "chunks.bytes_max=268435456",
         "chunks.grace_ms=500",
         "chunks.sweep_interval_ms=100",
     ];
@@ -87,6 +99,8 @@ async fn bad_input_gets_the_documented_response() {
     })
     .await;
     let s3 = Endpoint { address };
+    // Its timeout runs during the other checks.
+    let stalled = s3.start_request("PUT /pail/stalled", "content-length: 9\r\n", b"half").await;
     check_damaged_bodies(&s3).await;
     check_abandoned_upload(&s3, &cluster).await;
     check_unsupported_requests(&s3).await;
@@ -96,6 +110,8 @@ async fn bad_input_gets_the_documented_response() {
     check_parts(&s3).await;
     check_cors(&s3).await;
     check_page_and_self_copy(&s3).await;
+    assert_eq!(S3Response::read_from(stalled).await.outcome(), "400 RequestTimeout");
+    assert_eq!(s3.outcome("GET /pail/stalled").await, "404 NoSuchKey");
 }
 
 async fn check_damaged_bodies(s3: &Endpoint) {
@@ -144,6 +160,7 @@ async fn check_unsupported_requests(s3: &Endpoint) {
     for (line, headers, expected) in [
         ("PUT /absent/key", "content-length: 9999", "404 NoSuchBucket"),
         ("PUT /pail/key", "content-length: 9999999999999999", "400 EntityTooLarge"),
+        ("PUT /pail/key", "content-length: 999999999", "507 InsufficientStorage"),
         ("PUT /pail/key", "content-length: 1\r\nx-amz-server-side-encryption: AES256", "501 NotImplemented"),
         ("PUT /pail/key", "content-length: 1\r\nx-amz-acl: public-read", "501 NotImplemented"),
         ("PUT /pail/key?retention", "content-length: 1", "501 NotImplemented"),

@@ -43,18 +43,21 @@ pub(crate) fn head(request: &str) -> Parts {
     head
 }
 
+fn parse_claim(head: &Parts, host_bucket: Option<&str>) -> Result<Option<UnverifiedSignature>, S3Error> {
+    UnverifiedSignature::parse(head, &Query::parse(head.uri.query().unwrap_or_default())?, host_bucket)
+}
+
 /// The sender of a request that is unsigned, or signed with the examples' key.
 pub(crate) fn sender(head: &Parts) -> AuthenticatedCaller {
-    let claim = UnverifiedSignature::parse(head, None).unwrap();
-    assert!(claim.as_ref().is_none_or(|claim| claim.proof.is_signed_with(SECRET)));
-    let chunk_verifier = claim.and_then(|claim| claim.proof.into_chunk_verifier(SECRET));
+    let claim = parse_claim(head, None).unwrap();
+    let chunk_verifier = claim.and_then(|claim| claim.proof.verify(SECRET).unwrap().chunk_verifier);
     AuthenticatedCaller { caller: Caller::Anybody, authorizer: None, chunk_verifier }
 }
 
 fn verify(request: &str, host_bucket: Option<&str>) -> Result<Validity, ErrorCode> {
-    let claim = UnverifiedSignature::parse(&head(request), host_bucket).map_err(|error| error.code)?.unwrap();
-    assert!(!claim.proof.is_signed_with("another secret"));
-    if claim.proof.is_signed_with(SECRET) {
+    let claim = parse_claim(&head(request), host_bucket).map_err(|error| error.code)?.unwrap();
+    assert!(claim.proof.verify("another secret").is_none());
+    if claim.proof.verify(SECRET).is_some() {
         Ok(claim.validity)
     } else {
         Err(claim.proof.mismatch_error().code)
@@ -195,8 +198,8 @@ proptest! {
         if let Some(query) = head.uri.query() {
             head.uri = format!("/a?{}", splice(query)).parse().unwrap();
         }
-        if let Ok(Some(claim)) = UnverifiedSignature::parse(&head, None) {
-            drop((claim.proof.is_signed_with(SECRET), claim.validity.check(SIGNED_S)));
+        if let Ok(Some(claim)) = parse_claim(&head, None) {
+            drop((claim.proof.verify(SECRET), claim.validity.check(SIGNED_S)));
         }
     }
 

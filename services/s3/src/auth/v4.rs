@@ -237,16 +237,14 @@ impl SigningScope {
 }
 
 impl Proof {
-    pub(super) fn is_signed_with(&self, secret: &str) -> bool {
-        is_signature(&self.signature, &self.scope.signing_key(secret), &self.string_to_sign)
-    }
-
-    pub(super) fn into_chunk_verifier(self, secret: &str) -> ChunkSignatureVerifier {
-        ChunkSignatureVerifier {
-            signing_key: self.scope.signing_key(secret),
-            scope: self.scope,
-            previous_signature: self.signature,
-        }
+    /// The verifier for the body's chunks, if the signature was made with `secret`.
+    pub(super) fn verify(&self, secret: &str) -> Option<ChunkSignatureVerifier> {
+        let signing_key = self.scope.signing_key(secret);
+        is_signature(&self.signature, &signing_key, &self.string_to_sign).then(|| ChunkSignatureVerifier {
+            scope: self.scope.clone(),
+            signing_key,
+            previous_signature: self.signature.clone(),
+        })
     }
 
     pub(super) fn add_details(&self, error: S3Error) -> S3Error {
