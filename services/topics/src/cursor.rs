@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 /// A page takes no further partition's records once it has this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
 
-/// The most partitions that are read at once, and so the most in one page.
+/// The most partitions that are read at once.
 const CONCURRENT_READS_MAX: usize = 8;
 
 /// How often a waiting reader checks whether its topic has grown or was deleted.
@@ -125,25 +125,37 @@ impl TopicCursor {
         let progress = self.offsets.iter().fold(0_u64, |sum, offset| sum.wrapping_add(*offset));
         let first = stable_hash(b"", progress) as usize % behind.len();
         behind.rotate_left(first);
-        behind.truncate(CONCURRENT_READS_MAX.min(records_max));
-        let share = (records_max / behind.len(), PAGE_BYTES / behind.len());
-        let reads: Vec<_> = behind
-            .iter()
-            .map(|at| read_partition(&self.log, &self.partitions[*at], self.offsets[*at], share))
-            .collect();
-        let reads = try_join_all(reads).await?;
-        let (mut page, mut bytes) = (CursorPage::default(), 0);
-        for (at, read) in behind.into_iter().zip(reads) {
-            if bytes >= PAGE_BYTES {
-                break;
+        self.read_partitions(&behind, records_max).await.map(Some)
+    }
+
+    /// Reads the partitions at these positions, a few at a time, until the page is full.
+    async fn read_partitions(
+        &mut self,
+        mut behind: &[usize],
+        records_max: usize,
+    ) -> Result<CursorPage, Problem> {
+        let (mut page, mut bytes, mut offsets) = (CursorPage::default(), 0, self.offsets.clone());
+        while !behind.is_empty() && page.records.len() < records_max && bytes < PAGE_BYTES {
+            let room = records_max - page.records.len();
+            let (now, later) = behind.split_at(behind.len().min(CONCURRENT_READS_MAX).min(room));
+            let share = (room / now.len(), PAGE_BYTES / now.len());
+            let read_at = |at: &usize| read_partition(&self.log, &self.partitions[*at], offsets[*at], share);
+            let reads: Vec<_> = now.iter().map(read_at).collect();
+            for (at, read) in now.iter().zip(try_join_all(reads).await?) {
+                // A single record may be far larger than its share.
+                if bytes >= PAGE_BYTES {
+                    break;
+                }
+                bytes += read.records.iter().map(|(_, record)| record_bytes(record)).sum::<usize>();
+                let index = self.partitions[*at].index;
+                page.records.extend(read.records.into_iter().map(|(offset, record)| (index, offset, record)));
+                page.lost += read.lost;
+                offsets[*at] = read.next_offset;
             }
-            bytes += read.records.iter().map(|(_, record)| record_bytes(record)).sum::<usize>();
-            let index = self.partitions[at].index;
-            page.records.extend(read.records.into_iter().map(|(offset, record)| (index, offset, record)));
-            page.lost += read.lost;
-            self.offsets[at] = read.next_offset;
+            behind = later;
         }
-        Ok(Some(page))
+        self.offsets = offsets;
+        Ok(page)
     }
 
     /// Fails if the topic is gone, and adds its new partitions.
