@@ -97,11 +97,17 @@ impl Peer {
     }
 
     pub async fn websocket(address: &str, path: &str) -> Self {
+        Self::websocket_with_headers(address, path, "").await
+    }
+
+    /// Each line of `headers` ends with CR LF.
+    pub async fn websocket_with_headers(address: &str, path: &str, headers: &str) -> Self {
         let mut peer = Self::connect(address).await;
         let upgrade = "upgrade: websocket\r\nconnection: Upgrade\r\nsec-websocket-version: 13";
         let key = "sec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==";
-        let status =
-            peer.ask(&format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n{upgrade}\r\n{key}\r\n\r")).await;
+        let status = peer
+            .ask(&format!("GET {path} HTTP/1.1\r\nhost: {address}\r\n{headers}{upgrade}\r\n{key}\r\n\r"))
+            .await;
         assert!(status.contains(" 101 "), "{status}");
         while peer.line().await != "\r" {}
         peer

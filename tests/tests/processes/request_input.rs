@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use tests::http;
 
 /// Routes whose body is not JSON: a value, a message, a file, a form or a format of their own.
-const OTHER_BODIES: [&str; 25] = [
+const OTHER_BODIES: [&str; 26] = [
     "PUT /v1/kv/{key}",
     "POST /v1/kv/{key}",
     "POST /v1/sequences/{key}",
@@ -32,6 +32,7 @@ const OTHER_BODIES: [&str; 25] = [
     "POST /v1/registry/{service}/{instance}/checks/{check}/{status}",
     "POST /v1/sample",
     "PUT /v1/services/chunks/blobs/{blob}/{number}",
+    "POST /v1/topics/{topic}/records",
     "POST /v1/work/files/{*name}",
     "POST /console/play",
     "POST /keys/key",
