@@ -54,12 +54,7 @@ impl RecordBatch {
     }
 
     /// Checks a producer's records: their structure, number and offsets, and that each has a key if
-    /// `requires_keys`. Decompresses them to do so.
-    pub fn validate_records(&self, requires_keys: bool) -> Result<(), BatchError> {
-        self.validated(requires_keys).map(|_| ())
-    }
-
-    /// Like [`Self::validate_records`], and returns the batch to store and the range of its timestamps.
+    /// `requires_keys`. Decompresses them to do so. Returns the batch to store and the range of its timestamps.
     ///
     /// Some clients leave the header's maximum timestamp unset. Retention and the search by time rely on it,
     /// so this corrects it, as Kafka does.
@@ -243,7 +238,7 @@ impl RecordBatch {
         Compression::from_number((self.header.attributes & CODEC) as u8)
     }
 
-    /// The time from which compaction may remove this batch's tombstones, or this marker.
+    /// The time from which compaction may remove this batch's tombstones.
     pub fn delete_horizon_ms(&self) -> Option<i64> {
         self.header.has(DELETE_HORIZON).then_some(self.header.base_timestamp_ms)
     }
@@ -271,7 +266,7 @@ impl RecordBatch {
     /// The batch with only the records that `keep` selects, or `None` if it selects none. Offsets,
     /// timestamps, the producer and the codec stay as they are.
     ///
-    /// If tombstones remain or the batch is a marker, it gets `delete_horizon_ms` unless it has a horizon.
+    /// If tombstones remain, the batch gets `delete_horizon_ms` unless it has a horizon.
     pub fn retain(
         &self,
         delete_horizon_ms: Option<i64>,
@@ -288,8 +283,9 @@ impl RecordBatch {
         let Some(max_timestamp_ms) = kept.iter().map(|record| self.timestamp_of(record)).max() else {
             return Ok(None);
         };
-        let expires = self.is_control() || kept.iter().any(|record| record.value.is_none());
-        let new_horizon_ms = delete_horizon_ms.filter(|_| expires && self.delete_horizon_ms().is_none());
+        let has_tombstone = kept.iter().any(|record| record.value.is_none());
+        let new_horizon_ms =
+            delete_horizon_ms.filter(|_| has_tombstone && self.delete_horizon_ms().is_none());
         if kept.len() == self.record_count() && new_horizon_ms.is_none() {
             return Ok(Some(self.clone()));
         }

@@ -126,7 +126,7 @@ impl TopicConfig {
         self.value("max.message.bytes")
     }
 
-    /// The age at which records are sealed at the latest.
+    /// The longest time between the first and the last append of a segment.
     pub fn segment_ms(&self) -> u64 {
         self.value("segment.ms")
     }
@@ -346,7 +346,7 @@ static DEFINITIONS: &[SettingDefinition] = {
             "segment.ms",
             WEEK_MS,
             Long { min: 1 },
-            "The age at which records are moved from keys to chunks at the latest.",
+            "The longest time that a segment covers. Compaction leaves records alone for this long, or for a minute if that is less.",
         ),
         define(
             "unclean.leader.election.enable",
