@@ -133,6 +133,11 @@ impl SimulatedCluster {
         }
     }
 
+    /// Whether a node's process has not been killed.
+    pub fn is_alive(&self, node: u64) -> bool {
+        self.nodes.lock()[&node].process.is_alive()
+    }
+
     /// Lets `steps` steps happen, and kills at the next one.
     pub fn kill_after_steps(&self, steps: u64, victims: Victims) {
         *self.world.kill.lock() = Some((steps, victims));
@@ -186,9 +191,19 @@ impl SimulatedCluster {
         self.store.lock().lost_percent = percent;
     }
 
+    /// Makes the transactions that [`lose_replies`](Self::lose_replies) would drop take effect up to two seconds later.
+    pub fn apply_lost_transactions_late(&self) {
+        self.store.lock().applies_late = true;
+    }
+
     /// Makes reads of keys take a few milliseconds, which lets writers overtake each other between two reads.
     pub fn delay_reads(&self) {
         self.store.lock().delays_reads = true;
+    }
+
+    /// Delays the next read of a key or prefix that contains `text`.
+    pub fn stall_next_read(&self, text: &'static str, duration: Duration) {
+        self.store.lock().stalled_read = Some((text, duration));
     }
 
     /// How many transactions so far had keys in several shards.

@@ -1,4 +1,4 @@
-//! A linearizable key/value store in memory, behind the real client. It can lose the replies of transactions.
+//! A linearizable key/value store in memory, behind the real client. It can lose the replies of transactions, and apply them late.
 
 use crate::process::Process;
 use bytes::Bytes;
@@ -9,16 +9,19 @@ use client::{
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use proto::request::{
-    self, EncodedBatchReply, KeyAction, KeyCondition, KeyReadResult, QualifiedKey, Request, TransactionResult,
+    self, EncodedBatchReply, KeyAction, KeyCondition, KeyReadResult, QualifiedKey, Request,
+    TransactionResult, WatchLongPollResult, WatchRequest, WatchTarget,
 };
 use proto::{
-    BatchReply, BatchRequest, Code, Error, GroupId, Limits, NodeId, Operation, Reply, Revision, Version,
-    WritePrecondition,
+    BatchReply, BatchRequest, Code, Error, GroupId, KeyExpiry, Limits, NodeId, Operation, Reply, Revision,
+    Version, WritePrecondition,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, iter};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
 
 const SHARDS: u32 = 8;
 const ADDRESS: &str = "store:1";
@@ -28,12 +31,20 @@ pub(crate) struct Store {
     /// By space and key.
     pub(crate) keys: BTreeMap<(String, Bytes), KeyReadResult>,
     revision: u64,
+    /// When the keys that have a TTL expire.
+    expiries: BTreeMap<(String, Bytes), Instant>,
+    /// Wakes the watches.
+    written: Arc<Notify>,
     /// The share of transactions that report an unknown outcome; half of these take effect.
     pub(crate) lost_percent: usize,
+    /// Whether the other half take effect too, but up to seconds after their error.
+    pub(crate) applies_late: bool,
     /// Reads of keys with this prefix fail, as if their group had no quorum.
     pub(crate) unavailable_prefix: Option<&'static str>,
     /// Whether reads take time, so that other nodes can write between two of them.
     pub(crate) delays_reads: bool,
+    /// The next read of a key or prefix that contains this text is delayed for this long.
+    pub(crate) stalled_read: Option<(&'static str, Duration)>,
     /// The transactions whose keys were in several shards.
     pub(crate) cross_shard_transactions: usize,
     /// The answers to stamped writes, so that a retry takes effect once.
@@ -45,8 +56,37 @@ impl Store {
         self.revision += 1;
         let version = Version(self.keys.get(&key).map_or(1, |old| old.version.0 + 1));
         let (revision, length) = (Revision(self.revision), value.len() as u64);
+        self.expiries.remove(&key);
+        self.written.notify_waiters();
         self.keys.insert(key, KeyReadResult { value, version, revision });
         Reply::Written { version, revision, length }
+    }
+
+    fn expire_keys(&mut self) {
+        let now = Instant::now();
+        for (key, _) in self.expiries.extract_if(.., |_, expiry| *expiry <= now) {
+            self.keys.remove(&key);
+        }
+    }
+
+    /// The watched keys that were written after `revision`. Deletions are not reported.
+    fn changes_after(&self, space: &str, watched: &WatchTarget, revision: u64) -> WatchLongPollResult {
+        let WatchTarget::Prefix(prefix) = watched else { panic!("the simulated store lacks {watched:?}") };
+        let from = self.keys.range((space.to_owned(), prefix.clone())..);
+        let changes = from
+            .take_while(|((of, key), _)| of == space && key.starts_with(prefix))
+            .filter(|(_, found)| found.revision.0 > revision)
+            .map(|((_, key), found)| {
+                Arc::new(request::KeyChange {
+                    shard: proto::shard_of(key, SHARDS),
+                    revision: found.revision,
+                    key: key.clone(),
+                    deleted: false,
+                    version: Some(found.version),
+                    value: None,
+                })
+            });
+        WatchLongPollResult { changes: changes.collect(), compacted: false, token: self.revision.to_string() }
     }
 
     fn check(&self, key: &(String, Bytes), expect: WritePrecondition) -> Result<(), Error> {
@@ -149,7 +189,12 @@ impl Store {
         let results = actions.iter().map(read).collect();
         for action in actions {
             match action {
-                KeyAction::Put(key, value, _) => drop(self.put(at(&key), value)),
+                KeyAction::Put(key, value, expiry) => {
+                    self.put(at(&key), value);
+                    if let KeyExpiry::For(ms) = expiry {
+                        self.expiries.insert(at(&key), Instant::now() + Duration::from_millis(ms));
+                    }
+                }
                 KeyAction::Delete(key) => drop(self.keys.remove(&at(&key))),
                 KeyAction::Get(_) => {}
             }
@@ -182,6 +227,37 @@ impl StoreConnection {
             .with_local_transport(connection.clone());
         builder.start(topology()).expect("the topology is complete").with_time_source(connection)
     }
+
+    /// Returns `None` if the reply is lost.
+    fn transact(&self, space: &str, transaction: request::Transaction) -> Option<TransactionResult> {
+        let (mut store, world) = (self.store.lock(), &self.process.world);
+        let is_lost = world.below(100) < store.lost_percent;
+        if !is_lost || world.below(2) == 0 {
+            return Some(store.execute_transaction(space, transaction)).filter(|_| !is_lost);
+        }
+        if store.applies_late {
+            let (store, space) = (self.store.clone(), space.to_owned());
+            let delay = Duration::from_millis(1 << world.below(12));
+            tokio::spawn(async move {
+                sleep(delay).await;
+                store.lock().execute_transaction(&space, transaction);
+            });
+        }
+        None
+    }
+
+    async fn long_poll(&self, space: &str, watch: WatchRequest) -> WatchLongPollResult {
+        let deadline = Instant::now() + watch.wait.expect("the client's watches are long polls");
+        let parse = |token: Bytes| String::from_utf8_lossy(&token).parse().expect("a token is a revision");
+        let revision = watch.token.map_or_else(|| self.store.lock().revision, parse);
+        let written = self.store.lock().written.clone();
+        loop {
+            let result = self.store.lock().changes_after(space, &watch.watched, revision);
+            if !result.changes.is_empty() || timeout_at(deadline, written.notified()).await.is_err() {
+                return result;
+            }
+        }
+    }
 }
 
 fn topology() -> ClusterTopology {
@@ -208,6 +284,7 @@ impl LocalTransport for StoreConnection {
     ) -> BoxFuture<'a, Result<request::Reply, Error>> {
         Box::pin(async move {
             self.process.wait_until_running().await;
+            self.store.lock().expire_keys();
             let (reply, has_written) = match request.operation {
                 request::Operation::Cluster => (Ok(request::Reply::Cluster(topology())), false),
                 request::Operation::Batch { message, .. } => {
@@ -217,7 +294,12 @@ impl LocalTransport for StoreConnection {
                     if writes {
                         self.process.step().await;
                     } else if self.store.lock().delays_reads {
-                        tokio::time::sleep(Duration::from_millis(self.process.world.below(4) as u64)).await;
+                        sleep(Duration::from_millis(self.process.world.below(4) as u64)).await;
+                    }
+                    let is_named = |text: &str| String::from_utf8_lossy(&message).contains(text);
+                    let stall = self.store.lock().stalled_read.take_if(|(text, _)| !writes && is_named(text));
+                    if let Some((_, duration)) = stall {
+                        sleep(duration).await;
                     }
                     let reply = self.store.lock().execute_batch(request.space, &batch).into();
                     (
@@ -230,12 +312,11 @@ impl LocalTransport for StoreConnection {
                 }
                 request::Operation::Transaction(transaction) => {
                     self.process.step().await;
-                    let (mut store, world) = (self.store.lock(), &self.process.world);
-                    let is_lost = world.below(100) < store.lost_percent;
-                    let result = (!is_lost || world.below(2) == 0)
-                        .then(|| store.execute_transaction(request.space, transaction));
-                    let reply = result.filter(|_| !is_lost).map(request::Reply::Transaction);
+                    let reply = self.transact(request.space, transaction).map(request::Reply::Transaction);
                     (reply.ok_or_else(|| Error::unknown(Code::Timeout, "the reply was lost")), true)
+                }
+                request::Operation::Watch(watch) => {
+                    (Ok(request::Reply::Changes(self.long_poll(request.space, watch).await)), false)
                 }
                 other => panic!("the simulated store lacks {other:?}"),
             };

@@ -1,0 +1,11 @@
+//! The partitioned log under races, crashes and lost replies. Every scenario ends by deleting its topics, after which no entry,
+//! blob record or chunk may remain.
+
+mod appends;
+mod compaction;
+mod consumers;
+mod faults;
+mod history;
+mod nodes;
+mod producers;
+mod retention;

@@ -1,0 +1,23 @@
+//! Appends that share a partition's queue.
+
+use super::nodes::LogNodes;
+use crate::run;
+use client::Transaction;
+use proto::Code;
+use service_partitions::{Error, Record, RecordBatch};
+
+/// When the store rejects the keys that one caller added to its append, the appends behind it still succeed.
+#[test]
+fn a_rejected_extension_fails_only_its_own_append() {
+    run(async {
+        let nodes = LogNodes::new(0);
+        let (log, partition) = (nodes.log(1), nodes.create("topic", &[]).await);
+        let batch = RecordBatch::encode(&[Record::default()]);
+        let extend = |transaction: Transaction| transaction.space("no such space").put("key", "value");
+        let (rejected, next) =
+            (log.append_with(&partition, batch.clone(), extend), log.append(&partition, batch));
+        assert!(matches!(rejected.await, Err(Error::Store(error)) if error.code == Code::UnknownSpace));
+        assert_eq!(next.await.unwrap().base_offset, 0);
+        nodes.check_nothing_remains().await;
+    });
+}

@@ -1,0 +1,94 @@
+//! Retention by age and size, and the memory that a long partition needs.
+
+use super::consumers::{ConsumerKind, read_all};
+use super::history::PartitionHistory;
+use super::nodes::LogNodes;
+use crate::run;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Appends a record, and returns its offset.
+async fn append(nodes: &LogNodes, history: &PartitionHistory, value_bytes: usize) -> u64 {
+    let key = (history.sent_count() % 10).to_string();
+    let sent = history.send(vec![(key, Some(nodes.cluster.random_bytes(value_bytes)))], true);
+    let appended = nodes.log(1).append(&history.partition, sent.batch.clone()).await.unwrap();
+    history.acknowledge(&sent, appended.base_offset);
+    appended.base_offset
+}
+
+async fn start(settings: &[(&str, &str)]) -> (LogNodes, PartitionHistory) {
+    let nodes = LogNodes::new(0);
+    nodes.start_maintenance(1);
+    let history = PartitionHistory::new(nodes.create("topic", settings).await);
+    (nodes, history)
+}
+
+async fn finish(nodes: LogNodes, history: PartitionHistory) {
+    read_all(&nodes.log(2), &history, ConsumerKind::Kafka).await;
+    history.check_reads();
+    nodes.check_nothing_remains().await;
+}
+
+/// A record stays for `retention.ms`, and is gone an eighth of that and one sweep later.
+#[test]
+fn retention_by_age_is_never_early_and_not_very_late() {
+    run(async {
+        let (nodes, history) = start(&[("retention.ms", "16000")]).await;
+        let mut appended = Vec::new();
+        for round in 0..300 {
+            if round < 160 {
+                appended.push(Instant::now());
+                append(&nodes, &history, 30_000).await;
+            }
+            sleep(Duration::from_millis(200)).await;
+            let start_offset = nodes.log(2).bounds(&history.partition).await.unwrap().start_offset;
+            let (removed, kept) = appended.split_at(start_offset as usize);
+            assert!(removed.last().is_none_or(|at| at.elapsed() >= Duration::from_secs(16)));
+            assert!(kept.first().is_none_or(|at| at.elapsed() < Duration::from_secs(16 + 2 + 6)));
+        }
+        assert_eq!((nodes.count_keys(&history.partition, "entry").0, nodes.cluster.settle().await), (0, 0));
+        assert_eq!(append(&nodes, &history, 10).await, 160);
+        finish(nodes, history).await;
+    });
+}
+
+/// At least `retention.bytes` stay, and at most one segment more.
+#[test]
+fn retention_by_size_keeps_the_newest_bytes() {
+    run(async {
+        let (nodes, history) = start(&[("retention.bytes", "1000000")]).await;
+        for round in 1..=20 {
+            for _ in 0..10 {
+                append(&nodes, &history, 50_000).await;
+            }
+            sleep(Duration::from_secs(2)).await;
+            let bounds = nodes.log(2).bounds(&history.partition).await.unwrap();
+            let records = bounds.end_offset - bounds.start_offset;
+            assert!((20.min(10 * round)..40).contains(&records), "{bounds:?}");
+            assert_eq!(bounds.bytes / 50_000, records);
+        }
+        finish(nodes, history).await;
+    });
+}
+
+/// Three thousand appends never have more than a few hundred keys, nor more than a fraction of their bytes in them.
+#[test]
+fn keys_stay_few_however_much_is_written() {
+    for settings in [&[][..], &[("cleanup.policy", "compact"), ("segment.ms", "1000")]] {
+        run(async {
+            let (nodes, history) = start(settings).await;
+            for _ in 0..30 {
+                for _ in 0..100 {
+                    append(&nodes, &history, 4_000).await;
+                    nodes.sleep_below(20).await;
+                }
+                let (count, bytes) = nodes.count_keys(&history.partition, "");
+                assert!(count < 250 && bytes < 1 << 20, "{count} keys have {bytes} bytes");
+            }
+            sleep(Duration::from_secs(15)).await;
+            let (count, blobs) = (nodes.count_keys(&history.partition, "").0, nodes.cluster.settle().await);
+            assert!(count < 80 && blobs < 16, "{count} keys and {blobs} blobs");
+            finish(nodes, history).await;
+        });
+    }
+}
