@@ -1,0 +1,43 @@
+//! A record batch from a Kafka producer. Whatever the log accepts, consumers and compaction can read.
+#![no_main]
+
+use bytes::{Bytes, BytesMut};
+use record_batch::RecordBatch;
+
+const BASE_OFFSET: u64 = 1_000;
+
+/// Without the right length and checksum, no input would reach the codecs and the records.
+fn seal(input: &[u8]) -> Bytes {
+    let mut batch = input.to_vec();
+    if batch.len() >= 21 {
+        let length = batch.len() as u32 - 12;
+        let crc = crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, &batch[21..]) as u32;
+        batch[8..12].copy_from_slice(&length.to_be_bytes());
+        batch[17..21].copy_from_slice(&crc.to_be_bytes());
+    }
+    batch.into()
+}
+
+fn produce(input: &[u8]) {
+    let validated = RecordBatch::parse(seal(input)).and_then(|batch| batch.validated(false));
+    let Ok((batch, timestamps)) = validated else { return };
+    let mut log = BytesMut::new();
+    batch.write_at(BASE_OFFSET, &mut log);
+    let stored = RecordBatch::split(log.freeze()).next().expect("one batch").expect("a valid header");
+    assert_eq!(stored.max_timestamp_ms(), *timestamps.end());
+    let mut records = stored.records().expect("an accepted batch decodes");
+    assert!(records.iter().map(|(offset, _)| *offset).eq(BASE_OFFSET..stored.end_offset()));
+
+    let compacted = stored.retain(Some(0), |record| record.offset.is_multiple_of(2));
+    let compacted = compacted.expect("an accepted batch decodes").expect("the first record stays");
+    records.retain(|(offset, _)| offset.is_multiple_of(2));
+    assert_eq!(compacted.records(), Ok(records));
+}
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+    produce(input);
+    // Stored batches are read without a check of their checksums.
+    for batch in RecordBatch::split(Bytes::copy_from_slice(input)).flatten() {
+        drop(batch.for_each_summary(|record| assert!(record.offset < batch.end_offset())));
+    }
+});
