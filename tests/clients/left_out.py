@@ -1,4 +1,4 @@
-"""Leaves out the tests of a suite that a list names, each with its reason; all others must pass."""
+"""Lists of a suite's tests that are left out or must fail, each with its reason; all others must pass."""
 
 from __future__ import annotations
 
@@ -24,3 +24,14 @@ def leave_out(config: pytest.Config, items: list[pytest.Item], name: str) -> Non
         raise pytest.UsageError(f"{name} names tests that are not there: {', '.join(unmatched)}")
     items[:] = [item for item in items if item not in left_out]
     config.hook.pytest_deselected(items=left_out)
+
+
+def expect_failures(items: list[pytest.Item], name: str) -> None:
+    """Marks the tests that `name` lists, as `file::test`, so that they must fail. Each entry must match a test."""
+    by_name = {item.nodeid.rsplit("/", 1)[-1]: item for item in items}
+    for line in Path(__file__).with_name(name).read_text(encoding="utf-8").splitlines():
+        if line and not line.startswith("#"):
+            test, reason = line.split(maxsplit=1)
+            if test not in by_name:
+                raise pytest.UsageError(f"{name} names a test that does not run: {test}")
+            by_name[test].add_marker(pytest.mark.xfail(reason=reason, strict=True))

@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from left_out import leave_out
+from left_out import expect_failures, leave_out
 from s3_cluster import Cluster, running_cluster
 
 COMMIT = "8f0ae7b404a3a2fcf7038bf1e6bf29544fe9b6a3"
@@ -48,13 +48,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items[:] = [item for item in items if item not in marked]
     config.hook.pytest_deselected(items=marked)
     leave_out(config, items, "s3.left-out")
-    by_name = {item.nodeid.rsplit("/", 1)[-1]: item for item in items}
-    for line in (HERE / "s3.failures").read_text(encoding="utf-8").splitlines():
-        if line and not line.startswith("#"):
-            name, reason = line.split(maxsplit=1)
-            if name not in by_name:
-                raise pytest.UsageError(f"s3.failures names a test that does not run: {name}")
-            by_name[name].add_marker(pytest.mark.xfail(reason=reason, strict=True))
+    expect_failures(items, "s3.failures")
 
 
 def write_configuration(cluster: Cluster) -> Path:
