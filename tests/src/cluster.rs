@@ -68,11 +68,19 @@ impl Cluster {
     /// If it cannot be unpacked, or they are not ready in time.
     pub async fn restore(shape: Shape, archive: &Path) -> Self {
         let mut cluster = Self::prepare(&shape);
-        let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(archive).arg("--no-same-owner").arg("-C").arg(cluster.directory());
-        assert!(tar.status().expect("tar can be started").success(), "{} unpacks", archive.display());
+        cluster.unpack(archive);
         cluster.start_all().await;
         cluster
+    }
+
+    /// Gives nodes that have not started their data, as [`restore`](Self::restore) does.
+    ///
+    /// # Panics
+    /// If the archive cannot be unpacked.
+    pub fn unpack(&self, archive: &Path) {
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(archive).arg("--no-same-owner").arg("-C").arg(self.directory());
+        assert!(tar.status().expect("tar can be started").success(), "{} unpacks", archive.display());
     }
 
     /// The nodes, not started yet.

@@ -56,12 +56,13 @@ async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
             Ok(format_setting(topic, &setting))
         }
         ([topic] | ["show", topic], None) => {
-            let kept = overview.kept.iter().find(|kept| kept.topic == *topic).map(format_summary);
+            let kept = overview.kept.iter().find(|kept| kept.topic == *topic);
             match (kept, overview.find_setting(topic)) {
                 (kept, Some((name, setting))) => {
-                    Ok(kept.unwrap_or_default() + &format_setting(name, setting))
+                    Ok(kept.map(format_summary).unwrap_or_default() + &format_setting(name, setting))
                 }
-                (Some(kept), None) => Ok(kept + "the topic is live: it has no setting\n"),
+                (Some(kept), None) if kept.partitions.is_some() => Ok(format_summary(kept)),
+                (Some(kept), None) => Ok(format_summary(kept) + "the topic is live: it has no setting\n"),
                 (None, None) => {
                     Err(format!("{topic} is not kept; `flotilla pubsub` lists the topics that are").into())
                 }
@@ -71,9 +72,10 @@ async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
     }
 }
 
-fn format_summary(TopicSummary { topic, messages, bytes }: &TopicSummary) -> String {
+fn format_summary(TopicSummary { topic, messages, bytes, partitions }: &TopicSummary) -> String {
     let bytes = bytes.map_or_else(String::new, |bytes| format!("  {bytes} bytes"));
-    format!("{topic}  {messages} messages{bytes}\n")
+    let partitions = partitions.map_or_else(String::new, |count| format!("  partitions={count}"));
+    format!("{topic}  {messages} messages{bytes}{partitions}\n")
 }
 
 fn format_setting(name: &str, setting: &TopicRetentionSetting) -> String {

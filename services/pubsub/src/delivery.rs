@@ -1,6 +1,6 @@
 //! The events that a subscription sends to its connection.
 
-use crate::log::TopicLogEntry;
+use crate::message::TopicLogEntry;
 use bytes::Bytes;
 
 /// An event for a subscriber.

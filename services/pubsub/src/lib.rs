@@ -2,16 +2,23 @@
 //!
 //! ```text
 //!   nc, WebSocket, HTTP, Rust ─▶ session ─▶ topics ─┬── live: the bus, only in memory, at most once
-//!                                                   └── persistent: a log in the cluster, numbered, at least once
+//!                                                   └── persistent: the partitioned log, numbered, at least once
 //! ```
-//! One setting makes a topic persistent, and subscribers need not know about it.
+//! One setting makes a topic persistent, and subscribers need not know about it. A topic that was created through Kafka or
+//! `/v1/topics` is persistent without one.
 
 mod ack;
+mod address;
+mod catalog;
 mod command;
+mod consumer;
+mod current_mirror;
 mod delivery;
 mod group;
+mod legacy_streams;
 mod line_protocol;
-mod log;
+mod log_store;
+mod message;
 mod outbox;
 mod overview;
 mod page;
@@ -21,7 +28,9 @@ mod routes;
 mod session;
 mod setting;
 mod setting_cache;
+mod signals;
 mod socket;
+mod store;
 mod subscription;
 mod topics;
 mod window;
@@ -54,7 +63,7 @@ impl Service for PubSubService {
     }
 
     fn required_services(&self) -> &'static [&'static str] {
-        &["bus"]
+        &["bus", "topics"]
     }
 
     fn settings(&self) -> Settings {
@@ -77,7 +86,8 @@ impl Service for PubSubService {
     fn parts(&self, host: &Host) -> Parts {
         let topics = Arc::new(TopicBroker::new(host));
         let follow = with_state(&topics, async |topics, _| Err(topics.settings.sync_mirror().await.into()));
-        let trim = with_state(&topics, async |topics, _| topics.run_retention().await);
+        let trim = with_state(&topics, async |topics, _| topics.store.run_maintenance().await);
+        let follow_log = with_state(&topics, async |topics, _| topics.store.follow_changes().await);
         let [writes, sweep] = topics.data.tasks();
         let talk = topics.clone();
         Parts::new()
@@ -86,9 +96,10 @@ impl Service for PubSubService {
                 line_protocol::serve_connection(talk.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))
+            .task(Task::on_every_node("follow-log", follow_log))
             .task(writes)
             .task(sweep)
             .task(Task::on_one_node("trim", trim))
-            .page(ConsolePage::new("Topics", page::render_topics_page))
+            .page(ConsolePage::new("Pub/sub", page::render_topics_page))
     }
 }

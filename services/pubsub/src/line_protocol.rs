@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
 const HELP: &str = "\
-SUB topic [GROUP name] [AS name] [FROM number]   subscribe; orders.* and orders.> match several topics
+SUB topic [GROUP name] [AS name] [FROM number]   subscribe; orders.* and orders.> match several topics, orders/2 is a partition
     [PREFETCH count]                             the most unacknowledged messages of a group's member; default 8
 UNSUB topic
 PUB topic text                                   publish
@@ -30,7 +30,7 @@ pub(crate) async fn serve_connection(
     topics: Arc<TopicBroker>,
     mut connection: Connection,
 ) -> Result<(), Failure> {
-    let mut talk = PubSubSession::new(topics);
+    let mut talk = PubSubSession::new(topics, connection.caller());
     loop {
         let answer = tokio::select! {
             line = connection.line() => match line? {
@@ -58,7 +58,7 @@ fn format_event(event: &SubscriptionEvent) -> String {
             format!("MSG {topic} {number}{reply}{text}\n")
         }
         SubscriptionEvent::Lost { name, count } => format!("LOST {name} {count}\n"),
-        SubscriptionEvent::Ended { name, why } => format!("END {name} {why}\n"),
+        SubscriptionEvent::Ended { name, why } => format!("END {name} {}\n", escape_controls(why.as_bytes())),
     }
 }
 
@@ -95,12 +95,13 @@ async fn handle_line(talk: &mut PubSubSession, line: &str) -> Result<String, Pro
             Ok(if talk.unsubscribe(topic) { "OK\n" } else { "ERR there is no such subscription\n" }
                 .to_owned())
         }
-        "PUB" => Ok(format_publish_reply(talk.topics.publish(request()).await?)),
-        "KEEP" => {
-            Ok(format_publish_reply(talk.topics.publish(PublishRequest { retain: true, ..request() }).await?))
-        }
+        "PUB" => Ok(format_publish_reply(talk.topics.publish(&talk.caller, request()).await?)),
+        "KEEP" => Ok(format_publish_reply(
+            talk.topics.publish(&talk.caller, PublishRequest { retain: true, ..request() }).await?,
+        )),
         "REQ" => {
-            let answer = talk.topics.request_reply(topic, request().payload, REQUEST_TIMEOUT).await?;
+            let answer =
+                talk.topics.request_reply(&talk.caller, topic, request().payload, REQUEST_TIMEOUT).await?;
             Ok(format!("ANS {}\n", escape_controls(&answer)))
         }
         "ACK" => {
@@ -116,10 +117,11 @@ async fn handle_line(talk: &mut PubSubSession, line: &str) -> Result<String, Pro
     }
 }
 
-fn format_publish_reply(PublishResult { heard, number }: PublishResult) -> String {
-    match number {
-        Some(number) => format!("OK #{number}\n"),
-        None => format!("OK {heard}\n"),
+fn format_publish_reply(PublishResult { heard, number, partition }: PublishResult) -> String {
+    match (number, partition) {
+        (Some(number), Some(partition)) => format!("OK #{number} PARTITION {partition}\n"),
+        (Some(number), None) => format!("OK #{number}\n"),
+        (None, _) => format!("OK {heard}\n"),
     }
 }
 

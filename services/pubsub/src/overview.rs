@@ -21,6 +21,10 @@ pub(crate) struct TopicSummary {
     pub(crate) messages: u64,
     /// The size of the messages in bytes; null if the topic does not track it.
     pub(crate) bytes: Option<u64>,
+    /// The number of partitions, if the topic was created through Kafka or `/v1/topics`. It then needs no setting, and no pattern's
+    /// setting applies to it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) partitions: Option<u32>,
 }
 
 impl TopicsOverview {
@@ -30,6 +34,9 @@ impl TopicsOverview {
 
     /// The setting that applies to a topic, with its name.
     pub(crate) fn find_setting(&self, topic: &str) -> Option<(&String, &TopicRetentionSetting)> {
-        find_applicable_setting(&self.settings, topic)
+        match self.kept.iter().any(|kept| kept.topic == topic && kept.partitions.is_some()) {
+            true => self.settings.get_key_value(topic),
+            false => find_applicable_setting(&self.settings, topic),
+        }
     }
 }

@@ -10,12 +10,12 @@ use service_host::{ConsolePageRequest, Failure, Host, Markup};
 pub(crate) async fn render_topics_page(host: Host, _request: ConsolePageRequest) -> Result<Markup, Failure> {
     let TopicsOverview { kept, settings } = TopicsOverview::fetch(host.client()).await?;
     Ok(html! {
-        @if settings.is_empty() {
+        @if settings.is_empty() && kept.iter().all(|kept| kept.partitions.is_none()) {
             p.soft { "All topics are live. " code { "PUT /v1/pubsub/settings/{topic}" } " makes a topic persistent." }
         }
         @if !kept.is_empty() {
             (render_table("Persistent topics", &["topic", "messages", "bytes"], html! {
-                @for TopicSummary { topic, messages, bytes } in &kept {
+                @for TopicSummary { topic, messages, bytes, .. } in &kept {
                     tr { td { (topic) } td { (messages) } td { @if let Some(bytes) = bytes { (bytes) } } }
                 }
             }))

@@ -1,10 +1,11 @@
 //! The subscribe request that all protocols share.
 
-use crate::setting::{is_pattern, validate_topic_name};
+use crate::address::TopicAddress;
+use crate::setting::is_pattern;
 use crate::window::PREFETCH_MAX;
 use bytes::Bytes;
 use service_bus::TopicFilter;
-use service_host::Problem;
+use service_host::{Caller, Problem};
 
 /// The longest name of a group or a subscriber, in bytes: what a stream can store.
 const NAME_BYTES_MAX: usize = 900;
@@ -12,7 +13,7 @@ const NAME_BYTES_MAX: usize = 900;
 /// A subscription's topic and options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SubscribeRequest {
-    /// A topic, or a pattern.
+    /// A topic, one of its partitions, or a pattern.
     pub(crate) name: String,
     /// The consumer group; each message goes to one of its members.
     pub(crate) group: Option<String>,
@@ -27,9 +28,9 @@ pub(crate) struct SubscribeRequest {
 }
 
 impl SubscribeRequest {
-    /// Rejects a subscription that could never start.
-    pub(crate) fn validate(&self) -> Result<(), Problem> {
-        validate_topic_name(&self.name, true)?;
+    /// Rejects a subscription that could never start, and returns what it names.
+    pub(crate) fn validate(&self, caller: &Caller) -> Result<TopicAddress, Problem> {
+        let address = TopicAddress::parse(&self.name, true, caller)?;
         if self.group.iter().chain(&self.subscriber).any(|name| name.len() > NAME_BYTES_MAX) {
             let why = format!("the name of a group or subscriber has at most {NAME_BYTES_MAX} bytes");
             return Err(Problem::bad_request(why));
@@ -39,7 +40,7 @@ impl SubscribeRequest {
             Some(count) if !(1..=PREFETCH_MAX).contains(&count) => {
                 Err(Problem::bad_request(format!("prefetch must be 1 to {PREFETCH_MAX}, not {count}")))
             }
-            _ => Ok(()),
+            _ => Ok(address),
         }
     }
 

@@ -1,172 +1,34 @@
-//! Retention: removes a persistent topic's oldest messages when they exceed its setting.
-//!
-//! Age is measured in cluster time. A removal takes effect only if the settings and the head of the log are still what it was computed
-//! from, so a node that resumes from a pause removes nothing on old information.
+//! Retention: decides which of a persistent topic's oldest messages exceed its setting. Age is measured in cluster time.
 
-use crate::log::{
-    TopicLogEntry, byte_count_key, execute_array, format_stream_id, log_key, message_size, parse_count,
-    parse_entries, read_extent, xrange_after_command,
-};
+use crate::message::TopicLogEntry;
 use crate::setting::TopicRetentionSetting;
-use crate::topics::TopicBroker;
-use client::ClusterTime;
-use service_host::{Failure, Problem};
-use service_redis::{Reply, build_command, reply_to_problem};
-use std::time::Duration;
-use tokio::time::sleep;
+use client::{ClusterTime, Error};
+use service_host::Host;
 
-/// How often all topics are checked.
-const TRIM_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The most messages that one write removes. It exceeds the number of messages between two trims by publishers.
-const BATCH_MAX: usize = 128;
-
-/// Counts the changes of settings, so that a removal can be conditional on all of them at once.
-const EPOCH_KEY: &[u8] = b"settings-epoch";
-
-/// `KEYS`: the log, its byte count and the epoch. `ARGV`: the id expected first, the first id that stays, the bytes removed, and the
-/// expected epoch.
-const REMOVE_SCRIPT: &str = "
-if (redis.call('get', KEYS[3]) or '0') ~= ARGV[4] then return 0 end
-local first = redis.call('xrange', KEYS[1], '-', '+', 'COUNT', 1)[1]
-if not first or first[1] ~= ARGV[1] then return 0 end
-redis.call('xtrim', KEYS[1], 'MINID', ARGV[2])
-if redis.call('exists', KEYS[2]) == 0 then return 1 end
-local bytes = redis.call('decrby', KEYS[2], ARGV[3])
-if bytes < 0 or redis.call('xlen', KEYS[1]) == 0 then redis.call('set', KEYS[2], 0) end
-return 1";
-
-/// The oldest entries of a log and its totals, read at one moment.
+/// The oldest entries of a log, and the log's totals.
 #[derive(Debug, Default)]
-struct OldestEntriesSnapshot {
-    oldest: Vec<TopicLogEntry>,
-    count: u64,
-    bytes: u64,
-    checkpoint: Option<PublishTimeCheckpoint>,
-    settings_epoch: u64,
+pub(crate) struct OldestEntriesSnapshot {
+    pub(crate) oldest: Vec<TopicLogEntry>,
+    pub(crate) count: u64,
+    pub(crate) bytes: u64,
+    pub(crate) checkpoint: Option<PublishTimeCheckpoint>,
 }
 
 /// States that all messages up to `number` existed at `cluster_ms`. It bounds the publication time of messages that have only a wall
 /// time: one stamped by a clock that was years ahead would otherwise hold back itself and all later ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct PublishTimeCheckpoint {
+pub(crate) struct PublishTimeCheckpoint {
     number: u64,
     cluster_ms: u64,
 }
 
-impl TopicBroker {
-    /// Trims all topics periodically; one node runs this.
-    pub(crate) async fn run_retention(&self) -> Result<(), Failure> {
-        loop {
-            if !self.settings.all_settings().await?.is_empty() {
-                for topic in self.topics_with_logs().await? {
-                    self.trim_topic(&topic).await?;
-                }
-            }
-            sleep(TRIM_INTERVAL).await;
-        }
-    }
-
-    /// Removes what exceeds a topic's setting.
-    pub(crate) async fn trim_topic(&self, topic: &str) -> Result<(), Problem> {
-        while let Some(cached) = self.settings.get(topic).await? {
-            if !self.may_exceed_limits(topic, &cached).await?
-                || self.trim_batch(topic, &cached).await? < BATCH_MAX
-            {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Keeps removals that are in flight from taking effect. Call it after a setting has changed.
-    pub(crate) async fn fence_pending_trims(&self) -> Result<(), Problem> {
-        execute_array(&self.data, [build_command(&[b"incr", EPOCH_KEY])]).await.map(drop)
-    }
-
-    /// Rules out most topics by reading at most their length.
-    async fn may_exceed_limits(&self, topic: &str, setting: &TopicRetentionSetting) -> Result<bool, Problem> {
-        if matches!(setting, TopicRetentionSetting { count_max: None, bytes_max: None, age_ms_max: None, .. })
-        {
-            return Ok(false);
-        }
-        let length = self.data.call([b"xlen", log_key(topic).as_bytes()]).await;
-        let length = parse_count(&length).ok_or_else(|| reply_to_problem(&length))?;
-        Ok(match setting {
-            TopicRetentionSetting {
-                count_max: Some(count_max), bytes_max: None, age_ms_max: None, ..
-            } => length > *count_max,
-            _ => length > 0,
-        })
-    }
-
-    /// Returns how many messages it removed.
-    async fn trim_batch(&self, topic: &str, cached: &TopicRetentionSetting) -> Result<usize, Problem> {
-        let head = self.read_oldest_entries(topic).await?;
-        let now = match cached.age_ms_max {
-            Some(_) => Some(self.host.cluster_time().await?),
-            None => None,
-        };
-        if head.entries_to_trim(cached, now).is_empty() {
-            if now.is_some_and(|now| head.needs_checkpoint(now)) {
-                self.write_checkpoint(topic).await?;
-            }
-            return Ok(0);
-        }
-        // The cache may be old. This read follows that of the epoch, so the epoch covers it.
-        let Some(setting) = self.settings.read_uncached(topic).await? else { return Ok(0) };
-        let surplus = head.entries_to_trim(&setting, now);
-        let (Some(first), Some(last)) = (surplus.first(), surplus.last()) else { return Ok(0) };
-        let size = surplus.iter().map(|entry| message_size(&entry.payload)).sum::<u64>();
-        let remove = build_command(&[
-            b"eval",
-            REMOVE_SCRIPT.as_bytes(),
-            b"3",
-            log_key(topic).as_bytes(),
-            byte_count_key(topic).as_bytes(),
-            EPOCH_KEY,
-            format_stream_id(first.number).as_bytes(),
-            format_stream_id(last.number + 1).as_bytes(),
-            size.to_string().as_bytes(),
-            head.settings_epoch.to_string().as_bytes(),
-        ]);
-        match execute_array(&self.data, [remove]).await? {
-            [Reply::Integer(1)] => Ok(surplus.len()),
-            // Another node has trimmed, or a setting has changed: the next round reads again.
-            _ => Ok(0),
-        }
-    }
-
-    async fn read_oldest_entries(&self, topic: &str) -> Result<OldestEntriesSnapshot, Problem> {
-        let reads = [
-            xrange_after_command(topic, 0, BATCH_MAX),
-            build_command(&[b"xlen", log_key(topic).as_bytes()]),
-            build_command(&[b"get", byte_count_key(topic).as_bytes()]),
-            build_command(&[b"get", checkpoint_key(topic).as_bytes()]),
-            build_command(&[b"get", EPOCH_KEY]),
-        ];
-        let [oldest, count, bytes, checkpoint, epoch] = execute_array(&self.data, reads).await?;
-        Ok(OldestEntriesSnapshot {
-            oldest: parse_entries(oldest)?,
-            count: parse_count(&count).unwrap_or_default(),
-            bytes: parse_count(&bytes).unwrap_or_default(),
-            checkpoint: PublishTimeCheckpoint::checkpoint_from_reply(&checkpoint),
-            settings_epoch: parse_count(&epoch).unwrap_or_default(),
-        })
-    }
-
-    /// Needs no condition: the time is taken after the number, so the checkpoint stays true however late it arrives.
-    async fn write_checkpoint(&self, topic: &str) -> Result<(), Problem> {
-        let number = read_extent(&self.data, topic).await?.last;
-        let value = format!("{number} {}", self.host.fresh_time().await?.latest_ms());
-        let write = build_command(&[b"set", checkpoint_key(topic).as_bytes(), value.as_bytes()]);
-        execute_array(&self.data, [write]).await.map(drop)
-    }
-}
-
 impl OldestEntriesSnapshot {
     /// The oldest entries that exceed `setting`. Without `now`, age does not count.
-    fn entries_to_trim(&self, setting: &TopicRetentionSetting, now: Option<ClusterTime>) -> &[TopicLogEntry] {
+    pub(crate) fn entries_to_trim(
+        &self,
+        setting: &TopicRetentionSetting,
+        now: Option<ClusterTime>,
+    ) -> &[TopicLogEntry] {
         let (mut count, mut bytes) = (self.count, self.bytes);
         let stays = self.oldest.iter().position(|entry| {
             let is_expired = |(age_ms, now): (u64, ClusterTime)| {
@@ -175,7 +37,7 @@ impl OldestEntriesSnapshot {
             let is_over = setting.bytes_max.is_some_and(|most| bytes > most)
                 || setting.count_max.is_some_and(|most| count > most)
                 || setting.age_ms_max.zip(now).is_some_and(is_expired);
-            (count, bytes) = (count.saturating_sub(1), bytes.saturating_sub(message_size(&entry.payload)));
+            (count, bytes) = (count.saturating_sub(1), bytes.saturating_sub(entry.size()));
             !is_over
         });
         &self.oldest[..stays.unwrap_or(self.oldest.len())]
@@ -191,7 +53,7 @@ impl OldestEntriesSnapshot {
     }
 
     /// Whether the oldest entry has a timestamp in the future that no checkpoint corrects.
-    fn needs_checkpoint(&self, now: ClusterTime) -> bool {
+    pub(crate) fn needs_checkpoint(&self, now: ClusterTime) -> bool {
         self.oldest.first().is_some_and(|entry| {
             let is_unbounded = entry.cluster_ms.is_none() && self.checkpoint_for(entry).is_none();
             is_unbounded && self.latest_publish_ms(entry, now) > now.latest_ms()
@@ -204,15 +66,27 @@ impl OldestEntriesSnapshot {
 }
 
 impl PublishTimeCheckpoint {
-    fn checkpoint_from_reply(reply: &Reply) -> Option<Self> {
-        let Reply::Bulk(text) = reply else { return None };
+    /// The stored form of a checkpoint for a `number` that exists. Its write needs no condition: the time is taken after the number,
+    /// so the checkpoint stays true however late it arrives.
+    pub(crate) async fn encode_now(host: &Host, number: u64) -> Result<String, Error> {
+        Ok(format!("{number} {}", host.fresh_time().await?.latest_ms()))
+    }
+
+    pub(crate) fn decode(text: &[u8]) -> Option<Self> {
         let (number, cluster_ms) = std::str::from_utf8(text).ok()?.split_once(' ')?;
         Some(Self { number: number.parse().ok()?, cluster_ms: cluster_ms.parse().ok()? })
     }
 }
 
-fn checkpoint_key(topic: &str) -> String {
-    format!("checkpoint:{{{topic}}}")
+/// The time by which a setting judges age; `None` if it does not.
+pub(crate) async fn time_for_age(
+    host: &Host,
+    setting: &TopicRetentionSetting,
+) -> Result<Option<ClusterTime>, Error> {
+    match setting.age_ms_max {
+        Some(_) => host.cluster_time().await.map(Some),
+        None => Ok(None),
+    }
 }
 
 #[cfg(test)]
@@ -297,8 +171,7 @@ mod tests {
     fn a_checkpoint_bounds_stamps_from_the_future() {
         let mut head = log_with(2 * START_MS, None);
         assert!(head.needs_checkpoint(ClusterTime::from_exact_ms(START_MS)));
-        head.checkpoint =
-            PublishTimeCheckpoint::checkpoint_from_reply(&Reply::Bulk(format!("1 {START_MS}").into()));
+        head.checkpoint = PublishTimeCheckpoint::decode(format!("1 {START_MS}").as_bytes());
         assert!(!head.needs_checkpoint(ClusterTime::from_exact_ms(START_MS)));
         assert!(!is_removed(&head, START_MS + HOUR_MS - 1, 0));
         assert!(is_removed(&head, START_MS + HOUR_MS + 1, 0));

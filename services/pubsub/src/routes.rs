@@ -1,11 +1,11 @@
 //! `/v1/pubsub`: the HTTP API for topics.
 
 use crate::ack::acknowledge;
-use crate::log::read_extent;
+use crate::address::TopicAddress;
 use crate::overview::TopicsOverview;
 use crate::request::SubscribeRequest;
 use crate::session::PubSubSession;
-use crate::setting::{TopicRetentionSetting, find_applicable_setting};
+use crate::setting::{TopicRetentionSetting, find_applicable_setting, is_pattern};
 use crate::socket;
 use crate::subscription::initial_position;
 use crate::topics::{PublishRequest, PublishResult, TopicBroker};
@@ -42,7 +42,7 @@ struct PublishQuery {
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 struct SubscriberQuery {
-    /// A topic; for event streams also a pattern, such as `orders.*`.
+    /// A topic or one partition, such as `orders/2`; for event streams also a pattern, such as `orders.*`.
     topic: String,
     /// The consumer group, whose members share the messages.
     group: Option<String>,
@@ -64,6 +64,7 @@ impl SubscriberQuery {
 }
 
 type SharedTopics = Extension<Arc<TopicBroker>>;
+type RequestCaller = Extension<Caller>;
 
 pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
     Routes::new()
@@ -92,14 +93,19 @@ pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
         .with_handler_extension(topics)
 }
 
-async fn get_overview(topics: SharedTopics) -> Result<Json<TopicsOverview>, Problem> {
+async fn get_overview(topics: SharedTopics, caller: RequestCaller) -> Result<Json<TopicsOverview>, Problem> {
     Ok(Json(TopicsOverview {
-        kept: topics.list_persistent_topics().await?,
+        kept: topics.store.summaries(&caller).await?,
         settings: topics.settings.all_settings().await?,
     }))
 }
 
-async fn get_retained_message(topics: SharedTopics, Path(topic): Path<String>) -> Result<Bytes, Problem> {
+async fn get_retained_message(
+    topics: SharedTopics,
+    Extension(caller): RequestCaller,
+    Path(topic): Path<String>,
+) -> Result<Bytes, Problem> {
+    topics.store.describe(&TopicAddress { topic: topic.clone(), partition: None, caller }, Read).await?;
     topics
         .retained_message(&topic)
         .await?
@@ -108,10 +114,11 @@ async fn get_retained_message(topics: SharedTopics, Path(topic): Path<String>) -
 
 async fn put_setting(
     topics: SharedTopics,
+    caller: RequestCaller,
     Path(topic): Path<String>,
     Json(setting): Json<TopicRetentionSetting>,
 ) -> Result<NoContent, Problem> {
-    topics.update_setting(&topic, Some(&setting)).await.map(|()| NoContent)
+    topics.update_setting(&caller, &topic, Some(&setting)).await.map(|()| NoContent)
 }
 
 async fn get_setting(
@@ -126,21 +133,31 @@ async fn get_setting(
     Err(Problem::not_found(missing))
 }
 
-async fn delete_setting(topics: SharedTopics, Path(topic): Path<String>) -> Result<NoContent, Problem> {
-    topics.update_setting(&topic, None).await.map(|()| NoContent)
+async fn delete_setting(
+    topics: SharedTopics,
+    caller: RequestCaller,
+    Path(topic): Path<String>,
+) -> Result<NoContent, Problem> {
+    topics.update_setting(&caller, &topic, None).await.map(|()| NoContent)
 }
 
-async fn ack(topics: SharedTopics, Query(query): Query<SubscriberQuery>) -> Result<(), Problem> {
+async fn ack(
+    topics: SharedTopics,
+    caller: RequestCaller,
+    Query(query): Query<SubscriberQuery>,
+) -> Result<(), Problem> {
     if query.from.is_some() || query.prefetch.is_some() {
         return Err(Problem::bad_request("an acknowledgement takes no from or prefetch: leave them out"));
     }
     let number =
         query.number.ok_or_else(|| Problem::bad_request("number is required: the message to acknowledge"))?;
-    acknowledge(&topics, &query.into_request(), number).await
+    let wanted = query.into_request();
+    acknowledge(&topics.store, &wanted.validate(&caller)?, &wanted, number).await
 }
 
 async fn publish(
     topics: SharedTopics,
+    caller: RequestCaller,
     Path(topic): Path<String>,
     Query(query): Query<PublishQuery>,
     payload: Bytes,
@@ -151,7 +168,10 @@ async fn publish(
                 "a request with wait takes no reply, stamp or keep: leave them out",
             ));
         }
-        return Ok(topics.request_reply(&topic, payload, Duration::from_millis(wait)).await?.into_response());
+        return Ok(topics
+            .request_reply(&caller, &topic, payload, Duration::from_millis(wait))
+            .await?
+            .into_response());
     }
     let stays = query.keep.is_some_and(|keep| keep != "false");
     let request = PublishRequest {
@@ -161,13 +181,13 @@ async fn publish(
         stamp: query.stamp,
         retain: stays,
     };
-    Ok(Json(topics.publish(request).await?).into_response())
+    Ok(Json(topics.publish(&caller, request).await?).into_response())
 }
 
 async fn subscribe(
     Extension(topics): SharedTopics,
     State(host): State<Host>,
-    Extension(caller): Extension<Caller>,
+    Extension(caller): RequestCaller,
     Query(query): Query<SubscriberQuery>,
     headers: HeaderMap,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
@@ -181,18 +201,24 @@ async fn subscribe(
         caller.may(Write, PermissionTarget::Service(host.name()))?;
     }
     let mut wanted = query.into_request();
-    let position = start_position(&topics, &wanted, last_event_id(&headers)?).await?;
+    let position =
+        start_position(&topics, &wanted.validate(&caller)?, &wanted, last_event_id(&headers)?).await?;
     wanted.from = position.map(|position| position.saturating_add(1)).or(wanted.from);
-    let mut talk = PubSubSession::new(topics);
+    let name = wanted.name.clone();
+    let mut talk = PubSubSession::new(topics, caller);
     talk.subscribe(wanted).await?;
-    let messages = stream::unfold(talk, async |mut talk| {
-        let shown = socket::event_to_json(talk.next_event().await);
+    let events = stream::unfold(talk, async |mut talk| {
+        let event = talk.next_event().await;
+        Some((event, talk))
+    });
+    let messages = events.map(move |event| {
+        let shown = socket::event_to_json(event);
         let event = Event::default().data(escape_json_controls(&shown));
-        let event = match shown["number"].as_u64() {
+        // The number of one partition cannot resume all of them.
+        Ok(match shown["number"].as_u64().filter(|_| shown["topic"] == name || is_pattern(&name)) {
             Some(number) => event.id(number.to_string()),
             None => event,
-        };
-        Some((Ok(event), talk))
+        })
     });
     // The first event confirms that the subscription is active. Its id lets a client resume before it has received a
     // message.
@@ -212,21 +238,24 @@ fn last_event_id(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
 }
 
 /// The number after which a stream of events starts. `None` where message numbers cannot resume it: on a live topic, for a
-/// pattern, and in a group, which has a position of its own.
+/// pattern or several partitions, and in a group, which has a position of its own.
 async fn start_position(
     topics: &TopicBroker,
+    address: &TopicAddress,
     wanted: &SubscribeRequest,
     last_event_id: Option<u64>,
 ) -> Result<Option<u64>, Problem> {
-    wanted.validate()?;
-    if wanted.group.is_some() || !topics.has_log(&wanted.name).await? {
+    let store = &topics.store;
+    store.catch_up(&address.topic).await?;
+    let Some(topic) = store.describe(address, Read).await?.filter(|_| wanted.group.is_none()) else {
         return Ok(None);
-    }
-    Ok(Some(match last_event_id {
+    };
+    Ok(match last_event_id {
         // An id beyond the log's end is from before a restore, and must not hide new messages.
-        Some(id) => id.min(read_extent(&topics.data, &wanted.name).await?.last),
-        None => initial_position(topics, wanted).await?,
-    }))
+        Some(id) => Some(id.min(store.bounds(address).await?.last)),
+        None if address.partition.is_none() && topic.log.partitions > 1 => None,
+        None => Some(initial_position(store, address, wanted).await?),
+    })
 }
 
 /// JSON in which DEL and C1 are escaped like C0: `curl` prints events on terminals.

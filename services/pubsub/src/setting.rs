@@ -15,7 +15,8 @@ const NAME_BYTES_MAX: usize = 200;
 pub(crate) const ACK_TIMEOUT_MS_DEFAULT: u64 = 30_000;
 const ACK_TIMEOUTS_MS: RangeInclusive<u64> = 1_000..=86_400_000;
 
-/// The retention of a topic, or of all topics that match a pattern. A topic without a setting is live.
+/// The retention of a topic, or of all topics that match a pattern. A topic without a setting is live, unless it was
+/// created through Kafka or `/v1/topics`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Setting")]
@@ -37,6 +38,15 @@ pub(crate) struct TopicRetentionSetting {
 impl TopicRetentionSetting {
     pub(crate) fn ack_timeout_ms(&self) -> u64 {
         self.ack_timeout_ms.unwrap_or(ACK_TIMEOUT_MS_DEFAULT)
+    }
+
+    /// The setting without what has no bearing on retention.
+    pub(crate) fn limits(&self) -> Self {
+        Self { ack_timeout_ms: None, ..self.clone() }
+    }
+
+    pub(crate) fn has_limits(&self) -> bool {
+        self.limits() != Self::default()
     }
 
     pub(crate) fn validate(&self) -> Result<(), Problem> {

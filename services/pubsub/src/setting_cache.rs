@@ -1,18 +1,14 @@
 //! The topics' settings: a cache for routing messages, and reads from the cluster for decisions that remove them.
-//!
-//! The cache answers only once it has been filled after the process's last pause. A node that resumes must not treat a topic as live
-//! that became persistent during the pause.
 
+use crate::current_mirror::CurrentMirror;
 use crate::setting::TopicRetentionSetting;
 use bytes::Bytes;
-use client::{Client, Error, Range, Record};
+use client::{Client, Error, Range, Record, Value, WritePrecondition};
 use service_bus::TopicFilter;
 use service_host::{Host, Problem};
 use service_recipes::Mirror;
 use std::collections::BTreeMap;
-use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
 /// The key prefix of the settings.
 const SETTINGS: &str = "settings/";
@@ -21,77 +17,74 @@ const SETTINGS: &str = "settings/";
 /// ignore a value with an unknown field, and would treat the topic as live.
 const ACK_SUFFIX: &str = "/ack";
 
-/// How long a request waits for the cache to be filled.
-const FILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Every change of a setting writes this key, so that a removal can be conditional on all settings at once.
+pub(crate) const EPOCH_KEY: &str = "settings-epoch";
 
 /// A mirror of the topics' settings.
 #[derive(Debug)]
 pub(crate) struct TopicSettingCache {
-    host: Host,
     client: Client,
-    mirror: Mirror<TopicRetentionSetting>,
-    /// The host's pause count when the mirror's current listing began; `None` before the first.
-    filled_at: watch::Sender<Option<u64>>,
+    mirror: CurrentMirror<TopicRetentionSetting>,
 }
 
 impl TopicSettingCache {
     pub(crate) fn new(host: &Host) -> Self {
-        let mirror = Mirror::new(|record: &Record| serde_json::from_slice(&record.value).ok());
-        Self { host: host.clone(), client: host.space(), mirror, filled_at: watch::Sender::new(None) }
+        let mirror = CurrentMirror::new(host, |record: &Record| serde_json::from_slice(&record.value).ok());
+        Self { client: host.space(), mirror }
     }
 
-    /// Keeps the cache current. The host restarts this task after a pause, which lists the settings again.
+    /// Keeps the cache current.
     pub(crate) async fn sync_mirror(&self) -> Error {
-        let (pause_count, mut changes) = (self.host.pause_count(), self.mirror.changes());
-        let mark_filled = async {
-            // The mirror's first change is its listing.
-            if changes.changed().await.is_ok() {
-                self.filled_at.send_replace(Some(pause_count));
-            }
-            std::future::pending().await
-        };
-        tokio::select! {
-            error = self.mirror.follow(&self.client, SETTINGS) => error,
-            never = mark_filled => never,
-        }
+        self.mirror.follow(&self.client, SETTINGS).await
     }
 
     /// Signals each change of a setting.
     pub(crate) fn watch_changes(&self) -> watch::Receiver<u64> {
-        self.mirror.changes()
+        self.mirror.possibly_stale().changes()
     }
 
-    /// A topic's retention setting; `None` if it is live.
+    /// The topic's own setting, or else that of the longest pattern that matches it.
     pub(crate) async fn get(&self, topic: &str) -> Result<Option<TopicRetentionSetting>, Problem> {
-        self.wait_until_filled().await?;
-        if let Some(own) = self.mirror.get(&setting_key(topic)) {
-            return Ok(Some(self.with_ack_timeout(topic, own)));
+        let mirror = self.mirror.current().await?;
+        if let Some(own) = mirror.get(&setting_key(topic)) {
+            return Ok(Some(with_ack_timeout(mirror, topic, own)));
         }
         let mut best = None;
-        self.mirror.each(SETTINGS, |key, setting| keep_longest_match(&mut best, topic, key, &setting.value));
-        Ok(best.map(|(pattern, setting)| self.with_ack_timeout(&pattern, setting)))
+        mirror.each(SETTINGS, |key, setting| keep_longest_match(&mut best, topic, key, &setting.value));
+        Ok(best.map(|(pattern, setting)| with_ack_timeout(mirror, &pattern, setting)))
     }
 
-    fn with_ack_timeout(&self, name: &str, setting: TopicRetentionSetting) -> TopicRetentionSetting {
-        TopicRetentionSetting {
-            ack_timeout_ms: self.mirror.get(&ack_timeout_key(name)).and_then(|ack| ack.ack_timeout_ms),
-            ..setting
-        }
+    /// The topic's own setting.
+    pub(crate) async fn get_own(&self, topic: &str) -> Result<Option<TopicRetentionSetting>, Problem> {
+        let mirror = self.mirror.current().await?;
+        Ok(mirror.get(&setting_key(topic)).map(|own| with_ack_timeout(mirror, topic, own)))
     }
 
     /// All settings, by topic or pattern.
     pub(crate) async fn all_settings(&self) -> Result<BTreeMap<String, TopicRetentionSetting>, Problem> {
-        self.wait_until_filled().await?;
-        let mut all = BTreeMap::new();
-        self.mirror.each(SETTINGS, |key, setting| {
+        let (mirror, mut all) = (self.mirror.current().await?, BTreeMap::new());
+        mirror.each(SETTINGS, |key, setting| {
             all.insert(String::from_utf8_lossy(&key[SETTINGS.len()..]).into_owned(), setting.value.clone());
         });
         let all = all.into_iter().filter(|(name, _)| !name.ends_with(ACK_SUFFIX));
-        Ok(all.map(|(name, setting)| (name.clone(), self.with_ack_timeout(&name, setting))).collect())
+        Ok(all.map(|(name, setting)| (name.clone(), with_ack_timeout(mirror, &name, setting))).collect())
+    }
+
+    /// Checks the `cached` limits of a topic against the cluster. If they apply, they do so for as long as the returned condition on
+    /// [`EPOCH_KEY`] holds.
+    pub(crate) async fn confirm_limits(
+        &self,
+        topic: &str,
+        cached: &TopicRetentionSetting,
+    ) -> Result<Option<WritePrecondition>, Error> {
+        // The setting is read after the epoch, so the epoch covers it.
+        let epoch = self.client.get(EPOCH_KEY).await?;
+        let is_current = self.read_uncached(topic).await? == Some(cached.limits());
+        Ok(is_current.then(|| Value::unchanged(epoch.as_ref())))
     }
 
     /// Reads a topic's retention limits from the cluster.
-    pub(crate) async fn read_uncached(&self, topic: &str) -> Result<Option<TopicRetentionSetting>, Error> {
+    async fn read_uncached(&self, topic: &str) -> Result<Option<TopicRetentionSetting>, Error> {
         let parse = |value: &[u8]| serde_json::from_slice::<TopicRetentionSetting>(value).ok();
         if let Some(own) = self.client.get(setting_key(topic)).await?.and_then(|own| parse(&own.bytes)) {
             return Ok(Some(own));
@@ -111,11 +104,11 @@ impl TopicSettingCache {
         name: &str,
         setting: Option<&TopicRetentionSetting>,
     ) -> Result<(), Error> {
-        let limits = setting.map(|setting| TopicRetentionSetting { ack_timeout_ms: None, ..setting.clone() });
+        let limits = setting.map(TopicRetentionSetting::limits);
         let ack_timeout_ms = setting.and_then(|setting| setting.ack_timeout_ms);
         let ack = ack_timeout_ms
             .map(|_| TopicRetentionSetting { ack_timeout_ms, ..TopicRetentionSetting::default() });
-        let mut transaction = self.client.transaction();
+        let mut transaction = self.client.transaction().put(EPOCH_KEY, "");
         for (key, value) in [(setting_key(name), limits), (ack_timeout_key(name), ack)] {
             transaction = match value {
                 Some(value) => {
@@ -126,18 +119,15 @@ impl TopicSettingCache {
         }
         transaction.commit().await.map(drop)
     }
+}
 
-    async fn wait_until_filled(&self) -> Result<(), Problem> {
-        let mut filled_at = self.filled_at.subscribe();
-        let is_current = |filled_at: &Option<u64>| *filled_at == Some(self.host.pause_count());
-        match timeout(FILL_TIMEOUT, filled_at.wait_for(is_current)).await {
-            Ok(_) => Ok(()),
-            Err(_) => {
-                let last = "this node cannot read the topics' settings".to_owned();
-                Err(Error::Unavailable { attempts: 1, last }.into())
-            }
-        }
-    }
+fn with_ack_timeout(
+    mirror: &Mirror<TopicRetentionSetting>,
+    name: &str,
+    setting: TopicRetentionSetting,
+) -> TopicRetentionSetting {
+    let ack_timeout_ms = mirror.get(&ack_timeout_key(name)).and_then(|ack| ack.ack_timeout_ms);
+    TopicRetentionSetting { ack_timeout_ms, ..setting }
 }
 
 fn setting_key(name: &str) -> String {

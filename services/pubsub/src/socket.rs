@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use service_bus::{close_for_shutdown, close_websocket};
-use service_host::{Host, Problem};
+use service_host::{Caller, Host, Problem};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,16 +52,17 @@ struct WebSocketRequest {
 pub(crate) async fn upgrade_websocket(
     Extension(topics): Extension<Arc<TopicBroker>>,
     State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
     upgrade: WebSocketUpgrade,
 ) -> Response {
     upgrade
         .max_message_size(COMMAND_BYTES_MAX)
-        .on_upgrade(move |socket| serve_websocket(topics, host, socket))
+        .on_upgrade(move |socket| serve_websocket(PubSubSession::new(topics, caller), host, socket))
 }
 
-async fn serve_websocket(topics: Arc<TopicBroker>, host: Host, mut socket: WebSocket) {
+async fn serve_websocket(talk: PubSubSession, host: Host, mut socket: WebSocket) {
     tokio::select! {
-        last = run_session(PubSubSession::new(topics), &mut socket) => close_websocket(socket, last).await,
+        last = run_session(talk, &mut socket) => close_websocket(socket, last).await,
         () = host.stopping() => close_for_shutdown(socket).await,
     }
 }
@@ -163,13 +164,18 @@ async fn execute_request(talk: &mut PubSubSession, request: WebSocketRequest) ->
             let (name, reply) = (topic.clone(), request.reply.unwrap_or_default());
             let publish_request =
                 PublishRequest { topic, payload, reply, stamp: request.stamp, retain: request.keep };
-            let published = talk.topics.publish(publish_request).await?;
-            Ok(json!({"ok": name, "heard": published.heard, "number": published.number}))
+            let published = talk.topics.publish(&talk.caller, publish_request).await?;
+            let mut answer = json!({"ok": name, "heard": published.heard, "number": published.number});
+            if let Some(partition) = published.partition {
+                answer["partition"] = json!(partition);
+            }
+            Ok(answer)
         }
         (None, None, None, Some(topic), None) => {
             let reply_timeout = Duration::from_millis(request.wait.unwrap_or(5_000));
-            let (name, data) =
-                payload_to_json(&talk.topics.request_reply(&topic, payload, reply_timeout).await?);
+            let (name, data) = payload_to_json(
+                &talk.topics.request_reply(&talk.caller, &topic, payload, reply_timeout).await?,
+            );
             Ok(json!({"ok": topic, name: data}))
         }
         (None, None, None, None, Some(name)) => {

@@ -1,223 +1,309 @@
 //! A subscription's task: delivers a topic's messages, also when the topic switches between live and persistent.
 
-use crate::ack::acked_position;
+use crate::address::TopicAddress;
 use crate::delivery::SubscriptionEvent;
 use crate::group::ConsumerGroupMember;
-use crate::log::{log_key, parse_entries, read_extent, xrange_after_command};
 use crate::outbox::SubscriberOutbox;
 use crate::request::SubscribeRequest;
 use crate::setting::is_pattern;
+use crate::store::{LogIdentity, TopicStore};
 use crate::topics::TopicBroker;
+use axum::http::StatusCode;
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use service_bus::{OverflowPolicy, QueueLimits, SubscriberEvent};
-use service_host::Problem;
-use std::collections::BTreeSet;
+use service_host::{Problem, Right};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::sleep;
-
-/// The most messages in one read of a log.
-const PAGE: usize = 64;
 
 /// The retry delay after the cluster did not answer.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Delivers messages until the connection ends. Signals `ready` once no later message can be missed.
-pub(crate) async fn run_subscription(
-    topics: Arc<TopicBroker>,
-    wanted: SubscribeRequest,
-    outbox: Arc<SubscriberOutbox>,
-    ready: tokio::sync::oneshot::Sender<()>,
-) {
-    let (mut ready, mut position) = (Some(ready), None);
-    let mut member = wanted.group.as_deref().map(|group| ConsumerGroupMember::new(&topics, &wanted, group));
-    loop {
-        let followed = match (topics.has_log(&wanted.name).await, &mut member) {
-            (Ok(false), _) => follow_live_topic(&topics, &wanted, &outbox, &mut ready, &mut position).await,
-            (Ok(true), None) => follow_log(&topics, &wanted, &outbox, &mut ready, &mut position).await,
-            (Ok(true), Some(member)) => {
-                follow_as_group_member(member, &wanted, &outbox, &mut ready, &position).await
-            }
-            (Err(problem), _) => Err(problem),
-        };
-        match followed {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(problem) => {
-                tracing::debug!(topic = wanted.name, %problem, "cannot read a subscribed topic; retrying");
-                sleep(RETRY_DELAY).await;
-            }
-        }
-    }
+/// What a subscription's task works with.
+pub(crate) struct Subscription {
+    pub(crate) topics: Arc<TopicBroker>,
+    pub(crate) wanted: SubscribeRequest,
+    pub(crate) address: TopicAddress,
+    pub(crate) outbox: Arc<SubscriberOutbox>,
 }
 
-type ReadySignal = Option<tokio::sync::oneshot::Sender<()>>;
+/// How far a subscription has come. It survives errors.
+struct SubscriptionProgress {
+    /// Answers the subscriber's request; `None` once the subscription has begun.
+    ready: Option<oneshot::Sender<Result<(), Problem>>>,
+    /// By partition.
+    positions: BTreeMap<u32, LogPosition>,
+}
 
-/// A subscriber's position in a topic's log: the last number that it does not need, and the later ones that it received
-/// live.
-type LogPosition = Option<(u64, BTreeSet<u64>)>;
+/// A subscriber's position in a partition.
+#[derive(Debug, Default)]
+struct LogPosition {
+    /// The last number that it does not need.
+    last: u64,
+    /// The later ones that it received live.
+    heard_live: BTreeSet<u64>,
+    /// The [`LogIdentity::id`] that these numbers belong to.
+    log_id: Option<u64>,
+}
 
-/// The number after which a new subscription starts.
+/// The number after which a new subscription starts in a partition.
 pub(crate) async fn initial_position(
-    topics: &TopicBroker,
+    store: &TopicStore,
+    address: &TopicAddress,
     wanted: &SubscribeRequest,
 ) -> Result<u64, Problem> {
-    let place = match &wanted.subscriber {
-        Some(subscriber) => acked_position(topics, &wanted.name, subscriber).await?,
+    let acked = match &wanted.subscriber {
+        Some(subscriber) => store.acked_position(address, subscriber).await?,
         None => None,
     };
-    let first = wanted.from.map(|from| from.saturating_sub(1));
-    match place.max(first) {
+    match acked.max(wanted.from.map(|from| from.saturating_sub(1))) {
         Some(last) => Ok(last),
         // Start at the end of the log.
-        None => Ok(read_extent(&topics.data, &wanted.name).await?.last),
+        None => Ok(store.bounds(address).await?.last),
     }
 }
 
-fn signal_ready(ready: &mut ReadySignal) {
-    if ready.take().is_some_and(|ready| ready.send(()).is_err()) {
-        tracing::debug!("a subscriber has gone before its subscription began");
-    }
-}
-
-/// Follows a live topic or a pattern; returns true when the topic has become persistent.
-async fn follow_live_topic(
-    topics: &Arc<TopicBroker>,
-    wanted: &SubscribeRequest,
-    outbox: &SubscriberOutbox,
-    ready: &mut ReadySignal,
-    position: &mut LogPosition,
-) -> Result<bool, Problem> {
-    let policy = if wanted.ends_when_slow { OverflowPolicy::Disconnect } else { OverflowPolicy::DropOldest };
-    let ear = topics
-        .bus
-        .listen_with_budget(QueueLimits { policy, ..QueueLimits::default() }, outbox.live_budget.clone());
-    match &wanted.group {
-        Some(group) => ear.want_with(wanted.topic_filter(), group.clone().into()).await,
-        None => ear.want(wanted.topic_filter()).await,
-    }
-    // If the topic becomes persistent, this prevents gaps and duplicates.
-    let mut known = match is_pattern(&wanted.name) {
-        true => None,
-        false => Some((read_extent(&topics.data, &wanted.name).await?.last, BTreeSet::new())),
-    };
-    // A new subscriber receives the retained message.
-    let stays = match ready.is_some() && !is_pattern(&wanted.name) {
-        true => topics.retained_message(&wanted.name).await?,
-        false => None,
-    };
-    // The connection reads messages only from a ready subscription, so signal before sending.
-    signal_ready(ready);
-    if let Some(payload) = stays {
-        let topic = Bytes::copy_from_slice(wanted.name.as_bytes());
-        if !outbox.send(SubscriptionEvent::Message { topic, payload, reply: Bytes::new(), number: 0 }).await {
-            return Ok(false);
+impl SubscriptionProgress {
+    fn answer(&mut self, result: Result<(), Problem>) {
+        if self.ready.take().is_some_and(|ready| ready.send(result).is_err()) {
+            tracing::debug!("a subscriber has gone before its subscription began");
         }
     }
-    let mut changes = topics.settings.watch_changes();
-    changes.mark_changed();
-    loop {
-        // The message stays in the bounded queue until the connection has room for it.
-        let slot = async {
-            ear.wait_readable().await;
-            outbox.sender.reserve().await
-        };
-        let slot = tokio::select! {
-            biased;
-            Ok(()) = changes.changed() => {
-                // An error means that the cache is reloading; it signals another change when it is done.
-                if topics.has_log(&wanted.name).await == Ok(true) {
-                    *position = known;
-                    return Ok(true);
+}
+
+impl Subscription {
+    /// Delivers messages until the connection ends. Answers `ready` once no later message can be missed, or with a refusal.
+    pub(crate) async fn run(self, ready: oneshot::Sender<Result<(), Problem>>) {
+        let Self { topics, wanted, address, outbox } = &self;
+        let mut progress = SubscriptionProgress { ready: Some(ready), positions: BTreeMap::new() };
+        let mut member =
+            wanted.group.as_deref().map(|group| ConsumerGroupMember::new(topics, address, wanted, group));
+        let refusal = loop {
+            match self.follow(&mut member, &mut progress).await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(problem)
+                    if [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN].contains(&problem.status) =>
+                {
+                    break problem;
                 }
-                continue;
-            }
-            slot = slot => slot,
-        };
-        let Ok(slot) = slot else { return Ok(false) };
-        let received = ear.next().await;
-        if let (Some((_, numbers)), Some(SubscriberEvent::Message(_, message))) = (&mut known, &received)
-            && message.number != 0
-        {
-            numbers.insert(message.number);
-        }
-        let event = match received {
-            Some(SubscriberEvent::Message(_, message)) => SubscriptionEvent::Message {
-                topic: message.topic.clone(),
-                payload: message.payload.clone(),
-                reply: message.reply.clone(),
-                number: message.number,
-            },
-            Some(SubscriberEvent::Lost(count)) => {
-                SubscriptionEvent::Lost { name: wanted.name.clone(), count }
-            }
-            None => {
-                SubscriptionEvent::Ended { name: wanted.name.clone(), why: "it reads too slowly".to_owned() }
+                Err(problem) => {
+                    tracing::debug!(topic = wanted.name, %problem, "cannot read a subscribed topic; retrying");
+                    sleep(RETRY_DELAY).await;
+                }
             }
         };
-        let is_over = matches!(event, SubscriptionEvent::Ended { .. });
-        slot.send(event);
-        if is_over {
-            return Ok(false);
+        if progress.ready.is_some() {
+            return progress.answer(Err(refusal));
         }
+        outbox.send(SubscriptionEvent::Ended { name: wanted.name.clone(), why: refusal.detail }).await;
     }
-}
 
-/// Follows a topic's log from the position in `heard`, which survives errors; returns true when the topic has become live.
-async fn follow_log(
-    topics: &Arc<TopicBroker>,
-    wanted: &SubscribeRequest,
-    outbox: &SubscriberOutbox,
-    ready: &mut ReadySignal,
-    position: &mut LogPosition,
-) -> Result<bool, Problem> {
-    let log = log_key(&wanted.name);
-    let mut changes = topics.data.changes(log.as_bytes());
-    let (last, position) = match position {
-        Some(position) => position,
-        None => position.insert((initial_position(topics, wanted).await?, BTreeSet::new())),
-    };
-    signal_ready(ready);
-    loop {
-        let permit = outbox.acquire_page_permit().await;
-        let page = parse_entries(topics.data.ask(xrange_after_command(&wanted.name, *last, PAGE)).await)?;
-        let is_caught_up = page.len() < PAGE;
-        for entry in page {
-            let count = entry.number.saturating_sub(*last + 1);
-            if count > 0 && !outbox.send(SubscriptionEvent::Lost { name: wanted.name.clone(), count }).await {
-                return Ok(false);
-            }
-            *last = entry.number;
-            if !position.contains(last)
-                && !outbox.send(SubscriptionEvent::from_entry(&wanted.name, entry)).await
+    /// Follows the topic as it is now; returns true when it has changed its kind, false when the subscription has ended.
+    async fn follow(
+        &self,
+        member: &mut Option<ConsumerGroupMember<'_>>,
+        progress: &mut SubscriptionProgress,
+    ) -> Result<bool, Problem> {
+        let store = &self.topics.store;
+        if progress.ready.is_some() {
+            store.catch_up(&self.address.topic).await?;
+        }
+        let Some(topic) = store.describe(&self.address, Right::Read).await? else {
+            return self.follow_live_topic(progress).await;
+        };
+        let Some(member) = member else { return self.follow_log(topic.log, progress).await };
+        // A group that was live starts where the log did: this node may have learned of the setting long after the publishers.
+        let live_until = progress.positions.get_mut(&0).map(|position| position.last_in(topic.log));
+        member.join_group(self.wanted.from.map(|from| from.saturating_sub(1)).or(live_until)).await?;
+        progress.answer(Ok(()));
+        member.deliver_messages(&self.outbox).await
+    }
+
+    /// Follows a live topic or a pattern; returns true when the topic has become persistent.
+    async fn follow_live_topic(&self, progress: &mut SubscriptionProgress) -> Result<bool, Problem> {
+        let Self { topics, wanted, address, outbox } = self;
+        let (store, is_pattern) = (&topics.store, is_pattern(&wanted.name));
+        let policy =
+            if wanted.ends_when_slow { OverflowPolicy::Disconnect } else { OverflowPolicy::DropOldest };
+        let ear = topics
+            .bus
+            .listen_with_budget(QueueLimits { policy, ..QueueLimits::default() }, outbox.live_budget.clone());
+        match &wanted.group {
+            Some(group) => ear.want_with(wanted.topic_filter(), group.clone().into()).await,
+            None => ear.want(wanted.topic_filter()).await,
+        }
+        // If the topic becomes persistent, this prevents gaps and duplicates.
+        let mut known = if is_pattern { BTreeMap::new() } else { self.positions_at_end().await? };
+        // A new subscriber receives the retained message.
+        let stays = match progress.ready.is_some() && !is_pattern {
+            true => topics.retained_message(&wanted.name).await?,
+            false => None,
+        };
+        // The connection reads messages only from a ready subscription, so signal before sending.
+        progress.answer(Ok(()));
+        if let Some(payload) = stays {
+            let topic = Bytes::copy_from_slice(wanted.name.as_bytes());
+            if !outbox
+                .send(SubscriptionEvent::Message { topic, payload, reply: Bytes::new(), number: 0 })
+                .await
             {
                 return Ok(false);
             }
         }
-        drop(permit);
-        if is_caught_up {
-            if !topics.has_log(&wanted.name).await? {
+        let is_filtered = is_pattern && address.caller.may_access_topic(Right::Read, "").is_err();
+        let (mut watch, mut may_have_changed) = (store.watch_description(&address.topic), true);
+        loop {
+            if std::mem::take(&mut may_have_changed) {
+                match store.describe(address, Right::Read).await {
+                    Ok(None) => {}
+                    // The caches are reloading, and signal another change when they are done.
+                    Err(problem) if problem.retryable => {}
+                    Ok(Some(_)) | Err(_) => {
+                        progress.positions = known;
+                        return Ok(true);
+                    }
+                }
+            }
+            // The message stays in the bounded queue until the connection has room for it.
+            let slot = async {
+                ear.wait_readable().await;
+                outbox.sender.reserve().await
+            };
+            let slot = tokio::select! {
+                biased;
+                () = watch.changed() => {
+                    may_have_changed = true;
+                    continue;
+                }
+                slot = slot => slot,
+            };
+            let Ok(slot) = slot else { return Ok(false) };
+            let name = || wanted.name.clone();
+            match ear.next().await {
+                Some(SubscriberEvent::Message(_, message)) => {
+                    if is_filtered && !store.may_receive(&address.caller, &message.topic) {
+                        continue;
+                    }
+                    if let Some(position) = known.get_mut(&0).filter(|_| message.number != 0) {
+                        position.heard_live.insert(message.number);
+                    }
+                    slot.send(SubscriptionEvent::Message {
+                        topic: message.topic.clone(),
+                        payload: message.payload.clone(),
+                        reply: message.reply.clone(),
+                        number: message.number,
+                    });
+                }
+                Some(SubscriberEvent::Lost(count)) => {
+                    slot.send(SubscriptionEvent::Lost { name: name(), count })
+                }
+                None => {
+                    slot.send(SubscriptionEvent::Ended {
+                        name: name(),
+                        why: "it reads too slowly".to_owned(),
+                    });
+                    return Ok(false);
+                }
+            }
+        }
+    }
+
+    /// The end of each partition that a live topic may have from earlier.
+    async fn positions_at_end(&self) -> Result<BTreeMap<u32, LogPosition>, Problem> {
+        let (store, mut positions) = (&self.topics.store, BTreeMap::new());
+        let log = store.log_identity(&self.address.topic).await?;
+        for index in 0..log.partitions {
+            let last = store.bounds(&self.address.with_partition(index)).await?.last;
+            positions.insert(index, LogPosition { last, log_id: log.id, ..LogPosition::default() });
+        }
+        Ok(positions)
+    }
+
+    /// Follows the partitions that the subscriber wants; returns true when the topic has become live or has other partitions.
+    async fn follow_log(
+        &self,
+        log: LogIdentity,
+        progress: &mut SubscriptionProgress,
+    ) -> Result<bool, Problem> {
+        let Self { topics, wanted, address, .. } = self;
+        let indexes = match address.partition.is_some() || wanted.subscriber.is_some() {
+            true => address.select_partition(log.partitions).map(|index| index..index + 1)?,
+            false => 0..log.partitions,
+        };
+        if progress.ready.is_some() {
+            let start = |index| async move {
+                let last = initial_position(&topics.store, &address.with_partition(index), wanted).await?;
+                Ok::<_, Problem>((index, LogPosition { last, log_id: log.id, ..LogPosition::default() }))
+            };
+            progress.positions = try_join_all(indexes.clone().map(start)).await?.into_iter().collect();
+            progress.answer(Ok(()));
+        }
+        // All messages of a later partition are new.
+        for index in indexes.clone() {
+            progress.positions.entry(index).or_default();
+        }
+        let mut followers = Vec::new();
+        for (index, position) in progress.positions.range_mut(indexes) {
+            followers.push(self.follow_partition(*index, log.partitions, position));
+        }
+        Ok(try_join_all(followers).await?.into_iter().all(|is_connected| is_connected))
+    }
+
+    /// Follows one of `count` partitions. It may be dropped at any time, so `position` moves only after each delivery.
+    async fn follow_partition(
+        &self,
+        index: u32,
+        count: u32,
+        position: &mut LogPosition,
+    ) -> Result<bool, Problem> {
+        let (store, outbox, address) = (&self.topics.store, &self.outbox, self.address.with_partition(index));
+        let name = if count > 1 { format!("{}/{index}", address.topic) } else { self.wanted.name.clone() };
+        loop {
+            let mut watch = store.watch_messages(&address);
+            let is_live = store.describe(&self.address, Right::Read).await?.is_none();
+            let log = store.log_identity(&address.topic).await?;
+            if log.partitions != count {
                 return Ok(true);
             }
-            tokio::select! {
-                () = changes.next() => {}
-                result = topics.wait_until_live(&wanted.name) => result?,
+            let permit = outbox.acquire_page_permit().await;
+            let page = store.read_after(&address, position.last_in(log)).await?;
+            if page.lost > 0
+                && !outbox.send(SubscriptionEvent::Lost { name: name.clone(), count: page.lost }).await
+            {
+                return Ok(false);
+            }
+            position.last += page.lost;
+            for entry in page.entries {
+                let number = entry.number;
+                if !position.heard_live.remove(&number)
+                    && !outbox.send(SubscriptionEvent::from_entry(&name, entry)).await
+                {
+                    return Ok(false);
+                }
+                position.last = number;
+            }
+            position.last = page.position;
+            drop(permit);
+            match (page.is_last, is_live) {
+                (true, true) => return Ok(true),
+                (true, false) => watch.changed().await,
+                (false, _) => {}
             }
         }
     }
 }
 
-/// Follows a topic's log as a member of a consumer group; returns true when the topic has become live.
-async fn follow_as_group_member(
-    member: &mut ConsumerGroupMember<'_>,
-    wanted: &SubscribeRequest,
-    outbox: &SubscriberOutbox,
-    ready: &mut ReadySignal,
-    position: &LogPosition,
-) -> Result<bool, Problem> {
-    // A group that was live starts where the log did: this node may have learned of the setting long after the publishers.
-    let live_until = position.as_ref().map(|(last, _)| *last);
-    member.join_group(wanted.from.map(|from| from.saturating_sub(1)).or(live_until)).await?;
-    signal_ready(ready);
-    member.deliver_messages(outbox).await
+impl LogPosition {
+    /// The last number that is not needed from `log`. It is 0 if the topic has been deleted since this position was in it.
+    fn last_in(&mut self, log: LogIdentity) -> u64 {
+        if self.log_id.is_some() && self.log_id != log.id {
+            *self = Self::default();
+        }
+        self.log_id = log.id;
+        self.last
+    }
 }

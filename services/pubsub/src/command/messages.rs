@@ -9,7 +9,7 @@ use std::io::{BufRead, stdin};
 /// Publish a message to a topic, or one message per line of standard input.
 #[derive(Debug, Args)]
 pub(super) struct PubArgs {
-    /// The topic, such as orders.new
+    /// The topic, such as orders.new, or one of its partitions: orders/2
     topic: String,
     /// The message [default: each line of the standard input]
     message: Option<String>,
@@ -20,7 +20,7 @@ pub(super) struct PubArgs {
 /// Print the messages of a topic, one per line.
 #[derive(Debug, Args)]
 pub(super) struct SubArgs {
-    /// The topic, or a pattern: orders.*, orders.>
+    /// The topic, one partition (orders/2), or a pattern (orders.*, orders.>)
     topic: String,
     /// Share the messages among the members of this group
     #[arg(long, value_name = "NAME")]
@@ -31,7 +31,7 @@ pub(super) struct SubArgs {
     /// On a persistent topic, resume the subscription with this name; printed messages are acknowledged
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// On a persistent topic, start at this message number
+    /// On a persistent topic, start at this message number in each partition
     #[arg(long, value_name = "NUMBER")]
     from: Option<u64>,
     /// Exit after this many messages

@@ -1,0 +1,162 @@
+//! Decides whether a topic is in a stream or in the log, and keeps a node with an old answer from acting on it.
+//!
+//! Nodes learn of format level 3 at different times, so the level does not decide. Two kinds of keys do, and neither is ever deleted:
+//! - After [`CLOSED_KEY`] is written, no stream is created. A topic that has none then belongs in the log for good.
+//! - After a topic's [`frozen_key`] is written, its stream takes no write but retention's, and no read of it counts.
+
+use super::layout::{reject_errors, stream_exists};
+use super::{IfStream, LegacyStreams};
+use bytes::Bytes;
+use client::WritePrecondition;
+use parking_lot::Mutex;
+use service_host::Problem;
+use service_redis::Reply;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+const CLOSED_KEY: &str = "streams/closed";
+
+/// The most topics whose location a node remembers.
+const LOCATIONS_MAX: usize = 65_536;
+
+/// Where a topic's messages are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TopicLocation {
+    /// Nowhere yet, and its first write creates a stream.
+    Undecided,
+    Stream,
+    /// In the log. Until this cluster time, stamps from its stream may be left.
+    Log {
+        stamps_until_ms: u64,
+    },
+}
+
+/// What a node has learned. Only [`TopicLocation::Stream`] can become wrong, and the fence then corrects it.
+#[derive(Debug, Default)]
+pub(super) struct KnownLocations {
+    is_closed: AtomicBool,
+    topics: Mutex<BTreeMap<String, TopicLocation>>,
+}
+
+/// It shares the stream's shard, so a write that is conditional on it needs no second one.
+pub(super) fn frozen_key(topic: &str) -> String {
+    format!("streams/{{{topic}}}/frozen")
+}
+
+impl KnownLocations {
+    pub(super) fn get(&self, topic: &str) -> Option<TopicLocation> {
+        self.topics.lock().get(topic).copied()
+    }
+
+    fn remember(&self, topic: &str, location: TopicLocation) -> TopicLocation {
+        let mut topics = self.topics.lock();
+        if topics.len() >= LOCATIONS_MAX {
+            topics.clear();
+        }
+        topics.insert(topic.to_owned(), location);
+        location
+    }
+}
+
+impl LegacyStreams {
+    pub(super) async fn locate(&self, topic: &str) -> Result<TopicLocation, Problem> {
+        if let Some(known) = self.known.get(topic) {
+            return Ok(known);
+        }
+        // In this order, a stream that is absent stays so.
+        let is_closed = self.close_if_supported().await?;
+        match (stream_exists(&self.data, topic).await?, is_closed) {
+            (true, _) => Ok(self.known.remember(topic, TopicLocation::Stream)),
+            (false, true) => self.remember_log(topic).await,
+            (false, false) => Ok(TopicLocation::Undecided),
+        }
+    }
+
+    /// Whether the topic has a stream, which may be frozen. It writes nothing.
+    pub(super) async fn has_stream(&self, topic: &str) -> Result<bool, Problem> {
+        match self.known.get(topic) {
+            Some(known) => Ok(known == TopicLocation::Stream),
+            None => stream_exists(&self.data, topic).await,
+        }
+    }
+
+    /// Ends the creation of streams if the cluster can hold logs; returns whether it is known to have ended.
+    pub(super) async fn close_if_supported(&self) -> Result<bool, Problem> {
+        if !self.known.is_closed.load(Ordering::Relaxed) && self.logs.is_supported() {
+            self.client.put(CLOSED_KEY, "").await?;
+            self.known.is_closed.store(true, Ordering::Relaxed);
+        }
+        Ok(self.known.is_closed.load(Ordering::Relaxed))
+    }
+
+    /// Runs `read` if the topic has a stream, and discards its result if the stream was frozen by its end.
+    pub(super) async fn read_stream<T>(
+        &self,
+        topic: &str,
+        read: impl Future<Output = Result<T, Problem>>,
+    ) -> IfStream<T> {
+        if self.locate(topic).await? != TopicLocation::Stream {
+            return Ok(None);
+        }
+        let result = read.await;
+        if self.leave_if_frozen(topic).await? { Ok(None) } else { result.map(Some) }
+    }
+
+    /// Executes commands atomically if the topic has a stream, and fails if one of them does.
+    pub(super) async fn write(&self, topic: &str, commands: Vec<Vec<Bytes>>) -> IfStream<Vec<Reply>> {
+        if self.locate(topic).await? != TopicLocation::Stream {
+            return Ok(None);
+        }
+        self.write_or_create(topic, commands, None).await?.map(reject_errors).transpose()
+    }
+
+    /// Executes commands that may create the topic's stream. There are no replies if the Redis key `unless` exists.
+    pub(super) async fn write_or_create(
+        &self,
+        topic: &str,
+        commands: Vec<Vec<Bytes>>,
+        unless: Option<&str>,
+    ) -> IfStream<Vec<Reply>> {
+        loop {
+            let location = self.locate(topic).await?;
+            let fence = match location {
+                // No stream is frozen before this key exists.
+                TopicLocation::Undecided => CLOSED_KEY.to_owned(),
+                TopicLocation::Stream => frozen_key(topic),
+                TopicLocation::Log { .. } => return Ok(None),
+            };
+            let absent = (fence.as_bytes(), WritePrecondition::Absent);
+            let replies = self.data.execute_fenced(commands.clone(), unless.map(str::as_bytes), absent).await;
+            if replies.is_some() {
+                return Ok(replies);
+            }
+            if location == TopicLocation::Stream {
+                return Ok((!self.leave_if_frozen(topic).await?).then(Vec::new));
+            }
+            if self.client.get(CLOSED_KEY).await?.is_none() {
+                return Ok(Some(Vec::new()));
+            }
+            self.known.is_closed.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// If the stream is frozen, returns true once the topic is in the log. The request completes the migration itself, because the node
+    /// that began it may be dead.
+    async fn leave_if_frozen(&self, topic: &str) -> Result<bool, Problem> {
+        if self.client.get(frozen_key(topic)).await?.is_none() {
+            return Ok(false);
+        }
+        self.known.is_closed.store(true, Ordering::Relaxed);
+        let _turn = self.migration_turn.lock().await;
+        if !matches!(self.known.get(topic), Some(TopicLocation::Log { .. })) {
+            self.complete_migration(topic).await?;
+            self.remember_log(topic).await?;
+        }
+        Ok(true)
+    }
+
+    async fn remember_log(&self, topic: &str) -> Result<TopicLocation, Problem> {
+        let stamps_until_ms = self.stamps_until_ms(topic).await?;
+        Ok(self.known.remember(topic, TopicLocation::Log { stamps_until_ms }))
+    }
+}

@@ -1,0 +1,382 @@
+//! Persistent topics in the partitioned log. A message is a record, and its number is the record's offset plus one.
+//!
+//! A topic that pub/sub has created is its *own*: the settings decide whether it is persistent and what it retains, and the service's
+//! permission is enough to use it. Any other topic is always persistent, and a caller needs the permission for that topic.
+
+mod group;
+mod keys;
+mod retention;
+
+pub(crate) use group::encode_pending;
+pub(crate) use keys::{GroupKeys, position_key};
+
+use crate::address::TopicAddress;
+use crate::catalog::TopicCatalog;
+use crate::message::{
+    MessagePage, STAMP_WINDOW, StoredMessage, TopicLogBounds, TopicLogEntry, parse_integer,
+};
+use crate::overview::TopicSummary;
+use crate::setting::TopicRetentionSetting;
+use crate::setting_cache::TopicSettingCache;
+use crate::signals::TopicSignals;
+use bytes::Bytes;
+use client::{Client, Value};
+use service_host::{Caller, Host, Problem, Right};
+use service_partitions::{
+    AppendWatch, Error, Log, Partition, PartitionBounds, Record, RecordBatch, Topic, TopicConfig,
+};
+use service_recipes::stable_hash;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+/// The [`Topic::owner`] of pub/sub's own topics.
+const OWNER: &str = "pubsub";
+
+/// The log's settings for them: it removes nothing by itself, and takes the largest message of any interface.
+const OWN_CONFIG: [(&str, &str); 2] = [("retention.ms", "-1"), ("max.message.bytes", "16777216")];
+
+/// The record headers for a message's reply topic, and for the cluster time of its publication in ms.
+const REPLY_HEADER: &str = "reply";
+const TIME_HEADER: &str = "flotilla-time";
+
+/// The longest stamp, in bytes. It becomes part of a key, and one that is too long would fail the appends that share its commit.
+const STAMP_BYTES_MAX: usize = 3_400;
+
+/// The most bytes in one read, unless it has only one message.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+
+/// How often a node looks at its format level until that supports the log.
+const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How long a request waits for the catalog to show what the cluster has.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A node's access to the log and to its subscribers' state. [`TopicStore`](crate::store::TopicStore) documents the operations.
+#[derive(Debug)]
+pub(crate) struct LogStore {
+    pub(crate) log: Log,
+    pub(crate) catalog: TopicCatalog,
+    pub(crate) group_signals: TopicSignals,
+    host: Host,
+    client: Client,
+    settings: Arc<TopicSettingCache>,
+    /// Members that have lost a race for their group's cursor take turns, by a hash of the group.
+    fetch_turns: [Mutex<()>; 32],
+}
+
+pub(crate) fn is_own(topic: &Topic) -> bool {
+    topic.owner.as_deref() == Some(OWNER)
+}
+
+/// Checks the permission for a topic, in addition to that for the service.
+pub(crate) fn authorize(caller: &Caller, right: Right, topic: &Topic) -> Result<(), Problem> {
+    if is_own(topic) { Ok(()) } else { Ok(caller.may_access_topic(right, &topic.name)?) }
+}
+
+pub(crate) fn log_problem(error: Error) -> Problem {
+    match error {
+        // The next attempt finds out what has become of the topic.
+        Error::UnknownTopic(_) | Error::OffsetOutOfRange { .. } => {
+            client::Error::Unavailable { attempts: 1, last: error.to_string() }.into()
+        }
+        error => proto::Error::from(error).into(),
+    }
+}
+
+pub(crate) fn encode_batch(entries: &[TopicLogEntry]) -> RecordBatch {
+    let record = |entry: &TopicLogEntry| {
+        let reply = (!entry.reply.is_empty()).then(|| (REPLY_HEADER.to_owned(), Some(entry.reply.clone())));
+        let time = entry.cluster_ms.map(|ms| (TIME_HEADER.to_owned(), Some(ms.to_string().into())));
+        Record {
+            key: None,
+            value: Some(entry.payload.clone()),
+            headers: reply.into_iter().chain(time).collect(),
+            timestamp_ms: i64::try_from(entry.wall_ms).unwrap_or(i64::MAX),
+        }
+    };
+    RecordBatch::encode(&entries.iter().map(record).collect::<Vec<_>>())
+}
+
+fn decode_record((offset, record): (u64, Record)) -> TopicLogEntry {
+    let header =
+        |wanted: &str| -> Option<Bytes> { record.headers.iter().find(|(name, _)| name == wanted)?.1.clone() };
+    TopicLogEntry {
+        number: offset + 1,
+        reply: header(REPLY_HEADER).unwrap_or_default(),
+        cluster_ms: header(TIME_HEADER).and_then(|text| parse_integer(&text)),
+        wall_ms: u64::try_from(record.timestamp_ms).unwrap_or(0),
+        payload: record.value.unwrap_or_default(),
+    }
+}
+
+/// The records of open transactions are no messages yet.
+fn message_bounds(bounds: PartitionBounds) -> TopicLogBounds {
+    TopicLogBounds { removed: bounds.start_offset, last: bounds.stable_offset }
+}
+
+impl LogStore {
+    pub(crate) fn new(host: &Host, settings: Arc<TopicSettingCache>) -> Self {
+        Self {
+            log: Log::of(host),
+            catalog: TopicCatalog::new(host),
+            group_signals: TopicSignals::default(),
+            host: host.clone(),
+            client: host.space(),
+            settings,
+            fetch_turns: Default::default(),
+        }
+    }
+
+    pub(crate) fn is_supported(&self) -> bool {
+        self.log.check_supported().is_ok()
+    }
+
+    pub(crate) async fn wait_until_supported(&self) {
+        while !self.is_supported() {
+            sleep(LEVEL_POLL_INTERVAL).await;
+        }
+    }
+
+    /// The setting that applies to a topic with this log, if any; `None` if the topic is live. A pattern's limits must not remove the
+    /// records of others.
+    pub(crate) async fn setting_of(
+        &self,
+        name: &str,
+        log: Option<&Topic>,
+    ) -> Result<Option<TopicRetentionSetting>, Problem> {
+        match log.is_none_or(is_own) {
+            true => self.settings.get(name).await,
+            false => Ok(Some(self.settings.get_own(name).await?.unwrap_or_default())),
+        }
+    }
+
+    /// Waits briefly until the catalog has a topic that has just been created.
+    pub(crate) async fn catch_up(&self, name: &str) -> Result<(), Problem> {
+        let mut signal = self.catalog.subscribe(name);
+        let is_missing = self.catalog.get(name).await?.is_none() && self.find_topic(name).await?.is_some();
+        if is_missing && timeout(CATCH_UP_TIMEOUT, signal.changed()).await.is_err() {
+            let last = format!("this node does not know the topic yet: {name}");
+            return Err(client::Error::Unavailable { attempts: 1, last }.into());
+        }
+        Ok(())
+    }
+
+    /// Only the cluster can tell that a topic is absent.
+    async fn find_topic(&self, name: &str) -> Result<Option<Arc<Topic>>, Problem> {
+        if let Some(topic) = self.catalog.get(name).await? {
+            return Ok(Some(topic));
+        }
+        match self.log.fresh_topic(name).await {
+            Err(Error::UnknownTopic(_)) => Ok(None),
+            found => found.map(Some).map_err(log_problem),
+        }
+    }
+
+    /// The partition for a subscriber; `None` if the topic has no log yet.
+    async fn find_partition(&self, address: &TopicAddress) -> Result<Option<Partition>, Problem> {
+        let Some(topic) = self.find_topic(&address.topic).await? else { return Ok(None) };
+        authorize(&address.caller, Right::Read, &topic)?;
+        Ok(Some(Partition { index: address.select_partition(topic.partitions)?, topic }))
+    }
+
+    /// The partition of an own topic, which is created but not revealed if it is missing.
+    pub(crate) async fn reserve(&self, name: &str) -> Result<Partition, Error> {
+        let config = OWN_CONFIG
+            .iter()
+            .try_fold(TopicConfig::default(), |config, (name, value)| config.with(name, value));
+        Partition::new(self.log.reserve_topic(name, config.map_err(Error::InvalidConfig)?, OWNER).await?, 0)
+    }
+
+    pub(crate) async fn find_or_create(
+        &self,
+        address: &TopicAddress,
+        right: Right,
+    ) -> Result<Arc<Topic>, Problem> {
+        loop {
+            if let Some(topic) = self.find_topic(&address.topic).await? {
+                return authorize(&address.caller, right, &topic).map(|()| topic);
+            }
+            match self.reserve(&address.topic).await {
+                Ok(_) => self.log.reveal_topic(&address.topic).await.map_err(log_problem)?,
+                Err(Error::TopicExists(_)) => sleep(LEVEL_POLL_INTERVAL).await,
+                Err(error) => return Err(log_problem(error)),
+            }
+        }
+    }
+
+    pub(crate) async fn append(
+        &self,
+        address: &TopicAddress,
+        entry: TopicLogEntry,
+        stamp: Option<&str>,
+    ) -> Result<StoredMessage, Problem> {
+        if stamp.is_some_and(|stamp| stamp.len() > STAMP_BYTES_MAX) {
+            return Err(Problem::bad_request(format!("a stamp has at most {STAMP_BYTES_MAX} bytes")));
+        }
+        let topic = self.find_or_create(address, Right::Write).await?;
+        if topic.config.compacts() {
+            let why = format!(
+                "a compacted topic takes only records with a key, and a message has none: {}",
+                topic.name
+            );
+            return Err(Problem::bad_request(why));
+        }
+        let has_several = topic.partitions > 1;
+        let index = if has_several && address.partition.is_none() {
+            // A retry must reach the partition that knows its stamp.
+            let hash = stamp.map_or_else(rand::random, |stamp| stable_hash(stamp.as_bytes(), 0));
+            (hash % u64::from(topic.partitions)) as u32
+        } else {
+            address.select_partition(topic.partitions)?
+        };
+        let (partition, batch) = (Partition { topic, index }, encode_batch(&[entry]));
+        let batch = match partition.topic.config.uses_log_append_time() {
+            true => batch.with_log_append_time(batch.max_timestamp_ms()),
+            false => batch,
+        };
+        let appended = match stamp {
+            Some(stamp) => self.log.append_once(&partition, batch, stamp, STAMP_WINDOW),
+            None => self.log.append(&partition, batch),
+        };
+        let appended = appended.await.map_err(log_problem)?;
+        let (number, is_duplicate) = (appended.base_offset + 1, appended.is_duplicate);
+        Ok(StoredMessage { number, partition: has_several.then_some(index), is_duplicate })
+    }
+
+    pub(crate) async fn bounds(&self, address: &TopicAddress) -> Result<TopicLogBounds, Problem> {
+        match self.find_partition(address).await? {
+            Some(partition) => self.partition_bounds(&partition).await,
+            None => Ok(TopicLogBounds::default()),
+        }
+    }
+
+    async fn partition_bounds(&self, partition: &Partition) -> Result<TopicLogBounds, Problem> {
+        self.log.bounds(partition).await.map(message_bounds).map_err(log_problem)
+    }
+
+    pub(crate) async fn read_after(
+        &self,
+        address: &TopicAddress,
+        position: u64,
+        count_max: usize,
+    ) -> Result<MessagePage, Problem> {
+        match self.find_partition(address).await? {
+            Some(partition) => self.read_page(&partition, position, count_max).await,
+            None => Ok(MessagePage { position, is_last: true, ..MessagePage::default() }),
+        }
+    }
+
+    /// A position is the number of the last message that is not needed, and so the offset of the first that is.
+    async fn read_page(
+        &self,
+        partition: &Partition,
+        position: u64,
+        count_max: usize,
+    ) -> Result<MessagePage, Problem> {
+        let mut offset = position;
+        loop {
+            let (entries, next_offset, end_offset) =
+                match self.log.read(partition, offset, count_max, PAGE_BYTES_MAX).await {
+                    Ok(page) => {
+                        let entries = page.records.into_iter().map(decode_record).collect();
+                        (entries, page.next_offset, page.bounds.stable_offset)
+                    }
+                    Err(Error::OffsetOutOfRange { start_offset, .. }) if offset < start_offset => {
+                        offset = start_offset;
+                        continue;
+                    }
+                    Err(Error::OffsetOutOfRange { end_offset, .. }) if offset > end_offset => {
+                        (Vec::new(), offset, end_offset)
+                    }
+                    Err(error) => return Err(log_problem(error)),
+                };
+            let is_last = next_offset >= end_offset;
+            return Ok(MessagePage { lost: offset - position, entries, position: next_offset, is_last });
+        }
+    }
+
+    /// Watches the addressed partition, if the catalog has it.
+    pub(crate) fn watch_appends(&self, address: &TopicAddress) -> Option<AppendWatch> {
+        let topic = self.catalog.get_possibly_stale(&address.topic)?;
+        Some(self.log.watch(&[Partition::new(topic, address.partition.unwrap_or(0)).ok()?]))
+    }
+
+    pub(crate) async fn acked_position(
+        &self,
+        address: &TopicAddress,
+        subscriber: &str,
+    ) -> Result<Option<u64>, Problem> {
+        let Some(partition) = self.find_partition(address).await? else { return Ok(None) };
+        let stored = self.client.get(position_key(&partition, subscriber)).await?;
+        Ok(stored.and_then(|stored| parse_integer(&stored.bytes)))
+    }
+
+    pub(crate) async fn advance_position(
+        &self,
+        address: &TopicAddress,
+        subscriber: &str,
+        number: u64,
+    ) -> Result<(), Problem> {
+        let Some(partition) = self.find_partition(address).await? else { return Ok(()) };
+        let key = position_key(&partition, subscriber);
+        loop {
+            let (bounds, stored) = tokio::join!(self.partition_bounds(&partition), self.client.get(&key));
+            let (number, stored) = (number.min(bounds?.last), stored?);
+            if stored.as_ref().and_then(|stored| parse_integer(&stored.bytes)) >= Some(number) {
+                return Ok(());
+            }
+            // A conflict means that the position has risen, so this ends.
+            match self.client.put_if(&key, number.to_string(), Value::unchanged(stored.as_ref())).await {
+                Err(client::Error::VersionMismatch { .. }) => {}
+                written => return Ok(written.map(drop)?),
+            }
+        }
+    }
+
+    /// The topics that the caller may read, apart from own ones that have never had a message.
+    pub(crate) async fn summaries(&self, caller: &Caller) -> Result<Vec<TopicSummary>, Problem> {
+        let mut topics = self.log.list_topics().await.map_err(log_problem)?;
+        topics.retain(|topic| authorize(caller, Right::Read, topic).is_ok());
+        let partitions: Vec<_> = topics.iter().flat_map(Topic::all_partitions).collect();
+        let mut bounds = self.log.bounds_of(&partitions).await.into_iter();
+        let mut all = Vec::new();
+        for topic in topics {
+            let own: Vec<_> = bounds.by_ref().take(topic.partitions as usize).collect();
+            let own: Vec<PartitionBounds> = match own.into_iter().collect() {
+                Err(Error::UnknownTopic(_)) => continue,
+                own => own.map_err(log_problem)?,
+            };
+            if is_own(&topic) && own.iter().all(|bounds| bounds.end_offset == 0) {
+                continue;
+            }
+            all.push(TopicSummary {
+                messages: own.iter().map(|bounds| bounds.stable_offset - bounds.start_offset).sum(),
+                bytes: Some(self.topic_bytes(&topic, &own).await?),
+                partitions: (!is_own(&topic)).then_some(topic.partitions),
+                topic: topic.name.clone(),
+            });
+        }
+        Ok(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A message keeps its reply topic and its times in a record, and a producer's bare record is a message too.
+    #[test]
+    fn messages_are_records() {
+        let (payload, reply) = (Bytes::from("p"), Bytes::from("r"));
+        let entries = [
+            TopicLogEntry { number: 1, payload, reply, wall_ms: 7, cluster_ms: Some(9) },
+            TopicLogEntry { number: 2, wall_ms: 5, ..TopicLogEntry::default() },
+        ];
+        let records = encode_batch(&entries).records().unwrap();
+        assert_eq!(records.into_iter().map(decode_record).collect::<Vec<_>>(), entries);
+        let bare = decode_record((4, Record { timestamp_ms: -1, ..Record::default() }));
+        assert_eq!(bare, TopicLogEntry { number: 5, ..TopicLogEntry::default() });
+    }
+}
