@@ -88,10 +88,10 @@ struct RunJobArgs {
     /// A built-in function: wordcount, grep PATTERN, sort, or index
     #[arg(value_name = "FUNCTION", num_args = 0..=2)]
     function: Vec<String>,
-    /// Files, folders or patterns; files://BUCKET/KEY for the cluster's files, space:NAME/PREFIX for keys, job:ID for an earlier job's output
+    /// Files, folders or patterns; files://BUCKET/KEY for the cluster's files, space:NAME/PREFIX for keys, topic://NAME for a topic, job:ID for an earlier job's output
     #[arg(long, short, required = true, num_args = 1.., value_name = "PATH")]
     input: Vec<String>,
-    /// Output folder, local or files://BUCKET/FOLDER; must be new or empty
+    /// Output folder, local or files://BUCKET/FOLDER; must be new or empty. topic://NAME appends to a topic
     #[arg(long, short, value_name = "FOLDER")]
     output: PathBuf,
     /// wordcount: convert words to lower case

@@ -332,6 +332,7 @@ mod tests {
                     since_ms,
                     cluster_ms,
                     pinned_inputs: [].into(),
+                    output_topic_id: None,
                     is_whole: true,
                     end,
                 },

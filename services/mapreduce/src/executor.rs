@@ -5,6 +5,8 @@ mod finish;
 mod map;
 mod plan;
 mod reduce;
+mod topic_input;
+mod topic_output;
 
 use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
@@ -205,11 +207,11 @@ impl MapReduceAttempt {
         .await
     }
 
-    /// Where this attempt writes its output file. Output for the cluster's files is uploaded from the attempt's folder.
+    /// Where this attempt writes its output file. Output for the cluster's files or a topic is uploaded from the attempt's folder.
     fn output_path(&self, name: &str) -> PathBuf {
-        match self.record.job.output_url() {
-            Some(_) => self.context.folder().join(format!("output-{name}")),
-            None => self.record.staging_folder().join(name),
+        match self.record.job.has_local_output() {
+            true => self.record.staging_folder().join(name),
+            false => self.context.folder().join(format!("output-{name}")),
         }
     }
 

@@ -2,8 +2,10 @@
 
 mod pattern;
 mod sample;
+mod topic;
 
 pub(crate) use sample::sample_lines;
+pub(crate) use topic::{OffsetRangeSplit, split_offset_ranges};
 
 use crate::engine::cancel::CancelToken;
 use crate::engine::error::Error;
@@ -26,7 +28,7 @@ const FILES_MAX: usize = 200_000;
 /// The maximum folder depth, because links may form cycles.
 const DEPTH_MAX: usize = 64;
 
-/// The maximum number of map tasks for files. Larger inputs get larger splits.
+/// The maximum number of map tasks for files, and for topics. Larger inputs get larger splits.
 const TASKS_MAX: u64 = 4_000;
 
 /// The approximate size limit of a task's serialised input.
@@ -39,6 +41,8 @@ pub(crate) struct MapTaskInput {
     pub(crate) parts: Vec<InputSplit>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) keys: Option<KeyRangeSplit>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) records: Option<OffsetRangeSplit>,
 }
 
 /// A contiguous key range of a space.

@@ -4,7 +4,7 @@ use crate::json_bytes::path;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_recipes::FileUrl;
-use service_work::UploadedFile;
+use service_work::{TopicUrl, UploadedFile};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -28,9 +28,10 @@ pub struct Job {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reducers: Option<u32>,
     /// Files, folders and patterns such as `logs/*`; `files://BUCKET/KEY` for the cluster's files; `space:NAME/PREFIX` for
-    /// keys; `job:ID` for an earlier job's output.
+    /// keys; `topic://NAME` for a topic's records; `job:ID` for an earlier job's output.
     pub input: Vec<String>,
     /// The output folder, which must be new or empty: `files://BUCKET/FOLDER`, or a path that all workers can access.
+    /// With `topic://NAME`, each line of output is appended to that topic.
     #[serde(with = "path")]
     #[schemars(with = "String")]
     pub output: PathBuf,
@@ -130,8 +131,18 @@ impl Job {
         Some(FileUrl::parse(self.output.to_str()?).ok()??.to_folder())
     }
 
-    /// The output folder's absolute path, or its URL.
+    /// The topic that gets the output, if it is no folder.
+    pub fn output_topic(&self) -> Option<TopicUrl> {
+        TopicUrl::parse(self.output.to_str()?).ok()?
+    }
+
+    /// Whether the output is a folder on the workers' machines.
+    pub(crate) fn has_local_output(&self) -> bool {
+        self.output_url().is_none() && self.output_topic().is_none()
+    }
+
+    /// The output folder's absolute path, or the output's URL.
     pub(crate) fn output_folder(&self) -> PathBuf {
-        if self.output_url().is_some() { self.output.clone() } else { self.folder.join(&self.output) }
+        if self.has_local_output() { self.folder.join(&self.output) } else { self.output.clone() }
     }
 }

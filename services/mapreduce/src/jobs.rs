@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use service_host::Caller;
 use service_recipes::{FileUrl, bad_request};
-use service_work::{AttemptOutput, FileClient, LogLine, TaskInfo, TaskState as Task, WorkClient};
+use service_work::{AttemptOutput, FileClient, LogLine, TaskInfo, TaskState as Task, TopicUrl, WorkClient};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -26,6 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A client for a cluster's MapReduce jobs. Clones are cheap and equivalent.
 #[derive(Clone, Debug)]
 pub struct MapReduceClient {
+    client: Client,
     store: JobStore,
     orders: WorkClient,
     files: FileClient,
@@ -74,6 +75,7 @@ impl MapReduceClient {
     /// A client for the cluster's jobs, regardless of the space of `client`.
     pub fn new(client: &Client) -> Self {
         Self {
+            client: client.clone(),
             store: JobStore::new(client),
             orders: WorkClient::new(client),
             files: FileClient::new(client),
@@ -81,13 +83,14 @@ impl MapReduceClient {
         }
     }
 
-    /// Rejects jobs with files that `submitter` may not access. For routes, whose client has the node's token.
+    /// Rejects jobs with files or topics that `submitter` may not access. For routes, whose client has the node's token.
     #[must_use]
     pub fn on_behalf_of(self, submitter: Caller) -> Self {
         Self { submitter, ..self }
     }
 
-    /// Checks the permissions for a job's `files://` input and output, for a job that somebody else will submit later.
+    /// Checks the permissions for a job's `files://` and `topic://` input and output, for a job that somebody else will submit
+    /// later.
     ///
     /// # Errors
     /// [`Error::Rejected`], which names the missing right.
@@ -96,7 +99,12 @@ impl MapReduceClient {
     }
 
     fn file_resolver(&self) -> JobFileResolver<'_> {
-        JobFileResolver { store: &self.store, files: &self.files, submitter: &self.submitter }
+        JobFileResolver {
+            client: &self.client,
+            store: &self.store,
+            files: &self.files,
+            submitter: &self.submitter,
+        }
     }
 
     /// Submits a job and waits, without a timeout, until it ends. Submitting the same `id` twice creates one job; without an
@@ -124,7 +132,9 @@ impl MapReduceClient {
             return Ok(id.to_owned());
         }
         let pinned = self.file_resolver().pin_input(job).await?;
+        let pinned_topics = self.file_resolver().pin_topics(job).await?;
         self.file_resolver().check_output(job).await?;
+        let output_topic_id = self.file_resolver().pin_output_topic(job).await?;
         let id = match id {
             Some(id) => id.to_owned(),
             None => self.store.next_job_number().await?.to_string(),
@@ -132,18 +142,22 @@ impl MapReduceClient {
         let secret = format!("{:032x}", rand::random::<u128>());
         let time = self.store.cluster_time().await?;
         let (since_ms, cluster_ms) = (time.agreed_unix_ms(), Some(time.latest_ms()));
-        let pinned_inputs = pinned.keys().copied().collect();
+        let pinned_inputs = pinned.keys().chain(pinned_topics.keys()).copied().collect();
         let record = JobRecord {
             job: job.clone(),
             secret,
             since_ms,
             cluster_ms,
             pinned_inputs,
+            output_topic_id,
             is_whole: false,
             end: None,
         };
         for (input, files) in &pinned {
             self.store.save_pinned_input(&id, &record, *input, files).await?;
+        }
+        for (input, ranges) in &pinned_topics {
+            self.store.save_pinned_input(&id, &record, *input, ranges).await?;
         }
         self.store.create_job(&id, &record).await?;
         Ok(id)
@@ -247,7 +261,7 @@ impl MapReduceClient {
     }
 
     /// Resubmits a job and returns the new id. If the job has output, the new job writes to a sibling folder whose name ends
-    /// with the new id.
+    /// with the new id, or appends to the same topic.
     ///
     /// # Errors
     /// [`Error::NotFound`] if there is no such job; otherwise as [`hand_in`](Self::hand_in).
@@ -256,7 +270,7 @@ impl MapReduceClient {
         let record = self.store.get_job(id).await?.ok_or(Error::NotFound)?;
         let next = self.store.next_job_number().await?.to_string();
         let mut job = record.job.clone();
-        if record.state() == JobState::Done {
+        if record.state() == JobState::Done && job.output_topic().is_none() {
             job.output = sibling_output_folder(&job.output, id, &next);
         }
         self.hand_in(Some(&next), &job).await
@@ -338,8 +352,9 @@ impl Job {
         const REDUCERS_MAX: u32 = 1_000;
         for path in self.input.iter().map(String::as_str).chain(self.output.to_str()) {
             FileUrl::parse(path).map_err(bad_request)?;
+            TopicUrl::parse(path).map_err(bad_request)?;
         }
-        let is_absolute = self.output_url().is_some() || self.output_folder().is_absolute();
+        let is_absolute = !self.has_local_output() || self.output_folder().is_absolute();
         let problem = if self.input.is_empty() {
             "a job needs input".to_owned()
         } else if self.output.as_os_str().is_empty() || !is_absolute {
@@ -445,6 +460,7 @@ mod tests {
             Job { input: Vec::new(), ..good.clone() },
             Job { output: "out".into(), ..good.clone() },
             Job { output: "files:///out".into(), ..good.clone() },
+            Job { output: "topic://".into(), ..good.clone() },
             Job { reducers: Some(0), ..good.clone() },
             Job { split_bytes: 0, ..good.clone() },
             Job { reduce: None, combine: Some("cat".into()), ..good.clone() },

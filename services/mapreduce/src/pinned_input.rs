@@ -1,21 +1,23 @@
-//! Resolves a job's `files://` input at submission. The job then reads exactly these versions of these files, however long it
-//! waits for a worker, and only files that its submitter may read.
+//! Resolves a job's `files://` and `topic://` input at submission. The job then reads exactly these versions of these files and
+//! these offsets, however long it waits for a worker, and only what its submitter may read.
 
+use crate::input::OffsetRangeSplit;
 use crate::job::Job;
 use crate::record::{JobState, PinnedFile};
 use crate::store::JobStore;
-use client::Error;
+use client::{Client, Error};
 use service_host::{Caller, Right};
 use service_recipes::{FileUrl, bad_request};
-use service_work::{FileClient, check_file_access};
+use service_work::{FileClient, TopicUrl, check_file_access};
 use std::collections::BTreeMap;
 
 /// The most files of the cluster that a job reads.
 const FILES_MAX: usize = 200_000;
 
-/// Checks a job's use of the cluster's files. Requests carry the token of `files`; on a node that is the node's own, so
+/// Checks a job's use of the cluster's files and topics. Requests carry the token of `client`; on a node that is the node's own, so
 /// `submitter` is checked too.
 pub(crate) struct JobFileResolver<'a> {
+    pub(crate) client: &'a Client,
     pub(crate) store: &'a JobStore,
     pub(crate) files: &'a FileClient,
     pub(crate) submitter: &'a Caller,
@@ -29,7 +31,29 @@ impl JobFileResolver<'_> {
                 self.files.check_readable(&url).await?;
             }
         }
+        self.pin_topics(job).await?;
+        self.pin_output_topic(job).await?;
         self.check_output(job).await
+    }
+
+    /// The offsets of each input that is a topic, by the input's index.
+    pub(crate) async fn pin_topics(
+        &self,
+        job: &Job,
+    ) -> Result<BTreeMap<usize, Vec<OffsetRangeSplit>>, Error> {
+        let mut pinned = BTreeMap::new();
+        for (index, wanted) in job.input.iter().enumerate() {
+            let Some(url) = TopicUrl::parse(wanted).map_err(bad_request)? else { continue };
+            let topic = url.describe_for(self.client, self.submitter, Right::Read).await?;
+            pinned.insert(index, OffsetRangeSplit::of_topic(wanted, &topic));
+        }
+        Ok(pinned)
+    }
+
+    /// The id of the topic that gets the output, if one does.
+    pub(crate) async fn pin_output_topic(&self, job: &Job) -> Result<Option<u64>, Error> {
+        let Some(url) = job.output_topic() else { return Ok(None) };
+        Ok(Some(url.describe_for(self.client, self.submitter, Right::Write).await?.id))
     }
 
     /// The files of each input that is in the cluster, by the input's index.

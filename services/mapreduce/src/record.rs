@@ -17,8 +17,8 @@ pub(crate) const TIMED_OUT: &str = "timed out";
 /// Hadoop's marker file for complete output.
 pub(crate) const SUCCESS_MARKER: &str = "_SUCCESS";
 
-/// The kinds of the map and reduce tasks of a job that uses the cluster's files. Workers of older releases would take
-/// `files://` for a local path, and never claim these kinds.
+/// The kinds of the map and reduce tasks of a job that uses the cluster's files or topics. Workers of older releases would take
+/// their URLs for local paths, and never claim these kinds.
 pub(crate) const MAP_FILES_KIND: &str = "map-files";
 pub(crate) const REDUCE_FILES_KIND: &str = "reduce-files";
 
@@ -36,10 +36,13 @@ pub(crate) struct JobRecord {
     /// The submission time in cluster time; older releases do not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) cluster_ms: Option<u64>,
-    /// The indexes of the inputs whose [files](PinnedFile) were listed at submission.
+    /// The indexes of the inputs whose [files](PinnedFile) or offsets were listed at submission.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) pinned_inputs: BTreeSet<usize>,
-    /// Whether all output files have their final names. The job cannot be cancelled after that.
+    /// The id that the output's topic had at submission.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) output_topic_id: Option<u64>,
+    /// Whether all output files have their final names, or a topic is about to get the output. The job cannot be cancelled after that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_whole: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -112,10 +115,10 @@ impl JobRecord {
         self.end.as_ref().map_or(JobState::Running, |end| end.state)
     }
 
-    /// Whether the input or the output is in the cluster's files.
+    /// Whether the input or the output is in the cluster's files or topics.
     pub(crate) fn uses_cluster_files(&self) -> bool {
         let has_url = self.job.input.iter().any(|input| input.starts_with(FileUrl::SCHEME));
-        has_url || !self.pinned_inputs.is_empty() || self.job.output_url().is_some()
+        has_url || !self.pinned_inputs.is_empty() || !self.job.has_local_output()
     }
 
     /// The output's folder.
@@ -172,7 +175,8 @@ pub(crate) struct MapOutputLocation {
 /// A complete output file that has not been renamed yet.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StagedOutputFile {
-    /// Its name in the [staging folder](JobRecord::staging_folder), or the id of its upload to the cluster's files.
+    /// Its name in the [staging folder](JobRecord::staging_folder), the id of its upload to the cluster's files, or the
+    /// name of its pages for a topic.
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) counters: Counters,

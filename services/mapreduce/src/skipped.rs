@@ -13,6 +13,12 @@ pub(crate) const LONG_LINES: &str = "left out long lines";
 /// The counter of words that `letters_only` could not read.
 pub(crate) const INVALID_WORDS: &str = "skipped words";
 
+/// The counter of a topic's offsets that retention removed after the submission.
+pub(crate) const EXPIRED_RECORDS: &str = "expired records";
+
+/// The counter of a topic's tombstones.
+pub(crate) const RECORDS_WITHOUT_VALUE: &str = "records without a value";
+
 /// The counter of skipped files and folders.
 pub(crate) const SKIPPED_FILES: &str = "skipped files";
 
@@ -46,7 +52,7 @@ impl SkippedFiles {
         self.0.values().map(|tally| tally.count).sum()
     }
 
-    /// One sentence for each reason, then for each counter of skipped lines and words.
+    /// One sentence for each reason, then for each counter of skipped lines, words and records.
     pub(crate) fn describe(&self, counters: &BTreeMap<String, u64>) -> Vec<String> {
         let files = self.0.iter().map(|(reason, SkipReasonTally { count, examples })| {
             let more = if *count > examples.len() as u64 { ", …" } else { "" };
@@ -58,6 +64,12 @@ impl SkippedFiles {
             (failed, "line", "the mapper failed; the job's logs show the input"),
             (counter(LONG_LINES), "line", "longer than 16 MiB"),
             (counter(INVALID_WORDS), "word", "not UTF-8; convert the input with iconv"),
+            (
+                counter(EXPIRED_RECORDS),
+                "record",
+                "retention removed them from the topic before they were read",
+            ),
+            (counter(RECORDS_WITHOUT_VALUE), "record", "the record has no value"),
         ];
         files
             .chain(records.map(|(count, noun, reason)| (count, noun, reason.to_owned())))

@@ -3,15 +3,16 @@
 //! | Key | Exists | Holds |
 //! |---|---|---|
 //! | `jobs/{mapreduce ID}` | until the job is deleted | the [`JobRecord`] |
-//! | `inputs/{…}/SUBMISSION/INPUT/PAGE` | until the job ends | the [`PinnedFile`]s of a `files://` input |
+//! | `inputs/{…}/SUBMISSION/INPUT/PAGE` | until the job ends | the files of a `files://` input, or the offsets of a topic |
 //! | `plans/{…}/ATTEMPT/TASK` | likewise | a map task's input |
 //! | `plans/{…}/ATTEMPT/borders` | likewise, with range partitioning | the reducers' split points |
 //! | `maps/{…}/TASK` | likewise | the committed [`MapOutputLocation`] |
 //! | `outputs/{…}/TASK` | likewise | the committed [`StagedOutputFile`](crate::record::StagedOutputFile) |
+//! | `pages/{…}/NAME/PAGE` | until it is produced, or the job ends | lines that an attempt has staged for a topic |
 //! | `failures/{…}/NAME` | likewise | one byte per failure of the task |
 
 use crate::SPACE;
-use crate::record::{JobPlan, JobRecord, MapOutputLocation, PinnedFile};
+use crate::record::{JobPlan, JobRecord, MapOutputLocation};
 use client::{Client, ClusterTime, Code, Error, Operation, Range, Value, WritePrecondition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,7 @@ const JOBS: &str = "jobs/";
 /// The number of keys written or deleted per request.
 const BATCH_KEYS_MAX: usize = 200;
 
-/// The number of pinned files per key.
+/// The number of pinned files or partitions per key.
 const PAGE_FILES_MAX: usize = 100;
 
 /// The delay before retrying a write whose outcome is unknown.
@@ -81,6 +82,11 @@ fn job_key_prefix(kind: &str, id: &str) -> String {
 
 fn pinned_input_prefix(id: &str, record: &JobRecord, input: usize) -> String {
     format!("{}{}/{input}/", job_key_prefix("inputs", id), record.staging_name())
+}
+
+/// The prefix of the pages that an attempt has staged under `name`.
+pub(crate) fn staged_pages_prefix(id: &str, name: &str) -> String {
+    format!("{}{name}/", job_key_prefix("pages", id))
 }
 
 impl TaskOutputKind {
@@ -183,13 +189,13 @@ impl JobStore {
         }
     }
 
-    /// Stores the files of one input. Call it before the job is created.
-    pub(crate) async fn save_pinned_input(
+    /// Stores the files or offsets of one input. Call it before the job is created.
+    pub(crate) async fn save_pinned_input<T: Serialize>(
         &self,
         id: &str,
         record: &JobRecord,
         input: usize,
-        files: &[PinnedFile],
+        files: &[T],
     ) -> Result<(), Error> {
         let prefix = pinned_input_prefix(id, record, input);
         let pages = files.chunks(PAGE_FILES_MAX).enumerate();
@@ -198,16 +204,16 @@ impl JobStore {
         self.put_all(&pages).await
     }
 
-    /// Reads the files of one input.
-    pub(crate) async fn load_pinned_input(
+    /// Reads the files or offsets of one input.
+    pub(crate) async fn load_pinned_input<T: DeserializeOwned>(
         &self,
         id: &str,
         record: &JobRecord,
         input: usize,
-    ) -> Result<Vec<PinnedFile>, Error> {
+    ) -> Result<Vec<T>, Error> {
         let mut files = Vec::new();
         for page in scan_prefix(&self.space, &pinned_input_prefix(id, record, input)).await? {
-            files.extend(decode_value::<Vec<PinnedFile>>(&page.value)?);
+            files.extend(decode_value::<Vec<T>>(&page.value)?);
         }
         Ok(files)
     }
@@ -362,7 +368,7 @@ impl JobStore {
 
     /// Deletes a job's temporary keys.
     pub(crate) async fn delete_temporary_keys(&self, id: &str, fence: &WriteFence) -> Result<(), Error> {
-        for kind in ["inputs", "plans", "maps", "outputs", "failures"] {
+        for kind in ["inputs", "plans", "maps", "outputs", "pages", "failures"] {
             let mut pages = self.space.scan(Range::prefix(job_key_prefix(kind, id)));
             while let Some(page) = pages.next_page().await? {
                 for some in page.records.chunks(BATCH_KEYS_MAX) {

@@ -229,7 +229,10 @@ async fn submit_or_resume_job(
         ));
     }
     let mut job: Job = parse_task_params(turn)?;
-    job.output.push(run.rsplit('/').next().unwrap_or_default());
+    // Each run has its own folder, but all append to one topic.
+    if job.output_topic().is_none() {
+        job.output.push(run.rsplit('/').next().unwrap_or_default());
+    }
     if job.name.is_empty() {
         job.name.clone_from(run);
     }

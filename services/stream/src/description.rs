@@ -75,7 +75,7 @@ impl OneOrManyNames {
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Source")]
 pub struct SourceConfig {
-    /// A durable topic; each message is a record.
+    /// A durable pub/sub topic, or `topic://NAME` for a topic of the partitioned log; each message is a record.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
     /// A key prefix; each value is a record.
@@ -176,7 +176,7 @@ pub struct SinkConfig {
     /// The keys' space.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub space: Option<String>,
-    /// A topic to publish results to.
+    /// A pub/sub topic to publish results to, or `topic://NAME` for a topic of the partitioned log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub topic: Option<String>,
     /// A file to append results to, one line each; or `files://BUCKET/FOLDER/`, which gets a new file for each commit.

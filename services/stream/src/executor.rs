@@ -45,7 +45,7 @@ const PROGRAM_RETRIES_MAX: u32 = 3;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StreamExecutor;
 
-/// Executes the parts of jobs that use the cluster's files.
+/// Executes the parts of jobs that use the cluster's files or the partitioned log.
 pub(crate) struct FileStreamExecutor;
 
 /// The task payload for one part of a job.
@@ -291,6 +291,7 @@ impl StreamAttemptState<'_> {
         self.run.end_input();
         self.process_entries(&mut VecDeque::new()).await?;
         self.commit_checkpoint().await?;
+        sink::await_delivery(self.turn.client(), self.plan).await?;
         self.store.promote_to_base().await?;
         self.report_progress(Some(0));
         let counts = &self.run.checkpoint.counts;

@@ -180,7 +180,7 @@ impl StreamJobClient {
         }
     }
 
-    /// Rejects jobs with files that `submitter` may not access. For routes, whose client has the node's token.
+    /// Rejects jobs with files or topics that `submitter` may not access. For routes, whose client has the node's token.
     pub(crate) fn on_behalf_of(self, submitter: Caller) -> Self {
         Self { submitter, ..self }
     }
@@ -250,6 +250,7 @@ impl StreamJobClient {
         let name = &description.name;
         self.check_source(&plan).await?;
         self.check_cluster_files(&plan).await?;
+        self.check_log_topics(&plan).await?;
         if pace == ProcessingMode::Batch {
             self.check_spaces(&plan).await?;
         }
@@ -317,6 +318,15 @@ impl StreamJobClient {
         let SinkPlan::ClusterFolder(folder) = &plan.sink else { return Ok(()) };
         check_file_access(&self.submitter, Right::Write, folder)?;
         files.check_writable(folder).await
+    }
+
+    /// Rejects topics of the partitioned log that are missing, or that the submitter or this client's token may not access.
+    async fn check_log_topics(&self, plan: &StreamJobPlan) -> Result<(), Error> {
+        if let SourcePlan::Log(url) = &plan.source {
+            url.describe_for(&self.root, &self.submitter, Right::Read).await?;
+        }
+        let SinkPlan::Log(url) = &plan.sink else { return Ok(()) };
+        url.describe_for(&self.root, &self.submitter, Right::Write).await.map(drop)
     }
 
     async fn check_source(&self, plan: &StreamJobPlan) -> Result<(), StreamJobError> {
@@ -597,6 +607,7 @@ impl StreamJobClient {
         let description = self.get_job_record(name).await?.description;
         if let Ok(plan) = StreamJobPlan::compile(&description) {
             self.check_cluster_files(&plan).await?;
+            self.check_log_topics(&plan).await?;
         }
         let tasks = self.tasks(name).await?;
         let (_, last) = current_start(&tasks);

@@ -16,7 +16,7 @@
 //!   topic, keys, files ──▶ map ──▶ run ──▶ machine: cells, windows, watermark
 //!        ▲                          │
 //!        │ position                 ▼ one transaction, fenced by the attempt's claim
-//!        └──────────────── position + cells + results ──▶ keys
+//!        └──────────────── position + cells + results ──▶ keys, or the log's inboxes
 //!                                           └──▶ outbox ──▶ topic by stamp, file by length
 //! ```
 //! `machine` and `run` are pure: no clock, no cluster. If a commit fails or its outcome is unknown, the run is discarded and
@@ -101,8 +101,8 @@ pub const SPACE: &str = "stream";
 /// The kind of task that [`StreamExecutor`] executes.
 pub const KIND: &str = "stream";
 
-/// The kind of the tasks of a job that uses the cluster's files. Workers of older releases would take `files://` for a local
-/// path, and never claim this kind.
+/// The kind of the tasks of a job that uses the cluster's files or the partitioned log. Workers of older releases would take
+/// `files://` for a local path and `topic://` for a pub/sub topic, and never claim this kind.
 const FILES_KIND: &str = "stream-files";
 
 /// Makes the service for the binary's catalog.

@@ -117,6 +117,10 @@ fn describe_position(position: &Value) -> String {
     if let Some(next) = position["topic"]["next"].as_u64() {
         return format!("message {next}");
     }
+    if let Some(offsets) = position["log"]["next"].as_array() {
+        let sum: u64 = offsets.iter().filter_map(Value::as_u64).sum();
+        return format!("{sum} offsets of {}", format_count_with_noun(offsets.len() as u64, "partition"));
+    }
     if let Some(files) = position["files"]["files"].as_object() {
         let bytes: u64 = files.values().filter_map(|file| file["next"].as_u64()).sum();
         let files = if files.len() == 1 { "one file".to_owned() } else { format!("{} files", files.len()) };

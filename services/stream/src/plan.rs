@@ -10,6 +10,7 @@ use crate::steps::{BuiltinMapStep, RecordFilter};
 use crate::window::WindowKind;
 use regex_lite::Regex;
 use service_recipes::FileUrl;
+use service_work::TopicUrl;
 use std::sync::Arc;
 
 /// The maximum size of a group's result, in bytes: a commit holds it twice.
@@ -53,6 +54,8 @@ pub(crate) struct StreamJobPlan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum SourcePlan {
     Topic(String),
+    /// A topic of the partitioned log.
+    Log(TopicUrl),
     Keys {
         space: String,
         prefix: String,
@@ -71,6 +74,8 @@ pub(crate) enum SinkPlan {
         prefix: String,
     },
     Topic(String),
+    /// A topic of the partitioned log.
+    Log(TopicUrl),
     File(String),
     /// A folder of the cluster, which gets a file for each commit that has results.
     ClusterFolder(FileUrl),
@@ -116,7 +121,7 @@ impl StreamJobPlan {
             let is_ordered = matches!(aggregate, AggregateFunction::First(_) | AggregateFunction::Last(_));
             if is_ordered && window.time.is_none() && !matches!(origin, SourcePlan::Topic(_)) {
                 return Err(format!(
-                    "{field}: needs window.time: only a topic's records have an order without it"
+                    "{field}: needs window.time: only a pub/sub topic's records have an order without it"
                 ));
             }
             Ok((name.clone(), aggregate))
@@ -231,7 +236,8 @@ impl StreamJobPlan {
     /// The kind of the job's tasks.
     pub(crate) fn task_kind(&self) -> &'static str {
         match (&self.source, &self.sink) {
-            (SourcePlan::ClusterFiles(_), _) | (_, SinkPlan::ClusterFolder(_)) => crate::FILES_KIND,
+            (SourcePlan::ClusterFiles(_) | SourcePlan::Log(_), _)
+            | (_, SinkPlan::ClusterFolder(_) | SinkPlan::Log(_)) => crate::FILES_KIND,
             _ => crate::KIND,
         }
     }
@@ -261,6 +267,11 @@ impl StreamJobDescription {
 fn reads_own_output(origin: &SourcePlan, drain: &SinkPlan) -> bool {
     match (origin, drain) {
         (SourcePlan::Topic(source), SinkPlan::Topic(sink)) => source == sink,
+        (SourcePlan::Log(source), SinkPlan::Log(sink)) => source == sink,
+        // A persistent pub/sub topic is also a topic of the log.
+        (SourcePlan::Log(url), SinkPlan::Topic(name)) | (SourcePlan::Topic(name), SinkPlan::Log(url)) => {
+            url.name() == name
+        }
         (SourcePlan::Keys { space, prefix }, SinkPlan::Keys { space: other, prefix: written }) => {
             space == other && (written.starts_with(prefix) || prefix.starts_with(written))
         }
@@ -315,7 +326,10 @@ impl SourceConfig {
             return Err("source.space: requires source.keys".to_owned());
         }
         let origin = match (topic, keys, files.all()) {
-            (Some(topic), None, []) => SourcePlan::Topic(validate_topic_name("source.topic", topic)?),
+            (Some(topic), None, []) => match with_field_context("source.topic", TopicUrl::parse(topic))? {
+                Some(url) => SourcePlan::Log(url),
+                None => SourcePlan::Topic(validate_topic_name("source.topic", topic)?),
+            },
             (None, Some(prefix), []) => {
                 SourcePlan::Keys { space: space_or_default(space.as_deref()), prefix: prefix.clone() }
             }
@@ -448,7 +462,10 @@ impl SinkConfig {
             (Some(_), None, None) => {
                 return Err("sink.keys: must be a key prefix, such as sales/".to_owned());
             }
-            (None, Some(topic), None) => SinkPlan::Topic(validate_topic_name("sink.topic", topic)?),
+            (None, Some(topic), None) => match with_field_context("sink.topic", TopicUrl::parse(topic))? {
+                Some(url) => SinkPlan::Log(url),
+                None => SinkPlan::Topic(validate_topic_name("sink.topic", topic)?),
+            },
             (None, None, Some(file)) => match with_field_context("sink.file", FileUrl::parse(file))? {
                 Some(url) => SinkPlan::ClusterFolder(url.to_folder()),
                 None => SinkPlan::File(file.clone()),
@@ -541,6 +558,8 @@ keys = "sales/"
             ("keys = \"sales/\"", "keys = \"a\"\nspace = \"balancer\"", "sink.space: "),
             ("keys = \"sales/\"", "topic = \"a\"\nfile = \"b\"", "sink: "),
             ("keys = \"sales/\"", "topic = \"orders\"", "sink: "),
+            ("keys = \"sales/\"", "topic = \"topic://orders\"", "sink: "),
+            ("keys = \"sales/\"", "topic = \"topic://\"", "sink.topic: "),
             ("keys = \"sales/\"", "keys = \"a\"\nwhen = \"now\"", "sink.when: "),
         ] {
             let why = wrong(from, to);

@@ -14,6 +14,29 @@ pub(crate) enum SourcePosition {
     Files(FileSourcePosition),
     #[serde(rename = "cluster_files")]
     ClusterFiles(ClusterSourcePosition),
+    Log(LogPosition),
+}
+
+/// The position in a topic of the partitioned log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogPosition {
+    pub(crate) topic_id: u64,
+    /// The next offset of each partition. Partitions that were added later are read from offset 0.
+    pub(crate) next: Vec<u64>,
+    /// The offsets before which a batch ends; `None` for a stream.
+    pub(crate) until: Option<Vec<u64>>,
+}
+
+impl LogPosition {
+    pub(crate) fn next_offset(&self, partition: u32) -> u64 {
+        self.next.get(partition as usize).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn advance_to(&mut self, partition: u32, next: u64) {
+        let index = partition as usize;
+        self.next.resize(self.next.len().max(index + 1), 0);
+        self.next[index] = next;
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -136,6 +159,26 @@ pub(crate) enum PositionUpdate {
     Forgotten(Vec<u64>),
     /// A batch has opened its last file of the cluster.
     Closed,
+    /// A partition of the log is read up to here.
+    Offset {
+        partition: u32,
+        next: u64,
+    },
+    /// Retention has removed a partition's unread records up to here.
+    Expired {
+        partition: u32,
+        next: u64,
+    },
+}
+
+impl PositionUpdate {
+    /// The partition and offset of an update from the partitioned log.
+    pub(crate) fn log_offset(&self) -> Option<(u32, u64)> {
+        match *self {
+            Self::Offset { partition, next } | Self::Expired { partition, next } => Some((partition, next)),
+            _ => None,
+        }
+    }
 }
 
 impl SourcePosition {
@@ -189,6 +232,12 @@ impl SourcePosition {
                 }
             }
             (Self::ClusterFiles(at), PositionUpdate::Closed) => at.is_closed = true,
+            (
+                Self::Log(at),
+                PositionUpdate::Offset { partition, next } | PositionUpdate::Expired { partition, next },
+            ) => {
+                at.advance_to(*partition, *next);
+            }
             (position, mark) => panic!("position update does not match the source: {position:?}, {mark:?}"),
         }
     }

@@ -242,6 +242,9 @@ impl StreamProcessor {
             (SourcePosition::Topic(at), PositionUpdate::Number(number)) => {
                 self.checkpoint.counts.missing += number.saturating_sub(at.next);
             }
+            (SourcePosition::Log(at), PositionUpdate::Expired { partition, next }) => {
+                self.checkpoint.counts.missing += next.saturating_sub(at.next_offset(*partition));
+            }
             // All changes up to here were applied, so any record that is still partial has been overwritten.
             (_, PositionUpdate::Token(_) | PositionUpdate::AllListed) => self.checkpoint.begun.clear(),
             // The next file with this number must inherit nothing.
@@ -252,6 +255,11 @@ impl StreamProcessor {
                 );
             }
             _ => {}
+        }
+        if let Some((partition, next)) = mark.log_offset() {
+            // Retention or compaction may have removed a record that was applied in part.
+            let is_passed = |(of, offset)| of == partition && offset <= next;
+            self.checkpoint.begun.retain(|begun| !begun.before.log_offset().is_some_and(is_passed));
         }
         self.checkpoint.position.advance(mark);
         self.checkpoint.begun.retain(|begun| begun.before != *mark);

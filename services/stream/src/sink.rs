@@ -1,4 +1,4 @@
-//! Sinks outside the transaction: topics and files. Results are committed to an outbox, delivered, and then deleted from it.
+//! Sinks outside the transaction: pub/sub topics and files. Results are committed to an outbox, delivered, and then deleted from it.
 //! After a crash the outbox is delivered again: a topic deduplicates by stamp, and a file is first truncated to its
 //! committed length.
 //!
@@ -125,9 +125,15 @@ pub(crate) async fn flush_outbox(
             let name = format!("{job}-{part:02}-{:016x}-{:012}.jsonl", head.life, head.outbox.0);
             files.put(&folder.join(&name), join_lines(&results).into()).await?;
         }
-        SinkPlan::Nowhere | SinkPlan::Keys { .. } => {}
+        SinkPlan::Nowhere | SinkPlan::Keys { .. } | SinkPlan::Log(_) => {}
     }
     store.acknowledge_outbox(head, results.len() as u64).await
+}
+
+/// Waits until readers see the committed results. Only the partitioned log shows them later than their commit.
+pub(crate) async fn await_delivery(client: &Client, plan: &StreamJobPlan) -> Result<(), AttemptError> {
+    let SinkPlan::Log(url) = &plan.sink else { return Ok(()) };
+    Ok(url.await_delivery(client, &url.describe(client, None).await?).await?)
 }
 
 fn join_lines(results: &[(u64, Vec<u8>)]) -> Vec<u8> {

@@ -2,10 +2,12 @@
 
 mod files;
 mod keys;
+mod log;
 mod topic;
 
 pub(crate) use files::{ClusterFileReader, FileSourceReader};
 pub(crate) use keys::KeySourceReader;
+pub(crate) use log::LogSourceReader;
 pub(crate) use topic::{TopicSourceReader, is_durable_topic};
 
 use crate::plan::SourcePlan;
@@ -28,6 +30,7 @@ pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(crate) enum SourceReader {
     Topic(TopicSourceReader),
+    Log(LogSourceReader),
     Keys(KeySourceReader),
     Files(FileSourceReader),
     ClusterFiles(ClusterFileReader),
@@ -53,7 +56,7 @@ pub(crate) enum SourceItem {
 #[derive(Debug)]
 pub(crate) struct SourceRecord {
     pub(crate) bytes: Bytes,
-    /// The key whose value it is.
+    /// The key whose value it is, in a space or in the log.
     pub(crate) key: Option<String>,
     /// See [`WatermarkTracker`](crate::watermark::WatermarkTracker).
     pub(crate) split: u32,
@@ -84,6 +87,7 @@ pub(crate) async fn initial_position(
             let until = if is_batch { Some(topic::latest_offset(client, name).await?) } else { None };
             SourcePosition::Topic(TopicPosition { next: 1, until })
         }
+        SourcePlan::Log(url) => SourcePosition::Log(log::initial_position(client, url, is_batch).await?),
         SourcePlan::Keys { .. } => SourcePosition::Keys(KeySourcePosition::default()),
         SourcePlan::Files(patterns) if is_batch => {
             SourcePosition::Files(files::bounded_file_positions(patterns).await?)
@@ -98,6 +102,7 @@ pub(crate) fn position_after_batch(batch: &SourcePosition) -> SourcePosition {
     let mut position = batch.clone();
     match &mut position {
         SourcePosition::Topic(at) => at.until = None,
+        SourcePosition::Log(at) => at.until = None,
         SourcePosition::Keys(_) => {}
         SourcePosition::ClusterFiles(at) => at.is_closed = false,
         SourcePosition::Files(at) => {
@@ -120,6 +125,9 @@ impl SourceReader {
             (SourcePlan::Topic(name), SourcePosition::Topic(at)) => {
                 Self::Topic(TopicSourceReader::new(client, name, at))
             }
+            (SourcePlan::Log(url), SourcePosition::Log(at)) => {
+                Self::Log(LogSourceReader::new(client, url, at))
+            }
             (SourcePlan::Keys { space, prefix }, SourcePosition::Keys(at)) => {
                 Self::Keys(KeySourceReader::new(client.space(space), prefix, at, is_batch))
             }
@@ -137,6 +145,7 @@ impl SourceReader {
     pub(crate) async fn next(&mut self, timeout: Duration) -> Result<SourceReadResult, AttemptError> {
         match self {
             Self::Topic(topic) => topic.next(timeout).await,
+            Self::Log(log) => log.next(timeout).await,
             Self::Keys(keys) => keys.next(timeout).await,
             Self::Files(files) => files.next(timeout).await,
             Self::ClusterFiles(files) => files.next(timeout).await,
@@ -148,7 +157,7 @@ impl SourceReader {
         match self {
             Self::Files(files) => files.describe_skipped().await,
             Self::ClusterFiles(files) => files.describe_skipped().await,
-            Self::Topic(_) | Self::Keys(_) => Ok(Vec::new()),
+            Self::Topic(_) | Self::Log(_) | Self::Keys(_) => Ok(Vec::new()),
         }
     }
 
@@ -157,6 +166,7 @@ impl SourceReader {
     pub(crate) async fn is_drained(&mut self, client: &Client) -> bool {
         match self {
             Self::Topic(topic) => topic.lag(client).await == Some(0),
+            Self::Log(log) => log.lag().await == Some(0),
             Self::Keys(keys) => keys.is_drained().await,
             // The worker reads files locally, so no node can delay them.
             Self::Files(_) => true,
@@ -168,6 +178,7 @@ impl SourceReader {
     pub(crate) async fn lag(&mut self, client: &Client) -> Option<u64> {
         match self {
             Self::Topic(topic) => topic.lag(client).await,
+            Self::Log(log) => log.lag().await,
             Self::Keys(_) => None,
             Self::Files(files) => Some(files.lag()),
             Self::ClusterFiles(files) => Some(files.lag()),

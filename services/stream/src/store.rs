@@ -8,6 +8,7 @@ use crate::result;
 use crate::run::{LateRecord, PendingCommit, StreamCheckpoint};
 use crate::view;
 use crate::window::WindowKind;
+use client::log::Record;
 use client::{Client, Error, Operation, Range, Reply, Transaction, Value, Version, WritePrecondition};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Map, Value as Json};
@@ -149,7 +150,7 @@ impl<'t> CheckpointStore<'t> {
         for aside in asides {
             transaction = self.put_late_record(transaction, &aside, head);
         }
-        transaction = self.emit_results(transaction, results, head);
+        transaction = self.emit_results(transaction, results, head).await?;
         self.commit_with_checkpoint(transaction, head).await
     }
 
@@ -296,15 +297,24 @@ impl<'t> CheckpointStore<'t> {
         Ok(emitted)
     }
 
-    /// Adds the results to the transaction: as sink keys, or as outbox entries.
-    fn emit_results(
+    /// Adds the results to the transaction: as sink keys, as records for the log, or as outbox entries.
+    async fn emit_results(
         &self,
         transaction: Transaction,
         emitted: Vec<EmittedWindowResult>,
         head: &mut StreamCheckpoint,
-    ) -> Transaction {
-        match &self.plan.sink {
+    ) -> Result<Transaction, Error> {
+        Ok(match &self.plan.sink {
             SinkPlan::Nowhere => transaction,
+            SinkPlan::Log(_) if emitted.is_empty() => transaction,
+            SinkPlan::Log(url) => {
+                // Described for each commit, so that results never go to a topic that was deleted earlier.
+                let topic = url.describe(self.attempt.client(), None).await?;
+                emitted.iter().try_fold(transaction, |all, emitted| {
+                    let key = result::result_key_suffix(self.plan, &emitted.group, emitted.span.0);
+                    all.produce(&topic, Record::new(to_json(&self.result_message(emitted))).with_key(key))
+                })?
+            }
             SinkPlan::Keys { space, prefix } => {
                 // The last result for a key wins.
                 let mut keys = BTreeMap::new();
@@ -328,7 +338,7 @@ impl<'t> CheckpointStore<'t> {
                     all.put(self.keys.outbox_key(number), to_json(&self.result_message(&emitted)))
                 })
             }
-        }
+        })
     }
 
     fn result_message(

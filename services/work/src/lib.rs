@@ -70,6 +70,7 @@ mod summary;
 mod task;
 mod task_cache;
 mod time_limit;
+mod topic_url;
 mod work_client;
 mod work_dir;
 mod worker;
@@ -93,6 +94,7 @@ pub use service::{WorkService, service};
 pub use shebang::shebang_problem;
 pub use task::{TaskInfo, TaskSpec, TaskState, UploadedFile};
 pub use time_limit::wait_for_time_limit;
+pub use topic_url::TopicUrl;
 pub use work_client::{JobSummary, RegisteredWorker, WorkClient};
 pub use worker::{Worker, WorkerConfig};
 

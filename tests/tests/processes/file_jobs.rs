@@ -1,4 +1,6 @@
-//! MapReduce jobs, stream jobs and web sites on the cluster's files.
+//! MapReduce jobs, stream jobs and web sites on the cluster's files, and the jobs also on topics.
+
+mod topics;
 
 use crate::secured::SecuredCluster;
 use serde_json::{Value, json};
@@ -7,6 +9,7 @@ use std::process::Stdio;
 use tempfile::TempDir;
 use tests::{Dice, Ports, Shape, binary, eventually, http};
 use tokio::process::{Child, Command};
+use topics::TopicJobs;
 
 /// Three nodes that require tokens, and a folder for commands.
 struct Fixture {
@@ -86,7 +89,7 @@ impl Fixture {
     }
 }
 
-/// Jobs and sites read and write the cluster's files, and only those that their submitter may access.
+/// Jobs and sites read and write the cluster's files and topics, and only those that their submitter may access.
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_and_sites_use_files() {
     let ports = Ports::take(1);
@@ -103,10 +106,17 @@ async fn jobs_and_sites_use_files() {
     let job = json!({"map": "lines", "input": ["files://data/changing"], "output": "files://data/never"});
     fixture.call("PUT /v1/mapreduce/jobs/pinned", &job.to_string()).await;
     fixture.put("changing", "new\n").await;
+    let topics = TopicJobs::connect(&fixture).await;
+    topics.submit_and_change_input(&fixture).await;
     let worker = fixture.spawn_worker();
-    tokio::join!(check_pinned_job_fails(&fixture), check_word_count(&fixture), check_site(&fixture));
+    tokio::join!(
+        check_pinned_job_fails(&fixture),
+        check_word_count(&fixture),
+        check_site(&fixture),
+        topics.check_map_reduce(&fixture)
+    );
     check_permissions(&fixture).await;
-    check_stream(&mut fixture, worker).await;
+    check_stream(&mut fixture, &topics, worker).await;
 }
 
 async fn check_pinned_job_fails(fixture: &Fixture) {
@@ -204,6 +214,8 @@ async fn check_permissions(fixture: &Fixture) {
     }
     let command = format!("flotilla mapreduce run sort -i {other} -o sorted");
     fixture.expect_failure(&no_files, &command, "may not read from the service files").await;
+    let command = "flotilla mapreduce run sort -i topic://words -o sorted";
+    fixture.expect_failure(&no_files, command, "may not read from the service topics").await;
 
     // A record that was written as a key is not served. The later site shows that node 1 has seen it.
     let record = json!({"folder": other, "files": 0, "bytes": 0}).to_string();
@@ -216,7 +228,7 @@ async fn check_permissions(fixture: &Fixture) {
 }
 
 /// Each record counts once and each result is written once, although a node and the worker are restarted.
-async fn check_stream(fixture: &mut Fixture, mut worker: Child) {
+async fn check_stream(fixture: &mut Fixture, topics: &TopicJobs, mut worker: Child) {
     let description = json!({
         "name": "sales",
         "key": "id",
@@ -228,6 +240,7 @@ async fn check_stream(fixture: &mut Fixture, mut worker: Child) {
         let lines: Vec<String> = (number * 100..(number + 1) * 100).map(|id| format!("{id},{id}")).collect();
         // Later files sort first, and no file ends with a newline.
         fixture.put(&format!("sales/{}.csv", 9 - number), &format!("id,amount\n{}", lines.join("\n"))).await;
+        topics.produce_sales(number * 100..(number + 1) * 100).await;
     };
     let await_results = async |fixture: &Fixture, count: u64| {
         let totals = eventually("all results are written", async || {
@@ -239,10 +252,13 @@ async fn check_stream(fixture: &mut Fixture, mut worker: Child) {
             (totals.len() as u64 >= count).then_some(totals)
         });
         assert_eq!(totals.await, (0..count).collect::<Vec<_>>());
+        topics.await_totals(count).await;
     };
+    topics.start_stream(fixture).await;
     put_sales(fixture, 0).await;
     fixture.secured.admin_json(1, "POST /v1/stream/jobs", &description.to_string()).await;
     await_results(fixture, 100).await;
+    fixture.call("PATCH /v1/topics/sales", r#"{"partitions": 4}"#).await;
     put_sales(fixture, 1).await;
     fixture.secured.cluster.node(2).kill().await;
     put_sales(fixture, 2).await;
@@ -254,4 +270,5 @@ async fn check_stream(fixture: &mut Fixture, mut worker: Child) {
     let _worker = fixture.spawn_worker();
     put_sales(fixture, 4).await;
     await_results(fixture, 500).await;
+    topics.check_batch_and_deletion(fixture, 500).await;
 }

@@ -15,7 +15,7 @@ pub(crate) struct InputSplit {
     pub(crate) version: Option<FileVersion>,
     pub(crate) begin: u64,
     pub(crate) end: u64,
-    /// Whether the lines were exported from a space: each starts with its key and a tab.
+    /// Whether the lines were exported from a space or a topic: each starts with its key and a tab.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_keyed: bool,
 }

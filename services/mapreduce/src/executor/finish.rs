@@ -24,9 +24,10 @@ impl MapReduceAttempt {
         let runs =
             self.store.load_committed_outputs::<MapOutputLocation>(&self.id, TaskOutputKind::Maps).await?;
         let (record, cluster_folder) = (self.record.clone(), self.record.job.output_url());
-        if cluster_folder.is_none() {
+        if record.job.has_local_output() {
+            let outputs = outputs.clone();
             self.run_blocking(move |_, stop| publish_outputs(&record, &outputs, stop)).await?;
-        } else if !record.is_whole {
+        } else if cluster_folder.is_some() && !record.is_whole {
             self.complete_uploads(&outputs).await?;
         }
         if !self.store.mark_output_complete(&self.id, || self.context.transaction()).await? {
@@ -35,9 +36,12 @@ impl MapReduceAttempt {
         if let Some(folder) = &cluster_folder {
             self.mark_cluster_folder(folder).await?;
         }
+        if let Some(topic) = self.record.job.output_topic() {
+            self.publish_records(&topic, &outputs).await?;
+        }
         let (record, id, attempt) = (self.record.clone(), self.id.clone(), self.context.folder().to_owned());
         self.run_blocking(move |_, _| {
-            if cluster_folder.is_none() {
+            if record.job.has_local_output() {
                 let output = record.output_folder();
                 File::create(output.join(SUCCESS_MARKER)).map_err(Error::with_path(&output))?;
                 sync_folder(&output)?;
@@ -57,7 +61,7 @@ impl MapReduceAttempt {
         let (record, id, attempt) = (self.record.clone(), self.id.clone(), self.context.folder().to_owned());
         let files = self.params.plan.map_or(0, JobPlan::output_file_count);
         self.run_blocking(move |_, _| {
-            if record.job.output_url().is_none() {
+            if record.job.has_local_output() {
                 roll_back_output(&record, files);
             }
             run_store::remove_job_data(&attempt, &id, &record);
@@ -136,6 +140,7 @@ mod tests {
             since_ms: 0,
             cluster_ms: None,
             pinned_inputs: [].into(),
+            output_topic_id: None,
             is_whole: false,
             end: None,
         };

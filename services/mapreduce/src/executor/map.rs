@@ -1,5 +1,6 @@
 //! Runs a map task: its splits become local runs, or an output file in a map-only job.
 
+use super::topic_input::write_keyed_lines;
 use super::{MapReduceAttempt, RemoveFolderGuard, TaskExecutionError};
 use crate::engine::error::Error;
 use crate::engine::lines::LineWriter;
@@ -13,7 +14,6 @@ use crate::record::{Counters, JobPlan, MapOutputLocation, PhaseTaskResult, Stage
 use crate::run_store::{self, shuffle};
 use crate::store::{OutputCommitResult, TaskOutputKind};
 use client::Range;
-use service_work::{InvalidTextError, TextEncoding};
 use std::fs::File;
 
 impl MapReduceAttempt {
@@ -24,18 +24,28 @@ impl MapReduceAttempt {
 
     pub(super) async fn run_map(&self) -> Result<PhaseTaskResult, TaskExecutionError> {
         let plan = self.require_plan()?;
-        let MapTaskInput { mut parts, keys } =
+        let MapTaskInput { mut parts, keys, records } =
             self.store.load_map_input(&self.id, plan, self.params.number).await?;
         if let Some(keys) = keys {
             parts.push(self.spool_keys(&keys).await?);
         }
-        if plan.reducers == 0 { self.map_to_output(parts).await } else { self.map_to_runs(plan, parts).await }
+        let mut skipped = Counters::new();
+        if let Some(records) = records {
+            let (part, counters) = self.spool_records(&records).await?;
+            parts.push(part);
+            skipped = counters;
+        }
+        match plan.reducers {
+            0 => self.map_to_output(parts, skipped).await,
+            _ => self.map_to_runs(plan, parts, skipped).await,
+        }
     }
 
     async fn map_to_runs(
         &self,
         plan: JobPlan,
         parts: Vec<InputSplit>,
+        skipped: Counters,
     ) -> Result<PhaseTaskResult, TaskExecutionError> {
         let spread = match (
             self.keys.clone(),
@@ -49,9 +59,10 @@ impl MapReduceAttempt {
         let folder = run_store::create_runs_folder(self.context.folder(), &self.id, &self.record, &name)?;
         let mut unless = RemoveFolderGuard(Some(folder.clone()));
         let runs = folder.clone();
-        let (runs, counters) = self
+        let (runs, mut counters) = self
             .run_mapper(parts, spread, plan.reducers, move |mapping| mapping.write_sorted_runs(&runs))
             .await?;
+        counters.extend(skipped);
         let count = u32::try_from(runs.len()).unwrap_or(u32::MAX);
         let address = self.run_store.ensure_serving(self.context.folder()).await?;
         let made = MapOutputLocation { name, folder, host: shuffle::host_name(), address, count, counters };
@@ -68,14 +79,19 @@ impl MapReduceAttempt {
         Ok(PhaseTaskResult::default())
     }
 
-    async fn map_to_output(&self, parts: Vec<InputSplit>) -> Result<PhaseTaskResult, TaskExecutionError> {
+    async fn map_to_output(
+        &self,
+        parts: Vec<InputSplit>,
+        skipped: Counters,
+    ) -> Result<PhaseTaskResult, TaskExecutionError> {
         let name = self.unique_name();
         let path = self.output_path(&name);
         let spread = self.keys.clone().map_or(Partitioner::Hash, Partitioner::KeyFields);
         let write = move |mapping: MapTask<'_>| {
             mapping.write_output(&path).map_err(|error| error.with_disk_full_path(&path))
         };
-        let (_, counters) = self.run_mapper(parts, spread, 1, write).await?;
+        let (_, mut counters) = self.run_mapper(parts, spread, 1, write).await?;
+        counters.extend(skipped);
         self.commit_output(StagedOutputFile { name, counters }).await
     }
 
@@ -116,6 +132,9 @@ impl MapReduceAttempt {
         if let Some(folder) = &cluster_folder {
             output.name = self.upload_output(folder, &self.output_path(&output.name)).await?;
         }
+        if let Some(topic) = self.record.job.output_topic() {
+            self.stage_records(&topic, &mut output).await?;
+        }
         let turn = || self.context.transaction();
         let result = self
             .store
@@ -146,18 +165,7 @@ impl MapReduceAttempt {
                 if keys.last.as_ref().is_some_and(|last| found.key[..] > last.0[..]) {
                     break 'pages;
                 }
-                let mut key = found.key.to_vec();
-                // Replace characters that would end the key early.
-                key.iter_mut().filter(|byte| matches!(byte, b'\t' | b'\n')).for_each(|byte| *byte = b'?');
-                let encoding = TextEncoding::detect(&found.value);
-                let text = encoding.decode(&found.value).map_err(|InvalidTextError { offset, .. }| {
-                    let key = String::from_utf8_lossy(&key);
-                    Error::Permanent(format!("the value of {key} is invalid {encoding} at byte {offset}"))
-                })?;
-                let value = text.strip_suffix(b"\n").unwrap_or(&text);
-                for line in value.split(|byte| *byte == b'\n') {
-                    file.write_repeated_line(&[&key, b"\t", line], 1)?;
-                }
+                write_keyed_lines(&mut file, &found.key, &found.value)?;
             }
         }
         let (_, end) = file.finish()?;

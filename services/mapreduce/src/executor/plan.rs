@@ -5,13 +5,15 @@ use crate::engine::error::Error;
 use crate::engine::partitioner::range_split_points;
 use crate::engine::source::InputOpener;
 use crate::input::{
-    DiscoveredInputFiles, InputFile, KeyRangeSplit, MapTaskInput, find_input_files, sample_lines, split_files,
+    DiscoveredInputFiles, InputFile, KeyRangeSplit, MapTaskInput, OffsetRangeSplit, find_input_files,
+    sample_lines, split_files, split_offset_ranges,
 };
 use crate::job::{Job, Map, Reduce};
 use crate::json_bytes::JsonBytes;
 use crate::record::{JobPlan, JobRecord, JobState, PhaseTaskResult, PinnedFile};
 use client::{Code, Range};
 use service_recipes::FileUrl;
+use service_work::TopicUrl;
 use std::fs;
 use std::path::PathBuf;
 
@@ -39,6 +41,7 @@ struct ResolvedInput {
     locations: Vec<InputLocation>,
     keys: Vec<KeyRangeSplit>,
     keys_bytes: u64,
+    records: Vec<OffsetRangeSplit>,
     /// Lines sampled from keys and their values.
     sample: Vec<Vec<u8>>,
 }
@@ -47,10 +50,15 @@ impl MapReduceAttempt {
     pub(super) async fn run_plan(&self) -> Result<PhaseTaskResult, TaskExecutionError> {
         let mut input = ResolvedInput::default();
         for (index, wanted) in self.record.job.input.iter().enumerate() {
-            if self.record.pinned_inputs.contains(&index) {
+            let is_pinned = self.record.pinned_inputs.contains(&index);
+            if is_pinned && wanted.starts_with(TopicUrl::SCHEME) {
+                input.records.extend(
+                    self.store.load_pinned_input::<OffsetRangeSplit>(&self.id, &self.record, index).await?,
+                );
+            } else if is_pinned {
                 let files = self.store.load_pinned_input(&self.id, &self.record, index).await?;
                 input.locations.push(InputLocation::Cluster(files));
-            } else if wanted.starts_with(FileUrl::SCHEME) {
+            } else if wanted.starts_with(FileUrl::SCHEME) || wanted.starts_with(TopicUrl::SCHEME) {
                 return Err(not_pinned_error(wanted));
             } else if let Some(id) = wanted.strip_prefix("job:") {
                 input.locations.push(InputLocation::Local(self.earlier_job_output(id).await?));
@@ -63,11 +71,15 @@ impl MapReduceAttempt {
         if let Some(folder) = self.record.job.output_url() {
             self.claim_cluster_folder(&folder).await?;
         }
-        let ResolvedInput { locations, keys, keys_bytes, sample } = input;
+        let ResolvedInput { locations, keys, keys_bytes, records, mut sample } = input;
+        if is_totally_sorted(&self.record.job) {
+            sample.extend(self.sample_records(&records).await?);
+        }
+        let other_bytes = keys_bytes + records.iter().map(|range| range.bytes).sum::<u64>();
         let record = self.record.clone();
         let (((mut splits, reducers, borders), skipped), _) = self
             .run_with_input(move |opener, _, stop| {
-                if record.job.output_url().is_none() {
+                if record.job.has_local_output() {
                     prepare_output_folder(&record)?;
                 }
                 let mut found = DiscoveredInputFiles::default();
@@ -77,11 +89,15 @@ impl MapReduceAttempt {
                         files.iter().try_for_each(|file| found.add_pinned(opener, file))
                     }
                 })?;
-                Ok((plan_tasks(opener, &record.job, &found.files, keys_bytes, sample)?, found.skipped))
+                Ok((plan_tasks(opener, &record.job, &found.files, other_bytes, sample)?, found.skipped))
             })
             .await?;
         splits.extend(
             keys.into_iter().map(|keys| MapTaskInput { keys: Some(keys), ..MapTaskInput::default() }),
+        );
+        let records = split_offset_ranges(&records, self.record.job.split_bytes).into_iter();
+        splits.extend(
+            records.map(|records| MapTaskInput { records: Some(records), ..MapTaskInput::default() }),
         );
         let attempt = self.context.attempt();
         self.store.save_plan(&self.id, attempt, &splits, &borders).await?;
@@ -98,6 +114,10 @@ impl MapReduceAttempt {
     async fn earlier_job_output(&self, id: &str) -> Result<PathBuf, TaskExecutionError> {
         match self.store.get_job(id).await? {
             Some(record) if record.job.output_url().is_some() => Err(not_pinned_error(&format!("job:{id}"))),
+            Some(record) if record.job.output_topic().is_some() => {
+                let topic = record.job.output.display();
+                Err(Error::Permanent(format!("job {id} has no output folder; use the input {topic}")).into())
+            }
             Some(record) if record.state() == JobState::Done => Ok(record.output_folder()),
             Some(record) => {
                 Err(Error::Permanent(format!("job {id} has no output: {}", record.state().word())).into())
@@ -155,7 +175,7 @@ impl MapReduceAttempt {
     }
 }
 
-/// An older release submits `files://` input without listing it.
+/// An older release submits `files://` or `topic://` input without listing it.
 fn not_pinned_error(input: &str) -> TaskExecutionError {
     Error::Permanent(format!(
         "the input was not listed at submission; submit the job again with this release: {input}"
@@ -181,23 +201,28 @@ fn prepare_output_folder(record: &JobRecord) -> Result<(), Error> {
     Ok(())
 }
 
-/// Computes the map tasks' splits, the number of reducers, and their range split points.
+/// Whether the output is sorted across its files, so that reducers need ranges.
+fn is_totally_sorted(job: &Job) -> bool {
+    job.reduce == Some(Reduce::Lines) && matches!(job.map, Map::Lines | Map::Grep(_))
+}
+
+/// Computes the map tasks' splits, the number of reducers, and their range split points. `other_bytes` is the size of the input
+/// from keys and topics.
 fn plan_tasks(
     opener: &InputOpener,
     job: &Job,
     files: &[InputFile],
-    keys_bytes: u64,
+    other_bytes: u64,
     mut lines: Vec<Vec<u8>>,
 ) -> Result<(Vec<MapTaskInput>, u32, Vec<JsonBytes>), Error> {
     let length = |file: &InputFile| file.bytes * if file.format.is_gzip { GZIP_RATIO } else { 1 };
-    let bytes = keys_bytes + files.iter().map(length).sum::<u64>();
+    let bytes = other_bytes + files.iter().map(length).sum::<u64>();
     let reducers = match (&job.reduce, job.reducers) {
         (None, _) => 0,
         (Some(_), Some(reducers)) => reducers,
         (Some(_), None) => (1 + bytes / REDUCER_BYTES).min(REDUCERS_MAX) as u32,
     };
-    let is_sorted = job.reduce == Some(Reduce::Lines) && matches!(job.map, Map::Lines | Map::Grep(_));
-    let ranges = if is_sorted && reducers > 1 {
+    let ranges = if is_totally_sorted(job) && reducers > 1 {
         lines.extend(sample_lines(opener, files)?);
         range_split_points(lines, reducers)
     } else {

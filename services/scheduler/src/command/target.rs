@@ -115,6 +115,7 @@ pub(super) async fn load_mapreduce_job(
         let is_path = !input.starts_with("job:")
             && !input.starts_with("space:")
             && !input.starts_with(service_recipes::FileUrl::SCHEME)
+            && !input.starts_with(service_work::TopicUrl::SCHEME)
             && !input.contains(['*', '?', '[', '{']);
         if is_path && !job.folder.join(input).exists() {
             print_note(&format!(

@@ -3,7 +3,7 @@
 use super::*;
 use crate::aggregate::{AggregateFunction, PartialAggregate};
 use crate::machine::{CommitLimits, EmittedWindowResult, WindowLifecycleStage};
-use crate::position::{KeySourcePosition, TopicPosition};
+use crate::position::{KeySourcePosition, LogPosition, TopicPosition};
 use crate::window::{WindowBounds, WindowKind};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -114,13 +114,17 @@ fn entries(
                 let shard = number as u32;
                 (!at.seen.contains_key(&shard), PositionUpdate::Changed { shard, revision: 1 })
             }
+            SourcePosition::Log(at) => {
+                let partition = number as u32;
+                (at.next_offset(partition) == 0, PositionUpdate::Offset { partition, next: 1 })
+            }
             SourcePosition::Files(_) | SourcePosition::ClusterFiles(_) => panic!("files are not tried here"),
         };
         if is_left {
             left.push(of_message.chain([MapStageOutput::Position(mark)]).collect::<Vec<_>>());
         }
     }
-    if let (SourcePosition::Keys(_), Some(random)) = (position, random) {
+    if let (SourcePosition::Keys(_) | SourcePosition::Log(_), Some(random)) = (position, random) {
         left.shuffle(random);
     }
     left.into_iter().flatten().collect()
@@ -243,7 +247,7 @@ fn a_stream_equals_a_batch() {
     }
 }
 
-/// Each record counts once, even if the source replays them in another order, as keys do.
+/// Each record counts once, even if the source replays them in another order, as keys and partitions do.
 #[test]
 fn order_may_change_with_each_crash() {
     for seed in 0..200 {
@@ -251,11 +255,29 @@ fn order_may_change_with_each_crash() {
         let records = records(random);
         let window = WINDOWS[seed as usize % WINDOWS.len()];
         let messages = messages(random, records.len());
-        let (keys, rules) =
-            (SourcePosition::Keys(KeySourcePosition::default()), rules(window, i64::MAX / 4, 0));
-        let kept = run_from(keys, &rules, &records, &messages, Some(random));
+        let first = match seed % 2 {
+            0 => SourcePosition::Keys(KeySourcePosition::default()),
+            _ => SourcePosition::Log(LogPosition { topic_id: 1, next: Vec::new(), until: None }),
+        };
+        let kept = run_from(first, &rules(window, i64::MAX / 4, 0), &records, &messages, Some(random));
         assert_eq!(kept.results, batch(window, &records), "seed {seed}, {window:?}");
     }
+}
+
+/// Only the offsets that retention has removed count as missing, not the gaps of compaction and transactions.
+#[test]
+fn expired_offsets_are_counted() {
+    let at = LogPosition { topic_id: 1, next: vec![5], until: None };
+    let head = StreamCheckpoint::new(SourcePosition::Log(at.clone()));
+    let mut run = StreamProcessor::new(rules(WindowKind::None, 0, 0), true, head, []);
+    let marks = [
+        PositionUpdate::Expired { partition: 0, next: 8 },
+        PositionUpdate::Offset { partition: 0, next: 20 },
+        PositionUpdate::Expired { partition: 2, next: 4 },
+    ];
+    run.apply_entries(&mut marks.map(MapStageOutput::Position).into()).unwrap();
+    assert_eq!(run.checkpoint.counts.missing, 7);
+    assert_eq!(run.checkpoint.position, SourcePosition::Log(LogPosition { next: vec![20, 0, 4], ..at }));
 }
 
 /// Late records are stored with the windows they missed; together with the results they equal the batch.

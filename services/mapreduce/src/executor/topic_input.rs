@@ -1,0 +1,105 @@
+//! Reads a topic's records for map tasks, and samples them for the plan.
+
+use super::{MapReduceAttempt, TaskExecutionError};
+use crate::engine::error::Error;
+use crate::engine::lines::LineWriter;
+use crate::engine::split::InputSplit;
+use crate::input::{OffsetRangeSplit, split_offset_ranges};
+use crate::record::Counters;
+use crate::skipped::{EXPIRED_RECORDS, RECORDS_WITHOUT_VALUE};
+use client::log::{ReadStart, TopicReader};
+use service_work::{InvalidTextError, TextEncoding, TopicUrl};
+use std::fs::File;
+use std::time::Duration;
+
+/// How long a read waits for a Kafka transaction that was open at submission.
+const TRANSACTION_WAIT: Duration = Duration::from_secs(5);
+
+/// The most records per read.
+const PAGE_RECORDS_MAX: u64 = 10_000;
+
+/// The approximate number of sample positions, and the records and bytes of a line that are kept at each.
+const SAMPLE_POSITIONS: u64 = 64;
+const SAMPLE_RECORDS: u32 = 16;
+const SAMPLE_LINE_BYTES_MAX: usize = 64;
+
+impl MapReduceAttempt {
+    /// Exports records to a file, as [`write_keyed_lines`] does. The counters say what the file lacks.
+    pub(super) async fn spool_records(
+        &self,
+        range: &OffsetRangeSplit,
+    ) -> Result<(InputSplit, Counters), TaskExecutionError> {
+        let path = self.context.folder().join(format!("records-{}", self.unique_name()));
+        let (mut file, mut next) = (LineWriter::new(File::create(&path)?), range.start);
+        let (mut reader, mut expired, mut without_value) = (self.open_range(range).await?, 0, 0);
+        while next < range.end {
+            reader = reader.records_max((range.end - next).min(PAGE_RECORDS_MAX) as u32);
+            let page = tokio::select! {
+                page = reader.next_page(TRANSACTION_WAIT) => page?,
+                () = self.context.over() => return Err(Error::Cancelled.into()),
+            };
+            expired += page.lost.min(range.end - next);
+            for found in page.records.iter().take_while(|found| found.offset < range.end) {
+                match &found.record.value {
+                    Some(value) => {
+                        write_keyed_lines(&mut file, found.record.key.as_deref().unwrap_or_default(), value)?;
+                    }
+                    None => without_value += 1,
+                }
+            }
+            next = page.next_offsets.get(&range.partition).copied().unwrap_or(next);
+        }
+        let (_, end) = file.finish()?;
+        let skipped = [(EXPIRED_RECORDS, expired), (RECORDS_WITHOUT_VALUE, without_value)];
+        let skipped = skipped.into_iter().filter(|(_, count)| *count > 0);
+        let skipped = skipped.map(|(name, count)| (name.to_owned(), count)).collect();
+        Ok((InputSplit { path, version: None, begin: 0, end, is_keyed: true }, skipped))
+    }
+
+    /// The beginnings of lines from all over `ranges`.
+    pub(super) async fn sample_records(
+        &self,
+        ranges: &[OffsetRangeSplit],
+    ) -> Result<Vec<Vec<u8>>, TaskExecutionError> {
+        let bytes: u64 = ranges.iter().map(|range| range.bytes).sum();
+        let positions = split_offset_ranges(ranges, (bytes / SAMPLE_POSITIONS).max(1));
+        let mut lines = Vec::new();
+        for position in positions.iter().step_by((positions.len() / SAMPLE_POSITIONS as usize).max(1)) {
+            let mut reader = self.open_range(position).await?.records_max(SAMPLE_RECORDS);
+            for found in reader.next_page(Duration::ZERO).await?.records {
+                let (key, value) =
+                    (found.record.key.unwrap_or_default(), found.record.value.unwrap_or_default());
+                lines.push(
+                    key.iter().chain(b"\t").chain(&value).take(SAMPLE_LINE_BYTES_MAX).copied().collect(),
+                );
+            }
+        }
+        Ok(lines)
+    }
+
+    async fn open_range(&self, range: &OffsetRangeSplit) -> Result<TopicReader, TaskExecutionError> {
+        let url = TopicUrl::parse(&range.url).ok().flatten();
+        let url = url.ok_or_else(|| Error::Permanent(format!("the input is no topic: {}", range.url)))?;
+        let topic = url.describe(self.context.client(), Some(range.topic_id)).await?;
+        Ok(self
+            .context
+            .client()
+            .read_topic(&topic)
+            .partition(range.partition)
+            .from(ReadStart::Offset(range.start)))
+    }
+}
+
+/// Writes each line of `value`, preceded by `key` and a tab.
+pub(super) fn write_keyed_lines(file: &mut LineWriter<File>, key: &[u8], value: &[u8]) -> Result<(), Error> {
+    let mut key = key.to_vec();
+    // Replace characters that would end the key early.
+    key.iter_mut().filter(|byte| matches!(byte, b'\t' | b'\n')).for_each(|byte| *byte = b'?');
+    let encoding = TextEncoding::detect(value);
+    let text = encoding.decode(value).map_err(|InvalidTextError { offset, .. }| {
+        let key = String::from_utf8_lossy(&key);
+        Error::Permanent(format!("the value of {key} is invalid {encoding} at byte {offset}"))
+    })?;
+    let text = text.strip_suffix(b"\n").unwrap_or(&text);
+    text.split(|byte| *byte == b'\n').try_for_each(|line| file.write_repeated_line(&[&key, b"\t", line], 1))
+}

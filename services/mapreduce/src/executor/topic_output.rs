@@ -1,0 +1,143 @@
+//! Output to a topic, one record for each line. Records cannot be taken back, so none is produced before the job can no longer
+//! be cancelled.
+//!
+//! A task stores its lines as pages of keys, under a name that is unique to the attempt, and commits that name. The last phase
+//! takes the pages of the committed names. One transaction deletes a page and produces its records, so a repeated, duplicated
+//! or paused attempt cannot produce them again.
+
+use super::{MapReduceAttempt, TaskExecutionError};
+use crate::SPACE;
+use crate::engine::error::Error;
+use crate::engine::lines::lines;
+use crate::record::StagedOutputFile;
+use crate::store::{TaskOutputKind, staged_pages_prefix};
+use client::log::{Record, Topic};
+use client::{Range, Transaction, WritePrecondition};
+use memchr::memchr;
+use service_work::TopicUrl;
+use std::collections::BTreeMap;
+use tokio::fs::File;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+
+/// The counter of the bytes that a task has staged.
+const STAGED_BYTES: &str = "bytes for the topic";
+
+/// The most bytes that a job stages. They are in the nodes' memory, in one shard.
+const STAGED_BYTES_MAX: u64 = 128 << 20;
+
+/// The limits of a page, which one line may exceed. Each line may need its own action, and a transaction has at most 1,024.
+const PAGE_BYTES_MAX: usize = 256 << 10;
+const PAGE_LINES_MAX: usize = 500;
+
+/// No value is larger, so reading more of a line is useless.
+const LINE_BYTES_MAX: u64 = 4 << 20;
+
+/// The number of pages per read.
+const SCAN_PAGES_MAX: u32 = 8;
+
+impl MapReduceAttempt {
+    /// Stores this task's output as pages. Fails if the topic would refuse one of its records.
+    pub(super) async fn stage_records(
+        &self,
+        url: &TopicUrl,
+        output: &mut StagedOutputFile,
+    ) -> Result<(), TaskExecutionError> {
+        let topic = url.describe(self.context.client(), self.record.output_topic_id).await?;
+        let path = self.output_path(&output.name);
+        let file = File::open(&path).await.map_err(Error::with_path(&path))?;
+        let bytes = file.metadata().await?.len();
+        self.check_staging_room(bytes).await?;
+        output.counters.insert(STAGED_BYTES.to_owned(), bytes);
+        let (mut file, prefix) = (BufReader::new(file), staged_pages_prefix(&self.id, &output.name));
+        let (mut page, mut line_count, mut number) = (Vec::new(), 0, 0);
+        loop {
+            let mut line = Vec::new();
+            let is_end = (&mut file).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0;
+            let is_full = line_count == PAGE_LINES_MAX || page.len() + line.len() > PAGE_BYTES_MAX;
+            if line_count > 0 && (is_end || is_full) {
+                // Only the check is wanted: this transaction is dropped.
+                drop(produce_lines(self.context.transaction(), &topic, &page)?);
+                let put = self.context.transaction().space(SPACE).put(format!("{prefix}{number:08}"), &page);
+                commit_or_cancel(put).await?;
+                (page, line_count, number) = (Vec::new(), 0, number + 1);
+            }
+            if is_end {
+                return Ok(());
+            }
+            page.extend_from_slice(line.strip_suffix(b"\n").unwrap_or(&line));
+            page.push(b'\n');
+            line_count += 1;
+        }
+    }
+
+    /// Tasks that check at the same time can together exceed the limit.
+    async fn check_staging_room(&self, bytes: u64) -> Result<(), TaskExecutionError> {
+        let outputs =
+            self.store.load_committed_outputs::<StagedOutputFile>(&self.id, TaskOutputKind::Outputs).await?;
+        let others = outputs.iter().filter(|(number, _)| **number != self.params.number);
+        let staged: u64 = others.filter_map(|(_, output)| output.counters.get(STAGED_BYTES)).sum();
+        if staged + bytes > STAGED_BYTES_MAX {
+            let max = STAGED_BYTES_MAX >> 20;
+            return Err(Error::Permanent(format!(
+                "the output for a topic exceeds {max} MiB; write it to files://"
+            ))
+            .into());
+        }
+        Ok(())
+    }
+
+    /// Produces what remains of the committed output, in order, and waits until readers see it.
+    pub(super) async fn publish_records(
+        &self,
+        url: &TopicUrl,
+        outputs: &BTreeMap<u32, StagedOutputFile>,
+    ) -> Result<(), TaskExecutionError> {
+        let client = self.context.client();
+        let topic = url.describe(client, self.record.output_topic_id).await?;
+        for output in outputs.values() {
+            let prefix = staged_pages_prefix(&self.id, &output.name);
+            let mut scan =
+                client.space(SPACE).scan(Range { page_records: SCAN_PAGES_MAX, ..Range::prefix(prefix) });
+            while let Some(found) = scan.next_page().await? {
+                for page in &found.records {
+                    let unchanged = WritePrecondition::Version(page.version);
+                    let take =
+                        self.context.transaction().space(SPACE).when(&page.key, unchanged).delete(&page.key);
+                    commit_or_cancel(produce_lines(take, &topic, &page.value)?).await?;
+                }
+            }
+        }
+        tokio::select! {
+            delivered = url.await_delivery(client, &topic) => Ok(delivered?),
+            () = self.context.over() => Err(Error::Cancelled.into()),
+        }
+    }
+}
+
+fn produce_lines(transaction: Transaction, topic: &Topic, page: &[u8]) -> Result<Transaction, client::Error> {
+    lines(page).try_fold(transaction, |transaction, line| transaction.produce(topic, line_to_record(line)))
+}
+
+/// The text before the first tab is the key, unless it is empty.
+fn line_to_record(line: &[u8]) -> Record {
+    match memchr(b'\t', line) {
+        None => Record::new(line),
+        Some(0) => Record::new(&line[1..]),
+        Some(tab) => Record::new(&line[tab + 1..]).with_key(&line[..tab]),
+    }
+}
+
+async fn commit_or_cancel(transaction: Transaction) -> Result<(), TaskExecutionError> {
+    if transaction.commit().await?.held { Ok(()) } else { Err(Error::Cancelled.into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_tab_ends_the_key() {
+        assert_eq!(line_to_record(b"a\tb\tc"), Record::new("b\tc").with_key("a"));
+        assert_eq!([line_to_record(b"\tb"), line_to_record(b"b")], [Record::new("b"), Record::new("b")]);
+    }
+}
