@@ -36,7 +36,9 @@ use client::{Client, ClusterTopology};
 use cluster_copy::{BackupClusterMetadata, ClusterCopier, ClusterSnapshot};
 use collection_hold::CollectionHold;
 pub(crate) use entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
-pub(crate) use files::{FILES_SPACE, is_file_space};
+pub(crate) use files::{
+    FILES_SPACE, KAFKA_SPACE, LOG_SPACE, find_space_id, is_file_or_topic_space, names_or_holds_blobs,
+};
 pub(crate) use group::random_u64;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::StoredBackup;
@@ -68,8 +70,8 @@ const NICENESS: i32 = 10;
 
 const HELP: &str = "The folder is a snapshot of the cluster at one instant: it has each transaction whole or not at all, and for any write
 that it has, all earlier ones. It holds all spaces with their limits, all keys with their values and versions,
-the keys' TTLs and leases, and the last numbers of sequences; also files, the services' keys, and tokens as the cluster
-keeps them. `flotilla restore` loads all of it into any cluster.
+the keys' TTLs and leases, and the last numbers of sequences; also files, topics, the services' keys, and tokens as the
+cluster keeps them. `flotilla restore` loads all of it into any cluster.
 
 Writes continue, except for a few milliseconds at the end. The folder appears only when it is complete.
 
@@ -107,7 +109,7 @@ pub(crate) struct BackupArgs {
     /// if writes outpace the copy]
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
-    /// Leave out buckets and files
+    /// Leave out buckets, files and topics
     #[arg(long)]
     without_files: bool,
     #[command(flatten)]

@@ -11,6 +11,7 @@ mod puts;
 mod selection;
 mod sequences;
 mod spaces;
+mod topics;
 
 use crate::admin::AdminConnectionArgs;
 use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
@@ -51,7 +52,8 @@ stay unchanged. A new cluster gets the backup's tokens in addition to its own.
 With --space only that space is restored, with its limits, access, sequences and TTLs; the cluster's other spaces and its tokens
 are not touched. The space must be missing or empty, unless --into-existing is given. --as restores it under another name.
 
-Files are restored only into a cluster that has none, even with --into-existing. --space flotilla-files restores only files.
+Files and topics are restored together, and only into a cluster that has neither, even with --into-existing. --space flotilla-files
+or --space flotilla-log restores only them.
 
 An interrupted restore resumes when it is started again. Restored keys get the versions of new keys, and expiring keys
 keep their remaining TTL.
@@ -77,7 +79,7 @@ pub(crate) struct RestoreArgs {
     /// Allow restoring into a non-empty cluster or, with --space, a non-empty space
     #[arg(long)]
     into_existing: bool,
-    /// Leave out the backup's buckets and files
+    /// Leave out the backup's buckets, files and topics
     #[arg(long, conflicts_with = "space")]
     without_files: bool,
     #[command(flatten)]
@@ -167,7 +169,9 @@ async fn restore_until_last_step(
         None => manifest.id.clone(),
     };
     backup::verify_backups(&chain).await?;
-    let wants_files = selection.map_or(!args.without_files, |selection| selection.writes_to(FILES_SPACE));
+    let wants_files = selection.map_or(!args.without_files, |selection| {
+        access::SPACES_NAMING_CHUNKS.iter().any(|name| selection.writes_to(name))
+    });
     let stored_files = if wants_files { StoredFiles::from_chain(&chain).await? } else { None };
     let client = args.nodes.connect().await?;
     let own = NodeKeyFilter::new();
@@ -198,7 +202,7 @@ async fn restore_until_last_step(
         checkpoint::SPACE | access::SIGNING_SPACE => false,
         // An existing cluster keeps its own tokens: the backup may hold revoked ones.
         access::SPACE => is_new,
-        name => wants_files || !backup::is_file_space(name),
+        name => wants_files || !backup::is_file_or_topic_space(&manifest.spaces, name),
     };
     let selected = selection.map_or(&manifest.spaces, |selection| &selection.spaces);
     let wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
@@ -219,7 +223,12 @@ async fn restore_until_last_step(
     }
     // Keep what clients have written to a new cluster meanwhile, and its tokens, one of which this command may be using.
     let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
-    let selected_keys = put_keys(&chain, &client, (&wanted, &own), expect, (&mut note, &run)).await?;
+    let has_topics = stored_files.as_ref().is_some_and(|stored| stored.has_topics);
+    if has_topics {
+        topics::restore_topics(&chain, (&client, &own), expect, &run).await?;
+    }
+    let selected_keys =
+        put_keys(&chain, &client, (&wanted, &own, has_topics), expect, (&mut note, &run)).await?;
     if stored_files.is_some() {
         files::restore_uploads(&chain, &client).await?;
     }
@@ -291,7 +300,7 @@ async fn require_empty(
 async fn put_keys(
     chain: &[StoredBackup],
     client: &Client,
-    (wanted, own): (&[&SpaceJson], &NodeKeyFilter),
+    (wanted, own, has_topics): (&[&SpaceJson], &NodeKeyFilter, bool),
     expect: WritePrecondition,
     (note, run): (&mut RestoreCheckpoint, &RestoreOwnershipClaim),
 ) -> Result<u64, Failure> {
@@ -317,6 +326,7 @@ async fn put_keys(
             FILES_SPACE if files::is_restored_separately(&place.key) => continue,
             // A file that a client has written meanwhile stays: replacing it would leak its blobs.
             FILES_SPACE => WritePrecondition::Absent,
+            space if has_topics && topics::is_restored_separately(space, &place.key) => continue,
             _ => expect,
         };
         puts.start_put(home, place, (value, stay), expect).await?;

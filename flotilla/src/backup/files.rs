@@ -1,4 +1,4 @@
-//! Copies the chunks of files into a backup.
+//! Copies the chunks of files and topics into a backup. Both are called files here, since a blob does not say who names it.
 //!
 //! Of the chunk space, a backup keeps only the records of blobs that files name. Placement, holds and unfinished writes mean
 //! nothing in another cluster, and a released blob may have lost its chunks already. Every record in a backup's parts has its
@@ -21,22 +21,34 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use tokio::task::coop::consume_budget;
 
-/// The space of the keys that name blobs.
+/// The spaces of the keys that name blobs: those of files, and of the partitioned log.
 pub(crate) const FILES_SPACE: &str = "flotilla-files";
+pub(crate) const LOG_SPACE: &str = "flotilla-log";
 
-/// Whether a space is one of the two that make up files, and that are useless without each other.
-pub(crate) fn is_file_space(name: &str) -> bool {
-    [FILES_SPACE, chunks::SPACE].contains(&name)
+/// The space of Kafka's groups and transactions.
+pub(crate) const KAFKA_SPACE: &str = "flotilla-kafka";
+
+/// Whether a space names blobs or holds their records.
+pub(crate) fn names_or_holds_blobs(name: &str) -> bool {
+    name == chunks::SPACE || access::SPACES_NAMING_CHUNKS.contains(&name)
+}
+
+/// Whether `name` is one of the spaces that make up files and topics, and that are useless without each other. Among `all`
+/// spaces of a cluster without a log, one called `topics` is a user's.
+pub(crate) fn is_file_or_topic_space(all: &[SpaceJson], name: &str) -> bool {
+    let refers_to_log = [KAFKA_SPACE, client::log::SPACE].contains(&name);
+    names_or_holds_blobs(name) || (refers_to_log && find_space_id(all, LOG_SPACE).is_some())
 }
 
 /// The id of the space called `name`.
-pub(super) fn find_space_id(spaces: &[SpaceJson], name: &str) -> Option<u32> {
+pub(crate) fn find_space_id(spaces: &[SpaceJson], name: &str) -> Option<u32> {
     spaces.iter().find(|space| space.name == name).map(|space| space.id)
 }
 
-/// Makes the snapshot treat the spaces of files as removed.
+/// Makes the snapshot treat the spaces of files and topics as removed.
 pub(super) fn omit_files(moment: &mut BackupClusterMetadata) {
-    for space in moment.listed.extract_if(.., |space| is_file_space(&space.name)) {
+    let all = moment.listed.clone();
+    for space in moment.listed.extract_if(.., |space| is_file_or_topic_space(&all, &space.name)) {
         moment.spaces.live.remove(&SpaceId(space.id));
     }
 }
@@ -126,7 +138,7 @@ async fn copy_batch(
         client.read_chunk(blob, number).await.map_err(|why| {
             Failure::Failed(format!(
                 "cannot read chunk {number} of blob {} ({} bytes), so no backup was made: {why}. Start the nodes that are \
-                 down and try again; --without-files backs up everything else",
+                 down and try again; --without-files backs up everything but files and topics",
                 blob.id, blob.length
             ))
         })

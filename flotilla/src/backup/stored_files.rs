@@ -3,7 +3,7 @@
 //! Earlier backups of a chain also hold the chunks of files that were deleted since; those are skipped. Memory grows by some
 //! 50 bytes for each blob, and not with its size.
 
-use super::files::{FILES_SPACE, find_space_id, recorded_blob};
+use super::files::{LOG_SPACE, find_space_id, recorded_blob};
 use super::manifest::StoredBackup;
 use super::merge::SortedEntrySource;
 use super::merge_chain;
@@ -20,23 +20,29 @@ pub(crate) struct StoredFiles {
     /// Each blob's length.
     blobs: BTreeMap<BlobId, u64>,
     packs: Vec<PathBuf>,
+    /// Whether the partitioned log has keys.
+    pub(crate) has_topics: bool,
 }
 
 impl StoredFiles {
-    /// `None` if the backup has no files, not even an empty bucket.
+    /// `None` if the backup has no files or topics, not even an empty bucket.
     ///
     /// # Errors
     /// If the chain is unreadable or lacks a chunk.
     pub(crate) async fn from_chain(chain: &[StoredBackup]) -> Result<Option<Self>, Failure> {
         let spaces = &chain[0].manifest.spaces;
-        let [keys, records] = [FILES_SPACE, chunks::SPACE].map(|name| find_space_id(spaces, name));
-        if keys.or(records).is_none() {
+        let naming: Vec<u32> =
+            access::SPACES_NAMING_CHUNKS.iter().filter_map(|name| find_space_id(spaces, name)).collect();
+        let records = find_space_id(spaces, chunks::SPACE);
+        if naming.is_empty() && records.is_none() {
             return Ok(None);
         }
         let (mut entries, mut blobs, mut has_keys) = (merge_chain(chain)?, BTreeMap::new(), false);
+        let (log, mut has_topics) = (find_space_id(spaces, LOG_SPACE), false);
         while let Some(entry) = entries.next()? {
             consume_budget().await;
-            has_keys |= entry.held.is_some() && Some(entry.place.space) == keys;
+            has_keys |= entry.held.is_some() && naming.contains(&entry.place.space);
+            has_topics |= entry.held.is_some() && Some(entry.place.space) == log;
             let blob = records.and_then(|space| recorded_blob(&entry, space));
             blobs.extend(blob.map(|blob| (blob.id, blob.length)));
         }
@@ -44,7 +50,7 @@ impl StoredFiles {
             return Ok(None);
         }
         let packs = chain.iter().flat_map(|it| it.manifest.pack_names().map(|name| it.folder.join(name)));
-        let files = Self { blobs, packs: packs.collect() };
+        let files = Self { blobs, packs: packs.collect(), has_topics };
         files.check_complete(&chain[0]).await?;
         Ok(Some(files))
     }

@@ -20,8 +20,24 @@ const RUN: &str = "run";
 /// The key of [`PreRestoreState`], as JSON.
 const BEFORE: &str = "before";
 
-/// The key of the number of chunks restored so far. It is absent until all blobs have their records.
-const CHUNKS: &str = "chunks";
+/// A count of what is restored so far, apart from ordinary keys.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum RestoreCounter {
+    /// It is absent until all blobs have their records.
+    Chunks,
+    TopicSteps,
+    InboxEntries,
+}
+
+impl RestoreCounter {
+    fn key(self) -> &'static str {
+        match self {
+            Self::Chunks => "chunks",
+            Self::TopicSteps => "topic-steps",
+            Self::InboxEntries => "inbox-entries",
+        }
+    }
+}
 
 /// A restore's progress.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -115,16 +131,32 @@ impl RestoreOwnershipClaim {
         })
     }
 
-    /// How many chunks are restored; `None` if the blobs' records may be incomplete.
-    pub(super) async fn restored_chunks(&self) -> Result<Option<u64>, Failure> {
-        let count = self.client.get(CHUNKS).await?.map(|count| proto::decode(&count.bytes));
+    /// `None` if the count was never saved.
+    pub(super) async fn read_count(&self, counter: RestoreCounter) -> Result<Option<u64>, Failure> {
+        let count = self.client.get(counter.key()).await?.map(|count| proto::decode(&count.bytes));
         count.transpose().map_err(|error| unreadable_checkpoint_error(&error))
     }
 
     /// # Errors
     /// As [`RestoreCheckpoint::save_checkpoint`].
-    pub(super) async fn save_restored_chunks(&self, count: u64) -> Result<(), Failure> {
-        self.fenced_put(CHUNKS, &proto::encode(&count)).await
+    pub(super) async fn save_count(&self, counter: RestoreCounter, count: u64) -> Result<(), Failure> {
+        self.fenced_put(counter.key(), &proto::encode(&count)).await
+    }
+
+    /// Writes `keys` to `space` and saves a count, atomically. It is not retried: the next run learns the outcome from the count.
+    ///
+    /// # Errors
+    /// As [`RestoreCheckpoint::save_checkpoint`].
+    pub(super) async fn put_counted(
+        &self,
+        space: &str,
+        keys: &[(impl AsRef<[u8]>, Vec<u8>)],
+        (counter, count): (RestoreCounter, u64),
+    ) -> Result<(), Failure> {
+        let counted = self.fenced_transaction().put(counter.key(), proto::encode(&count)).space(space);
+        check_not_superseded(
+            keys.iter().fold(counted, |all, (key, value)| all.put(key, value)).commit().await,
+        )
     }
 
     /// Whether no other run has taken over.

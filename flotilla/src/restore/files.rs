@@ -5,10 +5,10 @@
 //! 3. objects and parts, with all other keys;
 //! 4. uploads: the cleanup of an expired or closed upload would miss parts that arrive later.
 //!
-//! Files are never merged into a cluster that has some. A restored key could replace a newer file without releasing its blobs,
-//! and a blob that the cluster has released would be deleted after the restore had brought it back.
+//! Files and topics are never merged into a cluster that has either. A restored key could replace a newer one without releasing
+//! its blobs, and a blob that the cluster has released would be deleted after the restore had brought it back.
 
-use super::checkpoint::RestoreOwnershipClaim;
+use super::checkpoint::{RestoreCounter, RestoreOwnershipClaim};
 use super::node_keys::NodeKeyFilter;
 use super::puts::{CHECKPOINT_INTERVAL, RestoreWriter};
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
@@ -29,10 +29,7 @@ use tokio::time::Instant;
 const BUCKETS: &[u8] = b"b/";
 const UPLOADS: &[u8] = b"u/";
 
-/// The format level from which a cluster stores chunks.
-const CHUNKS_LEVEL: FormatLevel = FormatLevel(3);
-
-/// Fails unless the cluster can store chunks and holds no files.
+/// Fails unless the cluster can store chunks and holds no files or topics.
 pub(super) async fn check_cluster_takes_files(
     client: &Client,
     nodes: &NodesFlag,
@@ -43,16 +40,16 @@ pub(super) async fn check_cluster_takes_files(
     let admin = AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT);
     let upgrade: UpgradeJson =
         admin::get_from_any_node(&admin, AdminRequest::new_get("/v1/cluster/upgrade")).await?;
-    if FormatLevel(upgrade.level) < CHUNKS_LEVEL {
+    if FormatLevel(upgrade.level) < FormatLevel::CHUNKS {
         return Err(Failure::Failed(format!(
-            "the backup has files, which this cluster cannot store before `flotilla upgrade finish`; {ADVICE}"
+            "the backup has files or topics, which this cluster cannot store before `flotilla upgrade finish`; {ADVICE}"
         )));
     }
-    for space in spaces.iter().filter(|space| backup::is_file_space(&space.name)) {
+    for space in spaces.iter().filter(|space| backup::names_or_holds_blobs(&space.name)) {
         if !own.has_only_node_keys(client, &space.name).await? {
             return Err(Failure::Failed(format!(
-                "the cluster has buckets or files, or deleted files that are not collected yet, and the backup's files cannot \
-                 be merged with them: restore into a new cluster and copy files from there; {ADVICE}"
+                "the cluster has buckets, files or topics, or remains of deleted ones, and those of the backup cannot be \
+                 merged with them: restore into a new cluster and copy from there; {ADVICE}"
             )));
         }
     }
@@ -65,15 +62,16 @@ pub(super) async fn restore_blobs(
     (client, nodes): (&Client, &NodesFlag),
     run: &RestoreOwnershipClaim,
 ) -> Result<(), Failure> {
-    let restored = match run.restored_chunks().await? {
+    let restored = match run.read_count(RestoreCounter::Chunks).await? {
         Some(restored) => restored,
         None => {
-            put_missing_keys(chain, client, |space, key, value| match space {
+            put_matching_keys(chain, client, WritePrecondition::Absent, |space, key, value| match space {
                 FILES_SPACE => key.starts_with(BUCKETS),
-                _ => chunks::parse_blob_record(key, value).is_some(),
+                chunks::SPACE => chunks::parse_blob_record(key, value).is_some(),
+                _ => false,
             })
             .await?;
-            run.save_restored_chunks(0).await?;
+            run.save_count(RestoreCounter::Chunks, 0).await?;
             0
         }
     };
@@ -87,17 +85,22 @@ pub(super) fn is_restored_separately(key: &[u8]) -> bool {
 
 /// Restores the records of uploads. Their parts must be there.
 pub(super) async fn restore_uploads(chain: &[StoredBackup], client: &Client) -> Result<(), Failure> {
-    put_missing_keys(chain, client, |space, key, _| space == FILES_SPACE && key.starts_with(UPLOADS)).await
+    put_matching_keys(chain, client, WritePrecondition::Absent, |space, key, _| {
+        space == FILES_SPACE && key.starts_with(UPLOADS)
+    })
+    .await
 }
 
-/// Writes the keys that `is_wanted` accepts by their space, key and value, unless they exist.
-async fn put_missing_keys(
+/// Writes the keys of files and topics that `is_wanted` accepts by their space, key and value, subject to `expect`.
+pub(super) async fn put_matching_keys(
     chain: &[StoredBackup],
     client: &Client,
+    expect: WritePrecondition,
     is_wanted: impl Fn(&str, &[u8], &[u8]) -> bool,
 ) -> Result<(), Failure> {
     let manifest = &chain[0].manifest;
-    let spaces = manifest.spaces.iter().filter(|space| backup::is_file_space(&space.name));
+    let spaces =
+        manifest.spaces.iter().filter(|space| backup::is_file_or_topic_space(&manifest.spaces, &space.name));
     let homes: Vec<(&SpaceJson, Client)> = spaces.map(|space| (space, client.space(&space.name))).collect();
     let (mut entries, mut puts) = (backup::merge_chain(chain)?, RestoreWriter::new(manifest.taken_ms));
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
@@ -106,7 +109,7 @@ async fn put_missing_keys(
             && let Some((space, home)) = homes.iter().find(|(space, _)| space.id == place.space)
             && is_wanted(&space.name, &place.key, &value)
         {
-            puts.start_put(home, place, (value, stay), WritePrecondition::Absent).await?;
+            puts.start_put(home, place, (value, stay), expect).await?;
         }
     }
     puts.flush().await.map(drop)
@@ -144,11 +147,11 @@ async fn put_chunks(
         try_join_all(std::mem::take(&mut batch)).await?;
         bytes = 0;
         if saved.elapsed() >= CHECKPOINT_INTERVAL {
-            run.save_restored_chunks(count).await?;
+            run.save_count(RestoreCounter::Chunks, count).await?;
             saved = Instant::now();
         }
     }
     try_join_all(batch).await?;
     progress.finish_and_clear();
-    run.save_restored_chunks(count).await
+    run.save_count(RestoreCounter::Chunks, count).await
 }

@@ -1,10 +1,10 @@
 //! Which spaces of a backup a restore writes, and under which names.
 
-use crate::backup::{FILES_SPACE, RESTORE_SPACE, is_file_space};
+use crate::backup::{RESTORE_SPACE, is_file_or_topic_space};
 use kvserver::service::SpaceJson;
 use proto::{DEFAULT_SPACE, is_space_name};
 use service_cli::Failure;
-use service_host::{CLOCK_SPACE, chunks};
+use service_host::CLOCK_SPACE;
 use std::collections::BTreeSet;
 
 /// Spaces that only make sense with the whole cluster: its tokens, its clock, and the notes of a restore.
@@ -40,19 +40,24 @@ impl SpaceSelection {
                 "the space {name} belongs to the cluster itself: --space and --as cannot name it"
             )));
         }
-        if new_name.is_some_and(|new_name| names.iter().copied().chain([new_name]).any(is_file_space)) {
+        let is_fixed = |name: &str| is_file_or_topic_space(backup, name);
+        if new_name.is_some_and(|new_name| names.iter().copied().chain([new_name]).any(is_fixed)) {
             return Err(Failure::Usage(
-                "files have fixed spaces: --as cannot rename or replace them".to_owned(),
+                "files and topics have fixed spaces: --as cannot rename or replace them".to_owned(),
             ));
         }
-        if names.contains(chunks::SPACE) && !names.contains(FILES_SPACE) {
-            let why =
-                format!("{} cannot be restored alone: --space {FILES_SPACE} includes it", chunks::SPACE);
+        // Files and topics share the chunks, so either brings the other.
+        let has_blobs = access::SPACES_NAMING_CHUNKS.iter().any(|name| names.contains(name));
+        if !has_blobs && let Some(name) = names.iter().find(|name| is_fixed(name)) {
+            let whole = access::SPACES_NAMING_CHUNKS.join(" or ");
+            let why = format!("{name} cannot be restored alone: --space {whole} includes it");
             return Err(Failure::Usage(why));
         }
         let mut spaces = names.iter().map(|name| find_space(backup, name)).collect::<Result<Vec<_>, _>>()?;
-        if names.contains(FILES_SPACE) && !names.contains(chunks::SPACE) {
-            spaces.extend(backup.iter().find(|space| space.name == chunks::SPACE).cloned());
+        if has_blobs {
+            let is_implied =
+                |space: &&SpaceJson| is_fixed(&space.name) && !names.contains(space.name.as_str());
+            spaces.extend(backup.iter().filter(is_implied).cloned());
         }
         let mut options: Vec<String> = names.iter().map(|name| format!("--space {name}")).collect();
         if let Some(new_name) = new_name {

@@ -1,9 +1,12 @@
 //! Files as an operator meets them: damaged disks, nodes that come and go, a full disk, backups.
 
 use crate::backup::{ask, within};
+use client::Client;
+use client::log::{Record, Topic};
 use reqwest::Method;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tests::{Cluster, Shape, eventually, http, run};
 
 const MIB: usize = 1 << 20;
@@ -126,8 +129,36 @@ async fn files_survive_damage_and_a_replaced_node() {
     await_chunks(&cluster, &[1, 2, 4], 0).await;
 }
 
-/// A chain of backups restores exactly the files of its moment, also one that is deleted while it is copied. A restore never mixes
-/// files into a cluster that has some, and a full disk refuses a file without keeping any of it.
+/// Fills a topic with a large record, which is in a chunk, and a small one. A transaction adds a third and commits an offset.
+async fn fill_topic(client: &Client) -> Topic {
+    let topic = client.create_topic("orders", 1, &[]).await.expect("created");
+    for value in [content(5, MIB / 2), b"small".to_vec()] {
+        client.produce(&topic, [Record::new(value)]).await.expect("produced");
+    }
+    let commit = client.transact(async |draft| {
+        draft.produce(&topic, Record::new("from the inbox"))?;
+        draft.commit_offset(&topic, "billing", 0, 2).await
+    });
+    commit.await.expect("committed");
+    topic
+}
+
+/// The topic has its id, its offset and the records of [`fill_topic`], and it continues after them.
+async fn assert_topic(client: &Client, topic: &Topic) {
+    let (mut reader, mut values) = (client.read_topic(topic), Vec::new());
+    while values.len() < 3 {
+        let page = reader.next_page(Duration::from_secs(20)).await.expect("read");
+        assert!(!page.records.is_empty(), "only {} records are restored", values.len());
+        values.extend(page.records.into_iter().filter_map(|found| found.record.value));
+    }
+    assert!(values == [&content(5, MIB / 2)[..], b"small", b"from the inbox"], "the topic has other records");
+    let committed = client.transact(async |draft| draft.committed_offset(topic, "billing", 0).await).await;
+    assert_eq!(committed.expect("read"), Some(2));
+    assert_eq!(client.produce(topic, [Record::new("later")]).await.expect("produced")[0].offset, 3);
+}
+
+/// A chain of backups restores exactly the files and topics of its moment, also a file that is deleted while it is copied. A restore
+/// never mixes files into a cluster that has some, and a full disk refuses a file without keeping any of it.
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_backed_up_and_restored() {
     let (source, target) =
@@ -143,6 +174,7 @@ async fn files_are_backed_up_and_restored() {
     for (name, bytes) in [("kept", &kept[..]), ("old", &old[..]), ("inline", &b"small"[..])] {
         change(&from, Method::PUT, name, bytes).await;
     }
+    let topic = fill_topic(&Client::connect(source.seeds()).await.expect("the cluster answers")).await;
     ask(&source, 0, &["backup", &monday, "--since", &plain]).await;
     assert_eq!([format(&plain), format(&monday)], [1, 2]);
 
@@ -159,32 +191,36 @@ async fn files_are_backed_up_and_restored() {
     };
     let slow_backup = ["backup", &tuesday, "--since", &monday, "--rate", "8MiB"];
     tokio::join!(ask(&source, 0, &slow_backup), delete_while_copied);
-    await_chunks(&source, &[1], 1).await;
+    await_chunks(&source, &[1], 2).await;
     let pack = Path::new(&tuesday).join("chunks-00001");
     let packed = std::fs::read(&pack).expect("a pack");
     assert_eq!(packed.len() / MIB, 17, "only the new file is copied");
     let checked = run(["backup", "check", &tuesday]).await;
-    assert!(String::from_utf8_lossy(&checked.stdout).contains("18.0 MiB of files"), "{}", checked.stderr);
+    assert!(String::from_utf8_lossy(&checked.stdout).contains("18.5 MiB of files"), "{}", checked.stderr);
     std::fs::write(&pack, &packed[1..]).expect("the test's own file");
     assert!(ask(&target, 1, &["restore", &tuesday]).await.stderr.contains("chunks-00001 is damaged"));
     std::fs::write(&pack, packed).expect("the test's own file");
 
     ask(&target, 2, &["restore", &tuesday, "--space", "flotilla-files", "--as", "copy"]).await;
+    ask(&target, 2, &["restore", &tuesday, "--space", "topics"]).await;
     ask(&target, 0, &["restore", &tuesday]).await;
+    let restored = Client::connect(target.seeds()).await.expect("the cluster answers");
+    assert_topic(&restored, &topic).await;
     for (name, bytes) in [("kept", &kept[..]), ("large", &large[..]), ("inline", &b"small"[..])] {
         assert_file(&to, name, bytes).await;
     }
     assert_eq!(send(&to, Method::GET, "old", b"").await.0, 404);
-    await_chunks(&target, &[1], 6).await;
+    await_chunks(&target, &[1], 7).await;
     let refusal = ask(&target, 1, &["restore", &monday, "--into-existing"]).await.stderr;
     assert!(refusal.contains("cannot be merged"), "{refusal}");
     ask(&target, 0, &["restore", &monday, "--into-existing", "--without-files"]).await;
+    assert_eq!(restored.describe_topic("orders").await.expect("described").partitions[0].end_offset, 4);
     assert_eq!(send(&to, Method::GET, "old", b"").await.0, 404);
 
     assert_eq!(send(&to, Method::PUT, "more", &content(4, 7 * MIB)).await.0, 507);
     assert_eq!(send(&to, Method::GET, "more", b"").await.0, 404);
-    await_chunks(&target, &[1], 6).await;
+    await_chunks(&target, &[1], 7).await;
     assert!(printed(&target, &["status"]).await.contains("left for files"));
     change(&to, Method::DELETE, "large", b"").await;
-    await_chunks(&target, &[1], 1).await;
+    await_chunks(&target, &[1], 2).await;
 }
