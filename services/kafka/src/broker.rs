@@ -34,8 +34,12 @@ pub(crate) struct BrokerView {
     pub(crate) topology: ClusterTopology,
     /// The brokers that clients should know, by id.
     pub(crate) brokers: Vec<BrokerInfo>,
+    /// `brokers`, and those that have just failed. These lead nothing, but Metadata still lists them.
+    pub(crate) recent_brokers: Vec<BrokerInfo>,
     /// Whether this node reaches the cluster. If not, it leads and coordinates nothing.
     pub(crate) is_connected: bool,
+    /// Whether a broker has just failed, and its shards have no new leaders yet. This ends within seconds in any case.
+    pub(crate) is_failing_over: bool,
 }
 
 /// A node's broker id; -1, which is Kafka's "no broker", for a node whose id does not fit.
@@ -56,8 +60,12 @@ impl Broker {
         self.view.borrow().clone()
     }
 
-    pub(crate) async fn wait_for_first_view(&self) {
-        drop(self.view.subscribe().wait_for(Option::is_some).await);
+    /// Waits until there is a view that is worth telling clients. A client that asked during a failover would back off after
+    /// hearing of the dead broker, or move twice, and a move can reorder the records of a producer that is not idempotent.
+    pub(crate) async fn wait_for_settled_view(&self) {
+        let is_settled =
+            |view: &Option<Arc<BrokerView>>| view.as_ref().is_some_and(|view| !view.is_failing_over);
+        drop(self.view.subscribe().wait_for(is_settled).await);
     }
 
     pub(crate) fn set_view(&self, view: BrokerView) {

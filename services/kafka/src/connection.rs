@@ -43,7 +43,7 @@ pub(crate) async fn serve_connection(
     budget: RequestBudget,
     connection: Connection,
 ) -> Result<(), Failure> {
-    broker.wait_for_first_view().await;
+    broker.wait_for_settled_view().await;
     let (auth, peer, frame_bytes_max) =
         (connection.pass(), connection.peer(), connection.message_bytes_max());
     let (input, output) = tokio::io::split(connection);

@@ -29,6 +29,7 @@ pub(crate) async fn find_coordinator(
         TRANSACTION => Ok(crate::transaction::record_key(&request.key)),
         _ => Err(ErrorCode::InvalidRequest),
     };
+    context.broker.wait_for_settled_view().await;
     match key.and_then(|key| context.broker.coordinator_of(key.as_bytes())) {
         Ok(BrokerInfo { id, host, port }) => {
             FindCoordinatorResponse { node_id: id, host, port, ..Default::default() }

@@ -8,7 +8,7 @@ use crate::broker::{Broker, BrokerInfo, BrokerView, broker_id};
 use crate::settings::{ADVERTISE, AdvertisedAddress, LISTENER};
 use axum::Json;
 use axum::extract::State;
-use client::{ClusterTopology, Consistency, TopologyNode};
+use client::{ClusterTopology, Consistency, TopologyGroup, TopologyNode};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use proto::NodeId;
@@ -16,7 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Failure, Host, Right, Routes};
 use service_recipes::{from_json, missing_space_as_empty};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +28,14 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 /// A broker is dead after this many failed probes in a row. Counting probes, not time, keeps a pause of this process from
 /// condemning the others.
 const PROBE_FAILURES_MAX: u32 = 2;
+
+/// How long an election may take after a broker's first failed probe, and the interval of the probes meanwhile.
+const FAILOVER_TIMEOUT: Duration = Duration::from_millis(1_500);
+const FAILOVER_PROBE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long Metadata lists a broker that has failed, about as Kafka does. A transactional producer of librdkafka replaces a
+/// group's dead coordinator only while that is listed; afterwards, `send_offsets_to_transaction` waits for it for ever.
+const FAILED_BROKER_GRACE: Duration = Duration::from_secs(10);
 
 /// This node is cut off after this many failed reads in a row. They take longer than an election.
 const READ_FAILURES_MAX: u32 = 3;
@@ -100,18 +108,37 @@ async fn probe_cluster(host: &Host, own: &OwnStatus) -> Infallible {
 
 async fn probe_brokers(broker: &Broker, own: &OwnStatus, mut topology: ClusterTopology) -> Infallible {
     let host = &broker.host;
-    let mut live = LiveBrokers::default();
+    let (mut live, mut failover_deadline) = (LiveBrokers::default(), None);
+    let mut last_live = BTreeMap::new();
     loop {
         let probes = topology.nodes.iter().map(|node| async move { (node.id, probe(host, own, node).await) });
         let (statuses, newer) =
             tokio::join!(join_all(probes), timeout(PROBE_TIMEOUT, host.client().cluster()));
+        let responsive = live.responsive_nodes();
         live.update(statuses);
         if let Ok(Ok(newer)) = newer {
             topology = newer;
         }
+        let (now, still_responsive) = (Instant::now(), live.responsive_nodes());
+        // A further failure does not extend a failover, or a broker that flaps could keep clients waiting.
+        if failover_deadline.is_none() && !responsive.is_subset(&still_responsive) {
+            failover_deadline = Some(now + FAILOVER_TIMEOUT);
+        }
+        failover_deadline = failover_deadline.filter(|deadline| now < *deadline);
+        let has_leader =
+            |group: &TopologyGroup| group.leader.is_some_and(|node| still_responsive.contains(&node));
+        let is_failing_over = failover_deadline.is_some() && !topology.groups.iter().all(has_leader);
         let is_connected = own.0.lock().is_serving;
-        broker.set_view(BrokerView { topology: topology.clone(), brokers: live.list(), is_connected });
-        sleep(PROBE_INTERVAL).await;
+        last_live.extend(live.list().into_iter().map(|broker| (broker.id, (broker, now))));
+        last_live.retain(|_, (_, at)| now - *at < FAILED_BROKER_GRACE);
+        broker.set_view(BrokerView {
+            topology: topology.clone(),
+            brokers: live.list(),
+            recent_brokers: last_live.values().map(|(broker, _)| broker.clone()).collect(),
+            is_connected,
+            is_failing_over,
+        });
+        sleep(if is_failing_over { FAILOVER_PROBE_INTERVAL } else { PROBE_INTERVAL }).await;
     }
 }
 
@@ -142,6 +169,11 @@ impl LiveBrokers {
                 entry.filter(|(_, failures)| *failures < PROBE_FAILURES_MAX).map(|entry| (node, entry)),
             );
         }
+    }
+
+    /// The brokers that answered their last probe.
+    fn responsive_nodes(&self) -> BTreeSet<NodeId> {
+        self.0.iter().filter(|(_, (_, failures))| *failures == 0).map(|(node, _)| *node).collect()
     }
 
     fn list(&self) -> Vec<BrokerInfo> {

@@ -88,6 +88,7 @@ pub(crate) async fn metadata(
         Some(topics) => named_topics(context, topics, request.allow_auto_topic_creation).await?,
         None => visible_topics(context).await?,
     };
+    context.broker.wait_for_settled_view().await;
     let view = connected_view(context)?;
     let describe = |(name, topic): FoundTopic| match topic {
         Ok(topic) => TopicMetadata {
@@ -101,7 +102,7 @@ pub(crate) async fn metadata(
         },
         Err(error_code) => TopicMetadata { error_code, name, ..Default::default() },
     };
-    let brokers = view.brokers.iter().cloned();
+    let brokers = view.recent_brokers.iter().cloned();
     Ok(MetadataResponse {
         throttle_time_ms: 0,
         brokers: brokers

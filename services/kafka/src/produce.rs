@@ -99,12 +99,15 @@ impl ProducePipeline {
         request: &ProduceRequest,
     ) -> Result<Vec<Enqueued>, Failure> {
         let (mut lookup, mut batches) = (PartitionLookup::new(context, Right::Write), Vec::new());
+        let is_foreign_transaction =
+            request.transactional_id.as_ref().is_some_and(|id| context.authorize_topic(Right::Write, id).is_err());
         for topic in &request.topics {
             for ProducePartition { index, records } in &topic.partitions {
                 let partition = match request.acks {
                     // These versions carry the message formats from before Kafka 0.11. They are advertised only because
                     // librdkafka does not compress for a broker that lacks them.
                     _ if context.version < 3 => Err(ErrorCode::UnsupportedVersion),
+                    _ if is_foreign_transaction => Err(ErrorCode::TransactionalIdAuthorizationFailed),
                     -1..=1 => lookup.find(&topic.name, *index, -1).await,
                     _ => Err(ErrorCode::InvalidRequiredAcks),
                 };
@@ -140,10 +143,10 @@ impl ProducePipeline {
                 ..Default::default()
             })
         };
-        committed.await.unwrap_or_else(|Rejection { error_code, error_message }| ProducedPartition {
-            error_code,
-            error_message,
-            ..Default::default()
+        committed.await.unwrap_or_else(|Rejection { error_code, error_message, keyless_records }| {
+            let keyless = |batch_index| RecordError { batch_index, error_message: Some("no key".to_owned()) };
+            let record_errors = keyless_records.into_iter().map(keyless).collect();
+            ProducedPartition { error_code, error_message, record_errors, ..Default::default() }
         })
     }
 }

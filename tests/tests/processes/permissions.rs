@@ -3,6 +3,7 @@
 //! The node says what it serves: `/openapi.json` comes from the route table of its own API, `/v1/services/routes` from the
 //! services' routers, and `/v1/services` lists the listeners. `permissions.txt` says who may use each.
 
+use crate::kafka::raw_client::RawClient;
 use crate::permission_table::{Case, Endpoint, cases, example_path};
 use crate::secured::SecuredCluster;
 use futures_util::future::join_all;
@@ -215,6 +216,10 @@ async fn door_result(door: &Value, protocol: &str, token: Option<&str>) -> &'sta
                 .await;
         }
         "tcp" | "udp" => return if is_closed(door, protocol).await { "closed" } else { "ok" },
+        "kafka" => {
+            let authenticated = RawClient::authenticate(address, token.unwrap_or_default()).await;
+            return if authenticated.is_ok() { "ok" } else { "401" };
+        }
         "lines" => (auth, &[("unauthorized: ", "401"), ("forbidden: ", "403"), ("", "ok")]),
         "redis" => (
             auth + "PING\r\n",

@@ -11,11 +11,15 @@ use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::settings::{DEFAULT_PARTITIONS, PartitionCount};
+use futures_util::{StreamExt, stream};
 use service_host::Right;
 use service_partitions::{Error as LogError, PARTITIONS_MAX, check_topic_name};
 
 /// Asks for the broker's number of partitions or replicas.
 const DEFAULT: i16 = -1;
+
+/// How many topics of one request are created or deleted at once.
+const CONCURRENT_CHANGES_MAX: usize = 8;
 
 message! {
     struct CreateTopicsRequest { topics: Vec<NewTopic>, timeout_ms: i32, validate_only: bool [1..] }
@@ -54,21 +58,19 @@ pub(crate) async fn create_topics(
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
     let checks = check_names(request.topics.iter().map(|topic| &topic.name));
-    let mut response = CreateTopicsResponse::default();
-    for (topic, check) in request.topics.into_iter().zip(checks) {
+    let validate_only = request.validate_only;
+    let results = stream::iter(request.topics.into_iter().zip(checks)).map(|(topic, check)| async move {
         let result = match check {
-            Ok(()) => create(context, &topic, request.validate_only).await,
+            Ok(()) => create(context, &topic, validate_only).await,
             Err(error) => Err(error),
         };
         let (error_code, error_message) = code_and_message(result.as_ref().err().cloned());
-        response.topics.push(CreateTopicResult {
-            name: topic.name,
-            error_code,
-            error_message,
-            ..result.unwrap_or_default()
-        });
+        CreateTopicResult { name: topic.name, error_code, error_message, ..result.unwrap_or_default() }
+    });
+    CreateTopicsResponse {
+        topics: results.buffered(CONCURRENT_CHANGES_MAX).collect().await,
+        ..Default::default()
     }
-    response
 }
 
 pub(crate) async fn create_partitions(
@@ -93,16 +95,18 @@ pub(crate) async fn delete_topics(
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
     let checks = check_names(request.names.iter());
-    let mut response = DeleteTopicsResponse::default();
-    for (name, check) in request.names.into_iter().zip(checks) {
+    let results = stream::iter(request.names.into_iter().zip(checks)).map(|(name, check)| async move {
         let result = match check.and_then(|()| authorize(context, Right::Write, &name)) {
             Ok(()) => context.broker.log.delete_topic(&name).await.map_err(AdminError::from),
             refused => refused,
         };
         let (error_code, error_message) = code_and_message(result.err());
-        response.results.push(DeleteTopicResult { name, error_code, error_message });
+        DeleteTopicResult { name, error_code, error_message }
+    });
+    DeleteTopicsResponse {
+        results: results.buffered(CONCURRENT_CHANGES_MAX).collect().await,
+        ..Default::default()
     }
-    response
 }
 
 async fn create(

@@ -15,6 +15,9 @@ const INLINE_BYTES_MAX: usize = 256 << 10;
 /// How many requests a node checks on blocking threads at once. Each may hold a decompressed batch.
 const THREADS_MAX: usize = 4;
 
+/// The most records that a rejection names.
+const NAMED_RECORDS_MAX: usize = 1_000;
+
 /// The first version of Produce whose clients may use zstd.
 const ZSTD_VERSION: i16 = 7;
 
@@ -22,17 +25,19 @@ const ZSTD_VERSION: i16 = 7;
 pub(super) struct Rejection {
     pub(super) error_code: ErrorCode,
     pub(super) error_message: Option<String>,
+    /// The positions of the records that a compacted topic refused. Clients tell these apart from the rest of the batch.
+    pub(super) keyless_records: Vec<i32>,
 }
 
 impl Rejection {
     fn new(error_code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { error_code, error_message: Some(message.into()) }
+        Self { error_message: Some(message.into()), ..error_code.into() }
     }
 }
 
 impl From<ErrorCode> for Rejection {
     fn from(error_code: ErrorCode) -> Self {
-        Self { error_code, error_message: None }
+        Self { error_code, error_message: None, keyless_records: Vec::new() }
     }
 }
 
@@ -118,7 +123,13 @@ fn parse(
 
 fn check_records((partition, batch): (Partition, RecordBatch), now_ms: i64) -> Result<ValidBatch, Rejection> {
     let config = &partition.topic.config;
-    let (batch, timestamps) = batch.validated(config.compacts())?;
+    let (batch, timestamps) = batch.validated(config.compacts()).map_err(|error| {
+        let names_records = config.compacts() && matches!(error, BatchError::Invalid(_));
+        Rejection {
+            keyless_records: if names_records { keyless_records(&batch) } else { Vec::new() },
+            ..error.into()
+        }
+    })?;
     if config.uses_log_append_time() {
         return Ok(ValidBatch {
             batch: batch.with_log_append_time(now_ms),
@@ -135,4 +146,16 @@ fn check_records((partition, batch): (Partition, RecordBatch), now_ms: i64) -> R
         return Err(Rejection::new(ErrorCode::InvalidTimestamp, why));
     }
     Ok(ValidBatch { partition, batch, log_append_time_ms: -1 })
+}
+
+/// None if the batch is malformed as well.
+fn keyless_records(batch: &RecordBatch) -> Vec<i32> {
+    let (mut positions, mut position) = (Vec::new(), 0);
+    let walked = batch.for_each_summary(|record| {
+        if record.key.is_none() && positions.len() < NAMED_RECORDS_MAX {
+            positions.push(position);
+        }
+        position += 1;
+    });
+    walked.map(|()| positions).unwrap_or_default()
 }
