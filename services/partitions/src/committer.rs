@@ -116,7 +116,16 @@ impl AppendCommitter {
                 [AppendPayload::BatchWith(_, extend)] => (extend(transaction), true),
                 _ => (transaction, false),
             };
-            match self.send(transaction, &base, &head).await? {
+            let outcome = match self.send(transaction, &base, &head).await {
+                // The caller's own keys may be why, so the requests that wait behind it must not fail too.
+                Err(Error::Store(error))
+                    if is_extended && error.outcome == FailureOutcome::None && !error.retryable() =>
+                {
+                    return Ok(vec![Err(error.into())]);
+                }
+                outcome => outcome?,
+            };
+            match outcome {
                 CommitOutcome::Applied => {
                     staged.take().into_iter().for_each(StagedBlob::committed);
                     self.head = Some(head);
