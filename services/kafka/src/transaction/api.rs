@@ -9,8 +9,7 @@ use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use service_host::Right;
-use service_partitions::{Error as LogError, Log, Partition, Producer, Topic};
-use std::sync::Arc;
+use service_partitions::{Error as LogError, Partition, Producer};
 
 /// Kafka's default for `transaction.max.timeout.ms`.
 pub(crate) const TRANSACTION_TIMEOUT_MS_MAX: u32 = 15 * 60 * 1000;
@@ -73,7 +72,11 @@ async fn init_producer(
     };
     let Some(id) = &request.transactional_id else {
         // As in Kafka, a producer that is only idempotent always gets a new id.
-        let id = context.broker.log.new_producer_id().await.map_err(|error| to_code(error.into()))?;
+        let id = context.broker.log.new_producer_id().await.map_err(|error| {
+            tracing::debug!(%error, "no producer id was issued");
+            // Clients retry after this code without looking for a coordinator, which such a producer does not have.
+            ErrorCode::CoordinatorLoadInProgress
+        })?;
         return Ok(Producer { id, epoch: 0 });
     };
     let coordinator = coordinator(context, id)?;
@@ -154,7 +157,8 @@ pub(super) async fn find_partitions(
     indexes: &[i32],
 ) -> Vec<Result<Partition, ErrorCode>> {
     let topic = match context.authorize_topic(right, name) {
-        Ok(()) => find_topic(&context.broker.log, name, indexes).await.map_err(|error| match error {
+        // A cached topic may have been replaced, and offsets with its id would then be ignored.
+        Ok(()) => context.broker.log.fresh_topic(name).await.map_err(|error| match error {
             LogError::Store(_) => ErrorCode::CoordinatorNotAvailable,
             _ => ErrorCode::UnknownTopicOrPartition,
         }),
@@ -166,13 +170,6 @@ pub(super) async fn find_partitions(
         Ok(Partition::new(topic, index)?)
     };
     indexes.iter().map(find).collect()
-}
-
-/// The topic, read again if it may just have grown.
-async fn find_topic(log: &Log, name: &str, indexes: &[i32]) -> Result<Arc<Topic>, LogError> {
-    let topic = log.topic(name).await?;
-    let has_all = indexes.iter().all(|index| *index < topic.partitions.cast_signed());
-    if has_all { Ok(topic) } else { log.fresh_topic(name).await }
 }
 
 /// `knows_producer_fenced` is whether the request's version has that code; earlier clients expect an invalid epoch.

@@ -1,0 +1,291 @@
+"""Kafka's transactions and admin requests, with confluent-kafka and kafka-python.
+
+python kafka_transactions.py FLOTILLA
+
+The checks run at the same time, except for the last two, which pause and kill a node.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import signal
+import socket
+import struct
+import time
+import urllib.parse
+import urllib.request
+import warnings
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import kafka
+from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaError, KafkaException, Producer, TopicPartition, admin
+from kafka_cluster import TIMEOUT_S, Cluster, running_cluster, wait_for
+
+PARTITIONS_MAX = 500
+
+cluster: Cluster
+admin_client: admin.AdminClient
+
+
+def config(token: str | None = None, **more: Any) -> dict[str, Any]:
+    sasl = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "PLAIN", "sasl_username": "u", "sasl_password": token}
+    settings = {"bootstrap_servers": cluster.bootstrap, **(sasl if token else {}), **more}
+    return {"logger": logging.getLogger(), **{name.replace("_", "."): value for name, value in settings.items()}}
+
+
+def result(futures: dict[Any, Any]) -> Any:
+    (future,) = futures.values()
+    return future.result(TIMEOUT_S)
+
+
+def error_of(call: Callable[[], Any]) -> int:
+    try:
+        call()
+    except KafkaException as error:
+        return error.args[0].code()
+    return KafkaError.NO_ERROR
+
+
+def create(name: str, partitions: int = 1, *more: Any, validate_only: bool = False, **options: Any) -> None:
+    result(admin_client.create_topics([admin.NewTopic(name, partitions, *more, **options)], validate_only=validate_only))
+
+
+def start_producer(transactional_id: str, **more: Any) -> Producer:
+    producer = Producer(config(transactional_id=transactional_id, **more))
+    producer.init_transactions(TIMEOUT_S)
+    return producer
+
+
+def begin(producer: Producer, topic: str, *values: str) -> None:
+    """Starts a transaction, and writes the values to partition 0."""
+    producer.begin_transaction()
+    for value in values:
+        producer.produce(topic, value, partition=0)
+    assert producer.flush(TIMEOUT_S) == 0
+
+
+def read_committed(topic: str) -> list[str]:
+    """The values of partition 0, up to its first open transaction."""
+    consumer = Consumer(config(group_id="reader", enable_auto_commit=False, enable_partition_eof=True, fetch_wait_max_ms=10))
+    consumer.assign([TopicPartition(topic, 0, 0)])
+    values = []
+    while not (message := consumer.poll(TIMEOUT_S)).error():
+        values.append(message.value().decode())
+    assert message.error().code() == KafkaError._PARTITION_EOF, message.error()
+    consumer.close()
+    return values
+
+
+def committed_offset(group: str, topic: str) -> int:
+    request = ConsumerGroupTopicPartitions(group, [TopicPartition(topic, 0)])
+    (partition,) = result(admin_client.list_consumer_group_offsets([request])).topic_partitions
+    return partition.offset
+
+
+def check_exactly_once() -> None:
+    """Each input appears once in the output, although a processor stops in a transaction and wakes after its successor has run."""
+    create("input")
+    create("output")
+    feeder = start_producer("feeder")
+    begin(feeder, "input", *map(str, range(9)))
+    feeder.commit_transaction(TIMEOUT_S)
+
+    def start_processor() -> tuple[Producer, Consumer]:
+        consumer = Consumer(config(group_id="copy", auto_offset_reset="earliest", enable_auto_commit=False, fetch_wait_max_ms=10))
+        consumer.assign([TopicPartition("input", 0)])
+        return start_producer("copy"), consumer
+
+    def process(producer: Producer, consumer: Consumer) -> None:
+        begin(producer, "output", *(message.value().decode() for message in consumer.consume(3, TIMEOUT_S)))
+        producer.send_offsets_to_transaction(consumer.position(consumer.assignment()), consumer.consumer_group_metadata(), TIMEOUT_S)
+
+    zombie, zombie_consumer = start_processor()
+    process(zombie, zombie_consumer)
+    zombie.commit_transaction(TIMEOUT_S)
+    process(zombie, zombie_consumer)
+    assert (committed_offset("copy", "input"), read_committed("output")) == (3, list("012"))
+
+    # The successor's consumer asks for its offset while that is pending, and has to wait.
+    producer, consumer = start_processor()
+    process(producer, consumer)
+    assert error_of(lambda: zombie.commit_transaction(TIMEOUT_S)) == KafkaError._FENCED
+    producer.commit_transaction(TIMEOUT_S)
+    process(producer, consumer)
+    producer.commit_transaction(TIMEOUT_S)
+    assert (committed_offset("copy", "input"), read_committed("output")) == (9, list("012345678"))
+
+
+def check_old_generation() -> None:
+    """A consumer that has left its group cannot put offsets into a transaction."""
+    create("generations")
+    consumer = Consumer(config(group_id="generations"))
+    consumer.subscribe(["generations"])
+    wait_for("an assignment", lambda: consumer.poll(0.05) or consumer.assignment())
+    membership, producer = consumer.consumer_group_metadata(), start_producer("generations")
+
+    def send(offset: int) -> None:
+        producer.begin_transaction()
+        producer.send_offsets_to_transaction([TopicPartition("generations", 0, offset)], membership, TIMEOUT_S)
+
+    send(1)
+    producer.commit_transaction(TIMEOUT_S)
+    consumer.close()
+    assert error_of(lambda: send(2)) in (KafkaError.UNKNOWN_MEMBER_ID, KafkaError.ILLEGAL_GENERATION)
+    producer.abort_transaction(TIMEOUT_S)
+    assert committed_offset("generations", "generations") == 1
+
+
+def check_timeout() -> None:
+    """The cluster aborts a transaction whose producer is silent, so that later ones become readable."""
+    create("timeouts")
+    other, silent = start_producer("other"), start_producer("silent", transaction_timeout_ms=2000)
+    silent.list_topics("timeouts", TIMEOUT_S)
+    # On a busy machine, the timeout may pass even before the record is written.
+    error_of(lambda: begin(silent, "timeouts", "lost"))
+    begin(other, "timeouts", "kept")
+    other.commit_transaction(TIMEOUT_S)
+    wait_for("the abort", lambda: read_committed("timeouts") == ["kept"])
+    assert error_of(lambda: silent.commit_transaction(TIMEOUT_S)) != KafkaError.NO_ERROR
+    assert error_of(lambda: start_producer("slow", transaction_timeout_ms=3_600_000)) == KafkaError.INVALID_TRANSACTION_TIMEOUT
+
+
+def check_kafka_python() -> None:
+    """kafka-python aborts and commits, with offsets."""
+    create("python")
+    producer = kafka.KafkaProducer(transactional_id="python", bootstrap_servers=cluster.bootstrap)
+    producer.init_transactions()
+    for offset, end in enumerate([producer.abort_transaction, producer.commit_transaction, producer.abort_transaction]):
+        producer.begin_transaction()
+        producer.send("python", str(offset).encode()).get(TIMEOUT_S)
+        producer.send_offsets_to_transaction({kafka.TopicPartition("python", 0): kafka.OffsetAndMetadata(offset, "", -1)}, "python")
+        end()
+    producer.close()
+    assert (committed_offset("python", "python"), read_committed("python")) == (1, ["1"])
+
+
+def check_administration() -> None:
+    """Topics are created, grown, configured, trimmed and deleted, and what cannot be done is refused with Kafka's code."""
+    resource = lambda **options: [admin.ConfigResource("topic", "managed", **options)]  # noqa: E731
+    overrides = lambda: {name: entry.value for name, entry in result(admin_client.describe_configs(resource())).items() if not entry.is_default}  # noqa: E731
+    grow = lambda count: result(admin_client.create_partitions([admin.NewPartitions("managed", count)]))  # noqa: E731
+    trim = lambda offset: result(admin_client.delete_records([TopicPartition("managed", 0, offset)])).low_watermark  # noqa: E731
+    delete = lambda: result(admin_client.delete_topics(["managed"]))  # noqa: E731
+
+    create("managed", validate_only=True)
+    create("managed", -1, 1, config={"retention.ms": "60000"})
+    assert overrides() == {"retention.ms": "60000"}
+    assert error_of(lambda: create("managed", validate_only=True)) == KafkaError.TOPIC_ALREADY_EXISTS
+    assert error_of(lambda: create("a b")) == KafkaError.TOPIC_EXCEPTION
+    assert error_of(lambda: create("refused", 1, 4)) == KafkaError.INVALID_REPLICATION_FACTOR
+    assert error_of(lambda: create("refused", 1, replica_assignment=[[1]])) == KafkaError.INVALID_REPLICA_ASSIGNMENT
+    assert error_of(lambda: create("refused", config={"retention": "1"})) == KafkaError.INVALID_CONFIG
+
+    append = admin.ConfigEntry("cleanup.policy", "compact", incremental_operation=admin.AlterConfigOpType.APPEND)
+    result(admin_client.incremental_alter_configs(resource(incremental_configs=[append])))
+    assert overrides() == {"retention.ms": "60000", "cleanup.policy": "delete,compact"}
+    result(admin_client.alter_configs(resource(set_config={"retention.bytes": "1000000"})))
+    assert overrides() == {"retention.bytes": "1000000"}
+    assert result(admin_client.describe_configs([admin.ConfigResource("broker", "2")]))["default.replication.factor"].value == "3"
+
+    grow(2)
+    assert error_of(lambda: grow(2)) == error_of(lambda: grow(PARTITIONS_MAX + 1)) == KafkaError.INVALID_PARTITIONS
+    producer = start_producer("managed")
+    begin(producer, "managed", "a", "b")
+    assert (trim(1), error_of(lambda: trim(3))) == (1, KafkaError.OFFSET_OUT_OF_RANGE)
+    # A transaction ends even if its topic is gone.
+    delete()
+    producer.commit_transaction(TIMEOUT_S)
+    assert error_of(delete) == KafkaError.UNKNOWN_TOPIC_OR_PART
+    create("managed", PARTITIONS_MAX)
+    delete()
+
+
+def check_permissions() -> None:
+    """A token's prefix limits its topics and its transactional ids."""
+    token = cluster.create_token("app", "write", "app.")
+    client = admin.AdminClient(config(token))
+    result(client.create_topics([admin.NewTopic("app.events", 1)]))
+    assert error_of(lambda: result(client.create_topics([admin.NewTopic("events", 1)]))) == KafkaError.TOPIC_AUTHORIZATION_FAILED
+    assert error_of(lambda: result(client.delete_topics(["input"]))) == KafkaError.TOPIC_AUTHORIZATION_FAILED
+    start_producer("app.writer", token=token)
+    assert error_of(lambda: start_producer("copy", token=token)) == KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+
+
+def describe(transactional_id: str) -> Any:
+    client = kafka.KafkaAdminClient(bootstrap_servers=cluster.bootstrap)
+    listed = [listing.transactional_id for listings in client.list_transactions().values() for listing in listings]
+    assert transactional_id in listed
+    transaction = client.describe_transactions([transactional_id])[transactional_id]
+    client.close()
+    return transaction
+
+
+def check_late_commit() -> None:
+    """A commit that has waited at a paused node does not commit the transaction that its producer has begun since."""
+    producer = start_producer("late")
+    begin(producer, cluster.create_topic("late"), "aborted")
+    transaction = describe("late")
+    node = transaction.coordinator_id % 3 + 1
+
+    def send(connection: socket.socket, key: int, body: bytes) -> None:
+        connection.sendall(struct.pack(">ihhih", 10 + len(body), key, 0, 0, -1) + body)
+
+    with socket.create_connection(("127.0.0.1", cluster.kafka_port(node)), TIMEOUT_S) as connection:
+        send(connection, 18, b"")  # ApiVersions
+        (length,) = struct.unpack(">i", connection.recv(4, socket.MSG_WAITALL))
+        while length:
+            length -= len(connection.recv(length))
+        cluster.processes[node].send_signal(signal.SIGSTOP)
+        time.sleep(0.1)
+        send(connection, 26, struct.pack(">h4sqh?", 4, b"late", transaction.producer_id, transaction.producer_epoch, True))  # EndTxn
+        # A node notices pauses of more than a second.
+        time.sleep(1.5)
+        cluster.processes[node].send_signal(signal.SIGCONT)
+        assert connection.recv(1) == b""
+    producer.abort_transaction(TIMEOUT_S)
+
+
+def check_dead_coordinator() -> None:
+    """Other nodes write the markers of a transaction whose coordinator died after the decision."""
+
+    def head(node: int, value: bytes | None = None) -> bytes:
+        url = f"http://127.0.0.1:{cluster.port + node}/v1/spaces/flotilla-log/kv/" + urllib.parse.quote("head/{decided/0}")
+        headers = {"Authorization": "Bearer " + (cluster.folder / "admin").read_text().strip()}
+        request = urllib.request.Request(url, value, headers, method="PUT" if value else "GET")
+        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=TIMEOUT_S) as response:
+            return response.read()
+
+    producer = start_producer("decided")
+    begin(producer, cluster.create_topic("decided"), "committed")
+    # While the partition's head is unreadable, no node can write a marker.
+    intact = head(1)
+    head(1, b"?")
+    producer.commit_transaction(TIMEOUT_S)
+    transaction = describe("decided")
+    assert transaction.state == "PrepareCommit", transaction
+    cluster.processes[transaction.coordinator_id].kill()
+    head(transaction.coordinator_id % 3 + 1, intact)
+    wait_for("the marker", lambda: read_committed("decided") == ["committed"])
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("--port", type=int, default=8860, help="the first of 30 ports")
+    arguments = parser.parse_args()
+    # The checks provoke fatal errors, and use the deprecated AlterConfigs, on purpose.
+    logging.disable()
+    warnings.simplefilter("ignore", DeprecationWarning)
+    with running_cluster(arguments.binary, arguments.port) as cluster:
+        admin_client = admin.AdminClient(config())
+        checks = [check_exactly_once, check_old_generation, check_timeout, check_kafka_python, check_administration, check_permissions]
+        with ThreadPoolExecutor(len(checks)) as pool:
+            for running in [pool.submit(check) for check in checks]:
+                running.result()
+        check_late_commit()
+        check_dead_coordinator()
+    print("Kafka's transactions and admin requests work")
