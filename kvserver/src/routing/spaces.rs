@@ -6,7 +6,7 @@
 
 use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::LocalReplicas;
-use access::display_key;
+use access::{display_key, is_protected_space};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -44,6 +44,8 @@ pub(crate) struct GroupSpaceUsageReport {
 pub(crate) struct SpaceAdmissionRules {
     pub(crate) limits: SpaceLimits,
     access: SpaceAccessMode,
+    /// Whether only nodes and admins may write there.
+    pub(crate) is_protected: bool,
 }
 
 impl SpaceAdmissionRules {
@@ -146,7 +148,8 @@ impl SpaceDirectory {
         }
         let list = self.list.borrow();
         if let Some(known) = list.live.get(&space) {
-            return Ok(SpaceAdmissionRules { limits: known.limits, access: known.access });
+            let is_protected = is_protected_space(&known.name);
+            return Ok(SpaceAdmissionRules { limits: known.limits, access: known.access, is_protected });
         }
         match list.standing(space) {
             SpaceLookupStatus::Live => Ok(SpaceAdmissionRules::default()),
@@ -330,7 +333,7 @@ mod tests {
     #[test]
     fn little_room_is_noticed() {
         let limits = SpaceLimits { keys_max: Some(10_000), ..SpaceLimits::default() };
-        let rules = SpaceAdmissionRules { limits, access: SpaceAccessMode::Full };
+        let rules = SpaceAdmissionRules { limits, access: SpaceAccessMode::Full, is_protected: false };
         let held = |keys| SpaceUsage { keys, bytes: u64::MAX / 2 };
         assert!(!rules.is_nearly_full(held(8_000)) && rules.is_nearly_full(held(9_000)));
         assert!(!SpaceAdmissionRules::default().is_nearly_full(held(9_000)));

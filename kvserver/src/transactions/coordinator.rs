@@ -5,7 +5,7 @@
 //! that shard went unanswered.
 
 use super::backoff::Backoff;
-use super::plan::{ConditionalWritePlan, PlannedWrite, SpaceKey, planned_writes};
+use super::plan::{ConditionalWritePlan, PlannedWrite, SpaceKey, is_cleanup, planned_writes};
 use super::sequence_cache::LastSequenceNumberCache;
 use super::{InternalShardClient, decode_transaction_status, random_transaction_id};
 use crate::audit::WriterIdentity;
@@ -302,13 +302,18 @@ impl TransactionExecution {
         {
             return None;
         }
-        let leases = self.transaction.leases.clone();
-        Some(ConditionalWritePlan {
-            guards: guards.collect::<Option<_>>()?,
-            changes: planned_writes(then),
-            leases,
-            ..ConditionalWritePlan::default()
-        })
+        Some(self.plan_actions(guards.collect::<Option<_>>()?, then))
+    }
+
+    fn plan_actions(
+        &self,
+        guards: Vec<(SpaceKey, WritePrecondition)>,
+        actions: &[KeyAction<SpaceId>],
+    ) -> ConditionalWritePlan {
+        let (changes, leases) = (planned_writes(actions), self.transaction.leases.clone());
+        let rules = |space| self.shards.router.space_rules(space).ok().flatten();
+        let is_cleanup = is_cleanup(&changes, |space| rules(space).is_some_and(|rules| rules.is_protected));
+        ConditionalWritePlan { guards, changes, leases, is_cleanup, ..ConditionalWritePlan::default() }
     }
 
     /// Whether a key's space has limits.
@@ -375,16 +380,7 @@ impl TransactionExecution {
         let rests_on: BTreeSet<&SpaceKey> = conditions.iter().map(|(place, _)| place).chain(read).collect();
         let guard = |place: &SpaceKey| (place.clone(), unchanged_precondition(seen[place].as_ref()));
         let guards = rests_on.into_iter().map(guard).collect();
-        let leases = self.transaction.leases.clone();
-        (
-            TransactionResult { held, results },
-            ConditionalWritePlan {
-                guards,
-                changes: planned_writes(actions),
-                leases,
-                ..ConditionalWritePlan::default()
-            },
-        )
+        (TransactionResult { held, results }, self.plan_actions(guards, actions))
     }
 
     /// Refuses changes that would take a space beyond its limits.

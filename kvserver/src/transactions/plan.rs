@@ -29,6 +29,8 @@ pub(super) struct ConditionalWritePlan {
     /// Whether it locks a range in every shard of several groups. Two such plans that prepare at the same time keep aborting each
     /// other, so each first takes an exclusive lock in the lowest shard, the gate.
     pub(super) is_gated: bool,
+    /// Whether it runs even on a node that refuses new data; see [`is_cleanup`].
+    pub(super) is_cleanup: bool,
 }
 
 /// A shard's part of a plan.
@@ -38,6 +40,14 @@ pub(super) struct ShardTransactionPlan {
     changes: Vec<PlannedWrite>,
     ties: BTreeSet<LeaseDependency>,
     numbers: Vec<(SpaceKey, u64, u64)>,
+    is_cleanup: bool,
+}
+
+/// Whether `changes` delete a key, and store values only in protected spaces. Deleting a file or a topic's oldest records also
+/// writes a little bookkeeping there, and a node that is short of memory or disk could otherwise never be relieved.
+pub(super) fn is_cleanup(changes: &[PlannedWrite], is_protected: impl Fn(SpaceId) -> bool) -> bool {
+    changes.iter().any(|(_, value, _)| value.is_none())
+        && changes.iter().all(|(place, value, _)| value.is_none() || is_protected(place.space))
 }
 
 /// The changes that actions make.
@@ -81,7 +91,9 @@ impl ConditionalWritePlan {
         }
         for change in &self.changes {
             let home = shard(&change.0);
-            parts.entry(home).or_default().changes.push(change.clone());
+            let part = parts.entry(home).or_default();
+            part.changes.push(change.clone());
+            part.is_cleanup = self.is_cleanup;
             if let KeyExpiry::WithLease(lease) = change.2 {
                 parts
                     .entry(lease.shard())
@@ -184,7 +196,7 @@ impl ShardTransactionPlan {
     }
 
     fn adds_data(&self) -> bool {
-        self.changes.iter().any(|(_, value, _)| value.is_some())
+        !self.is_cleanup && self.changes.iter().any(|(_, value, _)| value.is_some())
     }
 }
 
@@ -195,4 +207,27 @@ fn transact_operation(
     step: &TransactionStep<'_>,
 ) -> Operation {
     Operation::Transact { key: shards.sample_key_of_shard(at), adds_data, step: proto::encode(step).into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only bookkeeping beside a deletion passes a node that refuses new data, and it does so in every shard.
+    #[test]
+    fn cleanups_add_no_data() {
+        let change = |space, key: &'static str, value: Option<&'static str>| {
+            (SpaceKey { space, key: key.into() }, value.map(Bytes::from), KeyExpiry::Forever)
+        };
+        let adds_data = |changes: Vec<PlannedWrite>| {
+            let is_cleanup = is_cleanup(&changes, |space| space == SpaceId::SYSTEM);
+            let plan = ConditionalWritePlan { changes, is_cleanup, ..ConditionalWritePlan::default() };
+            plan.split_by_shard(1_024).values().any(ShardTransactionPlan::adds_data)
+        };
+        let (deletion, bookkeeping) =
+            (change(SpaceId::DEFAULT, "a", None), change(SpaceId::SYSTEM, "b", Some("x")));
+        assert!(!adds_data(vec![deletion.clone(), bookkeeping.clone()]));
+        assert!(adds_data(vec![bookkeeping.clone()]));
+        assert!(adds_data(vec![deletion, bookkeeping, change(SpaceId::DEFAULT, "c", Some("x"))]));
+    }
 }
