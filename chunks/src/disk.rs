@@ -43,4 +43,14 @@ pub trait DiskFile: Send + Sync + 'static {
 
     /// Makes the file's content durable.
     fn sync(&self) -> BoxFuture<'static, io::Result<()>>;
+
+    /// Reserves the space of a new file that will have exactly this size, so that later writes change less metadata.
+    fn allocate(&self, _bytes: u64) -> BoxFuture<'static, io::Result<()>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// As [`append`](Self::append), but hands the data to the device now, which leaves little for the next sync.
+    fn append_direct(&self, data: Bytes) -> BoxFuture<'static, io::Result<()>> {
+        self.append(data)
+    }
 }

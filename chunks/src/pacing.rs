@@ -1,7 +1,8 @@
 //! Keeps chunk traffic from delaying the Raft log, which shares the disk.
 //!
 //! A sync of the log waits for whatever the disk was given before it, so its delay grows with the size of a chunk's sync. While
-//! keys are being written, chunks are therefore synced in small steps, one at a time, with pauses in between.
+//! keys are being written, chunks therefore go to the device in small steps, one at a time, with pauses in between. The steps
+//! bypass the page cache and fill space that is allocated already, so only the chunk's one sync commits the file system's journal.
 
 use crate::cluster::Cluster;
 use crate::disk::DiskFile;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// The bytes per sync while keys are being written, and otherwise. The latter includes a header.
+/// The bytes per step while keys are being written, and otherwise. The latter includes a header.
 const BUSY_STEP_BYTES: usize = 256 << 10;
 const IDLE_STEP_BYTES: usize = 1_025 << 10;
 
@@ -62,19 +63,20 @@ impl WritePacer {
     pub(crate) async fn write(&self, file: &dyn DiskFile, mut data: Bytes) -> io::Result<()> {
         self.sample.lock().chunks_since += 1;
         let turn = if self.is_log_busy() { timeout(TURN_TIMEOUT, self.turn.lock()).await.ok() } else { None };
-        while !data.is_empty() {
-            let step_bytes = if turn.is_some() { BUSY_STEP_BYTES } else { IDLE_STEP_BYTES };
-            // A short remainder does not get a sync of its own.
-            let step = data.split_to(if data.len() < step_bytes * 9 / 8 { data.len() } else { step_bytes });
-            let began = Instant::now();
-            file.append(step).await?;
-            file.sync().await?;
-            if turn.is_some() {
-                sleep((began.elapsed() * self.yield_percent / (100 - self.yield_percent)).min(PAUSE_MAX))
-                    .await;
+        if turn.is_none() {
+            while !data.is_empty() {
+                file.append(next_step(&mut data, IDLE_STEP_BYTES)).await?;
+                file.sync().await?;
             }
+            return Ok(());
         }
-        Ok(())
+        file.allocate(data.len() as u64).await?;
+        while !data.is_empty() {
+            let began = Instant::now();
+            file.append_direct(next_step(&mut data, BUSY_STEP_BYTES)).await?;
+            sleep((began.elapsed() * self.yield_percent / (100 - self.yield_percent)).min(PAUSE_MAX)).await;
+        }
+        file.sync().await
     }
 
     fn is_log_busy(&self) -> bool {
@@ -88,6 +90,11 @@ impl WritePacer {
         }
         sample.is_busy && self.yield_percent > 0
     }
+}
+
+/// Splits off the next step. A short remainder does not get one of its own.
+fn next_step(data: &mut Bytes, step_bytes: usize) -> Bytes {
+    data.split_to(if data.len() < step_bytes * 9 / 8 { data.len() } else { step_bytes })
 }
 
 /// Limits a flow of bytes, without bursts after idle times.

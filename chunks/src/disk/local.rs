@@ -105,6 +105,54 @@ impl DiskFile for LocalFile {
         let file = self.0.clone();
         run_blocking(move || file.sync_data())
     }
+
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, bytes: u64) -> BoxFuture<'static, io::Result<()>> {
+        let file = self.0.clone();
+        run_blocking(move || {
+            match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
+                Err(rustix::io::Errno::OPNOTSUPP) => Ok(()),
+                result => Ok(result?),
+            }
+        })
+    }
+
+    fn append_direct(&self, data: Bytes) -> BoxFuture<'static, io::Result<()>> {
+        let file = self.0.clone();
+        run_blocking(move || {
+            let written = write_direct(&file, &data)?;
+            file.as_ref().write_all(&data[written..])?;
+            // Without direct I/O, only a sync hands the data to the device.
+            if written == 0 { file.sync_data() } else { Ok(()) }
+        })
+    }
+}
+
+/// Writes whole pages of `data` with `O_DIRECT`. Returns how many bytes that were: 0 if the file system or the file's position
+/// does not allow it.
+#[cfg(target_os = "linux")]
+fn write_direct(mut file: &File, data: &[u8]) -> io::Result<usize> {
+    use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+    const PAGE_BYTES: usize = 4_096;
+    let length = data.len() - data.len() % PAGE_BYTES;
+    let mut buffer = Vec::<u8>::with_capacity(PAGE_BYTES + length);
+    let padding = buffer.as_ptr().addr().wrapping_neg() % PAGE_BYTES;
+    buffer.resize(padding, 0);
+    buffer.extend_from_slice(&data[..length]);
+    let flags = fcntl_getfl(file)?;
+    let written = fcntl_setfl(file, flags | OFlags::DIRECT)
+        .map_err(io::Error::from)
+        .and_then(|()| file.write(&buffer[padding..]));
+    fcntl_setfl(file, flags)?;
+    match written {
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Interrupted) => Ok(0),
+        written => written,
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn write_direct(_: &File, _: &[u8]) -> io::Result<usize> {
+    Ok(0)
 }
 
 fn run_blocking<T: Send + 'static>(
@@ -135,6 +183,20 @@ fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Whole pages, a remainder, and a position that direct I/O refuses all end up in the file.
+    #[tokio::test]
+    async fn direct_appends_store_every_byte() {
+        let folder = tempfile::tempdir().unwrap();
+        let data = Bytes::from_iter((0..30_000u32).map(|n| (n % 251) as u8));
+        let file = LocalDisk::new(folder.path()).create("f").await.unwrap();
+        file.allocate(data.len() as u64).await.unwrap();
+        for range in [0..8_192, 8_192..13_001, 13_001..29_990, 29_990..30_000] {
+            file.append_direct(data.slice(range)).await.unwrap();
+        }
+        file.sync().await.unwrap();
+        assert!(fs::read(folder.path().join("f")).unwrap() == data);
+    }
 
     /// The local disk behaves as the trait says for missing files, short files and replaced files.
     #[tokio::test]
