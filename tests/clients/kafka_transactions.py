@@ -8,6 +8,7 @@ The checks run at the same time, except for the last two, which pause and kill a
 from __future__ import annotations
 
 import argparse
+import json
 import logging
 import signal
 import socket
@@ -253,7 +254,11 @@ def check_dead_coordinator() -> None:
     """Other nodes write the markers of a transaction whose coordinator died after the decision."""
 
     def head(node: int, value: bytes | None = None) -> bytes:
-        url = f"http://127.0.0.1:{cluster.port + node}/v1/spaces/flotilla-log/kv/" + urllib.parse.quote("head/{decided/0}")
+        topic_id = json.loads(send(node, "/v1/topics/decided"))["id"]
+        return send(node, "/v1/spaces/flotilla-log/kv/" + urllib.parse.quote(f"head/{{decided/0}}/{topic_id:016x}"), value)
+
+    def send(node: int, path: str, value: bytes | None = None) -> bytes:
+        url = f"http://127.0.0.1:{cluster.port + node}{path}"
         headers = {"Authorization": "Bearer " + (cluster.folder / "admin").read_text().strip()}
         request = urllib.request.Request(url, value, headers, method="PUT" if value else "GET")
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=TIMEOUT_S) as response:

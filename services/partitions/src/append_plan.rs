@@ -114,7 +114,7 @@ impl<'a> AppendPlan<'a> {
         transaction: Transaction,
     ) -> (Transaction, PartitionHead, KnownValues) {
         self.header.end_offset = self.head.end_offset;
-        let mut entry = Entry { header: self.header, inline: self.inline.freeze() };
+        let mut entry = Entry { header: self.header, inline: self.inline.freeze(), ..Entry::default() };
         entry.header.is_sealed = entry.header.blob.is_some() && entry.bytes() >= LARGE_ENTRY_BYTES;
         self.head.appended_bytes += entry.bytes();
         self.head.appended_unsealed_bytes += entry.unsealed_bytes();

@@ -6,6 +6,8 @@ use client::Transaction;
 use proto::{Code, FailureOutcome};
 use record_batch::RecordBatch;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -35,6 +37,14 @@ impl Future for PendingAppend {
         };
         Pin::new(&mut self.0).poll(context).map(|result| result.unwrap_or_else(stopped))
     }
+}
+
+/// Appends that must not overtake each other, such as those of one connection. Once the store has failed one of them, all that
+/// are queued afterwards fail too. Clones are the same sequence.
+#[derive(Clone, Debug, Default)]
+pub struct AppendSequence {
+    /// Set and read under the lock of the appenders' queues.
+    is_broken: Arc<AtomicBool>,
 }
 
 pub(crate) type ExtendTransaction = dyn Fn(Transaction) -> Transaction + Send + Sync;
@@ -72,13 +82,26 @@ impl AppendPayload {
 
 pub(crate) struct AppendRequest {
     pub(crate) payload: AppendPayload,
+    pub(crate) sequence: Option<AppendSequence>,
     reply: oneshot::Sender<Result<Appended, Error>>,
 }
 
 impl AppendRequest {
     pub(crate) fn new(payload: AppendPayload) -> (Self, PendingAppend) {
         let (reply, pending) = oneshot::channel();
-        (Self { payload, reply }, PendingAppend(pending))
+        (Self { payload, sequence: None, reply }, PendingAppend(pending))
+    }
+
+    pub(crate) fn follows_a_failure(&self) -> bool {
+        self.sequence.as_ref().is_some_and(|sequence| sequence.is_broken.load(Ordering::Relaxed))
+    }
+
+    /// Replies that the commit has failed, and breaks the request's sequence.
+    pub(crate) fn fail(self, error: &Error) {
+        if let (Some(sequence), Error::Store(_)) = (&self.sequence, error) {
+            sequence.is_broken.store(true, Ordering::Relaxed);
+        }
+        self.reply(Err(error.clone()));
     }
 
     pub(crate) fn reply(self, result: Result<Appended, Error>) {

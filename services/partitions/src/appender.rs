@@ -3,7 +3,7 @@
 //!
 //! A small group goes into a key. A large one is written as a blob first, and that overlaps with the commits before it.
 
-use crate::append_request::{AppendPayload, AppendRequest, PendingAppend};
+use crate::append_request::{AppendPayload, AppendRequest, AppendSequence, PendingAppend};
 use crate::append_watch::AppendWatchers;
 use crate::committer::AppendCommitter;
 use crate::entry::LARGE_ENTRY_BYTES;
@@ -59,8 +59,18 @@ impl PartitionAppenders {
     }
 
     pub(crate) fn enqueue(self: &Arc<Self>, partition: &Partition, payload: AppendPayload) -> PendingAppend {
+        self.enqueue_in(None, partition, payload)
+    }
+
+    pub(crate) fn enqueue_in(
+        self: &Arc<Self>,
+        sequence: Option<AppendSequence>,
+        partition: &Partition,
+        payload: AppendPayload,
+    ) -> PendingAppend {
         let (bytes, bytes_max) = (payload.bytes(), partition.topic.config.max_message_bytes());
-        let (request, pending) = AppendRequest::new(payload);
+        let (mut request, pending) = AppendRequest::new(payload);
+        request.sequence = sequence;
         if bytes > bytes_max {
             let why =
                 format!("the batch has {bytes} bytes, and the topic's max.message.bytes is {bytes_max}");
@@ -68,6 +78,12 @@ impl PartitionAppenders {
             return pending;
         }
         let mut queues = self.queues.lock();
+        if request.follows_a_failure() {
+            request.reply(Err(Error::unavailable(
+                "an earlier append failed, and this one must not overtake it",
+            )));
+            return pending;
+        }
         let request = match queues.get(&partition.id()) {
             Some(queue) => match queue.send((partition.clone(), request)) {
                 Ok(()) => return pending,
@@ -104,9 +120,11 @@ impl PartitionAppenders {
                     self.watchers.notify(&pipeline.partition);
                 }
                 Err(error) => {
-                    // Later requests must not overtake these, which their producers will send again.
+                    // Later requests must not overtake these, which their producers will send again. Under the lock, each
+                    // is either queued already or finds its sequence broken.
+                    let _queues = self.queues.lock();
                     pipeline.fail_all(&error.without_effect());
-                    requests.into_iter().for_each(|request| request.reply(Err(error.clone())));
+                    requests.into_iter().for_each(|request| request.fail(&error));
                 }
             }
             let Some(appended) = committer.head().map(|head| head.appended_unsealed_bytes) else { continue };
@@ -250,6 +268,6 @@ impl AppendPipeline {
         self.waiting_bytes = 0;
         // Their blobs are aborted when the tasks that write them drop their results.
         let staged = self.staged_ahead.drain(..).flat_map(|group| group.requests);
-        staged.chain(self.waiting.drain(..)).for_each(|request| request.reply(Err(error.clone())));
+        staged.chain(self.waiting.drain(..)).for_each(|request| request.fail(error));
     }
 }

@@ -28,16 +28,25 @@ struct TopicRecord {
     id: u64,
     partitions: u32,
     config: TopicConfig,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_reserved: bool,
 }
 
-fn encode_topic(topic: &Topic) -> String {
-    to_json(&TopicRecord { id: topic.id, partitions: topic.partitions, config: topic.config.clone() })
+pub(crate) fn encode_topic(topic: &Topic) -> String {
+    let Topic { id, partitions, config, owner, is_reserved, .. } = topic.clone();
+    to_json(&TopicRecord { id, partitions, config, owner, is_reserved })
 }
 
-fn decode_topic(name: &str, value: &[u8]) -> Result<Arc<Topic>, Error> {
-    let TopicRecord { id, partitions, config } = serde_json::from_slice(value)
+pub(crate) fn decode_topic(name: &str, value: &[u8]) -> Result<Arc<Topic>, Error> {
+    let TopicRecord { id, partitions, config, owner, is_reserved } = serde_json::from_slice(value)
         .map_err(|error| Error::unreadable(keys::topic(name).as_bytes(), error))?;
-    Ok(Arc::new(Topic { name: name.to_owned(), id, partitions, config }))
+    Ok(Arc::new(Topic { name: name.to_owned(), id, partitions, config, owner, is_reserved }))
+}
+
+pub(crate) fn decode_listed_topic(record: &client::Record) -> Result<Arc<Topic>, Error> {
+    decode_topic(&String::from_utf8_lossy(&record.key[keys::TOPICS.len()..]), &record.value)
 }
 
 /// Reads a topic, with the condition that it stays as it is.
@@ -46,11 +55,12 @@ async fn read_topic(store: &LogStore, name: &str) -> Result<(Arc<Topic>, WritePr
         Ok(()) => missing_space_as_empty(store.reader.get(keys::topic(name)).await)?,
         Err(_) => None,
     };
-    let Some(value) = value else {
+    let topic = value.as_ref().map(|value| decode_topic(name, &value.bytes)).transpose()?;
+    let Some(topic) = topic.filter(|topic| !topic.is_reserved) else {
         store.topic_cache.lock().remove(name);
         return Err(Error::UnknownTopic(name.to_owned()));
     };
-    Ok((decode_topic(name, &value.bytes)?, Value::unchanged(Some(&value))))
+    Ok((topic, Value::unchanged(value.as_ref())))
 }
 
 pub(crate) async fn fresh_topic(store: &LogStore, name: &str) -> Result<Arc<Topic>, Error> {
@@ -74,10 +84,8 @@ pub(crate) async fn cached_topic(store: &LogStore, name: &str) -> Result<Arc<Top
 
 pub(crate) async fn list_topics(store: &LogStore) -> Result<Vec<Arc<Topic>>, Error> {
     let records = scan_prefix(&store.reader, keys::TOPICS).await?;
-    let topic = |record: &client::Record| {
-        decode_topic(&String::from_utf8_lossy(&record.key[keys::TOPICS.len()..]), &record.value)
-    };
-    records.iter().map(topic).collect()
+    let topics = records.iter().map(decode_listed_topic);
+    topics.filter(|topic| !topic.as_ref().is_ok_and(|topic| topic.is_reserved)).collect()
 }
 
 fn check_partition_count(partitions: u32) -> Result<(), Error> {
@@ -103,16 +111,12 @@ async fn create_partitions(store: &LogStore, topic: &Arc<Topic>, first: u32) -> 
     Ok(topic.all_partitions().skip(first as usize).fold(store.client.transaction(), create))
 }
 
-pub(crate) async fn create_topic(
-    store: &LogStore,
-    name: &str,
-    partitions: u32,
-    config: TopicConfig,
-) -> Result<Arc<Topic>, Error> {
-    check_name_length(name)?;
-    check_partition_count(partitions)?;
-    let topic =
-        Arc::new(Topic { name: name.to_owned(), id: (store.random() >> 11).max(1), partitions, config });
+/// Creates a topic as `wanted`, with a new id.
+pub(crate) async fn create_topic(store: &LogStore, wanted: Topic) -> Result<Arc<Topic>, Error> {
+    check_name_length(&wanted.name)?;
+    check_partition_count(wanted.partitions)?;
+    let topic = Arc::new(Topic { id: (store.random() >> 11).max(1), ..wanted });
+    let name = &topic.name;
     let key = keys::topic(name);
     let transaction = create_partitions(store, &topic, 0).await?.when(&key, WritePrecondition::Absent);
     let held = transaction.put(&key, encode_topic(&topic)).commit().await?.held;

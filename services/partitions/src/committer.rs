@@ -13,8 +13,8 @@ use crate::store::LogStore;
 use crate::topic::Partition;
 use bytes::Bytes;
 use chunks::StagedBlob;
-use client::{Transaction, Value};
-use proto::FailureOutcome;
+use client::{Transaction, Value, WritePrecondition};
+use proto::{FailureOutcome, Version};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -41,6 +41,8 @@ pub(crate) struct AppendCommitter {
     head: Option<PartitionHead>,
     /// The producers' states that go with that head.
     producers: KnownValues,
+    /// That head's version, if it is known and no other node has competed lately.
+    uncontended_version: Option<Version>,
     /// The last value of the conflict key that this node has written or reacted to.
     seen_conflict: Option<Bytes>,
     paused_until: Option<Instant>,
@@ -61,6 +63,7 @@ impl AppendCommitter {
             partition,
             head: None,
             producers: KnownValues::new(),
+            uncontended_version: None,
             seen_conflict: None,
             paused_until: None,
         }
@@ -91,7 +94,7 @@ impl AppendCommitter {
                 Some(head) => head,
                 None => {
                     self.producers.clear();
-                    is_head_fresh = true;
+                    (self.uncontended_version, is_head_fresh) = (None, true);
                     let value = self.store.client.get(keys::head(&self.partition)).await?;
                     self.store.decode_head(&self.partition, value.map(|value| value.bytes))?
                 }
@@ -178,12 +181,26 @@ impl AppendCommitter {
         planned: &PartitionHead,
     ) -> Result<CommitOutcome, Error> {
         let (head_key, conflict_key) = (keys::head(&self.partition), keys::conflict(&self.partition));
+        let (transaction, mut unanswered) = (transaction.space(SPACE), None);
+        // With these conditions and no reads, the store needs no round to a quorum before the commit.
+        if let Some(version) = self.uncontended_version.take() {
+            let unchanged = transaction.clone().when(&head_key, WritePrecondition::Version(version));
+            match unchanged.when(&conflict_key, WritePrecondition::Absent).commit().await {
+                Ok(result) if result.held => {
+                    self.uncontended_version = Some(Version(version.0 + 1));
+                    return Ok(CommitOutcome::Applied);
+                }
+                Ok(_) => {}
+                Err(error) if error.outcome() == FailureOutcome::Unknown => unanswered = Some(error),
+                Err(error) => return Err(error.into()),
+            }
+        }
         let conflict = Bytes::copy_from_slice(&self.store.random().to_be_bytes());
         let transaction =
-            transaction.space(SPACE).when_value(&head_key, proto::encode(base)).get(&conflict_key);
+            transaction.when_value(&head_key, proto::encode(base)).get(&head_key).get(&conflict_key);
         let transaction =
             transaction.otherwise().get(&head_key).put_for(&conflict_key, &conflict, CONFLICT_TTL);
-        let (began, mut unanswered) = (Instant::now(), None);
+        let began = Instant::now();
         for _ in 0..=RESENDS_MAX {
             let result = match transaction.clone().commit().await {
                 Ok(result) => result,
@@ -195,6 +212,9 @@ impl AppendCommitter {
             };
             let bytes = |value: Option<&Option<Value>>| Some(value?.as_ref()?.bytes.clone());
             if result.held {
+                if let [.., Some(head), None] = &result.results[..] {
+                    self.uncontended_version = Some(Version(head.version.0 + 1));
+                }
                 self.note_conflict(bytes(result.results.last()), began.elapsed());
                 return Ok(CommitOutcome::Applied);
             }

@@ -4,6 +4,7 @@ use crate::error::Error;
 use bincode::{Decode, Encode};
 use bytes::{Bytes, BytesMut};
 use chunks::Blob;
+use client::WritePrecondition;
 use record_batch::RecordBatch;
 
 /// From this size on, an entry is not merged with others. It bounds the memory that a stored byte costs.
@@ -47,6 +48,8 @@ pub(crate) struct Entry {
     pub(crate) header: EntryHeader,
     /// The batches, unless the header names a blob.
     pub(crate) inline: Bytes,
+    /// Holds while its key is as a scan has found it.
+    pub(crate) unchanged: WritePrecondition,
 }
 
 impl EntryHeader {
@@ -77,7 +80,7 @@ impl Entry {
     pub(crate) fn decode(key: &[u8], value: &Bytes) -> Result<Self, Error> {
         let (header, inline): (EntryHeader, &[u8]) =
             proto::decode(value).map_err(|error| Error::unreadable(key, error))?;
-        Ok(Self { header, inline: value.slice_ref(inline) })
+        Ok(Self { header, inline: value.slice_ref(inline), ..Self::default() })
     }
 
     /// The size of its batches.

@@ -92,7 +92,9 @@ impl From<Error> for proto::Error {
         let code = match error {
             Error::Store(error) => return error,
             Error::UnknownTopic(_) | Error::UnknownPartition { .. } => Code::NotFound,
-            Error::TopicExists(_) | Error::ConditionFailed => Code::VersionMismatch { current: proto::Version(0) },
+            Error::TopicExists(_) | Error::ConditionFailed => {
+                Code::VersionMismatch { current: proto::Version(0) }
+            }
             Error::Batch(BatchError::TooLarge(_)) => Code::ValueTooLarge,
             _ => Code::BadRequest,
         };

@@ -2,8 +2,9 @@
 //!
 //! | Key | Value |
 //! |---|---|
-//! | `topic/{topics}/<name>` | the topic's id, partition count and settings, as JSON |
-//! | `head/{tag}`, `tail/{tag}` | where a partition ends and starts |
+//! | `topic/{topics}/<name>` | the topic's id, partition count, settings and owner, as JSON |
+//! | `head/{tag}/<topic id>` | where a partition ends; the id keeps a later topic's head from repeating its versions |
+//! | `tail/{tag}` | where it starts |
 //! | `data/<topic id>/{tag}/entry/<end offset>` | record batches, or the blob that holds them |
 //! | `data/<topic id>/{tag}/aborted/<marker offset>` | an aborted transaction |
 //! | `data/<topic id>/{tag}/producer/<id>` | a producer's epoch and last sequences; expires |
@@ -21,7 +22,8 @@ use crate::topic::Partition;
 /// The space of the log's keys.
 pub const SPACE: &str = "flotilla-log";
 
-pub(crate) const TOPICS: &str = "topic/{topics}/";
+/// The prefix of the topics' keys; a topic's name follows it.
+pub const TOPICS: &str = "topic/{topics}/";
 pub(crate) const PURGES: &str = "purge/{topics}/";
 pub(crate) const HEADS: &str = "head/";
 
@@ -45,7 +47,7 @@ pub(crate) fn producer_id(id: i64) -> String {
 }
 
 pub(crate) fn head(partition: &Partition) -> String {
-    format!("{HEADS}{}", partition.routing_key())
+    format!("{HEADS}{}/{:016x}", partition.routing_key(), partition.topic.id)
 }
 
 pub(crate) fn tail(partition: &Partition) -> String {

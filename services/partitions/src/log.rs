@@ -1,6 +1,6 @@
 //! The interface of the log.
 
-use crate::append_request::{AppendPayload, PendingAppend};
+use crate::append_request::{AppendPayload, AppendSequence, PendingAppend};
 use crate::append_watch::{AppendWatch, AppendWatchers};
 use crate::appender::PartitionAppenders;
 use crate::config::TopicConfig;
@@ -12,7 +12,7 @@ use crate::reader::{self, FetchedBatches, Isolation, RecordPage};
 use crate::state::PartitionBounds;
 use crate::store::LogStore;
 use crate::topic::{Partition, Topic};
-use crate::{catalog, retention};
+use crate::{catalog, reservation, retention};
 use chunks::Chunks;
 use client::{Client, Transaction};
 use proto::NodeId;
@@ -78,7 +78,49 @@ impl Log {
         config: TopicConfig,
     ) -> Result<Arc<Topic>, Error> {
         self.check_supported()?;
-        catalog::create_topic(&self.store, name, partitions, config).await
+        let topic = Topic { name: name.to_owned(), partitions, config, ..Topic::default() };
+        catalog::create_topic(&self.store, topic).await
+    }
+
+    /// Creates a topic of one partition for the service `owner`, or returns the one that it has. Until
+    /// [`reveal_topic`](Self::reveal_topic), the name is taken but no lookup finds the topic, so only its owner appends to it.
+    ///
+    /// # Errors
+    /// [`Error::TopicExists`] if the topic is not this owner's; [`Error::InvalidName`].
+    pub async fn reserve_topic(
+        &self,
+        name: &str,
+        config: TopicConfig,
+        owner: &str,
+    ) -> Result<Arc<Topic>, Error> {
+        self.check_supported()?;
+        reservation::reserve_topic(&self.store, name, config, owner).await
+    }
+
+    /// Makes a reserved topic's partition start and end at `offset`, which is not below its end. `extend` is as for
+    /// [`append_with`](Self::append_with), and must have a condition that fails once the topic may have been revealed.
+    ///
+    /// # Errors
+    /// [`Error::ConditionFailed`], also if somebody has appended meanwhile.
+    pub async fn skip_to_offset(
+        &self,
+        partition: &Partition,
+        offset: u64,
+        extend: impl FnOnce(Transaction) -> Transaction,
+    ) -> Result<(), Error> {
+        reservation::skip_to_offset(&self.store, partition, offset, extend(self.store.client.transaction()))
+            .await
+    }
+
+    /// Makes a reserved topic an ordinary one. Does nothing if no topic of this name is reserved.
+    pub async fn reveal_topic(&self, name: &str) -> Result<(), Error> {
+        reservation::reveal_topic(&self.store, name).await
+    }
+
+    /// Decodes a key under [`TOPIC_KEY_PREFIX`](crate::TOPIC_KEY_PREFIX), for services that mirror the list of topics. A reserved or
+    /// unreadable topic gives `None`.
+    pub fn decode_topic(record: &client::Record) -> Option<Arc<Topic>> {
+        catalog::decode_listed_topic(record).ok().filter(|topic| !topic.is_reserved)
     }
 
     /// A topic as it was at most a second ago. Its absence is never cached.
@@ -144,6 +186,16 @@ impl Log {
     /// The result is an error if the batch is too large for the topic, or does not fit its producer's epoch, sequence or transaction.
     pub fn append(&self, partition: &Partition, batch: RecordBatch) -> PendingAppend {
         self.appenders.enqueue(partition, AppendPayload::Batch(batch))
+    }
+
+    /// As [`append`](Self::append), unless the store has failed an earlier batch of `sequence`.
+    pub fn append_in(
+        &self,
+        sequence: &AppendSequence,
+        partition: &Partition,
+        batch: RecordBatch,
+    ) -> PendingAppend {
+        self.appenders.enqueue_in(Some(sequence.clone()), partition, AppendPayload::Batch(batch))
     }
 
     /// As [`append`](Self::append), unless the partition got a batch with this key within the last `window`.
@@ -260,7 +312,19 @@ impl Log {
     /// # Errors
     /// [`Error::OffsetOutOfRange`] if `before` is beyond the end.
     pub async fn delete_records(&self, partition: &Partition, before: u64) -> Result<u64, Error> {
-        let start_offset = retention::advance_start(&self.store, partition, before).await?;
+        self.delete_records_with(partition, before, |transaction| transaction).await
+    }
+
+    /// As [`delete_records`](Self::delete_records), with `extend` as for [`append_with`](Self::append_with). If there is nothing to
+    /// delete, nothing is written.
+    pub async fn delete_records_with(
+        &self,
+        partition: &Partition,
+        before: u64,
+        extend: impl FnOnce(Transaction) -> Transaction,
+    ) -> Result<u64, Error> {
+        let transaction = extend(self.store.client.transaction());
+        let start_offset = retention::advance_start(&self.store, partition, before, transaction).await?;
         self.maintenance.push(partition, false);
         Ok(start_offset)
     }

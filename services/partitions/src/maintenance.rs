@@ -4,6 +4,7 @@
 //! that work on one partition only waste effort, because every change is conditional on the tail.
 
 use crate::catalog::{fresh_topic, list_topics};
+use crate::compaction::compact;
 use crate::error::Error;
 use crate::keys;
 use crate::purge::purge_deleted_topics;
@@ -62,8 +63,8 @@ async fn trim_and_seal(store: &LogStore, partition: &Partition) -> Result<Partit
 }
 
 pub(crate) async fn maintain(store: &LogStore, partition: &Partition) -> Result<(), Error> {
-    // Compaction goes here, with the returned partition.
-    trim_and_seal(store, partition).await.map(drop)
+    let time = store.client.time().await?;
+    compact(store, &trim_and_seal(store, partition).await?, time).await
 }
 
 pub(crate) async fn run(store: &LogStore, queue: &MaintenanceQueue, node: NodeId) -> Infallible {

@@ -11,6 +11,9 @@ use client::Range;
 use proto::Code;
 use record_batch::{Record, RecordBatch};
 
+/// How often a page is read while compaction overtakes the reader.
+const ATTEMPTS_MAX: usize = 4;
+
 /// Which records a reader sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Isolation {
@@ -67,6 +70,8 @@ struct BatchPage {
     batches: Vec<RecordBatch>,
     next_offset: u64,
     aborts: Vec<AbortRecord>,
+    /// Whether a batch might be aborted, so that `aborts` had to be read.
+    relies_on_aborts: bool,
 }
 
 pub(crate) fn out_of_range(offset: u64, bounds: PartitionBounds) -> Error {
@@ -162,6 +167,33 @@ async fn read_batches(
 async fn read_page(
     store: &LogStore,
     partition: &Partition,
+    mut bounds: PartitionBounds,
+    offset: u64,
+    bytes_max: usize,
+    isolation: Isolation,
+) -> Result<BatchPage, Error> {
+    for _ in 0..ATTEMPTS_MAX {
+        let page = read_page_once(store, partition, bounds, offset, bytes_max, isolation).await?;
+        if !page.relies_on_aborts {
+            return Ok(page);
+        }
+        // Retention or compaction may have deleted the record of an aborted transaction after its batches were read. They would
+        // then pass as committed.
+        let current = store.state(partition).await?.bounds();
+        if offset < current.start_offset {
+            return Err(out_of_range(offset, current));
+        }
+        if current.clean_offset <= offset.max(bounds.clean_offset) {
+            return Ok(page);
+        }
+        bounds.clean_offset = current.clean_offset;
+    }
+    Err(Error::unavailable("compaction keeps changing the partition"))
+}
+
+async fn read_page_once(
+    store: &LogStore,
+    partition: &Partition,
     bounds: PartitionBounds,
     offset: u64,
     bytes_max: usize,
@@ -184,15 +216,11 @@ async fn read_page(
     let mut aborts = Vec::new();
     let may_be_aborted =
         offset < bounds.aborts_end_offset && batches.iter().any(RecordBatch::is_transactional);
-    if isolation == Isolation::ReadCommitted && may_be_aborted {
+    let relies_on_aborts = isolation == Isolation::ReadCommitted && may_be_aborted;
+    if relies_on_aborts {
         aborts = read_aborts(store, partition, offset..next_offset).await?;
-        // Retention may have removed such a record since the batches were read. They would then pass as committed.
-        let bounds = store.state(partition).await?.bounds();
-        if offset < bounds.start_offset {
-            return Err(out_of_range(offset, bounds));
-        }
     }
-    Ok(BatchPage { batches, next_offset, aborts })
+    Ok(BatchPage { batches, next_offset, aborts, relies_on_aborts })
 }
 
 pub(crate) async fn fetch(

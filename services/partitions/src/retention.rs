@@ -1,5 +1,6 @@
 //! Removes a partition's oldest entries. It writes no chunk, so it also works on a full disk.
 
+use crate::entry::Entry;
 use crate::error::Error;
 use crate::keys;
 use crate::reader::out_of_range;
@@ -47,6 +48,8 @@ pub(crate) async fn enforce_retention(
             break;
         }
         tail.record_removal(&expired);
+        let expired_bytes = expired.iter().map(Entry::bytes).sum();
+        tail.compaction.clean_bytes = tail.compaction.clean_bytes.saturating_sub(expired_bytes);
         let transaction = delete_entries(store, partition, &expired, None).await?;
         if !store.commit_tail(partition, state, tail, transaction).await? {
             break;
@@ -86,16 +89,22 @@ pub(crate) async fn advance_start(
     store: &LogStore,
     partition: &Partition,
     offset: u64,
+    transaction: Transaction,
 ) -> Result<u64, Error> {
+    let mut tried_generation = None;
     for _ in 0..ATTEMPTS_MAX {
         let mut state = store.state(partition).await?;
+        if tried_generation.replace(state.tail.generation) == Some(state.tail.generation) {
+            // The tail is unchanged, so a condition of `transaction` has failed.
+            return Err(Error::ConditionFailed);
+        }
         if offset > state.head.end_offset {
             return Err(out_of_range(offset, state.bounds()));
         }
         let mut tail = state.tail.clone();
         tail.start_offset = offset;
         if offset <= state.tail.start_offset
-            || store.commit_tail(partition, &mut state, tail, store.client.transaction()).await?
+            || store.commit_tail(partition, &mut state, tail, transaction.clone()).await?
         {
             return Ok(state.tail.start_offset);
         }

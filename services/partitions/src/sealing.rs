@@ -6,8 +6,8 @@
 use crate::config::TopicConfig;
 use crate::entry::{Entry, LARGE_ENTRY_BYTES};
 use crate::error::Error;
-use crate::segments::replace_entries;
-use crate::state::PartitionState;
+use crate::segments::{commit_with_retries, replace_entries};
+use crate::state::{PartitionState, PartitionTail};
 use crate::store::{BATCH_KEYS, LogStore};
 use crate::topic::Partition;
 use chunks::CHUNK_BYTES;
@@ -23,8 +23,14 @@ const SEAL_BYTES_MIN: u64 = 4 << 10;
 const SMALL_SEGMENTS_MAX: usize = 64;
 
 /// The longest time between the first and the last append of a segment. Retention removes whole segments, so it may be this late.
-pub(crate) fn segment_span_ms(config: &TopicConfig) -> u64 {
-    config.retention_ms().filter(|_| config.deletes()).map_or(u64::MAX, |ms| ms / 8).min(config.segment_ms())
+pub(crate) fn retention_span_ms(config: &TopicConfig) -> u64 {
+    config.retention_ms().filter(|_| config.deletes()).map_or(u64::MAX, |ms| ms / 8)
+}
+
+/// The same for a segment that sealing writes. Compaction reaches it only when its last append is old enough.
+fn segment_span_ms(config: &TopicConfig) -> u64 {
+    let compaction_span_ms = if config.compacts() { config.max_compaction_lag_ms() / 8 } else { u64::MAX };
+    retention_span_ms(config).min(compaction_span_ms).min(config.segment_ms())
 }
 
 /// Seals what is due of the entries that `state` knows of.
@@ -97,15 +103,17 @@ async fn seal_once(
     let MergeCandidates { entries, is_complete, merged_offset } =
         find_candidates(store, partition, state).await?;
     let Some(end_offset) = entries.last().map(|last| last.header.end_offset) else { return Ok(false) };
-    let mut tail = state.tail.clone();
-    tail.merged_offset = if is_complete { end_offset } else { merged_offset };
-    if end_offset == state.head.end_offset {
-        tail.sealed_ms = now_ms;
-    }
+    let has_caught_up = end_offset == state.head.end_offset;
+    let update = |tail: &mut PartitionTail| {
+        tail.merged_offset = tail.merged_offset.max(if is_complete { end_offset } else { merged_offset });
+        if has_caught_up {
+            tail.sealed_ms = now_ms;
+        }
+    };
     let first_unsealed = entries.iter().position(|entry| !entry.header.is_sealed);
     let rewritten = match (is_complete, first_unsealed) {
         (true, None) if entries.len() == 1 => {
-            return store.commit_tail(partition, state, tail, store.client.transaction()).await;
+            return commit_with_retries(store, partition, state, store.client.transaction(), update).await;
         }
         (true, _) => &entries[..],
         (false, Some(first)) => &entries[first..],
@@ -115,5 +123,5 @@ async fn seal_once(
     for entry in rewritten {
         batches.extend(store.read_entry(entry).await?);
     }
-    replace_entries(store, partition, state, tail, rewritten, &batches).await
+    replace_entries(store, partition, state, rewritten, &batches, update).await
 }

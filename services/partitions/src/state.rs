@@ -23,6 +23,8 @@ pub struct PartitionBounds {
     pub bytes: u64,
     /// All markers of aborted transactions are below this offset.
     pub(crate) aborts_end_offset: u64,
+    /// Compaction may have deleted the records of the aborted transactions below this offset.
+    pub(crate) clean_offset: u64,
 }
 
 /// The end of a partition.
@@ -102,6 +104,20 @@ pub(crate) struct PartitionTail {
     pub(crate) merged_offset: u64,
     /// When sealing last caught up with the end.
     pub(crate) sealed_ms: u64,
+    pub(crate) compaction: CompactionProgress,
+}
+
+/// What the last complete pass of compaction has left.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct CompactionProgress {
+    /// Below this offset no key repeats, and the transactions that were aborted there have no batches left.
+    pub(crate) clean_offset: u64,
+    /// The size of the batches below `clean_offset`. It only decides when the next pass is due.
+    pub(crate) clean_bytes: u64,
+    /// When the next tombstone expires.
+    pub(crate) next_horizon_ms: Option<u64>,
+    /// Whether a later pass has changed entries, which makes `clean_bytes` and `next_horizon_ms` unreliable.
+    pub(crate) is_unfinished: bool,
 }
 
 impl PartitionTail {
@@ -128,6 +144,7 @@ impl PartitionState {
             bytes: (self.head.appended_bytes + self.tail.rewritten_bytes)
                 .saturating_sub(self.tail.removed_bytes),
             aborts_end_offset: self.head.aborts_end_offset,
+            clean_offset: self.tail.compaction.clean_offset,
         }
     }
 

@@ -8,7 +8,7 @@ use crate::topic::{Partition, Topic};
 use bincode::Decode;
 use bytes::{Bytes, BytesMut};
 use chunks::{Blob, Chunks, StagedBlob};
-use client::{Client, Consistency, Operation, Range, Reply, Transaction};
+use client::{Client, Consistency, Operation, Range, Reply, Transaction, WritePrecondition};
 use futures_util::TryStreamExt;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -222,7 +222,8 @@ impl EntryScan<'_> {
             self.page_records = (self.page_records * 8).min(BATCH_KEYS as u32);
         }
         let Some(record) = self.page.pop_front() else { return Ok(None) };
-        let entry = Entry::decode(&record.key, &record.value)?;
+        let unchanged = WritePrecondition::Exactly { version: record.version, revision: record.revision };
+        let entry = Entry { unchanged, ..Entry::decode(&record.key, &record.value)? };
         self.offset = entry.header.end_offset;
         Ok(Some(entry))
     }

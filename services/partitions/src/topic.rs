@@ -4,14 +4,14 @@ use crate::config::TopicConfig;
 use crate::error::Error;
 use std::sync::Arc;
 
-/// The most partitions of one topic. One transaction creates or deletes them all.
-pub const PARTITIONS_MAX: u32 = 1_000;
+/// The most partitions of one topic. One transaction, which has at most 1,024 writes, creates or deletes the heads and tails of all.
+pub const PARTITIONS_MAX: u32 = 500;
 
 /// The longest name of a topic, as in Kafka.
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 
 /// A topic, as it was when it was read.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Topic {
     /// Its name.
@@ -22,6 +22,10 @@ pub struct Topic {
     pub partitions: u32,
     /// Its settings.
     pub config: TopicConfig,
+    /// The service that created it for its own users, by [`Log::reserve_topic`](crate::Log::reserve_topic).
+    pub owner: Option<String>,
+    /// Whether only its owner can find it so far.
+    pub is_reserved: bool,
 }
 
 impl Topic {
@@ -108,7 +112,7 @@ mod tests {
 
     #[test]
     fn braces_in_a_name_do_not_end_the_tag() {
-        let topic = Topic { name: "a}%{".to_owned(), id: 1, partitions: 4, config: TopicConfig::default() };
+        let topic = Topic { name: "a}%{".to_owned(), id: 1, partitions: 4, ..Topic::default() };
         assert_eq!(Partition::new(Arc::new(topic), 3).unwrap().routing_key(), "{a%7D%25%7B/3}");
     }
 }
