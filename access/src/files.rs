@@ -8,7 +8,8 @@ use crate::forbidden_message::display_key;
 use crate::resource_scope::ResourceScope;
 use proto::{Error, Right};
 
-const FILES: ResourceScope = ResourceScope { name: "files", services: &["files", "s3", "tftp"] };
+pub(crate) const FILES: ResourceScope =
+    ResourceScope { name: "files", pattern: "BUCKET/PREFIX", services: &["files", "s3", "tftp"] };
 
 impl Caller {
     /// Checks that the caller has the right `needs` for a file, or for all files with a prefix. `path` is `bucket/key`;

@@ -11,6 +11,12 @@ pub(crate) const CLUSTER: &str = "cluster";
 /// Stands for all spaces.
 const ALL: &str = "*";
 
+/// What stands for topics in a key scope. Such a scope also covers the keys with its prefix in [`TOPIC_KEYS_SPACE`].
+pub(crate) const TOPICS_SCOPE: &str = "topics";
+
+/// The space of the topics' inboxes and committed offsets, which programs write in their own transactions.
+const TOPIC_KEYS_SPACE: &str = "flotilla-topics";
+
 /// A token's permissions. An unknown field makes the record invalid, because it may be a restriction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -123,7 +129,7 @@ impl fmt::Display for Role {
 
 impl KeyScope {
     fn matches_space(&self, space: &str) -> bool {
-        self.space == ALL || self.space == space
+        self.space == ALL || self.space == space || (self.space == TOPICS_SCOPE && space == TOPIC_KEYS_SPACE)
     }
 }
 

@@ -45,6 +45,7 @@ pub use http_token::{COOKIE, token_from_headers};
 pub use quota::{StreamPermit, StreamQuota, StreamQuotaKey};
 pub use record::{StoredSecret, TokenRecord, is_last_admin};
 pub use redaction::{redact_audit_entry, redact_secrets};
+pub use resource_scope::ResourceScope;
 pub use s3_key::{S3Key, SIGNING_KEY_NAME, SIGNING_SPACE, SigningKey};
 pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
 pub use token_role::AssignableTokenRole;
@@ -62,6 +63,9 @@ pub const SPACE: &str = "access";
 
 /// The prefix of the nodes' own token names. No other token may use it.
 pub const NODE_PREFIX: &str = "node-";
+
+/// The resources other than keys that a key scope can limit.
+pub const RESOURCE_SCOPES: [ResourceScope; 2] = [files::FILES, topics::TOPICS];
 
 /// The spaces whose keys configure the cluster: the load balancer's routes, and the record of the cluster's clock.
 const CONFIGURATION_SPACES: [&str; 2] = ["balancer", "flotilla-clock"];

@@ -2,18 +2,27 @@
 
 use crate::caller::Caller;
 use crate::forbidden_message::describe_token_limits;
-use crate::grant::Grant;
+use crate::grant::{Grant, KeyScope, Role};
 use proto::{Code, Error};
 
 /// A kind of resource that key scopes can limit.
-pub(crate) struct ResourceScope {
+#[derive(Debug)]
+pub struct ResourceScope {
     /// What stands for these resources in a key scope, in place of a space.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
+    /// The form of what follows that name and a slash, for messages.
+    pub pattern: &'static str,
     /// The services that serve them. A token for one of these reaches all resources, unless it has such a scope.
     pub(crate) services: &'static [&'static str],
 }
 
 impl ResourceScope {
+    /// Whether a token reaches all of these resources through one of its `services`, although its `keys` seem to confine it.
+    pub fn is_left_open_by(&self, keys: &[KeyScope], services: &[String]) -> bool {
+        let grant = Grant { role: Role::Read, keys: keys.to_vec(), services: services.to_vec() };
+        !keys.is_empty() && !grant.covers_key_prefix(self.name, b"") && self.is_fully_covered_by(&grant)
+    }
+
     /// Checks that the caller reaches all resources, or has a scope whose prefix `covers` accepts. The caller's role must
     /// have been checked before.
     pub(crate) fn check(
@@ -41,7 +50,7 @@ impl ResourceScope {
 
 /// A caller whose token has these limits.
 #[cfg(test)]
-pub(crate) fn holder(role: crate::grant::Role, keys: &[&str], services: &[&str]) -> Caller {
+pub(crate) fn holder(role: Role, keys: &[&str], services: &[&str]) -> Caller {
     let keys = keys.iter().map(|keys| keys.parse().expect("keys")).collect();
     let services = services.iter().map(|name| (*name).to_owned()).collect();
     let (grant, digest) = (Grant { role, keys, services }, crate::token::Token::new("t", [0; 32]).digest());

@@ -2,15 +2,17 @@
 //! own service.
 //!
 //! The scope `--keys topics/orders` reaches the topics whose names start with `orders`, and `--keys topics/orders/` only
-//! that one. As key scopes, both also cover the inboxes of those topics. A token without such a scope reaches all topics if
-//! it covers all keys or a service for topics, and none otherwise.
+//! that one. Both also cover the inboxes of those topics in the space `flotilla-topics`. A token without such a scope
+//! reaches all topics if it covers all keys or a service for topics, and none otherwise.
 
 use crate::caller::{Caller, PermissionTarget};
 use crate::forbidden_message::display_key;
+use crate::grant::TOPICS_SCOPE;
 use crate::resource_scope::ResourceScope;
 use proto::{Error, Right};
 
-const TOPICS: ResourceScope = ResourceScope { name: "topics", services: &["topics", "kafka", "pubsub"] };
+pub(crate) const TOPICS: ResourceScope =
+    ResourceScope { name: TOPICS_SCOPE, pattern: "PREFIX", services: &["topics", "kafka", "pubsub"] };
 
 impl Caller {
     /// Checks that the caller has the right `needs` for a topic. The empty name means all topics.
@@ -64,6 +66,24 @@ mod tests {
             );
             assert!(caller.may_access_topic(Right::Write, "t").is_err());
         }
+    }
+
+    /// A topic scope covers the inboxes and offsets that it names, and still the keys of a user's space called `topics`.
+    #[test]
+    fn scopes_cover_inboxes_and_offsets() {
+        let caller = holder(Role::Write, &["topics/orders/", "topics/@offsets/{billing}/"], &[]);
+        for (space, key, is_allowed) in [
+            ("flotilla-topics", "orders/inbox/{orders/0}/1", true),
+            ("flotilla-topics", "@offsets/{billing}/orders/0", true),
+            ("flotilla-topics", "orders2/inbox/{orders2/0}/1", false),
+            ("flotilla-topics", "@offsets/{audit}/orders/0", false),
+            ("topics", "orders/1", true),
+            ("default", "orders/1", false),
+        ] {
+            let checked = caller.may(Right::Write, PermissionTarget::Key(space, key.as_bytes()));
+            assert_eq!(checked.is_ok(), is_allowed, "{space} {key}");
+        }
+        assert!(caller.may(Right::Write, PermissionTarget::SomeKeys("flotilla-topics")).is_ok());
     }
 
     /// Only admins and nodes write to the spaces behind topics.

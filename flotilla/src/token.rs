@@ -3,7 +3,9 @@
 use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest, EXIT_CODES};
 use crate::atomic_file::{AtomicFile, SECRET};
 use crate::ownership::print_required_owner;
-use access::{AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, is_token_name};
+use access::{
+    AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, RESOURCE_SCOPES, ResourceScope, is_token_name,
+};
 use clap::Subcommand;
 use kvserver::fresh_token;
 use kvserver::service::{
@@ -123,9 +125,9 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
     let AdminCommandArgs { admin, command } = args;
     match command {
         TokenCommand::Create { name, role, keys, service: services, lasts, s3, goal } => {
-            for (resource, scope) in resources_left_open(&keys, &services) {
+            for ResourceScope { name: resource, pattern, .. } in resources_left_open(&keys, &services) {
                 terminal::print_note(&format!(
-                    "warning: this token reaches all {resource}; to confine it, add --keys {resource}/{scope}"
+                    "warning: this token reaches all {resource}; to confine it, add --keys {resource}/{pattern}"
                 ));
             }
             let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
@@ -168,18 +170,9 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
     }
 }
 
-/// What a token reaches in full through one of its services although its keys seem to confine it, with the form of a scope.
-fn resources_left_open(keys: &[KeyScope], services: &[String]) -> Vec<(&'static str, &'static str)> {
-    let resources: [(_, _, &[&str]); 2] =
-        [("files", "BUCKET/PREFIX", &["files", "s3", "tftp"]), ("topics", "PREFIX", &["topics", "kafka"])];
-    let open = resources.into_iter().filter(|(resource, _, served_by)| {
-        let names_it = |scope: &KeyScope| {
-            scope.to_string().split('/').next().is_some_and(|space| space == "*" || space == *resource)
-        };
-        let is_served = services.iter().any(|service| served_by.contains(&service.as_str()));
-        is_served && !keys.is_empty() && !keys.iter().any(names_it)
-    });
-    open.map(|(resource, scope, _)| (resource, scope)).collect()
+/// What a token reaches in full through one of its services although its keys seem to confine it.
+fn resources_left_open(keys: &[KeyScope], services: &[String]) -> Vec<ResourceScope> {
+    RESOURCE_SCOPES.into_iter().filter(|resource| resource.is_left_open_by(keys, services)).collect()
 }
 
 /// Requests a new secret and prints or stores it. The file is opened first, so that no secret is created that cannot be
@@ -285,6 +278,8 @@ mod tests {
             ("files/photos", "s3", false),
             ("photos", "web", false),
             ("files", "kafka", true),
+            ("app", "pubsub", true),
+            ("*", "pubsub", false),
             ("topics/a", "kafka", false),
         ] {
             let keys: [KeyScope; 1] = [scope.parse().unwrap()];

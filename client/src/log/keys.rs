@@ -9,8 +9,8 @@
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, percent_decode_str, utf8_percent_encode};
 
-/// The space of committed offsets and inboxes.
-pub const SPACE: &str = "topics";
+/// The space of committed offsets and inboxes. A token's scope `--keys topics/PREFIX` covers its keys with that prefix.
+pub const SPACE: &str = "flotilla-topics";
 
 /// The prefix of all committed offsets.
 pub const OFFSETS_PREFIX: &str = "@offsets/";

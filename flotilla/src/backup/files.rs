@@ -33,8 +33,8 @@ pub(crate) fn names_or_holds_blobs(name: &str) -> bool {
     name == chunks::SPACE || access::SPACES_NAMING_CHUNKS.contains(&name)
 }
 
-/// Whether `name` is one of the spaces that make up files and topics, and that are useless without each other. Among `all`
-/// spaces of a cluster without a log, one called `topics` is a user's.
+/// Whether `name` is one of the spaces that make up files and topics, and that are useless without each other. If `all`
+/// spaces include no log, those of its consumers refer to nothing and are ordinary spaces.
 pub(crate) fn is_file_or_topic_space(all: &[SpaceJson], name: &str) -> bool {
     let refers_to_log = [KAFKA_SPACE, client::log::SPACE].contains(&name);
     names_or_holds_blobs(name) || (refers_to_log && find_space_id(all, LOG_SPACE).is_some())

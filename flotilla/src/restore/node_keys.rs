@@ -11,6 +11,9 @@ use std::collections::BTreeSet;
 /// The keys' prefixes.
 const NODE_KEY_PREFIXES: [&[u8]; 2] = [b"tasks/", b"gossip/"];
 
+/// The services that write no such keys. A space of the same name may be a user's, and older than the service.
+const SERVICES_WITHOUT_NODE_KEYS: [&str; 5] = ["files", "kafka", "s3", "tftp", "topics"];
+
 /// Upper bound on such keys per space.
 const NODE_KEYS_MAX: u32 = 1_000;
 
@@ -19,7 +22,8 @@ pub(super) struct NodeKeyFilter(BTreeSet<&'static str>);
 
 impl NodeKeyFilter {
     pub(super) fn new() -> Self {
-        Self(services::all_services().iter().map(|service| service.name()).collect())
+        let names = services::all_services().into_iter().map(|service| service.name());
+        Self(names.filter(|name| !SERVICES_WITHOUT_NODE_KEYS.contains(name)).collect())
     }
 
     /// Whether a key only describes a node.
@@ -62,6 +66,8 @@ mod tests {
             ("redis", "tasks/run", true),
             ("redis", "jobs/nightly", false),
             ("default", "tasks/run", false),
+            ("topics", "tasks/run", false),
+            ("kafka", "tasks/run", false),
             ("access", "{tokens}/node-3", true),
             ("access", "{tokens}/app", false),
             ("access", "audit/0000000001", false),

@@ -103,7 +103,7 @@ pub(crate) struct TopicDetails {
     pub(crate) groups: Vec<GroupOffsets>,
     /// Whether the topic has too many groups to list them all.
     pub(crate) has_more_groups: bool,
-    /// Whether keys under `TOPIC/undelivered/` in the space `topics` hold records of transactions that the topic refused.
+    /// Whether keys under `TOPIC/undelivered/` in the space `flotilla-topics` hold records of transactions that the topic refused.
     pub(crate) has_undelivered: bool,
     /// The settings that the topic does not set.
     pub(crate) defaults: BTreeMap<String, String>,
@@ -166,7 +166,7 @@ pub(crate) async fn describe(
     has_details: bool,
 ) -> Result<TopicDescription, Problem> {
     // A program describes a topic before it uses it in a transaction, and may not create the space that it then writes.
-    let space = host.space();
+    let space = host.space().space(client::log::SPACE);
     space.get(client::log::OFFSETS_PREFIX).await?;
     let bounds = read_topic_bounds(&Log::of(host), topic).await?;
     let mut details = None;

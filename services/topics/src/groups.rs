@@ -112,7 +112,8 @@ pub(crate) async fn commit_offsets(
     check_topic_id(&topic, commit.topic_id)?;
     let partitions = offsets.keys().map(|index| Partition::new(topic.clone(), *index).map_err(to_problem));
     let bounds = read_bounds(&log, &partitions.collect::<Result<Vec<_>, _>>()?).await?;
-    let (now_ms, mut transaction) = (host.cluster_time().await?.agreed_unix_ms(), host.space().transaction());
+    let now_ms = host.cluster_time().await?.agreed_unix_ms();
+    let mut transaction = host.space().space(SPACE).transaction();
     for ((partition, offset), PartitionBounds { end_offset, .. }) in offsets.into_iter().zip(bounds) {
         if offset > end_offset {
             let why = format!(

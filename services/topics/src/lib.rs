@@ -5,9 +5,9 @@
 //! transactions from their inboxes into their partitions.
 //!
 //! ```text
-//!   curl, flotilla topic ──▶ admin, produce ───────────┐
-//!   polls, events, WebSockets ──▶ consume, socket ──▶ cursor ──▶ service_partitions
-//!   a program's transaction ──▶ space `topics` ──▶ inbox ──┘
+//!   curl, flotilla topic ──▶ admin, produce ──────────────────────────┐
+//!   polls, events, WebSockets ──▶ consume, socket ──▶ cursor ─────────┼──▶ service_partitions
+//!   a program's transaction ──▶ space `flotilla-topics` ──▶ inbox ────┘
 //! ```
 //! A reader holds its own offsets, so any node can continue any read. docs/topics.md has examples.
 //!
@@ -42,7 +42,7 @@ struct Topics;
 
 impl Service for Topics {
     fn name(&self) -> &'static str {
-        client::log::SPACE
+        "topics"
     }
 
     fn description(&self) -> &'static str {

@@ -202,7 +202,7 @@ async fn files_are_backed_up_and_restored() {
     std::fs::write(&pack, packed).expect("the test's own file");
 
     ask(&target, 2, &["restore", &tuesday, "--space", "flotilla-files", "--as", "copy"]).await;
-    ask(&target, 2, &["restore", &tuesday, "--space", "topics"]).await;
+    ask(&target, 2, &["restore", &tuesday, "--space", "flotilla-topics"]).await;
     ask(&target, 0, &["restore", &tuesday]).await;
     let restored = Client::connect(target.seeds()).await.expect("the cluster answers");
     assert_topic(&restored, &topic).await;
