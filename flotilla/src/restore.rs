@@ -53,7 +53,7 @@ With --space only that space is restored, with its limits, access, sequences and
 are not touched. The space must be missing or empty, unless --into-existing is given. --as restores it under another name.
 
 Files and topics are restored together, and only into a cluster that has neither, even with --into-existing. --space flotilla-files
-or --space flotilla-log restores only them.
+or --space flotilla-log restores only them. Persistent pub/sub topics also need --space pubsub, with them or afterwards.
 
 An interrupted restore resumes when it is started again. Restored keys get the versions of new keys, and expiring keys
 keep their remaining TTL.
@@ -172,6 +172,10 @@ async fn restore_until_last_step(
     let wants_files = selection.map_or(!args.without_files, |selection| {
         access::SPACES_NAMING_CHUNKS.iter().any(|name| selection.writes_to(name))
     });
+    let wants_pubsub = selection.is_none_or(|selection| selection.writes_to(topics::PUBSUB_SPACE));
+    if let Some(warning) = topics::describe_pubsub_order(&manifest.spaces, wants_files, wants_pubsub) {
+        tracing::warn!("{warning}");
+    }
     let stored_files = if wants_files { StoredFiles::from_chain(&chain).await? } else { None };
     let client = args.nodes.connect().await?;
     let own = NodeKeyFilter::new();
@@ -225,12 +229,12 @@ async fn restore_until_last_step(
     let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
     let has_topics = stored_files.as_ref().is_some_and(|stored| stored.has_topics);
     if has_topics {
-        topics::restore_topics(&chain, (&client, &own), expect, &run).await?;
+        topics::restore_topics(&chain, &own, expect, &run).await?;
     }
     let selected_keys =
         put_keys(&chain, &client, (&wanted, &own, has_topics), expect, (&mut note, &run)).await?;
     if stored_files.is_some() {
-        files::restore_uploads(&chain, &client).await?;
+        files::restore_uploads(&chain, &run).await?;
     }
     spaces.apply_backup_rules(&wanted).await?;
     let keys = if selection.is_some() || args.without_files { selected_keys } else { manifest.keys };

@@ -11,6 +11,7 @@ use client::{Client, Code, Error, Transaction, TransactionCommitResult, WritePre
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
+use std::time::Duration;
 
 const KEY: &str = "note";
 
@@ -64,6 +65,17 @@ pub(super) struct RestoreOwnershipClaim {
     client: Client,
     /// `None` if no command has taken over yet, or only one of an earlier build.
     number: Option<Bytes>,
+}
+
+/// A key for [`RestoreOwnershipClaim::put_batch`].
+#[derive(Debug)]
+pub(super) struct FencedPut<'a> {
+    pub(super) space: &'a str,
+    pub(super) key: Vec<u8>,
+    pub(super) value: Vec<u8>,
+    pub(super) ttl: Option<Duration>,
+    /// Whether a key that exists already stays as it is.
+    pub(super) keeps_existing: bool,
 }
 
 /// The state of an unfinished restore; `None` if there is none.
@@ -159,6 +171,31 @@ impl RestoreOwnershipClaim {
         )
     }
 
+    /// Writes `puts`, unless another run has taken over. Each takes up to one condition and two actions of a transaction.
+    ///
+    /// # Errors
+    /// As [`RestoreCheckpoint::save_checkpoint`].
+    pub(super) async fn put_batch(&self, mut puts: Vec<FencedPut<'_>>) -> Result<(), Failure> {
+        while !puts.is_empty() {
+            let write = || put_or_read_existing(self.fenced_transaction(), &puts).commit();
+            let written = match write().await {
+                // A node may have died. The write is idempotent.
+                Err(Error::Indeterminate { .. }) => write().await,
+                written => written,
+            };
+            match written {
+                Ok(TransactionCommitResult { held: false, results })
+                    if results.iter().any(Option::is_some) =>
+                {
+                    let mut existing = results.into_iter();
+                    puts.retain(|put| !put.keeps_existing || existing.next().flatten().is_none());
+                }
+                written => return check_not_superseded(written),
+            }
+        }
+        Ok(())
+    }
+
     /// Whether no other run has taken over.
     ///
     /// # Errors
@@ -166,6 +203,20 @@ impl RestoreOwnershipClaim {
     pub(super) async fn still_owns_restore(&self) -> Result<bool, Failure> {
         Ok(self.client.get(RUN).await?.map(|number| number.bytes) == self.number)
     }
+}
+
+/// Adds `puts` to a transaction. If it does not hold, it reads those keys that must be absent, in order.
+fn put_or_read_existing(transaction: Transaction, puts: &[FencedPut<'_>]) -> Transaction {
+    let writes = puts.iter().fold(transaction, |all, put| {
+        let all = all.space(put.space);
+        let all = if put.keeps_existing { all.when(&put.key, WritePrecondition::Absent) } else { all };
+        match put.ttl {
+            Some(ttl) => all.put_for(&put.key, &put.value, ttl),
+            None => all.put(&put.key, &put.value),
+        }
+    });
+    let conditional = puts.iter().filter(|put| put.keeps_existing);
+    conditional.fold(writes.otherwise(), |all, put| all.space(put.space).get(&put.key))
 }
 
 /// Converts the result of a fenced transaction.

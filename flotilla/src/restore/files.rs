@@ -8,12 +8,14 @@
 //! Files and topics are never merged into a cluster that has either. A restored key could replace a newer one without releasing
 //! its blobs, and a blob that the cluster has released would be deleted after the restore had brought it back.
 
-use super::checkpoint::{RestoreCounter, RestoreOwnershipClaim};
+use super::checkpoint::{FencedPut, RestoreCounter, RestoreOwnershipClaim};
 use super::node_keys::NodeKeyFilter;
-use super::puts::{CHECKPOINT_INTERVAL, RestoreWriter};
+use super::puts::CHECKPOINT_INTERVAL;
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
 use crate::backup::{self, BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient, StoredBackup, StoredFiles};
-use crate::backup::{BackupEntryOrTombstone, FILES_SPACE, KeyOrSequenceValue, SortedEntrySource};
+use crate::backup::{
+    BackupEntryOrTombstone, BackupKeyExpiry, FILES_SPACE, KeyOrSequenceValue, SortedEntrySource,
+};
 use crate::kv::progress::progress_bar;
 use client::{Client, WritePrecondition};
 use futures_util::future::try_join_all;
@@ -22,12 +24,17 @@ use proto::FormatLevel;
 use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::{Failure, NodesFlag};
 use service_host::chunks;
+use std::time::Duration;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 /// The prefixes of buckets and uploads in [`FILES_SPACE`], whose layout is a stored format of `service-objects`.
 const BUCKETS: &[u8] = b"b/";
 const UPLOADS: &[u8] = b"u/";
+
+/// The limits of one transaction of keys, which one key may exceed.
+pub(super) const PUT_BATCH_KEYS_MAX: usize = 300;
+pub(super) const PUT_BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// Fails unless the cluster can store chunks and holds no files or topics.
 pub(super) async fn check_cluster_takes_files(
@@ -65,7 +72,7 @@ pub(super) async fn restore_blobs(
     let restored = match run.read_count(RestoreCounter::Chunks).await? {
         Some(restored) => restored,
         None => {
-            put_matching_keys(chain, client, WritePrecondition::Absent, |space, key, value| match space {
+            put_matching_keys(chain, run, WritePrecondition::Absent, |space, key, value| match space {
                 FILES_SPACE => key.starts_with(BUCKETS),
                 chunks::SPACE => chunks::parse_blob_record(key, value).is_some(),
                 _ => false,
@@ -84,35 +91,53 @@ pub(super) fn is_restored_separately(key: &[u8]) -> bool {
 }
 
 /// Restores the records of uploads. Their parts must be there.
-pub(super) async fn restore_uploads(chain: &[StoredBackup], client: &Client) -> Result<(), Failure> {
-    put_matching_keys(chain, client, WritePrecondition::Absent, |space, key, _| {
+pub(super) async fn restore_uploads(
+    chain: &[StoredBackup],
+    run: &RestoreOwnershipClaim,
+) -> Result<(), Failure> {
+    put_matching_keys(chain, run, WritePrecondition::Absent, |space, key, _| {
         space == FILES_SPACE && key.starts_with(UPLOADS)
     })
     .await
 }
 
-/// Writes the keys of files and topics that `is_wanted` accepts by their space, key and value, subject to `expect`.
+/// Writes the keys of files and topics that `is_wanted` accepts by their space, key and value. `expect` is `Absent` or `Any`.
+///
+/// Every write is fenced: a run that slept while another went on would bring back keys that the nodes have deleted since.
 pub(super) async fn put_matching_keys(
     chain: &[StoredBackup],
-    client: &Client,
+    run: &RestoreOwnershipClaim,
     expect: WritePrecondition,
     is_wanted: impl Fn(&str, &[u8], &[u8]) -> bool,
 ) -> Result<(), Failure> {
     let manifest = &chain[0].manifest;
-    let spaces =
-        manifest.spaces.iter().filter(|space| backup::is_file_or_topic_space(&manifest.spaces, &space.name));
-    let homes: Vec<(&SpaceJson, Client)> = spaces.map(|space| (space, client.space(&space.name))).collect();
-    let (mut entries, mut puts) = (backup::merge_chain(chain)?, RestoreWriter::new(manifest.taken_ms));
+    let is_file_or_topic = |space: &&SpaceJson| backup::is_file_or_topic_space(&manifest.spaces, &space.name);
+    let spaces: Vec<&SpaceJson> = manifest.spaces.iter().filter(is_file_or_topic).collect();
+    let (mut entries, mut batch, mut bytes) = (backup::merge_chain(chain)?, Vec::new(), 0);
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
-        if let Some(KeyOrSequenceValue::Key { value, stay, .. }) = held
-            && let Some((space, home)) = homes.iter().find(|(space, _)| space.id == place.space)
-            && is_wanted(&space.name, &place.key, &value)
-        {
-            puts.start_put(home, place, (value, stay), expect).await?;
+        let Some(KeyOrSequenceValue::Key { value, stay, .. }) = held else { continue };
+        let Some(space) = spaces.iter().find(|space| space.id == place.space) else { continue };
+        let ttl_ms = match stay {
+            BackupKeyExpiry::Forever => None,
+            BackupKeyExpiry::Until(until_ms) => Some(until_ms.saturating_sub(manifest.taken_ms)),
+            BackupKeyExpiry::Lease(ttl_ms) => Some(ttl_ms),
+        };
+        if ttl_ms == Some(0) || !is_wanted(&space.name, &place.key, &value) {
+            continue;
         }
+        // A transaction names the key up to three times.
+        let size = 3 * place.key.len() + value.len();
+        if batch.len() == PUT_BATCH_KEYS_MAX || bytes + size > PUT_BATCH_BYTES_MAX {
+            run.put_batch(std::mem::take(&mut batch)).await?;
+            bytes = 0;
+        }
+        let keeps_existing = expect == WritePrecondition::Absent || matches!(stay, BackupKeyExpiry::Lease(_));
+        let ttl = ttl_ms.map(Duration::from_millis);
+        batch.push(FencedPut { space: &space.name, key: place.key, value, ttl, keeps_existing });
+        bytes += size;
     }
-    puts.flush().await.map(drop)
+    run.put_batch(batch).await
 }
 
 /// Writes all chunks but the first `restored`, which an earlier run has written.

@@ -6,12 +6,13 @@
 //! transactions as their count.
 
 use super::checkpoint::{RestoreCounter, RestoreOwnershipClaim};
-use super::files::put_matching_keys;
+use super::files::{PUT_BATCH_BYTES_MAX, PUT_BATCH_KEYS_MAX, put_matching_keys};
 use super::node_keys::NodeKeyFilter;
 use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
 use crate::backup::{KAFKA_SPACE, LOG_SPACE};
+use client::WritePrecondition;
 use client::log::{InboxKey, SPACE as OFFSETS_SPACE};
-use client::{Client, WritePrecondition};
+use kvserver::service::SpaceJson;
 use service_cli::Failure;
 use tokio::task::coop::consume_budget;
 
@@ -21,9 +22,8 @@ const CATALOG: [&[u8]; 2] = [b"topic/", b"purge/"];
 /// The prefix of running transactions' deadlines in [`KAFKA_SPACE`], whose layout is a stored format of `service-kafka`.
 const TRANSACTION_DEADLINES: &[u8] = b"transaction-deadlines/";
 
-/// The limits of one transaction of inbox entries, which one entry may exceed.
-const BATCH_ENTRIES_MAX: usize = 200;
-const BATCH_BYTES_MAX: usize = 512 << 10;
+/// The space of pub/sub, which has the settings of persistent topics and the positions of their groups.
+pub(super) const PUBSUB_SPACE: &str = "pubsub";
 
 /// The keys that are restored together, in the order of their restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,10 +58,30 @@ pub(super) fn is_restored_separately(space: &str, key: &[u8]) -> bool {
     RestoreStep::of_key(space, key).is_some()
 }
 
+/// A warning if a restore writes only one of the log and [`PUBSUB_SPACE`], although the `backup` has both. Pub/sub forgets the
+/// settings and positions of topics that the log lacks.
+pub(super) fn describe_pubsub_order(
+    backup: &[SpaceJson],
+    writes_log: bool,
+    writes_pubsub: bool,
+) -> Option<&'static str> {
+    backup::find_space_id(backup, LOG_SPACE).and(backup::find_space_id(backup, PUBSUB_SPACE))?;
+    match (writes_log, writes_pubsub) {
+        (true, false) => Some(
+            "the settings and positions of persistent pub/sub topics are not included: restore --space pubsub afterwards",
+        ),
+        (false, true) => Some(
+            "pub/sub forgets the settings and positions of persistent topics that the cluster lacks: restore --space \
+             flotilla-log before or with --space pubsub",
+        ),
+        (true, true) | (false, false) => None,
+    }
+}
+
 /// Restores the log's spaces from the checkpoint on, subject to `expect`.
 pub(super) async fn restore_topics(
     chain: &[StoredBackup],
-    (client, own): (&Client, &NodeKeyFilter),
+    own: &NodeKeyFilter,
     expect: WritePrecondition,
     run: &RestoreOwnershipClaim,
 ) -> Result<(), Failure> {
@@ -73,7 +93,7 @@ pub(super) async fn restore_topics(
         }
         // To replace a key that names a blob would leak that blob.
         let expect = if step == Consumers { expect } else { WritePrecondition::Absent };
-        put_matching_keys(chain, client, expect, |space, key, _| {
+        put_matching_keys(chain, run, expect, |space, key, _| {
             RestoreStep::of_key(space, key) == Some(step) && !own.is_node_key(space, key)
         })
         .await?;
@@ -95,7 +115,7 @@ async fn put_inbox_entries(chain: &[StoredBackup], run: &RestoreOwnershipClaim) 
             continue;
         }
         let size = place.key.len() + value.len();
-        if !batch.is_empty() && (batch.len() == BATCH_ENTRIES_MAX || bytes + size > BATCH_BYTES_MAX) {
+        if !batch.is_empty() && (batch.len() == PUT_BATCH_KEYS_MAX || bytes + size > PUT_BATCH_BYTES_MAX) {
             run.put_counted(
                 OFFSETS_SPACE,
                 &std::mem::take(&mut batch),
@@ -114,4 +134,21 @@ async fn put_inbox_entries(chain: &[StoredBackup], run: &RestoreOwnershipClaim) 
         return Ok(());
     }
     run.put_counted(OFFSETS_SPACE, &batch, (RestoreCounter::InboxEntries, count)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only a restore that separates pub/sub from its log is warned, and it is told what to restore.
+    #[test]
+    fn pubsub_belongs_with_the_log() {
+        let backup =
+            [PUBSUB_SPACE, LOG_SPACE].map(|name| SpaceJson { name: name.into(), ..SpaceJson::default() });
+        assert!(describe_pubsub_order(&backup, true, false).unwrap().contains("--space pubsub afterwards"));
+        assert!(describe_pubsub_order(&backup, false, true).unwrap().contains("--space flotilla-log before"));
+        assert_eq!(describe_pubsub_order(&backup, true, true), None);
+        assert_eq!(describe_pubsub_order(&backup, false, false), None);
+        assert_eq!(describe_pubsub_order(&backup[..1], false, true), None);
+    }
 }
