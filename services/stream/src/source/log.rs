@@ -81,12 +81,7 @@ impl LogSourceReader {
         let page = reader.next_page(if is_batch { timeout } else { Duration::ZERO }).await?;
         let next = push_page(&mut portion, page, partition, (from, end));
         self.at.advance_to(partition, next);
-        self.backlog.pop_front();
-        if next < end && (is_batch || next > from) {
-            self.backlog.push_back((partition, end));
-        } else {
-            portion.items.push(SourceItem::HasMore(partition, false));
-        }
+        portion.items.extend(finish_turn(&mut self.backlog, (from, next), is_batch));
         Ok(portion)
     }
 
@@ -112,6 +107,23 @@ impl LogSourceReader {
             self.unread_partitions(&topic).map(|(partition, end)| end - self.at.next_offset(partition)).sum(),
         )
     }
+}
+
+/// Ends the turn of the backlog's first partition, which was read at `from` up to `next`. Returns the item that releases the
+/// watermark if the partition has reached its end.
+///
+/// A partition that an open transaction blocks leaves a stream's round, so that the source waits instead of polling it. It
+/// still holds the watermark back, or the records behind the transaction would be late.
+fn finish_turn(
+    backlog: &mut VecDeque<(u32, u64)>,
+    (from, next): (u64, u64),
+    is_batch: bool,
+) -> Option<SourceItem> {
+    let (partition, end) = backlog.pop_front()?;
+    if next < end && (is_batch || next > from) {
+        backlog.push_back((partition, end));
+    }
+    (next >= end).then_some(SourceItem::HasMore(partition, false))
 }
 
 /// Adds the part before `end` of a page that was read at `from`, and returns the offset after that part.
@@ -140,4 +152,25 @@ fn push_page(
         portion.items.push(SourceItem::Position(PositionUpdate::Offset { partition, next }));
     }
     next
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only its end releases the watermark, and a stream does not read a blocked partition again in the same round.
+    #[test]
+    fn a_blocked_partition_holds_the_watermark() {
+        for (next, is_batch, is_read_again, is_released) in [
+            (5, false, false, false),
+            (5, true, true, false),
+            (7, false, true, false),
+            (9, false, false, true),
+        ] {
+            let mut backlog = VecDeque::from([(3, 9)]);
+            let item = finish_turn(&mut backlog, (5, next), is_batch);
+            assert_eq!(matches!(item, Some(SourceItem::HasMore(3, false))), is_released, "{next} {is_batch}");
+            assert_eq!(backlog.contains(&(3, 9)), is_read_again, "{next} {is_batch}");
+        }
+    }
 }
