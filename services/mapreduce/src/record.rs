@@ -7,7 +7,7 @@ use client::ClusterTime;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_recipes::FileUrl;
-use service_work::FileVersion;
+use service_work::{FileVersion, UndeliveredRevisions};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -180,9 +180,16 @@ pub(crate) struct StagedOutputFile {
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) counters: Counters,
+    /// What the output topic had refused when the pages were stored.
+    #[serde(default, skip_serializing_if = "UndeliveredRevisions::is_empty")]
+    pub(crate) undelivered_before: UndeliveredRevisions,
 }
 
 impl StagedOutputFile {
+    pub(crate) fn new(name: String, counters: Counters) -> Self {
+        Self { name, counters, undelivered_before: UndeliveredRevisions::default() }
+    }
+
     /// The final name of a task's file, as in Hadoop.
     pub(crate) fn final_name(number: u32) -> String {
         format!("part-{number:05}")

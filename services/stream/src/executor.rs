@@ -4,7 +4,7 @@ use crate::description::StreamJobDescription;
 use crate::idle::IdleTimer;
 use crate::keys::{LayerKeyBuilder, SourcePassLayer};
 use crate::map::{MapProgramContext, map_source_batch};
-use crate::plan::StreamJobPlan;
+use crate::plan::{SinkPlan, StreamJobPlan};
 use crate::run::{StreamCheckpoint, StreamProcessor};
 use crate::sink;
 use crate::source::{SourceReader, initial_position, position_after_batch};
@@ -14,7 +14,9 @@ use client::Client;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use service_work::{AttemptContext, AttemptError, FileClient, OutputStream, TaskExecutor};
+use service_work::{
+    AttemptContext, AttemptError, FileClient, OutputStream, TaskExecutor, UndeliveredRevisions,
+};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -228,8 +230,13 @@ async fn initial_checkpoint(
         position_after_batch(&head.position)
     };
     let file_bytes = sink::sink_file_length(plan, what.part).await?;
+    let undelivered_before = match &plan.sink {
+        SinkPlan::Log(url) if is_batch => url.read_undelivered(client).await?,
+        _ => UndeliveredRevisions::default(),
+    };
     Ok(StreamCheckpoint {
         file_bytes,
+        undelivered_before,
         life: sink::new_life(client, plan).await?,
         ..StreamCheckpoint::new(position)
     })
@@ -291,7 +298,7 @@ impl StreamAttemptState<'_> {
         self.run.end_input();
         self.process_entries(&mut VecDeque::new()).await?;
         self.commit_checkpoint().await?;
-        sink::await_delivery(self.turn.client(), self.plan).await?;
+        sink::await_delivery(self.turn.client(), self.plan, &self.run.checkpoint).await?;
         self.store.promote_to_base().await?;
         self.report_progress(Some(0));
         let counts = &self.run.checkpoint.counts;

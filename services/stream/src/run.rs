@@ -10,6 +10,7 @@ use crate::machine::{
 use crate::position::{PositionUpdate, SourcePosition};
 use crate::watermark::WatermarkTracker;
 use serde::{Deserialize, Serialize};
+use service_work::UndeliveredRevisions;
 use std::collections::VecDeque;
 
 /// The maximum stored size of a late record, in bytes.
@@ -60,6 +61,9 @@ pub(crate) struct StreamCheckpoint {
     pub(crate) file_bytes: u64,
     /// Whether a bounded source has been read to its end.
     pub(crate) has_ended: bool,
+    /// What a batch's sink topic had refused before the batch began.
+    #[serde(default, skip_serializing_if = "UndeliveredRevisions::is_empty")]
+    pub(crate) undelivered_before: UndeliveredRevisions,
 }
 
 /// A source record that was applied in part; it may map to many entries.
@@ -122,6 +126,7 @@ impl StreamCheckpoint {
             outbox: (0, 0),
             file_bytes: 0,
             has_ended: false,
+            undelivered_before: UndeliveredRevisions::default(),
         }
     }
 }

@@ -131,9 +131,13 @@ pub(crate) async fn flush_outbox(
 }
 
 /// Waits until readers see the committed results. Only the partitioned log shows them later than their commit.
-pub(crate) async fn await_delivery(client: &Client, plan: &StreamJobPlan) -> Result<(), AttemptError> {
+pub(crate) async fn await_delivery(
+    client: &Client,
+    plan: &StreamJobPlan,
+    head: &StreamCheckpoint,
+) -> Result<(), AttemptError> {
     let SinkPlan::Log(url) = &plan.sink else { return Ok(()) };
-    Ok(url.await_delivery(client, &url.describe(client, None).await?).await?)
+    Ok(url.await_delivery(client, &url.describe(client, None).await?, &head.undelivered_before).await?)
 }
 
 fn join_lines(results: &[(u64, Vec<u8>)]) -> Vec<u8> {

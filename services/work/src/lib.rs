@@ -94,7 +94,7 @@ pub use service::{WorkService, service};
 pub use shebang::shebang_problem;
 pub use task::{TaskInfo, TaskSpec, TaskState, UploadedFile};
 pub use time_limit::wait_for_time_limit;
-pub use topic_url::TopicUrl;
+pub use topic_url::{TopicUrl, UndeliveredRevisions};
 pub use work_client::{JobSummary, RegisteredWorker, WorkClient};
 pub use worker::{Worker, WorkerConfig};
 

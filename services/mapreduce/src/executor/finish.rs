@@ -145,9 +145,7 @@ mod tests {
             end: None,
         };
         let outputs: BTreeMap<u32, StagedOutputFile> = (0..3)
-            .map(|number| {
-                (number, StagedOutputFile { name: format!("made-{number}"), counters: BTreeMap::new() })
-            })
+            .map(|number| (number, StagedOutputFile::new(format!("made-{number}"), BTreeMap::new())))
             .collect();
         let make = || {
             fs::create_dir_all(record.staging_folder()).unwrap();

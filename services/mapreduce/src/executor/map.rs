@@ -92,7 +92,7 @@ impl MapReduceAttempt {
         };
         let (_, mut counters) = self.run_mapper(parts, spread, 1, write).await?;
         counters.extend(skipped);
-        self.commit_output(StagedOutputFile { name, counters }).await
+        self.commit_output(StagedOutputFile::new(name, counters)).await
     }
 
     /// Builds the job's map task and passes it to `run` on a blocking thread.

@@ -56,6 +56,6 @@ impl MapReduceAttempt {
                 reducing.write_output(&path).map_err(|error| error.with_disk_full_path(&path))
             })
             .await?;
-        self.commit_output(StagedOutputFile { name, counters }).await
+        self.commit_output(StagedOutputFile::new(name, counters)).await
     }
 }

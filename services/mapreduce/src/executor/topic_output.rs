@@ -43,6 +43,7 @@ impl MapReduceAttempt {
         output: &mut StagedOutputFile,
     ) -> Result<(), TaskExecutionError> {
         let topic = url.describe(self.context.client(), self.record.output_topic_id).await?;
+        output.undelivered_before = url.read_undelivered(self.context.client()).await?;
         let path = self.output_path(&output.name);
         let file = File::open(&path).await.map_err(Error::with_path(&path))?;
         let bytes = file.metadata().await?.len();
@@ -94,6 +95,8 @@ impl MapReduceAttempt {
     ) -> Result<(), TaskExecutionError> {
         let client = self.context.client();
         let topic = url.describe(client, self.record.output_topic_id).await?;
+        // Every task stored its pages before the first record was produced.
+        let Some(first) = outputs.values().next() else { return Ok(()) };
         for output in outputs.values() {
             let prefix = staged_pages_prefix(&self.id, &output.name);
             let mut scan =
@@ -108,7 +111,7 @@ impl MapReduceAttempt {
             }
         }
         tokio::select! {
-            delivered = url.await_delivery(client, &topic) => Ok(delivered?),
+            delivered = url.await_delivery(client, &topic, &first.undelivered_before) => Ok(delivered?),
             () = self.context.over() => Err(Error::Cancelled.into()),
         }
     }
