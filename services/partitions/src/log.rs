@@ -82,6 +82,19 @@ impl Log {
         catalog::create_topic(&self.store, topic).await
     }
 
+    /// As [`create_topic`](Self::create_topic), with one partition, for the service `owner`.
+    pub async fn create_owned_topic(
+        &self,
+        name: &str,
+        config: TopicConfig,
+        owner: &str,
+    ) -> Result<Arc<Topic>, Error> {
+        self.check_supported()?;
+        let (name, owner) = (name.to_owned(), Some(owner.to_owned()));
+        catalog::create_topic(&self.store, Topic { name, partitions: 1, config, owner, ..Topic::default() })
+            .await
+    }
+
     /// Creates a topic of one partition for the service `owner`, or returns the one that it has. Until
     /// [`reveal_topic`](Self::reveal_topic), the name is taken but no lookup finds the topic, so only its owner appends to it.
     ///

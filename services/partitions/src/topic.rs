@@ -22,7 +22,7 @@ pub struct Topic {
     pub partitions: u32,
     /// Its settings.
     pub config: TopicConfig,
-    /// The service that created it for its own users, by [`Log::reserve_topic`](crate::Log::reserve_topic).
+    /// The service that created it for its own users.
     pub owner: Option<String>,
     /// Whether only its owner can find it so far.
     pub is_reserved: bool,

@@ -8,6 +8,7 @@ mod fence;
 mod group;
 mod layout;
 mod migration;
+mod progress;
 mod retention;
 
 use crate::log_store::LogStore;
@@ -150,9 +151,9 @@ impl LegacyStreams {
         }))
     }
 
-    /// Watches the topic's stream, unless it is known never to have one again.
+    /// Watches the topic's stream, unless the topic is known to be in the log.
     pub(crate) fn watch(&self, topic: &str) -> Option<KeyWatcher> {
-        let is_in_log = matches!(self.known.get(topic), Some(TopicLocation::Log { .. }));
+        let is_in_log = matches!(self.known_location(topic), Some(TopicLocation::Log { .. }));
         (!is_in_log).then(|| self.data.changes(log_key(topic).as_bytes()))
     }
 

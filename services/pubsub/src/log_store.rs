@@ -1,10 +1,11 @@
 //! Persistent topics in the partitioned log. A message is a record, and its number is the record's offset plus one.
 //!
-//! A topic that pub/sub has created is its *own*: the settings decide whether it is persistent and what it retains, and the service's
-//! permission is enough to use it. Any other topic is always persistent, and a caller needs the permission for that topic.
+//! A topic that pub/sub has created is its *own*: the settings decide whether it is persistent and what it retains. Any other topic is
+//! always persistent. Both kinds need the permission for the topic, because the log's other interfaces write to both.
 
 mod group;
 mod keys;
+mod restore;
 mod retention;
 
 pub(crate) use group::encode_pending;
@@ -72,7 +73,13 @@ pub(crate) fn is_own(topic: &Topic) -> bool {
 
 /// Checks the permission for a topic, in addition to that for the service.
 pub(crate) fn authorize(caller: &Caller, right: Right, topic: &Topic) -> Result<(), Problem> {
-    if is_own(topic) { Ok(()) } else { Ok(caller.may_access_topic(right, &topic.name)?) }
+    Ok(caller.may_access_topic(right, &topic.name)?)
+}
+
+fn own_config() -> Result<TopicConfig, Error> {
+    let config =
+        OWN_CONFIG.iter().try_fold(TopicConfig::default(), |config, (name, value)| config.with(name, value));
+    config.map_err(Error::InvalidConfig)
 }
 
 pub(crate) fn log_problem(error: Error) -> Problem {
@@ -183,10 +190,7 @@ impl LogStore {
 
     /// The partition of an own topic, which is created but not revealed if it is missing.
     pub(crate) async fn reserve(&self, name: &str) -> Result<Partition, Error> {
-        let config = OWN_CONFIG
-            .iter()
-            .try_fold(TopicConfig::default(), |config, (name, value)| config.with(name, value));
-        Partition::new(self.log.reserve_topic(name, config.map_err(Error::InvalidConfig)?, OWNER).await?, 0)
+        Partition::new(self.log.reserve_topic(name, own_config()?, OWNER).await?, 0)
     }
 
     pub(crate) async fn find_or_create(
@@ -194,15 +198,19 @@ impl LogStore {
         address: &TopicAddress,
         right: Right,
     ) -> Result<Arc<Topic>, Problem> {
-        loop {
-            if let Some(topic) = self.find_topic(&address.topic).await? {
-                return authorize(&address.caller, right, &topic).map(|()| topic);
-            }
-            match self.reserve(&address.topic).await {
-                Ok(_) => self.log.reveal_topic(&address.topic).await.map_err(log_problem)?,
-                Err(Error::TopicExists(_)) => sleep(LEVEL_POLL_INTERVAL).await,
-                Err(error) => return Err(log_problem(error)),
-            }
+        let name = &address.topic;
+        address.caller.may_access_topic(right, name)?;
+        if let Some(topic) = self.find_topic(name).await? {
+            return Ok(topic);
+        }
+        self.check_not_restoring(name).await?;
+        match self.log.create_owned_topic(name, own_config().map_err(log_problem)?, OWNER).await {
+            // Somebody was faster, or a migration has reserved the name. Only the migration knows when its copy is complete.
+            Err(Error::TopicExists(_)) => self.find_topic(name).await?.ok_or_else(|| {
+                let last = format!("the topic is moving to the log: {name}");
+                client::Error::Unavailable { attempts: 1, last }.into()
+            }),
+            created => created.map_err(log_problem),
         }
     }
 

@@ -96,9 +96,21 @@ pub(crate) fn is_pattern(name: &str) -> bool {
     name.split('.').any(|word| word == "*" || word == ">")
 }
 
+/// The text before a pattern's first wildcard, with which all of its topics begin; `None` if the name is no pattern.
+pub(crate) fn pattern_prefix(name: &str) -> Option<&str> {
+    let length = name.split('.').take_while(|word| !is_pattern(word)).map(|word| word.len() + 1).sum();
+    name.get(..length)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_prefix_ends_at_the_first_wildcard() {
+        let prefixes = ["a.b.*", "a.*.c.>", "a*.>", ">", "*.b", "a.b"].map(pattern_prefix);
+        assert_eq!(prefixes, [Some("a.b."), Some("a."), Some("a*."), Some(""), Some(""), None]);
+    }
 
     #[test]
     fn names_are_checked() {

@@ -1,6 +1,7 @@
 //! The topics' settings: a cache for routing messages, and reads from the cluster for decisions that remove them.
 
 use crate::current_mirror::CurrentMirror;
+use crate::message::parse_integer;
 use crate::setting::TopicRetentionSetting;
 use bytes::Bytes;
 use client::{Client, Error, Range, Record, Value, WritePrecondition};
@@ -98,17 +99,27 @@ impl TopicSettingCache {
         Ok(best.map(|(_, setting)| setting))
     }
 
-    /// Stores the setting of a topic or pattern; `None` removes it.
+    /// Reads the id that the topic had in the log when its setting was stored.
+    pub(crate) async fn read_topic_id(&self, topic: &str) -> Result<Option<u64>, Error> {
+        Ok(self.client.get(topic_id_key(topic)).await?.and_then(|id| parse_integer(&id.bytes)))
+    }
+
+    /// Stores the setting of a topic or pattern; `None` removes it. `topic_id` is that of the topic in the log, if it is there.
     pub(crate) async fn store_setting(
         &self,
         name: &str,
         setting: Option<&TopicRetentionSetting>,
+        topic_id: Option<u64>,
     ) -> Result<(), Error> {
         let limits = setting.map(TopicRetentionSetting::limits);
         let ack_timeout_ms = setting.and_then(|setting| setting.ack_timeout_ms);
         let ack = ack_timeout_ms
             .map(|_| TopicRetentionSetting { ack_timeout_ms, ..TopicRetentionSetting::default() });
         let mut transaction = self.client.transaction().put(EPOCH_KEY, "");
+        transaction = match topic_id {
+            Some(id) => transaction.put(topic_id_key(name), id.to_string()),
+            None => transaction.delete(topic_id_key(name)),
+        };
         for (key, value) in [(setting_key(name), limits), (ack_timeout_key(name), ack)] {
             transaction = match value {
                 Some(value) => {
@@ -132,6 +143,10 @@ fn with_ack_timeout(
 
 fn setting_key(name: &str) -> String {
     format!("{SETTINGS}{name}")
+}
+
+fn topic_id_key(name: &str) -> String {
+    format!("setting-topic-ids/{name}")
 }
 
 fn ack_timeout_key(name: &str) -> String {

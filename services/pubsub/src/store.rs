@@ -134,9 +134,12 @@ impl TopicStore {
             return Ok(None);
         }
         let topic = self.logs.catalog.get(name).await?;
-        topic.as_ref().map_or(Ok(()), |topic| authorize(&address.caller, right, topic))?;
+        let setting = self.logs.setting_of(name, topic.as_deref()).await?;
+        if topic.is_some() || setting.is_some() {
+            address.caller.may_access_topic(right, name)?;
+        }
         let log = LogIdentity::of(topic.as_deref());
-        match (self.logs.setting_of(name, topic.as_deref()).await?, address.partition) {
+        match (setting, address.partition) {
             (None, None) => Ok(None),
             (None, Some(_)) => Err(Problem::bad_request(format!("a live topic has no partitions: {name}"))),
             (Some(setting), None) => Ok(Some(PersistentTopic { setting, log })),
@@ -162,12 +165,13 @@ impl TopicStore {
         if is_pattern(name) { Ok(()) } else { self.logs.catch_up(name).await }
     }
 
-    /// Creates a topic in the log before its first message, so that the other interfaces find it.
-    pub(crate) async fn create(&self, address: &TopicAddress) -> Result<(), Problem> {
-        if self.streams.belongs_in_log(&address.topic).await? {
-            self.logs.find_or_create(address, Right::Write).await?;
+    /// Creates a topic in the log before its first message, so that the other interfaces find it. Returns its id there, unless it
+    /// belongs in a stream.
+    pub(crate) async fn create(&self, address: &TopicAddress) -> Result<Option<u64>, Problem> {
+        match self.streams.belongs_in_log(&address.topic).await? {
+            true => Ok(Some(self.logs.find_or_create(address, Right::Write).await?.id)),
+            false => Ok(None),
         }
-        Ok(())
     }
 
     /// Stores a message, unless the topic got one with this stamp within the last hour.
@@ -273,7 +277,8 @@ impl TopicStore {
     /// The topics that hold or have held messages, by name.
     pub(crate) async fn summaries(&self, caller: &Caller) -> Result<Vec<TopicSummary>, Problem> {
         // In this order, a topic that moves meanwhile is not missed.
-        let streams = self.streams.summaries().await?;
+        let mut streams = self.streams.summaries().await?;
+        streams.retain(|summary| caller.may_access_topic(Right::Read, &summary.topic).is_ok());
         let all = self.logs.summaries(caller).await?.into_iter().chain(streams);
         Ok(all
             .map(|summary| (summary.topic.clone(), summary))

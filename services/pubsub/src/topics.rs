@@ -2,7 +2,7 @@
 
 use crate::address::TopicAddress;
 use crate::message::TopicLogEntry;
-use crate::setting::{TopicRetentionSetting, is_pattern, validate_topic_name};
+use crate::setting::{TopicRetentionSetting, is_pattern, pattern_prefix, validate_topic_name};
 use crate::setting_cache::TopicSettingCache;
 use crate::store::TopicStore;
 use bytes::Bytes;
@@ -79,12 +79,16 @@ impl TopicBroker {
         validate_topic_name(name, true)?;
         setting.map_or(Ok(()), TopicRetentionSetting::validate)?;
         let address = TopicAddress::parse(name, true, caller)?;
+        // A pattern's setting needs the permission for all topics that it may cover.
+        caller.may_access_topic(Right::Write, name)?;
+        pattern_prefix(name).map_or(Ok(()), |prefix| caller.may_access_topic(Right::Write, prefix))?;
         self.store.catch_up(name).await?;
         self.store.describe(&address, Right::Write).await?;
-        if setting.is_some() && !is_pattern(name) {
-            self.store.create(&address).await?;
-        }
-        self.settings.store_setting(name, setting).await?;
+        let topic_id = match setting.is_some() && !is_pattern(name) {
+            true => self.store.create(&address).await?,
+            false => None,
+        };
+        self.settings.store_setting(name, setting, topic_id).await?;
         // The next publisher may use any node, so wait until all reachable nodes have the setting.
         let nodes = self.host.nodes().await?;
         let path = format!("/v1/pubsub/settings/{}", utf8_percent_encode(name, NON_ALPHANUMERIC));

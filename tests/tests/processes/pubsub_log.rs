@@ -80,17 +80,23 @@ async fn own_topics_are_logs(nodes: &Messaging) {
 async fn logs_are_persistent_topics(nodes: &Messaging) {
     let mut early = subscribe(nodes, "log.a").await;
     nodes.keep("log.*", json!({"count_max": 0})).await;
+    // The setting of a deleted topic stays, and must spare its successor too.
+    nodes.keep("log.again", json!({"count_max": 0})).await;
+    succeed(nodes, Method::DELETE, "topics/log.again", Value::Null).await;
+    succeed(nodes, Method::POST, "topics", json!({"name": "log.again"})).await;
+    succeed(nodes, Method::POST, "topics/log.again/records", json!("kept")).await;
     succeed(nodes, Method::POST, "topics", json!({"name": "log.a"})).await;
     succeed(nodes, Method::POST, "topics/log.a/records?key=k", json!("one")).await;
     assert_eq!(early.line().await, "MSG log.a #1 one");
     assert!(run(["pub", "log.a", "two", "--nodes", nodes.http(1)]).await.status.success());
 
-    // Once an own topic is trimmed, the pattern's limit has had its chance at the other one, which sorts before it.
+    // Once an own topic is trimmed, the limits have had their chance at the other ones, which sort before it.
     succeed(nodes, Method::POST, "pubsub/topics/log.b", json!("x")).await;
     let lines = async || succeed(nodes, Method::GET, "topics/log.b/lines", Value::Null).await;
     eventually("retention has run", async || lines().await.is_empty().then_some(())).await;
     let printed = run(["sub", "log.a", "--from", "1", "--count", "2", "--nodes", nodes.http(1)]).await;
     assert_eq!(printed.stdout, b"one\ntwo\n");
+    assert_eq!(succeed(nodes, Method::GET, "topics/log.again/lines", Value::Null).await, "kept\n");
 }
 
 async fn partitions_have_their_own_numbers(nodes: &Messaging) {
@@ -116,7 +122,7 @@ async fn partitions_have_their_own_numbers(nodes: &Messaging) {
     }
 }
 
-/// A token's topic scopes limit it on the topics of others, in every operation, but not on live topics or those of pub/sub.
+/// A token's topic scopes limit it on persistent topics, in every operation and before they exist, but not on live ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn topic_scopes_apply() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -134,7 +140,7 @@ async fn topic_scopes_apply() {
     let (admin, token) = (admin.trim(), std::str::from_utf8(&created.stdout).expect("text").trim());
     let status = async |method, path: &str, body| call(&nodes, token, method, path, body).await.0;
     let keeps =
-        async || status(Method::PUT, "pubsub/settings/own", json!({})).await.is_success().then_some(());
+        async || status(Method::PUT, "pubsub/settings/open.own", json!({})).await.is_success().then_some(());
     eventually("the token makes a topic persistent", keeps).await;
     let sign_in = async |subscription: &str| {
         let mut peer = nodes.pubsub(1).await;
@@ -148,11 +154,17 @@ async fn topic_scopes_apply() {
     assert!(early.line().await.starts_with("END shut the token t may not read the topic shut"));
 
     assert!(call(&nodes, admin, Method::POST, "pubsub/topics/shut?keep", json!("x")).await.0.is_success());
-    for topic in ["open", "own", "live"] {
+    for topic in ["open", "open.own", "live"] {
         assert_eq!(status(Method::POST, &format!("pubsub/topics/{topic}"), json!("x")).await, StatusCode::OK);
         assert!(pattern.line().await.starts_with(&format!("MSG {topic} ")));
     }
+    assert_eq!(status(Method::PUT, "pubsub/settings/open.*", json!({})).await, StatusCode::NO_CONTENT);
+    assert!(call(&nodes, admin, Method::PUT, "pubsub/settings/shut.own", json!({})).await.0.is_success());
     for (method, path, body) in [
+        (Method::PUT, "pubsub/settings/future", json!({})),
+        (Method::PUT, "pubsub/settings/*.own", json!({})),
+        (Method::DELETE, "pubsub/settings/shut.own", Value::Null),
+        (Method::POST, "pubsub/topics/shut.own", json!("x")),
         (Method::POST, "pubsub/topics/shut", json!("x")),
         (Method::GET, "pubsub/topics/shut", Value::Null),
         (Method::GET, "pubsub/events?topic=shut", Value::Null),

@@ -1,9 +1,10 @@
 //! Persistent topics move from Redis streams to the log when an upgrade is finished.
 
 use crate::messaging::{Messaging, Peer};
-use client::{Client, Range, Subscription, WatchTarget};
+use client::{Client, Range, Record, Subscription, WatchTarget};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use reqwest::StatusCode;
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,6 +88,34 @@ async fn upgrade_with_a_crash(nodes: &mut Messaging, space: &Client) {
     }
 }
 
+/// Deletes the topic `held`, and writes the `keys` of its stream back as a restore does. The stream moves again, but only afterwards.
+async fn restore_a_migrated_stream(nodes: &Messaging, space: &Client, keys: &[Record]) {
+    let (address, node) = (nodes.http(1), &nodes.cluster.nodes()[0]);
+    let url = |path: &str| format!("http://{address}/v1/{path}");
+    let head = keys.iter().find(|record| record.key.ends_with(b"log:{held}")).expect("the stream's head");
+    let is_deleted = async || space.get(&head.key).await.ok()?.is_none().then_some(());
+    eventually("the migrated stream is deleted", is_deleted).await;
+    assert!(http().delete(url("topics/held")).send().await.expect("answered").status().is_success());
+    assert!(run(["space", "add", "flotilla-restore", "--nodes", address]).await.status.success());
+    for part in keys.chunks(keys.len().div_ceil(2)) {
+        for record in part {
+            space.put(&record.key, &record.value).await.expect("a key is restored");
+        }
+        let published = http().post(url("pubsub/topics/held")).body("x").send().await;
+        assert!(published.expect("answered").status().is_server_error());
+    }
+    let put = http().put(url("pubsub/settings/new")).header("content-type", "application/json").body("{}");
+    assert_eq!(put.send().await.expect("answered").status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert!(run(["space", "remove", "flotilla-restore", "--yes", "--nodes", address]).await.status.success());
+    eventually("the topic is in the log again", async || {
+        node.get_json("/v1/topics/held").await?.get("partitions").cloned()
+    })
+    .await;
+    eventually("it has all messages", async || (message_count(nodes, "held").await? == 6).then_some(()))
+        .await;
+    expect_lines(&mut nodes.pubsub(1).await, "held AS clerk", &["MSG held #4 (r4) m4"]).await;
+}
+
 /// Messages keep their numbers, and subscribers, groups and stamps their state, although all nodes publish and subscribe throughout and
 /// the migrating node dies.
 #[tokio::test(flavor = "multi_thread")]
@@ -97,6 +126,9 @@ async fn streams_move_to_the_log() {
     let addresses = nodes.cluster.seeds();
     let client = Client::connect(addresses.clone()).await.expect("the cluster answers");
     let space = client.space("pubsub");
+    let mut held_keys = space.scan(Range::prefix("")).collect(usize::MAX).await.expect("a scan");
+    // A Redis key begins with six digits and its tag.
+    held_keys.retain(|record| record.key.get(6..).is_some_and(|rest| rest.starts_with(b"{held}")));
     nodes.keep("busy", json!({"ack_timeout_ms": 2_000})).await;
     nodes.keep("trimmed", json!({"count_max": 2})).await;
     nodes.keep("emptied", json!({"age_ms_max": 1})).await;
@@ -186,4 +218,5 @@ async fn streams_move_to_the_log() {
     ] {
         expect_lines(&mut nodes.pubsub(2).await, subscription, lines).await;
     }
+    restore_a_migrated_stream(&nodes, &space, &held_keys).await;
 }

@@ -1,7 +1,7 @@
 //! Decides whether a topic is in a stream or in the log, and keeps a node with an old answer from acting on it.
 //!
 //! Nodes learn of format level 3 at different times, so the level does not decide. Two kinds of keys do, and neither is ever deleted:
-//! - After [`CLOSED_KEY`] is written, no stream is created. A topic that has none then belongs in the log for good.
+//! - After [`CLOSED_KEY`] is written, no stream is created. A topic that has none then belongs in the log, unless a restore brings one.
 //! - After a topic's [`frozen_key`] is written, its stream takes no write but retention's, and no read of it counts.
 
 use super::layout::{reject_errors, stream_exists};
@@ -31,7 +31,7 @@ pub(super) enum TopicLocation {
     },
 }
 
-/// What a node has learned. Only [`TopicLocation::Stream`] can become wrong, and the fence then corrects it.
+/// What a node has learned. The fence corrects a [`TopicLocation::Stream`] that has become wrong.
 #[derive(Debug, Default)]
 pub(super) struct KnownLocations {
     is_closed: AtomicBool,
@@ -44,7 +44,7 @@ pub(super) fn frozen_key(topic: &str) -> String {
 }
 
 impl KnownLocations {
-    pub(super) fn get(&self, topic: &str) -> Option<TopicLocation> {
+    fn get(&self, topic: &str) -> Option<TopicLocation> {
         self.topics.lock().get(topic).copied()
     }
 
@@ -59,8 +59,15 @@ impl KnownLocations {
 }
 
 impl LegacyStreams {
+    /// What the node has learned, if it still holds: a restore may bring a stream for a topic that the log does not have.
+    pub(super) fn known_location(&self, topic: &str) -> Option<TopicLocation> {
+        self.known.get(topic).filter(|known| {
+            *known == TopicLocation::Stream || self.logs.catalog.get_possibly_stale(topic).is_some()
+        })
+    }
+
     pub(super) async fn locate(&self, topic: &str) -> Result<TopicLocation, Problem> {
-        if let Some(known) = self.known.get(topic) {
+        if let Some(known) = self.known_location(topic) {
             return Ok(known);
         }
         // In this order, a stream that is absent stays so.
@@ -74,7 +81,7 @@ impl LegacyStreams {
 
     /// Whether the topic has a stream, which may be frozen. It writes nothing.
     pub(super) async fn has_stream(&self, topic: &str) -> Result<bool, Problem> {
-        match self.known.get(topic) {
+        match self.known_location(topic) {
             Some(known) => Ok(known == TopicLocation::Stream),
             None => stream_exists(&self.data, topic).await,
         }

@@ -5,19 +5,20 @@
 //! 3. Copy the last messages, the named subscribers' positions, and the groups' cursors and pending messages.
 //! 4. Record that the topic has moved, reveal it in the log, and delete the stream.
 //!
-//! The topic's progress key holds the number of the last message copied, and finally `moved`. Every write before that is conditional on
-//! its value. So any node can continue after a crash, and a node that resumes from a pause overwrites nothing.
+//! Every write of the copy is conditional on the topic's [progress](super::progress). So any node can continue after a crash, and a node
+//! that resumes from a pause overwrites nothing. Nothing moves during a restore, because a half restored stream looks like a trimmed one.
 
 use super::LegacyStreams;
 use super::fence::frozen_key;
 use super::layout::{
     byte_count_key, checkpoint_key, execute_array, find_info_field, log_key, parse_count, parse_entries,
-    parse_pending, positions_key, read_extent, xpending_command, xrange_after_command,
+    parse_pending, positions_key, read_extent, stream_exists, xpending_command, xrange_after_command,
 };
+use super::progress::{MigrationProgress, MigrationStage, progress_key};
 use crate::log_store::{GroupKeys, encode_batch, encode_pending, log_problem, position_key};
-use crate::message::{STAMP_WINDOW, TopicLogEntry, parse_integer};
+use crate::message::{STAMP_WINDOW, TopicLogEntry};
 use axum::http::StatusCode;
-use client::{Transaction, WritePrecondition};
+use client::{Transaction, Value};
 use futures_util::{StreamExt, stream};
 use service_host::Problem;
 use service_partitions::{Error, Partition};
@@ -42,17 +43,18 @@ const COPY_COUNT_MAX: usize = 256;
 /// The size at which a record batch ends.
 const BATCH_BYTES: u64 = 256 << 10;
 
-/// Begins the last value of the progress key. The cluster time follows at which all of the stream's stamps have expired.
-const MOVED: &str = "moved ";
-
-fn progress_key(topic: &str) -> String {
-    format!("streams/{{{topic}}}/progress")
-}
-
 /// A reserved topic that holds a stream's messages up to the number `copied`.
 struct TopicCopy {
     partition: Partition,
     copied: u64,
+}
+
+/// What is left of a topic's migration.
+enum MigrationState {
+    Copying(TopicCopy),
+    /// The log has all that the stream has.
+    Moved,
+    NoStream,
 }
 
 impl LegacyStreams {
@@ -70,7 +72,7 @@ impl LegacyStreams {
 
     async fn migrate_all(&self, reported: &mut BTreeSet<String>) -> Result<(), Problem> {
         let topics = self.list_streams().await?;
-        if topics.is_empty() || !self.close_if_supported().await? {
+        if topics.is_empty() || self.logs.is_restoring().await? || !self.close_if_supported().await? {
             return Ok(());
         }
         // Take all names first: Kafka's clients may create a topic that they do not find.
@@ -96,15 +98,14 @@ impl LegacyStreams {
     }
 
     async fn migrate(&self, topic: &str) -> Result<(), Problem> {
-        let mut copied = 0;
         for _ in 0..ROUNDS_BEFORE_FREEZE {
-            match self.copy_messages(topic).await? {
-                Some(copy) if copy.copied.saturating_sub(copied) > COPY_COUNT_MAX as u64 => {
-                    copied = copy.copied
-                }
-                // Another node is at work.
-                None if self.read_progress(topic).await?.is_some() => return Ok(()),
-                _ => break,
+            let MigrationState::Copying(mut copy) = self.start_or_resume(topic).await? else { break };
+            let before = copy.copied;
+            if !self.copy_messages(&mut copy).await? {
+                return Ok(());
+            }
+            if copy.copied - before <= COPY_COUNT_MAX as u64 {
+                break;
             }
         }
         self.client.put(frozen_key(topic), "").await?;
@@ -113,12 +114,20 @@ impl LegacyStreams {
 
     /// Does what is left for a frozen stream.
     pub(super) async fn complete_migration(&self, topic: &str) -> Result<(), Problem> {
-        while self.read_progress(topic).await?.is_some() {
-            // Reading the stream fails if another node has been faster.
-            if let Err(problem) = self.copy_frozen_stream(topic).await
-                && self.read_progress(topic).await?.is_some()
-            {
-                return Err(problem);
+        let mut failure: Option<Problem> = None;
+        loop {
+            match self.start_or_resume(topic).await? {
+                MigrationState::Copying(copy) => {
+                    // Reading the stream fails if another node has been faster, so a failure counts only if work is left.
+                    failure.map_or(Ok(()), Err)?;
+                    failure = self.copy_frozen_stream(copy).await.err();
+                }
+                MigrationState::Moved => break,
+                MigrationState::NoStream if self.logs.is_restoring().await? => return Ok(()),
+                // A slow node may have reserved the name again after the migrated topic was deleted.
+                MigrationState::NoStream => {
+                    return self.logs.log.reveal_topic(topic).await.map_err(log_problem);
+                }
             }
         }
         self.logs.log.reveal_topic(topic).await.map_err(log_problem)?;
@@ -130,49 +139,86 @@ impl LegacyStreams {
     /// The cluster time until which stamps of the topic's former stream may exist.
     pub(super) async fn stamps_until_ms(&self, topic: &str) -> Result<u64, Problem> {
         let progress = self.client.get(progress_key(topic)).await?;
-        Ok(progress.and_then(|value| parse_integer(value.bytes.strip_prefix(MOVED.as_bytes())?)).unwrap_or(0))
+        Ok(match progress.and_then(|value| MigrationProgress::decode(&value.bytes)) {
+            Some(MigrationProgress { stage: MigrationStage::Moved { stamps_until_ms }, .. }) => {
+                stamps_until_ms
+            }
+            _ => 0,
+        })
     }
 
-    /// The number of the last message that has been copied; `None` if the topic has moved.
-    async fn read_progress(&self, topic: &str) -> Result<Option<u64>, Problem> {
-        Ok(self.client.get(progress_key(topic)).await?.map_or(Some(0), |value| parse_integer(&value.bytes)))
-    }
-
-    /// Copies the messages that the stream has now; `None` if another node interferes, or has finished.
-    async fn copy_messages(&self, topic: &str) -> Result<Option<TopicCopy>, Problem> {
-        let reserved = match self.logs.reserve(topic).await {
-            Err(Error::TopicExists(_)) => None,
-            reserved => Some(reserved.map_err(log_problem)?),
-        };
-        let Some(copied) = self.read_progress(topic).await? else { return Ok(None) };
-        let Some(partition) = reserved.filter(|partition| partition.topic.is_reserved) else {
-            let why = "the log has another topic of this name, which must be deleted first";
-            return Err(Problem::new(StatusCode::CONFLICT, why));
-        };
-        if copied == 0 {
-            let key = progress_key(topic);
-            self.client.transaction().when(&key, WritePrecondition::Absent).put(&key, "0").commit().await?;
+    /// Reserves the topic and reads its progress. The copy starts again if that is about another topic of the name: a restore may bring
+    /// a stream back after its topic was deleted.
+    async fn start_or_resume(&self, topic: &str) -> Result<MigrationState, Problem> {
+        let key = progress_key(topic);
+        loop {
+            let stored = self.client.get(&key).await?;
+            if !stream_exists(&self.data, topic).await? {
+                return Ok(MigrationState::NoStream);
+            }
+            self.logs.check_not_restoring(topic).await?;
+            let own = match self.logs.reserve(topic).await {
+                Err(Error::TopicExists(_)) => None,
+                own => Some(own.map_err(log_problem)?),
+            };
+            let progress = stored.as_ref().and_then(|stored| MigrationProgress::decode(&stored.bytes));
+            let own_id = own.as_ref().map(|own| own.topic.id);
+            let stage =
+                progress.filter(|progress| Some(progress.topic_id) == own_id).map(|found| found.stage);
+            match (own.filter(|own| own.topic.is_reserved), stage) {
+                (_, Some(MigrationStage::Moved { .. })) => return Ok(MigrationState::Moved),
+                (Some(partition), Some(MigrationStage::Copied(copied))) => {
+                    return Ok(MigrationState::Copying(TopicCopy { partition, copied }));
+                }
+                (Some(partition), None) => {
+                    let start =
+                        MigrationProgress { topic_id: partition.topic.id, stage: MigrationStage::Copied(0) };
+                    let unchanged = self.client.transaction().when(&key, Value::unchanged(stored.as_ref()));
+                    unchanged.put(&key, start.encode()).commit().await?;
+                }
+                // Another node may have finished since the progress was read.
+                (None, _) => {
+                    if self.client.get(&key).await?.map(|now| now.bytes) == stored.map(|stored| stored.bytes)
+                    {
+                        let why = "the log has another topic of this name, which must be deleted first";
+                        return Err(Problem::new(StatusCode::CONFLICT, why));
+                    }
+                }
+            }
         }
-        let end_offset = self.logs.log.bounds(&partition).await.map_err(log_problem)?.end_offset;
-        let mut copy = TopicCopy { partition, copied };
-        if end_offset != copied {
+    }
+
+    /// Copies the messages that the stream has now; returns false if another node interferes.
+    async fn copy_messages(&self, copy: &mut TopicCopy) -> Result<bool, Problem> {
+        let topic = &copy.partition.topic.name.clone();
+        let end_offset = self.logs.log.bounds(&copy.partition).await.map_err(log_problem)?.end_offset;
+        if end_offset != copy.copied {
             // Usually another node is at work, and this has no effect. But a restore may bring only one of the two spaces.
-            self.progress_change(&copy, end_offset.to_string())(self.client.transaction()).commit().await?;
-            return Ok(None);
+            self.progress_change(copy, MigrationStage::Copied(end_offset))(self.client.transaction())
+                .commit()
+                .await?;
+            return Ok(false);
         }
         let bounds = read_extent(&self.data, topic).await?;
         while copy.copied < bounds.last {
             let read = xrange_after_command(topic, copy.copied, COPY_COUNT_MAX);
             let entries = parse_entries(self.data.ask(read).await)?;
             let removed = entries.first().map_or(bounds.last, |first| first.number - 1);
-            match self.copy_entries(&mut copy, removed, &entries).await {
-                Err(Error::ConditionFailed) => return Ok(None),
+            // Retention removes only the oldest messages. After any other gap, the messages would get wrong numbers.
+            if !entries.is_sorted_by(|a, b| a.number + 1 == b.number)
+                || (removed > copy.copied && read_extent(&self.data, topic).await?.removed < removed)
+            {
+                let why = format!("the stream lacks some of its messages after number {}", copy.copied);
+                return Err(Problem::new(StatusCode::CONFLICT, why));
+            }
+            match self.copy_entries(copy, removed, &entries).await {
+                Err(Error::ConditionFailed) => return Ok(false),
                 copied => copied.map_err(log_problem)?,
             }
         }
         // Retention may have removed messages since they were copied.
         self.logs.log.delete_records(&copy.partition, bounds.removed).await.map_err(log_problem)?;
-        Ok(Some(copy))
+        Ok(true)
     }
 
     /// Appends consecutive entries that follow the number `removed`.
@@ -184,8 +230,12 @@ impl LegacyStreams {
     ) -> Result<(), Error> {
         let log = &self.logs.log;
         if removed > copy.copied {
-            log.skip_to_offset(&copy.partition, removed, self.progress_change(copy, removed.to_string()))
-                .await?;
+            log.skip_to_offset(
+                &copy.partition,
+                removed,
+                self.progress_change(copy, MigrationStage::Copied(removed)),
+            )
+            .await?;
             copy.copied = removed;
         }
         while !entries.is_empty() {
@@ -196,23 +246,36 @@ impl LegacyStreams {
             };
             let count = entries.iter().position(is_full).map_or(entries.len(), |last| last + 1);
             let (copied, batch) = (copy.copied + count as u64, encode_batch(&entries[..count]));
-            log.append_with(&copy.partition, batch, self.progress_change(copy, copied.to_string())).await?;
+            log.append_with(
+                &copy.partition,
+                batch,
+                self.progress_change(copy, MigrationStage::Copied(copied)),
+            )
+            .await?;
             (copy.copied, entries) = (copied, &entries[count..]);
         }
         Ok(())
     }
 
     /// Makes a transaction conditional on the progress of `copy`, and lets it replace that by `next`.
-    fn progress_change(&self, copy: &TopicCopy, next: String) -> impl Fn(Transaction) -> Transaction + use<> {
+    fn progress_change(
+        &self,
+        copy: &TopicCopy,
+        next: MigrationStage,
+    ) -> impl Fn(Transaction) -> Transaction + use<> {
         let (space, key) = (self.host.name(), progress_key(&copy.partition.topic.name));
-        let copied = copy.copied.to_string();
+        let topic_id = copy.partition.topic.id;
+        let [copied, next] = [MigrationStage::Copied(copy.copied), next]
+            .map(|stage| MigrationProgress { topic_id, stage }.encode());
         move |transaction| transaction.space(space).when_value(&key, &copied).put(&key, &next)
     }
 
     /// Copies the rest, and records that the topic has moved, unless another node interferes.
-    async fn copy_frozen_stream(&self, topic: &str) -> Result<(), Problem> {
-        let Some(copy) = self.copy_messages(topic).await? else { return Ok(()) };
-        let unchanged = self.progress_change(&copy, copy.copied.to_string());
+    async fn copy_frozen_stream(&self, mut copy: TopicCopy) -> Result<(), Problem> {
+        if !self.copy_messages(&mut copy).await? {
+            return Ok(());
+        }
+        let unchanged = self.progress_change(&copy, MigrationStage::Copied(copy.copied));
         for keys in self.read_subscribers(&copy.partition).await?.chunks(COPY_COUNT_MAX) {
             let transaction = unchanged(self.client.transaction());
             let transaction = keys.iter().fold(transaction, |all, (key, value)| all.put(key, value));
@@ -220,10 +283,14 @@ impl LegacyStreams {
                 return Ok(());
             }
         }
-        let stamps_until = self.host.fresh_time().await?.advanced_by(STAMP_WINDOW);
-        let moved = self.progress_change(&copy, format!("{MOVED}{}", stamps_until.latest_ms()));
+        let stamps_until_ms = self.host.fresh_time().await?.advanced_by(STAMP_WINDOW).latest_ms();
+        let moved = self.progress_change(&copy, MigrationStage::Moved { stamps_until_ms });
         if moved(self.client.transaction()).commit().await?.held {
-            tracing::info!(topic, last_number = copy.copied, "a topic has moved to the log");
+            tracing::info!(
+                topic = copy.partition.topic.name,
+                last_number = copy.copied,
+                "a topic has moved to the log"
+            );
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! on old information. All else that it rests on stays true, because a partition only grows at its end.
 
 use super::keys::{PREFIXES, byte_count_key, checkpoint_key, parse_topic};
-use super::{LogStore, log_problem, message_bounds};
+use super::{LogStore, is_own, log_problem, message_bounds};
 use crate::catalog::topic_key;
 use crate::message::{TopicLogBounds, TopicLogEntry};
 use crate::retention::{OldestEntriesSnapshot, PublishTimeCheckpoint, time_for_age};
@@ -38,6 +38,10 @@ impl LogStore {
         for topic in self.log.list_topics().await.map_err(log_problem)? {
             let setting = self.setting_of(&topic.name, Some(&topic)).await?;
             let Some(setting) = setting.filter(TopicRetentionSetting::has_limits) else { continue };
+            // A setting that is left from before the topic must not remove the records of others.
+            if !is_own(&topic) && self.settings.read_topic_id(&topic.name).await? != Some(topic.id) {
+                continue;
+            }
             for partition in topic.all_partitions() {
                 if let Err(problem) = self.trim(&partition, &setting).await {
                     tracing::warn!(topic = topic.name, %problem, "cannot enforce a topic's retention; retrying");
@@ -196,6 +200,10 @@ impl LogStore {
             let mut scan =
                 self.client.scan(Range { page_records: DELETED_KEYS_MAX, ..Range::prefix(prefix) });
             while let Some(page) = scan.next_page().await? {
+                // A restore may bring these keys before their topic.
+                if self.is_restoring().await? {
+                    return Ok(());
+                }
                 for records in page.records.chunk_by(|a, b| parse_topic(&a.key) == parse_topic(&b.key)) {
                     if let Some((name, id)) = parse_topic(&records[0].key)
                         && self.is_deleted(name, id).await?

@@ -1,0 +1,28 @@
+//! Notices an unfinished restore. Until it ends, a stream or a topic may be missing or incomplete, so nothing may be concluded from that.
+
+use super::LogStore;
+use client::Code;
+use service_host::Problem;
+
+/// The space that exists while `flotilla restore` is unfinished.
+const RESTORE_SPACE: &str = "flotilla-restore";
+
+impl LogStore {
+    /// Whether a restore is unfinished. If none is, then what was read before this call was not half restored.
+    pub(crate) async fn is_restoring(&self) -> Result<bool, Problem> {
+        match self.host.client().space(RESTORE_SPACE).get("note").await {
+            Ok(_) => Ok(true),
+            Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Fails during a restore, which may still bring the topic or a part of it.
+    pub(crate) async fn check_not_restoring(&self, topic: &str) -> Result<(), Problem> {
+        if self.is_restoring().await? {
+            let last = format!("a restore is unfinished, and may still bring this topic: {topic}");
+            return Err(client::Error::Unavailable { attempts: 1, last }.into());
+        }
+        Ok(())
+    }
+}
