@@ -82,7 +82,8 @@ macro_rules! big_endian {
         }
     )+};
 }
-big_endian!(i8, i16, i32, i64);
+// A `u128` is a UUID.
+big_endian!(i8, i16, i32, i64, u128);
 
 impl Wire for bool {
     fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {

@@ -11,7 +11,7 @@
 //! So a broker holds nothing that another would have to take over.
 //!
 //! # What is missing
-//! - The protocol is about that of Kafka 2.8: no topic ids, fetch sessions, share groups or server-side assignment.
+//! - The protocol is about that of Kafka 2.8: no requests by topic id, fetch sessions, share groups or server-side assignment.
 //! - Message formats from before Kafka 0.11, SASL mechanisms other than PLAIN, and client quotas.
 
 mod admin;

@@ -36,7 +36,7 @@ message! {
         include_cluster_authorized_operations: bool [8..],
         include_topic_authorized_operations: bool [8..],
     }
-    struct MetadataRequestTopic { name: String }
+    struct MetadataRequestTopic { topic_id: u128 [10..], name: String }
     struct MetadataResponse {
         throttle_time_ms: i32 [3..],
         brokers: Vec<BrokerMetadata>,
@@ -49,6 +49,8 @@ message! {
     struct TopicMetadata {
         error_code: ErrorCode,
         name: String,
+        /// Tells clients that a topic was created anew. librdkafka accepts fewer partitions only then.
+        topic_id: u128 [10..],
         is_internal: bool [1..],
         partitions: Vec<PartitionMetadata>,
         topic_authorized_operations: i32 [8..] = NOT_REQUESTED,
@@ -92,6 +94,8 @@ pub(crate) async fn metadata(
     let view = connected_view(context)?;
     let describe = |(name, topic): FoundTopic| match topic {
         Ok(topic) => TopicMetadata {
+            // In the upper half, because Kafka reserves small UUIDs.
+            topic_id: u128::from(topic.id) << 64,
             partitions: describe_partitions(&view, &topic),
             topic_authorized_operations: match request.include_topic_authorized_operations {
                 true => topic_operations(context, &name),
