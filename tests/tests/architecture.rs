@@ -27,6 +27,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("raftstore", &["proto"]),
     ("flotilla-client", &["proto", "tls", "traces"]),
     ("chunks", &["flotilla-client", "proto"]),
+    ("record-batch", &[]),
     ("shardctrler", &["raftstore", "proto"]),
     ("kvserver", &["access", "cluster-health", "http-routes", "raftstore", "shardctrler", "proto", "traces"]),
     ("bench", &["flotilla-client"]),

@@ -27,9 +27,10 @@ pub(crate) struct RequestHeader {
 
 impl RequestHeader {
     /// Whether a late copy of the request would do harm. `OffsetCommit` would move offsets back, and the requests of
-    /// transactions, which do not name their transaction, would reach the producer's next one.
+    /// transactions, which do not name their transaction, would reach the producer's next one. `JoinGroup` and `LeaveGroup`
+    /// would fence a static member, and deletions and changes of settings would undo what came after them.
     pub(crate) fn must_be_recent(&self) -> bool {
-        matches!(self.key, 8 | 22 | 24..=26 | 28)
+        matches!(self.key, 8 | 11 | 13 | 19..=22 | 24..=26 | 28 | 33 | 42 | 44 | 47)
     }
 
     /// An encoder that holds the response's header.

@@ -25,6 +25,9 @@ const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 /// A response that takes longer closes the connection, because it holds memory that other clients wait for.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// So does a request that makes no progress for this long. A response gets longer: some consumers read only while they poll.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The node's memory for requests, and how long a client may take to fill what it has reserved.
 #[derive(Clone)]
 pub(crate) struct RequestBudget {
@@ -83,7 +86,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let mut bytes = Vec::with_capacity(length);
         timeout(self.node_budget.read_timeout, async {
             while let missing @ 1.. = length - bytes.len() {
-                if self.input.read_buf(&mut (&mut bytes).limit(missing)).await? == 0 {
+                if timeout(STALL_TIMEOUT, self.input.read_buf(&mut (&mut bytes).limit(missing))).await?? == 0
+                {
                     return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
                 }
             }

@@ -62,7 +62,7 @@ fn enqueue(broker: &Arc<Broker>, group_id: &str, request: QueuedRequest) -> Resu
     let mut queues = queues.0.lock();
     // A queue is closed here only if its task has panicked.
     if let Some(queue) = queues.get(group_id).filter(|queue| !queue.is_closed()) {
-        return queue.try_send(request).map_err(|_| ErrorCode::CoordinatorLoadInProgress);
+        return queue.try_send(request).map_err(|_| ErrorCode::CoordinatorNotAvailable);
     }
     if queues.len() >= LOADED_GROUPS_MAX {
         return Err(ErrorCode::CoordinatorNotAvailable);

@@ -2,7 +2,7 @@
 
 use super::access::{authorize_group, with_authorized_group};
 use super::machine::{JoinRequest, JoinedGeneration, MemberClaim, SyncRequest};
-use super::record::{MemberProtocol, MemberRecord};
+use super::record::{MEMBERS_BYTES_MAX, MemberProtocol, MemberRecord};
 use super::subscription::subscribed_topics;
 use crate::codec::message;
 use crate::context::RequestContext;
@@ -106,6 +106,10 @@ async fn join_generation(
     group_id: &str,
     join: JoinRequest,
 ) -> Result<JoinedGeneration, ErrorCode> {
+    // Parsed, a subscription takes many times its size.
+    if join.protocols.iter().map(|protocol| protocol.metadata.len()).sum::<usize>() > MEMBERS_BYTES_MAX {
+        return Err(ErrorCode::GroupMaxSizeReached);
+    }
     authorize_group(&context.caller, &subscribed_topics(&join.protocol_type, &join.protocols))?;
     let (reply, _) = with_authorized_group(context, group_id, |loaded| Ok(loaded.join(join))).await?;
     wait_for_reply(context, reply).await
