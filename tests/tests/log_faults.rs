@@ -1,7 +1,7 @@
 //! Three nodes are killed, paused and partitioned while librdkafka's producers and consumer groups use a topic.
 //!
 //! The clients are in `tests/clients/kafka_faults`. `FLOTILLA_TEST_KAFKA_PYTHON` names a Python that has confluent-kafka, and
-//! `FLOTILLA_TEST_FAULT_SECONDS` adds rounds of faults; the nodes then need about 1 MB of disk per second.
+//! `FLOTILLA_TEST_FAULT_SECONDS` adds rounds with harsher faults and stricter goals.
 
 #![expect(clippy::print_stdout, reason = "a run shows each fault, and the work done during it")]
 
@@ -12,7 +12,7 @@ mod workload;
 
 use checker::partitioned_log::{Event, check};
 use client::Client;
-use progress::{PARTITIONS, Progress};
+use progress::{Goal, PARTITIONS, Progress};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tests::{Cluster, Dice, Fault, Network, Ports, Shape, eventually};
@@ -31,18 +31,23 @@ async fn the_log_has_no_anomalies_under_faults() {
     let (mut cluster, network, brokers) = start_cluster().await;
     let workload = Workload::start(&brokers, dice.draw());
     let end = Instant::now() + Fault::test_duration(0);
-    fail_leaders(&mut cluster, &network, &workload, &mut dice).await;
+    workload.await_progress("at the start", Progress::is_complete).await;
+    // A group whose coordinator hangs needs a request timeout and a session timeout to recover: too long for the short run.
+    fail_leaders(&mut cluster, &network, &workload, &mut dice, Progress::has_flowed).await;
+    let is_long_run = Instant::now() < end;
     while Instant::now() < end {
         fail_several_nodes(&mut cluster, &network, &workload, &mut dice).await;
-        fail_leaders(&mut cluster, &network, &workload, &mut dice).await;
+        fail_leaders(&mut cluster, &network, &workload, &mut dice, Progress::is_complete).await;
     }
     let sealed = eventually("a segment is sealed", async || {
         sealed_segments(&cluster).await.filter(|count| *count > 0)
     });
     println!("sealed {} segments", sealed.await);
+    if is_long_run {
+        // An acknowledged record is on two nodes, so the final readers must manage without any one of them.
+        cluster.node(dice.within(1..NODES + 1)).kill().await;
+    }
 
-    // An acknowledged record is on two nodes, so the final readers must manage without any one of them.
-    cluster.node(dice.within(1..NODES + 1)).kill().await;
     let history = workload.finish().await;
     println!("in total: {}", Progress::of(&history));
     let anomalies = check(&history);
@@ -74,13 +79,20 @@ async fn sealed_segments(cluster: &Cluster) -> Option<u64> {
     Some(count)
 }
 
-/// Each kind of fault hits a data group's leader, and lasts until every kind of client has worked in spite of it.
-async fn fail_leaders(cluster: &mut Cluster, network: &Network, workload: &Workload, dice: &mut Dice) {
-    for fault in Fault::ALL {
-        workload.await_progress("before a fault").await;
+/// Each kind of fault hits a data group's leader, and lasts until the clients have reached `goal` in spite of it.
+async fn fail_leaders(
+    cluster: &mut Cluster,
+    network: &Network,
+    workload: &Workload,
+    dice: &mut Dice,
+    goal: Goal,
+) {
+    // Clients recover fastest from a kill, so it comes last.
+    for fault in Fault::ALL.into_iter().rev() {
+        workload.await_progress("before a fault", goal).await;
         let victims = BTreeSet::from([cluster.leader(dice.within(1..DATA_GROUPS + 1)).await]);
         let phase = format!("during the {fault:?} of {victims:?}");
-        fault.inject(&victims, cluster, network, async || workload.await_progress(&phase).await).await;
+        fault.inject(&victims, cluster, network, async || workload.await_progress(&phase, goal).await).await;
     }
 }
 
@@ -88,7 +100,7 @@ async fn fail_leaders(cluster: &mut Cluster, network: &Network, workload: &Workl
 /// lose their quorum, so the clients need not progress.
 async fn fail_several_nodes(cluster: &mut Cluster, network: &Network, workload: &Workload, dice: &mut Dice) {
     for fault in Fault::ALL {
-        workload.await_progress("before a fault").await;
+        workload.await_progress("before a fault", Progress::is_complete).await;
         let victims: BTreeSet<u64> = (0..NODES).map(|_| dice.within(1..NODES + 1)).collect();
         let duration = Duration::from_millis(dice.within(200..18_000));
         println!("{fault:?} of {victims:?} for {duration:?}");

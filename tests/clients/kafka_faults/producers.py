@@ -121,6 +121,7 @@ class TransactionalProducer:
         return False
 
     def begin(self, transaction: int, fill: Callable[[int], None]) -> None:
+        self.producer.offsets.clear()
         self.producer.client.begin_transaction()
         try:
             fill(transaction)
@@ -134,7 +135,10 @@ class TransactionalProducer:
         try:
             retry(self.producer.client.abort_transaction)
         except KafkaException as exception:
-            self.expect_timeout(exception)
+            # librdkafka also aborts a transaction whose first request has not arrived. Like Kafka, the broker refuses that,
+            # because it could be an abort of the previous, committed transaction.
+            if self.producer.offsets or exception.args[0].code() != KafkaError.INVALID_TXN_STATE:
+                self.expect_timeout(exception)
             return False
         self.context.record("aborted", transaction=transaction)
         return True

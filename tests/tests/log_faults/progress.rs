@@ -8,6 +8,9 @@ use std::fmt;
 pub(crate) const PARTITIONS: usize = 6;
 const CONSUMER_GROUPS: usize = 3;
 
+/// Decides whether the clients have done enough.
+pub(crate) type Goal = fn(&Progress) -> bool;
+
 #[derive(Default)]
 pub(crate) struct Progress {
     /// The number of acknowledged records in each partition.
@@ -51,6 +54,11 @@ impl Progress {
             }
         }
         progress
+    }
+
+    /// Whether every partition took records, and some group read some.
+    pub(crate) fn has_flowed(&self) -> bool {
+        self.acknowledged.len() == PARTITIONS && !self.polled.is_empty()
     }
 
     /// Whether every partition took records, every group read some, and a transaction and an offset were committed.

@@ -1,6 +1,6 @@
 //! Runs the Python clients, and collects the history that they print.
 
-use crate::progress::Progress;
+use crate::progress::{Goal, Progress};
 use checker::partitioned_log::Event;
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -40,13 +40,13 @@ impl Workload {
         Self { process, history }
     }
 
-    /// Waits until the work that began after this call is [complete](Progress::is_complete), and prints it.
-    pub(crate) async fn await_progress(&self, phase: &str) {
+    /// Waits until the work that began after this call reaches `goal`, and prints it.
+    pub(crate) async fn await_progress(&self, phase: &str, goal: Goal) {
         let (began, first) = (Instant::now(), self.history.borrow().len());
         loop {
             sleep(PROGRESS_INTERVAL).await;
             let progress = Progress::of(&self.history.borrow()[first..]);
-            if progress.is_complete() {
+            if goal(&progress) {
                 println!("{phase}, in {:.1?}: {progress}", began.elapsed());
                 return;
             }
