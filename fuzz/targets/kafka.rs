@@ -9,7 +9,7 @@ mod kafka {
 }
 
 use bytes::Bytes;
-use kafka::codec::{self, Decoder, Encoder, Wire, message};
+use kafka::codec::{self, Decoder, Encoder, WireField, message};
 
 message! {
     struct Request { name: String, flag: bool, timeout_ms: i32 [1..] = -1, topics: Option<Vec<Topic>> }

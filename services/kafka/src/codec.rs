@@ -13,12 +13,12 @@ pub(crate) use encoder::Encoder;
 use bytes::Bytes;
 
 /// A type that can be a field of a message. `Option` is the nullable form of a string, bytes or an array.
-pub(crate) trait Wire: Sized {
+pub(crate) trait WireField: Sized {
     fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError>;
     fn encode(&self, encoder: &mut Encoder);
 }
 
-/// Declares structs that implement [`Wire`] and `Default`.
+/// Declares structs that implement [`WireField`] and `Default`.
 ///
 /// A field is `name: Type [versions] = default`. Without `[versions]` it is in all versions; a version that lacks it decodes
 /// it as its default, which is the type's unless one is given.
@@ -41,11 +41,11 @@ macro_rules! message {
             }
         }
 
-        impl $crate::codec::Wire for $name {
+        impl $crate::codec::WireField for $name {
             fn decode(decoder: &mut $crate::codec::Decoder) -> Result<Self, $crate::codec::DecodeError> {
                 let message = Self {$(
                     $field: if $crate::codec::message!(@has decoder $($versions)?) {
-                        $crate::codec::Wire::decode(decoder)?
+                        $crate::codec::WireField::decode(decoder)?
                     } else {
                         $crate::codec::message!(@default $($default)?)
                     },
@@ -56,7 +56,7 @@ macro_rules! message {
 
             fn encode(&self, encoder: &mut $crate::codec::Encoder) {
                 $(if $crate::codec::message!(@has encoder $($versions)?) {
-                    $crate::codec::Wire::encode(&self.$field, encoder);
+                    $crate::codec::WireField::encode(&self.$field, encoder);
                 })+
                 encoder.put_no_tagged_fields();
             }
@@ -71,7 +71,7 @@ pub(crate) use message;
 
 macro_rules! big_endian {
     ($($type:ty),+) => {$(
-        impl Wire for $type {
+        impl WireField for $type {
             fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
                 decoder.take_fixed().map(Self::from_be_bytes)
             }
@@ -85,7 +85,7 @@ macro_rules! big_endian {
 // A `u128` is a UUID.
 big_endian!(i8, i16, i32, i64, u128);
 
-impl Wire for bool {
+impl WireField for bool {
     fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
         Ok(i8::decode(decoder)? != 0)
     }
@@ -97,7 +97,7 @@ impl Wire for bool {
 
 macro_rules! length_prefixed {
     ($([$($generics:tt)*] $type:ty: $take:ident, $put:ident;)+) => {$(
-        impl<$($generics)*> Wire for Option<$type> {
+        impl<$($generics)*> WireField for Option<$type> {
             fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
                 decoder.$take()
             }
@@ -107,7 +107,7 @@ macro_rules! length_prefixed {
             }
         }
 
-        impl<$($generics)*> Wire for $type {
+        impl<$($generics)*> WireField for $type {
             fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
                 decoder.$take()?.ok_or(DecodeError::UnexpectedNull)
             }
@@ -121,7 +121,7 @@ macro_rules! length_prefixed {
 length_prefixed! {
     [] String: take_string, put_string;
     [] Bytes: take_bytes, put_bytes;
-    [T: Wire] Vec<T>: take_array, put_array;
+    [T: WireField] Vec<T>: take_array, put_array;
 }
 
 #[cfg(test)]
@@ -138,13 +138,13 @@ mod tests {
         Outer { name: "a".into(), timeout_ms: 7, items: Some(items), old: true }
     }
 
-    fn encode(message: &impl Wire, version: i16) -> Vec<Bytes> {
+    fn encode(message: &impl WireField, version: i16) -> Vec<Bytes> {
         let mut encoder = Encoder::new(version, version >= 2);
         message.encode(&mut encoder);
         encoder.into_segments()
     }
 
-    fn decode<T: Wire>(bytes: &[u8], version: i16) -> Result<T, DecodeError> {
+    fn decode<T: WireField>(bytes: &[u8], version: i16) -> Result<T, DecodeError> {
         T::decode(&mut Decoder::new(Bytes::copy_from_slice(bytes), version, version >= 2))
     }
 

@@ -11,7 +11,7 @@ mod framing;
 pub(crate) use framing::RequestBudget;
 
 use crate::broker::Broker;
-use crate::codec::{Encoder, Wire};
+use crate::codec::{Encoder, WireField};
 use crate::context::RequestContext;
 use crate::dispatch::Request;
 use crate::error_code::ErrorCode;
@@ -220,7 +220,7 @@ impl ClientSession {
     async fn respond_to_sasl(
         &self,
         header: &RequestHeader,
-        response: &(impl Wire + Sync),
+        response: &(impl WireField + Sync),
         error_code: ErrorCode,
     ) -> Result<(), Failure> {
         self.respond(header, response).await?;
@@ -230,7 +230,11 @@ impl ClientSession {
         Ok(())
     }
 
-    async fn respond(&self, header: &RequestHeader, response: &(impl Wire + Sync)) -> Result<(), Failure> {
+    async fn respond(
+        &self,
+        header: &RequestHeader,
+        response: &(impl WireField + Sync),
+    ) -> Result<(), Failure> {
         let mut encoder = header.start_response();
         response.encode(&mut encoder);
         self.enqueue(ready(Ok(Some(encoder)))).await

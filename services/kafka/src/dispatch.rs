@@ -1,7 +1,7 @@
 //! The table of the APIs that the broker answers. ApiVersions reports this table.
 
 use crate::api_versions::ApiVersionsRequest;
-use crate::codec::{DecodeError, Decoder, Encoder, Wire};
+use crate::codec::{DecodeError, Decoder, Encoder, WireField};
 use crate::context::RequestContext;
 use crate::produce::ProduceRequest;
 use crate::sasl::{SaslAuthenticateRequest, SaslHandshakeRequest};
@@ -10,7 +10,7 @@ use service_host::Failure;
 use std::ops::RangeInclusive;
 
 /// A row of [`APIS`].
-pub(crate) struct Api {
+pub(crate) struct ApiDefinition {
     pub(crate) key: i16,
     pub(crate) versions: RangeInclusive<i16>,
     pub(crate) first_flexible_version: i16,
@@ -39,11 +39,11 @@ const NEVER: i16 = i16::MAX;
 /// A handler that returns a `Result` is followed by `?`.
 macro_rules! api {
     ($key:literal, $versions:expr, $flexible:expr, |$request:ident| $wrapped:expr) => {
-        Api {
+        ApiDefinition {
             key: $key,
             versions: $versions,
             first_flexible_version: $flexible,
-            decode: |decoder| Wire::decode(decoder).map(|$request| $wrapped),
+            decode: |decoder| WireField::decode(decoder).map(|$request| $wrapped),
         }
     };
     ($key:literal, $versions:expr, $flexible:expr, $handler:path $(, $question_mark:tt)?) => {
@@ -59,7 +59,7 @@ macro_rules! api {
 }
 
 /// Every API, by key.
-pub(crate) static APIS: &[Api] = &[
+pub(crate) static APIS: &[ApiDefinition] = &[
     api!(0, 0..=9, 9, |request| Request::Produce(request)),
     api!(1, 4..=12, 12, crate::fetch::fetch),
     api!(2, 1..=6, 6, crate::list_offsets::list_offsets),

@@ -1,7 +1,7 @@
 //! Kafka's error codes, and the code for each error of the log. The code decides whether a client retries, refreshes its
 //! metadata or gives up.
 
-use crate::codec::{DecodeError, Decoder, Encoder, Wire};
+use crate::codec::{DecodeError, Decoder, Encoder, WireField};
 use proto::{Code, FailureOutcome};
 use service_partitions::{BatchError, Error};
 
@@ -16,7 +16,7 @@ macro_rules! error_codes {
             $($name = $code,)+
         }
 
-        impl Wire for ErrorCode {
+        impl WireField for ErrorCode {
             fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {
                 Ok(match i16::decode(decoder)? {
                     0 => Self::None,

@@ -28,7 +28,7 @@ mod subscription;
 pub(crate) use access::{admit_transactional_commit, check_group_id};
 pub(crate) use admin_api::{delete_groups, describe_groups, list_groups};
 pub(crate) use expiry::expire_forever;
-pub(crate) use machine::MemberClaim;
+pub(crate) use machine::ClaimedMemberIdentity;
 pub(crate) use membership_api::{heartbeat, join_group, leave_group, sync_group};
 pub(crate) use offset_api::{offset_commit, offset_delete, offset_fetch};
 pub(crate) use settings::SETTINGS;

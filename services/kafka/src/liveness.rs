@@ -54,19 +54,19 @@ struct KafkaBrokerStatus {
 
 /// This node's status, which its task writes and its route reads.
 #[derive(Default)]
-struct OwnStatus(Mutex<KafkaBrokerStatus>);
+struct LocalBrokerStatus(Mutex<KafkaBrokerStatus>);
 
 pub(crate) fn routes() -> Routes {
     Routes::new().route("GET /broker", Right::Read, get_status, "getBroker", "Read this node's Kafka address")
 }
 
 async fn get_status(State(host): State<Host>) -> Json<KafkaBrokerStatus> {
-    Json(host.shared::<OwnStatus>().0.lock().clone())
+    Json(host.shared::<LocalBrokerStatus>().0.lock().clone())
 }
 
 /// Keeps the broker's view up to date until the node stops.
 pub(crate) async fn monitor_brokers(broker: Arc<Broker>, host: Host) -> Result<(), Failure> {
-    let own = host.shared::<OwnStatus>();
+    let own = host.shared::<LocalBrokerStatus>();
     let topology = host.client().cluster().await?;
     let listed = topology.nodes.iter().find(|node| node.id == host.node());
     let http = &listed.ok_or("the cluster does not list this node yet")?.http;
@@ -86,7 +86,7 @@ pub(crate) async fn monitor_brokers(broker: Arc<Broker>, host: Host) -> Result<(
 }
 
 /// Finds out whether this node reaches the cluster.
-async fn probe_cluster(host: &Host, own: &OwnStatus) -> Infallible {
+async fn probe_cluster(host: &Host, own: &LocalBrokerStatus) -> Infallible {
     let client = host.client().with_consistency(Consistency::Linearizable);
     let (mut failures, mut key) = (0_u32, 0_u64);
     loop {
@@ -106,7 +106,11 @@ async fn probe_cluster(host: &Host, own: &OwnStatus) -> Infallible {
     }
 }
 
-async fn probe_brokers(broker: &Broker, own: &OwnStatus, mut topology: ClusterTopology) -> Infallible {
+async fn probe_brokers(
+    broker: &Broker,
+    own: &LocalBrokerStatus,
+    mut topology: ClusterTopology,
+) -> Infallible {
     let host = &broker.host;
     let (mut live, mut failover_deadline) = (LiveBrokers::default(), None);
     let mut last_live = BTreeMap::new();
@@ -143,7 +147,7 @@ async fn probe_brokers(broker: &Broker, own: &OwnStatus, mut topology: ClusterTo
 }
 
 /// A node's status; `None` if it does not answer or does not run the service.
-async fn probe(host: &Host, own: &OwnStatus, node: &TopologyNode) -> Option<KafkaBrokerStatus> {
+async fn probe(host: &Host, own: &LocalBrokerStatus, node: &TopologyNode) -> Option<KafkaBrokerStatus> {
     if node.id == host.node() {
         return Some(own.0.lock().clone());
     }

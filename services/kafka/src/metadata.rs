@@ -5,7 +5,7 @@ use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH};
-use crate::settings::{AUTO_CREATE_TOPICS, DEFAULT_PARTITIONS, PartitionCount, Switch};
+use crate::settings::{AUTO_CREATE_TOPICS, BooleanSetting, DEFAULT_PARTITIONS, PartitionCount};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use service_host::{Failure, Right};
 use service_partitions::{Error, Partition, Topic, TopicConfig, check_topic_name};
@@ -173,7 +173,7 @@ async fn named_topics(
     topics.retain(|topic| seen.insert(topic.name.clone()));
     let lookups = stream::iter(topics).map(|topic| find_topic(context, topic.name));
     let mut found: Vec<FoundTopic> = lookups.buffered(CONCURRENT_READS_MAX).try_collect().await?;
-    if allows_creation && context.broker.host.custom_setting::<Switch>(&AUTO_CREATE_TOPICS).0 {
+    if allows_creation && context.broker.host.custom_setting::<BooleanSetting>(&AUTO_CREATE_TOPICS).0 {
         let missing =
             found.iter_mut().filter(|(_, topic)| matches!(topic, Err(ErrorCode::UnknownTopicOrPartition)));
         let mut creations_left = CREATIONS_MAX;

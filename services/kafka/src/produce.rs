@@ -16,7 +16,7 @@ use service_partitions::{AppendSequence, Error, PendingAppend};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, timeout_at};
-use validation::{BatchRules, Rejection, validate_batches};
+use validation::{BatchRejection, BatchRules, validate_batches};
 
 /// A shorter timeout, or a negative one, is raised to this: an append that is given up still takes effect.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ pub(crate) struct ProducePipeline {
 }
 
 /// A batch that is enqueued, with the timestamp that the broker gave it or -1.
-type Enqueued = Result<(PendingAppend, i64), Rejection>;
+type EnqueuedAppend = Result<(PendingAppend, i64), BatchRejection>;
 
 impl ProducePipeline {
     /// Completes when the store has failed a request.
@@ -97,10 +97,12 @@ impl ProducePipeline {
         &self,
         context: &RequestContext,
         request: &ProduceRequest,
-    ) -> Result<Vec<Enqueued>, Failure> {
+    ) -> Result<Vec<EnqueuedAppend>, Failure> {
         let (mut lookup, mut batches) = (PartitionLookup::new(context, Right::Write), Vec::new());
-        let is_foreign_transaction =
-            request.transactional_id.as_ref().is_some_and(|id| context.authorize_topic(Right::Write, id).is_err());
+        let is_foreign_transaction = request
+            .transactional_id
+            .as_ref()
+            .is_some_and(|id| context.authorize_topic(Right::Write, id).is_err());
         for topic in &request.topics {
             for ProducePartition { index, records } in &topic.partitions {
                 let partition = match request.acks {
@@ -129,7 +131,7 @@ impl ProducePipeline {
         Ok(enqueued.collect())
     }
 
-    async fn finish(&self, enqueued: Enqueued) -> ProducedPartition {
+    async fn finish(&self, enqueued: EnqueuedAppend) -> ProducedPartition {
         let committed = async {
             let (append, log_append_time_ms) = enqueued?;
             let appended = append.await.inspect_err(|error| {
@@ -143,7 +145,7 @@ impl ProducePipeline {
                 ..Default::default()
             })
         };
-        committed.await.unwrap_or_else(|Rejection { error_code, error_message, keyless_records }| {
+        committed.await.unwrap_or_else(|BatchRejection { error_code, error_message, keyless_records }| {
             let keyless = |batch_index| RecordError { batch_index, error_message: Some("no key".to_owned()) };
             let record_errors = keyless_records.into_iter().map(keyless).collect();
             ProducedPartition { error_code, error_message, record_errors, ..Default::default() }

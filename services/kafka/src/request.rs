@@ -1,7 +1,7 @@
 //! Turns a frame into a request by its header and the dispatch table, and starts the frame of its response.
 
 use crate::api_versions::{ApiVersionRange, ApiVersionsResponse};
-use crate::codec::{DecodeError, Decoder, Encoder, Wire};
+use crate::codec::{DecodeError, Decoder, Encoder, WireField};
 use crate::dispatch::{APIS, Request};
 use crate::error_code::ErrorCode;
 use bytes::Bytes;

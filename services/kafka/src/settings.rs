@@ -15,7 +15,7 @@ pub(crate) const ADVERTISE: CustomSetting = CustomSetting::new::<AdvertisedAddre
      in place of 0.0.0.0.",
 );
 
-pub(crate) const AUTO_CREATE_TOPICS: CustomSetting = CustomSetting::new::<Switch>(
+pub(crate) const AUTO_CREATE_TOPICS: CustomSetting = CustomSetting::new::<BooleanSetting>(
     "auto_create_topics",
     "true",
     "Whether a client that may write to a topic creates it by using it.",
@@ -68,9 +68,9 @@ fn is_wildcard(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
 }
 
-pub(crate) struct Switch(pub(crate) bool);
+pub(crate) struct BooleanSetting(pub(crate) bool);
 
-impl FromStr for Switch {
+impl FromStr for BooleanSetting {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {

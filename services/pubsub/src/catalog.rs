@@ -1,7 +1,7 @@
 //! The log's topics as this node knows them, so that publishing on a live topic needs no read.
 
-use crate::current_mirror::CurrentMirror;
-use crate::signals::{TopicSignal, TopicSignals};
+use crate::current_mirror::PauseSafeMirror;
+use crate::signals::{TopicWakeup, TopicWakeups};
 use client::{Client, Error};
 use service_host::{Host, Problem};
 use service_partitions::{Log, SPACE, TOPIC_KEY_PREFIX, Topic};
@@ -12,14 +12,14 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub(crate) struct TopicCatalog {
     host: Host,
-    mirror: CurrentMirror<Arc<Topic>>,
-    signals: TopicSignals,
+    mirror: PauseSafeMirror<Arc<Topic>>,
+    signals: TopicWakeups,
 }
 
 impl TopicCatalog {
     pub(crate) fn new(host: &Host) -> Self {
-        let mirror = CurrentMirror::new(host, Log::decode_topic);
-        Self { host: host.clone(), mirror, signals: TopicSignals::default() }
+        let mirror = PauseSafeMirror::new(host, Log::decode_topic);
+        Self { host: host.clone(), mirror, signals: TopicWakeups::default() }
     }
 
     /// Keeps the catalog current. Once the log is `supported`, this creates its space: a mirror can only poll for a missing one, and
@@ -74,7 +74,7 @@ impl TopicCatalog {
     }
 
     /// Signals when a topic of this name is created, changed or deleted.
-    pub(crate) fn subscribe(&self, name: &str) -> TopicSignal<'_> {
+    pub(crate) fn subscribe(&self, name: &str) -> TopicWakeup<'_> {
         self.signals.subscribe(name)
     }
 }

@@ -13,14 +13,14 @@ const FILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A [`Mirror`] whose listing is not older than the last pause.
 #[derive(Debug)]
-pub(crate) struct CurrentMirror<T> {
+pub(crate) struct PauseSafeMirror<T> {
     host: Host,
     mirror: Mirror<T>,
     /// The host's pause count when the mirror's current listing began; `None` before the first.
     filled_at: watch::Sender<Option<u64>>,
 }
 
-impl<T> CurrentMirror<T> {
+impl<T> PauseSafeMirror<T> {
     pub(crate) fn new(host: &Host, decode: fn(&Record) -> Option<T>) -> Self {
         Self { host: host.clone(), mirror: Mirror::new(decode), filled_at: watch::Sender::new(None) }
     }

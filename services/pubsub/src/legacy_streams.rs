@@ -20,7 +20,7 @@ use crate::setting::TopicRetentionSetting;
 use crate::setting_cache::TopicSettingCache;
 use bytes::Bytes;
 use client::Client;
-use fence::{KnownLocations, TopicLocation};
+use fence::{TopicLocation, TopicLocationCache};
 use layout::{
     byte_count_key, execute_array, log_key, parse_count, parse_entries, positions_key, read_extent,
     reject_errors, stamp_key, xrange_after_command,
@@ -38,7 +38,7 @@ local position = tonumber(redis.call('hget', KEYS[1], ARGV[1]) or -1)
 if position < tonumber(ARGV[2]) then redis.call('hset', KEYS[1], ARGV[1], ARGV[2]) end";
 
 /// The result of an operation on a topic's stream; `None` if the topic has none, and nothing was done.
-type IfStream<T> = Result<Option<T>, Problem>;
+type LegacyStreamResult<T> = Result<Option<T>, Problem>;
 
 /// A node's access to the streams. [`TopicStore`](crate::store::TopicStore) documents the operations.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub(crate) struct LegacyStreams {
     data: InProcessRedisClient,
     settings: Arc<TopicSettingCache>,
     logs: Arc<LogStore>,
-    known: KnownLocations,
+    known: TopicLocationCache,
     /// Held while a request completes a migration, so that the waiting ones do not all repeat the work.
     migration_turn: tokio::sync::Mutex<()>,
 }
@@ -76,7 +76,7 @@ impl LegacyStreams {
         setting: &TopicRetentionSetting,
         entry: &TopicLogEntry,
         stamp: Option<&str>,
-    ) -> IfStream<StoredMessage> {
+    ) -> LegacyStreamResult<StoredMessage> {
         let stamp = stamp.map(|stamp| stamp_key(topic, stamp));
         if !self.belongs_in_log(topic).await? {
             let mut commands = append_commands(topic, setting, entry);
@@ -132,14 +132,14 @@ impl LegacyStreams {
 
     /// Subscribers of live topics call this too, so unlike the other operations it leaves no key in a new cluster, which would
     /// prevent a restore.
-    pub(crate) async fn bounds(&self, topic: &str) -> IfStream<TopicLogBounds> {
+    pub(crate) async fn bounds(&self, topic: &str) -> LegacyStreamResult<TopicLogBounds> {
         match self.has_stream(topic).await? {
             true => self.read_stream(topic, read_extent(&self.data, topic)).await,
             false => Ok(None),
         }
     }
 
-    pub(crate) async fn read_after(&self, topic: &str, position: u64) -> IfStream<MessagePage> {
+    pub(crate) async fn read_after(&self, topic: &str, position: u64) -> LegacyStreamResult<MessagePage> {
         let read = async {
             parse_entries(self.data.ask(xrange_after_command(topic, position, PAGE_MESSAGES_MAX)).await)
         };
@@ -157,7 +157,11 @@ impl LegacyStreams {
         (!is_in_log).then(|| self.data.changes(log_key(topic).as_bytes()))
     }
 
-    pub(crate) async fn acked_position(&self, topic: &str, subscriber: &str) -> IfStream<Option<u64>> {
+    pub(crate) async fn acked_position(
+        &self,
+        topic: &str,
+        subscriber: &str,
+    ) -> LegacyStreamResult<Option<u64>> {
         let read = async {
             match self.data.call([b"hget", positions_key(topic).as_bytes(), subscriber.as_bytes()]).await {
                 refused @ Reply::Error(_) => Err(reply_to_problem(&refused)),
@@ -167,7 +171,12 @@ impl LegacyStreams {
         self.read_stream(topic, read).await
     }
 
-    pub(crate) async fn advance_position(&self, topic: &str, subscriber: &str, number: u64) -> IfStream<()> {
+    pub(crate) async fn advance_position(
+        &self,
+        topic: &str,
+        subscriber: &str,
+        number: u64,
+    ) -> LegacyStreamResult<()> {
         let cap_at_last_message = async {
             let read = xrange_after_command(topic, number.saturating_sub(1), 1);
             match parse_entries(self.data.ask(read).await)?.is_empty() {

@@ -19,7 +19,7 @@ use crate::message::{
 use crate::overview::TopicSummary;
 use crate::setting::TopicRetentionSetting;
 use crate::setting_cache::TopicSettingCache;
-use crate::signals::TopicSignals;
+use crate::signals::TopicWakeups;
 use bytes::Bytes;
 use client::{Client, Value};
 use service_host::{Caller, Host, Problem, Right};
@@ -59,7 +59,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct LogStore {
     pub(crate) log: Log,
     pub(crate) catalog: TopicCatalog,
-    pub(crate) group_signals: TopicSignals,
+    pub(crate) group_signals: TopicWakeups,
     host: Host,
     client: Client,
     settings: Arc<TopicSettingCache>,
@@ -128,7 +128,7 @@ impl LogStore {
         Self {
             log: Log::of(host),
             catalog: TopicCatalog::new(host),
-            group_signals: TopicSignals::default(),
+            group_signals: TopicWakeups::default(),
             host: host.clone(),
             client: host.space(),
             settings,

@@ -1,6 +1,6 @@
 //! The topics' settings: a cache for routing messages, and reads from the cluster for decisions that remove them.
 
-use crate::current_mirror::CurrentMirror;
+use crate::current_mirror::PauseSafeMirror;
 use crate::message::parse_integer;
 use crate::setting::TopicRetentionSetting;
 use bytes::Bytes;
@@ -25,12 +25,12 @@ pub(crate) const EPOCH_KEY: &str = "settings-epoch";
 #[derive(Debug)]
 pub(crate) struct TopicSettingCache {
     client: Client,
-    mirror: CurrentMirror<TopicRetentionSetting>,
+    mirror: PauseSafeMirror<TopicRetentionSetting>,
 }
 
 impl TopicSettingCache {
     pub(crate) fn new(host: &Host) -> Self {
-        let mirror = CurrentMirror::new(host, |record: &Record| serde_json::from_slice(&record.value).ok());
+        let mirror = PauseSafeMirror::new(host, |record: &Record| serde_json::from_slice(&record.value).ok());
         Self { client: host.space(), mirror }
     }
 

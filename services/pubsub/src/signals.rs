@@ -6,23 +6,23 @@ use tokio::sync::watch;
 
 /// The topics that subscriptions wait for.
 #[derive(Debug, Default)]
-pub(crate) struct TopicSignals {
+pub(crate) struct TopicWakeups {
     senders: Mutex<BTreeMap<String, watch::Sender<()>>>,
 }
 
 /// One subscription's registration for a topic.
 #[derive(Debug)]
-pub(crate) struct TopicSignal<'a> {
-    signals: &'a TopicSignals,
+pub(crate) struct TopicWakeup<'a> {
+    signals: &'a TopicWakeups,
     topic: String,
     /// `None` only while it is dropped.
     receiver: Option<watch::Receiver<()>>,
 }
 
-impl TopicSignals {
-    pub(crate) fn subscribe(&self, topic: &str) -> TopicSignal<'_> {
+impl TopicWakeups {
+    pub(crate) fn subscribe(&self, topic: &str) -> TopicWakeup<'_> {
         let receiver = self.senders.lock().entry(topic.to_owned()).or_default().subscribe();
-        TopicSignal { signals: self, topic: topic.to_owned(), receiver: Some(receiver) }
+        TopicWakeup { signals: self, topic: topic.to_owned(), receiver: Some(receiver) }
     }
 
     pub(crate) fn wake(&self, topic: &str) {
@@ -36,7 +36,7 @@ impl TopicSignals {
     }
 }
 
-impl TopicSignal<'_> {
+impl TopicWakeup<'_> {
     /// Waits for a signal since the last call, or since the registration.
     pub(crate) async fn changed(&mut self) {
         if let Some(receiver) = &mut self.receiver {
@@ -45,7 +45,7 @@ impl TopicSignal<'_> {
     }
 }
 
-impl Drop for TopicSignal<'_> {
+impl Drop for TopicWakeup<'_> {
     fn drop(&mut self) {
         self.receiver = None;
         let mut senders = self.signals.senders.lock();
@@ -63,7 +63,7 @@ mod tests {
     /// A signal wakes only its topic's subscriptions, and the last one to leave removes the topic.
     #[test]
     fn signals_reach_their_topic() {
-        let signals = TopicSignals::default();
+        let signals = TopicWakeups::default();
         let (mut first, second, mut other) =
             (signals.subscribe("a"), signals.subscribe("a"), signals.subscribe("b"));
         drop(second);

@@ -8,7 +8,7 @@ use crate::message::{MessagePage, PAGE_MESSAGES_MAX, StoredMessage, TopicLogBoun
 use crate::overview::TopicSummary;
 use crate::setting::{TopicRetentionSetting, is_pattern};
 use crate::setting_cache::TopicSettingCache;
-use crate::signals::TopicSignal;
+use crate::signals::TopicWakeup;
 use futures_util::future::OptionFuture;
 use service_host::{Caller, Failure, Host, Problem, Right};
 use service_partitions::AppendWatch;
@@ -52,9 +52,9 @@ pub(crate) struct LogIdentity {
 #[derive(Debug)]
 pub(crate) struct TopicWatch<'a> {
     settings: watch::Receiver<u64>,
-    catalog: TopicSignal<'a>,
+    catalog: TopicWakeup<'a>,
     appends: Option<AppendWatch>,
-    groups: Option<TopicSignal<'a>>,
+    groups: Option<TopicWakeup<'a>>,
     stream: Option<KeyWatcher>,
 }
 
@@ -66,7 +66,7 @@ impl TopicWatch<'_> {
             Ok(()) = self.settings.changed() => {}
             () = self.catalog.changed() => {}
             Some(()) = OptionFuture::from(self.appends.as_ref().map(AppendWatch::changed)) => {}
-            Some(()) = OptionFuture::from(self.groups.as_mut().map(TopicSignal::changed)) => {}
+            Some(()) = OptionFuture::from(self.groups.as_mut().map(TopicWakeup::changed)) => {}
             Some(()) = OptionFuture::from(self.stream.as_mut().map(KeyWatcher::next)) => {}
         }
     }

@@ -35,12 +35,12 @@ use service_partitions::Log;
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
-    Topics
+    TopicsService
 }
 
-struct Topics;
+struct TopicsService;
 
-impl Service for Topics {
+impl Service for TopicsService {
     fn name(&self) -> &'static str {
         "topics"
     }

@@ -5,7 +5,7 @@ use crate::broker::Broker;
 use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
-use crate::settings::{AUTO_CREATE_TOPICS, DEFAULT_PARTITIONS, PartitionCount, Switch};
+use crate::settings::{AUTO_CREATE_TOPICS, BooleanSetting, DEFAULT_PARTITIONS, PartitionCount};
 use crate::transaction::{IDLE_ID_TTL, TRANSACTION_TIMEOUT_MS_MAX};
 use service_host::Right;
 use service_partitions::{SettingType, TopicConfig, TopicSetting};
@@ -156,7 +156,7 @@ fn describe_topic_setting(setting: TopicSetting) -> SettingDescription {
 
 fn describe_broker(broker: &Broker) -> Result<Vec<SettingDescription>, AdminError> {
     use SettingType::{Boolean, Int};
-    let Switch(auto_create_topics) = broker.host.custom_setting(&AUTO_CREATE_TOPICS);
+    let BooleanSetting(auto_create_topics) = broker.host.custom_setting(&AUTO_CREATE_TOPICS);
     let PartitionCount(default_partitions) = broker.host.custom_setting(&DEFAULT_PARTITIONS);
     let mut values = vec![
         ("auto.create.topics.enable", auto_create_topics.to_string(), Boolean),

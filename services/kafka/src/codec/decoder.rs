@@ -1,6 +1,6 @@
 //! Reads a request. No length that a client claims is allocated before its bytes have been seen.
 
-use super::Wire;
+use super::WireField;
 use bytes::{Buf, Bytes};
 
 /// The most elements of all arrays of a request. Each may cost a lookup and an entry in the response.
@@ -79,7 +79,7 @@ impl Decoder {
         self.take_length::<i32>()?.map(|length| self.take(length)).transpose()
     }
 
-    pub(super) fn take_array<T: Wire>(&mut self) -> Result<Option<Vec<T>>, DecodeError> {
+    pub(super) fn take_array<T: WireField>(&mut self) -> Result<Option<Vec<T>>, DecodeError> {
         let Some(count) = self.take_length::<i32>()? else { return Ok(None) };
         if count > self.input.len() {
             return Err(DecodeError::Truncated);
@@ -98,7 +98,7 @@ impl Decoder {
     }
 
     /// A length prefix, which is a `Classic` in classic versions; `None` for null.
-    fn take_length<Classic: Wire + Into<i32>>(&mut self) -> Result<Option<usize>, DecodeError> {
+    fn take_length<Classic: WireField + Into<i32>>(&mut self) -> Result<Option<usize>, DecodeError> {
         if self.is_flexible {
             return Ok(self.take_varint()?.checked_sub(1));
         }

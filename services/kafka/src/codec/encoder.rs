@@ -1,6 +1,6 @@
 //! Writes a response as a list of segments, so that record batches reach the socket without a copy.
 
-use super::Wire;
+use super::WireField;
 use bytes::{BufMut, Bytes, BytesMut};
 
 /// Bytes of this length or more become a segment of their own.
@@ -60,7 +60,7 @@ impl Encoder {
         }
     }
 
-    pub(super) fn put_array<T: Wire>(&mut self, elements: Option<&Vec<T>>) {
+    pub(super) fn put_array<T: WireField>(&mut self, elements: Option<&Vec<T>>) {
         self.put_length(elements.map(Vec::len), size_of::<i32>());
         for element in elements.into_iter().flatten() {
             element.encode(self);

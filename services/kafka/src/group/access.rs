@@ -2,7 +2,7 @@
 //! to, or did when it last had members, and those committed since. A request needs a token that reads all of them.
 
 use super::coordinator::{LoadedGroup, with_group};
-use super::machine::MemberClaim;
+use super::machine::ClaimedMemberIdentity;
 use super::store::GroupFence;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
@@ -44,7 +44,7 @@ pub(super) async fn with_authorized_group<T: Send + 'static>(
 pub(crate) async fn admit_transactional_commit(
     context: &RequestContext,
     group_id: &str,
-    claim: MemberClaim,
+    claim: ClaimedMemberIdentity,
     topics: BTreeSet<String>,
 ) -> Result<GroupFence, ErrorCode> {
     let admit =

@@ -5,7 +5,9 @@
 //! round reads the token. A task that finds another one, or cannot reach the store, ends without replying; its clients get
 //! `NOT_COORDINATOR` and look again. So a node evicts a member only if no other node has answered that member's heartbeats.
 
-use super::machine::{Effects, Group, JoinRequest, JoinedGeneration, MemberAssignment, SyncRequest, Ticket};
+use super::machine::{
+    Group, GroupEffects, JoinRequest, JoinedGeneration, MemberAssignment, ReplyTicket, SyncRequest,
+};
 use super::record::GroupRecord;
 use super::settings::GroupSettings;
 use super::store::{GroupFence, GroupStore, routing_key, store_failure};
@@ -91,8 +93,8 @@ pub(super) struct LoadedGroup {
     must_claim: bool,
     pause_count: u64,
     last_ticket: u64,
-    joins: BTreeMap<Ticket, ReplySender<JoinedGeneration>>,
-    syncs: BTreeMap<Ticket, ReplySender<MemberAssignment>>,
+    joins: BTreeMap<ReplyTicket, ReplySender<JoinedGeneration>>,
+    syncs: BTreeMap<ReplyTicket, ReplySender<MemberAssignment>>,
 }
 
 impl LoadedGroup {
@@ -110,15 +112,15 @@ impl LoadedGroup {
         receiver
     }
 
-    fn next_ticket(&mut self) -> Ticket {
+    fn next_ticket(&mut self) -> ReplyTicket {
         self.last_ticket += 1;
-        Ticket(self.last_ticket)
+        ReplyTicket(self.last_ticket)
     }
 }
 
 fn send_replies<T>(
-    waiting: &mut BTreeMap<Ticket, ReplySender<T>>,
-    replies: Vec<(Ticket, Result<T, ErrorCode>)>,
+    waiting: &mut BTreeMap<ReplyTicket, ReplySender<T>>,
+    replies: Vec<(ReplyTicket, Result<T, ErrorCode>)>,
 ) {
     for (ticket, reply) in replies {
         // A member that has closed its connection stays until its session ends.
@@ -217,7 +219,7 @@ impl GroupTask {
         let generation = loaded.group.summary().generation;
         let replies: Vec<_> = requests.into_iter().map(|request| request(loaded)).collect();
         loaded.group.expire(loaded.now_ms);
-        let Effects { must_store, joins, syncs, evicted } = loaded.group.take_effects();
+        let GroupEffects { must_store, joins, syncs, evicted } = loaded.group.take_effects();
         if std::mem::take(&mut loaded.must_claim) || must_store {
             self.save(loaded).await?;
         }

@@ -1,5 +1,5 @@
 //! One group's membership as a pure state machine. It takes requests and the time, in milliseconds from any origin, and
-//! collects [`Effects`]. Its driver must store the group, if the effects say so, before it sends any reply.
+//! collects [`GroupEffects`]. Its driver must store the group, if the effects say so, before it sends any reply.
 //!
 //! ```text
 //! Empty --join--> PreparingRebalance --all joined--> CompletingRebalance --leader syncs--> Stable
@@ -26,11 +26,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies a `JoinGroup` or `SyncGroup` that waits for its reply. Each gets exactly one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Ticket(pub u64);
+pub(super) struct ReplyTicket(pub u64);
 
 /// Who a request claims to come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct MemberClaim {
+pub(crate) struct ClaimedMemberIdentity {
     pub(crate) member_id: String,
     pub(crate) instance_id: Option<String>,
     /// Negative for a client that commits offsets without being a member.
@@ -39,7 +39,7 @@ pub(crate) struct MemberClaim {
 
 /// A `SyncGroup`. Only the leader's assignments count.
 pub(super) struct SyncRequest {
-    pub claim: MemberClaim,
+    pub claim: ClaimedMemberIdentity,
     pub protocol_type: Option<String>,
     pub protocol: Option<String>,
     /// By member id.
@@ -56,10 +56,10 @@ pub(super) struct MemberAssignment {
 
 /// What the driver has to do, in this order.
 #[derive(Debug, Default)]
-pub(super) struct Effects {
+pub(super) struct GroupEffects {
     pub must_store: bool,
-    pub joins: Vec<(Ticket, Result<JoinedGeneration, ErrorCode>)>,
-    pub syncs: Vec<(Ticket, Result<MemberAssignment, ErrorCode>)>,
+    pub joins: Vec<(ReplyTicket, Result<JoinedGeneration, ErrorCode>)>,
+    pub syncs: Vec<(ReplyTicket, Result<MemberAssignment, ErrorCode>)>,
     /// The ids of members that timed out, for the log.
     pub evicted: Vec<String>,
 }
@@ -68,8 +68,8 @@ struct Member {
     record: MemberRecord,
     /// Does not apply while the member waits for a reply, because it cannot send heartbeats then.
     session_deadline_ms: u64,
-    waiting_join: Option<Ticket>,
-    waiting_sync: Option<Ticket>,
+    waiting_join: Option<ReplyTicket>,
+    waiting_sync: Option<ReplyTicket>,
     /// Belongs to no generation yet, and so is not stored: it may not even know its id.
     is_new: bool,
 }
@@ -88,7 +88,7 @@ impl Member {
         (self.waiting_join.is_none() && self.waiting_sync.is_none()).then_some(self.session_deadline_ms)
     }
 
-    fn refuse_waiting(&mut self, error: ErrorCode, effects: &mut Effects) {
+    fn refuse_waiting(&mut self, error: ErrorCode, effects: &mut GroupEffects) {
         effects.joins.extend(self.waiting_join.take().map(|ticket| (ticket, Err(error))));
         effects.syncs.extend(self.waiting_sync.take().map(|ticket| (ticket, Err(error))));
     }
@@ -105,7 +105,7 @@ pub(super) struct Group {
     phase_deadline_ms: u64,
     /// Set while the first rebalance of an empty group waits for more members; at most `phase_deadline_ms`.
     initial_delay_end_ms: Option<u64>,
-    effects: Effects,
+    effects: GroupEffects,
 }
 
 impl Group {
@@ -125,7 +125,7 @@ impl Group {
             pending_ids: BTreeMap::new(),
             phase_deadline_ms: 0,
             initial_delay_end_ms: None,
-            effects: Effects::default(),
+            effects: GroupEffects::default(),
         };
         group.start_phase(group.summary.state, now_ms);
         group
@@ -138,7 +138,7 @@ impl Group {
         (GroupSummary { state, ..self.summary.clone() }, members)
     }
 
-    pub(super) fn take_effects(&mut self) -> Effects {
+    pub(super) fn take_effects(&mut self) -> GroupEffects {
         std::mem::take(&mut self.effects)
     }
 
@@ -185,7 +185,7 @@ impl Group {
         self.try_complete_join(now_ms);
     }
 
-    pub(super) fn sync(&mut self, ticket: Ticket, request: SyncRequest, now_ms: u64) {
+    pub(super) fn sync(&mut self, ticket: ReplyTicket, request: SyncRequest, now_ms: u64) {
         if let Err(error) = self.wait_for_assignment(ticket, &request, now_ms) {
             return self.effects.syncs.push((ticket, Err(error)));
         }
@@ -198,7 +198,7 @@ impl Group {
         }
     }
 
-    pub(super) fn heartbeat(&mut self, claim: &MemberClaim, now_ms: u64) -> Result<(), ErrorCode> {
+    pub(super) fn heartbeat(&mut self, claim: &ClaimedMemberIdentity, now_ms: u64) -> Result<(), ErrorCode> {
         self.current_member(claim)?.renew_session(now_ms);
         match self.summary.state {
             GroupState::PreparingRebalance => Err(ErrorCode::RebalanceInProgress),
@@ -232,7 +232,7 @@ impl Group {
     /// give up their partitions. A commit from outside creates the group, so that its offsets can expire.
     pub(super) fn admit_commit(
         &mut self,
-        claim: &MemberClaim,
+        claim: &ClaimedMemberIdentity,
         topics: BTreeSet<String>,
         is_transactional: bool,
         now_ms: u64,
@@ -281,7 +281,7 @@ impl Group {
         self.members.get_mut(member_id).ok_or(ErrorCode::UnknownMemberId)
     }
 
-    fn current_member(&mut self, claim: &MemberClaim) -> Result<&mut Member, ErrorCode> {
+    fn current_member(&mut self, claim: &ClaimedMemberIdentity) -> Result<&mut Member, ErrorCode> {
         let generation = self.summary.generation;
         let member = self.member(&claim.member_id, claim.instance_id.as_deref())?;
         if claim.generation == generation && !member.is_new {
@@ -321,7 +321,7 @@ impl Group {
 
     fn wait_for_assignment(
         &mut self,
-        ticket: Ticket,
+        ticket: ReplyTicket,
         request: &SyncRequest,
         now_ms: u64,
     ) -> Result<(), ErrorCode> {
@@ -343,7 +343,7 @@ impl Group {
     }
 
     /// Takes the leader's assignments. A member that the leader leaves out gets an empty one.
-    fn assign(&mut self, ticket: Ticket, mut request: SyncRequest, now_ms: u64) {
+    fn assign(&mut self, ticket: ReplyTicket, mut request: SyncRequest, now_ms: u64) {
         for member in self.members.values_mut() {
             member.record.assignment = request.assignments.remove(&member.record.id).unwrap_or_default();
         }

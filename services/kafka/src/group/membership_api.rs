@@ -1,7 +1,7 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the requests with which members share out their work.
 
 use super::access::{authorize_group, with_authorized_group};
-use super::machine::{JoinRequest, JoinedGeneration, MemberClaim, SyncRequest};
+use super::machine::{ClaimedMemberIdentity, JoinRequest, JoinedGeneration, SyncRequest};
 use super::record::{MEMBERS_BYTES_MAX, MemberProtocol, MemberRecord};
 use super::subscription::subscribed_topics;
 use crate::codec::message;
@@ -143,7 +143,7 @@ pub(crate) async fn sync_group(context: &RequestContext, request: SyncGroupReque
         ..
     } = request;
     let sync = SyncRequest {
-        claim: MemberClaim { member_id, instance_id, generation },
+        claim: ClaimedMemberIdentity { member_id, instance_id, generation },
         protocol_type: request.protocol_type,
         protocol: request.protocol_name,
         assignments: request
@@ -182,7 +182,7 @@ async fn wait_for_reply<T>(
 pub(crate) async fn heartbeat(context: &RequestContext, request: HeartbeatRequest) -> HeartbeatResponse {
     let HeartbeatRequest { group_id, generation_id: generation, member_id, group_instance_id: instance_id } =
         request;
-    let claim = MemberClaim { member_id, instance_id, generation };
+    let claim = ClaimedMemberIdentity { member_id, instance_id, generation };
     let result = with_authorized_group(context, &group_id, move |loaded| {
         loaded.group.heartbeat(&claim, loaded.now_ms)
     });

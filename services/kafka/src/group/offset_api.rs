@@ -2,7 +2,7 @@
 
 use super::access::{check_group_id, with_authorized_group};
 use super::coordinator::LoadedGroup;
-use super::machine::MemberClaim;
+use super::machine::ClaimedMemberIdentity;
 use super::offsets::{OffsetChange, OffsetStore};
 use super::record::GroupState;
 use super::store::{space_client, store_failure};
@@ -78,7 +78,7 @@ pub(crate) async fn offset_commit(
         }
         topics.push(TopicErrors { name, partitions: results });
     }
-    let claim = MemberClaim {
+    let claim = ClaimedMemberIdentity {
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         generation: request.generation_id,
@@ -97,7 +97,7 @@ pub(crate) async fn offset_commit(
 async fn commit(
     context: &RequestContext,
     group_id: &str,
-    claim: &MemberClaim,
+    claim: &ClaimedMemberIdentity,
     offsets: BTreeMap<(String, u32), CommittedOffset>,
 ) -> Result<(), ErrorCode> {
     let host = &context.broker.host;

@@ -22,32 +22,32 @@ const NAMED_RECORDS_MAX: usize = 1_000;
 const ZSTD_VERSION: i16 = 7;
 
 /// Why a batch is not in the log.
-pub(super) struct Rejection {
+pub(super) struct BatchRejection {
     pub(super) error_code: ErrorCode,
     pub(super) error_message: Option<String>,
     /// The positions of the records that a compacted topic refused. Clients tell these apart from the rest of the batch.
     pub(super) keyless_records: Vec<i32>,
 }
 
-impl Rejection {
+impl BatchRejection {
     fn new(error_code: ErrorCode, message: impl Into<String>) -> Self {
         Self { error_message: Some(message.into()), ..error_code.into() }
     }
 }
 
-impl From<ErrorCode> for Rejection {
+impl From<ErrorCode> for BatchRejection {
     fn from(error_code: ErrorCode) -> Self {
         Self { error_code, error_message: None, keyless_records: Vec::new() }
     }
 }
 
-impl From<Error> for Rejection {
+impl From<Error> for BatchRejection {
     fn from(error: Error) -> Self {
         Self::new((&error).into(), error.to_string())
     }
 }
 
-impl From<BatchError> for Rejection {
+impl From<BatchError> for BatchRejection {
     fn from(error: BatchError) -> Self {
         Error::Batch(error).into()
     }
@@ -81,7 +81,7 @@ pub(super) async fn validate_batches(
     host: &Host,
     rules: BatchRules,
     batches: Vec<Result<(Partition, Bytes), ErrorCode>>,
-) -> Result<Vec<Result<ValidBatch, Rejection>>, Failure> {
+) -> Result<Vec<Result<ValidBatch, BatchRejection>>, Failure> {
     let parsed: Vec<_> = batches.into_iter().map(|batch| parse(rules, batch?)).collect();
     let (mut bytes, mut is_compressed) = (0, false);
     for (_, batch) in parsed.iter().flatten() {
@@ -104,16 +104,16 @@ pub(super) async fn validate_batches(
 fn parse(
     rules: BatchRules,
     (partition, bytes): (Partition, Bytes),
-) -> Result<(Partition, RecordBatch), Rejection> {
+) -> Result<(Partition, RecordBatch), BatchRejection> {
     let (size, size_max) = (bytes.len(), partition.topic.config.max_message_bytes());
     if size > size_max {
         let why = format!("the batch has {size} bytes, and the topic's max.message.bytes is {size_max}");
-        return Err(Rejection::new(ErrorCode::MessageTooLarge, why));
+        return Err(BatchRejection::new(ErrorCode::MessageTooLarge, why));
     }
     let batch = RecordBatch::parse(bytes)?;
     if batch.is_transactional() && !rules.has_transactional_id {
         let why = "a transactional batch needs a transactional id";
-        return Err(Rejection::new(ErrorCode::TransactionalIdAuthorizationFailed, why));
+        return Err(BatchRejection::new(ErrorCode::TransactionalIdAuthorizationFailed, why));
     }
     if rules.version < ZSTD_VERSION && batch.compression()? == Compression::Zstd {
         return Err(ErrorCode::UnsupportedCompressionType.into());
@@ -121,11 +121,14 @@ fn parse(
     Ok((partition, batch))
 }
 
-fn check_records((partition, batch): (Partition, RecordBatch), now_ms: i64) -> Result<ValidBatch, Rejection> {
+fn check_records(
+    (partition, batch): (Partition, RecordBatch),
+    now_ms: i64,
+) -> Result<ValidBatch, BatchRejection> {
     let config = &partition.topic.config;
     let (batch, timestamps) = batch.validated(config.compacts()).map_err(|error| {
         let names_records = config.compacts() && matches!(error, BatchError::Invalid(_));
-        Rejection {
+        BatchRejection {
             keyless_records: if names_records { keyless_records(&batch) } else { Vec::new() },
             ..error.into()
         }
@@ -143,7 +146,7 @@ fn check_records((partition, batch): (Partition, RecordBatch), now_ms: i64) -> R
     if let Some(timestamp) = extremes.find(|timestamp| *timestamp != -1 && !allowed.contains(timestamp)) {
         let why =
             format!("the topic takes timestamps from {} to {}: {timestamp}", allowed.start(), allowed.end());
-        return Err(Rejection::new(ErrorCode::InvalidTimestamp, why));
+        return Err(BatchRejection::new(ErrorCode::InvalidTimestamp, why));
     }
     Ok(ValidBatch { partition, batch, log_append_time_ms: -1 })
 }

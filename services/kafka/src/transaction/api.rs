@@ -4,7 +4,7 @@
 //! the producers of another prefix.
 
 use super::coordinator::{CoordinatorError, TransactionCoordinator};
-use super::machine::Rejection;
+use super::machine::TransactionRejection;
 use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
@@ -175,12 +175,16 @@ pub(super) async fn find_partitions(
 /// `knows_producer_fenced` is whether the request's version has that code; earlier clients expect an invalid epoch.
 pub(super) fn to_error_code(error: CoordinatorError, knows_producer_fenced: bool) -> ErrorCode {
     match error {
-        CoordinatorError::Rejected(Rejection::Fenced) if knows_producer_fenced => ErrorCode::ProducerFenced,
-        CoordinatorError::Rejected(Rejection::Fenced) => ErrorCode::InvalidProducerEpoch,
-        CoordinatorError::Rejected(Rejection::UnknownProducer) => ErrorCode::InvalidProducerIdMapping,
-        CoordinatorError::Rejected(Rejection::InvalidState) => ErrorCode::InvalidTxnState,
-        CoordinatorError::Rejected(Rejection::Unfinished) => ErrorCode::ConcurrentTransactions,
-        CoordinatorError::Rejected(Rejection::TooLarge) => ErrorCode::InvalidRequest,
+        CoordinatorError::Rejected(TransactionRejection::Fenced) if knows_producer_fenced => {
+            ErrorCode::ProducerFenced
+        }
+        CoordinatorError::Rejected(TransactionRejection::Fenced) => ErrorCode::InvalidProducerEpoch,
+        CoordinatorError::Rejected(TransactionRejection::UnknownProducer) => {
+            ErrorCode::InvalidProducerIdMapping
+        }
+        CoordinatorError::Rejected(TransactionRejection::InvalidState) => ErrorCode::InvalidTxnState,
+        CoordinatorError::Rejected(TransactionRejection::Unfinished) => ErrorCode::ConcurrentTransactions,
+        CoordinatorError::Rejected(TransactionRejection::TooLarge) => ErrorCode::InvalidRequest,
         CoordinatorError::ConditionFailed | CoordinatorError::Store(_) | CoordinatorError::Log(_) => {
             tracing::debug!(%error, "the transaction coordinator is not available");
             ErrorCode::CoordinatorNotAvailable

@@ -3,7 +3,8 @@
 //! one began. Markers are written only for a decision that has been read from the store or written to it.
 
 use super::machine::{
-    Decision, PendingOffsets, Rejection, TopicPartitions, TransactionRecord, TransactionState,
+    PendingOffsets, TopicPartitions, TransactionDecision, TransactionRecord, TransactionRejection,
+    TransactionState,
 };
 use super::store::{RECORD_BYTES_MAX, StoredRecord, TransactionStore};
 use crate::broker::Broker;
@@ -29,7 +30,7 @@ const REGISTRATIONS_MAX: usize = 1000;
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CoordinatorError {
     #[error("the request does not apply to the transaction")]
-    Rejected(Rejection),
+    Rejected(TransactionRejection),
     /// A condition that the caller added did not hold.
     #[error("a condition of the write did not hold")]
     ConditionFailed,
@@ -40,8 +41,8 @@ pub(super) enum CoordinatorError {
     Log(#[from] LogError),
 }
 
-impl From<Rejection> for CoordinatorError {
-    fn from(rejection: Rejection) -> Self {
+impl From<TransactionRejection> for CoordinatorError {
+    fn from(rejection: TransactionRejection) -> Self {
         Self::Rejected(rejection)
     }
 }
@@ -82,7 +83,7 @@ impl<'a> TransactionCoordinator<'a> {
                 return Ok(record.producer());
             }
         }
-        Err(Rejection::Unfinished.into())
+        Err(TransactionRejection::Unfinished.into())
     }
 
     /// Adds partitions to the transaction, and lets each of them accept its batches, in one write.
@@ -164,17 +165,21 @@ impl<'a> TransactionCoordinator<'a> {
     /// Applies `change` to the record, together with whatever it adds to the store's transaction. Returns the new record.
     async fn update(
         &self,
-        change: impl Fn(&mut TransactionRecord, Transaction, ClusterTime) -> Result<Transaction, Rejection>,
+        change: impl Fn(
+            &mut TransactionRecord,
+            Transaction,
+            ClusterTime,
+        ) -> Result<Transaction, TransactionRejection>,
     ) -> Result<TransactionRecord, CoordinatorError> {
         let mut lost: Option<StoredRecord> = None;
         for _ in 0..ATTEMPTS_MAX {
-            let before = self.store.read(self.id).await?.ok_or(Rejection::UnknownProducer)?;
+            let before = self.store.read(self.id).await?.ok_or(TransactionRejection::UnknownProducer)?;
             if let Some(lost) = &lost {
                 check_retry(lost, &before)?;
             }
             let mut record = before.record.clone();
             let transaction = match change(&mut record, self.store.begin(), self.now().await?) {
-                Err(Rejection::Unfinished) => {
+                Err(TransactionRejection::Unfinished) => {
                     self.finish(&before.record).await?;
                     continue;
                 }
@@ -184,14 +189,14 @@ impl<'a> TransactionCoordinator<'a> {
                 return Ok(record);
             }
             if record.open().is_some() && to_json(&record).len() > RECORD_BYTES_MAX {
-                return Err(Rejection::TooLarge.into());
+                return Err(TransactionRejection::TooLarge.into());
             }
             if self.store.write(transaction, self.id, Some(&before), &record).await? {
                 return Ok(record);
             }
             lost = Some(before);
         }
-        Err(Rejection::Unfinished.into())
+        Err(TransactionRejection::Unfinished.into())
     }
 
     async fn now(&self) -> Result<ClusterTime, client::Error> {
@@ -215,7 +220,8 @@ impl<'a> TransactionCoordinator<'a> {
         let id = decided.transaction_id();
         let topics: Vec<_> =
             decision.topics.iter().map(|topic| self.write_markers(id, decision, topic)).collect();
-        let written = timeout(MARKER_TIMEOUT, join_all(topics)).await.map_err(|_| Rejection::Unfinished)?;
+        let written =
+            timeout(MARKER_TIMEOUT, join_all(topics)).await.map_err(|_| TransactionRejection::Unfinished)?;
         written.into_iter().collect::<Result<(), LogError>>()?;
 
         // Only completion changes a decided record, so a lost race means that another node has done this.
@@ -230,7 +236,7 @@ impl<'a> TransactionCoordinator<'a> {
     async fn write_markers(
         &self,
         id: TransactionId,
-        decision: &Decision,
+        decision: &TransactionDecision,
         partitions: &TopicPartitions,
     ) -> Result<(), LogError> {
         let Some(topic) = self.find_topic(partitions).await? else { return Ok(()) };
@@ -273,7 +279,7 @@ fn check_retry(lost: &StoredRecord, current: &StoredRecord) -> Result<(), Coordi
     }
     // Requests do not name their transaction. This one was overtaken by its own repeat, and must not reach the next one.
     if lost.record.open().is_some() && lost.record.number != current.record.number {
-        return Err(Rejection::Unfinished.into());
+        return Err(TransactionRejection::Unfinished.into());
     }
     Ok(())
 }

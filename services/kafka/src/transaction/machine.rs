@@ -52,7 +52,7 @@ pub(super) enum TransactionState {
     Empty,
     Ongoing(OpenTransaction),
     /// The outcome is final, and the offsets of a commit are visible. Markers may be missing.
-    Prepared(Decision),
+    Prepared(TransactionDecision),
     Complete {
         is_commit: bool,
     },
@@ -81,7 +81,7 @@ pub(super) struct TopicPartitions {
 
 /// All that a node needs to write the markers of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Decision {
+pub(super) struct TransactionDecision {
     pub(super) is_commit: bool,
     /// The producer that ran the transaction; the record may name its successor.
     producer_id: i64,
@@ -95,7 +95,7 @@ pub(super) struct Decision {
 
 /// Why a request does not apply to a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rejection {
+pub(super) enum TransactionRejection {
     /// The producer's epoch has ended.
     Fenced,
     /// The transactional id belongs to another producer id, or to none.
@@ -143,17 +143,17 @@ impl TransactionRecord {
         new_producer_id: Option<i64>,
         timeout_ms: u32,
         now_ms: u64,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), TransactionRejection> {
         assert_eq!(new_producer_id.is_some(), self.is_epoch_exhausted(), "only an exhausted id is replaced");
         let bumped_from = current.map(|producer| (producer.id, producer.epoch));
         if bumped_from.is_some() && bumped_from == self.bumped_from {
             return Ok(());
         }
         if current.is_some_and(|producer| producer != self.producer()) {
-            return Err(Rejection::Fenced);
+            return Err(TransactionRejection::Fenced);
         }
         match self.state {
-            TransactionState::Prepared(_) => return Err(Rejection::Unfinished),
+            TransactionState::Prepared(_) => return Err(TransactionRejection::Unfinished),
             TransactionState::Ongoing(_) => self.decide(false, self.epoch + 1, now_ms),
             TransactionState::Empty | TransactionState::Complete { .. } => {
                 self.state = TransactionState::Empty
@@ -172,7 +172,7 @@ impl TransactionRecord {
         (name, id): (&str, u64),
         index: u32,
         now_ms: u64,
-    ) -> Result<bool, Rejection> {
+    ) -> Result<bool, TransactionRejection> {
         let topics = &mut self.begin(producer, now_ms)?.topics;
         let position =
             topics.iter().position(|topic| topic.id == id && topic.name == name).unwrap_or_else(|| {
@@ -188,10 +188,10 @@ impl TransactionRecord {
         producer: Producer,
         group: &str,
         now_ms: u64,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), TransactionRejection> {
         let groups = &mut self.begin(producer, now_ms)?.groups;
         if groups.len() >= GROUPS_MAX && !groups.contains_key(group) {
-            return Err(Rejection::TooLarge);
+            return Err(TransactionRejection::TooLarge);
         }
         groups.entry(group.to_owned()).or_default();
         Ok(())
@@ -203,24 +203,31 @@ impl TransactionRecord {
         producer: Producer,
         group: &str,
         offsets: &PendingOffsets,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), TransactionRejection> {
         self.check_producer(producer)?;
-        let TransactionState::Ongoing(open) = &mut self.state else { return Err(Rejection::InvalidState) };
-        let pending = open.groups.get_mut(group).ok_or(Rejection::InvalidState)?;
+        let TransactionState::Ongoing(open) = &mut self.state else {
+            return Err(TransactionRejection::InvalidState);
+        };
+        let pending = open.groups.get_mut(group).ok_or(TransactionRejection::InvalidState)?;
         for (topic, partitions) in offsets {
             pending.entry(topic.clone()).or_default().extend(partitions.clone());
         }
         let count: usize = open.groups.values().flat_map(BTreeMap::values).map(BTreeMap::len).sum();
-        if count > OFFSETS_MAX { Err(Rejection::TooLarge) } else { Ok(()) }
+        if count > OFFSETS_MAX { Err(TransactionRejection::TooLarge) } else { Ok(()) }
     }
 
     /// Decides the open transaction as its producer asks.
-    pub(super) fn end(&mut self, producer: Producer, is_commit: bool, now_ms: u64) -> Result<(), Rejection> {
+    pub(super) fn end(
+        &mut self,
+        producer: Producer,
+        is_commit: bool,
+        now_ms: u64,
+    ) -> Result<(), TransactionRejection> {
         self.check_producer(producer)?;
         if matches!(self.state, TransactionState::Ongoing(_)) {
             self.decide(is_commit, self.epoch, now_ms);
         }
-        if self.outcome() == Some(is_commit) { Ok(()) } else { Err(Rejection::InvalidState) }
+        if self.outcome() == Some(is_commit) { Ok(()) } else { Err(TransactionRejection::InvalidState) }
     }
 
     /// Aborts the open transaction and fences its producer, if its timeout has passed.
@@ -233,7 +240,7 @@ impl TransactionRecord {
 
     /// Notes that all markers of the decided transaction are written.
     pub(super) fn complete(&mut self) {
-        if let TransactionState::Prepared(Decision { is_commit, .. }) = self.state {
+        if let TransactionState::Prepared(TransactionDecision { is_commit, .. }) = self.state {
             self.state = TransactionState::Complete { is_commit };
         }
     }
@@ -241,7 +248,7 @@ impl TransactionRecord {
     /// Whether the latest transaction commits; `None` unless it is decided.
     pub(super) fn outcome(&self) -> Option<bool> {
         match self.state {
-            TransactionState::Prepared(Decision { is_commit, .. })
+            TransactionState::Prepared(TransactionDecision { is_commit, .. })
             | TransactionState::Complete { is_commit } => Some(is_commit),
             TransactionState::Empty | TransactionState::Ongoing(_) => None,
         }
@@ -260,15 +267,23 @@ impl TransactionRecord {
         self.open().map(|open| open.started_ms + u64::from(self.timeout_ms))
     }
 
-    fn check_producer(&self, producer: Producer) -> Result<(), Rejection> {
+    fn check_producer(&self, producer: Producer) -> Result<(), TransactionRejection> {
         if producer.id != self.producer_id {
-            return Err(Rejection::UnknownProducer);
+            return Err(TransactionRejection::UnknownProducer);
         }
-        if producer.epoch != self.epoch || self.has_timed_out { Err(Rejection::Fenced) } else { Ok(()) }
+        if producer.epoch != self.epoch || self.has_timed_out {
+            Err(TransactionRejection::Fenced)
+        } else {
+            Ok(())
+        }
     }
 
     /// The open transaction, which may start now.
-    fn begin(&mut self, producer: Producer, now_ms: u64) -> Result<&mut OpenTransaction, Rejection> {
+    fn begin(
+        &mut self,
+        producer: Producer,
+        now_ms: u64,
+    ) -> Result<&mut OpenTransaction, TransactionRejection> {
         self.check_producer(producer)?;
         if matches!(self.state, TransactionState::Empty | TransactionState::Complete { .. }) {
             self.number += 1;
@@ -279,7 +294,7 @@ impl TransactionRecord {
         }
         match &mut self.state {
             TransactionState::Ongoing(open) => Ok(open),
-            _ => Err(Rejection::Unfinished),
+            _ => Err(TransactionRejection::Unfinished),
         }
     }
 
@@ -290,7 +305,7 @@ impl TransactionRecord {
         self.state = if open.topics.is_empty() {
             TransactionState::Complete { is_commit }
         } else {
-            TransactionState::Prepared(Decision {
+            TransactionState::Prepared(TransactionDecision {
                 is_commit,
                 producer_id: self.producer_id,
                 epoch: self.epoch,

@@ -5,11 +5,11 @@ use super::api::{
     to_error_code,
 };
 use super::coordinator::CoordinatorError;
-use super::machine::{PendingOffsets, Rejection};
+use super::machine::{PendingOffsets, TransactionRejection};
 use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
-use crate::group::{MemberClaim, admit_transactional_commit, check_group_id};
+use crate::group::{ClaimedMemberIdentity, admit_transactional_commit, check_group_id};
 use client::log::CommittedOffset;
 use service_host::Right;
 use service_partitions::{Partition, Producer};
@@ -90,7 +90,7 @@ async fn commit(
 ) -> Result<(), ErrorCode> {
     let coordinator = coordinator(context, &request.transactional_id)?;
     let producer = Producer { id: request.producer_id, epoch: request.producer_epoch };
-    let claim = MemberClaim {
+    let claim = ClaimedMemberIdentity {
         member_id: request.member_id.clone(),
         instance_id: request.group_instance_id.clone(),
         generation: request.generation_id,
@@ -100,9 +100,11 @@ async fn commit(
         let fence = admit_transactional_commit(context, &request.group_id, claim.clone(), topics).await?;
         return match coordinator.add_offsets(producer, &request.group_id, offsets, &fence).await {
             Err(CoordinatorError::ConditionFailed) => continue,
-            Err(CoordinatorError::Rejected(Rejection::TooLarge)) => Err(ErrorCode::InvalidCommitOffsetSize),
+            Err(CoordinatorError::Rejected(TransactionRejection::TooLarge)) => {
+                Err(ErrorCode::InvalidCommitOffsetSize)
+            }
             // Clients expect neither CONCURRENT_TRANSACTIONS nor PRODUCER_FENCED from a group's coordinator.
-            Err(CoordinatorError::Rejected(Rejection::Unfinished)) => {
+            Err(CoordinatorError::Rejected(TransactionRejection::Unfinished)) => {
                 Err(ErrorCode::CoordinatorLoadInProgress)
             }
             result => result.map_err(|error| to_error_code(error, false)),

@@ -5,7 +5,7 @@
 //! - After a topic's [`frozen_key`] is written, its stream takes no write but retention's, and no read of it counts.
 
 use super::layout::{reject_errors, stream_exists};
-use super::{IfStream, LegacyStreams};
+use super::{LegacyStreamResult, LegacyStreams};
 use bytes::Bytes;
 use client::WritePrecondition;
 use parking_lot::Mutex;
@@ -33,7 +33,7 @@ pub(super) enum TopicLocation {
 
 /// What a node has learned. The fence corrects a [`TopicLocation::Stream`] that has become wrong.
 #[derive(Debug, Default)]
-pub(super) struct KnownLocations {
+pub(super) struct TopicLocationCache {
     is_closed: AtomicBool,
     topics: Mutex<BTreeMap<String, TopicLocation>>,
 }
@@ -43,7 +43,7 @@ pub(super) fn frozen_key(topic: &str) -> String {
     format!("streams/{{{topic}}}/frozen")
 }
 
-impl KnownLocations {
+impl TopicLocationCache {
     fn get(&self, topic: &str) -> Option<TopicLocation> {
         self.topics.lock().get(topic).copied()
     }
@@ -101,7 +101,7 @@ impl LegacyStreams {
         &self,
         topic: &str,
         read: impl Future<Output = Result<T, Problem>>,
-    ) -> IfStream<T> {
+    ) -> LegacyStreamResult<T> {
         if self.locate(topic).await? != TopicLocation::Stream {
             return Ok(None);
         }
@@ -110,7 +110,11 @@ impl LegacyStreams {
     }
 
     /// Executes commands atomically if the topic has a stream, and fails if one of them does.
-    pub(super) async fn write(&self, topic: &str, commands: Vec<Vec<Bytes>>) -> IfStream<Vec<Reply>> {
+    pub(super) async fn write(
+        &self,
+        topic: &str,
+        commands: Vec<Vec<Bytes>>,
+    ) -> LegacyStreamResult<Vec<Reply>> {
         if self.locate(topic).await? != TopicLocation::Stream {
             return Ok(None);
         }
@@ -123,7 +127,7 @@ impl LegacyStreams {
         topic: &str,
         commands: Vec<Vec<Bytes>>,
         unless: Option<&str>,
-    ) -> IfStream<Vec<Reply>> {
+    ) -> LegacyStreamResult<Vec<Reply>> {
         loop {
             let location = self.locate(topic).await?;
             let fence = match location {

@@ -8,7 +8,7 @@ use super::layout::{
     execute_array, find_info_field, format_stream_id, log_key, parse_count, parse_entries, parse_pending,
     read_extent, reject_errors, xpending_command, xrange_after_command,
 };
-use super::{IfStream, LegacyStreams};
+use super::{LegacyStreamResult, LegacyStreams};
 use crate::consumer::{GroupConsumer, GroupFetch};
 use crate::window::{FetchPlan, PendingMessage};
 use bytes::Bytes;
@@ -42,7 +42,12 @@ struct StreamFetch<'a> {
 }
 
 impl LegacyStreams {
-    pub(crate) async fn join_group(&self, topic: &str, group: &str, after: Option<u64>) -> IfStream<()> {
+    pub(crate) async fn join_group(
+        &self,
+        topic: &str,
+        group: &str,
+        after: Option<u64>,
+    ) -> LegacyStreamResult<()> {
         let (log, start) = (log_key(topic), after.map_or("$".to_owned(), format_stream_id));
         let create =
             [&b"xgroup"[..], b"CREATE", log.as_bytes(), group.as_bytes(), start.as_bytes(), b"MKSTREAM"];
@@ -59,7 +64,7 @@ impl LegacyStreams {
         &self,
         topic: &str,
         consumer: &mut GroupConsumer,
-    ) -> IfStream<GroupFetch> {
+    ) -> LegacyStreamResult<GroupFetch> {
         let mut fetch = StreamFetch { streams: self, topic, consumer };
         let pause_count = self.host.pause_count();
         let Some((plan, removed)) = self.read_stream(topic, fetch.plan_fetch()).await? else {
@@ -75,7 +80,12 @@ impl LegacyStreams {
         fetch.fetch_messages(&plan, removed).await
     }
 
-    pub(crate) async fn acknowledge_in_group(&self, topic: &str, group: &str, number: u64) -> IfStream<()> {
+    pub(crate) async fn acknowledge_in_group(
+        &self,
+        topic: &str,
+        group: &str,
+        number: u64,
+    ) -> LegacyStreamResult<()> {
         let (log, id) = (log_key(topic), format_stream_id(number));
         let acknowledge = build_command(&[b"xack", log.as_bytes(), group.as_bytes(), id.as_bytes()]);
         Ok(self.write(topic, vec![acknowledge]).await?.map(drop))
@@ -107,7 +117,7 @@ impl StreamFetch<'_> {
         Ok((plan, removed))
     }
 
-    async fn fetch_messages(&mut self, plan: &FetchPlan, removed: u64) -> IfStream<GroupFetch> {
+    async fn fetch_messages(&mut self, plan: &FetchPlan, removed: u64) -> LegacyStreamResult<GroupFetch> {
         let is_first_fetch = self.consumer.stream_cursor == 0;
         let claims =
             plan.claims.iter().map(|claim| self.xclaim_command(claim.number, claim.idle_ms_min, &[]));

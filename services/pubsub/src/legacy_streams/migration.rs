@@ -44,14 +44,14 @@ const COPY_COUNT_MAX: usize = 256;
 const BATCH_BYTES: u64 = 256 << 10;
 
 /// A reserved topic that holds a stream's messages up to the number `copied`.
-struct TopicCopy {
+struct MigrationTarget {
     partition: Partition,
     copied: u64,
 }
 
 /// What is left of a topic's migration.
 enum MigrationState {
-    Copying(TopicCopy),
+    Copying(MigrationTarget),
     /// The log has all that the stream has.
     Moved,
     NoStream,
@@ -168,7 +168,7 @@ impl LegacyStreams {
             match (own.filter(|own| own.topic.is_reserved), stage) {
                 (_, Some(MigrationStage::Moved { .. })) => return Ok(MigrationState::Moved),
                 (Some(partition), Some(MigrationStage::Copied(copied))) => {
-                    return Ok(MigrationState::Copying(TopicCopy { partition, copied }));
+                    return Ok(MigrationState::Copying(MigrationTarget { partition, copied }));
                 }
                 (Some(partition), None) => {
                     let start =
@@ -189,7 +189,7 @@ impl LegacyStreams {
     }
 
     /// Copies the messages that the stream has now; returns false if another node interferes.
-    async fn copy_messages(&self, copy: &mut TopicCopy) -> Result<bool, Problem> {
+    async fn copy_messages(&self, copy: &mut MigrationTarget) -> Result<bool, Problem> {
         let topic = &copy.partition.topic.name.clone();
         let end_offset = self.logs.log.bounds(&copy.partition).await.map_err(log_problem)?.end_offset;
         if end_offset != copy.copied {
@@ -224,7 +224,7 @@ impl LegacyStreams {
     /// Appends consecutive entries that follow the number `removed`.
     async fn copy_entries(
         &self,
-        copy: &mut TopicCopy,
+        copy: &mut MigrationTarget,
         removed: u64,
         mut entries: &[TopicLogEntry],
     ) -> Result<(), Error> {
@@ -260,7 +260,7 @@ impl LegacyStreams {
     /// Makes a transaction conditional on the progress of `copy`, and lets it replace that by `next`.
     fn progress_change(
         &self,
-        copy: &TopicCopy,
+        copy: &MigrationTarget,
         next: MigrationStage,
     ) -> impl Fn(Transaction) -> Transaction + use<> {
         let (space, key) = (self.host.name(), progress_key(&copy.partition.topic.name));
@@ -271,7 +271,7 @@ impl LegacyStreams {
     }
 
     /// Copies the rest, and records that the topic has moved, unless another node interferes.
-    async fn copy_frozen_stream(&self, mut copy: TopicCopy) -> Result<(), Problem> {
+    async fn copy_frozen_stream(&self, mut copy: MigrationTarget) -> Result<(), Problem> {
         if !self.copy_messages(&mut copy).await? {
             return Ok(());
         }

@@ -26,7 +26,7 @@ const DELETED_KEYS_MAX: u32 = 256;
 /// The size of the messages between two positions. It spares retention from reading a message more than twice, and is true whichever
 /// node stored it and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct ByteCount {
+struct RetainedByteCount {
     after: u64,
     last: u64,
     bytes: u64,
@@ -57,7 +57,7 @@ impl LogStore {
             return Ok(());
         }
         let after = setting.count_max.map_or(0, |max| bounds.last.saturating_sub(max)).max(bounds.removed);
-        let (mut kept, mut stored) = (ByteCount { after, last: bounds.last, bytes: 0 }, None);
+        let (mut kept, mut stored) = (RetainedByteCount { after, last: bounds.last, bytes: 0 }, None);
         if setting.bytes_max.is_some() {
             stored = self.read_byte_count(partition).await?;
             kept = self.count_bytes(partition, bounds, stored, after).await?;
@@ -94,7 +94,7 @@ impl LogStore {
         &self,
         partition: &Partition,
         setting: &TopicRetentionSetting,
-        kept: &mut ByteCount,
+        kept: &mut RetainedByteCount,
     ) -> Result<(), Problem> {
         let now = time_for_age(&self.host, setting).await?;
         let mut head = OldestEntriesSnapshot::default();
@@ -146,7 +146,7 @@ impl LogStore {
         Ok(bytes)
     }
 
-    async fn read_byte_count(&self, partition: &Partition) -> Result<Option<ByteCount>, Problem> {
+    async fn read_byte_count(&self, partition: &Partition) -> Result<Option<RetainedByteCount>, Problem> {
         let stored = self.client.get(byte_count_key(partition)).await?;
         // Compaction removes messages that have been counted.
         Ok(stored.and_then(|stored| from_json(&stored.bytes)).filter(|_| !partition.topic.config.compacts()))
@@ -157,14 +157,15 @@ impl LogStore {
         &self,
         partition: &Partition,
         TopicLogBounds { removed, last }: TopicLogBounds,
-        stored: Option<ByteCount>,
+        stored: Option<RetainedByteCount>,
         after: u64,
-    ) -> Result<ByteCount, Problem> {
-        let overlaps = |stored: &ByteCount| [removed, stored.after, after, stored.last, last].is_sorted();
-        let stored = stored.filter(overlaps).unwrap_or(ByteCount { after, last: after, bytes: 0 });
+    ) -> Result<RetainedByteCount, Problem> {
+        let overlaps =
+            |stored: &RetainedByteCount| [removed, stored.after, after, stored.last, last].is_sorted();
+        let stored = stored.filter(overlaps).unwrap_or(RetainedByteCount { after, last: after, bytes: 0 });
         let added = self.sum_sizes(partition, stored.last, last).await?;
         let dropped = self.sum_sizes(partition, stored.after, after).await?;
-        Ok(ByteCount { after, last, bytes: (stored.bytes + added).saturating_sub(dropped) })
+        Ok(RetainedByteCount { after, last, bytes: (stored.bytes + added).saturating_sub(dropped) })
     }
 
     async fn sum_sizes(&self, partition: &Partition, mut after: u64, last: u64) -> Result<u64, Problem> {

@@ -1,6 +1,6 @@
 //! The first phase of a rebalance: admitting members, and starting a generation with a leader and a protocol.
 
-use super::{Group, Member, Ticket};
+use super::{Group, Member, ReplyTicket};
 use crate::error_code::ErrorCode;
 use crate::group::record::{GroupState, MEMBERS_BYTES_MAX, MemberProtocol, MemberRecord};
 use crate::group::subscription::{add_topics, subscribed_topics};
@@ -49,7 +49,7 @@ pub(in crate::group) struct JoinedGeneration {
 }
 
 impl Group {
-    pub(in crate::group) fn join(&mut self, ticket: Ticket, request: JoinRequest, now_ms: u64) {
+    pub(in crate::group) fn join(&mut self, ticket: ReplyTicket, request: JoinRequest, now_ms: u64) {
         if let Err(error) = self.admit(ticket, request, now_ms) {
             self.effects.joins.push((ticket, Err(error)));
         }
@@ -81,7 +81,7 @@ impl Group {
         }
     }
 
-    fn admit(&mut self, ticket: Ticket, request: JoinRequest, now_ms: u64) -> Result<(), ErrorCode> {
+    fn admit(&mut self, ticket: ReplyTicket, request: JoinRequest, now_ms: u64) -> Result<(), ErrorCode> {
         let has_id = !request.member_id.is_empty();
         let (protocol_type, learns_id_first) = (request.protocol_type.clone(), request.learns_id_first);
         let record = self.member_record(request)?;
@@ -159,7 +159,7 @@ impl Group {
         if has_place && bytes <= MEMBERS_BYTES_MAX { Ok(()) } else { Err(ErrorCode::GroupMaxSizeReached) }
     }
 
-    fn add_member(&mut self, ticket: Ticket, record: MemberRecord, now_ms: u64) {
+    fn add_member(&mut self, ticket: ReplyTicket, record: MemberRecord, now_ms: u64) {
         let is_delayed = self.summary.state == GroupState::Empty || self.initial_delay_end_ms.is_some();
         let id = record.id.clone();
         self.pending_ids.remove(&id);
@@ -172,7 +172,7 @@ impl Group {
 
     /// A member whose metadata is unchanged has only lost its reply, unless it leads a stable group: a leader joins again when
     /// it sees new partitions. A cooperative member that has given up partitions says so in its metadata.
-    fn rejoin(&mut self, ticket: Ticket, mut member: Member, record: MemberRecord, now_ms: u64) {
+    fn rejoin(&mut self, ticket: ReplyTicket, mut member: Member, record: MemberRecord, now_ms: u64) {
         let id = record.id.clone();
         let keeps_generation = member.record.protocols == record.protocols
             && match self.summary.state {
@@ -196,7 +196,7 @@ impl Group {
     /// A static member that has restarted takes over its assignment under a new id, which fences its earlier process.
     fn replace_static_member(
         &mut self,
-        ticket: Ticket,
+        ticket: ReplyTicket,
         mut previous: Member,
         record: MemberRecord,
         now_ms: u64,
@@ -222,7 +222,7 @@ impl Group {
         }
     }
 
-    fn wait_for_generation(&mut self, ticket: Ticket, member_id: &str, now_ms: u64) {
+    fn wait_for_generation(&mut self, ticket: ReplyTicket, member_id: &str, now_ms: u64) {
         self.members.get_mut(member_id).expect("the member has just been added").waiting_join = Some(ticket);
         self.prepare_rebalance(now_ms);
         self.try_complete_join(now_ms);

@@ -44,14 +44,14 @@ struct Harness {
     now_ms: u64,
     last_ticket: u64,
     /// Client 0 and 1 are static; client 2 speaks an old version.
-    clients: Vec<MemberClaim>,
+    clients: Vec<ClaimedMemberIdentity>,
     /// The client and the new member id of each unanswered request.
-    waiting: BTreeMap<Ticket, (usize, String)>,
+    waiting: BTreeMap<ReplyTicket, (usize, String)>,
 }
 
 impl Harness {
     fn new() -> Self {
-        let client = |index: usize| MemberClaim {
+        let client = |index: usize| ClaimedMemberIdentity {
             member_id: String::new(),
             instance_id: (index < 2).then(|| index.to_string()),
             generation: -1,
@@ -71,9 +71,9 @@ impl Harness {
         }
     }
 
-    fn ticket(&mut self, client: usize) -> (Ticket, String) {
+    fn ticket(&mut self, client: usize) -> (ReplyTicket, String) {
         self.last_ticket += 1;
-        let (ticket, id) = (Ticket(self.last_ticket), format!("m{}", self.last_ticket));
+        let (ticket, id) = (ReplyTicket(self.last_ticket), format!("m{}", self.last_ticket));
         self.waiting.insert(ticket, (client, id.clone()));
         (ticket, id)
     }
@@ -131,7 +131,7 @@ impl Harness {
         self.check_invariants();
     }
 
-    fn stored_member(&self, claim: &MemberClaim) -> &MemberRecord {
+    fn stored_member(&self, claim: &ClaimedMemberIdentity) -> &MemberRecord {
         assert_eq!(claim.generation, self.stored.0.generation, "an accepted generation is the stored one");
         self.stored
             .1

@@ -46,8 +46,8 @@ fn static_join(instance: &str, id: &str) -> JoinRequest {
     JoinRequest { instance_id: Some(instance.into()), learns_id_first: true, ..first_join(id) }
 }
 
-fn claim(id: &str, generation: i32) -> MemberClaim {
-    MemberClaim { member_id: id.into(), instance_id: None, generation }
+fn claim(id: &str, generation: i32) -> ClaimedMemberIdentity {
+    ClaimedMemberIdentity { member_id: id.into(), instance_id: None, generation }
 }
 
 struct Scenario {
@@ -74,8 +74,8 @@ impl Scenario {
         (self.group.summary.state, self.group.summary.generation)
     }
 
-    fn join(&mut self, request: JoinRequest) -> Effects {
-        self.group.join(Ticket(0), request, self.now_ms);
+    fn join(&mut self, request: JoinRequest) -> GroupEffects {
+        self.group.join(ReplyTicket(0), request, self.now_ms);
         self.group.take_effects()
     }
 
@@ -83,15 +83,15 @@ impl Scenario {
         self.join(request).joins.remove(0).1.unwrap_err()
     }
 
-    fn sync(&mut self, id: &str) -> Effects {
+    fn sync(&mut self, id: &str) -> GroupEffects {
         let assignments = self.group.members.keys().map(|id| (id.clone(), id.clone().into_bytes())).collect();
         self.sync_with(id, assignments)
     }
 
-    fn sync_with(&mut self, id: &str, assignments: BTreeMap<String, Vec<u8>>) -> Effects {
+    fn sync_with(&mut self, id: &str, assignments: BTreeMap<String, Vec<u8>>) -> GroupEffects {
         let claim = claim(id, self.status().1);
         let request = SyncRequest { claim, protocol_type: None, protocol: None, assignments };
-        self.group.sync(Ticket(id.as_bytes()[0].into()), request, self.now_ms);
+        self.group.sync(ReplyTicket(id.as_bytes()[0].into()), request, self.now_ms);
         self.group.take_effects()
     }
 
@@ -99,11 +99,11 @@ impl Scenario {
         self.group.heartbeat(&claim(id, self.status().1), self.now_ms)
     }
 
-    fn commit(&mut self, claim: &MemberClaim, is_transactional: bool) -> Result<(), ErrorCode> {
+    fn commit(&mut self, claim: &ClaimedMemberIdentity, is_transactional: bool) -> Result<(), ErrorCode> {
         self.group.admit_commit(claim, ["t".to_owned()].into(), is_transactional, self.now_ms)
     }
 
-    fn wait(&mut self, ms: u64) -> Effects {
+    fn wait(&mut self, ms: u64) -> GroupEffects {
         self.now_ms += ms;
         self.group.expire(self.now_ms);
         self.group.take_effects()
@@ -124,7 +124,7 @@ impl Scenario {
     }
 }
 
-fn generations(effects: &Effects) -> Vec<Result<i32, ErrorCode>> {
+fn generations(effects: &GroupEffects) -> Vec<Result<i32, ErrorCode>> {
     effects
         .joins
         .iter()
@@ -132,7 +132,7 @@ fn generations(effects: &Effects) -> Vec<Result<i32, ErrorCode>> {
         .collect()
 }
 
-fn assignments(effects: Effects) -> Vec<Result<Vec<u8>, ErrorCode>> {
+fn assignments(effects: GroupEffects) -> Vec<Result<Vec<u8>, ErrorCode>> {
     effects.syncs.into_iter().map(|(_, reply)| reply.map(|assigned| assigned.assignment)).collect()
 }
 
@@ -260,7 +260,7 @@ fn static_members_restart_unnoticed() {
     let joined = effects.joins.remove(0).1.unwrap();
     assert!(effects.must_store && joined.leader != "c" && joined.generation == 1);
     assert_eq!(assignments(s.sync("c")), [Ok(b"a".to_vec())]);
-    let zombie = MemberClaim { instance_id: Some("one".into()), ..claim("a", 1) };
+    let zombie = ClaimedMemberIdentity { instance_id: Some("one".into()), ..claim("a", 1) };
     assert_eq!(s.commit(&zombie, false), Err(FencedInstanceId));
     assert_eq!(s.heartbeat("b"), Ok(()));
 

@@ -16,7 +16,7 @@ fn ongoing(epoch: i16) -> TransactionRecord {
     record
 }
 
-fn decision(record: &TransactionRecord) -> &Decision {
+fn decision(record: &TransactionRecord) -> &TransactionDecision {
     let TransactionState::Prepared(decision) = &record.state else { panic!("not prepared: {record:?}") };
     decision
 }
@@ -35,15 +35,15 @@ fn a_decision_is_final() {
         assert_eq!(record.end(producer(0), is_commit, 200), Ok(()));
         let decided = record.clone();
         assert_eq!(record.end(producer(0), is_commit, 300), Ok(()));
-        assert_eq!(record.end(producer(0), !is_commit, 300), Err(Rejection::InvalidState));
-        assert_eq!(record.add_partition(producer(0), TOPIC, 1, 300), Err(Rejection::Unfinished));
-        assert_eq!(record.init_producer(None, None, TIMEOUT_MS, 300), Err(Rejection::Unfinished));
+        assert_eq!(record.end(producer(0), !is_commit, 300), Err(TransactionRejection::InvalidState));
+        assert_eq!(record.add_partition(producer(0), TOPIC, 1, 300), Err(TransactionRejection::Unfinished));
+        assert_eq!(record.init_producer(None, None, TIMEOUT_MS, 300), Err(TransactionRejection::Unfinished));
         record.abort_if_timed_out(u64::MAX);
         assert_eq!(record, decided);
 
         record.complete();
         assert_eq!(record.end(producer(0), is_commit, 400), Ok(()));
-        assert_eq!(record.end(producer(0), !is_commit, 400), Err(Rejection::InvalidState));
+        assert_eq!(record.end(producer(0), !is_commit, 400), Err(TransactionRejection::InvalidState));
         assert_eq!(record.add_partition(producer(0), TOPIC, 0, 400), Ok(true));
         assert_eq!((decided.number, record.number), (1, 2));
     }
@@ -57,11 +57,17 @@ fn a_new_producer_fences_the_old_one() {
     assert_eq!((record.producer(), record.transaction_id().producer), (producer(4), producer(3)));
     assert_eq!((decision(&record).is_commit, decision(&record).marker_epoch), (false, 4));
     record.complete();
-    assert_eq!(record.end(producer(3), true, 300), Err(Rejection::Fenced));
-    assert_eq!(record.add_group(producer(3), "g", 300), Err(Rejection::Fenced));
-    assert_eq!(record.add_offsets(producer(3), "g", &offsets(0..1, 1)), Err(Rejection::Fenced));
-    assert_eq!(record.init_producer(Some(producer(3)), None, TIMEOUT_MS, 300), Err(Rejection::Fenced));
-    assert_eq!(record.end(Producer { id: 8, epoch: 4 }, true, 300), Err(Rejection::UnknownProducer));
+    assert_eq!(record.end(producer(3), true, 300), Err(TransactionRejection::Fenced));
+    assert_eq!(record.add_group(producer(3), "g", 300), Err(TransactionRejection::Fenced));
+    assert_eq!(record.add_offsets(producer(3), "g", &offsets(0..1, 1)), Err(TransactionRejection::Fenced));
+    assert_eq!(
+        record.init_producer(Some(producer(3)), None, TIMEOUT_MS, 300),
+        Err(TransactionRejection::Fenced)
+    );
+    assert_eq!(
+        record.end(Producer { id: 8, epoch: 4 }, true, 300),
+        Err(TransactionRejection::UnknownProducer)
+    );
 }
 
 /// A repeated request for an epoch bump gets the same epoch, until another producer takes over.
@@ -77,7 +83,7 @@ fn an_epoch_bump_can_be_repeated() {
     for epoch in [3, 4] {
         assert_eq!(
             record.init_producer(Some(producer(epoch)), None, TIMEOUT_MS, 400),
-            Err(Rejection::Fenced)
+            Err(TransactionRejection::Fenced)
         );
     }
 }
@@ -102,8 +108,8 @@ fn a_timeout_aborts_and_fences() {
     record.abort_if_timed_out(1_100);
     assert_eq!((decision(&record).is_commit, decision(&record).marker_epoch), (false, 1));
     record.complete();
-    assert_eq!(record.add_partition(producer(0), TOPIC, 0, 1_200), Err(Rejection::Fenced));
-    assert_eq!(record.end(producer(0), true, 1_200), Err(Rejection::Fenced));
+    assert_eq!(record.add_partition(producer(0), TOPIC, 0, 1_200), Err(TransactionRejection::Fenced));
+    assert_eq!(record.end(producer(0), true, 1_200), Err(TransactionRejection::Fenced));
     assert_eq!(record.init_producer(Some(producer(0)), None, TIMEOUT_MS, 1_200), Ok(()));
     assert_eq!(record.add_partition(producer(1), TOPIC, 0, 1_300), Ok(true));
 }
@@ -113,23 +119,29 @@ fn a_timeout_aborts_and_fences() {
 #[test]
 fn offsets_belong_to_the_open_transaction() {
     let mut record = TransactionRecord::new(7, TIMEOUT_MS);
-    assert_eq!(record.end(producer(0), true, 0), Err(Rejection::InvalidState));
+    assert_eq!(record.end(producer(0), true, 0), Err(TransactionRejection::InvalidState));
     assert_eq!(record.add_group(producer(0), "g", 0), Ok(()));
-    assert_eq!(record.add_offsets(producer(0), "other", &offsets(0..1, 1)), Err(Rejection::InvalidState));
+    assert_eq!(
+        record.add_offsets(producer(0), "other", &offsets(0..1, 1)),
+        Err(TransactionRejection::InvalidState)
+    );
     for offset in [1, 2] {
         assert_eq!(record.add_offsets(producer(0), "g", &offsets(0..1000, offset)), Ok(()));
     }
     assert_eq!(record.open().unwrap().groups["g"], offsets(0..1000, 2));
     assert_eq!(
         record.clone().add_offsets(producer(0), "g", &offsets(1000..1001, 1)),
-        Err(Rejection::TooLarge)
+        Err(TransactionRejection::TooLarge)
     );
     let added = (0..GROUPS_MAX).map(|group| record.add_group(producer(0), &group.to_string(), 0));
     assert_eq!(added.filter(Result::is_err).count(), 1);
 
     assert_eq!(record.end(producer(0), true, 0), Ok(()));
     assert_eq!(record.state, TransactionState::Complete { is_commit: true });
-    assert_eq!(record.add_offsets(producer(0), "g", &offsets(0..1, 1)), Err(Rejection::InvalidState));
+    assert_eq!(
+        record.add_offsets(producer(0), "g", &offsets(0..1, 1)),
+        Err(TransactionRejection::InvalidState)
+    );
 }
 
 /// The stored form does not change.
