@@ -94,10 +94,9 @@ pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
 }
 
 async fn get_overview(topics: SharedTopics, caller: RequestCaller) -> Result<Json<TopicsOverview>, Problem> {
-    Ok(Json(TopicsOverview {
-        kept: topics.store.summaries(&caller).await?,
-        settings: topics.settings.all_settings().await?,
-    }))
+    let mut settings = topics.settings.all_settings().await?;
+    settings.retain(|name, _| caller.may_access_topic(Read, name).is_ok());
+    Ok(Json(TopicsOverview { kept: topics.store.summaries(&caller).await?, settings }))
 }
 
 async fn get_retained_message(
@@ -123,8 +122,10 @@ async fn put_setting(
 
 async fn get_setting(
     topics: SharedTopics,
+    caller: RequestCaller,
     Path(topic): Path<String>,
 ) -> Result<Json<TopicRetentionSetting>, Problem> {
+    caller.may_access_topic(Read, &topic)?;
     let missing = match find_applicable_setting(&topics.settings.all_settings().await?, &topic) {
         Some((name, setting)) if *name == topic => return Ok(Json(setting.clone())),
         Some((pattern, _)) => format!("{topic} has no setting of its own; that of {pattern} applies"),

@@ -238,6 +238,18 @@ async fn every_listener_needs_a_token() {
             continue;
         }
         let address = listener["listen"].as_str().expect("an open door has an address");
+        if listener["service"] == "kafka" {
+            // Kafka has no message for a refusal: it answers ApiVersions (18), and closes the connection on Metadata (3).
+            for (key, is_answered) in [(18, true), (3, false)] {
+                let mut stream = TcpStream::connect(address).await.expect("it is open");
+                let body: &[u8] = if key == 3 { &[0; 4] } else { &[] };
+                let header = [0, 0, 0, 10 + body.len() as u8, 0, key, 0, 0, 0, 0, 0, 1, 0, 0];
+                stream.write_all(&[&header[..], body].concat()).await.expect("written");
+                let read = timeout(REFUSAL_TIME, stream.read(&mut [0; 4])).await.expect("in time");
+                assert_eq!(read.expect("a gentle end") > 0, is_answered, "API {key}");
+            }
+            continue;
+        }
         let mut answers = String::new();
         for text in ["PING\r\n", "GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n"] {
             let mut stream = TcpStream::connect(address).await.expect("it is open");
