@@ -254,7 +254,6 @@ def check_dead_coordinator() -> None:
     """Other nodes write the markers of a transaction whose coordinator died after the decision."""
 
     def head(node: int, value: bytes | None = None) -> bytes:
-        topic_id = json.loads(send(node, "/v1/topics/decided"))["id"]
         return send(node, "/v1/spaces/flotilla-log/kv/" + urllib.parse.quote(f"head/{{decided/0}}/{topic_id:016x}"), value)
 
     def send(node: int, path: str, value: bytes | None = None) -> bytes:
@@ -266,6 +265,7 @@ def check_dead_coordinator() -> None:
 
     producer = start_producer("decided")
     begin(producer, cluster.create_topic("decided"), "committed")
+    topic_id = json.loads(send(1, "/v1/topics/decided"))["id"]
     # While the partition's head is unreadable, no node can write a marker.
     intact = head(1)
     head(1, b"?")
