@@ -3,7 +3,7 @@ a duplicate or a different order.
 
 python faults.py FLOTILLA
 
-Three nodes on loopback, from port 8600 up. Partitions use iptables, and are skipped without root.
+Three nodes on loopback, from port 8640 up. Partitions use iptables, and are skipped without root.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pathlib import Path
 
 import websockets
 
-HTTP, PEERS, CHAT, TOPICS = 8600, 8610, 8620, 8630
+HTTP, PEERS, CHAT, TOPICS = 8640, 8645, 8650, 8655
 NODES = 3
 PEOPLE, EACH = 50, 8
 SUBSCRIBERS, PUBLISHED = 20, 300
@@ -191,6 +191,7 @@ async def main() -> None:
         cluster = Cluster(Path(name))
         try:
             while True:
+                assert all(node.poll() is None for node in cluster.nodes), (Path(name) / "n0.log").read_text()
                 try:
                     setting = post(0, "/v1/pubsub/settings/storm.log", "{}", "PUT", "application/json")
                     if await setting == 204:
