@@ -53,8 +53,8 @@ fn main() -> std::io::Result<()> {
         ("commands", machine::commands()),
         ("pieces", machine::pieces()),
         ("http", http::samples()),
-        ("import", files::samples()),
-        ("backup", entries::samples()),
+        ("import", files::sample_files()),
+        ("backup", entries::sample_entries()),
         ("chunk", vec![[&b"flchunk\x010123456789abcdef\x02\0\0\0\x04\0\0\0"[..], &[0; 268], b"data"].concat()]),
         (
             "s3",
