@@ -1,7 +1,7 @@
 //! Kafka's record batch format (magic 2), with its four compression codecs.
 //!
 //! A batch is the unit that producers send, the log stores and consumers receive. The log keeps a batch as
-//! it arrived, and changes only the two fields that its checksum does not cover.
+//! it arrived, and changes only the two fields that its checksum does not cover, and sometimes its timestamp.
 //!
 //! | Byte | Field | Byte | Field |
 //! |---|---|---|---|

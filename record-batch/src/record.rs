@@ -19,6 +19,24 @@ pub struct Record {
     pub timestamp_ms: i64,
 }
 
+impl Record {
+    /// The bytes of its key, value and headers in memory. Even an empty header takes some.
+    pub fn memory_bytes(&self) -> usize {
+        let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
+        let headers =
+            self.headers.iter().map(|header| size_of_val(header) + header.0.len() + length(&header.1));
+        length(&self.key) + length(&self.value) + headers.sum::<usize>()
+    }
+
+    /// Copies its bytes, so that it no longer keeps its whole decompressed batch in memory.
+    pub fn detach(&mut self) {
+        let header_values = self.headers.iter_mut().map(|(_, value)| value);
+        for bytes in [&mut self.key, &mut self.value].into_iter().chain(header_values).flatten() {
+            *bytes = Bytes::copy_from_slice(bytes);
+        }
+    }
+}
+
 /// What compaction needs to know about a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -148,4 +166,26 @@ fn varint_bytes(number: i64) -> usize {
 
 fn zigzag(number: i64) -> u64 {
     ((number << 1) ^ (number >> 63)).cast_unsigned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_headers_take_memory() {
+        let record = Record { headers: vec![(String::new(), None); 1_000], ..Record::default() };
+        assert!(record.memory_bytes() >= 32_000);
+    }
+
+    #[test]
+    fn a_detached_record_frees_its_batch() {
+        let batch = Bytes::from(vec![7; 1_000]);
+        let part = || Some(batch.slice(..2));
+        let mut record =
+            Record { key: part(), value: part(), headers: vec![("h".into(), part())], timestamp_ms: 1 };
+        record.detach();
+        assert!(batch.is_unique());
+        assert_eq!(record.value, part());
+    }
 }

@@ -219,7 +219,11 @@ impl AppendCommitter {
                 return Ok(CommitOutcome::Applied);
             }
             self.seen_conflict = Some(conflict);
-            let head = self.store.decode_head(&self.partition, bytes(result.results.first()))?;
+            let head = match self.store.decode_head(&self.partition, bytes(result.results.first())) {
+                Ok(head) => head,
+                // An earlier copy may have taken effect before the topic was deleted.
+                Err(gone) => return Err(unanswered.map_or(gone, Error::from)),
+            };
             return match (unanswered, head.includes(planned)) {
                 (None, _) if head == *base => Ok(CommitOutcome::Refused),
                 (None, _) => Ok(CommitOutcome::Conflict(head)),

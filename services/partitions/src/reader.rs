@@ -243,12 +243,6 @@ pub(crate) async fn fetch(
     })
 }
 
-fn record_bytes(record: &Record) -> usize {
-    let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-    let headers = record.headers.iter().map(|(name, value)| name.len() + length(value));
-    length(&record.key) + length(&record.value) + headers.sum::<usize>()
-}
-
 pub(crate) async fn read_records(
     store: &LogStore,
     partition: &Partition,
@@ -265,10 +259,14 @@ pub(crate) async fn read_records(
     for batch in
         page.batches.into_iter().filter(|batch| !batch.is_control() && !is_aborted(batch, &page.aborts))
     {
-        for (at, record) in decode_records(batch).await?.into_iter().filter(|(at, _)| *at >= offset) {
-            bytes += record_bytes(&record);
+        let is_compressed = batch.is_compressed();
+        for (at, mut record) in decode_records(batch).await?.into_iter().filter(|(at, _)| *at >= offset) {
+            bytes += record.memory_bytes();
             if records.len() >= records_max || (bytes > bytes_max && !records.is_empty()) {
                 return Ok(RecordPage { records, next_offset: at, bounds });
+            }
+            if is_compressed {
+                record.detach();
             }
             records.push((at, record));
         }

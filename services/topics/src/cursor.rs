@@ -146,7 +146,7 @@ impl TopicCursor {
                 if bytes >= PAGE_BYTES {
                     break;
                 }
-                bytes += read.records.iter().map(|(_, record)| record_bytes(record)).sum::<usize>();
+                bytes += read.records.iter().map(|(_, record)| record.memory_bytes()).sum::<usize>();
                 let index = self.partitions[*at].index;
                 page.records.extend(read.records.into_iter().map(|(offset, record)| (index, offset, record)));
                 page.lost += read.lost;
@@ -227,10 +227,4 @@ async fn read_partition(
             Err(error) => return Err(to_problem(error)),
         }
     }
-}
-
-fn record_bytes(record: &Record) -> usize {
-    let values =
-        [&record.key, &record.value].into_iter().chain(record.headers.iter().map(|(_, value)| value));
-    values.flatten().map(|bytes| bytes.len()).chain(record.headers.iter().map(|(name, _)| name.len())).sum()
 }
