@@ -17,7 +17,7 @@ pub(crate) struct Broker {
     pub(crate) host: Host,
     pub(crate) log: Log,
     /// `None` until the first view of the cluster has arrived.
-    view: watch::Sender<Option<Arc<BrokerView>>>,
+    view: watch::Sender<Option<Arc<BrokerClusterView>>>,
 }
 
 /// A broker as clients reach it.
@@ -30,7 +30,7 @@ pub(crate) struct BrokerInfo {
 
 /// The cluster as this node last saw it.
 #[derive(Debug)]
-pub(crate) struct BrokerView {
+pub(crate) struct BrokerClusterView {
     pub(crate) topology: ClusterTopology,
     /// The brokers that clients should know, by id.
     pub(crate) brokers: Vec<BrokerInfo>,
@@ -56,7 +56,7 @@ impl Broker {
         broker_id(self.host.node())
     }
 
-    pub(crate) fn view(&self) -> Option<Arc<BrokerView>> {
+    pub(crate) fn view(&self) -> Option<Arc<BrokerClusterView>> {
         self.view.borrow().clone()
     }
 
@@ -64,11 +64,11 @@ impl Broker {
     /// hearing of the dead broker, or move twice, and a move can reorder the records of a producer that is not idempotent.
     pub(crate) async fn wait_for_settled_view(&self) {
         let is_settled =
-            |view: &Option<Arc<BrokerView>>| view.as_ref().is_some_and(|view| !view.is_failing_over);
+            |view: &Option<Arc<BrokerClusterView>>| view.as_ref().is_some_and(|view| !view.is_failing_over);
         drop(self.view.subscribe().wait_for(is_settled).await);
     }
 
-    pub(crate) fn set_view(&self, view: BrokerView) {
+    pub(crate) fn set_view(&self, view: BrokerClusterView) {
         self.view.send_replace(Some(Arc::new(view)));
     }
 
@@ -82,7 +82,7 @@ impl Broker {
     }
 }
 
-impl BrokerView {
+impl BrokerClusterView {
     /// The leader of the key's shard if it is a live broker, and otherwise a live broker on which all nodes agree.
     pub(crate) fn leader_of(&self, key: &[u8]) -> Option<&BrokerInfo> {
         if !self.is_connected {

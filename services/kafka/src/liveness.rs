@@ -4,7 +4,7 @@
 //! process refuses the very next probe. A node answers only while its own reads succeed, so a node that is cut off from the
 //! majority is not advertised either.
 
-use crate::broker::{Broker, BrokerInfo, BrokerView, broker_id};
+use crate::broker::{Broker, BrokerClusterView, BrokerInfo, broker_id};
 use crate::settings::{ADVERTISE, AdvertisedAddress, LISTENER};
 use axum::Json;
 use axum::extract::State;
@@ -135,7 +135,7 @@ async fn probe_brokers(
         let is_connected = own.0.lock().is_serving;
         last_live.extend(live.list().into_iter().map(|broker| (broker.id, (broker, now))));
         last_live.retain(|_, (_, at)| now - *at < FAILED_BROKER_GRACE);
-        broker.set_view(BrokerView {
+        broker.set_view(BrokerClusterView {
             topology: topology.clone(),
             brokers: live.list(),
             recent_brokers: last_live.values().map(|(broker, _)| broker.clone()).collect(),

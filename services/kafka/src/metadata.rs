@@ -1,6 +1,6 @@
 //! Metadata and DescribeCluster: the brokers, the topics, and the leader of each partition.
 
-use crate::broker::{BrokerInfo, BrokerView, broker_id};
+use crate::broker::{BrokerClusterView, BrokerInfo, broker_id};
 use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
@@ -142,7 +142,7 @@ pub(crate) async fn describe_cluster(
     })
 }
 
-fn connected_view(context: &RequestContext) -> Result<Arc<BrokerView>, Failure> {
+fn connected_view(context: &RequestContext) -> Result<Arc<BrokerClusterView>, Failure> {
     context
         .broker
         .view()
@@ -151,7 +151,7 @@ fn connected_view(context: &RequestContext) -> Result<Arc<BrokerView>, Failure> 
 }
 
 /// Every broker takes administrative requests, but clients want one named.
-fn controller_id(view: &BrokerView) -> i32 {
+fn controller_id(view: &BrokerClusterView) -> i32 {
     view.brokers.first().map_or(-1, |broker| broker.id)
 }
 
@@ -223,13 +223,17 @@ async fn create_topic(context: &RequestContext, name: &str) -> Result<Arc<Topic>
     })
 }
 
-fn describe_partitions(view: &BrokerView, topic: &Arc<Topic>) -> Vec<PartitionMetadata> {
+fn describe_partitions(view: &BrokerClusterView, topic: &Arc<Topic>) -> Vec<PartitionMetadata> {
     let partitions = (0..topic.partitions).filter_map(|index| Partition::new(topic.clone(), index).ok());
     partitions.zip(0..).map(|(partition, index)| describe_partition(view, &partition, index)).collect()
 }
 
 /// The replicas are the nodes of the shard's Raft group, after the leader. Those that are live brokers count as in sync.
-fn describe_partition(view: &BrokerView, partition: &Partition, partition_index: i32) -> PartitionMetadata {
+fn describe_partition(
+    view: &BrokerClusterView,
+    partition: &Partition,
+    partition_index: i32,
+) -> PartitionMetadata {
     let key = partition.routing_key();
     let leader = view.leader_of(key.as_bytes()).map(|leader| leader.id);
     let group = view.topology.group(view.topology.group_of(view.topology.shard_of(&key)));

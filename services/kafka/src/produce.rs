@@ -12,11 +12,11 @@ use crate::partition_lookup::{PartitionLookup, wire_offset};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use service_host::{Failure, Right};
-use service_partitions::{AppendSequence, Error, PendingAppend};
+use service_partitions::{AppendOrderingGuard, Error, PendingAppend};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::{Instant, timeout_at};
-use validation::{BatchRejection, BatchRules, validate_batches};
+use validation::{BatchRejection, BatchValidationRules, validate_batches};
 
 /// A shorter timeout, or a negative one, is raised to this: an append that is given up still takes effect.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ message! {
 /// The Produce requests of one connection. Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct ProducePipeline {
-    sequence: AppendSequence,
+    sequence: AppendOrderingGuard,
     is_broken: watch::Sender<bool>,
 }
 
@@ -119,8 +119,10 @@ impl ProducePipeline {
         if lookup.has_outage() {
             self.is_broken.send_replace(true);
         }
-        let rules =
-            BatchRules { version: context.version, has_transactional_id: request.transactional_id.is_some() };
+        let rules = BatchValidationRules {
+            version: context.version,
+            has_transactional_id: request.transactional_id.is_some(),
+        };
         let validated = validate_batches(&context.broker.host, rules, batches).await?;
         let log = &context.broker.log;
         let enqueued = validated.into_iter().map(|valid| {

@@ -8,7 +8,7 @@ use crate::producer::{
     PRODUCER_TTL, ProducerState, SequenceCheck, SequencedBatch, TransactionId, TransactionRegistration,
     check_sequence,
 };
-use crate::state::{AbortRecord, OpenTransaction, PartitionHead};
+use crate::state::{AbortedTransactionRecord, OpenTransaction, PartitionHead};
 use crate::store::decode;
 use crate::topic::Partition;
 use bincode::{BorrowDecode, Decode, Encode};
@@ -241,7 +241,8 @@ impl<'a> AppendPlan<'a> {
             self.head.open_transactions.remove(&id);
             if !commit {
                 let stable_offset = self.head.stable_offset();
-                let record = AbortRecord { producer_id: id, first_offset, marker_offset, stable_offset };
+                let record =
+                    AbortedTransactionRecord { producer_id: id, first_offset, marker_offset, stable_offset };
                 self.put(keys::aborted_transaction(self.partition, marker_offset), &record, None);
                 self.head.aborts_end_offset = self.head.end_offset;
             }

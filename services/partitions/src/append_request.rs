@@ -42,7 +42,7 @@ impl Future for PendingAppend {
 /// Appends that must not overtake each other, such as those of one connection. Once the store has failed one of them, all that
 /// are queued afterwards fail too. Clones are the same sequence.
 #[derive(Clone, Debug, Default)]
-pub struct AppendSequence {
+pub struct AppendOrderingGuard {
     /// Set and read under the lock of the appenders' queues.
     is_broken: Arc<AtomicBool>,
 }
@@ -82,7 +82,7 @@ impl AppendPayload {
 
 pub(crate) struct AppendRequest {
     pub(crate) payload: AppendPayload,
-    pub(crate) sequence: Option<AppendSequence>,
+    pub(crate) sequence: Option<AppendOrderingGuard>,
     reply: oneshot::Sender<Result<Appended, Error>>,
 }
 

@@ -3,7 +3,7 @@
 //!
 //! A small group goes into a key. A large one is written as a blob first, and that overlaps with the commits before it.
 
-use crate::append_request::{AppendPayload, AppendRequest, AppendSequence, PendingAppend};
+use crate::append_request::{AppendOrderingGuard, AppendPayload, AppendRequest, PendingAppend};
 use crate::append_watch::AppendWatchers;
 use crate::committer::AppendCommitter;
 use crate::entry::LARGE_ENTRY_BYTES;
@@ -64,7 +64,7 @@ impl PartitionAppenders {
 
     pub(crate) fn enqueue_in(
         self: &Arc<Self>,
-        sequence: Option<AppendSequence>,
+        sequence: Option<AppendOrderingGuard>,
         partition: &Partition,
         payload: AppendPayload,
     ) -> PendingAppend {

@@ -3,7 +3,7 @@
 //! A record is removed only for a reason that stays true: it is aborted, a later committed record has its key, it is an expired
 //! tombstone, or it is below the partition's start. A pass that was paused therefore removes nothing that is still needed.
 
-use crate::state::AbortRecord;
+use crate::state::AbortedTransactionRecord;
 use bytes::{Bytes, BytesMut};
 use record_batch::{BatchError, RecordBatch};
 use std::collections::{BTreeMap, HashMap};
@@ -36,8 +36,14 @@ pub(crate) struct FilteredBatches {
 impl CompactionFilter {
     /// `clean` are the offsets that earlier passes have compacted. `aborts` must have been read before any batch: if a record
     /// is missing from them, its transaction's batches were removed before.
-    pub(crate) fn new(clean: Range<u64>, aborts: &[AbortRecord], keys_max: usize, expired_ms: i64) -> Self {
-        let by_marker = |abort: &AbortRecord| ((abort.producer_id, abort.marker_offset), abort.first_offset);
+    pub(crate) fn new(
+        clean: Range<u64>,
+        aborts: &[AbortedTransactionRecord],
+        keys_max: usize,
+        expired_ms: i64,
+    ) -> Self {
+        let by_marker =
+            |abort: &AbortedTransactionRecord| ((abort.producer_id, abort.marker_offset), abort.first_offset);
         Self {
             offsets: clean,
             aborts: aborts.iter().map(by_marker).collect(),
@@ -149,8 +155,8 @@ mod tests {
     use record_batch::{Producer, Record};
 
     const PRODUCER: Producer = Producer { id: 7, epoch: 0 };
-    const ABORT: AbortRecord =
-        AbortRecord { producer_id: 7, first_offset: 1, marker_offset: 2, stable_offset: 3 };
+    const ABORT: AbortedTransactionRecord =
+        AbortedTransactionRecord { producer_id: 7, first_offset: 1, marker_offset: 2, stable_offset: 3 };
 
     /// Words are batches and letters are keys. A capital is a tombstone, and `_` has no key. A batch that begins with `*` is
     /// transactional, and `!` is a marker.

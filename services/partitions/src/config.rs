@@ -179,11 +179,11 @@ impl TopicConfig {
 struct SettingDefinition {
     name: &'static str,
     default: &'static str,
-    allowed: AllowedValues,
+    allowed: SettingValueConstraint,
     doc: &'static str,
 }
 
-enum AllowedValues {
+enum SettingValueConstraint {
     Boolean(&'static [&'static str]),
     OneOf(&'static [&'static str]),
     ListOf(&'static [&'static str]),
@@ -192,7 +192,7 @@ enum AllowedValues {
     Ratio,
 }
 
-impl AllowedValues {
+impl SettingValueConstraint {
     /// The form in which `value` is stored, if it is allowed.
     fn normalize(&self, value: &str) -> Option<String> {
         let integer_in = |range: RangeInclusive<i64>| {
@@ -243,11 +243,11 @@ fn find_definition(name: &str) -> Result<&'static SettingDefinition, String> {
 
 /// Ordered by name.
 static DEFINITIONS: &[SettingDefinition] = {
-    use AllowedValues::{Boolean, Int, ListOf, Long, OneOf, Ratio};
+    use SettingValueConstraint::{Boolean, Int, ListOf, Long, OneOf, Ratio};
     const fn define(
         name: &'static str,
         default: &'static str,
-        allowed: AllowedValues,
+        allowed: SettingValueConstraint,
         doc: &'static str,
     ) -> SettingDefinition {
         SettingDefinition { name, default, allowed, doc }

@@ -31,12 +31,12 @@ pub(crate) struct EntryHeader {
     /// Whether sealing need not rewrite it.
     pub(crate) is_sealed: bool,
     /// In order. Bytes outside of them belong to batches that were refused.
-    pub(crate) runs: Vec<BatchRun>,
+    pub(crate) runs: Vec<IndexedBatchRange>,
 }
 
 /// Adjacent batches: the unit in which an entry is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct BatchRun {
+pub(crate) struct IndexedBatchRange {
     pub(crate) base_offset: u64,
     pub(crate) position: u32,
     pub(crate) length: u32,
@@ -62,12 +62,12 @@ impl EntryHeader {
                 run.length += length;
                 run.max_timestamp_ms = run.max_timestamp_ms.max(max_timestamp_ms);
             }
-            _ => self.runs.push(BatchRun { base_offset, position, length, max_timestamp_ms }),
+            _ => self.runs.push(IndexedBatchRange { base_offset, position, length, max_timestamp_ms }),
         }
     }
 
     /// The runs from the one that holds `offset`, or would.
-    pub(crate) fn runs_from(&self, offset: u64) -> &[BatchRun] {
+    pub(crate) fn runs_from(&self, offset: u64) -> &[IndexedBatchRange] {
         &self.runs[self.runs.partition_point(|run| run.base_offset <= offset).saturating_sub(1)..]
     }
 }

@@ -53,7 +53,7 @@ mod state;
 mod store;
 mod topic;
 
-pub use append_request::{AppendSequence, Appended, PendingAppend};
+pub use append_request::{AppendOrderingGuard, Appended, PendingAppend};
 pub use append_watch::AppendWatch;
 pub use config::*;
 pub use error::Error;

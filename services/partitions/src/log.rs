@@ -1,6 +1,6 @@
 //! The interface of the log.
 
-use crate::append_request::{AppendPayload, AppendSequence, PendingAppend};
+use crate::append_request::{AppendOrderingGuard, AppendPayload, PendingAppend};
 use crate::append_watch::{AppendWatch, AppendWatchers};
 use crate::appender::PartitionAppenders;
 use crate::config::TopicConfig;
@@ -204,7 +204,7 @@ impl Log {
     /// As [`append`](Self::append), unless the store has failed an earlier batch of `sequence`.
     pub fn append_in(
         &self,
-        sequence: &AppendSequence,
+        sequence: &AppendOrderingGuard,
         partition: &Partition,
         batch: RecordBatch,
     ) -> PendingAppend {

@@ -1,9 +1,9 @@
 //! Reads batches and records by offset and by time.
 
-use crate::entry::{BatchRun, Entry};
+use crate::entry::{Entry, IndexedBatchRange};
 use crate::error::Error;
 use crate::keys;
-use crate::state::{AbortRecord, PartitionBounds};
+use crate::state::{AbortedTransactionRecord, PartitionBounds};
 use crate::store::{LogStore, concatenate, decode};
 use crate::topic::Partition;
 use bytes::Bytes;
@@ -69,7 +69,7 @@ pub struct RecordPage {
 struct BatchPage {
     batches: Vec<RecordBatch>,
     next_offset: u64,
-    aborts: Vec<AbortRecord>,
+    aborts: Vec<AbortedTransactionRecord>,
     /// Whether a batch might be aborted, so that `aborts` had to be read.
     relies_on_aborts: bool,
 }
@@ -79,10 +79,11 @@ pub(crate) fn out_of_range(offset: u64, bounds: PartitionBounds) -> Error {
 }
 
 /// Whether `batch` belongs to one of these transactions.
-pub(crate) fn is_aborted(batch: &RecordBatch, aborts: &[AbortRecord]) -> bool {
+pub(crate) fn is_aborted(batch: &RecordBatch, aborts: &[AbortedTransactionRecord]) -> bool {
     let Some(producer) = batch.producer().filter(|_| batch.is_transactional()) else { return false };
-    let covers =
-        |abort: &AbortRecord| (abort.first_offset..abort.marker_offset).contains(&batch.base_offset());
+    let covers = |abort: &AbortedTransactionRecord| {
+        (abort.first_offset..abort.marker_offset).contains(&batch.base_offset())
+    };
     aborts.iter().any(|abort| abort.producer_id == producer.id && covers(abort))
 }
 
@@ -100,13 +101,13 @@ pub(crate) async fn read_aborts(
     store: &LogStore,
     partition: &Partition,
     offsets: std::ops::Range<u64>,
-) -> Result<Vec<AbortRecord>, Error> {
+) -> Result<Vec<AbortedTransactionRecord>, Error> {
     let start = keys::aborted_transaction(partition, offsets.start).into();
     let range = Range { start, page_records: 128, ..Range::prefix(keys::aborted_transactions(partition)) };
     let (mut scan, mut aborts) = (store.client.scan(range), Vec::new());
     while let Some(page) = scan.next_page().await? {
         for record in page.records {
-            let abort: AbortRecord = decode(&record.key, &record.value)?;
+            let abort: AbortedTransactionRecord = decode(&record.key, &record.value)?;
             aborts.extend(Some(abort).filter(|abort| abort.first_offset < offsets.end));
             if abort.stable_offset >= offsets.end {
                 return Ok(aborts);
@@ -141,7 +142,8 @@ async fn read_batches(
             {
                 return Ok(Some((batches, offset)));
             }
-            let fits = |run: &BatchRun| (run.position + run.length - first.position) as usize <= left;
+            let fits =
+                |run: &IndexedBatchRange| (run.position + run.length - first.position) as usize <= left;
             let count = runs.iter().take_while(|run| fits(run)).count().max(1);
             for batch in store.read_runs(&entry, &runs[..count]).await? {
                 if batch.end_offset() <= offset {
@@ -232,7 +234,7 @@ pub(crate) async fn fetch(
     isolation: Isolation,
 ) -> Result<FetchedBatches, Error> {
     let page = read_page(store, partition, bounds, offset, bytes_max, isolation).await?;
-    let aborted = |abort: &AbortRecord| AbortedTransaction {
+    let aborted = |abort: &AbortedTransactionRecord| AbortedTransaction {
         producer_id: abort.producer_id,
         first_offset: abort.first_offset,
     };

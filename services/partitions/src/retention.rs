@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::keys;
 use crate::reader::out_of_range;
 use crate::segments::delete_entries;
-use crate::state::{AbortRecord, PartitionState};
+use crate::state::{AbortedTransactionRecord, PartitionState};
 use crate::store::{BATCH_KEYS, LogStore, decode};
 use crate::topic::Partition;
 use client::{ClusterTime, Range, Transaction};
@@ -70,7 +70,7 @@ pub(crate) async fn forget_aborts(store: &LogStore, partition: &Partition, offse
     while let Some(page) = scan.next_page().await? {
         let mut ended = Vec::new();
         for record in &page.records {
-            if decode::<AbortRecord>(&record.key, &record.value)?.marker_offset < offset {
+            if decode::<AbortedTransactionRecord>(&record.key, &record.value)?.marker_offset < offset {
                 ended.push(&record.key);
             }
         }

@@ -57,7 +57,7 @@ pub(crate) struct OpenTransaction {
 
 /// The record of an aborted transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
-pub(crate) struct AbortRecord {
+pub(crate) struct AbortedTransactionRecord {
     pub(crate) producer_id: i64,
     pub(crate) first_offset: u64,
     pub(crate) marker_offset: u64,

@@ -1,6 +1,6 @@
 //! Access to the log's keys and chunks, which all other parts share.
 
-use crate::entry::{BatchRun, Entry, assign_offsets};
+use crate::entry::{Entry, IndexedBatchRange, assign_offsets};
 use crate::error::Error;
 use crate::keys::{self, SPACE};
 use crate::state::{PartitionHead, PartitionState, PartitionTail};
@@ -152,7 +152,7 @@ impl LogStore {
     pub(crate) async fn read_runs(
         &self,
         entry: &Entry,
-        runs: &[BatchRun],
+        runs: &[IndexedBatchRange],
     ) -> Result<Vec<RecordBatch>, Error> {
         let (Some(first), Some(last)) = (runs.first(), runs.last()) else { return Ok(Vec::new()) };
         let (start, end) = (first.position as usize, (last.position + last.length) as usize);

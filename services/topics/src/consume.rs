@@ -1,7 +1,7 @@
 //! Reads a topic over plain HTTP: a page by a long poll, values as lines, or pages as server-sent events. Every page names the
 //! offsets that follow it, from which any node continues.
 
-use crate::cursor::{CursorPage, TopicCursor};
+use crate::cursor::{TopicCursor, TopicRecordPage};
 use crate::lookup::{check_topic_id, open_topic};
 use crate::record::StoredRecord;
 use axum::body::Body;
@@ -79,7 +79,7 @@ pub(crate) struct RecordPage {
 
 impl RecordPage {
     /// `page` is the last that `cursor` has returned.
-    pub(crate) fn new(page: CursorPage, cursor: &TopicCursor) -> Self {
+    pub(crate) fn new(page: TopicRecordPage, cursor: &TopicCursor) -> Self {
         let records = page
             .records
             .into_iter()
@@ -173,7 +173,7 @@ pub(crate) async fn stream_events(
     }
     let cursor = query.open_cursor(&host, &caller, &name).await?;
     // An empty page comes first, so that a client can resume before it has received a record.
-    let first = RecordPage::new(CursorPage::default(), &cursor).to_event();
+    let first = RecordPage::new(TopicRecordPage::default(), &cursor).to_event();
     let pages = stream::unfold(Some(cursor), |cursor| async move {
         let mut cursor = cursor?;
         Some(match cursor.next_page(PAGE_RECORDS_DEFAULT, None).await {

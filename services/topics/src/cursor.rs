@@ -34,7 +34,7 @@ pub(crate) struct TopicCursor {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct CursorPage {
+pub(crate) struct TopicRecordPage {
     /// Records with their partitions and offsets.
     pub(crate) records: Vec<(u32, u64, Record)>,
     /// How many offsets retention removed before the cursor reached them.
@@ -83,13 +83,13 @@ impl TopicCursor {
         &mut self,
         records_max: usize,
         deadline: Option<Instant>,
-    ) -> Result<CursorPage, Problem> {
+    ) -> Result<TopicRecordPage, Problem> {
         loop {
             match self.read_page(records_max).await? {
                 Some(page) if page.records.is_empty() && page.lost == 0 => continue,
                 Some(page) => return Ok(page),
                 None if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
-                    return Ok(CursorPage::default());
+                    return Ok(TopicRecordPage::default());
                 }
                 None => {}
             }
@@ -113,7 +113,7 @@ impl TopicCursor {
 
     /// `None` if the cursor is at the end of all its partitions. A page may be empty, because markers and aborted records
     /// take offsets too.
-    async fn read_page(&mut self, records_max: usize) -> Result<Option<CursorPage>, Problem> {
+    async fn read_page(&mut self, records_max: usize) -> Result<Option<TopicRecordPage>, Problem> {
         self.follow_topic().await?;
         let bounds = read_bounds(&self.log, &self.partitions).await?;
         let mut behind: Vec<usize> =
@@ -133,8 +133,8 @@ impl TopicCursor {
         &mut self,
         mut behind: &[usize],
         records_max: usize,
-    ) -> Result<CursorPage, Problem> {
-        let (mut page, mut bytes, mut offsets) = (CursorPage::default(), 0, self.offsets.clone());
+    ) -> Result<TopicRecordPage, Problem> {
+        let (mut page, mut bytes, mut offsets) = (TopicRecordPage::default(), 0, self.offsets.clone());
         while !behind.is_empty() && page.records.len() < records_max && bytes < PAGE_BYTES {
             let room = records_max - page.records.len();
             let (now, later) = behind.split_at(behind.len().min(CONCURRENT_READS_MAX).min(room));

@@ -38,7 +38,7 @@ pub(crate) struct RecordQuery {
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct BatchQuery {
+pub(crate) struct ProduceBatchQuery {
     /// Refuses the records unless the topic has this id.
     topic_id: Option<u64>,
     /// Stands for the header `Idempotency-Key`.
@@ -76,7 +76,7 @@ pub(crate) async fn produce_record(
     caller.may_access_topic(Right::Write, &name)?;
     let mut record = Record::default();
     (record.key, record.value, record.partition) = (query.key.map(Bytes::from), Some(value), query.partition);
-    let mut locations = produce(&host, &name, &BatchQuery::default(), &headers, vec![record]).await?;
+    let mut locations = produce(&host, &name, &ProduceBatchQuery::default(), &headers, vec![record]).await?;
     Ok(Json(locations.pop().expect("each record has a location")))
 }
 
@@ -84,7 +84,7 @@ pub(crate) async fn produce_batch(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Query(query): Query<BatchQuery>,
+    Query(query): Query<ProduceBatchQuery>,
     headers: HeaderMap,
     JsonBody(NewRecords { records }): JsonBody<NewRecords>,
 ) -> Result<Json<AppendedRecords>, Problem> {
@@ -102,7 +102,7 @@ pub(crate) async fn produce_batch(
 async fn produce(
     host: &Host,
     name: &str,
-    query: &BatchQuery,
+    query: &ProduceBatchQuery,
     headers: &HeaderMap,
     records: Vec<Record>,
 ) -> Result<Vec<RecordLocation>, Problem> {
@@ -196,7 +196,10 @@ fn merge_results(
     })
 }
 
-fn idempotency_key<'a>(query: &'a BatchQuery, headers: &'a HeaderMap) -> Result<Option<&'a [u8]>, Problem> {
+fn idempotency_key<'a>(
+    query: &'a ProduceBatchQuery,
+    headers: &'a HeaderMap,
+) -> Result<Option<&'a [u8]>, Problem> {
     let in_headers = headers.get_all("idempotency-key").into_iter().map(|value| value.as_bytes());
     let mut keys = in_headers.chain(query.idempotency_key.as_deref().map(str::as_bytes));
     match (keys.next(), keys.next()) {

@@ -2,7 +2,7 @@
 //! The client sends nothing, and resumes with `from` set to the last page's `next`.
 
 use crate::consume::{FollowQuery, PAGE_RECORDS_DEFAULT, RecordPage, problem_to_json};
-use crate::cursor::{CursorPage, TopicCursor};
+use crate::cursor::{TopicCursor, TopicRecordPage};
 use axum::Extension;
 use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_code};
 use axum::extract::{Path, Query, State};
@@ -42,7 +42,7 @@ async fn serve(host: Host, cursor: TopicCursor, mut socket: WebSocket) {
 
 /// Returns what the client sent last, if that ended the connection.
 async fn send_pages(mut cursor: TopicCursor, socket: &mut WebSocket) -> Option<Result<Message, axum::Error>> {
-    let mut page = CursorPage::default();
+    let mut page = TopicRecordPage::default();
     loop {
         let text = to_json(&RecordPage::new(page, &cursor));
         socket.send(Message::Text(text.into())).await.ok()?;

@@ -17,11 +17,11 @@ mod sends;
 pub use anomaly::{Anomaly, Scope};
 pub use event::{Event, Isolation};
 
-use contents::Contents;
+use contents::ObservedLog;
 
 /// Returns every anomaly in `history`, whose events are in real-time order.
 pub fn check(history: &[Event]) -> Vec<Anomaly> {
-    let (contents, mut anomalies) = Contents::of(history);
+    let (contents, mut anomalies) = ObservedLog::of(history);
     anomalies.extend(sends::check(history, &contents));
     anomalies.extend(polls::check(history, &contents));
     anomalies

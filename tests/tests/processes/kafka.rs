@@ -4,7 +4,9 @@ pub mod raw_client;
 
 use crate::secured::SecuredCluster;
 use bytes::Buf;
-use raw_client::{Fields, RawClient, batch, fetch_request, fetch_result, produce_request, produce_result};
+use raw_client::{
+    EncodedFields, RawClient, batch, fetch_request, fetch_result, produce_request, produce_result,
+};
 use serde_json::json;
 use tests::{Ports, Shape, eventually};
 use tokio::net::TcpStream;
@@ -28,12 +30,12 @@ const INVALID_RECORD: i16 = 87;
 const UNLIMITED: i32 = i32::MAX;
 
 /// Three brokers that require tokens.
-struct Brokers {
+struct KafkaTestCluster {
     secured: SecuredCluster,
     ports: Ports,
 }
 
-impl Brokers {
+impl KafkaTestCluster {
     async fn start() -> Self {
         let (ports, mut secured) = (Ports::take(4), SecuredCluster::prepare(&Shape::default()).await);
         for id in 1..=3 {
@@ -75,7 +77,7 @@ impl Brokers {
 /// One cluster passes all checks below, since starting it takes longer than they do.
 #[tokio::test(flavor = "multi_thread")]
 async fn brokers_answer_as_kafka_does() {
-    let mut brokers = Brokers::start().await;
+    let mut brokers = KafkaTestCluster::start().await;
     malformed_frames_close_the_connection(&brokers).await;
     bad_batches_get_their_error_codes(&brokers).await;
     pipelined_requests_keep_their_order(&brokers).await;
@@ -85,8 +87,8 @@ async fn brokers_answer_as_kafka_does() {
 }
 
 /// Input that is no request gets no response, but the requests before it do. A future ApiVersions gets a list of versions.
-async fn malformed_frames_close_the_connection(brokers: &Brokers) {
-    let fields = Fields::default;
+async fn malformed_frames_close_the_connection(brokers: &KafkaTestCluster) {
+    let fields = EncodedFields::default;
     for (what, input) in [
         ("a negative length", fields().i32(-1).0),
         ("a length over the limit", fields().i32((16 << 20) + 1).0),
@@ -110,7 +112,7 @@ async fn malformed_frames_close_the_connection(brokers: &Brokers) {
 }
 
 /// A refused batch takes no offset, and leaves the connection usable unless the producer wants no responses.
-async fn bad_batches_get_their_error_codes(brokers: &Brokers) {
+async fn bad_batches_get_their_error_codes(brokers: &KafkaTestCluster) {
     let (mut client, good) = (brokers.client_with_topic("bad").await, batch(b"value", 1, 1));
     let altered = |at: usize, byte: u8| [&good[..at], &[byte], &good[at + 1..]].concat();
     for (what, batch, error_code) in [
@@ -135,7 +137,7 @@ async fn bad_batches_get_their_error_codes(brokers: &Brokers) {
         ("message.timestamp.before.max.ms", "1000", INVALID_TIMESTAMP),
         ("cleanup.policy", "compact", INVALID_RECORD),
     ] {
-        let topic = Fields::default()
+        let topic = EncodedFields::default()
             .i32(1)
             .string(setting)
             .i32(1)
@@ -161,7 +163,7 @@ async fn bad_batches_get_their_error_codes(brokers: &Brokers) {
 }
 
 /// Batches of any size and `acks` get offsets in the order of their requests, and a later request sees them all.
-async fn pipelined_requests_keep_their_order(brokers: &Brokers) {
+async fn pipelined_requests_keep_their_order(brokers: &KafkaTestCluster) {
     let mut client = brokers.client_with_topic("ordered").await;
     let (small, large) = (batch(b"value", 1, 1), batch(&vec![0; 300_000], 1, 1));
     let is_acknowledged = |number: &i32| number % 3 != 0;
@@ -170,7 +172,7 @@ async fn pipelined_requests_keep_their_order(brokers: &Brokers) {
             (i16::from(is_acknowledged(&number)), if number % 25 == 5 { &large } else { &small });
         client.send(&produce_request("ordered", acks, 60_000, batch).frame(0, 3, number)).await;
     }
-    client.send(&Fields::default().i32(-1).topic("ordered", 1).i32(0).i64(-1).frame(2, 1, 100)).await;
+    client.send(&EncodedFields::default().i32(-1).topic("ordered", 1).i32(0).i64(-1).frame(2, 1, 100)).await;
     for number in (0..100).filter(is_acknowledged) {
         assert_eq!(produce_result(client.receive(number).await), (0, number.into()));
     }
@@ -180,7 +182,7 @@ async fn pipelined_requests_keep_their_order(brokers: &Brokers) {
 }
 
 /// A Fetch returns when appends at another node reach `min_bytes`. Only its first batch may exceed a limit.
-async fn fetches_wait_and_keep_their_limits(brokers: &Brokers) {
+async fn fetches_wait_and_keep_their_limits(brokers: &KafkaTestCluster) {
     let (mut producer, mut consumer) = (brokers.client_with_topic("polled").await, brokers.client(2).await);
     let record = batch(b"value", 1, 1);
     let size = record.len() as i32;
@@ -192,7 +194,11 @@ async fn fetches_wait_and_keep_their_limits(brokers: &Brokers) {
     assert_eq!(fetch_result(consumer.receive(1).await), [Ok(vec![0, 1, 2])]);
 
     producer
-        .call(0, 3, Fields::default().i16(-1).i16(1).i32(60_000).topic("polled", 1).i32(1).bytes(&record))
+        .call(
+            0,
+            3,
+            EncodedFields::default().i16(-1).i16(1).i32(60_000).topic("polled", 1).i32(1).bytes(&record),
+        )
         .await;
     for (limits, partitions, expected) in [
         ([UNLIMITED, 1, 1], [(1, UNLIMITED), (0, UNLIMITED)], [Ok(vec![1]), Ok(vec![])]),
@@ -209,7 +215,8 @@ async fn fetches_wait_and_keep_their_limits(brokers: &Brokers) {
         let response = consumer.call(1, 4, fetch_request("polled", limits, &partitions)).await;
         assert_eq!(fetch_result(response), expected, "{limits:?} {partitions:?}");
     }
-    let in_session = Fields::default().i32(-1).i32(0).i32(0).i32(0).raw(&[0]).i32(5).i32(1).i32(0).i32(0);
+    let in_session =
+        EncodedFields::default().i32(-1).i32(0).i32(0).i32(0).raw(&[0]).i32(5).i32(1).i32(0).i32(0);
     assert_eq!(consumer.call(1, 7, in_session).await.split_off(4).get_i16(), FETCH_SESSION_ID_NOT_FOUND);
 
     // The end of the input ends the wait.
@@ -219,14 +226,14 @@ async fn fetches_wait_and_keep_their_limits(brokers: &Brokers) {
 }
 
 /// Nothing is served before SASL, a token reaches only its topics, and its revocation closes the connection.
-async fn tokens_limit_topics(brokers: &Brokers) {
+async fn tokens_limit_topics(brokers: &KafkaTestCluster) {
     let (address, secured) = (brokers.ports.address(1), &brokers.secured);
     let mut anonymous = RawClient::connect(&address).await;
-    anonymous.send(&Fields::default().i32(0).frame(3, 0, 1)).await;
+    anonymous.send(&EncodedFields::default().i32(0).frame(3, 0, 1)).await;
     assert_eq!(anonymous.next_frame().await, None);
     let mut scram = RawClient::connect(&address).await;
     assert_eq!(
-        scram.call(17, 1, Fields::default().string("SCRAM-SHA-256")).await.get_i16(),
+        scram.call(17, 1, EncodedFields::default().string("SCRAM-SHA-256")).await.get_i16(),
         UNSUPPORTED_SASL_MECHANISM
     );
     assert_eq!(RawClient::authenticate(&address, "guess").await.err(), Some(SASL_AUTHENTICATION_FAILED));
@@ -235,8 +242,8 @@ async fn tokens_limit_topics(brokers: &Brokers) {
         json!({"name": "reader", "role": "read", "services": ["kafka"], "keys": ["topics/poll"]});
     let token = secured.create_token(description).await;
     let mut reader = RawClient::connect(&address).await;
-    assert_eq!(reader.call(17, 0, Fields::default().string("PLAIN")).await.get_i16(), 0);
-    reader.send(&Fields::default().bytes(format!("\0user\0{token}").as_bytes()).0).await;
+    assert_eq!(reader.call(17, 0, EncodedFields::default().string("PLAIN")).await.get_i16(), 0);
+    reader.send(&EncodedFields::default().bytes(format!("\0user\0{token}").as_bytes()).0).await;
     assert_eq!(reader.next_frame().await.expect("the bare reply of version 0"), "");
 
     assert_eq!(reader.metadata(&[]).await.topics, [("polled".to_owned(), 0)]);
@@ -255,7 +262,7 @@ async fn tokens_limit_topics(brokers: &Brokers) {
 }
 
 /// The other brokers take over a killed leader's partition, and its offsets continue.
-async fn a_killed_broker_leads_nothing(brokers: &mut Brokers) {
+async fn a_killed_broker_leads_nothing(brokers: &mut KafkaTestCluster) {
     let killed = brokers.client(1).await.metadata(&["ordered"]).await.leaders[0];
     brokers.secured.cluster.node(killed as u64).kill().await;
     let survivor = killed as u16 % 3 + 1;

@@ -55,7 +55,7 @@ impl From<BatchError> for BatchRejection {
 
 /// What a request allows its batches.
 #[derive(Clone, Copy)]
-pub(super) struct BatchRules {
+pub(super) struct BatchValidationRules {
     pub(super) version: i16,
     pub(super) has_transactional_id: bool,
 }
@@ -79,7 +79,7 @@ impl Default for ValidationThreads {
 /// Checks the batches of one request, and keeps their order. Fails only if the node cannot tell the time, or is stopping.
 pub(super) async fn validate_batches(
     host: &Host,
-    rules: BatchRules,
+    rules: BatchValidationRules,
     batches: Vec<Result<(Partition, Bytes), ErrorCode>>,
 ) -> Result<Vec<Result<ValidBatch, BatchRejection>>, Failure> {
     let parsed: Vec<_> = batches.into_iter().map(|batch| parse(rules, batch?)).collect();
@@ -102,7 +102,7 @@ pub(super) async fn validate_batches(
 }
 
 fn parse(
-    rules: BatchRules,
+    rules: BatchValidationRules,
     (partition, bytes): (Partition, Bytes),
 ) -> Result<(Partition, RecordBatch), BatchRejection> {
     let (size, size_max) = (bytes.len(), partition.topic.config.max_message_bytes());

@@ -16,7 +16,7 @@ pub(super) struct SentRecord {
 
 /// The log as its clients saw it. Where they disagree, the first observation counts.
 #[derive(Default)]
-pub(super) struct Contents {
+pub(super) struct ObservedLog {
     /// By value.
     pub records: BTreeMap<u64, SentRecord>,
     /// Each partition's values by offset.
@@ -25,7 +25,7 @@ pub(super) struct Contents {
     committed: BTreeSet<u64>,
 }
 
-impl Contents {
+impl ObservedLog {
     pub fn of(history: &[Event]) -> (Self, Vec<Anomaly>) {
         let (mut contents, mut anomalies) = (Self::default(), Vec::new());
         for event in history {

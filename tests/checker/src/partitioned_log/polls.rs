@@ -1,7 +1,7 @@
 //! Checks the consumers' side: each consumer moves forward without skipping, and each group receives every record.
 
 use super::anomaly::{Anomaly, Scope};
-use super::contents::Contents;
+use super::contents::ObservedLog;
 use super::event::{Event, Isolation};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,13 +14,13 @@ enum Position {
     After(u64),
 }
 
-pub(super) fn check(history: &[Event], contents: &Contents) -> Vec<Anomaly> {
+pub(super) fn check(history: &[Event], contents: &ObservedLog) -> Vec<Anomaly> {
     let mut anomalies = misordered_polls(history, contents);
     anomalies.extend(missing_records(history, contents));
     anomalies
 }
 
-fn misordered_polls(history: &[Event], contents: &Contents) -> Vec<Anomaly> {
+fn misordered_polls(history: &[Event], contents: &ObservedLog) -> Vec<Anomaly> {
     let mut anomalies = Vec::new();
     let mut positions = BTreeMap::new();
     let mut committed_offsets = BTreeMap::<(&String, u32), u64>::new();
@@ -62,7 +62,7 @@ fn misordered_polls(history: &[Event], contents: &Contents) -> Vec<Anomaly> {
 }
 
 /// Each group is judged alone, so a reader that starts late exposes a record that was lost after others had read it.
-fn missing_records(history: &[Event], contents: &Contents) -> Vec<Anomaly> {
+fn missing_records(history: &[Event], contents: &ObservedLog) -> Vec<Anomaly> {
     let mut groups = BTreeMap::<(&String, Isolation), BTreeMap<u32, BTreeSet<(u64, u64)>>>::new();
     for event in history {
         if let Event::Poll { group, isolation, partition, records, .. } = event {

@@ -1,11 +1,11 @@
 //! Checks the producers' side: the order of offsets, gaps between them, whole transactions, and exactly-once processing.
 
 use super::anomaly::{Anomaly, Scope};
-use super::contents::Contents;
+use super::contents::ObservedLog;
 use super::event::{Event, Isolation};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) fn check(history: &[Event], contents: &Contents) -> Vec<Anomaly> {
+pub(super) fn check(history: &[Event], contents: &ObservedLog) -> Vec<Anomaly> {
     let mut anomalies = misordered_sends(history, contents);
     anomalies.extend(contents.partitions.keys().filter_map(|partition| offset_gap(*partition, contents)));
     anomalies.extend(torn_transactions(contents));
@@ -14,7 +14,7 @@ pub(super) fn check(history: &[Event], contents: &Contents) -> Vec<Anomaly> {
 }
 
 /// A record must follow its producer's earlier records, and all records that were acknowledged before it was sent.
-fn misordered_sends(history: &[Event], contents: &Contents) -> Vec<Anomaly> {
+fn misordered_sends(history: &[Event], contents: &ObservedLog) -> Vec<Anomaly> {
     let mut anomalies = Vec::new();
     let mut last_sends = BTreeMap::new();
     let mut highest_acks = BTreeMap::<u32, u64>::new();
@@ -52,7 +52,7 @@ fn misordered_sends(history: &[Event], contents: &Contents) -> Vec<Anomaly> {
 }
 
 /// Consumers never see markers, so each transaction that sent to `partition` explains one offset without a record.
-fn offset_gap(partition: u32, contents: &Contents) -> Option<Anomaly> {
+fn offset_gap(partition: u32, contents: &ObservedLog) -> Option<Anomaly> {
     let values = &contents.partitions[&partition];
     let (first, _) = (0..).zip(values.keys()).find(|(expected, offset)| expected != *offset)?;
     let missing = values.last_key_value()?.0 - (values.len() as u64 - 1);
@@ -62,7 +62,7 @@ fn offset_gap(partition: u32, contents: &Contents) -> Option<Anomaly> {
 }
 
 /// Records of committed transactions that nobody saw. Those that have an offset are reported as lost or unseen instead.
-fn torn_transactions(contents: &Contents) -> impl Iterator<Item = Anomaly> {
+fn torn_transactions(contents: &ObservedLog) -> impl Iterator<Item = Anomaly> {
     let absent = contents.records.iter().filter(|(_, record)| record.offset.is_none());
     absent.filter(|(_, record)| contents.is_committed(record)).filter_map(|(&value, record)| {
         record.transaction.map(|transaction| Anomaly::TornTransaction { transaction, value })
@@ -70,7 +70,7 @@ fn torn_transactions(contents: &Contents) -> impl Iterator<Item = Anomaly> {
 }
 
 /// Up to the last processed record of a partition, each record must be the source of exactly one committed record.
-fn miscounted_sources(contents: &Contents) -> Vec<Anomaly> {
+fn miscounted_sources(contents: &ObservedLog) -> Vec<Anomaly> {
     let mut counts = BTreeMap::<u64, usize>::new();
     let mut last_offsets = BTreeMap::<u32, u64>::new();
     let committed = contents.records.values().filter(|record| contents.is_committed(record));

@@ -8,9 +8,9 @@ use tokio::time::timeout;
 
 /// A request's body, or another sequence of fields.
 #[derive(Clone, Default)]
-pub struct Fields(pub Vec<u8>);
+pub struct EncodedFields(pub Vec<u8>);
 
-impl Fields {
+impl EncodedFields {
     pub fn raw(mut self, bytes: &[u8]) -> Self {
         self.0.extend(bytes);
         self
@@ -59,11 +59,11 @@ impl Fields {
 
 /// A batch of one record that claims to cover `offsets` offsets.
 pub fn batch(value: &[u8], offsets: i32, timestamp_ms: i64) -> Vec<u8> {
-    let record = Fields::default().raw(&[0, 0, 0, 1]).varint(value.len()).raw(value).raw(&[0]).0;
-    let checked = Fields::default().i16(0).i32(offsets - 1).i64(timestamp_ms).i64(timestamp_ms);
+    let record = EncodedFields::default().raw(&[0, 0, 0, 1]).varint(value.len()).raw(value).raw(&[0]).0;
+    let checked = EncodedFields::default().i16(0).i32(offsets - 1).i64(timestamp_ms).i64(timestamp_ms);
     let checked = checked.i64(-1).i16(-1).i32(-1).i32(1).varint(record.len()).raw(&record).0;
-    let rest = Fields::default().i32(0).raw(&[2]).raw(&crc32c(&checked).to_be_bytes()).raw(&checked);
-    Fields::default().i64(0).bytes(&rest.0).0
+    let rest = EncodedFields::default().i32(0).raw(&[2]).raw(&crc32c(&checked).to_be_bytes()).raw(&checked);
+    EncodedFields::default().i64(0).bytes(&rest.0).0
 }
 
 fn crc32c(bytes: &[u8]) -> u32 {
@@ -73,13 +73,13 @@ fn crc32c(bytes: &[u8]) -> u32 {
 
 /// The frames of a SASL PLAIN exchange, with the correlation ids 1 and 2.
 pub fn sasl_frames(token: &str) -> Vec<u8> {
-    let credentials = Fields::default().bytes(format!("\0user\0{token}").as_bytes());
-    [Fields::default().string("PLAIN").frame(17, 1, 1), credentials.frame(36, 0, 2)].concat()
+    let credentials = EncodedFields::default().bytes(format!("\0user\0{token}").as_bytes());
+    [EncodedFields::default().string("PLAIN").frame(17, 1, 1), credentials.frame(36, 0, 2)].concat()
 }
 
 /// The body of Produce v3 for partition 0.
-pub fn produce_request(topic: &str, acks: i16, timeout_ms: i32, batch: &[u8]) -> Fields {
-    Fields::default().i16(-1).i16(acks).i32(timeout_ms).topic(topic, 1).i32(0).bytes(batch)
+pub fn produce_request(topic: &str, acks: i16, timeout_ms: i32, batch: &[u8]) -> EncodedFields {
+    EncodedFields::default().i16(-1).i16(acks).i32(timeout_ms).topic(topic, 1).i32(0).bytes(batch)
 }
 
 /// The error code and the base offset of a Produce v3 for one partition.
@@ -93,9 +93,9 @@ pub fn fetch_request(
     topic: &str,
     [wait_ms, min_bytes, max_bytes]: [i32; 3],
     partitions: &[(i64, i32)],
-) -> Fields {
-    let start = Fields::default().i32(-1).i32(wait_ms).i32(min_bytes).i32(max_bytes).raw(&[0]);
-    let add = |fields: Fields, (index, (offset, limit)): (i32, &(i64, i32))| {
+) -> EncodedFields {
+    let start = EncodedFields::default().i32(-1).i32(wait_ms).i32(min_bytes).i32(max_bytes).raw(&[0]);
+    let add = |fields: EncodedFields, (index, (offset, limit)): (i32, &(i64, i32))| {
         fields.i32(index).i64(*offset).i32(*limit)
     };
     (0..).zip(partitions).fold(start.topic(topic, partitions.len()), add)
@@ -190,7 +190,7 @@ impl RawClient {
         response
     }
 
-    pub async fn call(&mut self, key: i16, version: i16, body: Fields) -> Bytes {
+    pub async fn call(&mut self, key: i16, version: i16, body: EncodedFields) -> Bytes {
         self.send(&body.frame(key, version, 7)).await;
         self.receive(7).await
     }
@@ -208,7 +208,7 @@ impl RawClient {
     pub async fn try_metadata(&mut self, topics: &[&str]) -> Option<Metadata> {
         let request = topics
             .iter()
-            .fold(Fields::default().i32(topics.len() as i32), |fields, name| fields.string(name));
+            .fold(EncodedFields::default().i32(topics.len() as i32), |fields, name| fields.string(name));
         self.send(&request.frame(3, 0, 7)).await;
         let (mut response, mut metadata) = (self.next_frame().await?.split_off(4), Metadata::default());
         for _ in 0..response.get_i32() {
