@@ -32,8 +32,11 @@ impl FormatLevel {
     /// Chunks on the nodes' disks, and with them files and the partitioned log.
     pub const CHUNKS: Self = Self(3);
 
+    /// Settings that the cluster stores, such as retention, which a node of level 3 would ignore.
+    pub const CLUSTER_SETTINGS: Self = Self(4);
+
     /// The highest that this build reads.
-    pub const LATEST: Self = Self::AUDIT;
+    pub const LATEST: Self = Self::CLUSTER_SETTINGS;
 }
 
 impl fmt::Display for FormatLevel {

@@ -1,6 +1,7 @@
 //! The trait that a service implements, and the parts that it declares.
 
 use crate::command::Command;
+use crate::data_kind::DataKind;
 use crate::host::{ConsolePage, Host};
 use crate::listener::Listener;
 use crate::routes::Routes;
@@ -56,6 +57,11 @@ pub trait Service: Send + Sync + 'static {
     /// Whether its users can reach keys of any space through it; their tokens must then cover all keys.
     fn reaches_all_keys(&self) -> bool {
         false
+    }
+
+    /// The kinds of data that it stores in blobs or in spaces that need care. Of services that share an engine, one declares it.
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        Vec::new()
     }
 
     /// Declares its parts. Called once at each node start, before the node serves.
