@@ -39,10 +39,8 @@ mod transaction;
 use broker::Broker;
 use connection::{RequestBudget, serve_connection};
 use service_host::{CustomSetting, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
+use service_partitions::KAFKA_SPACE as SPACE;
 use std::sync::Arc;
-
-/// The protected space of consumer groups and transactions.
-const SPACE: &str = "flotilla-kafka";
 
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use chunks::Blob;
 use client::WritePrecondition;
 use record_batch::RecordBatch;
+use std::ops::Range;
 
 /// From this size on, an entry is not merged with others. It bounds the memory that a stored byte costs.
 pub(crate) const LARGE_ENTRY_BYTES: u64 = 512 << 10;
@@ -66,6 +67,15 @@ impl EntryHeader {
         }
     }
 
+    pub(crate) fn offsets(&self) -> Range<u64> {
+        self.base_offset..self.end_offset
+    }
+
+    /// The latest timestamp of its records, or -1.
+    pub(crate) fn max_timestamp_ms(&self) -> i64 {
+        self.runs.iter().map(|run| run.max_timestamp_ms).max().unwrap_or(-1)
+    }
+
     /// The runs from the one that holds `offset`, or would.
     pub(crate) fn runs_from(&self, offset: u64) -> &[IndexedBatchRange] {
         &self.runs[self.runs.partition_point(|run| run.base_offset <= offset).saturating_sub(1)..]
@@ -78,9 +88,16 @@ impl Entry {
     }
 
     pub(crate) fn decode(key: &[u8], value: &Bytes) -> Result<Self, Error> {
-        let (header, inline): (EntryHeader, &[u8]) =
-            proto::decode(value).map_err(|error| Error::unreadable(key, error))?;
+        let (header, inline) = Self::decode_parts(key, value)?;
         Ok(Self { header, inline: value.slice_ref(inline), ..Self::default() })
+    }
+
+    pub(crate) fn decode_header(key: &[u8], value: &[u8]) -> Result<EntryHeader, Error> {
+        Ok(Self::decode_parts(key, value)?.0)
+    }
+
+    fn decode_parts<'a>(key: &[u8], value: &'a [u8]) -> Result<(EntryHeader, &'a [u8]), Error> {
+        proto::decode(value).map_err(|error| Error::unreadable(key, error))
     }
 
     /// The size of its batches.

@@ -26,6 +26,7 @@ pub const SPACE: &str = "flotilla-log";
 pub const TOPICS: &str = "topic/{topics}/";
 pub(crate) const PURGES: &str = "purge/{topics}/";
 pub(crate) const HEADS: &str = "head/";
+const DATA: &str = "data/";
 
 /// What every key of an entry contains after its tag.
 const ENTRY: &str = "/entry/";
@@ -55,7 +56,7 @@ pub(crate) fn tail(partition: &Partition) -> String {
 }
 
 pub(crate) fn topic_data(topic_id: u64) -> String {
-    format!("data/{topic_id:016x}/")
+    format!("{DATA}{topic_id:016x}/")
 }
 
 fn data(partition: &Partition) -> String {
@@ -74,6 +75,17 @@ pub(crate) fn entry(partition: &Partition, end_offset: u64) -> String {
 pub(crate) fn parse_data(key: &[u8]) -> (&[u8], bool) {
     let (partition, rest) = key.split_at(key.iter().position(|&byte| byte == b'}').map_or(0, |at| at + 1));
     (partition, rest.starts_with(ENTRY.as_bytes()))
+}
+
+pub(crate) fn is_entry(key: &[u8]) -> bool {
+    key.starts_with(DATA.as_bytes()) && parse_data(key).1
+}
+
+/// The partition of an entry's key. Of its topic, only the name and the id are known.
+pub(crate) fn parse_entry(key: &[u8]) -> Option<Partition> {
+    let (prefix, true) = parse_data(key) else { return None };
+    let (topic_id, tag) = str::from_utf8(prefix).ok()?.strip_prefix(DATA)?.split_once('/')?;
+    Partition::from_routing_key(u64::from_str_radix(topic_id, 16).ok()?, tag)
 }
 
 pub(crate) fn aborted_transactions(partition: &Partition) -> String {

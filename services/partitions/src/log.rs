@@ -12,7 +12,7 @@ use crate::reader::{self, FetchedBatches, Isolation, RecordPage};
 use crate::state::PartitionBounds;
 use crate::store::LogStore;
 use crate::topic::{Partition, Topic};
-use crate::{catalog, reservation, retention};
+use crate::{catalog, damage, reservation, retention};
 use chunks::Chunks;
 use client::{Client, Transaction};
 use proto::NodeId;
@@ -22,6 +22,7 @@ use record_batch::RecordBatch;
 use service_host::Host;
 use std::convert::Infallible;
 use std::fmt;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -340,6 +341,12 @@ impl Log {
         let start_offset = retention::advance_start(&self.store, partition, before, transaction).await?;
         self.maintenance.push(partition, false);
         Ok(start_offset)
+    }
+
+    /// Drops the records in the `lost` bytes of the blob that the key `entry` owns, and releases that blob. Offsets do not change.
+    /// Does nothing if the key has changed since it was read.
+    pub async fn give_up(&self, entry: &client::Record, lost: &[Range<u64>]) -> Result<(), Error> {
+        damage::give_up(&self.store, entry, lost).await
     }
 
     /// Watches for appends at any node. Call it before reading the partitions' bounds.

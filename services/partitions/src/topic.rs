@@ -64,6 +64,16 @@ impl Partition {
         format!("{{{name}/{}}}", self.index)
     }
 
+    /// The reverse of [`routing_key`](Self::routing_key).
+    pub(crate) fn from_routing_key(topic_id: u64, tag: &str) -> Option<Self> {
+        let (name, index) = tag.strip_prefix('{')?.strip_suffix('}')?.rsplit_once('/')?;
+        let name = name.replace("%7D", "}").replace("%7B", "{").replace("%25", "%");
+        Some(Self {
+            topic: Arc::new(Topic { name, id: topic_id, ..Topic::default() }),
+            index: index.parse().ok()?,
+        })
+    }
+
     pub(crate) fn id(&self) -> PartitionId {
         (self.topic.id, self.index)
     }

@@ -30,8 +30,8 @@ mod routes;
 mod socket;
 
 use service_cli::CliCommand;
-use service_host::{ConsolePage, Failure, Host, Parts, Service, Task};
-use service_partitions::Log;
+use service_host::{ConsolePage, DataKind, Failure, Host, Parts, Service, Task};
+use service_partitions::{Log, TopicData};
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -52,6 +52,10 @@ impl Service for TopicsService {
 
     fn commands(&self) -> Vec<CliCommand> {
         command::commands()
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        vec![Box::new(TopicData::default())]
     }
 
     fn parts(&self, _host: &Host) -> Parts {
