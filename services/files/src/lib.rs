@@ -33,8 +33,8 @@ mod tus;
 pub mod wire;
 
 use service_cli::CliCommand;
-use service_host::{ConsolePage, CustomSetting, Host, Parts, Service, Task};
-use service_objects::Objects;
+use service_host::{ConsolePage, CustomSetting, DataKind, Host, Parts, Service, Task};
+use service_objects::{FileData, Objects};
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -58,6 +58,10 @@ impl Service for Files {
 
     fn commands(&self) -> Vec<CliCommand> {
         command::commands()
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        vec![Box::new(FileData::default())]
     }
 
     fn parts(&self, _host: &Host) -> Parts {

@@ -3,6 +3,7 @@
 use crate::batch::LineBatch;
 use crate::catalog::LogView;
 use crate::config::LineStoreConfig;
+use crate::directory::SegmentSummary;
 use crate::maintenance::MaintenanceStep;
 use crate::matcher::LineMatcher;
 use crate::position::LinePosition;
@@ -14,7 +15,7 @@ use crate::visitors::{HistogramCounter, PageCollector, SourceCollector};
 use parking_lot::Mutex;
 use proto::{Code, Error, FailureOutcome, NodeId};
 use service_host::Host;
-use service_segments::{SegmentStore, SenderCounters, Snapshot};
+use service_segments::{SegmentData, SegmentStore, SenderCounters, Snapshot};
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -69,6 +70,17 @@ impl LineStore {
             scans: Semaphore::new(SCANS_MAX),
         };
         Self { shared: Arc::new(shared) }
+    }
+
+    /// The kind of data `logs`.
+    pub fn data_kind() -> SegmentData {
+        SegmentData::new(STORE_NAME, |summary| {
+            let (what, extent) = match SegmentSummary::from_bytes(summary)? {
+                SegmentSummary::Lines(extent, _) => ("lines", extent),
+                SegmentSummary::Identities(extent) => ("the hashes that detect resends of lines", extent),
+            };
+            Ok((what, extent.oldest_ms as i64..=extent.newest_ms as i64))
+        })
     }
 
     /// Replaces the settings.

@@ -32,7 +32,7 @@ mod search;
 mod settings;
 
 use service_cli::CliCommand;
-use service_host::{ConsolePage, CustomSetting, Failure, Host, Parts, Service, Task};
+use service_host::{ConsolePage, CustomSetting, DataKind, Failure, Host, Parts, Service, Task};
 use service_lines::LineStore;
 
 /// Makes the service for the binary's catalog.
@@ -58,6 +58,10 @@ impl Service for LogsService {
 
     fn commands(&self) -> Vec<CliCommand> {
         command::commands()
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        vec![Box::new(LineStore::data_kind())]
     }
 
     fn parts(&self, host: &Host) -> Parts {

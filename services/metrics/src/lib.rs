@@ -29,7 +29,7 @@ mod settings;
 mod slot;
 
 use service_cli::CliCommand;
-use service_host::{CustomSetting, Host, Parts, Routes, Service, Task, with_state};
+use service_host::{CustomSetting, DataKind, DataSpace, Host, Parts, Routes, Service, Task, with_state};
 use service_series::SeriesStore;
 use service_series::intake::SampleQueue;
 
@@ -58,6 +58,10 @@ impl Service for MetricsService {
 
     fn commands(&self) -> Vec<CliCommand> {
         command::commands()
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        vec![Box::new(SeriesStore::data_kind().with_space(DataSpace::new(SPACE)))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -34,6 +34,11 @@ pub(crate) fn object(path: &ObjectPath) -> Vec<u8> {
     in_bucket(OBJECTS, path.bucket(), path.key())
 }
 
+/// The path, if `key` is an object's.
+pub(crate) fn parse_object(key: &[u8]) -> Option<ObjectPath> {
+    unescape(key.strip_prefix(OBJECTS.as_bytes())?).parse().ok()
+}
+
 /// The key, prefix or cursor for `name` in [`OBJECTS`] or [`UPLOAD_INDEX`]. `{`, `|` and `}` are neighbours in ASCII, so
 /// writing them as `|1`, `|2` and `|3` keeps the order of names.
 pub(crate) fn in_bucket(table: &str, bucket: &str, name: &str) -> Vec<u8> {
@@ -95,6 +100,13 @@ pub(crate) fn parts(id: UploadId) -> Vec<u8> {
 
 pub(crate) fn part(id: UploadId, number_or_end: u64) -> Vec<u8> {
     [&parts(id)[..], &number_or_end.to_be_bytes()].concat()
+}
+
+/// The upload, if `key` is a part's.
+pub(crate) fn parse_part(key: &[u8]) -> Option<UploadId> {
+    let (tag, rest) = key.strip_prefix(UPLOAD_DATA.as_bytes())?.split_first_chunk::<7>()?;
+    let id = [&crc32fast::hash(&tag[1..6]).to_be_bytes(), rest.get(..12)?].concat();
+    Some(UploadId(id.try_into().ok()?)).filter(|id| key.starts_with(&parts(*id)))
 }
 
 pub(crate) fn stripes(id: UploadId) -> Vec<u8> {
@@ -192,6 +204,8 @@ mod tests {
         for number in 0..20_000 {
             let path = ObjectPath::new("abc", &format!("{}{number}", random_name(&mut random))).unwrap();
             let id = upload_id(&path);
+            assert_eq!((parse_part(&part(id, 7)), parse_part(&stripe(id, b'p'))), (Some(id), None));
+            assert_eq!(parse_object(&object(&path)).as_ref(), Some(&path));
             let shards = random.random_range(1..=proto::SHARDS_MAX);
             for key in
                 [upload(id), upload_index(&path, id), part(id, 125), stripe(id, 123), blob_owner(&path)]

@@ -23,6 +23,7 @@
 //! | parts | `put_part`, `put_part_at`, `parts` | `parts.rs` |
 //! | completion | `complete_parts`, `complete`, `concatenate` | `completion.rs` |
 //! | cleanup | `sweeper_task`, `sweep` | `sweeper.rs` |
+//! | lost chunks | `give_up` | `data_kind.rs` |
 //!
 //! ```no_run
 //! # async fn example(host: &service_host::Host) -> Result<(), service_objects::Error> {
@@ -43,6 +44,7 @@
 mod bucket;
 mod commit;
 mod completion;
+mod data_kind;
 mod digest;
 mod error;
 mod keys;
@@ -60,6 +62,7 @@ mod upload_lifecycle;
 mod write;
 
 pub use bucket::Bucket;
+pub use data_kind::FileData;
 pub use digest::Hashes;
 pub use error::Error;
 pub use listing::{ListRequest, ListedObject, ListedUpload, Listing};

@@ -61,8 +61,15 @@ impl Objects {
     pub(crate) fn read_extents(&self, extents: &[Extent], range: Range<u64>) -> ByteStream {
         let chunks = self.chunks.clone();
         let ranges = stream::iter(blob_ranges(extents, range));
-        ranges.flat_map(move |(blob, range)| chunks.read(blob, range)).err_into().boxed()
+        ranges.flat_map(move |(blob, range)| chunks.read(blob, range)).map_err(add_remedy).err_into().boxed()
     }
+}
+
+fn add_remedy(mut error: proto::Error) -> proto::Error {
+    if error.code == proto::Code::Internal {
+        error.message += "; `flotilla damage list` shows the files that have lost data";
+    }
+    error
 }
 
 /// The non-empty ranges of blobs that make up `range` of the concatenation of `extents`.

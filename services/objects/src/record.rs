@@ -105,6 +105,10 @@ impl ObjectContent {
             Self::Extents(extents) => extents,
         }
     }
+
+    pub(crate) fn blobs(&self) -> Vec<Blob> {
+        self.extents().iter().filter_map(|extent| extent.blob).collect()
+    }
 }
 
 impl Extent {

@@ -85,7 +85,7 @@ impl Objects {
         }
     }
 
-    async fn load_and_clean(&self, id: UploadId) -> Result<(), Error> {
+    pub(crate) async fn load_and_clean(&self, id: UploadId) -> Result<(), Error> {
         match self.load::<UploadRecord>(&keys::upload(id)).await? {
             Some(stored) => self.clean(&stored, stored.record.state != UploadState::Aborted).await,
             None => Ok(()),

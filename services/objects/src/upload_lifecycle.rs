@@ -9,7 +9,7 @@ use crate::record::{ObjectRecord, UploadIndexRecord, UploadRecord, UploadState};
 use crate::{
     ATTRIBUTE_BYTES_MAX, Error, NewUpload, OBJECT_BYTES_MAX, Objects, Upload, UploadId, UploadKind, keys,
 };
-use client::{ClusterTime, WritePrecondition};
+use client::{ClusterTime, Transaction, WritePrecondition};
 use futures_util::TryFutureExt;
 use futures_util::future::try_join;
 use sha2::{Digest, Sha256};
@@ -113,10 +113,19 @@ impl Objects {
 
     /// Closes an open upload; returns `false` if it has changed since it was read.
     pub(crate) async fn close_as_aborted(&self, open: Stored<UploadRecord>) -> Result<bool, Error> {
+        self.abort_in(self.client.transaction(), open).await
+    }
+
+    /// As [`close_as_aborted`](Self::close_as_aborted), on the further conditions of `transaction`.
+    pub(crate) async fn abort_in(
+        &self,
+        transaction: Transaction,
+        open: Stored<UploadRecord>,
+    ) -> Result<bool, Error> {
         let record = UploadRecord { state: UploadState::Aborted, ..open.record };
         let (key, index) =
             (keys::upload(record.upload.id), keys::upload_index(&record.upload.path, record.upload.id));
-        let transaction = self.client.transaction().when(&key, open.guard).delete(index);
+        let transaction = transaction.when(&key, open.guard).delete(index);
         self.commit_put(transaction, &key, &proto::encode(&record)).await
     }
 

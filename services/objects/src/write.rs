@@ -160,9 +160,8 @@ impl Objects {
         current: Option<&Stored<ObjectRecord>>,
     ) -> Result<Transaction, Error> {
         let transaction = self.client.transaction().when(keys::object(path), Stored::guard_of(current));
-        let extents = current.map_or(&[][..], |current| current.record.content.extents());
-        self.add_blob_release(transaction, path, extents.iter().filter_map(|extent| extent.blob).collect())
-            .await
+        let blobs = current.map_or_else(Vec::new, |current| current.record.content.blobs());
+        self.add_blob_release(transaction, path, blobs).await
     }
 
     /// Rewrites an object's record. `change` must keep its content.

@@ -53,7 +53,8 @@ impl Segment {
         let add_remedy = |error: Error| match error.code {
             Code::Internal => {
                 let remedy = format!(
-                    "if this lasts, DELETE /v1/{}/segments/{} gives up its data",
+                    "`flotilla damage list` shows which {0} are lost; `flotilla damage give-up` or \
+                     DELETE /v1/{0}/segments/{1} gives them up",
                     access.name, self.blob.id
                 );
                 Error { message: format!("{}; {remedy}", error.message), ..error }

@@ -161,17 +161,24 @@ impl SegmentStore {
     /// [`Code::NotFound`] if the store has no such segment.
     pub async fn discard_segment(&self, blob: &str) -> Result<(), Error> {
         let snapshot = self.snapshot().await?;
-        let removed =
-            Vec::from_iter(snapshot.segments.iter().find(|it| blob.parse() == Ok(it.blob.id)).cloned());
-        if removed.is_empty()
-            || !self.commit(&snapshot, SegmentChange { removed, ..SegmentChange::default() }).await?
+        if let Some(segment) = snapshot.segments.iter().find(|it| blob.parse() == Ok(it.blob.id))
+            && self.discard(segment.clone()).await?
         {
-            let why =
-                format!("the {} have no segment {:.64}", self.access.name, blob.escape_debug().to_string());
-            return Err(Error::new(Code::NotFound, why));
+            return Ok(());
         }
-        tracing::warn!(blob, "a segment of the {} was discarded on request", self.access.name);
-        Ok(())
+        let why = format!("the {} have no segment {:.64}", self.access.name, blob.escape_debug().to_string());
+        Err(Error::new(Code::NotFound, why))
+    }
+
+    /// Deletes a segment on an operator's request. Returns false if it is gone already.
+    pub(crate) async fn discard(&self, segment: Arc<Segment>) -> Result<bool, Error> {
+        let blob = segment.blob.id;
+        let change = SegmentChange { removed: vec![segment], ..SegmentChange::default() };
+        let held = self.commit(&Snapshot::default(), change).await?;
+        if held {
+            tracing::warn!(%blob, "a segment of the {} was discarded on request", self.access.name);
+        }
+        Ok(held)
     }
 
     /// Adds segments ahead of a seal that has too many for one commit. Returns false if somebody has sealed since `snapshot`.

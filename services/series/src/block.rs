@@ -91,14 +91,28 @@ pub(crate) struct GroupIndex {
     hour_columns: Vec<ColumnsLocation>,
 }
 
+impl BlockSummary {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, Error> {
+        proto::decode(bytes).map_err(unreadable)
+    }
+}
+
+impl Resolution {
+    /// What a block of this resolution holds.
+    pub(crate) fn noun(self) -> &'static str {
+        match self {
+            Self::Raw => "samples",
+            Self::Minute => "minute rollups",
+            Self::Hour => "hour rollups",
+        }
+    }
+}
+
 impl Block {
     /// The blocks of a snapshot: by day, and within it rollups first and raw blocks in the order of their appends.
     pub(crate) fn list(snapshot: &Snapshot) -> Result<Vec<Self>, Error> {
         let decode = |segment: &Arc<Segment>| {
-            Ok(Self {
-                summary: proto::decode(&segment.summary).map_err(unreadable)?,
-                segment: segment.clone(),
-            })
+            Ok(Self { summary: BlockSummary::from_bytes(&segment.summary)?, segment: segment.clone() })
         };
         let mut blocks = snapshot.segments.iter().map(decode).collect::<Result<Vec<Self>, Error>>()?;
         blocks.sort_by_key(|block| (block.summary.day, block.is_raw(), block.summary.sequence));

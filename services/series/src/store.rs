@@ -1,6 +1,7 @@
 //! The interface of the store.
 
 use crate::batch::{PayloadEncoder, SampleBatch, check_key};
+use crate::block::BlockSummary;
 use crate::compaction::compact;
 use crate::config::SeriesStoreConfig;
 use crate::labels::Labels;
@@ -13,7 +14,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use proto::{Error, NodeId};
 use service_host::Host;
-use service_segments::{SegmentStore, SenderCounters};
+use service_segments::{SegmentData, SegmentStore, SenderCounters};
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -86,6 +87,14 @@ impl SeriesStore {
     pub fn new(segments: SegmentStore) -> Self {
         let (senders, cache) = (Arc::new(SenderCounters::new(STORE_NAME)), Arc::new(ReaderCache::new()));
         Self { segments, config: Arc::default(), limiter: Arc::default(), senders, cache }
+    }
+
+    /// The kind of data `metrics`.
+    pub fn data_kind() -> SegmentData {
+        SegmentData::new(STORE_NAME, |summary| {
+            let BlockSummary { resolution, first_ms, last_ms, .. } = BlockSummary::from_bytes(summary)?;
+            Ok((resolution.noun(), first_ms..=last_ms))
+        })
     }
 
     /// Replaces the limits.

@@ -1,0 +1,109 @@
+//! Files in the lifecycle of stored data: objects and the parts of uploads own blobs.
+//!
+//! A blob changes its owner once at most, from a part to the object that completes the upload; copies and concatenations write
+//! new blobs. The part's key outlives that transaction until cleanup, so both keys name the blob for a moment.
+
+use crate::commit::{Backoff, Stored, guard_of_entry};
+use crate::record::{self, ObjectRecord, PartRecord, UploadRecord, UploadState};
+use crate::{Error, ObjectPath, Objects, SPACE, UploadId, keys};
+use chunks::Blob;
+use client::Record;
+use futures_util::future::BoxFuture;
+use proto::Code;
+use service_host::{DamagedKey, DataKind, DataSpace, Host};
+
+/// The kind of data `files`, which all file interfaces share.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct FileData;
+
+impl DataKind for FileData {
+    fn name(&self) -> &'static str {
+        "files"
+    }
+
+    fn spaces(&self) -> Vec<DataSpace> {
+        vec![DataSpace::new(SPACE).naming_blobs()]
+    }
+
+    fn blobs_of(&self, key: &[u8], value: &[u8]) -> Result<Vec<Blob>, proto::Error> {
+        let blobs = if key.starts_with(keys::OBJECTS.as_bytes()) {
+            record::decode(value).map(|object: ObjectRecord| object.content.blobs())
+        } else if keys::parse_part(key).is_some() {
+            record::decode(value).map(|part: PartRecord| Vec::from_iter(part.blob))
+        } else {
+            Ok(Vec::new())
+        };
+        blobs.map_err(into_store_error)
+    }
+
+    fn describe(&self, key: &[u8], value: &[u8]) -> String {
+        match (keys::parse_object(key), keys::parse_part(key), record::decode(value)) {
+            (Some(path), ..) => path.to_string(),
+            (_, Some(id), Ok(PartRecord { part, .. })) if part.number > 0 => {
+                format!("upload {id}, part {}", part.number)
+            }
+            (_, Some(id), Ok(PartRecord { part, .. })) => {
+                format!("upload {id}, {} bytes at offset {}", part.size, part.offset)
+            }
+            _ => key.escape_ascii().to_string(),
+        }
+    }
+
+    fn give_up<'a>(
+        &'a self,
+        host: &'a Host,
+        damaged: &'a DamagedKey,
+    ) -> BoxFuture<'a, Result<(), proto::Error>> {
+        Box::pin(async move {
+            // This client creates no space, in case the files were removed meanwhile.
+            let objects = Objects::new(host.client().clone(), host.chunks()?.clone());
+            objects.give_up(&damaged.record).await.map_err(into_store_error)
+        })
+    }
+}
+
+impl Objects {
+    /// Deletes the object, or aborts the upload of the part, that `damaged` holds: a key of [`SPACE`] whose blobs have lost
+    /// chunks. Does nothing if the key has changed since it was read.
+    ///
+    /// # Errors
+    /// [`Error::InvalidRequest`] if the key owns no blobs.
+    pub async fn give_up(&self, damaged: &Record) -> Result<(), Error> {
+        match (keys::parse_object(&damaged.key), keys::parse_part(&damaged.key)) {
+            (Some(path), _) => self.give_up_object(&path, damaged).await,
+            (_, Some(id)) => self.give_up_part(id, damaged).await,
+            _ => Err(Error::InvalidRequest("the key is neither a file nor a part of an upload")),
+        }
+    }
+
+    async fn give_up_object(&self, path: &ObjectPath, damaged: &Record) -> Result<(), Error> {
+        let transaction = self.begin_release(path, Some(&Stored::from_entry(damaged)?)).await?;
+        transaction.delete(&damaged.key).commit().await?;
+        Ok(())
+    }
+
+    /// The whole upload ends, because its client believes that the part is stored. Cleanup releases only the blobs that have
+    /// not passed to an object.
+    async fn give_up_part(&self, id: UploadId, damaged: &Record) -> Result<(), Error> {
+        let (unchanged, mut backoff) = (guard_of_entry(damaged), Backoff::new(self));
+        loop {
+            let Some(upload) = self.load::<UploadRecord>(&keys::upload(id)).await? else { return Ok(()) };
+            if Stored::guard_of(self.load::<PartRecord>(&damaged.key).await?.as_ref()) != unchanged {
+                return Ok(());
+            }
+            let transaction = self.client.transaction().when(&damaged.key, unchanged);
+            if upload.record.state != UploadState::Open || self.abort_in(transaction, upload).await? {
+                return self.load_and_clean(id).await;
+            }
+            backoff.wait().await?;
+        }
+    }
+}
+
+fn into_store_error(error: Error) -> proto::Error {
+    match error {
+        Error::Store(error) => error,
+        other => proto::Error::new(Code::BadRequest, other.to_string()),
+    }
+}
