@@ -134,7 +134,7 @@ impl ControllerHandle {
         Self::start_with(host, group, settings, false)
     }
 
-    /// As [`start`](Self::start), for a node that is configured as an initial member. If the map lacks it, it does not join before
+    /// As [`start`](Self::start), for a node that is configured as an initial member. If the map lacks its disk, it does not join before
     /// [`formation_ended`](Self::formation_ended): a node that is about to be refused must not leave its disk in the map.
     pub fn start_forming(
         host: Arc<Host>,
@@ -221,6 +221,11 @@ impl ControllerHandle {
     /// Records that the cluster has accepted this node as an initial member, or as one that lost its disk.
     pub fn formation_ended(&self) {
         self.lock_own_membership().is_forming = false;
+    }
+
+    /// Whether the latest map lacks this node's disk, and the cluster may yet refuse the node as an initial member.
+    pub fn awaits_formation(&self) -> bool {
+        !self.is_member_of_cluster() && self.lock_own_membership().is_forming
     }
 
     /// Records that this node's membership is persisted on disk.

@@ -62,6 +62,8 @@ impl ReplicaReconciler {
             while births.try_join_next().is_some() {}
             let known = map.borrow_and_update().clone();
             let done = match known {
+                // A node that stored the map's peers would skip the formation at its next start, and join although it was refused.
+                Some(_) if self.controller.awaits_formation() => false,
                 Some(map) => {
                     self.voter_readiness.observe_map(&map);
                     match self.persist_peers(&map).await {

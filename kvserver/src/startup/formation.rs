@@ -3,12 +3,24 @@
 //!
 //! Relies on the host, which lets no initial member vote until all have met. Runs at every start of an initial member that
 //! has never seen the map. If the others know this node by another disk, its controller replica is recreated as a learner.
+//! Only the first disks hold the list of initial members, and all of them may be gone, so the map is asked as well.
 
-use proto::NodeId;
+use futures_util::future::join_all;
+use proto::{ClusterMap, GroupId, Incarnation, NodeId, NodeState};
 use raftstore::{FatalNodeError, Group, Host, RaftMemberAddresses};
-use shardctrler::{ControllerHandle, ControllerMachine};
+use shardctrler::{ControllerHandle, ControllerMachine, fetch_extended_map};
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::Arc;
+
+/// What a node with `members` is to its cluster.
+#[derive(Debug)]
+enum StartupRole {
+    /// Its disk is one of the first.
+    InitialMember,
+    /// The cluster knows its id from another disk.
+    Replacement,
+}
 
 /// Contacts the other initial nodes and initializes the controller group's members, unless it has some. A failure is
 /// fatal to the host, which stops the node.
@@ -18,20 +30,77 @@ pub(crate) async fn init_controller_members(
     group: Group<ControllerMachine>,
     members: BTreeMap<NodeId, RaftMemberAddresses>,
 ) {
-    let formed = match host.form(&members).await {
-        Ok(()) => group.bootstrap(&members).await,
-        Err(fatal) => Err(fatal),
+    let role = tokio::select! {
+        biased;
+        role = wait_for_role_in_map(&host, &controller) => role,
+        role = meet_initial_members(&host, &controller, &members) => role,
     };
-    let formed = match formed {
-        Err(FatalNodeError::Amnesia { node, by }) => {
-            tracing::warn!(%node, %by, "the cluster knows this node by a disk that is lost: it joins anew");
+    let formed = match role {
+        Ok(StartupRole::InitialMember) => group.bootstrap(&members).await,
+        Ok(StartupRole::Replacement) => {
+            tracing::warn!(node = %host.node(), "the cluster knows this node by a disk that is lost: it joins anew");
             reopen_as_learner(&host, &controller, group).await
         }
-        formed => formed,
+        Err(fatal) => Err(fatal),
     };
     match formed {
         Ok(()) => controller.formation_ended(),
         Err(fatal) => host.fail(fatal),
+    }
+}
+
+async fn meet_initial_members(
+    host: &Host,
+    controller: &ControllerHandle,
+    members: &BTreeMap<NodeId, RaftMemberAddresses>,
+) -> Result<StartupRole, FatalNodeError> {
+    match host.form(members).await {
+        Err(FatalNodeError::Amnesia { .. }) => return Ok(StartupRole::Replacement),
+        formed => formed?,
+    }
+    // Older builds let the lowest id count them into a new cluster even if they have joined one.
+    if members.keys().next() == Some(&host.node()) {
+        let maps = join_all(members.values().skip(1).map(|other| fetch_extended_map(host, &other.peer)));
+        for (map, extension) in maps.await.into_iter().flatten() {
+            controller.learn_extended(map, extension);
+        }
+    }
+    let map = controller.map().borrow().clone();
+    map.map_or(Ok(StartupRole::InitialMember), |map| role_in_map(&map, host.node(), host.incarnation()))
+}
+
+/// Resolves once a map shows that this disk is not one of the first.
+async fn wait_for_role_in_map(host: &Host, controller: &ControllerHandle) -> Result<StartupRole, FatalNodeError> {
+    let mut maps = controller.map();
+    loop {
+        let map = maps.borrow_and_update().clone();
+        match map.map(|map| role_in_map(&map, host.node(), host.incarnation())) {
+            // An initial member needs the list of the others.
+            None | Some(Ok(StartupRole::InitialMember)) => {}
+            Some(role) => return role,
+        }
+        if maps.changed().await.is_err() {
+            return pending().await;
+        }
+    }
+}
+
+fn role_in_map(map: &ClusterMap, node: NodeId, disk: Incarnation) -> Result<StartupRole, FatalNodeError> {
+    let listed = map.nodes.iter().find(|view| view.node == node).map(|view| view.spec.incarnation);
+    // The controller's members do not change before the map has its group.
+    let controller = map.groups.iter().find(|view| view.group == GroupId::CONTROLLER);
+    let first = controller.map_or(listed, |view| view.first.get(&node).copied());
+    match (first, listed) {
+        (Some(first), _) if first == disk => Ok(StartupRole::InitialMember),
+        (Some(_), _) | (_, Some(_)) => Ok(StartupRole::Replacement),
+        (None, None) => {
+            let seed = map.nodes.iter().min_by_key(|view| view.state == NodeState::Dead);
+            Err(FatalNodeError::Config(format!(
+                "members: the others have formed the cluster without {node}, and only a new cluster is made of members; to add \
+                 {node} to it, start it with --join {} in place of members",
+                seed.map_or("ADDRESS", |view| &view.spec.peer)
+            )))
+        }
     }
 }
 

@@ -300,6 +300,72 @@ async fn a_wiped_node_comes_back() {
     assert_eq!(changed.0, 200, "the controller has a quorum: {}", changed.1);
 }
 
+/// Gives `node` a new disk and `members`, and waits until it is ready and votes in every group beside the other members.
+async fn replace_disk(fleet: &mut Fleet, node: u64, members: [u64; 3]) {
+    fleet.stop(node).await;
+    fleet.disks.insert(node, SimulatedDisk::new());
+    fleet.try_start(node, fleet.settings.node_config(node, members, SHARDS)).await.unwrap();
+    eventually(&format!("n{node} is ready"), async || {
+        (fleet.http_client(node).get("/readyz").await.status == 200).then_some(())
+    })
+    .await;
+    voters_are(fleet.http_client(node), &members).await;
+}
+
+/// Disks can be replaced after the last of the first ones is gone, and the lowest id forms no second cluster then.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_first_disk_is_replaced() {
+    let mut fleet = Fleet::start(Settings::default()).await;
+    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
+    assert!(fleet.http_client(1).put("k", "v").await.is_done());
+    for node in [1, 2, 3, 1] {
+        replace_disk(&mut fleet, node, NODES).await;
+    }
+    fleet.stop(2).await;
+    assert_eq!(fleet.http_client(1).value("k").await.unwrap(), "v");
+}
+
+/// Once other nodes have replaced all founders, `members` may name them: such a node comes back on a new disk, and a node that the
+/// cluster does not know is sent to `--join`.
+#[tokio::test(flavor = "multi_thread")]
+async fn members_may_name_the_successors_of_the_founders() {
+    let mut fleet = Fleet::start(Settings::default()).await;
+    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
+    assert!(fleet.http_client(1).put("k", "v").await.is_done());
+    for node in NODES {
+        join(&mut fleet, node + 3, &[node]).await;
+        let drain = format!("/v1/cluster/nodes/{node}/drain");
+        assert_eq!(ask(fleet.http_client(4), Method::POST, &drain, "").await.0, 200);
+        remove(fleet.http_client(4), node).await;
+        fleet.stop(node).await;
+    }
+    replace_disk(&mut fleet, 4, [4, 5, 6]).await;
+    assert_eq!(fleet.http_client(4).value("k").await.unwrap(), "v");
+    fleet.disks.insert(7, SimulatedDisk::new());
+    fleet.try_start(7, fleet.settings.node_config(7, [5, 6, 7], SHARDS)).await.unwrap();
+    let why = timeout(Duration::from_secs(60), fleet.node(7).failed()).await.unwrap();
+    assert!(why.contains("start it with --join n4:1"), "{why}");
+}
+
+/// A node that its `members` wrongly call a founder leaves no trace in the map or on its disk, even if it runs on after the
+/// refusal: the same settings are refused again, and a new disk joins under its id at once.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_founder_leaves_no_trace() {
+    let mut fleet = Fleet::start(Settings::default()).await;
+    fleet.disks.insert(4, SimulatedDisk::new());
+    for start in ["first", "second"] {
+        fleet.try_start(4, fleet.settings.node_config(4, [1, 2, 3, 4], SHARDS)).await.unwrap();
+        let why = timeout(Duration::from_secs(60), fleet.node(4).failed()).await.expect(start);
+        assert!(why.contains("formed the cluster without n4"), "{why}");
+        // Longer than the pause between two attempts to join.
+        tokio::time::sleep(Duration::from_millis(1_500)).await;
+        fleet.stop(4).await;
+        assert_eq!(map(fleet.http_client(1)).await["nodes"].as_array().unwrap().len(), 3, "{start}");
+    }
+    fleet.disks.insert(4, SimulatedDisk::new());
+    join(&mut fleet, 4, &[1]).await;
+}
+
 /// A node that was partitioned until a node with another disk and address replaced it stops when it learns of that, and
 /// leaves its id to the successor.
 #[tokio::test(flavor = "multi_thread")]

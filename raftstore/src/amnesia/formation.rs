@@ -10,6 +10,9 @@
 //! initial member: its votes and acknowledged entries were lost with the disk. Its former replicas are gone for good; it may
 //! join their groups with new ones (see the membership module).
 //!
+//! A node without the list answers only while it is forming itself. Otherwise the nodes that joined, or came back on new disks,
+//! would look like the members of a cluster that has yet to form.
+//!
 //! ```text
 //! cell "formation", version 2   acquaintance
 //! question                      empty

@@ -23,6 +23,8 @@ pub(super) struct InboundDispatcher {
     pub(super) replicas: Arc<ReplicaRegistry>,
     /// This disk's incarnation and the cluster's initial members, shared with the groups.
     pub(super) formation: Arc<RwLock<IncarnationAndInitialMembers>>,
+    /// Shared with each call of [`Host::form`](super::Host::form) that waits for the other initial members.
+    forming: Arc<()>,
     pub(super) refusing: Arc<PeerShortages>,
     /// The disk positions that peers have reported.
     pub(super) witness: Arc<PeerDiskWitness>,
@@ -43,6 +45,7 @@ impl InboundDispatcher {
             crash_monitor: LeaderCrashMonitor { replicas: replicas.clone(), transport },
             replicas,
             formation: Arc::new(RwLock::new(formation)),
+            forming: Arc::default(),
             refusing: Arc::default(),
             witness: Arc::new(witness),
             services: OnceLock::new(),
@@ -55,6 +58,20 @@ impl InboundDispatcher {
 
     pub(super) fn set_incarnation_and_members(&self, formation: IncarnationAndInitialMembers) {
         *write_lock(&self.formation) = formation;
+    }
+
+    /// Offers this disk for a new cluster until the result is dropped.
+    pub(super) fn begin_forming(&self) -> Arc<()> {
+        Arc::clone(&self.forming)
+    }
+
+    /// A node that joined has no list of initial members either, and must not be counted into a second cluster.
+    fn handle_formation_request(&self) -> Result<Bytes, CallRejection> {
+        let formation = self.incarnation_and_initial_members();
+        match formation.members.is_some() || Arc::strong_count(&self.forming) > 1 {
+            true => Ok(formation.encode_reply()),
+            false => Err(CallRejection::Unavailable("this node is not forming a cluster".into())),
+        }
     }
 
     /// Sets the services of the host's user; whether there were none before.
@@ -126,9 +143,7 @@ impl InboundHandler for InboundDispatcher {
     ) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
         match (service, self.services.get()) {
             (services::READ_INDEX, _) => self.handle_read_index_request(body),
-            (services::FORMATION, _) => {
-                ready(Ok(self.incarnation_and_initial_members().encode_reply())).boxed()
-            }
+            (services::FORMATION, _) => ready(self.handle_formation_request()).boxed(),
             (services::REPLICA, _) => ready(self.handle_replica_id_request(body)).boxed(),
             (services::MEMBERS, _) => {
                 ready(self.requested_replica(body).map(|replica| replica.encode_committed_membership()))

@@ -19,6 +19,9 @@ impl Host {
     /// at once. After that, groups may be initialized. Settling needs all initial members up at the same time; one that
     /// starts later needs a node that knows them. A node that is not an initial member does not wait.
     ///
+    /// Waits for ever in a cluster whose first disks have all been replaced: a caller that can recognize the cluster in another way
+    /// drops the future then.
+    ///
     /// # Errors
     /// [`FatalNodeError::Amnesia`] if the cluster knows this node by another disk, which was lost together with its votes. The node
     /// may stop, or continue and open groups only as a learner. [`FatalNodeError::Storage`] if the disk fails.
@@ -27,6 +30,7 @@ impl Host {
         if own.members.is_some() || !members.contains_key(&self.config.node) {
             return Ok(());
         }
+        let _forming = self.dispatcher.begin_forming();
         let settles = members.keys().next() == Some(&self.config.node);
         loop {
             // Poll all of them in each round: one that is down must not block another's reply, and one may have lost its

@@ -135,3 +135,15 @@ async fn a_group_runs_once_on_a_node() {
     assert!(matches!(fatal, FatalNodeError::Group { group, .. } if group == G), "{fatal}");
     cluster.settle().await;
 }
+
+/// Nodes that joined a cluster are not counted into a second one, although they do not know its initial members.
+#[tokio::test(start_paused = true)]
+async fn nodes_that_are_not_forming_form_no_cluster() {
+    let mut cluster = Cluster::prepare(Settings::new(3, 96));
+    for node in [2, 3] {
+        cluster.open_as_learner_from_now_on(node);
+    }
+    cluster.boot_all().await;
+    sleep(2 * ELECTION).await;
+    assert!(!cluster.group(1).is_initialized().await.unwrap());
+}

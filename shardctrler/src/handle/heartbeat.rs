@@ -111,14 +111,14 @@ impl ControllerHandle {
     /// The map's epoch, if the map omits this node or has an outdated spec. A removed node does not rejoin by itself, and
     /// maps from before the join are ignored.
     pub(super) fn pending_join_epoch(&self) -> Option<Epoch> {
+        if self.awaits_formation() {
+            return None;
+        }
         let map = self.map.borrow();
         let map = map.as_ref()?;
         let joins = match self.own_node_view(map) {
             Some(view) => view.spec != self.settings.spec,
-            None => {
-                let own = self.lock_own_membership();
-                own.named == Epoch(0) && !own.is_forming
-            }
+            None => self.named() == Epoch(0),
         };
         joins.then_some(map.shard_map.epoch)
     }

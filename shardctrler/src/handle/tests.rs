@@ -67,19 +67,24 @@ async fn a_node_is_not_talked_into_leading() {
     assert_eq!(handle.next_node_to_call(0), Some((NodeId(3), address(3).peer)));
 }
 
-/// A node that is wrongly configured as an initial member does not join while its formation is undecided.
+/// A node that is configured as an initial member does not join while its formation is undecided, whether the map lacks its id or
+/// has it on another disk.
 #[tokio::test(start_paused = true)]
 async fn a_forming_node_does_not_join() {
-    let (other, _tasks) = start_node(&SimulatedNetwork::new(), 1).await;
-    let settings = ControllerHandleConfig { seeds: [].into(), named: Epoch(0), spec: spec(1), birth: None };
-    let (handle, _tasks) = ControllerHandle::start_forming(other.host.clone(), None, settings);
-    let mut controller = Controller::new();
-    let birth = BootstrapConfig { shards: 8, groups: 1, replicas: 1, nodes: [(NodeId(2), spec(2))].into() };
-    controller.execute(&ControllerCommand { expect: None, change: ControllerChange::Birth(birth) }).unwrap();
-    handle.learn(controller.cluster_map().unwrap());
-    assert_eq!(handle.pending_join_epoch(), None);
-    handle.formation_ended();
-    assert!(handle.pending_join_epoch().is_some());
+    for listed in [2, 1] {
+        let (other, _tasks) = start_node(&SimulatedNetwork::new(), 1).await;
+        let own = NodeSpec { incarnation: other.host.incarnation(), ..spec(1) };
+        let settings = ControllerHandleConfig { seeds: [].into(), named: Epoch(0), spec: own, birth: None };
+        let (handle, _tasks) = ControllerHandle::start_forming(other.host.clone(), None, settings);
+        let mut controller = Controller::new();
+        let nodes = [(NodeId(listed), spec(listed))].into();
+        let birth = BootstrapConfig { shards: 8, groups: 1, replicas: 1, nodes };
+        controller.execute(&ControllerCommand { expect: None, change: ControllerChange::Birth(birth) }).unwrap();
+        handle.learn(controller.cluster_map().unwrap());
+        assert_eq!(handle.pending_join_epoch(), None, "n{listed}");
+        handle.formation_ended();
+        assert!(handle.pending_join_epoch().is_some(), "n{listed}");
+    }
 }
 
 /// A node whose number another disk has taken was removed, once no group has its own for a member: an earlier
