@@ -78,6 +78,14 @@ impl ScrapedMetrics {
         self.samples_named(name).map(|sample| sample.value).reduce(|sum, value| sum + value)
     }
 
+    /// How many inodes are left, if the node is running out of them.
+    pub fn describe_low_inodes(&self) -> Option<String> {
+        self.sum_series("flotilla_disk_inodes_low").filter(|low| *low > 0.0)?;
+        let left = self.sum_series("flotilla_disk_room_inodes")?;
+        let total = self.sum_series("flotilla_disk_total_inodes")?;
+        Some(format!("disk is running out of inodes: {left} are left of {total}"))
+    }
+
     /// The latencies of key/value and service requests.
     pub fn request_latencies(&self) -> LatencyHistogram {
         self.merged_histogram("flotilla_http_request_seconds", |sample| {

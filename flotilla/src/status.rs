@@ -11,6 +11,7 @@ use service_cli::output::OutputFormat;
 use service_cli::terminal::print_text;
 use service_cli::{Failure, NodesFlag};
 use service_host::{CLOCK_PATH, NodeClockResponse};
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 use summary::ClusterStatusSummary;
@@ -55,10 +56,20 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         }),
         chunk_storage::fetch(reader, &survey)
     );
+    let shortages = survey.health().shortages;
+    let low_inodes = match shortages.is_empty() {
+        true => BTreeMap::new(),
+        false => {
+            survey
+                .query_each_node(|at| async move { reader.fetch_metrics(at).await?.describe_low_inodes() })
+                .await
+        }
+    };
     let summary = ClusterStatusSummary {
         spaces: spaces.unwrap_or_default().spaces,
         idle_nodes: map.unwrap_or_default().idle_nodes(),
         clock_skew_ms,
+        low_inodes,
         chunk_storage,
         ..ClusterStatusSummary::from_survey(survey)
     };

@@ -104,6 +104,28 @@ impl DiskSpace {
     }
 }
 
+/// The inodes of a disk: each file and folder takes one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskInodes {
+    /// Files that could be created at present.
+    pub free: u64,
+    /// The file system's total.
+    pub total: u64,
+    /// Those held by the [ballast](Disk::set_inode_ballast).
+    pub ballast: u64,
+}
+
+impl DiskInodes {
+    /// Files that could be created if the ballast were released.
+    pub fn room(&self) -> u64 {
+        self.free.saturating_add(self.ballast)
+    }
+}
+
+/// The most inodes that one table takes.
+pub(crate) const TABLE_INODES: u64 = 8;
+
 /// How often a table is expected to be synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExpectedSyncFrequency {
@@ -254,6 +276,23 @@ pub trait Disk: fmt::Debug + Send + Sync + 'static {
     /// If the disk fails.
     fn set_ballast(&self, _bytes: u64) -> Result<u64, DiskError> {
         Ok(0)
+    }
+
+    /// The disk's inodes; `None` if it has no fixed number of them.
+    ///
+    /// # Errors
+    /// If they cannot be counted.
+    fn inodes(&self) -> Result<Option<DiskInodes>, DiskError> {
+        Ok(None)
+    }
+
+    /// Holds `count` inodes, or as many as are free, so that no other program can take them. The disk draws on them by itself when a
+    /// table or a cell finds none free.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    fn set_inode_ballast(&self, _count: u64) -> Result<(), DiskError> {
+        Ok(())
     }
 
     /// Runs a long-lived task in which calls to this disk may block: on a thread of that name, or, simulated,

@@ -14,7 +14,7 @@ use crate::amnesia::rollback_check::DiskRollbackDetector;
 use crate::amnesia::witness::PeerDiskWitness;
 use crate::capacity::admission::WriteAdmissionGate;
 use crate::capacity::peer_shortages;
-use crate::capacity::reserve::DiskSpaceMeasurement;
+use crate::capacity::reserve::{DiskSpaceMeasurement, InodeMeasurement};
 use crate::config::{RaftConfig, StorageConfig};
 use crate::disk::Disk;
 use crate::error::{FatalNodeError, StorageError};
@@ -342,6 +342,11 @@ impl Host {
     /// The last measurement of this node's disk space; `None` if the disk is unbounded or has no reserve.
     pub fn disk_room(&self) -> Option<DiskSpaceMeasurement> {
         *self.storage.disk_reserve().subscribe_to_measurements().borrow()
+    }
+
+    /// The last count of this node's inodes; `None` if its disk has no fixed number of them, or no reserve.
+    pub fn disk_inodes(&self) -> Option<InodeMeasurement> {
+        self.storage.disk_reserve().inodes()
     }
 
     /// Whether the node must stop because its disk was full. It can be restarted at once, using its released reserve.

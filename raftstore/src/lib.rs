@@ -134,12 +134,12 @@ mod types;
 pub use amnesia::disk_reset::reset_disk;
 pub use amnesia::formation::has_formed;
 pub use capacity::admission::{ScarceResourceKind, WriteAdmissionGate};
-pub use capacity::reserve::{DiskSpaceMeasurement, DiskWritePermit};
+pub use capacity::reserve::{DiskSpaceMeasurement, DiskWritePermit, InodeMeasurement};
 pub use config::{RaftConfig, StorageConfig};
 pub use consensus::proposer::ProposalStageDurations;
 pub use consensus::state_machine::COPY_LAST_BYTES;
 pub use disk::{
-    CHUNKS_FOLDER, Disk, DiskCounters, DiskError, DiskFault, DiskSpace, ExpectedSyncFrequency,
+    CHUNKS_FOLDER, Disk, DiskCounters, DiskError, DiskFault, DiskInodes, DiskSpace, ExpectedSyncFrequency,
     InterruptedOperationOutcome, NumberKeyedTable, SimulatedDisk, SledDisk, VALUE_BYTES_MAX,
 };
 pub use error::{FatalNodeError, MemberError, ProposeError, ReadError, StorageError};

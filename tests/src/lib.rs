@@ -17,6 +17,7 @@ mod network;
 mod node;
 mod operator;
 mod ports;
+mod small_disks;
 mod wait;
 mod wall_clock;
 
@@ -29,5 +30,6 @@ pub use network::Network;
 pub use node::{Node, Program, Run, WITHOUT_OWN_TELEMETRY, run};
 pub use operator::{ShardView, ShardView as Place, owner_and_target};
 pub use ports::Ports;
+pub use small_disks::SmallDisks;
 pub use wait::{TEST_TIMEOUT, eventually};
 pub use wall_clock::WallClock;

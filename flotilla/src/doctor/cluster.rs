@@ -49,6 +49,7 @@ pub(crate) fn evaluate_cluster(
     ));
     findings.push(check_clocks(answers, survey.reports.len()));
     findings.extend(statuses.iter().map(check_memory_and_disk));
+    findings.extend(answers.iter().filter_map(|(node, answers)| check_inodes(*node, &answers.metrics)));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_sync_latency(*node, &answers.metrics)));
     findings.extend(answers.iter().filter_map(|(node, answers)| check_open_files(*node, &answers.metrics)));
     findings.extend(
@@ -191,6 +192,11 @@ fn check_memory_and_disk(status: &NodeStatus) -> DoctorFinding {
         }
         None => DoctorFinding::ok("room", saw),
     }
+}
+
+fn check_inodes(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
+    let advice = "delete small files, of the cluster or of other programs on this disk (df -i counts them)";
+    Some(DoctorFinding::warning("room", format!("n{node}'s {}", metrics.describe_low_inodes()?), advice))
 }
 
 /// Checks the log's sync latency since the node started.

@@ -32,6 +32,9 @@ const SYNC_TIME_MAX: Duration = Duration::from_millis(10);
 /// Minimum free disk space for a new node.
 const ROOM_BYTES_MIN: u64 = 256 << 20;
 
+/// With fewer inodes, a node warns from the start.
+const INODES_MIN: u64 = 256;
+
 /// The open-file limit at which a node need not cap its connections.
 const FILES_WANTED: usize = 8_320;
 
@@ -138,6 +141,12 @@ fn check_disk(config: &Config, data: &Path) -> Vec<DoctorFinding> {
         Err(error) => {
             findings.push(DoctorFinding::warning("disk", error.to_string(), "see whether data names a disk"))
         }
+    }
+    if let Ok(Some(inodes)) = SledDisk::inodes_in(data)
+        && inodes.room() < INODES_MIN
+    {
+        let saw = format!("{path} has {} inodes left of {}", inodes.room(), inodes.total);
+        findings.push(DoctorFinding::warning("disk", saw, "delete small files: each takes an inode"));
     }
     let folder =
         data.ancestors().find(|folder| folder.is_dir()).map_or_else(|| PathBuf::from("."), Path::to_owned);

@@ -28,6 +28,9 @@ pub(super) struct ClusterStatusSummary {
     pub(super) spaces: Vec<SpaceJson>,
     /// By node, how far its clock is at least ahead of most nodes'; negative if it is behind.
     pub(super) clock_skew_ms: BTreeMap<u64, i64>,
+    /// By node, how many inodes are left where they are running out.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) low_inodes: BTreeMap<u64, String>,
     /// The nodes that are up and hold no data.
     pub(super) idle_nodes: Vec<u64>,
     /// Empty unless the cluster stores chunks.
@@ -49,6 +52,7 @@ impl ClusterStatusSummary {
         let header = ["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"];
         let nodes = format_table(&header, self.nodes.iter().map(NodeStatusReport::table_row));
         let mut words: String = self.health.shortages.iter().map(shortage_lines).collect();
+        words.extend(self.low_inodes.iter().map(|(node, what)| format!("n{node}: {what}\n")));
         words.extend(self.clock_skew_ms.iter().filter_map(|(node, skew_ms)| {
             Some(format!("n{node}: clock is {}\n", SharedClockSkew::describe_skew(*skew_ms)?))
         }));

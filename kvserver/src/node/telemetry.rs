@@ -272,7 +272,22 @@ fn write_disk_space_metrics(host: &Host, into: &mut MetricsText) {
             ),
             ("flotilla_disk_needed_bytes", "Free space withheld from new data.", needed),
             ("flotilla_disk_ballast_bytes", "Disk space reserved in the ballast.", space.ballast),
-            ("flotilla_disk_low", "1 while disk space is low.", u64::from(is_low)),
+            ("flotilla_disk_low", "1 while disk space or inodes are low.", u64::from(is_low)),
+        ];
+        for (name, help, value) in gauges {
+            into.single(name, MetricKind::Gauge, help, value);
+        }
+    }
+    if let Some(measured) = host.disk_inodes() {
+        let gauges = [
+            ("flotilla_disk_total_inodes", "Inodes of the data directory's disk.", measured.inodes.total),
+            (
+                "flotilla_disk_room_inodes",
+                "Free inodes, and those that the node has set aside.",
+                measured.inodes.room(),
+            ),
+            ("flotilla_disk_needed_inodes", "Free inodes withheld from new data.", measured.needed),
+            ("flotilla_disk_inodes_low", "1 while inodes are low.", u64::from(measured.is_low())),
         ];
         for (name, help, value) in gauges {
             into.single(name, MetricKind::Gauge, help, value);

@@ -70,7 +70,10 @@ async fn meet_initial_members(
 }
 
 /// Resolves once a map shows that this disk is not one of the first.
-async fn wait_for_role_in_map(host: &Host, controller: &ControllerHandle) -> Result<StartupRole, FatalNodeError> {
+async fn wait_for_role_in_map(
+    host: &Host,
+    controller: &ControllerHandle,
+) -> Result<StartupRole, FatalNodeError> {
     let mut maps = controller.map();
     loop {
         let map = maps.borrow_and_update().clone();

@@ -3,7 +3,7 @@
 //! Only compaction frees space: a snapshot is written first, then the log behind it is purged. A delete is a log entry, too.
 //! So this module reserves space for the next snapshot and some log in a fully allocated file (see [`Disk::set_ballast`]),
 //! and rejects new data that would need it. The ballast shrinks when a snapshot is written or another program fills the
-//! disk, and grows back once there is space.
+//! disk, and grows back once there is space. Inodes are reserved in the same way, see [`inodes`].
 //!
 //! ```text
 //!  room measured: every second, after so many bytes, for a writer with none ─▶ plan ─┬─▶ ballast
@@ -15,9 +15,11 @@
 //! each write.
 
 mod budget;
+mod inodes;
 mod plan;
 
 pub use budget::DiskWritePermit;
+pub use inodes::InodeMeasurement;
 
 use crate::capacity::admission::{ScarceResourceKind, WriteAdmissionGate};
 use crate::config::StorageConfig;
@@ -69,7 +71,7 @@ pub struct DiskSpaceMeasurement {
     pub space: DiskSpace,
     /// Space withheld from new data, for the next snapshot and for the log.
     pub needed: u64,
-    /// Whether it is time to free space.
+    /// Whether it is time to free space or inodes.
     pub is_low: bool,
 }
 
@@ -87,6 +89,8 @@ pub(crate) struct DiskReserve {
     /// Held while space is measured and the ballast resized.
     state: Mutex<DiskReserveState>,
     watch_headroom: watch::Sender<Option<DiskSpaceMeasurement>>,
+    /// `None` if the disk has no fixed number of inodes.
+    inodes: Mutex<Option<InodeMeasurement>>,
     /// Notifies only when the value changes.
     watch_low_space: watch::Sender<bool>,
 }
@@ -104,6 +108,8 @@ struct DiskReserveState {
     /// Why the last measurement failed, if it did.
     failed: Option<String>,
     given_up: bool,
+    /// Whether the log's last word on bytes, and on inodes, is a warning.
+    warned: (bool, bool),
 }
 
 /// Reserve space that a follower uses for entries in flight to its log; dropped once they are written.
@@ -136,6 +142,7 @@ impl DiskReserve {
             data_bytes: Box::new(data_bytes),
             state: Mutex::default(),
             watch_headroom: watch::Sender::new(None),
+            inodes: Mutex::default(),
             watch_low_space: watch::Sender::new(false),
         })
     }
@@ -148,6 +155,11 @@ impl DiskReserve {
     /// The last measurement; `None` if the disk is unbounded or has no reserve. Changes with each measurement.
     pub(crate) fn subscribe_to_measurements(&self) -> watch::Receiver<Option<DiskSpaceMeasurement>> {
         self.watch_headroom.subscribe()
+    }
+
+    /// The last count of inodes; `None` if the disk has no fixed number of them, or no reserve.
+    pub(crate) fn inodes(&self) -> Option<InodeMeasurement> {
+        *lock_mutex(&self.inodes)
     }
 
     /// Whether space is low: compaction and the log writer then free what they can.
@@ -204,7 +216,9 @@ impl DiskReserve {
     pub(crate) fn release_ballast(&self) {
         let mut keeping = lock_mutex(&self.state);
         keeping.given_up = true;
-        if let Err(error) = self.disk.set_ballast(0) {
+        // A quota on inodes shows in no measurement, so some are released unasked; the next start draws on the rest.
+        let kept_inodes = self.inodes().map_or(0, |measured| measured.inodes.ballast / 2);
+        if let Err(error) = self.disk.set_ballast(0).and(self.disk.set_inode_ballast(kept_inodes)) {
             tracing::warn!(%error, "could not release the ballast");
         }
     }
@@ -237,6 +251,7 @@ impl DiskReserve {
             data_bytes: (self.data_bytes)(),
             lent_bytes: (!keeping.lent.is_empty()).then(|| keeping.lent.values().sum()),
         };
+        self.measure_inodes(needs.data_bytes)?;
         let space = self.quota_adjusted_space(space, keeping, now);
         let plan = DiskSpacePlan::new(&self.config, space, needs);
         let (space, plan) = if plan.needs_ballast_resize(space, needs.lent_bytes) {
@@ -245,9 +260,30 @@ impl DiskReserve {
             (space, plan)
         };
         let free_min = free_bytes_min(plan.reserve_bytes);
-        self.written_max.store((free_min / 4).max(space.free / 8), Ordering::Relaxed);
+        let written_max = (free_min / 4).max(space.free / 8).min(self.log_bytes_within_inodes());
+        self.written_max.store(written_max, Ordering::Relaxed);
         self.update_data_budget(space, &plan, settled, keeping, now);
         Ok(())
+    }
+
+    /// Counts the inodes and adjusts their ballast.
+    fn measure_inodes(&self, data_bytes: u64) -> Result<(), DiskError> {
+        let measure = || {
+            let inodes = self.disk.inodes()?;
+            Ok::<_, DiskError>(inodes.map(|inodes| InodeMeasurement::new(&self.config, inodes, data_bytes)))
+        };
+        let mut measured = measure()?;
+        if let Some(before) = measured.filter(|it| it.ballast_target() != it.inodes.ballast) {
+            self.disk.set_inode_ballast(before.ballast_target())?;
+            measured = measure()?;
+        }
+        *lock_mutex(&self.inodes) = measured;
+        Ok(())
+    }
+
+    /// How much the log may grow until the next measurement: by one table while inodes are low.
+    fn log_bytes_within_inodes(&self) -> u64 {
+        if self.inodes().is_some_and(|it| it.is_low()) { self.config.segment_bytes } else { u64::MAX }
     }
 
     /// The free space to assume if a quota has shown the system's figure to be wrong.
@@ -293,34 +329,62 @@ impl DiskReserve {
         keeping: &mut DiskReserveState,
         now: Instant,
     ) {
-        if plan.is_short_of_space(keeping.refuses) {
+        let inodes = self.inodes();
+        let drawable_bytes = match inodes.is_none_or(|it| it.is_drawable()) {
+            true => plan.drawable_bytes(space).min(self.log_bytes_within_inodes()),
+            false => 0,
+        };
+        if plan.is_short_of_space(keeping.refuses) || inodes.is_some_and(|it| it.is_short(keeping.refuses)) {
             let since = *keeping.short_since.get_or_insert(now);
             keeping.refuses |= now - since >= ADMISSION_TIMEOUT;
-            self.budget.set_limits(settled, 0, plan.drawable_bytes(space));
+            self.budget.set_limits(settled, 0, drawable_bytes);
         } else {
             (keeping.short_since, keeping.refuses) = (None, false);
             let ample = plan.spare_bytes >= AMPLE_BYTES;
             let bytes = if ample { u64::MAX } else { plan.spare_bytes / BUDGET_SHARE };
-            self.budget.set_limits(settled, bytes, plan.drawable_bytes(space));
+            self.budget.set_limits(settled, bytes, drawable_bytes);
         }
-        let room = DiskSpaceMeasurement { space, needed: plan.needed_bytes, is_low: plan.is_low };
+        let low_inodes = inodes.filter(InodeMeasurement::is_low);
+        let is_low = plan.is_low || low_inodes.is_some();
+        let room = DiskSpaceMeasurement { space, needed: plan.needed_bytes, is_low };
         if keeping.refuses {
             self.intake.refuse(ScarceResourceKind::Disk, self.describe_shortage(&room));
         } else {
             self.intake.resume(ScarceResourceKind::Disk);
         }
         self.watch_headroom.send_replace(Some(room));
-        if !self.watch_low_space.send_if_modified(|low| std::mem::replace(low, plan.is_low) != plan.is_low) {
-            return;
+        self.watch_low_space.send_if_modified(|low| std::mem::replace(low, is_low) != is_low);
+        let (had_low_bytes, had_low_inodes) =
+            std::mem::replace(&mut keeping.warned, (plan.is_low, low_inodes.is_some()));
+        if plan.is_low != had_low_bytes {
+            let (left, needed) = (format_mebibytes(space.room()), format_mebibytes(room.needed));
+            match plan.is_low {
+                true => {
+                    tracing::warn!(room = %left, %needed, "disk is filling up{}", self.directory_suffix())
+                }
+                false => {
+                    tracing::info!(room = %left, %needed, "disk has room again{}", self.directory_suffix())
+                }
+            }
         }
-        let (left, needed) = (format_mebibytes(space.room()), format_mebibytes(room.needed));
-        match plan.is_low {
-            true => tracing::warn!(room = %left, %needed, "disk is filling up{}", self.directory_suffix()),
-            false => tracing::info!(room = %left, %needed, "disk has room again{}", self.directory_suffix()),
+        match (low_inodes, had_low_inodes) {
+            (Some(low), false) => {
+                tracing::warn!(
+                    "disk is running out of inodes{}: {}",
+                    self.directory_suffix(),
+                    low.describe()
+                );
+            }
+            (None, true) => tracing::info!("disk has enough inodes again{}", self.directory_suffix()),
+            _ => {}
         }
     }
 
     fn describe_shortage(&self, room: &DiskSpaceMeasurement) -> String {
+        if let Some(short) = self.inodes().filter(|it| it.is_short(true)) {
+            let (at, left, needed) = (self.directory_suffix(), short.describe(), short.needed);
+            return format!("disk is full{at}: {left}, and {needed} are needed to go on");
+        }
         let (left, needed) = (format_space_left(room.space), format_mebibytes(room.needed));
         format!("disk is full{}: {left}, and {needed} are needed to go on", self.directory_suffix())
     }
@@ -410,9 +474,10 @@ impl DiskReserve {
     /// Whether a snapshot of `data_bytes` fits, by the last measurement.
     pub(crate) fn has_space_for_snapshot(&self, data_bytes: u64) -> bool {
         let room = *self.watch_headroom.borrow();
-        room.is_none_or(|room| {
-            room.space.room() >= snapshot_disk_bytes(data_bytes) + self.log_headroom_bytes(room.space)
-        })
+        self.inodes().is_none_or(|it| it.fits_snapshot(&self.config, data_bytes))
+            && room.is_none_or(|room| {
+                room.space.room() >= snapshot_disk_bytes(data_bytes) + self.log_headroom_bytes(room.space)
+            })
     }
 
     /// Shrinks the ballast to make space for a snapshot of `data_bytes`. Blocks.
@@ -424,6 +489,9 @@ impl DiskReserve {
         data_bytes: u64,
     ) -> Result<SnapshotSpaceGuard, StorageError> {
         self.measure_and_adjust();
+        if let Some(short) = self.inodes().filter(|it| !it.fits_snapshot(&self.config, data_bytes)) {
+            return Err(StorageError::NoRoom(short.describe()));
+        }
         let bytes = snapshot_disk_bytes(data_bytes);
         let number = {
             let mut keeping = lock_mutex(&self.state);

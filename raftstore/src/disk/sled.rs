@@ -4,6 +4,7 @@
 //! <root>/lock            held locked while the directory is open
 //! <root>/mark            see [`super::durable_mark`]
 //! <root>/ballast         holds nothing, see [`ballast`]
+//! <root>/ballast.inodes/ empty files, see [`inode_ballast`]
 //! <root>/cells/<name>    replaced by rename
 //! <root>/tables/<name>/  a sled database; with the file `made` once it was whole and durable, and, while it is
 //!                        synced often, the files `journal` and `journal.2`: see [`journal_pair`]
@@ -31,6 +32,7 @@
 
 mod ballast;
 mod data_dir;
+mod inode_ballast;
 mod journal;
 mod journal_pair;
 mod registry;
@@ -41,11 +43,15 @@ mod table;
 mod tests;
 
 use super::durable_mark::{SLOT_BYTES, SLOT_OFFSETS, decode_slot, encode_slot};
-use super::{CHUNKS_FOLDER, Disk, DiskError, DiskSpace, ExpectedSyncFrequency, NumberKeyedTable};
+use super::{
+    CHUNKS_FOLDER, Disk, DiskError, DiskInodes, DiskSpace, ExpectedSyncFrequency, NumberKeyedTable,
+    TABLE_INODES,
+};
 use crate::locks::lock_mutex;
 use ballast::BallastFile;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use inode_ballast::InodeBallast;
 use registry::TableRegistry;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::ErrorKind;
@@ -64,11 +70,15 @@ const CREATED_MARKER: &str = "made";
 /// The free space needed to open tables, each of which writes metadata: the ballast shrinks to provide it.
 const OPENING_BYTES: u64 = 16 << 20;
 
+/// The free inodes needed to create or open a table: the log and a snapshot may each do so at the same moment.
+const OPENING_INODES: u64 = 2 * TABLE_INODES;
+
 /// The real disk: a directory, in which every table is a small sled database.
 #[derive(Debug)]
 pub struct SledDisk {
     root: Arc<LockedDataDir>,
     ballast: BallastFile,
+    inode_ballast: InodeBallast,
     mark: Mutex<DurableMarkFile>,
     /// Held while a cell is written: a cancelled caller may start the next write before the last one ends.
     cells: Mutex<()>,
@@ -126,6 +136,16 @@ impl SledDisk {
         Ok(filesystem_space(there)?.free.saturating_add(BallastFile::new(path).allocated_bytes()?))
     }
 
+    /// The inodes available to a node that starts in the data directory `path`, as [`room_in`](Self::room_in) counts bytes. `None` if
+    /// the file system has no fixed number of them.
+    ///
+    /// # Errors
+    /// [`DiskError::Io`] if they cannot be counted.
+    pub fn inodes_in(path: impl AsRef<Path>) -> Result<Option<DiskInodes>, DiskError> {
+        let there = path.as_ref().ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+        InodeBallast::load(there)?.measure()
+    }
+
     /// Whether a node has kept something in the data directory `path` before, as far as that can be seen.
     pub fn was_used(path: impl AsRef<Path>) -> bool {
         fs::read_dir(path.as_ref().join("cells")).is_ok_and(|mut cells| cells.next().is_some())
@@ -151,8 +171,11 @@ impl SledDisk {
         if held > 0 && lacking > 0 {
             ballast.resize(held.saturating_sub(lacking))?;
         }
+        let inode_ballast = InodeBallast::load(path)?;
+        inode_ballast.make_free(OPENING_INODES)?;
         Ok(Self {
             ballast,
+            inode_ballast,
             root: Arc::new(LockedDataDir { path: path.to_path_buf(), syncer, _lock: lock }),
             mark: Mutex::new(DurableMarkFile { file: None, named: false, next_slot: 0 }),
             cells: Mutex::default(),
@@ -213,6 +236,7 @@ impl Disk for SledDisk {
         let exists = || DiskError::Exists(table.to_owned());
         let Err(claim) = self.registry.find_or_claim(table) else { return Err(exists()) };
         let folder = self.table_dir(table);
+        self.inode_ballast.make_free(OPENING_INODES)?;
         DirBuilder::new().mode(0o700).create(&folder).map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => exists(),
             _ => io_error_for("create", &folder)(error),
@@ -230,6 +254,7 @@ impl Disk for SledDisk {
         if !self.is_fully_created(table)? {
             return Err(DiskError::Missing(table.to_owned()));
         }
+        self.inode_ballast.make_free(OPENING_INODES)?;
         let opened = SledTable::open(self, table, None)?;
         claim.register_open(&opened);
         Ok(opened)
@@ -281,6 +306,7 @@ impl Disk for SledDisk {
         let _alone = lock_mutex(&self.cells);
         let folder = self.root.path.join("cells");
         let (path, next) = (folder.join(name), folder.join(format!("{name}.next")));
+        self.inode_ballast.make_free(1)?;
         let write = || {
             let file = owner_only_options().truncate(true).open(&next)?;
             file.write_all_at(value, 0)?;
@@ -338,7 +364,8 @@ impl Disk for SledDisk {
 
     fn bytes(&self) -> Result<u64, DiskError> {
         // Skip the ballast instead of subtracting it: it may be resized in between.
-        folder_bytes_excluding(&self.root.path, &[self.ballast.path(), &self.root.path.join(CHUNKS_FOLDER)])
+        let chunks = self.root.path.join(CHUNKS_FOLDER);
+        folder_bytes_excluding(&self.root.path, &[self.ballast.path(), self.inode_ballast.path(), &chunks])
     }
 
     fn directory(&self) -> Option<PathBuf> {
@@ -353,7 +380,18 @@ impl Disk for SledDisk {
     }
 
     fn set_ballast(&self, bytes: u64) -> Result<u64, DiskError> {
+        if bytes > 0 && !self.ballast.path().exists() {
+            self.inode_ballast.make_free(1)?;
+        }
         self.ballast.resize(bytes)
+    }
+
+    fn inodes(&self) -> Result<Option<DiskInodes>, DiskError> {
+        self.inode_ballast.measure()
+    }
+
+    fn set_inode_ballast(&self, count: u64) -> Result<(), DiskError> {
+        self.inode_ballast.resize(count)
     }
 
     fn drive(&self, name: &str, task: BoxFuture<'static, ()>) -> Result<(), DiskError> {

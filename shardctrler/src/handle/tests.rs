@@ -79,7 +79,9 @@ async fn a_forming_node_does_not_join() {
         let mut controller = Controller::new();
         let nodes = [(NodeId(listed), spec(listed))].into();
         let birth = BootstrapConfig { shards: 8, groups: 1, replicas: 1, nodes };
-        controller.execute(&ControllerCommand { expect: None, change: ControllerChange::Birth(birth) }).unwrap();
+        controller
+            .execute(&ControllerCommand { expect: None, change: ControllerChange::Birth(birth) })
+            .unwrap();
         handle.learn(controller.cluster_map().unwrap());
         assert_eq!(handle.pending_join_epoch(), None, "n{listed}");
         handle.formation_ended();

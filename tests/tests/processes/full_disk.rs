@@ -7,15 +7,10 @@
 use reqwest::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write};
-use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tempfile::TempDir;
-use tests::{Cluster, Program, Shape, TEST_TIMEOUT, binary, eventually, http, run};
+use tests::{Cluster, Shape, SmallDisks, TEST_TIMEOUT, eventually, http, run};
 use tokio::time::Instant;
 
 const KIB: usize = 1 << 10;
@@ -28,80 +23,6 @@ const SKIPPED: &str = "skipped: a small disk cannot be mounted here";
 
 /// The pause before another try.
 const PACE: Duration = Duration::from_millis(100);
-
-/// Small disks, mounted until this is dropped.
-struct Disks {
-    directory: TempDir,
-    /// Keeps the namespace in which they are mounted until its input ends.
-    keeper: Child,
-}
-
-impl Disks {
-    /// Mounts a disk of so many MiB at each of `places`; `None` where that is not allowed.
-    fn mount(places: &[&str], mebibytes: usize) -> Option<Self> {
-        let directory = tempfile::Builder::new().prefix("flotilla-disks-").tempdir().expect("a directory");
-        let mounts = places.iter().map(|place| {
-            let path = directory.path().join(place);
-            fs::create_dir_all(&path).expect("a directory of the test's own");
-            format!("mount -t tmpfs -o size={mebibytes}m small '{}' && ", path.display())
-        });
-        let script = format!("{}echo mounted && exec cat", mounts.collect::<String>());
-        let mut keeper = Command::new("unshare")
-            .args(["--mount", "sh", "-c", &script])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .ok()?;
-        let mut line = String::new();
-        BufReader::new(keeper.stdout.as_mut()?).read_line(&mut line).ok()?;
-        if line.trim() == "mounted" {
-            return Some(Self { directory, keeper });
-        }
-        keeper.wait().expect("a child of ours can be waited for");
-        None
-    }
-
-    /// `flotilla`, with each node's data in a folder of its number on these disks.
-    fn program(&self) -> Program {
-        let path = self.directory.path().with_extension("sh");
-        let script = format!(
-            "#!/bin/sh\nfor arg; do case $arg in node=*) node=${{arg#node=}};; esac; done\n\
-             exec nsenter --target {} --mount -- '{}' \"$@\" --data '{}'/n\"$node\"/data\n",
-            self.keeper.id(),
-            binary().display(),
-            self.directory.path().display()
-        );
-        fs::write(&path, script).expect("a file of the test's own");
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).expect("a file of the test's own");
-        Program { path: Some(path), ..Program::default() }
-    }
-
-    /// A place on the disks as this process reaches it.
-    fn path(&self, place: &str) -> PathBuf {
-        let root = PathBuf::from(format!("/proc/{}/root", self.keeper.id()));
-        root.join(self.directory.path().strip_prefix("/").expect("an absolute path")).join(place)
-    }
-
-    /// Fills the disk, as another program would.
-    fn fill(&self, place: &str) -> PathBuf {
-        let path = self.path(place);
-        let mut file = File::create(&path).expect("an inode is left");
-        let zeros = vec![0; 64 * KIB];
-        for bytes in [zeros.len(), 4 * KIB] {
-            while file.write_all(&zeros[..bytes]).is_ok() {}
-        }
-        path
-    }
-}
-
-impl Drop for Disks {
-    fn drop(&mut self) {
-        drop(self.keeper.stdin.take());
-        self.keeper.wait().expect("a child of ours can be waited for");
-        fs::remove_file(self.directory.path().with_extension("sh")).ok();
-    }
-}
 
 /// What was acknowledged, by key.
 #[derive(Default)]
@@ -193,7 +114,7 @@ impl Known {
 /// and after enough deletes it accepts new data without intervention.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_fills_its_disk() {
-    let Some(disks) = Disks::mount(&["n1"], 48) else { return println!("{SKIPPED}") };
+    let Some(disks) = SmallDisks::mount(&["n1"], 48) else { return println!("{SKIPPED}") };
     let mut cluster = Cluster::start(Shape { nodes: 1, program: disks.program(), ..Shape::default() }).await;
     let mut known = Known::default();
     for round in 0..3 {
@@ -225,7 +146,7 @@ async fn a_node_fills_its_disk() {
 /// Another program fills the disk completely: the node reads, deletes and restarts, and accepts new data once space is free.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_survives_another_program_filling_its_disk() {
-    let Some(disks) = Disks::mount(&["n1"], 64) else { return println!("{SKIPPED}") };
+    let Some(disks) = SmallDisks::mount(&["n1"], 64) else { return println!("{SKIPPED}") };
     let mut cluster = Cluster::start(Shape { nodes: 1, program: disks.program(), ..Shape::default() }).await;
     let mut known = Known::default();
     for number in 0..20 {
@@ -246,10 +167,51 @@ async fn a_node_survives_another_program_filling_its_disk() {
     known.check(&cluster).await;
 }
 
+/// Another program takes the inodes: the node warns, then refuses new data by that name, still reads, deletes, begins new log
+/// segments and restarts, and accepts new data once inodes are free.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_survives_without_inodes() {
+    let Some(disks) = SmallDisks::mount(&["n1"], 512) else { return println!("{SKIPPED}") };
+    let mut cluster = Cluster::start(Shape { nodes: 1, program: disks.program(), ..Shape::default() }).await;
+    let (mut known, address) = (Known::default(), cluster.nodes()[0].http().to_owned());
+    let most = disks.take_inodes("n1/most", 200);
+    eventually("the log warns", || {
+        std::future::ready(cluster.nodes()[0].log().contains("running out of inodes").then_some(()))
+    })
+    .await;
+    for command in ["status", "doctor"] {
+        let ended = run([command, "--nodes", &address]).await;
+        assert!(String::from_utf8_lossy(&ended.stdout).contains("running out of inodes"), "{ended:?}");
+    }
+    let metrics = http().get(format!("http://{address}/metrics")).send().await.expect("an answer");
+    assert!(metrics.text().await.expect("a page").contains("flotilla_disk_low 1"));
+    for number in 0..20 {
+        let answer = known.put(&cluster, &format!("k{number}"), VALUE_BYTES).await;
+        assert!(matches!(answer, Some((201, _))), "{answer:?}");
+    }
+    disks.take_inodes("n1/all", 0);
+    known.put_until(&cluster, "late", |status| status == 507).await;
+    let refusal = known.put(&cluster, "more", 1).await.expect("an answer");
+    assert!(refusal.0 == 507 && refusal.1["detail"].to_string().contains("inodes are left"), "{refusal:?}");
+    for round in 0..2 {
+        known.check(&cluster).await;
+        known.delete(&cluster, &format!("k{round}")).await;
+        cluster.node(1).kill().await;
+        // It takes whatever the node has released.
+        fs::remove_file(most.join(format!("{}", 200 + round))).expect("a file of the test's own");
+        disks.take_inodes(&format!("n1/rest{round}"), 0);
+        cluster.start_all().await;
+    }
+    known.delete(&cluster, "k2").await;
+    fs::remove_dir_all(most).expect("a folder of the test's own");
+    known.taken_again(&cluster, "again").await;
+    known.check(&cluster).await;
+}
+
 /// Three nodes fill a shared disk: none takes another's reserve, so all still read, delete and recover.
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_fill_one_disk() {
-    let Some(disks) = Disks::mount(&[""], 160) else { return println!("{SKIPPED}") };
+    let Some(disks) = SmallDisks::mount(&[""], 160) else { return println!("{SKIPPED}") };
     let cluster = Cluster::start(Shape { program: disks.program(), ..Shape::default() }).await;
     let mut known = Known::default();
     let count = known.fill(&cluster, "k").await;
@@ -283,7 +245,7 @@ async fn write(cluster: &Cluster, writer: usize, done: &AtomicBool, taken: &Atom
 /// While four writers run, another program repeatedly fills and frees the disk; every acknowledged write survives.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_while_the_disk_fills_and_empties() {
-    let Some(disks) = Disks::mount(&["n1"], 96) else { return println!("{SKIPPED}") };
+    let Some(disks) = SmallDisks::mount(&["n1"], 96) else { return println!("{SKIPPED}") };
     let cluster = Cluster::start(Shape { nodes: 1, program: disks.program(), ..Shape::default() }).await;
     let (done, taken) = (AtomicBool::new(false), [const { AtomicU64::new(0) }; 4]);
     let counts = || taken.each_ref().map(|taken| taken.load(Ordering::Relaxed));
