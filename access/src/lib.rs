@@ -67,9 +67,9 @@ pub const NODE_PREFIX: &str = "node-";
 /// The resources other than keys that a key scope can limit.
 pub const RESOURCE_SCOPES: [ResourceScope; 2] = [files::FILES, topics::TOPICS];
 
-/// The spaces whose keys configure the cluster: the load balancer's routes, the record of the cluster's clock, and scrape
-/// targets and alert rules, which make nodes send requests.
-const CONFIGURATION_SPACES: [&str; 3] = ["balancer", "flotilla-clock", METRICS_SPACE];
+/// The spaces whose keys configure the cluster: the load balancer's routes, the record of the cluster's clock, retention,
+/// and scrape targets and alert rules, which make nodes send requests.
+const CONFIGURATION_SPACES: [&str; 4] = ["balancer", "flotilla-clock", "flotilla-settings", METRICS_SPACE];
 
 /// Only admins and nodes may even read this space: the URL of an alert rule's webhook is a secret.
 const METRICS_SPACE: &str = "flotilla-metrics";

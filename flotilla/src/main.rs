@@ -28,6 +28,7 @@ mod reload;
 mod restore;
 mod server;
 mod services;
+mod setting;
 mod shard;
 mod space;
 mod status;
@@ -78,6 +79,7 @@ fn all_commands() -> Vec<CliCommand> {
         CliCommand::new("node", Cluster, "List, drain and remove nodes", node_command::run),
         CliCommand::new("group", Cluster, "Add and remove Raft groups", group::run),
         CliCommand::new("shard", Cluster, "Show and move shards", shard::run_shard_command),
+        CliCommand::new("setting", Cluster, "Show and set the cluster's retention", setting::run),
         CliCommand::new("upgrade", Cluster, "Guide a rolling upgrade", upgrade::run_upgrade_command),
         CliCommand::new_standalone("cert", Cluster, "Create TLS certificates", |args, invocation| {
             start_logging(&invocation, logging::COMMAND_FILTER)?;

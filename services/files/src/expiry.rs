@@ -3,7 +3,7 @@
 use crate::wire::TRANSFERS_BUCKET;
 use client::ClusterTime;
 use proto::Code;
-use service_host::{CustomSetting, Failure, Host};
+use service_host::{ClusterSettings, CustomSetting, Failure, Host};
 use service_objects::{Condition, Error, ListRequest, ObjectPath, Objects};
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -11,10 +11,11 @@ use std::time::Duration;
 pub(crate) const TRANSFER_TTL_MS: CustomSetting = CustomSetting::new::<NonZeroU64>(
     "transfer_ttl_ms",
     "86400000",
-    "How long a file stays in the bucket `transfers`, which `flotilla file send` writes to.",
-);
+    "How long a file stays in the bucket `transfers`, which `flotilla file send` writes to. The nodes' longest value
+     wins, unless `flotilla setting` sets one.",
+).cluster_wide();
 
-/// The bounds of the pause between sweeps, which is otherwise the files' lifetime.
+/// The bounds of the pause between sweeps, which is otherwise this node's value of the files' lifetime.
 const SWEEP_INTERVAL_MS_MIN: u64 = 200;
 const SWEEP_INTERVAL_MS_MAX: u64 = 60_000;
 
@@ -27,7 +28,7 @@ pub(crate) async fn expire_transfers(host: Host) -> Result<(), Failure> {
     loop {
         tokio::time::sleep(Duration::from_millis(ttl_ms.clamp(SWEEP_INTERVAL_MS_MIN, SWEEP_INTERVAL_MS_MAX)))
             .await;
-        match sweep(&host, &objects, ttl_ms).await {
+        match sweep(&host, &objects).await {
             Ok(())
             | Err(Error::NoSuchBucket | Error::Store(proto::Error { code: Code::UnknownSpace, .. })) => {}
             Err(error) => tracing::warn!(%error, "cannot delete expired transfers; retrying later"),
@@ -35,17 +36,25 @@ pub(crate) async fn expire_transfers(host: Host) -> Result<(), Failure> {
     }
 }
 
-async fn sweep(host: &Host, objects: &Objects, ttl_ms: u64) -> Result<(), Error> {
+async fn sweep(host: &Host, objects: &Objects) -> Result<(), Error> {
     let mut next = Some(String::new());
     while let Some(after) = next {
         let page =
             objects.list(TRANSFERS_BUCKET, &ListRequest { after: &after, ..ListRequest::default() }).await?;
+        if page.entries.is_empty() {
+            break;
+        }
+        let ttl_ms = ClusterSettings::for_deletion(host).await?.value(&TRANSFER_TTL_MS);
         let time = host.cluster_time().await?;
         for file in page.entries.iter().filter(|file| has_expired(time, file.info.modified_ms, ttl_ms)) {
             let path = ObjectPath::new(TRANSFERS_BUCKET, &file.key)?;
             match objects.delete(&path, &Condition::unchanged(&file.info)).await {
+                Ok(true) => tracing::info!(
+                    transfer_ttl_ms = ttl_ms,
+                    "retention has deleted a file of `flotilla file send`"
+                ),
                 // A file that was written again since the listing starts a new lifetime.
-                Ok(_) | Err(Error::PreconditionFailed) => {}
+                Ok(false) | Err(Error::PreconditionFailed) => {}
                 Err(error) => return Err(error),
             }
         }

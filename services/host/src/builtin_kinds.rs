@@ -1,13 +1,14 @@
 //! The kinds of data that a cluster has whichever services it runs.
 
 use crate::clock::CLOCK_SPACE;
+use crate::cluster_settings::SettingsData;
 use crate::data_kind::{DataKind, DataSpace};
 
 /// The space that exists while a restore is unfinished. Removing it abandons the restore.
 pub const RESTORE_SPACE: &str = "flotilla-restore";
 
 pub(crate) fn builtin_kinds() -> Vec<Box<dyn DataKind>> {
-    vec![Box::new(KeyData), Box::new(ChunkData)]
+    vec![Box::new(KeyData), Box::new(ChunkData), Box::new(SettingsData)]
 }
 
 /// Keys, and the cluster's own spaces. Raft keeps their copies, so the node answers for those before it asks any kind.

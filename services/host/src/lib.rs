@@ -43,6 +43,7 @@ mod boxed_handler;
 mod builtin_kinds;
 mod chunk_routes;
 mod clock;
+mod cluster_settings;
 mod command;
 mod connection;
 mod data_kind;
@@ -81,6 +82,9 @@ pub use auth::{ConnectionAuth, NodeAccessConfig};
 pub use builtin_kinds::RESTORE_SPACE;
 pub use chunks;
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, NodeClockResponse, SharedClockSkew};
+pub use cluster_settings::{
+    ClusterSettingList, ClusterSettingState, ClusterSettings, NodeSettingValue, SETTINGS_SPACE,
+};
 pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
 pub use connection::Connection;
 pub use data_kind::{DamagedKey, DataFinding, DataKind, DataSpace, all_data_kinds};

@@ -2,6 +2,7 @@
 
 use crate::auth::OWN_NAME;
 use crate::chunk_routes::chunk_routes;
+use crate::cluster_settings::{DeclaredSettings, keep_report_current, setting_routes};
 use crate::environment::HostEnvironment;
 use crate::guard::Guard;
 use crate::host::{Host, NodeContext, ServiceConsolePage, SharedNodeState};
@@ -111,6 +112,8 @@ impl Services {
         context: NodeContext,
         services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
     ) -> (Self, Vec<ServiceRoute>) {
+        let services = Vec::from_iter(services);
+        let declared_settings = DeclaredSettings::new(&environment, &services);
         let node = SharedNodeState::new(context, environment);
         // A site at the root may take any path, but none of the API's.
         let mut table = vec![rejecting_route("/v1/{*path}".to_owned(), Problem::unknown_path())];
@@ -150,6 +153,8 @@ impl Services {
         let views = status_routes(parts.clone(), node.clone(), std::mem::take(&mut list.endpoints));
         table.extend(views.mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         table.extend(chunk_routes().mount_routes(&format!("/v1/{OWN_NAME}"), &own));
+        table.extend(setting_routes().mount_routes(&format!("/v1/{OWN_NAME}"), &own));
+        declared_settings.publish(&own);
         table.iter().for_each(|route| list.add_route(route));
         own.shared::<OnceLock<RouteList>>().get_or_init(|| list);
         let required = assembled.iter().flat_map(MountedService::required_listeners).collect();
@@ -164,6 +169,8 @@ impl Services {
             let mut node_tasks = self.node_tasks.lock();
             if node_tasks.is_empty() {
                 node_tasks.spawn(self.node.clone().watch_clocks());
+                let own = Host::new(self.node.clone(), OWN_NAME, Settings::default(), false);
+                node_tasks.spawn(keep_report_current(own));
                 if let Some(chunks) = self.chunks() {
                     node_tasks.spawn(maintain_chunks(self.node.clone(), chunks.clone()));
                 }

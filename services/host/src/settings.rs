@@ -46,6 +46,7 @@ pub struct CustomSetting {
     /// The default, until the operator sets it.
     pub value: Cow<'static, str>,
     check: fn(&str) -> Result<(), String>,
+    is_cluster_wide: bool,
 }
 
 impl CustomSetting {
@@ -57,7 +58,20 @@ impl CustomSetting {
         description: &'static str,
     ) -> Self {
         let check = |text: &str| text.parse::<T>().map(drop).map_err(|error| error.to_string());
-        Self { setting: SettingDescriptor::new(name, description), value: Cow::Borrowed(default), check }
+        let setting = SettingDescriptor::new(name, description);
+        Self { setting, value: Cow::Borrowed(default), check, is_cluster_wide: false }
+    }
+
+    /// Marks a setting that decides how much shared data is kept. Its values must be whole numbers, where a larger one keeps
+    /// more and 0 keeps everything. The service reads it with [`ClusterSettings`](crate::ClusterSettings).
+    #[must_use]
+    pub const fn cluster_wide(mut self) -> Self {
+        self.is_cluster_wide = true;
+        self
+    }
+
+    pub(crate) fn is_cluster_wide(&self) -> bool {
+        self.is_cluster_wide
     }
 
     /// Checks that the value parses.

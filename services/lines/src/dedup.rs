@@ -40,7 +40,13 @@ impl Deduplicator {
             judge.forget_unless_sealed(view);
             let needed = view.catalog.split_identities().1.iter();
             for segment in needed.filter(|segment| segment.extent.last.sequence >= judge.next_sequence) {
-                sealed.push(segments.read(&segment.stored, 0..segment.stored.blob.length).await?);
+                match segments.read_unless_lost(&segment.stored).await? {
+                    Some(identities) => sealed.push(identities),
+                    None => tracing::warn!(
+                        lines = segment.extent.lines,
+                        "the hashes of recent log lines are lost, so a line that is sent again may show twice"
+                    ),
+                }
             }
         }
         let view = view.clone();

@@ -2,7 +2,7 @@
 //! crash or a second maintainer only wastes work.
 
 use crate::builder::{EncodedSegment, SegmentBuilder};
-use crate::catalog::LogView;
+use crate::catalog::{LineSegment, LogView};
 use crate::config::LineStoreConfig;
 use crate::directory::LineExtent;
 use crate::identity::{IdentityRecords, WINDOW_MS};
@@ -54,8 +54,8 @@ impl MaintenanceStep<'_> {
         if let Some(previous) = self.view.catalog.identities.last()
             && previous.extent.bytes < SMALL_IDENTITIES_BYTES
             && !identities.is_empty()
+            && let Some(bytes) = segments.read_unless_lost(&previous.stored).await?
         {
-            let bytes = segments.read(&previous.stored, 0..previous.stored.blob.length).await?;
             identities.prepend(&bytes, previous.extent);
             change.removed.push(previous.stored.clone());
         }
@@ -67,11 +67,14 @@ impl MaintenanceStep<'_> {
         segments.commit(snapshot, change).await
     }
 
-    /// Replaces small neighbouring segments by one.
+    /// Replaces small neighbouring segments by one. An unreadable segment parts its neighbours.
     pub(crate) async fn merge(&self) -> Result<bool, Error> {
-        let Some(range) = segments_to_merge(&self.line_segments(), &self.config) else { return Ok(false) };
+        let mut readable = self.view.catalog.lines.split(|it| self.reader.segments.is_unreadable(&it.stored));
+        let neighbours =
+            readable.find_map(|run| Some(&run[segments_to_merge(&sized_extents(run), &self.config)?]));
+        let Some(neighbours) = neighbours else { return Ok(false) };
         let (mut lines, mut change) = (SegmentBuilder::default(), SegmentChange::default());
-        for segment in &self.view.catalog.lines[range] {
+        for segment in neighbours {
             let directory = self.reader.directory(segment).await?;
             let blocks = self.reader.blocks(segment, &Vec::from_iter(&directory.blocks)).await?;
             let push =
@@ -88,12 +91,9 @@ impl MaintenanceStep<'_> {
     /// Deletes what retention no longer covers. It writes no chunk, so it also works when the disks are full.
     pub(crate) async fn expire(&self) -> Result<bool, Error> {
         let LogView { snapshot, catalog } = &*self.view;
-        if snapshot.segments.is_empty() && snapshot.entries.is_empty() {
-            return Ok(false);
-        }
         let now_ms = self.reader.segments.retention_time_ms().await?;
-        let lines = expired_segments(&self.line_segments(), &self.config, now_ms);
-        let lines = lines.into_iter().map(|index| &catalog.lines[index].stored);
+        let lines = expired_segments(&sized_extents(&catalog.lines), &self.config, now_ms);
+        let lines = Vec::from_iter(lines.into_iter().take(EXPIRED_MAX).map(|index| &catalog.lines[index]));
 
         let unjudged_ms = snapshot.entries.iter().map(|entry| entry.time_ms).fold(now_ms, u64::min);
         let (displaced, recent) = catalog.split_identities();
@@ -104,20 +104,37 @@ impl MaintenanceStep<'_> {
         let entries = snapshot.entries.iter().take(EXPIRED_MAX).take_while(|entry| entry.time_ms < expiry_ms);
         let change = SegmentChange {
             added: Vec::new(),
-            removed: lines.chain(identities).take(EXPIRED_MAX).cloned().collect(),
+            removed: lines
+                .iter()
+                .map(|segment| &segment.stored)
+                .chain(identities)
+                .take(EXPIRED_MAX)
+                .cloned()
+                .collect(),
             sealed_entries: entries.count(),
         };
         if change.removed.is_empty() && change.sealed_entries == 0 {
             return Ok(false);
         }
-        self.reader.segments.commit(snapshot, change).await
-    }
-
-    fn line_segments(&self) -> Vec<(LineExtent, u64)> {
-        self.view.catalog.lines.iter().map(|segment| (segment.extent, segment.stored.blob.length)).collect()
+        let entries = change.sealed_entries;
+        let held = self.reader.segments.commit(snapshot, change).await?;
+        if held && lines.len() + entries > 0 {
+            tracing::info!(
+                sealed_lines = lines.iter().map(|segment| segment.extent.lines).sum::<u64>(),
+                journal_entries = entries,
+                retention_days = self.config.retention_age.as_secs() / 86_400,
+                retention_bytes = self.config.retention_bytes,
+                "retention has deleted the oldest log lines"
+            );
+        }
+        Ok(held)
     }
 
     async fn write(&self, segment: EncodedSegment) -> Result<StagedSegment, Error> {
         self.reader.segments.write_segment(segment.bytes, segment.summary.to_bytes()).await
     }
+}
+
+fn sized_extents(segments: &[LineSegment]) -> Vec<(LineExtent, u64)> {
+    segments.iter().map(|segment| (segment.extent, segment.stored.blob.length)).collect()
 }

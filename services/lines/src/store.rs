@@ -18,6 +18,7 @@ use service_host::Host;
 use service_segments::{SegmentData, SegmentStore, SenderCounters, Snapshot};
 use std::convert::Infallible;
 use std::fmt;
+use std::future::ready;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -208,14 +209,29 @@ impl LineStore {
 
     /// Seals, merges and expires while `node`, this node, is the maintainer. Every node runs it.
     pub async fn run_maintenance(&self, node: NodeId) -> Infallible {
+        self.run_maintenance_with(node, || ready(Ok(self.shared.config.lock().clone()))).await
+    }
+
+    /// As [`run_maintenance`](Self::run_maintenance), but each step that may delete lines first replaces the settings by those
+    /// of `load_config`, which is called after the step has read the store, and only if that has data.
+    pub async fn run_maintenance_with<F: Future<Output = Result<LineStoreConfig, Error>>>(
+        &self,
+        node: NodeId,
+        load_config: impl Fn() -> F,
+    ) -> Infallible {
         let segments = self.segments();
         // Apart, so that neither a long merge nor full disks hold up the others.
         let seal_age = || self.shared.config.lock().seal_age;
         let seal = segments.maintain(node, seal_age, |snapshot| async { self.step(snapshot)?.seal().await });
         let merge =
             segments.maintain(node, seal_age, |snapshot| async { self.step(snapshot)?.merge().await });
-        let expire =
-            segments.maintain(node, seal_age, |snapshot| async { self.step(snapshot)?.expire().await });
+        let expire = segments.maintain(node, seal_age, |snapshot| async {
+            if snapshot.is_empty() {
+                return Ok(false);
+            }
+            self.configure(load_config().await?);
+            self.step(snapshot)?.expire().await
+        });
         tokio::join!(seal, merge, expire).0
     }
 

@@ -78,5 +78,7 @@ impl Service for LogsService {
 }
 
 async fn maintain_lines(host: Host) -> Result<(), Failure> {
-    match LineStore::of(&host).run_maintenance(host.node()).await {}
+    match LineStore::of(&host)
+        .run_maintenance_with(host.node(), || settings::config_for_deletion(&host))
+        .await {}
 }

@@ -1,6 +1,6 @@
 //! The settings under `services.logs`.
 
-use service_host::{CustomSetting, Host};
+use service_host::{ClusterSettings, CustomSetting, Host};
 use service_lines::LineStoreConfig;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
@@ -14,14 +14,15 @@ pub(crate) const RECORD_OWN: CustomSetting = CustomSetting::new::<bool>(
 const RETENTION_DAYS: CustomSetting = CustomSetting::new::<NonZeroU32>(
     "retention_days",
     "30",
-    "How long lines are kept after their arrival. Give every node the same value.",
-);
+    "How long lines are kept after their arrival. The nodes' longest value wins, unless `flotilla setting` sets one.",
+).cluster_wide();
 
 const RETENTION_BYTES: CustomSetting = CustomSetting::new::<NonZeroU64>(
     "retention_bytes",
     "10737418240",
-    "The most compressed bytes of one replica of all lines; the oldest go first. Give every node the same value.",
-);
+    "The most compressed bytes of one replica of all lines; the oldest go first. The nodes' largest value wins, unless
+     `flotilla setting` sets one.",
+).cluster_wide();
 
 const SENDER_LINES_PER_SECOND_MAX: CustomSetting = CustomSetting::new::<u64>(
     "sender_lines_per_second_max",
@@ -38,6 +39,16 @@ const SEAL_AGE_MS: CustomSetting = CustomSetting::new::<NonZeroU32>(
 
 pub(crate) fn custom_settings() -> Vec<CustomSetting> {
     vec![RECORD_OWN, RETENTION_DAYS, RETENTION_BYTES, SENDER_LINES_PER_SECOND_MAX, SEAL_AGE_MS]
+}
+
+/// This node's settings, with the cluster's retention.
+pub(crate) async fn config_for_deletion(host: &Host) -> Result<LineStoreConfig, proto::Error> {
+    let cluster = ClusterSettings::for_deletion(host).await?;
+    Ok(LineStoreConfig {
+        retention_age: Duration::from_secs(cluster.value(&RETENTION_DAYS).saturating_mul(86_400)),
+        retention_bytes: cluster.value(&RETENTION_BYTES),
+        ..store_config(host)
+    })
 }
 
 pub(crate) fn store_config(host: &Host) -> LineStoreConfig {

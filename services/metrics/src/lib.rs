@@ -16,6 +16,7 @@ mod dashboards;
 mod exposition;
 mod graphite_pattern;
 mod graphs;
+mod maintenance;
 mod overview;
 mod own_metrics;
 mod panel_query;
@@ -85,9 +86,8 @@ impl Service for MetricsService {
 fn ingestion_parts(host: &Host) -> Parts {
     let store = SeriesStore::of(host);
     store.configure(settings::store_config(host));
-    let maintain = with_state(&store, async |store, host| match store.run_maintenance(host.node()).await {});
     let parts = Parts::new()
-        .task(Task::on_every_node("maintenance", maintain))
+        .task(Task::on_every_node("maintenance", with_state(&store, maintenance::maintain_store)))
         .task(Task::on_every_node("scrape", with_state(&SampleQueue::new(host), scrape::run_scraper)));
     if !settings::records_own(host) {
         return parts;

@@ -1,6 +1,6 @@
 //! The service's settings: what a node records by itself, how long samples are kept, and how many series are accepted.
 
-use service_host::{CustomSetting, Host};
+use service_host::{ClusterSettings, CustomSetting, Host};
 use service_series::SeriesStoreConfig;
 use std::str::FromStr;
 use std::time::Duration;
@@ -31,19 +31,22 @@ const SCRAPE_INTERVAL_MS: CustomSetting = CustomSetting::new::<IntervalMs>(
 );
 
 const RAW_DAYS: CustomSetting =
-    CustomSetting::new::<Days>("raw_days", "15", "How long every sample is kept, in days.");
+    CustomSetting::new::<Days>("raw_days", "15", "How long every sample is kept, in days. Of this and the next three, the nodes' largest value wins, unless
+     `flotilla setting` sets one.").cluster_wide();
 
 const MINUTE_DAYS: CustomSetting =
-    CustomSetting::new::<Days>("minute_days", "730", "How long the rollups of a minute are kept, in days.");
+    CustomSetting::new::<Days>("minute_days", "730", "How long the rollups of a minute are kept, in days.")
+        .cluster_wide();
 
 const HOUR_DAYS: CustomSetting =
-    CustomSetting::new::<Days>("hour_days", "3650", "How long the rollups of an hour are kept, in days.");
+    CustomSetting::new::<Days>("hour_days", "3650", "How long the rollups of an hour are kept, in days.")
+        .cluster_wide();
 
 const RETENTION_BYTES: CustomSetting = CustomSetting::new::<RetentionBytes>(
     "retention_bytes",
     "10737418240",
     "Most bytes of samples and rollups, before replication. Beyond it the oldest lose resolution, then are deleted.",
-);
+).cluster_wide();
 
 const SENDER_SERIES_MAX: CustomSetting = CustomSetting::new::<SeriesCount>(
     "sender_series_max",
@@ -96,6 +99,18 @@ pub(crate) fn store_config(host: &Host) -> SeriesStoreConfig {
         sender_series_max: series(SENDER_SERIES_MAX),
         series_max: series(SERIES_MAX),
         seal_age: Duration::from_millis(host.custom_setting::<SealAgeMs>(&SEAL_AGE_MS).0),
+    }
+}
+
+/// This node's settings, with the cluster's retention.
+pub(crate) fn cluster_config(host: &Host, cluster: &ClusterSettings) -> SeriesStoreConfig {
+    let age = |setting| Duration::from_secs(cluster.value(&setting).saturating_mul(86_400));
+    SeriesStoreConfig {
+        raw_age: age(RAW_DAYS),
+        minute_age: age(MINUTE_DAYS),
+        hour_age: age(HOUR_DAYS),
+        bytes_max: cluster.value(&RETENTION_BYTES),
+        ..store_config(host)
     }
 }
 

@@ -39,6 +39,7 @@ mod snapshot;
 mod state;
 mod store;
 mod udp_drops;
+mod unreadable;
 mod writer;
 
 pub use blocking::run_blocking;

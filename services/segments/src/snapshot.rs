@@ -43,6 +43,11 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
+    /// Whether it has neither segments nor entries.
+    pub fn is_empty(&self) -> bool {
+        self.segments.is_empty() && self.entries.is_empty()
+    }
+
     /// The oldest entries, as many as one commit can seal and as fit into `bytes_max`; at least one if there is any.
     pub fn sealable(&self, bytes_max: usize) -> &[JournalEntry] {
         let mut bytes = 0;

@@ -6,6 +6,7 @@ use crate::retention_clock::RetentionClock;
 use crate::segment::{Segment, SegmentWriter, StagedSegment};
 use crate::snapshot::{Snapshot, SnapshotReader};
 use crate::state::StoreState;
+use crate::unreadable::UnreadableSegments;
 use crate::writer::{AppendQueue, PendingAppend};
 use bytes::Bytes;
 use chunks::Chunks;
@@ -52,6 +53,7 @@ pub struct SegmentStore {
     queue: Arc<AppendQueue>,
     snapshots: Arc<SnapshotReader>,
     retention_clock: Arc<RetentionClock>,
+    unreadable: Arc<UnreadableSegments>,
     /// The leader of the store's shard, and when that was looked up.
     leader: Arc<Mutex<Option<(Instant, NodeId)>>>,
 }
@@ -72,6 +74,7 @@ impl SegmentStore {
             queue,
             snapshots: Arc::default(),
             retention_clock: Arc::default(),
+            unreadable: Arc::default(),
             leader: Arc::default(),
         }
     }
@@ -132,7 +135,28 @@ impl SegmentStore {
 
     /// Reads a part of a segment. A removed segment stays readable for a minute.
     pub async fn read(&self, segment: &Segment, range: Range<u64>) -> Result<Bytes, Error> {
-        segment.read(&self.access, range).await
+        segment.read(&self.access, range).await.inspect_err(|error| {
+            if self.unreadable.record(segment.blob.id, &error.code) {
+                tracing::warn!(%error, "a segment of the {} is unreadable; maintenance leaves it out", self.access.name);
+            }
+        })
+    }
+
+    /// Reads all of a segment that its user can do without; `None` if the store has it and a chunk of it is lost.
+    pub async fn read_unless_lost(&self, segment: &Segment) -> Result<Option<Bytes>, Error> {
+        match self.read(segment, 0..segment.blob.length).await {
+            // A segment that was removed over a minute ago reads alike, but its content may have moved to another.
+            Err(error) if error.code == Code::Internal => {
+                let is_current = self.snapshot().await?.segments.iter().any(|it| it.blob == segment.blob);
+                if is_current { Ok(None) } else { Err(error) }
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// Whether this node has lately failed to read the segment, so that maintenance should plan without it.
+    pub fn is_unreadable(&self, segment: &Segment) -> bool {
+        self.unreadable.contains(segment.blob.id)
     }
 
     /// Begins a segment.
@@ -237,10 +261,13 @@ impl SegmentStore {
                 settled = (!has_worked).then_some((state, until));
                 Ok::<bool, Error>(has_worked)
             };
+            let losses = self.unreadable.losses();
             let result = if is_due { step_unless_settled.await } else { Ok(false) };
             match result {
                 Ok(true) => continue,
                 Ok(false) => {}
+                // The next step leaves the lost segment out.
+                Err(_) if self.unreadable.losses() > losses => continue,
                 Err(error) if matches!(error.code, Code::InsufficientStorage | Code::Internal) => {
                     tracing::warn!(%node, %error, "the maintenance of {store} failed");
                     sleep(FAILURE_DELAY).await;

@@ -1,10 +1,15 @@
 //! Decides which blocks to merge, roll up or delete, and does it one step at a time.
+//!
+//! An unreadable block is deleted like any other, but never merged, and its neighbours are not merged across it. Its day is not
+//! rolled up until the block is given up: if its chunk returned, samples that it shares with the rollup would count twice.
 
 use crate::block::{Block, Resolution};
 use crate::config::SeriesStoreConfig;
 use crate::merge::merge;
 use proto::Error;
+use service_host::chunks::BlobId;
 use service_segments::{SegmentChange, SegmentStore, Snapshot};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// This many recent raw blocks of similar size are merged.
@@ -36,24 +41,54 @@ pub(crate) async fn compact(
         return Ok(false);
     }
     let unsealed_sequence = snapshot.entries.first().map_or(u64::MAX, |first| first.sequence);
-    let planner =
-        CompactionPlanner { config, now_ms: segments.retention_time_ms().await?, unsealed_sequence };
+    let unreadable =
+        snapshot.segments.iter().filter(|it| segments.is_unreadable(it)).map(|it| it.blob.id).collect();
+    let planner = CompactionPlanner {
+        config,
+        now_ms: segments.retention_time_ms().await?,
+        unsealed_sequence,
+        unreadable,
+    };
     let blocks = Block::list(&snapshot)?;
-    let (removed, added) = match planner.next_step(&blocks) {
-        None => return Ok(false),
-        Some(CompactionStep::Delete(blocks)) => (blocks, Vec::new()),
-        Some(CompactionStep::Merge(blocks, resolution)) => {
+    let Some(step) = planner.next_step(&blocks) else { return Ok(false) };
+    let (removed, added) = match step {
+        CompactionStep::Delete(blocks) => (blocks, Vec::new()),
+        CompactionStep::Merge(blocks, resolution) => {
             (blocks, vec![merge(segments, blocks, resolution).await?])
         }
     };
     let removed = removed.iter().map(|block| block.segment.clone()).collect();
-    segments.commit(&snapshot, SegmentChange { added, removed, sealed_entries: 0 }).await
+    let held = segments.commit(&snapshot, SegmentChange { added, removed, sealed_entries: 0 }).await?;
+    if held {
+        log_retention(&step, &config);
+    }
+    Ok(held)
+}
+
+/// Logs a step that has cost data or resolution.
+fn log_retention(step: &CompactionStep<'_>, config: &SeriesStoreConfig) {
+    let (blocks, outcome, age) = match *step {
+        CompactionStep::Delete(blocks) => (blocks, "deleted metrics", config.hour_age),
+        CompactionStep::Merge(blocks, to) if blocks.iter().all(|it| it.summary.resolution == to) => return,
+        CompactionStep::Merge(blocks, Resolution::Hour) => {
+            (blocks, "rolled metrics up to hours", config.minute_age)
+        }
+        CompactionStep::Merge(blocks, _) => (blocks, "rolled metrics up to minutes", config.raw_age),
+    };
+    tracing::info!(
+        blocks = blocks.len(),
+        newest_ms = blocks.iter().map(|block| block.summary.last_ms).max(),
+        retention_days = age.as_secs() / 86_400,
+        retention_bytes = config.bytes_max,
+        "retention has {outcome}"
+    );
 }
 
 struct CompactionPlanner {
     config: SeriesStoreConfig,
     now_ms: u64,
     unsealed_sequence: u64,
+    unreadable: BTreeSet<BlobId>,
 }
 
 impl CompactionPlanner {
@@ -63,11 +98,14 @@ impl CompactionPlanner {
             return Some(CompactionStep::Delete(&blocks[..expired.min(DELETED_BLOCKS_MAX)]));
         }
         let days = || blocks.chunk_by(|a, b| a.summary.day == b.summary.day);
-        let is_too_large =
-            blocks.iter().map(|block| block.segment.blob.length).sum::<u64>() > self.config.bytes_max;
+        // Other days must not be deleted for the bytes that a rollup would have freed.
+        let sized =
+            days().filter(|day| !(self.is_older(&day[0], Duration::ZERO) && self.has_unreadable(day)));
+        let is_too_large = sized.clone().flatten().map(|block| block.segment.blob.length).sum::<u64>()
+            > self.config.bytes_max;
         // The newest day first: it gains blocks fastest, and most queries read it.
         let routine = || days().rev().find_map(|day| self.next_step_of_day(day));
-        is_too_large.then(|| self.shrink(days())).flatten().or_else(routine)
+        is_too_large.then(|| self.shrink(sized)).flatten().or_else(routine)
     }
 
     fn next_step_of_day<'a>(&self, day: &'a [Block]) -> Option<CompactionStep<'a>> {
@@ -83,6 +121,14 @@ impl CompactionPlanner {
         i128::from(block.day_end_ms()) + age.as_millis() as i128 <= i128::from(self.now_ms)
     }
 
+    fn is_unreadable(&self, block: &Block) -> bool {
+        self.unreadable.contains(&block.segment.blob.id)
+    }
+
+    fn has_unreadable(&self, day: &[Block]) -> bool {
+        day.iter().any(|block| self.is_unreadable(block))
+    }
+
     /// Whether the day is over, and no block holds samples that an unfinished seal will write again.
     fn may_roll_up(&self, day: &[Block]) -> bool {
         self.is_older(&day[0], Duration::ZERO)
@@ -96,10 +142,13 @@ impl CompactionPlanner {
     /// Only adjacent blocks are merged, so that the later of two samples with one time still wins.
     fn merge_raw<'a>(&self, day: &'a [Block]) -> Option<CompactionStep<'a>> {
         let raw = &day[day.partition_point(|block| !block.is_raw())..];
-        let (candidates, blocks_min) =
-            if self.is_settled(day) { (raw, 2) } else { (similar_suffix(raw), MERGE_BLOCKS_MIN) };
-        let mut runs = (0..candidates.len()).map(|start| mergeable_prefix(&candidates[start..]));
-        runs.find(|run| run.len() >= blocks_min).map(|run| CompactionStep::Merge(run, Resolution::Raw))
+        let is_settled = self.is_settled(day);
+        raw.split(|block| self.is_unreadable(block)).find_map(|readable| {
+            let (candidates, blocks_min) =
+                if is_settled { (readable, 2) } else { (similar_suffix(readable), MERGE_BLOCKS_MIN) };
+            let mut runs = (0..candidates.len()).map(|start| mergeable_prefix(&candidates[start..]));
+            runs.find(|run| run.len() >= blocks_min).map(|run| CompactionStep::Merge(run, Resolution::Raw))
+        })
     }
 
     fn roll_up_by_age<'a>(&self, day: &'a [Block]) -> Option<CompactionStep<'a>> {
@@ -111,7 +160,7 @@ impl CompactionPlanner {
             _ => return None,
         };
         let is_due = day.len() > 1 || day[0].summary.resolution < resolution;
-        (is_due && self.is_settled(day)).then(|| roll_up(day, resolution))
+        (is_due && self.is_settled(day) && !self.has_unreadable(day)).then(|| roll_up(day, resolution))
     }
 
     /// Frees disk space: the oldest day that can lose resolution keeps only its hours; if there is none, the oldest data goes.

@@ -14,9 +14,10 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use proto::{Error, NodeId};
 use service_host::Host;
-use service_segments::{SegmentData, SegmentStore, SenderCounters};
+use service_segments::{SegmentData, SegmentStore, SenderCounters, Snapshot};
 use std::convert::Infallible;
 use std::fmt;
+use std::future::ready;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -191,10 +192,26 @@ impl SeriesStore {
 
     /// Seals, merges, rolls up and deletes while `node`, this node, is the maintainer. It is safe across pauses of the process.
     pub async fn run_maintenance(&self, node: NodeId) -> Infallible {
+        self.run_maintenance_with(node, || ready(Ok(*self.config.lock()))).await
+    }
+
+    /// As [`run_maintenance`](Self::run_maintenance), but each step that may delete or roll up takes its limits from
+    /// `load_config`, which is called after the step has read the store, and only if that has data.
+    pub async fn run_maintenance_with<F: Future<Output = Result<SeriesStoreConfig, Error>>>(
+        &self,
+        node: NodeId,
+        load_config: impl Fn() -> F,
+    ) -> Infallible {
         let segments = &self.segments;
         let seal_age = || self.config.lock().seal_age;
         let seal = |snapshot| seal(segments, seal_age(), snapshot);
-        let compact = |snapshot| compact(segments, *self.config.lock(), snapshot);
+        let compact = |snapshot: Snapshot| async {
+            if snapshot.is_empty() {
+                Ok(false)
+            } else {
+                compact(segments, load_config().await?, snapshot).await
+            }
+        };
         let drop_idle_heads = async {
             loop {
                 sleep(IDLE_HEAD_INTERVAL).await;

@@ -4,10 +4,12 @@
 use super::coordinator::with_group;
 use super::offsets::{OffsetStore, StoredOffset};
 use super::record::GroupRecord;
-use super::settings::GroupSettings;
+use super::settings::{GroupSettings, OFFSETS_RETENTION};
 use super::store::{GroupFence, GroupStore, routing_key, store_failure};
 use crate::broker::Broker;
 use crate::error_code::ErrorCode;
+use proto::IntoError;
+use service_host::ClusterSettings;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,15 +23,20 @@ pub(crate) async fn expire_forever(broker: &Arc<Broker>) -> Infallible {
     let retention_ms = GroupSettings::of(&broker.host).offsets_retention_ms;
     loop {
         sleep(Duration::from_millis(SWEEP_INTERVAL_MS_MAX.min(retention_ms / 4))).await;
-        if let Err(error) = sweep(broker, retention_ms).await {
+        if let Err(error) = sweep(broker).await {
             tracing::debug!(%error, "cannot list the consumer groups to expire");
         }
     }
 }
 
-async fn sweep(broker: &Arc<Broker>, retention_ms: u64) -> Result<(), client::Error> {
+async fn sweep(broker: &Arc<Broker>) -> Result<(), proto::Error> {
     let mut scan = GroupStore::of(&broker.host).scan();
-    while let Some(records) = scan.next_page().await? {
+    while let Some(records) = scan.next_page().await.map_err(IntoError::into_error)? {
+        if records.is_empty() {
+            continue;
+        }
+        let settings = ClusterSettings::for_deletion(&broker.host).await?;
+        let retention_ms = settings.value(&OFFSETS_RETENTION).saturating_mul(60_000);
         for record in records {
             if broker.is_coordinator_of(routing_key(&record.group_id).as_bytes())
                 && let Err(code) = visit(broker, &record, retention_ms).await
@@ -66,11 +73,13 @@ async fn expire_empty_group(
     };
     let expired: Vec<_> = offsets.iter().filter(has_expired).map(StoredOffset::to_deletion).collect();
     let fence = GroupFence::of(group, Some(record));
-    if store.write(&fence, &expired).await?
-        && expired.len() == offsets.len()
-        && GroupStore::of(&broker.host).delete(&fence, group).await?
-    {
+    if !store.write(&fence, &expired).await? {
+        return Ok(());
+    }
+    if expired.len() == offsets.len() && GroupStore::of(&broker.host).delete(&fence, group).await? {
         tracing::info!(group, offsets = expired.len(), "removed an unused consumer group");
+    } else if !expired.is_empty() {
+        tracing::info!(group, offsets = expired.len(), "retention has deleted offsets of a consumer group");
     }
     Ok(())
 }

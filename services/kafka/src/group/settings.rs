@@ -21,11 +21,12 @@ const MAX_SIZE: CustomSetting = CustomSetting::new::<NonZeroU32>(
     "The most members of a consumer group. Their subscriptions and assignments must also fit one value of 1 MiB.",
 );
 
-const OFFSETS_RETENTION: CustomSetting = CustomSetting::new::<NonZeroU32>(
+pub(super) const OFFSETS_RETENTION: CustomSetting = CustomSetting::new::<NonZeroU32>(
     "offsets_retention_minutes",
     "10080",
-    "How long a group without members keeps an offset that is not committed again. Raise it for consumers that run rarely.",
-);
+    "How long a group without members keeps an offset that is not committed again. Raise it for consumers that run rarely.
+     The nodes' longest value wins, unless `flotilla setting` sets one.",
+).cluster_wide();
 
 /// The settings that the service declares for its groups.
 pub(crate) const SETTINGS: [CustomSetting; 4] =
@@ -37,6 +38,7 @@ pub(super) struct GroupSettings {
     pub initial_rebalance_delay_ms: u64,
     pub min_session_timeout_ms: u32,
     pub max_size: usize,
+    /// This node's value, which only paces its sweeps.
     pub offsets_retention_ms: u64,
 }
 

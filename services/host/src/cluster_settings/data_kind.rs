@@ -1,0 +1,80 @@
+//! The cluster-wide settings in the lifecycle of stored data: their space stays, and `doctor` tells where they keep more than an
+//! operator may expect.
+
+use super::Survey;
+use super::records::SETTINGS_SPACE;
+use super::state::{ClusterSettingState, format_nodes};
+use crate::data_kind::{DataFinding, DataKind, DataSpace};
+use crate::host::Host;
+use futures_util::future::BoxFuture;
+use proto::Error;
+use std::collections::BTreeSet;
+
+pub(crate) struct SettingsData;
+
+impl DataKind for SettingsData {
+    fn name(&self) -> &'static str {
+        "settings"
+    }
+
+    fn spaces(&self) -> Vec<DataSpace> {
+        let why = "it says how long data is kept; `flotilla setting unset NAME` removes a value";
+        vec![DataSpace::new(SETTINGS_SPACE).required(why)]
+    }
+
+    fn findings<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<Vec<DataFinding>, Error>> {
+        Box::pin(async move {
+            let survey = Survey::take(host).await?;
+            let states = survey.states(host);
+            // Without reports there has been no data to expire.
+            let unknown = unknown_nodes(&states).filter(|_| !survey.stored.reports.is_empty());
+            Ok(states
+                .iter()
+                .filter_map(differing_nodes)
+                .chain(unknown)
+                .chain(restored_values(&states))
+                .collect())
+        })
+    }
+}
+
+fn differing_nodes(state: &ClusterSettingState) -> Option<DataFinding> {
+    let is_alike = state.nodes.windows(2).all(|pair| pair[0].value == pair[1].value);
+    let (name, value) = (&state.name, ClusterSettingState::format_value(state.value));
+    (state.cluster_value.is_none() && !is_alike).then(|| {
+        DataFinding::warning(
+            format!("the nodes differ in {name}: {}; the longest wins: {value}", state.describe_nodes()),
+            format!("Give every node the same value, or run `flotilla setting set {name} VALUE`."),
+        )
+    })
+}
+
+fn unknown_nodes(states: &[ClusterSettingState]) -> Option<DataFinding> {
+    let suspended = states.iter().filter(|it| it.cluster_value.is_none() && !it.unknown_nodes.is_empty());
+    let nodes = BTreeSet::from_iter(suspended.clone().flat_map(|state| state.unknown_nodes.iter().copied()));
+    let names = Vec::from_iter(suspended.map(|state| state.name.as_str())).join(", ");
+    (!nodes.is_empty()).then(|| {
+        let nodes = format_nodes(nodes.into_iter());
+        DataFinding::warning(
+            format!("the retention settings of {nodes} are unknown, so these count as unlimited: {names}"),
+            format!("Start, upgrade or remove {nodes}, or run `flotilla setting set NAME VALUE`."),
+        )
+    })
+}
+
+fn restored_values(states: &[ClusterSettingState]) -> Option<DataFinding> {
+    let prolonged = states.iter().filter(|state| state.is_prolonged_by_restore());
+    let values = Vec::from_iter(prolonged.clone().filter_map(|state| {
+        Some(format!("{} is {}", state.name, ClusterSettingState::format_value(state.restored_value?)))
+    }));
+    let names = Vec::from_iter(prolonged.map(|state| state.name.as_str())).join(" ");
+    (!values.is_empty()).then(|| {
+        DataFinding::warning(
+            format!("a restored backup prolongs this cluster's retention: {}", values.join(", ")),
+            format!(
+                "Choose each value with `flotilla setting set NAME VALUE`, or let the nodes' values delete what is \
+                 older with `flotilla setting unset {names}`."
+            ),
+        )
+    })
+}

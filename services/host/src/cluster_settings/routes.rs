@@ -1,0 +1,85 @@
+//! `/v1/services/settings`: shows, sets and unsets the cluster-wide settings. The right `Admin` puts a change into the audit log.
+
+use super::Survey;
+use super::declared::DeclaredSettings;
+use super::records::{NodeReport, SETTINGS_SPACE, cluster_key, restored_key};
+use super::state::ClusterSettingList;
+use crate::adapter::JsonBody;
+use crate::host::Host;
+use crate::routes::Routes;
+use crate::settings::CustomSetting;
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::response::NoContent;
+use client::Transaction;
+use http_routes::Problem;
+use proto::Right::{Admin, Read};
+use proto::{Code, Error, FormatLevel};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+pub(super) const LOCAL_PATH: &str = "/v1/services/settings/local";
+
+/// The routes, below `/v1/services`.
+pub(crate) fn setting_routes() -> Routes {
+    Routes::new()
+        .route("GET /settings", Read, list, "listSettings", "List the cluster-wide settings")
+        .route("GET /settings/local", Read, local, "getNodeSettings", "Read this node's own values of them")
+        .route("PUT /settings/{name}", Admin, set, "setSetting", "Set a value for the whole cluster")
+        .route("DELETE /settings/{name}", Admin, unset, "unsetSetting", "Return to the nodes' longest value")
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct NewSettingValue {
+    /// In the unit and range of the nodes' setting.
+    value: u64,
+}
+
+async fn list(State(host): State<Host>) -> Result<Json<ClusterSettingList>, Problem> {
+    Ok(Json(ClusterSettingList { settings: Survey::take(&host).await?.states(&host) }))
+}
+
+async fn local(State(host): State<Host>) -> Json<NodeReport> {
+    Json(DeclaredSettings::of(&host).report())
+}
+
+async fn set(
+    State(host): State<Host>,
+    Path(name): Path<String>,
+    JsonBody(NewSettingValue { value }): JsonBody<NewSettingValue>,
+) -> Result<NoContent, Problem> {
+    let mut setting = declaration(&host, &name)?;
+    setting.value = value.to_string().into();
+    setting.validate().map_err(Problem::bad_request)?;
+    if !DeclaredSettings::of(&host).is_supported() {
+        let why = format!(
+            "cluster-wide settings need format {}: upgrade every node, then run `flotilla upgrade finish`",
+            FormatLevel::CLUSTER_SETTINGS
+        );
+        return Err(Error::new(Code::Unavailable, why).into());
+    }
+    begin_change(&host, &name).put(cluster_key(&name), value.to_string()).commit().await?;
+    tracing::info!(setting = name, value, "an operator has set a cluster-wide setting");
+    Ok(NoContent)
+}
+
+async fn unset(State(host): State<Host>, Path(name): Path<String>) -> Result<NoContent, Problem> {
+    declaration(&host, &name)?;
+    begin_change(&host, &name).delete(cluster_key(&name)).commit().await?;
+    tracing::info!(setting = name, "an operator has unset a cluster-wide setting");
+    Ok(NoContent)
+}
+
+/// The operator's decision replaces what a restore has brought.
+fn begin_change(host: &Host, name: &str) -> Transaction {
+    host.space().space(SETTINGS_SPACE).transaction().delete(restored_key(name))
+}
+
+fn declaration(host: &Host, name: &str) -> Result<CustomSetting, Error> {
+    let declared = DeclaredSettings::of(host).settings;
+    declared.get(name).map(|setting| setting.declaration.clone()).ok_or_else(|| {
+        let names = Vec::from_iter(declared.keys().map(String::as_str)).join(", ");
+        Error::new(Code::NotFound, format!("no such cluster-wide setting; there are {names}"))
+    })
+}
