@@ -168,7 +168,24 @@ impl Cluster {
         std::fs::remove_dir_all(data).expect("a directory of the test's own");
     }
 
-    /// Copies all data of node `id`, as a backup does.
+    /// Gives the stopped initial members `moved` new ports, and rewrites `members` for every node's next start.
+    ///
+    /// # Panics
+    /// If one of them runs.
+    pub fn change_addresses(&mut self, moved: &[u64]) {
+        for &id in moved {
+            let (ports, node) = (Ports::take(2), self.node(id));
+            assert!(!node.is_running(), "a node moves while it is down");
+            node.set(&format!("peer_listen={}", ports.address(0)));
+            node.set_http(ports.address(1));
+            self.peers.insert(id, ports.address(0));
+        }
+        let member = |node: &Node| format!("{}={}/{}", node.id(), self.peers[&node.id()], node.http());
+        let members = format!("members={}", Vec::from_iter(self.nodes.iter().map(member)).join(","));
+        self.nodes.iter_mut().for_each(|node| node.set(&members));
+    }
+
+    /// Copies all data of node `id`, as a backup does, in the place of an earlier copy.
     ///
     /// # Panics
     /// If it runs, or its data cannot be copied.
@@ -188,6 +205,9 @@ impl Cluster {
 
     fn copy(&self, from: &str, to: &str) {
         let [from, to] = [from, to].map(|name| self.directory.path().join(name));
+        if to.exists() {
+            std::fs::remove_dir_all(&to).expect("a directory of the test's own");
+        }
         let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status();
         assert!(copied.expect("cp can be started").success(), "a directory of the test's own");
     }

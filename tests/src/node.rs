@@ -101,6 +101,12 @@ impl Node {
         self.args.extend(["--set".to_owned(), setting.to_owned()]);
     }
 
+    /// Gives it another HTTP address from its next start on.
+    pub(crate) fn set_http(&mut self, address: String) {
+        self.set(&format!("http_listen={address}"));
+        self.http = address;
+    }
+
     /// Its id.
     pub fn id(&self) -> u64 {
         self.id

@@ -60,6 +60,7 @@ mod openapi;
 mod partitioned_topics;
 mod permission_table;
 mod permissions;
+mod procedures;
 mod protocols;
 mod proxying;
 mod pubsub_log;

@@ -1,0 +1,110 @@
+//! The checksums of all that a cluster has acknowledged.
+
+use super::installation::{Installation, rounds};
+use super::kinds::{self, Items};
+use super::s3_client::hex;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use tests::eventually;
+
+/// See the [module](self).
+#[derive(Clone, Default)]
+pub struct Ledger {
+    /// By kind and item, as in `files: small/3`.
+    checksums: BTreeMap<String, String>,
+    /// How many rounds were written, and of how many something was deleted.
+    written: u64,
+    deleted: u64,
+}
+
+impl Ledger {
+    /// Writes the first rounds, and waits until every kind has data in its lasting form.
+    pub async fn begin(installation: &Installation) -> Self {
+        let mut ledger = Self::default();
+        for _ in 0..rounds(2, 8) {
+            ledger.write(installation).await;
+        }
+        for kind in kinds::ALL {
+            eventually(&format!("{} are sealed", kind.names()[0]), async || {
+                kind.is_sealed(installation).await.then_some(())
+            })
+            .await;
+        }
+        ledger
+    }
+
+    /// Every kind writes its next round.
+    pub async fn write(&mut self, installation: &Installation) {
+        let written = join_all(kinds::ALL.map(|kind| kind.write(installation, self.written))).await;
+        self.checksums.extend(checksums(written));
+        self.written += 1;
+    }
+
+    /// Every kind that can deletes something, of the oldest round that is still whole.
+    pub async fn delete_some(&mut self, installation: &Installation) {
+        assert!(self.deleted < self.written, "a round is left");
+        for kind in kinds::ALL {
+            for item in kind.delete(installation, self.deleted).await {
+                assert!(self.checksums.remove(&format!("{}: {item}", kind.names()[0])).is_some(), "{item}");
+            }
+        }
+        self.deleted += 1;
+    }
+
+    /// Checks that the cluster holds exactly what it acknowledged.
+    pub async fn compare(&self, installation: &Installation, after: &str) {
+        let found = checksums(join_all(kinds::ALL.map(|kind| kind.read(installation))).await);
+        let items: BTreeSet<&String> = self.checksums.keys().chain(found.keys()).collect();
+        let faults = items.into_iter().filter_map(|item| match (self.checksums.get(item), found.get(item)) {
+            (Some(_), None) => Some(format!("{item} is lost")),
+            (None, Some(_)) => Some(format!("{item} should not exist")),
+            (written, read) => (written != read).then(|| format!("{item} differs")),
+        });
+        let faults = Vec::from_iter(faults);
+        assert!(
+            faults.is_empty(),
+            "after {after}, {} items are wrong: {:#?}",
+            faults.len(),
+            &faults[..faults.len().min(40)]
+        );
+        writeln!(std::io::stdout(), "{} items are intact after {after}", found.len())
+            .expect("stdout is open");
+    }
+
+    /// Also checks that the operator's commands agree.
+    pub async fn verify(&self, installation: &Installation, after: &str) {
+        self.compare(installation, after).await;
+        installation.command(&["status", "--timeout", "20s"]).await;
+        installation.command(&["damage", "list"]).await;
+    }
+
+    pub async fn verify_and_write(&mut self, installation: &Installation, after: &str) {
+        self.verify(installation, after).await;
+        self.write(installation).await;
+        self.compare(installation, &format!("the writes that followed {after}")).await;
+    }
+
+    pub fn to_json(&self) -> Value {
+        json!([self.checksums, self.written, self.deleted])
+    }
+
+    pub fn from_json(json: Value) -> Self {
+        let (checksums, written, deleted) = serde_json::from_value(json).expect("a ledger");
+        Self { checksums, written, deleted }
+    }
+}
+
+/// `items` has an entry for each kind.
+fn checksums(items: Vec<Items>) -> BTreeMap<String, String> {
+    let mut checksums = BTreeMap::new();
+    for (kind, items) in kinds::ALL.iter().zip(items) {
+        for (item, bytes) in items {
+            let name = format!("{}: {item}", kind.names()[0]);
+            assert!(checksums.insert(name, hex(&Sha256::digest(bytes))).is_none(), "{item} appears twice");
+        }
+    }
+    checksums
+}
