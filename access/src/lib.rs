@@ -81,6 +81,16 @@ pub const SPACES_NAMING_CHUNKS: [&str; 3] = ["flotilla-files", "flotilla-log", "
 /// The spaces that say where chunks are, and what Kafka's groups and transactions have decided.
 const BOOKKEEPING_SPACES: [&str; 2] = ["flotilla-chunks", "flotilla-kafka"];
 
+/// The prefix of the keys in `space` that the consumers of topics write in order to read: their groups, offsets and positions.
+pub fn consumer_state_prefix(space: &str) -> Option<&'static str> {
+    match space {
+        "flotilla-kafka" => Some("group"),
+        "flotilla-topics" => Some("@offsets/"),
+        "pubsub" => Some("positions/"),
+        _ => None,
+    }
+}
+
 /// Whether a write to `space` needs an admin and leaves an audit entry: it holds tokens, files or the partitioned log, or
 /// configures the cluster.
 ///

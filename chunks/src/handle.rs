@@ -51,12 +51,33 @@ impl Chunks {
         self.node.membership().map(drop)
     }
 
+    /// The cluster's format level, for owners whose records depend on it.
+    ///
+    /// # Errors
+    /// As [`check_supported`](Self::check_supported).
+    pub fn format_level(&self) -> Result<proto::FormatLevel, Error> {
+        Ok(self.node.membership()?.level)
+    }
+
     /// Begins a blob. Its records go to the shard of `owner_key`, the key that will name it, so that its commit is one log entry.
     ///
     /// # Errors
     /// [`Code::InsufficientStorage`] if `expected_bytes` cannot fit; [`Code::Unavailable`].
     pub async fn create(&self, owner_key: &[u8], expected_bytes: Option<u64>) -> Result<BlobWriter, Error> {
-        BlobWriter::create(self.node.clone(), owner_key, expected_bytes).await
+        BlobWriter::create(self.node.clone(), owner_key, expected_bytes, false).await
+    }
+
+    /// As [`create`](Self::create), for a blob that replaces stored data, as in sealing and compaction. It can be written while
+    /// the nodes refuse new keys.
+    ///
+    /// # Errors
+    /// As [`create`](Self::create).
+    pub async fn create_for_rewrite(
+        &self,
+        owner_key: &[u8],
+        expected_bytes: Option<u64>,
+    ) -> Result<BlobWriter, Error> {
+        BlobWriter::create(self.node.clone(), owner_key, expected_bytes, true).await
     }
 
     /// Reads `range` of a blob. Every byte is verified. The stream ends with [`Code::Unavailable`] if no node with a copy

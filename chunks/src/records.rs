@@ -106,9 +106,14 @@ impl Records {
         Ok(self.client.time().await?.latest_ms().saturating_add(ttl.as_millis() as u64))
     }
 
-    pub(crate) async fn begin(&self, blob: BlobId, ttl: Duration) -> Result<(), Error> {
-        let deadline = encode(&self.deadline_ms(ttl).await?);
-        self.client.put(key_of(PENDING, blob), deadline).await?;
+    pub(crate) async fn begin(&self, blob: BlobId, ttl: Duration, is_rewrite: bool) -> Result<(), Error> {
+        let (key, deadline) = (key_of(PENDING, blob), encode(&self.deadline_ms(ttl).await?));
+        if is_rewrite {
+            // A node that refuses new data accepts bookkeeping beside a deletion, even that of an absent key.
+            self.client.transaction().put(key, deadline).delete(key_of(COMMITTED, blob)).commit().await?;
+        } else {
+            self.client.put(key, deadline).await?;
+        }
         Ok(())
     }
 

@@ -57,6 +57,7 @@ impl BlobWriter {
         node: Arc<ChunkNode>,
         owner_key: &[u8],
         expected_bytes: Option<u64>,
+        is_rewrite: bool,
     ) -> BoxFuture<'_, Result<Self, Error>> {
         Box::pin(async move {
             let placement = node.placement().await?;
@@ -64,7 +65,7 @@ impl BlobWriter {
             let id =
                 BlobId::new(node.records.shard_tag(owner_key).await.map_err(without_effect)?, node.random());
             // Before the first chunk: nodes delete chunks that have no record.
-            node.records.begin(id, node.config.pending_ttl()).await.map_err(without_effect)?;
+            node.records.begin(id, node.config.pending_ttl(), is_rewrite).await.map_err(without_effect)?;
             let (window, (abort, aborted)) =
                 (Arc::new(Semaphore::new(WINDOW_CHUNKS as usize)), oneshot::channel());
             tokio::spawn(supervise_pending(node.clone(), id, window.clone(), aborted));

@@ -18,6 +18,7 @@ pub(crate) mod driver;
 mod leases;
 mod optimistic;
 mod plan;
+mod relief;
 mod sequence_cache;
 mod sequences;
 mod snapshot;
@@ -38,8 +39,9 @@ use proto::{
 };
 use raftstore::random;
 use rand::Rng;
+use relief::ReliefBudget;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -61,11 +63,22 @@ pub(crate) struct InternalShardClient {
     stamps: SessionStampAllocator,
     /// One key of each shard, because operations are routed by key.
     keys: Arc<OnceLock<Vec<Bytes>>>,
+    /// For programs' transactions, and for internal ones.
+    relief_budgets: Arc<Mutex<[ReliefBudget; 2]>>,
 }
 
 impl InternalShardClient {
     pub(crate) fn new(router: Arc<GroupRequestRouter>) -> Self {
-        Self { router, stamps: SessionStampAllocator::default(), keys: Arc::default() }
+        Self {
+            router,
+            stamps: SessionStampAllocator::default(),
+            keys: Arc::default(),
+            relief_budgets: Arc::default(),
+        }
+    }
+
+    fn lock_relief_budgets(&self) -> MutexGuard<'_, [ReliefBudget; 2]> {
+        self.relief_budgets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A key of a shard, whether or not it exists.

@@ -6,7 +6,7 @@
 
 use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::LocalReplicas;
-use access::{display_key, is_protected_space};
+use access::{consumer_state_prefix, display_key, is_protected_space};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -46,6 +46,8 @@ pub(crate) struct SpaceAdmissionRules {
     access: SpaceAccessMode,
     /// Whether only nodes and admins may write there.
     pub(crate) is_protected: bool,
+    /// The prefix of its keys that belong to the consumers of topics.
+    pub(crate) consumer_state_prefix: Option<&'static str>,
 }
 
 impl SpaceAdmissionRules {
@@ -149,7 +151,12 @@ impl SpaceDirectory {
         let list = self.list.borrow();
         if let Some(known) = list.live.get(&space) {
             let is_protected = is_protected_space(&known.name);
-            return Ok(SpaceAdmissionRules { limits: known.limits, access: known.access, is_protected });
+            return Ok(SpaceAdmissionRules {
+                limits: known.limits,
+                access: known.access,
+                is_protected,
+                consumer_state_prefix: consumer_state_prefix(&known.name),
+            });
         }
         match list.standing(space) {
             SpaceLookupStatus::Live => Ok(SpaceAdmissionRules::default()),
@@ -333,7 +340,8 @@ mod tests {
     #[test]
     fn little_room_is_noticed() {
         let limits = SpaceLimits { keys_max: Some(10_000), ..SpaceLimits::default() };
-        let rules = SpaceAdmissionRules { limits, access: SpaceAccessMode::Full, is_protected: false };
+        let rules =
+            SpaceAdmissionRules { limits, access: SpaceAccessMode::Full, ..SpaceAdmissionRules::default() };
         let held = |keys| SpaceUsage { keys, bytes: u64::MAX / 2 };
         assert!(!rules.is_nearly_full(held(8_000)) && rules.is_nearly_full(held(9_000)));
         assert!(!SpaceAdmissionRules::default().is_nearly_full(held(9_000)));

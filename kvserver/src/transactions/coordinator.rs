@@ -6,6 +6,7 @@
 
 use super::backoff::Backoff;
 use super::plan::{ConditionalWritePlan, PlannedWrite, SpaceKey, is_cleanup, planned_writes};
+use super::relief::{ReliefBudget, ReliefCost, ReliefRefusal};
 use super::sequence_cache::LastSequenceNumberCache;
 use super::{InternalShardClient, decode_transaction_status, random_transaction_id, would_delay_batch};
 use crate::audit::WriterIdentity;
@@ -19,7 +20,7 @@ use crate::service::{
 };
 use futures_util::future::{TryFutureExt, join_all};
 use proto::{
-    Code, Error, FailureOutcome, Revision, ShardId, ShardTransactionStatus, SpaceId, SpaceLimits,
+    Code, Error, FailureOutcome, GroupId, Revision, ShardId, ShardTransactionStatus, SpaceId, SpaceLimits,
     TransactionId, WritePrecondition,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -435,6 +436,76 @@ impl TransactionExecution {
 
     /// Commits a plan if all its guards hold; `decider` selects the deciding shard if that matters.
     pub(super) async fn commit_if_guards_hold(
+        &self,
+        plan: &ConditionalWritePlan,
+        decider: Option<ShardId>,
+    ) -> Result<CommitOutcome, TransactionAttemptFailure> {
+        match self.commit_plan(plan, decider).await {
+            Err(TransactionAttemptFailure::Final(refusal))
+                if refusal.code == Code::InsufficientStorage
+                    && refusal.outcome == FailureOutcome::None
+                    && plan.adds_data() =>
+            {
+                Box::pin(self.commit_as_relief(plan, decider, refusal)).await
+            }
+            Ok(committed @ CommitOutcome::Committed(..)) if plan.adds_data() => {
+                if !self.shards.lock_relief_budgets().iter().all(ReliefBudget::is_unused) {
+                    let groups = self.groups_with_puts(plan);
+                    self.shards.lock_relief_budgets().iter_mut().for_each(|it| it.end_shortage(&groups));
+                }
+                Ok(committed)
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Commits a plan that was refused as new data, if [`relief`](super::relief) lets it pass.
+    async fn commit_as_relief(
+        &self,
+        plan: &ConditionalWritePlan,
+        decider: Option<ShardId>,
+        refusal: Error,
+    ) -> Result<CommitOutcome, TransactionAttemptFailure> {
+        let keys = plan.changes.iter().map(|(place, ..)| place.clone()).collect();
+        let seen = self.read_keys(&keys).await?;
+        let stored = |place: &SpaceKey| seen[place].as_ref().map(|found| &found.value[..]);
+        let rules = |space| self.shards.router.space_rules(space).ok().flatten().unwrap_or_default();
+        let Some(cost) = ReliefCost::of(&plan.changes, stored, rules) else { return Err(refusal.into()) };
+        let (groups, budget) = (self.groups_with_puts(plan), usize::from(cost.is_internal));
+        let charged = self.shards.lock_relief_budgets()[budget].charge(&groups, cost, Instant::now());
+        match charged {
+            Ok(()) => {}
+            Err(ReliefRefusal::TooFast) if self.is_batched => return Err(would_delay_batch().into()),
+            Err(ReliefRefusal::TooFast) => return Err(TransactionAttemptFailure::Retryable(refusal)),
+            Err(ReliefRefusal::Exhausted) => return Err(refusal.into()),
+        }
+        // Otherwise many transactions could each count the same old value as freed.
+        let mut relief = ConditionalWritePlan { is_cleanup: true, ..plan.clone() };
+        let replaced = seen.iter().filter(|(_, found)| found.is_some());
+        relief
+            .guards
+            .extend(replaced.map(|(place, found)| (place.clone(), unchanged_precondition(found.as_ref()))));
+        let outcome = self.commit_plan(&relief, decider).await;
+        let refund = match &outcome {
+            Ok(CommitOutcome::Committed(..)) => -cost.growth_bytes,
+            Err(TransactionAttemptFailure::Final(error)) if error.outcome != FailureOutcome::None => 0,
+            _ => cost.growth_bytes,
+        };
+        self.shards.lock_relief_budgets()[budget].refund(&groups, refund.max(0));
+        // A guard that was added here says nothing about the caller's conditions.
+        if matches!(outcome, Ok(CommitOutcome::GuardFailed)) && self.read_keys(&keys).await? != seen {
+            return Err(TransactionAttemptFailure::read_conflict());
+        }
+        outcome
+    }
+
+    fn groups_with_puts(&self, plan: &ConditionalWritePlan) -> BTreeSet<GroupId> {
+        let puts = plan.changes.iter().filter(|(_, value, _)| value.is_some());
+        let shards = puts.map(|(place, ..)| proto::shard_of(&place.key, self.shards.router.shards));
+        shards.filter_map(|shard| self.shards.group_of(shard)).collect()
+    }
+
+    async fn commit_plan(
         &self,
         plan: &ConditionalWritePlan,
         decider: Option<ShardId>,

@@ -16,7 +16,7 @@ pub(super) type SpaceKey = QualifiedKey<SpaceId>;
 pub(super) type PlannedWrite = (SpaceKey, Option<Bytes>, KeyExpiry);
 
 /// A transaction's changes and the conditions that they rely on.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct ConditionalWritePlan {
     pub(super) guards: Vec<(SpaceKey, WritePrecondition)>,
     pub(super) changes: Vec<PlannedWrite>,
@@ -29,7 +29,7 @@ pub(super) struct ConditionalWritePlan {
     /// Whether it locks a range in every shard of several groups. Two such plans that prepare at the same time keep aborting each
     /// other, so each first takes an exclusive lock in the lowest shard, the gate.
     pub(super) is_gated: bool,
-    /// Whether it runs even on a node that refuses new data; see [`is_cleanup`].
+    /// Whether it runs even on a node that refuses new data; see [`is_cleanup`] and [`relief`](super::relief).
     pub(super) is_cleanup: bool,
 }
 
@@ -69,6 +69,11 @@ impl ConditionalWritePlan {
             && leases.is_empty()
             && numbers.is_empty()
             && ranges.is_empty()
+    }
+
+    /// Whether a node that refuses new data refuses it.
+    pub(super) fn adds_data(&self) -> bool {
+        !self.is_cleanup && self.changes.iter().any(|(_, value, _)| value.is_some())
     }
 
     /// About how many bytes its guards and changes take in a log entry.

@@ -125,7 +125,13 @@ impl Objects {
             // Listed before the deletion: afterwards they could belong to a new bucket of this name.
             let uploads = self.list_all_uploads(name).await?;
             let marked = BucketRecord { is_deleting: true, ..record };
-            if let Some(mark) = self.replace_bucket(name, guard, &marked).await? {
+            // Unlike a put, a transaction passes a node that refuses new data.
+            let marking = self.client.transaction().when(keys::bucket(name), guard);
+            if marking.put(keys::bucket(name), proto::encode(&marked)).commit().await?.held
+                && let Stored { record, guard: mark } = self.load_bucket(name).await?
+                && record.is_deleting
+                && record.created_ms == marked.created_ms
+            {
                 // A mark that stays behind is harmless: the next put removes it.
                 self.check_empty(name).await?;
                 match self.client.delete_if(keys::bucket(name), mark).await {

@@ -9,7 +9,7 @@ use crate::committer::AppendCommitter;
 use crate::entry::LARGE_ENTRY_BYTES;
 use crate::error::Error;
 use crate::maintenance::MaintenanceQueue;
-use crate::store::LogStore;
+use crate::store::{BlobOrigin, LogStore};
 use crate::topic::{Partition, PartitionId};
 use chunks::{CHUNK_BYTES, StagedBlob};
 use parking_lot::Mutex;
@@ -258,7 +258,7 @@ impl AppendPipeline {
             let batches = requests.iter().filter_map(|request| request.payload.batch());
             let pieces = batches.map(|batch| batch.as_bytes().clone()).collect();
             let (store, partition) = (self.store.clone(), self.partition.clone());
-            tokio::spawn(async move { store.stage_blob(&partition, pieces).await })
+            tokio::spawn(async move { store.stage_blob(&partition, pieces, BlobOrigin::Append).await })
         });
         AppendGroup { requests, staging }
     }

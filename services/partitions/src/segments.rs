@@ -4,7 +4,7 @@ use crate::entry::{Entry, EntryHeader};
 use crate::error::Error;
 use crate::keys;
 use crate::state::{PartitionState, PartitionTail};
-use crate::store::{LogStore, concatenate};
+use crate::store::{BlobOrigin, LogStore, concatenate};
 use crate::topic::Partition;
 use bytes::Bytes;
 use chunks::StagedBlob;
@@ -83,7 +83,7 @@ pub(crate) async fn replace_entries(
     let (inline, staged) = if position <= INLINE_BYTES_MAX || store.chunks.is_none() {
         (concatenate(pieces), None)
     } else {
-        (Bytes::new(), Some(store.stage_blob(partition, pieces).await?))
+        (Bytes::new(), Some(store.stage_blob(partition, pieces, BlobOrigin::Maintenance).await?))
     };
     header.blob = staged.as_ref().map(StagedBlob::blob);
     let segment = Entry { header, inline, ..Entry::default() };

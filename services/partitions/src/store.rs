@@ -25,6 +25,13 @@ const BLOB_GRACE: Duration = Duration::from_secs(10);
 /// The most keys that one request reads or one transaction deletes.
 pub(crate) const BATCH_KEYS: usize = 500;
 
+/// Who writes a blob. Only an append is new data.
+#[derive(Clone, Copy)]
+pub(crate) enum BlobOrigin {
+    Append,
+    Maintenance,
+}
+
 pub(crate) struct LogStore {
     /// Creates the space on first use.
     pub(crate) client: Client,
@@ -126,9 +133,13 @@ impl LogStore {
         &self,
         partition: &Partition,
         pieces: Vec<Bytes>,
+        origin: BlobOrigin,
     ) -> Result<StagedBlob, Error> {
-        let bytes = pieces.iter().map(|piece| piece.len() as u64).sum();
-        let mut writer = self.chunks()?.create(partition.routing_key().as_bytes(), Some(bytes)).await?;
+        let (owner, bytes) = (partition.routing_key(), pieces.iter().map(|piece| piece.len() as u64).sum());
+        let mut writer = match origin {
+            BlobOrigin::Append => self.chunks()?.create(owner.as_bytes(), Some(bytes)).await?,
+            BlobOrigin::Maintenance => self.chunks()?.create_for_rewrite(owner.as_bytes(), Some(bytes)).await?,
+        };
         for piece in pieces {
             writer.write(piece).await?;
         }

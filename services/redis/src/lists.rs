@@ -110,9 +110,9 @@ fn remove_from_end(
     let kept = list.item_count() - count;
     match end {
         ListEnd::Left => {
-            if !view.try_defer_popped_removal(list, count) {
-                (0..count).for_each(|at| view.remove_item(list, ITEMS, &list_item_key(list, at)));
-            }
+            // One item always goes at once: a full node accepts the sweep's marker only beside a deletion.
+            let removed = if view.try_defer_popped_removal(list, count) { 1 } else { count };
+            (0..removed).for_each(|at| view.remove_item(list, ITEMS, &list_item_key(list, at)));
             list.meta.extra[0] = list.meta.extra[0].wrapping_add(count as u64);
         }
         ListEnd::Right if count >= SWEPT_ITEMS_MIN && count / REWRITE_FACTOR >= kept => {

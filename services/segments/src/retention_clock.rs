@@ -63,7 +63,14 @@ impl RetentionClock {
             stored.unwrap_or(TrustedClockOffset::trusting(time.wall_offset_ms())).after_reading(time);
         if stored != Some(record) {
             // Without a condition: a late write of an older record only prolongs a probation.
-            access.client.put(&key, proto::encode(&record)).await.map_err(IntoError::into_error)?;
+            // Unlike a put, a transaction passes a node that refuses new data, where retention must continue.
+            access
+                .client
+                .transaction()
+                .put(&key, proto::encode(&record))
+                .commit()
+                .await
+                .map_err(IntoError::into_error)?;
         }
         *self.0.lock() = Some(record);
         Ok(record.now_ms(time))

@@ -69,7 +69,7 @@ impl Segment {
 
 impl SegmentWriter {
     pub(crate) async fn create(access: &StoreContext) -> Result<Self, Error> {
-        Ok(Self { blob: access.chunks()?.create(access.keys.root.as_bytes(), None).await? })
+        Ok(Self { blob: access.chunks()?.create_for_rewrite(access.keys.root.as_bytes(), None).await? })
     }
 
     /// Appends `bytes`.

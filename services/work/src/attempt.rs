@@ -187,7 +187,7 @@ async fn finish_attempt(
     };
     let (ending, last) = match stored {
         Ok(last) => (ending, last),
-        Err(Error::Rejected { message, .. }) => (
+        Err(Error::Rejected { code, message }) if code != client::Code::InsufficientStorage => (
             AttemptOutcome::Finished(TaskState::Failed {
                 why: format!("the cluster rejected the output: {message}"),
             }),

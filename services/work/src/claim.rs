@@ -230,7 +230,8 @@ impl TaskClaim {
         piece: Option<&LogWriteBatch>,
     ) -> Result<(), Error> {
         match self.write_outcome(client, ending, progress, piece).await {
-            Err(Error::Rejected { message, .. }) => {
+            // A lack of room passes, so it must not fail the task.
+            Err(Error::Rejected { code, message }) if code != client::Code::InsufficientStorage => {
                 let why = format!("the cluster rejected the attempt's result: {message}");
                 self.write_outcome(
                     client,

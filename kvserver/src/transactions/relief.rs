@@ -1,0 +1,211 @@
+//! Decides, without I/O, which transactions pass a node that refuses new data, and bounds what they add. Freeing space and
+//! consuming a topic both take a few writes, and a node that refused them could never be relieved.
+//!
+//! | A refused transaction passes if it | and adds at most |
+//! |---|---|
+//! | enlarges nothing | |
+//! | deletes a key | [`DELETION_GROWTH_BYTES_MAX`] |
+//! | changes a key and lets it expire | [`UPDATE_GROWTH_BYTES_MAX`] |
+//! | writes to protected spaces, and creates no key | likewise |
+//!
+//! Consumer groups and their offsets do not count for these limits. All growth counts against the coordinator's
+//! [`ReliefBudget`], which also paces the writes, because each takes room in the log.
+
+use super::plan::{PlannedWrite, SpaceKey};
+use crate::routing::spaces::SpaceAdmissionRules;
+use proto::{GroupId, KeyExpiry, SpaceId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Roughly what a key costs in memory beyond its bytes.
+const KEY_OVERHEAD_BYTES: i64 = 128;
+
+/// Room for a finished task's result.
+const DELETION_GROWTH_BYTES_MAX: i64 = 64 << 10;
+
+/// Room for longer numbers, or for some settings of a topic.
+const UPDATE_GROWTH_BYTES_MAX: i64 = 1 << 10;
+
+/// What each of a node's two budgets may add during a shortage. The last quarter is for transactions that delete.
+const BUDGET_BYTES: i64 = 2 << 20;
+
+/// The pace of a budget's writes, and how far they may run ahead of it.
+const WRITTEN_BYTES_PER_SECOND: u64 = 256 << 10;
+const BURST: Duration = Duration::from_secs(4);
+
+/// What a transaction that may pass costs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ReliefCost {
+    /// Whether it stores only the cluster's own records and consumers' state. These have their own budget, so that programs
+    /// which keep writing cannot starve them.
+    pub(super) is_internal: bool,
+    deletes: bool,
+    /// Negative if it frees space.
+    pub(super) growth_bytes: i64,
+    written_bytes: u64,
+}
+
+impl ReliefCost {
+    /// `None` if `changes` are new data. `stored` gives a key's current value.
+    pub(super) fn of<'a>(
+        changes: &[PlannedWrite],
+        stored: impl Fn(&SpaceKey) -> Option<&'a [u8]>,
+        rules: impl Fn(SpaceId) -> SpaceAdmissionRules,
+    ) -> Option<Self> {
+        let mut cost = Self { is_internal: true, deletes: false, growth_bytes: 0, written_bytes: 0 };
+        let (mut limited_bytes, mut creates, mut expires) = (0, false, false);
+        for (place, value, expiry) in changes {
+            let (before, after, rules) = (stored(place), value.as_deref(), rules(place.space));
+            let size = |value: Option<&[u8]>| {
+                value.map_or(0, |value| KEY_OVERHEAD_BYTES + (place.key.len() + value.len()) as i64)
+            };
+            cost.growth_bytes += size(after) - size(before);
+            cost.written_bytes += (place.key.len() + after.map_or(0, <[u8]>::len)) as u64;
+            if rules.consumer_state_prefix.is_some_and(|prefix| place.key.starts_with(prefix.as_bytes())) {
+                continue;
+            }
+            limited_bytes += size(after) - size(before);
+            cost.is_internal &= after.is_none() || rules.is_protected;
+            match (before, after) {
+                (Some(_), None) => cost.deletes = true,
+                (None, Some(_)) => creates = true,
+                (Some(before), Some(after)) => expires |= before != after && *expiry != KeyExpiry::Forever,
+                (None, None) => {}
+            }
+        }
+        let bytes_max = match cost.deletes {
+            true => DELETION_GROWTH_BYTES_MAX,
+            false if expires || (cost.is_internal && !creates) => UPDATE_GROWTH_BYTES_MAX,
+            false => 0,
+        };
+        (limited_bytes <= bytes_max).then_some(cost)
+    }
+}
+
+/// Why a budget does not admit a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ReliefRefusal {
+    /// It may pass shortly.
+    TooFast,
+    Exhausted,
+}
+
+/// What the transactions of one coordinator have added to groups that refuse new data.
+#[derive(Debug, Default)]
+pub(super) struct ReliefBudget {
+    /// By the groups that a transaction has written to, of which at least one was short.
+    added_bytes: BTreeMap<BTreeSet<GroupId>, i64>,
+    /// When the writes so far are within the pace.
+    paced_until: Option<Instant>,
+}
+
+impl ReliefBudget {
+    /// Admits a transaction, and counts what it adds. What it frees counts only once it has committed.
+    pub(super) fn charge(
+        &mut self,
+        groups: &BTreeSet<GroupId>,
+        cost: ReliefCost,
+        now: Instant,
+    ) -> Result<(), ReliefRefusal> {
+        let bytes_max = if cost.deletes { BUDGET_BYTES } else { BUDGET_BYTES / 4 * 3 };
+        if cost.growth_bytes > 0 && self.added_bytes.values().sum::<i64>() + cost.growth_bytes > bytes_max {
+            return Err(ReliefRefusal::Exhausted);
+        }
+        let paced_until = self.paced_until.map_or(now, |until| until.max(now));
+        if paced_until > now + BURST {
+            return Err(ReliefRefusal::TooFast);
+        }
+        let duration = Duration::from_micros(cost.written_bytes * 1_000_000 / WRITTEN_BYTES_PER_SECOND);
+        self.paced_until = Some(paced_until + duration);
+        if cost.growth_bytes > 0 {
+            *self.added_bytes.entry(groups.clone()).or_default() += cost.growth_bytes;
+        }
+        Ok(())
+    }
+
+    /// Takes back bytes that were freed, or charged but not added. It never leaves a credit.
+    pub(super) fn refund(&mut self, groups: &BTreeSet<GroupId>, bytes: i64) {
+        if let Some(added) = self.added_bytes.get_mut(groups) {
+            *added = (*added - bytes).max(0);
+        }
+    }
+
+    /// Forgets what was added to `groups`, which have all accepted new data again.
+    pub(super) fn end_shortage(&mut self, groups: &BTreeSet<GroupId>) {
+        self.added_bytes.retain(|short, _| !short.is_subset(groups));
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.added_bytes.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use bytes::Bytes;
+
+    const OPEN: SpaceId = SpaceId::DEFAULT;
+    const PROTECTED: SpaceId = SpaceId::SYSTEM;
+
+    /// Keys that start with `old` have 100 bytes, and those that start with `@` are consumers' state.
+    fn cost(changes: &[(SpaceId, &'static str, Option<usize>)]) -> Option<ReliefCost> {
+        let change = |&(space, key, bytes): &(SpaceId, &'static str, Option<usize>)| {
+            (
+                SpaceKey { space, key: key.into() },
+                bytes.map(|bytes| Bytes::from(vec![1; bytes])),
+                KeyExpiry::Forever,
+            )
+        };
+        let rules = |space| {
+            let mut rules = SpaceAdmissionRules::default();
+            (rules.is_protected, rules.consumer_state_prefix) = (space == PROTECTED, Some("@"));
+            rules
+        };
+        let stored = |place: &SpaceKey| place.key.starts_with(b"old").then_some(&[0; 100][..]);
+        ReliefCost::of(&Vec::from_iter(changes.iter().map(change)), stored, rules)
+    }
+
+    /// New data passes neither by itself, nor beside an offset or the deletion of a key that does not exist.
+    #[test]
+    fn only_upkeep_passes() {
+        for (changes, is_internal) in [
+            (&[(OPEN, "old", Some(100))][..], Some(false)),
+            (&[(OPEN, "old", Some(101))], None),
+            (&[(OPEN, "old", None), (OPEN, "new", Some(5_000))], Some(false)),
+            (&[(OPEN, "old", None), (OPEN, "new", Some(100_000))], None),
+            (&[(OPEN, "absent", None), (OPEN, "new", Some(1))], None),
+            (&[(OPEN, "@offset", Some(5_000))], Some(true)),
+            (&[(OPEN, "@offset", Some(1)), (OPEN, "new", Some(1))], None),
+            (&[(PROTECTED, "old", Some(200))], Some(true)),
+            (&[(PROTECTED, "old", Some(5_000))], None),
+            (&[(PROTECTED, "old", Some(100)), (PROTECTED, "new", Some(1))], None),
+        ] {
+            assert_eq!(cost(changes).map(|cost| cost.is_internal), is_internal, "{changes:?}");
+        }
+    }
+
+    /// However long a shortage lasts, growth ends at the budget, and room elsewhere does not renew it.
+    #[test]
+    fn the_budget_bounds_growth_and_pace() {
+        let (mut budget, mut now) = (ReliefBudget::default(), Instant::now());
+        let (short, other) = (BTreeSet::from([GroupId(1)]), BTreeSet::from([GroupId(2)]));
+        let offset = cost(&[(OPEN, "@", Some(100_000))]).unwrap();
+        let mut admitted = |budget: &mut ReliefBudget, cost, pause| {
+            let mut charge = || {
+                now += pause;
+                budget.charge(&short, cost, now)
+            };
+            (0..100).take_while(|_| charge().is_ok()).count()
+        };
+        assert_eq!(admitted(&mut budget, offset, Duration::ZERO), 11);
+        assert_eq!(admitted(&mut budget, offset, Duration::from_secs(3_600)), 4);
+        budget.end_shortage(&other);
+        assert_eq!(admitted(&mut budget, offset, BURST), 0);
+        let deletion = cost(&[(OPEN, "old", None), (OPEN, "new", Some(200))]).unwrap();
+        assert_eq!(admitted(&mut budget, deletion, BURST), 100);
+        budget.end_shortage(&short);
+        assert_eq!(admitted(&mut budget, offset, BURST), 15);
+    }
+}
