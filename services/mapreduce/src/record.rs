@@ -180,7 +180,7 @@ pub(crate) struct StagedOutputFile {
     pub(crate) name: String,
     #[serde(default)]
     pub(crate) counters: Counters,
-    /// What the output topic had refused when the pages were stored.
+    /// What the output topic had refused when the first task stored its pages.
     #[serde(default, skip_serializing_if = "UndeliveredRevisions::is_empty")]
     pub(crate) undelivered_before: UndeliveredRevisions,
 }

@@ -6,6 +6,7 @@
 //! | `inputs/{…}/SUBMISSION/INPUT/PAGE` | until the job ends | the files of a `files://` input, or the offsets of a topic |
 //! | `plans/{…}/ATTEMPT/TASK` | likewise | a map task's input |
 //! | `plans/{…}/ATTEMPT/borders` | likewise, with range partitioning | the reducers' split points |
+//! | `plans/{…}/staged`, `plans/{…}/staged/TASK` | likewise | the bytes that the job and a task may stage for a topic |
 //! | `maps/{…}/TASK` | likewise | the committed [`MapOutputLocation`] |
 //! | `outputs/{…}/TASK` | likewise | the committed [`StagedOutputFile`](crate::record::StagedOutputFile) |
 //! | `pages/{…}/NAME/PAGE` | until it is produced, or the job ends | lines that an attempt has staged for a topic |
@@ -56,6 +57,15 @@ pub(crate) enum OutputCommitResult<T> {
     /// Another attempt committed first.
     Superseded(T),
     /// This attempt has lost its claim on the task.
+    ClaimLost,
+}
+
+/// The outcome of a task's request for room to stage its output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StagingRoom {
+    Reserved,
+    Exceeded,
+    /// The attempt has lost its claim on the task.
     ClaimLost,
 }
 
@@ -318,6 +328,39 @@ impl JobStore {
             } else {
                 OutputCommitResult::Superseded(found)
             });
+        }
+    }
+
+    /// Makes `bytes` the share of task `number` in what the job stages, unless that would exceed `bytes_max`. `turn` is as for
+    /// [`commit_output`](Self::commit_output).
+    pub(crate) async fn reserve_staging_room(
+        &self,
+        id: &str,
+        (number, bytes): (u32, u64),
+        bytes_max: u64,
+        turn: impl Fn() -> client::Transaction,
+    ) -> Result<StagingRoom, Error> {
+        let total_key = format!("{}staged", job_key_prefix("plans", id));
+        let own_key = format!("{total_key}/{number:05}");
+        let count = |found: &Option<Value>| found.as_ref().map_or(Ok(0), |it| decode_value::<u64>(&it.bytes));
+        loop {
+            // A share changes only together with the total, so the total's condition covers a later read.
+            let (total, own) = (self.space.get(&total_key).await?, self.space.get(&own_key).await?);
+            let new_total = count(&total)?.saturating_sub(count(&own)?) + bytes;
+            if count(&own)? == bytes {
+                return Ok(StagingRoom::Reserved);
+            } else if new_total > bytes_max {
+                return Ok(StagingRoom::Exceeded);
+            }
+            let unchanged = turn().space(SPACE).when(&total_key, Value::unchanged(total.as_ref()));
+            let reservation = unchanged.put(&total_key, to_json(&new_total)).put(&own_key, to_json(&bytes));
+            match reservation.otherwise().get(&total_key).commit().await {
+                Ok(committed) if committed.held => return Ok(StagingRoom::Reserved),
+                Ok(seen) if seen.results == [total] => return Ok(StagingRoom::ClaimLost),
+                Ok(_) => {}
+                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+                Err(error) => return Err(error),
+            }
         }
     }
 

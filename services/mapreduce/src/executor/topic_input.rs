@@ -7,8 +7,11 @@ use crate::engine::split::InputSplit;
 use crate::input::{OffsetRangeSplit, split_offset_ranges};
 use crate::record::Counters;
 use crate::skipped::{EXPIRED_RECORDS, RECORDS_WITHOUT_VALUE};
-use client::log::{ReadStart, TopicReader};
+use client::Code;
+use client::log::{ReadStart, Topic, TopicReader};
 use service_work::{InvalidTextError, TextEncoding, TopicUrl};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs::File;
 use std::time::Duration;
 
@@ -31,11 +34,12 @@ impl MapReduceAttempt {
     ) -> Result<(InputSplit, Counters), TaskExecutionError> {
         let path = self.context.folder().join(format!("records-{}", self.unique_name()));
         let (mut file, mut next) = (LineWriter::new(File::create(&path)?), range.start);
-        let (mut reader, mut expired, mut without_value) = (self.open_range(range).await?, 0, 0);
+        let mut reader = self.open_range(&self.describe_input(range).await?, range);
+        let (mut expired, mut without_value) = (0, 0);
         while next < range.end {
             reader = reader.records_max((range.end - next).min(PAGE_RECORDS_MAX) as u32);
             let page = tokio::select! {
-                page = reader.next_page(TRANSACTION_WAIT) => page?,
+                page = reader.next_page(TRANSACTION_WAIT) => page.map_err(read_failure)?,
                 () = self.context.over() => return Err(Error::Cancelled.into()),
             };
             expired += page.lost.min(range.end - next);
@@ -63,10 +67,14 @@ impl MapReduceAttempt {
     ) -> Result<Vec<Vec<u8>>, TaskExecutionError> {
         let bytes: u64 = ranges.iter().map(|range| range.bytes).sum();
         let positions = split_offset_ranges(ranges, (bytes / SAMPLE_POSITIONS).max(1));
-        let mut lines = Vec::new();
+        let (mut lines, mut topics) = (Vec::new(), BTreeMap::new());
         for position in positions.iter().step_by((positions.len() / SAMPLE_POSITIONS as usize).max(1)) {
-            let mut reader = self.open_range(position).await?.records_max(SAMPLE_RECORDS);
-            for found in reader.next_page(Duration::ZERO).await?.records {
+            let topic = match topics.entry(position.topic_id) {
+                Entry::Occupied(known) => known.into_mut(),
+                Entry::Vacant(unknown) => unknown.insert(self.describe_input(position).await?),
+            };
+            let mut reader = self.open_range(topic, position).records_max(SAMPLE_RECORDS);
+            for found in reader.next_page(Duration::ZERO).await.map_err(read_failure)?.records {
                 let (key, value) =
                     (found.record.key.unwrap_or_default(), found.record.value.unwrap_or_default());
                 lines.push(
@@ -77,16 +85,26 @@ impl MapReduceAttempt {
         Ok(lines)
     }
 
-    async fn open_range(&self, range: &OffsetRangeSplit) -> Result<TopicReader, TaskExecutionError> {
+    async fn describe_input(&self, range: &OffsetRangeSplit) -> Result<Topic, TaskExecutionError> {
         let url = TopicUrl::parse(&range.url).ok().flatten();
         let url = url.ok_or_else(|| Error::Permanent(format!("the input is no topic: {}", range.url)))?;
-        let topic = url.describe(self.context.client(), Some(range.topic_id)).await?;
-        Ok(self
-            .context
+        Ok(url.describe(self.context.client(), Some(range.topic_id)).await?)
+    }
+
+    fn open_range(&self, topic: &Topic, range: &OffsetRangeSplit) -> TopicReader {
+        self.context
             .client()
-            .read_topic(&topic)
+            .read_topic(topic)
             .partition(range.partition)
-            .from(ReadStart::Offset(range.start)))
+            .from(ReadStart::Offset(range.start))
+    }
+}
+
+/// Damaged records fail the job, which would otherwise wait for them for ever.
+fn read_failure(error: client::Error) -> TaskExecutionError {
+    match error {
+        client::Error::Rejected { code: Code::Internal, message } => Error::Permanent(message).into(),
+        error => error.into(),
     }
 }
 

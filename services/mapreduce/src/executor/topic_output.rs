@@ -10,7 +10,7 @@ use crate::SPACE;
 use crate::engine::error::Error;
 use crate::engine::lines::lines;
 use crate::record::StagedOutputFile;
-use crate::store::{TaskOutputKind, staged_pages_prefix};
+use crate::store::{StagingRoom, staged_pages_prefix};
 use client::log::{Record, Topic};
 use client::{Range, Transaction, WritePrecondition};
 use memchr::memchr;
@@ -43,11 +43,14 @@ impl MapReduceAttempt {
         output: &mut StagedOutputFile,
     ) -> Result<(), TaskExecutionError> {
         let topic = url.describe(self.context.client(), self.record.output_topic_id).await?;
-        output.undelivered_before = url.read_undelivered(self.context.client()).await?;
+        // The last phase compares with the first task's.
+        if self.params.number == 0 {
+            output.undelivered_before = url.read_undelivered(self.context.client()).await?;
+        }
         let path = self.output_path(&output.name);
         let file = File::open(&path).await.map_err(Error::with_path(&path))?;
         let bytes = file.metadata().await?.len();
-        self.check_staging_room(bytes).await?;
+        self.reserve_staging_room(bytes).await?;
         output.counters.insert(STAGED_BYTES.to_owned(), bytes);
         let (mut file, prefix) = (BufReader::new(file), staged_pages_prefix(&self.id, &output.name));
         let (mut page, mut line_count, mut number) = (Vec::new(), 0, 0);
@@ -56,8 +59,10 @@ impl MapReduceAttempt {
             let is_end = (&mut file).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0;
             let is_full = line_count == PAGE_LINES_MAX || page.len() + line.len() > PAGE_BYTES_MAX;
             if line_count > 0 && (is_end || is_full) {
-                // Only the check is wanted: this transaction is dropped.
-                drop(produce_lines(self.context.transaction(), &topic, &page)?);
+                for line in lines_to_check(&page) {
+                    // Only the check is wanted: this transaction is dropped.
+                    drop(self.context.transaction().produce(&topic, line_to_record(line))?);
+                }
                 let put = self.context.transaction().space(SPACE).put(format!("{prefix}{number:08}"), &page);
                 commit_or_cancel(put).await?;
                 (page, line_count, number) = (Vec::new(), 0, number + 1);
@@ -71,20 +76,17 @@ impl MapReduceAttempt {
         }
     }
 
-    /// Tasks that check at the same time can together exceed the limit.
-    async fn check_staging_room(&self, bytes: u64) -> Result<(), TaskExecutionError> {
-        let outputs =
-            self.store.load_committed_outputs::<StagedOutputFile>(&self.id, TaskOutputKind::Outputs).await?;
-        let others = outputs.iter().filter(|(number, _)| **number != self.params.number);
-        let staged: u64 = others.filter_map(|(_, output)| output.counters.get(STAGED_BYTES)).sum();
-        if staged + bytes > STAGED_BYTES_MAX {
-            let max = STAGED_BYTES_MAX >> 20;
-            return Err(Error::Permanent(format!(
-                "the output for a topic exceeds {max} MiB; write it to files://"
-            ))
-            .into());
-        }
-        Ok(())
+    async fn reserve_staging_room(&self, bytes: u64) -> Result<(), TaskExecutionError> {
+        let (task, turn) = ((self.params.number, bytes), || self.context.transaction());
+        let error = match self.store.reserve_staging_room(&self.id, task, STAGED_BYTES_MAX, turn).await? {
+            StagingRoom::Reserved => return Ok(()),
+            StagingRoom::ClaimLost => Error::Cancelled,
+            StagingRoom::Exceeded => {
+                let max = STAGED_BYTES_MAX >> 20;
+                Error::Permanent(format!("the output for a topic exceeds {max} MiB; write it to files://"))
+            }
+        };
+        Err(error.into())
     }
 
     /// Produces what remains of the committed output, in order, and waits until readers see it.
@@ -121,6 +123,12 @@ fn produce_lines(transaction: Transaction, topic: &Topic, page: &[u8]) -> Result
     lines(page).try_fold(transaction, |transaction, line| transaction.produce(topic, line_to_record(line)))
 }
 
+/// A topic that accepts these lines accepts the whole page: the largest record, and one without a key.
+fn lines_to_check(page: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let largest = lines(page).max_by_key(|line| line.len() - usize::from(memchr(b'\t', line).is_some()));
+    largest.into_iter().chain(lines(page).find(|line| matches!(memchr(b'\t', line), None | Some(0))))
+}
+
 /// The text before the first tab is the key, unless it is empty.
 fn line_to_record(line: &[u8]) -> Record {
     match memchr(b'\t', line) {
@@ -137,6 +145,12 @@ async fn commit_or_cancel(transaction: Transaction) -> Result<(), TaskExecutionE
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_largest_record_and_one_without_a_key_are_checked() {
+        assert_eq!(Vec::from_iter(lines_to_check(b"a\t1\n\t2\nbc\t34\n5\n")), [&b"bc\t34"[..], b"\t2"]);
+        assert_eq!(Vec::from_iter(lines_to_check(b"abc\na\tb\n")), [b"abc", b"abc"]);
+    }
 
     #[test]
     fn the_first_tab_ends_the_key() {

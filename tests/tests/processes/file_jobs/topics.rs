@@ -1,12 +1,13 @@
 //! The same jobs on topics of the partitioned log.
 
 use super::Fixture;
+use crate::secured::SecuredCluster;
 use client::Client;
-use client::log::{Record, Topic};
+use client::log::{Record, SPACE, Topic};
 use serde_json::{Value, json};
 use std::ops::Range;
 use std::time::Duration;
-use tests::eventually;
+use tests::{Shape, eventually};
 
 /// The admin's client for topics.
 pub(super) struct TopicJobs(Client);
@@ -148,4 +149,47 @@ impl TopicJobs {
         let why = failed.await["why"].to_string();
         assert!(why.contains("topic") && why.contains("sales"), "{why}");
     }
+}
+
+/// The total of the node's metrics whose lines start with `prefix`.
+async fn sum_metrics(fixture: &Fixture, prefix: &str) -> u64 {
+    let page = fixture.call("GET /metrics", "").await;
+    let samples = page.lines().filter(|line| line.starts_with(prefix));
+    samples.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
+}
+
+/// A task reads neither the other tasks' outputs nor the topic's undelivered entries, and the plan describes its input once. One
+/// key of each kind is so large that the bytes which the node sends count its reads.
+#[tokio::test(flavor = "multi_thread")]
+async fn tasks_do_not_repeat_the_reads_of_their_job() {
+    const PADDING_BYTES: u64 = 900_000;
+    let mut secured =
+        SecuredCluster::prepare(&Shape { nodes: 1, ..Shape::default() }.with_fast_elections()).await;
+    secured.start().await;
+    let fixture = Fixture { secured, folder: tempfile::tempdir().expect("a directory"), web: String::new() };
+    let topics = TopicJobs::connect(&fixture).await;
+    topics.produce_words(&topics.create("words", 1).await, 0..1_200).await;
+    topics.create("sorted", 1).await;
+    let job = json!({"map": "lines", "reduce": "lines", "reducers": 8, "input": ["topic://words"], "output": "topic://sorted"});
+    fixture.call("PUT /v1/mapreduce/jobs/sort", &job.to_string()).await;
+    fixture.call("PUT /v1/topics/sorted/groups/any", r#"{"next": "0:0"}"#).await;
+    let padded = json!({"name": "none", "padding": "x".repeat(PADDING_BYTES as usize)}).to_string();
+    for (space, key) in
+        [("mapreduce", "outputs/{mapreduce sort}/00001"), (SPACE, "sorted/undelivered/{sorted/0}/1")]
+    {
+        topics.0.space(space).put(key, &padded).await.expect("stored");
+    }
+    let _worker = fixture.spawn_worker();
+    eventually("the job is done", async || {
+        let status = fixture.call("GET /v1/mapreduce/jobs/sort", "").await;
+        assert!(!status.contains(r#""state":"failed""#), "{status}");
+        status.contains(r#""state":"done""#).then_some(())
+    })
+    .await;
+    let reads = sum_metrics(&fixture, "flotilla_http_sent_bytes_total").await / PADDING_BYTES;
+    assert!((3..=6).contains(&reads), "the large keys were read {reads} times");
+    let descriptions =
+        sum_metrics(&fixture, r#"flotilla_http_requests_total{route="/v1/topics/{topic}",method="GET""#)
+            .await;
+    assert!((8..30).contains(&descriptions), "the topics were described {descriptions} times");
 }
