@@ -8,6 +8,9 @@ use serde::Deserialize;
 use std::num::NonZeroU128;
 use std::time::Duration;
 
+/// The `code` of the HTTP problem for records of a topic whose chunk is lost.
+pub const DAMAGED_RECORDS_CODE: &str = "damaged_records";
+
 /// Upper bound on a node's `Retry-After`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(5);
 
@@ -239,6 +242,9 @@ fn parse_error_code(name: &str, retryable: bool) -> Code {
         Code::Contended,
         Code::LeaseEnded,
     ];
+    if name == DAMAGED_RECORDS_CODE {
+        return Code::Internal;
+    }
     let fallback = if retryable { Code::Unavailable } else { Code::BadRequest };
     plain.into_iter().find(|code| code.to_string() == name).unwrap_or(fallback)
 }

@@ -36,6 +36,7 @@ mod reader;
 mod record;
 mod topic;
 
+pub use crate::fault::DAMAGED_RECORDS_CODE;
 pub use inbox::InboxEntry;
 pub(crate) use inbox::InboxWriteBuffer;
 pub use keys::{
@@ -44,6 +45,6 @@ pub use keys::{
 };
 pub use offset::CommittedOffset;
 pub use producer::RecordLocation;
-pub use reader::{ConsumedRecord, ReadStart, RecordPage, TopicReader};
+pub use reader::{ConsumedRecord, DamagedOffsets, ReadStart, RecordPage, TopicReader};
 pub use record::{Record, partition_for_key};
 pub use topic::{PartitionBounds, Topic};

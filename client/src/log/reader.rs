@@ -52,6 +52,20 @@ pub struct RecordPage {
     pub next_offsets: BTreeMap<u32, u64>,
     /// How many offsets were skipped because retention had removed them.
     pub lost: u64,
+    /// What [`TopicReader::skip_damaged`] has skipped.
+    pub damaged: Vec<DamagedOffsets>,
+}
+
+/// Offsets whose records are in a lost chunk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct DamagedOffsets {
+    /// The partition's index.
+    pub partition: u32,
+    /// The first of them.
+    pub start_offset: u64,
+    /// The offset after the last.
+    pub end_offset: u64,
 }
 
 /// A position in a topic, made by [`Client::read_topic`].
@@ -63,13 +77,21 @@ pub struct TopicReader {
     partition: Option<u32>,
     from: ReadStart,
     records_max: Option<u32>,
+    skips_damaged: bool,
 }
 
 impl Client {
     /// Reads a topic of the [partitioned log](crate::log); by default all its partitions, from their start.
     pub fn read_topic(&self, topic: &Topic) -> TopicReader {
         let (client, path) = (self.clone(), topic.path_of("records"));
-        TopicReader { client, path, partition: None, from: ReadStart::Start, records_max: None }
+        TopicReader {
+            client,
+            path,
+            partition: None,
+            from: ReadStart::Start,
+            records_max: None,
+            skips_damaged: false,
+        }
     }
 }
 
@@ -89,17 +111,24 @@ impl TopicReader {
         Self { records_max: Some(count), ..self }
     }
 
+    /// Skips records whose chunk is lost, and lists them in [`RecordPage::damaged`]. Such a page may have no records although
+    /// more follow.
+    pub fn skip_damaged(self) -> Self {
+        Self { skips_damaged: true, ..self }
+    }
+
     /// Reads the next records. If there are none, it waits for up to `wait`, at most 20 s, and may return an empty page.
     /// Dropping the future loses nothing.
     ///
     /// # Errors
-    /// [`Error::Rejected`] if the topic was deleted or an offset is beyond its partition's end; [`Error::Unavailable`] if no
+    /// [`Error::Rejected`] if the topic was deleted or an offset is beyond its partition's end, and with
+    /// [`Code::Internal`](crate::Code::Internal) at damaged records, whose offsets it names; [`Error::Unavailable`] if no
     /// node responded, after which the reader can continue.
     pub async fn next_page(&mut self, wait: Duration) -> Result<RecordPage, Error> {
         // The end moves, so a poll that failed over would skip records. This turns it into offsets first.
         if self.from == ReadStart::End {
             let page = self.poll(Duration::ZERO).await?;
-            if wait.is_zero() || !page.records.is_empty() {
+            if wait.is_zero() || !page.records.is_empty() || !page.damaged.is_empty() {
                 return Ok(page);
             }
         }
@@ -113,13 +142,17 @@ impl TopicReader {
             next: String,
             #[serde(default)]
             lost: u64,
+            #[serde(default)]
+            damaged: Vec<DamagedOffsets>,
         }
         let optional =
             |name, number: Option<u32>| number.map(|number| format!("&{name}={number}")).unwrap_or_default();
         let (partition, limit) = (optional("partition", self.partition), optional("limit", self.records_max));
-        let path = format!("{}&from={}&wait={}{partition}{limit}", self.path, self.from, wait.as_millis());
+        let skip = if self.skips_damaged { "&skip_damaged=true" } else { "" };
+        let path =
+            format!("{}&from={}&wait={}{partition}{limit}{skip}", self.path, self.from, wait.as_millis());
         let answer = self.client.send_http(&path, None, RetryAndTimeoutPolicy::LongPoll(wait)).await?;
-        let RecordPageJson { records, next, lost } =
+        let RecordPageJson { records, next, lost, damaged } =
             serde_json::from_slice(&answer).map_err(unreadable_page)?;
         let decode = |json: RecordJson| {
             let (partition, offset) = (json.partition, json.offset);
@@ -128,7 +161,7 @@ impl TopicReader {
         let records = records.into_iter().map(decode).collect::<Result<_, Error>>()?;
         let next_offsets = parse_offsets(&next).ok_or_else(|| unreadable_page("it has no offsets"))?;
         self.from = ReadStart::Offsets(next_offsets.clone());
-        Ok(RecordPage { records, next_offsets, lost })
+        Ok(RecordPage { records, next_offsets, lost, damaged })
     }
 }
 

@@ -116,6 +116,8 @@ impl From<&Error> for ErrorCode {
             Error::InvalidConfig(_) => Self::InvalidConfig,
             Error::Batch(error) => error.into(),
             Error::OffsetOutOfRange { .. } => Self::OffsetOutOfRange,
+            // Clients report this code to their application, and retry a storage error in silence.
+            Error::DamagedRecords { .. } => Self::CorruptMessage,
             Error::OutOfOrderSequence(_) => Self::OutOfOrderSequenceNumber,
             Error::FencedProducer(_) => Self::InvalidProducerEpoch,
             Error::NotInTransaction(_) => Self::InvalidTxnState,

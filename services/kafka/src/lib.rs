@@ -39,7 +39,7 @@ mod transaction;
 use broker::Broker;
 use connection::{RequestBudget, serve_connection};
 use service_host::{CustomSetting, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
-use service_partitions::KAFKA_SPACE as SPACE;
+use service_partitions::{KAFKA_SPACE as SPACE, Log};
 use std::sync::Arc;
 
 /// Creates the service for the binary's catalog.
@@ -90,6 +90,7 @@ impl Service for KafkaService {
             .routes(liveness::routes())
             .listener(listener.asking_itself())
             .task(monitor.survive_pauses())
+            .task(Log::maintenance_task())
             .task(Task::on_every_node("offsets", expiry))
             .task(Task::on_every_node("transactions", sweep))
     }

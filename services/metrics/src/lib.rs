@@ -79,6 +79,7 @@ impl Service for MetricsService {
             .routes(routes)
             .page(graphs::console_page())
             .task(Task::on_every_node("alerts", alerts::run_alerts))
+            .task(service_partitions::Log::maintenance_task())
     }
 }
 

@@ -6,6 +6,10 @@
 //!
 //! Each segment is one commit, and a pass stops at the first that fails. A tombstone therefore gets its horizon only after the
 //! older records of its key are gone, whichever nodes compact the partition and wherever they die.
+//!
+//! A pass leaves out the entries that have lost a chunk. Since that chunk may return, such a pass is **partial**: later tombstones
+//! get no horizon, aborted transactions keep their keys, and the stored clean part does not grow. The node remembers the pass's
+//! progress instead, until the entry is given up, expires or is readable again.
 
 use crate::compaction_filter::{CompactionFilter, FilteredBatches};
 use crate::config::TopicConfig;
@@ -16,7 +20,7 @@ use crate::retention::forget_aborts;
 use crate::sealing::retention_span_ms;
 use crate::segments::{commit_with_retries, replace_entries};
 use crate::state::{CompactionProgress, PartitionState, PartitionTail};
-use crate::store::{BATCH_KEYS, LogStore};
+use crate::store::{BATCH_KEYS, DamagedEntry, LogStore};
 use crate::topic::Partition;
 use chunks::CHUNK_BYTES;
 use client::ClusterTime;
@@ -40,24 +44,44 @@ pub(crate) async fn compact(store: &LogStore, partition: &Partition, time: Clust
         return Ok(());
     }
     let state = store.state(partition).await?;
-    let Some(limit) = find_limit(store, partition, &state, time).await? else { return Ok(()) };
+    let partial = last_partial_pass(store, partition, &state).await?;
+    let progress = partial.map_or(state.tail.compaction, |(_, progress)| progress);
+    let Some(limit) = find_limit(store, partition, &state, progress, time).await? else { return Ok(()) };
     let start_offset = state.tail.start_offset;
-    let clean = start_offset..state.tail.compaction.clean_offset.max(start_offset);
+    let clean = start_offset..progress.clean_offset.max(start_offset);
     let mut aborts = Vec::new();
     if state.head.aborts_end_offset > start_offset {
         aborts = read_aborts(store, partition, start_offset..limit).await?;
     }
-    let filter = CompactionFilter::new(clean, &aborts, KEYS_MAX, time.earliest_ms().cast_signed());
-    let filter = index_dirty_part(store, partition, filter, limit).await?;
-    let end_offset = filter.end_offset();
-    let mut writer = SegmentWriter { store, partition, state, pending: PendingSegment::default() };
-    if let Some(progress) = writer.rewrite(filter).await?
-        && writer.record_progress(progress).await?
-        && !aborts.is_empty()
-    {
-        forget_aborts(store, partition, end_offset).await?;
+    let mut filter = CompactionFilter::new(clean, &aborts, KEYS_MAX, time.earliest_ms().cast_signed());
+    partial.inspect(|(damaged, _)| filter.note_damage(damaged.base_offset));
+    let mut pass =
+        CompactionPass { store, partition, state, pending: PendingSegment::default(), damaged: None };
+    let filter = pass.index_dirty_part(filter, limit).await?;
+    let Some(progress) = pass.rewrite(filter).await? else { return Ok(()) };
+    if pass.damaged.is_some() || partial.is_some() {
+        let partial = pass.damaged.map(|damaged| (damaged, progress));
+        store.update_hints(partition, |hints| hints.partial_compaction = partial);
+    } else if pass.record_progress(progress).await? && !aborts.is_empty() {
+        forget_aborts(store, partition, progress.clean_offset).await?;
     }
     Ok(())
+}
+
+/// This node's last pass, if it was partial and a complete one is still impossible.
+async fn last_partial_pass(
+    store: &LogStore,
+    partition: &Partition,
+    state: &PartitionState,
+) -> Result<Option<(DamagedEntry, CompactionProgress)>, Error> {
+    let Some((damaged, progress)) = store.hints(partition).partial_compaction else { return Ok(None) };
+    if progress.clean_offset >= state.tail.compaction.clean_offset
+        && store.still_exists(partition, damaged).await?
+    {
+        return Ok(Some((damaged, progress)));
+    }
+    store.update_hints(partition, |hints| hints.partial_compaction = None);
+    Ok(None)
 }
 
 /// How old a record must be for compaction to reach it.
@@ -73,9 +97,10 @@ async fn find_limit(
     store: &LogStore,
     partition: &Partition,
     state: &PartitionState,
+    progress: CompactionProgress,
     time: ClusterTime,
 ) -> Result<Option<u64>, Error> {
-    let (config, bounds, progress) = (&partition.topic.config, state.bounds(), state.tail.compaction);
+    let (config, bounds) = (&partition.topic.config, state.bounds());
     let is_older = |appended_ms: u64, age_ms| time.has_passed(appended_ms.saturating_add(age_ms));
     let is_dirty_enough = |dirty_bytes: u64| {
         let bytes = dirty_bytes + progress.clean_bytes;
@@ -99,24 +124,6 @@ async fn find_limit(
         limit = entry.header.end_offset;
     }
     Ok((is_due || is_dirty_enough(dirty_bytes)).then_some(limit))
-}
-
-async fn index_dirty_part(
-    store: &LogStore,
-    partition: &Partition,
-    mut filter: CompactionFilter,
-    limit: u64,
-) -> Result<CompactionFilter, Error> {
-    let mut scan = store.scan_entries(partition, filter.end_offset());
-    while filter.end_offset() < limit
-        && !filter.is_full()
-        && let Some(entry) = scan.next().await?.filter(|entry| entry.header.base_offset < limit)
-    {
-        let batches = store.read_runs(&entry, entry.header.runs_from(filter.end_offset())).await?;
-        (filter, ()) =
-            run_filter(filter, batches, move |filter, batches| filter.index(batches, limit)).await?;
-    }
-    Ok(filter)
 }
 
 /// Runs `work`, on another thread if it may take a while.
@@ -150,21 +157,61 @@ struct PendingSegment {
 }
 
 /// Replaces a partition's entries by what the filter leaves of them, and merges small neighbours.
-struct SegmentWriter<'a> {
+struct CompactionPass<'a> {
     store: &'a LogStore,
     partition: &'a Partition,
     state: PartitionState,
     pending: PendingSegment,
+    /// The first entry that was left out.
+    damaged: Option<DamagedEntry>,
 }
 
-impl SegmentWriter<'_> {
+impl CompactionPass<'_> {
+    async fn index_dirty_part(
+        &mut self,
+        mut filter: CompactionFilter,
+        limit: u64,
+    ) -> Result<CompactionFilter, Error> {
+        let mut scan = self.store.scan_entries(self.partition, filter.end_offset());
+        while filter.end_offset() < limit
+            && !filter.is_full()
+            && let Some(entry) = scan.next().await?.filter(|entry| entry.header.base_offset < limit)
+        {
+            let runs = entry.header.runs_from(filter.end_offset());
+            let Some(batches) = self.store.read_intact_runs(self.partition, &entry, runs).await? else {
+                self.leave_out(&entry, &mut filter);
+                filter.skip_to(entry.header.end_offset.min(limit));
+                continue;
+            };
+            (filter, ()) =
+                run_filter(filter, batches, move |filter, batches| filter.index(batches, limit)).await?;
+        }
+        Ok(filter)
+    }
+
+    fn leave_out(&mut self, entry: &Entry, filter: &mut CompactionFilter) {
+        filter.note_damage(entry.header.base_offset);
+        if self.damaged.is_none_or(|first| entry.header.base_offset < first.base_offset) {
+            self.damaged = Some(DamagedEntry::of(entry));
+        }
+    }
+
     /// Returns `None` if other maintenance has changed an entry first.
     async fn rewrite(&mut self, mut filter: CompactionFilter) -> Result<Option<CompactionProgress>, Error> {
         let (store, clean_offset, mut clean_bytes) = (self.store, filter.end_offset(), 0);
         let retention_ms = self.partition.topic.config.delete_retention_ms();
         let mut scan = store.scan_entries(self.partition, self.state.tail.start_offset);
         while let Some(entry) = scan.next().await?.filter(|entry| entry.header.base_offset < clean_offset) {
-            let batches = store.read_entry(&entry).await?;
+            let Some(batches) = store.read_intact_runs(self.partition, &entry, &entry.header.runs).await?
+            else {
+                self.leave_out(&entry, &mut filter);
+                clean_bytes += entry.bytes();
+                // A segment replaces adjacent entries only.
+                if !self.flush().await? {
+                    return Ok(None);
+                }
+                continue;
+            };
             // Later than the pass's own time, so that even without retention the next pass becomes due.
             let horizon_ms = (store.client.time().await?.latest_ms() + 1).saturating_add(retention_ms);
             let horizon_ms = i64::try_from(horizon_ms).unwrap_or(i64::MAX);

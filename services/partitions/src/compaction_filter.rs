@@ -25,6 +25,8 @@ pub(crate) struct CompactionFilter {
     expired_ms: i64,
     /// The earliest horizon that has not expired, among the batches that were kept.
     pub(crate) next_horizon_ms: Option<i64>,
+    /// Where the first entry begins that the pass has left out. It may have older records of later tombstones' keys.
+    damaged_offset: u64,
 }
 
 /// What is left of an entry's batches.
@@ -52,6 +54,7 @@ impl CompactionFilter {
             keys_max,
             expired_ms,
             next_horizon_ms: None,
+            damaged_offset: u64::MAX,
         }
     }
 
@@ -63,6 +66,16 @@ impl CompactionFilter {
     /// Whether the index takes no further batch. The last one may have exceeded the limit.
     pub(crate) fn is_full(&self) -> bool {
         self.latest_offsets.len() >= self.keys_max
+    }
+
+    /// Notes that an entry from `base_offset` on is left out. Tombstones from there on get no horizon.
+    pub(crate) fn note_damage(&mut self, base_offset: u64) {
+        self.damaged_offset = self.damaged_offset.min(base_offset);
+    }
+
+    /// Extends the pass to `end_offset` without indexing anything.
+    pub(crate) fn skip_to(&mut self, end_offset: u64) {
+        self.offsets.end = self.offsets.end.max(end_offset);
     }
 
     /// Extends the pass over the next batches, as far as they end by `limit` and the index has room.
@@ -128,7 +141,7 @@ impl CompactionFilter {
         }
         let has_expired =
             !is_last && batch.delete_horizon_ms().is_some_and(|horizon_ms| horizon_ms <= self.expired_ms);
-        batch.retain(Some(horizon_ms), |record| {
+        batch.retain((batch.base_offset() < self.damaged_offset).then_some(horizon_ms), |record| {
             // A record without a key is from before the topic was compacted. Nothing supersedes it.
             let Some(key) = record.key else { return true };
             let is_latest =

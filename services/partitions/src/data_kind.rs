@@ -11,6 +11,10 @@ use service_host::{DamagedKey, DataKind, DataSpace, Host};
 /// The protected space of Kafka's consumer groups and transactions.
 pub const KAFKA_SPACE: &str = "flotilla-kafka";
 
+/// Without their records, nothing would end open transactions, and `read_committed` consumers would wait for ever.
+const KAFKA_REMOVAL_REFUSAL: &str = "it holds the outcome of open Kafka transactions; delete consumer groups with a Kafka \
+    client, or remove flotilla-log to delete all topics";
+
 /// Topics with their records, consumer groups and transactions.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
@@ -24,7 +28,7 @@ impl DataKind for TopicData {
     fn spaces(&self) -> Vec<DataSpace> {
         vec![
             DataSpace::new(SPACE).naming_blobs(),
-            DataSpace::new(KAFKA_SPACE),
+            DataSpace::new(KAFKA_SPACE).required(KAFKA_REMOVAL_REFUSAL),
             DataSpace::new(client::log::SPACE),
         ]
     }

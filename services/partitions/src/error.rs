@@ -2,6 +2,8 @@
 
 use proto::{Code, IntoError};
 use record_batch::BatchError;
+use service_host::Problem;
+use std::ops::Range;
 
 /// Why an operation on the log failed. It had no effect, unless [`Store`](Self::Store) says otherwise.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -45,6 +47,20 @@ pub enum Error {
         /// The offset that the next record gets.
         end_offset: u64,
     },
+    /// No node has an intact copy of some records. A reader that can do without them continues at the end of `offsets`.
+    #[error(
+        "offsets {} to {} of the topic {topic}, partition {partition}, are in a lost chunk: continue at offset {}, or see \
+         `flotilla damage list`",
+        offsets.start, offsets.end - 1, offsets.end
+    )]
+    DamagedRecords {
+        /// The topic's name.
+        topic: String,
+        /// The partition's index.
+        partition: u32,
+        /// From the offset that was asked for to the next that can be read. Never empty.
+        offsets: Range<u64>,
+    },
     /// An idempotent producer's batch does not follow its previous one.
     #[error("{0}")]
     OutOfOrderSequence(String),
@@ -63,6 +79,17 @@ pub enum Error {
 }
 
 impl Error {
+    /// The HTTP problem that the services share for this error.
+    pub fn into_problem(self) -> Problem {
+        let is_damage = matches!(self, Self::DamagedRecords { .. });
+        let mut problem = Problem::from(proto::Error::from(self));
+        if is_damage {
+            // Every node would fail alike, so clients must not retry in silence.
+            (problem.code, problem.retryable) = (client::log::DAMAGED_RECORDS_CODE.into(), false);
+        }
+        problem
+    }
+
     pub(crate) fn unavailable(message: impl Into<String>) -> Self {
         Self::Store(proto::Error::new(Code::Unavailable, message))
     }
@@ -96,6 +123,7 @@ impl From<Error> for proto::Error {
                 Code::VersionMismatch { current: proto::Version(0) }
             }
             Error::Batch(BatchError::TooLarge(_)) => Code::ValueTooLarge,
+            Error::DamagedRecords { .. } => Code::Internal,
             _ => Code::BadRequest,
         };
         Self::new(code, error.to_string())

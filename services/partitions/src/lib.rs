@@ -28,6 +28,7 @@
 //! This crate checks no permissions and knows no consumer groups. Appends to one partition at several nodes take turns; they
 //! are not forwarded to one node.
 
+mod abort_removal;
 mod append_plan;
 mod append_request;
 mod append_watch;

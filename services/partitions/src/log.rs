@@ -19,7 +19,7 @@ use proto::NodeId;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use record_batch::RecordBatch;
-use service_host::Host;
+use service_host::{Host, Task};
 use std::convert::Infallible;
 use std::fmt;
 use std::ops::Range;
@@ -284,7 +284,7 @@ impl Log {
     /// Reads whole batches from `offset` within `bounds`: one if there is any, and more up to `bytes_max`.
     ///
     /// # Errors
-    /// [`Error::OffsetOutOfRange`].
+    /// [`Error::OffsetOutOfRange`]; [`Error::DamagedRecords`], but only once the records before them have been returned.
     pub async fn fetch(
         &self,
         partition: &Partition,
@@ -300,7 +300,7 @@ impl Log {
     /// record may exceed `bytes_max`.
     ///
     /// # Errors
-    /// [`Error::OffsetOutOfRange`].
+    /// [`Error::OffsetOutOfRange`]; [`Error::DamagedRecords`], but only once the records before them have been returned.
     pub async fn read(
         &self,
         partition: &Partition,
@@ -354,12 +354,20 @@ impl Log {
         self.watchers.watch(partitions)
     }
 
+    /// The task that [runs maintenance](Self::run_maintenance). Every service that writes topics declares it.
+    pub fn maintenance_task() -> Task {
+        Task::on_every_node("maintain-partitions", async |host: Host| {
+            match Self::of(&host).run_maintenance(host.node()).await {}
+        })
+    }
+
     /// Does the retention, sealing and compaction that is due in a partition.
     pub async fn maintain(&self, partition: &Partition) -> Result<(), Error> {
         maintenance::maintain(&self.store, partition).await
     }
 
-    /// Maintains the partitions that `node`, this node, leads or appends to, and purges deleted topics.
+    /// Maintains the partitions that `node`, this node, leads or appends to, and purges deleted topics. A second call waits until
+    /// the first is dropped.
     pub async fn run_maintenance(&self, node: NodeId) -> Infallible {
         maintenance::run(&self.store, &self.maintenance, node).await
     }

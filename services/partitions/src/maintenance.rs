@@ -3,6 +3,7 @@
 //! A node maintains the partitions that it has appended to within a second. It also sweeps those whose shard it leads. Two nodes
 //! that work on one partition only waste effort, because every change is conditional on the tail.
 
+use crate::abort_removal::remove_old_aborts;
 use crate::catalog::{fresh_topic, list_topics};
 use crate::compaction::compact;
 use crate::error::Error;
@@ -10,6 +11,7 @@ use crate::keys;
 use crate::purge::purge_deleted_topics;
 use crate::retention::enforce_retention;
 use crate::sealing::seal;
+use crate::state::PartitionState;
 use crate::store::LogStore;
 use crate::topic::{Partition, PartitionId};
 use client::ClusterTopology;
@@ -37,6 +39,8 @@ const CONCURRENCY: usize = 4;
 pub(crate) struct MaintenanceQueue {
     appended: Mutex<BTreeMap<PartitionId, Partition>>,
     urgent: Notify,
+    /// Every service that writes topics has a task for maintenance. The one that holds this does it.
+    running: tokio::sync::Mutex<()>,
 }
 
 impl MaintenanceQueue {
@@ -48,8 +52,11 @@ impl MaintenanceQueue {
     }
 }
 
-/// Enforces retention and seals. Returns the partition with its topic's current settings.
-async fn trim_and_seal(store: &LogStore, partition: &Partition) -> Result<Partition, Error> {
+/// Enforces retention and seals. Returns the partition with its topic's current settings, and its state.
+async fn trim_and_seal(
+    store: &LogStore,
+    partition: &Partition,
+) -> Result<(Partition, PartitionState), Error> {
     // The time comes first: what is too old by it and by later settings has been too old at some moment, even after a pause.
     let time = store.client.time().await?;
     let mut state = store.state(partition).await?;
@@ -60,15 +67,18 @@ async fn trim_and_seal(store: &LogStore, partition: &Partition) -> Result<Partit
     }
     enforce_retention(store, &partition, &mut state, time).await?;
     seal(store, &partition, &mut state, time.latest_ms()).await?;
-    Ok(partition)
+    Ok((partition, state))
 }
 
 pub(crate) async fn maintain(store: &LogStore, partition: &Partition) -> Result<(), Error> {
     let time = store.client.time().await?;
-    compact(store, &trim_and_seal(store, partition).await?, time).await
+    let (partition, mut state) = trim_and_seal(store, partition).await?;
+    compact(store, &partition, time).await?;
+    remove_old_aborts(store, &partition, &mut state).await
 }
 
 pub(crate) async fn run(store: &LogStore, queue: &MaintenanceQueue, node: NodeId) -> Infallible {
+    let _running = queue.running.lock().await;
     let sweep_forever = async {
         loop {
             sleep(SWEEP_INTERVAL).await;

@@ -11,7 +11,7 @@ use client::Range;
 use proto::Code;
 use record_batch::{Record, RecordBatch};
 
-/// How often a page is read while compaction overtakes the reader.
+/// How often a page is read while maintenance overtakes the reader.
 const ATTEMPTS_MAX: usize = 4;
 
 /// Which records a reader sees.
@@ -144,8 +144,23 @@ async fn read_batches(
             }
             let fits =
                 |run: &IndexedBatchRange| (run.position + run.length - first.position) as usize <= left;
-            let count = runs.iter().take_while(|run| fits(run)).count().max(1);
-            for batch in store.read_runs(&entry, &runs[..count]).await? {
+            let mut count = runs.iter().take_while(|run| fits(run)).count().max(1);
+            let mut read = store.read_intact_runs(partition, &entry, &runs[..count]).await?;
+            if read.is_none() && count > 1 {
+                count = 1;
+                read = store.read_intact_runs(partition, &entry, &runs[..1]).await?;
+            }
+            let Some(read) = read else {
+                // The first run may begin after offsets that compaction has removed.
+                if !batches.is_empty() || first.base_offset >= end_offset {
+                    return Ok(Some((batches, offset.max(first.base_offset).min(end_offset))));
+                }
+                let offsets =
+                    offset..find_end_of_damage(store, partition, &entry, runs).await?.min(end_offset);
+                let (topic, partition) = (partition.topic.name.clone(), partition.index);
+                return Err(Error::DamagedRecords { topic, partition, offsets });
+            };
+            for batch in read {
                 if batch.end_offset() <= offset {
                     continue;
                 }
@@ -166,6 +181,21 @@ async fn read_batches(
     Ok(Some((batches, offset)))
 }
 
+/// The first offset that can be read after the damaged `runs[0]`, or the end of their entry.
+async fn find_end_of_damage(
+    store: &LogStore,
+    partition: &Partition,
+    entry: &Entry,
+    runs: &[IndexedBatchRange],
+) -> Result<u64, Error> {
+    for run in &runs[1..] {
+        if store.read_intact_runs(partition, entry, &[*run]).await?.is_some() {
+            return Ok(run.base_offset);
+        }
+    }
+    Ok(entry.header.end_offset)
+}
+
 async fn read_page(
     store: &LogStore,
     partition: &Partition,
@@ -179,18 +209,21 @@ async fn read_page(
         if !page.relies_on_aborts {
             return Ok(page);
         }
-        // Retention or compaction may have deleted the record of an aborted transaction after its batches were read. They would
+        // Maintenance may have deleted the record of an aborted transaction after its batches were read. They would
         // then pass as committed.
         let current = store.state(partition).await?.bounds();
         if offset < current.start_offset {
             return Err(out_of_range(offset, current));
         }
-        if current.clean_offset <= offset.max(bounds.clean_offset) {
+        let removals = current.abort_removals;
+        if current.clean_offset <= offset.max(bounds.clean_offset)
+            && (removals == bounds.abort_removals || removals.end_offset <= offset)
+        {
             return Ok(page);
         }
-        bounds.clean_offset = current.clean_offset;
+        (bounds.clean_offset, bounds.abort_removals) = (current.clean_offset, removals);
     }
-    Err(Error::unavailable("compaction keeps changing the partition"))
+    Err(Error::unavailable("maintenance keeps changing the partition"))
 }
 
 async fn read_page_once(
@@ -276,7 +309,8 @@ pub(crate) async fn read_records(
     Ok(RecordPage { records, next_offset: page.next_offset, bounds })
 }
 
-/// The first record whose timestamp is at least `timestamp_ms`, as its offset and timestamp.
+/// The first record whose timestamp is at least `timestamp_ms`, as its offset and timestamp. If that record may be lost, the
+/// result is the start of the damage, so that the reader learns of it.
 pub(crate) async fn offset_for_time(
     store: &LogStore,
     partition: &Partition,
@@ -290,9 +324,13 @@ pub(crate) async fn offset_for_time(
         for run in
             entry.header.runs_from(offsets.start).iter().filter(|run| run.max_timestamp_ms >= timestamp_ms)
         {
-            let batches = store.read_runs(&entry, &[*run]).await?.into_iter();
-            for batch in
-                batches.filter(|batch| !batch.is_control() && batch.max_timestamp_ms() >= timestamp_ms)
+            let Some(batches) = store.read_intact_runs(partition, &entry, &[*run]).await? else {
+                let offset = run.base_offset.max(offsets.start);
+                return Ok(offsets.contains(&offset).then_some((offset, run.max_timestamp_ms)));
+            };
+            for batch in batches
+                .into_iter()
+                .filter(|batch| !batch.is_control() && batch.max_timestamp_ms() >= timestamp_ms)
             {
                 let records = decode_records(batch).await?.into_iter();
                 let mut times = records.map(|(offset, record)| (offset, record.timestamp_ms));

@@ -6,6 +6,7 @@
 use crate::config::TopicConfig;
 use crate::entry::{Entry, LARGE_ENTRY_BYTES};
 use crate::error::Error;
+use crate::keys;
 use crate::segments::{commit_with_retries, replace_entries};
 use crate::state::{PartitionState, PartitionTail};
 use crate::store::{BATCH_KEYS, LogStore};
@@ -103,13 +104,16 @@ async fn seal_once(
     let MergeCandidates { entries, is_complete, merged_offset } =
         find_candidates(store, partition, state).await?;
     let Some(end_offset) = entries.last().map(|last| last.header.end_offset) else { return Ok(false) };
-    let has_caught_up = end_offset == state.head.end_offset;
-    let update = |tail: &mut PartitionTail| {
-        tail.merged_offset = tail.merged_offset.max(if is_complete { end_offset } else { merged_offset });
-        if has_caught_up {
-            tail.sealed_ms = now_ms;
+    let head_end_offset = state.head.end_offset;
+    let advance = |merged_offset: u64, end_offset: u64| {
+        move |tail: &mut PartitionTail| {
+            tail.merged_offset = tail.merged_offset.max(merged_offset);
+            if end_offset == head_end_offset {
+                tail.sealed_ms = now_ms;
+            }
         }
     };
+    let update = advance(if is_complete { end_offset } else { merged_offset }, end_offset);
     let first_unsealed = entries.iter().position(|entry| !entry.header.is_sealed);
     let rewritten = match (is_complete, first_unsealed) {
         (true, None) if entries.len() == 1 => {
@@ -120,8 +124,37 @@ async fn seal_once(
         (false, None) => return Ok(false),
     };
     let mut batches = Vec::new();
-    for entry in rewritten {
-        batches.extend(store.read_entry(entry).await?);
+    for (at, entry) in rewritten.iter().enumerate() {
+        match store.read_intact_runs(partition, entry, &entry.header.runs).await? {
+            Some(read) => batches.extend(read),
+            // A damaged entry ends the segment before it, and then stays as it is.
+            None if at > 0 => {
+                let update = advance(entry.header.base_offset, entry.header.base_offset);
+                return replace_entries(store, partition, state, &rewritten[..at], &batches, update).await;
+            }
+            None => {
+                let update = advance(entry.header.end_offset, entry.header.end_offset);
+                return mark_sealed(store, partition, state, entry, update).await;
+            }
+        }
     }
     replace_entries(store, partition, state, rewritten, &batches, update).await
+}
+
+/// Takes `entry` out of the work that sealing has to do, without rewriting its batches.
+async fn mark_sealed(
+    store: &LogStore,
+    partition: &Partition,
+    state: &mut PartitionState,
+    entry: &Entry,
+    update: impl Fn(&mut PartitionTail),
+) -> Result<bool, Error> {
+    let (key, mut sealed) = (keys::entry(partition, entry.header.end_offset), entry.clone());
+    sealed.header.is_sealed = true;
+    let transaction = store.client.transaction().when(&key, entry.unchanged).put(&key, sealed.encode());
+    let update = |tail: &mut PartitionTail| {
+        update(tail);
+        tail.removed_unsealed_bytes += entry.unsealed_bytes();
+    };
+    commit_with_retries(store, partition, state, transaction, update).await
 }

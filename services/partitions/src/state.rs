@@ -3,6 +3,9 @@
 //! Sizes are kept as running totals on both sides, and the current size is their difference. Times are cluster time in ms.
 
 use crate::entry::Entry;
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use std::collections::BTreeMap;
 
@@ -25,6 +28,7 @@ pub struct PartitionBounds {
     pub(crate) aborts_end_offset: u64,
     /// Compaction may have deleted the records of the aborted transactions below this offset.
     pub(crate) clean_offset: u64,
+    pub(crate) abort_removals: AbortRemovals,
 }
 
 /// The end of a partition.
@@ -105,7 +109,34 @@ pub(crate) struct PartitionTail {
     /// When sealing last caught up with the end.
     pub(crate) sealed_ms: u64,
     pub(crate) compaction: CompactionProgress,
+    /// It must stay the last field.
+    pub(crate) abort_removals: AbortRemovals,
 }
+
+/// What [`abort_removal`](crate::abort_removal) has done. It is encoded only once that has run, which takes format level 4.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AbortRemovals {
+    pub(crate) count: u64,
+    /// The records of all removed transactions were below this offset.
+    pub(crate) end_offset: u64,
+}
+
+impl Encode for AbortRemovals {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        if self.count == 0 { Ok(()) } else { (self.count, self.end_offset).encode(encoder) }
+    }
+}
+
+impl<Context> Decode<Context> for AbortRemovals {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        match u64::decode(decoder) {
+            Err(DecodeError::UnexpectedEnd { .. }) => Ok(Self::default()),
+            count => Ok(Self { count: count?, end_offset: u64::decode(decoder)? }),
+        }
+    }
+}
+
+bincode::impl_borrow_decode!(AbortRemovals);
 
 /// What the last complete pass of compaction has left.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -145,6 +176,7 @@ impl PartitionState {
                 .saturating_sub(self.tail.removed_bytes),
             aborts_end_offset: self.head.aborts_end_offset,
             clean_offset: self.tail.compaction.clean_offset,
+            abort_removals: self.tail.abort_removals,
         }
     }
 
@@ -156,6 +188,18 @@ impl PartitionState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A tail keeps the bytes that older nodes compare, until aborted transactions are removed.
+    #[test]
+    fn a_tail_keeps_its_layout() {
+        let mut tail = PartitionTail { topic_id: 7, sealed_ms: 9, ..PartitionTail::default() };
+        let old = [7, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0];
+        for stored in [old.to_vec(), [&old[..], &[1, 5]].concat()] {
+            assert_eq!(proto::encode(&tail), stored);
+            assert_eq!(proto::decode::<PartitionTail>(&stored).unwrap(), tail);
+            tail.abort_removals = AbortRemovals { count: 1, end_offset: 5 };
+        }
+    }
 
     #[test]
     fn a_head_tells_whether_a_recent_commit_happened() {

@@ -3,14 +3,15 @@
 use crate::entry::{Entry, IndexedBatchRange, assign_offsets};
 use crate::error::Error;
 use crate::keys::{self, SPACE};
-use crate::state::{PartitionHead, PartitionState, PartitionTail};
-use crate::topic::{Partition, Topic};
+use crate::state::{CompactionProgress, PartitionHead, PartitionState, PartitionTail};
+use crate::topic::{Partition, PartitionId, Topic};
 use bincode::Decode;
 use bytes::{Bytes, BytesMut};
 use chunks::{Blob, Chunks, StagedBlob};
 use client::{Client, Consistency, Operation, Range, Reply, Transaction, WritePrecondition};
 use futures_util::TryStreamExt;
 use parking_lot::Mutex;
+use proto::{Code, FormatLevel};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use record_batch::RecordBatch;
@@ -24,6 +25,37 @@ const BLOB_GRACE: Duration = Duration::from_secs(10);
 
 /// The most keys that one request reads or one transaction deletes.
 pub(crate) const BATCH_KEYS: usize = 500;
+
+/// How often a node warns of damage in one partition.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The hints are dropped when this many partitions have some.
+const HINTED_PARTITIONS_MAX: usize = 100_000;
+
+/// What a node remembers of a partition so as not to repeat work. Forgetting it is harmless.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PartitionHints {
+    /// The head's `aborts_end_offset` when the aborted transactions were last counted.
+    pub(crate) counted_aborts_offset: u64,
+    /// The last pass of compaction, if it has left a damaged entry out.
+    pub(crate) partial_compaction: Option<(DamagedEntry, CompactionProgress)>,
+    /// When the node last warned of damage in it.
+    warned: Option<Instant>,
+}
+
+/// An entry whose blob has lost bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DamagedEntry {
+    pub(crate) base_offset: u64,
+    end_offset: u64,
+    blob: Option<Blob>,
+}
+
+impl DamagedEntry {
+    pub(crate) fn of(Entry { header, .. }: &Entry) -> Self {
+        Self { base_offset: header.base_offset, end_offset: header.end_offset, blob: header.blob }
+    }
+}
 
 /// Who writes a blob. Only an append is new data.
 #[derive(Clone, Copy)]
@@ -40,6 +72,7 @@ pub(crate) struct LogStore {
     pub(crate) chunks: Option<Chunks>,
     /// By name, with the time at which the read began.
     pub(crate) topic_cache: Mutex<HashMap<String, (Instant, Arc<Topic>)>>,
+    hints: Mutex<HashMap<PartitionId, PartitionHints>>,
     random: Mutex<StdRng>,
 }
 
@@ -54,7 +87,24 @@ impl LogStore {
     pub(crate) fn new(client: &Client, reader: &Client, chunks: Option<Chunks>, random: StdRng) -> Self {
         let in_space = |client: &Client| client.space(SPACE).with_consistency(Consistency::Linearizable);
         let (client, reader, random) = (in_space(client), in_space(reader), Mutex::new(random));
-        Self { client, reader, chunks, topic_cache: Mutex::default(), random }
+        Self { client, reader, chunks, topic_cache: Mutex::default(), hints: Mutex::default(), random }
+    }
+
+    pub(crate) fn hints(&self, partition: &Partition) -> PartitionHints {
+        self.hints.lock().get(&partition.id()).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn update_hints(&self, partition: &Partition, update: impl FnOnce(&mut PartitionHints)) {
+        let mut hints = self.hints.lock();
+        if hints.len() >= HINTED_PARTITIONS_MAX {
+            hints.clear();
+        }
+        update(hints.entry(partition.id()).or_default());
+    }
+
+    /// A log without chunks is in one process.
+    pub(crate) fn format_level(&self) -> Result<FormatLevel, Error> {
+        Ok(self.chunks.as_ref().map_or(Ok(FormatLevel::LATEST), Chunks::format_level)?)
     }
 
     pub(crate) fn random(&self) -> u64 {
@@ -138,7 +188,9 @@ impl LogStore {
         let (owner, bytes) = (partition.routing_key(), pieces.iter().map(|piece| piece.len() as u64).sum());
         let mut writer = match origin {
             BlobOrigin::Append => self.chunks()?.create(owner.as_bytes(), Some(bytes)).await?,
-            BlobOrigin::Maintenance => self.chunks()?.create_for_rewrite(owner.as_bytes(), Some(bytes)).await?,
+            BlobOrigin::Maintenance => {
+                self.chunks()?.create_for_rewrite(owner.as_bytes(), Some(bytes)).await?
+            }
         };
         for piece in pieces {
             writer.write(piece).await?;
@@ -189,9 +241,39 @@ impl LogStore {
         Ok(batches)
     }
 
-    /// Reads all batches of an entry.
-    pub(crate) async fn read_entry(&self, entry: &Entry) -> Result<Vec<RecordBatch>, Error> {
-        self.read_runs(entry, &entry.header.runs).await
+    /// As [`read_runs`](Self::read_runs), but `None` if no node has an intact copy of them. That may change when a disk returns.
+    pub(crate) async fn read_intact_runs(
+        &self,
+        partition: &Partition,
+        entry: &Entry,
+        runs: &[IndexedBatchRange],
+    ) -> Result<Option<Vec<RecordBatch>>, Error> {
+        let error = match self.read_runs(entry, runs).await {
+            Err(Error::Store(error)) if error.code == Code::Internal && entry.header.blob.is_some() => error,
+            read => return read.map(Some),
+        };
+        // The blob of an entry that maintenance has replaced is gone for a good reason.
+        if !self.still_exists(partition, DamagedEntry::of(entry)).await? {
+            return Err(error.into());
+        }
+        if self.hints(partition).warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
+            self.update_hints(partition, |hints| hints.warned = Some(Instant::now()));
+            let (topic, partition, offsets) =
+                (&partition.topic.name, partition.index, entry.header.offsets());
+            tracing::warn!(topic, partition, ?offsets, %error, "records are unreadable; see `flotilla damage list`");
+        }
+        Ok(None)
+    }
+
+    /// Whether the entry's key still names its blob.
+    pub(crate) async fn still_exists(
+        &self,
+        partition: &Partition,
+        entry: DamagedEntry,
+    ) -> Result<bool, Error> {
+        let key = keys::entry(partition, entry.end_offset);
+        let Some(stored) = self.client.get(&key).await? else { return Ok(false) };
+        Ok(Entry::decode_header(key.as_bytes(), &stored.bytes)?.blob == entry.blob)
     }
 
     /// Lists a partition's entries, from the first that ends after `offset`.

@@ -97,6 +97,7 @@ impl Service for PubSubService {
             }))
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("follow-log", follow_log))
+            .task(service_partitions::Log::maintenance_task())
             .task(writes)
             .task(sweep)
             .task(Task::on_one_node("trim", trim))

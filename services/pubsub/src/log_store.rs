@@ -88,7 +88,7 @@ pub(crate) fn log_problem(error: Error) -> Problem {
         Error::UnknownTopic(_) | Error::OffsetOutOfRange { .. } => {
             client::Error::Unavailable { attempts: 1, last: error.to_string() }.into()
         }
-        error => proto::Error::from(error).into(),
+        error => error.into_problem(),
     }
 }
 
@@ -335,10 +335,10 @@ impl LogStore {
             if stored.as_ref().and_then(|stored| parse_integer(&stored.bytes)) >= Some(number) {
                 return Ok(());
             }
-            // A conflict means that the position has risen, so this ends.
-            match self.client.put_if(&key, number.to_string(), Value::unchanged(stored.as_ref())).await {
-                Err(client::Error::VersionMismatch { .. }) => {}
-                written => return Ok(written.map(drop)?),
+            // A conflict means that the position has risen, so this ends. Unlike a put, a transaction passes a full node.
+            let unchanged = self.client.transaction().when(&key, Value::unchanged(stored.as_ref()));
+            if unchanged.put(&key, number.to_string()).commit().await?.held {
+                return Ok(());
             }
         }
     }

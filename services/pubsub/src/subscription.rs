@@ -86,7 +86,8 @@ impl Subscription {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(problem)
-                    if [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN].contains(&problem.status) =>
+                    if [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN].contains(&problem.status)
+                        || problem.code == client::log::DAMAGED_RECORDS_CODE =>
                 {
                     break problem;
                 }

@@ -1,7 +1,7 @@
 //! Reads a topic over plain HTTP: a page by a long poll, values as lines, or pages as server-sent events. Every page names the
 //! offsets that follow it, from which any node continues.
 
-use crate::cursor::{TopicCursor, TopicRecordPage};
+use crate::cursor::{DamagedOffsets, TopicCursor, TopicRecordPage};
 use crate::lookup::{check_topic_id, open_topic};
 use crate::record::StoredRecord;
 use axum::body::Body;
@@ -38,6 +38,9 @@ pub(crate) struct FollowQuery {
     from: Option<String>,
     /// Refuses the read unless the topic has this id.
     topic_id: Option<u64>,
+    /// With `true`, offsets whose chunk is lost are skipped and listed in `damaged`. Otherwise the read fails there.
+    #[serde(default)]
+    skip_damaged: bool,
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -49,6 +52,9 @@ pub(crate) struct PollQuery {
     from: Option<String>,
     /// Refuses the read unless the topic has this id.
     topic_id: Option<u64>,
+    /// With `true`, offsets whose chunk is lost are skipped and listed in `damaged`. Otherwise the read fails there.
+    #[serde(default)]
+    skip_damaged: bool,
     /// The most records of the page: 1 to 10,000, default 1,000.
     limit: Option<usize>,
     /// How long to wait for a record, in ms: at most 30,000, default 0.
@@ -75,6 +81,9 @@ pub(crate) struct RecordPage {
     next: String,
     /// How many offsets were skipped because retention had removed them.
     lost: u64,
+    /// What `skip_damaged` has skipped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    damaged: Vec<DamagedOffsets>,
 }
 
 impl RecordPage {
@@ -84,7 +93,7 @@ impl RecordPage {
             .records
             .into_iter()
             .map(|(partition, offset, record)| StoredRecord::new(partition, offset, record));
-        Self { records: records.collect(), next: cursor.position(), lost: page.lost }
+        Self { records: records.collect(), next: cursor.position(), lost: page.lost, damaged: page.damaged }
     }
 
     fn to_event(&self) -> Event {
@@ -104,7 +113,9 @@ impl FollowQuery {
         let log = Log::of(host);
         let topic = open_topic(&log, caller, Right::Read, name).await?;
         check_topic_id(&topic, self.topic_id)?;
-        TopicCursor::open(log, topic, self.partition, &from).await
+        let mut cursor = TopicCursor::open(log, topic, self.partition, &from).await?;
+        cursor.skips_damaged = self.skip_damaged;
+        Ok(cursor)
     }
 }
 
@@ -112,7 +123,7 @@ pub(crate) async fn poll_records(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
-    Query(PollQuery { partition, from, topic_id, limit, wait }): Query<PollQuery>,
+    Query(PollQuery { partition, from, topic_id, skip_damaged, limit, wait }): Query<PollQuery>,
 ) -> Result<Json<RecordPage>, Problem> {
     let (limit, wait_ms) = (limit.unwrap_or(PAGE_RECORDS_DEFAULT), wait.unwrap_or(0));
     if !(1..=PAGE_RECORDS_MAX).contains(&limit) {
@@ -122,7 +133,8 @@ pub(crate) async fn poll_records(
         return Err(Problem::bad_request(format!("wait must be at most {WAIT_MS_MAX} ms: {wait_ms}")));
     }
     let deadline = Instant::now() + Duration::from_millis(wait_ms);
-    let mut cursor = FollowQuery { partition, from, topic_id }.open_cursor(&host, &caller, &name).await?;
+    let mut cursor =
+        FollowQuery { partition, from, topic_id, skip_damaged }.open_cursor(&host, &caller, &name).await?;
     let page = tokio::select! {
         page = cursor.next_page(limit, Some(deadline)) => page?,
         () = host.stopping() => return Err(stopping_problem()),
@@ -144,7 +156,9 @@ pub(crate) async fn stream_lines(
     Path(name): Path<String>,
     Query(LinesQuery { partition, from, follow }): Query<LinesQuery>,
 ) -> Result<Response, Problem> {
-    let cursor = FollowQuery { partition, from, topic_id: None }.open_cursor(&host, &caller, &name).await?;
+    let cursor = FollowQuery { partition, from, topic_id: None, skip_damaged: false }
+        .open_cursor(&host, &caller, &name)
+        .await?;
     let lines = stream::try_unfold((host, cursor), move |(host, mut cursor)| async move {
         let page = tokio::select! {
             page = cursor.next_page(PAGE_RECORDS_DEFAULT, (!follow).then(Instant::now)) => page?,

@@ -5,6 +5,8 @@ use crate::lookup::{check_topic_id, read_bounds, to_problem};
 use client::log::ReadStart;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use schemars::JsonSchema;
+use serde::Serialize;
 use service_host::Problem;
 use service_partitions::{AppendWatch, Error, Isolation, Log, Partition, PartitionBounds, Record, Topic};
 use service_recipes::stable_hash;
@@ -29,6 +31,8 @@ pub(crate) struct TopicCursor {
     /// The next offset in each of `partitions`.
     offsets: Vec<u64>,
     reads_all: bool,
+    /// Whether it continues after damaged records, instead of failing.
+    pub(crate) skips_damaged: bool,
     /// Covers `partitions`; made on the first wait.
     watch: Option<AppendWatch>,
 }
@@ -39,6 +43,17 @@ pub(crate) struct TopicRecordPage {
     pub(crate) records: Vec<(u32, u64, Record)>,
     /// How many offsets retention removed before the cursor reached them.
     pub(crate) lost: u64,
+    pub(crate) damaged: Vec<DamagedOffsets>,
+}
+
+/// Offsets that a read has skipped because their chunk is lost.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct DamagedOffsets {
+    partition: u32,
+    /// The first of them.
+    start_offset: u64,
+    /// The offset after the last.
+    end_offset: u64,
 }
 
 /// What one partition adds to a page.
@@ -46,6 +61,7 @@ struct PartitionRead {
     records: Vec<(u64, Record)>,
     next_offset: u64,
     lost: u64,
+    damaged: Option<DamagedOffsets>,
 }
 
 impl TopicCursor {
@@ -69,7 +85,7 @@ impl TopicCursor {
         let starts: Vec<_> =
             starts.map(|(partition, bounds)| find_start(&log, partition, bounds, from, reads_all)).collect();
         let offsets = stream::iter(starts).buffered(CONCURRENT_READS_MAX).try_collect().await?;
-        Ok(Self { log, partitions, offsets, reads_all, watch: None })
+        Ok(Self { log, partitions, offsets, reads_all, skips_damaged: false, watch: None })
     }
 
     /// The `from` that continues after the last page.
@@ -86,7 +102,9 @@ impl TopicCursor {
     ) -> Result<TopicRecordPage, Problem> {
         loop {
             match self.read_page(records_max).await? {
-                Some(page) if page.records.is_empty() && page.lost == 0 => continue,
+                Some(page) if page.records.is_empty() && page.lost == 0 && page.damaged.is_empty() => {
+                    continue;
+                }
                 Some(page) => return Ok(page),
                 None if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
                     return Ok(TopicRecordPage::default());
@@ -139,7 +157,9 @@ impl TopicCursor {
             let room = records_max - page.records.len();
             let (now, later) = behind.split_at(behind.len().min(CONCURRENT_READS_MAX).min(room));
             let share = (room / now.len(), PAGE_BYTES / now.len());
-            let read_at = |at: &usize| read_partition(&self.log, &self.partitions[*at], offsets[*at], share);
+            let read_at = |at: &usize| {
+                read_partition(&self.log, &self.partitions[*at], offsets[*at], share, self.skips_damaged)
+            };
             let reads: Vec<_> = now.iter().map(read_at).collect();
             for (at, read) in now.iter().zip(try_join_all(reads).await?) {
                 // A single record may be far larger than its share.
@@ -150,6 +170,7 @@ impl TopicCursor {
                 let index = self.partitions[*at].index;
                 page.records.extend(read.records.into_iter().map(|(offset, record)| (index, offset, record)));
                 page.lost += read.lost;
+                page.damaged.extend(read.damaged);
                 offsets[*at] = read.next_offset;
             }
             behind = later;
@@ -212,6 +233,7 @@ async fn read_partition(
     partition: &Partition,
     offset: u64,
     (records_max, bytes_max): (usize, usize),
+    skips_damaged: bool,
 ) -> Result<PartitionRead, Problem> {
     let mut from = offset;
     loop {
@@ -221,6 +243,17 @@ async fn read_partition(
                     records: page.records,
                     next_offset: page.next_offset,
                     lost: from - offset,
+                    damaged: None,
+                });
+            }
+            Err(Error::DamagedRecords { partition, offsets, .. }) if skips_damaged => {
+                let damaged =
+                    Some(DamagedOffsets { partition, start_offset: offsets.start, end_offset: offsets.end });
+                return Ok(PartitionRead {
+                    records: Vec::new(),
+                    next_offset: offsets.end,
+                    lost: from - offset,
+                    damaged,
                 });
             }
             Err(Error::OffsetOutOfRange { start_offset, .. }) if from < start_offset => from = start_offset,

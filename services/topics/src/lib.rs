@@ -30,7 +30,7 @@ mod routes;
 mod socket;
 
 use service_cli::CliCommand;
-use service_host::{ConsolePage, DataKind, Failure, Host, Parts, Service, Task};
+use service_host::{ConsolePage, DataKind, Host, Parts, Service, Task};
 use service_partitions::{Log, TopicData};
 
 /// Makes the service for the binary's catalog.
@@ -46,8 +46,8 @@ impl Service for TopicsService {
     }
 
     fn description(&self) -> &'static str {
-        "The partitioned log under /v1/topics and as `flotilla topic`. It also applies retention and compaction, so keep \
-         it on wherever Kafka clients or persistent topics are used."
+        "The partitioned log under /v1/topics and as `flotilla topic`. It also delivers the records that transactions and jobs \
+         produce."
     }
 
     fn commands(&self) -> Vec<CliCommand> {
@@ -61,12 +61,8 @@ impl Service for TopicsService {
     fn parts(&self, _host: &Host) -> Parts {
         Parts::new()
             .routes(routes::routes())
-            .task(Task::on_every_node("maintain-partitions", maintain_partitions))
+            .task(Log::maintenance_task())
             .task(Task::on_every_node("deliver-inboxes", inbox::deliver_inboxes))
             .page(ConsolePage::new("Topics", page::render))
     }
-}
-
-async fn maintain_partitions(host: Host) -> Result<(), Failure> {
-    match Log::of(&host).run_maintenance(host.node()).await {}
 }

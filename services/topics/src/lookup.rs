@@ -48,6 +48,6 @@ pub(crate) fn to_problem(error: Error) -> Problem {
         Error::TopicExists(_) => {
             Problem::new_with_code(StatusCode::CONFLICT, "topic_exists", error.to_string())
         }
-        error => proto::Error::from(error).into(),
+        error => error.into_problem(),
     }
 }

@@ -4,6 +4,7 @@
 mod appends;
 mod compaction;
 mod consumers;
+mod damage;
 mod faults;
 mod history;
 mod nodes;

@@ -90,6 +90,7 @@ mod telemetry_backup;
 mod tftp;
 mod tls;
 mod tokens;
+mod topic_upkeep;
 mod topics;
 mod traces;
 mod upgrade;

@@ -6,7 +6,7 @@ use crate::record::{StoredRecord, to_log_record};
 use axum::http::Method;
 use clap::Args;
 use client::Client;
-use client::log::{ConsumedRecord, ReadStart};
+use client::log::{ConsumedRecord, DamagedOffsets, ReadStart};
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, escape_field, write_bytes};
 use service_cli::terminal::print_note;
@@ -38,6 +38,9 @@ pub(super) struct ConsumeArgs {
     /// End after this many records
     #[arg(long, value_name = "COUNT")]
     count: Option<u64>,
+    /// Skip records whose chunk is lost, with a warning, instead of failing
+    #[arg(long)]
+    skip_damaged: bool,
     /// Print each record's key and this text before its value
     #[arg(long, value_name = "TEXT")]
     key_separator: Option<String>,
@@ -62,6 +65,9 @@ pub(super) async fn consume(client: &Client, args: ConsumeArgs, output: OutputFo
     if let Some(partition) = args.partition {
         reader = reader.partition(partition);
     }
+    if args.skip_damaged {
+        reader = reader.skip_damaged();
+    }
     let (wait, mut left) =
         (if args.follow { POLL_WAIT } else { Duration::ZERO }, args.count.unwrap_or(u64::MAX));
     while left > 0 {
@@ -73,10 +79,16 @@ pub(super) async fn consume(client: &Client, args: ConsumeArgs, output: OutputFo
             }
             page => page?,
         };
-        match (page.records.len(), page.lost) {
-            (0, 0) if args.follow => continue,
-            (0, 0) => break,
-            (count, lost) => {
+        for DamagedOffsets { partition, start_offset, end_offset, .. } in &page.damaged {
+            let offsets = format!("offsets {start_offset} to {}", end_offset.saturating_sub(1));
+            print_note(&format!(
+                "warning: skipped {offsets} of partition {partition}, which are in a lost chunk"
+            ));
+        }
+        match (page.records.len(), page.lost, page.damaged.len()) {
+            (0, 0, 0) if args.follow => continue,
+            (0, 0, 0) => break,
+            (count, lost, _) => {
                 left = left.saturating_sub(count as u64);
                 if lost > 0 {
                     print_note(&format!("warning: retention removed {lost} offsets before they were read"));
