@@ -45,7 +45,7 @@ pub use store::ConfigRevisionStore;
 use balancer::BalancerState;
 use client_info::ClientInfo;
 use proxy_protocol::{ProxyHeaderParseResult, parse_proxy_header};
-use service_host::{
+use service_host::{DataKind, RequiredSpace, 
     Connection, ConsolePage, Failure, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
 };
 use service_http1::BufferedStream;
@@ -96,6 +96,11 @@ impl Service for BalancerService {
 
     fn command(&self) -> Option<service_host::Command> {
         Some(service_host::Command::new(command::ABOUT, command::run).with_data_output(<[String]>::is_empty))
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        let why = "the nodes would keep serving its last routes; `flotilla balancer set` with the document {} removes them";
+        vec![Box::new(RequiredSpace::new("routes", SPACE, why))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -21,7 +21,7 @@ mod session;
 mod socket;
 
 use rooms::RoomStore;
-use service_host::{ConsolePage, Host, Listener, Parts, Right, Routes, Service, Settings, Task, with_state};
+use service_host::{DataKind, RequiredSpace, ConsolePage, Host, Listener, Parts, Right, Routes, Service, Settings, Task, with_state};
 use std::sync::Arc;
 
 // Names from the last release, which programs may still use.
@@ -57,6 +57,11 @@ impl Service for ChatService {
                 (24 * 3_600_000, 300_000);
         }
         settings
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        let why = "messages would be numbered from 1 again, and connected clients would miss them; a room's owner can delete messages";
+        vec![Box::new(RequiredSpace::new("rooms", self.name(), why))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -2,7 +2,7 @@
 
 use crate::{SPACE, command, coordinator, executor, page, routes};
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{ConsolePage, Host, Parts, Service, Task};
+use service_host::{DataKind, RequiredSpace, ConsolePage, Host, Parts, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
 
@@ -39,6 +39,11 @@ impl Service for MapReduceService {
 
     fn extension_for_dependency(&self) -> Option<Box<dyn Any>> {
         Some(Box::<ExecutorFactory>::new(executor::executors))
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        let why = "new jobs would get the numbers, and so the tasks, of old ones; `flotilla mapreduce cancel` ends a job";
+        vec![Box::new(RequiredSpace::new("batches", SPACE, why))]
     }
 
     fn parts(&self, _host: &Host) -> Parts {

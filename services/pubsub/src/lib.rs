@@ -36,7 +36,7 @@ mod topics;
 mod window;
 
 use service_cli::CliCommand;
-use service_host::{Command, ConsolePage, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{DataKind, RequiredSpace, Command, ConsolePage, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
 use std::sync::Arc;
 use topics::TopicBroker;
 
@@ -81,6 +81,12 @@ impl Service for PubSubService {
 
     fn commands(&self) -> Vec<CliCommand> {
         command::cli_commands()
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        let why = "it holds the retention of persistent topics, whose messages are in the partitioned log; \
+                   `flotilla topic rm` deletes a topic";
+        vec![Box::new(RequiredSpace::new("subscriptions", self.name(), why))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -52,7 +52,7 @@ pub use store::{SPACE, ScheduleWithState, SchedulerClient};
 pub use times::ScheduleTrigger;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{ConsolePage, Host, Parts, Service, Task};
+use service_host::{DataKind, RequiredSpace, ConsolePage, Host, Parts, Service, Task};
 use std::sync::Arc;
 
 // Names from the last release, which programs may still use.
@@ -99,6 +99,11 @@ impl Service for SchedulerService {
             "Run jobs at set times, like cron",
             command::run,
         )]
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        let why = "the runs of its schedules would stay in the space work; `flotilla schedule remove` deletes both";
+        vec![Box::new(RequiredSpace::new("schedules", SPACE, why))]
     }
 
     fn parts(&self, _host: &Host) -> Parts {

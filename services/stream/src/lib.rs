@@ -80,7 +80,7 @@ pub use jobs::{
 pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{ConsolePage, Host, Parts, Service, Task};
+use service_host::{DataKind, RequiredSpace, ConsolePage, Host, Parts, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
 use std::sync::Arc;
@@ -145,6 +145,11 @@ impl Service for StreamService {
         Some(Box::<ExecutorFactory>::new(|_| {
             vec![Arc::new(StreamExecutor), Arc::new(executor::FileStreamExecutor)]
         }))
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        let why = "its jobs would keep running, with their state in the space work; `flotilla stream remove` deletes both";
+        vec![Box::new(RequiredSpace::new("streams", SPACE, why))]
     }
 
     fn parts(&self, _host: &Host) -> Parts {
