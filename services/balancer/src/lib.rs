@@ -45,8 +45,9 @@ pub use store::ConfigRevisionStore;
 use balancer::BalancerState;
 use client_info::ClientInfo;
 use proxy_protocol::{ProxyHeaderParseResult, parse_proxy_header};
-use service_host::{DataKind, RequiredSpace, 
-    Connection, ConsolePage, Failure, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
+use service_host::{
+    Connection, ConsolePage, DataKind, Failure, Host, Listener, Parts, RequiredSpace, Right, Service,
+    Settings, Task, with_state,
 };
 use service_http1::BufferedStream;
 use std::sync::Arc;

@@ -21,7 +21,10 @@ mod session;
 mod socket;
 
 use rooms::RoomStore;
-use service_host::{DataKind, RequiredSpace, ConsolePage, Host, Listener, Parts, Right, Routes, Service, Settings, Task, with_state};
+use service_host::{
+    ConsolePage, DataKind, Host, Listener, Parts, RequiredSpace, Right, Routes, Service, Settings, Task,
+    with_state,
+};
 use std::sync::Arc;
 
 // Names from the last release, which programs may still use.

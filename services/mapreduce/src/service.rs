@@ -2,7 +2,7 @@
 
 use crate::{SPACE, command, coordinator, executor, page, routes};
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{DataKind, RequiredSpace, ConsolePage, Host, Parts, Service, Task};
+use service_host::{ConsolePage, DataKind, Host, Parts, RequiredSpace, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
 

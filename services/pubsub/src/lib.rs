@@ -36,7 +36,10 @@ mod topics;
 mod window;
 
 use service_cli::CliCommand;
-use service_host::{DataKind, RequiredSpace, Command, ConsolePage, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{
+    Command, ConsolePage, DataKind, Host, Listener, Parts, RequiredSpace, Right, Service, Settings, Task,
+    with_state,
+};
 use std::sync::Arc;
 use topics::TopicBroker;
 

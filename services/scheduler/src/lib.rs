@@ -52,7 +52,7 @@ pub use store::{SPACE, ScheduleWithState, SchedulerClient};
 pub use times::ScheduleTrigger;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{DataKind, RequiredSpace, ConsolePage, Host, Parts, Service, Task};
+use service_host::{ConsolePage, DataKind, Host, Parts, RequiredSpace, Service, Task};
 use std::sync::Arc;
 
 // Names from the last release, which programs may still use.
@@ -102,7 +102,8 @@ impl Service for SchedulerService {
     }
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
-        let why = "the runs of its schedules would stay in the space work; `flotilla schedule remove` deletes both";
+        let why =
+            "the runs of its schedules would stay in the space work; `flotilla schedule remove` deletes both";
         vec![Box::new(RequiredSpace::new("schedules", SPACE, why))]
     }
 

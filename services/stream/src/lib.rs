@@ -80,7 +80,7 @@ pub use jobs::{
 pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{DataKind, RequiredSpace, ConsolePage, Host, Parts, Service, Task};
+use service_host::{ConsolePage, DataKind, Host, Parts, RequiredSpace, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
 use std::sync::Arc;

@@ -226,6 +226,14 @@ impl SimulatedCluster {
         self.nodes.lock()[&node].disk.lock().damage(path, fault, offset);
     }
 
+    /// Deletes every copy of a blob's first chunk, once all are written.
+    pub async fn lose_blob(&self, blob: chunks::Blob) {
+        self.settle().await;
+        for (path, holders) in self.files().iter().filter(|(path, _)| path[3..] == format!("{}.0", blob.id)) {
+            holders.iter().for_each(|node| self.damage(*node, path, SilentFault::Deleted, 0));
+        }
+    }
+
     /// Every file on any disk, and the nodes that have it.
     pub fn files(&self) -> BTreeMap<String, Vec<u64>> {
         let mut files = BTreeMap::<_, Vec<_>>::new();

@@ -4,6 +4,7 @@ use crate::model::long_form_seeds;
 use crate::{SimulatedCluster, Victims, run};
 use futures_util::future::join_all;
 use proto::{FailureOutcome, NodeId};
+use service_host::DataKind;
 use service_lines::{
     Direction, Line, LineBatch, LinePage, LineQuery, LineStore, LineStoreConfig, NewLine, STORE_NAME,
     Severity,
@@ -409,5 +410,67 @@ fn retention_works_on_full_disks() {
         assert_eq!(nodes.snapshot().await.entries.len(), 2);
         nodes.configure(|config| config.retention_age = Duration::from_secs(60));
         nodes.cluster.wait_until("the old lines are gone", async || nodes.texts(3).await == ["e"]).await;
+    });
+}
+
+/// Deletes every copy of the segments that the kind of data describes with these first words.
+async fn lose_segments(nodes: &LineNodes, description: &str) {
+    let kind = LineStore::data_kind();
+    let keys = nodes.cluster.keys(SPACE).into_iter();
+    let described = keys.filter(|(key, value)| kind.describe(key.as_bytes(), value).starts_with(description));
+    let blobs =
+        Vec::from_iter(described.flat_map(|(key, value)| kind.blobs_of(key.as_bytes(), &value).unwrap()));
+    assert!(!blobs.is_empty());
+    for blob in blobs {
+        nodes.cluster.lose_blob(blob).await;
+    }
+}
+
+/// A lost segment fails the searches that need it, and stops neither other searches, nor merges, nor retention.
+#[test]
+fn a_lost_segment_stops_nothing_else() {
+    run(async {
+        let nodes = LineNodes::new(5);
+        nodes.start_maintenance(1);
+        nodes.append(2, "plain", &["lost"]).await;
+        nodes.wait_until_sealed().await;
+        lose_segments(&nodes, "lines from 2023-11-14T22:13:").await;
+        let from_ms = Some(nodes.store(2).usage().await.unwrap().oldest_ms.unwrap() + 1);
+        let texts = Vec::from_iter((0..8).map(|number| format!("n{number}")));
+        for text in &texts {
+            nodes.append(2, "plain", &[text]).await;
+            nodes.wait_until_sealed().await;
+        }
+        let count = async || nodes.snapshot().await.segments.len();
+        nodes.cluster.wait_until("the other segments are merged", async || count().await == 2).await;
+
+        let later = nodes.read(3, &LineQuery { from_ms, ..LineQuery::default() }, Direction::Forward).await;
+        assert_eq!(Vec::from_iter(later.iter().map(text_of)), texts);
+        let error =
+            nodes.store(3).search(&LineQuery::default(), None, Direction::Forward, 99).await.unwrap_err();
+        assert!(error.message.contains("flotilla damage list"), "{error}");
+
+        nodes.configure(|config| config.retention_age = Duration::from_secs(1));
+        nodes.cluster.wait_until("all has expired", async || count().await == 0).await;
+    });
+}
+
+/// Without the hashes of sealed lines, new lines are still found and sealed, and their resends hidden.
+#[test]
+fn lost_hashes_stop_neither_searches_nor_sealing() {
+    run(async {
+        let nodes = LineNodes::new(6);
+        nodes.start_maintenance(1);
+        nodes.append(1, "numbered", &["a"]).await;
+        nodes.wait_until_sealed().await;
+        nodes.stop_maintenance();
+        lose_segments(&nodes, "the hashes").await;
+        nodes.append(1, "numbered", &["b", "b"]).await;
+        assert_eq!(nodes.texts(2).await, ["a", "b"]);
+        nodes.start_maintenance(3);
+        nodes.wait_until_sealed().await;
+        nodes.append(1, "numbered", &["b", "c"]).await;
+        nodes.open(2);
+        assert_eq!(nodes.texts(2).await, ["a", "b", "c"]);
     });
 }

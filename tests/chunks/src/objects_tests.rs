@@ -2,6 +2,7 @@
 //! no key, blob record or chunk may remain.
 
 mod crashes;
+mod damage;
 mod listings;
 mod races;
 mod uploads;

@@ -2,6 +2,7 @@
 
 use crate::{SimulatedCluster, Victims, run};
 use proto::NodeId;
+use service_host::DataKind;
 use service_promql::Query;
 use service_segments::{SPACE, SegmentStore};
 use service_series::{
@@ -277,5 +278,44 @@ fn a_short_graph_within_an_hour_rollup_has_no_gaps() {
                 "{text}"
             );
         }
+    });
+}
+
+/// A lost block fails the queries that need it. Its neighbours are merged, older days are rolled up, and it expires.
+#[test]
+fn a_lost_block_stops_nothing_else() {
+    run(async {
+        let config = SeriesStoreConfig { seal_age: Duration::from_secs(1), ..SeriesStoreConfig::default() };
+        let mut nodes = SeriesNodes::new(4, config);
+        let kind = SeriesStore::data_kind();
+        for (round, days_ago) in [20, 20, 20, 30].into_iter().enumerate() {
+            let sample = Sample { time_ms: START_MS - days_ago * DAY_MS + round as i64, value: 1.0 };
+            nodes.append(vec![(labels(0), sample)]).await;
+            nodes.cluster.wait_until("it is sealed", async || nodes.count_keys("/journal/") == 0).await;
+        }
+        let descriptions = |nodes: &SeriesNodes| {
+            let manifests =
+                nodes.cluster.keys(SPACE).into_iter().filter(|(key, _)| key.contains("/segment/"));
+            BTreeMap::from_iter(manifests.map(|(key, value)| {
+                (kind.describe(key.as_bytes(), &value), kind.blobs_of(key.as_bytes(), &value).unwrap()[0])
+            }))
+        };
+        let lost = "samples from 2023-10-25T22:13:20.000Z to 2023-10-25T22:13:20.000Z";
+        nodes.cluster.lose_blob(descriptions(&nodes)[lost]).await;
+
+        sleep(15 * MINUTE).await;
+        let rollup = "minute rollups from 2023-10-15T22:13:20.003Z to 2023-10-15T22:13:20.003Z";
+        let merged = "samples from 2023-10-25T22:13:20.001Z to 2023-10-25T22:13:20.002Z";
+        let is_compacted = async || descriptions(&nodes).keys().eq([rollup, lost, merged]);
+        nodes.cluster.wait_until("all else is compacted", is_compacted).await;
+        let later = Selection { from_ms: START_MS - 20 * DAY_MS + 1, ..Selection::default() };
+        assert_eq!(nodes.select(later).await[0].samples.len(), 2);
+        let error =
+            nodes.nodes[&1].0.reader().await.unwrap().select(&Selection::default()).await.unwrap_err();
+        assert!(error.message.contains("flotilla damage list"), "{error}");
+
+        let config = SeriesStoreConfig { hour_age: MINUTE, ..config };
+        nodes.nodes.values().for_each(|(store, _)| store.configure(config));
+        nodes.cluster.wait_until("all has expired", async || nodes.count_keys("/segment/") == 0).await;
     });
 }
