@@ -9,7 +9,7 @@ use crate::host::Host;
 use crate::routes::Routes;
 use crate::settings::CustomSetting;
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
 use client::Transaction;
 use http_routes::Problem;
@@ -17,8 +17,12 @@ use proto::Right::{Admin, Read};
 use proto::{Code, Error, FormatLevel};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use std::time::Duration;
+use tokio::time::timeout;
 
 pub(super) const LOCAL_PATH: &str = "/v1/services/settings/local";
+
+const TIMEOUT_MS_DEFAULT: u32 = 10_000;
 
 /// The routes, below `/v1/services`.
 pub(crate) fn setting_routes() -> Routes {
@@ -36,8 +40,26 @@ struct NewSettingValue {
     value: u64,
 }
 
-async fn list(State(host): State<Host>) -> Result<Json<ClusterSettingList>, Problem> {
-    Ok(Json(ClusterSettingList { settings: Survey::take(&host).await?.states(&host) }))
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct SettingQuery {
+    /// How long to wait for the cluster, in milliseconds; default 10000.
+    timeout: Option<u32>,
+}
+
+impl SettingQuery {
+    fn time_max(&self) -> Duration {
+        Duration::from_millis(self.timeout.unwrap_or(TIMEOUT_MS_DEFAULT).into())
+    }
+}
+
+async fn list(
+    State(host): State<Host>,
+    Query(query): Query<SettingQuery>,
+) -> Result<Json<ClusterSettingList>, Problem> {
+    let late = |_| Error::new(Code::Unavailable, "the cluster did not answer in time");
+    let survey = timeout(query.time_max(), Survey::take(&host)).await.map_err(late)??;
+    Ok(Json(ClusterSettingList { settings: survey.states(&host) }))
 }
 
 async fn local(State(host): State<Host>) -> Json<NodeReport> {
@@ -47,6 +69,7 @@ async fn local(State(host): State<Host>) -> Json<NodeReport> {
 async fn set(
     State(host): State<Host>,
     Path(name): Path<String>,
+    Query(query): Query<SettingQuery>,
     JsonBody(NewSettingValue { value }): JsonBody<NewSettingValue>,
 ) -> Result<NoContent, Problem> {
     let mut setting = declaration(&host, &name)?;
@@ -59,21 +82,26 @@ async fn set(
         );
         return Err(Error::new(Code::Unavailable, why).into());
     }
-    begin_change(&host, &name).put(cluster_key(&name), value.to_string()).commit().await?;
+    begin_change(&host, &name, &query)?.put(cluster_key(&name), value.to_string()).commit().await?;
     tracing::info!(setting = name, value, "an operator has set a cluster-wide setting");
     Ok(NoContent)
 }
 
-async fn unset(State(host): State<Host>, Path(name): Path<String>) -> Result<NoContent, Problem> {
+async fn unset(
+    State(host): State<Host>,
+    Path(name): Path<String>,
+    Query(query): Query<SettingQuery>,
+) -> Result<NoContent, Problem> {
     declaration(&host, &name)?;
-    begin_change(&host, &name).delete(cluster_key(&name)).commit().await?;
+    begin_change(&host, &name, &query)?.delete(cluster_key(&name)).commit().await?;
     tracing::info!(setting = name, "an operator has unset a cluster-wide setting");
     Ok(NoContent)
 }
 
 /// The operator's decision replaces what a restore has brought.
-fn begin_change(host: &Host, name: &str) -> Transaction {
-    host.space().space(SETTINGS_SPACE).transaction().delete(restored_key(name))
+fn begin_change(host: &Host, name: &str, query: &SettingQuery) -> Result<Transaction, client::Error> {
+    let client = host.space().space(SETTINGS_SPACE).with_deadline(query.time_max())?;
+    Ok(client.transaction().delete(restored_key(name)))
 }
 
 fn declaration(host: &Host, name: &str) -> Result<CustomSetting, Error> {
