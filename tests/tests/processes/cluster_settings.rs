@@ -58,7 +58,8 @@ async fn the_longest_retention_of_the_nodes_wins() {
     cluster.node(1).set("services.metrics.retention_bytes=22222222222");
     cluster.node(2).set(&format!("{HOUR_DAYS}=5000"));
     cluster.start_all().await;
-    let (older_s, newer_s) = (days_ago(&cluster.nodes()[0], 6_000).await, days_ago(&cluster.nodes()[0], 4_000).await);
+    let (older_s, newer_s) =
+        (days_ago(&cluster.nodes()[0], 6_000).await, days_ago(&cluster.nodes()[0], 4_000).await);
     for time_s in [older_s, newer_s] {
         import_rainfall(&cluster.nodes()[0], time_s).await;
     }
@@ -70,6 +71,8 @@ async fn the_longest_retention_of_the_nodes_wins() {
 
     cluster.node(1).kill().await;
     assert_eq!(value_of(&cluster.nodes()[2], HOUR_DAYS).await, 36_500);
+    let list = ask(&cluster, 0, &["setting", "list"]).await.stdout;
+    assert!(String::from_utf8_lossy(&list).contains("36500 on n1; 5000 on n2; 3650 on n3"));
     assert!(has_rainfall(&cluster.nodes()[2], older_s).await);
 
     cluster.node(1).set(&format!("{HOUR_DAYS}=1"));
