@@ -2,5 +2,6 @@
 
 pub(crate) mod admission;
 pub(crate) mod flow_control;
+pub(crate) mod memory;
 pub(crate) mod peer_shortages;
 pub(crate) mod reserve;

@@ -6,6 +6,7 @@ pub(crate) mod compaction;
 pub(crate) mod proposer;
 pub(crate) mod quiescence;
 pub(crate) mod read_index;
+pub(crate) mod replay;
 pub(crate) mod replicated_time;
 mod snapshot_rate_limit;
 pub(crate) mod staleness;

@@ -4,7 +4,9 @@
 mod activation;
 mod admission;
 mod bootstrap;
+mod catch_up;
 mod election_state;
+mod follower_admission;
 mod hosted;
 mod leader_log;
 mod leadership;
@@ -15,12 +17,15 @@ mod reads;
 mod status;
 
 pub(crate) use admission::GroupWriteAdmission;
+pub(crate) use catch_up::CatchUpQuery;
+pub(crate) use follower_admission::FollowerAdmission;
 pub use log_outline::{LogEntryOutline, LogOutline};
 pub use status::{GroupStatus, RaftRole};
 
 use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::amnesia::rollback_check::DiskRollbackDetector;
 use crate::capacity::flow_control::LogFlowControl;
+use crate::consensus::compaction::SnapshotRequests;
 use crate::consensus::proposer::{ProposalStageDurations, ProposerHandle};
 use crate::consensus::quiescence::ReplicaQuiescence;
 use crate::consensus::read_index::ReadIndexHandle;
@@ -65,6 +70,8 @@ pub(crate) struct SharedReplicaState {
     pub(crate) log: Arc<GroupStorage>,
     pub(crate) flow: Arc<LogFlowControl>,
     pub(crate) admission: Arc<GroupWriteAdmission>,
+    pub(crate) follower_admission: Arc<FollowerAdmission>,
+    pub(crate) snapshot_requests: SnapshotRequests,
     pub(crate) staleness: Arc<StalenessTracker>,
     pub(crate) quiescence: Arc<ReplicaQuiescence>,
     pub(crate) proposer: ProposerHandle,
@@ -110,9 +117,21 @@ impl<M: Machine + ?Sized> Group<M> {
         self.inner.id
     }
 
-    /// Whether the machine holds everything it may have served before this start; once true, it stays true.
+    /// Whether the machine holds everything it may have served before: false after a start until it has caught up, and
+    /// while it [loads a snapshot](Self::is_loading_snapshot).
     pub fn has_recovered(&self) -> bool {
-        self.inner.recovered.load(Ordering::Acquire)
+        self.inner.recovered.load(Ordering::Acquire) && !self.is_loading_snapshot()
+    }
+
+    /// Whether the replica has freed its machine and is loading a snapshot in its place.
+    pub fn is_loading_snapshot(&self) -> bool {
+        self.inner.shared.is_loading()
+    }
+
+    /// The machine's [memory](Machine::memory_bytes); while a snapshot is loaded, about what it will take. Blocks while
+    /// the machine is busy.
+    pub fn memory_bytes(&self) -> u64 {
+        self.inner.shared.size().memory_bytes
     }
 
     /// The group's time that this replica would propose as leader: see [`ApplyContext`](crate::ApplyContext).

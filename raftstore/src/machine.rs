@@ -82,6 +82,12 @@ pub trait Machine: Any + Send + Sync {
     /// machine should answer from counters it already keeps.
     fn copy_bytes(&self) -> u64;
 
+    /// About how many bytes of memory the machine takes; a follower compares its leader's figure with what it has to spare.
+    /// Must be as cheap as [`copy_bytes`](Self::copy_bytes).
+    fn memory_bytes(&self) -> u64 {
+        self.copy_bytes()
+    }
+
     /// Starts a copy.
     fn copy_begin(&mut self) -> MachineCopyId;
 

@@ -28,6 +28,8 @@ pub(crate) trait HostedReplica: Send + Sync {
     /// Encodes the committed membership known to this replica.
     fn encode_committed_membership(&self) -> Bytes;
     fn read_index(&self) -> BoxFuture<'static, Bytes>;
+    /// Answers a follower that asks for the state's size, and for a snapshot in place of the entries after an index.
+    fn serve_catch_up(&self, snapshot_after: Option<u64>) -> Bytes;
     /// About how many bytes a copy of the machine would take, once it has recovered.
     fn data_bytes(&self) -> Option<u64>;
     fn member_addresses(&self) -> BTreeMap<NodeId, RaftMemberAddresses>;

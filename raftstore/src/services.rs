@@ -31,6 +31,9 @@ pub(crate) const NODE_HEARTBEAT: u8 = 6;
 /// A follower asks another member to confirm that their leader's process has crashed.
 pub(crate) const CRASH: u8 = 7;
 
+/// A follower that is short of memory or disk asks its leader for its size, or for a snapshot.
+pub(crate) const CATCH_UP: u8 = 8;
+
 /// Handles other nodes' requests on the request lane, apart from Raft's messages.
 pub trait PeerRequestHandler: Send + Sync + 'static {
     /// Executes a request; `service` numbers from 16 are free. The future is dropped once `deadline` has passed.

@@ -5,6 +5,7 @@
 //! new data check first, so a rejected write is in no log and has no effect. Must cost a write almost nothing while there is
 //! no shortage.
 
+use crate::capacity::memory::MemoryBudget;
 use crate::locks::lock_mutex;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -48,6 +49,7 @@ pub struct WriteAdmissionGate {
     refuses: AtomicBool,
     /// Wakes the one task that notifies peers.
     began: Notify,
+    memory: Arc<MemoryBudget>,
 }
 
 impl WriteAdmissionGate {
@@ -88,6 +90,28 @@ impl WriteAdmissionGate {
             return None;
         }
         lock_mutex(&self.reasons).values().next().cloned()
+    }
+
+    /// Whether new data is rejected for lack of `resource`.
+    pub(crate) fn is_short_of(&self, resource: ScarceResourceKind) -> bool {
+        self.refuses.load(Ordering::Relaxed) && lock_mutex(&self.reasons).contains_key(&resource)
+    }
+
+    /// Reports by how many bytes the node's machines may still grow through what their leaders send. Call it after each
+    /// measurement: what followers take is deducted until the next. With nothing to spare, they take only entries and
+    /// snapshots that do not grow them.
+    pub fn set_spare_memory(&self, bytes: u64) {
+        self.memory.set_spare_bytes(bytes);
+    }
+
+    /// The memory that snapshots in transfer will take once they are loaded. It is deducted from what is
+    /// [spare](Self::set_spare_memory), and new data must not take it either.
+    pub fn promised_memory(&self) -> u64 {
+        self.memory.promised_bytes()
+    }
+
+    pub(crate) fn memory_budget(&self) -> &Arc<MemoryBudget> {
+        &self.memory
     }
 
     /// All reasons why no new data is taken.

@@ -426,9 +426,10 @@ impl DiskReserve {
         }
     }
 
-    /// Whether there is capacity for `bytes` of entries from a leader.
+    /// Whether there is space for `bytes` of entries from a leader.
     pub(crate) fn can_accept_entries(&self, bytes: u64) -> bool {
-        let has_room = self.intake.refusal().is_none() && self.budget.try_admit(bytes).is_some();
+        let has_room =
+            !self.intake.is_short_of(ScarceResourceKind::Disk) && self.budget.try_admit(bytes).is_some();
         if !has_room {
             self.due.notify_one();
         }
@@ -436,12 +437,9 @@ impl DiskReserve {
     }
 
     /// Accepts `bytes` of entries from a leader although there is no space for new data: the deletes among them free some.
-    /// `None` if the node is short of more than disk space, or the reserve is exhausted.
+    /// `None` if the reserve is exhausted.
     pub(crate) fn draw_from_reserve(self: &Arc<Self>, bytes: u64) -> Option<ReserveDrawGuard> {
-        let lacks_disk_alone =
-            self.intake.reasons().into_keys().all(|shortage| shortage == ScarceResourceKind::Disk);
-        let is_drawn = lacks_disk_alone && self.budget.try_draw_reserve(bytes);
-        is_drawn.then(|| ReserveDrawGuard { reserve: Arc::clone(self), bytes })
+        self.budget.try_draw_reserve(bytes).then(|| ReserveDrawGuard { reserve: Arc::clone(self), bytes })
     }
 
     /// Prepares for appending `bytes` to the log. If another program has used the free space, shrinks the ballast now: a log

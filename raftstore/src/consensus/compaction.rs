@@ -11,6 +11,8 @@
 //! When disk space is low, a snapshot is built as soon as it frees a good part of its own size, and no log is kept behind
 //! it.
 //!
+//! A follower that has no room for the entries before it may ask for a snapshot instead; see [`SnapshotRequests`].
+//!
 //! Replicas apply the same bytes, so they would all build snapshots at once, and a write would find no majority of idle
 //! disks. So their snapshots are staggered; see [`VoterSnapshotStaggerState`].
 
@@ -25,6 +27,8 @@ use crate::transport::ReplicationLogFloor;
 use openraft::async_runtime::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// The interval between checks of a busy group. A snapshot is late by at most what is applied meanwhile.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -51,6 +55,11 @@ const HELD_ROOM_SHARE: u64 = 3;
 /// However little space there is, the log grows by this fraction of the data between snapshots: a disk that only builds
 /// snapshots serves no client.
 const LEAST_DUE_SHARE: u64 = 8;
+
+/// After a snapshot that a follower asked for, further requests are ignored for this multiple of the time that it took, and
+/// for at least this long: data that swings around a follower's limit must not keep the leader copying.
+const REQUEST_PAUSE_FACTOR: u32 = 4;
+const REQUEST_PAUSE_MIN: Duration = Duration::from_secs(5);
 
 /// The log's size in entries and bytes: enough to convert bytes to retain into entries to retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -195,6 +204,18 @@ fn last_purgeable_index(
     (upto > view.purged).then_some(upto)
 }
 
+/// Followers' requests for a fresh snapshot. The compactor builds one and purges the entry that the follower needs next,
+/// which makes openraft send the snapshot. A follower repeats its request as long as it waits.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SnapshotRequests(Arc<watch::Sender<u64>>);
+
+impl SnapshotRequests {
+    /// Asks for a snapshot for a follower whose log ends at `index`.
+    pub(crate) fn request_after(&self, index: u64) {
+        self.0.send_replace(index);
+    }
+}
+
 /// The task that keeps one group's log short.
 pub(crate) struct LogCompactor {
     pub(crate) raft: Raft,
@@ -204,6 +225,7 @@ pub(crate) struct LogCompactor {
     pub(crate) floor: ReplicationLogFloor,
     pub(crate) flow: Arc<LogFlowControl>,
     pub(crate) log: GroupLog,
+    pub(crate) requests: SnapshotRequests,
 }
 
 /// The sizes of a replica's snapshot, data and log.
@@ -227,6 +249,7 @@ impl LogCompactor {
         );
         let reserve = self.snapshots.disk_reserve().clone();
         let mut low = reserve.watch_low_space();
+        let (mut requests, mut requests_from) = (self.requests.0.subscribe(), Instant::now());
         // Check once at startup: the replayed log may already warrant a snapshot.
         loop {
             self.release_cached_entries();
@@ -252,6 +275,16 @@ impl LogCompactor {
             // This task shares the state machine, so `applied` never closes; wait for the group to stop instead.
             tokio::select! {
                 biased;
+                Ok(()) = requests.changed() => {
+                    let (after, started) = (*requests.borrow(), Instant::now());
+                    if started >= requests_from {
+                        if !self.serve_snapshot_request(after).await {
+                            return;
+                        }
+                        let pause = (started.elapsed() * REQUEST_PAUSE_FACTOR).max(REQUEST_PAUSE_MIN);
+                        requests_from = Instant::now() + pause;
+                    }
+                }
                 changed = applied.changed() => changed.expect("the sender lives in what this task shares"),
                 _ = wait_for_stop_reason(&self.raft) => return,
                 // Retry a postponed purge even if no client writes any more.
@@ -321,6 +354,20 @@ impl LogCompactor {
                 return false;
             }
         }
+        true
+    }
+
+    /// Makes a fresh snapshot, and has it sent to a follower whose log ends at `after`; `false` once the group has stopped.
+    async fn serve_snapshot_request(&self, after: u64) -> bool {
+        if after >= self.shared.applied_index()
+            || !self.snapshots.disk_reserve().has_space_for_snapshot(self.shared.data_bytes())
+        {
+            return true;
+        }
+        if !self.build_snapshot().await || self.raft.trigger().purge_log(after + 1).await.is_err() {
+            return false;
+        }
+        self.floor.raise_log_floor(after + 1);
         true
     }
 

@@ -2,7 +2,8 @@
 //! with received snapshots.
 //!
 //! Owns the machine and its last applied log id. Relies on entries being committed when they arrive here. Must never hold
-//! the machine's lock across an await: readers and the next entry wait for it.
+//! the machine's lock across an await: readers and the next entry wait for it. Must never hold two machines: a
+//! snapshot is loaded after the machine that it replaces is freed, and readers are told that there is none meanwhile.
 
 use crate::capacity::flow_control::LogFlowControl;
 use crate::codec::ENTRY_OVERHEAD;
@@ -10,7 +11,7 @@ use crate::consensus::commands;
 use crate::consensus::replicated_time::ReplicatedClock;
 use crate::consensus::snapshot_rate_limit::SnapshotRateLimiter;
 use crate::error::StorageError;
-use crate::locks::{read_lock, write_lock};
+use crate::locks::{lock_mutex, read_lock, write_lock};
 use crate::machine::{ApplyContext, Machine, MachineCopyId};
 use crate::storage::snapshot::{SnapshotBuildGuard, SnapshotHandle, SnapshotStore};
 use crate::types::{EntryReplies, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
@@ -21,8 +22,8 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use proto::GroupId;
 use std::any::Any;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -49,7 +50,16 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, OpenraftStateMachine>;
 /// Creates an empty machine; called at startup and for each installed snapshot.
 pub(crate) type MachineFactory = Box<dyn Fn() -> Box<dyn Machine> + Send + Sync>;
 
+/// About what a machine's state takes, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct StateSize {
+    pub(crate) memory_bytes: u64,
+    /// As a snapshot.
+    pub(crate) disk_bytes: u64,
+}
+
 struct StateMachineState {
+    /// Empty while a snapshot is loaded.
     machine: Box<dyn Machine>,
     /// The last entry whose commands the machine holds; goes only forward.
     applied: Option<LogId>,
@@ -63,6 +73,10 @@ pub(crate) struct SharedStateMachine {
     factory: MachineFactory,
     time: Arc<ReplicatedClock>,
     state: RwLock<StateMachineState>,
+    /// Whether the machine was freed for a snapshot. Changes only under the write lock; stays set if the load fails.
+    is_loading: AtomicBool,
+    /// The size of the current snapshot; an estimate while that is loaded.
+    snapshot_size: Mutex<StateSize>,
     /// The index up to which the machine may be read; 0 before the first entry. Follows `state.applied`.
     watch_applied_index: watch::Sender<u64>,
     /// Entries and their bytes applied since this replica started.
@@ -83,6 +97,8 @@ impl SharedStateMachine {
             factory,
             time,
             state: RwLock::new(state),
+            is_loading: AtomicBool::new(false),
+            snapshot_size: Mutex::default(),
             watch_applied_index: watch::Sender::new(0),
             applied_entries: AtomicU64::new(0),
             applied_bytes: AtomicU64::new(0),
@@ -104,14 +120,27 @@ impl SharedStateMachine {
         if is_behind { state.machine.advance_time_command() } else { None }
     }
 
-    /// Reads the machine's current state.
+    /// Reads the machine's current state; `read` also learns whether that only stands in for a snapshot being loaded.
     ///
     /// # Panics
     /// If the machine is no `M`.
-    pub(crate) fn read_machine<M: Machine, T>(&self, read: impl FnOnce(&M) -> T) -> T {
+    pub(crate) fn read_machine<M: Machine, T>(&self, read: impl FnOnce(&M, bool) -> T) -> T {
         let state = self.lock_read();
         let machine: &dyn Any = &*state.machine;
-        read(machine.downcast_ref().expect("a group is read as the machine that it was opened with"))
+        read(
+            machine.downcast_ref().expect("a group is read as the machine that it was opened with"),
+            self.is_loading(),
+        )
+    }
+
+    /// Whether a snapshot is being loaded in place of the machine.
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading.load(Ordering::Acquire)
+    }
+
+    /// The index of the last applied entry.
+    pub(crate) fn applied_index(&self) -> u64 {
+        *self.watch_applied_index.borrow()
     }
 
     /// Follows the index of the last applied entry.
@@ -153,7 +182,25 @@ impl SharedStateMachine {
 
     /// About how many bytes a copy of the machine would take now.
     pub(crate) fn data_bytes(&self) -> u64 {
-        self.lock_read().machine.copy_bytes()
+        self.size().disk_bytes
+    }
+
+    /// The size of the machine, or of the snapshot that is being loaded in its place.
+    pub(crate) fn size(&self) -> StateSize {
+        let state = self.lock_read();
+        if self.is_loading() {
+            return self.snapshot_size();
+        }
+        StateSize { memory_bytes: state.machine.memory_bytes(), disk_bytes: state.machine.copy_bytes() }
+    }
+
+    /// The size of the current snapshot.
+    pub(crate) fn snapshot_size(&self) -> StateSize {
+        *lock_mutex(&self.snapshot_size)
+    }
+
+    fn record_snapshot(&self, snapshot: &SnapshotHandle, memory_bytes: u64) {
+        *lock_mutex(&self.snapshot_size) = StateSize { memory_bytes, disk_bytes: snapshot.bytes };
     }
 
     // A panic inside a machine stops the group's task; readers may still read the remaining state, which is no worse than
@@ -167,7 +214,7 @@ impl SharedStateMachine {
     }
 
     /// Applies an entry; `own` means that this replica proposed it.
-    fn apply_entry(&self, log_id: LogId, payload: Payload, own: bool) -> io::Result<EntryReplies> {
+    pub(super) fn apply_entry(&self, log_id: LogId, payload: Payload, own: bool) -> io::Result<EntryReplies> {
         let mut answers = Vec::new();
         let committed = own.then(Instant::now);
         let mut bytes = ENTRY_OVERHEAD;
@@ -204,8 +251,10 @@ impl SharedStateMachine {
         Ok(EntryReplies { answers, committed })
     }
 
-    /// Loads a snapshot into a new machine, then swaps it for the one in use.
+    /// Frees the machine, then loads the current snapshot into a new one, which nobody sees until it is whole. After an error
+    /// the replica has no machine and must stop; its next start loads the same snapshot.
     async fn install_snapshot(&self, meta: &SnapshotMeta, snapshot: &SnapshotHandle) -> io::Result<()> {
+        self.free_machine_for(snapshot);
         let mut machine = (self.factory)();
         let mut pieces = snapshot.open_reader();
         while let Some(piece) = pieces.next().await? {
@@ -213,6 +262,7 @@ impl SharedStateMachine {
         }
         let mut state = self.lock_write();
         self.time.resync_to(machine.time_ms());
+        self.record_snapshot(snapshot, machine.memory_bytes());
         assert!(
             state.applied <= meta.last_log_id,
             "a snapshot never takes a machine back: {:?}",
@@ -223,14 +273,23 @@ impl SharedStateMachine {
             applied: meta.last_log_id,
             membership: meta.last_membership.clone(),
         };
-        let replaced = std::mem::replace(&mut *state, loaded);
+        *state = loaded;
+        self.is_loading.store(false, Ordering::Release);
         drop(state);
         self.covered_bytes.fetch_max(self.applied_bytes(), Ordering::Relaxed);
         self.installed_snapshots.fetch_add(1, Ordering::Relaxed);
-        // Drop outside the lock, so that readers and the next entry do not wait while a large machine is freed.
-        drop(replaced);
         self.watch_applied_index.send_replace(meta.last_log_id.map_or(0, |id| id.index()));
         Ok(())
+    }
+
+    fn free_machine_for(&self, snapshot: &SnapshotHandle) {
+        let mut state = self.lock_write();
+        let freed = std::mem::replace(&mut state.machine, (self.factory)());
+        self.record_snapshot(snapshot, freed.memory_bytes().max(snapshot.bytes));
+        self.is_loading.store(true, Ordering::Release);
+        drop(state);
+        // Outside the lock, so that readers do not wait while a large machine is freed.
+        drop(freed);
     }
 }
 
@@ -315,8 +374,8 @@ struct SnapshotCopyBatch {
     pieces: Vec<Bytes>,
     /// About how much is still to be copied.
     remaining: u64,
-    /// The log position at which the copy is exact, once nothing remains.
-    end: Option<SnapshotMeta>,
+    /// The log position at which the copy is exact and the machine's memory there, once nothing remains.
+    end: Option<(SnapshotMeta, u64)>,
     /// The bytes that this replica had applied by then.
     applied_bytes: u64,
 }
@@ -334,7 +393,8 @@ impl SnapshotBuilder {
             if step.remaining == 0 {
                 let end =
                     SnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() };
-                return SnapshotCopyBatch { pieces, remaining: 0, end: Some(end), applied_bytes };
+                let end = Some((end, state.machine.memory_bytes()));
+                return SnapshotCopyBatch { pieces, remaining: 0, end, applied_bytes };
             }
             if step.remaining > COPY_LAST_BYTES && !finish {
                 return SnapshotCopyBatch { pieces, remaining: step.remaining, end: None, applied_bytes };
@@ -373,6 +433,9 @@ impl SnapshotBuilder {
         &self,
         slot: &SnapshotBuildGuard,
     ) -> Result<Option<OpenraftSnapshot>, StorageError> {
+        if self.shared.is_loading() {
+            return Err(StorageError::Refused("the replica could not load its snapshot".into()));
+        }
         let started = Instant::now();
         let mut writer = self.snapshots.create_writer(self.shared.data_bytes()).await?;
         let copy = self.shared.lock_write().machine.copy_begin();
@@ -383,7 +446,7 @@ impl SnapshotBuilder {
         let (mut flow, mut sized) =
             (self.flow.limit_log_during_snapshot(last_bytes, self.shared.data_bytes()), 0);
         let (applied_before, waited_before) = (self.shared.applied_bytes(), self.flow.total_wait_time());
-        let (meta, covered_bytes) = loop {
+        let (meta, memory_bytes, covered_bytes) = loop {
             let outrun = began_with.is_some_and(|bytes: u64| copied > bytes.saturating_mul(COPY_ROUNDS_MAX));
             let step = self.copy_next_batch(copy, outrun);
             began_with.get_or_insert(step.remaining.max(COPY_LAST_BYTES));
@@ -398,8 +461,8 @@ impl SnapshotBuilder {
                 flow.update_data_size(self.shared.data_bytes());
             }
             flow.record_copied(copied - before, step.remaining);
-            if let Some(meta) = step.end {
-                break (meta, step.applied_bytes);
+            if let Some((meta, memory_bytes)) = step.end {
+                break (meta, memory_bytes, step.applied_bytes);
             }
             let log_bytes = self.shared.applied_bytes() - applied_before;
             let (now, awaited) = (Instant::now(), self.flow.should_block_writers());
@@ -411,6 +474,7 @@ impl SnapshotBuilder {
         };
         let snapshot = writer.finish_without_installing(meta.clone()).await?;
         self.snapshots.make_current(&snapshot).await?;
+        self.shared.record_snapshot(&snapshot, memory_bytes);
         drop(flow);
         self.shared.covered_bytes.fetch_max(covered_bytes, Ordering::Relaxed);
         let took_ms = started.elapsed().as_millis();

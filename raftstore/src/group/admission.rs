@@ -4,22 +4,18 @@
 //!  leader    own node refuses ──▶ leadership goes to a voter that has room, where a majority has
 //!                              └▶ else refused, before it enters the log
 //!            too few voters have room ──▶ refused as well: it would wait in the log, and every delete behind it
-//!  follower  own node refuses ──▶ waits, as long as the group goes on without it
-//!                              ├▶ then takes what the reserve can bear: the deletes among it make room
-//!                              └▶ takes it all where the group cannot: only deletes come by then
 //! ```
 //!
-//! Owns these decisions; [`crate::capacity::reserve`] owns the space itself. A waiting follower acknowledges nothing, but
-//! still votes and receives its leader's heartbeats.
+//! Owns these decisions; [`crate::capacity::reserve`] owns the space itself, and [`super::follower_admission`] what a follower
+//! takes.
 
 use super::{Group, RaftRole};
 use crate::capacity::peer_shortages::PeerShortages;
-use crate::capacity::reserve::{DiskReserve, DiskWritePermit, ReserveDrawGuard};
+use crate::capacity::reserve::{DiskReserve, DiskWritePermit};
 use crate::error::ProposeError;
 use crate::locks::lock_mutex;
 use crate::machine::Machine;
 use proto::NodeId;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -30,15 +26,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before retrying a failed leadership transfer; new data is rejected meanwhile.
 const TRANSFER_BACKOFF: Duration = Duration::from_secs(10);
 
-/// How long a follower without capacity waits for some, and for its group to commit the entries without it.
-const FOLLOWER_WAIT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long after that it accepts further entries at once, as far as the reserve allows.
-const RESERVE_DRAW_PERIOD: Duration = Duration::from_secs(10);
-
-/// How often a waiting follower checks again.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
 /// One replica's view of the capacity for its group's data.
 #[derive(Debug)]
 pub(crate) struct GroupWriteAdmission {
@@ -47,27 +34,20 @@ pub(crate) struct GroupWriteAdmission {
     refusing: Arc<PeerShortages>,
     /// When a leadership transfer last failed.
     last_failed_transfer: Mutex<Option<Instant>>,
-    /// The last index that the group is known to have committed.
-    committed: AtomicU64,
-    /// Until when entries are taken out of the reserve at once.
-    draws_until: Mutex<Option<Instant>>,
 }
 
 impl GroupWriteAdmission {
     pub(crate) fn new(node: NodeId, reserve: Arc<DiskReserve>, refusing: Arc<PeerShortages>) -> Self {
-        Self {
-            node,
-            reserve,
-            refusing,
-            last_failed_transfer: Mutex::default(),
-            committed: AtomicU64::new(0),
-            draws_until: Mutex::default(),
-        }
+        Self { node, reserve, refusing, last_failed_transfer: Mutex::default() }
     }
 
     /// Why too few of `voters` have capacity to commit new data; `None` if enough have. A voter that is not `heard` from
     /// counts as having none.
-    fn quorum_shortage(&self, voters: &[NodeId], is_responsive: impl Fn(NodeId) -> bool) -> Option<String> {
+    pub(super) fn quorum_shortage(
+        &self,
+        voters: &[NodeId],
+        is_responsive: impl Fn(NodeId) -> bool,
+    ) -> Option<String> {
         let mut refusing = self.refusing.rejecting_peers();
         if let Some(why) = self.reserve.write_admission().refusal() {
             refusing.insert(self.node, why);
@@ -80,44 +60,6 @@ impl GroupWriteAdmission {
         let reasons = refusing.iter().filter(|(node, _)| voters.contains(node));
         let reasons: Vec<String> = reasons.map(|(node, why)| format!("{node}: {why}")).collect();
         (able <= voters.len() / 2 && !reasons.is_empty()).then(|| reasons.join("; "))
-    }
-
-    /// Records the group's commit index.
-    pub(crate) fn record_commit_index(&self, committed: u64) {
-        self.committed.fetch_max(committed, Ordering::Relaxed);
-    }
-
-    /// Waits until this follower's node has capacity for `bytes` of entries up to `last`, or accepts them anyway because the
-    /// group needs that or the reserve can bear it. The caller holds the result until the entries are written.
-    pub(crate) async fn admit_entries(
-        &self,
-        bytes: u64,
-        last: u64,
-        voters: impl Fn() -> Vec<NodeId>,
-    ) -> Option<ReserveDrawGuard> {
-        let mut since = None;
-        while !self.reserve.can_accept_entries(bytes) {
-            if self.quorum_shortage(&voters(), |_| true).is_some() {
-                return None;
-            }
-            let now = Instant::now();
-            let is_patient = now - *since.get_or_insert(now) < FOLLOWER_WAIT_TIMEOUT;
-            if !is_patient {
-                // The deletes among these entries may be the only way to free space here.
-                *lock_mutex(&self.draws_until) = Some(now + RESERVE_DRAW_PERIOD);
-            }
-            if lock_mutex(&self.draws_until).is_some_and(|until| now < until)
-                && let Some(drawn) = self.reserve.draw_from_reserve(bytes)
-            {
-                return Some(drawn);
-            }
-            // Checked again for each request: a group that needed this follower briefly continues with new data.
-            if !is_patient && self.committed.load(Ordering::Relaxed) < last {
-                return None;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        None
     }
 }
 

@@ -40,6 +40,10 @@ impl HostedReplica for AnyGroup {
         async move { group.serve_read_index().await }.boxed()
     }
 
+    fn serve_catch_up(&self, snapshot_after: Option<u64>) -> Bytes {
+        self.inner.serve_catch_up(snapshot_after)
+    }
+
     fn data_bytes(&self) -> Option<u64> {
         self.has_recovered().then(|| self.inner.shared.data_bytes())
     }

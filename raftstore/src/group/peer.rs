@@ -2,7 +2,8 @@
 //!
 //! A follower also records its leader's commit index here, for [`StalenessTracker`].
 
-use super::{GroupWriteAdmission, SharedReplicaState};
+use super::SharedReplicaState;
+use super::follower_admission::{AdmittedSnapshot, FollowerAdmission, IncomingEntries};
 use crate::consensus::staleness::StalenessTracker;
 use crate::consensus::state_machine::{Raft, SharedStateMachine};
 use crate::locks::lock_mutex;
@@ -42,7 +43,7 @@ fn stopped_error<E: std::fmt::Display>(error: E) -> ReplicaStoppedError {
 /// Records the commit index in a leader's message.
 fn record_leader_commit(
     staleness: &StalenessTracker,
-    admission: &GroupWriteAdmission,
+    admission: &FollowerAdmission,
     shared: &SharedStateMachine,
     request: &AppendEntriesRequest,
 ) {
@@ -56,9 +57,8 @@ fn record_leader_commit(
     }
 }
 
-fn voter_ids(raft: &Raft) -> Vec<NodeId> {
-    let metrics = raft.server_metrics();
-    metrics.borrow_watched().membership_config.membership().voter_ids().map(NodeId).collect()
+fn sender_of(vote: &Vote) -> NodeId {
+    NodeId(vote.leader_id().voted_for)
 }
 
 fn conflicts_with_applied(shared: &SharedStateMachine, request: &AppendEntriesRequest) -> bool {
@@ -84,7 +84,7 @@ impl RaftMessageHandler for SharedReplicaState {
         &self,
         request: AppendEntriesRequest,
     ) -> BoxFuture<'static, Result<StreamAppendResult, ReplicaStoppedError>> {
-        record_leader_commit(&self.staleness, &self.admission, &self.shared, &request);
+        record_leader_commit(&self.staleness, &self.follower_admission, &self.shared, &request);
         let (prev, raft, shared) = (request.prev_log_id, self.raft.clone(), self.shared.clone());
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let (quiescence, vote, heard_at) = (self.quiescence.clone(), request.vote, Instant::now());
@@ -108,7 +108,7 @@ impl RaftMessageHandler for SharedReplicaState {
         requests: BoxStream<'static, AppendEntriesRequest>,
     ) -> BoxStream<'static, Result<StreamAppendResult, ReplicaStoppedError>> {
         let (staleness, shared, admission) =
-            (self.staleness.clone(), self.shared.clone(), self.admission.clone());
+            (self.staleness.clone(), self.shared.clone(), self.follower_admission.clone());
         let contradicted = Arc::new(AtomicBool::new(false));
         let end = contradicted.clone();
         let accepted = requests.take_while(move |request| {
@@ -118,19 +118,23 @@ impl RaftMessageHandler for SharedReplicaState {
             ready(follows)
         });
         // Requests that wait here still occupy the leader's window, which bounds how many arrive.
-        let (flow, admission, raft) = (self.flow.clone(), self.admission.clone(), self.raft.clone());
+        let (flow, admission) = (self.flow.clone(), self.follower_admission.clone());
         // A request holds the bytes drawn from the reserve until its reply; its entries are written by then.
         let drawn = Arc::new(Mutex::new(VecDeque::new()));
         let answered = drawn.clone();
+        let mut is_first = true;
         let admitted = accepted.then(move |request| {
-            let (flow, admission, raft) = (flow.clone(), admission.clone(), raft.clone());
-            let drawn = drawn.clone();
+            let (flow, admission, drawn) = (flow.clone(), admission.clone(), drawn.clone());
+            // A request that begins beyond the log adds nothing to it, and its refusal shows a new leader where the log ends.
+            let leaves_gap = std::mem::take(&mut is_first)
+                && request.prev_log_id.is_some_and(|prev| prev.index() > admission.last_index());
             async move {
                 let mut room = None;
-                if let Some(last) = request.entries.last() {
+                if let Some(last) = request.entries.last().filter(|_| !leaves_gap) {
                     flow.wait_for_log_capacity().await;
                     let bytes = request.entries.iter().map(|entry| entry_bytes(entry) as u64).sum();
-                    room = admission.admit_entries(bytes, last.log_id.index(), || voter_ids(&raft)).await;
+                    let (leader, last_index) = (sender_of(&request.vote), last.log_id.index());
+                    room = admission.admit_entries(IncomingEntries { leader, bytes, last_index }).await;
                 }
                 lock_mutex(&drawn).push_back(room);
                 request
@@ -187,17 +191,19 @@ impl RaftMessageHandler for SharedReplicaState {
 
     fn begin_receiving_snapshot(&self, vote: Vote) -> BoxFuture<'static, io::Result<Box<dyn SnapshotSink>>> {
         let (raft, snapshots) = (self.raft.clone(), self.snapshots.clone());
-        let shared = self.shared.clone();
-        // The leader does not send the size; assume it is about as large as the state it replaces.
-        let data_bytes = self.shared.data_bytes();
+        let (shared, admission) = (self.shared.clone(), self.follower_admission.clone());
         async move {
             // A deposed leader must not preempt a local snapshot build, nor the current leader's snapshot.
             if raft.server_metrics().borrow_watched().vote > vote {
                 return Err(io::Error::other(OUTVOTED));
             }
+            let admitted = admission.admit_snapshot(sender_of(&vote)).await?;
+            // Without the leader's figure, assume that it is about as large as the state it replaces.
+            let data_bytes = admitted.announced.map_or_else(|| shared.data_bytes(), |size| size.disk_bytes);
             let slot = snapshots.writer_slot_lock().acquire_for_receive().await;
             let writer = snapshots.create_writer(data_bytes).await?;
-            Ok(Box::new(IncomingSnapshot { raft, shared, vote, writer, slot }) as Box<dyn SnapshotSink>)
+            let incoming = IncomingSnapshot { raft, shared, admission, vote, admitted, writer, slot };
+            Ok(Box::new(incoming) as Box<dyn SnapshotSink>)
         }
         .boxed()
     }
@@ -208,7 +214,9 @@ impl RaftMessageHandler for SharedReplicaState {
 struct IncomingSnapshot {
     raft: Raft,
     shared: Arc<SharedStateMachine>,
+    admission: Arc<FollowerAdmission>,
     vote: Vote,
+    admitted: AdmittedSnapshot,
     writer: SnapshotWriter,
     slot: ReceiveSlotGuard,
 }
@@ -223,7 +231,11 @@ impl IncomingSnapshot {
 
 impl SnapshotSink for IncomingSnapshot {
     fn append_snapshot_chunk(&mut self, piece: Bytes) -> BoxFuture<'_, io::Result<()>> {
-        async move { Ok(self.writer.append_chunk(piece).await?) }.boxed()
+        async move {
+            self.admission.admit_snapshot_chunk(&mut self.admitted, piece.len() as u64)?;
+            Ok(self.writer.append_chunk(piece).await?)
+        }
+        .boxed()
     }
 
     fn wait_for_abort(&self) -> BoxFuture<'_, &'static str> {
@@ -243,11 +255,12 @@ impl SnapshotSink for IncomingSnapshot {
         meta: SnapshotMeta,
     ) -> BoxFuture<'static, io::Result<SnapshotResponse>> {
         async move {
-            let Self { raft, shared, writer, slot: _slot, .. } = *self;
+            let Self { raft, shared, admitted, writer, slot: _slot, .. } = *self;
             if shared.conflicts_with_applied(vote.leader_id().term, meta.last_log_id) {
                 return Err(io::Error::other(CONTRADICTS));
             }
             let snapshot: SnapshotHandle = writer.finish_without_installing(meta.clone()).await?;
+            let _reserved = admitted.reservation.begin_loading();
             let received = openraft::Snapshot { meta, snapshot };
             raft.install_full_snapshot(vote, received).await.map_err(io::Error::other)
         }

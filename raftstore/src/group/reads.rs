@@ -22,7 +22,7 @@ impl<M: Machine> Group<M> {
     /// [`ReadError`]; nothing was read.
     pub async fn read<T>(&self, read: impl FnOnce(&M) -> T) -> Result<T, ReadError> {
         self.wait_for_read_index().await?;
-        Ok(self.read_stale(read))
+        self.read_once_loaded(read).await
     }
 
     /// As [`read`](Self::read), on any replica: the leader is asked for the index.
@@ -35,12 +35,31 @@ impl<M: Machine> Group<M> {
         read: impl FnOnce(&M) -> T,
     ) -> Result<T, ReadError> {
         self.wait_for_leader_read_index(deadline).await?;
-        Ok(self.read_stale(read))
+        self.read_once_loaded(read).await
     }
 
-    /// Reads the machine's current state, however stale; see [`GroupStatus::lag`](super::GroupStatus::lag).
+    /// Reads the machine's current state, however stale; see [`GroupStatus::lag`](super::GroupStatus::lag). While a
+    /// [snapshot is loaded](Self::is_loading_snapshot) that is the empty machine, the state before the first entry: whatever
+    /// reports data uses [`try_read_stale`](Self::try_read_stale).
     pub fn read_stale<T>(&self, read: impl FnOnce(&M) -> T) -> T {
-        self.inner.shared.read_machine(read)
+        self.inner.shared.read_machine(|machine, _| read(machine))
+    }
+
+    /// As [`read_stale`](Self::read_stale), but never goes back in time: `None` while a snapshot is loaded.
+    pub fn try_read_stale<T>(&self, read: impl FnOnce(&M) -> T) -> Option<T> {
+        self.inner.shared.read_machine(|machine, is_loading| (!is_loading).then(|| read(machine)))
+    }
+
+    /// Reads the machine, after the snapshot that it may be loading.
+    async fn read_once_loaded<T>(&self, mut read: impl FnOnce(&M) -> T) -> Result<T, ReadError> {
+        loop {
+            let attempt = |machine: &M, is_loading| if is_loading { Err(read) } else { Ok(read(machine)) };
+            read = match self.inner.shared.read_machine(attempt) {
+                Ok(found) => return Ok(found),
+                Err(unused) => unused,
+            };
+            Box::pin(self.wait_until_loaded()).await?;
+        }
     }
 }
 
@@ -66,6 +85,18 @@ impl<M: Machine + ?Sized> Group<M> {
         let mut applied = self.inner.shared.watch_applied_index();
         let reached = applied.wait_for(|&applied| applied >= index).await;
         reached.map(drop).map_err(|_| ReadError::Stopped(self.inner.id))
+    }
+
+    async fn wait_until_loaded(&self) -> Result<(), ReadError> {
+        let mut applied = self.inner.shared.watch_applied_index();
+        while self.is_loading_snapshot() {
+            tokio::select! {
+                biased;
+                Ok(()) = applied.changed() => {}
+                _ = self.wait_until_stopped() => return Err(ReadError::Stopped(self.inner.id)),
+            }
+        }
+        Ok(())
     }
 
     async fn fetch_read_index(&self, leader: NodeId, deadline: Duration) -> Result<u64, ReadError> {
@@ -110,14 +141,14 @@ impl<M: Machine + ?Sized> Group<M> {
     pub(crate) async fn wait_until_recovered(&self) -> Result<(), ReadError> {
         let stopped = ReadError::Stopped(self.inner.id);
         let confirmed = async {
-            while !self.has_recovered() {
+            while !self.inner.recovered.load(Ordering::Acquire) {
                 match self.wait_for_leader_read_index(RECOVERY_TIMEOUT).await {
                     Ok(()) => self.inner.recovered.store(true, Ordering::Release),
                     Err(ReadError::Stopped(_)) => return Err(stopped.clone()),
                     Err(_) => tokio::time::sleep(RECOVERY_RETRY_INTERVAL).await,
                 }
             }
-            Ok(())
+            self.wait_until_loaded().await
         };
         tokio::select! {
             biased;

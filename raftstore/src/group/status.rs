@@ -85,7 +85,7 @@ pub struct GroupStatus {
     /// How far this replica's machine lags behind the leader, in time; on the leader, the time since a quorum last confirmed
     /// it. `None` if there was no contact with a leader.
     pub lag: Option<Duration>,
-    /// Whether the machine holds everything it may have served before a restart.
+    /// Whether the machine holds everything it may have served before a restart or a snapshot.
     pub recovered: bool,
 }
 

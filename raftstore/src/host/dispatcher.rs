@@ -6,7 +6,7 @@ use crate::amnesia::witness::PeerDiskWitness;
 use crate::capacity::peer_shortages::PeerShortages;
 use crate::consensus::quiescence::message::answer_node_heartbeat;
 use crate::failover::monitor::LeaderCrashMonitor;
-use crate::group::membership;
+use crate::group::{CatchUpQuery, membership};
 use crate::locks::{read_lock, write_lock};
 use crate::mutation::{Mutation, is_on};
 use crate::replicas::{HostedReplica, ReplicaRegistry};
@@ -82,7 +82,10 @@ impl InboundDispatcher {
     /// This node's replica of the requested group.
     fn requested_replica(&self, question: Bytes) -> Result<Arc<dyn HostedReplica>, CallRejection> {
         let group = membership::decode_group_request(question);
-        let group = group.map_err(|error| CallRejection::Unsupported(error.to_string()))?;
+        self.replica_of(group.map_err(|error| CallRejection::Unsupported(error.to_string()))?)
+    }
+
+    fn replica_of(&self, group: GroupId) -> Result<Arc<dyn HostedReplica>, CallRejection> {
         self.replicas
             .find_by_group(group)
             .ok_or_else(|| CallRejection::Unavailable(format!("this node has no replica of {group}")))
@@ -103,6 +106,14 @@ impl InboundDispatcher {
     fn handle_read_index_request(&self, question: Bytes) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
         let replica = self.requested_replica(question);
         async move { Ok(replica?.read_index().await) }.boxed()
+    }
+
+    fn handle_catch_up_query(&self, question: Bytes) -> BoxFuture<'static, Result<Bytes, CallRejection>> {
+        let query =
+            CatchUpQuery::decode(question).map_err(|error| CallRejection::Unsupported(error.to_string()));
+        let found = query.and_then(|query| Ok((self.replica_of(query.group)?, query.snapshot_after)));
+        // Inside the future: the answer waits for the machine, and the connection must not.
+        async move { found.map(|(replica, snapshot_after)| replica.serve_catch_up(snapshot_after)) }.boxed()
     }
 
     fn handle_node_heartbeat(&self, from: NodeId, heartbeat: &[u8]) -> Result<Bytes, CallRejection> {
@@ -156,6 +167,7 @@ impl InboundHandler for InboundDispatcher {
             (services::POSITION, _) => self.handle_position_report(from, body),
             (services::NODE_HEARTBEAT, _) => ready(self.handle_node_heartbeat(from, &body)).boxed(),
             (services::CRASH, _) => self.crash_monitor.clone().answer_query(body).boxed(),
+            (services::CATCH_UP, _) => self.handle_catch_up_query(body),
             (_, Some(services)) => services.call(from, service, body, deadline),
             (_, None) => ready(Err(CallRejection::Unavailable("the node is starting".into()))).boxed(),
         }

@@ -3,16 +3,19 @@
 use super::Host;
 use crate::amnesia::replica_generation::DroppedGroupGeneration;
 use crate::capacity::flow_control::LogFlowControl;
-use crate::consensus::compaction::LogCompactor;
+use crate::consensus::compaction::{LogCompactor, SnapshotRequests};
 use crate::consensus::proposer::ProposerHandle;
 use crate::consensus::quiescence::ReplicaQuiescence;
 use crate::consensus::read_index::ReadIndexHandle;
+use crate::consensus::replay::restore_machine;
 use crate::consensus::replicated_time::ReplicatedClock;
 use crate::consensus::staleness::StalenessTracker;
 use crate::consensus::state_machine::{MachineFactory, OpenraftStateMachine, SharedStateMachine};
 use crate::consensus::ticker::ReplicaTickerTask;
 use crate::error::FatalNodeError;
-use crate::group::{AnyGroup, Group, GroupWriteAdmission, ReplicaJoinMode, SharedReplicaState, membership};
+use crate::group::{
+    AnyGroup, FollowerAdmission, Group, GroupWriteAdmission, ReplicaJoinMode, SharedReplicaState, membership,
+};
 use crate::machine::Machine;
 use crate::replicas::ReplicaClaimGuard;
 use crate::runtime::{PanicSupervisor, RaftRuntime};
@@ -99,7 +102,7 @@ impl Host {
         };
         let flow = Arc::new(LogFlowControl::new(raft_config, Box::new(log_bytes)));
         let (compacted, log_state) = (log.clone(), log.group.clone());
-        let machine = OpenraftStateMachine {
+        let mut machine = OpenraftStateMachine {
             shared: shared.clone(),
             snapshots: snapshots.clone(),
             flow: flow.clone(),
@@ -109,10 +112,12 @@ impl Host {
         let network = self.transport.raft_client_factory(id, floor.clone(), lease.clone());
         // It may campaign once a membership names it, but not if one names only its predecessor.
         let openraft = openraft::Config { enable_elect: false, ..(*raft_config.to_openraft()?).clone() };
+        restore_machine(&mut machine, &mut log).await.map_err(|error| failed(error.to_string()))?;
         let raft = openraft::Raft::new(self.config.node.0, Arc::new(openraft), network, log, machine);
         let supervisor = PanicSupervisor::default();
         let raft =
             supervisor.supervise_spawned_tasks(raft).await.map_err(|error| failed(error.to_string()))?;
+        let snapshot_requests = SnapshotRequests::default();
         let compactor = LogCompactor {
             raft: raft.clone(),
             shared: shared.clone(),
@@ -121,11 +126,22 @@ impl Host {
             floor,
             flow: flow.clone(),
             log: compacted,
+            requests: snapshot_requests.clone(),
         };
         // The compactor calls into the machine too: if that panics, the group must stop.
         supervisor.supervise_spawned_tasks(async { drop(RaftRuntime::spawn(compactor.run())) }).await;
         let quiescence = Arc::new(ReplicaQuiescence::new(&raft, raft_config));
         tokio::spawn(ReplicaTickerTask::new(raft.clone(), raft_config, lease, quiescence.clone()).run());
+        let reserve = self.storage.disk_reserve().clone();
+        let admission =
+            Arc::new(GroupWriteAdmission::new(self.config.node, reserve, self.dispatcher.refusing.clone()));
+        let follower_admission = Arc::new(FollowerAdmission::new(
+            admission.clone(),
+            shared.clone(),
+            log_state.clone(),
+            self.transport.clone(),
+            raft.server_metrics(),
+        ));
         let group = AnyGroup::from_replica(Arc::new(SharedReplicaState {
             id,
             node: self.config.node,
@@ -145,11 +161,9 @@ impl Host {
             snapshots,
             log: log_state,
             flow,
-            admission: Arc::new(GroupWriteAdmission::new(
-                self.config.node,
-                self.storage.disk_reserve().clone(),
-                self.dispatcher.refusing.clone(),
-            )),
+            admission,
+            follower_admission,
+            snapshot_requests,
             staleness: Arc::new(StalenessTracker::new()),
             transport: self.transport.clone(),
             recovered: AtomicBool::new(false),

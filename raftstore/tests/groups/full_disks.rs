@@ -187,6 +187,40 @@ async fn new_data_does_not_use_up_a_followers_reserve() {
     laden.cluster.end().await;
 }
 
+/// A follower reaches the delete behind more puts than its reserve can bear, by a snapshot of what is left.
+#[tokio::test(start_paused = true)]
+async fn a_full_follower_skips_the_puts_that_its_reserve_cannot_bear() {
+    let laden = Laden::new(726).await;
+    for _ in 0..150 {
+        laden.put().await;
+    }
+    // The leader has room, and so no reason of its own to make a snapshot.
+    laden.cluster.rack.disk(laden.leader).set_capacity(16 * DISK_BYTES);
+    sleep(3 * AGREEMENT).await;
+    assert!(!laden.has_caught_up(), "{:?}", laden.room());
+    laden.groups[&laden.leader].propose(Bytes::from_static(b"drop")).await.unwrap();
+    eventually("it has all entries", 2 * AGREEMENT, || laden.has_caught_up().then_some(())).await;
+    eventually("it has room again", 6 * AGREEMENT, || (!laden.refuses()).then_some(())).await;
+    laden.cluster.settle().await;
+    drop(laden.groups);
+    laden.cluster.end().await;
+}
+
+/// When a second follower's disk fills up, the first does not take the backlog that it has no room for.
+#[tokio::test(start_paused = true)]
+async fn a_majority_of_full_disks_forces_no_backlog_on_a_follower() {
+    let laden = Laden::new(727).await;
+    for _ in 0..200 {
+        laden.put().await;
+    }
+    fill(&laden.cluster, &[6 - laden.leader - laden.full]).await;
+    sleep(3 * AGREEMENT).await;
+    assert!(!laden.has_caught_up(), "{:?}", laden.room());
+    assert!(laden.cluster.node(laden.full).failure(SECOND).await.is_none());
+    drop(laden.groups);
+    laden.cluster.end().await;
+}
+
 /// A follower that has waited for room for minutes in one group still agrees in another that needs it.
 #[tokio::test(start_paused = true)]
 async fn a_group_without_room_does_not_keep_another_from_its_follower() {

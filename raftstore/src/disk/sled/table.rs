@@ -27,6 +27,9 @@ const VALUE_OVERHEAD: usize = 32;
 /// sled's page cache, for each open table.
 const CACHE_BYTES: u64 = 4 << 20;
 
+/// How often crossbeam-epoch must collect before it frees what was retired last.
+const EPOCHS_TO_FREE: usize = 3;
+
 /// A table: one sled database, and its newest values.
 pub(super) struct SledTable {
     name: String,
@@ -387,6 +390,11 @@ impl Drop for SledTable {
         // sled syncs while it closes, and panics where that fails.
         if catch_unwind(AssertUnwindSafe(|| drop(database))).is_err() {
             tracing::error!(table = self.name, "closing the table failed");
+        }
+        // sled retires its pages and buffers to this thread's list, which is freed two epochs later: after a start that opens
+        // every segment in turn, they would stay until the thread next writes.
+        for _ in 0..EPOCHS_TO_FREE {
+            crossbeam_epoch::pin().flush();
         }
         self.registry.mark_closed(&self.name);
     }

@@ -1,0 +1,202 @@
+//! How far the replicas on a node may grow by what their leaders send.
+//!
+//! A follower cannot tell a put from a delete before it has applied it. So it counts every entry as new data while the node
+//! has memory to spare ([`MemoryBudget`]). Once it has none, the follower goes by the outcome: it takes entries as long as
+//! its machine does not grow ([`GrowthCeiling`]), which lets overwrites and deletes pass however full the node is.
+//!
+//! Relies on the host's user to measure memory. Must never admit a state that does not fit: a replica loads its snapshot and
+//! applies its log again at every start.
+
+use crate::locks::lock_mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+/// How far a machine may grow above its smallest size during a shortage: sessions and values come and go.
+const GROWTH_SLACK_BYTES: u64 = 1 << 20;
+
+/// During a shortage, the most bytes that may wait to be applied when further entries are admitted.
+const UNAPPLIED_BYTES_MAX: u64 = 256 << 10;
+
+/// The most memory that a byte of log takes once it is applied: a short key takes several times its command.
+const MEMORY_PER_LOG_BYTE: u64 = 8;
+
+/// An allocator rounds sizes up, by about this fraction of the data. The cap is below what any node has left when it stops
+/// taking new data, so that a node fits whatever another with the same limit holds.
+const ROUNDING_SHARE: u64 = 8;
+const ROUNDING_BYTES_MAX: u64 = 128 << 20;
+
+/// The memory that all followers on a node may take until the next measurement.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryBudget(Mutex<MemoryBudgetState>);
+
+#[derive(Debug, Default)]
+struct MemoryBudgetState {
+    /// What is left of the last measurement; `None` before the first.
+    spare_bytes: Option<u64>,
+    /// What the snapshots that are being received or loaded take beyond the machines they replace.
+    reserved_bytes: u64,
+    /// The part of that for the ones being loaded, which measurements begin to see.
+    loading_bytes: u64,
+}
+
+/// Memory that is set aside for a snapshot; dropped once that is loaded or given up.
+#[derive(Debug)]
+pub(crate) struct MemoryReservation {
+    budget: Arc<MemoryBudget>,
+    bytes: u64,
+    is_loading: bool,
+}
+
+impl MemoryBudget {
+    pub(crate) fn set_spare_bytes(&self, bytes: u64) {
+        lock_mutex(&self.0).spare_bytes = Some(bytes);
+    }
+
+    /// Whether memory was ever measured; until then everything fits.
+    pub(crate) fn is_measured(&self) -> bool {
+        lock_mutex(&self.0).spare_bytes.is_some()
+    }
+
+    /// Charges `bytes` of entries if they fit beside the `unapplied_bytes` before them, which no measurement has seen.
+    pub(crate) fn try_charge_entries(&self, bytes: u64, unapplied_bytes: u64) -> bool {
+        let mut state = lock_mutex(&self.0);
+        let fits = bytes.saturating_add(unapplied_bytes.saturating_mul(MEMORY_PER_LOG_BYTE))
+            <= state.available_bytes();
+        if fits {
+            state.charge(bytes);
+        }
+        fits
+    }
+
+    /// Whether a machine may grow by `bytes`.
+    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
+        with_rounding(bytes) <= lock_mutex(&self.0).available_bytes()
+    }
+
+    /// The memory that is set aside for snapshots in transfer, of which no measurement sees anything.
+    pub(crate) fn promised_bytes(&self) -> u64 {
+        let state = lock_mutex(&self.0);
+        state.reserved_bytes - state.loading_bytes
+    }
+}
+
+impl MemoryBudgetState {
+    fn available_bytes(&self) -> u64 {
+        self.spare_bytes.unwrap_or(u64::MAX).saturating_sub(self.reserved_bytes)
+    }
+
+    fn charge(&mut self, bytes: u64) {
+        self.spare_bytes = self.spare_bytes.map(|spare| spare.saturating_sub(bytes));
+    }
+}
+
+impl MemoryReservation {
+    /// One that holds nothing yet.
+    pub(crate) fn new(budget: Arc<MemoryBudget>) -> Self {
+        Self { budget, bytes: 0, is_loading: false }
+    }
+
+    /// Extends this so that a machine may grow by `bytes` in all; `false` if there is not as much.
+    pub(crate) fn try_extend_to(&mut self, bytes: u64) -> bool {
+        let (mut state, more) = (lock_mutex(&self.budget.0), with_rounding(bytes).saturating_sub(self.bytes));
+        let fits = more <= state.available_bytes();
+        if fits {
+            state.reserved_bytes += more;
+            self.bytes += more;
+        }
+        fits
+    }
+
+    /// Records that the snapshot has arrived and takes its memory from here on.
+    pub(crate) fn begin_loading(mut self) -> Self {
+        lock_mutex(&self.budget.0).loading_bytes += self.bytes;
+        self.is_loading = true;
+        self
+    }
+}
+
+impl Drop for MemoryReservation {
+    fn drop(&mut self) {
+        let mut state = lock_mutex(&self.budget.0);
+        state.reserved_bytes -= self.bytes;
+        if self.is_loading {
+            state.loading_bytes -= self.bytes;
+            // The last measurement may be older than the load.
+            state.charge(self.bytes);
+        }
+    }
+}
+
+fn with_rounding(bytes: u64) -> u64 {
+    bytes.saturating_add((bytes / ROUNDING_SHARE).min(ROUNDING_BYTES_MAX))
+}
+
+/// The size up to which one machine takes entries during a shortage. It follows the machine down and never up, so that
+/// small steps do not add up.
+#[derive(Debug)]
+pub(crate) struct GrowthCeiling(AtomicU64);
+
+impl Default for GrowthCeiling {
+    fn default() -> Self {
+        Self(AtomicU64::new(u64::MAX))
+    }
+}
+
+impl GrowthCeiling {
+    /// Ends the shortage; the next one starts from the machine's size at that time.
+    pub(crate) fn lift(&self) {
+        self.0.store(u64::MAX, Ordering::Relaxed);
+    }
+
+    /// The ceiling, given that the machine takes `held_bytes`.
+    pub(crate) fn bytes_max(&self, held_bytes: u64) -> u64 {
+        let ceiling = held_bytes.saturating_add(GROWTH_SLACK_BYTES);
+        self.0.fetch_min(ceiling, Ordering::Relaxed).min(ceiling)
+    }
+
+    /// Whether a machine of `held_bytes` may take further entries, while `unapplied_bytes` wait before them.
+    pub(crate) fn admits_entries(&self, held_bytes: u64, unapplied_bytes: u64) -> bool {
+        unapplied_bytes <= UNAPPLIED_BYTES_MAX && held_bytes <= self.bytes_max(held_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// Entries and snapshots share the spare memory, and a measurement does not free what a snapshot has reserved.
+    #[test]
+    fn spare_memory_is_dealt_out_once() {
+        let budget = Arc::new(MemoryBudget::default());
+        assert!(budget.try_charge_entries(u64::MAX, 0), "nothing is measured");
+        budget.set_spare_bytes(100);
+        assert!(!budget.try_charge_entries(30, 10), "what is not applied yet may take much more");
+        assert!(budget.try_charge_entries(20, 10) && !budget.has_room_for(80));
+        let (mut first, mut second) =
+            (MemoryReservation::new(budget.clone()), MemoryReservation::new(budget.clone()));
+        assert!(first.try_extend_to(32) && first.try_extend_to(64));
+        budget.set_spare_bytes(100);
+        assert!(!second.try_extend_to(64) && !budget.try_charge_entries(30, 0));
+        assert_eq!(budget.promised_bytes(), 72);
+        let loading = first.begin_loading();
+        assert!(budget.promised_bytes() == 0 && !budget.has_room_for(64));
+        drop(loading);
+        assert!(!budget.has_room_for(64), "the load was not measured yet");
+        budget.set_spare_bytes(100);
+        assert!(budget.has_room_for(64));
+    }
+
+    /// A machine that keeps its size takes entries for ever; one that grows in small steps stops.
+    #[test]
+    fn a_ceiling_only_falls() {
+        let ceiling = GrowthCeiling::default();
+        assert!(!ceiling.admits_entries(10 * MIB, MIB), "the outcome of earlier entries is not known yet");
+        assert!(ceiling.admits_entries(10 * MIB, 0) && ceiling.admits_entries(11 * MIB, 0));
+        assert!(!ceiling.admits_entries(11 * MIB + 1, 0));
+        assert!(ceiling.admits_entries(5 * MIB, 0) && !ceiling.admits_entries(7 * MIB, 0));
+        ceiling.lift();
+        assert!(ceiling.admits_entries(20 * MIB, 0));
+    }
+}

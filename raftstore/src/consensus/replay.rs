@@ -1,0 +1,34 @@
+//! Restores a starting replica's machine from its snapshot and the committed entries of its log.
+//!
+//! openraft would do that too, but reads 64 entries at once whatever their size: up to 128 MiB beside the data. It finds
+//! nothing left to do afterwards, and still checks the log.
+
+use crate::consensus::state_machine::OpenraftStateMachine;
+use crate::storage::log::GroupLog;
+use crate::storage::log::record::index_after;
+use futures_util::StreamExt;
+use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
+use std::io;
+use std::pin::pin;
+
+/// Loads the current snapshot into the empty machine, and applies the committed entries after it.
+pub(crate) async fn restore_machine(
+    machine: &mut OpenraftStateMachine,
+    log: &mut GroupLog,
+) -> io::Result<()> {
+    let mut start = 0;
+    if let Some(current) = machine.get_current_snapshot().await? {
+        start = index_after(current.meta.last_log_id.as_ref());
+        machine.install_snapshot(&current.meta, current.snapshot).await?;
+    }
+    let end = index_after(log.read_committed().await?.as_ref());
+    // openraft reports a gap between the snapshot and the log.
+    if start < index_after(log.get_log_state().await?.last_purged_log_id.as_ref()) {
+        return Ok(());
+    }
+    let mut entries = pin!(log.entries_stream(start..end).await);
+    while let Some(entry) = entries.next().await.transpose()? {
+        machine.shared.apply_entry(entry.log_id, entry.payload, false)?;
+    }
+    Ok(())
+}

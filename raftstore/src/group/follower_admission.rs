@@ -1,0 +1,335 @@
+//! Which of its leader's entries and snapshots a follower takes while its node is short of memory or disk.
+//!
+//! ```text
+//!  entries   memory  taken while the node has some to spare, and then as long as the machine does not grow
+//!            disk    wait a moment, then taken as far as the reserve can bear them
+//!            neither ─┬▶ taken where the group cannot commit them without this follower: only deletes come by then
+//!                     └▶ else they wait; once the leader's state fits, the follower asks for a snapshot of it
+//!  snapshot  taken if it fits in place of the machine; else refused, and a fresh one is asked for once that would fit
+//! ```
+//!
+//! A snapshot skips any number of puts on the way to the deletes behind them. A waiting follower acknowledges nothing, but
+//! still votes and receives its leader's heartbeats. Must never ask for a snapshot after which it would wait as before.
+
+use super::admission::GroupWriteAdmission;
+use super::catch_up::{CatchUpQuery, LeaderSizes};
+use crate::capacity::admission::ScarceResourceKind;
+use crate::capacity::memory::{GrowthCeiling, MemoryBudget, MemoryReservation};
+use crate::capacity::reserve::ReserveDrawGuard;
+use crate::consensus::state_machine::{SharedStateMachine, StateSize};
+use crate::locks::lock_mutex;
+use crate::storage::log::state::GroupStorage;
+use crate::transport::PeerTransport;
+use crate::types::ServerMetricsReceiver;
+use openraft::async_runtime::WatchReceiver;
+use proto::NodeId;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// How long a follower without capacity waits for some, and for its group to commit the entries without it. It then asks
+/// for its leader's size at the same interval.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long after that it accepts further entries at once, as far as the disk's reserve allows.
+const RESERVE_DRAW_PERIOD: Duration = Duration::from_secs(10);
+
+/// How often a waiting follower checks again.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a snapshot of unknown size is assumed to be as large as the last one that did not fit.
+const OVERSIZE_TTL: Duration = Duration::from_secs(30);
+
+/// On a disk that stays full, a snapshot is worth its transfer if it is smaller than the data by this fraction.
+const DISK_GAIN_SHARE: u64 = 8;
+
+/// The entries of one request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IncomingEntries {
+    pub(super) leader: NodeId,
+    pub(super) bytes: u64,
+    pub(super) last_index: u64,
+}
+
+/// A snapshot that a follower receives.
+pub(super) struct AdmittedSnapshot {
+    /// The size of the leader's current snapshot, if it is known. The leader may have begun with an earlier one.
+    pub(super) announced: Option<StateSize>,
+    received_bytes: u64,
+    /// The memory that the snapshot may take in place of the machine.
+    replaced_bytes: u64,
+    /// What it takes beyond that.
+    pub(super) reservation: MemoryReservation,
+}
+
+/// One replica's admission; see the [module](self).
+pub(crate) struct FollowerAdmission {
+    group: Arc<GroupWriteAdmission>,
+    shared: Arc<SharedStateMachine>,
+    log: Arc<GroupStorage>,
+    transport: Arc<PeerTransport>,
+    server_metrics: ServerMetricsReceiver,
+    /// The last index that the group is known to have committed.
+    committed: AtomicU64,
+    memory_ceiling: GrowthCeiling,
+    disk_ceiling: GrowthCeiling,
+    /// Until when entries are taken out of the disk's reserve at once.
+    draws_until: Mutex<Option<Instant>>,
+    /// The memory that the last refused snapshot would have taken at least, and when it was refused.
+    oversize: Mutex<Option<(u64, Instant)>>,
+}
+
+impl FollowerAdmission {
+    pub(crate) fn new(
+        group: Arc<GroupWriteAdmission>,
+        shared: Arc<SharedStateMachine>,
+        log: Arc<GroupStorage>,
+        transport: Arc<PeerTransport>,
+        server_metrics: ServerMetricsReceiver,
+    ) -> Self {
+        Self {
+            group,
+            shared,
+            log,
+            transport,
+            server_metrics,
+            committed: AtomicU64::new(0),
+            memory_ceiling: GrowthCeiling::default(),
+            disk_ceiling: GrowthCeiling::default(),
+            draws_until: Mutex::default(),
+            oversize: Mutex::default(),
+        }
+    }
+
+    /// Records the group's commit index.
+    pub(super) fn record_commit_index(&self, committed: u64) {
+        self.committed.fetch_max(committed, Ordering::Relaxed);
+    }
+
+    /// The index of the last entry in this replica's log.
+    pub(super) fn last_index(&self) -> u64 {
+        self.log.lock_state().view.last.map_or(0, |last| last.index())
+    }
+
+    /// Waits until this follower takes `entries`. The caller holds the result until they are written.
+    pub(super) async fn admit_entries(&self, entries: IncomingEntries) -> Option<ReserveDrawGuard> {
+        self.wait_for_memory(entries).await;
+        self.wait_for_disk(entries).await
+    }
+
+    async fn wait_for_memory(&self, entries: IncomingEntries) {
+        if self.has_memory_for_entries(entries.bytes) {
+            return;
+        }
+        let (mut applied, mut wait) = (self.shared.watch_applied_index(), WaitTimer::start());
+        while !self.has_memory_for_entries(entries.bytes) {
+            if !self.is_committed(entries) && (wait.is_overdue() || self.lacks_quorum_with_room()) {
+                return;
+            }
+            if wait.is_query_due() {
+                self.skip_ahead_if_possible(entries.leader, ScarceResourceKind::Memory).await;
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = applied.changed() => {}
+                () = sleep(POLL_INTERVAL) => {}
+            }
+        }
+    }
+
+    fn has_memory_for_entries(&self, bytes: u64) -> bool {
+        let unapplied_bytes = || self.unapplied_bytes();
+        let has_spare = match self.memory().is_measured() {
+            true => self.memory().try_charge_entries(bytes, unapplied_bytes()),
+            false => !self.group.reserve.write_admission().is_short_of(ScarceResourceKind::Memory),
+        };
+        if has_spare {
+            self.memory_ceiling.lift();
+            return true;
+        }
+        // In this order: an entry that is applied in between counts twice, not never.
+        let unapplied_bytes = unapplied_bytes();
+        self.memory_ceiling.admits_entries(self.shared.size().memory_bytes, unapplied_bytes)
+    }
+
+    async fn wait_for_disk(&self, entries: IncomingEntries) -> Option<ReserveDrawGuard> {
+        let (reserve, mut wait) = (&self.group.reserve, None);
+        while !reserve.can_accept_entries(entries.bytes) {
+            // No new data enters the log now, but a follower that is far behind may still have much before it.
+            if self.lacks_quorum_with_room() && (!self.is_committed(entries) || self.has_kept_its_size()) {
+                return None;
+            }
+            let (wait, now) = (wait.get_or_insert_with(WaitTimer::start), Instant::now());
+            if wait.is_overdue() {
+                // The deletes among these entries may be the only way to free space here.
+                *lock_mutex(&self.draws_until) = Some(now + RESERVE_DRAW_PERIOD);
+            }
+            if lock_mutex(&self.draws_until).is_some_and(|until| now < until)
+                && let Some(drawn) = reserve.draw_from_reserve(entries.bytes)
+            {
+                return Some(drawn);
+            }
+            // Checked again for each request: a group that needed this follower briefly continues with new data.
+            if wait.is_overdue() && !self.is_committed(entries) {
+                return None;
+            }
+            if wait.is_query_due() {
+                self.skip_ahead_if_possible(entries.leader, ScarceResourceKind::Disk).await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.disk_ceiling.lift();
+        None
+    }
+
+    fn has_kept_its_size(&self) -> bool {
+        let unapplied_bytes = self.unapplied_bytes();
+        self.disk_ceiling.admits_entries(self.shared.data_bytes(), unapplied_bytes)
+    }
+
+    /// Asks `leader` for a snapshot if its state would end this follower's wait for the `scarce` resource.
+    async fn skip_ahead_if_possible(&self, leader: NodeId, scarce: ScarceResourceKind) {
+        let Some(LeaderSizes { machine, .. }) = self.query(leader, None).await else { return };
+        let held = self.shared.size();
+        let ends_wait = match scarce {
+            ScarceResourceKind::Memory => {
+                let ceiling = self.memory_ceiling.bytes_max(held.memory_bytes);
+                // Below the ceiling, the follower waits only for its own machine to apply entries.
+                machine.memory_bytes <= ceiling && ceiling < held.memory_bytes
+            }
+            ScarceResourceKind::Disk => self.frees_disk(machine.disk_bytes, held.disk_bytes),
+        };
+        if ends_wait && self.fits(machine) {
+            self.query(leader, Some(self.last_index())).await;
+        }
+    }
+
+    /// Whether a snapshot of `bytes`, in place of this replica's snapshot and log, ends the disk's shortage or is a good step
+    /// towards that.
+    fn frees_disk(&self, bytes: u64, held_bytes: u64) -> bool {
+        let stored_bytes = self.log.lock_state().snapshot_and_log_bytes();
+        let measured = *self.group.reserve.subscribe_to_measurements().borrow();
+        let ends_shortage = measured.is_some_and(|measured| {
+            let needed = measured.needed.saturating_add(bytes.saturating_sub(held_bytes));
+            measured.space.room().saturating_add(stored_bytes) >= needed.saturating_add(bytes)
+        });
+        let has_inodes = self.group.reserve.inodes().is_none_or(|inodes| !inodes.is_low());
+        ends_shortage && has_inodes || bytes < held_bytes - held_bytes / DISK_GAIN_SHARE
+    }
+
+    /// Decides whether to receive the snapshot that `leader` begins to send, and sets aside the memory that it takes beyond
+    /// the machine. That stays set aside however full the node gets, or the transfer's own buffers could end every attempt.
+    ///
+    /// # Errors
+    /// If it does not fit into memory. Space on the disk is checked when it is reserved.
+    pub(super) async fn admit_snapshot(&self, leader: NodeId) -> io::Result<AdmittedSnapshot> {
+        let is_limited = self.memory().is_measured() || self.group.reserve.is_space_low();
+        let sizes = if is_limited { self.query(leader, None).await } else { None };
+        if let Some(LeaderSizes { machine, snapshot }) = sizes {
+            if !self.fits(snapshot) && self.fits(machine) {
+                self.query(leader, Some(self.last_index())).await;
+            }
+        } else if let Some((bytes, at)) = *lock_mutex(&self.oversize)
+            && at.elapsed() < OVERSIZE_TTL
+            && !self.has_memory_for_state(bytes)
+        {
+            return Err(no_memory_error(bytes));
+        }
+        let held_bytes = self.shared.size().memory_bytes;
+        let mut admitted = AdmittedSnapshot {
+            announced: sizes.map(|sizes| sizes.snapshot),
+            received_bytes: 0,
+            replaced_bytes: self.memory_ceiling.bytes_max(held_bytes).max(held_bytes),
+            reservation: MemoryReservation::new(self.memory().clone()),
+        };
+        self.admit_snapshot_chunk(&mut admitted, 0)?;
+        Ok(admitted)
+    }
+
+    /// Counts `bytes` more of a snapshot, which may be larger than its leader has said.
+    ///
+    /// # Errors
+    /// If the snapshot does not fit into memory.
+    pub(super) fn admit_snapshot_chunk(&self, snapshot: &mut AdmittedSnapshot, bytes: u64) -> io::Result<()> {
+        snapshot.received_bytes += bytes;
+        let StateSize { memory_bytes, disk_bytes } = snapshot.announced.unwrap_or_default();
+        let memory_bytes = memory_bytes.saturating_add(snapshot.received_bytes.saturating_sub(disk_bytes));
+        if memory_bytes <= snapshot.replaced_bytes {
+            return Ok(());
+        }
+        if snapshot.reservation.try_extend_to(memory_bytes - snapshot.replaced_bytes) {
+            self.memory_ceiling.lift();
+            return Ok(());
+        }
+        *lock_mutex(&self.oversize) = Some((memory_bytes, Instant::now()));
+        Err(no_memory_error(memory_bytes))
+    }
+
+    fn fits(&self, state: StateSize) -> bool {
+        self.has_memory_for_state(state.memory_bytes)
+            && self.group.reserve.has_space_for_snapshot(state.disk_bytes)
+    }
+
+    fn has_memory_for_state(&self, bytes: u64) -> bool {
+        let held_bytes = self.shared.size().memory_bytes;
+        self.memory().has_room_for(bytes.saturating_sub(held_bytes))
+            || bytes <= self.memory_ceiling.bytes_max(held_bytes)
+    }
+
+    async fn query(&self, leader: NodeId, snapshot_after: Option<u64>) -> Option<LeaderSizes> {
+        CatchUpQuery { group: self.log.id, snapshot_after }.send(&self.transport, leader).await
+    }
+
+    fn memory(&self) -> &Arc<MemoryBudget> {
+        self.group.reserve.write_admission().memory_budget()
+    }
+
+    fn unapplied_bytes(&self) -> u64 {
+        let applied = self.shared.applied_index();
+        self.log.lock_state().bytes_after(applied)
+    }
+
+    fn is_committed(&self, entries: IncomingEntries) -> bool {
+        entries.last_index <= self.committed.load(Ordering::Relaxed)
+    }
+
+    fn lacks_quorum_with_room(&self) -> bool {
+        let membership = self.server_metrics.borrow_watched().membership_config.clone();
+        let voters: Vec<NodeId> = membership.membership().voter_ids().map(NodeId).collect();
+        self.group.quorum_shortage(&voters, |_| true).is_some()
+    }
+}
+
+/// How long one request has waited.
+struct WaitTimer {
+    since: Instant,
+    queried: Instant,
+}
+
+impl WaitTimer {
+    fn start() -> Self {
+        let now = Instant::now();
+        Self { since: now, queried: now }
+    }
+
+    fn is_overdue(&self) -> bool {
+        self.since.elapsed() >= WAIT_TIMEOUT
+    }
+
+    fn is_query_due(&mut self) -> bool {
+        let is_due = self.queried.elapsed() >= WAIT_TIMEOUT;
+        if is_due {
+            self.queried = Instant::now();
+        }
+        is_due
+    }
+}
+
+fn no_memory_error(bytes: u64) -> io::Error {
+    io::Error::other(format!(
+        "the group's data does not fit into this node's memory; delete keys, move shards away or raise the limit: {} MiB",
+        bytes.div_ceil(1 << 20)
+    ))
+}
