@@ -514,6 +514,10 @@ impl Machine for KvMachine {
         self.total.estimated_snapshot_bytes()
     }
 
+    fn memory_bytes(&self) -> u64 {
+        self.total.estimated_memory_bytes()
+    }
+
     fn copy_begin(&mut self) -> MachineCopyId {
         self.copies.begin_snapshot_copy()
     }

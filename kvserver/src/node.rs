@@ -268,7 +268,7 @@ impl Node {
             let mut node =
                 Self::start_on_disk(memory.cap_config_to_limit(config), disk, parts, hooks).await?;
             let (intake, replicas) = (node.router.host.intake().clone(), node.router.replicas.clone());
-            node.tasks.spawn(memory.run(intake, move || replicas.data_memory_bytes()));
+            node.tasks.spawn(memory.run(intake, replicas));
             Ok(node)
         })
     }

@@ -198,8 +198,8 @@ impl Replica {
             if let Some(after) = terms.after {
                 return Box::pin(self.read_after_writes(operations, after, terms, answer)).await;
             }
-            return match self.check_stale_read(lag_ms_max) {
-                Ok(lag) => (self.group.read_stale(answer), lag),
+            return match self.read_stale_within(lag_ms_max, answer) {
+                Ok(answered) => answered,
                 Err((error, lag)) => (vec![EncodedReply::from_error(error); count], lag),
             };
         }
@@ -259,7 +259,7 @@ impl Replica {
         let mut applied = self.group.applied();
         loop {
             applied.borrow_and_update();
-            if self.group.read_stale(&condition) {
+            if self.group.try_read_stale(&condition) == Some(true) {
                 return true;
             }
             if !matches!(timeout_at(deadline, applied.changed()).await, Ok(Ok(()))) {
@@ -301,14 +301,12 @@ impl Replica {
                 let is_held = holders.iter().any(|(shard, of)| machine.is_prepared(*shard, *of));
                 (!is_held || is_on(Mutation::ReadBesideTransactions)).then(|| answer(machine))
             };
-            let refused = match self.check_stale_read(lag_ms_max) {
-                Ok(lag) => match self.group.read_stale(&mut look) {
-                    Some(answers) => return (answers, lag),
-                    None => Error::new(
-                        Code::TooStale,
-                        "this replica has not reached the revision that the read requires",
-                    ),
-                },
+            let refused = match self.read_stale_within(lag_ms_max, &mut look) {
+                Ok((Some(answers), lag)) => return (answers, lag),
+                Ok((None, _)) => Error::new(
+                    Code::TooStale,
+                    "this replica has not reached the revision that the read requires",
+                ),
                 // The leader may still be able to answer.
                 Err((error, _)) => Error { code: Code::TooStale, ..error },
             };
@@ -318,21 +316,25 @@ impl Replica {
         }
     }
 
-    /// Checks that a stale read is allowed, and returns the replica's lag.
-    fn check_stale_read(&self, lag_ms_max: Option<u64>) -> Result<Duration, (Error, Duration)> {
+    /// Runs `look` if a stale read is allowed, and also returns the replica's lag.
+    fn read_stale_within<T>(
+        &self,
+        lag_ms_max: Option<u64>,
+        look: impl FnOnce(&KvMachine) -> T,
+    ) -> Result<(T, Duration), (Error, Duration)> {
         let group = self.group.id();
         let unavailable = |why: String| Err((Error::new(Code::Unavailable, why), Duration::ZERO));
+        let unrecovered =
+            || unavailable(format!("replica of {group} has not recovered what it showed before"));
         if !self.group.has_recovered() {
-            return unavailable(format!(
-                "replica of {group} has not recovered what it showed before its start"
-            ));
+            return unrecovered();
         }
         match self.group.lag() {
             None => unavailable(format!("replica of {group} has not known a leader since it started")),
             Some(lag) if lag_ms_max.is_some_and(|most| lag > Duration::from_millis(most)) => {
                 Err((too_stale_error(group, lag), lag))
             }
-            Some(lag) => Ok(lag),
+            Some(lag) => self.group.try_read_stale(look).map_or_else(unrecovered, |found| Ok((found, lag))),
         }
     }
 

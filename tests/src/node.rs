@@ -122,6 +122,14 @@ impl Node {
         self.child.is_some()
     }
 
+    /// The id of its process.
+    ///
+    /// # Panics
+    /// If it does not run.
+    pub fn process_id(&self) -> u32 {
+        self.child.as_ref().expect("only a running node has a process").id()
+    }
+
     /// Starts the process; does not wait for it to answer.
     ///
     /// # Panics

@@ -5,6 +5,9 @@
 use bincode::{Decode, Encode};
 use std::ops::AddAssign;
 
+/// What a key takes in memory beyond its record in a copy.
+const KEY_MEMORY_OVERHEAD_BYTES: u64 = 104;
+
 /// The size of one space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct SpaceUsage {
@@ -58,6 +61,11 @@ impl StoreUsage {
     /// About how many bytes a copy of this takes.
     pub(super) fn estimated_snapshot_bytes(&self) -> u64 {
         self.bytes + 24 * self.keys + 32 * self.sessions + 12 * self.answers
+    }
+
+    /// About how much memory this takes.
+    pub(super) fn estimated_memory_bytes(&self) -> u64 {
+        self.estimated_snapshot_bytes() + KEY_MEMORY_OVERHEAD_BYTES * self.keys
     }
 
     /// About how many bytes one record of a copy takes.

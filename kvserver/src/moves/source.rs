@@ -102,6 +102,7 @@ impl MoveSourceServer {
     fn leader_replica(&self, group: GroupId) -> Result<Arc<Replica>, MoveSourceReply> {
         let replica = self.replicas.get(group).ok_or(MoveSourceReply::NotLeader(None))?;
         match replica.group.status() {
+            _ if replica.group.is_loading_snapshot() => Err(MoveSourceReply::NotLeader(None)),
             status if status.role == RaftRole::Leader => Ok(replica),
             status => Err(MoveSourceReply::NotLeader(status.leader)),
         }

@@ -100,7 +100,7 @@ impl TestReplicaInspector {
     pub fn digest(&self, group: GroupId) -> Option<(u64, u64)> {
         let replica = self.replicas.get(group)?;
         let applied = *replica.group.applied().borrow();
-        Some((applied, replica.group.read_stale(KvMachine::digest)))
+        Some((applied, replica.group.try_read_stale(KvMachine::digest)?))
     }
 
     /// Describes unfinished transaction or lease work in a shard that this node leads.

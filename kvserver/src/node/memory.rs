@@ -9,6 +9,7 @@ mod pressure;
 
 use crate::config::NodeConfig;
 use crate::http;
+use crate::replica::LocalReplicas;
 use cgroup::Cgroup;
 use pressure::{MemoryHeadroom, MemoryLimitUsage, MemoryPressureTracker};
 use raftstore::{ScarceResourceKind, WriteAdmissionGate, sleep_aligned};
@@ -96,24 +97,32 @@ impl MemoryMonitor {
         config
     }
 
-    /// Polls memory, and pauses or resumes the intake of new data. `data_bytes` returns the memory used by data; it may
-    /// block.
-    pub(crate) async fn run(
-        self,
-        intake: Arc<WriteAdmissionGate>,
-        data_bytes: impl Fn() -> u64 + Send + Sync + 'static,
-    ) {
-        let looking = Arc::new(move || (self.least_headroom_limit(), data_bytes()));
+    /// Polls memory, pauses or resumes the intake of new data, and tells followers how much they may take.
+    pub(crate) async fn run(self, intake: Arc<WriteAdmissionGate>, replicas: Arc<LocalReplicas>) {
+        let measured = replicas.clone();
+        let looking = Arc::new(move || (self.least_headroom_limit(), measured.data_memory_bytes()));
         let (mut stand, mut room) = (MemoryPressureTracker::default(), MemoryHeadroom::default());
         loop {
-            let look = looking.clone();
+            let (look, are_opened) = (looking.clone(), replicas.are_opened());
+            let is_recovering =
+                !are_opened || replicas.all().iter().any(|replica| !replica.group.has_recovered());
             // Summing a cgroup's pages can be slow. An error means that the node is stopping.
             let Ok((bound, data)) = tokio::task::spawn_blocking(move || look()).await else { return };
             let Some(bound) = bound else {
                 sleep_aligned(POLL_INTERVAL_RANGE.1).await;
                 continue;
             };
-            let before = mem::replace(&mut room, stand.update_headroom(&bound, data));
+            // Snapshots in transfer count as if they were loaded; raftstore deducts them from what is spare itself.
+            let promised = intake.promised_memory();
+            let (bound, data) =
+                (MemoryLimitUsage { taken: bound.taken + promised, ..bound }, data + promised);
+            let before = mem::replace(&mut room, stand.update_headroom(&bound, data, is_recovering));
+            // A replica that catches up must not take the memory of one that is still on disk.
+            intake.set_spare_memory(if are_opened {
+                stand.follower_spare_bytes(&bound, data) + promised
+            } else {
+                0
+            });
             match room {
                 MemoryHeadroom::None => intake.refuse(ScarceResourceKind::Memory, bound.to_string()),
                 MemoryHeadroom::Scarce | MemoryHeadroom::Plenty => intake.resume(ScarceResourceKind::Memory),
@@ -122,6 +131,7 @@ impl MemoryMonitor {
                 tracing::warn!(%bound, "memory is running low: new data will be refused once a quarter is left");
             }
             match poll_interval(&bound) {
+                _ if !are_opened => tokio::time::sleep(POLL_INTERVAL_RANGE.0).await,
                 pause if pause == POLL_INTERVAL_RANGE.1 => sleep_aligned(pause).await,
                 pause => tokio::time::sleep(pause).await,
             }

@@ -141,6 +141,7 @@ impl ReplicaReconciler {
                 }
             }
         }
+        self.replicas.mark_opened();
         // A replica that was never added to its group has nothing on disk.
         let open = self.replicas.all().into_iter().map(|replica| replica.group.id());
         let stored = self.host.stored_groups().into_iter().filter(|group| *group != GroupId::CONTROLLER);

@@ -83,12 +83,18 @@ impl Replica {
     async fn handle_backup_request(&self, ask: BackupOperation) -> Bytes {
         match ask {
             BackupOperation::Begin(copy) => {
-                encode_backup_reply(&self.group.read_stale(|machine| self.copies.begin_copy(machine, copy)))
+                let begun = self.group.try_read_stale(|machine| self.copies.begin_copy(machine, copy));
+                let loading = || format!("replica of {} is loading a snapshot", self.group.id());
+                encode_backup_reply(&begun.unwrap_or_else(|| ReplicaBackupReply::Refused(loading())))
             }
             BackupOperation::Next { copy, number, bytes_max, is_exact } => {
                 let next = |machine: &KvMachine| self.copies.serve_chunk(machine, copy, number, bytes_max);
                 if !is_exact {
-                    return self.group.read_stale(next);
+                    // A copy ends with its machine.
+                    return self
+                        .group
+                        .try_read_stale(next)
+                        .unwrap_or_else(|| encode_backup_reply(&ReplicaBackupReply::Ended));
                 }
                 match timeout(CONFIRM_TIMEOUT, self.group.read_following(CONFIRM_TIMEOUT, next)).await {
                     Ok(Ok(answer)) => answer,
@@ -131,7 +137,9 @@ impl Replica {
             let mut applied = self.group.applied();
             loop {
                 applied.borrow_and_update();
-                if let Some(shards) = self.group.read_stale(KvMachine::served_shards_if_unlocked) {
+                if let Some(shards) =
+                    self.group.try_read_stale(KvMachine::served_shards_if_unlocked).flatten()
+                {
                     return self.gate.mark_quiescent(hold, shards);
                 }
                 applied.changed().await.map_err(|_| "the replica has stopped".to_owned())?;

@@ -1,48 +1,54 @@
 //! The replicas on this node, found by their group.
 
-use crate::machine::KvMachine;
 use crate::replica::Replica;
 use proto::GroupId;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
-
-/// A key's memory overhead beyond its own bytes and its value's.
-const KEY_OVERHEAD_BYTES: u64 = 128;
 
 /// The replicas on this node, by group.
 #[derive(Default)]
-pub(crate) struct LocalReplicas(RwLock<BTreeMap<GroupId, Arc<Replica>>>);
+pub(crate) struct LocalReplicas {
+    by_group: RwLock<BTreeMap<GroupId, Arc<Replica>>>,
+    are_opened: AtomicBool,
+}
 
 impl LocalReplicas {
     pub(crate) fn get(&self, group: GroupId) -> Option<Arc<Replica>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
+        self.by_group.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
     }
 
     /// All local replicas, in order.
     pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.by_group.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
 
-    /// The replicas that lead their groups, in order.
+    /// The replicas that lead their groups, in order; not one that was elected while it still loads a snapshot.
     pub(crate) fn leading_replicas(&self) -> impl Iterator<Item = Arc<Replica>> {
-        self.all().into_iter().filter(|replica| replica.group.leads())
+        self.all().into_iter().filter(|replica| replica.group.leads() && !replica.group.is_loading_snapshot())
     }
 
     /// The approximate memory use of all keys and values. Blocks while a replica is busy.
     pub(crate) fn data_memory_bytes(&self) -> u64 {
-        let taken = |replica: &Arc<Replica>| {
-            let usage = replica.group.read_stale(KvMachine::usage);
-            usage.bytes + KEY_OVERHEAD_BYTES * usage.keys
-        };
-        self.all().iter().map(taken).sum()
+        self.all().iter().map(|replica| replica.group.memory_bytes()).sum()
+    }
+
+    /// Records that the replicas on the disk have been opened after a start.
+    pub(crate) fn mark_opened(&self) {
+        self.are_opened.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the replicas on the disk have been opened since the start, and so take their memory.
+    pub(crate) fn are_opened(&self) -> bool {
+        self.are_opened.load(Ordering::Relaxed)
     }
 
     pub(crate) fn insert(&self, replica: Arc<Replica>) {
         let group = replica.group.id();
-        self.0.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica);
+        self.by_group.write().unwrap_or_else(PoisonError::into_inner).insert(group, replica);
     }
 
     pub(crate) fn remove_replica(&self, group: GroupId) -> Option<Arc<Replica>> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group)
+        self.by_group.write().unwrap_or_else(PoisonError::into_inner).remove(&group)
     }
 }

@@ -335,6 +335,10 @@ impl GroupRequestRouter {
         if local_reads && items.iter().all(|item| item.operation.is_read()) {
             return (self.execute_locally(map, replica, items, terms).await, false);
         }
+        if leader == Some(node) && replica.group.is_loading_snapshot() {
+            // Limits and locks could not be checked.
+            return (RoutedReplies::from_errors(items, |_| not_leader_error(id, None)), false);
+        }
         if leader == Some(node) && !(terms.forward && self.has_lost_quorum(replica)) {
             let routed = tokio::select! {
                 biased;
@@ -520,11 +524,12 @@ fn shard_of(operation: &Operation<'_>, shards: u32) -> Option<ShardId> {
     }
 }
 
-/// What a replica knows of each of `shards`.
+/// What a replica knows of each of `shards`: nothing while it loads a snapshot.
 fn shard_states(replica: &Replica, shards: &[Option<ShardId>]) -> Vec<Option<(ShardId, ShardState)>> {
-    replica.group.read_stale(|machine| {
+    let states = replica.group.try_read_stale(|machine| {
         shards.iter().map(|shard| shard.map(|shard| (shard, machine.lifecycle(shard)))).collect()
-    })
+    });
+    states.unwrap_or_else(|| vec![None; shards.len()])
 }
 
 /// Executes items at a replica, and rejects those for unserved shards without a useless log entry.

@@ -423,7 +423,10 @@ async fn read_replica_changes(
     payload_bytes_max: usize,
 ) -> Vec<ShardWatchPollResult> {
     let look = |machine: &KvMachine| collect_changes(machine, cursors, wanted, payload_bytes_max);
-    let found = group.read_stale(look);
+    let Some(found) = group.try_read_stale(look) else {
+        // The replica has begun to load a snapshot: the watchers are sent to the group again, and reach another.
+        return cursors.iter().map(|_| ShardWatchPollResult::Elsewhere { to: Some(group.id()) }).collect();
+    };
     if !cursors.iter().zip(&found).any(|(cursor, found)| found.is_replica_behind(cursor)) {
         return found;
     }

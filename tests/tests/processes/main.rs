@@ -50,6 +50,7 @@ mod leadership;
 mod listeners;
 mod lock_waiters;
 mod logs;
+mod low_memory;
 mod manifests;
 mod manual;
 mod mapreduce;

@@ -2,7 +2,7 @@
 //!
 //! The allocator keeps some of the memory of deleted keys for reuse. A node that trusted only the kernel's figure would keep
 //! rejecting data that fits. So it remembers its non-data usage from when it began rejecting, and adds the remaining data to
-//! that.
+//! that. Recovery takes memory for a moment too: a shortage that begins then ends as soon as that memory is back.
 
 use std::fmt;
 
@@ -58,26 +58,50 @@ pub(super) struct MemoryPressureTracker {
     room: MemoryHeadroom,
     /// The non-data usage when new data was first rejected; cleared once the kernel also reports plenty of free memory.
     overhead_bytes: Option<u64>,
+    /// Whether the present shortage began while replicas were recovering.
+    began_in_recovery: bool,
 }
 
 impl MemoryPressureTracker {
     /// Processes a usage sample, of which `data` bytes are data. Hysteresis keeps the node from switching between accepting
     /// and rejecting with every key.
-    pub(super) fn update_headroom(&mut self, bound: &MemoryLimitUsage, data: u64) -> MemoryHeadroom {
+    pub(super) fn update_headroom(
+        &mut self,
+        bound: &MemoryLimitUsage,
+        data: u64,
+        is_recovering: bool,
+    ) -> MemoryHeadroom {
         let (left, reserve) = (bound.free_bytes(), bound.headroom_bytes());
-        let reusable =
-            self.overhead_bytes.map_or(0, |beside| bound.taken.saturating_sub(beside.saturating_add(data)));
-        let room = classify_headroom(self.room, left.saturating_add(reusable), reserve);
+        let was_short = self.room == MemoryHeadroom::None;
+        let before = if was_short && self.began_in_recovery { MemoryHeadroom::Scarce } else { self.room };
+        let room = classify_headroom(before, self.usable_bytes(bound, data), reserve);
         // However much is reusable, the real usage must not reach the limit.
-        let is_at_the_limit =
-            left < if self.room == MemoryHeadroom::None { reserve / 2 } else { reserve / 4 };
+        let is_at_the_limit = left < if was_short { reserve / 2 } else { reserve / 4 };
         self.room = if is_at_the_limit { MemoryHeadroom::None } else { room };
-        if self.room == MemoryHeadroom::None {
+        if !was_short {
+            self.began_in_recovery = is_recovering;
+        }
+        if self.room == MemoryHeadroom::None && !is_recovering {
             self.overhead_bytes = self.overhead_bytes.or(Some(bound.taken.saturating_sub(data)));
         } else if left >= 2 * reserve {
             self.overhead_bytes = None;
         }
         self.room
+    }
+
+    /// By how much the data may still grow through what leaders send. That includes a quarter of the reserve, so that a
+    /// follower keeps up with a leader that has the same limit and stops a little later.
+    pub(super) fn follower_spare_bytes(&self, bound: &MemoryLimitUsage, data: u64) -> u64 {
+        let reserve = bound.headroom_bytes();
+        let usable = self.usable_bytes(bound, data).saturating_sub(reserve - reserve / 4);
+        usable.min(bound.free_bytes().saturating_sub(reserve / 2))
+    }
+
+    /// The free memory, and what the allocator has kept of deleted keys.
+    fn usable_bytes(&self, bound: &MemoryLimitUsage, data: u64) -> u64 {
+        let reusable =
+            self.overhead_bytes.map_or(0, |beside| bound.taken.saturating_sub(beside.saturating_add(data)));
+        bound.free_bytes().saturating_add(reusable)
     }
 }
 
@@ -100,7 +124,11 @@ mod tests {
         let mut stand = MemoryPressureTracker::default();
         for &(taken, data, room) in steps {
             let bound = MemoryLimitUsage { what: "test", limit: 256 << 20, taken: taken << 20 };
-            assert_eq!(stand.update_headroom(&bound, data << 20), room, "{taken} MiB, {data} of them data");
+            assert_eq!(
+                stand.update_headroom(&bound, data << 20, false),
+                room,
+                "{taken} MiB, {data} of them data"
+            );
         }
     }
 
@@ -132,12 +160,38 @@ mod tests {
         ]);
     }
 
+    fn usage(taken: u64) -> MemoryLimitUsage {
+        MemoryLimitUsage { what: "test", limit: 256 << 20, taken: taken << 20 }
+    }
+
+    /// A node that took new data before a restart does so again once the memory that recovery needed is back.
+    #[test]
+    fn a_peak_during_recovery_is_forgotten() {
+        let mut stand = MemoryPressureTracker::default();
+        let mut step = |taken, is_recovering| stand.update_headroom(&usage(taken), 130 << 20, is_recovering);
+        assert_eq!([step(200, true), step(195, false)], [MemoryHeadroom::None; 2]);
+        assert_eq!(step(185, false), MemoryHeadroom::Scarce);
+        assert_eq!([step(195, false), step(185, false)], [MemoryHeadroom::None; 2], "later peaks count");
+    }
+
+    /// Followers may take a quarter of the reserve, and what deleted keys have left, but never the last half.
+    #[test]
+    fn followers_stop_a_little_later() {
+        let mut stand = MemoryPressureTracker::default();
+        let mut spare = |taken, data: u64| {
+            stand.update_headroom(&usage(taken), data << 20, false);
+            stand.follower_spare_bytes(&usage(taken), data << 20) >> 20
+        };
+        assert_eq!([spare(100, 50), spare(193, 140), spare(210, 157)], [108, 15, 0]);
+        assert_eq!([spare(210, 10), spare(230, 10)], [14, 0]);
+    }
+
     /// The reserve of a large node is capped.
     #[test]
     fn large_nodes_waste_none() {
         let bound = MemoryLimitUsage { what: "test", limit: 64 << 30, taken: 63 << 30 };
         assert_eq!(
-            MemoryPressureTracker::default().update_headroom(&bound, 60 << 30),
+            MemoryPressureTracker::default().update_headroom(&bound, 60 << 30, false),
             MemoryHeadroom::Plenty
         );
     }

@@ -1,0 +1,94 @@
+//! A node with a memory limit that comes back after its data was overwritten.
+
+use client::{Client, Operation, WritePrecondition};
+use serde_json::Value;
+use std::ops::Range;
+use tests::{Cluster, Node, Shape, TEST_TIMEOUT, eventually, http};
+
+/// The limited node holds 160 MiB: twice that does not fit beside what it needs anyway.
+const SMALL: u64 = 3;
+const LIMIT_BYTES: u64 = 400 << 20;
+const VALUES: usize = 1_280;
+const VALUE_BYTES: usize = 127 << 10;
+
+const BATCH: usize = 8;
+
+async fn put(client: &Client, keys: Range<usize>) {
+    for keys in keys.map(|key| format!("big/{}", key % VALUES)).collect::<Vec<_>>().chunks(BATCH) {
+        let puts =
+            keys.iter().map(|key| Operation::put(key, vec![b'v'; VALUE_BYTES], WritePrecondition::Any));
+        for answer in client.batch(puts).await {
+            answer.expect("a majority has room");
+        }
+    }
+}
+
+/// A figure of a node's replica of the data group.
+async fn figure(node: &Node, name: &str) -> Option<u64> {
+    let status = node.get_json("/v1/status").await?;
+    status["groups"]
+        .as_array()?
+        .iter()
+        .find(|group| group["id"] == 1)
+        .and_then(|group| Value::as_u64(&group[name]))
+}
+
+/// The most memory that a node has taken, without the pages of its program, which the limit does not count.
+fn peak_bytes(node: &Node) -> u64 {
+    let status =
+        std::fs::read_to_string(format!("/proc/{}/status", node.process_id())).expect("the node runs");
+    let kib = |name: &str| {
+        let field = status.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"));
+        field.and_then(|field| field.trim().parse::<u64>().ok()).expect("the kernel reports memory")
+    };
+    (kib("VmHWM:") - kib("RssFile:")) << 10
+}
+
+/// Waits until the limited node has what the others have, within its limit. A stale read there never misses a key.
+async fn catches_up(cluster: &mut Cluster, how: &str) {
+    let leader = cluster.leader(1).await;
+    let target = figure(cluster.node(leader), "applied_index").await.expect("the leader answers");
+    let node = &*cluster.node(SMALL);
+    let url = format!("http://{}/v1/kv/big/0?consistency=stale", node.http());
+    eventually(&format!("it has caught up {how}"), async || {
+        let read = http().head(&url).send().await.ok()?;
+        assert_ne!(read.status(), 404, "a stale read while the node catches up {how}");
+        (figure(node, "applied_index").await? >= target).then_some(())
+    })
+    .await;
+    let peak = peak_bytes(node);
+    println!("{how}: at most {} MiB", peak >> 20);
+    assert!(peak <= LIMIT_BYTES, "it took {} MiB {how}", peak >> 20);
+}
+
+/// A follower that held its data within its limit rejoins within it, by log and by snapshot.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_rejoins_within_its_memory_limit() {
+    let settings = vec!["raft.snapshot_log_bytes_min=8388608".to_owned()];
+    let mut cluster = Cluster::prepare(&Shape { settings, ..Shape::default() });
+    cluster.node(SMALL).set(&format!("memory_bytes_max={LIMIT_BYTES}"));
+    cluster.start_all().await;
+    let client = Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).connect().await;
+    let client = client.expect("a cluster that is ready");
+    put(&client, 0..VALUES).await;
+    catches_up(&mut cluster, "at first").await;
+
+    // Less than is kept behind a snapshot.
+    cluster.node(SMALL).stop().await;
+    put(&client, 0..64).await;
+    cluster.node(SMALL).start();
+    catches_up(&mut cluster, "by log").await;
+
+    cluster.node(SMALL).stop().await;
+    let (leader, mut written) = (cluster.leader(1).await, 0);
+    // Until the leader's log is shorter than what the follower has missed.
+    while figure(cluster.node(leader), "log_bytes")
+        .await
+        .is_none_or(|log| log >= (written * VALUE_BYTES) as u64)
+    {
+        put(&client, written..written + 64).await;
+        written += 64;
+    }
+    cluster.node(SMALL).start();
+    catches_up(&mut cluster, "by snapshot").await;
+}
