@@ -26,6 +26,9 @@ pub async fn take(source: &Installation, ledger: &Ledger, since: Option<&Backup>
     let folder = since.map_or_else(|| Rc::new(TempDir::new().expect("a folder")), |base| base.folder.clone());
     let path =
         since.map_or_else(|| format!("{}/full", folder.path().display()), |base| format!("{}+", base.path));
+    if since.is_none() {
+        source.command(&["token", "recovery-key", "--to", &recovery_key_path(&folder)]).await;
+    }
     let mut words = vec!["backup", &path];
     words.extend(since.iter().flat_map(|base| ["--since", &base.path]));
     source.command(&words).await;
@@ -86,6 +89,10 @@ pub async fn restore_40_days_later(backup: &Backup) {
     ledger.verify(&target, "restarting the restored cluster").await;
 }
 
+fn recovery_key_path(folder: &TempDir) -> String {
+    format!("{}/recovery-key", folder.path().display())
+}
+
 fn single_node() -> Shape {
     Shape { nodes: 1, ..Shape::default() }
 }
@@ -93,7 +100,7 @@ fn single_node() -> Shape {
 /// "Lost data": restores with a new cluster's first token. Clients keep what they had.
 async fn restore_with_credentials(target: &mut Installation, backup: &Backup) {
     target.start_nodes().await;
-    target.command(&["restore", &backup.path]).await;
+    target.command(&["restore", &backup.path, "--recovery-key", &recovery_key_path(&backup.folder)]).await;
     target.credentials = backup.credentials.clone();
     target.await_token().await;
 }

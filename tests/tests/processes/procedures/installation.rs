@@ -156,6 +156,12 @@ impl Installation {
         printed
     }
 
+    pub async fn format_level(&self) -> u64 {
+        let printed = self.command(&["upgrade"]).await;
+        let level = printed.lines().find_map(|line| line.strip_prefix("the cluster is at level "));
+        level.and_then(|level| level.parse().ok()).unwrap_or_else(|| panic!("no level in {printed}"))
+    }
+
     /// `flotilla ready`.
     pub async fn ready(&self) {
         self.command(&["ready", "--timeout", "150s"]).await;

@@ -1,7 +1,7 @@
 //! The checksums of all that a cluster has acknowledged.
 
 use super::installation::{Installation, rounds};
-use super::kinds::{self, Items};
+use super::kinds::{self, Items, Kind};
 use super::s3_client::hex;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -38,8 +38,7 @@ impl Ledger {
 
     /// Every kind writes its next round.
     pub async fn write(&mut self, installation: &Installation) {
-        let written = join_all(kinds::ALL.map(|kind| kind.write(installation, self.written))).await;
-        self.checksums.extend(checksums(written));
+        self.checksums.extend(checksums(installation, |kind| kind.write(installation, self.written)).await);
         self.written += 1;
     }
 
@@ -56,7 +55,7 @@ impl Ledger {
 
     /// Checks that the cluster holds exactly what it acknowledged.
     pub async fn compare(&self, installation: &Installation, after: &str) {
-        let found = checksums(join_all(kinds::ALL.map(|kind| kind.read(installation))).await);
+        let found = checksums(installation, |kind| kind.read(installation)).await;
         let items: BTreeSet<&String> = self.checksums.keys().chain(found.keys()).collect();
         let faults = items.into_iter().filter_map(|item| match (self.checksums.get(item), found.get(item)) {
             (Some(_), None) => Some(format!("{item} is lost")),
@@ -97,10 +96,15 @@ impl Ledger {
     }
 }
 
-/// `items` has an entry for each kind.
-fn checksums(items: Vec<Items>) -> BTreeMap<String, String> {
+/// Those of the `items` of every kind that the cluster's format level has.
+async fn checksums<F: Future<Output = Items>>(
+    installation: &Installation,
+    items: impl Fn(&dyn Kind) -> F,
+) -> BTreeMap<String, String> {
+    let level = installation.format_level().await;
+    let kinds = Vec::from_iter(kinds::ALL.into_iter().filter(|kind| kind.format_level() <= level));
     let mut checksums = BTreeMap::new();
-    for (kind, items) in kinds::ALL.iter().zip(items) {
+    for (kind, items) in kinds.iter().zip(join_all(kinds.iter().map(|kind| items(*kind))).await) {
         for (item, bytes) in items {
             let name = format!("{}: {item}", kind.names()[0]);
             assert!(checksums.insert(name, hex(&Sha256::digest(bytes))).is_none(), "{item} appears twice");

@@ -17,6 +17,11 @@ pub trait Kind {
     /// The spaces that `restore --space` needs to bring it back.
     fn spaces(&self) -> &'static [&'static str];
 
+    /// The format level that it needs. An upgraded cluster gets its first data in a later round than 0.
+    fn format_level(&self) -> u64 {
+        3
+    }
+
     /// Adds data, and returns what is new or changed. Rounds count from 0.
     fn write<'a>(&self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items>;
 

@@ -25,10 +25,11 @@ impl Kind for Logs {
         Box::pin(async move {
             let (mut items, mut lines) = (Items::new(), String::new());
             for number in round * COUNT..(round + 1) * COUNT {
-                let message = content(&format!("line {number}"), 100);
+                let name = format!("line {number}");
                 // `seq` makes the request safe to repeat.
-                lines += &format!("{}\n", json!({"message": message, "seq": number + 1}));
-                items.push((format!("line {number}"), message.into()));
+                let line = json!({"message": content(&name, 100), "seq": number + 1}).to_string();
+                lines += &format!("{line}\n");
+                items.push((name, line.into()));
             }
             to.send("POST /v1/logs?host=web&program=shop", lines).await;
             items
