@@ -2,13 +2,23 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::{Epoch, FormatLevel, NodeId, NodeView};
+use proto::{Epoch, FormatLevel, NodeId, NodeView, Spaces};
+use std::sync::Arc;
 use std::time::Duration;
+
+/// The space that exists while a restore is unfinished, and blobs may therefore lack their chunks and their owners. Removing it
+/// abandons the restore.
+pub const RESTORE_SPACE: &str = "flotilla-restore";
 
 /// The node's view of its cluster, and its connections to other nodes.
 pub trait Cluster: Send + Sync + 'static {
     /// The nodes in this node's shard map; `None` until it has a map. Must be cheap.
     fn membership(&self) -> Option<Membership>;
+
+    /// The spaces in this node's shard map, if it knows them. Must be cheap.
+    fn spaces(&self) -> Option<Arc<Spaces>> {
+        None
+    }
 
     /// The number of entries appended to this node's Raft log since it started. Chunk writes yield to them.
     fn log_entries(&self) -> u64;

@@ -18,10 +18,11 @@ proto::settings! {
         pub scrub_bytes_per_second: u64 = 16 << 20; range = 1_024..,
         /// The scrub verifies every chunk once in this time, in ms.
         pub scrub_interval_ms: u64 = 30 * 24 * 3_600_000; range = 256..=YEAR_MS,
-        /// How long the chunks of a deleted or overwritten file are kept, in ms. A download of the old file must end in this time.
+        /// How long the chunks of a deleted or overwritten file are kept, in ms. They stay longer while a download uses them, and
+        /// go sooner when a disk is full.
         pub grace_ms: u64 = 600_000; range = 1..=YEAR_MS,
-        /// How often the node compares its chunks with their records and with other nodes, in ms. It also does so after every failure
-        /// that it notices.
+        /// How often the cluster counts the copies of all chunks, in ms; the shortest of the nodes' values applies. It also does so
+        /// after failures that it notices.
         pub sweep_interval_ms: u64 = 3_600_000; range = 100..=YEAR_MS,
         /// Share of the time that chunk writes leave the disk idle while keys are being written, in percent. Lower it for
         /// faster uploads and slower puts; 0 turns pacing off.

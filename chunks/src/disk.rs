@@ -17,6 +17,12 @@ pub trait Disk: Send + Sync + 'static {
     /// The names and sizes of a directory's entries; none if it does not exist.
     fn list(&self, directory: &str) -> BoxFuture<'static, io::Result<Vec<(String, u64)>>>;
 
+    /// As [`list`](Self::list), without the cost of reading each file's size.
+    fn list_names(&self, directory: &str) -> BoxFuture<'static, io::Result<Vec<String>>> {
+        let entries = self.list(directory);
+        Box::pin(async move { Ok(entries.await?.into_iter().map(|(name, _)| name).collect()) })
+    }
+
     /// Creates an empty file.
     fn create(&self, path: &str) -> BoxFuture<'static, io::Result<Box<dyn DiskFile>>>;
 
@@ -34,6 +40,34 @@ pub trait Disk: Send + Sync + 'static {
 
     /// The free space of the file system, in bytes.
     fn free_bytes(&self) -> BoxFuture<'static, io::Result<u64>>;
+
+    /// The free space in bytes, and the inodes if the file system limits them.
+    fn free_space(&self) -> BoxFuture<'static, io::Result<(u64, Option<Inodes>)>> {
+        let bytes = self.free_bytes();
+        Box::pin(async move { Ok((bytes.await?, None)) })
+    }
+}
+
+/// How many files a file system can hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Inodes {
+    /// Those that are not in use.
+    pub free: u64,
+    /// All.
+    pub total: u64,
+}
+
+impl Inodes {
+    /// `None` if `total` is 0, which a file system without a limit reports.
+    pub fn new(free: u64, total: u64) -> Option<Self> {
+        (total > 0).then_some(Self { free, total })
+    }
+
+    /// Those that chunks may take. The others are for the Raft log and for other programs.
+    pub(crate) fn spare(self) -> u64 {
+        self.free.saturating_sub((self.total / 20).clamp(64, 10_000))
+    }
 }
 
 /// A file that is being written.

@@ -4,10 +4,13 @@ use crate::aligned_sleep::sleep_aligned;
 use crate::blob::{Blob, BlobId, CHUNK_BYTES, ChunkId};
 use crate::message::{self, ChunkError, Reply, WriteBuffer};
 use crate::node::{ChunkNode, Environment};
+use crate::ownerless::BlobOwners;
+use crate::pins::BlobPin;
 use crate::records::without_effect;
-use crate::status::ChunkStatus;
+use crate::status::{ChunkCensus, ChunkStatus, ReleasedBlobs};
 use crate::writer::BlobWriter;
-use crate::{collector, reader, removal, repair, replication, scrub};
+use crate::{census, checkpoint, chunk_hints, collector, losses, ownerless, reader};
+use crate::{readiness, removal, repair, replication, scrub};
 use bytes::Bytes;
 use client::{Client, Transaction};
 use futures_util::future::join_all;
@@ -81,9 +84,15 @@ impl Chunks {
     }
 
     /// Reads `range` of a blob. Every byte is verified. The stream ends with [`Code::Unavailable`] if no node with a copy
-    /// answers, and with [`Code::Internal`] if there is no intact copy, as after the grace period of a released blob.
+    /// answers, and with [`Code::Internal`] if there is no intact copy, as after the grace period of a released blob. The stream
+    /// [pins](Self::pin) the blob.
     pub fn read(&self, blob: Blob, range: Range<u64>) -> BoxStream<'static, Result<Bytes, Error>> {
         reader::read_blob(self.node.clone(), blob, range)
+    }
+
+    /// Keeps `blobs` readable beyond their grace period, for a reader that comes to them one after another.
+    pub fn pin(&self, blobs: impl IntoIterator<Item = BlobId>) -> BlobPin {
+        self.node.pinned.pin(blobs.into_iter().collect())
     }
 
     /// Adds one write to `transaction` that has these committed blobs deleted after the grace period. The transaction must be the
@@ -154,6 +163,60 @@ impl Chunks {
         self.node.status()
     }
 
+    /// The chunks that this node's inodes still allow; `None` if its file system has no limit, or the node stores no chunks.
+    pub fn spare_inodes(&self) -> Option<u64> {
+        self.node.store.spare_inodes()
+    }
+
+    /// Whether the cluster has ever stored a chunk, by this node's map. Until then, the methods that read records would create
+    /// the space [`SPACE`](crate::SPACE).
+    pub fn is_in_use(&self) -> bool {
+        self.node.cluster_stores_chunks()
+    }
+
+    /// Why the next node may not be taken down yet. On a new disk, that is until the cluster has its copies again.
+    pub async fn missing_copies(&self) -> Option<String> {
+        readiness::missing_copies(&self.node).await
+    }
+
+    /// The copies of the cluster's chunks.
+    ///
+    /// # Errors
+    /// If the records cannot be read.
+    pub async fn census(&self) -> Result<ChunkCensus, Error> {
+        census::read(&self.node).await.map_err(without_effect)
+    }
+
+    /// The [`census`](Self::census) as this node read it some seconds ago.
+    pub fn cached_census(&self) -> ChunkCensus {
+        self.node.last_census.lock().clone()
+    }
+
+    /// What deleted data is about to free.
+    ///
+    /// # Errors
+    /// If the records cannot be read.
+    pub async fn released(&self) -> Result<ReleasedBlobs, Error> {
+        self.node.records.released().await.map_err(without_effect)
+    }
+
+    /// The chunks that are listed as lost, each as its blob and its number.
+    ///
+    /// # Errors
+    /// If the records cannot be read.
+    pub async fn lost_chunks(&self) -> Result<Vec<(BlobId, u32)>, Error> {
+        let chunks = losses::read(&self.node.records).await.map_err(without_effect)?;
+        Ok(chunks.into_iter().map(|chunk| (chunk.blob, chunk.number)).collect())
+    }
+
+    /// Asks every node of the cluster for a chunk, and returns whether none has it intact.
+    ///
+    /// # Errors
+    /// [`Code::Unavailable`] if a node that may have it does not answer.
+    pub async fn is_lost(&self, blob: BlobId, number: u32) -> Result<bool, Error> {
+        losses::is_lost(&self.node, ChunkId { blob, number }).await
+    }
+
     /// The state of every node's chunks; empty if the cluster [cannot store any](Self::check_supported).
     pub async fn cluster_status(&self) -> Vec<(NodeId, Result<ChunkStatus, Error>)> {
         let unavailable = |error: ChunkError| Error::new(Code::Unavailable, error.to_string());
@@ -171,35 +234,61 @@ impl Chunks {
 
     /// Answers a request that another node sent with [`Cluster::call`](crate::Cluster::call).
     pub async fn serve(&self, request: Bytes) -> Bytes {
-        let (result, payload): (Result<Reply, ChunkError>, _) = match self.node.execute(request).await {
+        let executing = async {
+            // Without the checkpoint, a listing would read the size of every file.
+            if self.node.cluster.membership().is_some() {
+                checkpoint::load(&self.node).await?;
+            }
+            self.node.execute(request).await
+        };
+        let (result, payload): (Result<Reply, ChunkError>, _) = match executing.await {
             Ok((reply, payload)) => (Ok(reply), payload),
             Err(error) => (Err(error), Bytes::new()),
         };
         message::encode(&result, &payload).into()
     }
 
-    /// Repairs, collects and scrubs, from the time the cluster first stores a chunk. It is safe across pauses of the process.
+    /// Repairs, counts, collects and scrubs, from the time the cluster first stores a chunk. It is safe across pauses of the process.
     pub async fn run(&self) -> Infallible {
         let node = &self.node;
         // If the disk cannot be read, the first check of a slot reports that.
         if !node.store.was_used().await.unwrap_or(true) {
             node.wait_until_active().await;
         }
-        while let Err(error) = node.placement().await {
-            tracing::debug!(node = %node.id, %error, "the placement of chunks is not known yet");
+        while let Err(error) = prepare(node).await {
+            tracing::debug!(node = %node.id, %error, "chunk storage cannot start yet");
             sleep(SYNC_INTERVAL).await;
         }
-        // The previous process may have died with hints undelivered.
-        collector::hint_all(node);
         tokio::select! {
             biased;
             never = follow_placement(node) => never,
             never = ping_nodes(node) => never,
             never = repair::run(node) => never,
+            never = chunk_hints::run(node) => never,
+            never = checkpoint::run(node) => never,
+            never = census::run(node) => never,
             never = collector::run(node) => never,
             never = scrub::run(node) => never,
         }
     }
+
+    /// After each removal of a space, releases the blobs that none of `owners` owns. It belongs beside [`run`](Self::run).
+    /// `client` must create no space.
+    pub async fn release_ownerless_blobs(&self, client: &Client, owners: &dyn BlobOwners) -> Infallible {
+        ownerless::run(&self.node, client, owners).await
+    }
+
+    /// Saves what the next start would otherwise have to find out. Call it once [`run`](Self::run) has been dropped.
+    pub async fn close(&self) {
+        if let Err(error) = checkpoint::save_at_stop(&self.node).await {
+            tracing::warn!(node = %self.node.id, %error, "cannot save the state of the chunks, so the next start checks more");
+        }
+    }
+}
+
+async fn prepare(node: &ChunkNode) -> Result<(), ChunkError> {
+    node.placement().await?;
+    Ok(checkpoint::load(node).await?)
 }
 
 async fn follow_placement(node: &ChunkNode) -> Infallible {

@@ -7,7 +7,8 @@
 //! # Vocabulary
 //! A **blob** is an immutable byte string with a random id. It is cut into **chunks** of 4 MiB; each is one file on three nodes,
 //! with a checksum for every **block** of 64 KiB. A chunk's name determines its **slot**, and the **placement** assigns each of
-//! the 256 slots to its **target** nodes. A **hint** asks a node to check a slot.
+//! the 256 slots to its **target** nodes. A **hint** asks a node to check a slot or a chunk. The **census** counts
+//! the copies of every chunk that has a record.
 //!
 //! # The life of a blob
 //! ```text
@@ -19,7 +20,8 @@
 //! Two rules keep acknowledged data safe:
 //! - A node deletes the chunks of a blob only after it has read that the blob has no record. A record is written before the
 //!   first chunk, and a commit requires it, so a blob without one can never be committed.
-//! - A node deletes a copy that it no longer needs to hold only after all targets have verified theirs.
+//! - A node deletes a copy that it no longer needs to hold only after three nodes that precede it in the slot's order have
+//!   verified theirs.
 //!
 //! # Example
 //! ```no_run
@@ -38,21 +40,29 @@
 //! # What is missing
 //! - Erasure coding: every byte is stored three times.
 //! - More than one disk per node.
-//! - A count of chunks that have lost every copy. Reading one fails, and so does a backup.
 
 mod aligned_sleep;
 mod blob;
+mod census;
+mod checkpoint;
+mod chunk_hints;
 mod cluster;
 mod collector;
 mod config;
 mod disk;
+mod fetch;
 mod format;
 mod handle;
+mod holders;
+mod losses;
 mod message;
 mod node;
+mod ownerless;
 mod pacing;
+mod pins;
 mod placement;
 mod reader;
+mod readiness;
 mod records;
 mod removal;
 mod repair;
@@ -64,12 +74,14 @@ mod store;
 mod writer;
 
 pub use blob::{Blob, BlobId, CHUNK_BYTES, ParseBlobIdError};
-pub use cluster::{Cluster, Membership};
+pub use cluster::{Cluster, Membership, RESTORE_SPACE};
 pub use config::Config;
-pub use disk::{Disk, DiskFile, LocalDisk};
+pub use disk::{Disk, DiskFile, Inodes, LocalDisk};
 pub use handle::Chunks;
 pub use message::MESSAGE_BYTES_MAX;
 pub use node::Environment;
+pub use ownerless::BlobOwners;
+pub use pins::BlobPin;
 pub use records::{SPACE, parse_blob_record, parse_garbage_record};
-pub use status::ChunkStatus;
+pub use status::{ChunkCensus, ChunkStatus, ReleasedBlobs};
 pub use writer::{BlobWriter, StagedBlob};

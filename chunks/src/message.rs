@@ -5,7 +5,7 @@
 //! ```
 //! The payload is a chunk's file or a part of its data. All targets of a write share one buffer.
 
-use crate::blob::{Blob, CHUNK_BYTES, ChunkId, Slot};
+use crate::blob::{Blob, BlobId, CHUNK_BYTES, ChunkId, Slot};
 use crate::format::{ChunkHeader, HEADER_BYTES, SpaceIncarnation};
 use crate::status::ChunkStatus;
 use bincode::{BorrowDecode, Decode, Encode};
@@ -24,9 +24,9 @@ pub(crate) enum Request {
     Write,
     /// Reads verified bytes; `end` may exceed the chunk. Reply: `Data`.
     Read { chunk: ChunkId, start: u32, end: u32 },
-    /// Lists a slot in order. Reply: `Chunks`, a full page if there may be more.
+    /// Lists a slot in order, without the copies that are known to be corrupt. Reply: `Chunks`, a full page if there may be more.
     List { slot: Slot, after: Option<ChunkId> },
-    /// Asks a target of this generation which of the chunks it holds intact. Reply: `Chunks`.
+    /// Asks a member of this generation which of the chunks it holds intact. Reply: `Chunks`.
     Confirm { generation: u64, chunks: Vec<ChunkId> },
     /// Asks for a check of these slots. Without slots it is a ping. Reply: `Status`.
     Hint(Vec<Slot>),
@@ -34,6 +34,10 @@ pub(crate) enum Request {
     Collect(Vec<Blob>),
     /// Unlike the other requests, it does not make an unused node start its chunk storage. Reply: `Status`.
     Status,
+    /// Asks for a check of these chunks. A node of level 3 fails it, and then gets their slots as hints. Reply: `Done`.
+    HintChunks(Vec<ChunkId>),
+    /// Asks which of the blobs its readers use. A node of level 3 fails it. Reply: `Blobs`.
+    Pinned(Vec<BlobId>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -46,6 +50,7 @@ pub(crate) enum Reply {
     },
     Chunks(Vec<ChunkId>),
     Status(ChunkStatus),
+    Blobs(Vec<BlobId>),
 }
 
 /// Why a node did not do what was asked, split by what the caller does next.

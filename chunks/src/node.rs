@@ -7,29 +7,33 @@ mod peers;
 mod server;
 
 use crate::blob::{ChunkId, Slot};
-use crate::cluster::{Cluster, Membership};
+use crate::cluster::{Cluster, Membership, RESTORE_SPACE};
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::format::SpaceIncarnation;
 use crate::message::{self, ChunkError, Reply, Request};
-use crate::pacing::WritePacer;
+use crate::pacing::{RateLimiter, WritePacer};
+use crate::pins::PinnedBlobs;
 use crate::placement::Placement;
-use crate::records::{Records, without_effect};
+use crate::records::{Records, SPACE, without_effect};
 use crate::schedule::RepairSchedule;
-use crate::status::ChunkStatus;
+use crate::status::{ChunkCensus, ChunkStatus};
 use crate::store::ChunkStore;
 use bytes::Bytes;
 use client::Client;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use peers::Peers;
-use proto::{Code, Error, NodeId, UPGRADE_FIRST};
+use proto::{Code, Error, Incarnation, NodeId, NodeState, NodeView, UPGRADE_FIRST};
 use rand::RngExt;
 use rand::rngs::StdRng;
+use std::collections::BTreeMap;
+use std::panic::Location;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
-use tokio::sync::{RwLock, Semaphore, watch};
+use tokio::sync::{OnceCell, RwLock, Semaphore, watch};
+use tokio::time::Instant;
 
 /// The timeout of requests that wait for a disk.
 pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -39,6 +43,9 @@ pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The most bytes of chunks that this node's uploads have in flight together.
 const UPLOAD_BYTES_MAX: usize = 128 << 20;
+
+/// How often a lasting problem is logged.
+const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
 /// What chunk storage needs from its node.
 #[derive(Clone)]
@@ -65,6 +72,19 @@ pub(crate) struct ChunkNode {
     pub(crate) counters: Mutex<ChunkStatus>,
     /// One permit per byte.
     pub(crate) upload_memory: Arc<Semaphore>,
+    pub(crate) repair_limiter: RateLimiter,
+    pub(crate) pinned: PinnedBlobs,
+    /// As this node last read it.
+    pub(crate) last_census: Mutex<ChunkCensus>,
+    pub(crate) checkpoint_loaded: OnceCell<()>,
+    /// The node's identity when the cluster last had all copies with this disk.
+    pub(crate) complete_for: Mutex<Option<Incarnation>>,
+    /// How many requests for a census were made, and how many of them a census has begun after.
+    census_requests: Mutex<(u64, u64)>,
+    /// Whether a blob was refused for lack of room since the collector last looked.
+    lacked_room: AtomicBool,
+    /// When each warning was last logged, by the place that logs it.
+    warned: Mutex<BTreeMap<&'static Location<'static>, Instant>>,
     /// `None` while the node is idle. Its generation never falls.
     placement: watch::Sender<Option<Arc<Placement>>>,
     /// Written to adopt a placement, and read to delete a surplus copy under the current one.
@@ -80,6 +100,14 @@ impl ChunkNode {
         Self {
             id: node,
             store: ChunkStore::new(disk, config.clone(), pacer),
+            repair_limiter: RateLimiter::new(config.repair_bytes_per_second),
+            pinned: PinnedBlobs::default(),
+            last_census: Mutex::default(),
+            checkpoint_loaded: OnceCell::new(),
+            complete_for: Mutex::default(),
+            census_requests: Mutex::default(),
+            lacked_room: AtomicBool::new(false),
+            warned: Mutex::default(),
             config,
             cluster,
             records: Records::new(client),
@@ -107,6 +135,86 @@ impl ChunkNode {
                 "the cluster is at {level}, and files need level 3: {UPGRADE_FIRST}"
             ))),
             None => Err(unavailable("this node has no shard map yet".to_owned())),
+        }
+    }
+
+    fn own_view(&self) -> Option<NodeView> {
+        self.cluster.membership()?.nodes.into_iter().find(|view| view.node == self.id)
+    }
+
+    pub(crate) fn incarnation(&self) -> Option<Incarnation> {
+        self.own_view().map(|view| view.spec.incarnation)
+    }
+
+    pub(crate) fn is_staying(&self) -> bool {
+        self.own_view().is_some_and(|view| view.state == NodeState::Up)
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.own_view().is_some_and(|view| view.state == NodeState::Draining)
+    }
+
+    /// Whether the cluster has not had all copies since this disk joined it.
+    pub(crate) fn is_new_disk(&self) -> bool {
+        let complete_for = *self.complete_for.lock();
+        complete_for.is_none() || complete_for != self.incarnation()
+    }
+
+    /// Whether this node does the chores that one node should do. Two may think so.
+    pub(crate) fn is_first_responsive_member(&self) -> bool {
+        let is_responsive = |member: &NodeId| *member == self.id || !self.peers.is_suspect(*member);
+        self.cached_placement()
+            .is_some_and(|placement| placement.members().find(is_responsive) == Some(self.id))
+    }
+
+    /// By this node's map.
+    pub(crate) fn cluster_stores_chunks(&self) -> bool {
+        let is_supported = self.cluster.membership().is_none_or(|membership| membership.supports_chunks());
+        is_supported && self.cluster.spaces().is_none_or(|spaces| spaces.named(SPACE).is_some())
+    }
+
+    /// By this node's map.
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.cluster.spaces().is_some_and(|spaces| spaces.named(RESTORE_SPACE).is_some())
+    }
+
+    /// Has a census begin soon, because chunks may be out of place that no hint covers.
+    pub(crate) fn request_census(&self) {
+        self.census_requests.lock().0 += 1;
+    }
+
+    /// The number of requests so far, unless a census has begun after all of them.
+    pub(crate) fn open_census_requests(&self) -> Option<u64> {
+        let (made, answered) = *self.census_requests.lock();
+        (made > answered).then_some(made)
+    }
+
+    pub(crate) fn close_census_requests(&self, answered: u64) {
+        self.census_requests.lock().1 = answered;
+    }
+
+    /// Whether this process could end without any node missing a hint.
+    pub(crate) fn owes_nothing(&self) -> bool {
+        self.upload_memory.available_permits() == UPLOAD_BYTES_MAX
+            && !self.peers.has_hints()
+            && self.open_census_requests().is_none()
+    }
+
+    pub(crate) fn note_lacked_room(&self) {
+        self.lacked_room.store(true, SeqCst);
+    }
+
+    pub(crate) fn take_lacked_room(&self) -> bool {
+        self.lacked_room.swap(false, SeqCst)
+    }
+
+    /// Logs a lasting problem that needs the operator, unless the caller has done so recently.
+    #[track_caller]
+    pub(crate) fn warn_rarely(&self, warning: String) {
+        let mut warned = self.warned.lock();
+        if warned.get(Location::caller()).is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            warned.insert(Location::caller(), Instant::now());
+            tracing::warn!(node = %self.id, "{warning}");
         }
     }
 
@@ -152,10 +260,11 @@ impl ChunkNode {
         })
     }
 
-    /// Deletes a copy that all targets of `generation` have confirmed, unless the placement has changed since.
+    /// Deletes a copy that enough members before this node in the slot's order have confirmed under `generation`, unless the
+    /// placement has changed since.
     ///
-    /// A node confirms only under its current generation, and deletes only under its current generation. So the targets of the
-    /// highest generation under which any node has deleted the chunk still hold it, however long a node was paused.
+    /// A node confirms only under its current generation, and deletes only under its current generation. So the first holders
+    /// in the highest generation under which any node has deleted the chunk still hold it, however long a node was paused.
     pub(crate) async fn remove_surplus(&self, chunk: ChunkId, generation: u64) -> Result<(), ChunkError> {
         let _unchanged = self.placement_lock.read().await;
         self.check_generation(generation)?;
@@ -181,6 +290,14 @@ impl ChunkNode {
             self.schedule.lock().request(slots);
         } else {
             self.peers.add_hints(node, slots);
+        }
+    }
+
+    pub(crate) fn hint_chunks(&self, node: NodeId, chunks: impl IntoIterator<Item = ChunkId>) {
+        if node == self.id {
+            self.schedule.lock().request_chunks(chunks);
+        } else {
+            self.peers.add_chunk_hints(node, chunks);
         }
     }
 
@@ -237,7 +354,7 @@ impl ChunkNode {
             free_bytes,
             missing_chunks: backlog.missing,
             surplus_chunks: backlog.surplus + late_writes,
-            unchecked_slots: schedule.unchecked_slots(placement.generation),
+            unchecked_slots: schedule.unchecked_slots(placement.generation).len() as u64,
             generation: placement.generation,
             ..counters
         }

@@ -97,6 +97,34 @@ fn next_step(data: &mut Bytes, step_bytes: usize) -> Bytes {
     data.split_to(if data.len() < step_bytes * 9 / 8 { data.len() } else { step_bytes })
 }
 
+/// Makes background work pause in proportion to the time that it takes, so it yields more on a busy or slow machine.
+pub(crate) struct DutyCycle {
+    pause_factor: u32,
+    /// Moved ahead by the first second, which is free: a small cluster's work is not delayed.
+    working_since: Instant,
+}
+
+impl DutyCycle {
+    const FREE: Duration = Duration::from_secs(1);
+
+    /// A step that waited for a timeout has done little work.
+    const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+    pub(crate) fn new(pause_factor: u32) -> Self {
+        Self { pause_factor, working_since: Instant::now() + Self::FREE }
+    }
+
+    /// Call it after each step.
+    pub(crate) async fn pause(&mut self) {
+        let worked = self.working_since.elapsed();
+        // Timers are too coarse for shorter pauses.
+        if worked >= Duration::from_millis(5) {
+            sleep((worked * self.pause_factor).min(Self::PAUSE_MAX)).await;
+            self.working_since = Instant::now();
+        }
+    }
+}
+
 /// Limits a flow of bytes, without bursts after idle times.
 pub(crate) struct RateLimiter {
     bytes_per_second: u64,

@@ -10,7 +10,7 @@ use bincode::{Decode, Encode};
 use proto::{Incarnation, NodeId, NodeState};
 
 /// The copies of each chunk, where the cluster has that many nodes.
-const COPIES: usize = 3;
+pub(crate) const COPIES: usize = 3;
 
 /// The copies that make a chunk durable.
 const WRITE_QUORUM: usize = 2;

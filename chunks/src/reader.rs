@@ -4,6 +4,7 @@ use crate::blob::{Blob, CHUNK_BYTES, ChunkId};
 use crate::format::{BLOCK_BYTES, SpaceIncarnation};
 use crate::message::{ChunkError, Reply, Request};
 use crate::node::{ChunkNode, DISK_TIMEOUT, PING_TIMEOUT};
+use crate::pins::BlobPin;
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
@@ -35,12 +36,13 @@ pub(crate) fn read_blob(
             format!("bytes {} to {} are not within a blob of {} bytes", range.start, range.end, blob.length);
         return stream::iter([Err(Error::new(Code::BadRequest, why))]).boxed();
     }
+    let pin = node.pinned.pin(vec![blob.id]);
     let pieces =
         stream::iter(split(range, PIECE_BYTES)).map(move |piece| read_piece(node.clone(), blob, piece));
-    let until_error = |has_failed: &mut bool, piece: Result<Bytes, Error>| {
+    let until_error = |(has_failed, _): &mut (bool, BlobPin), piece: Result<Bytes, Error>| {
         std::future::ready((!std::mem::replace(has_failed, piece.is_err())).then_some(piece))
     };
-    pieces.buffered(READAHEAD_PIECES).scan(false, until_error).boxed()
+    pieces.buffered(READAHEAD_PIECES).scan((false, pin), until_error).boxed()
 }
 
 /// Cuts `range` at the multiples of `step`.

@@ -7,18 +7,21 @@
 //! | `garbage/<due>/{tag}/<first blob>` | blobs | released; their records are deleted when it is due |
 //! | `nodes/placement` | [`Placement`] | |
 //! | `nodes/{hold}/<holder>` | deadline | no garbage is collected until then |
+//! | `nodes/census`, `nodes/lost/<slot>`, `nodes/ownerless` | see `census`, `losses`, `ownerless` | nodes of level 3 ignore them |
 //!
 //! The tag puts a record into the shard of the key that names the blob. Times are cluster time in ms.
 
-use crate::blob::{Blob, BlobId, ChunkId, Slot};
+use crate::blob::{Blob, BlobId};
 use crate::cluster::Membership;
 use crate::format::SpaceIncarnation;
 use crate::placement::Placement;
+use crate::status::ReleasedBlobs;
 use bincode::BorrowDecode;
-use client::{Client, Error, Operation, Range, Reply, Transaction, Value};
+use bytes::Bytes;
+use client::{Client, Error, Operation, Range, Reply, Scan, Transaction, Value};
 use proto::request::item::Record;
 use proto::{Code, IntoError, WritePrecondition, encode};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::OnceCell;
 
@@ -26,7 +29,7 @@ use tokio::sync::OnceCell;
 pub const SPACE: &str = "flotilla-chunks";
 
 const PENDING: &str = "pending/";
-const COMMITTED: &str = "blob/";
+pub(crate) const COMMITTED: &str = "blob/";
 const GARBAGE: &str = "garbage/";
 const PLACEMENT: &str = "nodes/placement";
 const HOLDS: &str = "nodes/{hold}/";
@@ -36,6 +39,9 @@ const READ_DEADLINE: Duration = Duration::from_secs(3);
 
 /// The most keys in one batch or transaction.
 const BATCH_KEYS: usize = 512;
+
+/// The most pages of garbage records that are added up for a message.
+const RELEASED_PAGES_MAX: usize = 10;
 
 /// The blob that a key of [`SPACE`] records as committed, if it is such a key.
 pub fn parse_blob_record(key: &[u8], value: &[u8]) -> Option<Blob> {
@@ -62,7 +68,7 @@ fn key_of(prefix: &str, blob: BlobId) -> String {
     format!("{prefix}{{{}}}/{blob}", blob.shard_tag())
 }
 
-fn decode<'a, T: BorrowDecode<'a, ()>>(key: &[u8], value: &'a [u8]) -> Result<T, Error> {
+pub(crate) fn decode<'a, T: BorrowDecode<'a, ()>>(key: &[u8], value: &'a [u8]) -> Result<T, Error> {
     proto::decode(value).map_err(|error| unreadable(key, &error))
 }
 
@@ -71,8 +77,44 @@ fn unreadable(key: &[u8], why: &dyn std::fmt::Display) -> Error {
     Error::Rejected { code: Code::Internal, message }
 }
 
-fn unchanged(record: &Record) -> WritePrecondition {
+pub(crate) fn unchanged(record: &Record) -> WritePrecondition {
     WritePrecondition::Exactly { version: record.version, revision: record.revision }
+}
+
+fn garbage_key(due_ms: u64, tag: u32, first: BlobId) -> String {
+    format!("{GARBAGE}{due_ms:016x}/{{{tag}}}/{first}")
+}
+
+/// A key that is never written, in the shard of `key`.
+fn absent_neighbour(key: &str) -> String {
+    if key.contains('{') { format!("{key}~") } else { format!("{{{key}}}") }
+}
+
+/// Blobs that were released together.
+pub(crate) struct GarbageRecord {
+    key: Bytes,
+    unchanged: WritePrecondition,
+    pub(crate) due_ms: u64,
+    pub(crate) blobs: Vec<Blob>,
+}
+
+/// A scan of garbage records, by their due time.
+pub(crate) struct GarbageScan(Scan);
+
+impl GarbageScan {
+    pub(crate) async fn next_page(&mut self) -> Result<Option<Vec<GarbageRecord>>, Error> {
+        let parse = |record: &Record| {
+            let digits = record.key.get(GARBAGE.len()..GARBAGE.len() + 16).map(String::from_utf8_lossy);
+            let due_ms = u64::from_str_radix(&digits.unwrap_or_default(), 16);
+            Ok(GarbageRecord {
+                key: record.key.clone(),
+                unchanged: unchanged(record),
+                due_ms: due_ms.map_err(|error| unreadable(&record.key, &error))?,
+                blobs: decode(&record.key, &record.value)?,
+            })
+        };
+        self.0.next_page().await?.map(|page| page.records.iter().map(parse).collect()).transpose()
+    }
 }
 
 /// Reads and writes the records.
@@ -96,6 +138,39 @@ impl Records {
         };
         let tags: &Vec<u32> = self.tags.get_or_try_init(find).await?;
         Ok(tags[proto::shard_of(owner_key, tags.len() as u32).0 as usize])
+    }
+
+    pub(crate) fn scan(&self, prefix: &str) -> Scan {
+        self.client.scan(Range::prefix(prefix))
+    }
+
+    /// A key as it was found, and its decoded value.
+    pub(crate) async fn get<T: for<'a> BorrowDecode<'a, ()>>(
+        &self,
+        key: &str,
+    ) -> Result<Option<(Value, T)>, Error> {
+        let Some(found) = self.client.get(key).await? else { return Ok(None) };
+        let value = decode(key.as_bytes(), &found.bytes)?;
+        Ok(Some((found, value)))
+    }
+
+    /// Writes or deletes one of the few keys that describe chunk storage itself; returns whether `expect` held. A node that refuses
+    /// new data accepts the write because it comes with a deletion, so repair and backups go on.
+    pub(crate) async fn write_bookkeeping(
+        &self,
+        key: &str,
+        expect: WritePrecondition,
+        value: Option<Vec<u8>>,
+    ) -> Result<bool, Error> {
+        let transaction = match expect {
+            WritePrecondition::Any => self.client.transaction(),
+            _ => self.client.transaction().when(key, expect),
+        };
+        let transaction = match value {
+            Some(value) => transaction.put(key, value).delete(absent_neighbour(key)),
+            None => transaction.delete(key),
+        };
+        Ok(transaction.commit().await?.held)
     }
 
     pub(crate) async fn now_ms(&self) -> Result<u64, Error> {
@@ -153,9 +228,39 @@ impl Records {
     ) -> Result<Transaction, Error> {
         let Some(first) = blobs.first() else { return Ok(transaction.space(SPACE)) };
         let (due_ms, tag) = (self.deadline_ms(grace).await?, self.shard_tag(owner_key).await?);
-        Ok(transaction
-            .space(SPACE)
-            .put(format!("{GARBAGE}{due_ms:016x}/{{{tag}}}/{}", first.id), encode(&blobs)))
+        Ok(transaction.space(SPACE).put(garbage_key(due_ms, tag, first.id), encode(&blobs)))
+    }
+
+    /// Releases blobs without a grace period, provided that their records meet these conditions.
+    pub(crate) async fn release_ownerless(&self, blobs: &[(Blob, WritePrecondition)]) -> Result<(), Error> {
+        for blobs in blobs.chunk_by(|(one, _), (next, _)| one.id.shard_tag() == next.id.shard_tag()) {
+            let key = garbage_key(self.now_ms().await?, blobs[0].0.id.shard_tag(), blobs[0].0.id);
+            let guard = |transaction: Transaction, (blob, unchanged): &(Blob, WritePrecondition)| {
+                transaction.when(key_of(COMMITTED, blob.id), *unchanged)
+            };
+            let value = encode(&Vec::from_iter(blobs.iter().map(|(blob, _)| *blob)));
+            let transaction = blobs.iter().fold(self.client.transaction(), guard);
+            if !transaction.put(&key, value).delete(absent_neighbour(&key)).commit().await?.held {
+                let message = "the record of a blob has changed meanwhile".to_owned();
+                return Err(Error::Rejected { code: Code::Unavailable, message });
+            }
+        }
+        Ok(())
+    }
+
+    /// Those of `blobs` that are committed and not released.
+    pub(crate) async fn find_live(&self, mut blobs: BTreeSet<BlobId>) -> Result<BTreeSet<BlobId>, Error> {
+        // In this order, because a garbage record goes no earlier than the records of its blobs.
+        let mut scan = self.scan_garbage(0);
+        while !blobs.is_empty()
+            && let Some(garbage) = scan.next_page().await?
+        {
+            for blob in garbage.iter().flat_map(|record| &record.blobs) {
+                blobs.remove(&blob.id);
+            }
+        }
+        let uncommitted = self.without_record(COMMITTED, blobs.clone()).await?;
+        Ok(&blobs - &uncommitted)
     }
 
     /// Those of `blobs` that have no record, and so can never be committed.
@@ -178,18 +283,6 @@ impl Records {
             }
         }
         Ok(absent)
-    }
-
-    /// The chunks of all committed blobs, by slot.
-    pub(crate) async fn committed_chunks(&self) -> Result<BTreeMap<Slot, Vec<ChunkId>>, Error> {
-        let (mut scan, mut slots) =
-            (self.client.scan(Range::prefix(COMMITTED)), BTreeMap::<_, Vec<_>>::new());
-        while let Some(page) = scan.next_page().await? {
-            let blobs =
-                page.records.iter().filter_map(|record| parse_blob_record(&record.key, &record.value));
-            blobs.flat_map(Blob::chunks).for_each(|chunk| slots.entry(chunk.slot()).or_default().push(chunk));
-        }
-        Ok(slots)
     }
 
     /// Aborts the pending blobs whose writers have stopped renewing them; returns how many.
@@ -217,38 +310,47 @@ impl Records {
             .held)
     }
 
-    /// The oldest garbage records that are due, unless collection is on hold.
-    pub(crate) async fn due_garbage(&self) -> Result<Vec<Record>, Error> {
-        let now_ms = self.now_ms().await?;
-        let page = self.client.scan(Range::prefix(GARBAGE)).next_page().await?;
-        let end = format!("{GARBAGE}{now_ms:016x}");
-        let due: Vec<_> =
-            page.into_iter().flat_map(|page| page.records).filter(|record| record.key < end).collect();
-        // Holds are read last: whatever the scan found was released before any hold that this read misses.
-        let mut holds = self.client.scan(Range::prefix(HOLDS));
+    /// The garbage records that are due at `from_ms` or later.
+    pub(crate) fn scan_garbage(&self, from_ms: u64) -> GarbageScan {
+        let start = format!("{GARBAGE}{from_ms:016x}").into();
+        GarbageScan(self.client.scan(Range { start, ..Range::prefix(GARBAGE) }))
+    }
+
+    /// Whether a hold lasts beyond `now_ms`. Deletes those that do not.
+    pub(crate) async fn is_collection_held(&self, now_ms: u64) -> Result<bool, Error> {
+        let mut holds = self.scan(HOLDS);
         while let Some(page) = holds.next_page().await? {
             for hold in &page.records {
                 if decode::<u64>(&hold.key, &hold.value)? > now_ms || !self.delete_unchanged(hold).await? {
-                    return Ok(Vec::new());
+                    return Ok(true);
                 }
             }
         }
-        Ok(due)
+        Ok(false)
     }
 
-    /// Deletes a garbage record and the records of its blobs, and returns these.
-    pub(crate) async fn delete_garbage(&self, garbage: &Record) -> Result<Vec<Blob>, Error> {
-        let blobs: Vec<Blob> = decode(&garbage.key, &garbage.value)?;
-        let mut rest = &blobs[..];
+    pub(crate) async fn released(&self) -> Result<ReleasedBlobs, Error> {
+        let (mut scan, mut bytes) = (self.scan_garbage(0), 0);
+        for _ in 0..RELEASED_PAGES_MAX {
+            let Some(garbage) = scan.next_page().await? else { break };
+            bytes += garbage.iter().flat_map(|record| &record.blobs).map(|blob| blob.length).sum::<u64>();
+        }
+        let is_held = bytes > 0 && self.is_collection_held(self.now_ms().await?).await?;
+        Ok(ReleasedBlobs { bytes, is_held })
+    }
+
+    /// Deletes a garbage record and the records of its blobs.
+    pub(crate) async fn delete_garbage(&self, garbage: &GarbageRecord) -> Result<(), Error> {
+        let mut rest = &garbage.blobs[..];
         loop {
             let batch;
             (batch, rest) = rest.split_at(rest.len().min(BATCH_KEYS));
             let keys: BTreeSet<_> = batch.iter().map(|blob| key_of(COMMITTED, blob.id)).collect();
-            let transaction = self.client.transaction().when(&garbage.key, unchanged(garbage));
+            let transaction = self.client.transaction().when(&garbage.key, garbage.unchanged);
             let transaction = keys.into_iter().fold(transaction, Transaction::delete);
             if rest.is_empty() {
                 transaction.delete(&garbage.key).commit().await?;
-                return Ok(blobs);
+                return Ok(());
             }
             transaction.commit().await?;
         }
@@ -256,8 +358,8 @@ impl Records {
 
     pub(crate) async fn hold_collection(&self, holder: &str, ttl: Duration) -> Result<(), Error> {
         let deadline_ms = if ttl.is_zero() { 0 } else { self.deadline_ms(ttl).await? };
-        self.client.put(format!("{HOLDS}{holder}"), encode(&deadline_ms)).await?;
-        Ok(())
+        let key = format!("{HOLDS}{holder}");
+        self.write_bookkeeping(&key, WritePrecondition::Any, Some(encode(&deadline_ms))).await.map(drop)
     }
 
     /// The stored placement, after bringing it up to `membership`. The first one gets the id `new_space`.
@@ -267,11 +369,7 @@ impl Records {
         new_space: SpaceIncarnation,
     ) -> Result<Placement, Error> {
         loop {
-            let found = self.client.get(PLACEMENT).await?;
-            let stored = found
-                .as_ref()
-                .map(|value| decode::<Placement>(PLACEMENT.as_bytes(), &value.bytes))
-                .transpose()?;
+            let (found, stored) = self.get::<Placement>(PLACEMENT).await?.unzip();
             let placement = match stored {
                 Some(stored) if !stored.is_well_formed() => {
                     return Err(unreadable(PLACEMENT.as_bytes(), &"it lacks slots"));
@@ -279,8 +377,8 @@ impl Records {
                 Some(stored) if !stored.is_outdated_by(membership) => return Ok(stored),
                 stored => Placement::new(stored.map_or(new_space, |stored| stored.space), membership),
             };
-            let transaction = self.client.transaction().when(PLACEMENT, Value::unchanged(found.as_ref()));
-            if transaction.put(PLACEMENT, encode(&placement)).commit().await?.held {
+            let unchanged = Value::unchanged(found.as_ref());
+            if self.write_bookkeeping(PLACEMENT, unchanged, Some(encode(&placement))).await? {
                 return Ok(placement);
             }
         }

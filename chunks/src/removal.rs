@@ -1,15 +1,14 @@
 //! Decides whether a node may leave the cluster without costing a chunk a copy.
 
-use crate::blob::{ChunkId, Slot};
+use crate::blob::Slot;
+use crate::census;
 use crate::message::{ChunkError, Reply, Request};
 use crate::node::{ChunkNode, PING_TIMEOUT};
-use crate::placement::Placement;
 use crate::records::without_effect;
 use crate::status::ChunkStatus;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use proto::{Code, Error, NodeId, NodeState, NodeView};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The status of every node. Dead nodes are not asked. Empty in a cluster whose nodes may not know the request.
@@ -65,7 +64,11 @@ pub(crate) async fn check_removable(node: &Arc<ChunkNode>, leaver: NodeId) -> Re
         }
         Err(_) => {}
     }
-    statuses.iter().filter(|(id, _)| *id != leaver).try_for_each(|(other, status)| match status {
+    // A second dead node counts as holding nothing, like the leaver.
+    let dead =
+        Vec::from_iter(node.membership()?.nodes.into_iter().filter(|view| view.state == NodeState::Dead));
+    let is_asked = |id: &NodeId| *id != leaver && dead.iter().all(|view| view.node != *id);
+    statuses.iter().filter(|(id, _)| is_asked(id)).try_for_each(|(other, status)| match status {
         Ok(status) if is_done(status) => Ok(()),
         Ok(status) => refuse(format!(
             "{other} still copies the chunks of {leaver}: {} of 256 slots are left",
@@ -76,10 +79,13 @@ pub(crate) async fn check_removable(node: &Arc<ChunkNode>, leaver: NodeId) -> Re
         )),
     })?;
     // The others have copied all that they could find, but the silent node may have had the only copy.
-    match count_lost_blobs(node, &placement).await? {
-        0 => Ok(()),
-        lost => {
-            refuse(format!("{leaver} does not answer, and may hold the only copies of {lost} files or parts"))
+    match census::count_without(node, leaver, placement.generation).await.map_err(without_effect)? {
+        Some(0) => Ok(()),
+        Some(lost) => refuse(format!(
+            "{leaver} does not answer, and may hold the only copies of {lost} chunks: see `flotilla damage list`"
+        )),
+        None => {
+            refuse(format!("{leaver} does not answer, and the other nodes' copies are still being counted"))
         }
     }
 }
@@ -88,19 +94,6 @@ async fn is_empty(node: &Arc<ChunkNode>, other: NodeId) -> bool {
     let is_slot_empty =
         |slot| async move { node.list_remote(other, slot).await.is_ok_and(|chunks| chunks.is_empty()) };
     stream::iter(Slot::all()).all(is_slot_empty).await
-}
-
-/// The committed blobs with a chunk that none of its targets lists.
-async fn count_lost_blobs(node: &Arc<ChunkNode>, placement: &Placement) -> Result<usize, Error> {
-    let mut lost = BTreeSet::new();
-    for (slot, chunks) in node.records.committed_chunks().await.map_err(without_effect)? {
-        let listings =
-            join_all(placement.targets(slot).iter().map(|target| node.list_remote(*target, slot))).await;
-        let is_listed = |chunk: &ChunkId| listings.iter().flatten().any(|listing| listing.contains(chunk));
-        lost.extend(chunks.iter().filter(|chunk| !is_listed(chunk)).map(|chunk| chunk.blob));
-    }
-    let collected_meanwhile = node.records.find_unreferenced(lost.clone()).await.map_err(without_effect)?;
-    Ok(lost.len() - collected_meanwhile.len())
 }
 
 fn refuse(why: String) -> Result<(), Error> {

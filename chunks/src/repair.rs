@@ -1,20 +1,20 @@
 //! Makes this node's disk match the placement and the records, one slot at a time.
 //!
-//! A check of a slot deletes the chunks that have no record. A target then fetches the chunks that other nodes list and it lacks.
-//! Any other node deletes its copies once every target has verified its own. Listings only ever cause copying.
+//! A check compares the listings of all nodes, and reads the records only of chunks that are out of place. The node deletes those
+//! that have no record, and fetches those that it is a keeper of. It deletes any other copy once all keepers have verified theirs.
 
 use crate::aligned_sleep::sleep_aligned;
-use crate::blob::{CHUNK_BYTES, ChunkId, Slot};
-use crate::format::{ChunkHeader, HEADER_BYTES};
+use crate::blob::{ChunkId, Slot};
+use crate::fetch::fetch_chunk;
+use crate::holders::SlotHolders;
 use crate::message::{ChunkError, Request};
 use crate::node::ChunkNode;
-use crate::pacing::RateLimiter;
+use crate::pacing::DutyCycle;
 use crate::placement::Placement;
-use crate::reader::{read_chunk, sources};
-use crate::schedule::RepairBacklog;
-use futures_util::future::{join_all, try_join_all};
+use crate::schedule::{RepairBacklog, RepairJob};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, stream};
-use proto::{NodeId, NodeState};
+use proto::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,200 +22,238 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The period of the rounds over the slots that are due.
-const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const ROUND_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The chunks that are fetched at once.
-const FETCH_CONCURRENCY: usize = 2;
+pub(crate) const FETCH_CONCURRENCY: usize = 2;
 
-/// The most chunks that one request asks a target to verify.
+/// The most chunks that one request asks a keeper to verify.
 const CONFIRM_CHUNKS_MAX: usize = 8;
 
-/// How often a lasting problem is logged.
-const WARNING_INTERVAL: Duration = Duration::from_secs(600);
+/// Counting may take half of the time, because copying waits for it.
+const COUNT_PAUSE_FACTOR: u32 = 1;
 
 pub(crate) async fn run(node: &Arc<ChunkNode>) -> Infallible {
-    let limiter = RateLimiter::new(node.config.repair_bytes_per_second);
-    let sweep_interval = Duration::from_millis(node.config.sweep_interval_ms);
-    let (mut swept, mut warned) = (Instant::now(), None::<Instant>);
+    // Two new disks that start in different slots restore different chunks.
+    let (first, mut has_fetched) = (Slot((node.id.0 as u8).wrapping_mul(85)), false);
     loop {
+        let mut pace = DutyCycle::new(COUNT_PAUSE_FACTOR);
         for slot in Slot::all() {
             let Some(placement) = node.cached_placement() else { break };
-            if !node.schedule.lock().begin(slot, placement.generation, Instant::now()) {
-                continue;
+            if node.schedule.lock().begin(slot, placement.generation, Instant::now()) {
+                check_slot(node, &placement, slot, false).await;
+                pace.pause().await;
             }
-            let mut check = SlotCheck { node, placement, slot, limiter: &limiter, warning: None };
-            match check.run().await {
-                Ok(()) => node.schedule.lock().finish(slot),
-                Err(error) => {
-                    tracing::debug!(node = %node.id, %slot, %error, "a slot is checked again later")
-                }
-            }
-            if let Some(warning) =
-                check.warning.filter(|_| warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL))
-            {
-                tracing::warn!(node = %node.id, %slot, "{warning}");
-                warned = Some(Instant::now());
-            }
+        }
+        let job = node.schedule.lock().begin_job(first, Instant::now());
+        if let Some((slot, placement)) = job.zip(node.cached_placement()) {
+            let repaired = node.counters.lock().repaired_chunks;
+            check_slot(node, &placement, slot, true).await;
+            has_fetched |= node.counters.lock().repaired_chunks > repaired;
+            continue;
+        }
+        if std::mem::take(&mut has_fetched) {
+            node.request_census();
         }
         sleep_aligned(ROUND_INTERVAL).await;
-        if swept.elapsed() >= sweep_interval {
-            node.schedule.lock().request(Slot::all());
-            swept = Instant::now();
-        }
     }
 }
 
+async fn check_slot(node: &Arc<ChunkNode>, placement: &Placement, slot: Slot, may_copy: bool) {
+    let checking = async {
+        let Some(mut check) = SlotCheck::count(node, placement, slot).await? else { return Ok(None) };
+        if may_copy {
+            check.copy().await?;
+        }
+        check.conclude()
+    };
+    match checking.await {
+        Ok(None) => node.schedule.lock().finish(slot),
+        Ok(Some(job)) => node.schedule.lock().queue(slot, job),
+        Err(error) => tracing::debug!(node = %node.id, %slot, %error, "a slot is checked again later"),
+    }
+}
+
+/// What is out of place in one slot.
 struct SlotCheck<'a> {
     node: &'a Arc<ChunkNode>,
-    placement: Arc<Placement>,
+    placement: &'a Placement,
     slot: Slot,
-    limiter: &'a RateLimiter,
-    /// A problem that needs the operator.
-    warning: Option<String>,
+    holders: SlotHolders,
+    /// To fetch, each with its number of copies.
+    missing: BTreeMap<ChunkId, usize>,
+    /// To hand off.
+    surplus: BTreeSet<ChunkId>,
+    /// What a new disk waits for, each with its number of copies; empty on other disks.
+    lacking: BTreeMap<ChunkId, usize>,
+    /// Copying goes on if the records cannot be read: it is most urgent when nodes have failed.
+    records_read: Result<(), ChunkError>,
 }
 
-impl SlotCheck<'_> {
-    /// An error means that something is left to do.
-    async fn run(&mut self) -> Result<(), ChunkError> {
-        let node = self.node;
+impl<'a> SlotCheck<'a> {
+    /// Compares the listings, and deletes what has no record. `None` if the slot cannot concern this node.
+    async fn count(
+        node: &'a Arc<ChunkNode>,
+        placement: &'a Placement,
+        slot: Slot,
+    ) -> Result<Option<Self>, ChunkError> {
         node.store.open().await?;
-        let mut local = node.store.list(self.slot).await?;
-        // Copying goes on if the records cannot be read: it is most urgent when nodes have failed.
-        let collected = self.delete_garbage(&mut local).await;
-        match self.placement.targets(self.slot).contains(&node.id) {
-            true => self.fetch_missing(&local, collected.is_ok()).await.and(collected),
-            false => self.hand_off(&local).await.and(collected),
+        let (local, is_new_disk) = (node.store.list(slot).await?, node.is_new_disk());
+        let may_keep = placement.is_member(node.id)
+            && placement.targets(slot).iter().any(|target| *target == node.id || node.peers.is_full(*target));
+        if local.is_empty() && !may_keep && !is_new_disk {
+            return Ok(None);
+        }
+        let holders = SlotHolders::survey(node, placement, slot).await?;
+        let mut misplaced = holders.chunks();
+        misplaced.extend(&local);
+        misplaced.retain(|&chunk| {
+            let (is_keeper, is_here) = (holders.is_keeper(node.id, chunk), local.contains(&chunk));
+            let is_awaited = is_new_disk && holders.lacks_copies(chunk, node.id);
+            is_keeper != is_here
+                || is_awaited
+                || holders.keepers_without(chunk).any(|keeper| {
+                    // A silent keeper must not cost a read for every chunk.
+                    is_here && holders.silent.iter().all(|(silent, _)| *silent != keeper)
+                })
+        });
+        let records_read = node.delete_garbage(&mut misplaced, &local).await;
+        let with_copies = |chunk: &ChunkId| (*chunk, holders.copies(*chunk));
+        let is_missing = |chunk: &&ChunkId| holders.keepers_without(**chunk).any(|keeper| keeper == node.id);
+        let is_surplus = |chunk: &ChunkId| local.contains(chunk) && !holders.is_keeper(node.id, *chunk);
+        let is_lacking = |chunk: &&ChunkId| {
+            is_new_disk && holders.copies(**chunk) > 0 && holders.lacks_copies(**chunk, node.id)
+        };
+        let missing = misplaced.iter().filter(is_missing).map(with_copies).collect();
+        let surplus = misplaced.iter().copied().filter(is_surplus).collect();
+        let lacking = misplaced.iter().filter(is_lacking).map(with_copies).collect();
+        let check = Self { node, placement, slot, holders, missing, surplus, lacking, records_read };
+        check.hint_keepers(&misplaced);
+        check.publish_backlog();
+        Ok(Some(check))
+    }
+
+    /// Targets find their own missing chunks when the placement changes. They need a hint for a copy that stood in for theirs,
+    /// and other members need one to stand in for this node.
+    fn hint_keepers(&self, misplaced: &BTreeSet<ChunkId>) {
+        let targets = self.placement.targets(self.slot);
+        let needs_hint = |chunk: ChunkId, keeper: NodeId| match targets.contains(&keeper) {
+            true => self.surplus.contains(&chunk) || self.lacking.contains_key(&chunk),
+            false => targets.contains(&self.node.id),
+        };
+        let keepers = misplaced.iter().filter(|chunk| self.holders.copies(**chunk) > 0).flat_map(|&chunk| {
+            self.holders.keepers_without(chunk).filter(move |keeper| needs_hint(chunk, *keeper))
+        });
+        for keeper in BTreeSet::from_iter(keepers).into_iter().filter(|keeper| *keeper != self.node.id) {
+            self.node.hint(keeper, [self.slot]);
         }
     }
 
-    /// Deletes the chunks that have no record, and takes them out of `local`.
-    async fn delete_garbage(&mut self, local: &mut BTreeMap<ChunkId, u64>) -> Result<(), ChunkError> {
-        let unreferenced =
-            self.node.records.find_unreferenced(local.keys().map(|chunk| chunk.blob).collect()).await?;
-        let garbage =
-            local.extract_if(.., |chunk, _| unreferenced.contains(&chunk.blob)).map(|(chunk, _)| chunk);
-        if let Some(blob) = self.node.delete_unreferenced(garbage.collect()).await?.first() {
-            self.warning = Some(format!(
-                "chunks such as those of blob {blob} are kept although they have no record, because they belong to another \
-                 cluster or to a dropped space: restore a backup, or delete their files"
-            ));
+    fn publish_backlog(&self) {
+        let mut schedule = self.node.schedule.lock();
+        *schedule.backlog_mut(self.slot) = RepairBacklog {
+            missing: self.missing.len() as u64,
+            surplus: self.surplus.len() as u64,
+            lacking_copies: self.lacking.len() as u64,
+            single_copies: self.lacking.values().filter(|copies| **copies == 1).count() as u64,
+        };
+        if self.holders.silent.is_empty() {
+            schedule.mark_counted(self.slot, self.placement.generation);
         }
-        Ok(())
     }
 
-    fn set_backlog(&self, missing: usize, surplus: usize) {
-        *self.node.schedule.lock().backlog_mut(self.slot) =
-            RepairBacklog { missing: missing as u64, surplus: surplus as u64 };
+    /// The next job in the slot. An error means that it must be checked again.
+    fn conclude(self) -> Result<Option<RepairJob>, ChunkError> {
+        if let Some(&fewest_copies) = self.missing.values().min() {
+            return Ok(Some(RepairJob::Fetch { fewest_copies }));
+        }
+        if !self.surplus.is_empty() {
+            return Ok(Some(RepairJob::HandOff));
+        }
+        if !self.lacking.is_empty() {
+            return Err(ChunkError::Failed(format!("{} chunks lack copies", self.lacking.len())));
+        }
+        self.holders.require_complete().and(self.records_read).map(|()| None)
     }
 
-    async fn fetch_missing(
-        &mut self,
-        local: &BTreeMap<ChunkId, u64>,
-        can_read_records: bool,
-    ) -> Result<(), ChunkError> {
-        let node = self.node;
-        let nodes = node.membership()?.nodes.into_iter();
-        // A dead node that returns starts a new generation, or hands its chunks off.
-        let others: Vec<NodeId> = nodes
-            .filter(|view| view.state != NodeState::Dead && view.node != node.id)
-            .map(|view| view.node)
-            .collect();
-        let listings = join_all(others.iter().map(|other| node.list_remote(*other, self.slot))).await;
-        let elsewhere = listings.iter().flatten().flatten().filter(|chunk| !local.contains_key(chunk));
-        let corrupt = local.keys().filter(|chunk| node.store.is_corrupt(**chunk));
-        let mut missing: BTreeSet<ChunkId> = elsewhere.chain(corrupt).copied().collect();
-        let mut unread = Ok(());
-        if can_read_records {
-            match node.records.find_unreferenced(missing.iter().map(|chunk| chunk.blob).collect()).await {
-                Ok(unreferenced) => missing.retain(|chunk| !unreferenced.contains(&chunk.blob)),
-                Err(error) => unread = Err(error.into()),
+    /// Does the most urgent job.
+    async fn copy(&mut self) -> Result<(), ChunkError> {
+        if self.missing.is_empty() {
+            return self.hand_off().await;
+        }
+        let levels: BTreeSet<usize> = self.missing.values().copied().collect();
+        let mut fetched = Ok(());
+        for copies in levels {
+            // More urgent chunks of other slots come next, unless a failure here would hold up this slot's others for good.
+            fetched = self.fetch_missing(copies).await.and(fetched);
+            if fetched.is_ok() {
+                break;
             }
         }
-        let mut left = missing.len();
-        self.set_backlog(left, 0);
-        let mut failure = None;
-        let mut fetches =
-            stream::iter(missing).map(|chunk| self.fetch(chunk)).buffer_unordered(FETCH_CONCURRENCY);
-        while let Some(fetched) = fetches.next().await {
-            match fetched {
-                Ok(()) => left -= 1,
-                Err(error) => failure = Some(error),
-            }
-            self.set_backlog(left, 0);
-        }
-        drop(fetches);
-        if let Some(error) = failure {
-            self.warning = Some(format!(
+        fetched.inspect_err(|error| {
+            let left = self.missing.len();
+            self.node.warn_rarely(format!(
                 "this node cannot restore its copies of {left} chunks, and keeps trying: {error}"
             ));
-            return Err(error);
-        }
-        listings.into_iter().try_for_each(|listing| listing.map(drop)).and(unread)
+        })
     }
 
-    async fn fetch(&self, chunk: ChunkId) -> Result<(), ChunkError> {
-        let node = self.node;
-        node.store.measure_free_bytes().await?;
-        if node.store.free_bytes() < (HEADER_BYTES + CHUNK_BYTES) as u64 {
-            return Err(ChunkError::Full);
-        }
-        let mut sources = sources(node, chunk).await?;
-        // A corrupt copy may have the only intact copy of some block. Asking for a missing one would request this slot again.
-        sources.retain(|source| *source != node.id || node.store.is_corrupt(chunk));
-        let data = read_chunk(node, &sources, chunk, 0..CHUNK_BYTES as u64).await?;
-        self.limiter.acquire(data.bytes.len() as u64).await;
-        let header = ChunkHeader::new(chunk, data.space, &data.bytes).encode();
-        node.store.write(chunk, [&header[..], &data.bytes].concat().into()).await?;
-        let mut counters = node.counters.lock();
-        counters.repaired_chunks += 1;
-        counters.repaired_bytes += data.bytes.len() as u64;
-        Ok(())
-    }
-
-    async fn hand_off(&self, local: &BTreeMap<ChunkId, u64>) -> Result<(), ChunkError> {
-        let (node, targets, generation) =
-            (self.node, self.placement.targets(self.slot), self.placement.generation);
-        let mut left = local.len();
-        self.set_backlog(0, left);
-        if left == 0 {
-            return Ok(());
-        }
-        let listings = join_all(targets.iter().map(|target| node.list_remote(*target, self.slot))).await;
-        let lists = |listing: &Result<BTreeSet<ChunkId>, _>, chunk: &ChunkId| {
-            listing.as_ref().is_ok_and(|listed| listed.contains(chunk))
-        };
-        for (target, listing) in targets.iter().zip(&listings) {
-            if !local.keys().all(|chunk| lists(listing, chunk)) {
-                node.hint(*target, [self.slot]);
-            }
-        }
-        if targets.len() < self.placement.copies {
-            return Err(ChunkError::Failed("too few nodes are up to hold all copies".into()));
-        }
-        let listed: Vec<ChunkId> = local
-            .keys()
-            .copied()
-            .filter(|chunk| listings.iter().all(|listing| lists(listing, chunk)))
-            .collect();
-        for batch in listed.chunks(CONFIRM_CHUNKS_MAX) {
-            self.limiter
-                .acquire(batch.iter().map(|chunk| local[chunk].saturating_sub(HEADER_BYTES as u64)).sum())
-                .await;
-            let request = Request::Confirm { generation, chunks: batch.to_vec() };
-            let confirmed =
-                try_join_all(targets.iter().map(|target| node.request_chunks(*target, &request))).await?;
-            for &chunk in batch {
-                if confirmed.iter().all(|held| held.contains(&chunk)) {
-                    node.remove_surplus(chunk, generation).await?;
-                    left -= 1;
+    /// Fetches the chunks that have this many `copies`.
+    async fn fetch_missing(&mut self, copies: usize) -> Result<(), ChunkError> {
+        let (node, placement) = (self.node, self.placement);
+        let chunks = Vec::from_iter(self.missing.iter().filter(|it| *it.1 == copies).map(|it| *it.0));
+        let fetch = |chunk| async move { fetch_chunk(node, chunk).await.map(|()| chunk) };
+        let (mut fetches, mut outcome) =
+            (stream::iter(chunks).map(fetch).buffer_unordered(FETCH_CONCURRENCY), Ok(()));
+        while let Some(fetched) = fetches.next().await {
+            let chunk = match fetched {
+                Ok(chunk) => chunk,
+                Err(error) => {
+                    outcome = Err(error);
+                    continue;
                 }
+            };
+            self.missing.remove(&chunk);
+            let mut schedule = node.schedule.lock();
+            let backlog = schedule.backlog_mut(self.slot);
+            backlog.missing = self.missing.len() as u64;
+            if self.lacking.remove(&chunk).is_some() {
+                backlog.single_copies = backlog.single_copies.saturating_sub((copies == 1).into());
+                if copies + 1 < placement.targets(self.slot).len() {
+                    self.lacking.insert(chunk, copies + 1);
+                }
+                backlog.lacking_copies = self.lacking.len() as u64;
             }
-            self.set_backlog(0, left);
         }
-        if left == 0 {
-            Ok(())
-        } else {
-            Err(ChunkError::Failed(format!("{left} chunks have not reached their targets")))
+        self.publish_backlog();
+        outcome
+    }
+
+    async fn hand_off(&mut self) -> Result<(), ChunkError> {
+        let (node, generation) = (self.node, self.placement.generation);
+        let mut by_keepers = BTreeMap::<Vec<NodeId>, Vec<ChunkId>>::new();
+        for &chunk in self.surplus.iter().filter(|it| self.holders.keepers_without(**it).next().is_none()) {
+            by_keepers.entry(self.holders.keepers(chunk).collect()).or_default().push(chunk);
+        }
+        // Too few nodes may be up, or have room, to hold all copies.
+        by_keepers.retain(|keepers, _| keepers.len() >= self.placement.copies);
+        let mean_bytes = node.store.mean_data_bytes(self.slot);
+        for (keepers, chunks) in &by_keepers {
+            for batch in chunks.chunks(CONFIRM_CHUNKS_MAX) {
+                node.repair_limiter.acquire(batch.len() as u64 * mean_bytes).await;
+                let request = Request::Confirm { generation, chunks: batch.to_vec() };
+                let confirmed =
+                    try_join_all(keepers.iter().map(|keeper| node.request_chunks(*keeper, &request))).await?;
+                for chunk in batch.iter().filter(|chunk| confirmed.iter().all(|held| held.contains(chunk))) {
+                    node.remove_surplus(*chunk, generation).await?;
+                    self.surplus.remove(chunk);
+                }
+                node.schedule.lock().backlog_mut(self.slot).surplus = self.surplus.len() as u64;
+            }
+        }
+        match self.surplus.len() {
+            0 => Ok(()),
+            left => Err(ChunkError::Failed(format!("{left} chunks have not reached their keepers"))),
         }
     }
 }

@@ -1,12 +1,14 @@
 //! Writes one chunk to its targets.
 //!
 //! The chunk is durable once a quorum has synced it. If targets fail or hang, other members stand in until there is a quorum, and
-//! hand their copies off later. A target that did not get its copy gets a hint.
+//! hand their copies off later. A full target is always replaced, because it will not fetch its copy soon. Any other target that
+//! did not get its copy gets a hint.
 
 use crate::blob::ChunkId;
 use crate::message::ChunkError;
-use crate::node::{ChunkNode, DISK_TIMEOUT};
+use crate::node::{ChunkNode, DISK_TIMEOUT, PING_TIMEOUT};
 use crate::placement::Placement;
+use crate::status::ReleasedBlobs;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -31,17 +33,19 @@ pub(crate) async fn replicate(
     (chunk, request): (ChunkId, Bytes),
     durable: oneshot::Sender<Result<(), Error>>,
 ) {
-    let (targets, quorum) = (placement.targets(chunk.slot()), placement.write_quorum());
+    let quorum = placement.write_quorum();
     let mut candidates = placement.candidates(chunk.slot());
-    candidates.sort_by_key(|candidate| node.peers.is_suspect(*candidate));
-    let healthy_targets =
-        candidates.iter().take_while(|it| targets.contains(it) && !node.peers.is_suspect(**it)).count();
+    let has_room =
+        |member: &NodeId| node.peers.free_bytes(*member).is_none_or(|free| free >= request.len() as u64);
+    let keepers = candidates.iter().copied().filter(has_room).take(placement.targets(chunk.slot()).len());
+    let healthy_keepers = Vec::from_iter(keepers.filter(|keeper| !node.peers.is_suspect(*keeper)));
+    candidates.sort_by_key(|it| (!healthy_keepers.contains(it), node.peers.is_suspect(*it), !has_room(it)));
     let send = |to: NodeId| {
         let request = request.clone();
         async move { (to, node.send(to, request, DISK_TIMEOUT).await) }
     };
     let mut candidates = candidates.into_iter();
-    let mut waiting: BTreeSet<NodeId> = candidates.by_ref().take(healthy_targets.max(quorum)).collect();
+    let mut waiting: BTreeSet<NodeId> = candidates.by_ref().take(healthy_keepers.len().max(quorum)).collect();
     let mut writes: FuturesUnordered<_> = waiting.iter().copied().map(send).collect();
     let (mut holders, mut failures) = (BTreeSet::new(), Vec::new());
     while holders.len() < quorum {
@@ -49,11 +53,12 @@ pub(crate) async fn replicate(
             Ok(None) => break,
             Ok(Some((to, result))) => {
                 waiting.remove(&to);
+                let is_full = matches!(result, Err(ChunkError::Full));
                 match result {
                     Ok(_) => holders.extend([to]),
                     Err(error) => failures.push((to, error)),
                 }
-                holders.len() + writes.len() < quorum
+                is_full || holders.len() + writes.len() < quorum
             }
             Err(_) => true,
         };
@@ -62,8 +67,10 @@ pub(crate) async fn replicate(
             writes.push(send(next));
         }
     }
-    let outcome =
-        if holders.len() >= quorum { Ok(()) } else { Err(quorum_error(quorum, holders.len(), &failures)) };
+    let outcome = match holders.len() >= quorum {
+        true => Ok(()),
+        false => Err(quorum_error(node, quorum, holders.len(), &failures).await),
+    };
     // The upload may have been dropped.
     drop(durable.send(outcome));
     let deadline = Instant::now() + STRAGGLER_TIMEOUT;
@@ -74,16 +81,46 @@ pub(crate) async fn replicate(
     waiting.iter().for_each(|straggler| node.peers.suspect(*straggler));
     // The current targets, because the placement may have changed meanwhile.
     let current = node.cached_placement();
-    for target in current.as_deref().unwrap_or(placement).targets(chunk.slot()) {
-        if !holders.contains(target) {
-            node.hint(*target, [chunk.slot()]);
+    let placement = current.as_deref().unwrap_or(placement);
+    for target in placement.targets(chunk.slot()).iter().filter(|target| !holders.contains(target)) {
+        if !node.peers.is_full(*target) {
+            node.hint_chunks(*target, [chunk]);
+        } else if holders.len() < placement.copies && node.last_census.lock().under_replicated_chunks() == 0 {
+            // The census reports the missing copy, and finds another node for it.
+            node.request_census();
         }
     }
 }
 
-fn quorum_error(quorum: usize, holders: usize, failures: &[(NodeId, ChunkError)]) -> Error {
-    let is_full = failures.iter().any(|(_, error)| *error == ChunkError::Full);
+async fn quorum_error(
+    node: &ChunkNode,
+    quorum: usize,
+    holders: usize,
+    failures: &[(NodeId, ChunkError)],
+) -> Error {
     let reasons: String = failures.iter().map(|(node, error)| format!("; {node}: {error}")).collect();
-    let code = if is_full { Code::InsufficientStorage } else { Code::Unavailable };
-    Error::new(code, format!("a chunk needs {quorum} copies and got {holders}{reasons}"))
+    let why = format!("a chunk needs {quorum} copies and got {holders}{reasons}");
+    match failures.iter().any(|(_, error)| *error == ChunkError::Full) {
+        true => refuse_for_room(node, why).await,
+        false => Error::new(Code::Unavailable, why),
+    }
+}
+
+/// The error for a blob that does not fit. It starts the early collection of released blobs, and says what that will free.
+pub(crate) async fn refuse_for_room(node: &ChunkNode, why: String) -> Error {
+    node.note_lacked_room();
+    let released = timeout(PING_TIMEOUT, node.records.released()).await.ok().and_then(Result::ok);
+    let advice = match released.filter(|released| released.bytes > 0) {
+        Some(ReleasedBlobs { bytes, is_held: true }) => {
+            format!("{bytes} bytes of deleted data are freed when the running backup ends")
+        }
+        Some(ReleasedBlobs { bytes, .. }) => format!(
+            "{bytes} bytes of deleted data are about to be freed, unless downloads use them: try again in some seconds"
+        ),
+        None if node.store.spare_inodes() == Some(0) => {
+            "inodes have run out: delete files or add nodes".to_owned()
+        }
+        None => "delete files or add nodes".to_owned(),
+    };
+    Error::new(Code::InsufficientStorage, format!("{why}: {advice}"))
 }

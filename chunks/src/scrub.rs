@@ -35,7 +35,7 @@ pub(crate) async fn run(node: &ChunkNode) -> Infallible {
 }
 
 async fn scrub_slot(node: &ChunkNode, slot: Slot, limiter: &RateLimiter) -> Result<(), ChunkError> {
-    for (chunk, size) in node.store.list(slot).await? {
+    for (chunk, size) in node.store.list_with_sizes(slot).await? {
         limiter.acquire(size.clamp(FILE_COST_BYTES, CHUNK_BYTES as u64)).await;
         match node.read_local(chunk, 0..CHUNK_BYTES).await {
             Ok((_, data)) => node.counters.lock().scrubbed_bytes += data.len() as u64,

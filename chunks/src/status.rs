@@ -33,3 +33,38 @@ pub struct ChunkStatus {
     /// The version of the placement that it follows.
     pub generation: u64,
 }
+
+/// The copies of all chunks of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ChunkCensus {
+    /// The chunks with 0, 1, 2, and 3 or more copies on the nodes that answered the last census.
+    pub by_copies: [u64; 4],
+    /// The copies that a chunk should have had then.
+    pub copies_wanted: u64,
+    /// When that census ended, in cluster time; `None` before the first.
+    pub ended_ms: Option<u64>,
+    /// How long it took.
+    pub took_ms: u64,
+    /// Whether a node that is not dead did not answer it.
+    pub is_partial: bool,
+    /// The chunks that are listed as lost now.
+    pub lost_chunks: u64,
+}
+
+impl ChunkCensus {
+    /// The chunks that can be read, but have fewer copies than they should.
+    pub fn under_replicated_chunks(&self) -> u64 {
+        self.by_copies.iter().take(self.copies_wanted as usize).skip(1).sum()
+    }
+}
+
+/// The blobs that their owners have released, and that still take room.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ReleasedBlobs {
+    /// Their size, counting one copy. If there are very many, the size of some.
+    pub bytes: u64,
+    /// Whether a backup keeps them until it ends.
+    pub is_held: bool,
+}

@@ -6,7 +6,7 @@ use crate::message::WriteBuffer;
 use crate::node::ChunkNode;
 use crate::placement::Placement;
 use crate::records::{Records, without_effect};
-use crate::replication::replicate;
+use crate::replication::{refuse_for_room, replicate};
 use bytes::Bytes;
 use client::Transaction;
 use futures_util::future::{BoxFuture, join_all};
@@ -261,5 +261,5 @@ async fn check_room(node: &Arc<ChunkNode>, placement: &Placement, bytes: u64) ->
         return Ok(());
     }
     let why = format!("the nodes' disks have no room for {quorum} copies of {bytes} bytes");
-    Err(Error::new(Code::InsufficientStorage, format!("{why}: delete files or add nodes")))
+    Err(refuse_for_room(node, why).await)
 }

@@ -1,6 +1,6 @@
 //! The operating system's files, used from tokio's blocking threads.
 
-use super::{Disk, DiskFile};
+use super::{Disk, DiskFile, Inodes};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::fs::{self, File};
@@ -55,6 +55,15 @@ impl Disk for LocalDisk {
         })
     }
 
+    fn list_names(&self, directory: &str) -> BoxFuture<'static, io::Result<Vec<String>>> {
+        self.run_at(directory, |directory| {
+            let entries = unless_missing(fs::read_dir(directory))?.into_iter().flatten();
+            entries
+                .filter_map(|entry| entry.map(|it| it.file_name().into_string().ok()).transpose())
+                .collect()
+        })
+    }
+
     fn create(&self, path: &str) -> BoxFuture<'static, io::Result<Box<dyn DiskFile>>> {
         self.run_at(path, |path| Ok(Box::new(LocalFile(Arc::new(File::create(path)?))) as Box<dyn DiskFile>))
     }
@@ -86,9 +95,14 @@ impl Disk for LocalDisk {
     }
 
     fn free_bytes(&self) -> BoxFuture<'static, io::Result<u64>> {
+        let space = self.free_space();
+        Box::pin(async move { Ok(space.await?.0) })
+    }
+
+    fn free_space(&self) -> BoxFuture<'static, io::Result<(u64, Option<Inodes>)>> {
         self.run_at("", |root| {
             let stats = rustix::fs::statvfs(root)?;
-            Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+            Ok((stats.f_bavail.saturating_mul(stats.f_frsize), Inodes::new(stats.f_favail, stats.f_files)))
         })
     }
 }
@@ -212,6 +226,8 @@ mod tests {
             assert_eq!(disk.rename("t", "a/f").await.unwrap(), replaced);
         }
         assert_eq!(disk.list("a").await.unwrap(), [("f".to_owned(), 7)]);
+        assert_eq!(disk.list_names("a").await.unwrap(), ["f"]);
+        assert!(disk.list_names("b").await.unwrap().is_empty());
         assert_eq!(disk.read("a/f", [1..3, 5..99]).await.unwrap(), ["12", "56"]);
         assert_eq!((disk.remove("a/f").await.unwrap(), disk.remove("a/f").await.unwrap()), (Some(7), None));
         assert_eq!(disk.read("a/f", [0..1, 0..1]).await.unwrap_err().kind(), ErrorKind::NotFound);

@@ -4,9 +4,12 @@ use super::ChunkNode;
 use crate::blob::{BlobId, CHUNK_BYTES, ChunkId};
 use crate::format::{ChunkHeader, HEADER_BYTES};
 use crate::message::{self, ChunkError, LIST_CHUNKS_MAX, Reply, Request};
+use crate::placement::Placement;
+use crate::store::{CHUNK_FILE_BYTES_MAX, is_corruption};
 use bytes::Bytes;
+use proto::NodeId;
 use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -26,17 +29,28 @@ impl ChunkNode {
                 return Ok((Reply::Data { chunk_length: header.length, space: header.space }, data));
             }
             Request::List { slot, after } => {
-                let chunks = self.store.list(slot).await?.into_keys();
-                Reply::Chunks(chunks.filter(|chunk| Some(*chunk) > after).take(LIST_CHUNKS_MAX).collect())
+                let chunks = self.store.list(slot).await?.into_iter();
+                let is_listed = |chunk: &ChunkId| Some(*chunk) > after && !self.store.is_corrupt(*chunk);
+                Reply::Chunks(chunks.filter(is_listed).take(LIST_CHUNKS_MAX).collect())
             }
             Request::Confirm { generation, chunks } => Reply::Chunks(self.confirm(generation, chunks).await?),
             Request::Hint(slots) => {
                 self.placement().await?;
                 self.schedule.lock().request(slots);
                 self.store.open().await?;
+                let was_full = self.peers.is_full(self.id);
                 self.store.measure_free_bytes().await?;
+                if was_full && self.store.free_bytes() >= CHUNK_FILE_BYTES_MAX {
+                    // It finds the chunks that this node had no room for.
+                    self.request_census();
+                }
                 Reply::Status(self.status())
             }
+            Request::HintChunks(chunks) => {
+                self.schedule.lock().request_chunks(chunks);
+                Reply::Done
+            }
+            Request::Pinned(blobs) => Reply::Blobs(self.pinned.filter(blobs)),
             Request::Collect(blobs) => {
                 let unreferenced =
                     self.records.find_unreferenced(blobs.iter().map(|blob| blob.id).collect()).await?;
@@ -48,6 +62,10 @@ impl ChunkNode {
                 // A node that has just restarted must not look like one that has no chunks.
                 if self.cached_placement().is_none() && self.store.was_used().await? {
                     self.placement().await?;
+                }
+                // Nor like a full one.
+                if self.cached_placement().is_some() {
+                    self.store.open().await?;
                 }
                 Reply::Status(self.status())
             }
@@ -68,7 +86,12 @@ impl ChunkNode {
             self.store.write(header.chunk, file).await
         };
         let (written, slot) = (written.await, header.chunk.slot());
-        if self.cached_placement().is_none_or(|placement| !placement.targets(slot).contains(&self.id)) {
+        // A copy that stands in for a full target stays until a census finds that the target has room.
+        let is_in_place = |placement: Arc<Placement>| {
+            let is_kept_for = |target: &NodeId| *target == self.id || self.peers.is_full(*target);
+            placement.is_member(self.id) && placement.targets(slot).iter().any(is_kept_for)
+        };
+        if !self.cached_placement().is_some_and(is_in_place) {
             self.schedule.lock().request([slot]);
         }
         self.writes_in_progress.fetch_sub(1, SeqCst);
@@ -90,7 +113,7 @@ impl ChunkNode {
                 .cached_placement()
                 .is_some_and(|placement| placement.targets(chunk.slot()).contains(&self.id))
             {
-                self.schedule.lock().request([chunk.slot()]);
+                self.schedule.lock().request_chunks([chunk]);
             }
             return Err(ChunkError::Missing);
         }
@@ -100,16 +123,16 @@ impl ChunkNode {
         if self.store.mark_corrupt(chunk) {
             tracing::warn!(node = %self.id, %chunk, "a chunk is corrupt and will be fetched again; check the disk: {error}");
             self.counters.lock().corrupt_chunks += 1;
-            self.schedule.lock().request([chunk.slot()]);
+            self.schedule.lock().request_chunks([chunk]);
         }
         Err(ChunkError::Corrupt)
     }
 
-    /// Those of `chunks` that this node holds intact and durably, and keeps under `generation`.
+    /// Those of `chunks` that this node holds intact and durably, if it is a member under `generation`.
     async fn confirm(&self, generation: u64, chunks: Vec<ChunkId>) -> Result<Vec<ChunkId>, ChunkError> {
         let placement = self.check_generation(generation)?;
         let mut held = Vec::new();
-        for chunk in chunks.into_iter().filter(|chunk| placement.targets(chunk.slot()).contains(&self.id)) {
+        for chunk in chunks.into_iter().filter(|_| placement.is_member(self.id)) {
             if self.read_local(chunk, 0..CHUNK_BYTES).await.is_ok() {
                 held.push(chunk);
             }
@@ -121,12 +144,31 @@ impl ChunkNode {
         Ok(held)
     }
 
+    /// Takes the chunks that have no record out of `chunks`, and deletes those that are `local`. A local chunk whose record was
+    /// in a dropped space stays in both places, so that a drain does not lose it.
+    pub(crate) async fn delete_garbage(
+        &self,
+        chunks: &mut BTreeSet<ChunkId>,
+        local: &BTreeSet<ChunkId>,
+    ) -> Result<(), ChunkError> {
+        let unreferenced =
+            self.records.find_unreferenced(chunks.iter().map(|chunk| chunk.blob).collect()).await?;
+        let garbage = chunks.extract_if(.., |chunk| unreferenced.contains(&chunk.blob));
+        let garbage = Vec::from_iter(garbage.filter(|chunk| local.contains(chunk)));
+        let kept = self.delete_unreferenced(garbage.clone()).await?;
+        chunks.extend(garbage.into_iter().filter(|chunk| kept.contains(&chunk.blob)));
+        if let Some(blob) = kept.first() {
+            self.warn_rarely(format!(
+                "chunks such as those of blob {blob} are kept although they have no record, because they belong to another \
+                 cluster or to a dropped space: restore a backup, or delete their files"
+            ));
+        }
+        Ok(())
+    }
+
     /// Deletes the copies of chunks whose blobs were found to have no record. Returns the blobs that it kept because their
     /// records were in a space that has since been dropped.
-    pub(crate) async fn delete_unreferenced(
-        &self,
-        chunks: Vec<ChunkId>,
-    ) -> Result<BTreeSet<BlobId>, ChunkError> {
+    async fn delete_unreferenced(&self, chunks: Vec<ChunkId>) -> Result<BTreeSet<BlobId>, ChunkError> {
         let mut kept = BTreeSet::new();
         if chunks.is_empty() {
             return Ok(kept);
@@ -146,10 +188,4 @@ impl ChunkNode {
         }
         Ok(kept)
     }
-}
-
-/// Whether a read failed on a checksum or a bad sector, rather than for a passing reason such as a lack of descriptors.
-fn is_corruption(error: &io::Error) -> bool {
-    error.kind() == ErrorKind::InvalidData
-        || rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
 }

@@ -1,0 +1,35 @@
+//! Restores this node's copy of one chunk from the other nodes.
+
+use crate::blob::{CHUNK_BYTES, ChunkId};
+use crate::format::ChunkHeader;
+use crate::losses;
+use crate::message::ChunkError;
+use crate::node::ChunkNode;
+use crate::reader::{read_chunk, sources};
+use crate::store::CHUNK_FILE_BYTES_MAX;
+use proto::Code;
+use std::sync::Arc;
+
+/// Succeeds also if no node has an intact copy: that is recorded as a loss, and trying again would not help.
+pub(crate) async fn fetch_chunk(node: &Arc<ChunkNode>, chunk: ChunkId) -> Result<(), ChunkError> {
+    node.store.measure_free_bytes().await?;
+    if node.store.free_bytes() < CHUNK_FILE_BYTES_MAX {
+        return Err(ChunkError::Full);
+    }
+    let mut sources = sources(node, chunk).await?;
+    // A corrupt copy may have the only intact copy of some block. Asking for a missing one would hint this chunk again.
+    sources.retain(|source| *source != node.id || node.store.is_corrupt(chunk));
+    let data = match read_chunk(node, &sources, chunk, 0..CHUNK_BYTES as u64).await {
+        Err(error) if error.code == Code::Internal => {
+            return losses::record(node, chunk.slot(), &[chunk]).await.map(drop);
+        }
+        read => read?,
+    };
+    node.repair_limiter.acquire(data.bytes.len() as u64).await;
+    let header = ChunkHeader::new(chunk, data.space, &data.bytes).encode();
+    node.store.write(chunk, [&header[..], &data.bytes].concat().into()).await?;
+    let mut counters = node.counters.lock();
+    counters.repaired_chunks += 1;
+    counters.repaired_bytes += data.bytes.len() as u64;
+    Ok(())
+}

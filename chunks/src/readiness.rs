@@ -1,0 +1,38 @@
+//! Whether the next node may be taken down, as far as chunks go: a node on a new disk waits until the cluster has its copies again.
+
+use crate::checkpoint;
+use crate::node::ChunkNode;
+use crate::schedule::RepairBacklog;
+
+/// What the node waits for. On a disk that was complete before, it asks no other node.
+pub(crate) async fn missing_copies(node: &ChunkNode) -> Option<String> {
+    if !node.cluster_stores_chunks() {
+        return None;
+    }
+    if let Err(error) = checkpoint::load(node).await {
+        return Some(format!("the state of the chunks cannot be read: {error}"));
+    }
+    if !node.is_new_disk() {
+        return None;
+    }
+    // This also starts the repair.
+    let placement = match node.placement().await {
+        Ok(placement) => placement,
+        Err(error) => return Some(format!("the placement of chunks is not known yet: {error}")),
+    };
+    let (RepairBacklog { lacking_copies, single_copies, .. }, uncounted) = {
+        let schedule = node.schedule.lock();
+        (schedule.total_backlog(), schedule.uncounted_slots(placement.generation))
+    };
+    if uncounted > 0 || lacking_copies == 0 {
+        let silent = placement.members().find(|member| node.peers.is_suspect(*member));
+        let cause = silent.map_or(String::new(), |silent| format!("; {silent} does not answer"));
+        return Some(format!(
+            "chunks are being counted for this disk: {uncounted} of 256 slots are left{cause}"
+        ));
+    }
+    let cause = if node.peers.is_full(node.id) { "; this disk is full" } else { "" };
+    Some(format!(
+        "chunks are being copied: {lacking_copies} lack copies, and {single_copies} of them have only one{cause}"
+    ))
+}
