@@ -27,6 +27,11 @@ pub struct ChunkStorageStatus {
     pub corrupt_chunks: u64,
     /// The version of the placement that it follows. While this is 0, it has measured nothing.
     pub generation: u64,
+    /// The further chunks that its file system's inodes allow, if it limits them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spare_inodes: Option<u64>,
+    /// The chunks of the whole cluster that have no intact copy.
+    pub lost_chunks: u64,
 }
 
 /// Something in a node's chunk storage that an operator should act on.
@@ -51,9 +56,17 @@ impl ChunkStorageStatus {
     /// With less room than this, a few concurrent uploads are refused.
     const FREE_BYTES_MIN: u64 = 32 << 20;
 
+    /// With fewer inodes than this, a folder of small files does not fit.
+    const SPARE_INODES_MIN: u64 = 1_000;
+
     /// Whether the node holds chunks or is about to. Front ends show chunk storage only if some node does.
     pub fn is_in_use(&self) -> bool {
-        self.chunks > 0 || self.missing_chunks > 0 || self.corrupt_chunks > 0
+        self.chunks > 0 || self.missing_chunks > 0 || self.corrupt_chunks > 0 || self.lost_chunks > 0
+    }
+
+    /// The chunks that its inodes still allow, if those are few. Each chunk is a file, however small.
+    pub fn inode_shortage(&self) -> Option<u64> {
+        self.spare_inodes.filter(|spare| *spare < (self.chunks / 4).max(Self::SPARE_INODES_MIN))
     }
 
     /// Its problems, the most urgent first.

@@ -32,6 +32,25 @@ groups:
           summary: Node {{ $labels.instance }} is running but not ready
           description: "To see what the node is waiting for, run `flotilla ready --nodes {{ $labels.instance }}`."
 
+      - alert: FlotillaChunksLost
+        expr: max by (job) (flotilla_chunks_lost) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} chunks have no intact copy on any running node"
+          description: >-
+            Start the nodes that are down, and empty no disk. `flotilla damage list` names the files, topic offsets and time
+            ranges that cannot be read.
+
+      - alert: FlotillaChunksLackCopies
+        expr: max by (job) (flotilla_chunks_under_replicated) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} chunks have too few copies"
+          description: >-
+            Take no node down. `flotilla status` shows whether repair is under way, or a node is down or full.
+
       - alert: FlotillaRefusesData
         expr: flotilla_refuses_data == 1
         for: 1m

@@ -13,6 +13,9 @@ tests:
       - { series: 'flotilla_group_term{job="flotilla",instance="n1",group="1"}', values: "3x200 4x39" }
       - { series: 'flotilla_refuses_data{job="flotilla",instance="n1",shortage="disk"}', values: "0x240" }
       - { series: 'flotilla_disk_low{job="flotilla",instance="n1"}', values: "0x240" }
+      - { series: 'flotilla_chunks_lost{job="flotilla",instance="n1"}', values: "0x240" }
+      # A repair of five minutes.
+      - { series: 'flotilla_chunks_under_replicated{job="flotilla",instance="n1"}', values: "0x219 9x20" }
       - { series: 'flotilla_log_sync_seconds_bucket{job="flotilla",instance="n1",le="0.001024"}', values: "0+60x240" }
       - { series: 'flotilla_log_sync_seconds_bucket{job="flotilla",instance="n1",le="+Inf"}', values: "0+60x240" }
       - { series: 'flotilla_clock_seconds{job="flotilla",instance="n1"}', values: "0.01+15x240" }
@@ -71,6 +74,8 @@ tests:
       - { series: 'flotilla_build_info{job="flotilla",instance="n1",version="0.1.0"}', values: "1x300" }
       - { series: 'flotilla_build_info{job="flotilla",instance="n2",version="0.2.0"}', values: "1x300" }
       - { series: 'flotilla_service_failures_total{job="flotilla-services",instance="n1",service="web",task="follow"}', values: "0+1x240" }
+      - { series: 'flotilla_chunks_lost{job="flotilla",instance="n1"}', values: "2x240" }
+      - { series: 'flotilla_chunks_under_replicated{job="flotilla",instance="n1"}', values: "9x240" }
       - { series: 'flotilla_http_requests_total{job="flotilla",instance="n1",route="/v1/batch",method="POST",status="200"}', values: "0+90x240" }
       - { series: 'flotilla_http_requests_total{job="flotilla",instance="n1",route="/v1/batch",method="POST",status="503"}', values: "0+10x240" }
     promql_expr_test:
@@ -80,6 +85,8 @@ tests:
           - { labels: '{alertname="FlotillaGroupNotServing",group="1"}', value: 1 }
           - { labels: '{alertname="FlotillaNodeDown",instance="n3"}', value: 1 }
           - { labels: '{alertname="FlotillaNodeNotReady",instance="n1"}', value: 1 }
+          - { labels: '{alertname="FlotillaChunksLost"}', value: 1 }
+          - { labels: '{alertname="FlotillaChunksLackCopies"}', value: 1 }
           - { labels: '{alertname="FlotillaRefusesData",instance="n1"}', value: 1 }
           - { labels: '{alertname="FlotillaDiskLow",instance="n1"}', value: 1 }
           - { labels: '{alertname="FlotillaDiskSlow",instance="n1"}', value: 1 }

@@ -10,8 +10,8 @@ mod machine;
 mod service_user;
 
 use crate::config::ConfigWithSources;
-use crate::status::chunk_storage;
 use crate::status::survey::{ClusterStatusCollector, ReqwestNodeFetcher};
+use crate::status::{chunk_storage, stored_data};
 use cluster::{MeasuredClockOffset, NodeDiagnosticData};
 use cluster_health::NodeHttpFetcher;
 use finding::{DoctorFinding, FindingSeverity};
@@ -86,10 +86,15 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
     let has_groups = survey.cluster.epoch > 0 || findings.is_empty();
     let examined = cluster::evaluate_cluster(&survey, map.as_ref(), &answers);
     findings.extend(examined.into_iter().filter(|finding| has_groups || finding.check != "groups"));
-    let storage = chunk_storage::fetch(reader, &survey).await;
-    findings.extend(
-        chunk_storage::problems(&storage).map(|(saw, advice)| DoctorFinding::warning("chunks", saw, advice)),
-    );
+    let (storage, data) =
+        tokio::join!(chunk_storage::fetch(reader, &survey), stored_data::fetch(reader, &survey));
+    let released = chunk_storage::fetch_released(reader, &survey.answering_addresses()[0], &storage).await;
+    let problems = chunk_storage::problems(&storage, released);
+    findings.extend(problems.map(|(saw, advice)| DoctorFinding::warning("chunks", saw, advice)));
+    findings.extend(data.findings.into_iter().map(|it| match it.finding.is_loss {
+        true => DoctorFinding::bad("data", it.finding.problem, it.finding.advice),
+        false => DoctorFinding::warning("data", it.finding.problem, it.finding.advice),
+    }));
     print_findings(&findings, args.output)
 }
 

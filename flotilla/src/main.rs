@@ -7,6 +7,7 @@ mod backup;
 mod bench;
 mod cert;
 mod config;
+mod damage;
 mod descriptors;
 mod dev;
 mod doctor;
@@ -95,6 +96,7 @@ fn all_commands() -> Vec<CliCommand> {
             block_on(1, backup::run(args))?
         }),
         CliCommand::new("restore", Keys, "Restore a backup", restore::run),
+        CliCommand::new("damage", Keys, "List and give up lost data", damage::run),
         CliCommand::new("bench", Benchmarks, "Measure throughput and latency", bench::run),
     ];
     commands.extend(service_recipes::commands());

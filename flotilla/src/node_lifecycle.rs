@@ -97,7 +97,7 @@ impl RunningNode {
             .or_else(|_| self.readiness.combine_readiness(Ok(())))
     }
 
-    /// Starts the services, waits for them and the tokens, and updates `/readyz`. Services stay off while nodes of the first
+    /// Starts the services, waits for them, the tokens and the copies of stored data, and updates `/readyz`. Services stay off while nodes of the first
     /// release may be in the cluster, since their writes would stop those nodes.
     async fn start_services_and_readiness(&self) {
         let mut waits = StartupWaitTimers::default();
@@ -106,6 +106,7 @@ impl RunningNode {
             if self.node.reaches(FormatLevel::SPACES).now_or_never().is_some() {
                 self.services.start().await;
                 missing = missing.or_else(|| waits.endpoint_wait_reason(&self.services));
+                missing = missing.or(self.services.stored_data().missing_copies().await);
             }
             if self.readiness.set_unmet_condition(missing) {
                 return;

@@ -1,4 +1,5 @@
-//! What `/readyz` waits for beyond the node's replicas: the cluster's tokens, and the endpoints of the services.
+//! What `/readyz` waits for beyond the node's replicas: the cluster's tokens, the endpoints of the services, and the copies of
+//! stored data.
 //!
 //! These conditions delay only the first 200 after a start. Each wait ends by itself or names its cause. Services held back
 //! by an unfinished upgrade, and listeners closed by the access settings, are not awaited.

@@ -14,7 +14,7 @@ use kvserver::{ChunkLane, NodeConfig, ServiceHttpHooks};
 use service_cli::Failure;
 use service_host::{
     CustomSetting, HostEnvironment, LogTail, NodeAccessConfig, NodeContext, Playground, Services, Settings,
-    SharedClockSkew, chunks,
+    SharedClockSkew, all_data_kinds, chunks,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,13 +95,19 @@ pub(crate) fn create_service_hooks(
             .with_chunk_storage(chunks)
             .with_custom_settings(custom_settings);
         let (services, routes) = Services::assemble_with(environment, context, wanted);
-        chunk_storage.fill(services.chunks().expect("the environment has chunk storage").clone());
+        let chunks = services.chunks().expect("the environment has chunk storage");
+        chunk_storage.fill(chunks.clone(), services.stored_data().clone());
         // An aborted start needs no services.
         drop(sender.send(services));
         routes
     };
-    let hooks = ServiceHttpHooks::new(mount).with_chunk_lane(lane, chunk_handler);
-    Ok((hooks.with_removal_check(chunks::SPACE, removal_hook), receiver))
+    let spaces = all_data_kinds(&all_services()).into_iter().flat_map(|kind| kind.spaces());
+    let hooks = ServiceHttpHooks::new(mount)
+        .with_chunk_lane(lane, chunk_handler)
+        .with_required_spaces(spaces.filter_map(|space| Some((space.name, space.removal_refusal?))))
+        // Every cluster has this space, so the kinds of data always decide.
+        .with_removal_check(proto::DEFAULT_SPACE, removal_hook);
+    Ok((hooks, receiver))
 }
 
 /// The addresses at which services reach their own node: first the advertised one, which its certificate names, then the

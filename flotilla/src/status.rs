@@ -1,6 +1,7 @@
 //! `flotilla status`: a cluster overview. `survey` queries the nodes, and `summary` prints the result.
 
 pub(crate) mod chunk_storage;
+pub(crate) mod stored_data;
 pub(crate) mod summary;
 pub(crate) mod survey;
 
@@ -29,7 +30,7 @@ use survey::ClusterStatusCollector;
   flotilla status
   flotilla status --nodes 10.0.0.1:7101,10.0.0.2:7101 --output json
 
-Exit codes: 0 every group is serving, 1 a group is not or no node answered, 2 wrong command line.")]
+Exit codes: 0 every group is serving, 1 a group is not, data is lost, or no node answered, 2 wrong command line.")]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     nodes: NodesFlag,
@@ -47,14 +48,15 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let (reader, survey) = (&surveyor.reader, surveyor.collect_reports().await?);
     // A survey has at least one answer.
     let first = survey.answering_addresses().swap_remove(0);
-    let (spaces, map, clock_skew_ms, chunk_storage) = tokio::join!(
+    let (spaces, map, clock_skew_ms, chunk_storage, stored_data) = tokio::join!(
         reader.get_json::<SpacesJson>(&first, "/v1/spaces"),
         reader.fetch_first_map(vec![first.clone()]),
         // Earlier builds do not report their skew.
         survey.query_each_node(|at| async move {
             Some(reader.get_json::<NodeClockResponse>(at, CLOCK_PATH).await.ok()?.skew_ms)
         }),
-        chunk_storage::fetch(reader, &survey)
+        chunk_storage::fetch(reader, &survey),
+        stored_data::fetch(reader, &survey)
     );
     let shortages = survey.health().shortages;
     let low_inodes = match shortages.is_empty() {
@@ -70,7 +72,9 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         idle_nodes: map.unwrap_or_default().idle_nodes(),
         clock_skew_ms,
         low_inodes,
+        released_blobs: chunk_storage::fetch_released(reader, &first, &chunk_storage).await,
         chunk_storage,
+        stored_data,
         ..ClusterStatusSummary::from_survey(survey)
     };
     print_text(&match args.output {
@@ -80,5 +84,10 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
             json + "\n"
         }
     })?;
-    Ok(if summary.health.are_all_groups_serving() { ExitCode::SUCCESS } else { ExitCode::from(1) })
+    let has_loss = summary.stored_data.findings.iter().any(|it| it.finding.is_loss);
+    Ok(if summary.health.are_all_groups_serving() && !has_loss {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(1)
+    })
 }

@@ -93,6 +93,7 @@ pub struct ServiceHttpHooks {
     readiness: ReadinessHook,
     chunks: Option<(ChunkLane, Arc<dyn PeerRequestHandler>)>,
     removal: Option<(&'static str, NodeRemovalHook)>,
+    required_spaces: BTreeMap<&'static str, &'static str>,
 }
 
 impl ServiceHttpHooks {
@@ -102,6 +103,7 @@ impl ServiceHttpHooks {
             routes: Box::new(routes),
             readiness: Arc::new(|readiness| readiness),
             removal: None,
+            required_spaces: BTreeMap::new(),
             chunks: None,
         }
     }
@@ -123,6 +125,15 @@ impl ServiceHttpHooks {
     #[must_use]
     pub fn with_removal_check(self, space: &'static str, removal: NodeRemovalHook) -> Self {
         Self { removal: Some((space, removal)), ..self }
+    }
+
+    /// Refuses to remove these spaces; each name comes with the reason.
+    #[must_use]
+    pub fn with_required_spaces(
+        self,
+        spaces: impl IntoIterator<Item = (&'static str, &'static str)>,
+    ) -> Self {
+        Self { required_spaces: spaces.into_iter().collect(), ..self }
     }
 }
 
@@ -394,6 +405,7 @@ impl Node {
             more_metrics: metrics,
             readiness_hook: hooks.readiness,
             removal_hook: hooks.removal,
+            required_spaces: hooks.required_spaces,
             ..NodeService::new(
                 config,
                 router.clone(),

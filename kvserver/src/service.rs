@@ -164,6 +164,11 @@ pub trait NodeApi: Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
+    /// Why the space `name` must not be removed, if the node's services need it.
+    fn space_removal_refusal(&self, _name: &str) -> Option<&'static str> {
+        None
+    }
+
     /// Appends the node's own gauges and counters to those of the front end.
     fn metrics(&self, into: &mut MetricsText);
 

@@ -1,4 +1,4 @@
-//! Connects [`Chunks`] to its node: the disk, the chunk lane in both directions, and the metrics page.
+//! Connects [`Chunks`] to its node: the disk, the chunk lane in both directions, the removal of nodes, and the metrics page.
 //!
 //! `Chunks` owns a client of the node, so whatever the node owns refers to it weakly. Otherwise a stopped node would never release
 //! its data directory.
@@ -7,21 +7,22 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use kvserver::service::{MetricKind, MetricsText};
 use kvserver::{ChunkLane, NodeConfig, NodeRemovalHook};
-use proto::NodeId;
+use proto::{NodeId, Spaces};
 use raftstore::{CallRejection, PeerRequestHandler};
+use service_host::StoredData;
 use service_host::chunks::{self, Chunks, Cluster, Environment, LocalDisk, Membership};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 const _: () = assert!(chunks::MESSAGE_BYTES_MAX <= raftstore::CHUNK_MESSAGE_BYTES_MAX);
 
-/// Owns a node's chunk storage, from when its services are assembled.
+/// Owns a node's chunk storage and its kinds of data, from when its services are assembled.
 #[derive(Clone, Default)]
-pub(crate) struct ChunkStorageCell(Arc<OnceLock<Chunks>>);
+pub(crate) struct ChunkStorageCell(Arc<OnceLock<(Chunks, Arc<StoredData>)>>);
 
 impl ChunkStorageCell {
-    pub(crate) fn fill(&self, chunks: Chunks) {
-        assert!(self.0.set(chunks).is_ok(), "a node has one chunk storage");
+    pub(crate) fn fill(&self, chunks: Chunks, data: Arc<StoredData>) {
+        assert!(self.0.set((chunks, data)).is_ok(), "a node has one chunk storage");
     }
 
     pub(crate) fn downgrade(&self) -> WeakChunkStorage {
@@ -31,29 +32,43 @@ impl ChunkStorageCell {
 
 /// A node's chunk storage, for the hooks that the node owns.
 #[derive(Clone)]
-pub(crate) struct WeakChunkStorage(Weak<OnceLock<Chunks>>);
+pub(crate) struct WeakChunkStorage(Weak<OnceLock<(Chunks, Arc<StoredData>)>>);
 
 impl WeakChunkStorage {
     /// `None` while the node starts, and after it has stopped.
     pub(crate) fn upgrade(&self) -> Option<Chunks> {
-        self.0.upgrade()?.get().cloned()
+        self.0.upgrade()?.get().map(|(chunks, _)| chunks.clone())
     }
 
-    /// The check that keeps a node in the cluster while files depend on it.
+    /// The check that keeps a node in the cluster while stored data depends on it.
     pub(super) fn removal_hook(self) -> NodeRemovalHook {
         Arc::new(move |node| {
-            let chunks = self.upgrade().ok_or("the node that was asked is starting or stopping");
-            async move { chunks?.check_removable(node).await.map_err(|error| error.message) }.boxed()
+            let data = self.0.upgrade().and_then(|cell| Some(cell.get()?.1.clone()));
+            let data = data.ok_or("the node that was asked is starting or stopping");
+            async move { data?.check_node_removable(node).await.map_err(|error| error.message) }.boxed()
         })
     }
 
     pub(crate) fn write_metrics(&self, into: &mut MetricsText) {
         use MetricKind::{Counter, Gauge};
-        let Some(status) = self.upgrade().map(|chunks| chunks.status()) else { return };
+        let Some(chunks) = self.upgrade() else { return };
+        let (status, census) = (chunks.status(), chunks.cached_census());
+        let name = "flotilla_chunks_by_copies";
+        into.family(name, Gauge, "The cluster's chunks by their number of copies, at the last count.");
+        for (copies, count) in census.by_copies.iter().enumerate() {
+            into.sample(name, &[("copies", &copies.to_string())], count);
+        }
         for (name, kind, help, value) in [
             ("stored", Gauge, "Chunks of files on this node's disk.", status.chunks),
             ("stored_bytes", Gauge, "Bytes of those chunks.", status.bytes),
             ("free_bytes", Gauge, "Bytes that this node can still take for chunks.", status.free_bytes),
+            ("lost", Gauge, "The cluster's chunks that have no intact copy.", census.lost_chunks),
+            (
+                "under_replicated",
+                Gauge,
+                "The cluster's chunks that had too few copies at the last count.",
+                census.under_replicated_chunks(),
+            ),
             ("missing", Gauge, "Chunks that this node still has to fetch.", status.missing_chunks),
             ("surplus", Gauge, "Chunks that wait to be handed off to other nodes.", status.surplus_chunks),
             (
@@ -100,6 +115,10 @@ struct LaneCluster(ChunkLane);
 impl Cluster for LaneCluster {
     fn membership(&self) -> Option<Membership> {
         self.0.membership().map(|(epoch, level, nodes)| Membership { epoch, level, nodes })
+    }
+
+    fn spaces(&self) -> Option<Arc<Spaces>> {
+        self.0.spaces()
     }
 
     fn log_entries(&self) -> u64 {

@@ -1,13 +1,15 @@
 //! Prints a cluster's health for `flotilla status`, as tables or JSON. `top` and `doctor` share its words for groups.
 
 use super::chunk_storage::{self, ChunkStorageByNode};
+use super::stored_data;
 use super::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::status::{MoveStatus, NodeStatus, Role};
 use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ReplicaHealth, ResourceShortage};
 use kvserver::service::SpaceJson;
 use serde::Serialize;
 use service_cli::terminal::{format_bytes, format_duration_ms, format_table};
-use service_host::SharedClockSkew;
+use service_host::chunks::ReleasedBlobs;
+use service_host::{DataReport, SharedClockSkew};
 use std::collections::BTreeMap;
 
 /// The description of an idle node, and advice for it.
@@ -36,6 +38,12 @@ pub(super) struct ClusterStatusSummary {
     /// Empty unless the cluster stores chunks.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) chunk_storage: ChunkStorageByNode,
+    /// Only if a node is short of room for chunks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) released_blobs: Option<ReleasedBlobs>,
+    /// Empty if all nodes run an earlier release.
+    #[serde(skip_serializing_if = "has_no_kinds")]
+    pub(super) stored_data: DataReport,
 }
 
 impl ClusterStatusSummary {
@@ -62,14 +70,19 @@ impl ClusterStatusSummary {
             text += &format!("\n{}", crate::space::format_spaces(&self.spaces));
         }
         if !self.chunk_storage.is_empty() {
-            text += &format!("\n{}", chunk_storage::to_text(&self.chunk_storage));
+            text += &format!("\n{}", chunk_storage::to_text(&self.chunk_storage, self.released_blobs));
         }
+        text += &stored_data::to_text(&self.stored_data);
         if !self.moves.is_empty() {
             let header = ["MOVE", "FROM", "TO", "PHASE", "COPIED", "LEFT", "RATE", "TIME"];
             text += &format!("\n{}", format_table(&header, self.moves.iter().map(move_row)));
         }
         text
     }
+}
+
+fn has_no_kinds(report: &DataReport) -> bool {
+    report.kinds.is_empty()
 }
 
 /// A line for each group.

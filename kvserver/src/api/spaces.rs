@@ -92,6 +92,10 @@ async fn update_space(mut context: RequestContext<'_>) -> Result<Response, Probl
 
 async fn remove_space(context: RequestContext<'_>) -> Result<Response, Problem> {
     let changing = MapChangeOptions::from_context(&context)?;
-    let space = changing.resolve_modifiable_space(context.path_parameter("space")).await?;
+    let name = context.path_parameter("space");
+    let space = changing.resolve_modifiable_space(name).await?;
+    if let Some(why) = context.server.service.space_removal_refusal(name) {
+        return Err(Problem::bad_request(format!("the space {name} cannot be removed: {why}")));
+    }
     changing.send_map_change(ControllerChange::SpaceDrop { space }).await
 }

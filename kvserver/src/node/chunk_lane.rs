@@ -3,7 +3,7 @@
 
 use crate::routing::router::GroupRequestRouter;
 use bytes::Bytes;
-use proto::{Epoch, FormatLevel, NodeId, NodeView};
+use proto::{Epoch, FormatLevel, NodeId, NodeView, Spaces};
 use raftstore::CallError;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -27,6 +27,12 @@ impl ChunkLane {
         let router = self.router()?;
         let (map, level) = (router.routes.cluster_map().ok()?, *router.level.borrow());
         Some((map.shard_map.epoch, level, map.nodes.clone()))
+    }
+
+    /// The spaces in this node's copy of the map; `None` until the node has a map.
+    pub fn spaces(&self) -> Option<Arc<Spaces>> {
+        let router = self.router()?;
+        router.routes.cluster_map().is_ok().then(|| router.spaces.space_list())
     }
 
     /// How many records this node's log has written since the start.

@@ -90,6 +90,8 @@ pub(crate) struct NodeService {
     pub(super) more_metrics: Option<ExtraMetricsHook>,
     pub(super) readiness_hook: ReadinessHook,
     pub(super) removal_hook: Option<(&'static str, NodeRemovalHook)>,
+    /// Each with the reason why it cannot be removed.
+    pub(super) required_spaces: BTreeMap<&'static str, &'static str>,
 }
 
 impl NodeService {
@@ -119,6 +121,7 @@ impl NodeService {
             more_metrics: None,
             readiness_hook: Arc::new(|readiness| readiness),
             removal_hook: None,
+            required_spaces: BTreeMap::new(),
         }
     }
 
@@ -321,6 +324,10 @@ impl NodeApi for NodeService {
                 _ => check(node).await,
             }
         })
+    }
+
+    fn space_removal_refusal(&self, name: &str) -> Option<&'static str> {
+        self.required_spaces.get(name).copied()
     }
 
     fn metrics(&self, into: &mut MetricsText) {

@@ -29,6 +29,7 @@ impl HealthSummary {
             );
         }
         check_leaderless_groups(fleet)
+            .or_else(|| check_lost_chunks(fleet))
             .or_else(|| check_unavailable_nodes(fleet))
             .or_else(|| check_resource_shortages(fleet))
             .or_else(|| check_chunk_storage(fleet))
@@ -107,6 +108,15 @@ fn check_resource_shortages(fleet: &ClusterView) -> Option<HealthSummary> {
             ),
         },
     })
+}
+
+fn check_lost_chunks(fleet: &ClusterView) -> Option<HealthSummary> {
+    let lost =
+        fleet.chunk_storage.values().map(|status| status.lost_chunks).max().filter(|lost| *lost > 0)?;
+    Some(HealthSummary::new_outage(
+        format!("The cluster has lost {}.", format::format_count_with_noun(lost, "chunk")),
+        "Start the nodes that are down, and empty no disk. The command flotilla damage list names the data.",
+    ))
 }
 
 fn check_chunk_storage(fleet: &ClusterView) -> Option<HealthSummary> {

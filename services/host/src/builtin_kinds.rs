@@ -2,10 +2,22 @@
 
 use crate::clock::CLOCK_SPACE;
 use crate::cluster_settings::SettingsData;
-use crate::data_kind::{DataKind, DataSpace};
+use crate::data_kind::{DataFinding, DataKind, DataSpace};
+use crate::host::Host;
+use crate::service::Service;
+use chunks::{ChunkCensus, RESTORE_SPACE};
+use futures_util::future::BoxFuture;
+use proto::{Code, Error, NodeId};
+use std::time::Duration;
+use tokio::time::timeout;
 
-/// The space that exists while a restore is unfinished. Removing it abandons the restore.
-pub const RESTORE_SPACE: &str = "flotilla-restore";
+/// After this long, the findings of chunks come from what the node read before.
+const CENSUS_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// The kinds that every cluster has, followed by those of `services`.
+pub fn all_data_kinds(services: &[Box<dyn Service>]) -> Vec<Box<dyn DataKind>> {
+    builtin_kinds().into_iter().chain(services.iter().flat_map(|service| service.data_kinds())).collect()
+}
 
 pub(crate) fn builtin_kinds() -> Vec<Box<dyn DataKind>> {
     vec![Box::new(KeyData), Box::new(ChunkData), Box::new(SettingsData)]
@@ -21,9 +33,10 @@ impl DataKind for KeyData {
 
     fn spaces(&self) -> Vec<DataSpace> {
         vec![
-            DataSpace::new(access::SPACE),
-            DataSpace::new(access::SIGNING_SPACE),
-            DataSpace::new(CLOCK_SPACE),
+            DataSpace::new(access::SPACE).required("it holds the tokens and the audit log"),
+            DataSpace::new(access::SIGNING_SPACE).required("all S3 keys depend on it"),
+            DataSpace::new(CLOCK_SPACE)
+                .required("it holds the cluster's time, on which all deadlines depend"),
             DataSpace::new(RESTORE_SPACE),
         ]
     }
@@ -38,6 +51,59 @@ impl DataKind for ChunkData {
     }
 
     fn spaces(&self) -> Vec<DataSpace> {
-        vec![DataSpace::new(chunks::SPACE)]
+        let why =
+            "it records which chunks exist; to free their room, delete the files, topics, logs or metrics";
+        vec![DataSpace::new(chunks::SPACE).required(why)]
     }
+
+    fn missing_copies<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Option<String>> {
+        Box::pin(async { host.chunks().ok()?.missing_copies().await })
+    }
+
+    fn check_node_removable<'a>(&'a self, host: &'a Host, node: NodeId) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let Ok(storage) = host.chunks() else { return Ok(()) };
+            if storage.check_supported().is_err() {
+                return storage.check_removable(node).await;
+            }
+            // Only the error matters: a cluster without files need not wait for nodes that are down.
+            match host.client().space(chunks::SPACE).get("nodes/").await {
+                Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
+                _ => storage.check_removable(node).await,
+            }
+        })
+    }
+
+    fn findings<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<Vec<DataFinding>, Error>> {
+        Box::pin(async {
+            let Some(storage) = host.chunks().ok().filter(|it| it.is_in_use()) else { return Ok(Vec::new()) };
+            // A slow cluster must not hide a loss.
+            let census = timeout(CENSUS_TIMEOUT, storage.census()).await.ok().and_then(Result::ok);
+            Ok(census_findings(&census.unwrap_or_else(|| storage.cached_census())))
+        })
+    }
+}
+
+fn census_findings(census: &ChunkCensus) -> Vec<DataFinding> {
+    let (lost, [unfound, single, ..]) = (census.lost_chunks, census.by_copies);
+    let mut findings = Vec::new();
+    if lost > 0 {
+        findings.push(DataFinding::loss(
+            format!("{} chunks are lost: no running node has an intact copy", lost.max(unfound)),
+            "start the nodes that are down, and empty no disk; `flotilla damage list` names the data",
+        ));
+    } else if unfound > 0 && census.is_partial {
+        findings.push(DataFinding::warning(
+            format!("{unfound} chunks have no copy on the nodes that answer"),
+            "start the nodes that are down with the directories that they had",
+        ));
+    }
+    if let short @ 1.. = census.under_replicated_chunks() {
+        let wanted = census.copies_wanted;
+        findings.push(DataFinding::warning(
+            format!("{short} chunks have fewer than {wanted} copies, and {single} of them have only one"),
+            "take no node down until they are copied; if the number stays, start the nodes that are down, or add room",
+        ));
+    }
+    findings
 }

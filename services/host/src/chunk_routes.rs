@@ -6,18 +6,20 @@
 
 use crate::host::Host;
 use crate::routes::Routes;
+use crate::stored_data::StoredData;
 use access::{Caller, PermissionTarget};
 use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use bytes::{Bytes, BytesMut};
-use chunks::{Blob, BlobId, CHUNK_BYTES, ChunkStatus};
+use chunks::{Blob, BlobId, CHUNK_BYTES, ChunkStatus, ReleasedBlobs};
 use futures_util::StreamExt;
 use http_routes::Problem;
+use proto::NodeId;
 use proto::Right::{Admin, Read, Write};
-use proto::{Code, Error, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -32,13 +34,21 @@ const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const HOLDER_BYTES_MAX: usize = 64;
 
 /// The routes, below `/v1/services`.
-pub(crate) fn chunk_routes() -> Routes {
+pub(crate) fn chunk_routes(data: &Arc<StoredData>) -> Routes {
     const CHUNK: &str = "/chunks/blobs/{blob}/{number}";
     const FOR_BACKUPS: &str = "For `flotilla backup`. It needs the role `backup` or `admin`.";
     Routes::new()
         .route("GET /chunks", Read, cluster_status, "listChunkStorage", "List every node's chunk storage")
         .route("GET /chunks/local", Read, local_status, "getChunkStorage", "Read this node's chunk storage")
+        .route(
+            "GET /chunks/released",
+            Read,
+            released,
+            "getReleasedChunks",
+            "Read what deleted data will free",
+        )
         .route("GET /chunks/nodes/{id}", Read, removal, "getChunkRemoval", "Check whether chunks need a node")
+        .with_handler_extension(data)
         .route(&format!("GET {CHUNK}"), Read, read_chunk, "getChunk", "Read one chunk of a blob")
         .extend_route_doc(|doc| doc.with_details(FOR_BACKUPS))
         .route(&format!("PUT {CHUNK}"), Write, restore_chunk, "restoreChunk", "Restore one chunk of a blob")
@@ -71,8 +81,26 @@ async fn cluster_status(State(host): State<Host>) -> Result<Json<ChunkStorageLis
     Ok(Json(ChunkStorageList { nodes: nodes.collect() }))
 }
 
-async fn local_status(State(host): State<Host>) -> Result<Json<ChunkStatus>, Problem> {
-    Ok(Json(host.chunks()?.status()))
+#[derive(Serialize, JsonSchema)]
+struct LocalChunkStorage {
+    #[serde(flatten)]
+    status: ChunkStatus,
+    /// The chunks that its file system's inodes still allow, if it limits them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    spare_inodes: Option<u64>,
+    /// The chunks of the whole cluster that are listed as lost.
+    lost_chunks: u64,
+}
+
+async fn local_status(State(host): State<Host>) -> Result<Json<LocalChunkStorage>, Problem> {
+    let chunks = host.chunks()?;
+    let (spare_inodes, lost_chunks) = (chunks.spare_inodes(), chunks.cached_census().lost_chunks);
+    Ok(Json(LocalChunkStorage { status: chunks.status(), spare_inodes, lost_chunks }))
+}
+
+async fn released(State(host): State<Host>) -> Result<Json<ReleasedBlobs>, Problem> {
+    let chunks = host.chunks()?;
+    Ok(Json(if chunks.is_in_use() { chunks.released().await? } else { ReleasedBlobs::default() }))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -92,27 +120,16 @@ struct RemovalQuery {
 }
 
 async fn removal(
-    State(host): State<Host>,
+    Extension(data): Extension<Arc<StoredData>>,
     Path(id): Path<u64>,
     Query(query): Query<RemovalQuery>,
 ) -> Result<Json<NodeRemovability>, Problem> {
     let time_max = query.timeout.map_or(REMOVAL_CHECK_TIMEOUT, |ms| Duration::from_millis(ms.into()));
-    let reason = match timeout(time_max, check_removable(&host, NodeId(id))).await {
+    let reason = match timeout(time_max, data.check_node_removable(NodeId(id))).await {
         Ok(checked) => checked.err().map(|error| error.message),
         Err(_) => Some("the nodes did not report their chunks in time".to_owned()),
     };
     Ok(Json(NodeRemovability { removable: reason.is_none(), reason }))
-}
-
-async fn check_removable(host: &Host, node: NodeId) -> Result<(), Error> {
-    let Ok(storage) = host.chunks() else {
-        return Ok(());
-    };
-    // Only the error matters: a cluster without files need not wait for nodes that are down.
-    match host.client().space(chunks::SPACE).get("nodes/").await {
-        Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(()),
-        _ => storage.check_removable(node).await,
-    }
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -13,7 +13,6 @@
 //! call that. Chunk storage is a kind too, and answers for the copies of all blobs.
 
 use crate::host::Host;
-use crate::service::Service;
 use chunks::Blob;
 use futures_util::future::BoxFuture;
 use proto::request::item::Record;
@@ -23,8 +22,8 @@ use serde::{Deserialize, Serialize};
 use std::future::ready;
 use std::ops::Range;
 
-/// A kind of stored data, such as files. A service declares its kinds by [`Service::data_kinds`]. They are asked even where the
-/// service is disabled, and the methods without a [`Host`] are also asked about backups, without a cluster.
+/// A kind of stored data, such as files. A service declares its kinds by [`Service::data_kinds`](crate::Service::data_kinds).
+/// They are asked even where the service is disabled, and the methods without a [`Host`] are also asked about backups, without a cluster.
 pub trait DataKind: Send + Sync + 'static {
     /// Its name in messages and in `--kind`: a lowercase plural, unique among all kinds.
     fn name(&self) -> &'static str;
@@ -60,7 +59,11 @@ pub trait DataKind: Send + Sync + 'static {
     }
 
     /// Checks that `node` can leave the cluster without costing any data a copy. The error says what is left to do.
-    fn check_node_removable<'a>(&'a self, _host: &'a Host, _node: NodeId) -> BoxFuture<'a, Result<(), Error>> {
+    fn check_node_removable<'a>(
+        &'a self,
+        _host: &'a Host,
+        _node: NodeId,
+    ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(ready(Ok(())))
     }
 
@@ -140,9 +143,4 @@ impl DataFinding {
     pub fn loss(problem: impl Into<String>, advice: impl Into<String>) -> Self {
         Self { is_loss: true, ..Self::warning(problem, advice) }
     }
-}
-
-/// The kinds that every cluster has, followed by those of `services`.
-pub fn all_data_kinds(services: &[Box<dyn Service>]) -> Vec<Box<dyn DataKind>> {
-    crate::builtin_kinds::builtin_kinds().into_iter().chain(services.iter().flat_map(|it| it.data_kinds())).collect()
 }

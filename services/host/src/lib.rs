@@ -47,6 +47,7 @@ mod cluster_settings;
 mod command;
 mod connection;
 mod data_kind;
+mod data_routes;
 mod delegated_write;
 mod descriptors;
 mod environment;
@@ -71,6 +72,7 @@ mod services;
 mod settings;
 mod sockets;
 mod status;
+mod stored_data;
 mod supervisor;
 mod task;
 mod timeout_body;
@@ -80,15 +82,15 @@ pub use access::{COOKIE, Caller, is_protected_space};
 pub use adapter::JsonBody;
 pub use aligned_sleep::sleep_aligned;
 pub use auth::{ConnectionAuth, NodeAccessConfig};
-pub use builtin_kinds::RESTORE_SPACE;
-pub use chunks;
+pub use builtin_kinds::all_data_kinds;
+pub use chunks::{self, RESTORE_SPACE};
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, NodeClockResponse, SharedClockSkew};
 pub use cluster_settings::{
     ClusterSettingList, ClusterSettingState, ClusterSettings, NodeSettingValue, SETTINGS_SPACE,
 };
 pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
 pub use connection::Connection;
-pub use data_kind::{DamagedKey, DataFinding, DataKind, DataSpace, all_data_kinds};
+pub use data_kind::{DamagedKey, DataFinding, DataKind, DataSpace};
 pub use descriptors::{ConnectionKind, descriptor_reserve};
 pub use environment::HostEnvironment;
 pub use error::{Failure, root_cause};
@@ -114,6 +116,8 @@ pub use services::Services;
 pub use settings::{CustomSetting, ListenerSettings, Settings};
 pub use sockets::{DatagramSocket, Sockets, StreamListener, StreamSocket};
 pub use status::PartStatus;
+pub use stored_data::damage::{DamagePage, DamagedItem};
+pub use stored_data::{DataReport, KindFinding, StoredData};
 pub use task::{Task, with_state};
 
 // Names from the last release, which programs may still use.

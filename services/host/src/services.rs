@@ -1,8 +1,10 @@
 //! Assembles, starts and stops the services of one node.
 
 use crate::auth::OWN_NAME;
+use crate::builtin_kinds::builtin_kinds;
 use crate::chunk_routes::chunk_routes;
 use crate::cluster_settings::{DeclaredSettings, keep_report_current, setting_routes};
+use crate::data_routes::data_routes;
 use crate::environment::HostEnvironment;
 use crate::guard::Guard;
 use crate::host::{Host, NodeContext, ServiceConsolePage, SharedNodeState};
@@ -12,6 +14,7 @@ use crate::routes::{Routes, disabled_service_routes, rejecting_route};
 use crate::service::{LoadedCheck, Parts, Service};
 use crate::settings::{ListenerSettings, Settings};
 use crate::status::{PartStatus, PartStatusTracker, format_metrics};
+use crate::stored_data::StoredData;
 use crate::supervisor::supervise;
 use crate::task::Task;
 use access::{Caller, PermissionTarget};
@@ -30,7 +33,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use traces::Tracer;
 
 /// A node's services. Dropping this aborts them; [`stop`](Self::stop) shuts them down gracefully.
@@ -43,6 +46,7 @@ pub struct Services {
     /// By the services' names.
     loaded_checks: Vec<(&'static str, LoadedCheck)>,
     node: Arc<SharedNodeState>,
+    stored_data: Arc<StoredData>,
     /// Watch the clocks and maintain the chunks, from the start until all services have stopped.
     node_tasks: Mutex<JoinSet<()>>,
 }
@@ -120,9 +124,13 @@ impl Services {
         let (mut list, mut pages) = (RouteList::default(), Vec::new());
         let mut assembled: Vec<MountedService> = Vec::new();
         let mut loaded_checks = Vec::new();
+        let own = Host::new(node.clone(), OWN_NAME, Settings::default(), false);
+        let mut kinds = Vec::from_iter(builtin_kinds().into_iter().map(|kind| (own.clone(), kind)));
         for (service, settings) in services {
-            let name = service.name();
-            if !settings.is_enabled {
+            let (name, is_enabled) = (service.name(), settings.is_enabled);
+            let host = Host::new(node.clone(), name, settings, service.reaches_all_keys());
+            kinds.extend(service.data_kinds().into_iter().map(|kind| (host.clone(), kind)));
+            if !is_enabled {
                 table.extend(disabled_service_routes(name));
                 continue;
             }
@@ -131,7 +139,6 @@ impl Services {
                 is_valid_service_name(name) && is_new,
                 "a service needs a name of its own, of lowercase letters: {name}"
             );
-            let host = Host::new(node.clone(), name, settings, service.reaches_all_keys());
             let Parts { routes, site, listeners: service_listeners, tasks, page, is_loaded } =
                 service.parts(&host);
             loaded_checks.extend(is_loaded.map(|is_loaded| (name, is_loaded)));
@@ -149,17 +156,29 @@ impl Services {
         node.publish_pages(pages);
         let parts: Arc<[Arc<PartStatusTracker>]> =
             assembled.iter().flat_map(MountedService::part_trackers).collect();
-        let own = Host::new(node.clone(), OWN_NAME, Settings::default(), false);
+        let stored_data = Arc::new(StoredData::new(kinds));
         let views = status_routes(parts.clone(), node.clone(), std::mem::take(&mut list.endpoints));
         table.extend(views.mount_routes(&format!("/v1/{OWN_NAME}"), &own));
-        table.extend(chunk_routes().mount_routes(&format!("/v1/{OWN_NAME}"), &own));
+        table.extend(chunk_routes(&stored_data).mount_routes(&format!("/v1/{OWN_NAME}"), &own));
+        table.extend(data_routes(&stored_data).mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         table.extend(setting_routes().mount_routes(&format!("/v1/{OWN_NAME}"), &own));
         declared_settings.publish(&own);
         table.iter().for_each(|route| list.add_route(route));
         own.shared::<OnceLock<RouteList>>().get_or_init(|| list);
         let required = assembled.iter().flat_map(MountedService::required_listeners).collect();
         let (services, node_tasks) = (assembled.into(), Mutex::default());
-        (Self { services, parts, required_listeners: required, loaded_checks, node, node_tasks }, table)
+        (
+            Self {
+                services,
+                parts,
+                required_listeners: required,
+                loaded_checks,
+                node,
+                stored_data,
+                node_tasks,
+            },
+            table,
+        )
     }
 
     /// Starts the listeners and tasks that have not started yet, service by service. Afterwards every listener that can be
@@ -172,7 +191,11 @@ impl Services {
                 let own = Host::new(self.node.clone(), OWN_NAME, Settings::default(), false);
                 node_tasks.spawn(keep_report_current(own));
                 if let Some(chunks) = self.chunks() {
-                    node_tasks.spawn(maintain_chunks(self.node.clone(), chunks.clone()));
+                    node_tasks.spawn(maintain_chunks(
+                        self.node.clone(),
+                        chunks.clone(),
+                        self.stored_data.clone(),
+                    ));
                 }
             }
         }
@@ -184,6 +207,11 @@ impl Services {
     /// The node's chunk storage, if its environment has one.
     pub fn chunks(&self) -> Option<&Chunks> {
         self.node.chunks()
+    }
+
+    /// All kinds of data that the services store.
+    pub fn stored_data(&self) -> &Arc<StoredData> {
+        &self.stored_data
     }
 
     /// The status of each part, in service order.
@@ -213,6 +241,11 @@ impl Services {
         }
         // A node that restarts in this process must not share its chunks with the tasks of this start.
         self.node_tasks.into_inner().shutdown().await;
+        if let Some(chunks) = self.node.chunks()
+            && timeout(within, chunks.close()).await.is_err()
+        {
+            tracing::warn!("the state of the chunks was not saved in time, so the next start checks more");
+        }
     }
 }
 
@@ -285,11 +318,18 @@ impl MountedService {
     }
 }
 
-/// Repairs, collects and scrubs chunks. Unlike a service's task, it continues after a pause.
-async fn maintain_chunks(node: Arc<SharedNodeState>, chunks: Chunks) {
+/// Repairs, counts, collects and scrubs chunks. Unlike a service's task, it continues after a pause.
+async fn maintain_chunks(node: Arc<SharedNodeState>, chunks: Chunks, stored_data: Arc<StoredData>) {
     let host = Host::new(node, OWN_NAME, Settings::default(), false);
     let part = PartStatusTracker::new(OWN_NAME, "task", "chunks", None);
-    supervise(&part, &host, async || match chunks.run().await {}).await;
+    let maintain = async || {
+        tokio::select! {
+            biased;
+            never = chunks.run() => match never {},
+            never = chunks.release_ownerless_blobs(host.client(), &*stored_data) => match never {},
+        }
+    };
+    supervise(&part, &host, maintain).await;
 }
 
 /// Lowercase letters and digits, starting with a letter: valid in both paths and settings.

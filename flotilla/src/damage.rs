@@ -1,0 +1,189 @@
+//! `flotilla damage …`: lists the data that has lost chunks, and gives it up.
+
+use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
+use crate::kv::{ask_confirmation, require_terminal};
+use crate::services;
+use clap::Subcommand;
+use serde::Deserialize;
+use serde_json::json;
+use service_cli::Failure;
+use service_cli::escape::escape_line;
+use service_cli::terminal::{format_bytes, format_table, print_note};
+use service_host::{DamagePage, DamagedItem, DataReport, all_data_kinds};
+use std::process::ExitCode;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const DAMAGE_PATH: &str = "/v1/services/data/damage";
+
+/// The items of one request, each of which the node checks with all other nodes.
+const GIVE_UP_BATCH: usize = 16;
+
+/// How long to wait for the cluster to take the chunks off its list, and how often to look.
+const REVIEW_WAIT_MAX: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// List and give up data that has lost every copy of a chunk.
+#[derive(Debug, Subcommand)]
+pub(crate) enum DamageCommand {
+    /// List the damaged files, topic offsets, and time ranges of logs and metrics
+    #[command(
+        visible_alias = "ls",
+        after_help = "Exit codes:\n  0  nothing is damaged\n  1  something is, or the request failed\n  2  the command line is wrong"
+    )]
+    List(DamageFilter),
+    /// Delete damaged data for good, so that the rest works again
+    ///
+    /// A file is deleted whole, a topic loses the listed offsets, and logs and metrics lose one segment. Nothing is deleted while a
+    /// node that may have a copy does not answer.
+    GiveUp {
+        #[command(flatten)]
+        filter: DamageFilter,
+        /// Skip the confirmation; required without a terminal
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// Which damaged items a command concerns.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DamageFilter {
+    /// Only the items with these names, as `damage list` shows them
+    names: Vec<String>,
+    /// Only this kind of data, such as files, topics, logs or metrics
+    #[arg(long)]
+    kind: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct GivenUpItems {
+    ids: Vec<String>,
+}
+
+/// Runs the command.
+pub(crate) async fn run(args: AdminCommandArgs<DamageCommand>) -> Result<ExitCode, Failure> {
+    let AdminCommandArgs { admin, command } = args;
+    match command {
+        DamageCommand::List(filter) => list(&admin, &filter).await,
+        DamageCommand::GiveUp { filter, yes } => {
+            give_up(&admin, &filter, yes).await.map(|()| ExitCode::SUCCESS)
+        }
+    }
+}
+
+async fn list(admin: &AdminConnectionArgs, filter: &DamageFilter) -> Result<ExitCode, Failure> {
+    let (items, lost_chunks) = fetch_items(admin, filter).await?;
+    let has_unnamed = items.is_empty() && lost_chunks > 0 && filter.is_empty();
+    admin::print_response(admin, &json!({ "items": items, "lost_chunks": lost_chunks }).to_string(), || {
+        Ok(match &items[..] {
+            [] if has_unnamed => {
+                format!("{lost_chunks} chunks are lost, but no data that this build knows needs them\n")
+            }
+            [] => "no data is known to be damaged\n".to_owned(),
+            items => format_items(items),
+        })
+    })?;
+    Ok(if items.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(1) })
+}
+
+async fn give_up(admin: &AdminConnectionArgs, filter: &DamageFilter, yes: bool) -> Result<(), Failure> {
+    let (items, _) = fetch_items(admin, filter).await?;
+    if let Some(name) = filter.names.iter().find(|name| items.iter().all(|item| item.name != **name)) {
+        return Err(Failure::Failed(format!("`flotilla damage list` has no item of this name: {name}")));
+    }
+    if !yes && !items.is_empty() {
+        require_terminal(format!("{} damaged items", items.len()))?;
+        print_note(format_items(&items).trim_end());
+        ask_confirmation(format!("Delete these {} items for good? [y/N] ", items.len())).await?;
+    }
+    let mut given_up = Vec::new();
+    for batch in items.chunks(GIVE_UP_BATCH) {
+        let ids = Vec::from_iter(batch.iter().map(|item| &item.id));
+        let request = AdminRequest::new_post(format!("{DAMAGE_PATH}/give-up"), json!({ "ids": ids }));
+        let done: GivenUpItems = admin::get_from_any_node(admin, request).await.inspect_err(|_| {
+            print_note(&format!(
+                "{} of {} items were given up before this failure",
+                given_up.len(),
+                items.len()
+            ));
+        })?;
+        given_up.extend(batch.iter().filter(|item| done.ids.contains(&item.id)).cloned());
+    }
+    if filter.is_empty() && !given_up.is_empty() {
+        wait_until_nothing_is_lost(admin).await?;
+    }
+    admin::print_response(admin, &json!({ "items": given_up }).to_string(), || {
+        let table = if given_up.is_empty() { String::new() } else { format_items(&given_up) };
+        Ok(match items.len() - given_up.len() {
+            0 => format!("{table}{} items are given up\n", given_up.len()),
+            left => format!(
+                "{table}{} items are given up; {left} have changed or can be read again\n",
+                given_up.len()
+            ),
+        })
+    })
+}
+
+/// So that `flotilla status` agrees when this command ends.
+async fn wait_until_nothing_is_lost(admin: &AdminConnectionArgs) -> Result<(), Failure> {
+    let until = Instant::now() + REVIEW_WAIT_MAX;
+    while Instant::now() < until {
+        let report: DataReport =
+            admin::get_from_any_node(admin, AdminRequest::new_get(DataReport::PATH)).await?;
+        if report.findings.iter().all(|it| !it.finding.is_loss) {
+            return Ok(());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    print_note("the cluster still lists lost chunks: run `flotilla damage list` again");
+    Ok(())
+}
+
+/// The items that `filter` selects, and the number of all lost chunks.
+async fn fetch_items(
+    admin: &AdminConnectionArgs,
+    filter: &DamageFilter,
+) -> Result<(Vec<DamagedItem>, u64), Failure> {
+    filter.check_kind()?;
+    let (mut request, mut items) = (AdminRequest::new_get(DAMAGE_PATH), Vec::new());
+    loop {
+        let page: DamagePage = admin::get_if_served(admin, request).await?.ok_or_else(|| {
+            Failure::Failed(
+                "the node runs a release that does not look for damage: upgrade it, or ask another".into(),
+            )
+        })?;
+        items.extend(page.items.into_iter().filter(|item| filter.selects(item)));
+        let Some(cursor) = page.cursor else { return Ok((items, page.lost_chunks)) };
+        request = AdminRequest::new_get(DAMAGE_PATH).with_param("after", cursor);
+    }
+}
+
+fn format_items(items: &[DamagedItem]) -> String {
+    let row =
+        |item: &DamagedItem| vec![item.kind.clone(), format_bytes(item.lost_bytes), escape_line(&item.name)];
+    format_table(&["KIND", "LOST", "NAME"], items.iter().map(row))
+}
+
+impl DamageFilter {
+    fn is_empty(&self) -> bool {
+        self.names.is_empty() && self.kind.is_none()
+    }
+
+    fn selects(&self, item: &DamagedItem) -> bool {
+        self.kind.as_ref().is_none_or(|kind| *kind == item.kind)
+            && (self.names.is_empty() || self.names.contains(&item.name))
+    }
+
+    /// A misspelt kind must not look like one without damage.
+    fn check_kind(&self) -> Result<(), Failure> {
+        let mut kinds = all_data_kinds(&services::all_services());
+        kinds.retain(|kind| kind.spaces().iter().any(|space| space.names_blobs));
+        let names = Vec::from_iter(kinds.iter().map(|kind| kind.name()));
+        match &self.kind {
+            Some(kind) if !names.contains(&kind.as_str()) => {
+                Err(Failure::Usage(format!("--kind is one of {}, not {kind}", names.join(", "))))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! `/v1/services/data`: the state of all kinds of stored data, for `flotilla status`, `doctor` and `damage`.
+
+use crate::adapter::JsonBody;
+use crate::host::Host;
+use crate::routes::Routes;
+use crate::stored_data::damage::DamagePage;
+use crate::stored_data::{DataReport, StoredData};
+use access::Caller;
+use axum::extract::{Query, State};
+use axum::{Extension, Json};
+use http_routes::Problem;
+use proto::Right::{Admin, Read};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// The most items that one request gives up.
+const GIVE_UP_ITEMS_MAX: usize = 100;
+
+/// The routes, below `/v1/services`.
+pub(crate) fn data_routes(data: &Arc<StoredData>) -> Routes {
+    Routes::new()
+        .route("GET /data", Read, report, "getStoredData", "List the kinds of stored data and their findings")
+        .route("GET /data/damage", Read, list_damage, "listDamage", "List the data that has lost chunks")
+        .extend_route_doc(|doc| doc.with_details("It shows names, so it needs the role `backup` or `admin`."))
+        .route(
+            "POST /data/damage/give-up",
+            Admin,
+            give_up,
+            "giveUpDamage",
+            "Delete data that has lost chunks",
+        )
+        .extend_route_doc(|doc| {
+            doc.with_details("It fails while a node that may have a copy does not answer.")
+        })
+        .with_handler_extension(data)
+}
+
+async fn report(State(host): State<Host>, Extension(data): Extension<Arc<StoredData>>) -> Json<DataReport> {
+    Json(data.report(&host).await)
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct DamageQuery {
+    /// The `cursor` of the previous page.
+    after: Option<String>,
+}
+
+async fn list_damage(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Extension(data): Extension<Arc<StoredData>>,
+    Query(query): Query<DamageQuery>,
+) -> Result<Json<DamagePage>, Problem> {
+    caller.check_may_back_up()?;
+    Ok(Json(data.list_damage(&host, query.after.as_deref()).await?))
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct DamagedItemIds {
+    /// The ids of damaged items. The response has those that were still damaged, and are gone.
+    #[schemars(length(max = GIVE_UP_ITEMS_MAX))]
+    ids: Vec<String>,
+}
+
+async fn give_up(
+    State(host): State<Host>,
+    Extension(data): Extension<Arc<StoredData>>,
+    JsonBody(DamagedItemIds { ids }): JsonBody<DamagedItemIds>,
+) -> Result<Json<DamagedItemIds>, Problem> {
+    if ids.len() > GIVE_UP_ITEMS_MAX {
+        return Err(Problem::bad_request(format!(
+            "ids has at most {GIVE_UP_ITEMS_MAX} items, not {}",
+            ids.len()
+        )));
+    }
+    Ok(Json(DamagedItemIds { ids: data.give_up(&host, ids).await? }))
+}

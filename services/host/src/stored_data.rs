@@ -1,0 +1,125 @@
+//! A node's kinds of data, asked together. Readiness, node removal and space removal go through here, and so do the routes behind
+//! `flotilla status`, `doctor` and `damage`.
+
+pub(crate) mod damage;
+
+use crate::data_kind::{DataFinding, DataKind, DataSpace};
+use crate::host::Host;
+use chunks::{Blob, BlobOwners, ChunkCensus};
+use futures_util::future::join_all;
+use proto::{Error, NodeId};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a kind may take for its findings. `flotilla status` waits 2 s by default.
+const FINDINGS_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// All kinds of data that a node's binary knows, whichever services are enabled.
+pub struct StoredData {
+    /// Each with the host of the service that declares it.
+    kinds: Vec<(Host, Box<dyn DataKind>)>,
+}
+
+/// The state of the cluster's stored data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct DataReport {
+    /// The names of all kinds.
+    pub kinds: Vec<String>,
+    /// What is wrong with them.
+    pub findings: Vec<KindFinding>,
+    /// The copies of all chunks, as the node read them some seconds ago.
+    pub chunks: ChunkCensus,
+}
+
+/// A finding, and the kind of data that it concerns.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct KindFinding {
+    /// The kind's name.
+    pub kind: String,
+    /// What is wrong with it.
+    #[serde(flatten)]
+    pub finding: DataFinding,
+}
+
+impl DataReport {
+    /// Where a node serves it. Earlier releases answer 404.
+    pub const PATH: &str = "/v1/services/data";
+}
+
+impl StoredData {
+    /// # Panics
+    /// If two kinds share a name.
+    pub(crate) fn new(kinds: Vec<(Host, Box<dyn DataKind>)>) -> Self {
+        let names = BTreeSet::from_iter(kinds.iter().map(|(_, kind)| kind.name()));
+        assert!(names.len() == kinds.len(), "each kind of data needs a name of its own: {names:?}");
+        Self { kinds }
+    }
+
+    /// Why the next node may not be taken down yet.
+    pub async fn missing_copies(&self) -> Option<String> {
+        let reasons = join_all(self.kinds.iter().map(|(host, kind)| kind.missing_copies(host))).await;
+        reasons.into_iter().flatten().reduce(|all, next| format!("{all}; {next}"))
+    }
+
+    /// Checks that `node` can leave without costing any data a copy.
+    ///
+    /// # Errors
+    /// What is left to do.
+    pub async fn check_node_removable(&self, node: NodeId) -> Result<(), Error> {
+        join_all(self.kinds.iter().map(|(host, kind)| kind.check_node_removable(host, node)))
+            .await
+            .into_iter()
+            .collect()
+    }
+
+    pub(crate) async fn report(&self, own: &Host) -> DataReport {
+        let examining = self.kinds.iter().map(|(host, kind)| async move {
+            let unknown = |why: &str| {
+                let problem = format!("the state of the {} is not known: {why}", kind.name());
+                vec![DataFinding::warning(problem, "ask again once all groups serve")]
+            };
+            let findings = match timeout(FINDINGS_TIMEOUT, kind.findings(host)).await {
+                Ok(findings) => findings.unwrap_or_else(|error| unknown(&error.message)),
+                Err(_) => unknown("the cluster did not answer in time"),
+            };
+            findings.into_iter().map(|finding| KindFinding { kind: kind.name().to_owned(), finding })
+        });
+        DataReport {
+            kinds: self.kinds.iter().map(|(_, kind)| kind.name().to_owned()).collect(),
+            findings: join_all(examining).await.into_iter().flatten().collect(),
+            chunks: own.chunks().map(|chunks| chunks.cached_census()).unwrap_or_default(),
+        }
+    }
+
+    fn spaces(&self) -> impl Iterator<Item = DataSpace> {
+        self.kinds.iter().flat_map(|(_, kind)| kind.spaces())
+    }
+
+    /// The kinds whose keys in `space` may own blobs.
+    fn owners_in(&self, space: &str) -> Vec<&(Host, Box<dyn DataKind>)> {
+        let is_there =
+            |kind: &dyn DataKind| kind.spaces().iter().any(|it| it.name == space && it.names_blobs);
+        self.kinds.iter().filter(|(_, kind)| is_there(&**kind)).collect()
+    }
+}
+
+impl BlobOwners for StoredData {
+    fn owner_spaces(&self) -> Vec<&'static str> {
+        let names = self.spaces().filter(|space| space.names_blobs).map(|space| space.name);
+        Vec::from_iter(BTreeSet::from_iter(names))
+    }
+
+    fn is_declared(&self, space: &str) -> bool {
+        self.spaces().any(|declared| declared.name == space)
+    }
+
+    fn blobs_of(&self, space: &str, key: &[u8], value: &[u8]) -> Result<Vec<Blob>, Error> {
+        let owned = self.owners_in(space).into_iter().map(|(_, kind)| kind.blobs_of(key, value));
+        Ok(owned.collect::<Result<Vec<_>, _>>()?.concat())
+    }
+}
