@@ -60,8 +60,15 @@ impl Objects {
     /// `range` of the concatenation of `extents`.
     pub(crate) fn read_extents(&self, extents: &[Extent], range: Range<u64>) -> ByteStream {
         let chunks = self.chunks.clone();
-        let ranges = stream::iter(blob_ranges(extents, range));
-        ranges.flat_map(move |(blob, range)| chunks.read(blob, range)).map_err(add_remedy).err_into().boxed()
+        let ranges = blob_ranges(extents, range);
+        // Each blob is pinned from now until its own read ends, so a slow download outlasts the grace period.
+        let pins = Vec::from_iter(ranges.iter().map(|(blob, _)| chunks.pin([blob.id])));
+        let reads = stream::iter(ranges.into_iter().zip(pins));
+        reads
+            .flat_map(move |((blob, range), _pin)| chunks.read(blob, range))
+            .map_err(add_remedy)
+            .err_into()
+            .boxed()
     }
 }
 

@@ -5,12 +5,14 @@ use crate::network::{Endpoint, Network};
 use crate::process::{Process, Victims, World};
 use crate::store::{Store, StoreConnection};
 use bytes::Bytes;
-use chunks::{Chunks, Config, Environment, Membership};
+use chunks::{Blob, BlobOwners, Chunks, Config, Environment, Membership, RESTORE_SPACE};
 use client::Client;
+use futures_util::future::join;
 use parking_lot::Mutex;
-use proto::{Epoch, FormatLevel, Incarnation, NodeId, NodeSpec, NodeState, NodeView};
+use proto::{Epoch, FormatLevel, Incarnation, NodeId, NodeSpec, NodeState, NodeView, Space, SpaceId, Spaces};
 use rand::Rng;
-use service_objects::Objects;
+use service_host::DataKind;
+use service_objects::{FileData, Objects};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +26,23 @@ use tokio::time::sleep;
 pub fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.expect("a runtime needs only memory").block_on(test)
+}
+
+/// Files are the only declared kind of data.
+struct FileOwners;
+
+impl BlobOwners for FileOwners {
+    fn owner_spaces(&self) -> Vec<&'static str> {
+        vec![service_objects::SPACE]
+    }
+
+    fn is_declared(&self, space: &str) -> bool {
+        space == service_objects::SPACE
+    }
+
+    fn blobs_of(&self, _: &str, key: &[u8], value: &[u8]) -> Result<Vec<Blob>, proto::Error> {
+        FileData::default().blobs_of(key, value)
+    }
 }
 
 struct SimulatedNode {
@@ -52,8 +71,12 @@ impl SimulatedCluster {
     /// A cluster whose nodes have these settings.
     pub fn with_config(seed: u64, nodes: u64, config: Config) -> Self {
         let membership = Membership { epoch: Epoch(1), level: FormatLevel::LATEST, nodes: Vec::new() };
-        let network =
-            Arc::new(Mutex::new(Network { membership, servers: BTreeMap::new(), isolated: BTreeSet::new() }));
+        let network = Arc::new(Mutex::new(Network {
+            membership,
+            spaces: None,
+            servers: BTreeMap::new(),
+            isolated: BTreeSet::new(),
+        }));
         let cluster =
             Self { world: World::new(seed), config, store: Arc::default(), network, nodes: Mutex::default() };
         (1..=nodes).for_each(|node| cluster.start_with_empty_disk(node));
@@ -133,6 +156,13 @@ impl SimulatedCluster {
         }
     }
 
+    /// Stops a node in good order. [`restart_killed`](Self::restart_killed) starts it again.
+    pub async fn stop(&self, node: u64) {
+        self.nodes.lock()[&node].background.abort();
+        self.chunks(node).close().await;
+        self.kill(node);
+    }
+
     /// Whether a node's process has not been killed.
     pub fn is_alive(&self, node: u64) -> bool {
         self.nodes.lock()[&node].process.is_alive()
@@ -171,8 +201,10 @@ impl SimulatedCluster {
         };
         let chunks = Chunks::with_seed(client.clone(), environment, self.below(usize::MAX) as u64);
         self.network.lock().servers.insert(node, (process.clone(), chunks.clone()));
-        let running = chunks.clone();
-        let background = tokio::spawn(async move { running.run().await }).abort_handle();
+        let (running, reader) = (chunks.clone(), client.clone());
+        let running =
+            async move { join(running.run(), running.release_ownerless_blobs(&reader, &FileOwners)).await };
+        let background = tokio::spawn(running).abort_handle();
         self.nodes.lock().insert(id, SimulatedNode { process, disk, client, chunks, background });
     }
 
@@ -221,6 +253,23 @@ impl SimulatedCluster {
         self.nodes.lock()[&node].disk.lock().capacity_bytes = bytes;
     }
 
+    /// Makes a node's disk report this little room, of 1,000 inodes in all.
+    pub fn limit_disk(&self, node: u64, free_bytes: Option<u64>, free_inodes: Option<u64>) {
+        let nodes = self.nodes.lock();
+        let mut disk = nodes[&node].disk.lock();
+        (disk.free_bytes, disk.free_inodes) = (free_bytes, free_inodes);
+    }
+
+    /// How often the present disks have listed a slot.
+    pub fn slot_listings(&self) -> usize {
+        self.nodes.lock().values().map(|node| node.disk.lock().slot_listings).sum()
+    }
+
+    /// Makes each listing on the present disks take this long.
+    pub fn delay_listings(&self, duration: Duration) {
+        self.nodes.lock().values().for_each(|node| node.disk.lock().listing_time = duration);
+    }
+
     /// Damages a file on a node's disk at `offset`.
     pub fn damage(&self, node: u64, path: &str, fault: SilentFault, offset: usize) {
         self.nodes.lock()[&node].disk.lock().damage(path, fault, offset);
@@ -259,6 +308,30 @@ impl SimulatedCluster {
     /// Deletes all keys of a space.
     pub fn drop_space(&self, space: &str) {
         self.store.lock().keys.retain(|(of, _), _| of != space);
+    }
+
+    /// Puts these spaces into the shard map. Without that, no node looks for blobs that have lost their owner.
+    pub fn track_spaces(&self, names: &[&str]) {
+        let space =
+            |(id, name): (u32, &&str)| (SpaceId(id), Space { name: (*name).into(), ..Space::default() });
+        let live = (1..).zip(names).map(space).collect();
+        self.network.lock().spaces = Some(Spaces { last: SpaceId(names.len() as u32), live });
+        self.store.lock().unknown_spaces.insert(RESTORE_SPACE);
+    }
+
+    /// Creates a space that the nodes' maps do not show yet.
+    pub fn set_space_exists_unannounced(&self, name: &str) {
+        self.store.lock().unknown_spaces.remove(name);
+    }
+
+    /// Removes a space and its keys, and tells the nodes.
+    pub fn remove_space(&self, name: &'static str) {
+        self.drop_space(name);
+        self.store.lock().unknown_spaces.insert(name);
+        if let Some(spaces) = &mut self.network.lock().spaces {
+            spaces.last.0 += u32::from(spaces.named(name).is_none());
+            spaces.live.retain(|_, space| &*space.name != name);
+        }
     }
 
     /// A seeded number from 0 up to, but not including, `bound`.

@@ -85,7 +85,7 @@ fn a_repair_survives_a_kill_at_each_step() {
         start_counting();
         cluster.start_with_empty_disk(3);
         sleep(Duration::from_secs(5)).await;
-        // A restart forgets which copies are corrupt, until they are read again.
+        // A crash may forget which copies are corrupt, until they are read again.
         let left = cluster.cancel_kill();
         cluster.restart_killed();
         for name in ["a", "b", "c", "d"] {

@@ -3,13 +3,14 @@
 
 use crate::process::{Process, World};
 use bytes::Bytes;
-use chunks::{Disk, DiskFile};
+use chunks::{Disk, DiskFile, Inodes};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 const EIO: i32 = 5;
 
@@ -46,6 +47,12 @@ pub(crate) struct DiskState {
     durable_files: Directory,
     /// Writes beyond it fail as on a full disk.
     pub(crate) capacity_bytes: Option<u64>,
+    /// What it reports as free, if that is little.
+    pub(crate) free_bytes: Option<u64>,
+    pub(crate) free_inodes: Option<u64>,
+    /// How often a slot was listed, and how long that takes.
+    pub(crate) slot_listings: usize,
+    pub(crate) listing_time: Duration,
 }
 
 impl DiskState {
@@ -68,8 +75,9 @@ impl DiskState {
         }
     }
 
+    /// Without the checkpoint.
     pub(crate) fn paths(&self) -> Vec<String> {
-        self.files.keys().cloned().collect()
+        self.files.keys().filter(|path| !path.starts_with("state/")).cloned().collect()
     }
 
     pub(crate) fn content(&self, path: &str) -> Option<Vec<u8>> {
@@ -140,12 +148,20 @@ impl Disk for SimulatedDisk {
 
     fn list(&self, directory: &str) -> BoxFuture<'static, io::Result<Vec<(String, u64)>>> {
         let directory = directory.to_owned();
-        self.operate(false, move |disk| {
+        let listing_time = self.state.lock().listing_time;
+        let listing = self.operate(false, move |disk| {
             if directory.is_empty() {
                 return Ok(Vec::from_iter(disk.is_formatted.then(|| ("tmp".to_owned(), 0))));
             }
+            disk.slot_listings += usize::from(directory.len() == 2);
             let entry = |(path, inode): (&String, _)| (path[directory.len() + 1..].to_owned(), size(inode));
             Ok(entries(&disk.files, &directory).map(entry).collect())
+        });
+        Box::pin(async move {
+            if !listing_time.is_zero() {
+                tokio::time::sleep(listing_time).await;
+            }
+            listing.await
         })
     }
 
@@ -193,9 +209,14 @@ impl Disk for SimulatedDisk {
         self.operate(true, move |disk| Ok(disk.files.remove(&path).as_ref().map(size)))
     }
 
-    /// Always plenty, so that a full disk surprises a write halfway.
+    /// It ignores the capacity, so that a full disk surprises a write halfway.
     fn free_bytes(&self) -> BoxFuture<'static, io::Result<u64>> {
-        self.operate(false, |_| Ok(1 << 40))
+        self.operate(false, |disk| Ok(disk.free_bytes.unwrap_or(1 << 40)))
+    }
+
+    fn free_space(&self) -> BoxFuture<'static, io::Result<(u64, Option<Inodes>)>> {
+        let (bytes, inodes) = (self.free_bytes(), self.state.lock().free_inodes);
+        Box::pin(async move { Ok((bytes.await?, inodes.and_then(|free| Inodes::new(free, 1_000)))) })
     }
 }
 

@@ -249,7 +249,7 @@ fn the_only_holder_is_not_removable() {
         read(&cluster, 2, "a").await.unwrap_err();
         wait(10).await;
         let refusal = cluster.chunks(2).check_removable(NodeId(1)).await.unwrap_err();
-        assert!(refusal.message.contains("the only copies of 1 files"), "{refusal}");
+        assert!(refusal.message.contains("the only copies of 1 chunks"), "{refusal}");
     });
 }
 

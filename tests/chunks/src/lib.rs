@@ -20,6 +20,8 @@ mod crash_tests;
 #[cfg(test)]
 mod fault_tests;
 #[cfg(test)]
+mod lifecycle_tests;
+#[cfg(test)]
 mod lines_tests;
 #[cfg(test)]
 mod log_tests;
@@ -27,6 +29,8 @@ mod log_tests;
 mod model;
 #[cfg(test)]
 mod objects_tests;
+#[cfg(test)]
+mod ownerless_tests;
 #[cfg(test)]
 mod series_tests;
 

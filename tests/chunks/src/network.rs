@@ -5,7 +5,7 @@ use bytes::Bytes;
 use chunks::{Chunks, Cluster, Membership};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use proto::NodeId;
+use proto::{NodeId, Spaces};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,8 @@ const DATA_BYTES_MIN: usize = 4 << 10;
 
 pub(crate) struct Network {
     pub(crate) membership: Membership,
+    /// `None` unless a test tracks them.
+    pub(crate) spaces: Option<Spaces>,
     pub(crate) servers: BTreeMap<NodeId, (Arc<Process>, Chunks)>,
     /// Nodes whose chunk traffic is lost. They still reach the keys, which makes for the most confusion.
     pub(crate) isolated: BTreeSet<NodeId>,
@@ -45,6 +47,10 @@ impl Endpoint {
 impl Cluster for Endpoint {
     fn membership(&self) -> Option<Membership> {
         Some(self.network.lock().membership.clone())
+    }
+
+    fn spaces(&self) -> Option<Arc<Spaces>> {
+        self.network.lock().spaces.clone().map(Arc::new)
     }
 
     /// Even nodes see a busy log, and so pace their writes.

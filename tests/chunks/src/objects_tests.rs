@@ -58,6 +58,15 @@ async fn stage(objects: &Objects, path: &ObjectPath, bytes: &[u8]) -> Result<Sta
     writer.finish().await
 }
 
+/// Stores an object of several blobs.
+pub(crate) async fn put_in_parts(objects: &Objects, name: &str, parts: &[Bytes]) {
+    let (upload, mut listed) = (create(objects, name, UploadKind::Numbered).await, Vec::new());
+    for (number, bytes) in (1..).zip(parts) {
+        listed.push((number, put_part(objects, &upload, number, bytes).await.unwrap().md5));
+    }
+    objects.complete_parts(&upload, &service_objects::CompleteUploadRequest::new(listed)).await.unwrap();
+}
+
 async fn put(objects: &Objects, name: &str, bytes: &[u8], condition: &Condition) -> Result<Object, Error> {
     objects
         .put(&path(name), stage(objects, &path(name), bytes).await?, Attributes::default(), condition)

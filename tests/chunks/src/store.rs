@@ -31,6 +31,8 @@ pub(crate) struct Store {
     /// By space and key.
     pub(crate) keys: BTreeMap<(String, Bytes), KeyReadResult>,
     revision: u64,
+    /// The spaces that cannot be read because they do not exist. All others exist from their first use.
+    pub(crate) unknown_spaces: BTreeSet<&'static str>,
     /// When the keys that have a TTL expire.
     expiries: BTreeMap<(String, Bytes), Instant>,
     /// Wakes the watches.
@@ -285,6 +287,9 @@ impl LocalTransport for StoreConnection {
         Box::pin(async move {
             self.process.wait_until_running().await;
             self.store.lock().expire_keys();
+            if self.store.lock().unknown_spaces.contains(request.space) {
+                return Err(Error::new(Code::UnknownSpace, "there is no such space"));
+            }
             let (reply, has_written) = match request.operation {
                 request::Operation::Cluster => (Ok(request::Reply::Cluster(topology())), false),
                 request::Operation::Batch { message, .. } => {

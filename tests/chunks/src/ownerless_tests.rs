@@ -1,0 +1,84 @@
+//! The release of blobs that have lost their owner, and the orders of events in which a blob only seems to have.
+
+use crate::model::Model;
+use crate::objects_tests::put_in_parts;
+use crate::{SimulatedCluster, run};
+use chunks::{Blob, RESTORE_SPACE};
+use std::time::Duration;
+use tokio::time::sleep;
+
+async fn wait(seconds: u64) {
+    sleep(Duration::from_secs(seconds)).await;
+}
+
+/// Commits a blob that no file owns. If there is a `mention`, that key of an undeclared space names it.
+async fn commit_blob(cluster: &SimulatedCluster, mention: Option<&str>) -> Blob {
+    let mut writer = cluster.chunks(2).create(b"key", None).await.unwrap();
+    writer.write(cluster.random_bytes(9)).await.unwrap();
+    let (staged, transaction) = (writer.finish().await.unwrap(), cluster.client(2).transaction());
+    let blob = staged.blob();
+    let transaction =
+        mention.into_iter().fold(transaction, |it, key| it.space("other").put(key, proto::encode(&blob)));
+    assert!(staged.commit_in(transaction).commit().await.unwrap().held);
+    staged.committed();
+    blob
+}
+
+/// The removal of the files' space frees their chunks, but not those of a service that has declared nothing.
+#[test]
+fn a_removed_space_releases_its_blobs() {
+    run(async {
+        let cluster = SimulatedCluster::new(1, 3);
+        cluster.track_spaces(&[chunks::SPACE, service_objects::SPACE, "other"]);
+        let model = Model::new(&cluster).await;
+        for name in 0..600 {
+            assert!(model.write(&cluster, 1, &name.to_string(), Some(5_000)).await);
+        }
+        let kept = commit_blob(&cluster, Some("owner")).await;
+        cluster.remove_space(service_objects::SPACE);
+        cluster.wait_until("one chunk is left", async || cluster.files().len() == 1).await;
+        assert!(cluster.files().keys().all(|file| file.contains(&kept.id.to_string())));
+        assert_eq!(cluster.settle().await, 1);
+    });
+}
+
+/// A restore's blobs stay while it is unfinished, also if the searching node's map does not show it yet. They go when it is
+/// abandoned, and the files stay.
+#[test]
+fn an_abandoned_restore_releases_its_blobs() {
+    run(async {
+        let cluster = SimulatedCluster::new(1, 3);
+        cluster.track_spaces(&[chunks::SPACE, service_objects::SPACE, "other"]);
+        let model = Model::new(&cluster).await;
+        assert!(model.write(&cluster, 1, "a", Some(5_000)).await);
+        wait(10).await;
+        cluster.set_space_exists_unannounced(RESTORE_SPACE);
+        commit_blob(&cluster, None).await;
+        cluster.remove_space("other");
+        wait(60).await;
+        assert_eq!(cluster.settle().await, 2);
+        cluster.remove_space(RESTORE_SPACE);
+        cluster.wait_until("one chunk is left", async || cluster.files().len() == 1).await;
+        model.check_settled(&cluster).await;
+    });
+}
+
+/// A file that is written after the search has passed its name is not taken for ownerless, nor is an upload that completes then.
+#[test]
+fn a_blob_that_gets_its_owner_during_the_search_stays() {
+    run(async {
+        let cluster = SimulatedCluster::new(1, 3);
+        cluster.track_spaces(&[chunks::SPACE, service_objects::SPACE, "other"]);
+        let (model, objects) = (Model::new(&cluster).await, cluster.objects(2));
+        assert!(model.write(&cluster, 1, "first", Some(5_000)).await);
+        wait(30).await;
+        cluster.stall_next_read("blob/", Duration::from_secs(5));
+        cluster.remove_space("other");
+        wait(2).await;
+        assert!(model.write(&cluster, 2, "late", Some(5_000)).await);
+        put_in_parts(&objects, "parts", &[cluster.random_bytes(9_000)]).await;
+        wait(60).await;
+        assert_eq!(cluster.settle().await, 3);
+        model.check_objects(&cluster).await;
+    });
+}
