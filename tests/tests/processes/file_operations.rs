@@ -19,25 +19,25 @@ async fn start(nodes: u16, setting: &str) -> Cluster {
 }
 
 /// Bytes that differ by `seed` and from chunk to chunk.
-fn content(seed: u8, length: usize) -> Vec<u8> {
+pub(crate) fn content(seed: u8, length: usize) -> Vec<u8> {
     let mut bytes = (0..251).map(|byte: u8| byte ^ seed).collect::<Vec<_>>().repeat(length / 251 + 1);
     bytes.truncate(length);
     bytes
 }
 
 /// Sends a request for the file `name` to `address`, and returns the status and the body.
-async fn send(address: &str, method: Method, name: &str, body: &[u8]) -> (u16, Vec<u8>) {
+pub(crate) async fn send(address: &str, method: Method, name: &str, body: &[u8]) -> (u16, Vec<u8>) {
     let request = http().request(method, format!("http://{address}/v1/files/photos/{name}"));
     let response = request.body(body.to_vec()).send().await.expect("the node answers");
     (response.status().as_u16(), response.bytes().await.expect("a whole body").into())
 }
 
-async fn change(address: &str, method: Method, name: &str, body: &[u8]) {
+pub(crate) async fn change(address: &str, method: Method, name: &str, body: &[u8]) {
     let (status, why) = send(address, method, name, body).await;
     assert!(status < 300, "{name}: {status} {}", String::from_utf8_lossy(&why));
 }
 
-async fn assert_file(address: &str, name: &str, expected: &[u8]) {
+pub(crate) async fn assert_file(address: &str, name: &str, expected: &[u8]) {
     let (status, body) = send(address, Method::GET, name, b"").await;
     assert_eq!(status, 200, "{name}: {}", String::from_utf8_lossy(&body));
     assert!(body == expected, "{name} has other bytes");
@@ -57,7 +57,7 @@ fn chunk_files(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-fn chunks_of(cluster: &Cluster, node: u64) -> Vec<PathBuf> {
+pub(crate) fn chunks_of(cluster: &Cluster, node: u64) -> Vec<PathBuf> {
     chunk_files(&cluster.directory().join(format!("n{node}/chunks")))
 }
 
@@ -72,7 +72,7 @@ async fn await_chunks(cluster: &Cluster, nodes: &[u64], count: usize) {
     }
 }
 
-async fn printed(cluster: &Cluster, words: &[&str]) -> String {
+pub(crate) async fn printed(cluster: &Cluster, words: &[&str]) -> String {
     String::from_utf8(ask(cluster, 0, words).await.stdout).expect("text")
 }
 

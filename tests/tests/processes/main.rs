@@ -22,6 +22,7 @@ mod consul_agent;
 mod consul_dns;
 mod consul_keys;
 mod curl;
+mod damage;
 mod descriptors;
 mod dev;
 mod durability;
