@@ -14,6 +14,10 @@ use std::sync::{Arc, Mutex};
 /// How far a machine may grow above its smallest size during a shortage: sessions and values come and go.
 const GROWTH_SLACK_BYTES: u64 = 1 << 20;
 
+/// How much further it may grow while its whole group refuses new data. What the leader still admits then is little, and a
+/// follower that fell behind over it would be missing when the group needs it for a delete.
+const GROUP_SHORTAGE_SLACK_BYTES: u64 = 4 << 20;
+
 /// During a shortage, the most bytes that may wait to be applied when further entries are admitted.
 const UNAPPLIED_BYTES_MAX: u64 = 256 << 10;
 
@@ -157,6 +161,12 @@ impl GrowthCeiling {
     /// Whether a machine of `held_bytes` may take further entries, while `unapplied_bytes` wait before them.
     pub(crate) fn admits_entries(&self, held_bytes: u64, unapplied_bytes: u64) -> bool {
         unapplied_bytes <= UNAPPLIED_BYTES_MAX && held_bytes <= self.bytes_max(held_bytes)
+    }
+
+    /// The same while too few of the group's voters have room for new data.
+    pub(crate) fn admits_entries_of_full_group(&self, held_bytes: u64, unapplied_bytes: u64) -> bool {
+        held_bytes.saturating_add(unapplied_bytes)
+            <= self.bytes_max(held_bytes).saturating_add(GROUP_SHORTAGE_SLACK_BYTES)
     }
 }
 

@@ -125,7 +125,9 @@ impl FollowerAdmission {
         }
         let (mut applied, mut wait) = (self.shared.watch_applied_index(), WaitTimer::start());
         while !self.has_memory_for_entries(entries.bytes) {
-            if !self.is_committed(entries) && (wait.is_overdue() || self.lacks_quorum_with_room()) {
+            if self.is_due_in_full_group(entries, ScarceResourceKind::Memory)
+                || wait.is_overdue() && !self.is_committed(entries)
+            {
                 return;
             }
             if wait.is_query_due() {
@@ -157,8 +159,7 @@ impl FollowerAdmission {
     async fn wait_for_disk(&self, entries: IncomingEntries) -> Option<ReserveDrawGuard> {
         let (reserve, mut wait) = (&self.group.reserve, None);
         while !reserve.can_accept_entries(entries.bytes) {
-            // No new data enters the log now, but a follower that is far behind may still have much before it.
-            if self.lacks_quorum_with_room() && (!self.is_committed(entries) || self.has_kept_its_size()) {
+            if self.is_due_in_full_group(entries, ScarceResourceKind::Disk) {
                 return None;
             }
             let (wait, now) = (wait.get_or_insert_with(WaitTimer::start), Instant::now());
@@ -184,9 +185,18 @@ impl FollowerAdmission {
         None
     }
 
-    fn has_kept_its_size(&self) -> bool {
-        let unapplied_bytes = self.unapplied_bytes();
-        self.disk_ceiling.admits_entries(self.shared.data_bytes(), unapplied_bytes)
+    /// Whether the group refuses new data, and this follower takes `entries` for that reason. One that is far behind may
+    /// still have much new data before it.
+    fn is_due_in_full_group(&self, entries: IncomingEntries, scarce: ScarceResourceKind) -> bool {
+        if !self.lacks_quorum_with_room() {
+            return false;
+        }
+        let (unapplied_bytes, held) = (self.unapplied_bytes(), self.shared.size());
+        let (ceiling, held_bytes) = match scarce {
+            ScarceResourceKind::Memory => (&self.memory_ceiling, held.memory_bytes),
+            ScarceResourceKind::Disk => (&self.disk_ceiling, held.disk_bytes),
+        };
+        ceiling.admits_entries_of_full_group(held_bytes, unapplied_bytes) || !self.is_committed(entries)
     }
 
     /// Asks `leader` for a snapshot if its state would end this follower's wait for the `scarce` resource.

@@ -244,8 +244,12 @@ impl Bench {
     }
 
     async fn end(self) {
+        self.end_within(LIMIT_BYTES).await;
+    }
+
+    async fn end_within(self, limit_bytes: u64) {
         let peak = self.memories[&SMALL].peak.load(Relaxed);
-        assert!(peak <= LIMIT_BYTES, "the small node held {peak} bytes");
+        assert!(peak <= limit_bytes, "the small node held {peak} bytes");
         assert!(self.cluster.node(SMALL).failure(SECOND).await.is_none());
         drop(self.memories[&SMALL].on_load.lock().unwrap().take());
         drop((self.groups, self.monitors));
@@ -395,11 +399,26 @@ async fn deletes_in_one_group_make_room_for_another() {
 #[tokio::test(start_paused = true)]
 async fn a_majority_without_room_forces_no_backlog_on_a_follower() {
     let bench = Bench::new(907).await;
-    bench.write(FIRST, PUT, 12).await;
+    bench.write(FIRST, PUT, 20).await;
     bench.limit(2, 0);
     sleep(20 * SECOND).await;
     assert!(bench.leader(FIRST).unwrap().shortage().is_some() && !bench.has_caught_up(FIRST));
     bench.delete_all(FIRST).await;
     bench.catches_up(FIRST).await;
+    bench.end_within(LIMIT_BYTES + 4 * MIB).await;
+}
+
+/// The little that a full group still admits leaves no follower behind.
+#[tokio::test(start_paused = true)]
+async fn followers_keep_up_with_a_group_that_refuses_new_data() {
+    let bench = Bench::new(908).await;
+    bench.limit(SMALL, 0);
+    bench.limit(2, 0);
+    sleep(2 * SECOND).await;
+    bench.cluster.isolate(SMALL);
+    bench.write(FIRST, PUT, 4).await;
+    bench.cluster.connect(SMALL);
+    bench.catches_up(FIRST).await;
+    assert_eq!(bench.loads(), 0);
     bench.end().await;
 }

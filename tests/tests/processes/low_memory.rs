@@ -57,7 +57,6 @@ async fn catches_up(cluster: &mut Cluster, how: &str) {
     })
     .await;
     let peak = peak_bytes(node);
-    println!("{how}: at most {} MiB", peak >> 20);
     assert!(peak <= LIMIT_BYTES, "it took {} MiB {how}", peak >> 20);
 }
 
