@@ -220,6 +220,11 @@ impl Authenticator {
         Ok(holders.map(with_key).collect())
     }
 
+    /// Whether the cluster is known to have no signing key, so that no S3 key is valid.
+    pub fn lacks_signing_key(&self) -> bool {
+        matches!(*self.signing_key.read().unwrap_or_else(PoisonError::into_inner), SigningKeyState::Absent)
+    }
+
     /// Sets the cluster's signing key. `None` says that the cluster had none when it was read, and never replaces a key.
     pub fn learn_signing_key(&self, key: Option<SigningKey>) {
         let mut state = self.signing_key.write().unwrap_or_else(PoisonError::into_inner);

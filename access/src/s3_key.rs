@@ -2,7 +2,8 @@
 //!
 //! To check a signature a node needs the secret itself, but the cluster stores only a token's digest. The secret key is
 //! therefore derived: an HMAC of that digest under the cluster's [`SigningKey`]. No record changes, so revocation, expiry and
-//! rotation apply to both forms alike. Backups contain the digests, and must never contain the signing key.
+//! rotation apply to both forms alike. Backups contain the digests, so they may contain the signing key only encrypted
+//! under a recovery key, which the operator holds and the cluster does not store.
 
 use crate::NODE_PREFIX;
 use crate::token::{Digest, PREFIX, SECRET_BYTES, encode_hex, is_token_name};

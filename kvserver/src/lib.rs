@@ -52,7 +52,7 @@ pub use node::{
 pub use service::{BatchWithDeadline, NodeApi};
 pub use stages::traced;
 pub use startup::member_list::fetch_configured_members;
-pub use tokens::{fresh_token, is_node_token};
+pub use tokens::{RecoveryKey, SEALED_SIGNING_KEY, fresh_token, is_node_token};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]

@@ -1,7 +1,7 @@
 //! The cluster's access tokens: ordinary values in a dedicated space, cached on every node.
 //!
 //! ```text
-//!   api::tokens ── TokenStore ──▶ space `access`: {tokens}/<name>, founded/<digest>, audit/<number>
+//!   api::tokens ── TokenStore ──▶ space `access`: {tokens}/<name>, founded/<digest>, audit/<number>, sealed-signing-key
 //!                                       │ a watch on every node
 //!                                       ▼
 //!                                 TokenSyncTask ──▶ Authenticator: who asks
@@ -10,11 +10,14 @@
 //! disk.
 
 mod leases;
+mod recovery_key;
 mod signing;
 mod store;
 mod sync;
 
 pub(crate) use leases::LeaseOwnerKeyBuilder;
+pub use recovery_key::RecoveryKey;
+pub use signing::SEALED_SIGNING_KEY;
 pub(crate) use store::{IssuedToken, StoredAuditEntry, TokenStore};
 pub(crate) use store::{NAME_USED, NO_SUCH_TOKEN};
 pub use store::{fresh_token, is_node_token};

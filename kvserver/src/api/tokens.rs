@@ -1,4 +1,4 @@
-//! `/v1/tokens` and `/v1/audit`: access tokens and the audit log.
+//! `/v1/tokens`, `/v1/signing-key` and `/v1/audit`: access tokens, the key behind their S3 keys, and the audit log.
 
 use crate::api::controller;
 use crate::api::error_responses::{GROUP_ERRORS, NO_TOKEN, TOKEN_NAME_USED};
@@ -6,14 +6,14 @@ use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::{self, Response};
-use crate::http::route::{DELETE, GET, POST, Route, limited_handler};
+use crate::http::route::{DELETE, GET, POST, PUT, Route, limited_handler};
 use crate::http::state::HttpServerState;
 use crate::json_integer::deserialize_optional_integer;
 use crate::service::{
     AuditEntryJson, AuditLogJson, CreateTokenRequestJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson,
     TokenJson, TokensJson,
 };
-use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, StoredAuditEntry, TokenStore};
+use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, RecoveryKey, StoredAuditEntry, TokenStore};
 use access::{
     AssignableTokenRole, Authenticator, Caller, Grant, NODE_PREFIX, S3Key, SigningKey, TokenMode,
     TokenRecord, is_token_name, redact_audit_entry,
@@ -22,6 +22,7 @@ use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use proto::{Code, Error, NodeId, Right};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
 use std::time::Duration;
@@ -71,6 +72,17 @@ pub(super) fn routes() -> Vec<Route> {
             RouteDoc::new("rotateToken", "Give a token a new secret")
                 .with_parameters(&[NAME, KEEP, LASTS, S3, TIMEOUT])
                 .with_responses(&[created, NO_TOKEN])
+                .with_responses(GROUP_ERRORS),
+        ),
+        Route::new(PUT, "/v1/signing-key", Cluster(Right::Admin), limited_handler(put_signing_key)).with_doc(
+            RouteDoc::new("putSigningKey", "Seal the signing key of S3 keys for backups, or restore it")
+                .with_details(
+                    "For `flotilla token recovery-key` and `flotilla restore`. The cluster does not store the \
+                     recovery key. A cluster that has another signing key refuses to restore one.",
+                )
+                .with_parameters(&[TIMEOUT])
+                .with_required_body(BodyContentDoc::json_request_body::<SigningKeyRequest>())
+                .with_responses(&[ResponseDoc::new(204, "Later backups contain the sealed key.")])
                 .with_responses(GROUP_ERRORS),
         ),
         Route::new(GET, "/v1/audit", Cluster(Right::Admin), limited_handler(list_audit_entries)).with_doc(
@@ -190,6 +202,32 @@ async fn rotate_token(context: RequestContext<'_>) -> Result<Response, Problem> 
     let signing_key = requested_signing_key(&context, &store, deadline).await?;
     let made = store.rotate(name, keeps, lasts, deadline).await.map_err(map_token_not_found)?;
     Ok(new_token_response(&context, made, signing_key).await)
+}
+
+/// What to do with the signing key.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct SigningKeyRequest {
+    /// 32 random bytes in Base64.
+    recovery_key: String,
+    /// The sealed signing key of a backup, to restore it. Without it, the cluster seals its own.
+    #[serde(default)]
+    sealed: Option<String>,
+}
+
+async fn put_signing_key(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    let (store, deadline) = authorized_token_store(&context)?;
+    let SigningKeyRequest { recovery_key, sealed } = controller::parse_body(&mut context).await?;
+    let recovery: RecoveryKey = recovery_key.parse().map_err(Problem::bad_request)?;
+    context.add_audit_detail(if sealed.is_some() { " restore" } else { " seal" });
+    match sealed {
+        Some(sealed) => {
+            let key = store.restore_signing_key(sealed, &recovery, deadline).await?;
+            context.server.authenticator.learn_signing_key(Some(key));
+        }
+        None => store.seal_signing_key(&recovery, deadline).await?,
+    }
+    Ok(response::empty_response(StatusCode::NO_CONTENT))
 }
 
 async fn revoke_token(context: RequestContext<'_>) -> Result<Response, Problem> {

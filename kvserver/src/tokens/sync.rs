@@ -2,7 +2,9 @@
 
 use super::store::{TOKENS, TokenStore};
 use crate::service::{WatchNotification, WatchOptions, WatchStream, WatchTarget};
-use access::{AdminAuditEvent, Authenticator, Grant, Role, SPACE, Token, TokenMode, TokenRecord};
+use access::{
+    AdminAuditEvent, Authenticator, Grant, Role, SIGNING_SPACE, SPACE, Token, TokenMode, TokenRecord,
+};
 use bytes::Bytes;
 use proto::request::Request;
 use proto::{Error, FormatLevel};
@@ -27,6 +29,9 @@ const REFRESH_UNWRITTEN: Duration = Duration::from_secs(60);
 
 /// The longest interval between expiry checks: the wall clock may step at any time.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often the signing key is read while its space is empty.
+const SIGNING_KEY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timeout for fetching the latest map from the controller.
 const CONFIRMING_TIME: Duration = Duration::from_secs(1);
@@ -71,10 +76,10 @@ impl TokenSyncTask {
     /// Reads the signing key until it exists. It is apart from the tokens' sync, so that its failure affects only S3 keys.
     async fn load_signing_key(&self) {
         self.authenticator.until(|tokens| tokens.knows_admin().is_ok()).await;
-        let (mut changes, mut map) = (self.authenticator.changes(), self.controller.map());
+        let (mut changes, mut spaces) = (self.authenticator.changes(), self.controller.spaces());
         loop {
             changes.mark_unchanged();
-            map.mark_unchanged();
+            let has_space = spaces.borrow_and_update().named(SIGNING_SPACE).is_some();
             match self.store.read_signing_key(request_deadline()).await {
                 Ok(key @ Some(_)) => return self.authenticator.learn_signing_key(key),
                 Ok(None) => self.authenticator.learn_signing_key(None),
@@ -84,10 +89,11 @@ impl TokenSyncTask {
                     continue;
                 }
             }
-            // A token follows the key, but this node may learn of the key's space later. Both senders outlive this task.
+            // The key follows its space, and a token may follow the key. Both senders outlive this task.
             tokio::select! {
+                () = sleep(SIGNING_KEY_POLL_INTERVAL), if has_space => {}
                 _ = changes.changed() => {}
-                _ = map.changed() => {}
+                _ = spaces.changed() => {}
             }
         }
     }

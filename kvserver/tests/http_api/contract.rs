@@ -154,16 +154,18 @@ async fn keep_tokens(stand: &Stand, document: &Value, served: &mut Served) {
         ("POST /v1/tokens/t/rotate", b""),
         ("DELETE /v1/tokens/t", b""),
         ("GET /v1/audit", b""),
+        ("PUT /v1/signing-key", br#"{"recovery_key":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="}"#),
     ] {
         note(document, served, line, &stand.ask(line, &[json], body).await);
         refuse(stand, document, served, (line, &[json], body), [Code::NoLeader]).await;
     }
-    let line = "POST /v1/tokens";
-    note(document, served, line, &stand.ask(line, &[GZIP], new).await);
-    note(document, served, line, &stand.ask(line, &[json], &vec![b' '; 1 << 20]).await);
-    let mut wire = Wire::connect(stand.address).await;
-    wire.send(format!("{line} HTTP/1.1\r\nhost: test\r\ncontent-length: 9\r\n\r\n")).await;
-    note(document, served, line, &wire.answer(false).await);
+    for line in ["POST /v1/tokens", "PUT /v1/signing-key"] {
+        note(document, served, line, &stand.ask(line, &[GZIP], new).await);
+        note(document, served, line, &stand.ask(line, &[json], &vec![b' '; 1 << 20]).await);
+        let mut wire = Wire::connect(stand.address).await;
+        wire.send(format!("{line} HTTP/1.1\r\nhost: test\r\ncontent-length: 9\r\n\r\n")).await;
+        note(document, served, line, &wire.answer(false).await);
+    }
 }
 
 /// The backup route, with success and every error.

@@ -96,7 +96,13 @@ async fn admit(
     let keys = host.authenticator().s3_keys(&claim.access_key_id)?;
     if keys.is_empty() {
         // The message does not repeat the id, because users put secrets there by mistake.
-        let why = "the access key id is unknown, or its token was revoked or has expired";
+        let why = match host.authenticator().lacks_signing_key() {
+            true => {
+                "the cluster has no signing key, so no S3 key is valid: issue one with `flotilla token create --s3`, or after a \
+                 restore run `flotilla restore BACKUP --space flotilla-signing --recovery-key FILE`"
+            }
+            false => "the access key id is unknown, or its token was revoked or has expired",
+        };
         return Err(S3Error::new(ErrorCode::InvalidAccessKeyId, why));
     }
     let signer = keys
