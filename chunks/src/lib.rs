@@ -82,6 +82,6 @@ pub use message::MESSAGE_BYTES_MAX;
 pub use node::Environment;
 pub use ownerless::BlobOwners;
 pub use pins::BlobPin;
-pub use records::{SPACE, parse_blob_record, parse_garbage_record};
+pub use records::{SPACE, encode_blob_record, parse_blob_record, parse_garbage_record};
 pub use status::{ChunkCensus, ChunkStatus, ReleasedBlobs};
 pub use writer::{BlobWriter, StagedBlob};

@@ -48,6 +48,11 @@ pub fn parse_blob_record(key: &[u8], value: &[u8]) -> Option<Blob> {
     Some(Blob { id: parse_id(key.strip_prefix(COMMITTED.as_bytes())?)?, length: proto::decode(value).ok()? })
 }
 
+/// The key and value in [`SPACE`] that record `blob` as committed, for a restore.
+pub fn encode_blob_record(blob: Blob) -> (String, Vec<u8>) {
+    (key_of(COMMITTED, blob.id), encode(&blob.length))
+}
+
 /// The blobs that a key of [`SPACE`] records as released, if it is such a key. They may still have records of their own, but
 /// nothing names them, and their chunks may be gone.
 pub fn parse_garbage_record(key: &[u8], value: &[u8]) -> Option<Vec<Blob>> {

@@ -48,6 +48,10 @@ impl Service for Files {
         "files"
     }
 
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
     fn description(&self) -> &'static str {
         "Files of any size on the nodes' disks, under /v1/files: for curl, tus clients and `flotilla file`."
     }
@@ -61,7 +65,7 @@ impl Service for Files {
     }
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
-        vec![Box::new(FileData::default())]
+        vec![Box::new(FileData::with_expiring_bucket(wire::TRANSFERS_BUCKET))]
     }
 
     fn parts(&self, _host: &Host) -> Parts {

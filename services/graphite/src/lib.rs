@@ -27,6 +27,10 @@ impl Service for GraphiteService {
         "graphite"
     }
 
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
     fn description(&self) -> &'static str {
         "Receives metrics in Graphite's plaintext protocol, over TCP and UDP."
     }

@@ -12,10 +12,12 @@ mod anchor;
 mod estimate;
 mod majority;
 mod monitor;
+mod restore;
 
 pub use anchor::{CLOCK_KEY, CLOCK_SPACE};
 pub use majority::CLOCK_SKEW_MS_MAX;
 pub use monitor::{CLOCK_PATH, NodeClockResponse, SharedClockSkew};
+pub use restore::{cluster_time_of_backup_ms, set_cluster_time};
 
 use crate::environment::HostEnvironment;
 use crate::pause::PauseDetector;
@@ -189,7 +191,7 @@ impl ClusterClock {
         })
     }
 
-    /// Starts the clock at the wall time. If only its lease is gone, as after a restore, the clock keeps its offset.
+    /// Starts the clock at the wall time. If only its lease is gone, the clock keeps its offset.
     async fn anchor_at_wall_time(&self, stored: AnchorReadResult) -> Result<(), Error> {
         // Another node may have corrected the stored offset by a clock that was turned back.
         let last = self
@@ -209,6 +211,7 @@ impl ClusterClock {
                 follows_wall_time,
             )
             .await
+            .map(drop)
     }
 
     /// The majority's wall time, or this node's if the others are unreachable by HTTP.

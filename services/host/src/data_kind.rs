@@ -6,13 +6,14 @@
 //! | drain, node removal | [`check_node_removable`](DataKind::check_node_removable) |
 //! | `status`, `doctor` | [`findings`](DataKind::findings) |
 //! | `damage list`, `damage give-up` | [`blobs_of`](DataKind::blobs_of), [`describe`](DataKind::describe), [`give_up`](DataKind::give_up) |
-//! | backup, restore | [`spaces`](DataKind::spaces), [`blobs_of`](DataKind::blobs_of), [`describe`](DataKind::describe) |
+//! | backup, restore | [`spaces`](DataKind::spaces), [`blobs_of`](DataKind::blobs_of), [`describe`](DataKind::describe), [`restore_plan`](DataKind::restore_plan) |
 //! | space removal | [`spaces`](DataKind::spaces), then [`blobs_of`](DataKind::blobs_of) to find what has lost its owner |
 //!
 //! A kind that keeps its bytes in blobs answers only what chunk storage cannot know: which key owns a blob, and what its users
 //! call that. Chunk storage is a kind too, and answers for the copies of all blobs.
 
 use crate::host::Host;
+use crate::restore_plan::RestorePlan;
 use chunks::Blob;
 use futures_util::future::BoxFuture;
 use proto::request::item::Record;
@@ -44,6 +45,11 @@ pub trait DataKind: Send + Sync + 'static {
     /// What the user calls the data of a key that owns blobs, as in `photos/cat.jpg` or `orders, partition 2, offsets 10 to 19`.
     fn describe(&self, key: &[u8], _value: &[u8]) -> String {
         key.escape_ascii().to_string()
+    }
+
+    /// How its keys are restored, if their order matters or they hold times. Without a plan they follow their blobs as they are.
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        None
     }
 
     /// Deletes the data of a key whose blobs have lost chunks, and releases these blobs, so that the rest works again. It must

@@ -65,6 +65,7 @@ mod playground;
 mod request_authorizer;
 mod request_quota;
 mod required_space;
+mod restore_plan;
 mod route_table;
 mod routes;
 mod service;
@@ -85,6 +86,7 @@ pub use auth::{ConnectionAuth, NodeAccessConfig};
 pub use builtin_kinds::all_data_kinds;
 pub use chunks::{self, RESTORE_SPACE};
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, NodeClockResponse, SharedClockSkew};
+pub use clock::{cluster_time_of_backup_ms, set_cluster_time};
 pub use cluster_settings::{
     ClusterSettingList, ClusterSettingState, ClusterSettings, NodeSettingValue, SETTINGS_SPACE,
 };
@@ -110,6 +112,9 @@ pub use playground::{Action, NodeState, Playground, PlaygroundNode};
 pub use proto::{NodeId, PROGRAM_HEADER, Right};
 pub use request_authorizer::RequestAuthorizer;
 pub use required_space::RequiredSpace;
+pub use restore_plan::{
+    RestoreGap, RestorePlan, RestorePreview, RestoreStage, RestoreTarget, time_without_pauses_ms,
+};
 pub use routes::{BODY_BYTES_MAX, Routes};
 pub use service::{Parts, Service};
 pub use services::Services;

@@ -4,6 +4,7 @@ use crate::command::Command;
 use crate::data_kind::DataKind;
 use crate::host::{ConsolePage, Host};
 use crate::listener::Listener;
+use crate::restore_plan::RestorePlan;
 use crate::routes::Routes;
 use crate::settings::{CustomSetting, Settings};
 use crate::task::Task;
@@ -62,6 +63,17 @@ pub trait Service: Send + Sync + 'static {
     /// The kinds of data that it stores in blobs or in spaces that need care. Of services that share an engine, one declares it.
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         Vec::new()
+    }
+
+    /// How those of its keys are restored that no [kind's plan](DataKind::restore_plan) covers.
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        None
+    }
+
+    /// Whether the keys under `tasks/` and `gossip/` in the space of its name describe nodes, as those of
+    /// [`Task::on_one_node`] do. A restore skips them. Without such keys, the space may be a user's.
+    fn has_node_keys(&self) -> bool {
+        true
     }
 
     /// Declares its parts. Called once at each node start, before the node serves.

@@ -32,4 +32,4 @@ pub(crate) use machine::ClaimedMemberIdentity;
 pub(crate) use membership_api::{heartbeat, join_group, leave_group, sync_group};
 pub(crate) use offset_api::{offset_commit, offset_delete, offset_fetch};
 pub(crate) use settings::SETTINGS;
-pub(crate) use store::{GroupFence, routing_key};
+pub(crate) use store::{GroupFence, restart_retention, routing_key};

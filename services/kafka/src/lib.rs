@@ -32,13 +32,16 @@ mod partition_lookup;
 mod pending_offsets;
 mod produce;
 mod request;
+mod restore;
 mod sasl;
 mod settings;
 mod transaction;
 
 use broker::Broker;
 use connection::{RequestBudget, serve_connection};
-use service_host::{CustomSetting, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{
+    CustomSetting, Host, Listener, Parts, RestorePlan, Right, Service, Settings, Task, with_state,
+};
 use service_partitions::{KAFKA_SPACE as SPACE, Log};
 use std::sync::Arc;
 
@@ -52,6 +55,10 @@ struct KafkaService;
 impl Service for KafkaService {
     fn name(&self) -> &'static str {
         "kafka"
+    }
+
+    fn has_node_keys(&self) -> bool {
+        false
     }
 
     fn description(&self) -> &'static str {
@@ -70,6 +77,10 @@ impl Service for KafkaService {
     fn custom_settings(&self) -> Vec<CustomSetting> {
         let own = [settings::ADVERTISE, settings::AUTO_CREATE_TOPICS, settings::DEFAULT_PARTITIONS];
         own.into_iter().chain(group::SETTINGS).collect()
+    }
+
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        Some(Box::new(restore::KafkaRestorePlan))
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -48,6 +48,10 @@ impl Service for LabService {
         "lab"
     }
 
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
     fn description(&self) -> &'static str {
         "Simulated demonstrations of Raft, gossip and more at /lab. A node runs at most two at once."
     }

@@ -15,6 +15,10 @@ impl Service for LearnService {
         "learn"
     }
 
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
     fn description(&self) -> &'static str {
         "Serves the pages on distributed systems at /learn. Their styles and demonstrations come from the service lab."
     }

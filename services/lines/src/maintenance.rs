@@ -92,7 +92,8 @@ impl MaintenanceStep<'_> {
     pub(crate) async fn expire(&self) -> Result<bool, Error> {
         let LogView { snapshot, catalog } = &*self.view;
         let now_ms = self.reader.segments.retention_time_ms().await?;
-        let lines = expired_segments(&sized_extents(&catalog.lines), &self.config, now_ms);
+        let aged_ms = snapshot.time_for_age_ms(now_ms, self.config.retention_age);
+        let lines = expired_segments(&sized_extents(&catalog.lines), &self.config, aged_ms);
         let lines = Vec::from_iter(lines.into_iter().take(EXPIRED_MAX).map(|index| &catalog.lines[index]));
 
         let unjudged_ms = snapshot.entries.iter().map(|entry| entry.time_ms).fold(now_ms, u64::min);
@@ -100,7 +101,7 @@ impl MaintenanceStep<'_> {
         let stale = recent.iter().take_while(|it| it.extent.newest_ms + IDENTITY_AGE_MS_MAX < unjudged_ms);
         let identities = displaced.iter().chain(stale).map(|segment| &segment.stored);
 
-        let expiry_ms = expiry_ms(&self.config, now_ms);
+        let expiry_ms = expiry_ms(&self.config, aged_ms);
         let entries = snapshot.entries.iter().take(EXPIRED_MAX).take_while(|entry| entry.time_ms < expiry_ms);
         let change = SegmentChange {
             added: Vec::new(),

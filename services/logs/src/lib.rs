@@ -47,6 +47,10 @@ impl Service for LogsService {
         "logs"
     }
 
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
     fn description(&self) -> &'static str {
         "Central logs under /v1/logs and as `flotilla logs`. It also compresses and removes old lines, so keep it on at \
          every node."

@@ -49,6 +49,10 @@ impl Service for MetricsService {
         "metrics"
     }
 
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
     fn description(&self) -> &'static str {
         "Stores metrics and serves them under /v1/metrics: remote write, scraping, PromQL, graphs and alerts."
     }

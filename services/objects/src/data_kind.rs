@@ -5,17 +5,27 @@
 
 use crate::commit::{Backoff, Stored, guard_of_entry};
 use crate::record::{self, ObjectRecord, PartRecord, UploadRecord, UploadState};
+use crate::restore::FileRestorePlan;
 use crate::{Error, ObjectPath, Objects, SPACE, UploadId, keys};
 use chunks::Blob;
 use client::Record;
 use futures_util::future::BoxFuture;
 use proto::Code;
-use service_host::{DamagedKey, DataKind, DataSpace, Host};
+use service_host::{DamagedKey, DataKind, DataSpace, Host, RestorePlan};
 
 /// The kind of data `files`, which all file interfaces share.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
-pub struct FileData;
+pub struct FileData {
+    expiring_bucket: Option<&'static str>,
+}
+
+impl FileData {
+    /// The files of `bucket` expire by their time of modification, which a restore therefore moves.
+    pub fn with_expiring_bucket(bucket: &'static str) -> Self {
+        Self { expiring_bucket: Some(bucket) }
+    }
+}
 
 impl DataKind for FileData {
     fn name(&self) -> &'static str {
@@ -48,6 +58,10 @@ impl DataKind for FileData {
             }
             _ => key.escape_ascii().to_string(),
         }
+    }
+
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        Some(Box::new(FileRestorePlan { expiring_bucket: self.expiring_bucket }))
     }
 
     fn give_up<'a>(

@@ -55,6 +55,7 @@ mod parts;
 mod path;
 mod read;
 mod record;
+mod restore;
 mod staging;
 mod sweeper;
 mod upload;

@@ -3,10 +3,11 @@
 use crate::entry::Entry;
 use crate::keys::{self, SPACE};
 use crate::log::Log;
+use crate::restore::TopicRestorePlan;
 use chunks::Blob;
 use futures_util::future::BoxFuture;
 use proto::Error;
-use service_host::{DamagedKey, DataKind, DataSpace, Host};
+use service_host::{DamagedKey, DataKind, DataSpace, Host, RestorePlan};
 
 /// The protected space of Kafka's consumer groups and transactions.
 pub const KAFKA_SPACE: &str = "flotilla-kafka";
@@ -46,6 +47,10 @@ impl DataKind for TopicData {
         };
         let (first, last) = (header.base_offset, header.end_offset.saturating_sub(1));
         format!("{}, partition {}, offsets {first} to {last}", partition.topic.name, partition.index)
+    }
+
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        Some(Box::new(TopicRestorePlan { consumer_spaces: &[KAFKA_SPACE, client::log::SPACE] }))
     }
 
     fn give_up<'a>(&'a self, host: &'a Host, damaged: &'a DamagedKey) -> BoxFuture<'a, Result<(), Error>> {

@@ -26,7 +26,8 @@ pub const SPACE: &str = "flotilla-log";
 pub const TOPICS: &str = "topic/{topics}/";
 pub(crate) const PURGES: &str = "purge/{topics}/";
 pub(crate) const HEADS: &str = "head/";
-const DATA: &str = "data/";
+pub(crate) const TAILS: &str = "tail/";
+pub(crate) const DATA: &str = "data/";
 
 /// What every key of an entry contains after its tag.
 const ENTRY: &str = "/entry/";
@@ -52,7 +53,7 @@ pub(crate) fn head(partition: &Partition) -> String {
 }
 
 pub(crate) fn tail(partition: &Partition) -> String {
-    format!("tail/{}", partition.routing_key())
+    format!("{TAILS}{}", partition.routing_key())
 }
 
 pub(crate) fn topic_data(topic_id: u64) -> String {

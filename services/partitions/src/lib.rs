@@ -49,6 +49,7 @@ mod producer;
 mod purge;
 mod reader;
 mod reservation;
+mod restore;
 mod retention;
 mod sealing;
 mod segments;

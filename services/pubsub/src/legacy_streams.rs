@@ -9,6 +9,7 @@ mod group;
 mod layout;
 mod migration;
 mod progress;
+mod restored;
 mod retention;
 
 use crate::log_store::LogStore;
@@ -22,9 +23,10 @@ use bytes::Bytes;
 use client::Client;
 use fence::{TopicLocation, TopicLocationCache};
 use layout::{
-    byte_count_key, execute_array, log_key, parse_count, parse_entries, positions_key, read_extent,
-    reject_errors, stamp_key, xrange_after_command,
+    byte_count_key, execute_array, log_key, parse_count, parse_entries, parse_log_key, positions_key,
+    read_extent, reject_errors, stamp_key, xrange_after_command,
 };
+pub(crate) use restored::RestoredStreams;
 use service_host::{Host, Problem};
 use service_redis::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};
 use std::sync::Arc;
@@ -222,10 +224,7 @@ impl LegacyStreams {
 
     /// The topics that have a stream, in no order.
     async fn list_streams(&self) -> Result<Vec<String>, Problem> {
-        let topic_of = |key: &Bytes| {
-            Some(std::str::from_utf8(key).ok()?.strip_prefix("log:{")?.strip_suffix('}')?.to_owned())
-        };
-        Ok(self.data.keys(b"log:*").await?.iter().filter_map(topic_of).collect())
+        Ok(self.data.keys(b"log:*").await?.iter().filter_map(|key| parse_log_key(key)).collect())
     }
 }
 

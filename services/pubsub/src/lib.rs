@@ -23,6 +23,7 @@ mod outbox;
 mod overview;
 mod page;
 mod request;
+mod restore;
 mod retention;
 mod routes;
 mod session;
@@ -37,8 +38,8 @@ mod window;
 
 use service_cli::CliCommand;
 use service_host::{
-    Command, ConsolePage, DataKind, Host, Listener, Parts, RequiredSpace, Right, Service, Settings, Task,
-    with_state,
+    Command, ConsolePage, DataKind, Host, Listener, Parts, RequiredSpace, RestorePlan, Right, Service,
+    Settings, Task, with_state,
 };
 use std::sync::Arc;
 use topics::TopicBroker;
@@ -90,6 +91,10 @@ impl Service for PubSubService {
         let why = "it holds the retention of persistent topics, whose messages are in the partitioned log; \
                    `flotilla topic rm` deletes a topic";
         vec![Box::new(RequiredSpace::new("subscriptions", self.name(), why))]
+    }
+
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        Some(Box::new(restore::PubSubRestorePlan::new(self.name())))
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -2,8 +2,13 @@
 
 use crate::message::TopicLogEntry;
 use crate::setting::TopicRetentionSetting;
-use client::{ClusterTime, Error};
-use service_host::Host;
+use client::{ClusterTime, Error, Record};
+use service_host::{Host, time_without_pauses_ms};
+use service_recipes::scan_prefix;
+use std::ops::Range;
+
+/// `pauses/START` holds the end of a time between a backup and its restore. It is a stored format.
+const PAUSES: &str = "pauses/";
 
 /// The oldest entries of a log, and the log's totals.
 #[derive(Debug, Default)]
@@ -78,15 +83,26 @@ impl PublishTimeCheckpoint {
     }
 }
 
+/// The key and value that keep `pause`, in cluster time, from aging messages. A restore cannot change the times within these.
+pub(crate) fn pause_record(pause: &Range<u64>) -> (String, String) {
+    (format!("{PAUSES}{}", pause.start), pause.end.to_string())
+}
+
+fn parse_pause(record: &Record) -> Option<Range<u64>> {
+    let number = |digits| str::from_utf8(digits).ok()?.parse().ok();
+    Some(number(record.key.strip_prefix(PAUSES.as_bytes())?)?..number(&record.value)?)
+}
+
 /// The time by which a setting judges age; `None` if it does not.
 pub(crate) async fn time_for_age(
     host: &Host,
     setting: &TopicRetentionSetting,
 ) -> Result<Option<ClusterTime>, Error> {
-    match setting.age_ms_max {
-        Some(_) => host.cluster_time().await.map(Some),
-        None => Ok(None),
-    }
+    let Some(age_ms) = setting.age_ms_max else { return Ok(None) };
+    let pauses = Vec::from_iter(scan_prefix(&host.space(), PAUSES).await?.iter().filter_map(parse_pause));
+    let now = host.cluster_time().await?;
+    let earliest_ms = time_without_pauses_ms(now.earliest_ms(), age_ms, &pauses);
+    Ok(Some(ClusterTime::new(earliest_ms, now.latest_ms(), now.wall_offset_ms())))
 }
 
 #[cfg(test)]

@@ -42,6 +42,7 @@ mod read_cache;
 mod reply;
 mod request;
 mod reservation;
+mod restore;
 mod sample;
 mod scan;
 mod script;
@@ -68,13 +69,14 @@ mod zset_ranges;
 
 pub use collections::{InProcessRedisClient, KeyWatcher, build_command, reply_to_problem};
 pub use reply::Reply;
+pub use restore::redis_key_of_head;
 pub use service_recipes::now_ms;
 
 use maud::html;
 use node::RedisNodeState;
 use service_host::{
-    ConsolePage, ConsolePageRequest, Failure, Host, Listener, ListenerSettings, Markup, Parts, Right,
-    Service, Settings,
+    ConsolePage, ConsolePageRequest, Failure, Host, Listener, ListenerSettings, Markup, Parts, RestorePlan,
+    Right, Service, Settings,
 };
 use std::sync::Arc;
 
@@ -118,6 +120,10 @@ impl Service for RedisService {
             ..doors
         });
         Settings { doors, ..settings }
+    }
+
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        Some(Box::new(restore::RedisRestorePlan { name: self.name() }))
     }
 
     fn parts(&self, host: &Host) -> Parts {

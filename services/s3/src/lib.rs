@@ -73,6 +73,10 @@ impl Service for S3Service {
         "s3"
     }
 
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
     fn description(&self) -> &'static str {
         "The S3 API for the cluster's files."
     }

@@ -1,13 +1,14 @@
 //! A store in the lifecycle of stored data: each manifest owns the blob of its segment, from its commit to its removal.
 
 use crate::keys::{SPACE, StoreKeys};
+use crate::restore::StoreRestorePlan;
 use crate::segment::Segment;
 use crate::store::SegmentStore;
 use chunks::Blob;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use proto::Error;
-use service_host::{DamagedKey, DataKind, DataSpace, Host};
+use service_host::{DamagedKey, DataKind, DataSpace, Host, RestorePlan};
 use std::ops::RangeInclusive;
 
 /// Reads a segment's summary: what it holds, as a plural, and the Unix times in ms of the first and the last of these.
@@ -62,6 +63,10 @@ impl DataKind for SegmentData {
             Some(format!("{what} from {:.3} to {:.3}", first?, last?))
         };
         by_time().unwrap_or_else(|| key.escape_ascii().to_string())
+    }
+
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        Some(Box::new(StoreRestorePlan::new(self.name)))
     }
 
     /// A manifest never changes, so it is unchanged as long as it exists.

@@ -7,6 +7,7 @@
 //! | `{NAME}/state/head/WRITER` | the number of the writer's last entry, which is also the key's version |
 //! | `{NAME}/state/sealed` | how far each writer's entries are sealed |
 //! | `{NAME}/state/generation` | a random number that changes with the set of segments |
+//! | `{NAME}/state/pause/START` | the Unix times of a backup and its restore: the time between them ages no data |
 //! | `{NAME}/clock` | the time of day that retention trusts |
 //! | `{NAME}/origin/ID` | empty: the store has all data of the store that chose this random id, up to some time |
 //! | `{NAME}/restored/BACKUP` | how much of a backup has been restored |
@@ -69,6 +70,10 @@ impl StoreKeys {
 
     pub(crate) fn generation(&self) -> String {
         format!("{}state/generation", self.root)
+    }
+
+    pub(crate) fn pauses(&self) -> String {
+        format!("{}state/pause/", self.root)
     }
 
     pub(crate) fn clock(&self) -> String {

@@ -2,6 +2,8 @@
 //!
 //! Each step is one transaction that also counts itself, so an interrupted restore continues where it stopped, and never brings
 //! back a segment that the maintainer has merged since.
+//!
+//! Lines and samples keep their times. So that retention spares them, the store records the time since the backup as a pause.
 
 use crate::access::{StoreContext, decode, unreadable};
 use crate::entry::JournalEntry;
@@ -12,7 +14,11 @@ use crate::writer::{after_writes, append_entry};
 use bytes::Bytes;
 use chunks::BlobId;
 use client::{Client, Consistency, Transaction};
+use futures_util::future::BoxFuture;
 use proto::{Code, Error, IntoError};
+use rand::RngExt;
+use rand::rngs::StdRng;
+use service_host::{RestoreGap, RestorePlan, RestorePreview, RestoreTarget};
 use service_recipes::{scan_prefix, stable_hash};
 use std::collections::BTreeMap;
 
@@ -69,12 +75,25 @@ impl StoreBackup {
     /// # Errors
     /// If the cluster fails.
     pub async fn overlaps_with_cluster(&self, client: &Client) -> Result<bool, Error> {
+        Ok(self.finished_steps(client).await?.is_none())
+    }
+
+    /// How many steps earlier runs have finished; `None` if the backup overlaps with the cluster's store.
+    async fn finished_steps(&self, client: &Client) -> Result<Option<usize>, Error> {
         let client = client.space(SPACE).with_consistency(Consistency::Linearizable);
         let scan = async |prefix| scan_prefix(&client, prefix).await.map_err(IntoError::into_error);
         let (origins, progress) = (self.keys.origins(), self.keys.restored(self.id()));
         let is_related = scan(&origins).await?.iter().any(|origin| self.records.contains_key(&origin.key));
-        let finished = scan(&progress).await?.first().map_or(0, |progress| progress.version.0);
-        Ok(is_related && !(1..self.steps()?.len() as u64).contains(&finished))
+        let finished = scan(&progress).await?.first().map_or(0, |progress| progress.version.0 as usize);
+        Ok((!is_related || (1..self.steps()?.len()).contains(&finished)).then_some(finished))
+    }
+
+    /// The blobs of the segments that the first `count` steps add.
+    fn blobs_of_steps(&self, count: usize) -> Result<Vec<BlobId>, Error> {
+        let origins = self.records_with_prefix(self.keys.origins()).count();
+        let mut blobs = self.blobs()?;
+        blobs.truncate((count * KEYS_PER_STEP).saturating_sub(origins));
+        Ok(blobs)
     }
 
     /// Adds its segments and entries to the cluster's store. The space and the segments' blobs must have been restored.
@@ -82,10 +101,15 @@ impl StoreBackup {
     /// # Errors
     /// If the cluster fails. The call can be repeated.
     pub async fn restore(&self, client: &Client, seed: u64) -> Result<(), Error> {
+        self.restore_into(&RestoreTarget::new(client.clone(), RestoreGap::default(), |it| it), seed).await
+    }
+
+    async fn restore_into(&self, target: &RestoreTarget, seed: u64) -> Result<(), Error> {
         if self.records.is_empty() {
             return Ok(());
         }
-        let access = StoreContext::new(self.name, client, client, None, seed);
+        let access = StoreContext::new(self.name, &target.client, &target.client, None, seed);
+        self.commit(target, self.put_pauses(&access, &target.gap)).await?;
         let progress_key = self.keys.restored(self.id());
         let progress = access.client.get(&progress_key).await.map_err(IntoError::into_error)?;
         let finished = progress.map_or(0, |progress| progress.version.0);
@@ -103,14 +127,24 @@ impl StoreBackup {
                 }
             };
             let transaction = transaction.when(&progress_key, after_writes(number)).put(&progress_key, "");
-            if !transaction.commit().await.map_err(IntoError::into_error)?.held {
-                return Err(Error::new(
-                    Code::Unavailable,
-                    format!("somebody else restores the {}", self.name),
-                ));
-            }
+            self.commit(target, transaction).await?;
         }
         Ok(())
+    }
+
+    async fn commit(&self, target: &RestoreTarget, transaction: Transaction) -> Result<(), Error> {
+        match target.fenced(transaction).commit().await.map_err(IntoError::into_error)?.held {
+            true => Ok(()),
+            false => Err(Error::new(Code::Unavailable, format!("somebody else restores the {}", self.name))),
+        }
+    }
+
+    /// Writes the pauses that the backup's data has been through, including `gap`.
+    fn put_pauses(&self, access: &StoreContext, gap: &RestoreGap) -> Transaction {
+        let earlier = self.records_with_prefix(self.keys.pauses());
+        let transaction = earlier.fold(access.client.transaction(), |all, (key, value)| all.put(key, value));
+        transaction
+            .put(format!("{}{:016x}", self.keys.pauses(), gap.unix_ms.start), proto::encode(&gap.unix_ms))
     }
 
     fn steps(&self) -> Result<Vec<RestoreStep<'_>>, Error> {
@@ -167,6 +201,56 @@ impl StoreBackup {
         }
         entries.sort_by_key(|(time_ms, _)| *time_ms);
         Ok(entries.into_iter().map(|(_, value)| value).collect())
+    }
+}
+
+/// Restores one store, unless that would repeat data of the cluster.
+pub(crate) struct StoreRestorePlan(StoreBackup);
+
+impl StoreRestorePlan {
+    pub(crate) fn new(name: &'static str) -> Self {
+        Self(StoreBackup::new(name))
+    }
+}
+
+impl RestorePlan for StoreRestorePlan {
+    fn covers(&self, space: &str) -> bool {
+        space == SPACE
+    }
+
+    fn merges_all_keys(&self) -> bool {
+        true
+    }
+
+    fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
+        if is_restored && self.covers(space) {
+            self.0.add(key, value);
+        }
+    }
+
+    fn prepare<'a>(&'a mut self, client: &'a Client) -> BoxFuture<'a, Result<RestorePreview, Error>> {
+        Box::pin(async move {
+            let (backup, mut preview) = (&mut self.0, RestorePreview::default());
+            if backup.is_empty() {
+                return Ok(preview);
+            }
+            if let Some(finished) = backup.finished_steps(client).await? {
+                // The store owns these already, and may have released them since.
+                preview.omitted_blobs = backup.blobs_of_steps(finished)?;
+                return Ok(preview);
+            }
+            let name = backup.name;
+            preview
+                .warnings
+                .push(format!("the backup's {name} are left out: the cluster has {name} of the same origin"));
+            preview.omitted_blobs = backup.blobs()?;
+            backup.records.clear();
+            Ok(preview)
+        })
+    }
+
+    fn merge<'a>(&'a self, target: &'a RestoreTarget) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.0.restore_into(target, rand::make_rng::<StdRng>().random()))
     }
 }
 

@@ -48,6 +48,12 @@ impl Snapshot {
         self.segments.is_empty() && self.entries.is_empty()
     }
 
+    /// The time by which to judge whether data has reached `age`: `now_ms`, less what such data has spent in backups.
+    pub fn time_for_age_ms(&self, now_ms: u64, age: Duration) -> u64 {
+        let age_ms = age.as_millis().try_into().unwrap_or(u64::MAX);
+        service_host::time_without_pauses_ms(now_ms, age_ms, &self.state.pauses)
+    }
+
     /// The oldest entries, as many as one commit can seal and as fit into `bytes_max`; at least one if there is any.
     pub fn sealable(&self, bytes_max: usize) -> &[JournalEntry] {
         let mut bytes = 0;

@@ -37,6 +37,8 @@ pub(crate) struct StoreState {
     pub(crate) sealed: SealProgress,
     pub(crate) sealed_unchanged: WritePrecondition,
     pub(crate) generation: Option<u64>,
+    /// The Unix times that age no data.
+    pub(crate) pauses: Vec<std::ops::Range<u64>>,
 }
 
 impl SealProgress {
@@ -47,8 +49,8 @@ impl SealProgress {
 
 impl Default for StoreState {
     fn default() -> Self {
-        let (heads, sealed) = Default::default();
-        Self { heads, sealed, sealed_unchanged: WritePrecondition::Absent, generation: None }
+        let (heads, sealed, pauses) = Default::default();
+        Self { heads, sealed, pauses, sealed_unchanged: WritePrecondition::Absent, generation: None }
     }
 }
 
@@ -67,6 +69,8 @@ impl StoreState {
                 (state.sealed, state.sealed_unchanged) = (decode(&key, &value)?, unchanged);
             } else if key == keys.generation() {
                 state.generation = Some(decode(&key, &value)?);
+            } else if key.starts_with(keys.pauses().as_bytes()) {
+                state.pauses.push(decode(&key, &value)?);
             }
         }
         Ok(state)

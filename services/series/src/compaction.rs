@@ -48,6 +48,7 @@ pub(crate) async fn compact(
         now_ms: segments.retention_time_ms().await?,
         unsealed_sequence,
         unreadable,
+        snapshot: &snapshot,
     };
     let blocks = Block::list(&snapshot)?;
     let Some(step) = planner.next_step(&blocks) else { return Ok(false) };
@@ -84,14 +85,15 @@ fn log_retention(step: &CompactionStep<'_>, config: &SeriesStoreConfig) {
     );
 }
 
-struct CompactionPlanner {
+struct CompactionPlanner<'s> {
+    snapshot: &'s Snapshot,
     config: SeriesStoreConfig,
     now_ms: u64,
     unsealed_sequence: u64,
     unreadable: BTreeSet<BlobId>,
 }
 
-impl CompactionPlanner {
+impl CompactionPlanner<'_> {
     fn next_step<'a>(&self, blocks: &'a [Block]) -> Option<CompactionStep<'a>> {
         let expired = blocks.partition_point(|block| self.is_older(block, self.config.hour_age));
         if expired > 0 {
@@ -118,7 +120,8 @@ impl CompactionPlanner {
     }
 
     fn is_older(&self, block: &Block, age: Duration) -> bool {
-        i128::from(block.day_end_ms()) + age.as_millis() as i128 <= i128::from(self.now_ms)
+        i128::from(block.day_end_ms()) + age.as_millis() as i128
+            <= i128::from(self.snapshot.time_for_age_ms(self.now_ms, age))
     }
 
     fn is_unreadable(&self, block: &Block) -> bool {

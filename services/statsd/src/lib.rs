@@ -61,6 +61,10 @@ impl Service for StatsdService {
         "statsd"
     }
 
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
     fn description(&self) -> &'static str {
         "Receives and aggregates StatsD metrics, over UDP and TCP."
     }

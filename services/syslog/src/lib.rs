@@ -53,6 +53,10 @@ impl Service for SyslogService {
         "syslog"
     }
 
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
     fn description(&self) -> &'static str {
         "Receives log lines as syslog, RELP, JSON or plain text, over TCP and UDP at the same port."
     }

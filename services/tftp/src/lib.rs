@@ -44,6 +44,10 @@ impl Service for Tftp {
         "tftp"
     }
 
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
     fn description(&self) -> &'static str {
         "Serves the files of one bucket over TFTP, for network boot. connections_max limits the transfers."
     }

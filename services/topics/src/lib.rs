@@ -45,6 +45,10 @@ impl Service for TopicsService {
         "topics"
     }
 
+    fn has_node_keys(&self) -> bool {
+        false
+    }
+
     fn description(&self) -> &'static str {
         "The partitioned log under /v1/topics and as `flotilla topic`. It also delivers the records that transactions and jobs \
          produce."

@@ -130,13 +130,13 @@ impl AnchorStore {
         Err(Error::Unavailable { attempts, last: format!("the cluster time cannot be read: {last}") })
     }
 
-    /// Anchors the clock to a new lease, continuing from `reading`. Of several concurrent nodes, one succeeds.
+    /// Anchors the clock to a new lease, continuing from `reading`. Of several concurrent callers, one succeeds and gets true.
     pub(super) async fn anchor_to_new_lease(
         &self,
         stored: AnchorReadResult,
         reading: ClusterClockSample,
         follows_wall_time: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         // The lease begins no earlier than it is requested, so the clock never gains by this.
         let time = reading.extrapolate(Instant::now());
         let ttl_ms = LEASE_TTL_MS_MAX - 1 - time.earliest_ms() % TTL_VARIATION_MS;
@@ -155,8 +155,8 @@ impl AnchorStore {
             )
             .await?
         {
-            true => Ok(()),
-            false => lease.revoke().await,
+            true => Ok(true),
+            false => lease.revoke().await.map(|()| false),
         }
     }
 }

@@ -20,7 +20,7 @@ const HISTORY: Duration = Duration::from_secs(10);
 const HISTORY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Cluster time never falls further behind a valid estimate. If it does, the clock was replaced, as by a restore.
-const REGRESSION_MS_MAX: u64 = 10_000;
+pub(super) const REGRESSION_MS_MAX: u64 = 10_000;
 
 /// The inverse of the maximum drift between monotonic clocks: NTP slews each by up to 500 ppm.
 const DRIFT_DIVISOR: u64 = 1_000;

@@ -21,6 +21,16 @@ pub(crate) fn routing_key(group_id: &str) -> String {
     key(RECORDS, group_id)
 }
 
+/// If `key` is a restored group's record, lets the retention of the group and its offsets count from `now_ms`. The offsets' own
+/// times are Unix times, which have aged since the backup.
+pub(crate) fn restart_retention(key: &[u8], value: &mut Vec<u8>, now_ms: u64) -> Result<(), proto::Error> {
+    if key.starts_with(RECORDS.as_bytes()) {
+        let record = decode(value).map_err(proto::IntoError::into_error)?;
+        *value = proto::encode(&GroupRecord { written_ms: now_ms, ..record });
+    }
+    Ok(())
+}
+
 fn key(prefix: &str, group_id: &str) -> String {
     let offsets = client::log::group_offsets_prefix(group_id);
     format!("{prefix}{{{}}}", String::from_utf8_lossy(proto::hashed_part(offsets.as_bytes())))
@@ -125,4 +135,22 @@ fn decode(bytes: &[u8]) -> Result<GroupRecord, Error> {
         code: Code::Internal,
         message: format!("the record of a consumer group is unreadable: {error}"),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A restored group counts as just written, and its fence is left alone.
+    #[test]
+    fn a_restore_restarts_the_retention_of_groups() {
+        let record = GroupRecord { group_id: "g".into(), written_ms: 7, ..GroupRecord::default() };
+        let (mut value, mut token) = (proto::encode(&record), b"token".to_vec());
+        restart_retention(routing_key("g").as_bytes(), &mut value, 900).unwrap();
+        restart_retention(key(FENCES, "g").as_bytes(), &mut token, 900).unwrap();
+        assert_eq!(
+            (decode(&value).unwrap(), &token[..]),
+            (GroupRecord { written_ms: 900, ..record }, &b"token"[..])
+        );
+    }
 }

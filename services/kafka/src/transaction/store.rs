@@ -26,7 +26,7 @@ pub(crate) const IDLE_ID_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 const MARKER_GRACE_MS: u64 = 1000;
 
 const RECORDS: &str = "transactions/";
-const DEADLINES: &str = "transaction-deadlines/";
+pub(crate) const DEADLINES: &str = "transaction-deadlines/";
 
 /// A record as it was read.
 pub(super) struct StoredRecord {

@@ -11,6 +11,11 @@ pub(super) fn log_key(topic: &str) -> String {
     format!("log:{{{topic}}}")
 }
 
+/// The topic, if `key` is that of a stream.
+pub(super) fn parse_log_key(key: &[u8]) -> Option<String> {
+    Some(str::from_utf8(key).ok()?.strip_prefix("log:{")?.strip_suffix('}')?.to_owned())
+}
+
 /// The key that counts the size of a topic's messages.
 pub(super) fn byte_count_key(topic: &str) -> String {
     format!("bytes:{{{topic}}}")

@@ -15,6 +15,7 @@ use super::layout::{
     parse_pending, positions_key, read_extent, stream_exists, xpending_command, xrange_after_command,
 };
 use super::progress::{MigrationProgress, MigrationStage, progress_key};
+use super::restored::restored_key;
 use crate::log_store::{GroupKeys, encode_batch, encode_pending, log_problem, position_key};
 use crate::message::{STAMP_WINDOW, TopicLogEntry};
 use axum::http::StatusCode;
@@ -54,6 +55,8 @@ enum MigrationState {
     Copying(MigrationTarget),
     /// The log has all that the stream has.
     Moved,
+    /// A restore has brought the stream back, while the topic that it moved to still exists. That topic goes on, and the stream waits.
+    Shadowed,
     NoStream,
 }
 
@@ -99,7 +102,11 @@ impl LegacyStreams {
 
     async fn migrate(&self, topic: &str) -> Result<(), Problem> {
         for _ in 0..ROUNDS_BEFORE_FREEZE {
-            let MigrationState::Copying(mut copy) = self.start_or_resume(topic).await? else { break };
+            let mut copy = match self.start_or_resume(topic).await? {
+                MigrationState::Copying(copy) => copy,
+                MigrationState::Shadowed => return Err(name_conflict()),
+                MigrationState::Moved | MigrationState::NoStream => break,
+            };
             let before = copy.copied;
             if !self.copy_messages(&mut copy).await? {
                 return Ok(());
@@ -123,6 +130,9 @@ impl LegacyStreams {
                     failure = self.copy_frozen_stream(copy).await.err();
                 }
                 MigrationState::Moved => break,
+                MigrationState::Shadowed => {
+                    return self.logs.log.reveal_topic(topic).await.map_err(log_problem);
+                }
                 MigrationState::NoStream if self.logs.is_restoring().await? => return Ok(()),
                 // A slow node may have reserved the name again after the migrated topic was deleted.
                 MigrationState::NoStream => {
@@ -165,7 +175,11 @@ impl LegacyStreams {
             let own_id = own.as_ref().map(|own| own.topic.id);
             let stage =
                 progress.filter(|progress| Some(progress.topic_id) == own_id).map(|found| found.stage);
+            let is_restored = self.client.get(restored_key(topic)).await?.is_some();
             match (own.filter(|own| own.topic.is_reserved), stage) {
+                (_, Some(MigrationStage::Moved { .. })) | (None, Some(_)) if is_restored => {
+                    return Ok(MigrationState::Shadowed);
+                }
                 (_, Some(MigrationStage::Moved { .. })) => return Ok(MigrationState::Moved),
                 (Some(partition), Some(MigrationStage::Copied(copied))) => {
                     return Ok(MigrationState::Copying(MigrationTarget { partition, copied }));
@@ -180,8 +194,7 @@ impl LegacyStreams {
                 (None, _) => {
                     if self.client.get(&key).await?.map(|now| now.bytes) == stored.map(|stored| stored.bytes)
                     {
-                        let why = "the log has another topic of this name, which must be deleted first";
-                        return Err(Problem::new(StatusCode::CONFLICT, why));
+                        return Err(name_conflict());
                     }
                 }
             }
@@ -285,7 +298,8 @@ impl LegacyStreams {
         }
         let stamps_until_ms = self.host.fresh_time().await?.advanced_by(STAMP_WINDOW).latest_ms();
         let moved = self.progress_change(&copy, MigrationStage::Moved { stamps_until_ms });
-        if moved(self.client.transaction()).commit().await?.held {
+        let unmarked = self.client.transaction().delete(restored_key(&copy.partition.topic.name));
+        if moved(unmarked).commit().await?.held {
             tracing::info!(
                 topic = copy.partition.topic.name,
                 last_number = copy.copied,
@@ -325,6 +339,10 @@ impl LegacyStreams {
         }
         Ok(keys)
     }
+}
+
+fn name_conflict() -> Problem {
+    Problem::new(StatusCode::CONFLICT, "the log has another topic of this name, which must be deleted first")
 }
 
 fn parse_named_number(name: Option<&Reply>, number: Option<&Reply>) -> Result<(String, u64), Problem> {

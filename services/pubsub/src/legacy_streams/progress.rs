@@ -20,6 +20,11 @@ pub(super) fn progress_key(topic: &str) -> String {
     format!("streams/{{{topic}}}/progress")
 }
 
+/// The topic, if `key` is a [`progress_key`].
+pub(super) fn parse_progress_key(key: &[u8]) -> Option<&str> {
+    str::from_utf8(key).ok()?.strip_prefix("streams/{")?.strip_suffix("}/progress")
+}
+
 impl MigrationProgress {
     pub(super) fn encode(self) -> String {
         match self.stage {

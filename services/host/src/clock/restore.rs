@@ -1,0 +1,34 @@
+//! The clock's part in `flotilla restore`: a restored cluster continues from the backup's cluster time, as if it had been down.
+
+use super::anchor::{AnchorStore, ClockLeaseAnchorRecord};
+use super::estimate::{ClusterClockSample, REGRESSION_MS_MAX, VALIDITY};
+use client::{Client, Error};
+use tokio::time::{Instant, sleep};
+
+/// The cluster time of a backup that was taken at `unix_ms` and has this value of [`CLOCK_KEY`](super::CLOCK_KEY); `None` if the
+/// value is damaged.
+pub fn cluster_time_of_backup_ms(clock_value: &[u8], unix_ms: u64) -> Option<u64> {
+    let anchor: ClockLeaseAnchorRecord = serde_json::from_slice(clock_value).ok()?;
+    Some(unix_ms.saturating_add_signed(anchor.wall_offset_ms.saturating_neg()))
+}
+
+/// Sets the cluster time to about `time_ms`, and returns when no node uses the previous one. The time of day stays.
+///
+/// # Errors
+/// If the cluster fails. The call can be repeated.
+pub async fn set_cluster_time(client: &Client, time_ms: u64) -> Result<(), Error> {
+    let store = AnchorStore::new(client, client);
+    loop {
+        let (now, read_at) = (client.fetch_uncached_time().await?, Instant::now());
+        // Nodes would answer a smaller step back by holding their time still.
+        if now.earliest_ms().abs_diff(time_ms) <= REGRESSION_MS_MAX {
+            return Ok(());
+        }
+        let offset_ms = now.agreed_unix_ms().cast_signed().saturating_sub_unsigned(time_ms);
+        let reading = ClusterClockSample::from_round_trip(read_at, read_at, time_ms, offset_ms);
+        if store.anchor_to_new_lease(store.load().await?, reading, false).await? {
+            sleep(VALIDITY).await;
+            return Ok(());
+        }
+    }
+}

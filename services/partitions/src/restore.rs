@@ -1,0 +1,66 @@
+//! The order in which topics are restored, and the cluster times in their keys.
+
+use crate::entry::Entry;
+use crate::keys::{self, DATA, HEADS, PURGES, SPACE, TOPICS};
+use crate::state::{PartitionHead, PartitionTail};
+use crate::store::decode;
+use client::log::{InboxKey, SPACE as OFFSETS_SPACE};
+use proto::Error;
+use service_host::{RestoreGap, RestorePlan, RestoreStage};
+
+/// See the module. Kafka's service has the plan for its own space.
+pub(crate) struct TopicRestorePlan {
+    /// The spaces whose keys refer to topics.
+    pub(crate) consumer_spaces: &'static [&'static str],
+}
+
+impl RestorePlan for TopicRestorePlan {
+    fn covers(&self, space: &str) -> bool {
+        [SPACE, OFFSETS_SPACE].contains(&space)
+    }
+
+    fn attached_spaces(&self, space: &str) -> &'static [&'static str] {
+        if space == SPACE { self.consumer_spaces } else { &[] }
+    }
+
+    fn stage(&self, space: &str, key: &[u8]) -> RestoreStage {
+        let is_under = |prefixes: [&str; 2]| prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
+        match space {
+            // These keys contain their topic's id.
+            SPACE if is_under([DATA, HEADS]) => RestoreStage::Dormant,
+            SPACE if is_under([TOPICS, PURGES]) => RestoreStage::Catalog,
+            SPACE => RestoreStage::Supporting,
+            _ if InboxKey::parse(key).is_some() => RestoreStage::Queues,
+            _ => RestoreStage::Contents,
+        }
+    }
+
+    fn shift_times(
+        &self,
+        space: &str,
+        key: &[u8],
+        value: &mut Vec<u8>,
+        gap: &RestoreGap,
+    ) -> Result<(), Error> {
+        let shift = |time_ms: &mut u64| *time_ms = gap.shift_cluster_ms(*time_ms);
+        if space != SPACE {
+            return Ok(());
+        }
+        if keys::is_entry(key) {
+            let mut entry = Entry::decode(key, &value.clone().into())?;
+            shift(&mut entry.header.first_appended_ms);
+            shift(&mut entry.header.last_appended_ms);
+            *value = entry.encode();
+        } else if key.starts_with(HEADS.as_bytes()) {
+            let mut head: PartitionHead = decode(key, value)?;
+            shift(&mut head.appended_ms);
+            *value = proto::encode(&head);
+        } else if key.starts_with(keys::TAILS.as_bytes()) {
+            let mut tail: PartitionTail = decode(key, value)?;
+            shift(&mut tail.sealed_ms);
+            tail.compaction.next_horizon_ms.iter_mut().for_each(shift);
+            *value = proto::encode(&tail);
+        }
+        Ok(())
+    }
+}
