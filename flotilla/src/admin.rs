@@ -231,7 +231,11 @@ fn parse_json_response<T: DeserializeOwned>(asking: &AdminRequest, answer: &str)
         .map_err(|error| unknown_outcome_failure(asking, format!("invalid response: {error}")))
 }
 
-async fn send_admin_request(args: &AdminConnectionArgs, asking: &AdminRequest) -> Result<String, Failure> {
+/// Sends a request, and returns the body of its response.
+pub(crate) async fn send_admin_request(
+    args: &AdminConnectionArgs,
+    asking: &AdminRequest,
+) -> Result<String, Failure> {
     match send_to_first_reachable(args, asking).await? {
         AdminSuccessOrRejection::Success(body) => Ok(body),
         AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),

@@ -7,12 +7,15 @@ mod chunk_client;
 mod clock;
 mod cluster_copy;
 mod collection_hold;
+mod damage;
 mod entry;
 mod error;
 mod files;
 mod group;
 #[cfg(test)]
 mod hostile;
+mod inventory;
+mod kinds;
 mod listing;
 mod manifest;
 mod merge;
@@ -33,13 +36,13 @@ use base::BaseBackup;
 pub(crate) use chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
 use clap::{Args, Subcommand};
 use client::{Client, ClusterTopology};
-use cluster_copy::{BackupClusterMetadata, ClusterCopier, ClusterSnapshot};
+use cluster_copy::{BackupClusterMetadata, ClusterCopier};
 use collection_hold::CollectionHold;
+use damage::BackupDamage;
 pub(crate) use entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
-pub(crate) use files::{
-    FILES_SPACE, KAFKA_SPACE, LOG_SPACE, find_space_id, is_file_or_topic_space, names_or_holds_blobs,
-};
 pub(crate) use group::random_u64;
+pub(crate) use inventory::BackupInventory;
+pub(crate) use kinds::{find_space_id, is_bulk_space, names_blobs, new_restore_plans, spaces_naming_blobs};
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::StoredBackup;
 use manifest::{BackupFileContents, BackupManifest, BackupOrderPosition, PartialBackupGuard};
@@ -55,8 +58,6 @@ use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::format_bytes;
 use service_cli::{Failure, NodesFlag};
-use service_host::chunks;
-pub(crate) use space_list::RESTORE_SPACE;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 pub(crate) use stored_files::StoredFiles;
@@ -75,16 +76,20 @@ cluster keeps them. `flotilla restore` loads all of it into any cluster.
 
 Writes continue, except for a few milliseconds at the end. The folder appears only when it is complete.
 
-With --dated and --keep 7 the latest seven are kept, and those they build on. With --since last each builds on the one before it,
+With --dated and --keep 7 the latest seven are kept, the latest complete one, and those they build on.
+An incremental backup first verifies those that it builds on. With --since last each builds on the one before it,
 and a full backup is taken when the chain reaches the --keep count, or thirty without --keep. Dated backups
 are numbered, so a wrong clock does not change which are the latest; `flotilla backup list` shows the order.
+
+S3 keys work after a restore into a new cluster only if `flotilla token recovery-key` was run before the backup.
 
 If the cluster requires tokens, the command needs one with the role backup or admin.
 
 Exit codes:
   0  done
-  1  failed, or `check` has found damage
+  1  failed, or `check` has found that the backup does not restore
   2  the command line is wrong
+  3  the backup restores, but the cluster had lost chunks of the items that are named
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
 /// Back up a running cluster.
@@ -219,7 +224,26 @@ async fn run_backup_command(args: &BackupArgs, folder: &Path) -> Result<(), Fail
     let text =
         format!("{keys} keys, {}{}: {}", format_bytes(bytes), describe_files(&manifest), place.display());
     let made = json!({"folder": place.to_string_lossy(), "keys": keys, "bytes": bytes});
-    Ok(args.output.write_text_or_json(text, with_file_bytes(made, &manifest))?)
+    print_summary(args.output, text, with_file_bytes(made, &manifest), manifest.damage)
+}
+
+/// Prints the result of a command, and fails with an exit code of its own if there is `damage`.
+fn print_summary(
+    output: OutputFormat,
+    text: String,
+    json: Value,
+    damage: Option<BackupDamage>,
+) -> Result<(), Failure> {
+    let printed = output.write_text_or_json(text, with_damage(json, damage.as_ref()));
+    damage.map_or(Ok(printed), |damage| Err(damage.into_failure()))?.map_err(Failure::from)
+}
+
+/// The JSON object `summary`, with the `damage` if there is any.
+fn with_damage(mut summary: Value, damage: Option<&BackupDamage>) -> Value {
+    if let Some(damage) = damage {
+        summary["damage"] = json!(damage);
+    }
+    summary
 }
 
 /// The words that a summary gains if the backup has files.
@@ -239,21 +263,22 @@ pub(crate) fn with_file_bytes(mut summary: Value, manifest: &BackupManifest) -> 
 async fn write_backup_contents(
     args: &BackupArgs,
     (source, chunk_client): (SourceCluster, &ChunkClient),
-    mut draft: PartialBackupGuard,
+    draft: PartialBackupGuard,
     position: Option<BackupOrderPosition>,
     base: Option<BaseBackup>,
 ) -> Result<BackupManifest, Failure> {
     let SourceCluster { client, cluster, clock_offset_ms } = source;
-    let mut base = match base {
-        Some(base) => base.into_usable_base(cluster.shards)?,
+    let base = match base {
+        Some(base) => base.into_usable_base(cluster.shards, !args.without_files).await?,
         None => None,
     };
+    let (earlier, folder) = (base.as_ref().map_or(&[][..], BaseBackup::chain), draft.temporary_folder());
     let progress = progress_bar(Some(0), "bytes");
     let copying = ClusterCopier {
         client: &client.with_deadline(REQUEST_TIMEOUT)?,
         nodes: &args.nodes,
         shards: cluster.shards,
-        folder: draft.temporary_folder(),
+        folder,
         rate: args.rate,
         progress: &progress,
     };
@@ -268,18 +293,19 @@ async fn write_backup_contents(
         progress.tick();
         pace.charge_and_wait(written).await;
     };
-    let (ClusterDataTotals { keys, bytes, file_bytes }, parts) =
-        write_backup(&mut copied, &mut base, &mut draft, step).await?;
+    let inventory = assembly::take_inventory(&mut copied).await?;
+    let (ClusterDataTotals { keys, bytes }, parts) =
+        assembly::write_entries_and_tombstones((&mut copied, &inventory), earlier, folder, step).await?;
     progress.finish_and_clear();
     // Frees the disk space of the groups' copies.
     drop(copied.groups);
     let BackupClusterMetadata { taken_ms, listed: spaces, .. } = copied.moment;
-    let packs = match file_bytes.and(files::find_space_id(&spaces, chunks::SPACE)) {
-        Some(space) => {
-            files::copy_chunks(chunk_client, (draft.temporary_folder(), &parts), space, pace).await?
-        }
-        None => Vec::new(),
-    };
+    warn_of_gaps(&spaces, &inventory);
+    let (file_bytes, files) = (inventory.file_bytes(), StoredFiles::new(inventory.blobs, earlier));
+    let (packs, lost) = files::copy_chunks(chunk_client, folder, &files, pace).await?;
+    let written = BackupPartReader::new(parts.iter().map(|part| folder.join(&part.name)).collect());
+    let runs = [written].into_iter().chain(earlier.iter().map(StoredBackup::read_entries));
+    let damage = BackupDamage::find(&spaces, EntryMerger::new(runs.collect())?, &lost).await?;
     let names =
         |files: &[PartChecksum]| -> Vec<String> { files.iter().map(|file| file.name.clone()).collect() };
     let manifest = BackupManifest {
@@ -296,33 +322,26 @@ async fn write_backup_contents(
         parts: names(&parts),
         position,
         files: file_bytes.map(|bytes| BackupFileContents { bytes, packs: names(&packs) }),
+        damage,
     };
     draft.commit_backup(&manifest, [parts, packs].concat())?;
     Ok(manifest)
 }
 
-/// Writes the copy, omitting what `base` holds. Falls back to a full backup if `base` is damaged and optional. `step`
-/// periodically receives the bytes written since its last call.
-async fn write_backup(
-    copied: &mut ClusterSnapshot,
-    base: &mut Option<BaseBackup>,
-    draft: &mut PartialBackupGuard,
-    mut step: impl AsyncFnMut(u64),
-) -> Result<(ClusterDataTotals, Vec<PartChecksum>), Failure> {
-    loop {
-        let chain = base.as_ref().map_or(&[][..], BaseBackup::chain);
-        let failure =
-            match assembly::write_entries_and_tombstones(copied, chain, draft.temporary_folder(), &mut step)
-                .await
-            {
-                Ok(written) => return Ok(written),
-                Err(failure) => failure,
-            };
-        match base.take() {
-            Some(base) => base.fall_back_to_full(failure).await?,
-            None => return Err(failure),
-        }
-        draft.start_over()?;
+/// Warns of what a restore of a snapshot with these `spaces` would lack, and of what the cluster itself lacks.
+fn warn_of_gaps(spaces: &[SpaceJson], inventory: &BackupInventory) {
+    if find_space_id(spaces, access::SIGNING_SPACE).is_some() && inventory.sealed_signing_key.is_none() {
+        tracing::warn!(
+            "S3 keys will not work in a new cluster that is restored from this backup: run `flotilla token recovery-key --to \
+             FILE` once with an admin's token, and keep that file apart from the backups"
+        );
+    }
+    let unrecorded = inventory.blobs.keys().filter(|blob| !inventory.recorded.contains_key(blob)).count();
+    if unrecorded > 0 {
+        tracing::warn!(
+            "{unrecorded} blobs in use have no record, so the cluster does not repair their chunks: a restore into a new \
+             cluster records them again"
+        );
     }
 }
 
@@ -339,15 +358,15 @@ pub(crate) async fn fetch_spaces(client: &Client, named: &NodesFlag) -> Result<V
     Ok(space_list::fetch_latest_spaces(client, named).await?)
 }
 
-/// Reads `backups` to their last byte.
+/// Reads `backups` to their last byte, except their packs unless `with_packs`.
 ///
 /// # Errors
 /// Lists every damaged file.
-pub(crate) async fn verify_backups(backups: &[StoredBackup]) -> Result<(), Failure> {
+pub(crate) async fn verify_backups(backups: &[StoredBackup], with_packs: bool) -> Result<(), Failure> {
     let progress = progress_bar(None, "files");
     let mut damaged = Vec::new();
     for backup in backups {
-        for damage in backup.verify_files()? {
+        for damage in backup.verify_files(with_packs)? {
             damaged.extend(damage);
             progress.inc(1);
             tokio::task::yield_now().await;
@@ -359,24 +378,21 @@ pub(crate) async fn verify_backups(backups: &[StoredBackup]) -> Result<(), Failu
 
 async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
     let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
-    verify_backups(&chain).await?;
-    let (mut entries, mut keys, mut count) = (merge_chain(&chain)?, 0_u64, 0_u64);
-    while let Some(entry) = entries.next()? {
-        keys += u64::from(matches!(entry.held, Some(KeyOrSequenceValue::Key { .. })));
-        count += 1;
-        if count.is_multiple_of(1 << 10) {
-            tokio::task::yield_now().await;
-        }
-    }
-    let BackupManifest { keys: expected_keys, taken, .. } = &chain[0].manifest;
+    verify_backups(&chain, true).await?;
+    let (manifest, mut keys) = (&chain[0].manifest, 0_u64);
+    let inventory =
+        BackupInventory::read(&manifest.spaces, merge_chain(&chain)?, |_, _, _| keys += 1).await?;
+    let BackupManifest { keys: expected_keys, taken, .. } = manifest;
     if keys != *expected_keys {
         return Err(Failure::Failed(format!("{} holds {keys} keys, not {expected_keys}", folder.display())));
     }
-    // Fails if a file lacks a chunk.
-    StoredFiles::from_chain(&chain).await?;
-    let manifest = &chain[0].manifest;
-    let text =
-        format!("{keys} keys{} as of {taken}, in {} good backups", describe_files(manifest), chain.len());
+    let (_, damage) = StoredFiles::from_chain(&chain, inventory).await?;
+    let verdict = if damage.is_some() { "readable" } else { "good" };
+    let text = format!(
+        "{keys} keys{} as of {taken}, in {} {verdict} backups",
+        describe_files(manifest),
+        chain.len()
+    );
     let checked = json!({"keys": keys, "taken": taken, "backups": chain.len()});
-    Ok(output.write_text_or_json(text, with_file_bytes(checked, manifest))?)
+    print_summary(output, text, with_file_bytes(checked, manifest), damage)
 }

@@ -5,24 +5,25 @@
 
 mod checkpoint;
 mod clock;
+mod contents;
 mod files;
 mod node_keys;
 mod puts;
 mod selection;
 mod sequences;
+mod signing_key;
 mod spaces;
-mod telemetry;
-mod topics;
+mod stages;
 
 use crate::admin::AdminConnectionArgs;
 use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
-use crate::backup::{FILES_SPACE, StoredFiles};
 use crate::kv::progress::progress_bar;
+use crate::token::read_recovery_key;
 use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreOwnershipClaim};
 use clap::Args;
 use client::{Client, WritePrecondition};
+use contents::{RestoreContents, SpaceHandling};
 use kvserver::service::SpaceJson;
-use node_keys::NodeKeyFilter;
 use puts::RestoreWriter;
 use selection::SpaceSelection;
 use serde_json::json;
@@ -30,14 +31,13 @@ use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, NodesFlag};
-use service_host::chunks;
+use service_host::{RestoreGap, chunks};
 use spaces::SpaceRuleLifter;
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
-use telemetry::TelemetryBackup;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
@@ -58,8 +58,10 @@ Files and topics are restored together, and only into a cluster that has neither
 or --space flotilla-log restores only them. Persistent pub/sub topics also need --space pubsub, with them or afterwards.
 Logs and metrics come with them. They are added to the cluster's own, unless those have the same origin.
 
-An interrupted restore resumes when it is started again. Restored keys get the versions of new keys, and expiring keys
-keep their remaining TTL.
+An interrupted restore resumes when it is started again. Restored keys get the versions of new keys. Expiring keys, records,
+logs, metrics and open uploads keep the time that they had left, however old the backup is.
+
+S3 keys work in a new cluster only with --recovery-key. With --space flotilla-signing, nothing but their signing key is restored.
 
 Exit codes:
   0  done
@@ -85,6 +87,9 @@ pub(crate) struct RestoreArgs {
     /// Leave out the backup's buckets, files, topics, logs and metrics
     #[arg(long, conflicts_with = "space")]
     without_files: bool,
+    /// The file from `flotilla token recovery-key`, with which the backup's S3 keys keep working
+    #[arg(long, value_name = "FILE")]
+    recovery_key: Option<PathBuf>,
     #[command(flatten)]
     nodes: NodesFlag,
     /// Output format
@@ -94,6 +99,9 @@ pub(crate) struct RestoreArgs {
 
 /// Runs the command.
 pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
+    if let (Some(file), true) = (&args.recovery_key, args.space == [access::SIGNING_SPACE]) {
+        return restore_only_signing_key(&args, file).await;
+    }
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let mut opened = None;
     let restored = tokio::select! {
@@ -114,6 +122,15 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
         }
         (restored, _) => restored.map(drop),
     }
+}
+
+async fn restore_only_signing_key(args: &RestoreArgs, recovery_file: &Path) -> Result<(), Failure> {
+    let recovery = read_recovery_key(recovery_file)?;
+    let chain = StoredBackup::open_backup(&args.folder)?.lock_with_ancestors()?;
+    backup::verify_backups(&chain, false).await?;
+    let sealed = RestoreContents::read(&chain, &[]).await?.sealed_signing_key;
+    signing_key::restore_signing_key(&args.nodes, sealed.as_deref(), &recovery).await?;
+    Ok(args.output.write_text_or_json("the signing key is restored", json!({}))?)
 }
 
 /// Finishes the restore. The first signal does not abort this, since a rerun would be rejected: the cluster holds keys.
@@ -171,52 +188,62 @@ async fn restore_until_last_step(
         None if args.without_files => format!("{} --without-files", manifest.id),
         None => manifest.id.clone(),
     };
-    backup::verify_backups(&chain).await?;
+    let recovery = args.recovery_key.as_deref().map(read_recovery_key).transpose()?;
     let wants_files = selection.map_or(!args.without_files, |selection| {
-        access::SPACES_NAMING_CHUNKS.iter().any(|name| selection.writes_to(name))
+        backup::spaces_naming_blobs().any(|name| selection.writes_to(name))
     });
-    let wants_pubsub = selection.is_none_or(|selection| selection.writes_to(topics::PUBSUB_SPACE));
-    if let Some(warning) = topics::describe_pubsub_order(&manifest.spaces, wants_files, wants_pubsub) {
-        tracing::warn!("{warning}");
-    }
-    let mut stored_files = if wants_files { StoredFiles::from_chain(&chain).await? } else { None };
+    backup::verify_backups(&chain, wants_files).await?;
+    let is_wanted = |space: &&SpaceJson| match space.name.as_str() {
+        // A backup has the space of the signing key, but never the key.
+        checkpoint::SPACE | access::SIGNING_SPACE => false,
+        name => wants_files || !backup::is_bulk_space(&manifest.spaces, name),
+    };
+    let selected = selection.map_or(&manifest.spaces, |selection| &selection.spaces);
+    let mut wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
+    let mut contents = RestoreContents::read(&chain, &wanted).await?;
     let client = args.nodes.connect().await?;
-    let telemetry =
-        if wants_files { TelemetryBackup::read(&chain, &client).await? } else { TelemetryBackup::default() };
-    stored_files.iter_mut().for_each(|stored| stored.omit_blobs(&telemetry.omitted_blobs));
-    let stored_files = stored_files.filter(|stored| stored.has_files_or_topics || !telemetry.is_empty());
-    let own = NodeKeyFilter::new();
+    contents.compare_with_cluster(&client).await?;
+    let sealed = contents.sealed_signing_key.take();
+    let restore_signing_key = async || match &recovery {
+        Some(recovery) => signing_key::restore_signing_key(&args.nodes, sealed.as_deref(), recovery).await,
+        None => Ok(()),
+    };
     let mut there = backup::fetch_spaces(&client, &args.nodes).await?;
     let mut noted = checkpoint::read_checkpoint(&client, &there).await?;
     let mut full = None;
-    if noted.is_none() {
+    if let Some((note, ..)) = &noted {
+        if note.check_same_backup(&id).is_ok() {
+            restore_signing_key().await?;
+        }
+    } else {
         if !args.into_existing {
-            require_empty(&client, &own, &there, selection).await?;
+            require_empty(&client, &contents, &there, selection).await?;
         }
-        if let Some(stored) = &stored_files {
-            files::check_cluster_takes_files(stored, (&client, &args.nodes), &own, &there).await?;
-        }
-        let has_begun = try_record_restore_start(args, (&chain, &id), &client, &there).await?;
+        files::check_cluster_takes_files(&contents, (&client, &args.nodes), &there).await?;
+        raise_audit_sequence(args, &chain, &client, &there).await?;
+        restore_signing_key().await?;
+        let has_begun = try_record_restore_start(args, &id, &client).await?;
         there = backup::fetch_spaces(&client, &args.nodes).await?;
         noted = checkpoint::read_checkpoint(&client, &there).await?;
         if has_begun && !args.into_existing {
             // Another restore may have finished since the first check. None can from here on.
-            full = require_empty(&client, &own, &there, selection).await.err();
+            full = require_empty(&client, &contents, &there, selection).await.err();
         }
     }
     let Some((mut note, before, run)) = noted else {
         return Err(Failure::Failed("another restore has just come to its end here".to_owned()));
     };
     let is_new = before.is_new && !args.into_existing;
-    let is_wanted = |space: &&SpaceJson| match space.name.as_str() {
-        // A backup has the space of the signing key, but never the key.
-        checkpoint::SPACE | access::SIGNING_SPACE => false,
+    if !is_new {
         // An existing cluster keeps its own tokens: the backup may hold revoked ones.
-        access::SPACE => is_new,
-        name => wants_files || !backup::is_file_or_topic_space(&manifest.spaces, name),
-    };
-    let selected = selection.map_or(&manifest.spaces, |selection| &selection.spaces);
-    let wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
+        wanted.retain(|space| space.name != access::SPACE);
+        contents.spaces.retain(|_, space| space.name != access::SPACE);
+    }
+    // The space of the blobs' records may have been removed before the backup.
+    let records = SpaceJson { name: chunks::SPACE.to_owned(), id: u32::MAX, ..SpaceJson::default() };
+    if contents.files.is_some() && wanted.iter().all(|space| space.name != records.name) {
+        wanted.push(&records);
+    }
     let spaces = opened.insert(SpaceRuleLifter::new(args.nodes.clone(), client.clone(), there, before, run));
     note.check_same_backup(&id)?;
     let run = spaces.take_over_restore().await?;
@@ -225,24 +252,12 @@ async fn restore_until_last_step(
         return Err(full);
     }
     spaces.create_spaces_without_rules(&wanted).await?;
-    if selection.is_none() {
-        clock::restore_cluster_time(&chain, &client, is_new).await?;
-    }
     sequences::raise_sequences(&chain, &client, &wanted).await?;
-    if let Some(stored) = &stored_files {
-        files::restore_blobs((&chain, stored), (&client, &args.nodes), &run).await?;
-        telemetry.restore(&client).await?;
-    }
-    // Keep what clients have written to a new cluster meanwhile, and its tokens, one of which this command may be using.
-    let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
-    let has_topics = stored_files.as_ref().is_some_and(|stored| stored.has_topics);
-    if has_topics {
-        topics::restore_topics(&chain, &own, expect, &run).await?;
-    }
     let selected_keys =
-        put_keys(&chain, &client, (&wanted, &own, has_topics), expect, (&mut note, &run)).await?;
-    if stored_files.is_some() {
-        files::restore_uploads(&chain, &run).await?;
+        write_contents(args, (&chain, &contents), (&client, is_new), (&mut note, &run)).await?;
+    let has_s3_keys = backup::find_space_id(&manifest.spaces, access::SIGNING_SPACE).is_some();
+    if has_s3_keys && is_new && selection.is_none() && recovery.is_none() {
+        signing_key::warn_of_invalid_s3_keys(sealed.is_some());
     }
     spaces.apply_backup_rules(&wanted).await?;
     let keys = if selection.is_some() || args.without_files { selected_keys } else { manifest.keys };
@@ -257,20 +272,44 @@ async fn restore_until_last_step(
     })
 }
 
-/// Records the start of a restore; returns false if another command did so first.
-async fn try_record_restore_start(
+/// Writes everything but sequences, from the checkpoint on. Returns the backup's key count in the restored spaces.
+async fn write_contents(
     args: &RestoreArgs,
-    (chain, id): (&[StoredBackup], &str),
+    (chain, contents): (&[StoredBackup], &RestoreContents),
+    (client, is_new): (&Client, bool),
+    (note, run): (&mut RestoreCheckpoint, &RestoreOwnershipClaim),
+) -> Result<u64, Failure> {
+    if let Some(files) = &contents.files {
+        files::restore_blobs(files, (client, &args.nodes), run).await?;
+    }
+    // After the chunks, which may take hours, and before any key that holds a time.
+    if let Some(moment) = contents.moment.filter(|_| args.space.is_empty()) {
+        moment.restore_cluster_time(client, is_new).await?;
+    }
+    let target = run.target(client, contents.gap_until_now(client).await?);
+    contents.merge(&target).await?;
+    // Keep what clients have written to a new cluster meanwhile, and its tokens, one of which this command may be using.
+    let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };
+    stages::restore_stages((chain, contents), (expect, &target.gap), run).await?;
+    put_keys((chain, contents), client, (expect, &target.gap), (note, run)).await
+}
+
+/// Audit records are numbered, and this restore's must follow the backup's.
+async fn raise_audit_sequence(
+    args: &RestoreArgs,
+    chain: &[StoredBackup],
     client: &Client,
     there: &[SpaceJson],
-) -> Result<bool, Failure> {
-    let manifest = &chain[0].manifest;
-    let before = PreRestoreState { is_new: !args.into_existing, ..PreRestoreState::default() };
-    // Audit records are numbered, and this restore's must follow the backup's.
+) -> Result<(), Failure> {
     let has_audit =
-        before.is_new && args.space.is_empty() && there.iter().any(|space| space.name == access::SPACE);
-    let audited = manifest.spaces.iter().filter(|space| has_audit && space.name == access::SPACE);
-    sequences::raise_sequences(chain, client, &audited.collect::<Vec<_>>()).await?;
+        !args.into_existing && args.space.is_empty() && there.iter().any(|space| space.name == access::SPACE);
+    let audited = chain[0].manifest.spaces.iter().filter(|space| has_audit && space.name == access::SPACE);
+    sequences::raise_sequences(chain, client, &audited.collect::<Vec<_>>()).await
+}
+
+/// Records the start of a restore; returns false if another command did so first.
+async fn try_record_restore_start(args: &RestoreArgs, id: &str, client: &Client) -> Result<bool, Failure> {
+    let before = PreRestoreState { is_new: !args.into_existing, ..PreRestoreState::default() };
     spaces::create_unrestricted_space(
         &AdminConnectionArgs::for_nodes(args.nodes.clone(), REQUEST_TIMEOUT),
         checkpoint::SPACE,
@@ -283,19 +322,19 @@ async fn try_record_restore_start(
 /// not respond.
 async fn require_empty(
     client: &Client,
-    own: &NodeKeyFilter,
+    contents: &RestoreContents,
     spaces: &[SpaceJson],
     selection: Option<&SpaceSelection>,
 ) -> Result<(), Failure> {
     let is_selected = |space: &&SpaceJson| match selection {
         // Every cluster records its own logs and metrics. Files and topics show in the spaces that name their chunks.
-        _ if [service_segments::SPACE, chunks::SPACE].contains(&space.name.as_str()) => false,
+        _ if contents.is_merged(&space.name) => false,
         Some(selection) => selection.writes_to(&space.name),
         // A cluster has tokens from the start.
         None => ![access::SPACE, access::SIGNING_SPACE, checkpoint::SPACE].contains(&space.name.as_str()),
     };
     for SpaceJson { name, .. } in spaces.iter().filter(is_selected) {
-        if !own.has_only_node_keys(client, name).await? {
+        if !contents.node_keys.has_only_node_keys(client, name).await? {
             return Err(Failure::Failed(match selection {
                 Some(_) => format!(
                     "the space {name} holds keys: --into-existing writes the backup's keys among them, --as NAME into another space"
@@ -309,18 +348,17 @@ async fn require_empty(
     Ok(())
 }
 
-/// Writes the backup's keys from the checkpoint on, subject to `expect`. Updates `note` periodically and at the end, which
-/// fails if another run has taken over. Returns the backup's key count in the `wanted` spaces.
+/// Writes the ordinary keys from the checkpoint on, subject to `expect`. Updates `note` periodically and at the end, which
+/// fails if another run has taken over. Returns the backup's key count in all restored spaces.
 async fn put_keys(
-    chain: &[StoredBackup],
+    (chain, contents): (&[StoredBackup], &RestoreContents),
     client: &Client,
-    (wanted, own, has_topics): (&[&SpaceJson], &NodeKeyFilter, bool),
-    expect: WritePrecondition,
+    (expect, gap): (WritePrecondition, &RestoreGap),
     (note, run): (&mut RestoreCheckpoint, &RestoreOwnershipClaim),
 ) -> Result<u64, Failure> {
     let manifest = &chain[0].manifest;
-    let home = |space: &&SpaceJson| (space.id, (space.name.clone(), client.space(&space.name)));
-    let homes: BTreeMap<u32, (String, Client)> = wanted.iter().map(home).collect();
+    let homes: BTreeMap<_, _> =
+        contents.spaces.iter().map(|(id, space)| (*id, (space, client.space(&space.name)))).collect();
     let (progress, mut puts) =
         (progress_bar(Some(manifest.keys), "keys"), RestoreWriter::new(manifest.taken_ms));
     let (after, mut entries) = (note.resume_position().cloned(), backup::merge_chain(chain)?);
@@ -331,18 +369,13 @@ async fn put_keys(
         progress.inc(1);
         let Some((space, home)) = homes.get(&place.space) else { continue };
         keys += 1;
-        if after.as_ref().is_some_and(|after| place <= *after) || own.is_node_key(space, &place.key) {
+        if space.handling != SpaceHandling::Ordinary
+            || after.as_ref().is_some_and(|after| place <= *after)
+            || contents.node_keys.is_node_key(&space.name, &place.key)
+        {
             continue;
         }
-        let expect = match space.as_str() {
-            // These were restored with the chunks.
-            chunks::SPACE | service_segments::SPACE => continue,
-            FILES_SPACE if files::is_restored_separately(&place.key) => continue,
-            // A file that a client has written meanwhile stays: replacing it would leak its blobs.
-            FILES_SPACE => WritePrecondition::Absent,
-            space if has_topics && topics::is_restored_separately(space, &place.key) => continue,
-            _ => expect,
-        };
+        let value = contents.shifted(space, &place.key, value, gap);
         puts.start_put(home, place, (value, stay), expect).await?;
         if let Some(place) = puts.flush_if_due().await? {
             note.save_checkpoint(run, Some(place)).await?;

@@ -7,10 +7,10 @@ use access::{
     AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, RESOURCE_SCOPES, ResourceScope, is_token_name,
 };
 use clap::Subcommand;
-use kvserver::fresh_token;
 use kvserver::service::{
     AuditEntryJson, AuditLogJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson, TokenJson, TokensJson,
 };
+use kvserver::{RecoveryKey, fresh_token};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_duration, to_millis};
@@ -83,6 +83,12 @@ pub(crate) enum TokenCommand {
         #[command(flatten)]
         goal: TokenOutputArgs,
     },
+    /// Let later backups carry the signing key of S3 keys, encrypted under a recovery key that `flotilla restore` then needs
+    RecoveryKey {
+        /// The file with the recovery key, which is created if it is missing; keep it apart from the backups
+        #[arg(long, value_name = "FILE")]
+        to: PathBuf,
+    },
     /// Generate the first admin token for access.first_token_file, without contacting a node
     First {
         /// The token's name
@@ -154,6 +160,7 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
             };
             issue_token(&admin, asking, s3, goal).await
         }
+        TokenCommand::RecoveryKey { to } => seal_signing_key(&admin, &to).await,
         TokenCommand::First { name, goal } => {
             let token = format!("{}\n", fresh_token(&name).reveal());
             match goal.to {
@@ -168,6 +175,25 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
             }
         }
     }
+}
+
+/// The file comes first, so that no backup depends on a recovery key that was never stored.
+async fn seal_signing_key(admin: &AdminConnectionArgs, file: &Path) -> Result<(), Failure> {
+    if !file.try_exists().map_err(|error| Failure::on_path("read", file, error))? {
+        let text = format!("{}\n", RecoveryKey::random().reveal());
+        let written = AtomicFile::create_replacement(file, SECRET).and_then(|it| it.append_and_commit(&text));
+        written.map_err(|error| Failure::on_path("write", file, error))?;
+    }
+    let asking =
+        AdminRequest::put("/v1/signing-key", json!({"recovery_key": read_recovery_key(file)?.reveal()}));
+    let done = format!("later backups carry the signing key, and {} opens it", file.display());
+    admin::request_and_confirm(admin, asking, &done).await
+}
+
+/// Reads the file of `flotilla token recovery-key`.
+pub(crate) fn read_recovery_key(file: &Path) -> Result<RecoveryKey, Failure> {
+    let text = std::fs::read_to_string(file).map_err(|error| Failure::on_path("read", file, error))?;
+    text.trim().parse().map_err(|why: &str| Failure::on_path("use", file, why))
 }
 
 /// What a token reaches in full through one of its services although its keys seem to confine it.

@@ -4,8 +4,9 @@ use super::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
 use super::entry::{
     BackupEntryOrTombstone, BackupKeyExpiry, Encodable, EntrySortKey, KeyOrSequenceKind, KeyOrSequenceValue,
 };
-use super::files::{BlobRecordFilter, find_space_id};
 use super::group::KeyExpiryCause;
+use super::inventory::BackupInventory;
+use super::kinds::{find_space_id, is_bulk_space};
 use super::manifest::StoredBackup;
 use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use super::merge_chain;
@@ -32,8 +33,6 @@ type Earlier = PeekableEntries<EntryMerger<BackupPartReader>>;
 pub(crate) struct ClusterDataTotals {
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
-    /// The size of the blobs that files name; `None` if there are none.
-    pub(crate) file_bytes: Option<u64>,
 }
 
 /// A reader of a group's copy.
@@ -51,7 +50,8 @@ struct ClusterSnapshotEntryIter<'a> {
     owners: &'a [usize],
     taken_ms: u64,
     spaces: &'a GroupKnownSpaces,
-    blob_records: &'a BlobRecordFilter,
+    /// The id of the chunk space, and what decides which of its keys are included; `None` includes all.
+    blob_records: Option<(u32, &'a BackupInventory)>,
     /// The position at which the search for the next entry starts.
     at: (KeyOrSequenceKind, usize),
     total: ClusterDataTotals,
@@ -60,7 +60,8 @@ struct ClusterSnapshotEntryIter<'a> {
 impl<'a> ClusterSnapshotEntryIter<'a> {
     /// # Errors
     /// If the temporary files cannot be read.
-    fn new(copied: &'a mut ClusterSnapshot, blob_records: &'a BlobRecordFilter) -> Result<Self, Failure> {
+    fn new(copied: &'a mut ClusterSnapshot, inventory: Option<&'a BackupInventory>) -> Result<Self, Failure> {
+        let blob_records = find_space_id(&copied.moment.listed, chunks::SPACE).zip(inventory);
         let ClusterSnapshot { groups, moment: BackupClusterMetadata { owners, taken_ms, spaces, .. } } =
             copied;
         let groups = groups.iter_mut().map(|snapshot| {
@@ -116,10 +117,11 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
             };
             // A key whose lease has ended is about to be deleted.
             if let (true, Some(stay)) = (self.is_space_live(place.space)?, stay) {
-                if self.blob_records.is_in_chunk_space(&place) {
-                    let Some(blob) = self.blob_records.live_blob(&place.key, &value) else { continue };
-                    self.total.file_bytes =
-                        Some(blob.length.saturating_add(self.total.file_bytes.unwrap_or(0)));
+                if let Some((space, inventory)) = self.blob_records
+                    && place.space == space
+                    && !inventory.keeps_record(&place.key, &value)
+                {
+                    continue;
                 }
                 self.total.keys += 1;
                 self.total.bytes += (place.key.len() + value.len()) as u64;
@@ -189,29 +191,28 @@ impl SortedEntrySource for ClusterSnapshotEntryIter<'_> {
     }
 }
 
+/// The snapshot's blobs and its sealed signing key.
+pub(super) async fn take_inventory(copied: &mut ClusterSnapshot) -> Result<BackupInventory, Failure> {
+    let spaces = copied.moment.listed.clone();
+    if !spaces.iter().any(|it| it.name == access::SIGNING_SPACE || is_bulk_space(&spaces, &it.name)) {
+        return Ok(BackupInventory::default());
+    }
+    BackupInventory::read(&spaces, ClusterSnapshotEntryIter::new(copied, None)?, |_, _, _| ()).await
+}
+
 /// Writes to `folder` the entries that the `earlier` backups (latest first) lack, and tombstones. `progress` periodically
 /// receives the bytes written since its last call.
 ///
 /// # Errors
 /// If a read or write fails.
 pub(crate) async fn write_entries_and_tombstones(
-    copied: &mut ClusterSnapshot,
+    (copied, inventory): (&mut ClusterSnapshot, &BackupInventory),
     earlier: &[StoredBackup],
     folder: &Path,
     mut progress: impl AsyncFnMut(u64),
 ) -> Result<(ClusterDataTotals, Vec<PartChecksum>), Failure> {
-    let unfiltered = BlobRecordFilter::default();
-    let blob_records = match find_space_id(&copied.moment.listed, chunks::SPACE) {
-        Some(space) => {
-            BlobRecordFilter::from_snapshot(space, ClusterSnapshotEntryIter::new(copied, &unfiltered)?)
-                .await?
-        }
-        None => unfiltered,
-    };
-    // A backup by an earlier release may have a blob's record without its chunks.
-    let has_earlier_chunks = earlier.first().is_some_and(|base| base.manifest.files.is_some());
     let (mut now, mut parts) =
-        (ClusterSnapshotEntryIter::new(copied, &blob_records)?, BackupPartWriter::new(folder));
+        (ClusterSnapshotEntryIter::new(copied, Some(inventory))?, BackupPartWriter::new(folder));
     let mut earlier = PeekableEntries::new(merge_chain(earlier)?)?;
     let (mut count, mut reported_bytes, mut written) = (0_u64, 0, 0);
     loop {
@@ -222,7 +223,7 @@ pub(crate) async fn write_entries_and_tombstones(
         let Some(entry) = entry else { return Ok((now.total, parts.finish_parts()?)) };
         let is_known =
             before.is_some_and(|before| entry.held.as_ref().is_some_and(|held| held.is_unchanged(&before)));
-        if !is_known || (!has_earlier_chunks && blob_records.is_in_chunk_space(&entry.place)) {
+        if !is_known {
             parts.append_entry(&entry)?;
         }
         count += 1;

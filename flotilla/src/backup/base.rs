@@ -31,38 +31,32 @@ impl BaseBackup {
         &self.chain
     }
 
-    /// Returns `self` if a backup of a cluster with `shards` shards can build on it.
+    /// Returns `self` if a backup of a cluster with `shards` shards can build on it. That reads all files that a restore would.
     ///
     /// # Errors
     /// If it is unusable and the user named it.
-    pub(super) fn into_usable_base(self, shards: u32) -> Result<Option<Self>, Failure> {
+    pub(super) async fn into_usable_base(
+        self,
+        shards: u32,
+        with_packs: bool,
+    ) -> Result<Option<Self>, Failure> {
         let folder = self.chain[0].folder.display();
-        let why = match &self.chain[0].manifest {
-            last if last.shards != shards => format!("{folder} is of a cluster with other shards"),
+        let refusal = |why| Failure::Usage(format!("{why}: make a whole one"));
+        let (why, fail): (String, fn(String) -> Failure) = match &self.chain[0].manifest {
+            last if last.shards != shards => (format!("{folder} is of a cluster with other shards"), refusal),
             _ if self.chain.len() >= CHAIN_MAX => {
-                format!("{CHAIN_MAX} backups build on each other up to {folder}")
+                (format!("{CHAIN_MAX} backups build on each other up to {folder}"), refusal)
             }
-            _ => return Ok(Some(self)),
+            _ => match verify_backups(&self.chain, with_packs).await {
+                Ok(()) => return Ok(Some(self)),
+                Err(damage) => (damage.to_string(), Failure::Failed),
+            },
         };
         if !self.is_latest {
-            return Err(Failure::Usage(format!("{why}: make a whole one")));
+            return Err(fail(why));
         }
         warn_full_backup(&why);
         Ok(None)
-    }
-
-    /// After a failed incremental backup, falls back to a full one if the base is damaged and was chosen automatically.
-    ///
-    /// # Errors
-    /// Returns `failure` if a full backup would not help or the user named the base.
-    pub(super) async fn fall_back_to_full(self, failure: Failure) -> Result<(), Failure> {
-        match verify_backups(&self.chain).await {
-            Err(damage) if self.is_latest => {
-                warn_full_backup(&damage);
-                Ok(())
-            }
-            _ => Err(failure),
-        }
     }
 
     /// The reference to the base from a backup at `place`.

@@ -36,6 +36,10 @@ pub(crate) struct ChunkClient {
 enum AttemptFailure {
     /// Another node, or a later attempt, may succeed.
     Transient(String),
+    /// The node could not be reached.
+    Unanswered(String),
+    /// The node has failed, which for a read means that every node has denied having the chunk.
+    Internal(String),
     Permanent(String),
 }
 
@@ -50,12 +54,13 @@ impl ChunkClient {
         Ok(Self { http, nodes, preferred: AtomicUsize::new(0) })
     }
 
-    /// One whole chunk of `blob`.
-    pub(super) async fn read_chunk(&self, blob: Blob, number: u32) -> Result<Bytes, String> {
+    /// One whole chunk of `blob`; `None` if the cluster has lost it.
+    pub(super) async fn read_chunk(&self, blob: Blob, number: u32) -> Result<Option<Bytes>, String> {
         let path = format!("blobs/{}/{number}?length={}", blob.id, blob.length);
-        let (data, range) = (self.send(Method::GET, &path, Bytes::new()).await?, blob.chunk_range(number));
+        let Some(data) = self.send(Method::GET, &path, Bytes::new()).await? else { return Ok(None) };
+        let range = blob.chunk_range(number);
         match data.len() as u64 == range.end - range.start {
-            true => Ok(data),
+            true => Ok(Some(data)),
             false => Err(format!("the node sent {} bytes, not {}", data.len(), range.end - range.start)),
         }
     }
@@ -72,21 +77,28 @@ impl ChunkClient {
             .map(drop)
     }
 
-    async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, String> {
+    /// `None` if all nodes that answer a read say that its chunk is lost.
+    async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Option<Bytes>, String> {
         let (first, until) = (self.preferred.load(Ordering::Relaxed), Instant::now() + RETRY_TIME);
         loop {
-            // A node's answer explains more than another node's refused connection, and comes first.
-            let mut reason = None;
+            // A node's answer explains more than another node's refused connection.
+            let (mut internal, mut transient, mut unanswered) = (None, None, None);
             for at in (first..self.nodes.len()).chain(0..first) {
                 match self.send_to(&self.nodes[at], method.clone(), path, body.clone()).await {
                     Ok(data) => {
                         self.preferred.store(at, Ordering::Relaxed);
-                        return Ok(data);
+                        return Ok(Some(data));
                     }
                     Err(AttemptFailure::Permanent(why)) => return Err(why),
-                    Err(AttemptFailure::Transient(why)) => reason = reason.or(Some(why)),
+                    Err(AttemptFailure::Internal(why)) => internal = internal.or(Some(why)),
+                    Err(AttemptFailure::Transient(why)) => transient = transient.or(Some(why)),
+                    Err(AttemptFailure::Unanswered(why)) => unanswered = unanswered.or(Some(why)),
                 }
             }
+            if method == Method::GET && internal.is_some() && transient.is_none() {
+                return Ok(None);
+            }
+            let reason = transient.or(internal).or(unanswered);
             if Instant::now() >= until {
                 return Err(reason.unwrap_or_else(|| "no node is known".to_owned()));
             }
@@ -102,7 +114,7 @@ impl ChunkClient {
         body: Bytes,
     ) -> Result<Bytes, AttemptFailure> {
         let url = credentials::process_credentials().url(node, &format!("/v1/services/chunks/{path}"));
-        let lost = |error| AttemptFailure::Transient(format!("{node}: {}", format_error_chain(error)));
+        let lost = |error| AttemptFailure::Unanswered(format!("{node}: {}", format_error_chain(error)));
         let response = self.http.request(method, url).body(body).send().await.map_err(lost)?;
         let status = response.status();
         if status == StatusCode::NO_CONTENT {
@@ -119,6 +131,7 @@ impl ChunkClient {
         let why =
             format!("{node} answered {status}: {}", escape_line(problem["detail"].as_str().unwrap_or("")));
         Err(match status {
+            _ if problem["code"] == "internal" => AttemptFailure::Internal(why),
             StatusCode::INSUFFICIENT_STORAGE => AttemptFailure::Permanent(why),
             StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => AttemptFailure::Transient(why),
             _ if status.is_server_error() => AttemptFailure::Transient(why),

@@ -12,7 +12,7 @@ use super::error::BackupCopyError;
 use super::group::{
     GroupCopyDownload, PartialGroupSnapshot, random_u64, rejection_error, send_backup_request,
 };
-use super::space_list::{self, RESTORE_SPACE};
+use super::space_list;
 use client::Client;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -22,6 +22,7 @@ use kvserver::service::{BackupOperation, ReplicaBackupReply, SpaceJson};
 use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardState};
 use raftstore::{SystemClock, WallClockSource};
 use service_cli::Failure;
+use service_host::RESTORE_SPACE;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;

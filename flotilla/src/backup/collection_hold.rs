@@ -1,7 +1,7 @@
 //! Keeps the cluster from deleting chunks while a backup runs: a file that is deleted after the snapshot must still be copied.
 //!
 //! A backup is complete because every chunk was read, not because the hold lasted. So a hold that cannot be written, as on a
-//! full disk, does not stop the backup; a chunk that is then gone does.
+//! full disk, does not stop the backup; a chunk that is then gone counts as lost.
 
 use super::chunk_client::ChunkClient;
 use super::random_u64;
@@ -61,7 +61,7 @@ impl<'a> CollectionHold<'a> {
         self.is_needed.store(true, Ordering::Relaxed);
         if let Err(why) = self.chunks.hold_collection(&self.holder, TTL).await {
             tracing::warn!(
-                "the backup fails if a file is deleted while it runs: cannot keep its chunks: {why}"
+                "a file that is deleted while the backup runs may be damaged in it: cannot keep its chunks: {why}"
             );
         }
     }

@@ -15,7 +15,7 @@ pub(super) fn print_backups(folder: &Path, output: OutputFormat) -> Result<(), F
     let mut backups: Vec<&RankedBackup> = timeline.newest_first().rev().collect();
     backups.sort_by_key(|ranked| !ranked.is_order_unknown);
     let text = format_table(
-        &["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON"],
+        &["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON", "DAMAGED ITEMS"],
         backups.iter().copied().map(backup_row),
     );
     Ok(output.write_text_or_json(
@@ -33,6 +33,7 @@ fn backup_row(RankedBackup { backup, is_order_unknown, .. }: &RankedBackup) -> V
         manifest.keys.to_string(),
         format_bytes(manifest.bytes.saturating_add(manifest.file_bytes().unwrap_or(0))),
         manifest.since.as_ref().map_or_else(|| "-".to_owned(), |since| since.folder.display().to_string()),
+        manifest.damage.as_ref().map_or(0, |damage| damage.items).to_string(),
     ]
 }
 
@@ -46,5 +47,5 @@ fn backup_json(RankedBackup { backup, .. }: &RankedBackup) -> Value {
         "bytes": manifest.bytes,
         "since": manifest.since.as_ref().map(|since| since.folder.to_string_lossy()),
     });
-    super::with_file_bytes(listed, manifest)
+    super::with_damage(super::with_file_bytes(listed, manifest), manifest.damage.as_ref())
 }

@@ -9,6 +9,7 @@
 //!
 //! A folder appears atomically: it is filled under another name and then renamed.
 
+use super::damage::BackupDamage;
 use super::parts::{BackupPartReader, PartChecksum, file_sha256};
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
@@ -65,6 +66,9 @@ pub(crate) struct BackupManifest {
     /// `None` if no file had chunks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) files: Option<BackupFileContents>,
+    /// `None` if the backup is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) damage: Option<BackupDamage>,
 }
 
 /// The contents of a backup's files.
@@ -84,6 +88,11 @@ impl BackupManifest {
     /// The size of all blobs; `None` without any.
     pub(crate) fn file_bytes(&self) -> Option<u64> {
         self.files.as_ref().map(|files| files.bytes)
+    }
+
+    /// How many chunks the cluster had lost.
+    pub(super) fn lost_chunks(&self) -> u64 {
+        self.damage.as_ref().map_or(0, |damage| damage.chunks)
     }
 
     /// The names of its parts and packs.
@@ -144,15 +153,6 @@ impl PartialBackupGuard {
     /// The backup's final path.
     pub(super) fn final_path(&self) -> &Path {
         &self.final_path
-    }
-
-    /// Restarts with an empty folder.
-    ///
-    /// # Errors
-    /// As [`new`](Self::new).
-    pub(super) fn start_over(&mut self) -> Result<(), Failure> {
-        *self = Self::new(&self.final_path)?;
-        Ok(())
     }
 
     /// Durably moves the backup to its final path.
@@ -307,17 +307,35 @@ impl StoredBackup {
         BackupPartReader::new(self.manifest.parts.iter().map(|name| self.folder.join(name)).collect())
     }
 
+    /// Whether it and its ancestors still have all their files. It reads only manifests.
+    pub(super) fn has_all_files(&self) -> bool {
+        let (chain, missing) = self.clone().available_chain();
+        let has_files = |it: &Self| it.manifest.data_file_names().all(|name| it.folder.join(name).is_file());
+        missing.is_none() && chain.iter().all(has_files)
+    }
+
+    /// Whether it and its ancestors restore without damage. It reads them to their last byte.
+    pub(super) fn is_complete_and_intact(&self) -> bool {
+        let (chain, missing) = self.clone().available_chain();
+        let is_intact = |it: &Self| it.verify_files(true).is_ok_and(|mut files| files.all(|it| it.is_none()));
+        self.manifest.damage.is_none() && missing.is_none() && chain.iter().all(is_intact)
+    }
+
     /// Verifies the files' checksums one by one, yielding each file's problem, if any.
     ///
     /// # Errors
     /// If the checksums cannot be read.
-    pub(crate) fn verify_files(&self) -> Result<impl Iterator<Item = Option<String>>, Failure> {
+    pub(crate) fn verify_files(
+        &self,
+        with_packs: bool,
+    ) -> Result<impl Iterator<Item = Option<String>>, Failure> {
         let path = self.folder.join(SUMS);
         let text = std::fs::read_to_string(&path).map_err(|error| Failure::on_path("read", &path, error))?;
         let lines = text.lines().filter_map(|line| line.split_once("  "));
         let sums: HashMap<String, String> =
             lines.map(|(sum, name)| (name.to_owned(), sum.to_owned())).collect();
-        let names = [MANIFEST].into_iter().chain(self.manifest.data_file_names().map(String::as_str));
+        let data = self.manifest.parts.iter().chain(self.manifest.pack_names().filter(move |_| with_packs));
+        let names = [MANIFEST].into_iter().chain(data.map(String::as_str));
         Ok(names.map(move |name| match sums.get(name) {
             Some(sum) => self.verify_file(name, sum),
             None => Some(format!("{} is damaged: it lacks the checksum of {name}", path.display())),

@@ -5,7 +5,7 @@
 //!     blob id (32 hex digits), number (u32 LE), length (u32 LE), SHA-256 (32 bytes), data
 //! ```
 //!
-//! A blob's chunks follow each other in order, and may continue in the next pack.
+//! A blob's chunks follow each other in order, and may continue in the next pack. A chunk that the cluster had lost is left out.
 
 use super::parts::{ChecksumWriter, PartChecksum, corruption_error};
 use bytes::Bytes;

@@ -84,7 +84,8 @@ impl DatedBackupsFolder {
         }
     }
 
-    /// Removes dated backups except the one just `made`, the latest others, and the ancestors of any backup that stays.
+    /// Removes dated backups except the one just `made`, the latest others, the latest that is complete and intact, and the
+    /// ancestors of any backup that stays.
     pub(super) fn prune_old_backups(&self, made: &Path) -> Result<(), Failure> {
         let Some(keep) = self.keep else { return Ok(()) };
         let names = self.list_entry_names()?;
@@ -114,8 +115,13 @@ impl DatedBackupsFolder {
                 continue;
             }
             // A backup that cannot be restored, or is of unknown age, does not count towards `--keep`.
-            left -= u32::from(may_go && !is_order_unknown && backup.clone().available_chain().1.is_none());
+            left -= u32::from(may_go && !is_order_unknown && backup.has_all_files());
             staying.push(backup.clone());
+        }
+        // `made` has just been written on a verified base.
+        if made.manifest.damage.is_some() && !old.is_empty() {
+            let mut all = timeline.newest_first().map(|ranked| &ranked.backup);
+            staying.extend(all.find(|backup| backup.is_complete_and_intact()).cloned());
         }
         let chains = staying.into_iter().flat_map(|backup| backup.available_chain().0);
         let needed: BTreeSet<String> = chains.map(|backup| backup.manifest.id).collect();
@@ -308,6 +314,27 @@ mod tests {
         std::fs::create_dir(path.join(day(3))).expect("there is room");
         DatedBackupsFolder::new(path, Some(2)).prune_old_backups(&made).expect("damage is no failure");
         assert_eq!(names(path), [day(1), day(2), day(3), day(4)]);
+    }
+
+    /// However many backups lack lost chunks, the last one that restores whole stays, even if a later one only seems to.
+    #[test]
+    fn the_last_complete_backup_stays() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
+        for number in 1..=3 {
+            put(path, &day(number), None);
+        }
+        std::fs::write(path.join(day(3)).join("SHA256SUMS"), "").unwrap();
+        for number in 4..=5 {
+            let mut manifest = StoredBackup::open_backup(&path.join(day(2))).unwrap().manifest;
+            (manifest.id, manifest.damage) = (day(number), Some(Default::default()));
+            let made = path.join(day(number));
+            PartialBackupGuard::new(&made).unwrap().commit_backup(&manifest, vec![]).unwrap();
+            shelf.prune_old_backups(&made).unwrap();
+            assert_eq!(names(path), [day(2), day(number)]);
+        }
+        shelf.prune_old_backups(&put(path, &day(6), None)).unwrap();
+        assert_eq!(names(path), [day(6)]);
     }
 
     /// A backup taken with a wrong clock is the newest until the next one, and is pruned in the order taken.

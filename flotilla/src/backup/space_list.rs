@@ -12,9 +12,6 @@ use service_cli::{Failure, NodesFlag};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The space that exists while a restore is incomplete.
-pub(crate) const RESTORE_SPACE: &str = "flotilla-restore";
-
 /// How long a node may take to catch up with the controller before the next is tried.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -3,7 +3,6 @@
 //!
 //! Fences concurrent commands, as after a machine slept mid-restore: only the latest to take over may change the checkpoint.
 
-pub(super) use crate::backup::RESTORE_SPACE as SPACE;
 use crate::backup::{EntrySortKey, random_u64};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
@@ -11,6 +10,8 @@ use client::{Client, Code, Error, Transaction, TransactionCommitResult, WritePre
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
+pub(super) use service_host::RESTORE_SPACE as SPACE;
+use service_host::{RestoreGap, RestoreStage, RestoreTarget};
 use std::time::Duration;
 
 const KEY: &str = "note";
@@ -21,23 +22,41 @@ const RUN: &str = "run";
 /// The key of [`PreRestoreState`], as JSON.
 const BEFORE: &str = "before";
 
+/// Earlier releases count chunks under this key, and in another order.
+const EARLIER_CHUNK_COUNT: &str = "chunks";
+
+/// The limits of one transaction of keys, which one key may exceed.
+const BATCH_KEYS_MAX: usize = 300;
+const BATCH_BYTES_MAX: usize = 512 << 10;
+
 /// A count of what is restored so far, apart from ordinary keys.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RestoreCounter {
-    /// It is absent until all blobs have their records.
+    BlobRecords,
     Chunks,
-    TopicSteps,
-    InboxEntries,
+    Stage(RestoreStage),
 }
 
 impl RestoreCounter {
-    fn key(self) -> &'static str {
+    fn key(self) -> String {
         match self {
-            Self::Chunks => "chunks",
-            Self::TopicSteps => "topic-steps",
-            Self::InboxEntries => "inbox-entries",
+            Self::BlobRecords => "count/blob-records".to_owned(),
+            Self::Chunks => "count/chunks".to_owned(),
+            Self::Stage(stage) => format!("count/{stage:?}"),
         }
     }
+}
+
+/// Writes a sequence of keys, which must be the same in every run, exactly once: each batch is one transaction with its count.
+pub(super) struct CountedWriter<'a> {
+    run: &'a RestoreOwnershipClaim,
+    counter: RestoreCounter,
+    /// The stored count.
+    saved: Option<u64>,
+    /// The keys that this run has passed, written or not.
+    seen: u64,
+    batch: Vec<FencedPut<'a>>,
+    batch_bytes: usize,
 }
 
 /// A restore's progress.
@@ -67,7 +86,7 @@ pub(super) struct RestoreOwnershipClaim {
     number: Option<Bytes>,
 }
 
-/// A key for [`RestoreOwnershipClaim::put_batch`].
+/// A key for a [`CountedWriter`].
 #[derive(Debug)]
 pub(super) struct FencedPut<'a> {
     pub(super) space: &'a str,
@@ -91,6 +110,12 @@ pub(super) async fn read_checkpoint(
     let number = client.get(RUN).await?.map(|number| number.bytes);
     let Some(note) = client.get(KEY).await? else { return Ok(None) };
     let note = proto::decode(&note.bytes).map_err(|error| unreadable_checkpoint_error(&error))?;
+    if client.get(EARLIER_CHUNK_COUNT).await?.is_some() {
+        return Err(Failure::Failed(format!(
+            "an earlier release began to restore files here: resume with that release, or abandon the restore with `flotilla \
+             space remove {SPACE}`"
+        )));
+    }
     let before = match client.get(BEFORE).await? {
         Some(before) => {
             serde_json::from_slice(&before.bytes).map_err(|error| unreadable_checkpoint_error(&error))?
@@ -116,11 +141,20 @@ pub(super) async fn try_create_checkpoint(
 impl RestoreOwnershipClaim {
     /// A transaction that commits only if no other run has taken over.
     fn fenced_transaction(&self) -> Transaction {
-        let change = self.client.transaction();
+        self.fence(self.client.transaction())
+    }
+
+    fn fence(&self, transaction: Transaction) -> Transaction {
         match &self.number {
-            Some(number) => change.when_value(RUN, number),
-            None => change.when(RUN, WritePrecondition::Absent),
+            Some(number) => transaction.space(SPACE).when_value(RUN, number),
+            None => transaction.space(SPACE).when(RUN, WritePrecondition::Absent),
         }
+    }
+
+    /// What the services' plans need to write to the cluster of `client` in this run's name.
+    pub(super) fn target(&self, client: &Client, gap: RestoreGap) -> RestoreTarget {
+        let run = self.clone();
+        RestoreTarget::new(client.clone(), gap, move |transaction| run.fence(transaction))
     }
 
     /// Takes over the restore; the previous run fails at its next checkpoint.
@@ -152,48 +186,7 @@ impl RestoreOwnershipClaim {
     /// # Errors
     /// As [`RestoreCheckpoint::save_checkpoint`].
     pub(super) async fn save_count(&self, counter: RestoreCounter, count: u64) -> Result<(), Failure> {
-        self.fenced_put(counter.key(), &proto::encode(&count)).await
-    }
-
-    /// Writes `keys` to `space` and saves a count, atomically. It is not retried: the next run learns the outcome from the count.
-    ///
-    /// # Errors
-    /// As [`RestoreCheckpoint::save_checkpoint`].
-    pub(super) async fn put_counted(
-        &self,
-        space: &str,
-        keys: &[(impl AsRef<[u8]>, Vec<u8>)],
-        (counter, count): (RestoreCounter, u64),
-    ) -> Result<(), Failure> {
-        let counted = self.fenced_transaction().put(counter.key(), proto::encode(&count)).space(space);
-        check_not_superseded(
-            keys.iter().fold(counted, |all, (key, value)| all.put(key, value)).commit().await,
-        )
-    }
-
-    /// Writes `puts`, unless another run has taken over. Each takes up to one condition and two actions of a transaction.
-    ///
-    /// # Errors
-    /// As [`RestoreCheckpoint::save_checkpoint`].
-    pub(super) async fn put_batch(&self, mut puts: Vec<FencedPut<'_>>) -> Result<(), Failure> {
-        while !puts.is_empty() {
-            let write = || put_or_read_existing(self.fenced_transaction(), &puts).commit();
-            let written = match write().await {
-                // A node may have died. The write is idempotent.
-                Err(Error::Indeterminate { .. }) => write().await,
-                written => written,
-            };
-            match written {
-                Ok(TransactionCommitResult { held: false, results })
-                    if results.iter().any(Option::is_some) =>
-                {
-                    let mut existing = results.into_iter();
-                    puts.retain(|put| !put.keeps_existing || existing.next().flatten().is_none());
-                }
-                written => return check_not_superseded(written),
-            }
-        }
-        Ok(())
+        self.fenced_put(&counter.key(), &proto::encode(&count)).await
     }
 
     /// Whether no other run has taken over.
@@ -205,18 +198,91 @@ impl RestoreOwnershipClaim {
     }
 }
 
-/// Adds `puts` to a transaction. If it does not hold, it reads those keys that must be absent, in order.
-fn put_or_read_existing(transaction: Transaction, puts: &[FencedPut<'_>]) -> Transaction {
-    let writes = puts.iter().fold(transaction, |all, put| {
-        let all = all.space(put.space);
-        let all = if put.keeps_existing { all.when(&put.key, WritePrecondition::Absent) } else { all };
-        match put.ttl {
-            Some(ttl) => all.put_for(&put.key, &put.value, ttl),
-            None => all.put(&put.key, &put.value),
+impl<'a> CountedWriter<'a> {
+    pub(super) async fn resume(
+        run: &'a RestoreOwnershipClaim,
+        counter: RestoreCounter,
+    ) -> Result<Self, Failure> {
+        let saved = run.read_count(counter).await?;
+        Ok(Self { run, counter, saved, seen: 0, batch: Vec::new(), batch_bytes: 0 })
+    }
+
+    /// Adds the next key, unless an earlier run has written it.
+    ///
+    /// # Errors
+    /// As [`RestoreCheckpoint::save_checkpoint`].
+    pub(super) async fn put(&mut self, put: FencedPut<'a>) -> Result<(), Failure> {
+        // A transaction names the key up to three times.
+        let size = 3 * put.key.len() + put.value.len();
+        if self.batch.len() == BATCH_KEYS_MAX || self.batch_bytes + size > BATCH_BYTES_MAX {
+            self.flush().await?;
         }
-    });
-    let conditional = puts.iter().filter(|put| put.keeps_existing);
-    conditional.fold(writes.otherwise(), |all, put| all.space(put.space).get(&put.key))
+        self.seen += 1;
+        if Some(self.seen) > self.saved {
+            self.batch.push(put);
+            self.batch_bytes += size;
+        }
+        Ok(())
+    }
+
+    /// Writes the keys that have been added.
+    ///
+    /// # Errors
+    /// As [`RestoreCheckpoint::save_checkpoint`].
+    pub(super) async fn flush(&mut self) -> Result<(), Failure> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        while !self.try_write().await? {}
+        (self.saved, self.batch_bytes) = (Some(self.seen), 0);
+        self.batch.clear();
+        Ok(())
+    }
+
+    /// Returns false after dropping keys that exist and must stay.
+    async fn try_write(&mut self) -> Result<bool, Failure> {
+        let written = match self.transaction().commit().await {
+            // A node may have died. The count keeps the write from happening twice.
+            Err(Error::Indeterminate { .. }) => self.transaction().commit().await,
+            written => written,
+        };
+        if let Ok(TransactionCommitResult { held: false, results }) = &written
+            && let [run, count, existing @ ..] = &results[..]
+            && run.as_ref().map(|run| &run.bytes) == self.run.number.as_ref()
+        {
+            if count.as_ref().is_some_and(|count| count.bytes == proto::encode(&self.seen)) {
+                return Ok(true);
+            }
+            if existing.iter().any(Option::is_some) {
+                let mut existing = existing.iter();
+                self.batch.retain(|put| !put.keeps_existing || existing.next().is_none_or(Option::is_none));
+                return Ok(false);
+            }
+        }
+        check_not_superseded(written).map(|()| true)
+    }
+
+    /// If it does not hold, it reads the run, the count, and those keys that must be absent, in order.
+    fn transaction(&self) -> Transaction {
+        let (counter, fenced) = (self.counter.key(), self.run.fenced_transaction());
+        let unchanged = match self.saved {
+            Some(saved) => fenced.when_value(&counter, proto::encode(&saved)),
+            None => fenced.when(&counter, WritePrecondition::Absent),
+        };
+        let writes =
+            self.batch.iter().fold(unchanged.put(&counter, proto::encode(&self.seen)), |all, put| {
+                let all = all.space(put.space);
+                let all =
+                    if put.keeps_existing { all.when(&put.key, WritePrecondition::Absent) } else { all };
+                match put.ttl {
+                    Some(ttl) => all.put_for(&put.key, &put.value, ttl),
+                    None => all.put(&put.key, &put.value),
+                }
+            });
+        let reads = writes.otherwise().space(SPACE).get(RUN).get(&counter);
+        let conditional = self.batch.iter().filter(|put| put.keeps_existing);
+        conditional.fold(reads, |all, put| all.space(put.space).get(&put.key))
+    }
 }
 
 /// Converts the result of a fenced transaction.

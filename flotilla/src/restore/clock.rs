@@ -1,39 +1,37 @@
-//! A restored cluster continues from the backup's cluster time.
+//! Keeps the time between a backup and its restore from aging the data.
 //!
-//! Services store deadlines in cluster time, which lags the time of day by as long as their cluster was down. The clock must
-//! therefore come before any other key: by a new cluster's own time those deadlines would pass early.
+//! A new cluster continues from the backup's cluster time, which is all that most services need. An existing cluster keeps its
+//! own, on which its keys depend. Either way, the [plans](service_host::RestorePlan) account for the gap that remains.
 
-use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
-use client::{Client, Error, WritePrecondition};
+use client::Client;
 use service_cli::Failure;
-use service_host::{CLOCK_KEY, CLOCK_SPACE};
-use tokio::task::coop::consume_budget;
+use service_host::{CLOCK_KEY, CLOCK_SPACE, RestoreGap, cluster_time_of_backup_ms, set_cluster_time};
+use service_recipes::missing_space_as_empty;
 
-/// Writes the backup's clock, if it has one. An existing cluster keeps its own, on which its keys depend.
-///
-/// # Errors
-/// If reading the backup or writing to the cluster fails.
-pub(super) async fn restore_cluster_time(
-    chain: &[StoredBackup],
-    client: &Client,
-    is_new: bool,
-) -> Result<(), Failure> {
-    let Some(space) = chain[0].manifest.spaces.iter().find(|space| space.name == CLOCK_SPACE) else {
-        return Ok(());
-    };
-    let mut entries = backup::merge_chain(chain)?;
-    while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
-        consume_budget().await;
-        if let Some(KeyOrSequenceValue::Key { value, .. }) = held
-            && place.space == space.id
-            && place.key == CLOCK_KEY.as_bytes()
-        {
-            let expect = if is_new { WritePrecondition::Any } else { WritePrecondition::Absent };
-            return match client.space(CLOCK_SPACE).put_if(CLOCK_KEY, value, expect).await {
-                Ok(_) | Err(Error::VersionMismatch { .. }) => Ok(()),
-                Err(error) => Err(error.into()),
-            };
-        }
+/// The moment of a backup.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BackupMoment {
+    unix_ms: u64,
+    cluster_ms: u64,
+}
+
+impl BackupMoment {
+    /// `None` if the backup's cluster had no `clock`, and so stored no time by it.
+    pub(super) fn new(taken_ms: u64, clock: Option<&[u8]>) -> Option<Self> {
+        let cluster_ms = cluster_time_of_backup_ms(clock?, taken_ms).unwrap_or(taken_ms);
+        Some(Self { unix_ms: taken_ms, cluster_ms })
     }
-    Ok(())
+
+    /// Sets the clock of a new cluster, or of one that has not used its own.
+    pub(super) async fn restore_cluster_time(self, client: &Client, is_new: bool) -> Result<(), Failure> {
+        if is_new || missing_space_as_empty(client.space(CLOCK_SPACE).get(CLOCK_KEY).await)?.is_none() {
+            set_cluster_time(client, self.cluster_ms).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn gap_until_now(self, client: &Client) -> Result<RestoreGap, Failure> {
+        let now = client.fetch_uncached_time().await?;
+        Ok(RestoreGap::new(self.cluster_ms..now.latest_ms(), self.unix_ms..now.agreed_unix_ms()))
+    }
 }

@@ -11,12 +11,6 @@ use std::collections::BTreeSet;
 /// The keys' prefixes.
 const NODE_KEY_PREFIXES: [&[u8]; 2] = [b"tasks/", b"gossip/"];
 
-/// The services that write no such keys. A space of the same name may be a user's, and older than the service.
-const SERVICES_WITHOUT_NODE_KEYS: [&str; 12] = [
-    "files", "graphite", "kafka", "lab", "learn", "logs", "metrics", "s3", "statsd", "syslog", "tftp",
-    "topics",
-];
-
 /// Upper bound on such keys per space.
 const NODE_KEYS_MAX: u32 = 1_000;
 
@@ -25,14 +19,17 @@ pub(super) struct NodeKeyFilter(BTreeSet<&'static str>);
 
 impl NodeKeyFilter {
     pub(super) fn new() -> Self {
-        let names = services::all_services().into_iter().map(|service| service.name());
-        Self(names.filter(|name| !SERVICES_WITHOUT_NODE_KEYS.contains(name)).collect())
+        let services = services::all_services();
+        Self(
+            services.iter().filter(|service| service.has_node_keys()).map(|service| service.name()).collect(),
+        )
     }
 
     /// Whether a key only describes a node.
     pub(super) fn is_node_key(&self, space: &str, key: &[u8]) -> bool {
         match space {
-            access::SPACE => kvserver::is_node_token(key),
+            // The sealed signing key is restored only together with the key itself.
+            access::SPACE => kvserver::is_node_token(key) || key == kvserver::SEALED_SIGNING_KEY.as_bytes(),
             // Its key is restored apart from the others.
             CLOCK_SPACE => true,
             service_host::SETTINGS_SPACE => key.starts_with(b"{settings}/node/"),

@@ -1,10 +1,10 @@
 //! Which spaces of a backup a restore writes, and under which names.
 
-use crate::backup::{RESTORE_SPACE, is_file_or_topic_space};
+use crate::backup::{is_bulk_space, names_blobs, spaces_naming_blobs};
 use kvserver::service::SpaceJson;
 use proto::{DEFAULT_SPACE, is_space_name};
 use service_cli::Failure;
-use service_host::CLOCK_SPACE;
+use service_host::{CLOCK_SPACE, RESTORE_SPACE};
 use std::collections::BTreeSet;
 
 /// Spaces that only make sense with the whole cluster: its tokens, its clock, and the notes of a restore.
@@ -40,16 +40,16 @@ impl SpaceSelection {
                 "the space {name} belongs to the cluster itself: --space and --as cannot name it"
             )));
         }
-        let is_fixed = |name: &str| is_file_or_topic_space(backup, name);
+        let is_fixed = |name: &str| is_bulk_space(backup, name);
         if new_name.is_some_and(|new_name| names.iter().copied().chain([new_name]).any(is_fixed)) {
             return Err(Failure::Usage(
                 "files and topics have fixed spaces: --as cannot rename or replace them".to_owned(),
             ));
         }
         // Files and topics share the chunks, so either brings the other.
-        let has_blobs = access::SPACES_NAMING_CHUNKS.iter().any(|name| names.contains(name));
+        let has_blobs = names.iter().any(|name| names_blobs(name));
         if !has_blobs && let Some(name) = names.iter().find(|name| is_fixed(name)) {
-            let whole = access::SPACES_NAMING_CHUNKS.join(" or ");
+            let whole = Vec::from_iter(spaces_naming_blobs()).join(" or ");
             let why = format!("{name} cannot be restored alone: --space {whole} includes it");
             return Err(Failure::Usage(why));
         }

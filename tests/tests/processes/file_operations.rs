@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tests::{Cluster, Shape, eventually, http, run};
 
-const MIB: usize = 1 << 20;
+pub(crate) const MIB: usize = 1 << 20;
 
 /// A cluster that collects deleted files within a second.
 async fn start(nodes: u16, setting: &str) -> Cluster {

@@ -7,6 +7,7 @@
 mod access;
 mod alerts;
 mod backup;
+mod backup_damage;
 mod backup_page;
 mod bad_input;
 mod balancer;
@@ -47,6 +48,7 @@ mod kafka;
 mod lab;
 mod lab_cap;
 mod lab_workbench;
+mod late_restore;
 mod leadership;
 mod listeners;
 mod lock_waiters;

@@ -9,7 +9,7 @@ mod installation;
 mod kinds;
 mod ledger;
 mod nodes;
-mod s3_client;
+pub mod s3_client;
 mod shortages;
 mod upgrade;
 

@@ -1,5 +1,6 @@
 //! Persistent topics move from Redis streams to the log when an upgrade is finished.
 
+use crate::backup::{ask, within};
 use crate::messaging::{Messaging, Peer};
 use client::{Client, Range, Record, Subscription, WatchTarget};
 use futures_util::future::join_all;
@@ -219,4 +220,38 @@ async fn streams_move_to_the_log() {
         expect_lines(&mut nodes.pubsub(2).await, subscription, lines).await;
     }
     restore_a_migrated_stream(&nodes, &space, &held_keys).await;
+}
+
+/// A restored stream whose topic has moved to the log waits behind that topic, which goes on. It moves once the topic is deleted.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_stream_waits_behind_its_topic() {
+    let mut nodes = Messaging::prepare(&Shape::default().with_fast_elections());
+    nodes.cluster.unpack(NODES.as_ref());
+    nodes.cluster.start_all().await;
+    let (cluster, backup) = (&nodes.cluster, within(&nodes.cluster, "backup"));
+    ask(cluster, 0, &["backup", &backup]).await;
+    ask(cluster, 0, &["upgrade", "finish"]).await;
+    let space = Client::connect(cluster.seeds()).await.expect("the cluster answers").space("pubsub");
+    let has_stream = async || {
+        let keys = space.scan(Range::prefix("")).collect(usize::MAX).await.expect("a scan");
+        keys.iter().any(|record| record.key.ends_with(b"log:{held}"))
+    };
+    eventually("the stream has moved", async || (!has_stream().await).then_some(())).await;
+
+    let warning = ask(cluster, 0, &["restore", &backup, "--into-existing"]).await.stderr;
+    assert!(warning.contains("already has the topic held"), "{warning}");
+    eventually("the migration has met the stream", async || {
+        assert!(has_stream().await, "the restored stream was dropped");
+        cluster.nodes().iter().any(|node| node.log().contains("must be deleted first")).then_some(())
+    })
+    .await;
+    assert_eq!(publish_once(nodes.http(2), "held", "later").await, 7);
+
+    let deleted = http().delete(format!("http://{}/v1/topics/held", nodes.http(1))).send().await;
+    assert!(deleted.expect("answered").status().is_success());
+    eventually("the stream has moved again", async || (!has_stream().await).then_some(())).await;
+    eventually("it has the backup's messages", async || {
+        (message_count(&nodes, "held").await? == 6).then_some(())
+    })
+    .await;
 }

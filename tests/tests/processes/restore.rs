@@ -1,13 +1,14 @@
 //! Restores into clusters that already have tokens, keys, sequences or space rules.
 
 use crate::backup::{ask, within};
+use crate::procedures::s3_client::S3Key;
 use client::{Client, Range, WritePrecondition};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
-use tests::{Cluster, Run, Shape, eventually, http, run};
+use tests::{Cluster, Ports, Run, Shape, eventually, http, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, Command};
@@ -43,6 +44,73 @@ fn saying(token: &Path, cluster: &Cluster) -> Vec<String> {
 
 async fn asked(who: &[String], words: &str) -> Run {
     run(words.split(' ').map(str::to_owned).chain(who.iter().cloned())).await
+}
+
+/// A cluster that requires tokens, the arguments that pass its first token, and the address of its S3 port.
+async fn guarded_with_s3(first: &Path) -> (Cluster, Vec<String>, String) {
+    let s3 = Ports::take(1).address(0);
+    let settings = vec!["services.s3.enabled=true".into(), format!("services.s3.listen={s3}")];
+    let (cluster, as_first) = guarded(Shape { nodes: 1, settings, ..Shape::default() }, first).await;
+    (cluster, as_first, s3)
+}
+
+/// Runs a command that must exit with `code`, and returns all that it has printed.
+async fn said(who: &[String], code: i32, words: &str) -> String {
+    let done = asked(who, words).await;
+    assert_eq!(done.code(), Some(code), "{words}: {}", done.stderr);
+    format!("{}{}", String::from_utf8_lossy(&done.stdout), done.stderr)
+}
+
+/// Waits until the S3 port answers a request of `key` with this text.
+async fn await_s3_answer(s3: &str, key: &S3Key, text: &str) {
+    eventually(text, async || {
+        let request = key.request(reqwest::Method::GET, s3, "/", service_recipes::now_ms().cast_signed());
+        request.send().await.ok()?.text().await.ok()?.contains(text).then_some(())
+    })
+    .await;
+}
+
+/// S3 keys outlive their cluster if the operator has the recovery key. The role `backup` cannot choose one, a wrong one changes
+/// nothing, and a cluster's own signing key is never replaced. Without it, backup, restore and the S3 port say what is needed.
+#[tokio::test(flavor = "multi_thread")]
+async fn s3_keys_are_restored_with_the_recovery_key() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = |name: &str| directory.path().join(name);
+    let [plain, backup, recovery, wrong] =
+        ["plain", "backup", "recovery", "wrong"].map(|name| file(name).display().to_string());
+    let firsts = ["old", "new", "late"].map(file);
+    let ((old, as_old, _), (_new, as_new, new_s3), (_late, as_late, late_s3)) =
+        tokio::join!(guarded_with_s3(&firsts[0]), guarded_with_s3(&firsts[1]), guarded_with_s3(&firsts[2]));
+    let issued = said(&as_old, 0, "token create app --role write --s3").await;
+    let secret = issued.lines().find_map(|line| line.strip_prefix("AWS_SECRET_ACCESS_KEY=")).expect("a key");
+    let key = S3Key { id: "fl_app".to_owned(), secret: secret.to_owned() };
+    keep(&file("nightly"), asked(&as_old, "token create nightly --role backup").await);
+    let as_nightly = saying(&file("nightly"), &old);
+    assert!(said(&as_nightly, 0, &format!("backup {plain}")).await.contains("token recovery-key"));
+    said(&as_nightly, 1, &format!("token recovery-key --to {wrong}")).await;
+    said(&as_old, 0, &format!("token recovery-key --to {recovery}")).await;
+    assert!(!said(&as_nightly, 0, &format!("backup {backup}")).await.contains("token recovery-key"));
+
+    assert!(said(&as_new, 1, &format!("restore {plain} --recovery-key {recovery}")).await.contains("rotate"));
+    assert!(
+        said(&as_new, 1, &format!("restore {backup} --recovery-key {wrong}")).await.contains("does not open")
+    );
+    said(&as_new, 0, &format!("restore {backup} --recovery-key {recovery}")).await;
+    await_s3_answer(&new_s3, &key, "ListAllMyBucketsResult").await;
+
+    assert!(said(&as_late, 0, &format!("restore {backup}")).await.contains("--recovery-key"));
+    await_s3_answer(&late_s3, &key, "has no signing key").await;
+    let only_key = format!("--space flotilla-signing --recovery-key {recovery}");
+    let again = file("again").display().to_string();
+    said(&as_new, 0, &format!("backup {again}")).await;
+    said(&as_late, 0, &format!("restore {again} {only_key}")).await;
+    await_s3_answer(&late_s3, &key, "ListAllMyBucketsResult").await;
+
+    let (_other, as_other, _) = guarded_with_s3(&file("other")).await;
+    said(&as_other, 0, "token create own --role write --s3").await;
+    assert!(
+        said(&as_other, 1, &format!("restore {backup} {only_key}")).await.contains("another signing key")
+    );
 }
 
 /// A restore into a new cluster brings the backup's tokens and audit log, except revoked tokens, node tokens, and tokens

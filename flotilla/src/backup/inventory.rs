@@ -1,0 +1,92 @@
+//! One pass over the keys of a snapshot or a backup, to find the blobs that they own and the cluster's own keys.
+//!
+//! Owners decide which blobs a backup has, not the records in the chunk space: a record may have outlived its owner, and the other
+//! way round. Memory grows by some 100 bytes for each blob.
+
+use super::entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
+use super::kinds::blob_owners;
+use super::merge::SortedEntrySource;
+use kvserver::SEALED_SIGNING_KEY;
+use kvserver::service::SpaceJson;
+use service_cli::Failure;
+use service_host::chunks::{self, BlobId};
+use service_host::{CLOCK_KEY, CLOCK_SPACE};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::task::coop::consume_budget;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct BackupInventory {
+    /// The length of each blob that a key owns.
+    pub(crate) blobs: BTreeMap<BlobId, u64>,
+    /// The length of each blob that has a record and is not released.
+    pub(super) recorded: BTreeMap<BlobId, u64>,
+    pub(crate) sealed_signing_key: Option<String>,
+    /// The value of the cluster clock's key.
+    pub(crate) clock: Option<Vec<u8>>,
+}
+
+impl BackupInventory {
+    /// Reads all `entries`, which are in these `spaces`. `visit` sees each key with its space and value.
+    pub(crate) async fn read(
+        spaces: &[SpaceJson],
+        entries: impl SortedEntrySource<Held = KeyOrSequenceValue>,
+        mut visit: impl FnMut(&SpaceJson, &[u8], &[u8]),
+    ) -> Result<Self, Failure> {
+        let (mut found, mut released, mut unreadable) = (Self::default(), BTreeSet::new(), None);
+        for_each_key(spaces, entries, |space, key, value| {
+            match space.name.as_str() {
+                chunks::SPACE => {
+                    found.recorded.extend(chunks::parse_blob_record(key, value).map(|it| (it.id, it.length)));
+                    released
+                        .extend(chunks::parse_garbage_record(key, value).iter().flatten().map(|it| it.id));
+                }
+                CLOCK_SPACE if key == CLOCK_KEY.as_bytes() => found.clock = Some(value.to_vec()),
+                access::SPACE if key == SEALED_SIGNING_KEY.as_bytes() => {
+                    found.sealed_signing_key = Some(String::from_utf8_lossy(value).into_owned());
+                }
+                _ => {}
+            }
+            for kind in blob_owners(&space.name) {
+                match kind.blobs_of(key, value) {
+                    Ok(blobs) => found.blobs.extend(blobs.iter().map(|blob| (blob.id, blob.length))),
+                    Err(error) => unreadable = Some(error),
+                }
+            }
+            visit(space, key, value);
+        })
+        .await?;
+        found.recorded.retain(|blob, _| !released.contains(blob));
+        if let Some(error) = unreadable {
+            tracing::warn!("all blobs are included, because a key that may own some is unreadable: {error}");
+            found.blobs.extend(&found.recorded);
+        }
+        Ok(found)
+    }
+
+    /// The size of all blobs; `None` without any.
+    pub(super) fn file_bytes(&self) -> Option<u64> {
+        self.blobs.values().copied().reduce(u64::saturating_add)
+    }
+
+    /// Whether a backup keeps this key of the chunk space. Placement, holds and unfinished writes mean nothing in another cluster.
+    pub(super) fn keeps_record(&self, key: &[u8], value: &[u8]) -> bool {
+        chunks::parse_blob_record(key, value).is_some_and(|blob| self.blobs.contains_key(&blob.id))
+    }
+}
+
+/// Calls `visit` with the space, key and value of each of the `entries` in these `spaces`.
+pub(super) async fn for_each_key(
+    spaces: &[SpaceJson],
+    mut entries: impl SortedEntrySource<Held = KeyOrSequenceValue>,
+    mut visit: impl FnMut(&SpaceJson, &[u8], &[u8]),
+) -> Result<(), Failure> {
+    let spaces: BTreeMap<u32, &SpaceJson> = spaces.iter().map(|space| (space.id, space)).collect();
+    while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
+        consume_budget().await;
+        if let (Some(space), Some(KeyOrSequenceValue::Key { value, .. })) = (spaces.get(&place.space), held) {
+            visit(space, &place.key, &value);
+        }
+    }
+    Ok(())
+}
