@@ -27,7 +27,7 @@ const DELETION_GROWTH_BYTES_MAX: i64 = 64 << 10;
 /// Room for longer numbers, or for some settings of a topic.
 const UPDATE_GROWTH_BYTES_MAX: i64 = 1 << 10;
 
-/// What each of a node's two budgets may add during a shortage. The last quarter is for transactions that delete.
+/// What each of a node's two budgets may add during a shortage. The last quarter is for [urgent](ReliefCost::is_urgent) transactions.
 const BUDGET_BYTES: i64 = 2 << 20;
 
 /// The pace of a budget's writes, and how far they may run ahead of it.
@@ -40,7 +40,8 @@ pub(super) struct ReliefCost {
     /// Whether it stores only the cluster's own records and consumers' state. These have their own budget, so that programs
     /// which keep writing cannot starve them.
     pub(super) is_internal: bool,
-    deletes: bool,
+    /// Whether it may free space, unlike the writes of consumers and of programs that only update keys.
+    is_urgent: bool,
     /// Negative if it frees space.
     pub(super) growth_bytes: i64,
     written_bytes: u64,
@@ -53,8 +54,9 @@ impl ReliefCost {
         stored: impl Fn(&SpaceKey) -> Option<&'a [u8]>,
         rules: impl Fn(SpaceId) -> SpaceAdmissionRules,
     ) -> Option<Self> {
-        let mut cost = Self { is_internal: true, deletes: false, growth_bytes: 0, written_bytes: 0 };
-        let (mut limited_bytes, mut creates, mut expires) = (0, false, false);
+        let mut cost = Self { is_internal: true, is_urgent: false, growth_bytes: 0, written_bytes: 0 };
+        let (mut limited_bytes, mut creates, mut expires, mut deletes, mut consumes) =
+            (0, false, false, false, false);
         for (place, value, expiry) in changes {
             let (before, after, rules) = (stored(place), value.as_deref(), rules(place.space));
             let size = |value: Option<&[u8]>| {
@@ -63,18 +65,20 @@ impl ReliefCost {
             cost.growth_bytes += size(after) - size(before);
             cost.written_bytes += (place.key.len() + after.map_or(0, <[u8]>::len)) as u64;
             if rules.consumer_state_prefix.is_some_and(|prefix| place.key.starts_with(prefix.as_bytes())) {
+                consumes = true;
                 continue;
             }
             limited_bytes += size(after) - size(before);
             cost.is_internal &= after.is_none() || rules.is_protected;
             match (before, after) {
-                (Some(_), None) => cost.deletes = true,
+                (Some(_), None) => deletes = true,
                 (None, Some(_)) => creates = true,
                 (Some(before), Some(after)) => expires |= before != after && *expiry != KeyExpiry::Forever,
                 (None, None) => {}
             }
         }
-        let bytes_max = match cost.deletes {
+        cost.is_urgent = deletes || (cost.is_internal && !consumes);
+        let bytes_max = match deletes {
             true => DELETION_GROWTH_BYTES_MAX,
             false if expires || (cost.is_internal && !creates) => UPDATE_GROWTH_BYTES_MAX,
             false => 0,
@@ -108,7 +112,7 @@ impl ReliefBudget {
         cost: ReliefCost,
         now: Instant,
     ) -> Result<(), ReliefRefusal> {
-        let bytes_max = if cost.deletes { BUDGET_BYTES } else { BUDGET_BYTES / 4 * 3 };
+        let bytes_max = if cost.is_urgent { BUDGET_BYTES } else { BUDGET_BYTES / 4 * 3 };
         if cost.growth_bytes > 0 && self.added_bytes.values().sum::<i64>() + cost.growth_bytes > bytes_max {
             return Err(ReliefRefusal::Exhausted);
         }
@@ -205,6 +209,8 @@ mod tests {
         assert_eq!(admitted(&mut budget, offset, BURST), 0);
         let deletion = cost(&[(OPEN, "old", None), (OPEN, "new", Some(200))]).unwrap();
         assert_eq!(admitted(&mut budget, deletion, BURST), 100);
+        let lower_retention = cost(&[(PROTECTED, "old", Some(1_000))]).unwrap();
+        assert_eq!(admitted(&mut budget, lower_retention, BURST), 100);
         budget.end_shortage(&short);
         assert_eq!(admitted(&mut budget, offset, BURST), 15);
     }

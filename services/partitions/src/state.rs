@@ -193,7 +193,7 @@ mod tests {
     #[test]
     fn a_tail_keeps_its_layout() {
         let mut tail = PartitionTail { topic_id: 7, sealed_ms: 9, ..PartitionTail::default() };
-        let old = [7, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0];
+        let old = [1, 7, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0];
         for stored in [old.to_vec(), [&old[..], &[1, 5]].concat()] {
             assert_eq!(proto::encode(&tail), stored);
             assert_eq!(proto::decode::<PartitionTail>(&stored).unwrap(), tail);

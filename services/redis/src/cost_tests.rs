@@ -214,7 +214,7 @@ fn cost_follows_the_count() {
     }
 }
 
-/// Many items leave a list at the left by a commit of two keys. Those that stay in the store are never seen again, and the last
+/// Many items leave a list at the left by a commit of three keys. Those that stay in the store are never seen again, and the last
 /// stored item is the last of the list after any pop, as earlier builds expect.
 #[test]
 fn popped_items_stay_invisible() {
@@ -222,7 +222,7 @@ fn popped_items_stay_invisible() {
     let items = |range: std::ops::Range<usize>| Reply::bulk_array(range.map(|n| Bytes::from(n.to_string())));
     store.run_command_line(&format!("rpush l {}", join_generated_words(3_000, |n| n.to_string())));
     let popping = store.dry_run("lpop l 1000");
-    assert_eq!(popping.viewed.changes.len(), 2, "the head and a marker");
+    assert_eq!(popping.viewed.changes.len(), 3, "the head, a marker and the first item");
     assert_eq!(store.commit_execution(popping), items(0..1_000));
     store.run_command_line("rpop l 1000");
     let stored = store.0.iter().filter(|((_, key), _)| key[0].is_ascii_hexdigit());

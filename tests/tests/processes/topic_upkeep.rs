@@ -19,20 +19,20 @@ use tokio::net::TcpStream;
 const CORRUPT_MESSAGE: i16 = 2;
 const KAFKA_STORAGE_ERROR: i16 = 56;
 
-/// One node with Kafka and Redis.
+/// One node with Kafka, Redis and pub/sub.
 struct Broker {
     cluster: Cluster,
     ports: Ports,
 }
 
 impl Broker {
-    async fn start(settings: &[&str]) -> Self {
-        let (ports, mut settings) =
-            (Ports::take(2), Vec::from_iter(settings.iter().map(|it| (*it).to_owned())));
-        for (index, service) in [(0, "kafka"), (1, "redis")] {
+    async fn start(overrides: &[&str]) -> Self {
+        let (ports, mut settings) = (Ports::take(3), Vec::new());
+        for (index, service) in [(0, "kafka"), (1, "redis"), (2, "pubsub")] {
             settings.push(format!("services.{service}.enabled=true"));
             settings.push(format!("services.{service}.listen={}", ports.address(index)));
         }
+        settings.extend(overrides.iter().map(|it| (*it).to_owned()));
         let shape = Shape { nodes: 1, settings, ..Shape::default() }.with_fast_elections();
         Self { cluster: Cluster::start(shape).await, ports }
     }
@@ -129,7 +129,6 @@ async fn a_full_node_can_be_consumed_and_emptied() {
         broker.call("POST /v1/topics/orders/records?key=same", &value).await;
     }
     let transaction = begin_transaction(&mut kafka).await;
-    broker.call("PUT /v1/files/photos", "").await;
     broker.call("PUT /v1/files/photos/cat", &value.repeat(500)).await;
     let mut redis = RedisConnection::open(&broker.ports.address(1)).await;
     let fill = format!("RPUSH list {}", "item ".repeat(2_000));
@@ -169,7 +168,7 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     for line in ["DELETE /v1/topics/orders", "DELETE /v1/files/photos/cat", "DELETE /v1/files/photos"] {
         broker.call(line, "").await;
     }
-    broker.call(&format!("DELETE /v1/leases/{lease}"), "").await;
+    broker.call(&format!("POST /v1/leases/{}/revoke", lease.0), "").await;
 
     let mut redis = RedisConnection::open(&broker.ports.address(1)).await;
     for (command, reply) in [
