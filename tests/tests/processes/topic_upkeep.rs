@@ -11,9 +11,11 @@ use client::log::{Record, SPACE};
 use client::{Client, Code, Error, Range};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 use std::time::Duration;
-use tests::{Cluster, Ports, Run, Shape, eventually, http, run};
+use tests::{Cluster, Ports, Run, Shape, binary, eventually, http, run};
 use tokio::net::TcpStream;
+use tokio::process::Command;
 
 /// Kafka's error codes.
 const CORRUPT_MESSAGE: i16 = 2;
@@ -153,6 +155,7 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     use_group(&mut kafka, "billing").await;
     assert!(kafka.call(26, 0, transaction.raw(&[0])).await.ends_with(&[0, 0]), "the abort fails");
     broker.call("PUT /v1/topics/orders/groups/shipping", r#"{"next": "0:2"}"#).await;
+    broker.call("POST /v1/pubsub/acks?topic=orders&as=audit&number=2", "").await;
     let deletion = EncodedFields::default().topic("orders", 1).i32(0).i64(1).i32(10_000);
     assert!(kafka.call(21, 0, deletion).await.ends_with(&[0, 0, 0, 1, 0, 0]), "DeleteRecords fails");
 
@@ -227,6 +230,16 @@ async fn consumers_report_a_lost_chunk() {
     let read =
         client.read_topic(&topic).from("1".parse().expect("an offset")).next_page(Duration::ZERO).await;
     assert!(matches!(read, Err(Error::Rejected { code: Code::Internal, .. })), "{read:?}");
+
+    let job = json!({"map": "lines", "input": ["topic://orders"], "output": "topic://orders"});
+    broker.call("PUT /v1/mapreduce/jobs/copy", &job.to_string()).await;
+    let mut worker = Command::new(binary());
+    worker.arg("worker").env("FLOTILLA_NODES", broker.address()).current_dir(broker.cluster.directory());
+    let _worker = worker.stderr(Stdio::null()).kill_on_drop(true).spawn().expect("a worker");
+    let failed = eventually("the job has failed", async || {
+        Some(broker.call("GET /v1/mapreduce/jobs/copy", "").await).filter(|job| job["state"] == "failed")
+    });
+    assert!(failed.await["why"].to_string().contains("offsets 1 to 1"));
 }
 
 /// Without their spaces, topics start anew, with no restart.
@@ -249,6 +262,8 @@ async fn topics_work_after_their_spaces_are_removed() {
             (broker.request("GET /v1/topics/orders/lines", "").await.1 == "first\nsecond\n").then_some(())
         })
         .await;
+        let refused = broker.command("space remove flotilla-kafka --yes").await;
+        assert!(refused.stderr.contains("open Kafka transactions"), "{}", refused.stderr);
         for space in ["flotilla-log", SPACE] {
             let removed = broker.command(&format!("space remove {space} --yes")).await;
             assert!(removed.status.success(), "{}", removed.stderr);
