@@ -112,6 +112,7 @@ impl MemoryMonitor {
                 sleep_aligned(POLL_INTERVAL_RANGE.1).await;
                 continue;
             };
+            intake.set_free_memory(bound.free_bytes());
             // Snapshots in transfer count as if they were loaded; raftstore deducts them from what is spare itself.
             let promised = intake.promised_memory();
             let (bound, data) =

@@ -104,6 +104,12 @@ impl WriteAdmissionGate {
         self.memory.set_spare_bytes(bytes);
     }
 
+    /// Reports how far the node is from its memory limit. Once nothing is [spare](Self::set_spare_memory), followers take
+    /// entries at a pace in proportion to that.
+    pub fn set_free_memory(&self, bytes: u64) {
+        self.memory.set_free_bytes(bytes);
+    }
+
     /// The memory that snapshots in transfer will take once they are loaded. It is deducted from what is
     /// [spare](Self::set_spare_memory), and new data must not take it either.
     pub fn promised_memory(&self) -> u64 {

@@ -10,6 +10,8 @@
 use crate::locks::lock_mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// How far a machine may grow above its smallest size during a shortage: sessions and values come and go.
 const GROWTH_SLACK_BYTES: u64 = 1 << 20;
@@ -23,6 +25,14 @@ const UNAPPLIED_BYTES_MAX: u64 = 256 << 10;
 
 /// The most memory that a byte of log takes once it is applied: a short key takes several times its command.
 const MEMORY_PER_LOG_BYTE: u64 = 8;
+
+/// With nothing to spare, followers take at most this fraction of the free memory per second, but no less than the minimum:
+/// an entry passes through several buffers, which the allocator keeps for about a second.
+const PACE_SHARE: u64 = 8;
+const PACE_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+
+/// How far they may be ahead of that pace.
+const PACE_BURST: Duration = Duration::from_millis(50);
 
 /// An allocator rounds sizes up, by about this fraction of the data. The cap is below what any node has left when it stops
 /// taking new data, so that a node fits whatever another with the same limit holds.
@@ -41,6 +51,10 @@ struct MemoryBudgetState {
     reserved_bytes: u64,
     /// The part of that for the ones being loaded, which measurements begin to see.
     loading_bytes: u64,
+    /// The distance to the limit itself, if it was reported.
+    free_bytes: Option<u64>,
+    /// When the entries that were paced so far will have had their time.
+    paced_until: Option<Instant>,
 }
 
 /// Memory that is set aside for a snapshot; dropped once that is loaded or given up.
@@ -54,6 +68,20 @@ pub(crate) struct MemoryReservation {
 impl MemoryBudget {
     pub(crate) fn set_spare_bytes(&self, bytes: u64) {
         lock_mutex(&self.0).spare_bytes = Some(bytes);
+    }
+
+    pub(crate) fn set_free_bytes(&self, bytes: u64) {
+        lock_mutex(&self.0).free_bytes = Some(bytes);
+    }
+
+    /// How long `bytes` of entries must wait that are taken although nothing is spare.
+    pub(crate) fn pace_entries(&self, bytes: u64, now: Instant) -> Duration {
+        let mut state = lock_mutex(&self.0);
+        let Some(free_bytes) = state.free_bytes else { return Duration::ZERO };
+        let rate = (free_bytes / PACE_SHARE).max(PACE_BYTES_PER_SECOND_MIN);
+        let turn = state.paced_until.map_or(now, |until| until.max(now));
+        state.paced_until = Some(turn + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate));
+        (turn - now).saturating_sub(PACE_BURST)
     }
 
     /// Whether memory was ever measured; until then everything fits.
@@ -196,6 +224,17 @@ mod tests {
         assert!(!budget.has_room_for(64), "the load was not measured yet");
         budget.set_spare_bytes(100);
         assert!(budget.has_room_for(64));
+    }
+
+    /// The less memory is free, the slower entries pass, but they never stop.
+    #[test]
+    fn entries_slow_down_near_the_limit() {
+        for (free_bytes, pause) in [(80 * MIB, Duration::from_millis(100)), (0, Duration::from_secs(1))] {
+            let (budget, now) = (MemoryBudget::default(), Instant::now());
+            budget.set_free_bytes(free_bytes);
+            assert_eq!(budget.pace_entries(MIB, now), Duration::ZERO);
+            assert_eq!(budget.pace_entries(MIB, now) + PACE_BURST, pause);
+        }
     }
 
     /// A machine that keeps its size takes entries for ever; one that grows in small steps stops.

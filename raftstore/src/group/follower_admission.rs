@@ -120,11 +120,15 @@ impl FollowerAdmission {
     }
 
     async fn wait_for_memory(&self, entries: IncomingEntries) {
-        if self.has_memory_for_entries(entries.bytes) {
+        if self.try_take_spare_memory(entries.bytes) {
             return;
         }
+        let pause = self.memory().pace_entries(entries.bytes, Instant::now());
+        if !pause.is_zero() {
+            sleep(pause).await;
+        }
         let (mut applied, mut wait) = (self.shared.watch_applied_index(), WaitTimer::start());
-        while !self.has_memory_for_entries(entries.bytes) {
+        while !self.try_take_spare_memory(entries.bytes) && !self.is_below_memory_ceiling() {
             if self.is_due_in_full_group(entries, ScarceResourceKind::Memory)
                 || wait.is_overdue() && !self.is_committed(entries)
             {
@@ -141,18 +145,20 @@ impl FollowerAdmission {
         }
     }
 
-    fn has_memory_for_entries(&self, bytes: u64) -> bool {
-        let unapplied_bytes = || self.unapplied_bytes();
+    fn try_take_spare_memory(&self, bytes: u64) -> bool {
         let has_spare = match self.memory().is_measured() {
-            true => self.memory().try_charge_entries(bytes, unapplied_bytes()),
+            true => self.memory().try_charge_entries(bytes, self.unapplied_bytes()),
             false => !self.group.reserve.write_admission().is_short_of(ScarceResourceKind::Memory),
         };
         if has_spare {
             self.memory_ceiling.lift();
-            return true;
         }
+        has_spare
+    }
+
+    fn is_below_memory_ceiling(&self) -> bool {
         // In this order: an entry that is applied in between counts twice, not never.
-        let unapplied_bytes = unapplied_bytes();
+        let unapplied_bytes = self.unapplied_bytes();
         self.memory_ceiling.admits_entries(self.shared.size().memory_bytes, unapplied_bytes)
     }
 
