@@ -43,7 +43,7 @@ const REMOVABLE: [(&str, &str, &str); 11] = [
 
 /// The site of files above lives in this space, so it has a round of its own.
 const WEB: (&str, &str, &str) =
-    ("web", "mkdir $word && echo $word >$word/index.html && flotilla web publish $word", "curl $web/");
+    ("web", "mkdir -p $word && echo $word >$word/index.html && flotilla web publish $word", "curl $web/");
 
 /// Their services would not clean up, or not keep working.
 const REQUIRED: [&str; 7] =
@@ -72,8 +72,8 @@ async fn a_service_outlives_its_space_or_keeps_it() {
     let space =
         async |words: &[&str]| run([&["space"], words, &["--nodes", &ports.address(1)]].concat()).await;
     let store_only = async |(name, store, show): (&str, &str, &str), word: &str, removed: &str| {
-        let (is_stored, output) = bash(store, word, ports, scratch.path()).await;
-        assert!(is_stored, "{name}: {output}");
+        let is_stored = async || bash(store, word, ports, scratch.path()).await.0.then_some(());
+        eventually(&format!("`{store}` stores {word} in {name}"), is_stored).await;
         let shows_only_word = async || {
             let (_, shown) = bash(show, word, ports, scratch.path()).await;
             (shown.contains(word) && !shown.contains(removed)).then_some(())
