@@ -47,9 +47,24 @@ pub trait DataKind: Send + Sync + 'static {
         key.escape_ascii().to_string()
     }
 
+    /// Whether a key is data that its service deletes by [cluster-wide settings](crate::ClusterSettings). If a backup has such a
+    /// key and not these settings, a restore lifts their limits.
+    fn expires_by_settings(&self, _space: &str, _key: &[u8]) -> bool {
+        false
+    }
+
     /// How its keys are restored, if their order matters or they hold times. Without a plan they follow their blobs as they are.
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
         None
+    }
+
+    /// Whether a key's blobs have passed to another key, and it only waits to be deleted. Damage is listed under the other.
+    fn has_passed_blobs_on<'a>(
+        &'a self,
+        _host: &'a Host,
+        _record: &'a Record,
+    ) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(ready(Ok(false)))
     }
 
     /// Deletes the data of a key whose blobs have lost chunks, and releases these blobs, so that the rest works again. It must

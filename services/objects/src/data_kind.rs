@@ -64,16 +64,24 @@ impl DataKind for FileData {
         Some(Box::new(FileRestorePlan { expiring_bucket: self.expiring_bucket }))
     }
 
+    fn has_passed_blobs_on<'a>(
+        &'a self,
+        host: &'a Host,
+        record: &'a Record,
+    ) -> BoxFuture<'a, Result<bool, proto::Error>> {
+        Box::pin(
+            async move { existing_objects(host)?.is_part_of_object(record).await.map_err(into_store_error) },
+        )
+    }
+
     fn give_up<'a>(
         &'a self,
         host: &'a Host,
         damaged: &'a DamagedKey,
     ) -> BoxFuture<'a, Result<(), proto::Error>> {
-        Box::pin(async move {
-            // This client creates no space, in case the files were removed meanwhile.
-            let objects = Objects::new(host.client().clone(), host.chunks()?.clone());
-            objects.give_up(&damaged.record).await.map_err(into_store_error)
-        })
+        Box::pin(
+            async move { existing_objects(host)?.give_up(&damaged.record).await.map_err(into_store_error) },
+        )
     }
 }
 
@@ -89,6 +97,17 @@ impl Objects {
             (_, Some(id)) => self.give_up_part(id, damaged).await,
             _ => Err(Error::InvalidRequest("the key is neither a file nor a part of an upload")),
         }
+    }
+
+    /// Whether `record`, a key of [`SPACE`], is a part whose blob has passed to the object that completed its upload.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn is_part_of_object(&self, record: &Record) -> Result<bool, Error> {
+        let Some(id) = keys::parse_part(&record.key) else { return Ok(false) };
+        let PartRecord { part, .. } = record::decode(&record.value)?;
+        let upload = self.load::<UploadRecord>(&keys::upload(id)).await?;
+        Ok(upload.is_some_and(|upload| upload.record.state.object_owns(&part)))
     }
 
     async fn give_up_object(&self, path: &ObjectPath, damaged: &Record) -> Result<(), Error> {
@@ -113,6 +132,11 @@ impl Objects {
             backoff.wait().await?;
         }
     }
+}
+
+/// Its client creates no space, in case the files were removed meanwhile.
+fn existing_objects(host: &Host) -> Result<Objects, proto::Error> {
+    Ok(Objects::new(host.client().clone(), host.chunks()?.clone()))
 }
 
 fn into_store_error(error: Error) -> proto::Error {

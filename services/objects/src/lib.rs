@@ -23,7 +23,7 @@
 //! | parts | `put_part`, `put_part_at`, `parts` | `parts.rs` |
 //! | completion | `complete_parts`, `complete`, `concatenate` | `completion.rs` |
 //! | cleanup | `sweeper_task`, `sweep` | `sweeper.rs` |
-//! | lost chunks | `give_up` | `data_kind.rs` |
+//! | lost chunks | `give_up`, `is_part_of_object` | `data_kind.rs` |
 //!
 //! ```no_run
 //! # async fn example(host: &service_host::Host) -> Result<(), service_objects::Error> {

@@ -64,14 +64,16 @@ impl StoredData {
             let mut scan = own.client().space(space).scan(Range { after, ..Range::default() });
             while let Some(keys) = unless_unknown_space(scan.next_page().await)? {
                 for record in &keys.records {
-                    let item =
-                        self.find_damage(space, record, &lost)?.map(|(_, kind, damaged)| DamagedItem {
+                    if let Some((host, kind, damaged)) = self.find_damage(space, record, &lost)?
+                        && !kind.has_passed_blobs_on(host, record).await?
+                    {
+                        page.items.push(DamagedItem {
                             id: format_id(space, &record.key),
                             kind: kind.name().to_owned(),
                             name: kind.describe(&record.key, &record.value),
                             lost_bytes: damaged.lost.iter().map(|(_, range)| range.end - range.start).sum(),
                         });
-                    page.items.extend(item);
+                    }
                 }
                 if keys.cursor.is_some() && (page.items.len() >= PAGE_ITEMS || began.elapsed() >= PAGE_TIME) {
                     return Ok(DamagePage { cursor: keys.cursor.map(|key| format_id(space, &key)), ..page });

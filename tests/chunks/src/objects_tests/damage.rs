@@ -87,11 +87,13 @@ fn an_upload_never_completes_without_a_part() {
         assert_eq!(objects.parts(&upload).await.unwrap().len(), 2);
 
         let ((_, damaged), request) = (owners(cluster).await.remove(0), CompleteUploadRequest::new(parts));
+        assert_eq!(other.is_part_of_object(&damaged).await, Ok(false));
         let (completed, given_up) = tokio::join!(
             objects.complete_parts(&upload, &request),
             super::within(cluster, 60, other.give_up(&damaged))
         );
         given_up.unwrap();
+        assert_eq!(other.is_part_of_object(&damaged).await, Ok(completed.is_ok()));
         let expected = completed.inspect_err(|error| assert_eq!(*error, Error::NoSuchUpload)).ok();
         assert_eq!(read_after_collection(cluster, "a").await, expected.map(|_| "abcdef".into()));
 
