@@ -239,11 +239,13 @@ async fn restore_until_last_step(
         wanted.retain(|space| space.name != access::SPACE);
         contents.spaces.retain(|_, space| space.name != access::SPACE);
     }
-    // The space of the blobs' records may have been removed before the backup.
-    let records = SpaceJson { name: chunks::SPACE.to_owned(), id: u32::MAX, ..SpaceJson::default() };
-    if contents.files.is_some() && wanted.iter().all(|space| space.name != records.name) {
-        wanted.push(&records);
-    }
+    let missing = contents.implied_spaces().filter(|name| wanted.iter().all(|space| space.name != *name));
+    let missing = Vec::from_iter(missing.map(|name| SpaceJson {
+        name: name.to_owned(),
+        id: u32::MAX,
+        ..SpaceJson::default()
+    }));
+    wanted.extend(&missing);
     let spaces = opened.insert(SpaceRuleLifter::new(args.nodes.clone(), client.clone(), there, before, run));
     note.check_same_backup(&id)?;
     let run = spaces.take_over_restore().await?;
@@ -286,7 +288,8 @@ async fn write_contents(
     if let Some(moment) = contents.moment.filter(|_| args.space.is_empty()) {
         moment.restore_cluster_time(client, is_new).await?;
     }
-    let target = run.target(client, contents.gap_until_now(client).await?);
+    let mut target = run.target(client, contents.gap_until_now(client).await?);
+    target.is_new = is_new && args.space.is_empty();
     contents.merge(&target).await?;
     // Keep what clients have written to a new cluster meanwhile, and its tokens, one of which this command may be using.
     let expect = if is_new { WritePrecondition::Absent } else { WritePrecondition::Any };

@@ -5,7 +5,7 @@
 
 use crate::services::all_services;
 use kvserver::service::SpaceJson;
-use service_host::{DataKind, RestorePlan, all_data_kinds, chunks};
+use service_host::{DataKind, RestorePlan, SettingsRestorePlan, all_data_kinds, chunks};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -32,10 +32,16 @@ static ATTACHED: LazyLock<BTreeMap<&str, &str>> = LazyLock::new(|| {
     spaces_naming_blobs().flat_map(attached).collect()
 });
 
-/// The plans of all kinds and services, for one restore.
+/// The plans of all kinds and services, for one restore. Retention comes before the data that it protects.
 pub(crate) fn new_restore_plans() -> Vec<Box<dyn RestorePlan>> {
     let of_kinds = KINDS.iter().filter_map(|kind| kind.restore_plan());
-    of_kinds.chain(all_services().iter().filter_map(|service| service.restore_plan())).collect()
+    let services = all_services();
+    let settings: Box<dyn RestorePlan> = Box::new(SettingsRestorePlan::new(&services));
+    [settings]
+        .into_iter()
+        .chain(of_kinds)
+        .chain(services.iter().filter_map(|service| service.restore_plan()))
+        .collect()
 }
 
 pub(crate) fn spaces_naming_blobs() -> impl Iterator<Item = &'static str> {

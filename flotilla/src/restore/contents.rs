@@ -100,6 +100,12 @@ impl RestoreContents {
         Ok(())
     }
 
+    /// The spaces that the restore writes to even if the backup lacks them, as that of the blobs' records after its removal.
+    pub(super) fn implied_spaces(&self) -> impl Iterator<Item = &'static str> {
+        let merged = self.plans.iter().filter_map(|plan| plan.merged_space());
+        merged.chain(self.files.is_some().then_some(chunks::SPACE))
+    }
+
     /// Whether a restore adds to the cluster's keys in `space`, whatever these are.
     pub(super) fn is_merged(&self, space: &str) -> bool {
         is_written_separately(space, &self.plans)

@@ -32,7 +32,6 @@ impl NodeKeyFilter {
             access::SPACE => kvserver::is_node_token(key) || key == kvserver::SEALED_SIGNING_KEY.as_bytes(),
             // Its key is restored apart from the others.
             CLOCK_SPACE => true,
-            service_host::SETTINGS_SPACE => key.starts_with(b"{settings}/node/"),
             chunks::SPACE => key.starts_with(b"nodes/"),
             _ => self.0.contains(space) && NODE_KEY_PREFIXES.iter().any(|own| key.starts_with(own)),
         }

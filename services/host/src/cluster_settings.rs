@@ -10,12 +10,14 @@
 mod data_kind;
 mod declared;
 mod records;
+mod restore;
 mod routes;
 mod state;
 
 pub(crate) use data_kind::SettingsData;
 pub(crate) use declared::DeclaredSettings;
 pub use records::SETTINGS_SPACE;
+pub use restore::SettingsRestorePlan;
 pub(crate) use routes::setting_routes;
 pub use state::{ClusterSettingList, ClusterSettingState, NodeSettingValue};
 

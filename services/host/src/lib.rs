@@ -89,6 +89,7 @@ pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, NodeClock
 pub use clock::{cluster_time_of_backup_ms, set_cluster_time};
 pub use cluster_settings::{
     ClusterSettingList, ClusterSettingState, ClusterSettings, NodeSettingValue, SETTINGS_SPACE,
+    SettingsRestorePlan,
 };
 pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
 pub use connection::Connection;

@@ -67,6 +67,11 @@ pub trait RestorePlan: Send + Sync + 'static {
         Box::pin(ready(Ok(RestorePreview::default())))
     }
 
+    /// A space that [`merge`](Self::merge) writes to, and that the restore must create even if the backup lacks it.
+    fn merged_space(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Writes what cannot be copied key by key. Every run calls it, also one that resumes, in the order of the kinds.
     fn merge<'a>(&'a self, _target: &'a RestoreTarget) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(ready(Ok(())))
@@ -137,6 +142,8 @@ pub struct RestoreTarget {
     pub client: Client,
     /// The time since the backup.
     pub gap: RestoreGap,
+    /// Whether the whole backup goes into a new cluster.
+    pub is_new: bool,
     fence: Box<dyn Fn(Transaction) -> Transaction + Send + Sync>,
 }
 
@@ -147,7 +154,7 @@ impl RestoreTarget {
         gap: RestoreGap,
         fence: impl Fn(Transaction) -> Transaction + Send + Sync + 'static,
     ) -> Self {
-        Self { client, gap, fence: Box::new(fence) }
+        Self { client, gap, is_new: false, fence: Box::new(fence) }
     }
 
     /// Makes a complete transaction hold only while this run owns the restore. Once that is abandoned, the cluster releases the

@@ -18,6 +18,7 @@ pub type SummaryDescriber = fn(&[u8]) -> Result<(&'static str, RangeInclusive<i6
 #[derive(Debug)]
 pub struct SegmentData {
     name: &'static str,
+    root: String,
     manifest_prefix: String,
     describe_summary: SummaryDescriber,
     spaces: Vec<DataSpace>,
@@ -27,7 +28,8 @@ impl SegmentData {
     /// The kind of the store `name`.
     pub fn new(name: &'static str, describe_summary: SummaryDescriber) -> Self {
         let spaces = vec![DataSpace::new(SPACE).naming_blobs()];
-        Self { name, manifest_prefix: StoreKeys::new(name).segments(), describe_summary, spaces }
+        let keys = StoreKeys::new(name);
+        Self { name, manifest_prefix: keys.segments(), root: keys.root, describe_summary, spaces }
     }
 
     /// Adds a space that the store's service keeps other keys in.
@@ -63,6 +65,10 @@ impl DataKind for SegmentData {
             Some(format!("{what} from {:.3} to {:.3}", first?, last?))
         };
         by_time().unwrap_or_else(|| key.escape_ascii().to_string())
+    }
+
+    fn expires_by_settings(&self, space: &str, key: &[u8]) -> bool {
+        space == SPACE && key.starts_with(self.root.as_bytes())
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {

@@ -20,6 +20,7 @@ use serde::Deserialize;
 use std::time::Duration;
 use tokio::time::timeout;
 
+pub(super) const LIST_PATH: &str = "/v1/services/settings";
 pub(super) const LOCAL_PATH: &str = "/v1/services/settings/local";
 
 const TIMEOUT_MS_DEFAULT: u32 = 10_000;
