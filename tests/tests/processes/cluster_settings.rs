@@ -80,7 +80,9 @@ async fn the_longest_retention_of_the_nodes_wins() {
     // No single node has both values.
     let line = await_log_line(&cluster, "retention has deleted metrics").await;
     assert!(line.contains("retention_days=5000 retention_bytes=22222222222"), "{line}");
-    assert!(!has_rainfall(&cluster.nodes()[2], older_s).await);
+    // One of its two copies may have been sealed only later.
+    let is_gone = async || (!has_rainfall(&cluster.nodes()[2], older_s).await).then_some(());
+    eventually("the older sample is gone", is_gone).await;
     assert!(has_rainfall(&cluster.nodes()[2], newer_s).await);
 }
 
