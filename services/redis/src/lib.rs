@@ -75,8 +75,8 @@ pub use service_recipes::now_ms;
 use maud::html;
 use node::RedisNodeState;
 use service_host::{
-    ConsolePage, ConsolePageRequest, Failure, Host, Listener, ListenerSettings, Markup, Parts, RestorePlan,
-    Right, Service, Settings,
+    ConsolePage, ConsolePageRequest, DataKind, Failure, Host, Listener, ListenerSettings, Markup, Parts,
+    RequiredSpace, RestorePlan, Right, Service, Settings,
 };
 use std::sync::Arc;
 
@@ -124,6 +124,11 @@ impl Service for RedisService {
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
         Some(Box::new(restore::RedisRestorePlan { name: self.name() }))
+    }
+
+    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
+        let why = "the nodes count their Redis writes in it, and further writes would hang; FLUSHALL deletes all keys";
+        vec![Box::new(RequiredSpace::new("databases", self.name(), why))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

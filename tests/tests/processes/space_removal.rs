@@ -7,7 +7,7 @@ use tests::{Ports, eventually, run};
 use tokio::process::Command;
 
 /// A service's space, a script that stores the word `$word` there, and one that prints what the service has.
-const REMOVABLE: [(&str, &str, &str); 11] = [
+const REMOVABLE: [(&str, &str, &str); 10] = [
     ("consul", "curl -X PUT -d 1 $consul/v1/kv/$word", "curl $consul/v1/kv/?keys"),
     ("flotilla-files", "printf %9000s x | curl -T - $node/v1/files/notes/$word", "curl $node/v1/files/notes"),
     (
@@ -28,11 +28,6 @@ const REMOVABLE: [(&str, &str, &str); 11] = [
         "curl $node/v1/members",
     ),
     (
-        "redis",
-        r#"exec 3<>/dev/tcp/127.0.0.1/$redis_port; printf "rpush list $word\r\nquit\r\n" >&3; cat <&3"#,
-        r#"exec 3<>/dev/tcp/127.0.0.1/$redis_port; printf "lrange list 0 9\r\nquit\r\n" >&3; cat <&3"#,
-    ),
-    (
         "registry",
         r#"curl -X PUT -d '{"address":"127.0.0.1","port":1,"ttl_ms":600000}' $node/v1/registry/$word/1"#,
         "curl $consul/v1/catalog/services",
@@ -46,16 +41,15 @@ const WEB: (&str, &str, &str) =
     ("web", "mkdir -p $word && echo $word >$word/index.html && flotilla web publish $word", "curl $web/");
 
 /// Their services would not clean up, or not keep working.
-const REQUIRED: [&str; 7] =
-    ["balancer", "chat", "flotilla-settings", "mapreduce", "pubsub", "schedule", "stream"];
+const REQUIRED: [&str; 8] =
+    ["balancer", "chat", "flotilla-settings", "mapreduce", "pubsub", "redis", "schedule", "stream"];
 
 async fn bash(script: &str, word: &str, ports: Ports, folder: &Path) -> (bool, String) {
     let [node, consul, web] = [1, 31, 51].map(|index| format!("http://{}", ports.address(index)));
     let prelude = format!(
         "curl() {{ command curl -sS --noproxy '*' \"$@\"; }}; word={word} node={node} consul={consul} web={web} \
-         members_port={} redis_port={}",
+         members_port={}",
         ports.port(61),
-        ports.port(71)
     );
     let mut bash = Command::new("bash");
     bash.args(["-c", &format!("{prelude}\n{script}")]).env("PATH", dev::path()).current_dir(folder);
