@@ -4,7 +4,7 @@
 //! state/checkpoint   the encoded Checkpoint · CRC-32
 //! ```
 //! Only `complete_for` must be right. The rest may be seconds old after a crash, which the next census makes up for. Without a
-//! readable file, the node treats its disk as new.
+//! readable file, the node treats its disk as new, unless an earlier release has used it.
 
 use crate::blob::{ChunkId, SLOTS, Slot};
 use crate::node::ChunkNode;
@@ -68,6 +68,10 @@ pub(crate) async fn load(node: &ChunkNode) -> io::Result<()> {
             node.request_census();
         }
         let Some(Checkpoint { complete_for, generation, unchecked, usage, corrupt, .. }) = checkpoint else {
+            // An upgrade is a plain restart: a full node, say, must not become unready by it.
+            if node.store.predates_checkpoints().await? {
+                *node.complete_for.lock() = node.incarnation();
+            }
             return Ok(());
         };
         node.store.import_state(usage, corrupt);

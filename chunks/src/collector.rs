@@ -24,8 +24,8 @@ const CONCURRENCY: usize = 16;
 const REQUEST_BLOBS_MAX: usize = 256;
 const QUESTION_BLOBS_MAX: usize = 100_000;
 
-/// How long past its due time a blob waits for a node that does not say whether it reads it.
-const SILENT_READER_WAIT_MS: u64 = 60_000;
+/// A node that has been silent for this long counts as reading nothing.
+const READER_SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Even when room is lacking, a blob that is due within this time keeps its grace period. Owners choose such short ones for readers
 /// that pin nothing, such as a query.
@@ -94,16 +94,16 @@ async fn collect_early(node: &Arc<ChunkNode>) -> Result<(), Error> {
     }
 }
 
-/// Ends the blobs of `garbage` that no reader uses. Returns false if a backup holds collection.
+/// Ends the blobs of `garbage` that no reader uses. Returns false if collection has to wait.
 async fn collect(node: &Arc<ChunkNode>, mut garbage: Vec<GarbageRecord>, now_ms: u64) -> Result<bool, Error> {
     // Holds are read last: whatever the scan found was released before any hold that this read misses.
     if node.records.is_collection_held(now_ms).await? {
         return Ok(false);
     }
     let blobs: Vec<BlobId> = garbage.iter().flat_map(|record| &record.blobs).map(|blob| blob.id).collect();
-    let (pinned, wait_ms) = find_pinned(node, &blobs).await;
+    let Some((pinned, have_all_answered)) = find_pinned(node, &blobs).await else { return Ok(false) };
     garbage.retain(|record| {
-        wait_ms.is_none_or(|wait_ms| record.due_ms.saturating_add(wait_ms) < now_ms)
+        (have_all_answered || record.due_ms < now_ms)
             && record.blobs.iter().all(|blob| !pinned.contains(&blob.id))
     });
     let deletions: Vec<_> = garbage.iter().map(|record| node.records.delete_garbage(record)).collect();
@@ -113,22 +113,26 @@ async fn collect(node: &Arc<ChunkNode>, mut garbage: Vec<GarbageRecord>, now_ms:
     deleted.into_iter().collect::<Result<(), _>>().map(|()| true)
 }
 
-/// Those of `blobs` that readers use. If a node does not say, also how long past their due time the others must be kept.
-async fn find_pinned(node: &Arc<ChunkNode>, blobs: &[BlobId]) -> (BTreeSet<BlobId>, Option<u64>) {
-    let (mut pinned, mut wait_ms) = (BTreeSet::new(), None);
+/// Those of `blobs` that readers use, and whether all nodes have said so. `None` while a node may only be slow.
+async fn find_pinned(node: &Arc<ChunkNode>, blobs: &[BlobId]) -> Option<(BTreeSet<BlobId>, bool)> {
+    let (mut pinned, mut have_all_answered) = (BTreeSet::new(), true);
     for batch in blobs.chunks(QUESTION_BLOBS_MAX) {
-        let request = Request::Pinned(batch.to_vec());
-        let replies = live_nodes(node).into_iter().map(|other| node.call(other, &request, PING_TIMEOUT));
-        for reply in join_all(replies).await {
+        let (request, others) = (Request::Pinned(batch.to_vec()), live_nodes(node));
+        let replies = join_all(others.iter().map(|other| node.call(*other, &request, PING_TIMEOUT))).await;
+        for (other, reply) in others.into_iter().zip(replies) {
             match reply {
                 Ok((Reply::Blobs(blobs), _)) => pinned.extend(blobs),
-                Err(ChunkError::Unreachable(_)) => wait_ms = Some(SILENT_READER_WAIT_MS),
-                // An earlier release, whose readers rely on the grace period.
-                Ok(_) | Err(_) => wait_ms = wait_ms.or(Some(0)),
+                Err(ChunkError::Unreachable(_))
+                    if node.peers.silence(other).is_none_or(|silence| silence < READER_SILENCE_MAX) =>
+                {
+                    return None;
+                }
+                // That includes an earlier release, whose readers rely on the grace period.
+                Ok(_) | Err(_) => have_all_answered = false,
             }
         }
     }
-    (pinned, wait_ms)
+    Some((pinned, have_all_answered))
 }
 
 /// Dead nodes are left out: they check all slots when they return.

@@ -10,18 +10,25 @@ use crate::store::CHUNK_FILE_BYTES_MAX;
 use proto::Code;
 use std::sync::Arc;
 
-/// Succeeds also if no node has an intact copy: that is recorded as a loss, and trying again would not help.
-pub(crate) async fn fetch_chunk(node: &Arc<ChunkNode>, chunk: ChunkId) -> Result<(), ChunkError> {
+/// How a fetch has ended. Neither outcome calls for another attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FetchOutcome {
+    Stored,
+    /// No node has an intact copy, and that is recorded.
+    Lost,
+}
+
+pub(crate) async fn fetch_chunk(node: &Arc<ChunkNode>, chunk: ChunkId) -> Result<FetchOutcome, ChunkError> {
     node.store.measure_free_bytes().await?;
     if node.store.free_bytes() < CHUNK_FILE_BYTES_MAX {
         return Err(ChunkError::Full);
     }
     let mut sources = sources(node, chunk).await?;
-    // A corrupt copy may have the only intact copy of some block. Asking for a missing one would hint this chunk again.
+    // A corrupt copy may have the only intact copy of some block.
     sources.retain(|source| *source != node.id || node.store.is_corrupt(chunk));
     let data = match read_chunk(node, &sources, chunk, 0..CHUNK_BYTES as u64).await {
         Err(error) if error.code == Code::Internal => {
-            return losses::record(node, chunk.slot(), &[chunk]).await.map(drop);
+            return losses::record(node, chunk.slot(), &[chunk]).await.map(|_| FetchOutcome::Lost);
         }
         read => read?,
     };
@@ -31,5 +38,5 @@ pub(crate) async fn fetch_chunk(node: &Arc<ChunkNode>, chunk: ChunkId) -> Result
     let mut counters = node.counters.lock();
     counters.repaired_chunks += 1;
     counters.repaired_bytes += data.bytes.len() as u64;
-    Ok(())
+    Ok(FetchOutcome::Stored)
 }

@@ -14,7 +14,7 @@ use proto::Code;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Followed by a slot. The value is the slot's lost chunks.
+/// Followed by a slot. The value is the slot's lost chunks, in order.
 const PREFIX: &str = "nodes/lost/";
 
 /// The most chunks that are listed for a slot, which bounds the list to 6 MB. The census counts all, and lists more once these
@@ -34,7 +34,17 @@ pub(crate) async fn read(records: &Records) -> Result<Vec<ChunkId>, Error> {
 
 /// Lists those of `chunks`, for which no copy was found, that an owner still needs. Returns how many these are.
 pub(crate) async fn record(node: &ChunkNode, slot: Slot, chunks: &[ChunkId]) -> Result<usize, ChunkError> {
-    let lost = needed(&node.records, chunks).await?;
+    let listed = match chunks {
+        [] => Vec::new(),
+        _ => node
+            .records
+            .get::<Vec<ChunkId>>(&key_of(slot))
+            .await?
+            .map(|(_, listed)| listed)
+            .unwrap_or_default(),
+    };
+    let (known, new): (Vec<ChunkId>, Vec<_>) = chunks.iter().partition(|it| listed.binary_search(it).is_ok());
+    let lost = needed(&node.records, &new).await?;
     // A restore writes records before their chunks.
     if !lost.is_empty() && !node.is_restoring() {
         let add = |listed: &mut BTreeSet<ChunkId>| {
@@ -50,7 +60,7 @@ pub(crate) async fn record(node: &ChunkNode, slot: Slot, chunks: &[ChunkId]) -> 
             ));
         }
     }
-    Ok(lost.len())
+    Ok(known.len() + lost.len())
 }
 
 /// Those of `chunks` whose blobs are committed and not released.
@@ -88,13 +98,17 @@ pub(crate) async fn is_lost(node: &Arc<ChunkNode>, chunk: ChunkId) -> Result<boo
     }
 }
 
+fn key_of(slot: Slot) -> String {
+    format!("{PREFIX}{slot}")
+}
+
 /// Applies `change` to a slot's list; returns whether that changed it.
 async fn update(
     records: &Records,
     slot: Slot,
     change: impl Fn(&mut BTreeSet<ChunkId>),
 ) -> Result<bool, Error> {
-    let key = format!("{PREFIX}{slot}");
+    let key = key_of(slot);
     loop {
         let (found, before) = records.get::<Vec<ChunkId>>(&key).await?.unzip();
         let before = BTreeSet::from_iter(before.unwrap_or_default());

@@ -5,7 +5,7 @@
 //! 1. Its record is read before its owners, because both are written in one transaction.
 //! 2. No restore is unfinished after that, because a restore writes records first.
 //! 3. Two scans find no owner. One can miss a blob that passes to another key, which happens at most once.
-//! 4. No key of an undeclared space mentions it, because a service may keep blobs without declaring them.
+//! 4. No key of an undeclared space or of an owners' space mentions it, because a service may keep blobs without declaring them.
 //! 5. Its record is unchanged when it is released, so it is not the same blob restored anew.
 
 use crate::aligned_sleep::sleep_aligned;
@@ -97,7 +97,7 @@ impl OwnerSearch<'_> {
             return Ok(true);
         }
         let mut owned = BlobFilter::new();
-        self.scan_owners(|blob| owned.insert(blob)).await?;
+        self.scan_owners(None, |blob| owned.insert(blob)).await?;
         let (mut scan, mut suspects) = (records.scan(COMMITTED), Suspects::new());
         loop {
             let page = scan.next_page().await?;
@@ -134,8 +134,9 @@ impl OwnerSearch<'_> {
             if suspects.is_empty() {
                 return Ok(true);
             }
-            self.scan_owners(|blob| suspects.remove(&blob).map_or((), drop)).await?;
-            self.clear_mentioned(&spaces, &mut suspects).await?;
+            let search = MentionSearch::new(suspects.keys().copied());
+            self.scan_owners(Some(&search), |blob| suspects.remove(&blob).map_or((), drop)).await?;
+            self.clear_mentioned(&search, &spaces, &mut suspects).await?;
         }
         for batch in Vec::from_iter(suspects.values().copied()).chunks(RELEASE_BLOBS_MAX) {
             self.node.records.release_ownerless(batch).await?;
@@ -147,7 +148,12 @@ impl OwnerSearch<'_> {
         Ok(true)
     }
 
-    async fn scan_owners(&mut self, mut visit: impl FnMut(BlobId)) -> Result<(), Error> {
+    /// Visits the owned blobs, and those of `search` that are encoded in a value. Their text would also be found in log lines.
+    async fn scan_owners(
+        &mut self,
+        search: Option<&MentionSearch>,
+        mut visit: impl FnMut(BlobId),
+    ) -> Result<(), Error> {
         let owners = self.owners;
         for space in owners.owner_spaces() {
             self.scan_space(space, |record| {
@@ -155,6 +161,7 @@ impl OwnerSearch<'_> {
                 let blobs =
                     blobs.map_err(|error| Error::Rejected { code: error.code, message: error.message })?;
                 blobs.iter().for_each(|blob| visit(blob.id));
+                search.iter().flat_map(|search| search.encoded_in(&record.value)).for_each(&mut visit);
                 Ok(ControlFlow::Continue(()))
             })
             .await?;
@@ -162,11 +169,15 @@ impl OwnerSearch<'_> {
         Ok(())
     }
 
-    async fn clear_mentioned(&mut self, spaces: &Spaces, suspects: &mut Suspects) -> Result<(), Error> {
+    async fn clear_mentioned(
+        &mut self,
+        search: &MentionSearch,
+        spaces: &Spaces,
+        suspects: &mut Suspects,
+    ) -> Result<(), Error> {
         let (owners, names) = (self.owners, spaces.live.values().map(|space| &*space.name));
         let undeclared =
             names.chain([DEFAULT_SPACE]).filter(|name| *name != SPACE && !owners.is_declared(name));
-        let search = MentionSearch::new(suspects.keys().copied());
         for space in Vec::from_iter(undeclared) {
             if suspects.is_empty() {
                 break;
@@ -241,12 +252,16 @@ impl MentionSearch {
         Self(blobs.collect())
     }
 
-    fn mentioned_in<'a>(&'a self, bytes: &'a [u8]) -> impl Iterator<Item = BlobId> + 'a {
+    fn encoded_in<'a>(&'a self, bytes: &'a [u8]) -> impl Iterator<Item = BlobId> + 'a {
         // A shard's tag is small, so an id begins with a zero byte.
-        let encoded = bytes.array_windows().filter(|id: &&[u8; 16]| id[0] == 0).map(|id| BlobId(*id));
+        let ids = bytes.array_windows().filter(|id: &&[u8; 16]| id[0] == 0).map(|id| BlobId(*id));
+        ids.filter(|blob| self.0.contains(blob))
+    }
+
+    fn mentioned_in<'a>(&'a self, bytes: &'a [u8]) -> impl Iterator<Item = BlobId> + 'a {
         let displayed = bytes.windows(32).filter(|text| text.starts_with(b"00"));
         let displayed = displayed.filter_map(|text| std::str::from_utf8(text).ok()?.parse().ok());
-        encoded.chain(displayed).filter(|blob| self.0.contains(blob))
+        self.encoded_in(bytes).chain(displayed.filter(|blob| self.0.contains(blob)))
     }
 }
 

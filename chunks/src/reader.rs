@@ -97,7 +97,11 @@ pub(crate) async fn read_chunk(
     let holders: Vec<NodeId> = sources.iter().copied().filter(has_corrupt_copy).collect();
     let blocks = stream::iter(split(range, BLOCK_BYTES as u64))
         .then(|block| read_from_any(node, &holders, chunk, block));
-    let blocks: Vec<ChunkData> = blocks.try_collect().await.map_err(|_| read_error(chunk, &failures))?;
+    let blocks: Vec<ChunkData> = blocks.try_collect().await.map_err(|of_block| {
+        // A holder that has fallen silent may have the block intact.
+        let others = failures.iter().filter(|(source, _)| !holders.contains(source)).cloned();
+        read_error(chunk, &Vec::from_iter(of_block.into_iter().chain(others)))
+    })?;
     let bytes: BytesMut = blocks.iter().flat_map(|block| block.bytes.iter()).collect();
     let first = blocks.into_iter().next().ok_or_else(|| read_error(chunk, &failures))?;
     Ok(ChunkData { bytes: bytes.freeze(), ..first })

@@ -25,8 +25,7 @@ pub(crate) async fn missing_copies(node: &ChunkNode) -> Option<String> {
         (schedule.total_backlog(), schedule.uncounted_slots(placement.generation))
     };
     if uncounted > 0 || lacking_copies == 0 {
-        let silent = placement.members().find(|member| node.peers.is_suspect(*member));
-        let cause = silent.map_or(String::new(), |silent| format!("; {silent} does not answer"));
+        let cause = node.schedule.lock().count_failure().map_or(String::new(), |why| format!("; {why}"));
         return Some(format!(
             "chunks are being counted for this disk: {uncounted} of 256 slots are left{cause}"
         ));

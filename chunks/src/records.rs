@@ -254,8 +254,10 @@ impl Records {
     }
 
     /// Those of `blobs` that are committed and not released.
-    pub(crate) async fn find_live(&self, mut blobs: BTreeSet<BlobId>) -> Result<BTreeSet<BlobId>, Error> {
-        // In this order, because a garbage record goes no earlier than the records of its blobs.
+    pub(crate) async fn find_live(&self, blobs: BTreeSet<BlobId>) -> Result<BTreeSet<BlobId>, Error> {
+        // This usually saves the scan.
+        let mut blobs = &blobs - &self.without_record(COMMITTED, blobs.clone()).await?;
+        // Read again afterwards, because a garbage record goes no earlier than the records of its blobs.
         let mut scan = self.scan_garbage(0);
         while !blobs.is_empty()
             && let Some(garbage) = scan.next_page().await?

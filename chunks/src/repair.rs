@@ -5,7 +5,7 @@
 
 use crate::aligned_sleep::sleep_aligned;
 use crate::blob::{ChunkId, Slot};
-use crate::fetch::fetch_chunk;
+use crate::fetch::{FetchOutcome, fetch_chunk};
 use crate::holders::SlotHolders;
 use crate::message::{ChunkError, Request};
 use crate::node::ChunkNode;
@@ -157,8 +157,11 @@ impl<'a> SlotCheck<'a> {
             lacking_copies: self.lacking.len() as u64,
             single_copies: self.lacking.values().filter(|copies| **copies == 1).count() as u64,
         };
-        if self.holders.silent.is_empty() {
-            schedule.mark_counted(self.slot, self.placement.generation);
+        match self.holders.silent.first() {
+            None => schedule.mark_counted(self.slot, self.placement.generation),
+            Some((silent, error)) => {
+                schedule.mark_uncounted(self.slot, format!("{silent} sent no listing: {error}"))
+            }
         }
     }
 
@@ -176,50 +179,50 @@ impl<'a> SlotCheck<'a> {
         self.holders.require_complete().and(self.records_read).map(|()| None)
     }
 
-    /// Does the most urgent job.
+    /// Does the most urgent job that can be done.
     async fn copy(&mut self) -> Result<(), ChunkError> {
-        if self.missing.is_empty() {
-            return self.hand_off().await;
-        }
-        let levels: BTreeSet<usize> = self.missing.values().copied().collect();
-        let mut fetched = Ok(());
-        for copies in levels {
-            // More urgent chunks of other slots come next, unless a failure here would hold up this slot's others for good.
-            fetched = self.fetch_missing(copies).await.and(fetched);
-            if fetched.is_ok() {
-                break;
+        let mut failure = None;
+        for copies in BTreeSet::from_iter(self.missing.values().copied()) {
+            match self.fetch_missing(copies).await {
+                // More urgent chunks of other slots come next.
+                Ok(1..) if failure.is_none() => return Ok(()),
+                // Chunks that are lost or fail must not hold up the slot's other work for good.
+                Ok(_) => {}
+                Err(error) => failure = Some(error),
             }
         }
-        fetched.inspect_err(|error| {
-            let left = self.missing.len();
-            self.node.warn_rarely(format!(
-                "this node cannot restore its copies of {left} chunks, and keeps trying: {error}"
-            ));
-        })
+        let handed_off = self.hand_off().await;
+        let Some(error) = failure else { return handed_off };
+        let left = self.missing.len();
+        self.node.warn_rarely(format!(
+            "this node cannot restore its copies of {left} chunks, and keeps trying: {error}"
+        ));
+        Err(error)
     }
 
-    /// Fetches the chunks that have this many `copies`.
-    async fn fetch_missing(&mut self, copies: usize) -> Result<(), ChunkError> {
+    /// Fetches the chunks that have this many `copies`; returns how many it has stored.
+    async fn fetch_missing(&mut self, copies: usize) -> Result<usize, ChunkError> {
         let (node, placement) = (self.node, self.placement);
         let chunks = Vec::from_iter(self.missing.iter().filter(|it| *it.1 == copies).map(|it| *it.0));
-        let fetch = |chunk| async move { fetch_chunk(node, chunk).await.map(|()| chunk) };
+        let fetch = |chunk| async move { fetch_chunk(node, chunk).await.map(|outcome| (chunk, outcome)) };
         let (mut fetches, mut outcome) =
-            (stream::iter(chunks).map(fetch).buffer_unordered(FETCH_CONCURRENCY), Ok(()));
+            (stream::iter(chunks).map(fetch).buffer_unordered(FETCH_CONCURRENCY), Ok(0));
         while let Some(fetched) = fetches.next().await {
-            let chunk = match fetched {
-                Ok(chunk) => chunk,
+            let (chunk, is_stored) = match fetched {
+                Ok((chunk, fetched)) => (chunk, fetched == FetchOutcome::Stored),
                 Err(error) => {
                     outcome = Err(error);
                     continue;
                 }
             };
+            outcome = outcome.map(|stored| stored + usize::from(is_stored));
             self.missing.remove(&chunk);
             let mut schedule = node.schedule.lock();
             let backlog = schedule.backlog_mut(self.slot);
             backlog.missing = self.missing.len() as u64;
             if self.lacking.remove(&chunk).is_some() {
                 backlog.single_copies = backlog.single_copies.saturating_sub((copies == 1).into());
-                if copies + 1 < placement.targets(self.slot).len() {
+                if is_stored && copies + 1 < placement.targets(self.slot).len() {
                     self.lacking.insert(chunk, copies + 1);
                 }
                 backlog.lacking_copies = self.lacking.len() as u64;
@@ -235,8 +238,10 @@ impl<'a> SlotCheck<'a> {
         for &chunk in self.surplus.iter().filter(|it| self.holders.keepers_without(**it).next().is_none()) {
             by_keepers.entry(self.holders.keepers(chunk).collect()).or_default().push(chunk);
         }
-        // Too few nodes may be up, or have room, to hold all copies.
-        by_keepers.retain(|keepers, _| keepers.len() >= self.placement.copies);
+        // Too few nodes may be up, or have room, to hold all copies. And without its own listing, a full node would take nodes
+        // behind it for keepers, which may be handing off to it.
+        let is_listed = self.holders.silent.iter().all(|(silent, _)| *silent != node.id);
+        by_keepers.retain(|keepers, _| is_listed && keepers.len() >= self.placement.copies);
         let mean_bytes = node.store.mean_data_bytes(self.slot);
         for (keepers, chunks) in &by_keepers {
             for batch in chunks.chunks(CONFIRM_CHUNKS_MAX) {

@@ -56,6 +56,8 @@ pub(crate) struct RepairSchedule {
     hinted_chunks: BTreeSet<ChunkId>,
     /// Taken from `hinted_chunks`, and not yet checked.
     taken_chunks: Vec<ChunkId>,
+    /// The last slot that could not be counted, and why; until it is.
+    count_failure: Option<(Slot, String)>,
 }
 
 impl RepairSchedule {
@@ -65,6 +67,7 @@ impl RepairSchedule {
             slots: [SlotState::default(); SLOTS],
             hinted_chunks: BTreeSet::new(),
             taken_chunks: Vec::new(),
+            count_failure: None,
         }
     }
 
@@ -135,11 +138,20 @@ impl RepairSchedule {
 
     /// Records that the slot's backlog comes from the listings of all nodes.
     pub(crate) fn mark_counted(&mut self, slot: Slot, generation: u64) {
+        self.count_failure.take_if(|(failed, _)| *failed == slot);
         let state = &mut self.slots[slot.index()];
         state.counted_generation = generation;
         if state.backlog.lacking_copies == 0 {
             state.whole_generation = generation;
         }
+    }
+
+    pub(crate) fn mark_uncounted(&mut self, slot: Slot, why: String) {
+        self.count_failure = Some((slot, why));
+    }
+
+    pub(crate) fn count_failure(&self) -> Option<&str> {
+        self.count_failure.as_ref().map(|(_, why)| why.as_str())
     }
 
     /// Records that the check left nothing to do.

@@ -84,6 +84,12 @@ impl ChunkStore {
         Ok(!self.disk.list("").await?.is_empty())
     }
 
+    /// Whether only a release without checkpoints has opened the store.
+    pub(crate) async fn predates_checkpoints(&self) -> io::Result<bool> {
+        let names = self.disk.list_names("").await?;
+        Ok(names.iter().any(|name| name == TEMPORARY) && names.iter().all(|name| name != STATE))
+    }
+
     /// Creates the directories and removes what a crash left half-written; once per process.
     pub(crate) async fn open(&self) -> io::Result<()> {
         let open = async || {
@@ -98,7 +104,7 @@ impl ChunkStore {
 
     fn create_directories(&self) -> impl Future<Output = io::Result<()>> + use<> {
         self.disk.create_directories(
-            Slot::all().map(|slot| slot.to_string()).chain([TEMPORARY.into(), STATE.into()]).collect(),
+            Slot::all().map(|slot| slot.to_string()).chain([STATE.into(), TEMPORARY.into()]).collect(),
         )
     }
 

@@ -12,14 +12,16 @@ use parking_lot::Mutex;
 use proto::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 
 #[derive(Default)]
 pub(crate) struct Peers(Mutex<BTreeMap<NodeId, Peer>>);
 
 #[derive(Default)]
 struct Peer {
-    /// It failed to answer, and has not answered a ping since. Requests try other nodes first.
-    is_suspect: bool,
+    /// When it failed to answer, if it has not answered a ping since. Requests try other nodes first.
+    suspect_since: Option<Instant>,
     free_bytes: Option<u64>,
     hints: Hints,
 }
@@ -38,11 +40,16 @@ impl Hints {
 
 impl Peers {
     pub(crate) fn suspect(&self, node: NodeId) {
-        self.0.lock().entry(node).or_default().is_suspect = true;
+        self.0.lock().entry(node).or_default().suspect_since.get_or_insert_with(Instant::now);
     }
 
     pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
-        self.0.lock().get(&node).is_some_and(|peer| peer.is_suspect)
+        self.silence(node).is_some()
+    }
+
+    /// For how long the node has not answered.
+    pub(crate) fn silence(&self, node: NodeId) -> Option<Duration> {
+        Some(self.0.lock().get(&node)?.suspect_since?.elapsed())
     }
 
     /// The room that the node last reported.
@@ -63,7 +70,7 @@ impl Peers {
         let mut peers = self.0.lock();
         let peer = peers.entry(node).or_default();
         // An idle node has not measured its disk.
-        (peer.is_suspect, peer.free_bytes) = (false, (status.generation > 0).then_some(status.free_bytes));
+        (peer.suspect_since, peer.free_bytes) = (None, (status.generation > 0).then_some(status.free_bytes));
     }
 
     pub(super) fn add_hints(&self, node: NodeId, slots: impl IntoIterator<Item = Slot>) {

@@ -104,14 +104,16 @@ impl ChunkNode {
         chunk: ChunkId,
         range: Range<usize>,
     ) -> Result<(ChunkHeader, Bytes), ChunkError> {
-        let error = match self.store.read(chunk, range).await {
+        let error = match self.store.read(chunk, range.clone()).await {
             Ok(read) => return Ok(read),
             Err(error) => error,
         };
         if error.kind() == ErrorKind::NotFound {
-            if self
-                .cached_placement()
-                .is_some_and(|placement| placement.targets(chunk.slot()).contains(&self.id))
+            // Only repair reads whole chunks. If it caused hints, the targets of a lost chunk would ask each other for ever.
+            if range.len() < CHUNK_BYTES
+                && self
+                    .cached_placement()
+                    .is_some_and(|placement| placement.targets(chunk.slot()).contains(&self.id))
             {
                 self.schedule.lock().request_chunks([chunk]);
             }

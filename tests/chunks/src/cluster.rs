@@ -25,7 +25,11 @@ use tokio::time::sleep;
 /// If the test does.
 pub fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime needs only memory").block_on(test)
+    runtime.expect("a runtime needs only memory").block_on(async {
+        // Otherwise the periodic loops would wake at other times in each run.
+        proto::timer_grid::set_simulated_origin(tokio::time::Instant::now().into_std());
+        test.await
+    })
 }
 
 /// Files are the only declared kind of data.
@@ -258,6 +262,11 @@ impl SimulatedCluster {
         let nodes = self.nodes.lock();
         let mut disk = nodes[&node].disk.lock();
         (disk.free_bytes, disk.free_inodes) = (free_bytes, free_inodes);
+    }
+
+    /// Makes a stopped node's disk look as a release without checkpoints has left it.
+    pub fn remove_checkpoint(&self, node: u64) {
+        self.nodes.lock()[&node].disk.lock().remove_checkpoint();
     }
 
     /// How often the present disks have listed a slot.

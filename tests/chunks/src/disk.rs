@@ -41,7 +41,7 @@ type Directory = BTreeMap<String, Arc<Mutex<Inode>>>;
 /// What survives the process.
 #[derive(Default)]
 pub(crate) struct DiskState {
-    is_formatted: bool,
+    directories: BTreeSet<String>,
     /// By path.
     files: Directory,
     durable_files: Directory,
@@ -73,6 +73,12 @@ impl DiskState {
             }
             *synced_bytes = data.len();
         }
+    }
+
+    /// Leaves what a release without checkpoints would have.
+    pub(crate) fn remove_checkpoint(&mut self) {
+        self.directories.remove("state");
+        self.damage("state/checkpoint", SilentFault::Deleted, 0);
     }
 
     /// Without the checkpoint.
@@ -139,9 +145,9 @@ impl SimulatedDisk {
 }
 
 impl Disk for SimulatedDisk {
-    fn create_directories(&self, _: Vec<String>) -> BoxFuture<'static, io::Result<()>> {
+    fn create_directories(&self, names: Vec<String>) -> BoxFuture<'static, io::Result<()>> {
         self.operate(true, |disk| {
-            disk.is_formatted = true;
+            disk.directories.extend(names);
             Ok(())
         })
     }
@@ -151,7 +157,7 @@ impl Disk for SimulatedDisk {
         let listing_time = self.state.lock().listing_time;
         let listing = self.operate(false, move |disk| {
             if directory.is_empty() {
-                return Ok(Vec::from_iter(disk.is_formatted.then(|| ("tmp".to_owned(), 0))));
+                return Ok(Vec::from_iter(disk.directories.iter().map(|name| (name.clone(), 0))));
             }
             disk.slot_listings += usize::from(directory.len() == 2);
             let entry = |(path, inode): (&String, _)| (path[directory.len() + 1..].to_owned(), size(inode));

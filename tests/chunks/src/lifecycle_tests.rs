@@ -117,7 +117,48 @@ fn a_restart_repeats_no_check() {
         wait(60).await;
         let after = cluster.chunks(3).status();
         assert_eq!((after.chunks, after.bytes, after.unchecked_slots), (status.chunks, status.bytes, 0));
-        assert_eq!(cluster.slot_listings(), listings);
+        assert!(cluster.slot_listings() <= listings + 3, "only the scrubs have listed a slot");
+    });
+}
+
+/// A full node that lacks chunks is ready after its upgrade, as it was before. With a new disk it is not, and says why.
+#[test]
+fn an_upgrade_is_a_plain_restart() {
+    run(async {
+        let cluster = SimulatedCluster::new(1, 3);
+        let model = with_objects(&cluster, 1).await;
+        cluster.limit_disk(3, Some(0), None);
+        assert!(model.write(&cluster, 1, "late", Some(10_000)).await);
+        cluster.stop(3).await;
+        cluster.remove_checkpoint(3);
+        cluster.restart_killed();
+        assert_eq!(cluster.chunks(3).missing_copies().await, None);
+        wait_for_census(&cluster, |census| census.under_replicated_chunks() == 1).await;
+        cluster.start_with_empty_disk(3);
+        cluster.limit_disk(3, Some(0), None);
+        wait(60).await;
+        assert!(cluster.chunks(3).missing_copies().await.unwrap().ends_with("this disk is full"));
+    });
+}
+
+/// A chunk that is corrupt everywhere does not keep the other chunks of its slot from being repaired and handed off.
+#[test]
+fn a_lost_chunk_holds_up_no_repair() {
+    run(async {
+        let cluster = SimulatedCluster::new(1, 3);
+        let model = Model::new(&cluster).await;
+        for name in 0..60 {
+            assert!(model.write(&cluster, 1, &name.to_string(), Some(5_000)).await);
+        }
+        cluster.settle().await;
+        let paths = Vec::from_iter(cluster.files().into_keys());
+        let [lost, other] = paths.array_windows().find(|[one, next]| one[..2] == next[..2]).unwrap();
+        (1..=3).for_each(|node| cluster.damage(node, lost, SilentFault::Flipped, 1_000));
+        cluster.damage(1, other, SilentFault::Deleted, 0);
+        assert_eq!(cluster.chunks(1).is_lost(lost[3..35].parse().unwrap(), 0).await, Ok(true));
+        cluster.start_with_empty_disk(3);
+        cluster.wait_until("the other is repaired", async || cluster.files()[other] == [1, 2, 3]).await;
+        wait_until_ready(&cluster, 3).await;
     });
 }
 
@@ -159,7 +200,12 @@ fn a_lost_chunk_is_a_finding_until_its_owner_is_deleted() {
         wait_for_census(&cluster, |census| census.lost_chunks == 1 && census.by_copies == [1, 0, 0, 1]).await;
         (1..=3).for_each(|node| cluster.kill(node));
         cluster.restart_killed();
+        read(&cluster, 1, "0").await.unwrap_err();
         wait(20).await;
+        assert!(
+            (1..=3).all(|node| cluster.chunks(node).status().unchecked_slots == 0),
+            "the nodes have come to rest"
+        );
         let [(blob, number)] = cluster.chunks(2).lost_chunks().await.unwrap()[..] else {
             panic!("one is lost")
         };
@@ -310,6 +356,9 @@ fn a_download_keeps_its_blobs() {
         let first = download.next().await.unwrap().unwrap();
         assert!(model.write(&cluster, 1, "a", None).await);
         wait(300).await;
+        // The collector's questions go unanswered for a while.
+        cluster.pause(3, Duration::from_secs(20));
+        wait(30).await;
         let rest: Vec<Bytes> = download.try_collect().await.unwrap();
         assert!([first, rest.concat().into()].concat() == parts.concat());
         assert_eq!(cluster.settle().await, 0);

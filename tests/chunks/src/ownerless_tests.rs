@@ -11,14 +11,15 @@ async fn wait(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
-/// Commits a blob that no file owns. If there is a `mention`, that key of an undeclared space names it.
-async fn commit_blob(cluster: &SimulatedCluster, mention: Option<&str>) -> Blob {
+/// Commits a blob that no file owns. If there is a `mention`, that space and key name it.
+async fn commit_blob(cluster: &SimulatedCluster, mention: Option<(&str, &str)>) -> Blob {
     let mut writer = cluster.chunks(2).create(b"key", None).await.unwrap();
     writer.write(cluster.random_bytes(9)).await.unwrap();
     let (staged, transaction) = (writer.finish().await.unwrap(), cluster.client(2).transaction());
     let blob = staged.blob();
-    let transaction =
-        mention.into_iter().fold(transaction, |it, key| it.space("other").put(key, proto::encode(&blob)));
+    let transaction = mention
+        .into_iter()
+        .fold(transaction, |it, (space, key)| it.space(space).put(key, proto::encode(&blob)));
     assert!(staged.commit_in(transaction).commit().await.unwrap().held);
     staged.committed();
     blob
@@ -34,7 +35,7 @@ fn a_removed_space_releases_its_blobs() {
         for name in 0..600 {
             assert!(model.write(&cluster, 1, &name.to_string(), Some(5_000)).await);
         }
-        let kept = commit_blob(&cluster, Some("owner")).await;
+        let kept = commit_blob(&cluster, Some(("other", "owner"))).await;
         cluster.remove_space(service_objects::SPACE);
         cluster.wait_until("one chunk is left", async || cluster.files().len() == 1).await;
         assert!(cluster.files().keys().all(|file| file.contains(&kept.id.to_string())));
@@ -43,7 +44,7 @@ fn a_removed_space_releases_its_blobs() {
 }
 
 /// A restore's blobs stay while it is unfinished, also if the searching node's map does not show it yet. They go when it is
-/// abandoned, and the files stay.
+/// abandoned. The files stay, and so does a blob that an unknown key among them names.
 #[test]
 fn an_abandoned_restore_releases_its_blobs() {
     run(async {
@@ -57,9 +58,11 @@ fn an_abandoned_restore_releases_its_blobs() {
         cluster.remove_space("other");
         wait(60).await;
         assert_eq!(cluster.settle().await, 2);
+        let kept = commit_blob(&cluster, Some((service_objects::SPACE, "of-a-later-release"))).await;
         cluster.remove_space(RESTORE_SPACE);
-        cluster.wait_until("one chunk is left", async || cluster.files().len() == 1).await;
-        model.check_settled(&cluster).await;
+        cluster.wait_until("two chunks are left", async || cluster.files().len() == 2).await;
+        assert!(cluster.files().keys().any(|file| file.contains(&kept.id.to_string())));
+        assert_eq!((cluster.settle().await, model.check_objects(&cluster).await), (2, 1));
     });
 }
 

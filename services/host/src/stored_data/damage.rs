@@ -94,7 +94,8 @@ impl StoredData {
             let client = own.client().space(space);
             let Some(record) = read_record(&client, &key).await? else { continue };
             let Some((host, kind, damaged)) = self.find_damage(space, &record, &lost)? else { continue };
-            if !is_loss_confirmed(own, &damaged).await? {
+            let damaged = confirm_losses(own, damaged).await?;
+            if damaged.lost.is_empty() {
                 continue;
             }
             kind.give_up(host, &damaged).await?;
@@ -126,9 +127,9 @@ impl StoredData {
     }
 }
 
-/// The list of losses leaves out dead nodes, and may be old. This asks all nodes now.
-async fn is_loss_confirmed(own: &Host, damaged: &DamagedKey) -> Result<bool, Error> {
-    for (blob, range) in &damaged.lost {
+/// The list of losses leaves out dead nodes, and may be old. This asks all nodes now, and keeps only what none has.
+async fn confirm_losses(own: &Host, mut damaged: DamagedKey) -> Result<DamagedKey, Error> {
+    for (blob, range) in std::mem::take(&mut damaged.lost) {
         let number = (range.start / chunks::CHUNK_BYTES as u64) as u32;
         let undecided = |error: Error| {
             let advice = "start that node, or if its disk is lost, remove it with `flotilla node remove --discard-chunks`";
@@ -138,10 +139,10 @@ async fn is_loss_confirmed(own: &Host, damaged: &DamagedKey) -> Result<bool, Err
             }
         };
         if own.chunks()?.is_lost(blob.id, number).await.map_err(undecided)? {
-            return Ok(true);
+            damaged.lost.push((blob, range));
         }
     }
-    Ok(false)
+    Ok(damaged)
 }
 
 async fn read_lost(own: &Host) -> Result<LostChunks, Error> {
