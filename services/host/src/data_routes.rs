@@ -10,9 +10,14 @@ use axum::extract::{Query, State};
 use axum::{Extension, Json};
 use http_routes::Problem;
 use proto::Right::{Admin, Read};
+use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const TIMEOUT_MS_DEFAULT: u32 = 10_000;
 
 /// The most items that one request gives up.
 const GIVE_UP_ITEMS_MAX: usize = 100;
@@ -36,8 +41,30 @@ pub(crate) fn data_routes(data: &Arc<StoredData>) -> Routes {
         .with_handler_extension(data)
 }
 
-async fn report(State(host): State<Host>, Extension(data): Extension<Arc<StoredData>>) -> Json<DataReport> {
-    Json(data.report(&host).await)
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct TimeoutQuery {
+    /// How long to wait for the cluster, in milliseconds; default 10000.
+    timeout: Option<u32>,
+}
+
+/// The result of `work`, or else an error that says what to do.
+async fn within<T>(
+    timeout_ms: Option<u32>,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<Json<T>, Problem> {
+    let time_max = Duration::from_millis(timeout_ms.unwrap_or(TIMEOUT_MS_DEFAULT).into());
+    let late =
+        |_| Err(Error::new(Code::Timeout, "the cluster did not answer in time: it is safe to ask again"));
+    Ok(Json(timeout(time_max, work).await.unwrap_or_else(late)?))
+}
+
+async fn report(
+    State(host): State<Host>,
+    Extension(data): Extension<Arc<StoredData>>,
+    Query(query): Query<TimeoutQuery>,
+) -> Result<Json<DataReport>, Problem> {
+    within(query.timeout, async { Ok(data.report(&host).await) }).await
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -45,6 +72,8 @@ async fn report(State(host): State<Host>, Extension(data): Extension<Arc<StoredD
 struct DamageQuery {
     /// The `cursor` of the previous page.
     after: Option<String>,
+    /// How long to wait for the cluster, in milliseconds; default 10000.
+    timeout: Option<u32>,
 }
 
 async fn list_damage(
@@ -54,7 +83,7 @@ async fn list_damage(
     Query(query): Query<DamageQuery>,
 ) -> Result<Json<DamagePage>, Problem> {
     caller.check_may_back_up()?;
-    Ok(Json(data.list_damage(&host, query.after.as_deref()).await?))
+    within(query.timeout, data.list_damage(&host, query.after.as_deref())).await
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -68,6 +97,7 @@ struct DamagedItemIds {
 async fn give_up(
     State(host): State<Host>,
     Extension(data): Extension<Arc<StoredData>>,
+    Query(query): Query<TimeoutQuery>,
     JsonBody(DamagedItemIds { ids }): JsonBody<DamagedItemIds>,
 ) -> Result<Json<DamagedItemIds>, Problem> {
     if ids.len() > GIVE_UP_ITEMS_MAX {
@@ -76,5 +106,5 @@ async fn give_up(
             ids.len()
         )));
     }
-    Ok(Json(DamagedItemIds { ids: data.give_up(&host, ids).await? }))
+    within(query.timeout, async { Ok(DamagedItemIds { ids: data.give_up(&host, ids).await? }) }).await
 }
