@@ -150,7 +150,8 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     .await;
     let (mut kafka, client) = (broker.kafka("orders").await, broker.client().await);
     for record in [batch(b"small", 1, 1), batch(&[0; 600_000], 1, 1)] {
-        assert_eq!(kafka.produce("orders", &record).await.0, KAFKA_STORAGE_ERROR);
+        // The broker closes a connection after a batch that the store has failed.
+        assert_eq!(broker.kafka("orders").await.produce("orders", &record).await.0, KAFKA_STORAGE_ERROR);
     }
     use_group(&mut kafka, "billing").await;
     assert!(kafka.call(26, 0, transaction.raw(&[0])).await.ends_with(&[0, 0]), "the abort fails");
