@@ -31,7 +31,7 @@ use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::{Failure, NodesFlag};
-use service_host::{RestoreGap, chunks};
+use service_host::RestoreGap;
 use spaces::SpaceRuleLifter;
 use std::collections::BTreeMap;
 use std::fmt::Display;
