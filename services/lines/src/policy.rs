@@ -16,7 +16,7 @@ pub(crate) fn expiry_ms(config: &LineStoreConfig, now_ms: u64) -> u64 {
     now_ms.saturating_sub(retention_ms(config))
 }
 
-/// The indexes of the segments to delete, given each one's extent and stored size, oldest first.
+/// The indexes of the segments to delete, given each one's extent and stored size. The oldest come first.
 pub(crate) fn expired_segments(
     segments: &[(LineExtent, u64)],
     config: &LineStoreConfig,
@@ -29,7 +29,10 @@ pub(crate) fn expired_segments(
         newer_bytes += if is_old { 0 } else { bytes };
         is_old || newer_bytes > config.retention_bytes
     };
-    let mut expired = Vec::from_iter((0..segments.len()).rev().filter(is_expired));
+    // By time, because a restore puts old lines after new ones.
+    let mut by_time = Vec::from_iter(0..segments.len());
+    by_time.sort_by_key(|index| segments[*index].0.newest_ms);
+    let mut expired = Vec::from_iter(by_time.into_iter().rev().filter(is_expired));
     expired.reverse();
     expired
 }
@@ -101,6 +104,12 @@ mod tests {
         assert_eq!(expired_segments(&segments, &config, 12_001), [0, 1]);
         let restored = [segment(20_000, 60), segment(1_000, 60)];
         assert_eq!(expired_segments(&restored, &config, 20_000), [1], "what is too old makes room first");
+        let restored = [segment(20_000, 60), segment(19_000, 60)];
+        assert_eq!(
+            expired_segments(&restored, &config, 20_000),
+            [1],
+            "restored lines displace no newer ones"
+        );
     }
 
     /// A month of seals, from an almost idle cluster to one that fills the journal with tiny entries every few seconds.
