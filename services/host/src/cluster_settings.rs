@@ -24,7 +24,7 @@ pub use state::{ClusterSettingList, ClusterSettingState, NodeSettingValue};
 use crate::aligned_sleep::sleep_aligned;
 use crate::host::Host;
 use crate::settings::CustomSetting;
-use client::Consistency;
+use client::{Consistency, WritePrecondition};
 use futures_util::future::join_all;
 use proto::{Error, IntoError, NodeId};
 use records::{NodeReport, StoredSettings};
@@ -123,7 +123,8 @@ impl Survey {
         declared.settings.iter().map(state).collect()
     }
 
-    /// Stores new reports, and deletes those of removed nodes and the restored values that no longer prolong anything.
+    /// Stores new reports, and deletes those of removed nodes and the restored values that no longer prolong anything. Creates
+    /// the keys of the cluster's values while there is room.
     async fn store_changes(&self, host: &Host) -> Result<(), client::Error> {
         let (stored, client) = (&self.stored, host.space().space(SETTINGS_SPACE));
         let if_unchanged = |key: &str| client.transaction().when(key, stored.unchanged(key));
@@ -139,6 +140,16 @@ impl Survey {
             .extend(self.states(host).into_iter().filter(matched).map(|it| records::restored_key(&it.name)));
         for key in needless {
             if_unchanged(&key).delete(&key).commit().await?;
+        }
+        let declared = DeclaredSettings::of(host).settings;
+        let mut missing = Vec::from_iter(declared.keys().map(|name| records::cluster_key(name)));
+        missing.retain(|key| stored.unchanged(key) == WritePrecondition::Absent);
+        if !missing.is_empty() {
+            let mut transaction = client.transaction();
+            for key in &missing {
+                transaction = transaction.when(key, WritePrecondition::Absent).put(key, records::UNSET);
+            }
+            transaction.commit().await?;
         }
         Ok(())
     }
@@ -159,7 +170,8 @@ pub(crate) async fn keep_report_current(host: Host) {
     let report = to_json(&report);
     let update = async || {
         if client.get(&key).await?.is_none_or(|stored| stored.bytes != report) {
-            client.put(&key, &report).await?;
+            // Unlike a put, a transaction passes a node that refuses new data.
+            client.transaction().put(&key, &report).commit().await?;
         }
         Ok(())
     };

@@ -128,7 +128,10 @@ async fn a_restore_brings_the_longer_retention() {
     let backup = within(&source, "backup");
     ask(&source, 0, &["backup", &backup]).await;
 
+    // A cluster that has only settings counts as empty, and keeps them.
+    ask(&whole, 0, &["setting", "set", "services.metrics.raw_days", "99"]).await;
     ask(&whole, 0, &["restore", &backup]).await;
+    assert_eq!(value_of(&whole.nodes()[0], "services.metrics.raw_days").await, 99);
     ask(&partial, 0, &["restore", &backup, "--space", "flotilla-telemetry"]).await;
     // Only a new cluster takes over a shorter value.
     for (cluster, log_days) in [(&whole, 7), (&partial, 30)] {
@@ -141,4 +144,31 @@ async fn a_restore_brings_the_longer_retention() {
     assert!(report.contains(&format!("prolongs this cluster's retention: {HOUR_DAYS} is 36500")), "{report}");
     ask(&whole, 0, &["setting", "unset", HOUR_DAYS]).await;
     await_log_line(&whole, "retention has deleted metrics").await;
+}
+
+/// A cluster that refuses new data still takes a lower retention, from a node's configuration and from an operator.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_cluster_takes_a_lower_retention() {
+    let mut cluster = Cluster::start(shape(1, &[])).await;
+    let has_stored = async |node: &Node, text: &str| {
+        let keys = node.get_json("/v1/spaces/flotilla-settings/kv?prefix=%7Bsettings%7D/").await?;
+        keys.to_string().contains(text).then_some(())
+    };
+    send(&cluster.nodes()[0], reqwest::Method::POST, "/v1/logs", "hello".to_owned()).await.expect("stored");
+    eventually("the settings are stored", || has_stored(&cluster.nodes()[0], "cluster/services.logs")).await;
+
+    let node = cluster.node(1);
+    node.kill().await;
+    node.set("memory_bytes_max=4194304");
+    node.set("services.logs.retention_days=4321");
+    node.start();
+    let node = &cluster.nodes()[0];
+    eventually("the node refuses new data", async || {
+        let put = http().put(format!("http://{}/v1/kv/new", node.http())).body("data").send().await.ok()?;
+        (put.status() == 507).then_some(())
+    })
+    .await;
+    eventually("its report is replaced", || has_stored(node, "4321")).await;
+    ask(&cluster, 0, &["setting", "set", "services.logs.retention_bytes", "1"]).await;
+    await_log_line(&cluster, "retention has deleted the oldest log lines").await;
 }

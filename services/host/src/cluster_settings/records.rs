@@ -2,7 +2,7 @@
 //!
 //! | Key | Value, in JSON |
 //! |---|---|
-//! | `{settings}/cluster/NAME` | the cluster's value |
+//! | `{settings}/cluster/NAME` | the cluster's value, or `null` |
 //! | `{settings}/restored/NAME` | the value of the cluster that restored data comes from |
 //! | `{settings}/node/ID` | a node's report: an object of values by name, with `null` where the node has no say |
 //!
@@ -19,6 +19,9 @@ use std::collections::BTreeMap;
 pub const SETTINGS_SPACE: &str = "flotilla-settings";
 
 const ROOT: &str = "{settings}/";
+
+/// Stands for a cluster's value that is not set. A cluster that refuses new data can still change a key that exists.
+pub(super) const UNSET: &str = "null";
 
 /// A node's values by name.
 pub(super) type NodeReport = BTreeMap<String, Option<u64>>;
@@ -60,6 +63,7 @@ impl StoredSettings {
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) {
         let number = || from_json(value).unwrap_or(UNLIMITED);
         match str::from_utf8(key).ok().and_then(|key| key.strip_prefix(ROOT)?.split_once('/')) {
+            Some(("cluster", _)) if value == UNSET.as_bytes() => {}
             Some(("cluster", name)) => self.cluster.extend([(name.to_owned(), number())]),
             Some(("restored", name)) => self.restored.extend([(name.to_owned(), number())]),
             Some(("node", id)) => self
@@ -94,6 +98,7 @@ mod tests {
         for (key, golden, value) in [
             (cluster_key("a"), "{settings}/cluster/a", "7"),
             (cluster_key("b"), "{settings}/cluster/b", "seven"),
+            (cluster_key("c"), "{settings}/cluster/c", "null"),
             (restored_key("a"), "{settings}/restored/a", "9"),
             (report_key(NodeId(2)), "{settings}/node/2", r#"{"a":3,"b":null}"#),
             (report_key(NodeId(3)), "{settings}/node/3", "{"),
@@ -102,6 +107,7 @@ mod tests {
             stored.add(key.as_bytes(), value.as_bytes());
         }
         assert_eq!([stored.cluster_value("a"), stored.cluster_value("b")], [Some(7), Some(UNLIMITED)]);
+        assert_eq!(stored.cluster_value("c"), None);
         assert_eq!(stored.restored_value("a"), Some(9));
         assert_eq!(stored.reports[&NodeId(2)], [("a".into(), Some(3)), ("b".into(), None)].into());
         assert_eq!(stored.reports[&NodeId(3)], NodeReport::new());

@@ -2,7 +2,7 @@
 
 use super::Survey;
 use super::declared::DeclaredSettings;
-use super::records::{NodeReport, SETTINGS_SPACE, cluster_key, restored_key};
+use super::records::{NodeReport, SETTINGS_SPACE, UNSET, cluster_key, restored_key};
 use super::state::ClusterSettingList;
 use crate::adapter::JsonBody;
 use crate::host::Host;
@@ -94,7 +94,7 @@ async fn unset(
     Query(query): Query<SettingQuery>,
 ) -> Result<NoContent, Problem> {
     declaration(&host, &name)?;
-    begin_change(&host, &name, &query)?.delete(cluster_key(&name)).commit().await?;
+    begin_change(&host, &name, &query)?.put(cluster_key(&name), UNSET).commit().await?;
     tracing::info!(setting = name, "an operator has unset a cluster-wide setting");
     Ok(NoContent)
 }
