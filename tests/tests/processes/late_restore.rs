@@ -1,7 +1,7 @@
 //! A backup that is a year old: everything keeps the time that it had left.
 
 use crate::backup::{ask, within};
-use client::Client;
+use client::{Client, Range};
 use serde_json::{Value, json};
 use tests::{Cluster, Ports, Shape, WallClock, eventually, http};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -21,10 +21,14 @@ struct Site {
 
 impl Site {
     fn prepare() -> Self {
-        let redis = Ports::take(1).address(0);
-        let settings =
-            ["logs.seal_age_ms=200", "metrics.seal_age_ms=200", "metrics.hour_days=30", "redis.enabled=true"];
-        let settings = settings.into_iter().map(str::to_owned).chain([format!("redis.listen={redis}")]);
+        let ports = Ports::take(2);
+        let (redis, pubsub) = (ports.address(0), ports.address(1));
+        let stores =
+            ["logs", "metrics"].map(|it| [format!("{it}.seal_age_ms=200"), format!("{it}.record_own=false")]);
+        let doors = [("redis", &redis), ("pubsub", &pubsub)]
+            .map(|(it, address)| [format!("{it}.enabled=true"), format!("{it}.listen={address}")]);
+        let others = ["metrics.hour_days=30", "bus.enabled=true"].map(str::to_owned);
+        let settings = stores.into_iter().chain(doors).chain([others]).flatten();
         let settings = settings.map(|setting| format!("services.{setting}")).collect();
         Self {
             cluster: Cluster::prepare(
@@ -70,9 +74,13 @@ impl Site {
     async fn record(&self, name: &str, segments: usize) -> i64 {
         self.send("POST /v1/logs?program=shop", format!("{name}\n")).await;
         self.send("POST /v1/metrics/import", format!("{name} 1\n")).await;
+        let client = Client::connect(self.cluster.seeds()).await.expect("the cluster answers");
         eventually("both are sealed", async || {
-            let keys = self.json("/v1/spaces/flotilla-telemetry/kv?limit=1000").await["keys"].to_string();
-            (keys.matches("/segment/").count() >= segments && !keys.contains("/journal/")).then_some(())
+            let keys =
+                client.space("flotilla-telemetry").scan(Range::default()).collect(usize::MAX).await.ok()?;
+            let count =
+                |part| keys.iter().filter(|it| String::from_utf8_lossy(&it.key).contains(part)).count();
+            (count("/segment/") >= segments && count("/journal/") == 0).then_some(())
         })
         .await;
         self.now_ms().await

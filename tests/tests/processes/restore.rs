@@ -62,6 +62,7 @@ async fn said(who: &[String], code: i32, words: &str) -> String {
 }
 
 /// Waits until the S3 port answers a request of `key` with this text.
+#[expect(clippy::disallowed_methods, reason = "signatures carry the client's time of day")]
 async fn await_s3_answer(s3: &str, key: &S3Key, text: &str) {
     eventually(text, async || {
         let request = key.request(reqwest::Method::GET, s3, "/", service_recipes::now_ms().cast_signed());
