@@ -16,7 +16,7 @@ pub(crate) use local::LocalReplicas;
 
 use crate::audit::needs_author;
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
-use crate::machine::{KvMachine, TransactionLockKey, decode_transaction_step, encode_authored};
+use crate::machine::{KvMachine, StoreUsage, TransactionLockKey, decode_transaction_step, encode_authored};
 use crate::rejection::{from_propose_error, from_read_error, too_stale_error};
 use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier, RoutedReplies};
 use crate::stages::{self, RequestStage};
@@ -35,6 +35,7 @@ use stall::StalledLeaderHandover;
 use std::collections::BTreeSet;
 use std::mem;
 use std::pin::pin;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use waiting_writers::{LockWaiterTracker, WriterId};
@@ -71,6 +72,7 @@ pub(crate) struct Replica {
     waiting: LockWaiterTracker,
     copies: BackupCopyRegistry,
     stalls: StalledLeaderHandover,
+    reported_usage: Mutex<StoreUsage>,
 }
 
 impl Replica {
@@ -86,7 +88,16 @@ impl Replica {
             waiting: LockWaiterTracker::default(),
             copies,
             stalls: StalledLeaderHandover::default(),
+            reported_usage: Mutex::default(),
         }
+    }
+
+    /// The machine's size; while a snapshot is loaded in its place, the size that was last reported.
+    pub(crate) fn report_usage(&self) -> StoreUsage {
+        let current = self.group.try_read_stale(KvMachine::usage);
+        let mut reported = self.reported_usage.lock().unwrap_or_else(PoisonError::into_inner);
+        *reported = current.unwrap_or(*reported);
+        *reported
     }
 
     /// Bootstraps the group's initial shards. The leader proposes the idempotent command as often as necessary. Returns when

@@ -294,7 +294,7 @@ impl NodeApi for NodeService {
                     to_api_group_status(&group.status(), StoreUsage::default(), serving)
                 });
                 let data = self.router.replicas.all().into_iter().map(|replica| {
-                    let usage = replica.group.read_stale(KvMachine::usage);
+                    let usage = replica.report_usage();
                     let serving = replica.unready_reason(self.router.touch_max).is_none();
                     to_api_group_status(&replica.group.status(), usage, serving)
                 });

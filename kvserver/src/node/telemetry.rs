@@ -108,9 +108,11 @@ pub(crate) fn write_node_metrics(
     let data = replicas.iter().map(|replica| (id(replica.group.id()), replica.group.status()));
     let groups: Vec<(String, GroupStatus)> = own.into_iter().chain(data).collect();
     write_group_samples(GROUP, &groups, into);
-    let usage = |replica: &Arc<Replica>| replica.group.read_stale(KvMachine::usage);
-    let data: Vec<(String, StoreUsage)> =
-        replicas.iter().map(|replica| (id(replica.group.id()), usage(replica))).collect();
+    // A replica that loads a snapshot has no size, rather than a size of zero.
+    let usage = |replica: &Arc<Replica>| {
+        replica.group.try_read_stale(KvMachine::usage).map(|usage| (id(replica.group.id()), usage))
+    };
+    let data: Vec<(String, StoreUsage)> = replicas.iter().filter_map(usage).collect();
     write_group_samples(DATA, &data, into);
     write_space_metrics(router, &replicas, into);
     write_lag_metrics(&groups, into);
