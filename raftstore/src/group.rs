@@ -118,7 +118,8 @@ impl<M: Machine + ?Sized> Group<M> {
     }
 
     /// Whether the machine holds everything it may have served before: false after a start until it has caught up, and
-    /// while it [loads a snapshot](Self::is_loading_snapshot).
+    /// while it [loads a snapshot](Self::is_loading_snapshot). So it can turn false again on a running follower, whose
+    /// [`read_stale`](Self::read_stale) sees an empty machine until the load ends.
     pub fn has_recovered(&self) -> bool {
         self.inner.recovered.load(Ordering::Acquire) && !self.is_loading_snapshot()
     }

@@ -11,7 +11,7 @@ use crate::locks::lock_mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 /// How far a machine may grow above its smallest size during a shortage: sessions and values come and go.
 const GROWTH_SLACK_BYTES: u64 = 1 << 20;
@@ -41,7 +41,11 @@ const ROUNDING_BYTES_MAX: u64 = 128 << 20;
 
 /// The memory that all followers on a node may take until the next measurement.
 #[derive(Debug, Default)]
-pub(crate) struct MemoryBudget(Mutex<MemoryBudgetState>);
+pub(crate) struct MemoryBudget {
+    state: Mutex<MemoryBudgetState>,
+    /// When the entries that have passed so far will have had their time. Its lock is the queue of those that wait.
+    paced_until: tokio::sync::Mutex<Option<Instant>>,
+}
 
 #[derive(Debug, Default)]
 struct MemoryBudgetState {
@@ -53,8 +57,6 @@ struct MemoryBudgetState {
     loading_bytes: u64,
     /// The distance to the limit itself, if it was reported.
     free_bytes: Option<u64>,
-    /// When the entries that were paced so far will have had their time.
-    paced_until: Option<Instant>,
 }
 
 /// Memory that is set aside for a snapshot; dropped once that is loaded or given up.
@@ -67,31 +69,36 @@ pub(crate) struct MemoryReservation {
 
 impl MemoryBudget {
     pub(crate) fn set_spare_bytes(&self, bytes: u64) {
-        lock_mutex(&self.0).spare_bytes = Some(bytes);
+        lock_mutex(&self.state).spare_bytes = Some(bytes);
     }
 
     pub(crate) fn set_free_bytes(&self, bytes: u64) {
-        lock_mutex(&self.0).free_bytes = Some(bytes);
+        lock_mutex(&self.state).free_bytes = Some(bytes);
     }
 
-    /// How long `bytes` of entries must wait that are taken although nothing is spare.
-    pub(crate) fn pace_entries(&self, bytes: u64, now: Instant) -> Duration {
-        let mut state = lock_mutex(&self.0);
-        let Some(free_bytes) = state.free_bytes else { return Duration::ZERO };
+    /// Waits for the turn of `bytes` of entries that are taken although nothing is spare. They are charged only as they
+    /// pass, so a request that is given up delays no other.
+    pub(crate) async fn pace_entries(&self, bytes: u64) {
+        let Some(free_bytes) = lock_mutex(&self.state).free_bytes else { return };
         let rate = (free_bytes / PACE_SHARE).max(PACE_BYTES_PER_SECOND_MIN);
-        let turn = state.paced_until.map_or(now, |until| until.max(now));
-        state.paced_until = Some(turn + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate));
-        (turn - now).saturating_sub(PACE_BURST)
+        let mut paced_until = self.paced_until.lock().await;
+        let now = Instant::now();
+        let turn = paced_until.map_or(now, |until| until.max(now));
+        let pause = (turn - now).saturating_sub(PACE_BURST);
+        if !pause.is_zero() {
+            sleep(pause).await;
+        }
+        *paced_until = Some(turn + Duration::from_micros(bytes.saturating_mul(1_000_000) / rate));
     }
 
     /// Whether memory was ever measured; until then everything fits.
     pub(crate) fn is_measured(&self) -> bool {
-        lock_mutex(&self.0).spare_bytes.is_some()
+        lock_mutex(&self.state).spare_bytes.is_some()
     }
 
     /// Charges `bytes` of entries if they fit beside the `unapplied_bytes` before them, which no measurement has seen.
     pub(crate) fn try_charge_entries(&self, bytes: u64, unapplied_bytes: u64) -> bool {
-        let mut state = lock_mutex(&self.0);
+        let mut state = lock_mutex(&self.state);
         let fits = bytes.saturating_add(unapplied_bytes.saturating_mul(MEMORY_PER_LOG_BYTE))
             <= state.available_bytes();
         if fits {
@@ -102,12 +109,12 @@ impl MemoryBudget {
 
     /// Whether a machine may grow by `bytes`.
     pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
-        with_rounding(bytes) <= lock_mutex(&self.0).available_bytes()
+        with_rounding(bytes) <= lock_mutex(&self.state).available_bytes()
     }
 
     /// The memory that is set aside for snapshots in transfer, of which no measurement sees anything.
     pub(crate) fn promised_bytes(&self) -> u64 {
-        let state = lock_mutex(&self.0);
+        let state = lock_mutex(&self.state);
         state.reserved_bytes - state.loading_bytes
     }
 }
@@ -130,7 +137,8 @@ impl MemoryReservation {
 
     /// Extends this so that a machine may grow by `bytes` in all; `false` if there is not as much.
     pub(crate) fn try_extend_to(&mut self, bytes: u64) -> bool {
-        let (mut state, more) = (lock_mutex(&self.budget.0), with_rounding(bytes).saturating_sub(self.bytes));
+        let (mut state, more) =
+            (lock_mutex(&self.budget.state), with_rounding(bytes).saturating_sub(self.bytes));
         let fits = more <= state.available_bytes();
         if fits {
             state.reserved_bytes += more;
@@ -141,7 +149,7 @@ impl MemoryReservation {
 
     /// Records that the snapshot has arrived and takes its memory from here on.
     pub(crate) fn begin_loading(mut self) -> Self {
-        lock_mutex(&self.budget.0).loading_bytes += self.bytes;
+        lock_mutex(&self.budget.state).loading_bytes += self.bytes;
         self.is_loading = true;
         self
     }
@@ -149,7 +157,7 @@ impl MemoryReservation {
 
 impl Drop for MemoryReservation {
     fn drop(&mut self) {
-        let mut state = lock_mutex(&self.budget.0);
+        let mut state = lock_mutex(&self.budget.state);
         state.reserved_bytes -= self.bytes;
         if self.is_loading {
             state.loading_bytes -= self.bytes;
@@ -227,14 +235,29 @@ mod tests {
     }
 
     /// The less memory is free, the slower entries pass, but they never stop.
-    #[test]
-    fn entries_slow_down_near_the_limit() {
+    #[tokio::test(start_paused = true)]
+    async fn entries_slow_down_near_the_limit() {
         for (free_bytes, pause) in [(80 * MIB, Duration::from_millis(100)), (0, Duration::from_secs(1))] {
-            let (budget, now) = (MemoryBudget::default(), Instant::now());
+            let (budget, start) = (MemoryBudget::default(), Instant::now());
             budget.set_free_bytes(free_bytes);
-            assert_eq!(budget.pace_entries(MIB, now), Duration::ZERO);
-            assert_eq!(budget.pace_entries(MIB, now) + PACE_BURST, pause);
+            budget.pace_entries(MIB).await;
+            assert_eq!(start.elapsed(), Duration::ZERO);
+            budget.pace_entries(MIB).await;
+            assert!((pause - PACE_BURST..pause).contains(&start.elapsed()), "{:?}", start.elapsed());
         }
+    }
+
+    /// Requests that are given up while they wait leave no debt.
+    #[tokio::test(start_paused = true)]
+    async fn abandoned_entries_delay_no_others() {
+        let (budget, start) = (MemoryBudget::default(), Instant::now());
+        budget.set_free_bytes(0);
+        budget.pace_entries(MIB).await;
+        for _ in 0..20 {
+            assert!(tokio::time::timeout(Duration::from_millis(10), budget.pace_entries(MIB)).await.is_err());
+        }
+        budget.pace_entries(1).await;
+        assert!(start.elapsed() <= Duration::from_secs(1), "{:?}", start.elapsed());
     }
 
     /// A machine that keeps its size takes entries for ever; one that grows in small steps stops.

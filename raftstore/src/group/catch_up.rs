@@ -11,7 +11,7 @@ use super::SharedReplicaState;
 use crate::codec::{DecodeError, expect_end, take_u64};
 use crate::consensus::state_machine::StateSize;
 use crate::services;
-use crate::transport::PeerTransport;
+use crate::transport::{CallError, CallRejection, PeerTransport};
 use bytes::{BufMut, Bytes, BytesMut};
 use proto::{GroupId, NodeId};
 use std::time::Duration;
@@ -34,17 +34,34 @@ pub(super) struct LeaderSizes {
     pub(super) snapshot: StateSize,
 }
 
+/// Why a [`CatchUpQuery`] has no answer.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CatchUpError {
+    #[error("the leader's release does not report its size")]
+    Unsupported,
+    /// Another attempt may succeed.
+    #[error("the leader did not report its size: {0}")]
+    Unanswered(String),
+}
+
 impl CatchUpQuery {
-    /// Asks `leader`; `None` if it does not answer.
-    pub(super) async fn send(self, transport: &PeerTransport, leader: NodeId) -> Option<LeaderSizes> {
+    /// Asks `leader`.
+    pub(super) async fn send(
+        self,
+        transport: &PeerTransport,
+        leader: NodeId,
+    ) -> Result<LeaderSizes, CatchUpError> {
         let call = transport.call_peer_service(leader, "", services::CATCH_UP, self.encode(), REPLY_TIMEOUT);
-        let answer = call.await.map_err(|error| error.to_string());
-        let sizes = answer.and_then(|answer| LeaderSizes::decode(answer).map_err(|error| error.to_string()));
-        sizes
-            .inspect_err(
-                |why| tracing::debug!(group = %self.group, %leader, why, "the leader's size is unknown"),
-            )
-            .ok()
+        let sizes = match call.await {
+            Ok(answer) => {
+                LeaderSizes::decode(answer).map_err(|error| CatchUpError::Unanswered(error.to_string()))
+            }
+            Err(CallError::Refused(CallRejection::Unsupported(_))) => Err(CatchUpError::Unsupported),
+            Err(error) => Err(CatchUpError::Unanswered(error.to_string())),
+        };
+        sizes.inspect_err(
+            |why| tracing::debug!(group = %self.group, %leader, %why, "the leader's size is unknown"),
+        )
     }
 
     fn encode(self) -> Bytes {

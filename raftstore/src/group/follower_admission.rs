@@ -12,7 +12,7 @@
 //! still votes and receives its leader's heartbeats. Must never ask for a snapshot after which it would wait as before.
 
 use super::admission::GroupWriteAdmission;
-use super::catch_up::{CatchUpQuery, LeaderSizes};
+use super::catch_up::{CatchUpError, CatchUpQuery, LeaderSizes};
 use crate::capacity::admission::ScarceResourceKind;
 use crate::capacity::memory::{GrowthCeiling, MemoryBudget, MemoryReservation};
 use crate::capacity::reserve::ReserveDrawGuard;
@@ -20,7 +20,7 @@ use crate::consensus::state_machine::{SharedStateMachine, StateSize};
 use crate::locks::lock_mutex;
 use crate::storage::log::state::GroupStorage;
 use crate::transport::PeerTransport;
-use crate::types::ServerMetricsReceiver;
+use crate::types::{LogId, ServerMetricsReceiver};
 use openraft::async_runtime::WatchReceiver;
 use proto::NodeId;
 use std::io;
@@ -42,6 +42,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a snapshot of unknown size is assumed to be as large as the last one that did not fit.
 const OVERSIZE_TTL: Duration = Duration::from_secs(30);
 
+/// How many snapshots in a row are refused because their leader did not say how large they are. Further ones are estimated:
+/// a follower that cannot call its leader must still catch up.
+const UNANSWERED_SNAPSHOTS_MAX: u64 = 3;
+
+/// A smaller state does not show how much memory the group's data takes per byte of snapshot.
+const SAMPLE_BYTES_MIN: u64 = 1 << 20;
+
+/// What is assumed then, in percent: the figure for short keys.
+const UNKNOWN_MEMORY_PERCENT: u64 = 400;
+
 /// On a disk that stays full, a snapshot is worth its transfer if it is smaller than the data by this fraction.
 const DISK_GAIN_SHARE: u64 = 8;
 
@@ -51,6 +61,8 @@ pub(super) struct IncomingEntries {
     pub(super) leader: NodeId,
     pub(super) bytes: u64,
     pub(super) last_index: u64,
+    /// Whether they are the first that their stream adds to the log.
+    pub(super) is_first: bool,
 }
 
 /// A snapshot that a follower receives.
@@ -58,6 +70,8 @@ pub(super) struct AdmittedSnapshot {
     /// The size of the leader's current snapshot, if it is known. The leader may have begun with an earlier one.
     pub(super) announced: Option<StateSize>,
     received_bytes: u64,
+    /// The memory that 100 bytes take which were not announced.
+    memory_percent: u64,
     /// The memory that the snapshot may take in place of the machine.
     replaced_bytes: u64,
     /// What it takes beyond that.
@@ -79,6 +93,8 @@ pub(crate) struct FollowerAdmission {
     draws_until: Mutex<Option<Instant>>,
     /// The memory that the last refused snapshot would have taken at least, and when it was refused.
     oversize: Mutex<Option<(u64, Instant)>>,
+    /// How many snapshots have begun since a leader last answered the question for the size of one.
+    unanswered_snapshots: AtomicU64,
 }
 
 impl FollowerAdmission {
@@ -100,6 +116,7 @@ impl FollowerAdmission {
             disk_ceiling: GrowthCeiling::default(),
             draws_until: Mutex::default(),
             oversize: Mutex::default(),
+            unanswered_snapshots: AtomicU64::new(0),
         }
     }
 
@@ -113,6 +130,11 @@ impl FollowerAdmission {
         self.log.lock_state().view.last.map_or(0, |last| last.index())
     }
 
+    /// Whether this replica's log goes at least as far as `entry`, by both index and term.
+    pub(super) fn log_reaches(&self, entry: LogId) -> bool {
+        self.log.lock_state().view.last.is_some_and(|last| entry.index() <= last.index() && entry <= last)
+    }
+
     /// Waits until this follower takes `entries`. The caller holds the result until they are written.
     pub(super) async fn admit_entries(&self, entries: IncomingEntries) -> Option<ReserveDrawGuard> {
         self.wait_for_memory(entries).await;
@@ -123,14 +145,15 @@ impl FollowerAdmission {
         if self.try_take_spare_memory(entries.bytes) {
             return;
         }
-        let pause = self.memory().pace_entries(entries.bytes, Instant::now());
-        if !pause.is_zero() {
-            sleep(pause).await;
-        }
+        self.wait_for_memory_ceiling(entries).await;
+        self.memory().pace_entries(entries.bytes).await;
+    }
+
+    async fn wait_for_memory_ceiling(&self, entries: IncomingEntries) {
         let (mut applied, mut wait) = (self.shared.watch_applied_index(), WaitTimer::start());
         while !self.try_take_spare_memory(entries.bytes) && !self.is_below_memory_ceiling() {
             if self.is_due_in_full_group(entries, ScarceResourceKind::Memory)
-                || wait.is_overdue() && !self.is_committed(entries)
+                || wait.is_overdue() && (!self.is_committed(entries) || self.may_settle_log_tail(entries))
             {
                 return;
             }
@@ -160,6 +183,12 @@ impl FollowerAdmission {
         // In this order: an entry that is applied in between counts twice, not never.
         let unapplied_bytes = self.unapplied_bytes();
         self.memory_ceiling.admits_entries(self.shared.size().memory_bytes, unapplied_bytes)
+    }
+
+    /// Whether only unapplied entries stand before `entries`, and may be waiting for them in turn: a tail from an earlier
+    /// leader is neither applied nor cut off until a request of the present one has been taken.
+    fn may_settle_log_tail(&self, entries: IncomingEntries) -> bool {
+        entries.is_first && self.memory_ceiling.admits_entries(self.shared.size().memory_bytes, 0)
     }
 
     async fn wait_for_disk(&self, entries: IncomingEntries) -> Option<ReserveDrawGuard> {
@@ -207,7 +236,7 @@ impl FollowerAdmission {
 
     /// Asks `leader` for a snapshot if its state would end this follower's wait for the `scarce` resource.
     async fn skip_ahead_if_possible(&self, leader: NodeId, scarce: ScarceResourceKind) {
-        let Some(LeaderSizes { machine, .. }) = self.query(leader, None).await else { return };
+        let Ok(LeaderSizes { machine, .. }) = self.query(leader, None).await else { return };
         let held = self.shared.size();
         let ends_wait = match scarce {
             ScarceResourceKind::Memory => {
@@ -218,7 +247,7 @@ impl FollowerAdmission {
             ScarceResourceKind::Disk => self.frees_disk(machine.disk_bytes, held.disk_bytes),
         };
         if ends_wait && self.fits(machine) {
-            self.query(leader, Some(self.last_index())).await;
+            self.request_snapshot(leader).await;
         }
     }
 
@@ -239,13 +268,13 @@ impl FollowerAdmission {
     /// the machine. That stays set aside however full the node gets, or the transfer's own buffers could end every attempt.
     ///
     /// # Errors
-    /// If it does not fit into memory. Space on the disk is checked when it is reserved.
+    /// If it does not fit into memory, or the leader should try again. Space on the disk is checked when it is reserved.
     pub(super) async fn admit_snapshot(&self, leader: NodeId) -> io::Result<AdmittedSnapshot> {
         let is_limited = self.memory().is_measured() || self.group.reserve.is_space_low();
-        let sizes = if is_limited { self.query(leader, None).await } else { None };
+        let sizes = if is_limited { self.query_before_snapshot(leader).await? } else { None };
         if let Some(LeaderSizes { machine, snapshot }) = sizes {
             if !self.fits(snapshot) && self.fits(machine) {
-                self.query(leader, Some(self.last_index())).await;
+                self.request_snapshot(leader).await;
             }
         } else if let Some((bytes, at)) = *lock_mutex(&self.oversize)
             && at.elapsed() < OVERSIZE_TTL
@@ -253,15 +282,39 @@ impl FollowerAdmission {
         {
             return Err(no_memory_error(bytes));
         }
-        let held_bytes = self.shared.size().memory_bytes;
+        let (held, announced) = (self.shared.size(), sizes.map(|sizes| sizes.snapshot));
+        let held_bytes = held.memory_bytes;
         let mut admitted = AdmittedSnapshot {
-            announced: sizes.map(|sizes| sizes.snapshot),
+            announced,
             received_bytes: 0,
+            memory_percent: memory_percent(&[
+                announced.unwrap_or_default(),
+                held,
+                self.shared.snapshot_size(),
+            ]),
             replaced_bytes: self.memory_ceiling.bytes_max(held_bytes).max(held_bytes),
             reservation: MemoryReservation::new(self.memory().clone()),
         };
         self.admit_snapshot_chunk(&mut admitted, 0)?;
         Ok(admitted)
+    }
+
+    /// The sizes that `leader` reports; `None` if its snapshot must be estimated.
+    async fn query_before_snapshot(&self, leader: NodeId) -> io::Result<Option<LeaderSizes>> {
+        match self.query(leader, None).await {
+            Ok(sizes) => {
+                self.unanswered_snapshots.store(0, Ordering::Relaxed);
+                Ok(Some(sizes))
+            }
+            Err(error @ CatchUpError::Unanswered(_))
+                if self.memory().is_measured()
+                    && self.unanswered_snapshots.fetch_add(1, Ordering::Relaxed)
+                        < UNANSWERED_SNAPSHOTS_MAX =>
+            {
+                Err(io::Error::other(error))
+            }
+            Err(_) => Ok(None),
+        }
     }
 
     /// Counts `bytes` more of a snapshot, which may be larger than its leader has said.
@@ -271,7 +324,9 @@ impl FollowerAdmission {
     pub(super) fn admit_snapshot_chunk(&self, snapshot: &mut AdmittedSnapshot, bytes: u64) -> io::Result<()> {
         snapshot.received_bytes += bytes;
         let StateSize { memory_bytes, disk_bytes } = snapshot.announced.unwrap_or_default();
-        let memory_bytes = memory_bytes.saturating_add(snapshot.received_bytes.saturating_sub(disk_bytes));
+        let unannounced_bytes = snapshot.received_bytes.saturating_sub(disk_bytes);
+        let memory_bytes =
+            memory_bytes.saturating_add(unannounced_bytes.saturating_mul(snapshot.memory_percent) / 100);
         if memory_bytes <= snapshot.replaced_bytes {
             return Ok(());
         }
@@ -294,7 +349,13 @@ impl FollowerAdmission {
             || bytes <= self.memory_ceiling.bytes_max(held_bytes)
     }
 
-    async fn query(&self, leader: NodeId, snapshot_after: Option<u64>) -> Option<LeaderSizes> {
+    async fn request_snapshot(&self, leader: NodeId) {
+        if let Err(error) = self.query(leader, Some(self.last_index())).await {
+            tracing::debug!(group = %self.log.id, %leader, %error, "a request for a snapshot may be lost");
+        }
+    }
+
+    async fn query(&self, leader: NodeId, snapshot_after: Option<u64>) -> Result<LeaderSizes, CatchUpError> {
         CatchUpQuery { group: self.log.id, snapshot_after }.send(&self.transport, leader).await
     }
 
@@ -341,6 +402,16 @@ impl WaitTimer {
         }
         is_due
     }
+}
+
+/// The memory that 100 bytes of snapshot take, by the worst of these states of the group.
+fn memory_percent(samples: &[StateSize]) -> u64 {
+    samples
+        .iter()
+        .filter(|size| size.disk_bytes >= SAMPLE_BYTES_MIN)
+        .map(|size| size.memory_bytes.saturating_mul(100).div_ceil(size.disk_bytes).max(100))
+        .max()
+        .unwrap_or(UNKNOWN_MEMORY_PERCENT)
 }
 
 fn no_memory_error(bytes: u64) -> io::Error {

@@ -122,19 +122,24 @@ impl RaftMessageHandler for SharedReplicaState {
         // A request holds the bytes drawn from the reserve until its reply; its entries are written by then.
         let drawn = Arc::new(Mutex::new(VecDeque::new()));
         let answered = drawn.clone();
-        let mut is_first = true;
+        let (mut is_first, mut has_added) = (true, false);
         let admitted = accepted.then(move |request| {
             let (flow, admission, drawn) = (flow.clone(), admission.clone(), drawn.clone());
             // A request that begins beyond the log adds nothing to it, and its refusal shows a new leader where the log ends.
             let leaves_gap = std::mem::take(&mut is_first)
                 && request.prev_log_id.is_some_and(|prev| prev.index() > admission.last_index());
+            // Nor does one that ends within the log, and a new leader's commit index counts here only once one is accepted.
+            let last = request.entries.last().map(|entry| entry.log_id);
+            let added = last.filter(|last| !leaves_gap && !admission.log_reaches(*last));
+            let is_first_to_add = added.is_some() && !std::mem::replace(&mut has_added, true);
             async move {
                 let mut room = None;
-                if let Some(last) = request.entries.last().filter(|_| !leaves_gap) {
+                if let Some(last) = added {
                     flow.wait_for_log_capacity().await;
                     let bytes = request.entries.iter().map(|entry| entry_bytes(entry) as u64).sum();
-                    let (leader, last_index) = (sender_of(&request.vote), last.log_id.index());
-                    room = admission.admit_entries(IncomingEntries { leader, bytes, last_index }).await;
+                    let (leader, last_index) = (sender_of(&request.vote), last.index());
+                    let entries = IncomingEntries { leader, bytes, last_index, is_first: is_first_to_add };
+                    room = admission.admit_entries(entries).await;
                 }
                 lock_mutex(&drawn).push_back(room);
                 request

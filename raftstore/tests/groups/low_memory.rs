@@ -2,6 +2,7 @@
 //! behind any number of puts.
 
 use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually};
+use crate::power::host_name;
 use bytes::{Buf, Bytes};
 use proto::{GroupId, NodeId};
 use raftstore::{
@@ -12,7 +13,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const MIB: u64 = 1 << 20;
 
@@ -44,6 +45,8 @@ struct Memory {
     /// How many snapshots its machines have begun to load.
     loads: AtomicU64,
     fails_loads: AtomicBool,
+    /// The further bytes of memory that its machines report for each byte of data.
+    overhead: AtomicU64,
     /// Runs between two chunks of a load.
     on_load: Mutex<Option<Box<dyn Fn() + Send>>>,
 }
@@ -88,6 +91,10 @@ impl Machine for Heap {
 
     fn copy_bytes(&self) -> u64 {
         self.bytes
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        self.bytes * (1 + self.memory.overhead.load(Relaxed))
     }
 
     fn copy_begin(&mut self) -> MachineCopyId {
@@ -421,4 +428,64 @@ async fn followers_keep_up_with_a_group_that_refuses_new_data() {
     bench.catches_up(FIRST).await;
     assert_eq!(bench.loads(), 0);
     bench.end().await;
+}
+
+/// A full follower whose log ends in much that it has not applied follows a new leader that needs it for a quorum, whether
+/// that leader has committed the tail or replaced it.
+#[tokio::test(start_paused = true)]
+async fn an_unapplied_tail_does_not_shut_out_a_new_leader() {
+    for is_replicated in [true, false] {
+        let bench = Bench::new(909).await;
+        bench.lead(SMALL, FIRST).await;
+        for node in [1, 2] {
+            match is_replicated {
+                true => bench.cluster.rack.cut_one_way(node, SMALL),
+                false => bench.cluster.rack.cut(node, SMALL),
+            }
+        }
+        let tail = Bytes::from(vec![PUT; 4 * COMMAND_BYTES as usize]);
+        assert!(timeout(100 * MS, bench.groups[&(SMALL, FIRST)].propose(tail)).await.is_err());
+        bench.cluster.isolate(SMALL);
+        bench.limit(SMALL, 0);
+        let elected = || [1, 2].into_iter().find(|node| bench.groups[&(*node, FIRST)].leads());
+        let leader = eventually("another leader", 2 * ELECTION, elected).await;
+        sleep(SECOND).await;
+        bench.write(FIRST, OVERWRITE, 1).await;
+        let kept_bytes = if is_replicated { 4 * COMMAND_BYTES } else { 0 };
+        assert_eq!(bench.groups[&(leader, FIRST)].try_read_stale(|heap| heap.bytes), Some(kept_bytes));
+        bench.cluster.heal();
+        bench.cluster.isolate(if leader == 1 { 2 } else { 1 });
+        let small = &bench.groups[&(SMALL, FIRST)];
+        let committed = *bench.groups[&(leader, FIRST)].applied().borrow();
+        let follows = || (*small.applied().borrow() >= committed).then_some(());
+        eventually("the small node follows", 2 * AGREEMENT, follows).await;
+        assert_eq!(small.try_read_stale(|heap| heap.bytes), Some(kept_bytes));
+        sleep(ELECTION).await;
+        bench.delete_all(FIRST).await;
+        bench.catches_up(FIRST).await;
+        assert_eq!(bench.loads(), 0);
+        bench.end().await;
+    }
+}
+
+/// A follower that cannot ask for a snapshot's size goes by the memory that its own data takes per byte.
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_of_unknown_size_counts_with_its_overhead() {
+    for fits in [true, false] {
+        let bench = Bench::with_short_log(910).await;
+        bench.memories.values().for_each(|memory| memory.overhead.store(2, Relaxed));
+        bench.write(FIRST, PUT, 2).await;
+        bench.catches_up(FIRST).await;
+        bench.cluster.isolate(SMALL);
+        bench.write(FIRST, PUT, if fits { 0 } else { 3 }).await;
+        bench.write(FIRST, OVERWRITE, 12).await;
+        bench.outrun_small_node().await;
+        let loads = bench.loads();
+        bench.cluster.connect(SMALL);
+        bench.cluster.rack.network.reject(&host_name(SMALL), &host_name(LEADER));
+        bench.cluster.rack.network.reset(&host_name(SMALL), &host_name(LEADER));
+        sleep(60 * SECOND).await;
+        assert_eq!((bench.has_caught_up(FIRST), bench.loads() > loads), (fits, fits));
+        bench.end().await;
+    }
 }
