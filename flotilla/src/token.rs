@@ -184,9 +184,9 @@ async fn seal_signing_key(admin: &AdminConnectionArgs, file: &Path) -> Result<()
         let written = AtomicFile::create_replacement(file, SECRET).and_then(|it| it.append_and_commit(&text));
         written.map_err(|error| Failure::on_path("write", file, error))?;
     }
-    let asking =
-        AdminRequest::put("/v1/signing-key", json!({"recovery_key": read_recovery_key(file)?.reveal()}));
-    let done = format!("later backups carry the signing key, and {} opens it", file.display());
+    let key = read_recovery_key(file)?;
+    let asking = AdminRequest::put("/v1/signing-key", json!({"recovery_key": key.reveal()}));
+    let done = format!("later backups need the recovery key {}, which is in {}", key.id(), file.display());
     admin::request_and_confirm(admin, asking, &done).await
 }
 

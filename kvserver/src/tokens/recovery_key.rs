@@ -1,10 +1,11 @@
 //! Encrypts the signing key for backups, under a secret that only the operator holds.
 //!
-//! A sealed key is the Base64 of a 12-byte nonce, the AES-256-GCM ciphertext and its tag. That is a stored format. The recovery key
+//! A sealed key is the recovery key's id, a colon, and the Base64 of a 12-byte nonce, the AES-256-GCM ciphertext and its tag. That is a stored format. The recovery key
 //! is random and not a password, so it needs no key derivation.
 
 use access::SECRET_BYTES;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use proto::{Code, Error};
@@ -30,16 +31,27 @@ impl RecoveryKey {
         STANDARD.encode(self.0)
     }
 
+    /// Eight hexadecimal digits that tell it from other keys, and reveal nothing of it.
+    pub fn id(&self) -> String {
+        let hash = digest(&SHA256, &[PURPOSE, &self.0[..]].concat());
+        hash.as_ref()[..4].iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+    }
+
+    /// The [id](Self::id) of the key that opens `sealed`.
+    pub fn id_for(sealed: &str) -> Option<&str> {
+        sealed.split_once(':').map(|(id, _)| id)
+    }
+
     pub(super) fn seal(&self, secret: [u8; SECRET_BYTES]) -> Result<String, Error> {
         let mut sealed = secret.to_vec();
         let nonce = self.cipher().seal_in_place_append_tag(Aad::from(PURPOSE), &mut sealed);
         let nonce = nonce.map_err(|_| Error::new(Code::Internal, "cannot encrypt the signing key"))?;
-        Ok(STANDARD.encode([&nonce.as_ref()[..], &sealed].concat()))
+        Ok(format!("{}:{}", self.id(), STANDARD.encode([&nonce.as_ref()[..], &sealed].concat())))
     }
 
     pub(super) fn open(&self, sealed: &str) -> Result<[u8; SECRET_BYTES], Error> {
         let open = || {
-            let mut bytes = STANDARD.decode(sealed).ok()?;
+            let mut bytes = STANDARD.decode(sealed.split_once(':')?.1).ok()?;
             let (nonce, rest) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
             let nonce = Nonce::assume_unique_for_key(*nonce);
             <[u8; SECRET_BYTES]>::try_from(
@@ -47,7 +59,9 @@ impl RecoveryKey {
             )
             .ok()
         };
-        let why = "this recovery key does not open the backup's signing key: use the one that was current at the backup";
+        let (id, needed) = (self.id(), Self::id_for(sealed).unwrap_or("unknown"));
+        let why =
+            format!("the recovery key {id} does not open the backup's signing key, which needs {needed:.8}");
         open().ok_or_else(|| Error::new(Code::BadRequest, why))
     }
 
@@ -88,12 +102,15 @@ mod tests {
     fn golden_sealed_key() {
         let (key, golden) = (
             RecoveryKey([1; 32]),
-            "AAAAAAAAAAAAAAAAvTea3nc5Ab2Re5BHcybDQ7fEnbKHnTb4ziYM1wzUbBnt44aZx2BfvI1GQ4+9A2m7",
+            "add2ce09:AAAAAAAAAAAAAAAAvTea3nc5Ab2Re5BHcybDQ7fEnbKHnTb4ziYM1wzUbBnt44aZx2BfvI1GQ4+9A2m7",
         );
         assert_eq!(key.open(golden).unwrap(), [2; 32]);
+        assert_eq!(RecoveryKey::id_for(golden), Some(key.id().as_str()));
         let sealed = key.seal([3; 32]).unwrap();
         assert_eq!(key.reveal().parse::<RecoveryKey>().unwrap().open(&sealed).unwrap(), [3; 32]);
-        assert!(RecoveryKey([9; 32]).open(&sealed).is_err() && key.open(&sealed[4..]).is_err());
+        assert!(
+            RecoveryKey([9; 32]).open(&sealed).is_err() && key.open(&sealed[..sealed.len() - 4]).is_err()
+        );
         assert!(key.open("").is_err());
     }
 }
