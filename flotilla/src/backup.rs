@@ -43,6 +43,7 @@ pub(crate) use entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, Ke
 pub(crate) use group::random_u64;
 pub(crate) use inventory::BackupInventory;
 pub(crate) use kinds::{find_space_id, is_bulk_space, names_blobs, new_restore_plans, spaces_naming_blobs};
+use kvserver::RecoveryKey;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::StoredBackup;
 use manifest::{BackupFileContents, BackupManifest, BackupOrderPosition, PartialBackupGuard};
@@ -221,8 +222,8 @@ async fn run_backup_command(args: &BackupArgs, folder: &Path) -> Result<(), Fail
         shelf.prune_old_backups(&place)?;
     }
     let BackupManifest { keys, bytes, .. } = manifest;
-    let text =
-        format!("{keys} keys, {}{}: {}", format_bytes(bytes), describe_files(&manifest), place.display());
+    let (files, key) = (describe_files(&manifest), describe_recovery_key(&manifest));
+    let text = format!("{keys} keys, {}{files}{key}: {}", format_bytes(bytes), place.display());
     let made = json!({"folder": place.to_string_lossy(), "keys": keys, "bytes": bytes});
     print_summary(args.output, text, with_file_bytes(made, &manifest), manifest.damage)
 }
@@ -244,6 +245,10 @@ fn with_damage(mut summary: Value, damage: Option<&BackupDamage>) -> Value {
         summary["damage"] = json!(damage);
     }
     summary
+}
+
+fn describe_recovery_key(manifest: &BackupManifest) -> String {
+    manifest.recovery_key.as_ref().map(|id| format!(", for the recovery key {id}")).unwrap_or_default()
 }
 
 /// The words that a summary gains if the backup has files.
@@ -301,6 +306,8 @@ async fn write_backup_contents(
     drop(copied.groups);
     let BackupClusterMetadata { taken_ms, listed: spaces, .. } = copied.moment;
     warn_of_gaps(&spaces, &inventory);
+    let recovery_key =
+        inventory.sealed_signing_key.as_deref().and_then(RecoveryKey::id_for).map(str::to_owned);
     let (file_bytes, files) = (inventory.file_bytes(), StoredFiles::new(inventory.blobs, earlier));
     let (packs, lost) = files::copy_chunks(chunk_client, folder, &files, pace).await?;
     let written = BackupPartReader::new(parts.iter().map(|part| folder.join(&part.name)).collect());
@@ -323,6 +330,7 @@ async fn write_backup_contents(
         position,
         files: file_bytes.map(|bytes| BackupFileContents { bytes, packs: names(&packs) }),
         damage,
+        recovery_key,
     };
     draft.commit_backup(&manifest, [parts, packs].concat())?;
     Ok(manifest)
@@ -378,7 +386,7 @@ pub(crate) async fn verify_backups(backups: &[StoredBackup], with_packs: bool) -
 
 async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
     let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
-    verify_backups(&chain, true).await?;
+    verify_backups(&chain, chain[0].manifest.needs_packs()).await?;
     let (manifest, mut keys) = (&chain[0].manifest, 0_u64);
     let inventory =
         BackupInventory::read(&manifest.spaces, merge_chain(&chain)?, |_, _, _| keys += 1).await?;
@@ -387,9 +395,10 @@ async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure
         return Err(Failure::Failed(format!("{} holds {keys} keys, not {expected_keys}", folder.display())));
     }
     let (_, damage) = StoredFiles::from_chain(&chain, inventory).await?;
+    let key = describe_recovery_key(manifest);
     let verdict = if damage.is_some() { "readable" } else { "good" };
     let text = format!(
-        "{keys} keys{} as of {taken}, in {} {verdict} backups",
+        "{keys} keys{} as of {taken}, in {} {verdict} backups{key}",
         describe_files(manifest),
         chain.len()
     );

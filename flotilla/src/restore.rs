@@ -192,7 +192,7 @@ async fn restore_until_last_step(
     let wants_files = selection.map_or(!args.without_files, |selection| {
         backup::spaces_naming_blobs().any(|name| selection.writes_to(name))
     });
-    backup::verify_backups(&chain, wants_files).await?;
+    backup::verify_backups(&chain, wants_files && manifest.needs_packs()).await?;
     let is_wanted = |space: &&SpaceJson| match space.name.as_str() {
         // A backup has the space of the signing key, but never the key.
         checkpoint::SPACE | access::SIGNING_SPACE => false,
@@ -286,7 +286,7 @@ async fn write_contents(
     }
     // After the chunks, which may take hours, and before any key that holds a time.
     if let Some(moment) = contents.moment.filter(|_| args.space.is_empty()) {
-        moment.restore_cluster_time(client, is_new).await?;
+        moment.restore_cluster_time(run.target(client, RestoreGap::default()), is_new).await?;
     }
     let mut target = run.target(client, contents.gap_until_now(client).await?);
     target.is_new = is_new && args.space.is_empty();

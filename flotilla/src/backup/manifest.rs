@@ -10,6 +10,7 @@
 //! A folder appears atomically: it is filled under another name and then renamed.
 
 use super::damage::BackupDamage;
+use super::kinds::names_blobs;
 use super::parts::{BackupPartReader, PartChecksum, file_sha256};
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
@@ -69,6 +70,9 @@ pub(crate) struct BackupManifest {
     /// `None` if the backup is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) damage: Option<BackupDamage>,
+    /// The id of the recovery key that opens its signing key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) recovery_key: Option<String>,
 }
 
 /// The contents of a backup's files.
@@ -88,6 +92,16 @@ impl BackupManifest {
     /// The size of all blobs; `None` without any.
     pub(crate) fn file_bytes(&self) -> Option<u64> {
         self.files.as_ref().map(|files| files.bytes)
+    }
+
+    /// Whether a restore reads the packs of its chain.
+    pub(crate) fn needs_packs(&self) -> bool {
+        self.files.is_some()
+    }
+
+    /// Whether it has spaces that name blobs, and the cluster had lost none of their chunks.
+    pub(super) fn has_whole_files(&self) -> bool {
+        self.damage.is_none() && self.spaces.iter().any(|space| names_blobs(&space.name))
     }
 
     /// How many chunks the cluster had lost.
@@ -314,11 +328,12 @@ impl StoredBackup {
         missing.is_none() && chain.iter().all(has_files)
     }
 
-    /// Whether it and its ancestors restore without damage. It reads them to their last byte.
-    pub(super) fn is_complete_and_intact(&self) -> bool {
-        let (chain, missing) = self.clone().available_chain();
-        let is_intact = |it: &Self| it.verify_files(true).is_ok_and(|mut files| files.all(|it| it.is_none()));
-        self.manifest.damage.is_none() && missing.is_none() && chain.iter().all(is_intact)
+    /// Whether it and its ancestors have what was written. It reads them to their last byte.
+    pub(super) fn is_intact(&self) -> bool {
+        let ((chain, missing), with_packs) = (self.clone().available_chain(), self.manifest.needs_packs());
+        let is_intact =
+            |it: &Self| it.verify_files(with_packs).is_ok_and(|mut files| files.all(|it| it.is_none()));
+        missing.is_none() && chain.iter().all(is_intact)
     }
 
     /// Verifies the files' checksums one by one, yielding each file's problem, if any.

@@ -84,7 +84,7 @@ impl DatedBackupsFolder {
         }
     }
 
-    /// Removes dated backups except the one just `made`, the latest others, the latest that is complete and intact, and the
+    /// Removes dated backups except the one just `made`, the latest others, the latest with all files intact, and the
     /// ancestors of any backup that stays.
     pub(super) fn prune_old_backups(&self, made: &Path) -> Result<(), Failure> {
         let Some(keep) = self.keep else { return Ok(()) };
@@ -119,9 +119,10 @@ impl DatedBackupsFolder {
             staying.push(backup.clone());
         }
         // `made` has just been written on a verified base.
-        if made.manifest.damage.is_some() && !old.is_empty() {
+        if !made.manifest.has_whole_files() && !old.is_empty() {
             let mut all = timeline.newest_first().map(|ranked| &ranked.backup);
-            staying.extend(all.find(|backup| backup.is_complete_and_intact()).cloned());
+            staying
+                .extend(all.find(|backup| backup.manifest.has_whole_files() && backup.is_intact()).cloned());
         }
         let chains = staying.into_iter().flat_map(|backup| backup.available_chain().0);
         let needed: BTreeSet<String> = chains.map(|backup| backup.manifest.id).collect();
@@ -316,25 +317,35 @@ mod tests {
         assert_eq!(names(path), [day(1), day(2), day(3), day(4)]);
     }
 
-    /// However many backups lack lost chunks, the last one that restores whole stays, even if a later one only seems to.
+    /// However many backups lack lost chunks or all files, the last one that restores whole stays, even if a later one only seems to.
     #[test]
     fn the_last_complete_backup_stays() {
         let folder = tempfile::tempdir().unwrap();
         let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
+        let put_with_files = |number: u32, is_damaged: bool| {
+            let name = super::super::spaces_naming_blobs().next().unwrap().to_owned();
+            let manifest = BackupManifest {
+                format: super::super::manifest::FORMAT,
+                id: day(number),
+                spaces: vec![kvserver::service::SpaceJson { name, ..Default::default() }],
+                damage: is_damaged.then(Default::default),
+                ..BackupManifest::default()
+            };
+            let place = path.join(day(number));
+            PartialBackupGuard::new(&place).unwrap().commit_backup(&manifest, vec![]).unwrap();
+            place
+        };
         for number in 1..=3 {
-            put(path, &day(number), None);
+            put_with_files(number, false);
         }
         std::fs::write(path.join(day(3)).join("SHA256SUMS"), "").unwrap();
-        for number in 4..=5 {
-            let mut manifest = StoredBackup::open_backup(&path.join(day(2))).unwrap().manifest;
-            (manifest.id, manifest.damage) = (day(number), Some(Default::default()));
-            let made = path.join(day(number));
-            PartialBackupGuard::new(&made).unwrap().commit_backup(&manifest, vec![]).unwrap();
+        for number in 4..=6 {
+            let made = if number == 5 { put(path, &day(5), None) } else { put_with_files(number, true) };
             shelf.prune_old_backups(&made).unwrap();
             assert_eq!(names(path), [day(2), day(number)]);
         }
-        shelf.prune_old_backups(&put(path, &day(6), None)).unwrap();
-        assert_eq!(names(path), [day(6)]);
+        shelf.prune_old_backups(&put_with_files(7, false)).unwrap();
+        assert_eq!(names(path), [day(7)]);
     }
 
     /// A backup taken with a wrong clock is the newest until the next one, and is pruned in the order taken.

@@ -91,7 +91,7 @@ impl StoredFiles {
     /// The chunks that no pack has.
     pub(super) async fn missing_chunks(&self) -> Result<ChunkSet, Failure> {
         let mut chunks = self.chunks();
-        while !chunks.wanted.is_empty() && chunks.next_header()?.is_some() {
+        while chunks.next_header()?.is_some() {
             consume_budget().await;
         }
         Ok(chunks.wanted)
@@ -111,6 +111,9 @@ impl StoredChunks<'_> {
     /// Advances to the next chunk; `None` at the end.
     pub(crate) fn next_header(&mut self) -> Result<Option<PackEntryHeader>, Failure> {
         loop {
+            if self.wanted.is_empty() {
+                return Ok(None);
+            }
             let pack = match &mut self.open {
                 Some(pack) => pack,
                 None => {

@@ -5,7 +5,9 @@
 
 use client::Client;
 use service_cli::Failure;
-use service_host::{CLOCK_KEY, CLOCK_SPACE, RestoreGap, cluster_time_of_backup_ms, set_cluster_time};
+use service_host::{
+    CLOCK_KEY, CLOCK_SPACE, RestoreGap, RestoreTarget, cluster_time_of_backup_ms, set_cluster_time,
+};
 use service_recipes::missing_space_as_empty;
 
 /// The moment of a backup.
@@ -23,9 +25,14 @@ impl BackupMoment {
     }
 
     /// Sets the clock of a new cluster, or of one that has not used its own.
-    pub(super) async fn restore_cluster_time(self, client: &Client, is_new: bool) -> Result<(), Failure> {
-        if is_new || missing_space_as_empty(client.space(CLOCK_SPACE).get(CLOCK_KEY).await)?.is_none() {
-            set_cluster_time(client, self.cluster_ms).await?;
+    pub(super) async fn restore_cluster_time(
+        self,
+        target: RestoreTarget,
+        is_new: bool,
+    ) -> Result<(), Failure> {
+        let clock = target.client.space(CLOCK_SPACE);
+        if is_new || missing_space_as_empty(clock.get(CLOCK_KEY).await)?.is_none() {
+            set_cluster_time(target, self.cluster_ms).await?;
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use super::node_keys::NodeKeyFilter;
 use crate::backup::{self, BackupInventory, StoredBackup, StoredFiles};
 use client::Client;
 use kvserver::service::SpaceJson;
+use proto::FormatLevel;
 use service_cli::Failure;
 use service_host::{RestoreGap, RestorePlan, RestoreStage, RestoreTarget, chunks};
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,6 +105,11 @@ impl RestoreContents {
     pub(super) fn implied_spaces(&self) -> impl Iterator<Item = &'static str> {
         let merged = self.plans.iter().filter_map(|plan| plan.merged_space());
         merged.chain(self.files.is_some().then_some(chunks::SPACE))
+    }
+
+    /// The level that a cluster needs for the backup's files.
+    pub(super) fn format_level(&self) -> FormatLevel {
+        self.plans.iter().map(|plan| plan.format_level()).fold(FormatLevel::CHUNKS, FormatLevel::max)
     }
 
     /// Whether a restore adds to the cluster's keys in `space`, whatever these are.

@@ -41,7 +41,7 @@ pub(super) async fn check_cluster_takes_files(
     let admin = AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT);
     let upgrade: UpgradeJson =
         admin::get_from_any_node(&admin, AdminRequest::new_get("/v1/cluster/upgrade")).await?;
-    if FormatLevel(upgrade.level) < FormatLevel::CHUNKS {
+    if FormatLevel(upgrade.level) < contents.format_level() {
         return Err(Failure::Failed(format!(
             "the backup has files, topics, logs or metrics, which this cluster cannot store before `flotilla upgrade finish`; {ADVICE}"
         )));

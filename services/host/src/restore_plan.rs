@@ -11,7 +11,7 @@
 use chunks::BlobId;
 use client::{Client, Transaction};
 use futures_util::future::BoxFuture;
-use proto::Error;
+use proto::{Error, FormatLevel};
 use std::future::ready;
 use std::ops::Range;
 
@@ -61,6 +61,11 @@ pub trait RestorePlan: Send + Sync + 'static {
     /// Sees every key of the backup, in any space, before the cluster is contacted. `is_restored` says whether the restore writes
     /// that space.
     fn collect(&mut self, _space: &str, _is_restored: bool, _key: &[u8], _value: &[u8]) {}
+
+    /// The level that a cluster needs for the collected keys, if they are in a space that names blobs.
+    fn format_level(&self) -> FormatLevel {
+        FormatLevel::FIRST
+    }
 
     /// Compares the collected keys with the cluster, and writes nothing.
     fn prepare<'a>(&'a mut self, _client: &'a Client) -> BoxFuture<'a, Result<RestorePreview, Error>> {

@@ -5,13 +5,20 @@ use crate::keys::{self, DATA, HEADS, PURGES, SPACE, TOPICS};
 use crate::state::{PartitionHead, PartitionTail};
 use crate::store::decode;
 use client::log::{InboxKey, SPACE as OFFSETS_SPACE};
-use proto::Error;
+use proto::{Error, FormatLevel};
 use service_host::{RestoreGap, RestorePlan, RestoreStage};
 
 /// See the module. Kafka's service has the plan for its own space.
 pub(crate) struct TopicRestorePlan {
     /// The spaces whose keys refer to topics.
-    pub(crate) consumer_spaces: &'static [&'static str],
+    consumer_spaces: &'static [&'static str],
+    level: FormatLevel,
+}
+
+impl TopicRestorePlan {
+    pub(crate) fn new(consumer_spaces: &'static [&'static str]) -> Self {
+        Self { consumer_spaces, level: FormatLevel::CHUNKS }
+    }
 }
 
 impl RestorePlan for TopicRestorePlan {
@@ -21,6 +28,21 @@ impl RestorePlan for TopicRestorePlan {
 
     fn attached_spaces(&self, space: &str) -> &'static [&'static str] {
         if space == SPACE { self.consumer_spaces } else { &[] }
+    }
+
+    fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
+        if is_restored
+            && space == SPACE
+            && key.starts_with(keys::TAILS.as_bytes())
+            && let Ok(tail) = decode::<PartitionTail>(key, value)
+            && tail.abort_removals != PartitionTail::default().abort_removals
+        {
+            self.level = FormatLevel::CLUSTER_SETTINGS;
+        }
+    }
+
+    fn format_level(&self) -> FormatLevel {
+        self.level
     }
 
     fn stage(&self, space: &str, key: &[u8]) -> RestoreStage {
@@ -62,5 +84,21 @@ impl RestorePlan for TopicRestorePlan {
             *value = proto::encode(&tail);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A tail that earlier nodes cannot read needs a cluster without such nodes.
+    #[test]
+    fn removed_aborts_need_a_finished_upgrade() {
+        let (mut plan, mut tail) = (TopicRestorePlan::new(&[]), PartitionTail::default());
+        for level in [FormatLevel::CHUNKS, FormatLevel::CLUSTER_SETTINGS] {
+            plan.collect(SPACE, true, b"tail/{a/0}", &proto::encode(&tail));
+            assert_eq!(plan.format_level(), level);
+            tail.abort_removals.count = 1;
+        }
     }
 }

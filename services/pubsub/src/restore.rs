@@ -1,12 +1,13 @@
 //! What a restore tells pub/sub: the time that must not age messages, and the streams that it has brought.
 
 use crate::legacy_streams::RestoredStreams;
-use crate::retention::pause_record;
+use crate::retention::{parse_pause, pause_record};
 use futures_util::future::BoxFuture;
 use proto::{Code, Error, IntoError};
 use service_host::{RestorePlan, RestorePreview, RestoreTarget};
 use service_partitions::{SPACE as LOG_SPACE, TOPIC_KEY_PREFIX};
 use service_recipes::missing_space_as_empty;
+use std::ops::Range;
 
 /// The most keys in one write.
 const BATCH_KEYS: usize = 256;
@@ -15,12 +16,21 @@ const BATCH_KEYS: usize = 256;
 pub(crate) struct PubSubRestorePlan {
     space: &'static str,
     has_keys: bool,
+    /// Those of earlier restores. Like this one's, they must precede the settings that start retention.
+    pauses: Vec<Range<u64>>,
     streams: RestoredStreams,
 }
 
 impl PubSubRestorePlan {
     pub(crate) fn new(space: &'static str) -> Self {
-        Self { space, has_keys: false, streams: RestoredStreams::default() }
+        Self { space, has_keys: false, pauses: Vec::new(), streams: RestoredStreams::default() }
+    }
+
+    /// The keys and values that precede all others.
+    fn first_records(&self, gap: &Range<u64>) -> Vec<(String, String)> {
+        let pause = (self.has_keys && !gap.is_empty()).then_some(gap);
+        let marks = self.streams.marker_keys().map(|key| (key, String::new()));
+        self.pauses.iter().chain(pause).map(pause_record).chain(marks).collect()
     }
 }
 
@@ -50,6 +60,7 @@ impl RestorePlan for PubSubRestorePlan {
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
         if is_restored && self.covers(space) {
             self.has_keys |= !key.starts_with(b"tasks/");
+            self.pauses.extend(parse_pause(key, value));
             self.streams.add(key, value);
         }
     }
@@ -72,10 +83,7 @@ impl RestorePlan for PubSubRestorePlan {
 
     fn merge<'a>(&'a self, target: &'a RestoreTarget) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let gap = &target.gap.cluster_ms;
-            let pause = (self.has_keys && !gap.is_empty()).then(|| pause_record(gap));
-            let marks = self.streams.marker_keys().map(|key| (key, String::new()));
-            for records in Vec::from_iter(pause.into_iter().chain(marks)).chunks(BATCH_KEYS) {
+            for records in self.first_records(&target.gap.cluster_ms).chunks(BATCH_KEYS) {
                 let puts = target.client.space(self.space).transaction();
                 let puts = records.iter().fold(puts, |all, (key, value)| all.put(key, value));
                 if !target.fenced(puts).commit().await.map_err(IntoError::into_error)?.held {
@@ -90,6 +98,14 @@ impl RestorePlan for PubSubRestorePlan {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The pauses of earlier restores are written before any setting.
+    #[test]
+    fn earlier_pauses_come_first() {
+        let mut plan = PubSubRestorePlan::new("pubsub");
+        plan.collect("pubsub", true, b"pauses/10", b"20");
+        assert_eq!(plan.first_records(&(30..40)), [pause_record(&(10..20)), pause_record(&(30..40))]);
+    }
 
     /// Only a restore that separates pub/sub from its log is warned, and it is told what to restore.
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::message::TopicLogEntry;
 use crate::setting::TopicRetentionSetting;
-use client::{ClusterTime, Error, Record};
+use client::{ClusterTime, Error};
 use service_host::{Host, time_without_pauses_ms};
 use service_recipes::scan_prefix;
 use std::ops::Range;
@@ -88,9 +88,9 @@ pub(crate) fn pause_record(pause: &Range<u64>) -> (String, String) {
     (format!("{PAUSES}{}", pause.start), pause.end.to_string())
 }
 
-fn parse_pause(record: &Record) -> Option<Range<u64>> {
-    let number = |digits| str::from_utf8(digits).ok()?.parse().ok();
-    Some(number(record.key.strip_prefix(PAUSES.as_bytes())?)?..number(&record.value)?)
+pub(crate) fn parse_pause(key: &[u8], value: &[u8]) -> Option<Range<u64>> {
+    let number = |digits: &[u8]| -> Option<u64> { str::from_utf8(digits).ok()?.parse().ok() };
+    Some(number(key.strip_prefix(PAUSES.as_bytes())?)?..number(value)?)
 }
 
 /// The time by which a setting judges age; `None` if it does not.
@@ -99,7 +99,8 @@ pub(crate) async fn time_for_age(
     setting: &TopicRetentionSetting,
 ) -> Result<Option<ClusterTime>, Error> {
     let Some(age_ms) = setting.age_ms_max else { return Ok(None) };
-    let pauses = Vec::from_iter(scan_prefix(&host.space(), PAUSES).await?.iter().filter_map(parse_pause));
+    let records = scan_prefix(&host.space(), PAUSES).await?;
+    let pauses = Vec::from_iter(records.iter().filter_map(|it| parse_pause(&it.key, &it.value)));
     let now = host.cluster_time().await?;
     let earliest_ms = time_without_pauses_ms(now.earliest_ms(), age_ms, &pauses);
     Ok(Some(ClusterTime::new(earliest_ms, now.latest_ms(), now.wall_offset_ms())))

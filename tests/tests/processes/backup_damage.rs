@@ -58,6 +58,9 @@ async fn nothing_builds_on_a_damaged_pack() {
     check(&second, 0).await;
 
     std::fs::remove_file(&pack).expect("the test's own file");
+    let keys = within(&source, "keys");
+    ask(&source, 0, &["backup", &keys, "--since", &first, "--without-files"]).await;
+    check(&keys, 0).await;
     ask(&target, 0, &["restore", &first, "--without-files"]).await;
     assert!(ask(&target, 0, &["kv", "get", "greeting"]).await.stdout.starts_with(b"hello"));
 }

@@ -89,8 +89,10 @@ async fn s3_keys_are_restored_with_the_recovery_key() {
     let as_nightly = saying(&file("nightly"), &old);
     assert!(said(&as_nightly, 0, &format!("backup {plain}")).await.contains("token recovery-key"));
     said(&as_nightly, 1, &format!("token recovery-key --to {wrong}")).await;
-    said(&as_old, 0, &format!("token recovery-key --to {recovery}")).await;
-    assert!(!said(&as_nightly, 0, &format!("backup {backup}")).await.contains("token recovery-key"));
+    let created = said(&as_old, 0, &format!("token recovery-key --to {recovery}")).await;
+    let id = &created.split_once("recovery key ").expect("its id is printed").1[..8];
+    let summary = said(&as_nightly, 0, &format!("backup {backup}")).await;
+    assert!(summary.contains(id) && !summary.contains("token recovery-key"), "{summary}");
 
     assert!(said(&as_new, 1, &format!("restore {plain} --recovery-key {recovery}")).await.contains("rotate"));
     assert!(

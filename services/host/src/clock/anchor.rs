@@ -4,10 +4,12 @@
 //! what remains. The key also holds the offset to the time of day. Every write of the key is conditional.
 
 use super::estimate::ClusterClockSample;
+use crate::restore_plan::RestoreTarget;
 use client::{Client, Consistency, Error, LeaseId, LeaseTimeLeft, Value, WritePrecondition};
 use proto::LEASE_TTL_MS_MAX;
 use serde::{Deserialize, Serialize};
 use service_recipes::missing_space_as_empty;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -51,6 +53,8 @@ pub(super) struct AnchorStore {
     reader: Client,
     /// Creates the space.
     writer: Client,
+    /// The restore that must still be running when the key is written.
+    restore: Option<Arc<RestoreTarget>>,
 }
 
 impl ClockLeaseAnchorRecord {
@@ -79,7 +83,12 @@ impl ClockLeaseAnchorRecord {
 impl AnchorStore {
     pub(super) fn new(client: &Client, founder: &Client) -> Self {
         let reader = client.space(CLOCK_SPACE).with_consistency(Consistency::Linearizable);
-        Self { reader, writer: founder.space(CLOCK_SPACE) }
+        Self { reader, writer: founder.space(CLOCK_SPACE), restore: None }
+    }
+
+    pub(super) fn for_restore(target: Arc<RestoreTarget>) -> Self {
+        let store = Self::new(&target.client, &target.client);
+        Self { restore: Some(target), ..store }
     }
 
     pub(super) async fn load(&self) -> Result<AnchorReadResult, Error> {
@@ -95,6 +104,10 @@ impl AnchorStore {
         anchor: ClockLeaseAnchorRecord,
     ) -> Result<bool, Error> {
         let json = serde_json::to_vec(&anchor).expect("numbers are JSON");
+        if let Some(restore) = &self.restore {
+            let put = self.writer.transaction().when(CLOCK_KEY, stored.unchanged).put(CLOCK_KEY, json);
+            return Ok(restore.fenced(put).commit().await?.held);
+        }
         match self.writer.put_if(CLOCK_KEY, json, stored.unchanged).await {
             Ok(_) => Ok(true),
             Err(Error::VersionMismatch { .. } | Error::NotFound) => Ok(false),

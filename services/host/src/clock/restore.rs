@@ -2,8 +2,13 @@
 
 use super::anchor::{AnchorStore, ClockLeaseAnchorRecord};
 use super::estimate::{ClusterClockSample, REGRESSION_MS_MAX, VALIDITY};
-use client::{Client, Error};
+use crate::restore_plan::RestoreTarget;
+use client::Error;
+use std::sync::Arc;
 use tokio::time::{Instant, sleep};
+
+/// How often the clock is set while nodes change its key.
+const ATTEMPTS_MAX: u32 = 5;
 
 /// The cluster time of a backup that was taken at `unix_ms` and has this value of [`CLOCK_KEY`](super::CLOCK_KEY); `None` if the
 /// value is damaged.
@@ -15,10 +20,10 @@ pub fn cluster_time_of_backup_ms(clock_value: &[u8], unix_ms: u64) -> Option<u64
 /// Sets the cluster time to about `time_ms`, and returns when no node uses the previous one. The time of day stays.
 ///
 /// # Errors
-/// If the cluster fails. The call can be repeated.
-pub async fn set_cluster_time(client: &Client, time_ms: u64) -> Result<(), Error> {
-    let store = AnchorStore::new(client, client);
-    loop {
+/// If the cluster fails, or this run no longer owns the restore. The call can be repeated.
+pub async fn set_cluster_time(target: RestoreTarget, time_ms: u64) -> Result<(), Error> {
+    let (client, store) = (target.client.clone(), AnchorStore::for_restore(Arc::new(target)));
+    for _ in 0..ATTEMPTS_MAX {
         let (now, read_at) = (client.fetch_uncached_time().await?, Instant::now());
         // Nodes would answer a smaller step back by holding their time still.
         if now.earliest_ms().abs_diff(time_ms) <= REGRESSION_MS_MAX {
@@ -31,4 +36,6 @@ pub async fn set_cluster_time(client: &Client, time_ms: u64) -> Result<(), Error
             return Ok(());
         }
     }
+    let last = "another command has taken over the restore, or the clock keeps changing".to_owned();
+    Err(Error::Unavailable { attempts: ATTEMPTS_MAX, last })
 }
