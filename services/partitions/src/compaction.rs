@@ -60,7 +60,11 @@ pub(crate) async fn compact(store: &LogStore, partition: &Partition, time: Clust
     let filter = pass.index_dirty_part(filter, limit).await?;
     let Some(progress) = pass.rewrite(filter).await? else { return Ok(()) };
     if pass.damaged.is_some() || partial.is_some() {
-        let partial = pass.damaged.map(|damaged| (damaged, progress));
+        // An entry that has returned was not compared with the part that counts as clean, so the next pass must start over.
+        let is_still_first = |damaged: &DamagedEntry| {
+            partial.is_none_or(|(first, _)| damaged.base_offset <= first.base_offset)
+        };
+        let partial = pass.damaged.filter(is_still_first).map(|damaged| (damaged, progress));
         store.update_hints(partition, |hints| hints.partial_compaction = partial);
     } else if pass.record_progress(progress).await? && !aborts.is_empty() {
         forget_aborts(store, partition, progress.clean_offset).await?;

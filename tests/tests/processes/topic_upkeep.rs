@@ -131,6 +131,7 @@ async fn a_full_node_can_be_consumed_and_emptied() {
         broker.call("POST /v1/topics/orders/records?key=same", &value).await;
     }
     let transaction = begin_transaction(&mut kafka).await;
+    broker.call("POST /v1/pubsub/acks?topic=orders&as=early&number=1", "").await;
     broker.call("PUT /v1/files/photos/cat", &value.repeat(500)).await;
     let mut redis = RedisConnection::open(&broker.ports.address(1)).await;
     let fill = format!("RPUSH list {}", "item ".repeat(2_000));

@@ -90,7 +90,10 @@ impl LegacyStreams {
     /// Ends the creation of streams if the cluster can hold logs; returns whether it is known to have ended.
     pub(super) async fn close_if_supported(&self) -> Result<bool, Problem> {
         if !self.known.is_closed.load(Ordering::Relaxed) && self.logs.is_supported() {
-            self.client.put(CLOSED_KEY, "").await?;
+            // A node that restarts while it refuses new data must still serve readers.
+            if self.client.get(CLOSED_KEY).await?.is_none() {
+                self.client.put(CLOSED_KEY, "").await?;
+            }
             self.known.is_closed.store(true, Ordering::Relaxed);
         }
         Ok(self.known.is_closed.load(Ordering::Relaxed))

@@ -200,6 +200,26 @@ fn compaction_goes_around_a_lost_chunk_and_resurrects_nothing() {
     }
 }
 
+/// A deleted record does not come back with its chunk while a later chunk stays lost.
+#[test]
+fn one_of_two_lost_chunks_returns_and_resurrects_nothing() {
+    run(async {
+        let topic = TestPartition::new(&COMPACTED).await;
+        let (blob, data) = topic.lose(async || topic.append("deleted", Some(LARGE)).await).await;
+        topic.append("deleted", None).await;
+        topic.lose(async || topic.append("b", Some(LARGE)).await).await;
+        topic.append("a", Some(10)).await;
+        topic.maintain().await;
+        topic.nodes.cluster.chunks(1).restore_chunk(blob.id, 0, data).await.unwrap();
+        for _ in 0..4 {
+            topic.append("a", Some(10)).await;
+            topic.maintain().await;
+        }
+        assert_eq!(topic.read().await, (vec![7], vec![(2, 3)]));
+        topic.nodes.check_nothing_remains().await;
+    });
+}
+
 /// After gaps at the start, over an abort marker and at the end, consumers get every other committed record and no aborted one.
 #[test]
 fn consumers_continue_behind_records_that_were_given_up() {
