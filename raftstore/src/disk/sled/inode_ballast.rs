@@ -105,6 +105,13 @@ impl InodeBallast {
 mod tests {
     use super::*;
 
+    /// A file system that reports no inodes at all, as btrfs and procfs do, has no shortage of them.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn no_total_is_no_shortage() {
+        assert_eq!(InodeBallast::load(Path::new("/proc")).unwrap().measure().unwrap(), None);
+    }
+
     /// The ballast has a file for each inode, and the next process finds them, also if a crash left gaps.
     #[test]
     fn it_grows_shrinks_and_is_found_again() {
