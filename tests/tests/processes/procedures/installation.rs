@@ -61,7 +61,6 @@ impl Installation {
             "chunks.reserve_bytes=16777216".into(),
             "services.logs.seal_age_ms=1000".into(),
             "services.metrics.seal_age_ms=1000".into(),
-            "services.s3.enabled=true".into(),
             "access.tokens=required".into(),
         ]);
         let SecuredCluster { cluster, admin } = SecuredCluster::prepare(&shape).await;
@@ -73,7 +72,7 @@ impl Installation {
             clock_environment: Vec::new(),
             turn: Cell::new(0),
         };
-        installation.node_ids().into_iter().for_each(|id| installation.assign_s3_address(id));
+        installation.node_ids().into_iter().for_each(|id| installation.enable_services(id));
         installation
     }
 
@@ -115,10 +114,14 @@ impl Installation {
         }
     }
 
-    pub fn assign_s3_address(&mut self, id: u64) {
-        let address = Ports::take(1).address(0);
-        self.cluster.node(id).set(&format!("services.s3.listen={address}"));
-        self.s3_addresses.insert(id, address);
+    /// Turns on the services that are off by default, on ports of the node's own.
+    pub fn enable_services(&mut self, id: u64) {
+        let (ports, node) = (Ports::take(4), self.cluster.node(id));
+        for (index, service) in (0..).zip(["s3", "balancer", "chat", "pubsub"]) {
+            node.set(&format!("services.{service}.enabled=true"));
+            node.set(&format!("services.{service}.listen={}", ports.address(index)));
+        }
+        self.s3_addresses.insert(id, ports.address(0));
     }
 
     pub fn node_ids(&self) -> Vec<u64> {

@@ -1,8 +1,10 @@
 //! The kinds of data. To add one, implement [`Kind`] and list it in [`ALL`]: every procedure then covers it.
 
+mod documents;
 mod files;
 mod keys;
 mod kind;
+mod rooms;
 mod settings;
 mod telemetry;
 mod topics;
@@ -10,5 +12,17 @@ mod topics;
 pub use keys::USER_SPACE;
 pub use kind::{Items, Kind};
 
-pub const ALL: [&dyn Kind; 6] =
-    [&keys::Keys, &files::Files, &topics::Topics, &telemetry::Logs, &telemetry::Metrics, &settings::Settings];
+pub const ALL: [&dyn Kind; 12] = [
+    &keys::Keys,
+    &files::Files,
+    &topics::Topics,
+    &telemetry::Logs,
+    &telemetry::Metrics,
+    &settings::Settings,
+    &rooms::Rooms,
+    &documents::SCHEDULES,
+    &documents::BATCHES,
+    &documents::STREAMS,
+    &documents::SUBSCRIPTIONS,
+    &documents::ROUTES,
+];

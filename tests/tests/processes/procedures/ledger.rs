@@ -99,7 +99,7 @@ impl Ledger {
 /// Those of the `items` of every kind that the cluster's format level has.
 async fn checksums<F: Future<Output = Items>>(
     installation: &Installation,
-    items: impl Fn(&dyn Kind) -> F,
+    items: impl Fn(&'static dyn Kind) -> F,
 ) -> BTreeMap<String, String> {
     let level = installation.format_level().await;
     let kinds = Vec::from_iter(kinds::ALL.into_iter().filter(|kind| kind.format_level() <= level));

@@ -67,7 +67,7 @@ pub async fn roll_back_disk(installation: &mut Installation, ledger: &mut Ledger
 pub async fn add(installation: &mut Installation, id: u64) {
     let seeds = installation.node_ids();
     installation.cluster.add(id, &seeds).set("spread_groups=false");
-    installation.assign_s3_address(id);
+    installation.enable_services(id);
     installation.cluster.node(id).start();
     installation.ready().await;
 }

@@ -26,7 +26,7 @@ impl Kind for Files {
         &["flotilla-files"]
     }
 
-    fn write<'a>(&self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
+    fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let mut sizes = vec![(format!("small/{round}"), 900), ("overwritten".into(), 9_000)];
             sizes.extend((0..4).map(|number| (format!("medium/{round}/{number}"), 30_000)));
@@ -50,7 +50,7 @@ impl Kind for Files {
         })
     }
 
-    fn read<'a>(&self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
+    fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let listing = from.get_json(BUCKET).await;
             assert!(listing["next"].is_null(), "one page has all files");
@@ -74,7 +74,7 @@ impl Kind for Files {
         })
     }
 
-    fn delete<'a>(&self, from: &'a Installation, round: u64) -> LocalBoxFuture<'a, Vec<String>> {
+    fn delete<'a>(&'a self, from: &'a Installation, round: u64) -> LocalBoxFuture<'a, Vec<String>> {
         Box::pin(async move {
             let names = [format!("small/{round}"), format!("medium/{round}/0")];
             for name in &names {

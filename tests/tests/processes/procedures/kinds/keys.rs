@@ -25,7 +25,7 @@ impl Kind for Keys {
         &SPACES
     }
 
-    fn write<'a>(&self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
+    fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             if round == 0 {
                 to.create("/v1/spaces", &json!({"name": USER_SPACE})).await;
@@ -58,7 +58,7 @@ impl Kind for Keys {
         })
     }
 
-    fn read<'a>(&self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
+    fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             eventually("keys with a short TTL expire", async || {
                 list(&from.get_json("/v1/kv?prefix=brief/").await["keys"]).is_empty().then_some(())
@@ -78,7 +78,7 @@ impl Kind for Keys {
     }
 
     /// With the number goes the only trace of it but the sequence's counter.
-    fn delete<'a>(&self, from: &'a Installation, round: u64) -> LocalBoxFuture<'a, Vec<String>> {
+    fn delete<'a>(&'a self, from: &'a Installation, round: u64) -> LocalBoxFuture<'a, Vec<String>> {
         Box::pin(async move {
             let keys = [format!("kept/{round}/0"), numbered_key(round + 1)];
             for key in &keys {

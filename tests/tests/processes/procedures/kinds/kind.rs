@@ -23,18 +23,18 @@ pub trait Kind {
     }
 
     /// Adds data, and returns what is new or changed. Rounds count from 0.
-    fn write<'a>(&self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items>;
+    fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items>;
 
     /// Everything that is stored.
-    fn read<'a>(&self, from: &'a Installation) -> LocalBoxFuture<'a, Items>;
+    fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items>;
 
     /// Deletes some items of `round`, and returns their names. It must work on full nodes.
-    fn delete<'a>(&self, _from: &'a Installation, _round: u64) -> LocalBoxFuture<'a, Vec<String>> {
+    fn delete<'a>(&'a self, _from: &'a Installation, _round: u64) -> LocalBoxFuture<'a, Vec<String>> {
         Box::pin(ready(Vec::new()))
     }
 
     /// Whether the first rounds have left the keys for chunks, if they ever do.
-    fn is_sealed<'a>(&self, _at: &'a Installation) -> LocalBoxFuture<'a, bool> {
+    fn is_sealed<'a>(&'a self, _at: &'a Installation) -> LocalBoxFuture<'a, bool> {
         Box::pin(ready(true))
     }
 }

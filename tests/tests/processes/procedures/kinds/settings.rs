@@ -22,7 +22,7 @@ impl Kind for Settings {
         4
     }
 
-    fn write<'a>(&self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
+    fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let (name, value) = ("services.logs.retention_bytes", (20 << 30) + round);
             to.send(&format!("PUT {SETTINGS}/{name}"), json!({"value": value}).to_string()).await;
@@ -30,7 +30,7 @@ impl Kind for Settings {
         })
     }
 
-    fn read<'a>(&self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
+    fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let all = from.get_json(SETTINGS).await;
             let set = list(&all["settings"]).iter().filter(|it| !it["cluster_value"].is_null());

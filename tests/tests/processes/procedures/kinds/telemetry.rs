@@ -21,7 +21,7 @@ impl Kind for Logs {
         &[SPACE]
     }
 
-    fn write<'a>(&self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
+    fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let (mut items, mut lines) = (Items::new(), String::new());
             for number in round * COUNT..(round + 1) * COUNT {
@@ -36,7 +36,7 @@ impl Kind for Logs {
         })
     }
 
-    fn read<'a>(&self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
+    fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let (mut messages, mut cursor) = (Vec::new(), String::new());
             loop {
@@ -52,7 +52,7 @@ impl Kind for Logs {
         })
     }
 
-    fn is_sealed<'a>(&self, at: &'a Installation) -> LocalBoxFuture<'a, bool> {
+    fn is_sealed<'a>(&'a self, at: &'a Installation) -> LocalBoxFuture<'a, bool> {
         Box::pin(has_segment(at, "logs"))
     }
 }
@@ -68,7 +68,7 @@ impl Kind for Metrics {
         &[SPACE]
     }
 
-    fn write<'a>(&self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
+    fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let (mut items, mut page, now_ms) = (Items::new(), String::new(), to.now_ms());
             for order in round * COUNT..(round + 1) * COUNT {
@@ -84,7 +84,7 @@ impl Kind for Metrics {
     }
 
     /// Reads raw samples, so that a premature rollup shows too.
-    fn read<'a>(&self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
+    fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let answer = from
                 .get_json(&format!(
@@ -106,7 +106,7 @@ impl Kind for Metrics {
         })
     }
 
-    fn is_sealed<'a>(&self, at: &'a Installation) -> LocalBoxFuture<'a, bool> {
+    fn is_sealed<'a>(&'a self, at: &'a Installation) -> LocalBoxFuture<'a, bool> {
         Box::pin(has_segment(at, "metrics"))
     }
 }

@@ -21,7 +21,7 @@ impl Kind for Topics {
         &["flotilla-log"]
     }
 
-    fn write<'a>(&self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
+    fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             if round == 0 {
                 to.create("/v1/topics", &json!({"name": "orders", "partitions": APPENDS.len()})).await;
@@ -50,7 +50,7 @@ impl Kind for Topics {
         })
     }
 
-    fn read<'a>(&self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
+    fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let (mut items, mut next) = (Items::new(), "start".to_owned());
             loop {
@@ -74,7 +74,7 @@ impl Kind for Topics {
         })
     }
 
-    fn is_sealed<'a>(&self, at: &'a Installation) -> LocalBoxFuture<'a, bool> {
+    fn is_sealed<'a>(&'a self, at: &'a Installation) -> LocalBoxFuture<'a, bool> {
         Box::pin(
             async move { at.send("GET /v1/spaces/flotilla-log/kv?limit=1000", "").await.len() < 256 << 10 },
         )
