@@ -5,10 +5,11 @@
 //! has never seen the map. If the others know this node by another disk, its controller replica is recreated as a learner.
 //! Only the first disks hold the list of initial members, and all of them may be gone, so the map is asked as well.
 
+use super::member_list::knows_no_cluster;
 use futures_util::future::join_all;
 use proto::{ClusterMap, GroupId, Incarnation, NodeId, NodeState};
 use raftstore::{FatalNodeError, Group, Host, RaftMemberAddresses};
-use shardctrler::{ControllerHandle, ControllerMachine, fetch_extended_map};
+use shardctrler::{ControllerHandle, ControllerMachine};
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
@@ -54,19 +55,19 @@ async fn meet_initial_members(
     controller: &ControllerHandle,
     members: &BTreeMap<NodeId, RaftMemberAddresses>,
 ) -> Result<StartupRole, FatalNodeError> {
-    match host.form(members).await {
+    match host.form_if(members, || is_new_cluster(host, members)).await {
         Err(FatalNodeError::Amnesia { .. }) => return Ok(StartupRole::Replacement),
         formed => formed?,
     }
-    // Older builds let the lowest id count them into a new cluster even if they have joined one.
-    if members.keys().next() == Some(&host.node()) {
-        let maps = join_all(members.values().skip(1).map(|other| fetch_extended_map(host, &other.peer)));
-        for (map, extension) in maps.await.into_iter().flatten() {
-            controller.learn_extended(map, extension);
-        }
-    }
     let map = controller.map().borrow().clone();
     map.map_or(Ok(StartupRole::InitialMember), |map| role_in_map(&map, host.node(), host.incarnation()))
+}
+
+/// Whether every other member says that it knows no cluster. Older builds answer the formation request even if they have joined one.
+async fn is_new_cluster(host: &Host, members: &BTreeMap<NodeId, RaftMemberAddresses>) -> bool {
+    let others = members.iter().filter(|(node, _)| **node != host.node());
+    let answers = join_all(others.map(|(node, address)| knows_no_cluster(host, *node, &address.peer))).await;
+    !answers.contains(&false)
 }
 
 /// Resolves once a map shows that this disk is not one of the first.

@@ -7,7 +7,8 @@
 
 use bytes::Bytes;
 use proto::NodeId;
-use raftstore::PeerAddressProbe;
+use raftstore::{CallError, CallRejection, Host, PeerAddressProbe};
+use shardctrler::fetch_cluster_map;
 use std::time::Duration;
 
 pub(crate) const MEMBER_LIST_SERVICE: u8 = 40;
@@ -24,6 +25,18 @@ pub async fn fetch_configured_members(
 ) -> Option<Vec<NodeId>> {
     let reply = probe.call(node, address, MEMBER_LIST_SERVICE, TIMEOUT).await.ok()?;
     proto::decode::<Vec<NodeId>>(&reply).ok().filter(|members| !members.is_empty())
+}
+
+/// Whether `node` at `address` says that it has yet to learn its cluster. Silence is no such answer.
+pub(crate) async fn knows_no_cluster(host: &Host, node: NodeId, address: &str) -> bool {
+    match host.call(node, address, MEMBER_LIST_SERVICE, Bytes::new(), TIMEOUT).await {
+        Ok(reply) => proto::decode::<Vec<NodeId>>(&reply).is_ok_and(|members| !members.is_empty()),
+        // A release without this service shows its cluster only by its map.
+        Err(CallError::Refused(CallRejection::Unsupported(_))) => {
+            fetch_cluster_map(host, address).await.is_err()
+        }
+        Err(_) => false,
+    }
 }
 
 pub(crate) fn encode_member_list(members: Vec<NodeId>) -> Bytes {

@@ -26,6 +26,19 @@ impl Host {
     /// [`FatalNodeError::Amnesia`] if the cluster knows this node by another disk, which was lost together with its votes. The node
     /// may stop, or continue and open groups only as a learner. [`FatalNodeError::Storage`] if the disk fails.
     pub async fn form(&self, members: &BTreeMap<NodeId, RaftMemberAddresses>) -> Result<(), FatalNodeError> {
+        self.form_if(members, || std::future::ready(true)).await
+    }
+
+    /// As [`form`](Self::form), but the lowest id settles the members only if `is_new_cluster` agrees. It is asked whenever all of
+    /// them have answered, before anything is stored or published.
+    ///
+    /// # Errors
+    /// As [`form`](Self::form).
+    pub async fn form_if<F: Future<Output = bool>>(
+        &self,
+        members: &BTreeMap<NodeId, RaftMemberAddresses>,
+        is_new_cluster: impl Fn() -> F,
+    ) -> Result<(), FatalNodeError> {
         let own = self.dispatcher.incarnation_and_initial_members();
         if own.members.is_some() || !members.contains_key(&self.config.node) {
             return Ok(());
@@ -53,7 +66,7 @@ impl Host {
                     }
                 }
             }
-            if settles && members.keys().all(|node| met.contains_key(node)) {
+            if settles && members.keys().all(|node| met.contains_key(node)) && is_new_cluster().await {
                 return self.save_initial_members(met).await;
             }
             tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;

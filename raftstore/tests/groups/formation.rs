@@ -4,6 +4,7 @@ use crate::cluster::{Cluster, ELECTION, G, SECOND, Settings};
 use crate::power::Death;
 use proto::NodeId;
 use raftstore::{FatalNodeError, HostConfig, SimulatedDisk};
+use std::collections::BTreeMap;
 use tokio::time::sleep;
 
 /// A node that returns with an empty disk under its old id is rejected by whichever other node is up, and stops. It never
@@ -146,4 +147,18 @@ async fn nodes_that_are_not_forming_form_no_cluster() {
     cluster.boot_all().await;
     sleep(2 * ELECTION).await;
     assert!(!cluster.group(1).is_initialized().await.unwrap());
+}
+
+/// The lowest id stores no members while its caller doubts that the cluster is new.
+#[tokio::test(start_paused = true)]
+async fn a_doubted_cluster_is_not_settled() {
+    let mut cluster = Cluster::prepare(Settings::new(3, 97));
+    cluster.open_as_learner_from_now_on(1);
+    cluster.boot(1).await.unwrap();
+    let (host, members) = (&cluster.node(1).host, BTreeMap::from([(NodeId(1), cluster.member(1).address)]));
+    for is_new in [false, false, true] {
+        let formed =
+            tokio::time::timeout(ELECTION, host.form_if(&members, || std::future::ready(is_new))).await;
+        assert_eq!(formed.is_ok(), is_new);
+    }
 }
