@@ -8,7 +8,6 @@
 //!
 //! A value is unknown if the node's report lacks it. An unreadable value counts as no limit, and an unreadable report as empty.
 
-use super::state::UNLIMITED;
 use bytes::Bytes;
 use client::{Client, Consistency, WritePrecondition};
 use proto::{Error, IntoError, NodeId};
@@ -19,6 +18,9 @@ use std::collections::BTreeMap;
 pub const SETTINGS_SPACE: &str = "flotilla-settings";
 
 const ROOT: &str = "{settings}/";
+
+/// The value that keeps everything.
+pub(super) const UNLIMITED: u64 = 0;
 
 /// Stands for a cluster's value that is not set. A cluster that refuses new data can still change a key that exists.
 pub(super) const UNSET: &str = "null";

@@ -4,9 +4,9 @@
 //! the original would have kept. The reports stay behind, because they describe other nodes.
 
 use super::declared::full_name;
-use super::records::{SETTINGS_SPACE, StoredSettings, cluster_key, restored_key};
+use super::records::{SETTINGS_SPACE, StoredSettings, UNLIMITED, cluster_key, restored_key};
 use super::routes::LIST_PATH;
-use super::state::{ClusterSettingList, UNLIMITED, extent, longest};
+use super::state::{ClusterSettingList, extent, longest};
 use crate::data_kind::DataKind;
 use crate::restore_plan::{RestorePlan, RestorePreview, RestoreTarget};
 use crate::service::Service;

@@ -1,13 +1,10 @@
 //! Decides which value of a cluster-wide setting holds. Pure.
 
-use super::records::NodeReport;
+use super::records::{NodeReport, UNLIMITED};
 use proto::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-
-/// The value that keeps everything.
-pub(super) const UNLIMITED: u64 = 0;
 
 /// The response to `GET /v1/services/settings`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
