@@ -136,12 +136,13 @@ def measure(cluster: Cluster) -> None:
     write_chunks(cluster)
     cluster.restart()
     seconds_until("the keys are loaded", lambda: "chunks are" in request(cluster, 0, "/readyz")[1])
-    loaded = max(cluster.memory_bytes("VmHWM"))
+    loaded, cpu_s = max(cluster.memory_bytes("VmHWM")), cluster.cpu_seconds()
     ready_s = seconds_until("all are ready", lambda: all(request(cluster, node, "/readyz")[0] == 200 for node in range(NODES)))
     print(f"first check of all slots, on all nodes at once: {ready_s:.1f} s", flush=True)
     seconds_until("all chunks are counted", lambda: last_census(cluster)["by_copies"] == [0, 0, 0, count])
     peak = max(cluster.memory_bytes("VmHWM"))
     print(f"census: {last_census(cluster)['took_ms'] / 1000:.1f} s; peak memory {loaded // MIB} MiB before, {peak // MIB} MiB after")
+    print(f"both together: {cluster.cpu_seconds() - cpu_s:.0f} s of CPU on all nodes", flush=True)
     wait_for_rest(cluster)
     print(f"idle: {describe_watch(cluster)}", flush=True)
     for how in (signal.SIGTERM, signal.SIGKILL):
@@ -154,7 +155,7 @@ def measure(cluster: Cluster) -> None:
     start_again(cluster, 2)
     seconds_until("it counts", lambda: "chunks are" in request(cluster, 2, "/readyz")[1])
     counted_s = seconds_until("it has counted", lambda: "being copied" in request(cluster, 2, "/readyz")[1])
-    print(f"empty disk: counted in {counted_s:.1f} s: {request(cluster, 2, '/readyz')[1].strip()}")
+    print(f"empty disk: counted in {counted_s:.1f} s: {json.loads(request(cluster, 2, '/readyz')[1])['detail']}")
 
 
 def main() -> None:
