@@ -15,7 +15,7 @@ tests:
       - { series: 'flotilla_disk_low{job="flotilla",instance="n1"}', values: "0x240" }
       - { series: 'flotilla_chunks_lost{job="flotilla",instance="n1"}', values: "0x240" }
       # A repair of five minutes.
-      - { series: 'flotilla_chunks_under_replicated{job="flotilla",instance="n1"}', values: "0x219 9x20" }
+      - { series: 'flotilla_chunks_under_replicated{job="flotilla",instance="n1"}', values: "0x99 9x20 0x119" }
       - { series: 'flotilla_log_sync_seconds_bucket{job="flotilla",instance="n1",le="0.001024"}', values: "0+60x240" }
       - { series: 'flotilla_log_sync_seconds_bucket{job="flotilla",instance="n1",le="+Inf"}', values: "0+60x240" }
       - { series: 'flotilla_clock_seconds{job="flotilla",instance="n1"}', values: "0.01+15x240" }
