@@ -97,21 +97,22 @@ async fn a_lost_chunk_damages_only_its_file() {
     assert_file(&second.seeds()[0], "large", &large).await;
 }
 
-/// A backup has the blobs that keys own: also one without a record, and none that only has a record.
+/// A backup is about the blobs that keys own: it notices a file without a record or chunks, and ignores a record without an owner.
 #[tokio::test(flavor = "multi_thread")]
 async fn owners_decide_what_is_copied() {
-    let (source, target) = tokio::join!(start(&[]), start(&[]));
-    let (photo, backup) = (content(1, MIB), within(&source, "backup"));
-    change(&source.seeds()[0], Method::PUT, "a", &photo).await;
+    let source = start(&[]).await;
+    change(&source.seeds()[0], Method::PUT, "a", &content(1, MIB)).await;
     let (space, record) = (chunk_space(&source).await, blob_records(&source).await.remove(0));
-    space.put(format!("blob/{{0}}/{:032x}", 7), &record.value).await.expect("written");
+    std::fs::remove_file(&chunks_of(&source, 1)[0]).expect("the test's own file");
     space.delete(&record.key).await.expect("deleted");
+    space.put(format!("blob/{{0}}/{:032x}", 7), &record.value).await.expect("written");
 
-    let warning = ask(&source, 0, &["backup", &backup]).await.stderr;
+    let backup = within(&source, "backup");
+    let warning = ask(&source, 3, &["backup", &backup]).await.stderr;
     assert!(warning.contains("1 blobs in use have no record"), "{warning}");
-    ask(&target, 0, &["restore", &backup]).await;
-    assert_file(&target.seeds()[0], "a", &photo).await;
-    assert_eq!(Vec::from_iter(blob_records(&target).await.into_iter().map(|it| it.key)), [record.key]);
+    for said in [warning, check(&backup, 3).await] {
+        assert!(said.contains("lacks 1 chunks") && said.contains("files: photos/a"), "{said}");
+    }
 }
 
 /// A restore waits until the cluster has forgotten a blob that it has released, and resumes where it ran out of room.

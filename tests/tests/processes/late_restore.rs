@@ -70,7 +70,7 @@ impl Site {
         client.time().await.expect("the time").agreed_unix_ms().cast_signed()
     }
 
-    /// Writes a line and a sample, and waits until the node has so many segments.
+    /// Writes a line and a sample, and waits until the node has so many segments, and retention has noted the time of day.
     async fn record(&self, name: &str, segments: usize) -> i64 {
         self.send("POST /v1/logs?program=shop", format!("{name}\n")).await;
         self.send("POST /v1/metrics/import", format!("{name} 1\n")).await;
@@ -80,7 +80,7 @@ impl Site {
                 client.space("flotilla-telemetry").scan(Range::default()).collect(usize::MAX).await.ok()?;
             let count =
                 |part| keys.iter().filter(|it| String::from_utf8_lossy(&it.key).contains(part)).count();
-            (count("/segment/") >= segments && count("/journal/") == 0).then_some(())
+            (count("/segment/") >= segments && count("/journal/") == 0 && count("}/clock") == 2).then_some(())
         })
         .await;
         self.now_ms().await
