@@ -177,13 +177,13 @@ async fn a_full_node_can_be_consumed_and_emptied() {
 
     let mut redis = RedisConnection::open(&broker.ports.address(1)).await;
     for (command, reply) in [
-        ("EXPIRE a 1000", "1"),
-        ("DEL b", "1"),
+        ("EXPIRE a 1000", ":1"),
+        ("DEL b", ":1"),
         ("LPOP list", "item"),
-        ("LTRIM list 1000 -1", "OK"),
-        ("XTRIM stream MAXLEN 1", "1"),
-        ("HDEL hash a", "1"),
-        ("DEL hash list", "2"),
+        ("LTRIM list 1000 -1", "+OK"),
+        ("XTRIM stream MAXLEN 1", ":1"),
+        ("HDEL hash a", ":1"),
+        ("DEL hash list", ":2"),
     ] {
         assert_eq!(redis.call(command).await, reply, "{command}");
     }
