@@ -63,11 +63,13 @@ impl RetentionClock {
             stored.unwrap_or(TrustedClockOffset::trusting(time.wall_offset_ms())).after_reading(time);
         if stored != Some(record) {
             // Without a condition: a late write of an older record only prolongs a probation.
-            // Unlike a put, a transaction passes a node that refuses new data, where retention must continue.
+            // Retention must continue on a node that refuses new data. Such a node accepts bookkeeping beside a deletion, even
+            // that of an absent key: no key is the bare root.
             access
                 .client
                 .transaction()
                 .put(&key, proto::encode(&record))
+                .delete(&access.keys.root)
                 .commit()
                 .await
                 .map_err(IntoError::into_error)?;
