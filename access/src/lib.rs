@@ -81,13 +81,14 @@ pub const SPACES_NAMING_CHUNKS: [&str; 3] = ["flotilla-files", "flotilla-log", "
 /// The spaces that say where chunks are, and what Kafka's groups and transactions have decided.
 const BOOKKEEPING_SPACES: [&str; 2] = ["flotilla-chunks", "flotilla-kafka"];
 
-/// The prefix of the keys in `space` that the consumers of topics write in order to read: their groups, offsets and positions.
-pub fn consumer_state_prefix(space: &str) -> Option<&'static str> {
+/// The prefixes of the keys in `space` that are written in order to read or trim topics: consumers' groups, offsets and
+/// positions, and retention's counts.
+pub fn consumer_state_prefixes(space: &str) -> &'static [&'static str] {
     match space {
-        "flotilla-kafka" => Some("group"),
-        "flotilla-topics" => Some("@offsets/"),
-        "pubsub" => Some("positions/"),
-        _ => None,
+        "flotilla-kafka" => &["group"],
+        "flotilla-topics" => &["@offsets/"],
+        "pubsub" => &["groups/", "positions/", "retention/"],
+        _ => &[],
     }
 }
 

@@ -6,7 +6,7 @@
 
 use crate::machine::{KvMachine, SpaceUsage};
 use crate::replica::LocalReplicas;
-use access::{consumer_state_prefix, display_key, is_protected_space};
+use access::{consumer_state_prefixes, display_key, is_protected_space};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -46,8 +46,8 @@ pub(crate) struct SpaceAdmissionRules {
     access: SpaceAccessMode,
     /// Whether only nodes and admins may write there.
     pub(crate) is_protected: bool,
-    /// The prefix of its keys that belong to the consumers of topics.
-    pub(crate) consumer_state_prefix: Option<&'static str>,
+    /// The prefixes of its keys that belong to the consumers of topics.
+    pub(crate) consumer_state_prefixes: &'static [&'static str],
 }
 
 impl SpaceAdmissionRules {
@@ -155,7 +155,7 @@ impl SpaceDirectory {
                 limits: known.limits,
                 access: known.access,
                 is_protected,
-                consumer_state_prefix: consumer_state_prefix(&known.name),
+                consumer_state_prefixes: consumer_state_prefixes(&known.name),
             });
         }
         match list.standing(space) {

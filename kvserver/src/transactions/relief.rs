@@ -64,7 +64,7 @@ impl ReliefCost {
             };
             cost.growth_bytes += size(after) - size(before);
             cost.written_bytes += (place.key.len() + after.map_or(0, <[u8]>::len)) as u64;
-            if rules.consumer_state_prefix.is_some_and(|prefix| place.key.starts_with(prefix.as_bytes())) {
+            if rules.consumer_state_prefixes.iter().any(|prefix| place.key.starts_with(prefix.as_bytes())) {
                 consumes = true;
                 continue;
             }
@@ -164,7 +164,7 @@ mod tests {
         };
         let rules = |space| {
             let mut rules = SpaceAdmissionRules::default();
-            (rules.is_protected, rules.consumer_state_prefix) = (space == PROTECTED, Some("@"));
+            (rules.is_protected, rules.consumer_state_prefixes) = (space == PROTECTED, &["@"][..]);
             rules
         };
         let stored = |place: &SpaceKey| place.key.starts_with(b"old").then_some(&[0; 100][..]);

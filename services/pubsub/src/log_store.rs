@@ -283,6 +283,15 @@ impl LogStore {
         position: u64,
         count_max: usize,
     ) -> Result<MessagePage, Problem> {
+        self.read_page_of_log(partition, position, count_max).await.map_err(log_problem)
+    }
+
+    async fn read_page_of_log(
+        &self,
+        partition: &Partition,
+        position: u64,
+        count_max: usize,
+    ) -> Result<MessagePage, Error> {
         let mut offset = position;
         loop {
             let (entries, next_offset, end_offset) =
@@ -298,7 +307,7 @@ impl LogStore {
                     Err(Error::OffsetOutOfRange { end_offset, .. }) if offset > end_offset => {
                         (Vec::new(), offset, end_offset)
                     }
-                    Err(error) => return Err(log_problem(error)),
+                    Err(error) => return Err(error),
                 };
             let is_last = next_offset >= end_offset;
             return Ok(MessagePage { lost: offset - position, entries, position: next_offset, is_last });

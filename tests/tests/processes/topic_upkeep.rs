@@ -158,6 +158,10 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     assert!(kafka.call(26, 0, transaction.raw(&[0])).await.ends_with(&[0, 0]), "the abort fails");
     broker.call("PUT /v1/topics/orders/groups/shipping", r#"{"next": "0:2"}"#).await;
     broker.call("POST /v1/pubsub/acks?topic=orders&as=audit&number=2", "").await;
+    let mut member = Peer::websocket(broker.address(), "/v1/pubsub/socket").await;
+    member.send_json(json!({"sub": "orders", "group": "packing", "from": 1})).await;
+    assert_eq!(member.json_with("data").await["number"], 1);
+    drop(member);
     let deletion = EncodedFields::default().topic("orders", 1).i32(0).i64(1).i32(10_000);
     assert!(kafka.call(21, 0, deletion).await.ends_with(&[0, 0, 0, 1, 0, 0]), "DeleteRecords fails");
 
@@ -194,7 +198,7 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     assert!(matches!(refused, Err(Error::Rejected { code: Code::InsufficientStorage, .. })), "{refused:?}");
 }
 
-/// Every consumer stops at a lost chunk and learns its offsets, or skips it and says so.
+/// Every consumer stops at a lost chunk and learns its offsets, or skips it and says so. Retention passes it.
 #[tokio::test(flavor = "multi_thread")]
 async fn consumers_report_a_lost_chunk() {
     let broker = Broker::start(&[]).await;
@@ -242,6 +246,12 @@ async fn consumers_report_a_lost_chunk() {
         Some(broker.call("GET /v1/mapreduce/jobs/copy", "").await).filter(|job| job["state"] == "failed")
     });
     assert!(failed.await["why"].to_string().contains("offsets 1 to 1"));
+
+    broker.call("PUT /v1/pubsub/settings/orders", r#"{"bytes_max": 1}"#).await;
+    eventually("pub/sub's retention has passed the lost chunk", async || {
+        (client.describe_topic("orders").await.ok()?.partitions[0].start_offset == 3).then_some(())
+    })
+    .await;
 }
 
 /// Without their spaces, topics start anew, with no restart.

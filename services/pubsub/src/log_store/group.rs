@@ -10,7 +10,8 @@ use crate::address::TopicAddress;
 use crate::consumer::{GroupConsumer, GroupFetch};
 use crate::message::{MessagePage, TopicLogEntry, parse_integer};
 use crate::window::PendingMessage;
-use client::{Error, Operation, WatchTarget, WritePrecondition};
+use client::{Error, WatchTarget, WritePrecondition};
+use futures_util::future::try_join_all;
 use service_host::{Problem, Right};
 use service_partitions::Partition;
 use service_recipes::{scan_prefix, stable_hash};
@@ -76,10 +77,10 @@ impl LogStore {
             None => self.partition_bounds(&partition).await?.last,
         };
         let key = GroupKeys::new(&partition, group).cursor();
-        match self.client.put_if(key, cursor.to_string(), WritePrecondition::Absent).await {
-            Ok(_) | Err(Error::VersionMismatch { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        // Consumers write by transactions, which pass a node that refuses new data.
+        let transaction = self.client.transaction().when(&key, WritePrecondition::Absent);
+        transaction.put(&key, cursor.to_string()).commit().await?;
+        Ok(())
     }
 
     pub(crate) async fn acknowledge_in_group(
@@ -208,13 +209,12 @@ impl LogStore {
             return Ok(());
         }
         let pending = encode_pending(member, self.timeout_start_ms().await?);
-        let renew =
-            |number: &u64| Operation::put(keys.pending(*number), &pending, group.pending_unchanged[number]);
-        let renewals: Vec<_> = numbers.iter().map(renew).collect();
-        let mut errors = self.client.batch(renewals).await.into_iter().filter_map(Result::err);
-        errors
-            .find(|error| !matches!(error, Error::VersionMismatch { .. }))
-            .map_or(Ok(()), |error| Err(error.into()))
+        let renew = |number: &u64| {
+            let key = keys.pending(*number);
+            self.client.transaction().when(&key, group.pending_unchanged[number]).put(&key, &pending).commit()
+        };
+        try_join_all(numbers.iter().map(renew).collect::<Vec<_>>()).await?;
+        Ok(())
     }
 
     /// Reads those of the messages that the partition still has, oldest first.

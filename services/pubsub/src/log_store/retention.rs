@@ -2,6 +2,8 @@
 //!
 //! A removal takes effect only if the settings are still what it was computed from, so a node that resumes from a pause removes nothing
 //! on old information. All else that it rests on stays true, because a partition only grows at its end.
+//!
+//! Messages in a lost chunk have no known age or size. They count as empty, and go together with the next message.
 
 use super::keys::{PREFIXES, byte_count_key, checkpoint_key, parse_topic};
 use super::{LogStore, is_own, log_problem, message_bounds};
@@ -30,6 +32,14 @@ struct RetainedByteCount {
     after: u64,
     last: u64,
     bytes: u64,
+}
+
+/// The next messages of a partition, and the position after them.
+struct RetentionPage {
+    entries: Vec<TopicLogEntry>,
+    position: u64,
+    /// Whether they are in a lost chunk; `entries` is empty then.
+    is_damaged: bool,
 }
 
 impl LogStore {
@@ -103,23 +113,39 @@ impl LogStore {
             head.checkpoint = stored.and_then(|stored| PublishTimeCheckpoint::decode(&stored.bytes));
         }
         // Most rounds end at the first message.
-        let mut count_max = 1;
-        while kept.after < kept.last && (now.is_some() || Some(kept.bytes) > setting.bytes_max) {
-            let (entries, position) = self.read_between(partition, kept.after, kept.last, count_max).await?;
+        let (mut position, mut count_max, mut damage_end) = (kept.after, 1, None);
+        let is_too_large = |bytes: u64| setting.bytes_max.is_some_and(|most| bytes > most);
+        while position < kept.last && (now.is_some() || is_too_large(kept.bytes)) {
+            let page = self.read_between(partition, position, kept.last, count_max).await?;
+            position = page.position;
+            if page.is_damaged {
+                damage_end = Some(position);
+                // The count may include them from before the loss, and must not cost other messages their place.
+                if is_too_large(kept.bytes) {
+                    kept.bytes = self.sum_sizes(partition, position, kept.last).await?.0;
+                }
+                continue;
+            }
             // `head.count` stays 0, because the caller has applied that limit.
-            (head.oldest, head.bytes) = (entries, kept.bytes);
+            (head.oldest, head.bytes) = (page.entries, kept.bytes);
             let surplus = head.entries_to_trim(setting, now).len();
             kept.bytes =
                 kept.bytes.saturating_sub(head.oldest.drain(..surplus).map(|entry| entry.size()).sum());
-            if let Some(first) = head.oldest.first() {
-                kept.after = first.number - 1;
+            if surplus > 0 || Some(kept.after) >= damage_end {
+                kept.after = head.oldest.first().map_or(position, |first| first.number - 1);
+            }
+            if !head.oldest.is_empty() {
                 break;
             }
-            (kept.after, count_max) = (position, (8 * count_max).min(PAGE_MESSAGES_MAX));
+            count_max = (8 * count_max).min(PAGE_MESSAGES_MAX);
+        }
+        if setting.bytes_max.is_some() && damage_end.is_some_and(|end| kept.after >= end) {
+            kept.bytes = self.sum_sizes(partition, kept.after, kept.last).await?.0;
         }
         if now.is_some_and(|now| head.needs_checkpoint(now)) {
             let checkpoint = PublishTimeCheckpoint::encode_now(&self.host, kept.last).await?;
-            self.client.put(checkpoint_key(partition), checkpoint).await?;
+            // As a transaction, it passes a node that refuses new data.
+            self.client.transaction().put(checkpoint_key(partition), checkpoint).commit().await?;
         }
         Ok(())
     }
@@ -163,36 +189,55 @@ impl LogStore {
         let overlaps =
             |stored: &RetainedByteCount| [removed, stored.after, after, stored.last, last].is_sorted();
         let stored = stored.filter(overlaps).unwrap_or(RetainedByteCount { after, last: after, bytes: 0 });
-        let added = self.sum_sizes(partition, stored.last, last).await?;
-        let dropped = self.sum_sizes(partition, stored.after, after).await?;
-        Ok(RetainedByteCount { after, last, bytes: (stored.bytes + added).saturating_sub(dropped) })
+        let bytes = match self.sum_sizes(partition, stored.after, after).await? {
+            (dropped, false) => {
+                (stored.bytes + self.sum_sizes(partition, stored.last, last).await?.0).saturating_sub(dropped)
+            }
+            (_, true) => self.sum_sizes(partition, after, last).await?.0,
+        };
+        Ok(RetainedByteCount { after, last, bytes })
     }
 
-    async fn sum_sizes(&self, partition: &Partition, mut after: u64, last: u64) -> Result<u64, Problem> {
-        let mut bytes = 0;
+    /// The size of the messages between two positions, and whether some are in a lost chunk.
+    async fn sum_sizes(
+        &self,
+        partition: &Partition,
+        mut after: u64,
+        last: u64,
+    ) -> Result<(u64, bool), Problem> {
+        let (mut bytes, mut is_damaged) = (0, false);
         while after < last {
-            let (entries, position) = self.read_between(partition, after, last, PAGE_MESSAGES_MAX).await?;
-            (bytes, after) = (bytes + entries.iter().map(TopicLogEntry::size).sum::<u64>(), position);
+            let page = self.read_between(partition, after, last, PAGE_MESSAGES_MAX).await?;
+            bytes += page.entries.iter().map(TopicLogEntry::size).sum::<u64>();
+            (after, is_damaged) = (page.position, is_damaged || page.is_damaged);
         }
-        Ok(bytes)
+        Ok((bytes, is_damaged))
     }
 
-    /// Reads messages between two positions, and returns the position after them. It fails if some have just been removed, because a
-    /// count would be wrong from then on.
+    /// Reads messages between two positions. It fails if some have just been removed, because a count would be wrong from then on.
     async fn read_between(
         &self,
         partition: &Partition,
         after: u64,
         last: u64,
         count_max: usize,
-    ) -> Result<(Vec<TopicLogEntry>, u64), Problem> {
-        let mut page = self.read_page(partition, after, count_max).await?;
+    ) -> Result<RetentionPage, Problem> {
+        let mut page = match self.read_page_of_log(partition, after, count_max).await {
+            Err(Error::DamagedRecords { offsets, .. }) => {
+                return Ok(RetentionPage {
+                    entries: Vec::new(),
+                    position: offsets.end.min(last),
+                    is_damaged: true,
+                });
+            }
+            read => read.map_err(log_problem)?,
+        };
         if page.lost > 0 {
             let last = "messages were removed while they were read".to_owned();
             return Err(client::Error::Unavailable { attempts: 1, last }.into());
         }
         page.entries.retain(|entry| entry.number <= last);
-        Ok((page.entries, page.position.min(last)))
+        Ok(RetentionPage { entries: page.entries, position: page.position.min(last), is_damaged: false })
     }
 
     /// Deletes the keys about topics that have been deleted.
