@@ -174,6 +174,11 @@ impl Chunks {
         self.node.cluster_stores_chunks()
     }
 
+    /// Whether a restore is unfinished, by this node's map. Chunks are then neither listed as lost nor released for lack of an owner.
+    pub fn is_restoring(&self) -> bool {
+        self.node.is_restoring()
+    }
+
     /// Why the next node may not be taken down yet. On a new disk, that is until the cluster has its copies again.
     pub async fn missing_copies(&self) -> Option<String> {
         readiness::missing_copies(&self.node).await

@@ -115,7 +115,7 @@ pub(crate) async fn refuse_for_room(node: &ChunkNode, why: String) -> Error {
             format!("{bytes} bytes of deleted data are freed when the running backup ends")
         }
         Some(ReleasedBlobs { bytes, .. }) => format!(
-            "{bytes} bytes of deleted data are about to be freed, unless downloads use them: try again in some seconds"
+            "{bytes} bytes of deleted data are about to be freed, unless downloads use them or a node has just gone down: try again in some seconds"
         ),
         None if node.store.spare_inodes() == Some(0) => {
             "inodes have run out: delete files or add nodes".to_owned()

@@ -76,7 +76,12 @@ impl RestoreContents {
         let (sealed_signing_key, mut files) = (inventory.sealed_signing_key.take(), None);
         if has_files {
             let (stored, damage) = StoredFiles::from_chain(chain, inventory).await?;
-            damage.inspect(|damage| tracing::warn!("{damage}"));
+            if let Some(damage) = damage {
+                damage.to_string().lines().for_each(|line| tracing::warn!("{line}"));
+                tracing::warn!(
+                    "`flotilla damage list` shows these items once the cluster has counted its chunks"
+                );
+            }
             files = Some(stored);
         }
         Ok(Self {

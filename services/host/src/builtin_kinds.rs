@@ -40,6 +40,16 @@ impl DataKind for KeyData {
             DataSpace::new(RESTORE_SPACE),
         ]
     }
+
+    fn findings<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<Vec<DataFinding>, Error>> {
+        let unfinished = host.chunks().is_ok_and(|storage| storage.is_restoring()).then(|| {
+            DataFinding::warning(
+                "a restore is unfinished, so data is partial, backups are refused, and spaces may lack their limits",
+                "if the command has ended, run it again to resume, or abandon the restore",
+            )
+        });
+        Box::pin(std::future::ready(Ok(Vec::from_iter(unfinished))))
+    }
 }
 
 /// The bytes of all blobs.
@@ -90,7 +100,7 @@ fn census_findings(census: &ChunkCensus) -> Vec<DataFinding> {
     if lost > 0 {
         findings.push(DataFinding::loss(
             format!("{} chunks are lost: no running node has an intact copy", lost.max(unfound)),
-            "start the nodes that are down, and empty no disk; `flotilla damage list` names the data",
+            "`flotilla damage list` names the data; if a node is down, start it, and empty no disk",
         ));
     } else if unfound > 0 && census.is_partial {
         findings.push(DataFinding::warning(
@@ -101,8 +111,8 @@ fn census_findings(census: &ChunkCensus) -> Vec<DataFinding> {
     if let short @ 1.. = census.under_replicated_chunks() {
         let wanted = census.copies_wanted;
         findings.push(DataFinding::warning(
-            format!("{short} chunks have fewer than {wanted} copies, and {single} of them have only one"),
-            "take no node down until they are copied; if the number stays, start the nodes that are down, or add room",
+            format!("at the last count, {short} chunks had fewer than {wanted} copies, and {single} of them only one"),
+            "the cluster counts again after its repairs; while a node is down, full or has chunks to fetch, take no other down",
         ));
     }
     findings

@@ -70,6 +70,30 @@ async fn lost_data_is_reported_named_and_given_up() {
     assert_file(&node, "kept", &photo).await;
 }
 
+/// A forced upload mends a damaged file of one part or of several, which then is not given up.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forced_upload_mends_a_file() {
+    let cluster = start().await;
+    let (node, folder) = (cluster.seeds().swap_remove(0), cluster.directory().join("photos"));
+    let files = [("small", content(1, FILE_BYTES)), ("large", content(2, (8 << 20) + FILE_BYTES))];
+    std::fs::create_dir(&folder).expect("the test's own folder");
+    let paths = files.each_ref().map(|(name, bytes)| {
+        std::fs::write(folder.join(name), bytes).expect("the test's own file");
+        folder.join(name).display().to_string()
+    });
+    ask(&cluster, 0, &["file", "put", &paths[0], &paths[1], "photos"]).await;
+    chunks_of(&cluster, 1).iter().for_each(|path| std::fs::remove_file(path).expect("the test's own file"));
+    eventually("both are listed", async || {
+        (try_command(&cluster, &["damage", "list"]).await.1.matches("photos/").count() == 2).then_some(())
+    })
+    .await;
+    ask(&cluster, 0, &["file", "put", "--force", &paths[0], &paths[1], "photos"]).await;
+    assert_eq!(printed(&cluster, &["damage", "give-up", "--yes"]).await, "0 items are given up\n");
+    for (name, bytes) in &files {
+        assert_file(&node, name, bytes).await;
+    }
+}
+
 /// The spaces that the cluster needs cannot be removed. Removing that of the files frees their chunks, and no others.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_space_leaves_no_chunks() {
@@ -85,7 +109,10 @@ async fn a_removed_space_leaves_no_chunks() {
         let refusal = try_remove(&cluster, space).await;
         assert!(refusal.contains(&format!("the space {space} cannot be removed: it ")), "{refusal}");
     }
+    ask(&cluster, 0, &["space", "add", "flotilla-restore"]).await;
+    assert!(printed(&cluster, &["status"]).await.contains("a restore is unfinished"));
     ask(&cluster, 0, &["space", "remove", "flotilla-files", "--yes"]).await;
+    ask(&cluster, 0, &["space", "remove", "flotilla-restore", "--yes"]).await;
     eventually("only the topic's chunk is left", async || (chunks_of(&cluster, 1) == of_topic).then_some(()))
         .await;
     change(&node, Method::PUT, "a", &photo).await;

@@ -119,7 +119,7 @@ async fn upload_transfer(
     sources: &[SourceFile],
 ) -> Result<(), Failure> {
     let (prefix, mut files) = (folder.join(FILES_FOLDER).to_string(), Vec::new());
-    upload_all(context, sources, |file| {
+    upload_all(context, sources, false, |file| {
         let name = file.path.strip_prefix(&prefix).expect("sources are below their destination").to_owned();
         files.push(ManifestEntry { name, size: file.size, sha256: file.sha256.clone().unwrap_or_default() });
         // As text, stdout has only the code, for scripts.

@@ -38,6 +38,9 @@ pub(super) struct PutArgs {
     /// missing bucket is created
     #[arg(value_name = "BUCKET[/KEY]")]
     destination: RemotePath,
+    /// Also send files that are stored with the same SHA-256, which mends damaged ones. Such an upload does not resume
+    #[arg(long)]
+    force: bool,
 }
 
 pub(super) async fn put(context: &CommandContext, args: PutArgs) -> Result<(), Failure> {
@@ -47,25 +50,26 @@ pub(super) async fn put(context: &CommandContext, args: PutArgs) -> Result<(), F
         let file = run_blocking(buffer_stdin).await?;
         let work = async {
             context.report.expect_bytes(file.metadata().map_err(Failure::from_error)?.len());
-            print(upload_file(context, file, "-".to_owned(), &args.destination).await?)
+            print(upload_file(context, file, "-".to_owned(), &args.destination, args.force).await?)
         };
         return context.run_resumable(how_to_resume, work).await;
     }
     let sources = find_sources(&args.sources, &args.destination, &context.report)?;
-    context.run_resumable(how_to_resume, upload_all(context, &sources, print)).await
+    context.run_resumable(how_to_resume, upload_all(context, &sources, args.force, print)).await
 }
 
 /// Stores `sources`, and calls `on_stored` for each. Continues after a file that fails, and then fails at the end.
 pub(super) async fn upload_all(
     context: &CommandContext,
     sources: &[SourceFile],
+    force: bool,
     mut on_stored: impl FnMut(CopiedFile) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     sources.iter().for_each(|source| context.report.expect_bytes(source.size));
     let uploads = sources.iter().map(|source| async move {
         let local = source.local.display().to_string();
         let result = match File::open(&source.local) {
-            Ok(file) => upload_file(context, file, local.clone(), &source.remote).await,
+            Ok(file) => upload_file(context, file, local.clone(), &source.remote, force).await,
             Err(error) => Err(unreadable(error)),
         };
         (local, result)
@@ -99,13 +103,14 @@ async fn upload_file(
     file: File,
     local: String,
     remote: &RemotePath,
+    force: bool,
 ) -> Result<CopiedFile, Error> {
     let file = run_blocking(move || HashedFile::read(file)).await?;
-    let (status, transferred_bytes) = if is_stored(context, &file, remote).await? {
+    let (status, transferred_bytes) = if !force && is_stored(context, &file, remote).await? {
         context.report.skip_bytes(file.size());
         ("unchanged", 0)
     } else if file.parts.len() > 1 {
-        ("stored", upload_in_parts(context, &file, remote).await?)
+        ("stored", upload_in_parts(context, &file, remote, force).await?)
     } else {
         let _slot = context.data_slot().await;
         let sent = context.api.put(remote, file.body(0..file.size()), &file.sha256).await;
@@ -134,8 +139,9 @@ async fn upload_in_parts(
     context: &CommandContext,
     file: &HashedFile,
     remote: &RemotePath,
+    force: bool,
 ) -> Result<u64, Error> {
-    let upload = open_upload(context, file, remote).await?;
+    let upload = open_upload(context, file, remote, force).await?;
     if upload.completed {
         // An interrupted run's completion has just finished. The node reports that only while the file is still current.
         context.report.skip_bytes(file.size());
@@ -158,7 +164,7 @@ async fn upload_in_parts(
     }
     match error {
         // Another run of the same command may have completed the upload first.
-        Error::Refused { .. } if is_stored(context, file, remote).await? => Ok(missing_bytes),
+        Error::Refused { .. } if !force && is_stored(context, file, remote).await? => Ok(missing_bytes),
         // Somebody else has written parts of this upload, which would block every later run too.
         Error::Refused { status: StatusCode::CONFLICT, detail } => {
             context.api.abort_upload(&upload).await?;
@@ -172,10 +178,11 @@ async fn open_upload(
     context: &CommandContext,
     file: &HashedFile,
     remote: &RemotePath,
+    force: bool,
 ) -> Result<UploadInfo, Error> {
     let sha256 = wire::to_hex(&file.sha256);
-    // The node scopes the name to the path.
-    let name = Some(format!("put-{}-{sha256}", file.size()));
+    // The node scopes the name to the path. By that name, a forced upload would find the one that stored the damaged file.
+    let name = (!force).then(|| format!("put-{}-{sha256}", file.size()));
     let request = NewUpload { path: remote.to_string(), size: file.size(), sha256: Some(sha256), name };
     context.api.open_upload(&request).await
 }

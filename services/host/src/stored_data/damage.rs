@@ -132,7 +132,8 @@ async fn confirm_losses(own: &Host, mut damaged: DamagedKey) -> Result<DamagedKe
     for (blob, range) in std::mem::take(&mut damaged.lost) {
         let number = (range.start / chunks::CHUNK_BYTES as u64) as u32;
         let undecided = |error: Error| {
-            let advice = "start that node, or if its disk is lost, remove it with `flotilla node remove --discard-chunks`";
+            let advice =
+                "start that node, with an empty directory if its disk is lost, or drain and remove it";
             Error {
                 message: format!("the data may still exist, so it is kept: {}; {advice}", error.message),
                 ..error
