@@ -60,7 +60,7 @@ impl Messaging {
 pub struct Peer(BufReader<TcpStream>);
 
 impl Peer {
-    async fn connect(address: &str) -> Self {
+    pub async fn connect(address: &str) -> Self {
         let stream = eventually("the port is open", async || TcpStream::connect(address).await.ok()).await;
         stream.set_nodelay(true).expect("an open socket");
         Self(BufReader::new(stream))

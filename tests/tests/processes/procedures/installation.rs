@@ -33,7 +33,8 @@ pub struct Credentials {
 pub struct Installation {
     pub cluster: Cluster,
     pub credentials: Credentials,
-    s3_addresses: BTreeMap<u64, String>,
+    /// By node and service.
+    service_addresses: BTreeMap<(u64, &'static str), String>,
     /// How far the wall clocks of nodes, commands and clients are from this machine's.
     clock_offset_ms: i64,
     /// The variables that set it.
@@ -62,12 +63,13 @@ impl Installation {
             "services.logs.seal_age_ms=1000".into(),
             "services.metrics.seal_age_ms=1000".into(),
             "access.tokens=required".into(),
+            "access.public=balancer".into(),
         ]);
         let SecuredCluster { cluster, admin } = SecuredCluster::prepare(&shape).await;
         let mut installation = Self {
             cluster,
             credentials: Credentials { token: admin, ..Credentials::default() },
-            s3_addresses: BTreeMap::new(),
+            service_addresses: BTreeMap::new(),
             clock_offset_ms: 0,
             clock_environment: Vec::new(),
             turn: Cell::new(0),
@@ -116,12 +118,12 @@ impl Installation {
 
     /// Turns on the services that are off by default, on ports of the node's own.
     pub fn enable_services(&mut self, id: u64) {
-        let (ports, node) = (Ports::take(4), self.cluster.node(id));
-        for (index, service) in (0..).zip(["s3", "balancer", "chat", "pubsub"]) {
+        let (ports, node) = (Ports::take(5), self.cluster.node(id));
+        for (index, service) in (0..).zip(["s3", "balancer", "chat", "pubsub", "redis"]) {
             node.set(&format!("services.{service}.enabled=true"));
             node.set(&format!("services.{service}.listen={}", ports.address(index)));
+            self.service_addresses.insert((id, service), ports.address(index));
         }
-        self.s3_addresses.insert(id, ports.address(0));
     }
 
     pub fn node_ids(&self) -> Vec<u64> {
@@ -175,8 +177,8 @@ impl Installation {
         &nodes[self.turn.replace(self.turn.get() + 1) % nodes.len()]
     }
 
-    pub fn next_s3_address(&self) -> &str {
-        &self.s3_addresses[&self.next_node().id()]
+    pub fn next_address_of(&self, service: &'static str) -> &str {
+        &self.service_addresses[&(self.next_node().id(), service)]
     }
 
     /// A request such as `GET /v1/status`, to the next node.

@@ -4,6 +4,7 @@ mod documents;
 mod files;
 mod keys;
 mod kind;
+mod redis;
 mod rooms;
 mod settings;
 mod telemetry;
@@ -12,13 +13,14 @@ mod topics;
 pub use keys::USER_SPACE;
 pub use kind::{Items, Kind};
 
-pub const ALL: [&dyn Kind; 12] = [
+pub const ALL: [&dyn Kind; 13] = [
     &keys::Keys,
     &files::Files,
     &topics::Topics,
     &telemetry::Logs,
     &telemetry::Metrics,
     &settings::Settings,
+    &redis::Databases,
     &rooms::Rooms,
     &documents::SCHEDULES,
     &documents::BATCHES,

@@ -86,7 +86,7 @@ impl Kind for Files {
 }
 
 fn s3_request(to: &Installation, method: Method, name: &str) -> RequestBuilder {
-    to.credentials.s3_key.request(method, to.next_s3_address(), &format!("/photos/{name}"), to.now_ms())
+    to.credentials.s3_key.request(method, to.next_address_of("s3"), &format!("/photos/{name}"), to.now_ms())
 }
 
 /// The name and the bytes of the file that `round` begins to upload.

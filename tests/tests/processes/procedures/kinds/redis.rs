@@ -1,0 +1,56 @@
+//! Redis keys, with a TTL that is shorter than the wait before the late restore.
+
+use super::kind::{Items, Kind, content};
+use crate::messaging::Peer;
+use crate::procedures::installation::Installation;
+use futures_util::future::LocalBoxFuture;
+use tests::eventually;
+
+const TTL_SECONDS: u64 = 20 * 86_400;
+
+pub struct Databases;
+
+impl Kind for Databases {
+    fn names(&self) -> &'static [&'static str] {
+        &["databases"]
+    }
+
+    fn spaces(&self) -> &'static [&'static str] {
+        &["redis"]
+    }
+
+    fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
+        Box::pin(async move {
+            let key = format!("cart:{round}");
+            let value = content(&key, 100);
+            assert_eq!(call(to, &format!("SET {key} {value} EX {TTL_SECONDS}")).await.as_deref(), Some("OK"));
+            vec![(key, value.into())]
+        })
+    }
+
+    fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
+        Box::pin(async move {
+            let mut items = Items::new();
+            for key in (0..).map(|round: u64| format!("cart:{round}")) {
+                let Some(value) = call(from, &format!("GET {key}")).await else { break };
+                items.push((key, value.into()));
+            }
+            items
+        })
+    }
+}
+
+/// The one-line reply to a command, which is repeated after an error; `None` for nil.
+async fn call(at: &Installation, command: &str) -> Option<String> {
+    eventually(&format!("Redis answers {command}"), async || {
+        let mut peer = Peer::connect(at.next_address_of("redis")).await;
+        peer.send(&format!("AUTH {}\r\n{command}\r", at.credentials.token)).await;
+        peer.try_line().await.filter(|line| line.starts_with("+OK"))?;
+        match peer.try_line().await?.trim_end() {
+            "$-1" => Some(None),
+            line if line.starts_with('$') => Some(Some(peer.try_line().await?.trim_end().to_owned())),
+            line => Some(Some(line.strip_prefix('+')?.to_owned())),
+        }
+    })
+    .await
+}
