@@ -23,7 +23,7 @@ impl Kind for Databases {
         Box::pin(async move {
             let key = format!("cart:{round}");
             let value = content(&key, 100);
-            assert_eq!(call(to, &format!("SET {key} {value} EX {TTL_SECONDS}")).await.as_deref(), Some("OK"));
+            assert_eq!(call(to, &format!("SET {key} {value} EX {TTL_SECONDS}")).await, ["OK"]);
             vec![(key, value.into())]
         })
     }
@@ -31,8 +31,8 @@ impl Kind for Databases {
     fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let mut items = Items::new();
-            for key in (0..).map(|round: u64| format!("cart:{round}")) {
-                let Some(value) = call(from, &format!("GET {key}")).await else { break };
+            for key in call(from, "KEYS cart:*").await {
+                let value = call(from, &format!("GET {key}")).await.concat();
                 items.push((key, value.into()));
             }
             items
@@ -40,17 +40,25 @@ impl Kind for Databases {
     }
 }
 
-/// The one-line reply to a command, which is repeated after an error; `None` for nil.
-async fn call(at: &Installation, command: &str) -> Option<String> {
+/// The one-line strings in the reply to a command, which is repeated after an error.
+async fn call(at: &Installation, command: &str) -> Vec<String> {
     eventually(&format!("Redis answers {command}"), async || {
         let mut peer = Peer::connect(at.next_address_of("redis")).await;
         peer.send(&format!("AUTH {}\r\n{command}\r", at.credentials.token)).await;
         peer.try_line().await.filter(|line| line.starts_with("+OK"))?;
-        match peer.try_line().await?.trim_end() {
-            "$-1" => Some(None),
-            line if line.starts_with('$') => Some(Some(peer.try_line().await?.trim_end().to_owned())),
-            line => Some(Some(line.strip_prefix('+')?.to_owned())),
+        let (mut strings, mut left) = (Vec::new(), 1_usize);
+        while left > 0 {
+            let line = peer.try_line().await?;
+            match line.trim_end().split_at_checked(1)? {
+                ("*", count) => left += count.parse::<usize>().ok()?,
+                ("$", "-1") => {}
+                ("$", _) => strings.push(peer.try_line().await?.trim_end().to_owned()),
+                ("+", text) => strings.push(text.to_owned()),
+                _ => return None,
+            }
+            left -= 1;
         }
+        Some(strings)
     })
     .await
 }
