@@ -185,7 +185,10 @@ impl<'a> SlotCheck<'a> {
         for copies in BTreeSet::from_iter(self.missing.values().copied()) {
             match self.fetch_missing(copies).await {
                 // More urgent chunks of other slots come next.
-                Ok(1..) if failure.is_none() => return Ok(()),
+                Ok(1..) if failure.is_none() => {
+                    self.hint_waiting_nodes();
+                    return Ok(());
+                }
                 // Chunks that are lost or fail must not hold up the slot's other work for good.
                 Ok(_) => {}
                 Err(error) => failure = Some(error),
@@ -198,6 +201,12 @@ impl<'a> SlotCheck<'a> {
             "this node cannot restore its copies of {left} chunks, and keeps trying: {error}"
         ));
         Err(error)
+    }
+
+    /// Once this node has all its chunks of the slot, ends the backoff of those that wait to hand off or to become ready.
+    fn hint_waiting_nodes(&self) {
+        let others = self.holders.listings().map(|(other, _)| other).filter(|other| *other != self.node.id);
+        others.filter(|_| self.missing.is_empty()).for_each(|other| self.node.hint(other, [self.slot]));
     }
 
     /// Fetches the chunks that have this many `copies`; returns how many it has stored.

@@ -80,7 +80,8 @@ fn an_orphan_joins_the_next_bucket() {
         let cluster = start(seed).await;
         let (writer, path) = (cluster.objects(1), path("a"));
         let staged = stage(&writer, &path, &cluster.random_bytes(BLOB_BYTES)).await.unwrap();
-        sleep(Duration::from_secs(1)).await;
+        // Until the first census and checkpoints are written, and between two renewals: the kill must meet the commit's steps.
+        sleep(Duration::from_secs(24)).await;
         let put = writer.put(&path, staged, Attributes::default(), &Condition::NONE);
         let delete = async {
             sleep(Duration::from_millis(cluster.below(6) as u64)).await;
