@@ -221,7 +221,8 @@ async fn renewals_share_an_entry_and_outlast_their_leader() {
         lease
     };
     let mut leases = join_all((0..CALLERS).map(grant)).await;
-    sleep(TTL / 2).await;
+    // After 5 s without a command, the leader would log the time, and that entry would be counted.
+    sleep(Duration::from_secs(4)).await;
     let [before, sessions, leader] = group_status(&cluster).await;
     join_all(leases.iter_mut().map(async |lease| lease.keep_alive().await.unwrap())).await;
     let [after, sessions_after, _] = group_status(&cluster).await;
