@@ -7,6 +7,8 @@ use crate::schedule::RepairBacklog;
 /// What the node waits for. On a disk that was complete before, it asks no other node.
 pub(crate) async fn missing_copies(node: &ChunkNode) -> Option<String> {
     if !node.cluster_stores_chunks() {
+        // This disk has missed nothing, so a restart soon after the first chunk need not count.
+        *node.complete_for.lock() = node.incarnation();
         return None;
     }
     if let Err(error) = checkpoint::load(node).await {

@@ -12,7 +12,7 @@ use crate::node::ChunkNode;
 use crate::pacing::DutyCycle;
 use crate::placement::Placement;
 use crate::schedule::{RepairBacklog, RepairJob};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
 use proto::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +30,9 @@ pub(crate) const FETCH_CONCURRENCY: usize = 2;
 /// The most chunks that one request asks a keeper to verify.
 const CONFIRM_CHUNKS_MAX: usize = 8;
 
+/// The slots that are counted at once. Under load, a listing mostly waits behind chunk data.
+const COUNT_CONCURRENCY: usize = 4;
+
 /// Counting may take half of the time, because copying waits for it.
 const COUNT_PAUSE_FACTOR: u32 = 1;
 
@@ -38,12 +41,16 @@ pub(crate) async fn run(node: &Arc<ChunkNode>) -> Infallible {
     let (first, mut has_fetched) = (Slot((node.id.0 as u8).wrapping_mul(85)), false);
     loop {
         let mut pace = DutyCycle::new(COUNT_PAUSE_FACTOR);
-        for slot in Slot::all() {
-            let Some(placement) = node.cached_placement() else { break };
-            if node.schedule.lock().begin(slot, placement.generation, Instant::now()) {
-                check_slot(node, &placement, slot, false).await;
-                pace.pause().await;
+        let mut slots = Slot::all();
+        while let Some(placement) = node.cached_placement() {
+            let is_due =
+                |slot: &Slot| node.schedule.lock().begin(*slot, placement.generation, Instant::now());
+            let due = Vec::from_iter(slots.by_ref().filter(is_due).take(COUNT_CONCURRENCY));
+            if due.is_empty() {
+                break;
             }
+            join_all(due.into_iter().map(|slot| check_slot(node, &placement, slot, false))).await;
+            pace.pause().await;
         }
         let job = node.schedule.lock().begin_job(first, Instant::now());
         if let Some((slot, placement)) = job.zip(node.cached_placement()) {

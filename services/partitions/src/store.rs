@@ -260,7 +260,7 @@ impl LogStore {
             self.update_hints(partition, |hints| hints.warned = Some(Instant::now()));
             let (topic, partition, offsets) =
                 (&partition.topic.name, partition.index, entry.header.offsets());
-            tracing::warn!(topic, partition, ?offsets, %error, "records are unreadable; see `flotilla damage list`");
+            tracing::warn!(topic, partition, first = offsets.start, end = offsets.end, %error, "records are unreadable; see `flotilla damage list`");
         }
         Ok(None)
     }
