@@ -247,7 +247,9 @@ async fn consumers_report_a_lost_chunk() {
     });
     assert!(failed.await["why"].to_string().contains("offsets 1 to 1"));
 
-    broker.call("PUT /v1/pubsub/settings/orders", r#"{"bytes_max": 1}"#).await;
+    let setting = http().put(format!("http://{}/v1/pubsub/settings/orders", broker.address()));
+    let setting = setting.header("content-type", "application/json").body(r#"{"bytes_max": 1}"#);
+    assert!(setting.send().await.expect("an answer").status().is_success());
     eventually("pub/sub's retention has passed the lost chunk", async || {
         (client.describe_topic("orders").await.ok()?.partitions[0].start_offset == 3).then_some(())
     })
