@@ -108,18 +108,28 @@ impl Site {
     async fn produce(&self, topic: &str, age_ms: i64) {
         let config = json!({"name": topic, "partitions": 1, "config": {"retention.ms": age_ms.to_string()}});
         self.send("POST /v1/topics", config).await;
-        self.send(&format!("POST /v1/topics/{topic}/records"), "a record").await;
         self.send(&format!("PUT /v1/pubsub/settings/{topic}-news"), json!({"age_ms_max": age_ms})).await;
+        self.append(topic).await;
+    }
+
+    async fn append(&self, topic: &str) {
+        self.send(&format!("POST /v1/topics/{topic}/records"), "a record").await;
         self.send(&format!("POST /v1/pubsub/topics/{topic}-news"), "a message").await;
     }
 
     /// Waits until the retention of topics and of pub/sub has removed something, and checks what they have spared.
     async fn assert_restored(&self, upload: &str) {
-        self.produce("short", 1).await;
-        for (brief, lasting) in [("short", "orders"), ("short-news", "orders-news")] {
-            eventually("retention has run", async || (self.record_count(brief).await? == 0).then_some(()))
-                .await;
-            assert_eq!(self.record_count(lasting).await, Some(1), "{lasting}");
+        // Retention visits the partitions that were appended to in rounds. When the second has begun, the first has ended.
+        self.append("orders").await;
+        for round in ["first", "second"] {
+            self.produce(round, 1).await;
+            for topic in [round.to_owned(), format!("{round}-news")] {
+                let is_empty = async || (self.record_count(&topic).await? == 0).then_some(());
+                eventually("retention has run", is_empty).await;
+            }
+        }
+        for topic in ["orders", "orders-news"] {
+            assert_eq!(self.record_count(topic).await, Some(2), "{topic}");
         }
         let now_ms = self.now_ms().await;
         let assert_near = |ms: Option<i64>, expected_ms: i64| {
