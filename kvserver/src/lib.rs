@@ -8,6 +8,7 @@
 //!   startup    what the disk remembers, forming a cluster, joining one
 //!   reconcile  makes this node match the controller's map: replicas opened and dropped, members added and removed
 //!   leadership moves leaders away from a slow node, or where an operator wants them
+//!   cut_off    notices that this node reaches no leader, so that it sends its clients away
 //!   moves      brings shards in and hands them out
 //!   transactions  atomic changes to many keys
 //!   watching   delivers changes to watchers
@@ -19,6 +20,7 @@
 mod api;
 mod audit;
 mod config;
+mod cut_off;
 mod encoded;
 mod error;
 pub mod http;

@@ -12,6 +12,7 @@ mod telemetry;
 mod upgrade;
 
 use crate::config::NodeConfig;
+use crate::cut_off::{self, CONTACT_SERVICE};
 use crate::error::{NodeStopReason, StartError};
 use crate::http::{self, HttpServerDependencies};
 use crate::leadership::transfer::LeaderTransferHandler;
@@ -94,6 +95,7 @@ pub struct ServiceHttpHooks {
     chunks: Option<(ChunkLane, Arc<dyn PeerRequestHandler>)>,
     removal: Option<(&'static str, NodeRemovalHook)>,
     required_spaces: BTreeMap<&'static str, &'static str>,
+    detects_cut_off: bool,
 }
 
 impl ServiceHttpHooks {
@@ -105,7 +107,14 @@ impl ServiceHttpHooks {
             removal: None,
             required_spaces: BTreeMap::new(),
             chunks: None,
+            detects_cut_off: false,
         }
+    }
+
+    /// Makes the node detect that it is [cut off](NodeApi::cut_off_signal), and then fail the requests that need a quorum.
+    #[must_use]
+    pub fn with_cut_off_detection(self) -> Self {
+        Self { detects_cut_off: true, ..self }
     }
 
     /// Lets `readiness` decide what `/readyz` answers.
@@ -447,6 +456,13 @@ impl Node {
         tasks.spawn(moves.supervise_moves());
         tasks.spawn(router.clone().poll_space_usage());
         tasks.spawn(frontend.hub.clone().run());
+        if hooks.detects_cut_off {
+            tasks.spawn(cut_off::run_monitor(
+                router.clone(),
+                config.raft.clone(),
+                frontend.is_cut_off.clone(),
+            ));
+        }
         tasks.spawn(
             RecoveryAndExpiryDriver { shards: InternalShardClient::new(router.clone()) }
                 .run_recovery_and_expiry(),
@@ -793,6 +809,7 @@ impl PeerRequestHandler for PeerRpcHandler {
                     controller.serve(&body, deadline, members).await
                 }
                 LEADERSHIP_SERVICE => leadership.handle_peer_request(from, &body, deadline).await,
+                CONTACT_SERVICE => cut_off::serve_probe(&router, &body),
                 MOVE_SERVICE => source.serve_request(&body).await,
                 WATCH_SERVICE => watching::dispatcher::serve_watch_poll(&router, &body, deadline).await,
                 FILTERED_WATCH_SERVICE => {

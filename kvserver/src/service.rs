@@ -45,6 +45,7 @@ use proto::{
 };
 use shardctrler::{ExecuteError, ShardMovePlan};
 use tokio::runtime::Handle;
+use tokio::sync::watch::Receiver;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -155,6 +156,12 @@ pub trait NodeApi: Send + Sync + 'static {
     /// # Errors
     /// A readable description of what is missing.
     fn readiness(&self) -> Result<(), String>;
+
+    /// True while the node is cut off: it reaches the leader of no group, and should send its clients to other nodes. By
+    /// default, and without [detection](crate::ServiceHttpHooks::with_cut_off_detection), it stays false.
+    fn cut_off_signal(&self) -> Receiver<bool> {
+        tokio::sync::watch::channel(false).1
+    }
 
     /// Whether the data that `node` holds outside its replicas is safe without it.
     ///

@@ -152,6 +152,7 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<ResponseWithPermit,
     let began = Instant::now();
     let watch: Box<dyn WatchStream> =
         context.authorize_and_send(context.build_request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
+    let watch = server.cut_off.limit_watch(watch);
     let Some(wait) = wait else {
         let events = server.stream_until_revoked(&context.caller, sse_body(watch, values));
         return Ok(ResponseWithPermit::Stream(with_content_type(EVENTS_TYPE, events), share));

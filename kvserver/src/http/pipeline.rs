@@ -90,6 +90,10 @@ where
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         activity.request_lingering_close();
     }
+    if response.status() == StatusCode::SERVICE_UNAVAILABLE && server.cut_off.is_cut_off() {
+        // A balancer of connections can then choose another node for the retry.
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
     if activity.is_stream() {
         connection.detached.offer_to(&head, &mut response);
     } else {

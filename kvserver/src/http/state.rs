@@ -3,6 +3,7 @@
 use crate::http::blocking::BlockingStateReader;
 use crate::http::body::BodyLimits;
 use crate::http::config::Config;
+use crate::http::cut_off::CutOffSignal;
 use crate::http::guard::OriginChecker;
 use crate::http::permit::{CapacityLimiter, OwnedCapacityPermit};
 use crate::http::response::{Response, response_with_body};
@@ -59,6 +60,7 @@ pub(crate) struct HttpServerState {
     /// `/openapi.json`, generated on the first request for it.
     pub(crate) openapi: OnceLock<Bytes>,
     pub(crate) suspension: SuspensionDetector,
+    pub(crate) cut_off: CutOffSignal,
     pub(crate) slow_log: SlowLogRateLimiter,
     pub(crate) tracer: Tracer,
     pub(crate) requests: CapacityLimiter,
@@ -90,6 +92,7 @@ impl HttpServerState {
             traffic,
             openapi: OnceLock::new(),
             suspension: SuspensionDetector::new(Arc::clone(&clock)),
+            cut_off: CutOffSignal(service.cut_off_signal()),
             slow_log: SlowLogRateLimiter::new(Duration::from_millis(config.slow_ms)),
             tracer,
             requests: CapacityLimiter::new(config.requests_in_flight_max),

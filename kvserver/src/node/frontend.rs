@@ -2,6 +2,7 @@
 
 use super::{process, telemetry};
 use crate::config::NodeConfig;
+use crate::cut_off::CUT_OFF_REASON;
 use crate::leadership::monitor;
 use crate::leadership::transfer::LeaderTransferHandler;
 use crate::machine::{KvMachine, StoreUsage};
@@ -32,6 +33,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// How long before the HTTP timeout a batch is answered, so that the reply has each operation's result.
@@ -87,6 +89,7 @@ pub(crate) struct NodeService {
     pub(super) started: Instant,
     /// Whether the disk was emptied at startup because it was restored from an older copy.
     pub(super) is_renewed: bool,
+    pub(super) is_cut_off: watch::Sender<bool>,
     pub(super) more_metrics: Option<ExtraMetricsHook>,
     pub(super) readiness_hook: ReadinessHook,
     pub(super) removal_hook: Option<(&'static str, NodeRemovalHook)>,
@@ -118,6 +121,7 @@ impl NodeService {
             disk: DiskUsageCache::default(),
             started: Instant::now(),
             is_renewed: false,
+            is_cut_off: watch::Sender::new(false),
             more_metrics: None,
             readiness_hook: Arc::new(|readiness| readiness),
             removal_hook: None,
@@ -313,7 +317,12 @@ impl NodeApi for NodeService {
     }
 
     fn readiness(&self) -> Result<(), String> {
-        (self.readiness_hook)(self.replica_readiness())
+        (self.readiness_hook)(self.replica_readiness())?;
+        if *self.is_cut_off.borrow() { Err(CUT_OFF_REASON.to_owned()) } else { Ok(()) }
+    }
+
+    fn cut_off_signal(&self) -> watch::Receiver<bool> {
+        self.is_cut_off.subscribe()
     }
 
     fn check_node_removable(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, Result<(), String>> {
@@ -336,6 +345,8 @@ impl NodeApi for NodeService {
         into.sample(name, &[("version", version)], 1);
         let is_ready = u64::from(self.readiness().is_ok());
         into.single("flotilla_ready", MetricKind::Gauge, "1 while /readyz answers 200.", is_ready);
+        let help = "1 while the node reaches no group's leader and sends its clients away.";
+        into.single("flotilla_cut_off", MetricKind::Gauge, help, u64::from(*self.is_cut_off.borrow()));
         let clock = self.router.host.clock_ms() as f64 / 1e3;
         let help = "The time of day by the node's clock, in seconds since 1970.";
         into.single("flotilla_clock_seconds", MetricKind::Gauge, help, clock);

@@ -8,6 +8,7 @@ use proto::{ClusterMap, Code, Epoch, Error, GroupId, NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::time::Instant;
 
 /// The most requests that wait at this node for shards to arrive; further ones fail at once.
 const WAITING_MAX: usize = 4_096;
@@ -30,6 +31,8 @@ struct RouteHints {
     /// The last node that was tried as a group's leader and did not confirm it; cleared when another node names
     /// it again.
     suspected: BTreeMap<GroupId, NodeId>,
+    /// When any leader last confirmed a forwarded request.
+    confirmed_at: Option<Instant>,
 }
 
 impl RouteHints {
@@ -155,7 +158,14 @@ impl RoutingTable {
 
     /// Records a reply that only a leader confirmed by a quorum can give.
     pub(crate) fn record_leader(&self, group: GroupId, leader: NodeId) {
-        self.lock_hints().set_leader(group, leader);
+        let mut hints = self.lock_hints();
+        hints.set_leader(group, leader);
+        hints.confirmed_at = Some(Instant::now());
+    }
+
+    /// When the last such reply arrived, from any group.
+    pub(crate) fn last_confirmed_forward(&self) -> Option<Instant> {
+        self.lock_hints().confirmed_at
     }
 
     /// Records a reply that any member can give.

@@ -5,6 +5,7 @@
 
 mod admin;
 mod answers;
+mod cut_off;
 mod disks;
 mod fleet;
 mod http_client;

@@ -1,0 +1,202 @@
+//! When a node knows that it is cut off. These tests run on tokio's paused clock, with the default timeouts.
+
+use crate::fleet::{address, host};
+use kvserver::{Node, NodeApi, NodeConfig, NodeDependencies, ServiceHttpHooks};
+use proto::NodeId;
+use raftstore::{LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{oneshot, watch};
+use tokio::time::{sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Delays before a fault, which cover the interval between two probes.
+const PHASES_MS: [u64; 5] = [10, 230, 450, 670, 890];
+
+struct Member {
+    node: Node,
+    api: Arc<dyn NodeApi>,
+    disk: SimulatedDisk,
+    signal: watch::Receiver<bool>,
+}
+
+struct Cluster {
+    network: SimulatedNetwork,
+    members: BTreeMap<u64, Member>,
+}
+
+impl Cluster {
+    /// Ready nodes whose groups have become quiescent.
+    async fn start(nodes: u64, groups: u32) -> Self {
+        let mut cluster = Self { network: SimulatedNetwork::new(), members: BTreeMap::new() };
+        for id in 1..=nodes {
+            let members = (1..=nodes).map(|id| (NodeId(id), address(id))).collect();
+            let config =
+                NodeConfig { groups, shards: 10, ..NodeConfig::founder("test", NodeId(id), members) };
+            let (disk, network) = (SimulatedDisk::new(), cluster.network.host(&host(id)));
+            let parts = NodeDependencies {
+                disk: Some(Arc::new(disk.clone())),
+                network: network.clone(),
+                clients: network,
+                clock: Arc::new(SimulatedClock::starting_at(1_000_000_000_000)),
+                ..NodeDependencies::default()
+            };
+            let (sender, api) = oneshot::channel();
+            let hooks = ServiceHttpHooks::new(move |api| {
+                assert!(sender.send(api).is_ok());
+                Vec::new()
+            });
+            let node =
+                Node::start_with_services(config, parts, hooks.with_cut_off_detection()).await.unwrap();
+            let api = api.await.unwrap();
+            cluster.members.insert(id, Member { node, signal: api.cut_off_signal(), api, disk });
+        }
+        for member in cluster.members.values() {
+            member.node.ready(60 * SECOND).await.unwrap();
+        }
+        sleep(10 * SECOND).await;
+        cluster
+    }
+
+    /// The leader of the first group, and another node.
+    fn leader_and_follower(&self) -> (u64, u64) {
+        let leader = self.members.values().find_map(|member| member.api.cluster().groups[0].leader).unwrap();
+        (leader, self.others(leader)[0])
+    }
+
+    fn others(&self, node: u64) -> Vec<u64> {
+        self.members.keys().copied().filter(|other| *other != node).collect()
+    }
+
+    fn separate(&self, node: u64, others: &[u64]) {
+        others.iter().for_each(|other| self.network.partition(&[&host(node)], &[&host(*other)]));
+    }
+
+    fn set_round_trip(&self, round_trip: Duration) {
+        let delay = round_trip / 2;
+        self.network.set_default_link(LinkConfig {
+            delay_min: delay,
+            delay_max: delay,
+            ..LinkConfig::default()
+        });
+    }
+
+    async fn expect_signal(&mut self, node: u64, is_cut_off: bool, within: Duration) {
+        let signal = &mut self.members.get_mut(&node).unwrap().signal;
+        let has_come = timeout(within, signal.wait_for(|signal| *signal == is_cut_off)).await.is_ok();
+        assert!(has_come, "the signal of n{node} is not {is_cut_off} after {within:?}");
+    }
+
+    /// Waits for 20 s, and checks that the signals of `nodes` have not changed since they were last expected to.
+    async fn expect_no_signal(&self, nodes: &[u64]) {
+        sleep(20 * SECOND).await;
+        for node in nodes {
+            assert!(!self.members[node].signal.has_changed().unwrap(), "the signal of n{node} has changed");
+        }
+    }
+
+    /// Checks that only `node` notices a fault that has just begun, and that it recovers once the network heals.
+    async fn expect_cut_off(&mut self, node: u64) {
+        self.expect_signal(node, true, 3 * SECOND).await;
+        assert!(self.members[&node].api.readiness().is_err());
+        self.expect_no_signal(&Vec::from_iter(self.members.keys().copied())).await;
+        self.network.heal();
+        self.expect_signal(node, false, 2 * SECOND).await;
+        self.expect_no_signal(&[node]).await;
+    }
+}
+
+/// A leader or follower of quiescent groups knows within 3 s that it is cut off. The others replace it without a signal.
+#[tokio::test(start_paused = true)]
+async fn a_partitioned_node_is_cut_off() {
+    for groups in [1, 3] {
+        let mut cluster = Cluster::start(3, groups).await;
+        for (phase_ms, is_leader) in PHASES_MS.into_iter().flat_map(|ms| [(ms, true), (ms, false)]) {
+            sleep(Duration::from_millis(phase_ms)).await;
+            let (leader, follower) = cluster.leader_and_follower();
+            let node = if is_leader { leader } else { follower };
+            cluster.separate(node, &cluster.others(node));
+            cluster.expect_cut_off(node).await;
+        }
+    }
+}
+
+/// A follower is cut off if it reaches only another follower, and if it hears its leader but can open no connection.
+#[tokio::test(start_paused = true)]
+async fn a_node_that_cannot_forward_is_cut_off() {
+    let mut cluster = Cluster::start(3, 1).await;
+    let (leader, follower) = cluster.leader_and_follower();
+    cluster.separate(follower, &[leader]);
+    cluster.expect_cut_off(follower).await;
+
+    let (_, follower) = cluster.leader_and_follower();
+    for other in cluster.others(follower) {
+        cluster.network.reject(&host(follower), &host(other));
+        cluster.network.reset(&host(follower), &host(other));
+    }
+    cluster.expect_cut_off(follower).await;
+}
+
+/// A node without a replica keeps contact through the leader, and notices its loss.
+#[tokio::test(start_paused = true)]
+async fn a_node_without_replicas_is_cut_off() {
+    let mut cluster = Cluster::start(4, 1).await;
+    let replicas = cluster.members[&1].api.cluster().groups[0].replicas.clone();
+    let idle = (1..=4).find(|node| !replicas.contains(node)).unwrap();
+    cluster.separate(idle, &replicas);
+    cluster.expect_cut_off(idle).await;
+}
+
+/// An election that takes longer than the timeout, because the votes are slow to sync, cuts no node off.
+#[tokio::test(start_paused = true)]
+async fn a_slow_election_cuts_no_node_off() {
+    let cluster = Cluster::start(3, 1).await;
+    let (leader, _) = cluster.leader_and_follower();
+    let others = cluster.others(leader);
+    let set_sync_delay =
+        |delay| others.iter().for_each(|node| cluster.members[node].disk.set_sync_delay(delay));
+    set_sync_delay(4 * SECOND);
+    cluster.network.power_off(&host(leader));
+    sleep(4 * SECOND).await;
+    set_sync_delay(Duration::ZERO);
+    cluster.expect_no_signal(&others).await;
+}
+
+/// A group without a quorum cuts no node off while other groups serve.
+#[tokio::test(start_paused = true)]
+async fn one_lost_group_cuts_no_node_off() {
+    let cluster = Cluster::start(5, 5).await;
+    let lost = cluster.members[&1].api.cluster().groups[0].replicas[..2].to_vec();
+    lost.iter().for_each(|node| cluster.network.power_off(&host(*node)));
+    cluster.expect_no_signal(&Vec::from_iter((1..=5).filter(|node| !lost.contains(node)))).await;
+}
+
+/// Round trips of 500 ms cut no node off, not even during a failover.
+#[tokio::test(start_paused = true)]
+async fn slow_links_cut_no_node_off() {
+    for phase_ms in PHASES_MS {
+        let cluster = Cluster::start(3, 1).await;
+        sleep(Duration::from_millis(phase_ms)).await;
+        cluster.set_round_trip(SECOND / 2);
+        cluster.expect_no_signal(&[1, 2, 3]).await;
+        let (leader, _) = cluster.leader_and_follower();
+        cluster.network.power_off(&host(leader));
+        cluster.expect_no_signal(&cluster.others(leader)).await;
+    }
+}
+
+/// Neither a pause of all processes nor the stalled disk of a single node raises the signal.
+#[tokio::test(start_paused = true)]
+async fn pauses_cut_no_node_off() {
+    for nodes in [1, 3] {
+        let cluster = Cluster::start(nodes, 1).await;
+        cluster.set_round_trip(SECOND / 20);
+        tokio::time::advance(20 * SECOND).await;
+        if nodes == 1 {
+            cluster.members[&1].disk.set_sync_delay(10 * SECOND);
+        }
+        cluster.expect_no_signal(&Vec::from_iter(1..=nodes)).await;
+    }
+}
