@@ -91,6 +91,7 @@ pub(crate) fn create_service_hooks(
         let environment = HostEnvironment::default()
             .with_tracer(tracer)
             .with_guard(guard)
+            .with_cut_off_signal(service.cut_off_signal())
             .with_clock_skew(clock_skew)
             .with_chunk_storage(chunks)
             .with_custom_settings(custom_settings);
@@ -103,6 +104,7 @@ pub(crate) fn create_service_hooks(
     };
     let spaces = all_data_kinds(&all_services()).into_iter().flat_map(|kind| kind.spaces());
     let hooks = ServiceHttpHooks::new(mount)
+        .with_cut_off_detection()
         .with_chunk_lane(lane, chunk_handler)
         .with_required_spaces(spaces.filter_map(|space| Some((space.name, space.removal_refusal?))))
         // Every cluster has this space, so the kinds of data always decide.

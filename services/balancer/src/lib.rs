@@ -121,14 +121,14 @@ impl Service for BalancerService {
             .task(Task::on_every_node("programs", programs))
             .task(Task::on_every_node("table", table))
             .task(Task::on_every_node("checks", checks))
-            .listener(http.for_the_public());
+            .listener(http.serve_while_cut_off().for_the_public());
         for port in PORTS.into_iter().filter(|port| host.names_door(port)) {
             let balancer = balancer.clone();
             let listener = Listener::tcp(port, Right::Read, move |_, connection| {
                 let balancer = balancer.clone();
                 async move { tcp::proxy_connection(&balancer, port, connection).await }
             });
-            parts = parts.listener(listener.for_the_public());
+            parts = parts.listener(listener.for_the_public().serve_while_cut_off());
         }
         let seen = Arc::downgrade(&balancer);
         parts

@@ -28,7 +28,7 @@ pub use pattern::matches;
 pub use queue::{OverflowPolicy, QueueLimits, QueuedMessage, SharedQueueByteBudget, SubscriberEvent};
 pub use subscriber::Subscriber;
 pub use topic_filter::{TopicFilter, is_internal_topic, is_private_topic};
-pub use websocket_close::{close_for_shutdown, close_websocket};
+pub use websocket_close::{close_for_cut_off, close_for_shutdown, close_websocket};
 
 use service_host::{Host, Parts, Service, Task};
 
@@ -61,7 +61,7 @@ impl Service for BusService {
     fn parts(&self, _host: &Host) -> Parts {
         // The links decide nothing, and a restart would drop the messages that wait in them.
         Parts::new()
-            .routes(routes::routes())
+            .routes(routes::routes().serve_while_cut_off())
             .task(Task::on_every_node("links", link::maintain_links).survive_pauses())
     }
 }

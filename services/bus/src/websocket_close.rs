@@ -25,8 +25,18 @@ pub async fn close_websocket(mut socket: WebSocket, last_frame: Option<Result<Me
 }
 
 /// Closes a connection with code 1001 because the node shuts down: the client may reconnect to another node at once.
-pub async fn close_for_shutdown(mut socket: WebSocket) {
-    let frame = CloseFrame { code: close_code::AWAY, reason: "the node is shutting down".into() };
+pub async fn close_for_shutdown(socket: WebSocket) {
+    close_with(socket, CloseFrame { code: close_code::AWAY, reason: "the node is shutting down".into() })
+        .await;
+}
+
+/// Closes a connection with code 1013 because the node is cut off: the client should reconnect to another node.
+pub async fn close_for_cut_off(socket: WebSocket) {
+    let reason = "the node is cut off from the cluster".into();
+    close_with(socket, CloseFrame { code: close_code::AGAIN, reason }).await;
+}
+
+async fn close_with(mut socket: WebSocket, frame: CloseFrame) {
     let handshake = async {
         socket.send(Message::Close(Some(frame))).await?;
         // Unread input would turn the close into a reset, which can overtake the frame.

@@ -56,11 +56,12 @@ function connect() {
   socket = new WebSocket(new URL("socket", import.meta.url).href.replace(/^http/, "ws"));
   socket.onopen = () => send({ do: "hello", nick, secret: store.get("secret") });
   socket.onmessage = ({ data }) => onMessage(JSON.parse(data));
-  socket.onclose = () => {
+  socket.onclose = ({ code }) => {
     if (!nick) return;
     $("status").textContent = "Not connected: trying again…";
     failures += 1;
-    if (failures > 3) failOver();
+    // 1013: the node is cut off from the cluster.
+    if (failures > 3 || code === 1013) failOver();
     setTimeout(connect, pause);
     pause = Math.min(pause * 1.6, 5000);
   };

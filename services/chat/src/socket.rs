@@ -8,7 +8,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_bus::{close_for_shutdown, close_websocket};
+use service_bus::{close_for_cut_off, close_for_shutdown, close_websocket};
 use service_host::{Host, Problem};
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,6 +54,7 @@ async fn serve_websocket(rooms: Arc<RoomStore>, host: Host, mut socket: WebSocke
     tokio::select! {
         last = run_session(&rooms, &mut socket) => close_websocket(socket, last).await,
         () = host.stopping() => close_for_shutdown(socket).await,
+        () = host.cut_off() => close_for_cut_off(socket).await,
     }
 }
 

@@ -78,7 +78,9 @@ impl Service for Console {
 
     fn parts(&self, host: &Host) -> Parts {
         let desk = ConsoleContext::new(host, self.line.clone());
-        let parts = Parts::new().routes(routes::api_routes(&desk)).site(routes::page_routes(&desk));
+        let parts = Parts::new()
+            .routes(routes::api_routes(&desk).serve_while_cut_off())
+            .site(routes::page_routes(&desk));
         let Some(playground) = host.playground() else { return parts };
         let line = self.line.clone();
         parts.task(Task::on_every_node("writer", move |host| {

@@ -71,16 +71,18 @@ async fn read_entries(keys: &Client, key: &str, below: bool) -> Result<KvReadRes
 
 /// Finds keys by a linearizable read. If that fails or is slow, `stale` and `max_stale` allow a replica's copy.
 async fn read_with_consistency(
-    keys: &Client,
+    state: &ConsulApiState,
     key: &str,
     below: bool,
     params: &ConsulQueryParams,
 ) -> Result<KvReadResult, ConsulApiError> {
-    let lag_ms_max = params.max_stale()?.map(duration_to_ms);
-    if params.is_flag_set("consistent") || !(params.is_flag_set("stale") || lag_ms_max.is_some()) {
+    let (keys, lag_ms_max) = (&state.kv_client(), params.max_stale()?.map(duration_to_ms));
+    if !params.allows_stale() {
         return read_entries(keys, key, below).await;
     }
-    if let Ok(Ok(found)) = timeout(LEADER_WAIT_MAX, read_entries(keys, key, below)).await {
+    if !state.host.is_cut_off()
+        && let Ok(Ok(found)) = timeout(LEADER_WAIT_MAX, read_entries(keys, key, below)).await
+    {
         return Ok(found);
     }
     let found = read_entries(&keys.with_consistency(Consistency::Stale { lag_ms_max }), key, below).await?;
@@ -101,13 +103,13 @@ async fn get_key(
     if key.is_empty() && !below {
         return Err(missing_key_error());
     }
-    let (keys, scope) = (state.kv_client(), if below { KeyMatchScope::Prefix } else { KeyMatchScope::Key });
+    let scope = if below { KeyMatchScope::Prefix } else { KeyMatchScope::Key };
     let found = match params.blocking_query()? {
-        None => read_with_consistency(&keys, &key, below, &params).await?,
+        None => read_with_consistency(&state, &key, below, &params).await?,
         Some(waiting) => {
             let mut subscription = state.waiters.subscribe_to_keys(scope, &storage_key(&key));
             loop {
-                let found = read_with_consistency(&keys, &key, below, &params).await?;
+                let found = read_with_consistency(&state, &key, below, &params).await?;
                 if found.index > waiting.index
                     || timeout_at(waiting.deadline, subscription.wait_for_change()).await.is_err()
                 {

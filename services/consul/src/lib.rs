@@ -18,6 +18,7 @@ mod catalog_writes;
 mod check_definition;
 mod check_owner;
 mod common_params;
+mod cut_off;
 mod filter;
 mod health;
 mod json_fields;
@@ -42,7 +43,7 @@ mod txn;
 mod waiters;
 
 use axum::http::Uri;
-use axum::middleware::from_fn;
+use axum::middleware::{from_fn, from_fn_with_state};
 use axum::routing::any;
 use service_host::{Host, Listener, ListenerRoutes, Parts, Right, Service, Settings, Task, with_state};
 use state::ConsulApiState;
@@ -94,7 +95,7 @@ impl Service for Consul {
             // The watch resumes from its token and decides nothing; a restart would wake every blocking query.
             .task(Task::on_every_node("watch", watch).survive_pauses())
             .task(Task::on_one_node("sessions", sweep))
-            .listener(Listener::documented_http("http", Right::Write, routes(state)))
+            .listener(Listener::documented_http("http", Right::Write, routes(state)).serve_while_cut_off())
     }
 }
 
@@ -113,6 +114,7 @@ fn routes(state: ConsulApiState) -> ListenerRoutes<()> {
         .map_router(|router| {
             router
                 .layer(from_fn(common_params::apply_common_params))
+                .layer(from_fn_with_state(state.host.clone(), cut_off::answer_while_cut_off))
                 .fallback_service(unknown)
                 .with_state(state)
         })

@@ -80,6 +80,12 @@ impl ConsulQueryParams {
         Ok(Some(lag).filter(|lag| !lag.is_zero()))
     }
 
+    /// Whether the caller accepts a replica's copy.
+    pub(crate) fn allows_stale(&self) -> bool {
+        !self.is_flag_set("consistent")
+            && (self.is_flag_set("stale") || matches!(self.max_stale(), Ok(Some(_))))
+    }
+
     /// The parsed `filter` parameter, if any.
     pub(crate) fn filter_expression(&self) -> Result<Option<FilterExpression>, ConsulApiError> {
         let read = |text| {

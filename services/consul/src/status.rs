@@ -26,8 +26,9 @@ pub(crate) async fn leader_address(state: &ConsulApiState) -> Result<String, Con
     Ok(node.map(|node| node.http.clone()).unwrap_or_default())
 }
 
+/// Empty at a node that is cut off, as in Consul without a leader.
 async fn get_leader(state: ConsulApiState) -> Result<Json<String>, ConsulApiError> {
-    Ok(Json(leader_address(&state).await?))
+    Ok(Json(if state.host.is_cut_off() { String::new() } else { leader_address(&state).await? }))
 }
 
 async fn list_peers(state: ConsulApiState) -> Result<Json<Vec<String>>, ConsulApiError> {

@@ -63,7 +63,7 @@ impl Service for Dns {
             .listener(Listener::udp("udp", Right::Read, move |host, datagram| {
                 serve_datagram(by_datagram.clone(), host, datagram)
             }))
-            .listener(tcp.for_the_public())
+            .listener(tcp.for_the_public().serve_while_cut_off())
             .ready_when(move || zone.is_loaded())
     }
 }

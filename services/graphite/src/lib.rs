@@ -50,7 +50,8 @@ impl Service for GraphiteService {
         });
         let serve = move |_, connection| receiver::serve_connection(queue.clone(), connection);
         Parts::new()
-            .listener(Listener::tcp("tcp", Right::Write, serve))
+            // Nothing is acknowledged, so a sender would lose samples with its connection.
+            .listener(Listener::tcp("tcp", Right::Write, serve).serve_while_cut_off())
             .listener(inbox.listener())
             .task(Task::on_every_node("datagrams", store_datagrams).survive_pauses())
             .task(inbox.kernel_drops_task())

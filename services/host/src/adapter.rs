@@ -46,6 +46,7 @@ pub(crate) struct RouteHandlerSettings {
     pub(crate) body_bytes_max: usize,
     /// Replaces the handler's 200.
     pub(crate) status: StatusCode,
+    pub(crate) ends_when_cut_off: bool,
 }
 
 impl RouteHandlerSettings {
@@ -71,12 +72,17 @@ async fn run_handler(
     DefaultBodyLimit::disable().apply(&mut request);
     let request = adapter.input.reject_unread_input(request).await?;
     let principal = host.principal_of_request(&caller, request.method());
-    let response =
-        catch_panic(async { Ok(AuditPrincipal::run_as_principal(principal, next.run(request)).await) }).await;
-    let mut response = response.map_err(|panic| {
+    let handler = |request| AuditPrincipal::run_as_principal(principal, next.run(request));
+    let response = catch_panic(async {
+        Ok(match adapter.ends_when_cut_off {
+            true => host.cut_off_signal().run_route(request, handler).await,
+            false => Ok(handler(request).await),
+        })
+    });
+    let mut response = response.await.map_err(|panic| {
         tracing::error!(node = %host.node(), service = host.name(), "request failed: {panic}");
         Error::unknown(Code::Internal, "the service failed while handling this request")
-    })?;
+    })??;
     if response.status() == StatusCode::OK {
         *response.status_mut() = adapter.status;
     }

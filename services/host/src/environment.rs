@@ -1,6 +1,7 @@
 //! The service host's dependencies on its process, which a simulation replaces.
 
 use crate::clock::SharedClockSkew;
+use crate::cut_off::CutOffSignal;
 use crate::guard::Guard;
 use crate::pause::WallClock;
 use crate::settings::CustomSetting;
@@ -9,6 +10,7 @@ use client::Transport;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use tokio::sync::watch;
 use traces::Tracer;
 
 /// The host's clock, sockets, request guard and tracer. The default is this machine's clock and sockets, no guard and no
@@ -21,6 +23,7 @@ pub struct HostEnvironment {
     pub(crate) tracer: Tracer,
     pub(crate) wall_clock: WallClock,
     pub(crate) clock_skew: SharedClockSkew,
+    pub(crate) cut_off: CutOffSignal,
     pub(crate) sockets: Arc<dyn Sockets>,
     /// `None` for the HTTP client of the node's context.
     pub(crate) transport: Option<Arc<dyn Transport>>,
@@ -59,6 +62,12 @@ impl HostEnvironment {
         Self { clock_skew, ..self }
     }
 
+    /// The host sends clients away while `is_cut_off` is true; see [`Host::cut_off`](crate::Host::cut_off).
+    #[must_use]
+    pub fn with_cut_off_signal(self, is_cut_off: watch::Receiver<bool>) -> Self {
+        Self { cut_off: CutOffSignal(is_cut_off), ..self }
+    }
+
     /// Listeners use `sockets` in place of the operating system's.
     #[must_use]
     pub fn with_sockets(self, sockets: Arc<dyn Sockets>) -> Self {
@@ -87,6 +96,7 @@ impl Default for HostEnvironment {
             tracer: Tracer::default(),
             wall_clock: Arc::new(service_recipes::now_ms),
             clock_skew: SharedClockSkew::default(),
+            cut_off: CutOffSignal::default(),
             sockets: Arc::new(SystemSockets),
             transport: None,
             chunk_storage: None,

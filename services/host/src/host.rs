@@ -6,6 +6,7 @@ pub use page::{ConsolePage, ConsolePageRequest, ServiceConsolePage};
 
 use crate::auth::{ListenerAccessPolicy, NodeAccessConfig, OWN_NAME};
 use crate::clock::ClusterClock;
+use crate::cut_off::CutOffSignal;
 use crate::descriptors::ConnectionKind;
 use crate::environment::HostEnvironment;
 use crate::guard::Guard;
@@ -273,6 +274,21 @@ impl Host {
             // An error means that the service is gone, which also counts as shutdown.
             drop(is_stopping.wait_for(|is_stopping| *is_stopping).await);
         })
+    }
+
+    /// Completes once the node is cut off: it has reached the leader of no group for almost 3 s, and no election explains that.
+    /// Work that is dropped then may still take effect.
+    pub fn cut_off(&self) -> BoxFuture<'static, ()> {
+        self.cut_off_signal().wait_until(true)
+    }
+
+    /// Whether the node is [cut off](Self::cut_off).
+    pub fn is_cut_off(&self) -> bool {
+        self.cut_off_signal().is_cut_off()
+    }
+
+    pub(crate) fn cut_off_signal(&self) -> &CutOffSignal {
+        &self.node.environment.cut_off
     }
 
     pub(crate) fn new(

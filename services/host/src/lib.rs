@@ -29,6 +29,11 @@
 //! A service reads the cluster's clock by [`Host::cluster_time`], never its machine's. When the process was paused, the host drops
 //! every task before it runs again and starts it anew; [`Host::run_unless_paused`] does the same for other work.
 //!
+//! # A node that is cut off
+//! While the node reaches no leader, the host closes TCP listeners and their connections, and fails the requests that wait at
+//! routes, so that clients move to other nodes. A part that is useful without the cluster opts out with
+//! [`Listener::serve_while_cut_off`] or [`Routes::serve_while_cut_off`]. A WebSocket must itself end at [`Host::cut_off`].
+//!
 //! # Example
 //! `services/sample` is a whole service, and docs/services.md explains it.
 //!
@@ -46,6 +51,7 @@ mod clock;
 mod cluster_settings;
 mod command;
 mod connection;
+mod cut_off;
 mod data_kind;
 mod data_routes;
 mod delegated_write;

@@ -12,6 +12,7 @@ use access::Caller;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::Right;
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -50,6 +51,8 @@ pub struct Listener {
     auth_method: AuthMethod,
     protocol: ProtocolHandler,
     dispatch: DatagramDispatch,
+    /// Whether the port and its connections close while the node is cut off; never for UDP.
+    closes_when_cut_off: bool,
     pub(crate) http_routes: Vec<ListenerRouteDoc>,
 }
 
@@ -133,7 +136,8 @@ impl BoundSocket {
 }
 
 impl Listener {
-    /// A TCP listener called `name`. `serve` owns each connection and closes it by dropping it.
+    /// A TCP listener called `name`. `serve` owns each connection and closes it by dropping it. While the node is
+    /// [cut off](Host::cut_off), the host drops every `serve` and closes the port.
     pub fn tcp<F, S>(name: &'static str, needs: Right, serve: F) -> Self
     where
         F: Fn(Host, Connection) -> S + Send + Sync + 'static,
@@ -146,6 +150,7 @@ impl Listener {
             needs,
             auth_method: AuthMethod::FirstLine,
             protocol,
+            closes_when_cut_off: true,
             dispatch: DatagramDispatch::Concurrent,
             http_routes: Vec::new(),
         }
@@ -170,6 +175,13 @@ impl Listener {
         Self { auth_method: AuthMethod::Never, ..self }
     }
 
+    /// Keeps the port and its connections open while the node is [cut off](Host::cut_off). For protocols that are served from
+    /// memory, or whose clients would lose data with their connection.
+    #[must_use]
+    pub fn serve_while_cut_off(self) -> Self {
+        Self { closes_when_cut_off: false, ..self }
+    }
+
     /// A UDP listener called `name`; `serve` handles datagrams concurrently.
     pub fn udp<F, S>(name: &'static str, needs: Right, serve: F) -> Self
     where
@@ -183,6 +195,7 @@ impl Listener {
             needs,
             auth_method: AuthMethod::Never,
             protocol,
+            closes_when_cut_off: false,
             dispatch: DatagramDispatch::Concurrent,
             http_routes: Vec::new(),
         }
@@ -237,6 +250,7 @@ impl Listener {
             access_policy: entrance,
             auth_method: self.auth_method,
             dispatch: self.dispatch,
+            closes_when_cut_off: self.closes_when_cut_off,
             slots: places,
         };
         let address = socket.address()?;
@@ -248,7 +262,7 @@ impl Listener {
             (ProtocolHandler::Tcp(serve), BoundSocket::Tcp(listener)) => tokio::select! {
                 biased;
                 () = stopping => {}
-                () = visit.accept_loop(listener, serve, &mut visitors) => {}
+                failed = visit.accept_unless_cut_off(listener, address, serve, &mut visitors) => match failed? {},
             },
             (ProtocolHandler::Udp(serve), BoundSocket::Udp(socket)) => tokio::select! {
                 biased;
@@ -274,10 +288,39 @@ struct ListenerContext {
     access_policy: Arc<ListenerAccessPolicy>,
     auth_method: AuthMethod,
     dispatch: DatagramDispatch,
+    closes_when_cut_off: bool,
     slots: Arc<Semaphore>,
 }
 
 impl ListenerContext {
+    /// Accepts connections, except while the node is cut off. The port is closed then: only a refused connection makes every
+    /// client, resolver library and health check try the next address.
+    async fn accept_unless_cut_off(
+        &self,
+        mut listener: Box<dyn StreamListener>,
+        address: SocketAddr,
+        serve: &Arc<Serve<Connection>>,
+        visitors: &mut JoinSet<()>,
+    ) -> Result<Infallible, Failure> {
+        loop {
+            tokio::select! {
+                biased;
+                () = self.wait_for_cut_off() => {}
+                () = self.accept_loop(listener, serve, visitors) => {}
+            }
+            self.part.set_state("waiting");
+            self.host.cut_off_signal().wait_until(false).await;
+            let reopened = self.host.sockets().listen_tcp(&address.to_string()).await;
+            listener = reopened.map_err(|error| format!("cannot listen on {address} again: {error}"))?;
+            self.part.set_listening(address);
+        }
+    }
+
+    /// Completes when this listener must send its clients away.
+    async fn wait_for_cut_off(&self) {
+        if self.closes_when_cut_off { self.host.cut_off().await } else { std::future::pending().await }
+    }
+
     /// Accepts connections for ever.
     async fn accept_loop(
         &self,
@@ -374,6 +417,7 @@ impl ListenerContext {
             biased;
             () = pass.wait_until_revoked() => tracing::debug!(?pass, "a client's token was revoked"),
             served = serving => self.log_outcome(served),
+            () = self.wait_for_cut_off() => tracing::debug!(%peer, "closing a connection: the node is cut off"),
             () = self.authentication_timeout(&pass) => {
                 self.part.count_rejection();
                 tracing::debug!(%peer, "closing a connection that did not authenticate within the message timeout");

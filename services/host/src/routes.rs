@@ -1,6 +1,7 @@
 //! A service's HTTP routes. Each is declared once, with the right that callers need and its entry in `/openapi.json`.
 
 use crate::adapter::RouteHandlerSettings;
+use crate::auth::OWN_NAME;
 use crate::boxed_handler::BoxedHandler;
 use crate::host::Host;
 use crate::methods::{accepted_methods, method_filter};
@@ -126,7 +127,12 @@ impl Routes {
         let line = format!("{} {path}", methods[0]);
         let mut doc = RouteDoc::new(line.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_"), line);
         doc.body = input.body.then_some((BodyContentDoc::BYTES, false));
-        let adapter = RouteHandlerSettings { input, body_bytes_max: BODY_BYTES_MAX, status: StatusCode::OK };
+        let adapter = RouteHandlerSettings {
+            input,
+            body_bytes_max: BODY_BYTES_MAX,
+            status: StatusCode::OK,
+            ends_when_cut_off: true,
+        };
         let (path, response, handler) = (path.to_owned(), ResponseBodyDoc::Unknown, on(filter, handler));
         let (is_open, is_long_running) = (false, false);
         self.0.push(UnmountedRoute {
@@ -198,6 +204,14 @@ impl Routes {
         Self(self.0.into_iter().map(extend).collect())
     }
 
+    /// Lets all routes so far run while the node is [cut off](Host::cut_off). Otherwise the host then refuses writes, and ends
+    /// every request and response that waits.
+    #[must_use]
+    pub fn serve_while_cut_off(mut self) -> Self {
+        self.0.iter_mut().for_each(|route| route.adapter.ends_when_cut_off = false);
+        self
+    }
+
     fn document_last_route(self, doc: RouteDoc, status: u16, response: ResponseBodyDoc) -> Self {
         self.with_success_status(status)
             .update_last_route(|route| (route.doc, route.response) = (doc, response))
@@ -229,6 +243,8 @@ impl UnmountedRoute {
             if self.path == "/" && !is_page { prefix.to_owned() } else { format!("{prefix}{}", self.path) };
         // Links to pages carry parameters that are not meant for the server.
         self.adapter.input.query |= is_page;
+        // Operators need the pages and the host's own routes most on a node that is cut off.
+        self.adapter.ends_when_cut_off &= !is_page && host.name() != OWN_NAME;
         let permission = match self.is_open {
             true => RoutePermission::Open { is_audited: self.needs == Right::Admin },
             false => host.required_permission(self.needs),

@@ -16,7 +16,8 @@ use tokio::sync::watch;
 pub(crate) struct Broker {
     pub(crate) host: Host,
     pub(crate) log: Log,
-    /// `None` until the first view of the cluster has arrived.
+    /// `None` until the first view of the cluster has arrived, and while the node is cut off: it then leads and coordinates
+    /// nothing.
     view: watch::Sender<Option<Arc<BrokerClusterView>>>,
 }
 
@@ -36,8 +37,6 @@ pub(crate) struct BrokerClusterView {
     pub(crate) brokers: Vec<BrokerInfo>,
     /// `brokers`, and those that have just failed. These lead nothing, but Metadata still lists them.
     pub(crate) recent_brokers: Vec<BrokerInfo>,
-    /// Whether this node reaches the cluster. If not, it leads and coordinates nothing.
-    pub(crate) is_connected: bool,
     /// Whether a broker has just failed, and its shards have no new leaders yet. This ends within seconds in any case.
     pub(crate) is_failing_over: bool,
 }
@@ -68,8 +67,8 @@ impl Broker {
         drop(self.view.subscribe().wait_for(is_settled).await);
     }
 
-    pub(crate) fn set_view(&self, view: BrokerClusterView) {
-        self.view.send_replace(Some(Arc::new(view)));
+    pub(crate) fn set_view(&self, view: Option<BrokerClusterView>) {
+        self.view.send_replace(view.map(Arc::new));
     }
 
     /// The broker that coordinates the group or transactional id whose state is at `key`.
@@ -85,9 +84,6 @@ impl Broker {
 impl BrokerClusterView {
     /// The leader of the key's shard if it is a live broker, and otherwise a live broker on which all nodes agree.
     pub(crate) fn leader_of(&self, key: &[u8]) -> Option<&BrokerInfo> {
-        if !self.is_connected {
-            return None;
-        }
         let shard = self.topology.shard_of(key);
         let leader = self.topology.group(self.topology.group_of(shard)).and_then(|group| group.leader);
         let rank = |broker: &&BrokerInfo| stable_hash(&shard.0.to_be_bytes(), broker.id as u64);

@@ -1,26 +1,25 @@
 //! Which nodes are live brokers. Each node asks every other for its advertised address, several times a second.
 //!
 //! Nothing is stored. A registration under a lease would take the lease's time and an election to disappear, while a killed
-//! process refuses the very next probe. A node answers only while its own reads succeed, so a node that is cut off from the
-//! majority is not advertised either.
+//! process refuses the very next probe. A node that is cut off says so, and is not advertised either.
 
 use crate::broker::{Broker, BrokerClusterView, BrokerInfo, broker_id};
 use crate::settings::{ADVERTISE, AdvertisedAddress, LISTENER};
 use axum::Json;
 use axum::extract::State;
-use client::{ClusterTopology, Consistency, TopologyGroup, TopologyNode};
+use client::{ClusterTopology, TopologyGroup, TopologyNode};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use proto::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Failure, Host, Right, Routes};
-use service_recipes::{from_json, missing_space_as_empty};
+use service_recipes::from_json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(300);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
@@ -37,10 +36,6 @@ const FAILOVER_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// group's dead coordinator only while that is listed; afterwards, `send_offsets_to_transaction` waits for it for ever.
 const FAILED_BROKER_GRACE: Duration = Duration::from_secs(10);
 
-/// This node is cut off after this many failed reads in a row. They take longer than an election.
-const READ_FAILURES_MAX: u32 = 3;
-const READ_INTERVAL: Duration = Duration::from_secs(1);
-
 /// What a node tells the others about its Kafka listener.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 struct KafkaBrokerStatus {
@@ -56,12 +51,21 @@ struct KafkaBrokerStatus {
 #[derive(Default)]
 struct LocalBrokerStatus(Mutex<KafkaBrokerStatus>);
 
+impl LocalBrokerStatus {
+    fn read(&self, host: &Host) -> KafkaBrokerStatus {
+        let status = self.0.lock().clone();
+        KafkaBrokerStatus { is_serving: status.is_serving && !host.is_cut_off(), ..status }
+    }
+}
+
 pub(crate) fn routes() -> Routes {
-    Routes::new().route("GET /broker", Right::Read, get_status, "getBroker", "Read this node's Kafka address")
+    Routes::new()
+        .route("GET /broker", Right::Read, get_status, "getBroker", "Read this node's Kafka address")
+        .serve_while_cut_off()
 }
 
 async fn get_status(State(host): State<Host>) -> Json<KafkaBrokerStatus> {
-    Json(host.shared::<LocalBrokerStatus>().0.lock().clone())
+    Json(host.shared::<LocalBrokerStatus>().read(&host))
 }
 
 /// Keeps the broker's view up to date until the node stops.
@@ -79,31 +83,9 @@ pub(crate) async fn monitor_brokers(broker: Arc<Broker>, host: Host) -> Result<(
     *own.0.lock() = KafkaBrokerStatus { host: name, port, is_serving: true };
     tokio::select! {
         () = host.stopping() => own.0.lock().is_serving = false,
-        never = probe_cluster(&host, &own) => match never {},
         never = probe_brokers(&broker, &own, topology) => match never {},
     }
     Ok(())
-}
-
-/// Finds out whether this node reaches the cluster.
-async fn probe_cluster(host: &Host, own: &LocalBrokerStatus) -> Infallible {
-    let client = host.client().with_consistency(Consistency::Linearizable);
-    let (mut failures, mut key) = (0_u32, 0_u64);
-    loop {
-        let next = Instant::now() + READ_INTERVAL;
-        let read = timeout(READ_INTERVAL, client.get(format!("kafka-probe/{key}"))).await;
-        if read.is_ok_and(|read| missing_space_as_empty(read).is_ok()) {
-            failures = 0;
-        } else {
-            // Another key is likely in another group: one group without a quorum does not cut this node off.
-            (failures, key) = (failures.saturating_add(1), key + 1);
-        }
-        let is_serving = failures < READ_FAILURES_MAX;
-        if std::mem::replace(&mut own.0.lock().is_serving, is_serving) && !is_serving {
-            tracing::warn!(node = %host.node(), "cannot reach the cluster; sending Kafka clients to other nodes");
-        }
-        sleep_until(next).await;
-    }
 }
 
 async fn probe_brokers(
@@ -132,16 +114,14 @@ async fn probe_brokers(
         let has_leader =
             |group: &TopologyGroup| group.leader.is_some_and(|node| still_responsive.contains(&node));
         let is_failing_over = failover_deadline.is_some() && !topology.groups.iter().all(has_leader);
-        let is_connected = own.0.lock().is_serving;
         last_live.extend(live.list().into_iter().map(|broker| (broker.id, (broker, now))));
         last_live.retain(|_, (_, at)| now - *at < FAILED_BROKER_GRACE);
-        broker.set_view(BrokerClusterView {
+        broker.set_view(still_responsive.contains(&host.node()).then(|| BrokerClusterView {
             topology: topology.clone(),
             brokers: live.list(),
             recent_brokers: last_live.values().map(|(broker, _)| broker.clone()).collect(),
-            is_connected,
             is_failing_over,
-        });
+        }));
         sleep(if is_failing_over { FAILOVER_PROBE_INTERVAL } else { PROBE_INTERVAL }).await;
     }
 }
@@ -149,7 +129,7 @@ async fn probe_brokers(
 /// A node's status; `None` if it does not answer or does not run the service.
 async fn probe(host: &Host, own: &LocalBrokerStatus, node: &TopologyNode) -> Option<KafkaBrokerStatus> {
     if node.id == host.node() {
-        return Some(own.0.lock().clone());
+        return Some(own.read(host));
     }
     from_json(&timeout(PROBE_TIMEOUT, host.look(&node.http, "/v1/kafka/broker")).await.ok()?.ok()?)
 }

@@ -84,7 +84,6 @@ pub(crate) async fn metadata(
     context: &RequestContext,
     request: MetadataRequest,
 ) -> Result<MetadataResponse, Failure> {
-    connected_view(context)?;
     // Version 0 has no null, and asks for all topics with an empty list.
     let topics = match request.topics.filter(|topics| context.version > 0 || !topics.is_empty()) {
         Some(topics) => named_topics(context, topics, request.allow_auto_topic_creation).await?,
@@ -143,11 +142,7 @@ pub(crate) async fn describe_cluster(
 }
 
 fn connected_view(context: &RequestContext) -> Result<Arc<BrokerClusterView>, Failure> {
-    context
-        .broker
-        .view()
-        .filter(|view| view.is_connected)
-        .ok_or_else(|| "this node cannot reach the cluster".into())
+    context.broker.view().ok_or_else(|| "this node cannot reach the cluster".into())
 }
 
 /// Every broker takes administrative requests, but clients want one named.

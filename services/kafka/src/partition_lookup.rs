@@ -22,8 +22,7 @@ pub(crate) struct PartitionLookup<'a> {
 
 impl<'a> PartitionLookup<'a> {
     pub(crate) fn new(context: &'a RequestContext, right: Right) -> Self {
-        let is_connected = context.broker.view().is_some_and(|view| view.is_connected);
-        Self { context, right, outage: (!is_connected).then_some(ErrorCode::NotLeaderOrFollower) }
+        Self { context, right, outage: None }
     }
 
     /// `leader_epoch` is the client's; -1 if it knows none.

@@ -62,15 +62,18 @@ impl Service for LabService {
 
     fn parts(&self, _host: &Host) -> Parts {
         let runner = Arc::new(DemonstrationRunner::new());
-        Parts::new().routes(routes::routes(&runner)).page(ConsolePage::new("Lab", move |host, request| {
-            let runner = runner.clone();
-            async move {
-                Ok(if request.path == "cap" {
-                    cap::render_page(&host)
-                } else {
-                    page::render(&runner, &request).await
-                })
-            }
-        }))
+        Parts::new().routes(routes::routes(&runner).serve_while_cut_off()).page(ConsolePage::new(
+            "Lab",
+            move |host, request| {
+                let runner = runner.clone();
+                async move {
+                    Ok(if request.path == "cap" {
+                        cap::render_page(&host)
+                    } else {
+                        page::render(&runner, &request).await
+                    })
+                }
+            },
+        ))
     }
 }

@@ -17,8 +17,6 @@ use std::sync::Arc;
 
 pub(crate) fn routes(ear: &Arc<MembershipServiceState>) -> Routes {
     Routes::new()
-        .route("GET /", Read, get_members, "list", "List the members whose heartbeats arrive")
-        .route("GET /events", Read, stream_member_events, "watch", "Stream the members that join and leave")
         .route(
             "GET /gossip",
             Read,
@@ -28,6 +26,9 @@ pub(crate) fn routes(ear: &Arc<MembershipServiceState>) -> Routes {
         )
         .route("POST /gossip/{name}", Write, broadcast_event, "broadcast", "Spread a text by gossip")
         .with_success_status(202)
+        .serve_while_cut_off()
+        .route("GET /", Read, get_members, "list", "List the members whose heartbeats arrive")
+        .route("GET /events", Read, stream_member_events, "watch", "Stream the members that join and leave")
         .with_handler_extension(ear)
 }
 

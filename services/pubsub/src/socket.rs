@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_bus::{close_for_shutdown, close_websocket};
+use service_bus::{close_for_cut_off, close_for_shutdown, close_websocket};
 use service_host::{Caller, Host, Problem};
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,6 +64,7 @@ async fn serve_websocket(talk: PubSubSession, host: Host, mut socket: WebSocket)
     tokio::select! {
         last = run_session(talk, &mut socket) => close_websocket(socket, last).await,
         () = host.stopping() => close_for_shutdown(socket).await,
+        () = host.cut_off() => close_for_cut_off(socket).await,
     }
 }
 

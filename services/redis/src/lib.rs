@@ -140,7 +140,7 @@ impl Service for RedisService {
         })
         .asking_itself();
         Parts::new()
-            .routes(client_command::peer_query_routes())
+            .routes(client_command::peer_query_routes().serve_while_cut_off())
             .listener(listener)
             .task(writes)
             .task(sweep::sweep_task(keys::DATABASES))

@@ -100,7 +100,8 @@ impl Service for StatsdService {
         let serve = move |_, connection| receiver.clone().serve_connection(connection);
         Parts::new()
             .listener(inbox.listener())
-            .listener(Listener::tcp("tcp", Right::Write, serve))
+            // Nothing is acknowledged, so a sender would lose samples with its connection.
+            .listener(Listener::tcp("tcp", Right::Write, serve).serve_while_cut_off())
             .task(flush.survive_pauses())
             .task(inbox.kernel_drops_task())
     }

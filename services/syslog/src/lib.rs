@@ -87,7 +87,9 @@ impl Service for SyslogService {
             async { Ok(()) }
         });
         Parts::new()
-            .listener(Listener::tcp("tcp", Right::Write, serve_connection).for_the_public())
+            .listener(
+                Listener::tcp("tcp", Right::Write, serve_connection).for_the_public().serve_while_cut_off(),
+            )
             .listener(udp.in_order())
             .task(storing.survive_pauses())
     }
@@ -98,7 +100,9 @@ async fn serve_connection(host: Host, mut connection: Connection) -> Result<(), 
     let (store, sender) =
         (LineStore::of(&host), sender_name(&connection.caller(), Some(connection.peer().ip())));
     let message_bytes_max = connection.message_bytes_max().min(LINE_BYTES_MAX);
-    TcpSession::new(connection, &store, &sender, message_bytes_max).serve(host.stopping()).await
+    TcpSession::new(connection, &store, &sender, message_bytes_max)
+        .serve(host.stopping(), host.cut_off())
+        .await
 }
 
 async fn store_datagrams(queue: Arc<DatagramQueue>, host: Host) -> Result<(), Failure> {

@@ -64,16 +64,27 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
     }
 
     /// Runs until the connection has ended and its lines are stored. `stopping` completes at shutdown.
-    pub(crate) async fn serve(mut self, stopping: impl Future<Output = ()>) -> Result<(), Failure> {
-        let stored = self.store_all(stopping).await;
+    ///
+    /// `cut_off` completes when the node has lost the cluster, and ends a RELP session, whose client resends what is not
+    /// acknowledged. Any other sender stays and waits, since it would lose the lines in the buffers.
+    pub(crate) async fn serve(
+        mut self,
+        stopping: impl Future<Output = ()>,
+        cut_off: impl Future<Output = ()>,
+    ) -> Result<(), Failure> {
+        let stored = self.store_all(stopping, cut_off).await;
         if self.decoder.is_relp() {
             self.send(SERVER_CLOSE).await?;
         }
         stored
     }
 
-    async fn store_all(&mut self, stopping: impl Future<Output = ()>) -> Result<(), Failure> {
-        let (sink, sender) = (self.sink, self.sender);
+    async fn store_all(
+        &mut self,
+        stopping: impl Future<Output = ()>,
+        cut_off: impl Future<Output = ()>,
+    ) -> Result<(), Failure> {
+        let (sink, sender, mut cut_off) = (self.sink, self.sender, pin!(cut_off));
         let (mut stopping, mut inflight) = (pin!(stopping.fuse()), pin!(Fuse::terminated()));
         loop {
             let on_drop = |reason| sink.count_dropped(sender, reason, 1);
@@ -90,6 +101,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
             }
             tokio::select! {
                 biased;
+                () = &mut cut_off, if self.decoder.is_relp() => return Err("the node is cut off".into()),
                 responses = &mut inflight, if !inflight.is_terminated() => {
                     self.inflight_lines = 0;
                     self.send(&responses?).await?;

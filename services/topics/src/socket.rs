@@ -8,7 +8,7 @@ use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use bytes::Bytes;
-use service_bus::{close_for_shutdown, close_websocket};
+use service_bus::{close_for_cut_off, close_for_shutdown, close_websocket};
 use service_host::{Caller, Host, Problem};
 use service_recipes::to_json;
 use std::pin::pin;
@@ -37,6 +37,7 @@ async fn serve(host: Host, cursor: TopicCursor, mut socket: WebSocket) {
     tokio::select! {
         last = send_pages(cursor, &mut socket) => close_websocket(socket, last).await,
         () = host.stopping() => close_for_shutdown(socket).await,
+        () = host.cut_off() => close_for_cut_off(socket).await,
     }
 }
 

@@ -141,7 +141,7 @@ impl Service for WebService {
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("sites", keep))
             .task(Task::on_one_node("garbage", garbage::run_gc_loop))
-            .listener(listener.for_the_public())
+            .listener(listener.for_the_public().serve_while_cut_off())
             .ready_when(move || loading.is_loaded())
             .page(ConsolePage::new("Web", move |_, _| page::render_page(sites.clone(), answered.clone())))
     }

@@ -23,6 +23,7 @@ mod consul_agent;
 mod consul_dns;
 mod consul_keys;
 mod curl;
+mod cut_off;
 mod damage;
 mod descriptors;
 mod dev;

@@ -134,8 +134,7 @@ struct FreshTopicLookup<'a> {
 
 impl<'a> FreshTopicLookup<'a> {
     fn new(context: &'a RequestContext) -> Self {
-        let has_outage = context.broker.view().is_none_or(|view| !view.is_connected);
-        Self { context, found: BTreeMap::new(), has_outage }
+        Self { context, found: BTreeMap::new(), has_outage: false }
     }
 
     /// The topic's id and the partition's index.

@@ -1,0 +1,192 @@
+//! What every port of a node does while the node is cut off. tests/clients/cut_off.py shows that stock clients then move.
+
+use serde_json::json;
+use std::collections::BTreeMap;
+use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually, http};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// The services whose ports close, and those whose ports stay open.
+const CLOSING: [&str; 5] = ["kafka", "redis", "s3", "pubsub", "chat"];
+const STAYING: [&str; 7] = ["consul", "syslog", "dns", "web", "balancer", "graphite", "statsd"];
+
+const RELP_OPEN: &str = "1 open 30 relp_version=0\ncommands=syslog\n";
+const WEBSOCKET: &str = "upgrade: websocket\r\nconnection: upgrade\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n";
+const EVENTS: &str = "accept: text/event-stream\r\n";
+const LAST_CHUNK: &str = "\r\n0\r\n\r\n";
+
+/// A client's connection, and all that it has received.
+struct Client(TcpStream, String);
+
+impl Client {
+    async fn send(address: &str, text: &str) -> Self {
+        let mut stream = TcpStream::connect(address).await.expect("the port is open");
+        stream.write_all(text.as_bytes()).await.expect("the request is sent");
+        Self(stream, String::new())
+    }
+
+    async fn request(address: &str, line: &str, headers: &str) -> Self {
+        Self::send(address, &format!("{line} HTTP/1.1\r\nhost: 127.0.0.1\r\n{headers}\r\n")).await
+    }
+
+    /// Reads more; false at the end.
+    async fn read(&mut self) -> bool {
+        let mut bytes = Vec::new();
+        let read = timeout(TEST_TIMEOUT, self.0.read_buf(&mut bytes)).await;
+        read.unwrap_or_else(|_| panic!("the node keeps the client waiting: {}", self.1)).expect("no reset");
+        self.1 += &String::from_utf8_lossy(&bytes);
+        !bytes.is_empty()
+    }
+
+    async fn until(mut self, text: &str) -> Self {
+        while !self.1.contains(text) {
+            assert!(self.read().await, "closed without {text:?}: {}", self.1);
+        }
+        self
+    }
+
+    /// Reads until the node closes the connection, and checks that all of `texts` came.
+    async fn until_closed(mut self, texts: &[&str]) -> String {
+        while self.read().await {}
+        assert!(texts.iter().all(|text| self.1.contains(text)), "expected {texts:?}: {}", self.1);
+        self.1
+    }
+}
+
+/// Three nodes, of which the first has all the ports.
+async fn start_cluster(ports: &Ports) -> (Cluster, BTreeMap<&'static str, String>) {
+    let mut cluster = Cluster::prepare(&Shape::default());
+    let addresses: BTreeMap<_, _> =
+        CLOSING.into_iter().chain(STAYING).zip((0..).map(|at| ports.address(at))).collect();
+    for (service, address) in &addresses {
+        cluster.node(1).set(&format!("services.{service}.enabled=true"));
+        cluster.node(1).set(&format!("services.{service}.listen={address}"));
+    }
+    cluster.start_all().await;
+    (cluster, addresses)
+}
+
+async fn get_text(address: &str, path: &str) -> String {
+    let response = http().get(format!("http://{address}{path}")).send().await.expect("a response");
+    response.error_for_status().expect("a success").text().await.expect("a body")
+}
+
+/// Clients that wait at the node's HTTP port, each with what must end its wait.
+async fn start_http_clients(api: &str) -> Vec<(Client, &'static str)> {
+    let mut clients = Vec::new();
+    for (target, headers, begun, end) in [
+        ("/v1/watch?key=k", EVENTS, "progress", LAST_CHUNK),
+        ("/v1/pubsub/events?topic=news", EVENTS, "ready", LAST_CHUNK),
+        ("/v1/registry/web?watch=true", EVENTS, "data:", LAST_CHUNK),
+        ("/v1/pubsub/socket", WEBSOCKET, "101", "cut off"),
+        ("/v1/chat/socket", WEBSOCKET, "101", "cut off"),
+        ("/v1/topics/orders/socket", WEBSOCKET, "101", "cut off"),
+        ("/v1/topics/orders/records?wait=30000", "", "", "cut off"),
+    ] {
+        clients.push((Client::request(api, &format!("GET {target}"), headers).await.until(begun).await, end));
+    }
+    clients
+}
+
+/// What a node that is cut off refuses at once, and what it still serves.
+async fn check_new_requests(api: &str, addresses: &BTreeMap<&str, String>) {
+    for (line, headers) in [
+        ("PUT /v1/kv/k", ""),
+        ("GET /v1/kv/k", ""),
+        ("GET /v1/watch?key=k&wait=30000", ""),
+        ("POST /v1/pubsub/topics/news", ""),
+        ("GET /v1/topics/orders", ""),
+        ("GET /v1/pubsub/socket", WEBSOCKET),
+    ] {
+        Client::request(api, line, headers)
+            .await
+            .until_closed(&[" 503 ", "cut off", r#""outcome":"none""#])
+            .await;
+    }
+    Client::request(api, "GET /v1/members/events", EVENTS).await.until(" 200 ").await.until("cut off").await;
+    Client::request(api, "GET /readyz", "").await.until(" 503 ").await;
+    assert_eq!(get_text(api, "/v1/kv/stale?consistency=stale").await, "copy");
+    assert!(get_text(api, "/metrics").await.contains("\nflotilla_cut_off 1\n"));
+    for path in ["/v1/status", "/v1/services", "/v1/balancer/status", "/v1/kafka/broker", "/chat", "/"] {
+        get_text(api, path).await;
+    }
+
+    let consul = &addresses["consul"];
+    Client::request(consul, "PUT /v1/kv/k", "").await.until_closed(&[" 500 ", "No cluster leader"]).await;
+    assert_eq!(get_text(consul, "/v1/kv/stale?stale&raw").await, "copy");
+    assert_eq!(get_text(consul, "/v1/status/leader").await, r#""""#);
+    let refusal = Client::send(&addresses["syslog"], RELP_OPEN).await.until_closed(&["serverclose"]).await;
+    assert!(!refusal.contains("200 OK"), "{refusal}");
+    for service in CLOSING {
+        let is_refused = || async { TcpStream::connect(&addresses[service]).await.err() };
+        eventually(&format!("{service} refuses connections"), is_refused).await;
+    }
+    for service in STAYING {
+        TcpStream::connect(&addresses[service]).await.expect(service);
+    }
+}
+
+/// A node whose peers hang ends every wait, never reports a write in progress as having had no effect, serves what needs no
+/// quorum, and takes clients again once the peers are back.
+#[tokio::test]
+async fn a_cut_off_node_sends_its_clients_away() {
+    let ports = Ports::take(12);
+    let (mut cluster, addresses) = start_cluster(&ports).await;
+    let (api, consul) = (&cluster.node(1).http().to_owned(), &addresses["consul"]);
+    for request in [
+        http().put(format!("http://{api}/v1/kv/stale")).body("copy"),
+        http().put(format!("http://{consul}/v1/kv/stale")).body("copy"),
+        http()
+            .post(format!("http://{api}/v1/topics"))
+            .body(json!({"name": "orders", "partitions": 1}).to_string()),
+    ] {
+        request.send().await.expect("a response").error_for_status().expect("a success");
+    }
+    let http_clients = start_http_clients(api).await;
+    let lines =
+        Client::request(api, "GET /v1/topics/orders/lines?follow=true", "").await.until(" 200 ").await;
+    let blocked =
+        Client::send(&addresses["redis"], "PING\r\nBLPOP jobs 0\r\n").await.until("+PONG\r\n").await;
+    let subscriber = Client::send(&addresses["pubsub"], "SUB news\n").await.until("OK").await;
+    let relp = Client::send(&addresses["syslog"], RELP_OPEN).await.until("200 OK").await;
+    let mut syslog = Client::send(&addresses["syslog"], "before\n").await;
+    let query = Client::request(consul, "GET /v1/kv/stale?index=99999", "").await;
+    let stale_query = Client::request(consul, "GET /v1/kv/stale?index=99999&stale&raw", "").await;
+    // Their bodies never arrive, so these writes are in progress however slow the test is.
+    let unfinished = "content-length: 1\r\nexpect: 100-continue\r\n";
+    let publish = Client::request(api, "POST /v1/pubsub/topics/news", unfinished).await.until(" 100 ").await;
+    let consul_put = Client::request(consul, "PUT /v1/kv/k", unfinished).await.until(" 100 ").await;
+
+    [2, 3].into_iter().for_each(|node| cluster.node(node).signal("STOP"));
+    assert_eq!(blocked.until_closed(&[]).await, "+PONG\r\n");
+    subscriber.until_closed(&[]).await;
+    relp.until_closed(&["serverclose"]).await;
+    for (client, end) in http_clients {
+        client.until(end).await;
+    }
+    assert!(!lines.until_closed(&[]).await.ends_with(LAST_CHUNK), "a part must not pass for the whole topic");
+    publish.until("cut off").await.until(r#""outcome":"unknown""#).await;
+    consul_put.until("may have taken effect").await;
+    query.until_closed(&[" 500 ", "No cluster leader"]).await;
+    stale_query.until_closed(&[" 200 ", "x-consul-knownleader: false", "copy"]).await;
+    syslog.0.write_all(b"during the outage\n").await.expect("a sender without acknowledgements stays");
+    check_new_requests(api, &addresses).await;
+
+    [2, 3].into_iter().for_each(|node| cluster.node(node).signal("CONT"));
+    cluster.node(1).ready().await;
+    for service in CLOSING {
+        eventually(&format!("{service} listens"), || async {
+            TcpStream::connect(&addresses[service]).await.ok()
+        })
+        .await;
+    }
+    Client::send(&addresses["redis"], "SET back 1\r\n").await.until("+OK").await;
+    let is_stored = || async {
+        let text = http().get(format!("http://{api}/v1/logs/export")).send().await.ok()?.text().await.ok()?;
+        text.contains("during the outage").then_some(())
+    };
+    eventually("the waiting sender's line is stored", is_stored).await;
+    let log = cluster.node(1).log();
+    assert!(log.contains("node is cut off") && log.contains("reaches the cluster again"), "{log}");
+}
