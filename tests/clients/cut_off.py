@@ -1,0 +1,374 @@
+"""Stock clients of every protocol work through the leading node, which then loses its peers. All continue at the other nodes.
+
+python cut_off.py FLOTILLA [--jars FOLDER] [--limit SECONDS]
+
+Prints each client's longest pause. `--limit 5` checks the promise of the manual, and needs an idle machine. `--jars` names a folder
+with kafka-clients and slf4j-api; without it, Java's clients are skipped.
+
+Three nodes on 127.0.0.11 to 127.0.0.13. Kafka's clients know all of them. Redis, S3 and line clients know one name with three
+addresses. The others go through HAProxy, configured as in docs/reference/operations.md.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import json
+import multiprocessing
+import os
+import shutil
+import socket
+import subprocess
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import boto3
+import confluent_kafka
+import consul
+import redis
+import requests
+from websockets.sync.client import connect
+
+from kafka_cluster import TIMEOUT_S, wait_for
+
+NODES = {1: "127.0.0.11", 2: "127.0.0.12", 3: "127.0.0.13"}
+VICTIM, HEALTHY, BALANCER, NAME = NODES[1], NODES[2], "127.0.0.10", "flotilla.test"
+HTTP, PEER, HIDDEN_PEER = 8670, 8671, 8672
+PORTS = {"kafka": 8673, "redis": 8674, "s3": 8675, "consul": 8676, "pubsub": 8677, "chat": 8678, "syslog": 8679, "dns": 8680}
+BROKERS = ",".join(f"{address}:{PORTS['kafka']}" for address in NODES.values())
+# Where a connection's first frame has the id of the calling node.
+CALLER = slice(37, 45)
+STEP_INTERVAL_S = 0.1
+# By then the node has sent its clients away, so a later step was served by another.
+SETTLE_S = 4
+SEARCH_PATH = f"{os.environ['PATH']}:/usr/sbin"
+
+# A client yields after each acknowledged step. After an error it is started again, as an application would do.
+Client = Callable[[], Iterator[object]]
+
+
+def relay_peers(is_cut) -> None:
+    """Carries the traffic between nodes, and holds that of node 1 while `is_cut` is set."""
+
+    def copy(source: socket.socket, target: socket.socket, data: bytes, can_be_cut: bool) -> None:
+        with suppress(OSError):
+            while data := data or source.recv(1 << 16):
+                while can_be_cut and is_cut.value:
+                    time.sleep(0.05)
+                target.sendall(data)
+                data = b""
+            target.shutdown(socket.SHUT_WR)
+
+    def relay(caller: socket.socket, node: int) -> None:
+        with suppress(OSError), caller, socket.create_connection((NODES[node], HIDDEN_PEER)) as called:
+            hello = caller.recv(CALLER.stop, socket.MSG_WAITALL)
+            can_be_cut = 1 in (node, int.from_bytes(hello[CALLER], "little"))
+            for end in (caller, called):
+                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            threading.Thread(target=copy, args=(called, caller, b"", can_be_cut)).start()
+            copy(caller, called, hello, can_be_cut)
+
+    def accept(node: int) -> None:
+        with socket.create_server((NODES[node], PEER)) as listener:
+            while True:
+                threading.Thread(target=relay, args=(listener.accept()[0], node)).start()
+
+    for node in NODES:
+        threading.Thread(target=accept, args=(node,)).start()
+    threading.Event().wait()
+
+
+def resolve_name_to_all_nodes() -> None:
+    """Stands in for a DNS name with three addresses, the victim's first."""
+    resolve = socket.getaddrinfo
+
+    def resolve_all(host, *rest, **options):
+        return [found for address in (NODES.values() if host == NAME else [host]) for found in resolve(address, *rest, **options)]
+
+    socket.getaddrinfo = resolve_all
+
+
+def node_command(binary: Path, folder: Path, node: int) -> list:
+    members = ",".join(f"{n}={address}:{PEER}/{address}:{HTTP}" for n, address in NODES.items())
+    settings = [f"peer_listen={NODES[node]}:{HIDDEN_PEER}", f"peer_advertise={NODES[node]}:{PEER}", f"http_listen={NODES[node]}:{HTTP}"]
+    settings += [f"node={node}", f"data={folder}/n{node}", f"members={members}", "worker_threads=2", f'http.allowed_hosts=["{NAME}"]']
+    for service, port in PORTS.items():
+        settings += [f"services.{service}.enabled=true", f"services.{service}.listen={NODES[node]}:{port}"]
+    return [binary, "server", "--log", "error", *(word for setting in settings for word in ("--set", setting))]
+
+
+def haproxy_command(folder: Path) -> list:
+    """`balance first` puts every client on the victim."""
+    config = "defaults\n mode tcp\n timeout connect 1s\n timeout client 15m\n timeout server 15m\n balance first\n"
+    config += f" option httpchk GET /readyz\n default-server check port {HTTP} inter 500ms fall 2\n"
+    for port in (HTTP, PORTS["consul"], PORTS["syslog"]):
+        config += f"listen port{port}\n bind {BALANCER}:{port}\n"
+        config += "".join(f" server n{node} {address}:{port}\n" for node, address in NODES.items())
+    (folder / "haproxy.cfg").write_text(f"global\n maxconn 200\n{config}")
+    return [shutil.which("haproxy", path=SEARCH_PATH), "-q", "-db", "-f", folder / "haproxy.cfg"]
+
+
+def rsyslog_command(folder: Path) -> list:
+    (folder / "rsyslog.conf").write_text(f"""global(workDirectory="{folder}")
+        module(load="imuxsock" SysSock.Use="off") module(load="omrelp") input(type="imuxsock" socket="{folder}/log.sock")
+        action(type="omrelp" target="{BALANCER}" port="{PORTS['syslog']}" windowSize="4096" action.resumeRetryCount="-1"
+            action.resumeInterval="1" queue.type="LinkedList")""")
+    return [shutil.which("rsyslogd", path=SEARCH_PATH), "-n", "-f", folder / "rsyslog.conf", "-i", folder / "rsyslog.pid"]
+
+
+def call(method: str, address: str, path: str, **options) -> requests.Response:
+    response = requests.request(method, f"http://{address}:{HTTP}{path}", timeout=TIMEOUT_S, **options)
+    response.raise_for_status()
+    return response
+
+
+def is_ready(address: str) -> bool:
+    with suppress(requests.RequestException):
+        return call("GET", address, "/readyz").ok
+    return False
+
+
+def changes() -> Iterator[object]:
+    """Gives the clients that wait something to wait for, through a healthy node."""
+    store, keys = redis.Redis(HEALTHY, PORTS["redis"]), consul.Consul(HEALTHY, PORTS["consul"])
+    for number in itertools.count():
+        call("PUT", HEALTHY, "/v1/kv/watched", data=str(number))
+        keys.kv.put("watched", str(number))
+        yield store.rpush("jobs", number)
+
+
+def librdkafka_producer() -> Iterator[object]:
+    producer, errors = confluent_kafka.Producer({"bootstrap.servers": BROKERS, "log_level": 0}), []
+    while True:
+        producer.produce("orders", b"librdkafka", on_delivery=lambda error, _: errors.append(error))
+        producer.flush()
+        yield from [] if errors.pop() else [True]
+
+
+def librdkafka_consumer() -> Iterator[object]:
+    consumer = confluent_kafka.Consumer({"bootstrap.servers": BROKERS, "group.id": "librdkafka", "log_level": 0})
+    consumer.subscribe(["orders"])
+    while True:
+        if any(not record.error() for record in consumer.consume(1_000, 0.1)):
+            yield consumer.commit(asynchronous=False)
+
+
+def redis_writer() -> Iterator[object]:
+    store = redis.Redis(NAME, PORTS["redis"])
+    while True:
+        yield store.incr("counter")
+
+
+def redis_blocking_pop() -> Iterator[object]:
+    store = redis.Redis(NAME, PORTS["redis"])
+    while True:
+        yield store.blpop(["jobs"], 0)
+
+
+def s3_objects() -> Iterator[object]:
+    keys = {"aws_access_key_id": "any", "aws_secret_access_key": "any", "region_name": "us-east-1"}
+    s3 = boto3.Session(**keys).client("s3", endpoint_url=f"http://{NAME}:{PORTS['s3']}")
+    with suppress(s3.exceptions.BucketAlreadyOwnedByYou):
+        s3.create_bucket(Bucket="photos")
+    while True:
+        s3.put_object(Bucket="photos", Key="cat", Body=b"meow")
+        yield s3.get_object(Bucket="photos", Key="cat")["Body"].read()
+
+
+def consul_writer() -> Iterator[object]:
+    client = consul.Consul(BALANCER, PORTS["consul"])
+    while True:
+        yield client.kv.put("written", "value")
+
+
+def consul_blocking_query(consistency: str) -> Iterator[object]:
+    client, index = consul.Consul(BALANCER, PORTS["consul"], consistency=consistency), None
+    while True:
+        seen, (index, _) = index, client.kv.get("watched", index=index)
+        yield from [index] if seen not in (None, index) else []
+
+
+def dns_at_the_cut_off_node() -> Iterator[object]:
+    with socket.socket(type=socket.SOCK_DGRAM) as resolver:
+        resolver.settimeout(1)
+        while True:
+            resolver.sendto(b"\0\1\0\0\0\1\0\0\0\0\0\0\6consul\7service\6consul\0\0\1\0\1", (VICTIM, PORTS["dns"]))
+            assert socket.inet_aton(VICTIM) in resolver.recv(1 << 10)
+            yield
+
+
+def pubsub_websocket() -> Iterator[object]:
+    with connect(f"ws://{BALANCER}:{HTTP}/v1/pubsub/socket", proxy=None) as link:
+        link.send(json.dumps({"sub": "kept"}))
+        while True:
+            link.send(json.dumps({"pub": "kept", "data": "news"}))
+            while not {"topic", "error"} & (message := json.loads(link.recv())).keys():
+                pass
+            yield message["data"]
+
+
+def pubsub_lines() -> Iterator[object]:
+    with socket.create_connection((NAME, PORTS["pubsub"])) as link, link.makefile("rb") as lines:
+        while True:
+            link.sendall(b"PUB kept news\n")
+            assert lines.readline().startswith(b"OK")
+            yield
+
+
+def chat_websocket() -> Iterator[object]:
+    with connect(f"ws://{BALANCER}:{HTTP}/v1/chat/socket", proxy=None) as link:
+
+        def ask(reply: str, **command: str) -> None:
+            link.send(json.dumps(command))
+            while reply not in (message := json.loads(link.recv())):
+                assert "error" not in message, message
+
+        ask("welcome", do="hello", nick="ann", secret="the secret of ann")
+        ask("joined", do="join", room="lobby")
+        while True:
+            yield ask("said", do="say", room="lobby", text="hello")
+
+
+def http_writer() -> Iterator[object]:
+    with requests.Session() as session:
+        while True:
+            yield session.put(f"http://{BALANCER}:{HTTP}/v1/kv/written", data="value").raise_for_status()
+
+
+def http_watch() -> Iterator[object]:
+    token = ""
+    while True:
+        page = call("GET", BALANCER, f"/v1/watch?key=watched&wait=60000&from={token}").json()
+        token = page["token"]
+        yield from page["changes"][:1]
+
+
+def topic_long_poll() -> Iterator[object]:
+    position = "end"
+    while True:
+        page = call("GET", BALANCER, f"/v1/topics/orders/records?wait=30000&from={position}").json()
+        position = page["next"]
+        yield from page["records"][:1]
+
+
+def rsyslog_relp(folder: Path, numbers: Iterator[int]) -> Iterator[object]:
+    """A step is a further line in the cluster, with none missing before it. rsyslog resends only when it has a new line."""
+    stored = 0
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as local:
+        local.connect(str(folder / "log.sock"))
+        for number in numbers:
+            local.send(f"<12>shop: line-{number}-".encode())
+            text, before = call("GET", HEALTHY, "/v1/logs/export?program=shop").text, stored
+            stored = next(line for line in itertools.count(stored) if f"line-{line}-" not in text)
+            yield from [stored] if stored > before else []
+            time.sleep(STEP_INTERVAL_S)
+
+
+class Progress:
+    """The times of each client's steps, and its last error."""
+
+    def __init__(self) -> None:
+        self.steps: dict[str, list[float]] = {}
+        self.errors: dict[str, Exception] = {}
+
+    def run(self, name: str, client: Client) -> None:
+        steps = self.steps[name] = []
+
+        def repeat() -> None:
+            while True:
+                try:
+                    for _ in client():
+                        steps.append(time.monotonic())
+                        time.sleep(STEP_INTERVAL_S)
+                except Exception as error:
+                    self.errors[name] = error
+                    time.sleep(STEP_INTERVAL_S)
+
+        threading.Thread(target=repeat, daemon=True).start()
+
+    def follow_java(self, output) -> None:
+        self.steps |= {f"Java {name}": [] for name in ("producer", "transactions", "consumer")}
+
+        def read() -> None:
+            for name in output:
+                self.steps[f"Java {name.strip()}"].append(time.monotonic())
+
+        threading.Thread(target=read, daemon=True).start()
+
+    def wait_for_steps(self, after: float, timeout_s: float) -> None:
+        """Waits until every client has made two steps after that time: the first may have been served before."""
+        while stuck := [name for name, steps in self.steps.items() if len(steps) < 2 or steps[-2] < after]:
+            assert time.monotonic() < after + timeout_s, f"stuck, with their last errors: { {name: self.errors.get(name) for name in stuck} }"
+            time.sleep(STEP_INTERVAL_S)
+
+    def longest_pauses(self, since: float) -> dict[str, float]:
+        pause = lambda steps: max(end - max(start, since) for start, end in itertools.pairwise(steps) if end > since)
+        return {name: pause(list(steps)) for name, steps in self.steps.items()}
+
+
+def start_clients(folder: Path) -> Progress:
+    progress, numbers = Progress(), itertools.count()
+    for client in (
+        *(changes, librdkafka_producer, librdkafka_consumer, redis_writer, redis_blocking_pop, s3_objects, consul_writer),
+        *(dns_at_the_cut_off_node, pubsub_websocket, pubsub_lines, chat_websocket, http_writer, http_watch, topic_long_poll),
+    ):
+        progress.run(client.__name__, client)
+    for consistency in ("default", "stale"):
+        progress.run(f"consul_blocking_query {consistency}", lambda consistency=consistency: consul_blocking_query(consistency))
+    progress.run("rsyslog_relp", lambda: rsyslog_relp(folder, numbers))
+    return progress
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("binary", type=Path)
+    parser.add_argument("--jars", type=Path)
+    # A client that stays with the node never continues, since the partition does not heal.
+    parser.add_argument("--limit", type=float, default=45)
+    options = parser.parse_args()
+    os.environ["no_proxy"] = "*"
+    resolve_name_to_all_nodes()
+    with ExitStack() as cleanup:
+        folder, is_cut = Path(cleanup.enter_context(tempfile.TemporaryDirectory())), multiprocessing.RawValue("b")
+
+        def start(command: list, **streams) -> subprocess.Popen:
+            process = cleanup.enter_context(subprocess.Popen(command, **{"stdout": subprocess.DEVNULL, **streams}))
+            cleanup.callback(process.kill)
+            return process
+
+        relay = multiprocessing.Process(target=relay_peers, args=(is_cut,))
+        relay.start()
+        cleanup.callback(relay.kill)
+        for node in NODES:
+            start(node_command(options.binary, folder, node))
+        wait_for("the nodes", lambda: all(map(is_ready, NODES.values())))
+        lead = [options.binary, "group", "lead", "g1", "n1", "--nodes", f"{VICTIM}:{HTTP}"]
+        wait_for("n1 to lead", lambda: subprocess.run(lead, capture_output=True).returncode == 0)
+        call("POST", VICTIM, "/v1/topics", json={"name": "orders", "partitions": 2})
+        call("PUT", VICTIM, "/v1/pubsub/settings/kept", json={"count_max": 1_000})
+        start(haproxy_command(folder))
+        start(rsyslog_command(folder), stderr=subprocess.DEVNULL)
+        progress = start_clients(folder)
+        if options.jars:
+            java = ["java", "-XX:TieredStopAtLevel=1", "-Dslf4j.internal.verbosity=ERROR", "-cp", f"{options.jars}/*"]
+            java += [Path(__file__).with_name("CutOffClients.java"), BROKERS, "orders"]
+            progress.follow_java(start(java, stdout=subprocess.PIPE, text=True).stdout)
+        else:
+            print("cut-off: Java's Kafka clients are skipped: they need a JDK and --jars")
+        progress.wait_for_steps(time.monotonic(), TIMEOUT_S)
+
+        is_cut.value, cut_at = True, time.monotonic()
+        wait_for("n1 to notice", lambda: "\nflotilla_cut_off 1" in call("GET", VICTIM, "/metrics").text)
+        print(f"{time.monotonic() - cut_at:5.1f} s  until the node is cut off")
+        progress.wait_for_steps(max(time.monotonic(), cut_at + SETTLE_S), options.limit)
+        pauses = progress.longest_pauses(cut_at)
+        print("\n".join(f"{pause:5.1f} s  {name}" for name, pause in pauses.items()), flush=True)
+        assert max(pauses.values()) <= options.limit, f"a client paused for more than {options.limit} s"
+
+
+if __name__ == "__main__":
+    main()
