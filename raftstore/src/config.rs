@@ -13,14 +13,14 @@ proto::settings! {
     /// Timing and bounds of every group on a node.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct RaftConfig {
-        /// Interval of a leader's heartbeats to idle followers, in ms. Raise it with the election timeouts if a round trip
-        /// takes a large part of it.
+        /// Interval of a leader's heartbeats to idle followers, in ms. Lower it together with the election timeouts.
         pub heartbeat_interval_ms: u64 = 200; range = 1..,
-        /// Shortest election timeout, in ms, counted from the end of the leader's lease. It must be at least two
-        /// heartbeats. A lower value replaces a dead leader sooner and suspects a slow one more often.
+        /// Shortest election timeout, in ms. It must be at least two heartbeats. A lower value replaces a dead leader
+        /// sooner and suspects a slow one more often.
         pub election_timeout_ms_min: u64 = 450,
-        /// Longest election timeout, in ms. It must exceed the shortest; a wider span makes split votes rarer. It is also
-        /// the leader's lease, so writes resume this and one election timeout after a leader goes silent.
+        /// Longest election timeout, in ms. It must exceed the shortest; a wider span makes split votes rarer. Followers
+        /// replace a silent leader after this and one election timeout. Both timeouts together are the leader's lease;
+        /// raise this one if a round trip takes more than half of that.
         pub election_timeout_ms_max: u64 = 750,
         /// Most commands in one log entry. Lower it only to bound how much is applied at once.
         pub entry_commands_max: usize = 1_024; range = 1..,
@@ -76,20 +76,40 @@ impl RaftConfig {
         Ok(())
     }
 
-    /// The time within which a live leader is heard from.
     pub(crate) fn election_timeout_max(&self) -> Duration {
         Duration::from_millis(self.election_timeout_ms_max)
+    }
+
+    fn leader_lease_ms(&self) -> u64 {
+        self.election_timeout_ms_max.saturating_add(self.election_timeout_ms_min)
+    }
+
+    /// For how long after a heartbeat its receiver votes for nobody else, and its sender, once a quorum has answered, accepts
+    /// writes. It ends when the first follower may campaign. One heartbeat per follower is in flight, so it must span two round
+    /// trips.
+    pub(crate) fn leader_lease(&self) -> Duration {
+        Duration::from_millis(self.leader_lease_ms())
+    }
+
+    /// About how long a leader waits for a quorum before it steps down.
+    pub(crate) fn quorum_timeout(&self) -> Duration {
+        self.leader_lease().saturating_add(Duration::from_millis(self.election_timeout_ms_min))
     }
 
     /// Converts to openraft's configuration. Fixed for all groups: snapshots and purges are driven by bytes (see
     /// [`crate::consensus::compaction`]), a restarted leader never resumes leadership without an election, and candidates
     /// use pre-vote.
+    ///
+    /// The [ticker](crate::consensus::ticker) starts heartbeats and elections. That leaves openraft's three times with their
+    /// second meanings: how long it waits for a heartbeat's reply, how long for a vote's, and the lease. It requires them
+    /// to rise in this order.
     pub(crate) fn to_openraft(&self) -> Result<Arc<openraft::Config>, FatalNodeError> {
         let config = openraft::Config {
             cluster_name: "flotilla".into(),
-            heartbeat_interval: self.heartbeat_interval_ms,
-            election_timeout_min: self.election_timeout_ms_min,
-            election_timeout_max: self.election_timeout_ms_max,
+            enable_tick: false,
+            heartbeat_interval: self.leader_lease_ms().saturating_sub(2),
+            election_timeout_min: self.leader_lease_ms().saturating_sub(1),
+            election_timeout_max: self.leader_lease_ms(),
             install_snapshot_timeout: self.snapshot_install_timeout_ms,
             snapshot_policy: openraft::SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,

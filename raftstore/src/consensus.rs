@@ -11,6 +11,7 @@ pub(crate) mod replicated_time;
 mod snapshot_rate_limit;
 pub(crate) mod staleness;
 pub(crate) mod state_machine;
+pub(crate) mod step_down;
 pub(crate) mod ticker;
 
 use openraft::async_runtime::WatchReceiver;

@@ -37,7 +37,7 @@ use crate::machine::Machine;
 use crate::mutation::{Mutation, is_on};
 use crate::storage::log::state::GroupStorage;
 use crate::storage::snapshot::SnapshotStore;
-use crate::transport::PeerTransport;
+use crate::transport::{CrossedPreVotes, PeerTransport};
 use crate::types::{RaftMemberAddresses, ReplicaIncarnationId, ServerMetricsReceiver};
 use bytes::Bytes;
 use futures_util::Stream;
@@ -74,6 +74,9 @@ pub(crate) struct SharedReplicaState {
     pub(crate) snapshot_requests: SnapshotRequests,
     pub(crate) staleness: Arc<StalenessTracker>,
     pub(crate) quiescence: Arc<ReplicaQuiescence>,
+    pub(crate) pre_votes: CrossedPreVotes,
+    /// Whether a membership has named this replica, and not only one that its node has lost.
+    pub(crate) may_campaign: tokio::sync::watch::Sender<bool>,
     pub(crate) proposer: ProposerHandle,
     pub(crate) reads: ReadIndexHandle,
     pub(crate) transport: Arc<PeerTransport>,

@@ -5,6 +5,7 @@
 
 mod dispatcher;
 mod formation;
+mod links;
 mod node_heartbeats;
 mod replica_lifecycle;
 
@@ -241,7 +242,8 @@ impl Host {
         self.transport.identify_peer(address).await
     }
 
-    /// Sends a request to a service of another node, at `address` or at any other address known for it.
+    /// Sends a request to a service of another node, at `address` or at any other address known for it. On a slow link it
+    /// waits for the [allowance](Self::link_allowance) beyond `deadline`.
     ///
     /// # Errors
     /// [`CallError`] says whether the request may have been executed.

@@ -1,7 +1,7 @@
 //! Requests between nodes, apart from Raft's messages: this crate's service numbers, and the trait through which the host's
 //! user adds more.
 
-use crate::transport::CallRejection;
+use crate::transport::{CallRejection, RELAY_SERVICE};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::NodeId;
@@ -33,6 +33,9 @@ pub(crate) const CRASH: u8 = 7;
 
 /// A follower that is short of memory or disk asks its leader for its size, or for a snapshot.
 pub(crate) const CATCH_UP: u8 = 8;
+
+/// A node asks another to pass a request on to a third.
+pub(crate) const RELAY: u8 = RELAY_SERVICE;
 
 /// Handles other nodes' requests on the request lane, apart from Raft's messages.
 pub trait PeerRequestHandler: Send + Sync + 'static {

@@ -29,6 +29,7 @@ mod chunk_limits;
 mod commit_notice;
 mod config;
 mod crash_probe;
+mod crossed_pre_votes;
 mod dial;
 mod dissector;
 #[cfg(feature = "mutations")]
@@ -49,6 +50,8 @@ mod reachability;
 mod receive;
 mod receive_append;
 mod receive_snapshot;
+mod relay;
+mod round_trips;
 mod rpc_error;
 mod server;
 mod snapshot;
@@ -61,10 +64,13 @@ pub(crate) use append::ReplicationLogFloor;
 pub use call::CallError;
 pub use chunk_limits::CHUNK_MESSAGE_BYTES_MAX;
 pub use config::TransportConfig;
+pub(crate) use crossed_pre_votes::CrossedPreVotes;
 pub use dissector::{RaftDissector, RaftMessage};
 pub use handshake_error::{HandshakeError, HandshakeRejection};
 pub use inbound::CallRejection;
 pub(crate) use inbound::{InboundHandler, RaftMessageHandler, ReplicaStoppedError, SnapshotSink};
+pub(crate) use relay::RELAY_SERVICE;
+pub(crate) use round_trips::PeerRoundTrips;
 pub(crate) use server::TransportServer;
 pub(crate) use snapshot::{SnapshotChunkReader, SnapshotChunkSource};
 pub use stats::{LaneStats, RaftRpcCounts, TransportStats};
@@ -73,11 +79,13 @@ use crate::locks::lock_mutex;
 use crate::network::Network;
 use crate::types::RaftMemberAddresses;
 use bytes::Bytes;
+use frame::FrameKind;
 use handshake::{ADDRESS_BYTES_MAX, ANY_NODE, CLUSTER_BYTES_MAX, HelloMessage};
 use lane_kind::LaneKind;
 use local::LocalNodeContext;
 use peer::PeerConnectionState;
 use proto::{GroupId, NodeId};
+use queue::{LaneCallQueue, UnaryCallHandle};
 pub(crate) use raft_client::LeaderLeaseExpiredFlag;
 use raft_client::{RaftClientFactory, RaftPeerClient};
 use reachability::ReachabilityTracker;
@@ -93,6 +101,11 @@ use tokio::sync::broadcast;
 pub(crate) struct PeerTransport {
     local: Arc<LocalNodeContext>,
     peers: Mutex<PeerTable>,
+}
+
+/// Keeps a lane trying to connect until it is dropped.
+pub(crate) struct PendingConnection {
+    _ping: UnaryCallHandle,
 }
 
 #[derive(Default)]
@@ -123,6 +136,7 @@ impl PeerTransport {
             config: Arc::new(config),
             addresses: Arc::default(),
             reachability: Arc::new(ReachabilityTracker::new(node)),
+            round_trips: Arc::default(),
             counters: Arc::default(),
             ids: Arc::new(AtomicU64::new(1)),
         };
@@ -149,8 +163,9 @@ impl PeerTransport {
         group: GroupId,
         floor: ReplicationLogFloor,
         lease: LeaderLeaseExpiredFlag,
+        pre_votes: CrossedPreVotes,
     ) -> RaftClientFactory<D> {
-        RaftClientFactory { transport: self.clone(), group, floor, lease, snapshots: PhantomData }
+        RaftClientFactory { transport: self.clone(), group, floor, lease, pre_votes, snapshots: PhantomData }
     }
 
     /// One group's client for one peer. Connects only when used.
@@ -163,14 +178,40 @@ impl PeerTransport {
         let peer = self.get_or_create_peer(target, &address.peer);
         let (local, floor, lease) =
             (self.local.clone(), ReplicationLogFloor::default(), LeaderLeaseExpiredFlag::default());
-        RaftPeerClient { local, peer, group, heartbeats: false, floor, lease, snapshots: PhantomData }
+        let pre_votes = CrossedPreVotes::default();
+        RaftPeerClient {
+            local,
+            peer,
+            group,
+            heartbeats: false,
+            floor,
+            lease,
+            pre_votes,
+            snapshots: PhantomData,
+        }
     }
 
-    /// Calls a service of `target` at `address`, waiting at most `deadline`.
+    /// Calls a service of `target` at `address`, waiting for `deadline` and for what a slow link adds to it.
     ///
     /// # Errors
     /// [`CallError`] says whether it may have been executed.
     pub(crate) async fn call_peer_service(
+        &self,
+        target: NodeId,
+        address: &str,
+        service: u8,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, CallError> {
+        let deadline = deadline.saturating_add(self.local.round_trips.allowance(target));
+        self.call_within(target, address, service, body, deadline).await
+    }
+
+    /// The same, waiting at most `deadline`.
+    ///
+    /// # Errors
+    /// As [`call_peer_service`](Self::call_peer_service).
+    pub(crate) async fn call_within(
         &self,
         target: NodeId,
         address: &str,
@@ -197,6 +238,21 @@ impl PeerTransport {
         call::call_once(&queue, &self.local.config, service, &body, deadline).await
     }
 
+    /// The same on the entries lane, behind the appends that wait there.
+    ///
+    /// # Errors
+    /// As [`call_peer_service`](Self::call_peer_service).
+    pub(crate) async fn call_on_entries_lane(
+        &self,
+        target: NodeId,
+        service: u8,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, CallError> {
+        let queue = self.get_or_create_peer(target, "").lane_queue(&self.local, LaneKind::Entries);
+        call::call_once(&queue, &self.local.config, service, &body, deadline).await
+    }
+
     /// The same on the chunk lane, where a caller waits for room.
     ///
     /// # Errors
@@ -212,6 +268,45 @@ impl PeerTransport {
         let peer = self.get_or_create_peer(target, address);
         let queue = peer.lane_queue(&self.local, LaneKind::Chunks);
         peer.chunk_window.call(&queue, service, body, deadline).await
+    }
+
+    /// Connects the lanes that a leader needs to `peer`, as far as they are not.
+    pub(crate) fn connect_raft_lanes(
+        &self,
+        peer: NodeId,
+        address: &str,
+    ) -> impl Iterator<Item = PendingConnection> {
+        [LaneKind::Entries, LaneKind::Heartbeat]
+            .into_iter()
+            .filter_map(move |lane| self.connect_lane(peer, address, lane))
+    }
+
+    /// `None` if the lane is connected, or full of calls that connect it anyway.
+    fn connect_lane(&self, peer: NodeId, address: &str, lane: LaneKind) -> Option<PendingConnection> {
+        let queue = self.get_or_create_peer(peer, address).lane_queue(&self.local, lane);
+        if queue.is_connected() {
+            return None;
+        }
+        Some(PendingConnection { _ping: queue.start_call(FrameKind::Ping, GroupId(0), 0, |_| ()).ok()? })
+    }
+
+    /// Whether a connection for calls to `peer` is open.
+    pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
+        self.request_lane(peer).is_some_and(|queue| queue.is_connected())
+    }
+
+    /// Whether the last attempt to open one has failed.
+    pub(crate) fn is_unreachable(&self, peer: NodeId) -> bool {
+        self.request_lane(peer).is_some_and(|queue| queue.is_unreachable())
+    }
+
+    fn request_lane(&self, peer: NodeId) -> Option<Arc<LaneCallQueue>> {
+        let peer = lock_mutex(&self.peers).known.get(&peer)?.clone();
+        Some(peer.lane_queue(&self.local, LaneKind::Request))
+    }
+
+    pub(crate) fn round_trips(&self) -> &Arc<PeerRoundTrips> {
+        &self.local.round_trips
     }
 
     /// Sets this node's own address, which it sends on every connection that it makes from now on.

@@ -9,13 +9,16 @@ use crate::capacity::flow_control::LogFlowControl;
 use crate::config::RaftConfig;
 use crate::consensus::commands::{self, COMMAND_OVERHEAD};
 use crate::consensus::quiescence::ReplicaQuiescence;
-use crate::consensus::replicated_time::ReplicatedClock;
-use crate::consensus::state_machine::Raft;
+use crate::consensus::state_machine::{Raft, SharedStateMachine};
 use crate::error::ProposeError;
-use crate::types::{EntryReplies, LogEntryPayload, ProposalCallback, TypeConfig};
+use crate::types::{
+    CommittedLeaderId, EntryReplies, LogEntryPayload, ProposalCallback, ServerMetricsReceiver, TypeConfig,
+};
 use bytes::Bytes;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt};
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
 use proto::{GroupId, NodeId};
@@ -109,7 +112,7 @@ impl ProposerHandle {
         group: GroupId,
         raft: Raft,
         config: &RaftConfig,
-        time: Arc<ReplicatedClock>,
+        machine: Arc<SharedStateMachine>,
         flow: Arc<LogFlowControl>,
         quiescence: Arc<ReplicaQuiescence>,
     ) -> Self {
@@ -117,8 +120,10 @@ impl ProposerHandle {
         let room = BatchLimits { commands_max: config.entry_commands_max, bytes_max: config.entry_bytes_max };
         let gatherer = ProposalBatcher {
             group,
+            server: raft.server_metrics(),
             raft,
-            time,
+            machine,
+            settled_term: 0,
             flow,
             quiescence,
             in_flight: Arc::new(Semaphore::new(config.entries_in_flight_max)),
@@ -217,7 +222,10 @@ impl ProposerHandle {
 struct ProposalBatcher {
     group: GroupId,
     raft: Raft,
-    time: Arc<ReplicatedClock>,
+    server: ServerMetricsReceiver,
+    machine: Arc<SharedStateMachine>,
+    /// The latest term that this replica has led with all earlier entries applied.
+    settled_term: u64,
     flow: Arc<LogFlowControl>,
     quiescence: Arc<ReplicaQuiescence>,
     /// One permit per entry in flight.
@@ -237,6 +245,16 @@ impl ProposalBatcher {
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
             self.flow.wait_for_log_capacity().await;
             self.quiescence.leader.wake_for_write().await;
+            let term = match self.wait_for_earlier_terms().await {
+                Ok(term) => term,
+                Err(leader) => {
+                    send_proposal_result(
+                        first.reply,
+                        Err(ProposeError::NotLeader { group: self.group, leader }),
+                    );
+                    continue;
+                }
+            };
             // Under overload most queued proposals may have been cancelled: they must not displace live ones.
             if first.reply.is_closed() {
                 continue;
@@ -245,7 +263,8 @@ impl ProposalBatcher {
             let proposals = self.collect_batch(first);
             let commands =
                 proposals.iter().flat_map(|proposal| &proposal.commands.commands).map(|command| &command[..]);
-            let data = commands::encode_commands(self.time.now_ms(), &commands.collect::<Vec<_>>());
+            let data =
+                commands::encode_commands(self.machine.next_entry_time_ms(), &commands.collect::<Vec<_>>());
             let leave = |QueuedProposal { commands, permits, since, reply }| {
                 drop(permits);
                 ProposalWaiter { commands: commands.commands.len(), since, reply }
@@ -257,9 +276,39 @@ impl ProposalBatcher {
                 reply_to_proposers(group, left, result, waiting);
             });
             // An error means that the group stopped and dropped the callback, which answers all as unknown.
-            if let Err(fatal) = self.raft.write(LogEntryPayload(data)).responder(callback).await {
+            let write = self.raft.write(LogEntryPayload(data)).with_leader(CommittedLeaderId::new(term));
+            if let Err(fatal) = write.responder(callback).await {
                 tracing::debug!(%group, %fatal, "proposals end with the group");
                 return;
+            }
+        }
+    }
+
+    /// Returns the term that this replica leads, once it has applied its predecessors' entries; or else the leader. Only those
+    /// entries correct its [clock](crate::consensus::replicated_time), and an entry with a time from before would make the
+    /// group's time jump.
+    async fn wait_for_earlier_terms(&mut self) -> Result<u64, Option<NodeId>> {
+        loop {
+            let term = {
+                let server = self.server.borrow_and_update();
+                if server.state != ServerState::Leader {
+                    return Err(server.current_leader.filter(|leader| *leader != server.id).map(NodeId));
+                }
+                server.vote.leader_id().term
+            };
+            if term == self.settled_term {
+                return Ok(term);
+            }
+            let mut applied = self.machine.watch_applied_index();
+            // A leader begins its term with a blank entry.
+            if self.machine.applied_term() >= term {
+                self.settled_term = term;
+                return Ok(term);
+            }
+            tokio::select! {
+                biased;
+                changed = self.server.changed() => changed.map_err(|_| None)?,
+                Ok(()) = applied.changed() => {}
             }
         }
     }

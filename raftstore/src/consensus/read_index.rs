@@ -39,7 +39,7 @@ impl ReadIndexHandle {
         tokio::spawn(run_read_confirmer(
             group,
             raft,
-            config.election_timeout_max(),
+            config.quorum_timeout(),
             config.reads_waiting_max,
             waiting,
             quiescence,

@@ -143,6 +143,11 @@ impl SharedStateMachine {
         *self.watch_applied_index.borrow()
     }
 
+    /// The term of the last applied entry.
+    pub(crate) fn applied_term(&self) -> u64 {
+        self.lock_read().applied.map_or(0, |applied| applied.committed_leader_id().term)
+    }
+
     /// Follows the index of the last applied entry.
     pub(crate) fn watch_applied_index(&self) -> watch::Receiver<u64> {
         self.watch_applied_index.subscribe()

@@ -94,7 +94,8 @@ impl HostedReplica for AnyGroup {
     fn confirm_node_heartbeat(&self, leader: NodeId, heartbeat: QuiescentGroupHeartbeat) -> bool {
         let QuiescentGroupHeartbeat { term, index, .. } = heartbeat;
         let committed = self.inner.quiescence.follower.confirm(leader, term, index);
-        committed.inspect(|id| self.inner.staleness.record_leader_commit(term, *id, index)).is_some()
+        let vote = Vote::new_committed(term, leader.0);
+        committed.inspect(|id| self.inner.staleness.record_leader_commit(vote, *id, index)).is_some()
     }
 
     fn shutdown(&self) -> BoxFuture<'_, ()> {

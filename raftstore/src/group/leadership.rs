@@ -6,6 +6,7 @@
 //! leads afterwards.
 
 use super::{Group, GroupStatus, RaftRole};
+use crate::consensus::step_down::step_down;
 use crate::error::MemberError;
 use crate::machine::Machine;
 use openraft::Instant as _;
@@ -67,6 +68,13 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
+    /// Stops leading `term` at once, for a leader that cannot serve its followers and may never hear from its successor. Offers
+    /// leadership to `to`, or else to the most up-to-date voter. Does nothing if this replica does not lead that term.
+    pub async fn step_down(&self, term: u64, to: Option<NodeId>) {
+        self.inner.quiescence.leader.wake();
+        step_down(&self.inner.raft, term, to).await;
+    }
+
     /// Waits until another replica is known to lead; `None` if this one stops first.
     async fn wait_for_next_leader(&self) -> Option<NodeId> {
         let mut metrics = self.inner.raft.server_metrics();
@@ -79,14 +87,14 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Whether a member replied to this leader within the maximum election timeout.
+    /// Whether a member replied to this leader within its lease.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
-        let timeout = Duration::from_millis(self.inner.raft.config().election_timeout_max);
+        let lease = Duration::from_millis(self.inner.raft.config().election_timeout_max);
         let quiescent_silence = self.inner.quiescence.leader.silence_of(node, self.term_and_leader().0);
         let data = self.inner.raft.data_metrics();
         let data = data.borrow_watched();
         let last_ack = data.heartbeat.as_ref().and_then(|last_ack| last_ack.get(&node.0).cloned().flatten());
         let mut silences = last_ack.map(|at| at.elapsed()).into_iter().chain(quiescent_silence);
-        node == self.inner.node || silences.any(|silence| silence < timeout)
+        node == self.inner.node || silences.any(|silence| silence < lease)
     }
 }

@@ -468,7 +468,7 @@ pub(crate) async fn supervise_replica(group: AnyGroup) {
             let own = membership.get_node(&node).is_some_and(|own| own.replica == group.inner.replica);
             if own && !named {
                 named = true;
-                group.inner.raft.runtime_config().elect(true);
+                group.inner.may_campaign.send_replace(true);
             }
             metrics.state == ServerState::Leader
                 && membership.get_joint_config().len() > 1

@@ -49,11 +49,7 @@ fn record_leader_commit(
 ) {
     if let Some(committed) = request.leader_commit {
         admission.record_commit_index(committed.index());
-        staleness.record_leader_commit(
-            request.vote.leader_id().term,
-            committed,
-            *shared.watch_applied_index().borrow(),
-        );
+        staleness.record_leader_commit(request.vote, committed, *shared.watch_applied_index().borrow());
     }
 }
 
@@ -180,6 +176,10 @@ impl RaftMessageHandler for SharedReplicaState {
     ) -> BoxFuture<'static, Result<VoteResponse, ReplicaStoppedError>> {
         if let Some(rejection) = self.quiescence.reject_during_lease(&request) {
             return ready(Ok(rejection)).boxed();
+        }
+        if self.pre_votes.refuses(self.id, self.node, &request) {
+            let vote = self.server_metrics.borrow_watched().vote;
+            return ready(Ok(VoteResponse::new(vote, request.last_log_id, false))).boxed();
         }
         let raft = self.raft.clone();
         async move { raft.pre_vote(request).await.map_err(stopped_error::<RaftError<TypeConfig>>) }.boxed()

@@ -10,6 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use proto::{GroupId, NodeId};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The timeout for a leader to confirm a read index to a recovering replica, and the delay before a retry.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -72,13 +73,32 @@ impl<M: Machine + ?Sized> Group<M> {
 
     /// As [`wait_for_read_index`](Self::wait_for_read_index), on any replica.
     async fn wait_for_leader_read_index(&self, deadline: Duration) -> Result<(), ReadError> {
-        let index = match self.inner.reads.read_index().await {
-            Err(ReadError::NotLeader { leader: Some(leader), .. }) if leader != self.inner.node => {
-                self.fetch_read_index(leader, deadline).await?
-            }
-            own => own?,
-        };
+        let index = self.leader_read_index(deadline).await?;
         self.wait_until_applied(index).await
+    }
+
+    async fn leader_read_index(&self, deadline: Duration) -> Result<u64, ReadError> {
+        match self.inner.reads.read_index().await {
+            Err(ReadError::NotLeader { leader: Some(leader), .. }) if leader != self.inner.node => {
+                self.fetch_read_index(leader, deadline).await
+            }
+            own => own,
+        }
+    }
+
+    /// Asks the leader for a read index after each gap in its messages; see [`crate::consensus::staleness`]. Never returns.
+    pub(crate) async fn confirm_staleness_after_gaps(&self) {
+        let staleness = &self.inner.staleness;
+        loop {
+            staleness.wait_for_gap().await;
+            let requested_at = Instant::now();
+            match self.leader_read_index(RECOVERY_TIMEOUT).await {
+                Ok(index) => {
+                    staleness.record_read_index(requested_at, index, self.inner.shared.applied_index())
+                }
+                Err(_) => tokio::time::sleep(RECOVERY_RETRY_INTERVAL).await,
+            }
+        }
     }
 
     async fn wait_until_applied(&self, index: u64) -> Result<(), ReadError> {
@@ -104,12 +124,12 @@ impl<M: Machine + ?Sized> Group<M> {
         let unknown = ReadError::NotLeader { group, leader: None };
         let address = self.address_of(leader).ok_or(unknown)?;
         let body = encode_group_request(group);
-        let call = self.inner.transport.call_peer_service(
-            leader,
-            &address.peer,
-            services::READ_INDEX,
-            body,
-            deadline,
+        let transport = &self.inner.transport;
+        let call = transport.call_or_relay(
+            (leader, &address.peer),
+            || self.member_ids(),
+            (services::READ_INDEX, body),
+            deadline + transport.round_trips().allowance(leader),
         );
         let answer = call.await.map_err(|error| {
             tracing::debug!(%group, %leader, %error, "read index was not answered");

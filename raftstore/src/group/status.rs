@@ -80,7 +80,7 @@ pub struct GroupStatus {
     pub log_bytes: u64,
     /// On the leader: for each other member, the last entry that it is known to hold.
     pub matched: BTreeMap<NodeId, Option<u64>>,
-    /// On the leader: the other members that replied within the maximum election timeout.
+    /// On the leader: the other members that replied within its lease.
     pub heard: BTreeSet<NodeId>,
     /// How far this replica's machine lags behind the leader, in time; on the leader, the time since a quorum last confirmed
     /// it. `None` if there was no contact with a leader.
@@ -137,6 +137,14 @@ impl<M: Machine + ?Sized> Group<M> {
             lag,
             recovered: self.has_recovered(),
         }
+    }
+
+    /// How old the data of a stale read may be: the [`lag`](Self::lag), and the time that the leader's last report was under way.
+    pub fn staleness(&self) -> Option<Duration> {
+        if self.leads() {
+            return self.lag();
+        }
+        self.inner.staleness.lag_with_transit(self.inner.shared.applied_index())
     }
 
     /// How far the machine is behind; see [`GroupStatus::lag`].

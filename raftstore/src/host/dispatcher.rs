@@ -29,6 +29,7 @@ pub(super) struct InboundDispatcher {
     /// The disk positions that peers have reported.
     pub(super) witness: Arc<PeerDiskWitness>,
     pub(super) crash_monitor: LeaderCrashMonitor,
+    transport: Arc<PeerTransport>,
     /// The services of the host's user.
     services: OnceLock<Arc<dyn PeerRequestHandler>>,
 }
@@ -42,7 +43,8 @@ impl InboundDispatcher {
     ) -> Arc<Self> {
         let replicas = Arc::<ReplicaRegistry>::default();
         Arc::new(Self {
-            crash_monitor: LeaderCrashMonitor { replicas: replicas.clone(), transport },
+            crash_monitor: LeaderCrashMonitor { replicas: replicas.clone(), transport: transport.clone() },
+            transport,
             replicas,
             formation: Arc::new(RwLock::new(formation)),
             forming: Arc::default(),
@@ -168,6 +170,10 @@ impl InboundHandler for InboundDispatcher {
             (services::NODE_HEARTBEAT, _) => ready(self.handle_node_heartbeat(from, &body)).boxed(),
             (services::CRASH, _) => self.crash_monitor.clone().answer_query(body).boxed(),
             (services::CATCH_UP, _) => self.handle_catch_up_query(body),
+            (services::RELAY, _) => {
+                let transport = self.transport.clone();
+                async move { transport.relay(body, deadline).await }.boxed()
+            }
             (_, Some(services)) => services.call(from, service, body, deadline),
             (_, None) => ready(Err(CallRejection::Unavailable("the node is starting".into()))).boxed(),
         }

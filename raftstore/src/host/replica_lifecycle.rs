@@ -19,13 +19,14 @@ use crate::group::{
 use crate::machine::Machine;
 use crate::replicas::ReplicaClaimGuard;
 use crate::runtime::{PanicSupervisor, RaftRuntime};
-use crate::transport::{LeaderLeaseExpiredFlag, ReplicationLogFloor};
+use crate::transport::{CrossedPreVotes, LeaderLeaseExpiredFlag, ReplicationLogFloor};
 use crate::types::ReplicaIncarnationId;
 use futures_util::future::{BoxFuture, FutureExt};
 use openraft::async_runtime::AsyncRuntime;
 use proto::GroupId;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use tokio::sync::watch;
 
 impl Host {
     /// Starts this node's replica of `id` from its state on disk; `fresh` creates an empty machine. If the disk has no state
@@ -91,7 +92,7 @@ impl Host {
         let replica = ReplicaIncarnationId { incarnation: self.incarnation(), generation };
         let raft_config = &self.config.raft;
         let time = Arc::new(ReplicatedClock::new(self.clock.clone()));
-        let shared = SharedStateMachine::new(id, fresh, time.clone());
+        let shared = SharedStateMachine::new(id, fresh, time);
         let snapshots = self.storage.snapshot_store(id);
         let mut log = self.storage.group_log(id);
         let covered = snapshots.current_snapshot().and_then(|snapshot| snapshot.meta.last_log_id);
@@ -109,11 +110,11 @@ impl Host {
             copy_bytes_per_second_max: raft_config.snapshot_bytes_per_second_max,
         };
         let (floor, lease) = (ReplicationLogFloor::default(), LeaderLeaseExpiredFlag::default());
-        let network = self.transport.raft_client_factory(id, floor.clone(), lease.clone());
-        // It may campaign once a membership names it, but not if one names only its predecessor.
-        let openraft = openraft::Config { enable_elect: false, ..(*raft_config.to_openraft()?).clone() };
+        let pre_votes = CrossedPreVotes::default();
+        let network = self.transport.raft_client_factory(id, floor.clone(), lease.clone(), pre_votes.clone());
+        let openraft = raft_config.to_openraft()?;
         restore_machine(&mut machine, &mut log).await.map_err(|error| failed(error.to_string()))?;
-        let raft = openraft::Raft::new(self.config.node.0, Arc::new(openraft), network, log, machine);
+        let raft = openraft::Raft::new(self.config.node.0, openraft, network, log, machine);
         let supervisor = PanicSupervisor::default();
         let raft =
             supervisor.supervise_spawned_tasks(raft).await.map_err(|error| failed(error.to_string()))?;
@@ -131,7 +132,19 @@ impl Host {
         // The compactor calls into the machine too: if that panics, the group must stop.
         supervisor.supervise_spawned_tasks(async { drop(RaftRuntime::spawn(compactor.run())) }).await;
         let quiescence = Arc::new(ReplicaQuiescence::new(&raft, raft_config));
-        tokio::spawn(ReplicaTickerTask::new(raft.clone(), raft_config, lease, quiescence.clone()).run());
+        let staleness = Arc::new(StalenessTracker::new(raft_config, self.transport.round_trips().clone()));
+        let may_campaign = watch::Sender::new(false);
+        let ticker = ReplicaTickerTask {
+            group: id,
+            raft: raft.clone(),
+            config: raft_config.clone(),
+            lease,
+            quiescence: quiescence.clone(),
+            staleness: staleness.clone(),
+            transport: self.transport.clone(),
+            may_campaign: may_campaign.subscribe(),
+        };
+        supervisor.supervise_spawned_tasks(async { drop(RaftRuntime::spawn(ticker.run())) }).await;
         let reserve = self.storage.disk_reserve().clone();
         let admission =
             Arc::new(GroupWriteAdmission::new(self.config.node, reserve, self.dispatcher.refusing.clone()));
@@ -149,7 +162,7 @@ impl Host {
                 id,
                 raft.clone(),
                 raft_config,
-                time,
+                shared.clone(),
                 flow.clone(),
                 quiescence.clone(),
             ),
@@ -164,7 +177,9 @@ impl Host {
             admission,
             follower_admission,
             snapshot_requests,
-            staleness: Arc::new(StalenessTracker::new()),
+            staleness,
+            pre_votes,
+            may_campaign,
             transport: self.transport.clone(),
             recovered: AtomicBool::new(false),
             replica,
@@ -177,6 +192,7 @@ impl Host {
         tokio::spawn(membership::supervise_replica(group.clone()));
         self.watch_group_failure(&group, supervisor);
         Self::spawn_recovery_wait(&group);
+        Self::spawn_staleness_confirmation(&group);
         self.replicas.register(Arc::new(group.clone()), replica.frame_group_address(id));
         Ok(group.inner)
     }
@@ -280,6 +296,17 @@ impl Host {
             match group.wait_until_recovered().await {
                 Ok(()) => tracing::debug!(group = %group.id(), "replica has recovered"),
                 Err(error) => tracing::debug!(%error, "replica did not recover"),
+            }
+        });
+    }
+
+    fn spawn_staleness_confirmation(group: &AnyGroup) {
+        let group = group.clone();
+        tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                () = group.confirm_staleness_after_gaps() => {}
+                _ = group.wait_until_stopped() => {}
             }
         });
     }

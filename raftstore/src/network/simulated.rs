@@ -78,6 +78,8 @@ struct SimulatedNetworkState {
     cut: BTreeSet<LinkDirection>,
     /// Links that refuse new connections.
     rejecting: BTreeSet<LinkDirection>,
+    /// Callers and callees whose connections carry nothing, in either direction.
+    dropping: BTreeSet<LinkDirection>,
     powered_off: BTreeSet<String>,
     counters: BTreeMap<LinkDirection, LinkCounters>,
     live_connections: Vec<Weak<SimulatedConnection>>,
@@ -97,8 +99,13 @@ impl SimulatedNetworkState {
         self.powered_off.contains(from) || self.powered_off.contains(to)
     }
 
-    fn decide_chunk_delivery(&self, direction: &LinkDirection) -> ChunkDeliveryDecision {
-        if self.cut.contains(direction) || self.lacks_power(direction) {
+    /// The fate of bytes that go in `direction` on a connection between `ends`.
+    fn decide_chunk_delivery(
+        &self,
+        ends: &LinkDirection,
+        direction: &LinkDirection,
+    ) -> ChunkDeliveryDecision {
+        if self.cut.contains(direction) || self.dropping.contains(ends) || self.lacks_power(direction) {
             return ChunkDeliveryDecision::Vanishes;
         }
         let link = self.link_config(direction);
@@ -176,6 +183,12 @@ impl SimulatedNetwork {
         lock_mutex(&self.state).rejecting.insert(link_direction_key(from, to));
     }
 
+    /// Makes all bytes vanish on the connections that one host makes to another, open ones too, like a firewall that drops a
+    /// port's packets. Those that the other host makes stay.
+    pub fn drop_connections(&self, from: &str, to: &str) {
+        lock_mutex(&self.state).dropping.insert(link_direction_key(from, to));
+    }
+
     /// Ends a host's process: its connections are reset, and new ones are refused until it listens again.
     pub fn crash_process(&self, host: &str) {
         let connections = {
@@ -202,12 +215,13 @@ impl SimulatedNetwork {
         }
     }
 
-    /// Ends all cuts and rejections. Connections that lost bytes are reset.
+    /// Ends all cuts, rejections and drops. Connections that lost bytes are reset.
     pub fn heal(&self) {
         let connections = {
             let mut state = lock_mutex(&self.state);
             state.cut.clear();
             state.rejecting.clear();
+            state.dropping.clear();
             let mut connections = state.list_live_connections();
             connections.retain(|connection| !state.lacks_power(&connection.ends));
             connections
@@ -244,7 +258,7 @@ impl SimulatedNetwork {
         let to = host_of(address);
         let (there, back) = (link_direction_key(from, to), link_direction_key(to, from));
         for way in [&there, &back] {
-            let fate = lock_mutex(&self.state).decide_chunk_delivery(way);
+            let fate = lock_mutex(&self.state).decide_chunk_delivery(&there, way);
             match fate {
                 ChunkDeliveryDecision::Vanishes => std::future::pending().await,
                 ChunkDeliveryDecision::Arrives { delay, .. } => tokio::time::sleep(delay).await,
@@ -396,7 +410,7 @@ impl AsyncWrite for SimulatedStream {
         let bytes = &from[..count];
         let (fate, breaks, observer) = {
             let mut state = lock_mutex(&self.network.state);
-            let fate = state.decide_chunk_delivery(&self.out);
+            let fate = state.decide_chunk_delivery(&self.connection.ends, &self.out);
             let probability = state.link_config(&self.out).reset_probability;
             let breaks = probability > 0.0 && crate::random().random_bool(probability);
             let counters = state.link_counters(&self.out);
@@ -423,7 +437,7 @@ impl AsyncWrite for SimulatedStream {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let fate = lock_mutex(&self.network.state).decide_chunk_delivery(&self.out);
+        let fate = lock_mutex(&self.network.state).decide_chunk_delivery(&self.connection.ends, &self.out);
         self.write.close_write(fate);
         Poll::Ready(Ok(()))
     }
@@ -431,7 +445,7 @@ impl AsyncWrite for SimulatedStream {
 
 impl Drop for SimulatedStream {
     fn drop(&mut self) {
-        let fate = lock_mutex(&self.network.state).decide_chunk_delivery(&self.out);
+        let fate = lock_mutex(&self.network.state).decide_chunk_delivery(&self.connection.ends, &self.out);
         self.write.close_write(fate);
         if fate != ChunkDeliveryDecision::Vanishes && !self.write.has_lost_bytes() {
             self.read.close_read();

@@ -35,12 +35,6 @@ pub(crate) fn alignment_delay(wait: Duration) -> Duration {
     if past.is_zero() { Duration::ZERO } else { WIDTH - past }
 }
 
-/// From now to the next of the lines that are `width` apart; never zero.
-#[cfg(test)]
-pub(crate) fn time_to_next_line(width: Duration) -> Duration {
-    width - time_since_line(Instant::now().into_std(), width)
-}
-
 /// The first of the lines that are `width` apart after `moment`.
 pub(crate) fn next_line_after(moment: Instant, width: Duration) -> Instant {
     next_line(moment.into_std(), width).into()
@@ -72,7 +66,7 @@ mod tests {
         let ms = Duration::from_millis;
         for (pass, until) in [(0, 200), (1, 199), (198, 1), (1, 200), (250, 150)] {
             tokio::time::advance(ms(pass)).await;
-            assert_eq!(time_to_next_line(ms(200)), ms(until), "{pass}");
+            assert_eq!(next_line_after(Instant::now(), ms(200)) - Instant::now(), ms(until), "{pass}");
         }
     }
 

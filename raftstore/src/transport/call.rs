@@ -88,7 +88,7 @@ pub(crate) fn encode_reply_too_large(into: &mut Vec<u8>, bytes: usize) {
 }
 
 /// `None` if the call was executed but its reply could not be sent.
-fn decode_rejection(mut from: Bytes) -> Result<Option<CallRejection>, DecodeError> {
+pub(super) fn decode_rejection(mut from: Bytes) -> Result<Option<CallRejection>, DecodeError> {
     let what = "refusal";
     let code = take_u8(&mut from, what)?;
     let why = decode_string(&mut from, what)?;

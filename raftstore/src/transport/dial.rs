@@ -16,7 +16,7 @@ use std::future::Future;
 use std::io;
 use std::time::Duration;
 use tokio::io::{ReadHalf, WriteHalf};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long one address is tried alone before the next is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
@@ -75,11 +75,13 @@ pub(super) async fn perform_handshake(
 ) -> Result<PeerConnection, HandshakeError> {
     let (from, mut writer) = tokio::io::split(stream);
     let mut reader = FrameReader::new(from, HELLO_BYTES_MAX);
-    let limit = local.config.connect_timeout();
+    let (limit, sent) = (local.config.connect_timeout(), Instant::now());
     let greeted = timeout(limit, handshake::perform_client_handshake(hello, &mut reader, &mut writer)).await;
     let late =
         |_| HandshakeError::Unreached(format!("no answer to the greeting within {} ms", limit.as_millis()));
-    Ok(PeerConnection { peer: greeted.map_err(late)??, reader, writer })
+    let peer = greeted.map_err(late)??;
+    local.round_trips.record(peer, sent.elapsed().min(limit));
+    Ok(PeerConnection { peer, reader, writer })
 }
 
 async fn with_connect_timeout<T>(

@@ -3,6 +3,7 @@
 use super::address_book::AddressBook;
 use super::config::TransportConfig;
 use super::reachability::ReachabilityTracker;
+use super::round_trips::PeerRoundTrips;
 use super::stats::TransportCounters;
 use crate::network::Network;
 use proto::NodeId;
@@ -18,6 +19,7 @@ pub(crate) struct LocalNodeContext {
     pub(crate) config: Arc<TransportConfig>,
     pub(crate) addresses: Arc<AddressBook>,
     pub(crate) reachability: Arc<ReachabilityTracker>,
+    pub(crate) round_trips: Arc<PeerRoundTrips>,
     pub(crate) counters: Arc<TransportCounters>,
     /// The next id of a call or stream; from 1.
     pub(crate) ids: Arc<AtomicU64>,

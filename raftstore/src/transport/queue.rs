@@ -69,6 +69,7 @@ struct LaneQueueState {
     pending: BTreeMap<u64, PendingCall>,
     /// Why the last connection attempt failed; cleared on connect.
     unreachable: Option<String>,
+    is_connected: bool,
     /// Whether the queue rejects new calls.
     closed: bool,
 }
@@ -294,11 +295,22 @@ impl LaneCallQueue {
 
     /// Records that a connection was made.
     pub(crate) fn on_connected(&self) {
-        lock_mutex(&self.state).unreachable = None;
+        let mut state = lock_mutex(&self.state);
+        (state.unreachable, state.is_connected) = (None, true);
+    }
+
+    pub(crate) fn is_connected(&self) -> bool {
+        lock_mutex(&self.state).is_connected
+    }
+
+    /// Whether the last connection attempt has failed.
+    pub(crate) fn is_unreachable(&self) -> bool {
+        lock_mutex(&self.state).unreachable.is_some()
     }
 
     /// Fails the calls sent on a connection that has ended. Unsent ones wait for the next connection.
     pub(crate) fn fail_sent_calls(&self, reason: &str) {
+        lock_mutex(&self.state).is_connected = false;
         self.fail_pending(reason, |pending| pending.sent);
     }
 

@@ -3,6 +3,7 @@
 
 use super::PeerTransport;
 use super::append::{self, AppendItem, AppendStreamContext, ReplicationLogFloor};
+use super::crossed_pre_votes::CrossedPreVotes;
 use super::frame::{FrameKind, ReceivedFrame};
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
@@ -66,6 +67,7 @@ pub(crate) struct RaftClientFactory<D> {
     pub(crate) group: GroupId,
     pub(crate) floor: ReplicationLogFloor,
     pub(crate) lease: LeaderLeaseExpiredFlag,
+    pub(crate) pre_votes: CrossedPreVotes,
     pub(crate) snapshots: PhantomData<fn() -> D>,
 }
 
@@ -75,7 +77,7 @@ impl<D: SnapshotChunkSource> RaftClientFactory<D> {
         let MembershipNodeRecord { address, replica } = &**node;
         let client =
             self.transport.raft_client(replica.frame_group_address(self.group), NodeId(target), address);
-        RaftPeerClient { lease: self.lease.clone(), ..client }
+        RaftPeerClient { lease: self.lease.clone(), pre_votes: self.pre_votes.clone(), ..client }
     }
 }
 
@@ -101,6 +103,7 @@ pub(crate) struct RaftPeerClient<D> {
     pub(crate) heartbeats: bool,
     pub(crate) floor: ReplicationLogFloor,
     pub(crate) lease: LeaderLeaseExpiredFlag,
+    pub(crate) pre_votes: CrossedPreVotes,
     pub(crate) snapshots: PhantomData<fn() -> D>,
 }
 
@@ -193,7 +196,7 @@ impl<D: SnapshotChunkSource> NetVote<TypeConfig> for RaftPeerClient<D> {
         option: RPCOption,
     ) -> Result<VoteResponse, RPCError<TypeConfig>> {
         let put = |into: &mut Vec<u8>| message::encode_vote_request(into, &request);
-        self.send_rpc(FrameKind::Vote, RPCTypes::Vote, option.soft_ttl(), put, decode_vote_response).await
+        self.send_rpc(FrameKind::Vote, RPCTypes::Vote, option.hard_ttl(), put, decode_vote_response).await
     }
 
     async fn pre_vote(
@@ -202,7 +205,8 @@ impl<D: SnapshotChunkSource> NetVote<TypeConfig> for RaftPeerClient<D> {
         option: RPCOption,
     ) -> Result<VoteResponse, RPCError<TypeConfig>> {
         let put = |into: &mut Vec<u8>| message::encode_vote_request(into, &request);
-        self.send_rpc(FrameKind::PreVote, RPCTypes::Vote, option.soft_ttl(), put, decode_vote_response).await
+        let _in_flight = self.pre_votes.begin_request(self.peer.id, &request);
+        self.send_rpc(FrameKind::PreVote, RPCTypes::Vote, option.hard_ttl(), put, decode_vote_response).await
     }
 }
 

@@ -32,6 +32,7 @@ mod low_memory;
 mod many_groups;
 mod membership;
 mod panics;
+mod partial_failures;
 mod persistence;
 mod power;
 mod quiescence;

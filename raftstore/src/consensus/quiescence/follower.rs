@@ -19,6 +19,8 @@ use tokio::time::Instant;
 pub(crate) struct FollowerQuiescence {
     metrics: MetricsReceiver,
     lease: Duration,
+    /// From a heartbeat to the start of the election timeout.
+    election_delay: Duration,
     contact: Mutex<Option<LeaderContact>>,
     revoked: Notify,
 }
@@ -39,7 +41,8 @@ impl FollowerQuiescence {
     pub(super) fn new(metrics: MetricsReceiver, config: &RaftConfig) -> Self {
         Self {
             metrics,
-            lease: config.election_timeout_max(),
+            lease: config.leader_lease(),
+            election_delay: config.election_timeout_max(),
             contact: Mutex::default(),
             revoked: Notify::new(),
         }
@@ -92,7 +95,7 @@ impl FollowerQuiescence {
     pub(crate) fn election_timeout_start(&self) -> Option<Instant> {
         let contact = self.current_contact()?;
         let (at, _) = contact.quiescent?;
-        Some(if contact.is_revoked { at } else { at + self.lease })
+        Some(if contact.is_revoked { at } else { at + self.election_delay })
     }
 
     /// The vote and last log id, while a lease from a node heartbeat lasts.

@@ -48,7 +48,7 @@ struct LeaderQuiescenceState {
     read_started: Option<Instant>,
     /// If set, `latest` is too.
     is_quiescent: bool,
-    /// Whether the group has slept since its last write, so that openraft may consider the lease expired.
+    /// Whether openraft may consider the lease expired: since the last write, the group has slept or its quorum was late.
     needs_lease: bool,
     /// Kept after the group wakes, because its acknowledgements stay true.
     latest: Option<QuiescentPeriod>,
@@ -86,7 +86,7 @@ impl LeaderQuiescence {
             raft,
             heartbeat_interval,
             silence_max: Duration::from_millis(config.election_timeout_ms_min),
-            lease: config.election_timeout_max(),
+            lease: config.leader_lease(),
             is_leading: AtomicBool::new(false),
             state: Mutex::default(),
             woken: Notify::new(),
@@ -111,6 +111,13 @@ impl LeaderQuiescence {
         }
     }
 
+    /// Makes the next write wait for a quorum, if the lease may end before the next heartbeat. openraft would refuse it.
+    pub(crate) fn renew_before_write_if_due(&self, time_since_quorum: Duration) {
+        if time_since_quorum + self.heartbeat_interval >= self.lease {
+            lock_mutex(&self.state).needs_lease = true;
+        }
+    }
+
     /// Wakes the group for a new log entry. After a sleep this takes a round trip, because openraft accepts entries only
     /// within its own lease.
     pub(crate) async fn wake_for_write(&self) {
@@ -120,7 +127,7 @@ impl LeaderQuiescence {
             state.needs_lease
         };
         if needs_lease {
-            let option = LinearizerOption::new(Some(self.heartbeat_interval), true);
+            let option = LinearizerOption::new(Some(self.lease - self.heartbeat_interval), true);
             // Boxed, to keep it out of the future of every write.
             if let Err(error) = Box::pin(self.raft.get_read_linearizer(option)).await {
                 tracing::debug!(%error, "the lease of a woken leader was not renewed");

@@ -1,9 +1,7 @@
 //! Three nodes with a few idle groups that never go to sleep, on a simulated network, watched as they wake.
 
-use super::{ReplicaTickerTask, timer_grid};
 use crate::disk::SimulatedDisk;
 use crate::network::SimulatedNetwork;
-use crate::transport::LeaderLeaseExpiredFlag;
 use crate::{
     ApplyContext, Group, Host, HostConfig, LoadError, Machine, MachineCopyId, RaftConfig,
     RaftMemberAddresses, RaftRole, SimulatedClock, SnapshotChunk, StorageConfig, TransportConfig,
@@ -18,8 +16,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 const GROUPS: u64 = 12;
-/// More than a heartbeat and its answers take on this network.
-const BEAT: Duration = Duration::from_millis(5);
 
 /// An empty machine. With a barrier, each command blocks from the first wait on it until the second.
 #[derive(Default)]
@@ -161,7 +157,7 @@ async fn heartbeats_of_all_groups_leave_together() {
     assert!(writes <= lines * 6 * 3, "{writes} writes for {heartbeats} heartbeats");
 }
 
-/// A follower that loses contact with its leader resumes ticking in time: the group has a new leader after the lease and the
+/// A follower that loses contact with its leader campaigns in time: the group has a new leader after the lease and the
 /// longest election timeout, plus that timeout again for each election that both followers lost.
 #[tokio::test(start_paused = true)]
 async fn a_silent_leader_is_replaced() {
@@ -190,23 +186,4 @@ async fn a_silent_leader_is_replaced() {
         nodes.network.heal();
         sleep(5 * SECOND).await;
     }
-}
-
-/// A ticker that ends leaves its replica to openraft's own ticks, so that no group is ever left without any.
-#[tokio::test(start_paused = true)]
-async fn an_end_of_the_ticker_leaves_ticks() {
-    let nodes = TestCluster::start().await;
-    let leader = nodes.groups[0].iter().find(|replica| replica.status().role == RaftRole::Leader).unwrap();
-    // Between two heartbeats, once the first is answered, a leader has nothing to do.
-    let between = Duration::from_millis(RaftConfig::default().heartbeat_interval_ms) - 2 * BEAT;
-    sleep(timer_grid::time_to_next_line(between + 2 * BEAT) + BEAT).await;
-    assert_eq!(count_wakeups(leader, between).await, 0);
-    sleep(2 * BEAT).await;
-    drop(ReplicaTickerTask::new(
-        leader.inner.raft.clone(),
-        &RaftConfig::default(),
-        LeaderLeaseExpiredFlag::default(),
-        leader.inner.quiescence.clone(),
-    ));
-    assert!(count_wakeups(leader, between).await >= 3, "openraft ticks about five times a heartbeat");
 }

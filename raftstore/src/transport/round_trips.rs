@@ -1,0 +1,39 @@
+//! The latest round trip to each peer, by which timeouts adapt to slow links.
+
+use crate::locks::lock_mutex;
+use proto::NodeId;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+/// Every timeout leaves room for shorter round trips.
+const NEGLIGIBLE: Duration = Duration::from_millis(20);
+
+/// A call's own round trip, and up to two that its receiver needs to confirm its leadership.
+const ROUND_TRIPS_PER_CALL: u32 = 3;
+
+/// Measured by handshakes and probes, whose timeouts bound them.
+#[derive(Debug, Default)]
+pub(crate) struct PeerRoundTrips(Mutex<BTreeMap<NodeId, Duration>>);
+
+impl PeerRoundTrips {
+    pub(crate) fn record(&self, peer: NodeId, round_trip: Duration) {
+        lock_mutex(&self.0).insert(peer, round_trip);
+    }
+
+    /// Zero if none was measured.
+    pub(crate) fn to_peer(&self, peer: NodeId) -> Duration {
+        lock_mutex(&self.0).get(&peer).copied().unwrap_or_default()
+    }
+
+    /// What to add to the timeout of a call to `peer`.
+    pub(crate) fn allowance(&self, peer: NodeId) -> Duration {
+        self.to_peer(peer).saturating_sub(NEGLIGIBLE) * ROUND_TRIPS_PER_CALL
+    }
+
+    /// The same for a call to any peer.
+    pub(crate) fn allowance_max(&self) -> Duration {
+        let longest = lock_mutex(&self.0).values().copied().max().unwrap_or_default();
+        longest.saturating_sub(NEGLIGIBLE) * ROUND_TRIPS_PER_CALL
+    }
+}

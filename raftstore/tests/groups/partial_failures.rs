@@ -1,0 +1,93 @@
+//! Leaders that half work, and what their successors must not assume.
+
+use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, eventually};
+use crate::power::{Death, host_name};
+use crate::rounds;
+use raftstore::{LinkConfig, Machine, RaftRole};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+fn delay(one_way: Duration) -> LinkConfig {
+    LinkConfig { delay_min: one_way, ..LinkConfig::default() }
+}
+
+/// Waits until one of `nodes` commits a command.
+async fn write_at_any(cluster: &Cluster, nodes: &[u64]) {
+    loop {
+        for &node in nodes {
+            if cluster.group(node).leads() && cluster.propose(node, cluster.fresh("any")).await.is_ok() {
+                return;
+            }
+        }
+        sleep(5 * MS).await;
+    }
+}
+
+/// A leader whose heartbeats arrive, while their replies come too late, steps down, and still knows how old its data is.
+#[tokio::test(start_paused = true)]
+async fn a_leader_without_timely_replies_steps_down() {
+    for nodes in [3, 5] {
+        let cluster = Cluster::start(Settings::new(nodes, 1)).await;
+        let leader = cluster.leader().await;
+        cluster.write_all().await;
+        let others: Vec<u64> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
+        for &other in &others {
+            cluster.rack.network.set_link(&host_name(other), &host_name(leader), delay(1_900 * MS));
+        }
+        let began = Instant::now();
+        timeout(3 * SECOND, write_at_any(&cluster, &others)).await.unwrap();
+        assert_ne!(cluster.status(leader).role, RaftRole::Leader);
+        assert!(cluster.group(leader).lag().unwrap() >= began.elapsed() - 10 * MS);
+        cluster.check();
+        cluster.end().await;
+    }
+}
+
+/// With a round trip of 500 ms everywhere, a leader stays, and a lost one is replaced within the promised time.
+#[tokio::test(start_paused = true)]
+async fn slow_links_keep_and_replace_a_leader() {
+    for (seed, nodes) in (0..rounds(100, 10)).flat_map(|seed| [(seed, 3), (seed, 5)]) {
+        let mut cluster = Cluster::start(Settings::new(nodes, seed)).await;
+        let leader = cluster.leader().await;
+        cluster.write_all().await;
+        let term = cluster.status(leader).term;
+        cluster.rack.network.set_default_link(delay(250 * MS));
+        // Connections between followers are closed after a minute without use.
+        sleep(if seed == 0 { 70 * SECOND } else { 3 * SECOND }).await;
+        cluster.propose(leader, cluster.fresh("slow")).await.unwrap();
+        cluster.read(leader).await.unwrap();
+        assert_eq!(cluster.status(leader).term, term);
+        cluster.kill_by(leader, Death::Silent);
+        let written = timeout(ELECTION, write_at_any(&cluster, &cluster.up())).await;
+        assert!(written.is_ok(), "seed {seed}, {nodes} nodes");
+        cluster.check();
+        cluster.end().await;
+    }
+}
+
+/// A new leader takes the time from its predecessor's last entry, even if that is not applied yet when its first command comes.
+/// Otherwise a lease that the entry grants would end early.
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_applies_before_it_stamps() {
+    let mut cluster = Cluster::start(Settings::new(3, 1)).await;
+    let first = cluster.leader().await;
+    let (restarted, third) = (first % 3 + 1, (first + 1) % 3 + 1);
+    cluster.write_all().await;
+    // The restarted replica's clock misses this time.
+    sleep(12 * SECOND).await;
+    cluster.restart(restarted).await;
+    sleep(2 * SECOND).await;
+    cluster.group(first).hand_over(Some(proto::NodeId(restarted)), ELECTION).await.unwrap();
+    sleep(500 * MS).await;
+    cluster.rack.cut(restarted, third);
+    cluster.rack.network.set_default_link(delay(5 * MS));
+    cluster.propose(restarted, cluster.fresh("grant")).await.unwrap();
+    let (granted_ms, granted_at) = (cluster.group(restarted).read_stale(Machine::time_ms), Instant::now());
+    cluster.kill_by(restarted, Death::Silent);
+    // Its successor hears from a quorum long before its own disk lets it commit.
+    cluster.rack.disk(first).set_sync_delay(150 * MS);
+    eventually("the longest log leads", ELECTION, || cluster.group(first).leads().then_some(())).await;
+    write_at_any(&cluster, &[first]).await;
+    let passed_ms = cluster.group(first).read_stale(Machine::time_ms) - granted_ms;
+    assert!(u128::from(passed_ms) <= granted_at.elapsed().as_millis() + 20, "{passed_ms} ms have passed");
+}
