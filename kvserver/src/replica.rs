@@ -340,7 +340,7 @@ impl Replica {
         if !self.group.has_recovered() {
             return unrecovered();
         }
-        match self.group.lag() {
+        match self.group.staleness() {
             None => unavailable(format!("replica of {group} has not known a leader since it started")),
             Some(lag) if lag_ms_max.is_some_and(|most| lag > Duration::from_millis(most)) => {
                 Err((too_stale_error(group, lag), lag))

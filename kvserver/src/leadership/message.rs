@@ -16,6 +16,8 @@ pub(super) enum Request {
     Acquire { group: GroupId },
     /// Asks the leader of `term` to transfer leadership to the sender. Answered with `Result<(), LeaderTransferError>`.
     Release { group: GroupId, term: u64 },
+    /// Asks the receiver to probe its peers now. Answered with `Vec<NodeId>`: those that have answered.
+    ListReachable,
 }
 
 /// How fit a node is to lead.
@@ -41,6 +43,7 @@ mod tests {
         assert_eq!(proto::encode(&Request::Probe), [1, 0]);
         assert_eq!(proto::encode(&Request::Acquire { group }), [1, 1, 3]);
         assert_eq!(proto::encode(&Request::Release { group, term: 7 }), [1, 2, 3, 7]);
+        assert_eq!(proto::encode(&Request::ListReachable), [1, 3]);
         let latency = Some(NodeWriteLatency { disk_us: Some(4), cpu_us: 5, network_us: 6 });
         let report = LeaderFitnessReport { latency, accepts_leadership: true, just_stepped_down: false };
         assert_eq!(proto::encode(&report), [1, 1, 1, 4, 5, 6, 1, 0]);

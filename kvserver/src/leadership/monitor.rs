@@ -1,14 +1,15 @@
 //! The task that measures this node's latency, compares it with its peers', and steps down where the policy says so.
 
 use super::latency::{LatencyRoundMeasurements, LatencyWindow};
-use super::message::Request;
+use super::links::LinkProbeResult;
+use super::message::{LEADERSHIP_SERVICE, Request};
 use super::policy::LeaderFitnessProbeResult;
-use super::transfer::{LeaderTransferHandler, PROBE_TIMEOUT};
+use super::transfer::{LeaderTransferHandler, voters_sharing_any_group};
 use crate::service::{MetricKind, MetricsText};
+use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use proto::{ClusterMap, GroupView, NodeId, NodeState, NodeView};
 use raftstore::{CallError, CallRejection, RaftRole, StorageStats, sleep_aligned};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -40,7 +41,7 @@ pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>) {
     }
 }
 
-/// Appends this node's latency, which `flotilla doctor` compares between nodes.
+/// Appends this node's latency and round trips, which `flotilla doctor` compares between nodes.
 pub(crate) fn write_latency_metrics(leadership: &LeaderTransferHandler, into: &mut MetricsText) {
     let name = "flotilla_node_latency_seconds";
     let help = "Median of the last seconds: a sync of the log (disk), a task's scheduling delay (cpu), a round trip to \
@@ -51,6 +52,17 @@ pub(crate) fn write_latency_metrics(leadership: &LeaderTransferHandler, into: &m
     for (resource, us) in ["disk", "cpu", "network"].into_iter().zip(parts.unwrap_or_default()) {
         into.sample(name, &[("resource", resource)], f64::from(us) / 1e6);
     }
+    let name = "flotilla_peer_round_trip_seconds";
+    let help =
+        "The latest call to each node that votes in a group with this one; +Inf after two without an answer.";
+    into.family(name, MetricKind::Gauge, help);
+    for (peer, round_trip) in leadership.lock_links().round_trips() {
+        let seconds = round_trip.map_or("+Inf".to_owned(), |time| time.as_secs_f64().to_string());
+        into.sample(name, &[("peer", &peer.to_string())], seconds);
+    }
+    let (help, limit) =
+        ("The longest round trip that the election timeouts allow.", leadership.host.round_trip_max());
+    into.single("flotilla_round_trip_limit_seconds", MetricKind::Gauge, help, limit.as_secs_f64());
 }
 
 /// Measures for one round, and passes the result to the policy.
@@ -61,40 +73,62 @@ async fn measure_latency_round(
 ) {
     let before = leadership.host.storage_stats();
     let peers = voters_sharing_any_group(map, leadership.host.node());
-    let probes = join_all(peers.iter().map(|peer| probe_peer(leadership, peer)));
+    let probes = join_all(peers.iter().map(|peer| probe_peer(leadership, peer, &peers)));
     let (scheduling_delay, probes) = join(scheduling_delay(), probes).await;
-    let answered = probes.iter().filter(|(result, _)| !matches!(result, LeaderFitnessProbeResult::Failed));
-    let round_trips = answered.map(|(_, round_trip)| *round_trip).collect();
+    let round_trips = probes.iter().filter_map(|(_, link)| match link {
+        LinkProbeResult::Direct(round_trip) => Some(*round_trip),
+        LinkProbeResult::Relayed | LinkProbeResult::Failed => None,
+    });
+    let round_trips = round_trips.collect();
     let sync = mean_sync_latency(&before, &leadership.host.storage_stats());
     let now = Instant::now();
     let latency =
         window.record_and_measure(now, LatencyRoundMeasurements { sync, scheduling_delay, round_trips });
+    leadership
+        .lock_links()
+        .record_round(now, peers.iter().zip(&probes).map(|(peer, (_, link))| (peer.node, *link)));
     let results = peers.iter().zip(probes).map(|(peer, (result, _))| (peer.node, result));
     leadership.lock_policy().record_round(now, latency, results);
-}
-
-/// The live nodes that vote in a group together with `node`.
-fn voters_sharing_any_group(map: &ClusterMap, node: NodeId) -> Vec<&NodeView> {
-    let groups = map.groups.iter().filter(|view| view.voters.contains_key(&node));
-    let voters: BTreeSet<&NodeId> = groups.flat_map(|view| view.voters.keys()).collect();
-    let others = map.nodes.iter().filter(|view| view.node != node && voters.contains(&view.node));
-    others.filter(|view| view.state != NodeState::Dead && !view.spec.peer.is_empty()).collect()
 }
 
 async fn probe_peer(
     leadership: &LeaderTransferHandler,
     peer: &NodeView,
-) -> (LeaderFitnessProbeResult, Duration) {
+    peers: &[&NodeView],
+) -> (LeaderFitnessProbeResult, LinkProbeResult) {
     let sent = Instant::now();
-    let result = match leadership.call_peer(peer.node, &peer.spec.peer, Request::Probe, PROBE_TIMEOUT).await {
-        Ok(report) => LeaderFitnessProbeResult::Report(report),
-        Err(CallError::Refused(CallRejection::Unsupported(_))) => LeaderFitnessProbeResult::Unsupported,
-        Err(error) => {
-            tracing::trace!(node = %peer.node, %error, "a latency probe failed");
-            LeaderFitnessProbeResult::Failed
+    let direct = async { (leadership.probe(peer).await, sent.elapsed()) };
+    match join(direct, is_reached_through_relay(leadership, peer, peers)).await {
+        ((Ok(report), time), _) => (LeaderFitnessProbeResult::Report(report), LinkProbeResult::Direct(time)),
+        ((Err(CallError::Refused(CallRejection::Unsupported(_))), time), _) => {
+            (LeaderFitnessProbeResult::Unsupported, LinkProbeResult::Direct(time))
         }
-    };
-    (result, sent.elapsed())
+        ((Err(error), _), is_relayed) => {
+            tracing::trace!(node = %peer.node, %error, "a latency probe failed");
+            (
+                LeaderFitnessProbeResult::Failed,
+                if is_relayed { LinkProbeResult::Relayed } else { LinkProbeResult::Failed },
+            )
+        }
+    }
+}
+
+/// Whether a peer to which no connection can be made answers through one of `relays`.
+async fn is_reached_through_relay(
+    leadership: &LeaderTransferHandler,
+    peer: &NodeView,
+    relays: &[&NodeView],
+) -> bool {
+    if !leadership.host.is_unreachable(peer.node) {
+        return false;
+    }
+    let (to, body) = ((peer.node, &*peer.spec.peer), Bytes::from(proto::encode(&Request::Probe)));
+    let relays = || relays.iter().map(|view| view.node).collect();
+    leadership
+        .host
+        .call_or_relay(to, relays, LEADERSHIP_SERVICE, body, leadership.probe_timeout())
+        .await
+        .is_ok()
 }
 
 /// How late this task runs after a timer, on average.

@@ -85,6 +85,11 @@ impl StepDownPolicy {
         self.peers.values().any(|peer| peer.faster_since.is_some())
     }
 
+    /// Whether `peer` has last reported that it would lead.
+    pub(super) fn accepts_leadership(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).is_some_and(|peer| peer.report.accepts_leadership)
+    }
+
     /// This node's report, as far as latency decides it.
     pub(super) fn latency_fitness_report(&self, now: Instant) -> LeaderFitnessReport {
         let last = self.last_step_down;

@@ -4,21 +4,24 @@
 //! therefore in place whenever the transfer happened, even if every reply is lost. A leader gives way only to a voter
 //! that has just caught up, because it takes no writes until the election ends.
 
+use super::links::PeerLinks;
 use super::message::{LEADERSHIP_SERVICE, LeaderFitnessReport, Request};
 use super::policy::StepDownPolicy;
 use crate::replica::LocalReplicas;
 use crate::service::LeaderTransferError;
 use bincode::BorrowDecode;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use proto::{ClusterMap, ControllerError, Epoch, GroupId, NodeId, NodeState, NodeView};
 use raftstore::{CallError, CallRejection, Group, GroupStatus, Host, Machine, RaftRole};
 use shardctrler::ControllerHandle;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a node may take to answer a probe.
-pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node may take to answer a probe, unless the election timeouts were raised for slow links.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the election after a transfer may take.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,6 +41,7 @@ pub(crate) struct LeaderTransferHandler {
     pub(super) controller: Arc<ControllerHandle>,
     pub(super) replicas: Arc<LocalReplicas>,
     policy: Mutex<StepDownPolicy>,
+    links: Mutex<PeerLinks>,
 }
 
 impl LeaderTransferHandler {
@@ -46,7 +50,7 @@ impl LeaderTransferHandler {
         controller: Arc<ControllerHandle>,
         replicas: Arc<LocalReplicas>,
     ) -> Arc<Self> {
-        Arc::new(Self { host, controller, replicas, policy: Mutex::default() })
+        Arc::new(Self { host, controller, replicas, policy: Mutex::default(), links: Mutex::default() })
     }
 
     /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.
@@ -96,7 +100,11 @@ impl LeaderTransferHandler {
     ) -> Result<Bytes, CallRejection> {
         let request = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         Ok(Bytes::from(match request {
-            Request::Probe => proto::encode(&self.leader_fitness_report()),
+            Request::Probe => {
+                self.lock_links().record_probe_from(from, Instant::now());
+                proto::encode(&self.leader_fitness_report())
+            }
+            Request::ListReachable => proto::encode(&self.list_reachable_peers().await),
             // The reply must leave before the caller gives up.
             Request::Acquire { group } => {
                 proto::encode(&self.acquire_leadership(group, Instant::now() + time * 9 / 10).await)
@@ -105,6 +113,29 @@ impl LeaderTransferHandler {
                 proto::encode(&self.transfer_to_successor(group, term, from).await)
             }
         }))
+    }
+
+    /// Whether this node's calls reach `peer` neither directly nor through another node.
+    pub(crate) fn is_cut_off_from(&self, peer: NodeId) -> bool {
+        self.lock_links().is_cut_off_from(peer) && self.host.is_unreachable(peer)
+    }
+
+    pub(super) fn probe_timeout(&self) -> Duration {
+        PROBE_TIMEOUT.max(self.host.round_trip_max() * 3 / 2)
+    }
+
+    /// Probes `peer` over the direct link.
+    pub(super) async fn probe(&self, peer: &NodeView) -> Result<LeaderFitnessReport, CallError> {
+        let (to, body) = ((peer.node, &*peer.spec.peer), Bytes::from(proto::encode(&Request::Probe)));
+        let reply = self.host.probe(to, LEADERSHIP_SERVICE, body, self.probe_timeout()).await?;
+        proto::decode(&reply).map_err(|error| CallError::MaybeDelivered(error.to_string()))
+    }
+
+    async fn list_reachable_peers(&self) -> Vec<NodeId> {
+        let Some(map) = self.cluster_map() else { return Vec::new() };
+        let peers = voters_sharing_any_group(&map, self.host.node());
+        let probes = peers.iter().map(async |peer| self.probe(peer).await.is_ok().then_some(peer.node));
+        join_all(probes).await.into_iter().flatten().collect()
     }
 
     fn leader_fitness_report(&self) -> LeaderFitnessReport {
@@ -159,8 +190,15 @@ impl LeaderTransferHandler {
         self.pin_leader(group, term + 1);
         let reply =
             self.call_peer(leader, &address.peer, Request::Release { group, term }, time_remaining(deadline));
-        let released: Result<(), LeaderTransferError> =
-            reply.await.map_err(|error| call_failure(leader, &error))?;
+        let released: Result<(), LeaderTransferError> = tokio::select! {
+            biased;
+            reply = reply => reply.map_err(|error| call_failure(leader, &error))?,
+            // A leader with a bad link may never answer. The request has no effect after its term.
+            successor = self.wait_for_successor(group, term) => match successor == node {
+                true => Ok(()),
+                false => Err(LeaderTransferError::Unavailable(format!("the leader of {group} has changed"))),
+            },
+        };
         released?;
         loop {
             if let Some(elected) =
@@ -175,6 +213,17 @@ impl LeaderTransferHandler {
                 )));
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Resolves with the leader of a term after `term`.
+    async fn wait_for_successor(&self, group: GroupId, term: u64) -> NodeId {
+        loop {
+            sleep(RETRY_INTERVAL).await;
+            let later = self.local_replica_status(group).filter(|status| status.term > term);
+            if let Some(leader) = later.and_then(|status| status.leader) {
+                return leader;
+            }
         }
     }
 
@@ -270,6 +319,18 @@ impl LeaderTransferHandler {
     pub(super) fn lock_policy(&self) -> MutexGuard<'_, StepDownPolicy> {
         self.policy.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    pub(super) fn lock_links(&self) -> MutexGuard<'_, PeerLinks> {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The live nodes that vote in a group together with `node`.
+pub(super) fn voters_sharing_any_group(map: &ClusterMap, node: NodeId) -> Vec<&NodeView> {
+    let groups = map.groups.iter().filter(|view| view.voters.contains_key(&node));
+    let voters: BTreeSet<&NodeId> = groups.flat_map(|view| view.voters.keys()).collect();
+    let others = map.nodes.iter().filter(|view| view.node != node && voters.contains(&view.node));
+    others.filter(|view| view.state != NodeState::Dead && !view.spec.peer.is_empty()).collect()
 }
 
 async fn hand_over_leadership<M: Machine>(

@@ -420,7 +420,15 @@ impl NodeService {
         }
         let serving = expected_groups(&map, &self.router.host).filter_map(|group| {
             match self.router.replicas.get(group) {
-                Some(replica) if replica.is_voter() => replica.unready_reason(self.router.touch_max),
+                Some(replica) if replica.is_voter() => {
+                    replica.unready_reason(self.router.touch_max).or_else(|| {
+                        let leader = replica
+                            .group
+                            .leader()
+                            .filter(|leader| self.leadership.is_cut_off_from(*leader))?;
+                        Some(format!("this node cannot call {leader}, which leads {group}"))
+                    })
+                }
                 // A first member's replica is open a moment before it is given its group's members.
                 Some(replica)
                     if replica.group.status().members.is_empty()

@@ -34,10 +34,10 @@ use envelope::ForwardedBatch;
 use futures_util::future::join_all;
 use proto::{
     BatchRequest, ClusterMap, Code, Consistency, ControllerError, Error, FormatLevel, GroupId, Item, Limits,
-    Operation, ShardId, ShardState, SpaceId,
+    NodeId, Operation, ShardId, ShardState, SpaceId,
 };
 use raftstore::mutation::{Mutation, is_on};
-use raftstore::{CallRejection, Host, random};
+use raftstore::{CallError, CallRejection, Host, random};
 use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -349,8 +349,10 @@ impl GroupRequestRouter {
             };
             return (routed, false);
         }
-        // A removed replica learns of no leader after its last one.
-        if !terms.forward || (leader.is_none() && RoutingTable::is_group_member(map, id, node)) {
+        // A replica learns of no leader after its removal, nor of one that cannot reach it.
+        let awaits_election =
+            || RoutingTable::is_group_member(map, id, node) && !self.is_out_of_touch(replica);
+        if !terms.forward || (leader.is_none() && awaits_election()) {
             return (RoutedReplies::from_errors(items, |_| not_leader_error(id, leader)), false);
         }
         let leader = leader.filter(|leader| *leader != node);
@@ -358,6 +360,22 @@ impl GroupRequestRouter {
         let first = leader.zip(address.map(|address| address.peer));
         let routed = self.forward_to_leader(map, id, first, items, terms).await;
         (read_oversized_locally(replica, items, routed, terms).await, true)
+    }
+
+    /// Calls a member of `group`, through another one if this node cannot connect to it.
+    async fn call_member(
+        &self,
+        group: GroupId,
+        to: (NodeId, &str),
+        (service, body): (u8, Bytes),
+        deadline: Duration,
+    ) -> Result<Bytes, CallError> {
+        self.host.call_or_relay(to, || self.routes.voters_of(group), service, body, deadline).await
+    }
+
+    /// Whether a replica has heard from no leader for longer than an election takes.
+    fn is_out_of_touch(&self, replica: &Replica) -> bool {
+        replica.group.lag().is_none_or(|lag| lag > self.touch_max)
     }
 
     /// Whether a leader may have been replaced. One whose disk stalls cannot store its successor's vote, and never finds out.

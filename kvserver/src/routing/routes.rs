@@ -148,6 +148,13 @@ impl RoutingTable {
         all.clone().find(|node| Some(*node) != doubted).or_else(|| all.clone().next())
     }
 
+    /// The voters of `group` on this node's copy of the map.
+    pub(crate) fn voters_of(&self, group: GroupId) -> Vec<NodeId> {
+        let map = self.map.borrow();
+        let view = map.as_ref().and_then(|map| map.groups.iter().find(|view| view.group == group));
+        view.map(|view| view.voters.keys().copied().collect()).unwrap_or_default()
+    }
+
     /// Whether the map wants or knows a replica of `group` on `node`.
     pub(crate) fn is_group_member(map: &ClusterMap, group: GroupId, node: NodeId) -> bool {
         let view = map.groups.iter().find(|view| view.group == group);

@@ -546,6 +546,7 @@ impl TransactionExecution {
                 return Err(would_delay_batch().into());
             }
             let time = if is_quick { PREPARE_TIMEOUT } else { BULK_PREPARE_TIMEOUT };
+            let time = time + self.shards.router.host.link_allowance(None);
             let until = self.transaction.deadline.min(Instant::now() + time);
             let mut prepares = parts
                 .iter()

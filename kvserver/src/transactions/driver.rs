@@ -35,9 +35,18 @@ enum ExpiryOrRecoveryRound {
 }
 
 impl ExpiryOrRecoveryRound {
+    /// The time up to which this round does what is due. On slow links coordinators get longer, for preparing and deciding.
+    fn time_ms(self, shards: &InternalShardClient, replica: &Replica) -> u64 {
+        let delay = match self {
+            Self::Expiry => Duration::ZERO,
+            Self::Recovery => 2 * shards.router.host.link_allowance(None),
+        };
+        replica.group.time_ms().saturating_sub(u64::try_from(delay.as_millis()).unwrap_or(u64::MAX))
+    }
+
     /// Whether this round would find work; most do not, and need no task.
-    fn is_due(self, replica: &Replica) -> bool {
-        let (group, now_ms) = (&replica.group, replica.group.time_ms());
+    fn is_due(self, shards: &InternalShardClient, replica: &Replica) -> bool {
+        let (group, now_ms) = (&replica.group, self.time_ms(shards, replica));
         match self {
             Self::Expiry => {
                 group.read_stale(|machine| !machine.due_shards(now_ms).is_empty())
@@ -69,7 +78,7 @@ impl RecoveryAndExpiryDriver {
             }
             for replica in self.shards.router.replicas.leading_replicas() {
                 for round in [ExpiryOrRecoveryRound::Expiry, ExpiryOrRecoveryRound::Recovery] {
-                    if round.is_due(&replica) && at_work.insert((replica.group.id(), round)) {
+                    if round.is_due(&self.shards, &replica) && at_work.insert((replica.group.id(), round)) {
                         rounds.spawn(run_maintenance_round(self.shards.clone(), replica.clone(), round));
                     }
                 }
@@ -84,7 +93,7 @@ async fn run_maintenance_round(
     replica: Arc<Replica>,
     round: ExpiryOrRecoveryRound,
 ) -> (GroupId, ExpiryOrRecoveryRound) {
-    let now_ms = replica.group.time_ms();
+    let now_ms = round.time_ms(&shards, &replica);
     match round {
         ExpiryOrRecoveryRound::Expiry => {
             let due = replica.group.read_stale(|machine: &KvMachine| machine.due_shards(now_ms));

@@ -12,7 +12,9 @@ use crate::failpoint::{Failpoint, hit_failpoint};
 use crate::liveness::NodeFailureDetector;
 use crate::machine::ControllerMachine;
 use bytes::Bytes;
-use proto::{ControllerChange, ControllerCommand, ControllerError, ControllerResult, NodeId, NodeState};
+use proto::{
+    ControllerChange, ControllerCommand, ControllerError, ControllerResult, GroupId, NodeId, NodeState,
+};
 use raftstore::{CallError, Group, ProposeError, ReadError};
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
@@ -225,6 +227,13 @@ impl ControllerHandle {
         others.into_iter().nth(at)
     }
 
+    fn controller_voters(&self) -> Vec<NodeId> {
+        let map = self.map.borrow();
+        let view =
+            map.as_ref().and_then(|map| map.groups.iter().find(|view| view.group == GroupId::CONTROLLER));
+        view.map(|view| view.voters.keys().copied().collect()).unwrap_or_default()
+    }
+
     pub(super) async fn call_node(
         &self,
         node: NodeId,
@@ -234,7 +243,8 @@ impl ControllerHandle {
     ) -> Result<ControllerRpcResponse, CallError> {
         let left = attempt_deadline(question, until).saturating_duration_since(Instant::now());
         let body = Bytes::from(proto::encode(question));
-        let answer = self.host.call(node, address, CONTROLLER_SERVICE, body, left).await?;
+        let (left, relays) = (left + self.host.link_allowance(Some(node)), || self.controller_voters());
+        let answer = self.host.call_or_relay((node, address), relays, CONTROLLER_SERVICE, body, left).await?;
         proto::decode(&answer).map_err(|error| CallError::MaybeDelivered(error.to_string()))
     }
 }

@@ -121,10 +121,10 @@ impl GroupRequestRouter {
         let (began, time) = (Instant::now(), left + HOP_GRACE);
         let call = async {
             match stages::begin_forward_span(group, leader) {
-                None => self.host.call(leader, address, service, body, time).await,
+                None => self.call_member(group, (leader, address), (service, body), time).await,
                 // Rare, so it is kept out of every request's future.
                 Some(mut span) => {
-                    let called = self.call_traced((leader, address), (service, body), time, &span);
+                    let called = self.call_traced(group, (leader, address), (service, body), time, &span);
                     let called = Box::pin(called).await;
                     called.inspect_err(|error| span.fail(error.to_string()))
                 }

@@ -5,7 +5,7 @@
 use super::GroupRequestRouter;
 use super::envelope::{TRACED_SERVICE, wrap_with_trace};
 use bytes::Bytes;
-use proto::NodeId;
+use proto::{GroupId, NodeId};
 use raftstore::{CallError, CallRejection};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -33,9 +33,10 @@ impl NodesWithoutTracing {
 }
 
 impl GroupRequestRouter {
-    /// Like [`Host::call`](raftstore::Host::call), with the trace context of `span`.
+    /// Like [`call_member`](Self::call_member), with the trace context of `span`.
     pub(super) async fn call_traced(
         &self,
+        group: GroupId,
         (node, address): (NodeId, &str),
         (service, body): (u8, Bytes),
         deadline: Duration,
@@ -44,7 +45,7 @@ impl GroupRequestRouter {
         let until = Instant::now() + deadline;
         if !self.traceless.contains_node(node) {
             let message = wrap_with_trace(&span.context(), service, &body);
-            match self.host.call(node, address, TRACED_SERVICE, message, deadline).await {
+            match self.call_member(group, (node, address), (TRACED_SERVICE, message), deadline).await {
                 Err(CallError::Refused(CallRejection::Unsupported(why))) => {
                     tracing::debug!(%node, why, "node takes no traces");
                     self.traceless.add_node(node);
@@ -53,6 +54,6 @@ impl GroupRequestRouter {
             }
         }
         let left = until.saturating_duration_since(Instant::now());
-        self.host.call(node, address, service, body, left).await
+        self.call_member(group, (node, address), (service, body), left).await
     }
 }
