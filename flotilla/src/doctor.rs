@@ -6,6 +6,7 @@ mod certificates;
 mod cluster;
 mod finding;
 mod formation;
+mod links;
 mod machine;
 mod service_user;
 

@@ -1,7 +1,7 @@
 //! Evaluates a running cluster from its nodes' reports. Does no I/O.
 
 use super::finding::DoctorFinding;
-use super::{balance, certificates};
+use super::{balance, certificates, links};
 use crate::status::summary::describe_lagging_replicas;
 use crate::status::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::{ClusterHealth, ResourceShortage, ScrapedMetrics};
@@ -42,7 +42,10 @@ pub(crate) fn evaluate_cluster(
 ) -> Vec<DoctorFinding> {
     let mut findings = check_reachability(&survey.reports, map);
     let statuses: Vec<NodeStatus> = survey.statuses().cloned().collect();
-    findings.push(check_groups(&survey.health()));
+    let links = links::check_links(answers.iter().map(|(node, answers)| (*node, &answers.metrics)), map);
+    let groups = check_groups(&survey.health(), !links.is_empty());
+    findings.extend(links);
+    findings.push(groups);
     findings.extend(balance::check_latency_and_idleness(
         answers.iter().map(|(node, answers)| (*node, &answers.metrics)),
         map,
@@ -107,11 +110,13 @@ fn check_peer_connectivity(reports: &[NodeStatusReport], map: Option<&Controller
 }
 
 /// Checks that every group serves reads and writes and has all its replicas.
-fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth) -> DoctorFinding {
+fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth, has_bad_links: bool) -> DoctorFinding {
     let failing: Vec<String> =
         groups.iter().filter(|it| !it.is_serving()).map(|it| format!("g{}", it.id)).collect();
     if !failing.is_empty() {
-        let advice = "start the nodes that are down: a group needs a majority of its replicas; wipe no directory meanwhile";
+        let remedy = if has_bad_links { "repair the links" } else { "start the nodes that are down" };
+        let advice =
+            format!("{remedy}: a group needs a majority of its replicas; wipe no directory meanwhile");
         return DoctorFinding::bad("groups", format!("not served: {}", failing.join(", ")), advice);
     }
     let behind: Vec<String> = groups
