@@ -47,6 +47,17 @@ impl Admin {
         Some(serde_json::from_slice(&body).unwrap_or_default())
     }
 
+    /// Whether a node acknowledges the write of a key in time.
+    pub(crate) async fn put(&self, node: u64, key: &str, value: Vec<u8>, timeout: Duration) -> bool {
+        let Some(address) = (1..).zip(&self.nodes).find_map(|(id, address)| (id == node).then_some(address))
+        else {
+            return false;
+        };
+        let response =
+            self.http.put(format!("http://{address}/v1/kv/{key}")).body(value).timeout(timeout).send().await;
+        response.is_ok_and(|response| response.status().is_success())
+    }
+
     /// What every node answers; those that do not are left out.
     async fn look_everywhere(&self, path: &'static str) -> Vec<(u64, Value)> {
         let mut looking = JoinSet::new();

@@ -9,7 +9,7 @@ use crate::network::{Namespaces, Network, Proxies};
 use crate::node::Node;
 use crate::options::{NetworkChoice, Options};
 use crate::process::{Launch, Pids, Process};
-use crate::schedule::Victim;
+use crate::schedule::{Kind, Victim};
 use anyhow::{Result, bail};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -56,6 +56,7 @@ struct Log {
     file: StdMutex<File>,
     findings: StdMutex<Vec<String>>,
     counts: StdMutex<BTreeMap<&'static str, u64>>,
+    longest_outage: StdMutex<Option<Duration>>,
 }
 
 impl Field {
@@ -64,7 +65,9 @@ impl Field {
         let capabilities = Capabilities::find(folder);
         let pids = Pids::default();
         let spare = options.nodes + 1;
-        let network = match (options.network, capabilities.namespaces) {
+        let needs_proxies = options.kinds.iter().any(|kind| Kind::PARTIAL.contains(kind));
+        let network = match (options.network, capabilities.namespaces && !needs_proxies) {
+            (NetworkChoice::Namespaces, _) if needs_proxies => bail!("these kinds of faults need proxies"),
             (NetworkChoice::Namespaces, false) => bail!("{}", capabilities.missing.join("; ")),
             (NetworkChoice::Namespaces | NetworkChoice::Auto, true) => {
                 Network::Namespaces(Namespaces::make(spare)?)
@@ -85,6 +88,7 @@ impl Field {
             file: StdMutex::new(file),
             findings: StdMutex::default(),
             counts: StdMutex::default(),
+            longest_outage: StdMutex::default(),
         };
         Ok(Self {
             nodes,
@@ -210,6 +214,15 @@ impl Field {
     /// Counts a fault that was inflicted.
     pub(crate) fn count(&self, kind: &'static str) {
         *self.log.counts.lock().unwrap_or_else(PoisonError::into_inner).entry(kind).or_default() += 1;
+    }
+
+    pub(crate) fn record_outage(&self, outage: Duration) {
+        let mut longest = self.log.longest_outage.lock().unwrap_or_else(PoisonError::into_inner);
+        *longest = longest.max(Some(outage));
+    }
+
+    pub(crate) fn longest_outage(&self) -> Option<Duration> {
+        *self.log.longest_outage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn findings(&self) -> Vec<String> {

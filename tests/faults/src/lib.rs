@@ -32,7 +32,7 @@
 //! - The seed repeats the schedule, not what the machine does at the same time.
 //! - SIGKILL leaves the system's page cache as it is: bytes that were never synced survive here. Losing them
 //!   is the simulator's business.
-//! - Where the kernel has no netem, a slow link is one of little bandwidth.
+//! - Where the kernel has no netem, a slow link is one of little bandwidth. The faults of [`Kind::PARTIAL`] need proxies.
 
 mod admin;
 mod agreed;
@@ -48,6 +48,7 @@ mod nemesis;
 mod network;
 mod node;
 mod options;
+mod partial;
 #[cfg(test)]
 mod pauses;
 mod process;

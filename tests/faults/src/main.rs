@@ -170,7 +170,7 @@ fn conclude(report: &Report, keep: bool) -> Result<ExitCode> {
     } else {
         kept(report.folder());
     }
-    Ok(match (report.failed(), report.passed()) {
+    Ok(match (report.failed() || !report.served_in_time(), report.passed()) {
         (true, _) => ExitCode::from(1),
         (_, true) => ExitCode::SUCCESS,
         _ => ExitCode::from(2),

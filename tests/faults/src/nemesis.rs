@@ -6,6 +6,7 @@ use crate::clock::Pace;
 use crate::disk::Trouble;
 use crate::field::Field;
 use crate::node::Node;
+use crate::partial;
 use crate::schedule::{Fault, Kind, Schedule};
 use anyhow::Result;
 use reqwest::Method;
@@ -93,6 +94,7 @@ async fn inflict(field: Arc<Field>, fault: Fault) -> Result<()> {
         Kind::Halves | Kind::Isolation | Kind::OneWay | Kind::Loss | Kind::Delay => {
             links(&field, &fault).await?
         }
+        Kind::SteadyDelay | Kind::Bandwidth | Kind::OneWayConnect => partial::inflict(&field, &fault).await?,
         Kind::ClockJump => clock_jump(&field, &fault).await?,
         Kind::ClockDrift | Kind::MonotonicJump => other_time(&field, &fault).await?,
         Kind::DiskFull | Kind::WriteError | Kind::SyncError | Kind::SlowDisk => disk(&field, &fault).await?,

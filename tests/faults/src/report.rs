@@ -15,6 +15,8 @@ pub struct Report {
     pub(crate) faults: BTreeMap<&'static str, u64>,
     pub(crate) findings: Vec<String>,
     pub(crate) judgement: Judgement,
+    /// The slowest write through a healthy majority beside a partial fault.
+    pub(crate) longest_outage: Option<Duration>,
     /// How long after the last fault every group served again; `None` where that did not come.
     pub(crate) healthy_after: Option<Duration>,
     pub(crate) settled_after: Option<Duration>,
@@ -31,6 +33,12 @@ impl Report {
     pub fn failed(&self) -> bool {
         let judgement = &self.judgement;
         !(self.findings.is_empty() && judgement.wrong.is_empty() && judgement.appends_wrong.is_empty())
+    }
+
+    /// Whether writes through a healthy majority always resumed within five seconds. That depends on the machine's speed, so
+    /// [`passed`](Self::passed) does not ask it.
+    pub fn served_in_time(&self) -> bool {
+        self.longest_outage.is_none_or(|outage| outage <= Duration::from_secs(5))
     }
 
     /// How many faults were inflicted, and of how many kinds.
@@ -74,6 +82,13 @@ impl fmt::Display for Report {
         for (from, to) in &judgement.silences {
             let (silence, from) = (to.saturating_sub(*from), from.as_secs_f64());
             writeln!(f, "no answer for {silence:.2?}, from {from:.2}s on")?;
+        }
+        if let Some(outage) = self.longest_outage {
+            let verdict = if self.served_in_time() { "in time" } else { "TOO LATE" };
+            writeln!(
+                f,
+                "beside partial faults, the slowest write through a majority took {outage:.2?}: {verdict}"
+            )?;
         }
         let after = |what: Option<Duration>| what.map_or("never".into(), |after| format!("{after:.1?}"));
         writeln!(f, "healthy {} after the last fault", after(self.healthy_after))?;

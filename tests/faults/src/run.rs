@@ -114,6 +114,7 @@ pub async fn run(options: &Options) -> Result<Report> {
         faults: field.counts(),
         findings: field.findings(),
         judgement,
+        longest_outage: field.longest_outage(),
         healthy_after,
         settled_after,
         folder: folder.clone(),

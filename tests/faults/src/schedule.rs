@@ -36,6 +36,12 @@ pub enum Kind {
     Loss,
     /// Packets come late.
     Delay,
+    /// A round trip of 50 to 500 ms on one link, on those of one node, or on all.
+    SteadyDelay,
+    /// A node's connections carry 20 to 120 kB a second, and get large values.
+    Bandwidth,
+    /// One node or all others cannot connect to a node, whose own connections work.
+    OneWayConnect,
     /// A process's wall clock is set ten seconds wrong, and then right again.
     ClockJump,
     /// Both clocks of a process run a hundredth fast or slow, from its start on.
@@ -59,7 +65,10 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Every kind that happens in the world: all but the jump of a monotonic clock.
+    /// The kinds beside which writes are timed. They come one at a time, and in runs of their own.
+    pub const PARTIAL: [Self; 3] = [Self::SteadyDelay, Self::Bandwidth, Self::OneWayConnect];
+
+    /// Every other kind that happens in the world: all but the jump of a monotonic clock.
     pub const ALL: [Self; 20] = [
         Self::Kill,
         Self::Pause,
@@ -97,6 +106,9 @@ impl Kind {
             Self::OneWay => "one-way",
             Self::Loss => "loss",
             Self::Delay => "delay",
+            Self::SteadyDelay => "steady-delay",
+            Self::Bandwidth => "bandwidth",
+            Self::OneWayConnect => "one-way-connect",
             Self::ClockJump => "clock-jump",
             Self::ClockDrift => "clock-drift",
             Self::MonotonicJump => "monotonic-jump",
@@ -117,7 +129,7 @@ impl Kind {
 
     /// Whether no other fault may overlap it.
     fn is_alone(self) -> bool {
-        matches!(self, Self::RollingRestart | Self::KillAll)
+        matches!(self, Self::RollingRestart | Self::KillAll) || Self::PARTIAL.contains(&self)
     }
 
     /// How long it lasts, in milliseconds.
@@ -130,6 +142,7 @@ impl Kind {
             Self::Absence => 18_000..=24_000,
             Self::Halves | Self::Isolation | Self::OneWay => 1_000..=10_000,
             Self::Loss | Self::Delay => 3_000..=10_000,
+            Self::SteadyDelay | Self::Bandwidth | Self::OneWayConnect => 6_000..=8_000,
             Self::ClockJump => 2_000..=10_000,
             Self::ClockDrift | Self::MonotonicJump => 6_000..=15_000,
             Self::DiskFull => 2_000..=8_000,
@@ -146,7 +159,11 @@ impl std::str::FromStr for Kind {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let named = Self::ALL.into_iter().chain([Self::MonotonicJump]).find(|kind| kind.name() == text);
+        let named = Self::ALL
+            .into_iter()
+            .chain(Self::PARTIAL)
+            .chain([Self::MonotonicJump])
+            .find(|kind| kind.name() == text);
         named.ok_or_else(|| format!("there is no fault of this kind: {text}"))
     }
 }

@@ -16,3 +16,10 @@ async fn clients_see_a_correct_store_under_faults() {
     let report = whole::passes(&Kind::ALL, LENGTH, PACE).await;
     assert!(report.faults().0 > 0, "nothing happened");
 }
+
+/// Beside slow, narrow and one-way links, writes through the healthy majority resume, and the history stays linearizable.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_majority_serves_beside_partial_faults() {
+    let report = whole::passes(&Kind::PARTIAL, Duration::from_secs(30), PACE).await;
+    assert_eq!(report.faults().1, Kind::PARTIAL.len());
+}

@@ -3,6 +3,7 @@
 use crate::fleet::{Fleet, host};
 use crate::http::{Mishaps, SharedMishaps};
 use crate::lock;
+use crate::partial_faults::PartialFault;
 use crate::plan::{Stream, seed_of};
 use raftstore::{DiskFault, InterruptedOperationOutcome, LinkConfig};
 use rand::rngs::StdRng;
@@ -38,9 +39,10 @@ enum Kind {
     FailWrite,
     FailSync,
     Flip,
+    Partial,
 }
 
-const KINDS: [(Kind, u32); 17] = [
+const KINDS: [(Kind, u32); 18] = [
     (Kind::Crash, 6),
     (Kind::CrashAll, 1),
     (Kind::Wipe, 2),
@@ -58,6 +60,7 @@ const KINDS: [(Kind, u32); 17] = [
     (Kind::FailWrite, 1),
     (Kind::FailSync, 1),
     (Kind::Flip, 1),
+    (Kind::Partial, 8),
 ];
 
 impl Kind {
@@ -78,7 +81,7 @@ impl Kind {
             Self::Pause => format!("the network and disk of n{node} stand still for {} ms", ms * 2),
             Self::ClockJump => format!("the wall clock of n{node} jumps"),
             Self::SlowDisk => format!("the disk of n{node} is slow for {ms} ms"),
-            Self::Partition | Self::OneWay | Self::Pair | Self::Mishaps => return None,
+            Self::Partition | Self::OneWay | Self::Pair | Self::Partial | Self::Mishaps => return None,
         })
     }
 }
@@ -109,7 +112,8 @@ impl Faults {
             sleep(pause).await;
             let lasts = Duration::from_millis(self.rng.random_range(100..FAULT_MS_MAX))
                 .min(until.saturating_duration_since(Instant::now()));
-            let Ok(kind) = KINDS.choose_weighted(&mut self.rng, |kind| kind.1) else { continue };
+            let kinds = if self.fleet.plan.is_full() { &KINDS[..] } else { &KINDS[..KINDS.len() - 1] };
+            let Ok(kind) = kinds.choose_weighted(&mut self.rng, |kind| kind.1) else { continue };
             self.strike(kind.0, lasts, &mut tasks);
         }
         while tasks.join_next().await.is_some() {}
@@ -210,6 +214,11 @@ impl Faults {
                 let Some(&other) = others.choose(&mut self.rng) else { return };
                 let pairs = vec![(host(node), host(other)), (host(other), host(node))];
                 cut_for(fleet, pairs, format!("between n{node} and n{other}"), lasts * 2, tasks);
+            }
+            Kind::Partial => {
+                let fault = PartialFault::draw(&mut self.rng, &nodes, &fleet.plan.raft);
+                fleet.narrate(format!("Fault: {fault} for {} ms.", 2 * lasts.as_millis()));
+                tasks.spawn(async move { fault.inflict(&fleet, sleep(2 * lasts)).await });
             }
             Kind::Slow | Kind::Resets => {
                 let calm = fleet.plan.link;

@@ -56,6 +56,7 @@ pub mod http;
 pub mod mutants;
 pub mod node_returns;
 pub mod operator;
+pub mod partial_faults;
 pub mod plan;
 pub mod replay;
 pub mod report;

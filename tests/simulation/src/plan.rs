@@ -38,6 +38,8 @@ pub enum Stream {
     Returns,
     /// That of leadership transfers.
     Transfers,
+    /// That of the fault beside which writes are timed.
+    PartialFault,
 }
 
 /// A part's own seed.

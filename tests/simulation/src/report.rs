@@ -60,6 +60,8 @@ pub enum Check {
     ReadYourWrites,
     /// A writer gets its turn among transactions.
     Fairness,
+    /// Writes through a healthy majority resume in time.
+    Liveness,
     /// Keys with a time to live go in time.
     Expiry,
     /// Services keep their promises, as the crate `service-model` states them.
@@ -96,6 +98,7 @@ impl Check {
             Self::Leases => "leases are heeded",
             Self::Sequences => "numbers without a gap",
             Self::ReadYourWrites => "clients see their own writes",
+            Self::Liveness => "a majority serves",
             Self::Fairness => "writers get their turn",
             Self::Expiry => "keys expire in time",
             Self::Services => "services",

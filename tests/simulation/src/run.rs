@@ -9,6 +9,7 @@ use crate::fleet::{Fleet, agreed_host, client_host, operator_host, walker_host, 
 use crate::http::{Http, Mishaps, SharedMishaps};
 use crate::node_returns::NodeReturns;
 use crate::operator::Operator;
+use crate::partial_faults::write_beside_partial_fault;
 use crate::plan::{Plan, Stream, seed_of};
 use crate::replay::TimelineRecorder;
 use crate::report::{Check, Report};
@@ -240,6 +241,8 @@ async fn live(
         }
         if time >= LONG && fleet.plan.seed.is_multiple_of(RESTARTS_EVERY) {
             expire_over_restarts(fleet, &client.client()).await;
+        } else if time >= LONG {
+            write_beside_partial_fault(fleet, &operator).await;
         }
     }
 }

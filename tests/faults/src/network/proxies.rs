@@ -35,12 +35,25 @@ const TABLE_READS: usize = 3;
 /// How late a lost packet comes: TCP's shortest retransmission timeout, and twice that.
 const RETRANSMITTED_MS: std::ops::Range<u64> = 200..400;
 
+/// One direction of a connection.
+#[derive(Clone, Copy, Debug)]
+struct Path {
+    /// Sender and receiver.
+    link: (u64, u64),
+    /// Caller and callee.
+    ends: (u64, u64),
+}
+
 /// The state of all links.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Links {
     cut: BTreeSet<(u64, u64)>,
     lost_percent: BTreeMap<u64, u32>,
     delay_ms: BTreeMap<u64, u32>,
+    link_delay_ms: BTreeMap<(u64, u64), u32>,
+    bytes_per_second: BTreeMap<(u64, u64), u32>,
+    /// Callers and callees whose connections carry nothing, in either direction.
+    blocked: BTreeSet<(u64, u64)>,
 }
 
 impl Links {
@@ -56,18 +69,40 @@ impl Links {
         self.delay_ms.extend(nodes.iter().map(|node| (*node, milliseconds)));
     }
 
+    /// Delays both directions between two nodes.
+    pub(crate) fn delay_link(&mut self, (one, other): (u64, u64), milliseconds: u32) {
+        self.link_delay_ms.extend([((one, other), milliseconds), ((other, one), milliseconds)]);
+    }
+
+    /// Limits both directions of each connection between two nodes.
+    pub(crate) fn narrow_link(&mut self, (one, other): (u64, u64), bytes_per_second: u32) {
+        self.bytes_per_second.extend([((one, other), bytes_per_second), ((other, one), bytes_per_second)]);
+    }
+
+    /// Holds the connections that the first node makes to the second.
+    pub(crate) fn block_connections(&mut self, ends: (u64, u64)) {
+        self.blocked.insert(ends);
+    }
+
     pub(super) fn heal(&mut self) {
         *self = Self::default();
     }
 
-    fn is_cut(&self, link: (u64, u64)) -> bool {
-        self.cut.contains(&link)
+    fn is_cut(&self, path: Path) -> bool {
+        self.cut.contains(&path.link) || self.blocked.contains(&path.ends)
+    }
+
+    /// How long `bytes` occupy a connection.
+    fn transmission_time(&self, link: (u64, u64), bytes: usize) -> Duration {
+        let seconds = |rate: &u32| Duration::from_secs_f64(bytes as f64 / f64::from(*rate));
+        self.bytes_per_second.get(&link).map_or(Duration::ZERO, seconds)
     }
 
     /// How much later a piece arrives that is sent now.
     fn lateness(&self, (from, to): (u64, u64), chance: &mut StdRng) -> Duration {
         let of = |what: &BTreeMap<u64, u32>, node: u64| what.get(&node).copied().unwrap_or(0);
         let delay = of(&self.delay_ms, from).max(of(&self.delay_ms, to));
+        let delay = delay + self.link_delay_ms.get(&(from, to)).copied().unwrap_or(0);
         let lost = chance.random_range(0..100) < of(&self.lost_percent, to);
         let late = if lost { chance.random_range(RETRANSMITTED_MS) } else { 0 };
         Duration::from_millis(u64::from(delay) + late)
@@ -119,7 +154,7 @@ impl Proxies {
         self.address(node)
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut Links)) {
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Links)) {
         self.links.send_modify(change);
     }
 }
@@ -158,7 +193,9 @@ impl Proxy {
         // Node 0 does not exist: it stands for a caller that was gone before it was looked for.
         let caller_node = owner.ok().flatten().unwrap_or(0);
         let mut links = self.links.subscribe();
-        if links.wait_for(|links| !links.is_cut((caller_node, self.node))).await.is_err() {
+        let ends = (caller_node, self.node);
+        let (there, back) = (Path { link: ends, ends }, Path { link: (self.node, caller_node), ends });
+        if links.wait_for(|links| !links.is_cut(there)).await.is_err() {
             return;
         }
         let Ok(called) = TcpStream::connect(self.behind).await else { return };
@@ -169,10 +206,9 @@ impl Proxy {
         }
         let (caller_in, caller_out) = caller.into_split();
         let (called_in, called_out) = called.into_split();
-        let there = (caller_node, self.node);
         let mut pumps = JoinSet::new();
         pumps.spawn(read(caller_in, called_out, there, self.links.clone(), self.seed));
-        pumps.spawn(read(called_in, caller_out, (there.1, there.0), self.links.clone(), self.seed + 1));
+        pumps.spawn(read(called_in, caller_out, back, self.links.clone(), self.seed + 1));
         // Where one direction has ended, the nodes do not use the other.
         pumps.join_next().await;
     }
@@ -185,13 +221,13 @@ type Piece = (Instant, Vec<u8>);
 async fn read(
     mut input: OwnedReadHalf,
     output: OwnedWriteHalf,
-    link: (u64, u64),
+    path: Path,
     links: Arc<watch::Sender<Links>>,
     seed: u64,
 ) {
     let (pieces, held) = mpsc::channel(PIECES_HELD);
     let mut writing = JoinSet::new();
-    writing.spawn(write(output, held, link, links.subscribe()));
+    writing.spawn(write(output, held, path, links.subscribe()));
     let mut chance = StdRng::seed_from_u64(seed);
     let mut due = Instant::now();
     loop {
@@ -201,7 +237,7 @@ async fn read(
             Ok(count) => piece.truncate(count),
         }
         // Nothing overtakes what was sent before it.
-        due = due.max(Instant::now() + links.borrow().lateness(link, &mut chance));
+        due = due.max(Instant::now() + links.borrow().lateness(path.link, &mut chance));
         if pieces.send((due, piece)).await.is_err() {
             break;
         }
@@ -214,19 +250,23 @@ async fn read(
 async fn write(
     mut output: OwnedWriteHalf,
     mut held: mpsc::Receiver<Piece>,
-    link: (u64, u64),
+    path: Path,
     mut links: watch::Receiver<Links>,
 ) {
     while let Some((due, piece)) = held.recv().await {
         tokio::time::sleep_until(due).await;
-        if links.wait_for(|links| !links.is_cut(link)).await.is_err()
+        let transmission = links.borrow().transmission_time(path.link, piece.len());
+        if !transmission.is_zero() {
+            tokio::time::sleep(transmission).await;
+        }
+        if links.wait_for(|links| !links.is_cut(path)).await.is_err()
             || output.write_all(&piece).await.is_err()
         {
             return;
         }
     }
     // Whether it was cut for ever or is healed: the connection ends here.
-    drop(links.wait_for(|links| !links.is_cut(link)).await);
+    drop(links.wait_for(|links| !links.is_cut(path)).await);
 }
 
 /// The node whose process holds the calling end of the connection from `from` to `to`.

@@ -56,6 +56,8 @@ pub struct ClusterShape {
     pub shards: u32,
     /// How long messages take.
     pub delays: (Duration, Duration),
+    /// The round trip between nodes, in place of those delays, unless it is zero.
+    pub peer_round_trip: Duration,
     pub sync_delay: Duration,
     /// Changes each node's settings.
     pub configure: fn(&mut NodeConfig),
@@ -64,7 +66,14 @@ pub struct ClusterShape {
 impl Default for ClusterShape {
     fn default() -> Self {
         let delays = (Duration::ZERO, Duration::from_millis(1));
-        Self { groups: 1, shards: 16, delays, sync_delay: Duration::ZERO, configure: |_| {} }
+        Self {
+            groups: 1,
+            shards: 16,
+            delays,
+            peer_round_trip: Duration::ZERO,
+            sync_delay: Duration::ZERO,
+            configure: |_| {},
+        }
     }
 }
 
@@ -93,6 +102,14 @@ impl Cluster {
         let network = SimulatedNetwork::new();
         let (delay_min, delay_max) = shape.delays;
         network.set_default_link(LinkConfig { delay_min, delay_max, ..LinkConfig::default() });
+        if !shape.peer_round_trip.is_zero() {
+            let link = LinkConfig { delay_min: shape.peer_round_trip / 2, ..LinkConfig::default() };
+            for (from, to) in
+                (1..=4).flat_map(|from| (1..=4).map(move |to| (from, to))).filter(|(from, to)| from != to)
+            {
+                network.set_link(&format!("10.0.0.{from}"), &format!("10.0.0.{to}"), link);
+            }
+        }
         let operator = Http::new(network.host("10.0.1.1"));
         let clock = SimulatedClock::starting_at(1_000_000);
         let disks = FOUNDERS.map(|node| (node, disk(shape.sync_delay))).into();
@@ -146,6 +163,13 @@ impl Cluster {
         self.nodes.remove(&node).unwrap().shutdown(Duration::from_secs(5)).await.unwrap();
     }
 
+    /// Stops all nodes, so that they do not run beside the next cluster.
+    pub async fn stop(self) {
+        for node in self.nodes.into_values() {
+            node.shutdown(Duration::ZERO).await.unwrap();
+        }
+    }
+
     pub async fn restart_node(&mut self, node: u64) {
         self.stop_node(node).await;
         self.start_node(node).await;
@@ -166,6 +190,17 @@ impl Cluster {
             let (here, there) = (format!("10.0.0.{node}"), format!("10.0.0.{peer}"));
             self.network.set_link(&here, &there, link);
             self.network.set_link(&there, &here, link);
+        }
+    }
+
+    /// Breaks the connections that one node makes to another; if `is_silent`, by dropping their packets.
+    pub fn block_connections(&self, from: u64, to: u64, is_silent: bool) {
+        let (from, to) = (format!("10.0.0.{from}"), format!("10.0.0.{to}"));
+        if is_silent {
+            self.network.drop_connections(&from, &to);
+        } else {
+            self.network.reject(&from, &to);
+            self.network.reset(&from, &to);
         }
     }
 

@@ -9,6 +9,7 @@ mod fairness;
 mod hangs;
 mod leadership;
 mod membership;
+mod partial_failures;
 mod session;
 mod time;
 

@@ -1,0 +1,219 @@
+//! Links that half work: a healthy majority serves within five seconds, and a cluster whose links are all slow does its work.
+
+use crate::cluster::{Cluster, ClusterShape, GroupMembers, TEST_TIMEOUT};
+use futures_util::future::join_all;
+use hyper::Method;
+use raftstore::LinkConfig;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+const OUTAGE_MAX: Duration = Duration::from_secs(5);
+
+/// A cluster whose g1 is led by n1, and sleeps.
+async fn settled_cluster() -> Cluster {
+    let cluster = Cluster::start(ClusterShape { shards: 4, ..ClusterShape::default() }).await;
+    sleep(Duration::from_secs(8)).await;
+    assert_eq!(leader(&cluster, 1).await.0, Some(1));
+    cluster
+}
+
+/// The leader and term of g1, as `node` knows them.
+async fn leader(cluster: &Cluster, node: u64) -> (Option<u64>, u64) {
+    let view: serde_json::Value =
+        serde_json::from_slice(&cluster.exchange(node, Method::GET, "/v1/cluster", "").await.body).unwrap();
+    (view["groups"][0]["leader"].as_u64(), view["groups"][0]["term"].as_u64().unwrap())
+}
+
+fn round_trip(ms: u64) -> LinkConfig {
+    LinkConfig { delay_min: Duration::from_millis(ms / 2), ..LinkConfig::default() }
+}
+
+/// Writes and reads through each of `nodes` for `seconds`, with pauses; none of that may take longer than the promise allows.
+async fn assert_serving(cluster: &Cluster, nodes: &[u64], seconds: u64, what: &str) {
+    let began = Instant::now();
+    let serve = async |node: u64| {
+        for (method, body) in [(Method::PUT, "v"), (Method::GET, "")].into_iter().cycle() {
+            let since = began.elapsed();
+            let served = async {
+                while !cluster.exchange(node, method.clone(), "/v1/kv/k", body).await.status.is_success() {
+                    sleep(Duration::from_millis(50)).await;
+                }
+            };
+            assert!(timeout(OUTAGE_MAX, served).await.is_ok(), "{what}: {method} at n{node} after {since:?}");
+            if began.elapsed().as_secs() >= seconds {
+                return;
+            }
+            sleep(Duration::from_millis(if method == Method::GET { 1_500 } else { 0 })).await;
+        }
+    };
+    join_all(nodes.iter().copied().map(serve)).await;
+}
+
+/// `None` if `node` is ready.
+async fn unready_reason(cluster: &Cluster, node: u64) -> Option<String> {
+    let reply = cluster.exchange(node, Method::GET, "/readyz", "").await;
+    (!reply.status.is_success()).then(|| String::from_utf8_lossy(&reply.body).into_owned())
+}
+
+/// However slow the leader's link becomes, the other two nodes serve.
+#[tokio::test(start_paused = true)]
+async fn a_slow_leader_stops_nobody() {
+    for ms in [220, 500, 700, 900, 1_150, 1_500, 2_300, 2_700, 6_000] {
+        let cluster = settled_cluster().await;
+        cluster.set_links(1, round_trip(ms));
+        assert_serving(&cluster, &[2, 3], 20, &format!("{ms} ms")).await;
+        assert!(ms <= 700 || leader(&cluster, 1).await.0 != Some(1), "n1 leads at {ms} ms");
+        cluster.stop().await;
+    }
+}
+
+/// An operator can move a group away from a leader that no longer hears its followers in time.
+#[tokio::test(start_paused = true)]
+async fn a_group_is_taken_from_a_slow_leader() {
+    for (ms, after_ms) in [(300, 3_000), (1_000, 0), (1_000, 1_300), (5_000, 0)] {
+        let cluster = settled_cluster().await;
+        cluster.set_links(1, round_trip(ms));
+        sleep(Duration::from_millis(after_ms)).await;
+        let reply = cluster.exchange(3, Method::POST, "/v1/cluster/groups/1/lead", r#"{"node":3}"#).await;
+        assert!(reply.status.is_success(), "{ms} ms, after {after_ms} ms: {:?}", reply.body);
+        assert_eq!(leader(&cluster, 3).await.0, Some(3));
+        cluster.stop().await;
+    }
+}
+
+/// A leader to which nobody can connect gives way, and is not ready.
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_cannot_be_called_gives_way() {
+    for is_silent in [false, true] {
+        let cluster = settled_cluster().await;
+        [2, 3].into_iter().for_each(|node| cluster.block_connections(node, 1, is_silent));
+        assert_serving(&cluster, &[2, 3], 30, "n1 accepts no connection").await;
+        assert_eq!((unready_reason(&cluster, 2).await, unready_reason(&cluster, 3).await), (None, None));
+        assert!(unready_reason(&cluster, 1).await.is_some());
+        let metrics = cluster.exchange(2, Method::GET, "/metrics", "").await.body;
+        assert!(
+            String::from_utf8_lossy(&metrics).contains("flotilla_peer_round_trip_seconds{peer=\"n1\"} +Inf")
+        );
+        cluster.stop().await;
+    }
+}
+
+/// A node that alone cannot call the leader writes through the third node, without an election. If it can call nobody, it is
+/// not ready.
+#[tokio::test(start_paused = true)]
+async fn a_third_node_relays() {
+    let cluster = settled_cluster().await;
+    let before = leader(&cluster, 1).await;
+    cluster.block_connections(2, 1, true);
+    assert_serving(&cluster, &[1, 2, 3], 20, "n2 cannot call n1").await;
+    assert_eq!(unready_reason(&cluster, 2).await, None);
+    cluster.block_connections(1, 2, true);
+    assert_serving(&cluster, &[1, 2, 3], 20, "n1 and n2 are cut").await;
+    assert_eq!(leader(&cluster, 1).await, before);
+    cluster.stop().await;
+
+    let cluster = settled_cluster().await;
+    [1, 3].into_iter().for_each(|node| cluster.block_connections(2, node, false));
+    sleep(OUTAGE_MAX).await;
+    let reason = unready_reason(&cluster, 2).await.unwrap_or_default();
+    assert!(reason.contains("cannot call n1"), "{reason}");
+}
+
+/// A leader whose entries crawl gives way although its heartbeats pass. If all links are that narrow, only one leader does.
+#[tokio::test(start_paused = true)]
+async fn a_congested_leader_gives_way() {
+    let large: &'static str = "x".repeat(500_000).leak();
+    let narrow = LinkConfig { bytes_per_second: Some(50_000), ..LinkConfig::default() };
+    let cluster = settled_cluster().await;
+    cluster.set_links(1, narrow);
+    tokio::join!(
+        cluster.exchange(1, Method::PUT, "/v1/kv/large", large),
+        assert_serving(&cluster, &[2, 3], 20, "n1 is narrow")
+    );
+    cluster.stop().await;
+
+    let cluster = settled_cluster().await;
+    let (_, term) = leader(&cluster, 1).await;
+    (1..=3).for_each(|node| cluster.set_links(node, narrow));
+    let mut status = 0;
+    for _ in 0..2 {
+        let node = leader(&cluster, 2).await.0.unwrap();
+        status =
+            cluster.exchange(node, Method::PUT, "/v1/kv/large?timeout=30000", large).await.status.as_u16();
+        sleep(Duration::from_secs(10)).await;
+    }
+    assert!(status / 100 == 2 && leader(&cluster, 1).await.1 <= term + 1, "{status}");
+}
+
+/// With a round trip of 500 ms between all nodes, a cluster forms, stays ready without elections, runs transactions, survives
+/// its leader, and takes a new node.
+#[tokio::test(start_paused = true)]
+async fn a_cluster_of_slow_links_works() {
+    let mut cluster = Cluster::start(ClusterShape {
+        groups: 2,
+        peer_round_trip: Duration::from_millis(500),
+        ..ClusterShape::default()
+    })
+    .await;
+    sleep(Duration::from_secs(30)).await;
+    let (before, client) = (leader(&cluster, 1).await, cluster.connect(1).await);
+    let (first, last) = (cluster.name_in(false), cluster.name_in(true));
+    let mut watch = client.watch(client::WatchTarget::key(&first)).await.unwrap();
+    for round in 0..10 {
+        client.transaction().put(&first, "a").put(&last, "b").commit().await.unwrap();
+        timeout(OUTAGE_MAX, watch.next()).await.unwrap().unwrap();
+        assert!(client.get(&last).await.unwrap().is_some());
+        for node in 1..=3 {
+            assert_eq!(unready_reason(&cluster, node).await, None, "round {round}");
+        }
+        sleep(Duration::from_millis(370 * round)).await;
+    }
+    assert_serving(&cluster, &[1, 2, 3], 10, "all links are slow").await;
+    assert_eq!(leader(&cluster, 1).await, before);
+    cluster.restart_node(2).await;
+    cluster.start_node(4).await;
+    cluster.ready(4).await;
+    cluster.tell(3, "drain").await;
+    let is_replaced = |group: &GroupMembers| group.is_whole() && !group.voters.contains(&3);
+    assert_eq!(cluster.lacking(2 * TEST_TIMEOUT, is_replaced).await, []);
+}
+
+/// On slow links the survivors of a leader do not split their votes.
+#[tokio::test(start_paused = true)]
+async fn slow_links_elect_in_time() {
+    for pause_ms in [0, 70, 140, 210, 280, 350] {
+        let cluster = settled_cluster().await;
+        (1..=3).for_each(|node| cluster.set_links(node, round_trip(500)));
+        sleep(Duration::from_millis(5_000 + pause_ms)).await;
+        let (_, term) = leader(&cluster, 2).await;
+        cluster.freeze(1);
+        assert_serving(&cluster, &[2, 3], 5, "n1 is cut off").await;
+        assert_eq!(leader(&cluster, 2).await.1, term + 1);
+        cluster.stop().await;
+    }
+}
+
+/// A follower whose messages were held up does not take them for current.
+#[tokio::test(start_paused = true)]
+async fn late_heartbeats_make_no_data_fresh() {
+    let cluster = settled_cluster().await;
+    cluster.set_links(3, round_trip(1_900));
+    let began = Instant::now();
+    let mut old_reads = 0;
+    for round in 0..400 {
+        sleep(Duration::from_millis(10)).await;
+        let reply = cluster.exchange(3, Method::GET, "/v1/kv/written?consistency=stale", "").await;
+        if reply.status.is_success() {
+            let written_ms: u128 = std::str::from_utf8(&reply.body).unwrap().parse().unwrap();
+            let lag_ms: u128 = reply.headers["flotilla-lag-ms"].to_str().unwrap().parse().unwrap();
+            // The next value was written within 50 ms.
+            let age_ms = began.elapsed().as_millis() - written_ms;
+            assert!(lag_ms + 50 >= age_ms, "round {round}: a lag of {lag_ms} ms for data of {age_ms} ms");
+            old_reads += 1;
+        }
+        cluster
+            .exchange(1, Method::PUT, "/v1/kv/written", began.elapsed().as_millis().to_string().leak())
+            .await;
+    }
+    assert!(old_reads > 0);
+}
