@@ -251,6 +251,11 @@ impl Client {
         self.within_deadline(self.core.directory.refresh_view()).await.map(Arc::unwrap_or_clone)
     }
 
+    /// The cluster view by which this client routes its calls. It contacts no node, and may be a few seconds old.
+    pub fn cached_cluster(&self) -> Arc<ClusterTopology> {
+        self.core.directory.cached_topology()
+    }
+
     /// Bounds a read by the deadline of a call.
     pub(crate) async fn within_deadline<T>(
         &self,

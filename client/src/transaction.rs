@@ -12,6 +12,9 @@ use proto::{Code, KeyExpiry, LEASE_TTL_MS_MAX, LeaseId, OptimisticTransactionRep
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// How much longer an attempt at a read-only transaction may take for each key.
+const READ_TIME_PER_KEY: Duration = Duration::from_micros(200);
+
 /// Conditions, with actions for when they hold and for when they do not. Created by
 /// [`Client::transaction`](crate::Client::transaction) and executed by [`commit`](Self::commit).
 #[derive(Clone, Debug)]
@@ -77,7 +80,10 @@ impl Client {
         };
         let (then, otherwise) = (written_shards(&transaction.then), written_shards(&transaction.otherwise));
         let retry = if then.is_empty() && otherwise.is_empty() {
-            RetryAndTimeoutPolicy::Safe
+            let keys = u32::try_from(transaction.qualified_keys().count()).unwrap_or(u32::MAX);
+            RetryAndTimeoutPolicy::SafeWithin(
+                self.core.shared.config.attempt_timeout + READ_TIME_PER_KEY * keys,
+            )
         } else {
             RetryAndTimeoutPolicy::Never
         };

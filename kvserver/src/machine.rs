@@ -18,6 +18,7 @@
 //! keys of 16 bytes with values of 256, in order 145, at random 124): its slot in a B-tree that is half to
 //! three quarters full (56 bytes: two lengths, two pointers, version, two revisions) and two allocations.
 
+mod absence;
 mod audit;
 mod author;
 mod backup;
@@ -52,6 +53,7 @@ mod tests;
 mod transactions;
 mod usage;
 
+pub(crate) use absence::AbsenceQuery;
 pub(crate) use author::{WriteAuthor, encode_authored};
 pub use backup::{BackupRecord, KeyExpiry, backup_records};
 pub(crate) use chunk::check_chunk_decodes as check_piece;
@@ -232,6 +234,9 @@ impl KvMachine {
         match *operation {
             Operation::Get { key } => {
                 let shard = self.readable_shard(proto::shard_of(key, shards))?;
+                if let Some(query) = AbsenceQuery::from_read(space, key) {
+                    return Ok(query.answer(shard));
+                }
                 match shard.keys_in_space(space).and_then(|keys| keys.get(key)) {
                     Some(VersionedValue { value, version, modified, .. }) => {
                         Ok(Reply::Value { value, version: *version, revision: *modified })

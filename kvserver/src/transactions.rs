@@ -22,6 +22,7 @@ mod relief;
 mod sequence_cache;
 mod sequences;
 mod snapshot;
+mod validation;
 
 use crate::encoded::EncodedReply;
 use crate::http::TIMEOUT_MAX;
@@ -40,6 +41,7 @@ use proto::{
 use raftstore::random;
 use rand::Rng;
 use relief::ReliefBudget;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -99,6 +101,22 @@ impl InternalShardClient {
         let mut home = |shard| self.router.routes.group_of_shard(&map, shard);
         let first = shards.next().and_then(&mut home);
         first.is_some() && shards.all(|shard| home(shard) == first)
+    }
+
+    /// Waits until each group of these shards has answered a read, which shows that it has a quorum.
+    async fn probe_groups(
+        &self,
+        shards: &[ShardId],
+        deadline: Instant,
+        request_id: u128,
+    ) -> Result<(), Error> {
+        let by_group: BTreeMap<_, _> = shards.iter().map(|shard| (self.group_of(*shard), *shard)).collect();
+        let gets =
+            by_group.into_values().map(|shard| Operation::Get { key: self.sample_key_of_shard(shard) });
+        let call = BatchWithDeadline::new(gets.collect(), deadline, request_id);
+        let mut errors =
+            self.execute_in_space(SpaceId::SYSTEM, &call).await.into_iter().filter_map(Result::err);
+        errors.find(|error| error.code != Code::NotFound).map_or(Ok(()), Err)
     }
 
     /// Sends operations to their shards, with retries until the deadline.

@@ -6,6 +6,7 @@
 //! Relies on stamps to deduplicate steps: a part must never be prepared again after its transaction has ended. Must never
 //! let a key change that a prepared transaction relies on, nor drop such a transaction before it learns the decision.
 
+use super::absence::AbsenceQuery;
 use super::audit::{store_prepared_transaction_author, take_stored_author};
 use super::bounds::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use super::copy::CopyTracker;
@@ -110,6 +111,11 @@ impl KvMachine {
     ) -> Vec<(ShardId, TransactionId)> {
         if self.total.held == 0 {
             return Vec::new();
+        }
+        if let Operation::Get { key } = *operation
+            && let Some(query) = AbsenceQuery::from_read(space, key)
+        {
+            return self.holders(query.space, &Operation::Get { key: query.key }, shards);
         }
         let of = match *operation {
             Operation::Get { key } => Some(proto::shard_of(key, shards)),

@@ -8,6 +8,7 @@ use super::backoff::Backoff;
 use super::plan::{ConditionalWritePlan, PlannedWrite, SpaceKey, is_cleanup, planned_writes};
 use super::relief::{ReliefBudget, ReliefCost, ReliefRefusal};
 use super::sequence_cache::LastSequenceNumberCache;
+use super::validation::{ShardRevisions, SnapshotVerdict};
 use super::{InternalShardClient, decode_transaction_status, random_transaction_id, would_delay_batch};
 use crate::audit::WriterIdentity;
 use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
@@ -18,12 +19,13 @@ use crate::service::{
     Answer, BULK_ACTIONS_MAX, BULK_BYTES_MAX, BatchWithDeadline, KeyAction, KeyCondition, KeyReadResult,
     Operation, Reply, TRANSACTION_ACTIONS_MAX, Transaction, TransactionResult,
 };
-use futures_util::future::{TryFutureExt, join_all};
+use futures_util::future::{TryFutureExt, join, join_all};
 use proto::{
     Code, Error, FailureOutcome, GroupId, Revision, ShardId, ShardTransactionStatus, SpaceId, SpaceLimits,
     TransactionId, WritePrecondition,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -35,6 +37,9 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The prepare timeout if the parts together exceed one log entry, or every shard has a part.
 const BULK_PREPARE_TIMEOUT: Duration = Duration::from_millis(BULK_PREPARE_MS);
+
+/// Groups that take longer than this for a read get the bulk timeout to prepare.
+const SLOW_READ_TIME: Duration = Duration::from_millis(250);
 
 /// After this many failed attempts, a read-only transaction locks its keys while it reads.
 const LOCK_FREE_ATTEMPTS: u32 = 3;
@@ -67,6 +72,8 @@ pub(super) struct TransactionExecution {
     class: TransactionSizeClass,
     /// Whether it shares its reply with others. It then fails as `contended` instead of waiting or retrying.
     is_batched: bool,
+    /// Whether an attempt has failed because a group did not answer in time.
+    has_timed_out: AtomicBool,
 }
 
 /// Why an attempt failed. It had no effect, unless the error says otherwise.
@@ -107,7 +114,8 @@ impl TransactionCoordinator {
         is_batched: bool,
     ) -> Result<TransactionResult, Error> {
         validate_transaction(&transaction, class)?;
-        let run = TransactionExecution { shards: self.shards.clone(), transaction, class, is_batched };
+        let (shards, has_timed_out) = (self.shards.clone(), AtomicBool::new(false));
+        let run = TransactionExecution { shards, transaction, class, is_batched, has_timed_out };
         self.run_to_completion(run.execute()).await
     }
 
@@ -121,6 +129,7 @@ impl TransactionCoordinator {
             transaction,
             class: TransactionSizeClass::Ordinary,
             is_batched: false,
+            has_timed_out: AtomicBool::new(false),
         }
     }
 
@@ -268,25 +277,23 @@ impl TransactionExecution {
             });
         }
         let keys = self.keys_to_read();
-        let seen = match attempt {
-            0..=LOCK_FREE_ATTEMPTS => self.read_keys(&keys).await?,
-            _ => self.read_under_locks(&keys).await?,
+        let (seen, revisions) = match attempt {
+            0..=LOCK_FREE_ATTEMPTS if keys.len() > 1 && self.is_read_only() => {
+                self.read_keys_and_revisions(&keys).await?
+            }
+            0..=LOCK_FREE_ATTEMPTS => (self.read_keys(&keys).await?, ShardRevisions::new()),
+            _ => (self.read_under_locks(&keys).await?, ShardRevisions::new()),
         };
         let (answer, plan) = self.build_result_and_plan(&seen);
         if plan.changes.is_empty() && plan.leases.is_empty() {
-            // A single read is atomic. Several are a snapshot if the keys were locked, or if a second read finds no change.
-            // A key created and deleted in between is absent both times, though, so if any key was absent the shards must
-            // validate all of them.
+            // A single read is atomic, and so are reads under locks.
             if plan.guards.len() < 2 || attempt > LOCK_FREE_ATTEMPTS {
                 return Ok((answer, None));
             }
-            if plan.guards.iter().all(|(_, expect)| *expect != WritePrecondition::Absent) {
-                let is_snapshot = self.read_keys(&keys).await? == seen;
-                return if is_snapshot {
-                    Ok((answer, None))
-                } else {
-                    Err(TransactionAttemptFailure::read_conflict())
-                };
+            match self.validate_reads(&seen, &revisions).await? {
+                SnapshotVerdict::Snapshot => return Ok((answer, None)),
+                SnapshotVerdict::Changed => return Err(TransactionAttemptFailure::read_conflict()),
+                SnapshotVerdict::Unknown => {}
             }
         }
         self.check_quota(&plan.changes, &seen).await?;
@@ -296,6 +303,11 @@ impl TransactionExecution {
                 Err(TransactionAttemptFailure::read_conflict())
             }
         }
+    }
+
+    fn is_read_only(&self) -> bool {
+        let Transaction { leases, then, otherwise, .. } = &self.transaction;
+        leases.is_empty() && then.iter().chain(otherwise).all(|action| matches!(action, KeyAction::Get(_)))
     }
 
     /// A plan that needs no reads, if the shards can check all conditions and the reply is only whether they held.
@@ -359,13 +371,17 @@ impl TransactionExecution {
             seen.map(|(key, answer)| Ok((key.clone(), parse_get_reply(answer)?)))
                 .collect::<Result<Vec<_>, Error>>()
         });
-        let reads = join_all(reads);
-        let read = match self.is_batched {
-            true => timeout(BATCHED_READ_TIMEOUT, reads).await.map_err(|_| would_delay_batch())?,
-            false => reads.await,
-        };
+        let read = self.unless_batch_waits(join_all(reads)).await?;
         let read: Result<Vec<_>, Error> = read.into_iter().collect();
         Ok(read?.into_iter().flatten().collect())
+    }
+
+    /// Awaits reads, but only briefly if other transactions wait for the same reply.
+    pub(super) async fn unless_batch_waits<T>(&self, reads: impl Future<Output = T>) -> Result<T, Error> {
+        match self.is_batched {
+            true => timeout(BATCHED_READ_TIMEOUT, reads).await.map_err(|_| would_delay_batch()),
+            false => Ok(reads.await),
+        }
     }
 
     /// Executes linearizable reads, whose answers may take as many bytes as one message between nodes.
@@ -523,7 +539,8 @@ impl TransactionExecution {
         // A bulk transaction that is too large for one log entry prepares each shard in an entry of its own.
         let fits_one_entry = self.class == TransactionSizeClass::Ordinary
             || plan.encoded_bytes() <= shards.router.limits.batch_bytes_max;
-        let is_quick = fits_one_entry && !plan.is_gated;
+        let is_slow = self.wait_for_groups_after_timeout(&others, decider).await?;
+        let is_quick = fits_one_entry && !plan.is_gated && !is_slow;
         let transaction = if is_quick {
             random_transaction_id()
         } else {
@@ -557,10 +574,16 @@ impl TransactionExecution {
                     .execute_operations_with_retries(prepares.by_ref().take(1).collect(), until, request_id)
                     .await;
             }
+            let mut silent_decider = None;
             if answers.iter().all(Result::is_ok) {
-                answers.extend(
-                    shards.execute_operations_with_retries(prepares.collect(), until, request_id).await,
-                );
+                // A commit that goes unanswered leaves the other shards locked until the deciding one has a quorum again.
+                let (prepared, probed) = join(
+                    shards.execute_operations_with_retries(prepares.collect(), until, request_id),
+                    shards.probe_groups(&[decider], until, request_id),
+                )
+                .await;
+                answers.extend(prepared);
+                silent_decider = probed.err();
             }
             let contacted = &others[..answers.len()];
             let answers: Vec<Result<ShardTransactionStatus, Error>> =
@@ -569,7 +592,7 @@ impl TransactionExecution {
                 Ok(ShardTransactionStatus::Overtaken { last }) => Some(*last),
                 _ => None,
             });
-            let refused = answers.into_iter().find_map(Result::err);
+            let refused = answers.into_iter().find_map(Result::err).or(silent_decider);
             if overtaken.is_some() || refused.is_some() {
                 shards.broadcast_decision(transaction, contacted, None).await;
             }
@@ -577,6 +600,8 @@ impl TransactionExecution {
                 return Ok(CommitOutcome::SequenceMismatch(last));
             }
             if let Some(refused) = refused {
+                let is_conflict = matches!(refused.code, Code::Contended | Code::VersionMismatch { .. });
+                self.has_timed_out.store(!is_conflict, Ordering::Relaxed);
                 return classify_rejection(Error { outcome: FailureOutcome::None, ..refused });
             }
             hit_failpoint(shards.router.host.node(), decider, Failpoint::TransactionPrepared).await;
@@ -584,7 +609,30 @@ impl TransactionExecution {
         let commit = last.commit_operation(shards, decider, transaction, &others);
         let called_off = || Error::new(Code::Contended, "the transaction took too long and was called off");
         let decided = self.commit_at_decider(commit, began_ms, (transaction, &others, decider)).await?;
+        self.has_timed_out.store(decided.is_none(), Ordering::Relaxed);
         decided.ok_or_else(|| TransactionAttemptFailure::Retryable(called_off()))
+    }
+
+    /// After a timeout, waits until all groups answer, so that one without a quorum does not keep the others' keys locked
+    /// by one attempt after another. Returns whether they answer slowly.
+    async fn wait_for_groups_after_timeout(
+        &self,
+        others: &[ShardId],
+        decider: ShardId,
+    ) -> Result<bool, Error> {
+        if others.is_empty() || !self.has_timed_out.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
+        let all = [others, &[decider]].concat();
+        // The first reads may have waited for an election.
+        for _ in 0..2 {
+            let began = Instant::now();
+            self.shards.probe_groups(&all, self.transaction.deadline, self.transaction.request_id).await?;
+            if began.elapsed() < SLOW_READ_TIME {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Asks the last shard to decide; the others have prepared since `began_ms`. `None` if it has aborted the transaction.

@@ -378,3 +378,28 @@ fn senseless_steps_are_refused() {
     let long = vec![0; bounds::KEY_BYTES_MAX + 1];
     assert_eq!(rig.commit(ID, part(&[], &[set(&long, b"v")]), &[]), Err(Code::KeyTooLarge));
 }
+
+/// A key counts as still absent only if nothing has happened to it, whatever other keys do, and a read of that waits for
+/// prepared transactions.
+#[test]
+fn absence_has_a_version() {
+    let mut harness = MachineHarness::new();
+    let query =
+        |since| AbsenceQuery { space: DEFAULT, key: b"k", since: Some(Revision(since)) }.to_system_key(b"0");
+    let is_still_absent = |harness: &MachineHarness, since| {
+        let answer = harness.machine.query_in(SpaceId::SYSTEM, &Operation::Get { key: &query(since) }, 1);
+        matches!(answer.unwrap(), Reply::Value { version: AbsenceQuery::STILL_ABSENT, .. })
+    };
+    harness.commit(ID, part(&[], &[set(b"other", b"v")]), &[]).unwrap();
+    assert!(is_still_absent(&harness, 0) && is_still_absent(&harness, 1));
+    harness.commit(ID, part(&[], &[set(b"k", b"v")]), &[]).unwrap();
+    assert!(!is_still_absent(&harness, 1) && !is_still_absent(&harness, 2));
+    harness.commit(ID, part(&[], &[unset(b"k")]), &[]).unwrap();
+    assert!(!is_still_absent(&harness, 1) && is_still_absent(&harness, 3));
+    for _ in 0..=bounds::HISTORY_MAX {
+        harness.commit(ID, part(&[], &[set(b"other", b"v")]), &[]).unwrap();
+    }
+    assert!(!is_still_absent(&harness, 3) && is_still_absent(&harness, 4), "forgotten events prove nothing");
+    harness.prepare(ID, part(&[], &[set(b"k", b"v")])).unwrap();
+    assert_eq!(harness.machine.holders(SpaceId::SYSTEM, &Operation::Get { key: &query(4) }, 1), [(S0, ID)]);
+}
