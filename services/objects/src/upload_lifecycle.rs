@@ -10,8 +10,6 @@ use crate::{
     ATTRIBUTE_BYTES_MAX, Error, NewUpload, OBJECT_BYTES_MAX, Objects, Upload, UploadId, UploadKind, keys,
 };
 use client::{ClusterTime, Transaction, WritePrecondition};
-use futures_util::TryFutureExt;
-use futures_util::future::try_join;
 use sha2::{Digest, Sha256};
 
 impl Objects {
@@ -131,8 +129,9 @@ impl Objects {
 
     /// An upload that is neither aborted nor expired, and the time.
     async fn load_upload(&self, id: UploadId) -> Result<(Stored<UploadRecord>, ClusterTime), Error> {
-        let key = keys::upload(id);
-        let (stored, time) = try_join(self.load::<UploadRecord>(&key), self.client.time().err_into()).await?;
+        // The time comes first: by a later one, the record from before a renewal could look expired.
+        let time = self.client.time().await?;
+        let stored = self.load::<UploadRecord>(&keys::upload(id)).await?;
         Ok((stored.filter(|stored| stored.record.is_live(time)).ok_or(Error::NoSuchUpload)?, time))
     }
 
