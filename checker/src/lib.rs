@@ -40,7 +40,7 @@
 //! # What is missing
 //!
 //! - Scans are checked item by item, and keys that they leave out are not missed. What concerns several keys at one moment
-//!   is judged by [`lists`] alone.
+//!   is judged by [`lists`] and [`transactions`] alone.
 //! - Revisions, and lengths of values.
 //! - To decide is hard where outcomes are unknown (NP-complete at worst). Right histories are found right
 //!   quickly; wrong ones, with more than about ten unknown writes to a key that is also overwritten and
@@ -61,6 +61,7 @@ pub mod register;
 mod search;
 mod shrink;
 mod stopwatch;
+pub mod transactions;
 
 pub use check::{Failure, check};
 pub use drawing::{Diagram, DiagramOperation, OperationFit};
