@@ -13,7 +13,7 @@ use crate::key_layout::encode_head_key;
 use crate::node::RedisNodeState;
 use crate::reply::Reply;
 use crate::streams::resolve_last_ids;
-use crate::unit::ValidatedCommand;
+use crate::unit::{RESUME_NAME, ValidatedCommand};
 use crate::view::TxnView;
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -44,7 +44,7 @@ static CHECK: CommandSpec = CommandSpec {
 
 /// Runs the wrapped command, for a client that is already blocked.
 static RESUME: CommandSpec = CommandSpec {
-    name: "resume",
+    name: RESUME_NAME,
     arity: -2,
     effect: CommandEffect::Blocks,
     keys: (0, 0, 0),

@@ -2,12 +2,14 @@
 //!
 //! The feed streams from the local node instead of using the client's long polls: it costs no request per change, a busy
 //! group cannot starve a slower one, and a paused peer does not delay it. It never resumes from a token, and reports
-//! [`WakeupScope::All`] wherever changes may be missing.
+//! [`WakeupScope::All`] wherever changes may be missing. A group without a quorum ends the watch of a database and lets no
+//! new one start, so the waiters of the other groups' keys poll meanwhile.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use client::TransportError;
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
@@ -24,6 +26,9 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(12);
 /// The bounds of the exponential reconnect backoff.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// How often waiters read their keys while the stream is being opened.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The longest event, in bytes.
 const EVENT_BYTES_MAX: usize = 32 << 20;
@@ -46,6 +51,7 @@ struct ChangeFeed {
     host: Host,
     path: String,
     events: Option<WatchSseReader>,
+    opening: Option<BoxFuture<'static, Result<WatchSseReader, Failure>>>,
     retry_delay: Duration,
 }
 
@@ -78,7 +84,8 @@ pub(crate) fn watch_changes(host: &Host, space: &str, scope: &WatchScope) -> Box
         WatchScope::Database => "prefix=".to_owned(),
     };
     let path = format!("/v1/spaces/{space}/watch?{query}");
-    let feed = ChangeFeed { host: host.clone(), path, events: None, retry_delay: RETRY_DELAY_MIN };
+    let feed =
+        ChangeFeed { host: host.clone(), path, events: None, opening: None, retry_delay: RETRY_DELAY_MIN };
     let wakeups = stream::unfold(feed, |mut feed| async move { Some((feed.next_wakeup().await, feed)) });
     wakeups.take_until(host.stopping()).boxed()
 }
@@ -102,11 +109,16 @@ impl ChangeFeed {
     }
 
     async fn try_next_wakeup(&mut self) -> Result<WakeupScope, Failure> {
-        let events = match &mut self.events {
-            Some(events) => events,
-            None => self.events.insert(open_watch_stream(&self.host, &self.path).await?),
-        };
-        events.next_wakeup().await
+        if let Some(events) = &mut self.events {
+            return events.next_wakeup().await;
+        }
+        let opening = self.opening.get_or_insert_with(|| {
+            let (host, path) = (self.host.clone(), self.path.clone());
+            Box::pin(async move { open_watch_stream(&host, &path).await })
+        });
+        let Ok(opened) = timeout(POLL_INTERVAL, opening).await else { return Ok(WakeupScope::All) };
+        self.opening = None;
+        self.events.insert(opened?).next_wakeup().await
     }
 }
 

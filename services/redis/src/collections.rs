@@ -8,11 +8,14 @@ use crate::store::RedisStore;
 use crate::sweep;
 use crate::unit::ValidatedCommand;
 use crate::waiters::{KeyWaitQueue, KeyWakeupHub};
+use crate::watch_condition::WatchCondition;
 use bytes::Bytes;
 use client::WritePrecondition;
 use service_host::{Host, Problem, Task};
 use std::sync::Arc;
 use tokio::sync::watch;
+
+const ABSENT: WatchCondition = WatchCondition::Stored(WritePrecondition::Absent);
 
 /// Executes Redis commands in a service's space. Clones are cheap and share their state.
 #[derive(Clone, Debug)]
@@ -98,7 +101,7 @@ impl InProcessRedisClient {
     /// # Panics
     /// As [`call`](Self::call).
     pub async fn together(&self, commands: Vec<Vec<Bytes>>, unless: Option<&[u8]>) -> Option<Vec<Reply>> {
-        let watched = unless.map(|key| ((0, encode_head_key(key)), WritePrecondition::Absent));
+        let watched = unless.map(|key| ((0, encode_head_key(key)), ABSENT));
         self.engine
             .execute_writes(
                 commands.into_iter().map(Self::parse_command).collect(),
@@ -118,8 +121,8 @@ impl InProcessRedisClient {
         unless: Option<&[u8]>,
         (fence, unchanged): (&[u8], WritePrecondition),
     ) -> Option<Vec<Reply>> {
-        let mut watched = vec![((0, fence.to_vec()), unchanged)];
-        watched.extend(unless.map(|key| ((0, encode_head_key(key)), WritePrecondition::Absent)));
+        let mut watched = vec![((0, fence.to_vec()), WatchCondition::Stored(unchanged))];
+        watched.extend(unless.map(|key| ((0, encode_head_key(key)), ABSENT)));
         self.engine.execute_writes(commands.into_iter().map(Self::parse_command).collect(), watched).await
     }
 

@@ -206,15 +206,15 @@ fn touch_consumer(
     let place = group_item_key(group, check_name_length(consumer)?);
     let before = view.read_item(stream, CONSUMERS, &place)?;
     let seen_ms = before.as_ref().map_or(0, |bytes| decode_u64_at(bytes, 0));
-    if !is_given && !view.time.has_passed(seen_ms.saturating_add(SEEN_MS)) {
+    if !is_given && !view.time().has_passed(seen_ms.saturating_add(SEEN_MS)) {
         return Ok(false);
     }
     let active_ms = if is_given {
-        view.time.latest_ms()
+        view.time().latest_ms()
     } else {
         before.as_ref().map_or(0, |bytes| decode_u64_at(bytes, 1))
     };
-    view.put_item(stream, CONSUMERS, &place, encode_u64s([view.time.latest_ms(), active_ms]));
+    view.put_item(stream, CONSUMERS, &place, encode_u64s([view.time().latest_ms(), active_ms]));
     Ok(true)
 }
 
@@ -277,7 +277,7 @@ pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             let place = group_item_key(name, check_name_length(consumer)?);
             let is_new = view.read_item(&stream, CONSUMERS, &place)?.is_none();
             if is_new {
-                view.put_item(&stream, CONSUMERS, &place, encode_u64s([view.time.latest_ms(), 0]));
+                view.put_item(&stream, CONSUMERS, &place, encode_u64s([view.time().latest_ms(), 0]));
             }
             Reply::Integer(is_new.into())
         }
@@ -340,7 +340,7 @@ fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> Co
                 if !read.no_ack {
                     view.starts_duration = true;
                     let pending = PendingEntry {
-                        delivered_ms: view.time.latest_ms(),
+                        delivered_ms: view.time().latest_ms(),
                         deliveries: 1,
                         consumer: consumer.clone(),
                     };
@@ -433,7 +433,7 @@ pub(crate) fn xpending(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
     };
     let (from, to) = (parse_id_bound(from, true)?, parse_id_bound(to, false)?);
     let count = usize::try_from(parse_integer(count)?).unwrap_or_default();
-    let now = view.time.earliest_ms();
+    let now = view.time().earliest_ms();
     let wanted = load_pending_matching(view, (&stream, name), (from, to), count, |pending| {
         let is_own = consumer.is_none_or(|consumer| pending.consumer == *consumer);
         is_own && now.saturating_sub(pending.delivered_ms) >= idle_ms
@@ -473,16 +473,16 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         arguments[4..].iter().take_while(|argument| StreamId::parse_stream_id(argument, 0).is_ok()).count();
     let (ids, mut options) = arguments[4..].split_at(count);
     let (mut delivered_ms, mut deliveries, mut forces, mut ids_alone) =
-        (view.time.latest_ms(), None, false, false);
+        (view.time().latest_ms(), None, false, false);
     loop {
         options = match options {
             [] => break,
             [word, idle, rest @ ..] if is_keyword(word, "IDLE") => {
-                delivered_ms = view.time.earliest_ms().saturating_sub(parse_count(idle)? as u64);
+                delivered_ms = view.time().earliest_ms().saturating_sub(parse_count(idle)? as u64);
                 rest
             }
             [word, time, rest @ ..] if is_keyword(word, "TIME") => {
-                delivered_ms = view.time.to_cluster_ms(parse_count(time)? as u64);
+                delivered_ms = view.time().to_cluster_ms(parse_count(time)? as u64);
                 rest
             }
             [word, count, rest @ ..] if is_keyword(word, "RETRYCOUNT") => {
@@ -517,8 +517,9 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
     for id in ids {
         let before = view.read_item(&stream, PENDING, &group_item_key(name, &id.to_key()))?;
         let before = before.map(|bytes| PendingEntry::decode_pending_entry(&bytes));
-        let is_idle =
-            |pending: &PendingEntry| view.time.earliest_ms().saturating_sub(pending.delivered_ms) >= idle_ms;
+        let is_idle = |pending: &PendingEntry| {
+            view.time().earliest_ms().saturating_sub(pending.delivered_ms) >= idle_ms
+        };
         if before.as_ref().map_or(!forces, |before| !is_idle(before)) {
             continue;
         }
@@ -566,7 +567,7 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
         (from, StreamId::LAST),
         count.saturating_mul(10).saturating_add(1),
     )?;
-    let now_ms = view.time.earliest_ms();
+    let now_ms = view.time().earliest_ms();
     let is_idle = |pending: &PendingEntry| now_ms.saturating_sub(pending.delivered_ms) >= idle_ms;
     let claimed = all.iter().filter(|(_, pending)| is_idle(pending)).take(count);
     view.prefetch_items(&stream, ENTRIES, claimed.map(|(id, _)| id.to_key()))?;
@@ -582,7 +583,7 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
         }
         let deliveries = before.deliveries + u64::from(!ids_alone);
         let claimed =
-            PendingEntry { delivered_ms: view.time.latest_ms(), deliveries, consumer: consumer.clone() };
+            PendingEntry { delivered_ms: view.time().latest_ms(), deliveries, consumer: consumer.clone() };
         match claim_entry(view, (&stream, name), id, claimed)? {
             Some(bytes) => {
                 replies.push(if ids_alone { id.to_reply() } else { entry_reply(&id.to_key(), bytes) })
@@ -619,7 +620,7 @@ pub(crate) fn xinfo(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
                 ));
             }
             let all = load_pending(view, &stream, name, ALL, usize::MAX)?;
-            let now = view.time.earliest_ms();
+            let now = view.time().earliest_ms();
             let rows = load_consumers(view, &stream, name)?.into_iter().map(|(consumer, known)| {
                 let own = all.iter().filter(|(_, pending)| pending.consumer == consumer).count();
                 Reply::Map(vec![

@@ -53,7 +53,7 @@ mod tests {
         known.insert_key((0, crate::key_layout::encode_head_key(b"k")), None);
         let mut view = TxnView::new(&known, ClusterTime::from_exact_ms(0));
         let replies = commands.iter().map(|(time, line)| {
-            view.time = *time;
+            view.set_time(*time);
             let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
             call_from_script(&mut view, &words).unwrap()
         });

@@ -164,6 +164,7 @@ fn select_in_script(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
 fn time(view: &mut TxnView<'_>, _: &[Bytes]) -> CommandResult {
     // The script may store a deadline, so the lane must check for a pause before it commits.
     view.starts_duration = true;
+    view.note_clock_use();
     let time_us = view.script.next_time_us();
     Ok(Reply::bulk_array([time_us / 1_000_000, time_us % 1_000_000].map(|part| part.to_string().into())))
 }

@@ -1,69 +1,57 @@
 //! Executes commands: reads run concurrently, and writes run in order.
 //!
 //! ```text
-//!   connections ── commands ──▶ one lane for each node ──▶ all that wait: read what they need, execute them in memory,
-//!                                                          and commit what changed, as one transaction
+//!   connections ── commands ──▶ the lane of their groups ──▶ all that wait: read what they need, execute them in memory,
+//!                                                            and commit what changed, as one transaction
 //! ```
-//! Commands that arrive during a commit form the next batch, even if they all change one key, and a connection's commands
-//! take effect in order. Nodes do not wait for each other: a transaction is conditional on the heads that its commands read,
-//! and the commands run again after a conflict with another node.
+//! Commands that arrive during a commit form the lane's next batch, even if they all change one key, and a connection's
+//! commands take effect in order. Lanes do not wait for each other: a transaction is conditional on the heads that its
+//! commands read, and the commands run again after a conflict.
 //!
-//! Reads and a single plain `SET` bypass the lane. Pipelined `SET`s need it: separate writes could take effect out of order.
-//!
-//! A unit that reads or changes much, or whose scripts are slow, moves from its batch to a lane that runs one unit at a
-//! time. It delays only the writers of its own keys, and only after a conflict with them.
+//! Reads and a single plain `SET` bypass the lanes. Pipelined `SET`s need one: separate writes could take effect out of order.
 
 use crate::disconnect::NOT_EXECUTED;
+use crate::footprint::Footprint;
 use crate::head::{KeyHeadRecord, StringOrCollection};
 use crate::key_layout::encode_head_key;
-use crate::lane::{DeferralReason, LaneExecutionMode, WriteLaneExecutor};
-use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
+use crate::lane::LaneContext;
+use crate::lane_router::{LaneRouter, NewLane};
+use crate::lane_tasks::run_lanes;
+use crate::outage::{OutageDetector, UNAVAILABLE_TIMEOUT};
+use crate::placeholder::Placeholder;
+use crate::read_cache::{ReadCache, ReadRequest};
 use crate::reply::Reply;
-use crate::reservation::{POLL_INTERVAL, find_reserved_heads};
-use crate::store::{RedisStore, cluster_error_reply};
-use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, UnitReplies, ValidatedCommand, execute_command};
+use crate::size::KEYS_MAX;
+use crate::store::{RedisStore, cluster_error_reply, unanswered_error};
+use crate::unit::{
+    AtomicCommandBatch, AtomicWriteRequest, BATCHED_SCRIPT_TIME_MAX, LaneOutcome, UnitReplies,
+    ValidatedCommand, execute_command,
+};
 use crate::view::{TxnView, ViewChangesAndReads};
+use crate::watch_condition::WatchConditions;
 use bytes::Bytes;
-use client::{AuditPrincipal, ClusterTime, Error, Value, WritePrecondition};
-use service_host::{Failure, Host, Task, with_state};
-use std::collections::{BTreeSet, VecDeque};
+use client::{AuditPrincipal, ClusterTime, Error, Value};
+use futures_util::future::join_all;
+use service_host::{Task, with_state};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, oneshot};
-use tokio::task::{JoinSet, yield_now};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
-/// The capacity of the write queue; further writers wait to enter it.
-const QUEUED_UNITS_MAX: usize = 4_096;
+/// How often a read starts because its keys change or expire, before it makes their writers wait.
+const READ_ATTEMPTS_MAX: usize = 3;
 
-/// The most units in one batch.
-const BATCH_UNITS_MAX: usize = 1_024;
-
-/// The most queued slow units, separately for those with and without scripts.
-const SLOW_UNITS_MAX: usize = 1_024;
-
-/// How many slow units without scripts run at a time. Those with scripts run one at a time.
-const LARGE_UNIT_LANES: usize = 2;
-
-/// A unit with more words than this counts as slow without being evaluated.
-const BATCHED_WORDS_MAX: usize = 4_096;
-
-/// How long the scripts of a unit that has left its batch may run, all reruns together.
-const SCRIPT_TIME_MAX: Duration = Duration::from_secs(5);
-
-/// How often a read restarts because its keys change, before it makes their writers wait.
-const READ_ATTEMPTS_MAX: usize = 2;
-
-/// A unit that has left its batch, with what was read for it.
-type SlowUnit = (AtomicWriteRequest, ReadCache);
+/// How often a unit's batch may stall although the unit's own probes succeed. Its read timeout doubles each time.
+const STALLS_MAX: u32 = 5;
 
 /// Executes a node's commands against the store.
 #[derive(Debug)]
 pub(crate) struct CommandEngine {
     pub(crate) store: RedisStore,
-    queue: mpsc::Sender<AtomicWriteRequest>,
-    waiting: Mutex<mpsc::Receiver<AtomicWriteRequest>>,
+    router: LaneRouter,
+    new_lanes: Mutex<mpsc::UnboundedReceiver<NewLane>>,
+    outage: Arc<OutageDetector>,
 }
 
 /// How many items of a collection are read with its head; many commands then need no further read.
@@ -79,30 +67,41 @@ fn read_ahead_count(name: &str) -> usize {
 
 /// Whether a key of the store is the head of a key that expires. Only the keys of items have a zero byte.
 fn has_deadline((key, value): (&[u8], &Value)) -> bool {
-    !key.contains(&0) && KeyHeadRecord::decode(&value.bytes).is_some_and(|head| head.expires_at_ms != 0)
+    !key.contains(&0)
+        && Placeholder::decode(&value.bytes).is_none()
+        && KeyHeadRecord::decode(&value.bytes).is_some_and(|head| head.expires_at_ms != 0)
 }
 
 fn head_key_of_get(get: &ValidatedCommand) -> Vec<u8> {
     encode_head_key(&get.arguments()[0])
 }
 
-/// The reply to a `GET` that found this head.
-fn evaluate_get(get: &ValidatedCommand, head: Value, time: ClusterTime) -> Reply {
+/// The reply to a `GET` that found this head; `None` if the head has expired by `time`, which is later than the read.
+fn evaluate_get(get: &ValidatedCommand, head: Value, time: ClusterTime) -> Option<Reply> {
     let mut known = ReadCache::default();
     known.insert_key((get.db, head_key_of_get(get)), Some(head));
-    execute_command(&mut TxnView::new(&known, time), get).unwrap_or(Reply::Nothing)
+    let mut view = TxnView::new(&known, time);
+    execute_command(&mut view, get).filter(|_| view.into_effects().expired.is_empty())
 }
 
 impl CommandEngine {
     pub(crate) fn new(store: RedisStore) -> Self {
-        let (queue, waiting) = mpsc::channel(QUEUED_UNITS_MAX);
-        Self { store, queue, waiting: Mutex::new(waiting) }
+        let (sender, new_lanes) = mpsc::unbounded_channel();
+        Self {
+            store,
+            router: LaneRouter::new(sender),
+            new_lanes: Mutex::new(new_lanes),
+            outage: Arc::default(),
+        }
     }
 
     /// The task that executes writes. It survives pauses because its callers wait for the outcome of a transaction in
     /// flight; the lane itself discards what it computed before a pause.
     pub(crate) fn writer_task(self: &Arc<Self>) -> Task {
-        let run = with_state(self, async |engine, host| engine.run_lanes(host).await);
+        let run = with_state(self, async |engine, host| {
+            let context = LaneContext::new(host, engine.store.clone(), engine.outage.clone());
+            run_lanes(Arc::new(context), &engine.router, &mut *engine.new_lanes.lock().await).await
+        });
         Task::on_every_node("writes", run).survive_pauses()
     }
 
@@ -110,7 +109,7 @@ impl CommandEngine {
     pub(crate) async fn execute_writes(
         &self,
         requests: Vec<ValidatedCommand>,
-        watched: Vec<(StoreKey, WritePrecondition)>,
+        watched: WatchConditions,
     ) -> UnitReplies {
         self.execute_writes_unless_disconnected(None, AtomicCommandBatch::new(requests, watched)).await
     }
@@ -122,30 +121,77 @@ impl CommandEngine {
         commands: AtomicCommandBatch,
     ) -> UnitReplies {
         let count = commands.requests.len();
-        let (sender, replies) = oneshot::channel();
-        let departed = has_departed.clone();
-        let stopped = |count| {
-            let reply = match departed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
-                true => NOT_EXECUTED,
-                false => Reply::Error("CLUSTERDOWN this node is about to stop".into()),
-            };
-            Some(vec![reply; count])
-        };
+        let replies = self.try_execute_writes(has_departed, commands).await;
+        replies.unwrap_or_else(|error| Some(vec![cluster_error_reply(&error); count]))
+    }
+
+    /// Like [`execute_writes_unless_disconnected`](Self::execute_writes_unless_disconnected).
+    ///
+    /// # Errors
+    /// If a part of the cluster that one of the commands needs is unavailable. None of them has taken effect.
+    pub(crate) async fn try_execute_writes(
+        &self,
+        has_departed: Option<Arc<AtomicBool>>,
+        mut commands: AtomicCommandBatch,
+    ) -> Result<UnitReplies, Error> {
+        let (count, mut stalls) = (commands.requests.len(), 0);
         let principal = AuditPrincipal::current()
             .filter(|caller| self.store.space_names().any(|space| caller.is_audited_in(space)));
-        if self
-            .queue
-            .send(AtomicWriteRequest { commands, reply_sender: sender, has_departed, principal })
-            .await
-            .is_err()
-        {
-            return stopped(count);
+        loop {
+            if self.outage.is_suspected() {
+                Box::pin(self.probe_unit(&mut commands)).await?;
+            }
+            let route = self.router.route(&self.store.cluster(), &mut commands);
+            let (reply_sender, outcome) = oneshot::channel();
+            let (departed, principal) = (has_departed.clone(), principal.clone());
+            route
+                .enqueue(AtomicWriteRequest { commands, reply_sender, has_departed: departed, principal })
+                .await;
+            let outcome = outcome.await;
+            drop(route);
+            let stall;
+            (commands, stall) = match outcome {
+                Ok(LaneOutcome::Returned(returned)) => *returned,
+                Ok(LaneOutcome::Answered(replies, not_before)) => {
+                    if let Some(not_before) = not_before {
+                        sleep_until(not_before).await;
+                    }
+                    return Ok(replies);
+                }
+                Err(_) => {
+                    let reply = match has_departed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+                        true => NOT_EXECUTED,
+                        false => Reply::Error("CLUSTERDOWN this node is about to stop".into()),
+                    };
+                    return Ok(Some(vec![reply; count]));
+                }
+            };
+            if stall.is_some() {
+                stalls += 1;
+                commands.read_timeout = (2 * commands.read_timeout).min(UNAVAILABLE_TIMEOUT);
+            }
+            if stalls > STALLS_MAX || commands.is_overdue() {
+                return Err(stall.unwrap_or_else(unanswered_error));
+            }
+            commands.script_time_left = BATCHED_SCRIPT_TIME_MAX;
         }
-        let Ok((replies, not_before)) = replies.await else { return stopped(count) };
-        if let Some(not_before) = not_before {
-            sleep_until(not_before).await;
-        }
-        replies
+    }
+
+    /// Waits until everything that a unit is known to need has answered, and adapts the unit to a slow cluster.
+    async fn probe_unit(&self, unit: &mut AtomicCommandBatch) -> Result<(), Error> {
+        unit.add_named_keys_to_footprint();
+        let limit = UNAVAILABLE_TIMEOUT.saturating_sub(unit.arrived_at.elapsed()).max(unit.read_timeout);
+        let began = Instant::now();
+        self.outage.probe(&self.store, &unit.footprint, limit).await?;
+        unit.read_timeout = (3 * began.elapsed()).min(UNAVAILABLE_TIMEOUT).max(unit.read_timeout);
+        unit.probed.extend(unit.footprint.dependencies(&self.store.cluster()));
+        Ok(())
+    }
+
+    /// Whether the keys that a command names can be read within `limit`.
+    pub(crate) async fn are_keys_available(&self, command: &ValidatedCommand, limit: Duration) -> bool {
+        let footprint = Footprint { heads: command.named_heads().collect(), ..Footprint::default() };
+        self.outage.probe(&self.store, &footprint, limit).await.is_ok()
     }
 
     /// Sets a key to a string, replacing any value.
@@ -162,6 +208,7 @@ impl CommandEngine {
         let keys = self.store.database_client(db);
         let heads = keys.get_many(gets.iter().map(head_key_of_get)).await;
         let (mut replies, mut time) = (Vec::with_capacity(gets.len()), None);
+        let mut expired = Vec::new();
         for (get, head) in gets.iter().zip(heads) {
             replies.push(match head {
                 Err(error) => cluster_error_reply(&error),
@@ -170,15 +217,31 @@ impl CommandEngine {
                     Some(KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text) }) => {
                         Reply::Bulk(text)
                     }
+                    _ if Placeholder::decode(&found.bytes).is_some() => Reply::Nothing,
                     _ => {
                         let time = match &mut time {
                             Some(time) => time,
                             None => time.insert(Box::pin(keys.time()).await),
                         };
-                        time.as_ref().map_or_else(cluster_error_reply, |time| evaluate_get(get, found, *time))
+                        match time {
+                            Ok(time) => evaluate_get(get, found, *time).unwrap_or_else(|| {
+                                expired.push(replies.len());
+                                Reply::Nothing
+                            }),
+                            Err(error) => cluster_error_reply(error),
+                        }
                     }
                 },
             });
+        }
+        if !expired.is_empty() {
+            let mut reads = Vec::new();
+            for &index in &expired {
+                reads.push(Box::pin(self.try_execute_read(&gets[index])));
+            }
+            for (index, reply) in expired.into_iter().zip(join_all(reads).await) {
+                replies[index] = reply.unwrap_or_else(|error| cluster_error_reply(&error));
+            }
         }
         replies
     }
@@ -195,31 +258,44 @@ impl CommandEngine {
     }
 
     async fn try_execute_read(&self, command: &ValidatedCommand) -> Result<Reply, Error> {
-        let mut heads = BTreeSet::new();
+        // Read once: later attempts judge deadlines by a time from before their reads, and meet no further expiries.
+        let mut time = match command.spec.name {
+            "xpending" | "xinfo" => Some(self.store.database_client(command.db).time().await?),
+            _ => None,
+        };
+        let mut may_remove = true;
         for _ in 0..READ_ATTEMPTS_MAX {
             let mut known = self.read_ahead(command).await?;
-            let reply;
-            (reply, heads) = self.execute_read_only(command, &mut known).await?;
-            // A single read is consistent by itself.
-            if known.read_count <= 1 || self.store.find_changed_heads(&heads, &known).await?.is_empty() {
-                return Ok(reply);
-            }
-        }
-        // A plain `SET` bypasses the lanes and reservations, so only a snapshot gives a consistent view of strings.
-        if read_ahead_count(command.spec.name) == 0 {
-            match self.store.read_heads_atomically(&heads).await {
-                Ok(mut known) => return Ok(self.execute_read_only(command, &mut known).await?.0),
-                Err(error) => {
-                    tracing::debug!(%error, "cannot snapshot keys that keep changing; reading them in the lane")
+            let (reply, ViewChangesAndReads { heads, expired, .. }) =
+                self.execute_read_only(command, &mut known, &mut time).await?;
+            if may_remove && !expired.is_empty() {
+                match self.store.remove_expired(&expired, &known).await {
+                    // In a read-only space, nothing renews a key.
+                    Err(Error::Rejected { .. }) => may_remove = false,
+                    removed => removed?,
                 }
+            } else if self.store.is_snapshot(&heads, &known, heads.len() > 1).await? {
+                return Ok(reply);
             }
         }
         let replies = self.execute_writes(vec![command.clone()], Vec::new()).await;
         Ok(replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing))
     }
 
-    /// Reads the heads of a command's keys together with their first items.
+    /// Reads the heads of a command's keys: with their first items, or atomically if the command needs nothing else.
     async fn read_ahead(&self, command: &ValidatedCommand) -> Result<ReadCache, Error> {
+        // A plain `SET` bypasses the lanes and reservations, so only the store can hold off constant writers of strings.
+        if matches!(
+            (command.spec.name, command.arguments().len()),
+            ("mget" | "exists" | "touch", 2..=KEYS_MAX)
+        ) {
+            match self.store.read_heads_atomically(&command.named_heads().collect()).await {
+                Err(error @ Error::Rejected { .. }) => {
+                    tracing::debug!(%error, "cannot read keys in one transaction; reading them one by one")
+                }
+                read => return read,
+            }
+        }
         let (mut known, count) = (ReadCache::default(), read_ahead_count(command.spec.name));
         if count > 0 {
             let need = |key: &Bytes| {
@@ -232,147 +308,28 @@ impl CommandEngine {
         Ok(known)
     }
 
-    /// Executes a read-only command, fetching what it needs. Returns the reply and the heads that it depends on.
+    /// Executes a read-only command, fetching what it needs. Returns the reply and what it depends on.
     async fn execute_read_only(
         &self,
         command: &ValidatedCommand,
         known: &mut ReadCache,
-    ) -> Result<(Reply, BTreeSet<StoreKey>), Error> {
+        time: &mut Option<ClusterTime>,
+    ) -> Result<(Reply, ViewChangesAndReads), Error> {
         let luck = rand::random();
         loop {
             // Keys without a deadline stay readable while the cluster time is unavailable.
-            let shows_idle_times = matches!(command.spec.name, "xpending" | "xinfo");
-            let time = match shows_idle_times || known.found_entries().any(has_deadline) {
-                true => self.store.database_client(command.db).time().await?,
-                false => ClusterTime::from_exact_ms(0),
+            if time.is_none() && known.found_entries().any(has_deadline) {
+                *time = Some(self.store.database_client(command.db).time().await?);
+            }
+            let (reply, effects) = {
+                let mut view = TxnView::new(known, time.unwrap_or(ClusterTime::from_exact_ms(0)));
+                view.random_seed = luck;
+                (execute_command(&mut view, command), view.into_effects())
             };
-            let mut view = TxnView::new(known, time);
-            view.random_seed = luck;
-            let reply = execute_command(&mut view, command);
-            let ViewChangesAndReads { needs, heads, .. } = view.into_effects();
             match reply {
-                Some(reply) => return Ok((reply, heads)),
-                None => self.store.fill_cache(needs, known).await?,
+                Some(reply) => return Ok((reply, effects)),
+                None => self.store.fill_cache(effects.needs, known).await?,
             }
         }
     }
-
-    /// Runs all lanes, for as long as the node runs.
-    async fn run_lanes(&self, host: Host) -> Result<(), Failure> {
-        let mut isolated_lanes = JoinSet::new();
-        let [scripts, large] = [1, LARGE_UNIT_LANES].map(|lanes| {
-            let (queue, waiting) = mpsc::channel(SLOW_UNITS_MAX);
-            let waiting = Arc::new(Mutex::new(waiting));
-            for _ in 0..lanes {
-                isolated_lanes.spawn(run_isolated(host.clone(), self.store.clone(), waiting.clone()));
-            }
-            queue
-        });
-        let isolate = |mut unit: AtomicWriteRequest, known: ReadCache| {
-            let has_script = unit.commands.requests.iter().any(|request| is_script(request.spec.name));
-            unit.commands.script_time_left = SCRIPT_TIME_MAX;
-            let (queue, what) =
-                if has_script { (&scripts, "slow scripts") } else { (&large, "large commands") };
-            // The cached reads include a script's `TIME`, which would go stale in the queue.
-            let known = if has_script { ReadCache::default() } else { known };
-            if let Err(refused) = queue.try_send((unit, known)) {
-                let why = format!("BUSY too many {what} are waiting on this node");
-                refused.into_inner().0.fail_all_commands(Reply::Error(why.into()));
-            }
-        };
-        tokio::select! {
-            biased;
-            () = self.run_batched(host, isolate) => Ok(()),
-            Some(Err(error)) = isolated_lanes.join_next() => Err(error.to_string().into()),
-        }
-    }
-
-    /// Executes queued units in batches, and passes slow units to `isolate`.
-    async fn run_batched(&self, host: Host, isolate: impl Fn(AtomicWriteRequest, ReadCache)) {
-        let mut waiting = self.waiting.lock().await;
-        let mut lane = WriteLaneExecutor::new(host, self.store.clone(), LaneExecutionMode::Batched);
-        // Each caller has one unit at a time, which bounds those that wait for a reservation.
-        let (mut units, mut deferred, mut poll_at) = (VecDeque::new(), Vec::new(), Instant::now());
-        let admit = |unit: AtomicWriteRequest, units: &mut VecDeque<AtomicWriteRequest>| match unit
-            .commands
-            .requests
-            .iter()
-            .map(|command| command.words.len())
-            .sum()
-        {
-            ..=BATCHED_WORDS_MAX => units.push_back(unit),
-            _ => isolate(unit, ReadCache::default()),
-        };
-        loop {
-            tokio::select! {
-                biased;
-                () = async { sleep_until(poll_at).await }, if !deferred.is_empty() => {
-                    units.extend(take_unreserved(&self.store, &mut deferred).await);
-                    poll_at = Instant::now() + POLL_INTERVAL;
-                }
-                unit = waiting.recv() => match unit {
-                    Some(unit) => admit(unit, &mut units),
-                    None => return,
-                },
-            }
-            // Yield, so that clients that were just answered can add their next commands to this batch.
-            for _ in 0..4 {
-                let before = units.len();
-                while units.len() < BATCH_UNITS_MAX
-                    && let Ok(unit) = waiting.try_recv()
-                {
-                    admit(unit, &mut units);
-                }
-                if units.len() == before && before > 1 {
-                    break;
-                }
-                yield_now().await;
-            }
-            for (unit, handback) in lane.execute_units(&mut units, ReadCache::default()).await {
-                match handback {
-                    DeferralReason::Slow(known) => isolate(unit, known),
-                    DeferralReason::Reserved(head) => deferred.push((unit, head)),
-                }
-            }
-        }
-    }
-}
-
-fn is_script(command: &str) -> bool {
-    matches!(command, "eval" | "eval_ro" | "script")
-}
-
-/// Executes slow units, one at a time.
-async fn run_isolated(host: Host, store: RedisStore, waiting: Arc<Mutex<mpsc::Receiver<SlowUnit>>>) {
-    let mut lane = WriteLaneExecutor::new(host, store.clone(), LaneExecutionMode::Isolated);
-    loop {
-        let Some((unit, mut known)) = waiting.lock().await.recv().await else { return };
-        let mut units = VecDeque::from([unit]);
-        while let Some((unit, handback)) =
-            lane.execute_units(&mut units, std::mem::take(&mut known)).await.pop()
-        {
-            let DeferralReason::Reserved(head) = handback else {
-                unreachable!("only a batch has slow units")
-            };
-            let mut deferred = vec![(unit, head)];
-            while !deferred.is_empty() {
-                sleep(POLL_INTERVAL).await;
-                units.extend(take_unreserved(&store, &mut deferred).await);
-            }
-        }
-    }
-}
-
-/// Takes out the units whose heads are no longer reserved, and those whose clients have left.
-async fn take_unreserved(
-    store: &RedisStore,
-    deferred: &mut Vec<(AtomicWriteRequest, StoreKey)>,
-) -> Vec<AtomicWriteRequest> {
-    let heads: Vec<StoreKey> = deferred.iter().map(|(_, head)| head.clone()).collect();
-    let reserved = find_reserved_heads(store, &heads).await.unwrap_or_else(|error| {
-        tracing::debug!(%error, "reservations were not read; the units that wait for them try again");
-        BTreeSet::new()
-    });
-    let free = deferred.extract_if(.., |(unit, head)| unit.is_abandoned() || !reserved.contains(head));
-    free.map(|(unit, _)| unit).collect()
 }

@@ -49,7 +49,7 @@ fn set_expiry(
     view.starts_duration |= is_span;
     let until = parse_integer(&arguments[1])?
         .checked_mul(unit)
-        .and_then(|ms| deadline::deadline_from_client_time(view.time, ms, is_span));
+        .and_then(|ms| deadline::deadline_from_client_time(view.time(), ms, is_span));
     let Some(until) = until else {
         return reject_command(format!("ERR invalid expire time in '{command}' command"));
     };
@@ -80,7 +80,7 @@ fn set_expiry(
     if is_refused {
         return Ok(Reply::Integer(0));
     }
-    match view.time.has_passed(until) {
+    match view.time().has_passed(until) {
         true => drop(view.remove_key(&arguments[0])?),
         false => view.set_expiry(&arguments[0], head, until),
     }
@@ -113,7 +113,7 @@ fn expiry_reply(
         None => -2,
         Some(KeyHeadRecord { expires_at_ms: 0, .. }) => -1,
         Some(KeyHeadRecord { expires_at_ms: until, .. }) => {
-            i64::try_from(convert(until, view.time)).unwrap_or(i64::MAX)
+            i64::try_from(convert(until, view.time())).unwrap_or(i64::MAX)
         }
     }))
 }

@@ -3,13 +3,13 @@
 use crate::head::{KeyHeadRecord, StringOrCollection};
 use crate::key_layout::{ORDER_BITS, decode_head_key, format_hash_prefix, parse_hash_prefix};
 use crate::keys::type_name;
+use crate::placeholder::Placeholder;
 use crate::read_cache::prefix_end;
 use crate::reply::Reply;
 use crate::request::is_keyword;
 use crate::scan::ScanRequest;
 use crate::script_context::FetchedKeyListing;
-use bytes::Bytes;
-use client::{Client, Code, Error, PAGE_RECORDS, Range};
+use client::{Client, ClusterTime, Code, Error, PAGE_RECORDS, Range, Record};
 use tokio::task::coop::consume_budget;
 
 /// Heads begin with hexadecimal digits; store keys from this byte on are not Redis keys.
@@ -25,11 +25,13 @@ struct KeyIterator<'a> {
     /// The length of the next page. It doubles up to [`PAGE_RECORDS`].
     page_records: u32,
     is_over: bool,
+    /// Read when the first deadline is met, so before all later pages.
+    time: Option<ClusterTime>,
 }
 
 impl<'a> KeyIterator<'a> {
     fn starting_at(keys: &'a Client, from: Vec<u8>) -> Self {
-        Self { keys, starting_at: from, page_records: PAGE_RECORDS, is_over: false }
+        Self { keys, starting_at: from, page_records: PAGE_RECORDS, is_over: false, time: None }
     }
 
     /// Limits the first page to little more than `count` keys.
@@ -50,7 +52,13 @@ impl<'a> KeyIterator<'a> {
         };
         self.page_records = (2 * self.page_records).min(PAGE_RECORDS);
         let Some(page) = self.keys.scan(range).next_page().await? else { return Ok(None) };
-        let mut time = None;
+        if self.time.is_none() && page.records.iter().any(|record| deadline_of(record).is_some()) {
+            let time = *self.time.insert(self.keys.time().await?);
+            // The key may have been renewed since the page was read.
+            if page.records.iter().filter_map(deadline_of).any(|deadline_ms| time.has_passed(deadline_ms)) {
+                return Ok(Some(Vec::new()));
+            }
+        }
         self.is_over = page.cursor.is_none();
         let mut found = Vec::new();
         for record in page.records {
@@ -73,15 +81,19 @@ impl<'a> KeyIterator<'a> {
             {
                 self.starting_at = prefix_end(&self.starting_at);
             }
-            if head.expires_at_ms != 0 && time.is_none() {
-                time = Some(self.keys.time().await?);
-            }
-            if time.is_none_or(|time| head.is_live(time)) {
+            if Placeholder::decode(&record.value).is_none() && self.time.is_none_or(|time| head.is_live(time))
+            {
                 found.push((key, head, record.key.to_vec()));
             }
         }
         Ok(Some(found))
     }
+}
+
+/// The deadline of a record that is the head of a key that expires.
+fn deadline_of(record: &Record) -> Option<u64> {
+    decode_head_key(&record.key).filter(|_| Placeholder::decode(&record.value).is_none())?;
+    Some(KeyHeadRecord::decode(&record.value)?.expires_at_ms).filter(|deadline_ms| *deadline_ms != 0)
 }
 
 /// Whether a command is about all keys of a database, and not one of [`crate::command_table`].
@@ -175,20 +187,21 @@ pub(crate) async fn list_keys(client: &Client, from: u64, count: usize) -> Resul
     }
 }
 
-/// Removes all keys with their items; atomically if they are few.
+/// Removes all keys with their items; atomically if they are few. A watched key that is absent stays untouched.
 pub(crate) async fn remove_all_keys(client: &Client) -> Result<(), Error> {
-    loop {
-        let Some(page) = client.scan(Range::default()).next_page().await? else { return Ok(()) };
-        let is_last = page.cursor.is_none();
-        let is_ours = |key: &Bytes| key.first().is_some_and(|first| *first < BEYOND || *first == b'x');
-        let ours: Vec<Bytes> = page.records.into_iter().map(|record| record.key).filter(is_ours).collect();
-        if ours.is_empty() {
-            return Ok(());
-        }
-        let removal = ours.iter().fold(client.transaction(), |removal, key| removal.delete(key));
-        removal.commit().await?;
-        if is_last {
-            return Ok(());
+    let is_ours = |record: &&Record| {
+        let is_placeholder = decode_head_key(&record.key).and(Placeholder::decode(&record.value)).is_some();
+        record.key.first().is_some_and(|first| *first < BEYOND || *first == b'x') && !is_placeholder
+    };
+    let mut pages = client.scan(Range::default());
+    while let Some(page) = pages.next_page().await? {
+        let ours: Vec<&Record> = page.records.iter().filter(is_ours).collect();
+        if !ours.is_empty() {
+            ours.iter()
+                .fold(client.transaction(), |removal, record| removal.delete(&record.key))
+                .commit()
+                .await?;
         }
     }
+    Ok(())
 }

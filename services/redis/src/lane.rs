@@ -3,22 +3,32 @@
 //! A lane [evaluates](evaluation) units against what it has read, and [commits](commit) their changes on condition that the
 //! heads are unchanged. After a conflict with another lane it retries, and eventually [reserves](crate::reservation) the
 //! keys.
+//!
+//! A lane never waits long for the store, because one unit's keys must not hold up the others. It returns the units to their
+//! callers, which [probe](crate::outage).
 
+mod clock;
 mod commit;
+mod context;
 mod evaluation;
+mod stamp;
 
+pub(crate) use context::LaneContext;
+
+use crate::outage::STALL_TIME;
 use crate::read_cache::{ReadCache, StoreKey};
 use crate::reply::Reply;
 use crate::reservation::{HeldKeyReservations, find_reserved_heads};
-use crate::script_host::SharedScriptState;
 use crate::size::{CommitSizeVerdict, TAG_BYTES_MAX, TOO_LARGE, total_bytes};
 use crate::store::{RedisStore, cluster_error_reply};
 use crate::unit::AtomicWriteRequest;
 use client::{AuditPrincipal, Error};
 use commit::{BatchCommitter, CommitOutcome};
-use evaluation::{BatchEvaluator, UncommittedBatch};
-use service_host::Host;
+use evaluation::{BatchEvaluator, EvaluationOutcome, UncommittedBatch};
+use proto::GroupId;
+use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
@@ -35,9 +45,12 @@ const BATCH_CONFLICTS_BEFORE_RESERVING: u32 = 16;
 /// Up to this many heads are all reserved; beyond that, only those that have changed.
 const RESERVE_ALL_HEADS_MAX: usize = 64;
 
-/// An isolated unit fails once it has had this many conflicts and exceeded the timeout below.
+/// A unit fails once it has had this many conflicts, in a batch or isolated, and exceeded the timeout below.
+const BATCH_CONFLICTS_MIN: u32 = 2 * BATCH_CONFLICTS_BEFORE_RESERVING;
 const ISOLATED_CONFLICTS_MIN: u32 = 4;
-const ISOLATED_TIMEOUT: Duration = Duration::from_secs(10);
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(10);
+
+const CONTENDED: Reply = Reply::Error(Cow::Borrowed("TRYAGAIN other clients change these keys all the time"));
 
 /// How units are evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,11 +72,10 @@ pub(crate) enum DeferralReason {
 
 /// Evaluates and commits batches of writes, one at a time.
 pub(crate) struct WriteLaneExecutor {
-    host: Host,
-    store: RedisStore,
+    context: Arc<LaneContext>,
     schedule: LaneExecutionMode,
-    evaluator: BatchEvaluator,
-    committer: BatchCommitter,
+    /// The group to which its transactions are confined, if any.
+    only_group: Option<GroupId>,
     reservations: HeldKeyReservations,
 }
 
@@ -78,9 +90,13 @@ struct RetryState {
 
 /// The result of one attempt.
 enum BatchAttemptOutcome {
-    Committed(UncommittedBatch),
-    /// A head has changed since it was read, or is reserved.
-    Conflict(UncommittedBatch),
+    Committed(Box<UncommittedBatch>),
+    /// The units at these indexes, in ascending order, change heads that another lane has reserved.
+    Reserved(Vec<(usize, StoreKey)>),
+    /// The units have had too many conflicts.
+    Contended,
+    /// The units at these indexes, in ascending order, need a probe or another lane.
+    Misplaced(Vec<usize>),
     Again,
     /// The unit at this index does not belong in a batch.
     Slow(usize, ReadCache),
@@ -95,23 +111,21 @@ impl RetryState {
 }
 
 impl WriteLaneExecutor {
-    pub(crate) fn new(host: Host, store: RedisStore, schedule: LaneExecutionMode) -> Self {
-        Self {
-            evaluator: BatchEvaluator::new(host.clone(), store.clone(), schedule),
-            committer: BatchCommitter::new(host.clone(), store.clone()),
-            reservations: HeldKeyReservations::new(store.clone()),
-            host,
-            store,
-            schedule,
-        }
+    pub(crate) fn new(
+        context: Arc<LaneContext>,
+        schedule: LaneExecutionMode,
+        only_group: Option<GroupId>,
+    ) -> Self {
+        Self { reservations: HeldKeyReservations::new(context.store.clone()), context, schedule, only_group }
     }
 
     /// Executes units, batching as many as fit into one transaction, and returns those that it did not execute. `known` was
-    /// read after all of them arrived.
+    /// read after all of them arrived. It calls `on_stall` if a commit takes so long that later units must not wait for it.
     pub(crate) async fn execute_units(
         &mut self,
         units: &mut VecDeque<AtomicWriteRequest>,
         mut known: ReadCache,
+        on_stall: &mut (dyn FnMut() + Send),
     ) -> Vec<(AtomicWriteRequest, DeferralReason)> {
         let (mut count, mut attempts, mut handed_back) = (units.len(), RetryState::new(), Vec::new());
         loop {
@@ -122,26 +136,41 @@ impl WriteLaneExecutor {
             }
             let principal = units[0].principal.clone();
             count = units.iter().take(count.max(1)).take_while(|unit| unit.principal == principal).count();
-            let batch = &mut units.make_contiguous()[..count];
-            let reservations = self.reservations.clone();
+            let mut later = units.split_off(count);
+            let mut return_later_units = || {
+                later.drain(..).for_each(|unit| unit.return_to_caller(None));
+                on_stall();
+            };
+            let (reservations, known) = (self.reservations.clone(), std::mem::take(&mut known));
+            let attempt =
+                self.attempt_batch(units.make_contiguous(), known, &mut attempts, &mut return_later_units);
             let outcome = tokio::select! {
                 biased;
-                outcome = AuditPrincipal::run_as_principal(principal, self.attempt_batch(batch, std::mem::take(&mut known), &mut attempts)) => outcome,
+                outcome = AuditPrincipal::run_as_principal(principal, attempt) => outcome,
                 never = reservations.keep_alive() => match never {},
             };
+            units.append(&mut later);
             match outcome {
-                Ok(BatchAttemptOutcome::Committed(tried)) => self.complete_batch(tried, units.drain(..count)),
+                Ok(BatchAttemptOutcome::Committed(tried)) => {
+                    self.complete_batch(*tried, units.drain(..count))
+                }
                 Ok(BatchAttemptOutcome::Again) => continue,
-                Ok(BatchAttemptOutcome::Conflict(tried)) => {
-                    match self.resolve_conflict(&tried, units, &mut attempts).await {
-                        Ok(waiting) => {
-                            handed_back.extend(waiting);
-                            continue;
-                        }
-                        Err(refusal) => {
-                            units.drain(..count).for_each(|unit| unit.fail_all_commands(refusal.clone()))
+                Ok(BatchAttemptOutcome::Reserved(waiting)) => {
+                    // Each removal moves the later units forward.
+                    for (removed, (index, head)) in waiting.into_iter().enumerate() {
+                        match units.remove(index - removed) {
+                            Some(unit) if unit.commands.is_overdue() => unit.fail_all_commands(CONTENDED),
+                            unit => {
+                                handed_back.extend(unit.map(|unit| (unit, DeferralReason::Reserved(head))))
+                            }
                         }
                     }
+                    continue;
+                }
+                Ok(BatchAttemptOutcome::Misplaced(indexes)) => {
+                    let misplaced = indexes.into_iter().rev().filter_map(|index| units.remove(index));
+                    misplaced.for_each(|unit| unit.return_to_caller(None));
+                    continue;
                 }
                 Ok(BatchAttemptOutcome::Slow(index, known)) => {
                     let known = if count == 1 { known } else { ReadCache::default() };
@@ -151,12 +180,27 @@ impl WriteLaneExecutor {
                     }
                 }
                 // One unit may be the cause, and must not fail the others.
-                Ok(BatchAttemptOutcome::TooLarge) | Err(Error::Rejected { .. }) if count > 1 => {
+                Ok(BatchAttemptOutcome::TooLarge | BatchAttemptOutcome::Contended)
+                | Err(Error::Rejected { .. })
+                    if count > 1 =>
+                {
                     count /= 2;
                     continue;
                 }
                 Ok(BatchAttemptOutcome::TooLarge) => {
                     units.drain(..count).for_each(|unit| unit.fail_all_commands(TOO_LARGE))
+                }
+                Ok(BatchAttemptOutcome::Contended) => {
+                    units.drain(..count).for_each(|unit| unit.fail_all_commands(CONTENDED))
+                }
+                Err(error @ Error::Unavailable { .. }) => {
+                    self.context.outage.record_stall();
+                    units.drain(..count).for_each(|unit| unit.return_to_caller(Some(error.clone())));
+                    units.drain(..).for_each(|unit| unit.return_to_caller(None));
+                    // Releasing the reservations may stall, too.
+                    if !self.reservations.is_empty() {
+                        on_stall();
+                    }
                 }
                 Err(error) => {
                     units.drain(..count).for_each(|unit| unit.fail_all_commands(cluster_error_reply(&error)))
@@ -172,10 +216,16 @@ impl WriteLaneExecutor {
         units: &mut [AtomicWriteRequest],
         known: ReadCache,
         attempts: &mut RetryState,
+        on_stall: &mut (dyn FnMut() + Send),
     ) -> Result<BatchAttemptOutcome, Error> {
-        let tried = match self.evaluator.evaluate_batch(units, known, &attempts.rewrites).await? {
-            Ok(tried) => tried,
-            Err((index, known)) => return Ok(BatchAttemptOutcome::Slow(index, known)),
+        let read_timeout = units.iter().map(|unit| unit.commands.read_timeout).max().unwrap_or(STALL_TIME);
+        let store = self.context.store.with_read_timeout(read_timeout);
+        let (context, schedule, only_group) = (&*self.context, self.schedule, self.only_group);
+        let evaluator = BatchEvaluator { context, store: &store, schedule, only_group, read_timeout };
+        let tried = match evaluator.evaluate_batch(units, known, &attempts.rewrites).await? {
+            EvaluationOutcome::Evaluated(tried) => tried,
+            EvaluationOutcome::Slow(index, known) => return Ok(BatchAttemptOutcome::Slow(index, known)),
+            EvaluationOutcome::Misplaced(indexes) => return Ok(BatchAttemptOutcome::Misplaced(indexes)),
         };
         let viewed = &tried.effects;
         if units.len() > 1
@@ -197,9 +247,12 @@ impl WriteLaneExecutor {
             }
         };
         let yields = self.reservations.is_empty();
-        Ok(match self.committer.commit_batch(&tried, &ahead, units, attempts.recomputes, yields).await? {
+        let recomputes = attempts.recomputes;
+        let committer =
+            BatchCommitter { context, store: &store, tried: &tried, units, recomputes, yields, read_timeout };
+        Ok(match committer.commit_batch(&ahead, on_stall).await? {
             CommitOutcome::Applied => BatchAttemptOutcome::Committed(tried),
-            CommitOutcome::Conflict => BatchAttemptOutcome::Conflict(tried),
+            CommitOutcome::Conflict => self.resolve_conflict(&store, &tried, attempts).await?,
             CommitOutcome::Abandoned => BatchAttemptOutcome::Again,
             CommitOutcome::Outdated => {
                 attempts.recomputes += 1;
@@ -210,48 +263,38 @@ impl WriteLaneExecutor {
 
     fn complete_batch(&self, tried: UncommittedBatch, units: impl Iterator<Item = AtomicWriteRequest>) {
         let not_before = tried.commit_wait_end();
-        SharedScriptState::for_host(&self.host).flush_output(&self.host, tried.effects.script);
+        self.context.scripts.flush_output(&self.context.host, tried.effects.script);
         units.zip(tried.replies).for_each(|(unit, unit_replies)| unit.send_replies(unit_replies, not_before));
     }
 
-    /// Prepares the next attempt. It takes out and returns the units that wait for a reservation; an error is the reply to all.
+    /// Prepares the next attempt.
     async fn resolve_conflict(
         &mut self,
+        store: &RedisStore,
         tried: &UncommittedBatch,
-        units: &mut VecDeque<AtomicWriteRequest>,
         attempts: &mut RetryState,
-    ) -> Result<Vec<(AtomicWriteRequest, DeferralReason)>, Reply> {
+    ) -> Result<BatchAttemptOutcome, Error> {
         let guarded =
             if self.reservations.is_empty() { tried.reservation_checked_heads() } else { Vec::new() };
-        let reserved =
-            find_reserved_heads(&self.store, &guarded).await.map_err(|error| cluster_error_reply(&error))?;
-        if !reserved.is_empty() {
-            let waiting = tried.units_changing(&reserved).into_iter().rev();
-            let waiting = waiting
-                .filter_map(|(index, head)| Some((units.remove(index)?, DeferralReason::Reserved(head))));
-            return Ok(waiting.collect::<Vec<_>>().into_iter().rev().collect());
+        let waiting = tried.units_changing(&find_reserved_heads(store, &guarded).await?);
+        if !waiting.is_empty() {
+            return Ok(BatchAttemptOutcome::Reserved(waiting));
         }
         attempts.conflicts += 1;
         let is_isolated = self.schedule == LaneExecutionMode::Isolated;
-        if is_isolated
-            && attempts.conflicts >= ISOLATED_CONFLICTS_MIN
-            && attempts.begun.elapsed() > ISOLATED_TIMEOUT
-        {
-            return Err(Reply::Error("TRYAGAIN other clients change these keys all the time".into()));
+        let conflicts_min = if is_isolated { ISOLATED_CONFLICTS_MIN } else { BATCH_CONFLICTS_MIN };
+        if attempts.conflicts >= conflicts_min && attempts.begun.elapsed() > CONFLICT_TIMEOUT {
+            return Ok(BatchAttemptOutcome::Contended);
         }
         if is_isolated || attempts.conflicts >= BATCH_CONFLICTS_BEFORE_RESERVING {
             let heads = &tried.effects.heads;
             let contended = match heads.len() {
                 ..=RESERVE_ALL_HEADS_MAX => heads.iter().cloned().collect(),
-                _ => self
-                    .store
-                    .find_changed_heads(heads, &tried.cache)
-                    .await
-                    .map_err(|error| cluster_error_reply(&error))?,
+                _ => store.find_changed_heads(heads, &tried.cache).await?,
             };
             self.reservations.try_reserve_heads(contended).await;
         }
         sleep(CONFLICT_BACKOFF * rand::random_range(0..=attempts.conflicts)).await;
-        Ok(Vec::new())
+        Ok(BatchAttemptOutcome::Again)
     }
 }

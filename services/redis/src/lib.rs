@@ -24,6 +24,7 @@ mod disconnect;
 mod dispatch;
 mod engine;
 mod error;
+mod footprint;
 mod gc_marker;
 mod hashes;
 mod head;
@@ -31,13 +32,17 @@ mod key_layout;
 mod keys;
 mod keyspace;
 mod lane;
+mod lane_router;
+mod lane_tasks;
 mod listener;
 mod lists;
 mod member_key;
 mod memory;
 mod multi;
 mod node;
+mod outage;
 mod pipeline;
+mod placeholder;
 mod read_cache;
 mod reply;
 mod request;
@@ -64,6 +69,8 @@ mod sweep;
 mod unit;
 mod view;
 mod waiters;
+mod watch;
+mod watch_condition;
 mod zset_layout;
 mod zset_ranges;
 
@@ -75,8 +82,8 @@ pub use service_recipes::now_ms;
 use maud::html;
 use node::RedisNodeState;
 use service_host::{
-    ConsolePage, ConsolePageRequest, DataKind, Failure, Host, Listener, ListenerSettings, Markup, Parts,
-    RequiredSpace, RestorePlan, Right, Service, Settings,
+    ConsolePage, ConsolePageRequest, Failure, Host, Listener, ListenerSettings, Markup, Parts, RestorePlan,
+    Right, Service, Settings,
 };
 use std::sync::Arc;
 
@@ -124,11 +131,6 @@ impl Service for RedisService {
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
         Some(Box::new(restore::RedisRestorePlan { name: self.name() }))
-    }
-
-    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
-        let why = "the nodes count their Redis writes in it, and further writes would hang; FLUSHALL deletes all keys";
-        vec![Box::new(RequiredSpace::new("databases", self.name(), why))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -1,19 +1,14 @@
-//! A connection's state for `EXEC`: queued commands and watched keys, both bounded.
+//! A connection's queued commands between `MULTI` and `EXEC`, which are bounded.
 
-use crate::read_cache::StoreKey;
 use crate::reply::Reply;
 use crate::request::is_keyword;
 use bytes::Bytes;
-use client::WritePrecondition;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
 /// The maximum count and total bytes of commands between `MULTI` and `EXEC`. Each argument counts [`ARGUMENT_BYTES`] more.
 const QUEUED_COMMANDS_MAX: usize = 100_000;
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 const ARGUMENT_BYTES: usize = 32;
-
-/// The most keys that a connection watches: as many as one transaction can depend on.
-const WATCHED_KEYS_MAX: usize = 1_000;
 
 /// The commands since `MULTI`.
 #[derive(Debug, Default)]
@@ -24,14 +19,6 @@ pub(crate) struct MultiCommandQueue {
     bytes: usize,
     /// `EXEC` will fail, so no command is kept.
     is_aborted: bool,
-}
-
-/// The keys since `WATCH`, each as it was when it was first watched.
-#[derive(Debug, Default)]
-pub(crate) struct WatchedKeys {
-    keys: BTreeMap<StoreKey, WritePrecondition>,
-    /// A `WATCH` has failed. A client that pipelines has not seen that, so `EXEC` must not run without the guard.
-    is_incomplete: bool,
 }
 
 impl MultiCommandQueue {
@@ -82,30 +69,6 @@ impl MultiCommandQueue {
     }
 }
 
-impl WatchedKeys {
-    /// Adds a key, or returns the error for a key beyond the limit.
-    pub(crate) fn add_watched_key(&mut self, at: StoreKey, expect: WritePrecondition) -> Result<(), Reply> {
-        if self.keys.len() >= WATCHED_KEYS_MAX && !self.keys.contains_key(&at) {
-            self.mark_incomplete();
-            return Err(Reply::Error(
-                format!("ERR too many watched keys, limit is {WATCHED_KEYS_MAX}").into(),
-            ));
-        }
-        self.keys.entry(at).or_insert(expect);
-        Ok(())
-    }
-
-    /// Makes the next `EXEC` fail.
-    pub(crate) fn mark_incomplete(&mut self) {
-        self.is_incomplete = true;
-    }
-
-    /// `None` where a `WATCH` has failed.
-    pub(crate) fn into_conditions(self) -> Option<Vec<(StoreKey, WritePrecondition)>> {
-        (!self.is_incomplete).then(|| self.keys.into_iter().collect())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,23 +92,5 @@ mod tests {
         let command = [Bytes::from_static(b"eval"), vec![b' '; 1 << 20].into(), Bytes::from_static(b"0")];
         let mut queue = MultiCommandQueue::default();
         assert!((0..33).all(|_| matches!(queue.queue_command(&command), Reply::Simple(_))));
-    }
-
-    /// A key that is watched again keeps its first state and counts once; one beyond the limit makes `EXEC` fail.
-    #[test]
-    fn watched_keys_are_bounded() {
-        let full = || {
-            let mut watched = WatchedKeys::default();
-            (0..WATCHED_KEYS_MAX).for_each(|n| {
-                watched.add_watched_key((0, n.to_string().into()), WritePrecondition::Absent).unwrap()
-            });
-            watched
-        };
-        let mut watched = full();
-        watched.add_watched_key((0, "0".into()), WritePrecondition::Version(client::Version(1))).unwrap();
-        assert_eq!(watched.into_conditions(), full().into_conditions());
-        let mut watched = full();
-        assert!(watched.add_watched_key((1, "0".into()), WritePrecondition::Absent).is_err());
-        assert_eq!(watched.into_conditions(), None);
     }
 }

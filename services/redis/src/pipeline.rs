@@ -1,14 +1,18 @@
-//! Commands outside of transactions. They need not be atomic together, so none fails because of its neighbours' size.
+//! Commands outside of transactions. They need not be atomic together, so none fails because of its neighbours' size or
+//! groups.
 //! Commands that only count their keys run in parts, between which other clients get a turn.
 
 use crate::engine::CommandEngine;
 use crate::reply::Reply;
 use crate::size::TOO_LARGE;
+use crate::store::cluster_error_reply;
 use crate::unit::{AtomicCommandBatch, ValidatedCommand};
 use bytes::Bytes;
+use client::Error;
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 /// The most keys in one part of `DEL`, `UNLINK`, `EXISTS` or `TOUCH`.
 const PART_KEYS_MAX: usize = 1_000;
@@ -16,6 +20,9 @@ const PART_KEYS_MAX: usize = 1_000;
 /// The most words and bytes of pipelined commands that are executed together. A larger command runs by itself.
 const BATCH_WORDS_MAX: usize = PART_KEYS_MAX;
 const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// How long the keys of a pipelined write may take to answer, after its batch has failed as unavailable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The size of a batch of pipelined commands.
 #[derive(Debug, Default)]
@@ -72,7 +79,10 @@ pub(crate) async fn execute_write_batch(
         _ => {
             let unit = AtomicCommandBatch::new(batch, Vec::new());
             let batch = unit.requests.clone();
-            let mut replies = write(unit).await;
+            let mut replies = match engine.try_execute_writes(Some(has_departed.clone()), unit).await {
+                Ok(replies) => replies.unwrap_or_default(),
+                Err(error) => Box::pin(execute_available_writes(engine, &batch, &error, write)).await,
+            };
             if batch.len() > 1 && replies.iter().all(|reply| *reply == TOO_LARGE) {
                 replies.clear();
                 for one in batch.iter() {
@@ -82,6 +92,35 @@ pub(crate) async fn execute_write_batch(
             replies
         }
     }
+}
+
+/// Executes those writes of a batch that failed with `error` whose own keys are available. The others get the error.
+async fn execute_available_writes<F: Future<Output = Vec<Reply>>>(
+    engine: &CommandEngine,
+    batch: &[ValidatedCommand],
+    error: &Error,
+    write: impl Fn(AtomicCommandBatch) -> F,
+) -> Vec<Reply> {
+    let mut replies = vec![cluster_error_reply(error); batch.len()];
+    if batch.len() == 1 {
+        return replies;
+    }
+    let mut probes = Vec::new();
+    for command in batch {
+        probes.push(engine.are_keys_available(command, PROBE_TIMEOUT));
+    }
+    let answers = join_all(probes).await;
+    let available: Vec<usize> = (0..batch.len()).filter(|index| answers[*index]).collect();
+    if (1..batch.len()).contains(&available.len()) {
+        let unit = AtomicCommandBatch::new(
+            available.iter().map(|index| batch[*index].clone()).collect(),
+            Vec::new(),
+        );
+        for (index, reply) in available.into_iter().zip(write(unit).await) {
+            replies[index] = reply;
+        }
+    }
+    replies
 }
 
 fn needs_splitting(command: &ValidatedCommand) -> bool {

@@ -1,13 +1,15 @@
 //! The script cache and `SCRIPT`. Scripts are stored as keys in the cluster, so a script loaded at one node is known to all.
 //!
 //! A node uses its copy of a script for [`LEASE`] after it last saw the key. `SCRIPT FLUSH` removes the keys and waits that long.
+//! While the key does not answer, a node keeps using its copy: the script's own keys may be in other groups.
 
 use crate::dispatch::COMPILE;
 use crate::engine::CommandEngine;
+use crate::outage::STALL_TIME;
 use crate::reply::Reply;
 use crate::request::is_keyword;
 use crate::script::sha1_hex;
-use crate::store::{RedisStore, cluster_error_reply};
+use crate::store::{RedisStore, cluster_error_reply, within};
 use crate::unit::ValidatedCommand;
 use bytes::Bytes;
 use client::{Error, Range};
@@ -22,6 +24,9 @@ pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL
 const PREFIX: &str = "lua/";
 
 const LEASE: Duration = Duration::from_millis(200);
+
+/// How long a node uses its copy without asking again after the key did not answer.
+const OUTAGE_LEASE: Duration = Duration::from_secs(5);
 
 /// A node clears its cached scripts when they exceed either limit.
 const COPIES_MAX: usize = 1_000;
@@ -55,7 +60,10 @@ impl ScriptCache {
     ) -> Result<bool, Error> {
         let [name, script, _, ..] = command else { return Ok(true) };
         if is_keyword(name, "eval") || is_keyword(name, "eval_ro") {
-            self.store_script(store, script).await?;
+            let sha = sha1_hex(script);
+            if self.fetch_unless_leased(store, &sha, Some(script)).await?.is_none() {
+                self.store_script(store, script).await?;
+            }
         } else if is_evalsha(name) {
             let Some(found) = self.get_or_fetch_script(store, script).await? else { return Ok(false) };
             *name = Bytes::from_static(if is_keyword(name, "evalsha") { b"eval" } else { b"eval_ro" });
@@ -117,11 +125,12 @@ impl ScriptCache {
     /// Stores a script unless the cluster has it, and returns its SHA-1.
     async fn store_script(&self, store: &RedisStore, script: &[u8]) -> Result<String, Error> {
         let sha = sha1_hex(script);
-        if self.get_or_fetch_script(store, sha.as_bytes()).await?.is_none() {
-            let lease_end = Instant::now() + LEASE;
-            store.database_client(0).put(format!("{PREFIX}{sha}"), script).await?;
-            self.0.lock().cache_script_copy(sha.clone(), script, lease_end);
+        let (keys, key, lease_end) =
+            (store.database_client(0), format!("{PREFIX}{sha}"), Instant::now() + LEASE);
+        if keys.get(&key).await?.is_none() {
+            keys.put(key, script).await?;
         }
+        self.0.lock().cache_script_copy(sha.clone(), script, lease_end);
         Ok(sha)
     }
 
@@ -129,17 +138,41 @@ impl ScriptCache {
         if sha.len() != 40 || !sha.iter().all(u8::is_ascii_hexdigit) {
             return Ok(None);
         }
-        let (sha, now) = (String::from_utf8_lossy(sha).to_lowercase(), Instant::now());
-        let copy = self.0.lock().by_sha.get(&sha).filter(|(_, lease_end)| now < *lease_end).cloned();
-        if let Some((script, _)) = copy {
-            return Ok(Some(script));
-        }
-        let found = store.database_client(0).get(format!("{PREFIX}{sha}")).await?;
-        Ok(found.map(|found| self.0.lock().cache_script_copy(sha, &found.bytes, now + LEASE)))
+        self.fetch_unless_leased(store, &String::from_utf8_lossy(sha).to_lowercase(), None).await
+    }
+
+    /// A script, unless the cluster lacks it. `supplied` is its source if the client has sent that.
+    async fn fetch_unless_leased(
+        &self,
+        store: &RedisStore,
+        sha: &str,
+        supplied: Option<&Bytes>,
+    ) -> Result<Option<Bytes>, Error> {
+        let (now, copy) = (Instant::now(), self.0.lock().by_sha.get(sha).cloned());
+        let copy = match copy {
+            Some((script, lease_end)) if now < lease_end => return Ok(Some(script)),
+            copy => copy.map(|(script, _)| script).or_else(|| supplied.cloned()),
+        };
+        let read = store.database_client(0).get(format!("{PREFIX}{sha}"));
+        let found = if copy.is_some() { within(STALL_TIME, read).await } else { read.await };
+        let (script, lease_end) = match (found, copy) {
+            (Ok(Some(found)), _) => (found.bytes, now + LEASE),
+            (Ok(None), _) => {
+                self.0.lock().forget_script_copy(sha);
+                return Ok(None);
+            }
+            (Err(Error::Unavailable { .. }), Some(copy)) => (copy, Instant::now() + OUTAGE_LEASE),
+            (Err(error), _) => return Err(error),
+        };
+        Ok(Some(self.0.lock().cache_script_copy(sha.to_owned(), &script, lease_end)))
     }
 }
 
 impl ScriptCacheEntries {
+    fn forget_script_copy(&mut self, sha: &str) {
+        self.bytes -= self.by_sha.remove(sha).map_or(0, |(copy, _)| copy.len());
+    }
+
     /// Returns the copy. The original may be a slice that would keep a larger buffer alive.
     fn cache_script_copy(&mut self, sha: String, script: &[u8], lease_end: Instant) -> Bytes {
         if let Some((copy, end)) = self.by_sha.get_mut(&sha) {

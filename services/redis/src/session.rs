@@ -8,7 +8,7 @@ use crate::engine::CommandEngine;
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::key_layout::encode_head_key;
 use crate::keys::parse_db_index;
-use crate::multi::{MultiCommandQueue, WatchedKeys};
+use crate::multi::MultiCommandQueue;
 use crate::node::RedisNodeState;
 use crate::pipeline::PipelineBatchTally;
 use crate::read_cache::StoreKey;
@@ -20,9 +20,11 @@ use crate::server_commands;
 use crate::store::cluster_error_reply;
 use crate::subscriptions::{ChannelSubscriptions, is_subscription_command, publish};
 use crate::unit::{AtomicCommandBatch, ValidatedCommand};
+use crate::watch::WatchedKeys;
+use crate::watch_condition::WatchConditions;
 use crate::{channels, dispatch, keyspace, pipeline};
 use bytes::Bytes;
-use client::{AuditPrincipal, Error, Value, WritePrecondition};
+use client::{AuditPrincipal, Error};
 use service_host::ConnectionAuth;
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -62,7 +64,7 @@ pub(crate) struct RedisSession {
 /// Commands of a transaction that apply atomically if the watched keys are unchanged, each with its index in the
 /// transaction.
 struct ExecCommandBatch {
-    watched: Vec<(StoreKey, WritePrecondition)>,
+    watched: WatchConditions,
     commands: Vec<(usize, ValidatedCommand)>,
     /// `None` if the transaction takes several steps: a disconnect must not leave it partly executed.
     has_departed: Option<Arc<AtomicBool>>,
@@ -397,9 +399,16 @@ impl RedisSession {
         let queued = self.queued.take().and_then(MultiCommandQueue::into_commands);
         let watched = std::mem::take(&mut self.watched).into_conditions();
         self.discard_transaction();
-        let Some((queued, watched)) = queued.zip(watched) else {
+        let Some((queued, (watched, refusal))) = queued.zip(watched) else {
             return Reply::Error("EXECABORT Transaction discarded because of previous errors.".into());
         };
+        if let Some(refusal) = refusal {
+            return self
+                .engine()
+                .execute_writes(Vec::new(), watched)
+                .await
+                .map_or(Reply::NoArray, |_| refusal);
+        }
         let db = self.caller.db;
         let is_one_step = !queued.iter().any(|command| keyspace::is_keyspace_command(&command[0]));
         let has_departed = is_one_step.then(|| self.has_departed.clone());
@@ -474,22 +483,9 @@ impl RedisSession {
     }
 
     async fn watch(&mut self, keys: &[Bytes]) -> CommandResult {
-        for key in keys {
-            let place = encode_head_key(key);
-            let added = match self.engine().store.database_client(self.caller.db).get(&place).await {
-                Ok(found) => {
-                    self.watched.add_watched_key((self.caller.db, place), Value::unchanged(found.as_ref()))
-                }
-                Err(error) => {
-                    self.watched.mark_incomplete();
-                    Err(cluster_error_reply(&error))
-                }
-            };
-            if let Err(refusal) = added {
-                return Ok(refusal);
-            }
-        }
-        Ok(Reply::OK)
+        let heads: Vec<StoreKey> = keys.iter().map(|key| (self.caller.db, encode_head_key(key))).collect();
+        let watching = self.watched.watch(&self.caller.node.engine.store, heads);
+        Ok(AuditPrincipal::run_as_principal(self.caller.audit_principal(), watching).await)
     }
 
     /// Executes a command about the connection, the node, or all keys.

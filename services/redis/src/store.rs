@@ -1,15 +1,20 @@
 //! The Redis service's access to the cluster's keys, with a space for each database.
 
+use crate::footprint::group_of_key;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::reply::Reply;
 use crate::view::PendingWrite;
-use client::{Client, ClusterTime, Code, Error, PAGE_BYTES, PAGE_RECORDS, Range, Record, Transaction, Value};
-use futures_util::future::try_join_all;
+use client::{
+    Client, ClusterTime, ClusterTopology, Code, Error, PAGE_BYTES, PAGE_RECORDS, Range, Record, Transaction,
+    Value,
+};
+use futures_util::future::{join_all, try_join_all};
 use service_host::Host;
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// The longest TTL given to the store, in ms; the [sweep](crate::run_sweep) removes keys that expire later.
 const TTL_MS_MAX: u64 = 300 * 24 * 3_600 * 1_000;
@@ -24,6 +29,8 @@ const LARGE_PAGE_BYTES: u32 = 1 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct RedisStore {
     databases: Arc<[(String, Client)]>,
+    /// How long one round of reads may take, if less than the client allows.
+    read_timeout: Option<Duration>,
 }
 
 impl RedisStore {
@@ -34,12 +41,34 @@ impl RedisStore {
             _ => format!("{}.{db}", host.name()),
         };
         let database = |db| (space(db), host.space().space(space(db)));
-        Self { databases: (0..databases).map(database).collect() }
+        Self { databases: (0..databases).map(database).collect(), read_timeout: None }
+    }
+
+    /// The same store, whose reads fail as unavailable after `limit`.
+    pub(crate) fn with_read_timeout(&self, limit: Duration) -> Self {
+        Self { databases: self.databases.clone(), read_timeout: Some(limit) }
+    }
+
+    /// Awaits a round of reads.
+    pub(crate) async fn within_read_timeout<T>(
+        &self,
+        reads: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        match self.read_timeout {
+            Some(limit) => within(limit, reads).await,
+            None => reads.await,
+        }
+    }
+
+    /// The groups and their shards, as far as this node knows.
+    pub(crate) fn cluster(&self) -> Arc<ClusterTopology> {
+        self.database_client(0).cached_cluster()
     }
 
     /// Clients for maintenance, which do not create the space of an unused database.
     pub(crate) fn maintenance_clients(&self, host: &Host) -> Vec<Client> {
-        self.databases.iter().map(|(name, _)| host.client().space(name)).collect()
+        let limited = self.read_timeout.and_then(|limit| host.client().with_deadline(limit).ok());
+        self.databases.iter().map(|(name, _)| limited.as_ref().unwrap_or(host.client()).space(name)).collect()
     }
 
     /// The spaces' names, in the order of their databases.
@@ -75,7 +104,7 @@ impl RedisStore {
             for need in needs.by_ref().take(CONCURRENT_READS_MAX) {
                 reads.push(self.fetch_one(need));
             }
-            readings.extend(try_join_all(reads).await?);
+            readings.extend(self.within_read_timeout(try_join_all(reads)).await?);
         }
         Ok(readings)
     }
@@ -121,6 +150,78 @@ impl RedisStore {
         Ok(ReadResult::Range(need, records, is_cut))
     }
 
+    /// Waits until heads can be read: first one of each group, so that a group that is down holds few requests.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn probe_heads(&self, heads: &BTreeSet<StoreKey>) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let by_group: BTreeMap<_, _> = heads.iter().map(|at| (group_of_key(&cluster, &at.1), at)).collect();
+        self.fetch_reads(by_group.values().map(|at| ReadRequest::Key((*at).clone())).collect()).await?;
+        if heads.len() > by_group.len() {
+            self.fetch_reads(
+                heads.iter().take(CONCURRENT_READS_MAX).cloned().map(ReadRequest::Key).collect(),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the reads of these heads and their items were all true at one moment. Unless `is_joint`, each head may have
+    /// its own moment.
+    ///
+    /// A head that exists is unchanged if a second read finds the same revision. An absent one may have existed in between,
+    /// so the absent ones are read atomically, between the two reads of the others.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn is_snapshot(
+        &self,
+        heads: &BTreeSet<StoreKey>,
+        known: &ReadCache,
+        is_joint: bool,
+    ) -> Result<bool, Error> {
+        // A single read is consistent by itself.
+        if known.read_count <= 1 {
+            return Ok(true);
+        }
+        let (present, absent): (BTreeSet<_>, BTreeSet<_>) =
+            heads.iter().cloned().partition(|at| known.cached_value(at).flatten().is_some());
+        if is_joint && !absent.is_empty() {
+            match self.read_heads_atomically(&absent).await {
+                Ok(again) if again.found_entries().next().is_none() => {}
+                Ok(_) | Err(Error::Rejected { code: Code::BatchTooLarge, .. }) => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(self.find_changed_heads(&present, known).await?.is_empty())
+    }
+
+    /// Deletes expired heads, each unless it has changed since it was read.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn remove_expired(
+        &self,
+        heads: &BTreeSet<StoreKey>,
+        known: &ReadCache,
+    ) -> Result<(), Error> {
+        for heads in Vec::from_iter(heads).chunks(CONCURRENT_READS_MAX) {
+            let mut removals = Vec::new();
+            for at in heads {
+                let unchanged = Value::unchanged(known.cached_value(at).flatten());
+                removals.push(self.database_client(at.0).delete_if(&at.1, unchanged));
+            }
+            for removal in join_all(removals).await {
+                match removal {
+                    Ok(_) | Err(Error::VersionMismatch { .. } | Error::NotFound) => {}
+                    Err(error) => return Err(without_effect(error)),
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// The heads that have changed since they were read.
     ///
     /// # Errors
@@ -147,12 +248,13 @@ impl RedisStore {
     /// # Errors
     /// Those of the client.
     pub(crate) async fn read_heads_atomically(&self, heads: &BTreeSet<StoreKey>) -> Result<ReadCache, Error> {
-        let (mut transaction, mut db) = (self.database_client(0).transaction(), 0);
+        let mut db = heads.first().map_or(0, |at| at.0);
+        let mut transaction = self.database_client(db).transaction();
         for at in heads {
             transaction = self.switch_database(transaction, &mut db, at.0).get(&at.1);
         }
         let mut known = ReadCache::default();
-        for (at, found) in heads.iter().zip(transaction.commit().await?.results) {
+        for (at, found) in heads.iter().zip(self.within_read_timeout(transaction.commit()).await?.results) {
             known.insert_key(at.clone(), found);
         }
         known.read_count = 1;
@@ -186,6 +288,32 @@ impl RedisStore {
         }
         *db = to;
         transaction.space(&self.databases[usize::from(to)].0)
+    }
+}
+
+/// Awaits work that has no effect on the caller's data.
+///
+/// # Errors
+/// [`Error::Unavailable`] after `limit`, and those of `work`.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    timeout(limit, work).await.unwrap_or_else(|_| Err(unanswered_error()))
+}
+
+/// The error of a command that had no effect because the store did not answer.
+pub(crate) fn unanswered_error() -> Error {
+    let last =
+        "a group that this command needs has not answered in time; `flotilla doctor` shows which".to_owned();
+    Error::Unavailable { attempts: 1, last }
+}
+
+/// The error for a caller whose data is the same whether or not the failed write took effect.
+pub(crate) fn without_effect(error: Error) -> Error {
+    match error {
+        Error::Indeterminate { attempts, last } => Error::Unavailable { attempts, last },
+        other => other,
     }
 }
 

@@ -244,8 +244,8 @@ pub(crate) fn xadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
         false => Some(StreamId(time, 0)),
     };
     let id = match &**id {
-        b"*" => match view.time.agreed_unix_ms() > last.0 {
-            true => Some(StreamId(view.time.agreed_unix_ms(), 0)),
+        b"*" => match view.time().agreed_unix_ms() > last.0 {
+            true => Some(StreamId(view.time().agreed_unix_ms(), 0)),
             false => last.next(),
         },
         id => match id.strip_suffix(b"-*") {

@@ -38,7 +38,7 @@ pub(crate) fn parse_expiry_option(
     let number = parse_integer(value)?;
     let ms = number.checked_mul(unit).filter(|ms| *ms > 0);
     view.starts_duration |= is_span;
-    match ms.and_then(|ms| deadline::deadline_from_client_time(view.time, ms, is_span)) {
+    match ms.and_then(|ms| deadline::deadline_from_client_time(view.time(), ms, is_span)) {
         Some(until) => Ok(Some(until)),
         None => reject_command(format!("ERR invalid expire time in '{command}' command")),
     }

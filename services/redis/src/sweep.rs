@@ -15,6 +15,7 @@
 use crate::gc_marker::{MARKERS, decode_marker};
 use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::key_layout::decode_head_key;
+use crate::placeholder::Placeholder;
 use crate::read_cache::prefix_end;
 use crate::store::RedisStore;
 use bytes::Bytes;
@@ -198,6 +199,7 @@ async fn scan_for_orphans(keys: &Client, time: ClusterTime) -> Result<(), Error>
             let Some(end) = record.key.iter().position(|byte| *byte == 0) else {
                 let head = KeyHeadRecord::decode(&record.value).filter(|head| {
                     head.expires_at_ms != 0
+                        && Placeholder::decode(&record.value).is_none()
                         && time.has_passed(head.expires_at_ms.saturating_add(GARBAGE_AGE_MS_MIN))
                 });
                 if let (Some(_), Some(_)) = (head, decode_head_key(&record.key)) {

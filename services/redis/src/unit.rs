@@ -1,14 +1,19 @@
 //! A unit: one caller's commands that the engine executes atomically.
 
-use crate::command_table::{CommandEffect, CommandSpec};
+use crate::command_table::{CommandEffect, CommandSpec, find_command};
 use crate::dispatch;
 use crate::error::CommandError;
+use crate::footprint::{Dependency, Footprint};
+use crate::key_layout::encode_head_key;
+use crate::outage::STALL_TIME;
 use crate::read_cache::StoreKey;
 use crate::reply::Reply;
 use crate::strings::TEXT_BYTES_MAX;
 use crate::view::TxnView;
+use crate::watch_condition::WatchConditions;
 use bytes::Bytes;
-use client::{AuditPrincipal, WritePrecondition};
+use client::{AuditPrincipal, Error};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,7 +21,13 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 /// How long a unit's scripts may run in a batch with other units, all reruns together.
-const BATCHED_SCRIPT_TIME_MAX: Duration = Duration::from_millis(25);
+pub(crate) const BATCHED_SCRIPT_TIME_MAX: Duration = Duration::from_millis(25);
+
+/// A unit that is this old is not tried again, whatever has held it up.
+const UNIT_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// The name of the internal command that runs a blocking command, given as its arguments, for a client that is already blocked.
+pub(crate) const RESUME_NAME: &str = "resume";
 
 /// A validated command and its database.
 #[derive(Clone, Debug)]
@@ -32,27 +43,61 @@ pub(crate) struct ValidatedCommand {
 pub(crate) struct AtomicCommandBatch {
     pub(crate) requests: Arc<[ValidatedCommand]>,
     /// Heads that must be unchanged; otherwise nothing is executed.
-    pub(crate) watched: Vec<(StoreKey, WritePrecondition)>,
+    pub(crate) watched: WatchConditions,
     pub(crate) script_time_left: Duration,
+    pub(crate) footprint: Footprint,
+    /// What has answered its caller's [probes](crate::outage).
+    pub(crate) probed: BTreeSet<Dependency>,
+    /// How long its lane waits for a read.
+    pub(crate) read_timeout: Duration,
+    pub(crate) arrived_at: Instant,
 }
 
 /// Commands that execute atomically, with the channel for their replies.
 pub(crate) struct AtomicWriteRequest {
     pub(crate) commands: AtomicCommandBatch,
-    /// The replies, and the end of their [commit wait](crate::deadline::commit_wait_duration) if they have one.
-    pub(crate) reply_sender: oneshot::Sender<(UnitReplies, Option<Instant>)>,
+    pub(crate) reply_sender: oneshot::Sender<LaneOutcome>,
     /// Set when the client closes its connection, see [`crate::disconnect`].
     pub(crate) has_departed: Option<Arc<AtomicBool>>,
     /// Its caller, if a database is audited. Units of different principals never share a transaction.
     pub(crate) principal: Option<AuditPrincipal>,
 }
 
+/// What a lane has done with a unit.
+pub(crate) enum LaneOutcome {
+    /// The replies, and the end of their [commit wait](crate::deadline::commit_wait_duration) if they have one.
+    Answered(UnitReplies, Option<Instant>),
+    /// The unit had no effect, and needs a probe or another lane. An error says what has not answered its batch.
+    Returned(Box<(AtomicCommandBatch, Option<Error>)>),
+}
+
 /// A reply to each command; `None` if a watched key has changed.
 pub(crate) type UnitReplies = Option<Vec<Reply>>;
 
 impl AtomicCommandBatch {
-    pub(crate) fn new(requests: Vec<ValidatedCommand>, watched: Vec<(StoreKey, WritePrecondition)>) -> Self {
-        Self { requests: requests.into(), watched, script_time_left: BATCHED_SCRIPT_TIME_MAX }
+    pub(crate) fn new(requests: Vec<ValidatedCommand>, watched: WatchConditions) -> Self {
+        Self {
+            requests: requests.into(),
+            watched,
+            script_time_left: BATCHED_SCRIPT_TIME_MAX,
+            footprint: Footprint::default(),
+            probed: BTreeSet::new(),
+            read_timeout: STALL_TIME,
+            arrived_at: Instant::now(),
+        }
+    }
+
+    pub(crate) fn has_script(&self) -> bool {
+        self.requests.iter().any(|request| matches!(request.spec.name, "eval" | "eval_ro" | "script"))
+    }
+
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.arrived_at.elapsed() > UNIT_AGE_MAX
+    }
+
+    pub(crate) fn add_named_keys_to_footprint(&mut self) {
+        let named = self.requests.iter().flat_map(ValidatedCommand::named_heads);
+        self.footprint.heads.extend(named.chain(self.watched.iter().map(|(at, _)| at.clone())));
     }
 }
 
@@ -65,7 +110,13 @@ impl AtomicWriteRequest {
 
     pub(crate) fn send_replies(self, replies: UnitReplies, not_before: Option<Instant>) {
         // The caller may have stopped waiting.
-        drop(self.reply_sender.send((replies, not_before)));
+        drop(self.reply_sender.send(LaneOutcome::Answered(replies, not_before)));
+    }
+
+    /// See [`LaneOutcome::Returned`].
+    pub(crate) fn return_to_caller(self, stall: Option<Error>) {
+        // The caller may have stopped waiting.
+        drop(self.reply_sender.send(LaneOutcome::Returned(Box::new((self.commands, stall)))));
     }
 
     /// Answers each command with `error`.
@@ -102,6 +153,16 @@ impl ValidatedCommand {
     /// The words after the command's name.
     pub(crate) fn arguments(&self) -> &[Bytes] {
         &self.words[1..]
+    }
+
+    /// The heads of the keys among its arguments.
+    pub(crate) fn named_heads(&self) -> impl Iterator<Item = StoreKey> {
+        let resumed = (self.spec.name == RESUME_NAME).then(|| find_command(&self.words[1])).flatten();
+        let keys = match resumed {
+            Some(spec) => spec.key_arguments(&self.words[2..]),
+            None => self.spec.key_arguments(self.arguments()),
+        };
+        keys.into_iter().map(|key| (self.db, encode_head_key(key)))
     }
 
     /// Whether this is a valid `SET` without options, which does not depend on the key's value.

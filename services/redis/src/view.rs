@@ -5,20 +5,27 @@
 //! [blocking](TxnView::new_blocking) view, where only the command that a script has called restarts, not the script.
 //!
 //! Every change to a collection rewrites its head. So an unchanged head implies unchanged items.
+//!
+//! No reply says that a key has expired until its head is deleted, on condition that it is unchanged. A renewal since the
+//! read prevents that deletion, and a node whose clock lags cannot bring the key back.
 
 mod item_ranges;
 
 pub(crate) use item_ranges::{NamedItems, ScanDirection};
 
 use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject_command};
+use crate::footprint::Footprint;
 use crate::gc_marker::encode_marker;
 use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::key_layout::encode_head_key;
+use crate::placeholder::Placeholder;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::script_context::ScriptContext;
+use crate::watch_condition::WatchCondition;
 use bytes::Bytes;
-use client::{ClusterTime, Value, WritePrecondition};
+use client::{ClusterTime, Value};
 use item_ranges::KnownEmptyRanges;
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use std::time::Duration;
@@ -97,7 +104,12 @@ pub(crate) struct TxnView<'a> {
     cache: ViewReadSource<'a>,
     /// The current command's database.
     pub(crate) db: u16,
-    pub(crate) time: ClusterTime,
+    time: ClusterTime,
+    /// What the current unit has used.
+    uses_clock: Cell<bool>,
+    used_heads: Vec<StoreKey>,
+    /// The stored heads that count as absent because their deadlines have passed.
+    expired: BTreeSet<StoreKey>,
     /// Whether a change holds a duration that starts at `time`; a stale `time` would shorten it.
     pub(crate) starts_duration: bool,
     /// How long scripts may still run.
@@ -134,6 +146,8 @@ pub(crate) struct ViewChangesAndReads {
     pub(crate) created: BTreeSet<StoreKey>,
     pub(crate) heads: BTreeSet<StoreKey>,
     pub(crate) needs: BTreeSet<ReadRequest>,
+    /// The expired heads that the replies depend on, and that `changes` do not replace.
+    pub(crate) expired: BTreeSet<StoreKey>,
     pub(crate) starts_duration: bool,
     pub(crate) script: ScriptContext,
     /// Every change in its order, with the one that it has replaced.
@@ -167,6 +181,9 @@ impl<'a> TxnView<'a> {
             cache: known,
             db: 0,
             time,
+            uses_clock: Cell::new(false),
+            used_heads: Vec::new(),
+            expired: BTreeSet::new(),
             starts_duration: false,
             script_time_left: Duration::ZERO,
             read_wait: Duration::ZERO,
@@ -186,8 +203,45 @@ impl<'a> TxnView<'a> {
     }
 
     pub(crate) fn into_effects(self) -> ViewChangesAndReads {
-        let Self { changes, created: begun, heads, needs, starts_duration, script, undo, .. } = self;
-        ViewChangesAndReads { changes, created: begun, heads, needs, starts_duration, script, undo }
+        let Self { changes, created: begun, heads, needs, expired, starts_duration, script, undo, .. } = self;
+        ViewChangesAndReads { changes, created: begun, heads, needs, expired, starts_duration, script, undo }
+    }
+
+    /// The cluster time. A unit that asks for it fails while the time is unavailable.
+    pub(crate) fn time(&self) -> ClusterTime {
+        self.note_clock_use();
+        self.time
+    }
+
+    pub(crate) fn note_clock_use(&self) {
+        self.uses_clock.set(true);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_time(&mut self, time: ClusterTime) {
+        self.time = time;
+    }
+
+    /// The time for ids and markers, for which an estimate is enough. 0 is no estimate.
+    fn rough_time(&self) -> ClusterTime {
+        if self.time.latest_ms() == 0 { self.time() } else { self.time }
+    }
+
+    /// Ends a unit: deletes the expired heads that it has met, and adds what it has used to its footprint.
+    pub(crate) fn end_unit(&mut self, footprint: &mut Footprint) {
+        for at in std::mem::take(&mut self.expired) {
+            if !self.changes.contains_key(&at) {
+                self.record_write(at, None, 0);
+            }
+        }
+        footprint.heads.extend(self.used_heads.drain(..));
+        footprint.uses_clock |= self.uses_clock.take();
+    }
+
+    fn note_used_head(&mut self, at: &StoreKey) {
+        if self.used_heads.last() != Some(at) {
+            self.used_heads.push(at.clone());
+        }
     }
 
     pub(crate) fn work_counters(&self) -> ViewWorkCounters {
@@ -249,21 +303,32 @@ impl<'a> TxnView<'a> {
     }
 
     fn record_write(&mut self, at: StoreKey, value: Option<Bytes>, until: u64) {
+        if !at.1.contains(&0) {
+            self.note_used_head(&at);
+        }
         self.written_bytes += at.1.len() + value.as_ref().map_or(0, Bytes::len);
         let before = self.changes.insert(at.clone(), PendingWrite { value, expires_at_ms: until });
         self.undo.push((at, before));
     }
 
-    /// Whether a watched head is unchanged. If it has not been read yet, this requests it.
-    pub(crate) fn is_watched_head_unchanged(&mut self, at: &StoreKey, expect: WritePrecondition) -> bool {
+    /// Whether a condition holds for a key. If the key has not been read yet, this requests it.
+    pub(crate) fn meets_condition(&mut self, at: &StoreKey, condition: WatchCondition) -> bool {
         self.heads.insert(at.clone());
-        match self.cache.cached_value(at) {
-            Some(found) => !self.changes.contains_key(at) && Value::unchanged(found) == expect,
-            None => {
-                self.needs.insert(ReadRequest::Key(at.clone()));
-                true
+        self.note_used_head(at);
+        let Some(found) = self.cache.cached_value(at) else {
+            self.needs.insert(ReadRequest::Key(at.clone()));
+            return true;
+        };
+        !self.changes.contains_key(at)
+            && match condition {
+                WatchCondition::Stored(expect) => Value::unchanged(found) == expect,
+                WatchCondition::Live(expect) => {
+                    Value::unchanged(found) == expect && !matches!(self.read_head_at(at), Ok(None))
+                }
+                WatchCondition::Untouched(id) => found
+                    .and_then(|found| Placeholder::decode(&found.bytes))
+                    .is_some_and(|found| found.id == id),
             }
-        }
     }
 
     fn read_raw(&mut self, at: &StoreKey) -> Result<Option<Bytes>, CommandError> {
@@ -280,15 +345,23 @@ impl<'a> TxnView<'a> {
     }
 
     fn read_head_at(&mut self, at: &StoreKey) -> Result<Option<KeyHeadRecord>, CommandError> {
-        if !self.changes.contains_key(at) {
+        let is_stored = !self.changes.contains_key(at);
+        if is_stored {
             self.heads.insert(at.clone());
         }
+        self.note_used_head(at);
         if self.should_read_ahead(at) {
             self.prefetch_listed_heads(at);
         }
         let Some(bytes) = self.read_raw(at)? else { return Ok(None) };
         match KeyHeadRecord::decode(&bytes) {
-            Some(head) => Ok(Some(head).filter(|head| head.is_live(self.time))),
+            Some(head) if head.expires_at_ms == 0 => Ok(Some(head)),
+            Some(_) if Placeholder::decode(&bytes).is_some() => Ok(None),
+            Some(head) if head.is_live(self.time()) => Ok(Some(head)),
+            Some(_) => {
+                self.expired.extend(is_stored.then(|| at.clone()));
+                Ok(None)
+            }
             None => reject_command("ERR this key holds what was not written by way of Redis' protocol"),
         }
     }
@@ -399,7 +472,7 @@ impl<'a> TxnView<'a> {
 
     /// Newer ids sort first, and an older collection's leftovers cannot be mistaken for a new one's items.
     fn new_collection_id(&self) -> u64 {
-        u64::MAX - ((self.time.latest_ms() << 20) | u64::from(rand::random::<u32>() >> 12))
+        u64::MAX - ((self.rough_time().latest_ms() << 20) | u64::from(rand::random::<u32>() >> 12))
     }
 
     fn is_newly_created(&self, of: &CollectionHandle) -> bool {
@@ -427,7 +500,7 @@ impl<'a> TxnView<'a> {
         anew.meta.id = self.new_collection_id().min(old.meta.id - 1 - u64::from(rand::random::<u16>()));
         anew.base = item_key_prefix(&anew.head_key.1, anew.meta.id);
         self.created.insert((anew.head_key.0, anew.base.clone()));
-        self.schedule_removal(old, self.time.earliest_ms());
+        self.schedule_removal(old, self.rough_time().earliest_ms());
         if anew.expires_at_ms != 0 {
             self.schedule_removal(&anew, anew.expires_at_ms + GRACE_MS);
         }
@@ -439,7 +512,7 @@ impl<'a> TxnView<'a> {
     pub(crate) fn try_bulk_clear(&mut self, of: &mut CollectionHandle, count: usize) -> bool {
         let pays = count == of.item_count() && count >= SWEPT_ITEMS_MIN && !self.is_newly_created(of);
         if pays {
-            self.schedule_removal(of, self.time.earliest_ms());
+            self.schedule_removal(of, self.rough_time().earliest_ms());
             of.meta.count = 0;
         }
         pays
@@ -449,7 +522,10 @@ impl<'a> TxnView<'a> {
     pub(crate) fn try_defer_popped_removal(&mut self, list: &CollectionHandle, count: usize) -> bool {
         let pays = count >= SWEPT_ITEMS_MIN && !self.is_newly_created(list);
         if pays {
-            self.schedule_removal(list, (self.time.latest_ms() + 1).next_multiple_of(POPPED_MARKER_STEP_MS));
+            self.schedule_removal(
+                list,
+                (self.rough_time().latest_ms() + 1).next_multiple_of(POPPED_MARKER_STEP_MS),
+            );
         }
         pays
     }
@@ -478,7 +554,7 @@ impl<'a> TxnView<'a> {
         if let StringOrCollection::Collection(many) = head.value {
             self.schedule_removal(
                 &new_collection_handle(at.clone(), head.expires_at_ms, many),
-                self.time.earliest_ms(),
+                self.rough_time().earliest_ms(),
             );
         }
         self.record_write(at, None, 0);

@@ -7,7 +7,7 @@ use tests::{Ports, eventually, run};
 use tokio::process::Command;
 
 /// A service's space, a script that stores the word `$word` there, and one that prints what the service has.
-const REMOVABLE: [(&str, &str, &str); 10] = [
+const REMOVABLE: [(&str, &str, &str); 11] = [
     ("consul", "curl -X PUT -d 1 $consul/v1/kv/$word", "curl $consul/v1/kv/?keys"),
     ("flotilla-files", "printf %9000s x | curl -T - $node/v1/files/notes/$word", "curl $node/v1/files/notes"),
     (
@@ -27,6 +27,7 @@ const REMOVABLE: [(&str, &str, &str); 10] = [
         r#"echo "{\"id\":\"$word\",\"seq\":1,\"ttl_ms\":600000}" >/dev/udp/127.0.0.1/$members_port"#,
         "curl $node/v1/members",
     ),
+    ("redis", "redis \"RPUSH words $word\" | grep -q '^:'", "redis 'LRANGE words 0 -1'"),
     (
         "registry",
         r#"curl -X PUT -d '{"address":"127.0.0.1","port":1,"ttl_ms":600000}' $node/v1/registry/$word/1"#,
@@ -41,15 +42,17 @@ const WEB: (&str, &str, &str) =
     ("web", "mkdir -p $word && echo $word >$word/index.html && flotilla web publish $word", "curl $web/");
 
 /// Their services would not clean up, or not keep working.
-const REQUIRED: [&str; 8] =
-    ["balancer", "chat", "flotilla-settings", "mapreduce", "pubsub", "redis", "schedule", "stream"];
+const REQUIRED: [&str; 7] =
+    ["balancer", "chat", "flotilla-settings", "mapreduce", "pubsub", "schedule", "stream"];
 
 async fn bash(script: &str, word: &str, ports: Ports, folder: &Path) -> (bool, String) {
     let [node, consul, web] = [1, 31, 51].map(|index| format!("http://{}", ports.address(index)));
     let prelude = format!(
         "curl() {{ command curl -sS --noproxy '*' \"$@\"; }}; word={word} node={node} consul={consul} web={web} \
-         members_port={}",
+         members_port={}
+         redis() {{ exec 3<>/dev/tcp/127.0.0.1/{} && printf '%s\\r\\nQUIT\\r\\n' \"$1\" >&3 && cat <&3; }}",
         ports.port(61),
+        ports.port(71),
     );
     let mut bash = Command::new("bash");
     bash.args(["-c", &format!("{prelude}\n{script}")]).env("PATH", dev::path()).current_dir(folder);

@@ -1,46 +1,42 @@
 //! Commits the changes of a batch of units as one transaction.
 //!
-//! No command takes effect twice. Each transaction also increments the version of the lane's own key, conditional on the
-//! previous version. Once another write has advanced that key, an unanswered transaction can no longer take effect.
+//! No command takes effect twice: a transaction that goes unanswered is not repeated until its [stamp](super::stamp) rules it out.
 //!
 //! A transaction is conditional on the heads that it has read, but the store cannot check the time that it has used. So the
 //! lane recomputes a batch if the process was paused, or a deadline in the batch has passed, before the commit. A batch that
 //! starts a duration first reads the clock afresh, which also detects a pause that the machine's clocks have not shown.
 
-use super::CONFLICT_BACKOFF;
+use super::context::LaneContext;
 use super::evaluation::UncommittedBatch;
+use super::stamp::Stamp;
+use crate::footprint::group_of_key;
 use crate::gc_marker::{UNCLAIMED, encode_marker};
 use crate::read_cache::StoreKey;
 use crate::reservation;
 use crate::size::{CHUNK_CHANGES_MAX, TAG_BYTES_MAX, change_size, is_in_collections};
-use crate::store::RedisStore;
+use crate::store::{RedisStore, unanswered_error, without_effect};
 use crate::unit::AtomicWriteRequest;
 use crate::view::{PendingWrite, ViewChangesAndReads};
-use client::{ClusterTime, Error, Value, Version, WritePrecondition};
-use service_host::Host;
+use client::{ClusterTime, Code, Error, Transaction, Value, WritePrecondition};
+use futures_util::FutureExt;
+use futures_util::future::FusedFuture;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-/// A lane that was idle for this long switches to a new key. The key's TTL, below, is longer.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
-const STAMP_TTL: Duration = Duration::from_secs(3_600);
-
-/// How long the lane tries to resolve the outcome of an unanswered transaction.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The values of the lane's key after a transaction was applied, and after it was voided.
-const DONE: &str = "done";
-const VOID: &str = "void";
-
-/// Commits the transactions of one lane.
-pub(super) struct BatchCommitter {
-    host: Host,
-    store: RedisStore,
-    /// The key that counts them, and its version.
-    stamp: String,
-    version: u64,
-    last: Instant,
+/// Commits one batch.
+pub(super) struct BatchCommitter<'a> {
+    pub(super) context: &'a LaneContext,
+    /// Its reads time out after `read_timeout`.
+    pub(super) store: &'a RedisStore,
+    pub(super) read_timeout: Duration,
+    pub(super) tried: &'a UncommittedBatch,
+    pub(super) units: &'a [AtomicWriteRequest],
+    /// How often the batch was computed again because its time was out of date.
+    pub(super) recomputes: u32,
+    /// Whether a reserved head is a conflict.
+    pub(super) yields: bool,
 }
 
 /// The outcome of a commit.
@@ -54,102 +50,173 @@ pub(super) enum CommitOutcome {
     Abandoned,
 }
 
-impl BatchCommitter {
-    pub(super) fn new(host: Host, store: RedisStore) -> Self {
-        let stamp = format!("lane/{:016x}", rand::random::<u64>());
-        Self { host, store, stamp, version: 0, last: Instant::now() }
-    }
-
-    /// Commits the changes of `units`, after writing the items of the new collections `ahead`. If it `yields`, a reserved
-    /// head is a conflict.
+impl BatchCommitter<'_> {
+    /// Commits the changes, after writing the items of the new collections `ahead`. Calls `on_stall` if the transaction's keys
+    /// stop answering.
     pub(super) async fn commit_batch(
-        &mut self,
-        tried: &UncommittedBatch,
+        &self,
         ahead: &BTreeSet<StoreKey>,
-        units: &[AtomicWriteRequest],
-        recomputes: u32,
-        yields: bool,
+        on_stall: &mut (dyn FnMut() + Send),
     ) -> Result<CommitOutcome, Error> {
-        match self.try_commit(tried, ahead, units, recomputes, yields).await {
+        match self.try_commit(ahead, on_stall).await {
             // A read creates a database's space, but a transaction that enters it from another space does not.
-            Err(Error::Rejected { code: client::Code::UnknownSpace, .. }) => {
-                for db in tried.effects.changes.keys().map(|at| at.0).collect::<BTreeSet<_>>() {
-                    self.store.database_client(db).get(&self.stamp).await?;
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
+                let by_db: BTreeMap<u16, &Vec<u8>> =
+                    self.tried.effects.changes.keys().map(|at| (at.0, &at.1)).collect();
+                for (db, key) in by_db {
+                    self.store.within_read_timeout(self.store.database_client(db).get(key)).await?;
                 }
-                self.try_commit(tried, ahead, units, recomputes, yields).await
+                self.try_commit(ahead, on_stall).await
             }
             result => result,
         }
     }
 
     async fn try_commit(
-        &mut self,
-        tried: &UncommittedBatch,
+        &self,
         ahead: &BTreeSet<StoreKey>,
-        units: &[AtomicWriteRequest],
-        recomputes: u32,
-        yields: bool,
+        on_stall: &mut (dyn FnMut() + Send),
     ) -> Result<CommitOutcome, Error> {
-        let UncommittedBatch {
-            effects: ViewChangesAndReads { changes, heads, .. }, cache: known, time, ..
-        } = tried;
-        if changes.is_empty() {
-            let is_so =
-                known.read_count <= 1 || self.store.find_changed_heads(heads, known).await?.is_empty();
-            return Ok(if is_so { CommitOutcome::Applied } else { CommitOutcome::Conflict });
-        }
+        let UncommittedBatch { effects: ViewChangesAndReads { changes, heads, .. }, cache, time, .. } =
+            self.tried;
+        let outcome = |held| if held { CommitOutcome::Applied } else { CommitOutcome::Conflict };
+        let Some(((_, first_key), _)) = changes.first_key_value() else {
+            let is_joint = self.units.iter().any(|unit| unit.commands.footprint.heads.len() > 1);
+            return self.store.is_snapshot(heads, cache, is_joint).await.map(outcome);
+        };
         let mut markers = BTreeMap::new();
         if !ahead.is_empty() {
             let items: Vec<(&StoreKey, &PendingWrite)> =
                 changes.iter().filter(|(at, _)| is_in_collections(ahead, at)).collect();
-            markers = self.prewrite_collection_items(&items, ahead, *time).await?;
+            let prewrite = self.prewrite_collection_items(&items, ahead, *time);
+            let prewritten = tokio::select! {
+                biased;
+                written = prewrite => written.map_err(without_effect),
+                () = self.wait_for_stall() => Err(unanswered_error()),
+            };
+            markers = prewritten?;
         }
-        let now = match tried.effects.starts_duration {
-            true => self.host.fresh_time().await?,
-            false => self.host.cluster_time().await?,
+        let LaneContext { host, stamps, .. } = self.context;
+        let now = match self.units.iter().any(|unit| unit.commands.footprint.uses_clock) {
+            true if self.tried.effects.starts_duration => {
+                self.store.within_read_timeout(host.fresh_time()).await?
+            }
+            true => self.store.within_read_timeout(host.cluster_time()).await?,
+            false => *time,
         };
-        if tried.must_be_recomputed(now, self.host.pause_count(), recomputes)? {
+        if self.tried.must_be_recomputed(now, host.pause_count(), self.recomputes)? {
             return Ok(CommitOutcome::Outdated);
         }
-        if units.iter().any(AtomicWriteRequest::is_abandoned) {
+        if self.units.iter().any(AtomicWriteRequest::is_abandoned) {
             return Ok(CommitOutcome::Abandoned);
         }
-        if self.last.elapsed() > IDLE_TIMEOUT {
-            *self = Self::new(self.host.clone(), self.store.clone());
+        let (cluster, keys) = (self.store.cluster(), self.store.database_client(0));
+        let stamp = stamps.take(&cluster, group_of_key(&cluster, first_key));
+        let (is_new, transaction) =
+            (stamp.is_new(), self.add_batch(stamp.begin_transaction(keys), ahead, &markers, now));
+        match self.commit_stamped(transaction, stamp, on_stall).await {
+            // A full space has no room for another stamp, but still lets commands remove data.
+            Err(Error::Rejected { code: Code::InsufficientStorage, .. }) if is_new => {
+                Ok(outcome(self.add_batch(keys.transaction(), ahead, &markers, now).commit().await?.held))
+            }
+            held => held.map(outcome),
         }
-        let mut db = 0;
-        let mut transaction = self.store.database_client(0).transaction();
-        let expected = if self.version == 0 {
-            WritePrecondition::Absent
-        } else {
-            WritePrecondition::Version(Version(self.version))
-        };
-        transaction = transaction.when(&self.stamp, expected).put_for(&self.stamp, DONE, STAMP_TTL);
-        for (of, marker) in &markers {
+    }
+
+    /// Adds the batch's conditions and changes to a transaction in database 0.
+    fn add_batch(
+        &self,
+        mut transaction: Transaction,
+        ahead: &BTreeSet<StoreKey>,
+        markers: &BTreeMap<u16, Vec<u8>>,
+        now: ClusterTime,
+    ) -> Transaction {
+        let (UncommittedBatch { effects, cache, .. }, mut db) = (self.tried, 0);
+        for (of, marker) in markers {
             transaction = self.store.switch_database(transaction, &mut db, *of).when(marker, UNCLAIMED);
         }
-        for at in heads {
+        for at in &effects.heads {
             transaction = self.store.switch_database(transaction, &mut db, at.0);
-            transaction = transaction.when(&at.1, Value::unchanged(known.cached_value(at).flatten()));
+            transaction = transaction.when(&at.1, Value::unchanged(cache.cached_value(at).flatten()));
         }
-        for at in if yields { tried.reservation_checked_heads() } else { Vec::new() } {
+        for at in if self.yields { self.tried.reservation_checked_heads() } else { Vec::new() } {
             transaction = self
                 .store
                 .switch_database(transaction, &mut db, at.0)
                 .when(reservation::reservation_key(&at), WritePrecondition::Absent);
         }
-        for (at, change) in changes.iter().filter(|(at, _)| !is_in_collections(ahead, at)) {
+        for (at, change) in effects.changes.iter().filter(|(at, _)| !is_in_collections(ahead, at)) {
             transaction = self.store.add_change(transaction, &mut db, (at, change), now);
         }
-        let held = match transaction.commit().await {
-            Ok(done) => done.held,
-            Err(Error::Indeterminate { .. }) => self.resolve_unknown_outcome().await?,
-            Err(error) => return Err(error),
+        transaction
+    }
+
+    /// Commits a transaction that advances `stamp`; returns whether its conditions held. One that stalls is voided if
+    /// possible, so that the units whose keys are available can run without the others.
+    async fn commit_stamped(
+        &self,
+        transaction: Transaction,
+        stamp: Stamp,
+        on_stall: &mut (dyn FnMut() + Send),
+    ) -> Result<bool, Error> {
+        let (stamps, keys) = (&self.context.stamps, self.store.database_client(0));
+        let mut commit = pin!(transaction.commit());
+        let answer = tokio::select! {
+            biased;
+            answer = &mut commit => Some(answer),
+            () = self.wait_for_stall() => {
+                self.context.outage.record_stall();
+                on_stall();
+                // A single unit holds up nobody else, and a large one may be waiting for its own locks.
+                if self.units.len() == 1 { Some(commit.as_mut().await) } else { None }
+            }
         };
-        if held {
-            (self.version, self.last) = (self.version + 1, Instant::now());
+        let is_pending = answer.is_none();
+        match answer {
+            Some(Ok(done)) => {
+                match done.held {
+                    true => stamps.return_advanced(stamp),
+                    false => stamps.return_after_conflict(stamp, keys, self.read_timeout).await,
+                }
+                return Ok(done.held);
+            }
+            None | Some(Err(Error::Indeterminate { .. })) => {}
+            Some(Err(error)) => {
+                stamps.return_unused(stamp);
+                return Err(error);
+            }
         }
-        Ok(if held { CommitOutcome::Applied } else { CommitOutcome::Conflict })
+        on_stall();
+        // From here on the stamp may be voided at any time, so no later commit uses it.
+        let answer = async {
+            match commit.await {
+                Err(Error::Indeterminate { .. }) => None,
+                answer => Some(answer.map(|done| done.held)),
+            }
+        };
+        let mut answer = pin!(answer.fuse());
+        let resolved = tokio::select! {
+            biased;
+            Some(answer) = &mut answer, if is_pending => return answer,
+            resolved = stamp.resolve_outcome(keys) => resolved,
+        };
+        match resolved {
+            Ok(true) => Ok(true),
+            Ok(false) => Err(unanswered_error()),
+            // A space that refuses the voiding write says nothing about the transaction, which may still answer.
+            Err(unknown) if is_pending && !answer.is_terminated() => answer.await.unwrap_or(Err(unknown)),
+            Err(unknown) => Err(unknown),
+        }
+    }
+
+    /// Resolves once the units' keys do not answer reads either. A commit that is only large or slow is left alone.
+    async fn wait_for_stall(&self) {
+        sleep(self.read_timeout / 2).await;
+        let heads =
+            self.units.iter().flat_map(|unit| unit.commands.footprint.heads.iter().cloned()).collect();
+        while !matches!(Box::pin(self.store.probe_heads(&heads)).await, Err(Error::Unavailable { .. })) {
+            sleep(self.read_timeout / 2).await;
+        }
     }
 
     /// Writes the items of collections that are not visible yet. Returns the first marker of each database, on which the
@@ -198,41 +265,5 @@ impl BatchCommitter {
             rest = others;
         }
         Ok(first_markers)
-    }
-
-    /// Resolves whether an unanswered transaction took effect. If it did not, it no longer can.
-    async fn resolve_unknown_outcome(&mut self) -> Result<bool, Error> {
-        let until = Instant::now() + RESOLVE_TIMEOUT;
-        loop {
-            let error = match self.read_outcome_or_void().await {
-                Ok(Some(has_happened)) => {
-                    self.version += u64::from(!has_happened);
-                    return Ok(has_happened);
-                }
-                Ok(None) => continue,
-                Err(error) => error,
-            };
-            let may_pass = error.retryable() || matches!(error, Error::Indeterminate { .. });
-            if !may_pass || Instant::now() > until {
-                *self = Self::new(self.host.clone(), self.store.clone());
-                return Err(Error::Indeterminate { attempts: 1, last: error.to_string() });
-            }
-            sleep(100 * CONFLICT_BACKOFF).await;
-        }
-    }
-
-    /// Reads the last transaction's outcome from the lane's key. If it has none yet, voids the transaction.
-    async fn read_outcome_or_void(&self) -> Result<Option<bool>, Error> {
-        let keys = self.store.database_client(0);
-        let found = keys.get(&self.stamp).await?;
-        if let Some(found) = found.filter(|found| found.version.0 == self.version + 1) {
-            return Ok(Some(found.bytes == DONE));
-        }
-        match keys.compare_and_set(&self.stamp, Version(self.version), VOID).await {
-            Ok(_) => Ok(Some(false)),
-            // The transaction or an earlier attempt to void it won the race; the next read shows which.
-            Err(Error::VersionMismatch { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
     }
 }

@@ -1,20 +1,21 @@
 //! Executes units in memory, repeating until all the data that they need has been read.
 
 use super::LaneExecutionMode;
+use super::clock::LaneTime;
+use super::context::LaneContext;
 use crate::deadline::commit_wait_duration;
-use crate::key_layout::encode_head_key;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::reservation::RESERVED_HEADS_MAX;
-use crate::script_host::SharedScriptState;
+use crate::script_context::MissingScriptInput;
 use crate::size::{KEYS_MAX, TAG_BYTES_MAX, is_head_key};
 use crate::store::RedisStore;
-use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, UnitReplies, execute_command};
+use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, UnitReplies, ValidatedCommand, execute_command};
 use crate::view::{TxnView, ViewChangesAndReads, ViewWorkCounters};
 use client::{ClusterTime, Error};
-use service_host::Host;
+use proto::GroupId;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
@@ -27,12 +28,24 @@ const BATCHED_READS_MAX: usize = 4_096;
 const BATCHED_CHANGES_MAX: usize = 2_048;
 const BATCHED_ROUNDS_MAX: usize = 64;
 
-/// Evaluates the units of one lane.
-pub(super) struct BatchEvaluator {
-    host: Host,
-    store: RedisStore,
-    scripts: Arc<SharedScriptState>,
-    schedule: LaneExecutionMode,
+/// Evaluates one batch.
+pub(super) struct BatchEvaluator<'a> {
+    pub(super) context: &'a LaneContext,
+    /// Its reads time out after `read_timeout`.
+    pub(super) store: &'a RedisStore,
+    pub(super) read_timeout: Duration,
+    pub(super) schedule: LaneExecutionMode,
+    /// The group to which the lane is confined, if any.
+    pub(super) only_group: Option<GroupId>,
+}
+
+/// What has become of a batch.
+pub(super) enum EvaluationOutcome {
+    Evaluated(Box<UncommittedBatch>),
+    /// The unit at this index must leave the batch. Holds the reads so far.
+    Slow(usize, ReadCache),
+    /// The units at these indexes need a probe or another lane.
+    Misplaced(Vec<usize>),
 }
 
 /// The replies and changes of evaluated units, before their commit.
@@ -69,18 +82,15 @@ struct EvaluationResult {
 /// The unit at this index would hold up the others of its batch.
 struct SlowUnitPosition(usize);
 
-impl BatchEvaluator {
-    pub(super) fn new(host: Host, store: RedisStore, schedule: LaneExecutionMode) -> Self {
-        Self { scripts: SharedScriptState::for_host(&host), host, store, schedule }
-    }
-
-    /// Executes units in memory, fetching all that they need; or identifies a unit that must leave the batch.
+impl BatchEvaluator<'_> {
+    /// Executes units in memory, fetching all that they need; or identifies units that must leave the batch.
     pub(super) async fn evaluate_batch(
         &self,
         units: &mut [AtomicWriteRequest],
         mut known: ReadCache,
         renews: &BTreeSet<StoreKey>,
-    ) -> Result<Result<UncommittedBatch, (usize, ReadCache)>, Error> {
+    ) -> Result<EvaluationOutcome, Error> {
+        let LaneContext { host, scripts, clock, outage, .. } = self.context;
         let (luck, schedule, mut round) = (rand::random(), self.schedule, 0);
         // The scripts of an isolated unit get their full time limit in each attempt.
         let mut isolated = units
@@ -91,28 +101,40 @@ impl BatchEvaluator {
             self.store.fill_cache(unread_script_keys(unit, &known), &mut known).await?;
         }
         loop {
-            let pause_count = self.host.pause_count();
-            let (time, time_read_at) = (self.host.cluster_time().await?, Instant::now());
-            self.scripts.prepare_inputs(&self.host, &mut known.script_inputs, time, pause_count);
+            let pause_count = host.pause_count();
+            let LaneTime { time, is_estimate } = clock.read(host, outage, self.read_timeout).await?;
+            let time_read_at = Instant::now();
+            scripts.prepare_inputs(host, &mut known.script_inputs, time, pause_count);
             let context =
                 EvaluationContext { time, rewrites: renews.clone(), random_seed: luck, schedule, round };
             let evaluated = match &mut isolated {
-                Some(unit) => self.evaluate_off_runtime(unit, &mut known, context).await?,
+                Some(unit) => {
+                    let evaluated = self.evaluate_off_runtime(unit, &mut known, context).await;
+                    units[0].commands.footprint.clone_from(&unit.footprint);
+                    evaluated?
+                }
                 None => evaluate_units(
                     units.iter_mut().map(|unit| &mut unit.commands),
                     TxnView::new(&known, time),
                     context,
                 ),
             };
+            if is_estimate {
+                known.script_inputs.time = None;
+            }
+            let misplaced = self.find_misplaced(units, is_estimate);
+            if !misplaced.is_empty() {
+                return Ok(EvaluationOutcome::Misplaced(misplaced));
+            }
             let EvaluationResult { replies: unit_replies, effects: mut viewed, unit_ends } = match evaluated {
                 Ok(evaluated) => evaluated,
-                Err(SlowUnitPosition(index)) => return Ok(Err((index, known))),
+                Err(SlowUnitPosition(index)) => return Ok(EvaluationOutcome::Slow(index, known)),
             };
             let needs = std::mem::take(&mut viewed.needs);
             let queries = std::mem::take(&mut viewed.script.queries);
             // Too many keys are rejected without reading them.
             if (needs.is_empty() && queries.is_empty()) || viewed.heads.len() > KEYS_MAX {
-                return Ok(Ok(UncommittedBatch {
+                return Ok(EvaluationOutcome::Evaluated(Box::new(UncommittedBatch {
                     replies: unit_replies,
                     effects: viewed,
                     unit_ends,
@@ -120,12 +142,27 @@ impl BatchEvaluator {
                     time,
                     time_read_at,
                     pause_count,
-                }));
+                })));
             }
             self.store.fill_cache(needs, &mut known).await?;
-            self.scripts.fetch_inputs((&self.host, &self.store), queries, &mut known.script_inputs).await?;
+            scripts.fetch_inputs((host, self.store), queries, &mut known.script_inputs).await?;
             round += 1;
         }
+    }
+
+    /// The units that have turned out to need a group outside the lane's, or during an outage something that was not probed.
+    fn find_misplaced(&self, units: &[AtomicWriteRequest], is_time_estimated: bool) -> Vec<usize> {
+        let is_outage = self.context.outage.is_suspected();
+        if !is_outage && !is_time_estimated && self.only_group.is_none() {
+            return Vec::new();
+        }
+        let cluster = self.store.cluster();
+        let is_misplaced = |AtomicCommandBatch { footprint, probed, .. }: &AtomicCommandBatch| {
+            (is_time_estimated && footprint.uses_clock)
+                || self.only_group.is_some_and(|only| footprint.groups(&cluster).any(|group| group != only))
+                || (is_outage && footprint.dependencies(&cluster).any(|needed| !probed.contains(&needed)))
+        };
+        (0..units.len()).filter(|index| is_misplaced(&units[*index].commands)).collect()
     }
 
     /// [`evaluate_units`] for one unit, on a blocking thread. Meanwhile this serves the reads of the unit's scripts.
@@ -148,27 +185,30 @@ impl BatchEvaluator {
             let evaluation = evaluate_units([&mut moved_unit].into_iter(), view, context);
             (evaluation, moved_unit, moved_known)
         });
+        let mut failure = None;
         while let Some((needs, reply)) = requested.recv().await {
-            // The thread waits for this unless it has panicked, which its handle reports.
-            drop(reply.send(self.store.fetch_reads(needs).await?));
+            match self.store.fetch_reads(needs).await {
+                // The thread waits for this unless it has panicked, which its handle reports.
+                Ok(readings) => drop(reply.send(readings)),
+                // The thread ends without the reply, and its unit's footprint then has the key that did not answer.
+                Err(error) => {
+                    failure = Some(error);
+                    break;
+                }
+            }
         }
+        drop(requested);
         let evaluation;
         (evaluation, *unit, *known) =
             evaluating.await.map_err(|error| Error::Unavailable { attempts: 1, last: error.to_string() })?;
-        Ok(evaluation)
+        failure.map_or(Ok(evaluation), Err)
     }
 }
 
 /// The heads of the `KEYS` of a unit's scripts that were not read yet.
 fn unread_script_keys(unit: &AtomicCommandBatch, known: &ReadCache) -> BTreeSet<ReadRequest> {
     let scripts = unit.requests.iter().filter(|request| request.spec.name.starts_with("eval"));
-    let heads = scripts.flat_map(|request| {
-        request
-            .spec
-            .key_arguments(request.arguments())
-            .into_iter()
-            .map(|key| (request.db, encode_head_key(key)))
-    });
+    let heads = scripts.flat_map(ValidatedCommand::named_heads);
     heads.filter(|at| known.cached_value(at).is_none()).take(KEYS_MAX).map(ReadRequest::Key).collect()
 }
 
@@ -183,7 +223,10 @@ fn evaluate_units<'a>(
     for (index, unit) in units.enumerate() {
         let before = view.work_counters();
         view.script_time_left = unit.script_time_left;
+        let listings = count_listing_queries(&view);
         replies.push(execute_unit(&mut view, unit));
+        view.end_unit(&mut unit.footprint);
+        unit.footprint.lists_keys |= count_listing_queries(&view) > listings;
         unit.script_time_left = view.script_time_left;
         let after = view.work_counters();
         unit_ends.push(after.changes);
@@ -193,6 +236,10 @@ fn evaluate_units<'a>(
         }
     }
     Ok(EvaluationResult { replies, effects: view.into_effects(), unit_ends })
+}
+
+fn count_listing_queries(view: &TxnView<'_>) -> usize {
+    view.script.queries.iter().filter(|query| matches!(query, MissingScriptInput::Keys { .. })).count()
 }
 
 /// Whether a unit that has raised the workload from `before` to `after` is too large for a batch.
@@ -208,7 +255,7 @@ fn execute_unit(view: &mut TxnView<'_>, unit: &AtomicCommandBatch) -> UnitReplie
     let mut is_same = true;
     for (at, expect) in &unit.watched {
         // Do not short-circuit, so that all missing keys are fetched at once.
-        is_same &= view.is_watched_head_unchanged(at, *expect);
+        is_same &= view.meets_condition(at, *expect);
     }
     if !is_same {
         return None;
@@ -278,10 +325,9 @@ mod tests {
     use super::*;
     use crate::command_table::find_command;
     use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
-    use crate::unit::ValidatedCommand;
+    use crate::key_layout::encode_head_key;
     use bytes::Bytes;
     use client::{Revision, Value, Version};
-    use std::time::Duration;
 
     const NOW: u64 = 1_000_000;
 
