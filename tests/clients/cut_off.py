@@ -95,7 +95,7 @@ def resolve_name_to_all_nodes() -> None:
 def node_command(binary: Path, folder: Path, node: int) -> list:
     members = ",".join(f"{n}={address}:{PEER}/{address}:{HTTP}" for n, address in NODES.items())
     settings = [f"peer_listen={NODES[node]}:{HIDDEN_PEER}", f"peer_advertise={NODES[node]}:{PEER}", f"http_listen={NODES[node]}:{HTTP}"]
-    settings += [f"node={node}", f"data={folder}/n{node}", f"members={members}", "worker_threads=2", f'http.allowed_hosts=["{NAME}"]']
+    settings += [f"node={node}", f"data={folder}/n{node}", f"members={members}", "worker_threads=2", f"http.allowed_hosts={NAME}"]
     for service, port in PORTS.items():
         settings += [f"services.{service}.enabled=true", f"services.{service}.listen={NODES[node]}:{port}"]
     return [binary, "server", "--log", "error", *(word for setting in settings for word in ("--set", setting))]
@@ -203,9 +203,9 @@ def dns_at_the_cut_off_node() -> Iterator[object]:
 
 def pubsub_websocket() -> Iterator[object]:
     with connect(f"ws://{BALANCER}:{HTTP}/v1/pubsub/socket", proxy=None) as link:
-        link.send(json.dumps({"sub": "kept"}))
+        link.send(json.dumps({"sub": "echo"}))
         while True:
-            link.send(json.dumps({"pub": "kept", "data": "news"}))
+            link.send(json.dumps({"pub": "echo", "data": "news"}))
             while not {"topic", "error"} & (message := json.loads(link.recv())).keys():
                 pass
             yield message["data"]
@@ -343,13 +343,15 @@ def main() -> None:
         relay = multiprocessing.Process(target=relay_peers, args=(is_cut,))
         relay.start()
         cleanup.callback(relay.kill)
-        for node in NODES:
-            start(node_command(options.binary, folder, node))
-        wait_for("the nodes", lambda: all(map(is_ready, NODES.values())))
+        nodes = [start(node_command(options.binary, folder, node)) for node in NODES]
+        has_exited_node = lambda: any(node.poll() is not None for node in nodes)
+        wait_for("the nodes", lambda: has_exited_node() or all(map(is_ready, NODES.values())))
+        assert not has_exited_node(), "a node did not start"
         lead = [options.binary, "group", "lead", "g1", "n1", "--nodes", f"{VICTIM}:{HTTP}"]
         wait_for("n1 to lead", lambda: subprocess.run(lead, capture_output=True).returncode == 0)
         call("POST", VICTIM, "/v1/topics", json={"name": "orders", "partitions": 2})
-        call("PUT", VICTIM, "/v1/pubsub/settings/kept", json={"count_max": 1_000})
+        for topic in ("kept", "echo"):
+            call("PUT", VICTIM, f"/v1/pubsub/settings/{topic}", json={"count_max": 1_000})
         start(haproxy_command(folder))
         start(rsyslog_command(folder), stderr=subprocess.DEVNULL)
         progress = start_clients(folder)

@@ -18,7 +18,7 @@ const TICK_CREDIT_MAX: Duration = Duration::from_millis(300);
 const TICK_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// The timeout, unless the election timeouts were raised. With a tick and a message's delay, it stays below 3 s.
-const TIMEOUT_MIN: Duration = Duration::from_millis(2_600);
+const TIMEOUT_MIN: Duration = Duration::from_millis(2_500);
 
 /// For how many timeouts an election may postpone the verdict.
 const ELECTION_TIMEOUTS_MAX: u32 = 4;
@@ -110,6 +110,9 @@ mod tests {
 
     const VOTERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
+    /// The first tick after the timeout.
+    const VERDICT_TIME: Duration = Duration::from_millis(2_600);
+
     fn in_contact() -> CutOffDetector {
         let mut detector = CutOffDetector::new(&RaftConfig::default());
         assert!(detector.record_contact(Duration::ZERO));
@@ -137,7 +140,7 @@ mod tests {
     fn silence_cuts_off_until_there_is_evidence() {
         let mut detector = in_contact();
         assert!(!detector.needs_evidence());
-        assert_eq!(time_until_cut_off(&mut detector, TICK_INTERVAL, &[]), TIMEOUT_MIN);
+        assert_eq!(time_until_cut_off(&mut detector, TICK_INTERVAL, &[]), VERDICT_TIME);
         detector.tick(Duration::from_secs(20));
         VOTERS.iter().for_each(|node| detector.record_leaderless(*node, GroupId(1), &VOTERS));
         assert!(!detector.record_contact(TIMEOUT_MIN - TICK_INTERVAL));
@@ -161,7 +164,7 @@ mod tests {
         (0..12).for_each(|_| detector.tick(TICK_INTERVAL));
         detector.tick(Duration::from_secs(20));
         assert!(detector.needs_evidence());
-        assert_eq!(time_until_cut_off(&mut detector, TICK_INTERVAL, &[]), TIMEOUT_MIN);
+        assert_eq!(time_until_cut_off(&mut detector, TICK_INTERVAL, &[]), VERDICT_TIME);
         assert_eq!(time_until_cut_off(&mut in_contact(), TICK_GAP_MAX, &[]), 9 * TICK_GAP_MAX);
     }
 
@@ -169,8 +172,8 @@ mod tests {
     #[test]
     fn an_election_postpones_the_verdict() {
         let wait = |leaderless: &[NodeId]| time_until_cut_off(&mut in_contact(), TICK_INTERVAL, leaderless);
-        assert_eq!(wait(&[NodeId(1), NodeId(4)]), TIMEOUT_MIN);
-        assert_eq!(wait(&VOTERS[..2]), TIMEOUT_MIN * (ELECTION_TIMEOUTS_MAX + 1));
+        assert_eq!(wait(&[NodeId(1), NodeId(4)]), VERDICT_TIME);
+        assert_eq!(wait(&VOTERS[..2]), TIMEOUT_MIN * ELECTION_TIMEOUTS_MAX + VERDICT_TIME);
     }
 
     /// The timeout grows with the election timeouts.

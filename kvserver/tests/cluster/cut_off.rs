@@ -33,13 +33,17 @@ impl Cluster {
         let mut cluster = Self { network: SimulatedNetwork::new(), members: BTreeMap::new() };
         for id in 1..=nodes {
             let members = (1..=nodes).map(|id| (NodeId(id), address(id))).collect();
-            let config =
-                NodeConfig { groups, shards: 10, ..NodeConfig::founder("test", NodeId(id), members) };
+            let config = NodeConfig {
+                groups,
+                shards: 10,
+                http_listen: "127.0.0.1:2".into(),
+                ..NodeConfig::founder("test", NodeId(id), members)
+            };
             let (disk, network) = (SimulatedDisk::new(), cluster.network.host(&host(id)));
             let parts = NodeDependencies {
                 disk: Some(Arc::new(disk.clone())),
-                network: network.clone(),
-                clients: network,
+                network,
+                clients: SimulatedNetwork::new().host("127.0.0.1"),
                 clock: Arc::new(SimulatedClock::starting_at(1_000_000_000_000)),
                 ..NodeDependencies::default()
             };

@@ -104,7 +104,12 @@ async fn check_new_requests(api: &str, addresses: &BTreeMap<&str, String>) {
             .until_closed(&[" 503 ", "cut off", r#""outcome":"none""#])
             .await;
     }
-    Client::request(api, "GET /v1/members/events", EVENTS).await.until(" 200 ").await.until("cut off").await;
+    Client::request(api, "GET /v1/topics/orders/events?from=end", EVENTS)
+        .await
+        .until(" 200 ")
+        .await
+        .until("cut off")
+        .await;
     Client::request(api, "GET /readyz", "").await.until(" 503 ").await;
     assert_eq!(get_text(api, "/v1/kv/stale?consistency=stale").await, "copy");
     assert!(get_text(api, "/metrics").await.contains("\nflotilla_cut_off 1\n"));

@@ -82,13 +82,14 @@ fn mount(
             let settings = catalog::settings(&*service, &host(node.0));
             (service, settings)
         });
+        let environment = environment.with_cut_off_signal(frontend.cut_off_signal());
         let environment = environment.with_guard(guard(kvserver::OriginChecker::new(&http_config, frontend)));
         let (services, routes) = Services::assemble_with(environment, context, enabled);
         // The receiver is gone only if the start was given up.
         drop(sender.send(services));
         routes
     };
-    Ok((ServiceHttpHooks::new(mount), receiver))
+    Ok((ServiceHttpHooks::new(mount).with_cut_off_detection(), receiver))
 }
 
 fn guard(guard: kvserver::OriginChecker) -> Arc<Guard> {
