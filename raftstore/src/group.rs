@@ -63,6 +63,7 @@ pub(crate) struct SharedReplicaState {
     pub(crate) id: GroupId,
     pub(crate) node: NodeId,
     pub(crate) raft: Raft,
+    pub(crate) election_timeout_max: Duration,
     /// Kept for the checks that a node makes of all its groups: subscribing costs more than reading.
     pub(crate) server_metrics: ServerMetricsReceiver,
     pub(crate) shared: Arc<SharedStateMachine>,

@@ -1,7 +1,7 @@
 //! Requests between nodes, apart from Raft's messages: this crate's service numbers, and the trait through which the host's
 //! user adds more.
 
-use crate::transport::{CallRejection, RELAY_SERVICE};
+use crate::transport::{CallRejection, ECHO_SERVICE, RELAY_SERVICE};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::NodeId;
@@ -26,7 +26,7 @@ pub(crate) const POSITION: u8 = 4;
 pub(crate) const MEMBERS: u8 = 5;
 
 /// A node vouches for the quiescent groups that it leads.
-pub(crate) const NODE_HEARTBEAT: u8 = 6;
+pub(crate) const NODE_HEARTBEAT: u8 = ECHO_SERVICE;
 
 /// A follower asks another member to confirm that their leader's process has crashed.
 pub(crate) const CRASH: u8 = 7;

@@ -87,14 +87,14 @@ impl<M: Machine + ?Sized> Group<M> {
         }
     }
 
-    /// Whether a member replied to this leader within its lease.
+    /// Whether a member replied to this leader within the maximum election timeout and what a slow link adds to it.
     pub(crate) fn is_responsive(&self, node: NodeId) -> bool {
-        let lease = Duration::from_millis(self.inner.raft.config().election_timeout_max);
+        let timeout = self.inner.election_timeout_max + self.inner.transport.round_trips().allowance(node);
         let quiescent_silence = self.inner.quiescence.leader.silence_of(node, self.term_and_leader().0);
         let data = self.inner.raft.data_metrics();
         let data = data.borrow_watched();
         let last_ack = data.heartbeat.as_ref().and_then(|last_ack| last_ack.get(&node.0).cloned().flatten());
         let mut silences = last_ack.map(|at| at.elapsed()).into_iter().chain(quiescent_silence);
-        node == self.inner.node || silences.any(|silence| silence < lease)
+        node == self.inner.node || silences.any(|silence| silence < timeout)
     }
 }

@@ -80,7 +80,7 @@ pub struct GroupStatus {
     pub log_bytes: u64,
     /// On the leader: for each other member, the last entry that it is known to hold.
     pub matched: BTreeMap<NodeId, Option<u64>>,
-    /// On the leader: the other members that replied within its lease.
+    /// On the leader: the other members that replied within the maximum election timeout; on a slow link, somewhat longer ago.
     pub heard: BTreeSet<NodeId>,
     /// How far this replica's machine lags behind the leader, in time; on the leader, the time since a quorum last confirmed
     /// it. `None` if there was no contact with a leader.

@@ -158,6 +158,7 @@ impl Host {
         let group = AnyGroup::from_replica(Arc::new(SharedReplicaState {
             id,
             node: self.config.node,
+            election_timeout_max: raft_config.election_timeout_max(),
             proposer: ProposerHandle::spawn_batcher(
                 id,
                 raft.clone(),

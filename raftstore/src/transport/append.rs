@@ -24,7 +24,8 @@ use super::commit_notice::{CommitNoticePacer, PeerAppendCounter};
 use super::config::TransportConfig;
 use super::frame::{FrameKind, ReceivedFrame, encode_frame};
 use super::message::{APPEND_OVERHEAD, AppendHeader, decode_append_reply, encode_append};
-use super::queue::{LaneCallError, LaneCallQueue, ReplyResult, StreamCallHandle};
+use super::progress::ProgressTimer;
+use super::queue::{LaneCallQueue, ReplyResult, StreamCallHandle};
 use super::rpc_error::{decode_failure_reason, rpc_error, rpc_rejected_error};
 use super::window::PeerAppendWindow;
 use crate::codec::ENTRY_OVERHEAD;
@@ -159,12 +160,7 @@ struct OutboundAppendStream<S> {
     floor: watch::Receiver<u64>,
     /// The last index that the follower is known to have; `None` before the first request.
     matched: Option<u64>,
-    /// How long the stream may go without a reply while one is outstanding.
-    progress_timeout: Duration,
-    /// When the last reply arrived, or when one first became outstanding.
-    progress: Instant,
-    /// Fires at or before the progress deadline; reset only when it fires.
-    alarm: Pin<Box<Sleep>>,
+    progress: ProgressTimer,
 }
 
 /// Returns the replies to `input`'s requests. Ends after an unsuccessful reply, an error, or the input's end.
@@ -181,6 +177,7 @@ where
     let state = OutboundAppendStream {
         floor: appender.floor.0.subscribe(),
         matched: None,
+        progress: ProgressTimer::new(appender.queue.clone(), timeout),
         pacer: CommitNoticePacer::new(appender.requests.clone()),
         appender,
         call,
@@ -194,9 +191,6 @@ where
         in_flight_bytes: 0,
         next_sequence: 0,
         next_answer: 0,
-        progress_timeout: timeout,
-        progress: Instant::now(),
-        alarm: Box::pin(tokio::time::sleep(timeout)),
     };
     let answers = futures_util::stream::unfold(Some(state), |state| async move {
         let mut state = state?;
@@ -241,10 +235,8 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
                         return Some(end);
                     }
                 }
-                () = &mut self.alarm, if due => {
-                    if let Some(failure) = self.check_progress_timeout() {
-                        return Some(Err(rpc_error(&failure)));
-                    }
+                waited = self.progress.wait_for_stall(), if due => {
+                    return Some(Err(rpc_error(&self.call.abort_on_timeout(waited))));
                 }
             }
         }
@@ -324,7 +316,7 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
     fn send_pending_frame(&mut self, hold: CapacityPermit) -> Result<(), RPCError<TypeConfig>> {
         let Some(PendingAppendFrame { bytes, is_notice, .. }) = self.ready.take() else { return Ok(()) };
         if self.in_flight.is_empty() {
-            self.progress = Instant::now();
+            self.progress.restart(Instant::now());
         }
         let length = bytes.len();
         self.call
@@ -342,10 +334,11 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
         if let Ok(Some(matched)) = &outcome {
             self.matched = self.matched.max(Some(matched.index()));
         }
-        self.progress = Instant::now();
+        let now = Instant::now();
+        self.progress.restart(now);
         if let Some(sent) = self.in_flight.pop_front() {
             if !sent.is_notice {
-                self.pacer.record_round_trip(self.progress - sent.made);
+                self.pacer.record_round_trip(now - sent.made);
             }
             self.in_flight_bytes -= sent.bytes;
         }
@@ -364,16 +357,6 @@ impl<S: Stream<Item = AppendEntriesRequest> + Send + Unpin> OutboundAppendStream
             return Err(wrong(format!("answer {sequence} came where {} was due", self.next_answer)));
         }
         Ok(outcome)
-    }
-
-    /// The failure to end with, unless there was progress since the timer was set.
-    fn check_progress_timeout(&mut self) -> Option<LaneCallError> {
-        let deadline = self.progress + self.progress_timeout;
-        if Instant::now() >= deadline {
-            return Some(self.call.abort_on_timeout(self.progress_timeout));
-        }
-        self.alarm.as_mut().reset(deadline);
-        None
     }
 }
 

@@ -24,7 +24,8 @@ proto::settings! {
         /// connection by answering pings. Raise it on networks that drop all packets for seconds.
         pub silence_timeout_ms: u64 = 2_000; range = 4..,
         /// An append stream or snapshot transfer ends after this long without progress, in ms, even if the peer answers.
-        /// Raise it if disks stall for longer.
+        /// The time that entries are under way does not count. Raise it if disks stall for longer, or if a link takes longer
+        /// for the largest value.
         pub progress_timeout_ms: u64 = 5_000; range = 1..,
         /// The node closes an unused connection after this long, in ms, and reconnects on demand. Lower it if firewalls
         /// forget connections sooner.

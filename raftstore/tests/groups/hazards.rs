@@ -194,7 +194,7 @@ async fn a_follower_of_a_replaced_leader_knows_its_lag() {
     let count = cluster.write().await + 1;
     sleep(10 * SECOND).await;
     let status = cluster.status(beside);
-    assert!(status.leader == Some(NodeId(old)) && cluster.len(beside) < count, "{status:?}");
+    assert!(status.leader.is_none() && cluster.len(beside) < count, "{status:?}");
     assert!(status.lag > Some(9 * SECOND), "{status:?}");
     cluster.heal();
     let is_fresh = || cluster.group(beside).lag().is_some_and(|lag| lag < SECOND);
@@ -214,9 +214,16 @@ async fn an_old_answer_confirms_no_read() {
         progress_timeout_ms: 60_000,
         ..settings.transport.clone()
     };
-    let cluster = Cluster::start(Settings { transport, ..settings }).await;
+    let mut cluster = Cluster::start(Settings { transport, ..settings }).await;
     cluster.write_all().await;
-    let old = cluster.leader().await;
+    // A leader that does not step down for a long time.
+    let (first, old) = (cluster.leader().await, cluster.leader().await % 3 + 1);
+    let mut patient = cluster.config(old);
+    patient.raft.election_timeout_ms_max = 60_000;
+    cluster.kill(old);
+    cluster.boot_as(old, patient).await.unwrap();
+    sleep(2 * SECOND).await;
+    cluster.group(first).hand_over(Some(NodeId(old)), ELECTION).await.unwrap();
     sleep(SECOND).await;
     let began = Instant::now();
     let set_delay = |from: u64, to: u64, delay: Duration| {

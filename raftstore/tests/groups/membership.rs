@@ -483,7 +483,9 @@ impl Storm {
             .into_iter()
             .map(|node| tokio::spawn(change.clone().ask(cluster.group(node).clone(), 2 * SECOND)))
             .collect();
-        sleep(Duration::from_millis(random().random_range(0..80))).await;
+        // Without a leader nothing else takes time, and faults would follow each other faster than any election.
+        let pause_ms = if requests.is_empty() { 200 } else { random().random_range(0..80) };
+        sleep(Duration::from_millis(pause_ms)).await;
         let victim = cluster.up().into_iter().choose(&mut random()).expect("a node runs");
         match random().random_range(0..12) {
             0 => cluster.restart(victim).await,
@@ -515,7 +517,8 @@ impl Storm {
                 return;
             }
         }
-        panic!("{change:?} was not made in 300 rounds");
+        let statuses: Vec<_> = cluster.up().into_iter().map(|node| cluster.status(node)).collect();
+        panic!("{change:?} was not made in 300 rounds: {statuses:#?}");
     }
 }
 

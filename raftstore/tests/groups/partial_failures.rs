@@ -26,18 +26,20 @@ async fn write_at_any(cluster: &Cluster, nodes: &[u64]) {
 /// A leader whose heartbeats arrive, while their replies come too late, steps down, and still knows how old its data is.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_timely_replies_steps_down() {
-    for nodes in [3, 5] {
+    for (nodes, delay_ms) in [(3, 1_000), (5, 1_000), (3, 1_900)] {
         let cluster = Cluster::start(Settings::new(nodes, 1)).await;
         let leader = cluster.leader().await;
         cluster.write_all().await;
+        sleep(300 * MS).await;
         let others: Vec<u64> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
         for &other in &others {
-            cluster.rack.network.set_link(&host_name(other), &host_name(leader), delay(1_900 * MS));
+            cluster.rack.network.set_link(&host_name(other), &host_name(leader), delay(delay_ms * MS));
         }
         let began = Instant::now();
-        timeout(3 * SECOND, write_at_any(&cluster, &others)).await.unwrap();
-        assert_ne!(cluster.status(leader).role, RaftRole::Leader);
-        assert!(cluster.group(leader).lag().unwrap() >= began.elapsed() - 10 * MS);
+        let has_stepped_down = || (cluster.status(leader).role != RaftRole::Leader).then_some(());
+        eventually("the leader steps down", 2_500 * MS, has_stepped_down).await;
+        assert!((SECOND..3 * SECOND).contains(&cluster.group(leader).lag().unwrap()));
+        timeout(4 * SECOND - began.elapsed(), write_at_any(&cluster, &others)).await.unwrap();
         cluster.check();
         cluster.end().await;
     }
@@ -50,6 +52,7 @@ async fn slow_links_keep_and_replace_a_leader() {
         let mut cluster = Cluster::start(Settings::new(nodes, seed)).await;
         let leader = cluster.leader().await;
         cluster.write_all().await;
+        sleep(300 * MS).await;
         let term = cluster.status(leader).term;
         cluster.rack.network.set_default_link(delay(250 * MS));
         // Connections between followers are closed after a minute without use.
