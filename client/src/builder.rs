@@ -2,6 +2,7 @@
 
 use crate::directory::NodeRouter;
 use crate::health::FailureDetector;
+use crate::isolation::IsolatedScopes;
 use crate::lane::SharedClientContext;
 use crate::random::ClientRng;
 use crate::seeds::IntoSeeds;
@@ -162,6 +163,7 @@ impl Builder {
         let (limits, epoch) = (Mutex::default(), AtomicU64::default());
         let detector = FailureDetector::new(transport.clone(), &config);
         Ok(Arc::new(SharedClientContext {
+            isolated: IsolatedScopes::default(),
             config,
             limits,
             epoch,

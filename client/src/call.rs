@@ -12,6 +12,7 @@ mod transaction_batcher;
 
 use crate::directory::{NodePreference, NodeRouter, TriedNodes};
 use crate::fault::{AttemptFailure, AttemptFailureCause};
+use crate::isolation::{InflightLimit, OperationScope};
 use crate::lane::{AttemptReply, CallAttempt, NodeSendQueue, SharedClientContext};
 use crate::operation::{AnyOperationReply, Operation};
 use crate::principal::AuditPrincipal;
@@ -20,11 +21,15 @@ use crate::session::{OpenWriteGuard, ShardSessionTable};
 use crate::space::SelectedSpaceName;
 use crate::{ClusterTimeSource, Error};
 use bytes::Bytes;
-use proto::{Code, Consistency, FailureOutcome, ShardId, WriteToken, keys_of_shards, shard_of};
+use proto::{
+    Code, Consistency, FailureOutcome, GroupId, ShardId, WriteToken, keys_of_shards, shard_of,
+    shard_of_prefix,
+};
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU8;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use traces::TraceContext;
 use transaction_batcher::TransactionBatcher;
@@ -39,10 +44,9 @@ pub(crate) struct SharedCallState {
     pub(crate) directory: Arc<NodeRouter>,
     pub(crate) transactions: Arc<TransactionBatcher>,
     sessions: ShardSessionTable,
-    /// One permit per call in flight.
-    calls: Semaphore,
-    /// One permit per byte in flight.
-    bytes: Semaphore,
+    in_flight: InflightLimit,
+    /// Each group's latest probe, which says whether the group is down for as long as it runs.
+    pub(crate) probes: Mutex<BTreeMap<GroupId, watch::Receiver<bool>>>,
     /// One key for each shard.
     keys: OnceLock<Vec<Bytes>>,
 }
@@ -80,8 +84,8 @@ impl SharedCallState {
     pub(crate) fn new(shared: Arc<SharedClientContext>, directory: NodeRouter) -> Self {
         Self {
             sessions: ShardSessionTable::new(directory.cached_topology().shards),
-            calls: Semaphore::new(shared.config.in_flight_max),
-            bytes: Semaphore::new(shared.config.in_flight_bytes_max),
+            in_flight: InflightLimit::new(&shared.config, 1),
+            probes: Mutex::default(),
             keys: OnceLock::new(),
             transactions: Arc::default(),
             directory: Arc::new(directory),
@@ -123,6 +127,23 @@ impl SharedCallState {
 
     pub(crate) fn shard_of(&self, key: &[u8]) -> ShardId {
         shard_of(key, self.directory.cached_topology().shards)
+    }
+
+    pub(crate) fn group_of(&self, key: &[u8]) -> GroupId {
+        let cluster = self.directory.cached_topology();
+        cluster.group_of(cluster.shard_of(key))
+    }
+
+    /// The scope of an operation, and the number of groups; `None` if there is only one.
+    fn scope_of(&self, operation: &Operation) -> Option<(OperationScope, usize)> {
+        let cluster = Some(self.directory.cached_topology()).filter(|cluster| cluster.groups.len() > 1)?;
+        let shard = match operation.as_wire() {
+            proto::Operation::Scan { prefix, .. } => shard_of_prefix(prefix, cluster.shards),
+            other => other.key().map(|key| cluster.shard_of(key)),
+        };
+        let scope =
+            shard.map_or(OperationScope::AllGroups, |shard| OperationScope::Group(cluster.group_of(shard)));
+        Some((scope, cluster.groups.len()))
     }
 
     /// The consistency of a read, and the write that it must observe.
@@ -198,17 +219,13 @@ impl<'c> RetryingCall<'c> {
         !self.operation.as_wire().is_read()
     }
 
-    /// Acquires the ticket before the permits and releases both before taking a new stamp. A permit holder thus never waits
-    /// for a ticket, so calls cannot deadlock.
+    /// An attempt acquires its permits after the ticket, and releases them when it ends. A permit holder thus never waits for a
+    /// ticket, so calls cannot deadlock.
     async fn run_call(&mut self) -> Result<AnyOperationReply, Error> {
-        let core = self.core;
         for _ in 0..=RESTAMPS_MAX {
             let ticket = self.open_session_write().await;
-            let call_permit = core.calls.acquire().await;
-            let weight = self.operation.bytes_in_batch().min(core.shared.config.in_flight_bytes_max);
-            let byte_permit = core.bytes.acquire_many(u32::try_from(weight).unwrap_or(u32::MAX)).await;
             let turn = self.retry_with_stamp(ticket.as_ref()).await;
-            drop((byte_permit, call_permit, ticket));
+            drop(ticket);
             if let Some(answered) = turn? {
                 return Ok(answered);
             }
@@ -236,9 +253,8 @@ impl<'c> RetryingCall<'c> {
             if ticket.is_some_and(OpenWriteGuard::is_session_lost) {
                 return if self.unsettled { Err(self.unanswered_error()) } else { Ok(None) };
             }
-            let aim = self.choose_routing_target();
-            let lane = self.core.directory.pick_node(aim, &self.tried, self.spin);
-            let fault = match self.send_attempt(&lane, ticket).await {
+            let Some((aim, lane, result)) = self.attempt_within_limits(ticket).await else { continue };
+            let fault = match result {
                 Ok(AttemptReply { answered, forwarded }) => {
                     ticket.inspect(|ticket| ticket.mark_session_confirmed());
                     if forwarded {
@@ -259,6 +275,10 @@ impl<'c> RetryingCall<'c> {
                 continue;
             }
             self.unsettled |= self.is_write() && fault.outcome == FailureOutcome::Unknown;
+            if fault.cause == AttemptFailureCause::Isolated {
+                self.last = Some(fault);
+                continue;
+            }
             if fault.is_state_machine_result() {
                 ticket.inspect(|ticket| ticket.mark_session_confirmed());
                 return Err(fault_to_error(fault));
@@ -301,12 +321,44 @@ impl<'c> RetryingCall<'c> {
         }
     }
 
+    /// Waits for room among the calls in flight, and makes one attempt. `None` if its session was lost or its scope isolated
+    /// meanwhile, so that the caller must look again.
+    async fn attempt_within_limits(
+        &mut self,
+        ticket: Option<&OpenWriteGuard>,
+    ) -> Option<(NodePreference, Arc<NodeSendQueue>, Result<AttemptReply, AttemptFailure>)> {
+        let (core, bytes) = (self.core, self.operation.bytes_in_batch());
+        let (isolated, scope) = (&core.shared.isolated, core.scope_of(&self.operation));
+        let share = scope.and_then(|(scope, groups)| isolated.share_of(scope, &core.shared.config, groups));
+        let _share = match &share {
+            Some(share) => Some(share.acquire(bytes).await),
+            None => None,
+        };
+        let _permits = core.in_flight.acquire(bytes).await;
+        let scope = scope.map(|(scope, _)| scope);
+        if ticket.is_some_and(OpenWriteGuard::is_session_lost)
+            || (share.is_none() && scope.is_some_and(|scope| isolated.contains(scope)))
+        {
+            return None;
+        }
+        let aim = self.choose_routing_target();
+        let lane = core.directory.pick_node(aim, &self.tried, self.spin);
+        let own =
+            scope.filter(|_| share.is_some()).map(|scope| (scope, lane.isolated_lane(scope), Instant::now()));
+        let queue = own.as_ref().map_or(&lane, |(_, own, _)| own);
+        let result = self.send_attempt(queue, scope.filter(|_| own.is_none()), ticket).await;
+        if let Some((scope, _, began)) = own {
+            let is_answered = result.as_ref().err().is_none_or(AttemptFailure::is_state_machine_result);
+            isolated.record_attempt(scope, is_answered, began.elapsed());
+        }
+        Some((aim, lane, result))
+    }
+
     /// Writes and linearizable reads want the leader; other reads any replica, unless one was too far behind.
     fn choose_routing_target(&self) -> NodePreference {
         let wire = self.operation.as_wire();
         let Some(key) = wire.key() else { return NodePreference::Any };
-        let cluster = self.core.directory.cached_topology();
-        let group = cluster.group_of(cluster.shard_of(key));
+        let group = self.core.group_of(key);
         let leader = self.is_write() || self.read_consistency().0 == Consistency::Linearizable;
         if leader { NodePreference::Leader(group) } else { NodePreference::Replica(group) }
     }
@@ -321,6 +373,7 @@ impl<'c> RetryingCall<'c> {
     async fn send_attempt(
         &mut self,
         lane: &Arc<NodeSendQueue>,
+        shared_scope: Option<OperationScope>,
         ticket: Option<&OpenWriteGuard>,
     ) -> Result<AttemptReply, AttemptFailure> {
         self.attempts += 1;
@@ -328,6 +381,7 @@ impl<'c> RetryingCall<'c> {
         let space = &self.options.space;
         let attempt = Arc::new(CallAttempt {
             operation: self.operation.clone(),
+            shared_scope,
             space: space.clone(),
             stamp: ticket.map(OpenWriteGuard::stamp),
             consistency: (!self.is_write()).then_some(consistency),

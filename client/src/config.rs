@@ -43,7 +43,7 @@ pub struct Config {
     /// Maximum bytes of keys and values in flight; further callers wait, and a larger call is sent alone. Default 64 MiB.
     pub in_flight_bytes_max: usize,
     /// Maximum batches in flight per node. Another batch is sent once as many operations are queued as are in flight, or
-    /// when the earlier batch is slow. Default 2.
+    /// when the earlier batch is slow. A group that stalls gets as many of its own. Default 2.
     pub batches_per_node: usize,
     /// Maximum operations per batch. Default 1024.
     pub batch_items_max: usize,

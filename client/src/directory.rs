@@ -7,6 +7,7 @@
 use crate::Error;
 use crate::credentials::NO_TLS;
 use crate::fault::{AttemptFailure, AttemptFailureCause};
+use crate::isolation::OperationScope;
 use crate::lane::{AttemptTimeouts, NodeSendQueue, SharedClientContext};
 use crate::sync::{SyncBoxFuture, lock_ignoring_poison};
 use futures_util::StreamExt;
@@ -528,9 +529,10 @@ impl CachedRoutingTable {
             NodePreference::Replica(group) => (None, self.cluster.group(group)),
             NodePreference::Any => (None, None),
         };
+        let scope = group.map_or(OperationScope::AllGroups, |group| OperationScope::Group(group.id));
         if let Some(lane) = leader
             && tried.attempts_on_node(lane) == 0
-            && !lane.is_suspect()
+            && !lane.is_suspect(scope)
             && !self.should_avoid(lane, tried)
         {
             return lane.clone();
@@ -541,7 +543,7 @@ impl CachedRoutingTable {
             let is_replica =
                 group.is_some_and(|group| peer.node.is_some_and(|id| group.replicas.contains(&id)));
             let class = (peer.node.is_none(), !is_leader, !is_replica, !peer.lane.is_local());
-            let is_suspect = peer.lane.is_suspect() || peer.lane.health.check_silent_and_probe();
+            let is_suspect = peer.lane.is_suspect(scope) || peer.lane.health.check_silent_and_probe();
             (
                 self.should_avoid(&peer.lane, tried),
                 tried.attempts_on_node(&peer.lane),

@@ -50,6 +50,8 @@ pub(crate) enum AttemptFailureCause {
     Malformed,
     /// No response came.
     NoResponse,
+    /// Its batch stalled, or the one ahead of it. The next attempt goes with those of its own group only.
+    Isolated,
     /// The address refuses connections.
     ConnectionRefused,
     /// The client and the node disagree about TLS.
@@ -83,6 +85,12 @@ impl AttemptFailure {
     /// The attempt may have reached a node, and no valid reply came back.
     pub(crate) fn no_answer(message: impl Into<String>) -> Self {
         Self::transport_failure(FailureOutcome::Unknown, message.into())
+    }
+
+    /// The attempt is taken out of the batches that groups share.
+    pub(crate) fn isolated(outcome: FailureOutcome) -> Self {
+        let fault = Self::transport_failure(outcome, "a batch for several groups has stalled".to_owned());
+        Self { node_failed: false, cause: AttemptFailureCause::Isolated, ..fault }
     }
 
     fn transport_failure(outcome: FailureOutcome, message: String) -> Self {

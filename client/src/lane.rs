@@ -5,6 +5,8 @@
 //! `batches_per_node`. A lone attempt is sent at once. Every attempt gets a result, or its sender is dropped. If a batch
 //! gets no reply, the queued attempts are returned unsent so that they can go to another node.
 //!
+//! A group that is [isolated](crate::isolation) has a lane of its own to each node, which shares only the node's health.
+//!
 //! The queue is bounded by `in_flight_max`: a call has at most one live attempt and holds a permit for it;
 //! withdrawn ones are swept out before the queue would grow beyond that.
 
@@ -15,6 +17,7 @@ pub(crate) use send::AttemptTimeouts;
 use crate::batching::yield_while_queue_grows;
 use crate::fault::{AttemptFailure, AttemptFailureCause};
 use crate::health::{FailureDetector, NodeHealth};
+use crate::isolation::{IsolatedScopes, OperationScope, STALL_TIME};
 use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation};
 use crate::principal::AuditPrincipal;
 use crate::random::ClientRng;
@@ -26,15 +29,17 @@ use crate::{Config, Error};
 use bytes::Bytes;
 use proto::request::{self, EncodedBatchReply, Request};
 use proto::{
-    BatchReply, BatchRequest, Code, Consistency, Item, Limits, OperationResult, SessionStamp, WriteToken,
+    BatchReply, BatchRequest, Code, Consistency, FailureOutcome, Item, Limits, OperationResult, SessionStamp,
+    WriteToken,
 };
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::pending;
 use std::num::NonZeroU128;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, sleep};
 use traces::TraceContext;
 
 /// Extra wait beyond the deadline, so that the node can report the timeout itself; its reply says more than silence.
@@ -74,12 +79,15 @@ pub(crate) struct SharedClientContext {
     pub(crate) local: Option<Arc<dyn LocalTransport>>,
     pub(crate) random: ClientRng,
     pub(crate) detector: Arc<FailureDetector>,
+    pub(crate) isolated: IsolatedScopes,
 }
 
 /// One attempt of a call, addressed to one node.
 #[derive(Debug)]
 pub(crate) struct CallAttempt {
     pub(crate) operation: Operation,
+    /// `None` in a cluster of one group, and for an attempt that is isolated already.
+    pub(crate) shared_scope: Option<OperationScope>,
     /// The space of its keys.
     pub(crate) space: SelectedSpaceName,
     /// For writes.
@@ -166,10 +174,16 @@ struct SendQueueState {
     /// Failures in a row.
     failures: u32,
     suspect_until: Option<Instant>,
+    /// The lanes to this node of the scopes that have been isolated.
+    isolated: BTreeMap<OperationScope, Arc<NodeSendQueue>>,
 }
 
 impl NodeSendQueue {
     pub(crate) fn new(address: String, shared: Arc<SharedClientContext>) -> Self {
+        Self::with_health(shared.detector.track_node(&address), address, shared)
+    }
+
+    fn with_health(health: Arc<NodeHealth>, address: String, shared: Arc<SharedClientContext>) -> Self {
         let state = SendQueueState {
             waiting: VecDeque::new(),
             drivers: 0,
@@ -178,8 +192,16 @@ impl NodeSendQueue {
             items_max: shared.config.batch_items_max,
             failures: 0,
             suspect_until: None,
+            isolated: BTreeMap::new(),
         };
-        Self { health: shared.detector.track_node(&address), address, shared, state: Mutex::new(state) }
+        Self { health, address, shared, state: Mutex::new(state) }
+    }
+
+    /// The lane to this node for an isolated scope.
+    pub(crate) fn isolated_lane(&self, scope: OperationScope) -> Arc<Self> {
+        let new =
+            || Arc::new(Self::with_health(self.health.clone(), self.address.clone(), self.shared.clone()));
+        lock_ignoring_poison(&self.state).isolated.entry(scope).or_insert_with(new).clone()
     }
 
     pub(crate) fn address(&self) -> &str {
@@ -191,9 +213,11 @@ impl NodeSendQueue {
         self.shared.local.as_ref().is_some_and(|local| local.address() == self.address)
     }
 
-    /// Whether the node failed recently, so that others are preferred.
-    pub(crate) fn is_suspect(&self) -> bool {
-        lock_ignoring_poison(&self.state).suspect_until.is_some_and(|until| Instant::now() < until)
+    /// Whether the node failed recently, for all groups or for `scope`, so that others are preferred.
+    pub(crate) fn is_suspect(&self, scope: OperationScope) -> bool {
+        let state = lock_ignoring_poison(&self.state);
+        state.suspect_until.is_some_and(|until| Instant::now() < until)
+            || state.isolated.get(&scope).is_some_and(|lane| lane.is_suspect(scope))
     }
 
     /// Queues an attempt; the receiver yields its result.
@@ -258,8 +282,8 @@ impl NodeSendQueue {
         batch.items
     }
 
-    /// Sends a batch and answers its attempts. `when_slow` as in [`send`](Self::send).
-    async fn send_batch(&self, batch: Vec<QueuedAttempt>, when_slow: impl FnOnce()) {
+    /// Sends a batch and answers its attempts.
+    async fn send_batch(&self, batch: Vec<QueuedAttempt>, sender: &mut BatchSenderTask) {
         let (request_id, time) = (self.shared.random.new_request_id(), self.batch_timeout(&batch));
         let message = encode_batch(&batch, request_id, time);
         let after = latest_token_per_shard(batch.iter().filter_map(|waiting| waiting.attempt.seen));
@@ -270,11 +294,17 @@ impl NodeSendQueue {
             trace: batch_trace(&batch),
             ..Request::new(space.name(), timing.deadline, request_id, operation)
         };
-        let reply = AuditPrincipal::run_as_principal(
-            principal.clone(),
-            self.send_request(request, timing, when_slow),
-        )
-        .await;
+        let slow = Notify::new();
+        let reply = tokio::select! {
+            biased;
+            reply = AuditPrincipal::run_as_principal(principal.clone(), self.send_request(request, timing, || slow.notify_one())) => Some(reply),
+            () = async { slow.notified().await; self.outwait_slow_batch(&batch, sender).await } => None,
+        };
+        let Some(reply) = reply else {
+            // Writes keep their stamps, so none takes effect twice.
+            let fault = AttemptFailure::isolated(FailureOutcome::Unknown);
+            return batch.into_iter().for_each(|waiting| waiting.deliver_result(Err(fault.clone())));
+        };
         match reply.and_then(|reply| reply.try_into().map_err(AttemptFailure::malformed_response)) {
             Ok(answer) => self.dispatch_replies(batch, &answer, request_id),
             Err(fault) => {
@@ -286,12 +316,42 @@ impl NodeSendQueue {
         }
     }
 
+    /// Lets later batches pass a slow one, and isolates its scopes if it stalls. Returns only if it has several: it is then given up,
+    /// because the node would hold back the replies of the healthy ones.
+    async fn outwait_slow_batch(&self, batch: &[QueuedAttempt], sender: &mut BatchSenderTask) {
+        sender.enter_phase(BatchSenderPhase::Sending { ahead: 0 });
+        let scopes: BTreeSet<_> = batch.iter().filter_map(|waiting| waiting.attempt.shared_scope).collect();
+        if !scopes.is_empty() {
+            sleep(STALL_TIME - SLOW_BATCH_THRESHOLD + transfer_time(batch_bytes(batch))).await;
+            tracing::debug!(address = %self.address, ?scopes, "a batch has stalled; its groups are isolated");
+            self.isolate(&scopes);
+            if scopes.len() > 1 {
+                return;
+            }
+            sender.enter_phase(BatchSenderPhase::Ended);
+        }
+        pending().await
+    }
+
+    /// Isolates `scopes`, and returns their queued attempts unsent.
+    fn isolate(&self, scopes: &BTreeSet<OperationScope>) {
+        scopes.iter().for_each(|scope| self.shared.isolated.isolate(*scope));
+        let stays =
+            |waiting: &QueuedAttempt| waiting.attempt.shared_scope.is_none_or(|it| !scopes.contains(&it));
+        let mut state = lock_ignoring_poison(&self.state);
+        let returned;
+        (state.waiting, returned) = std::mem::take(&mut state.waiting).into_iter().partition(stays);
+        drop(state);
+        for waiting in returned {
+            waiting.deliver_result(Err(AttemptFailure::isolated(FailureOutcome::None)));
+        }
+    }
+
     /// The longest remaining deadline in the batch, capped at the attempt timeout plus transfer time.
     fn batch_timeout(&self, batch: &[QueuedAttempt]) -> Duration {
         let now = Instant::now();
         let left = batch.iter().map(|waiting| waiting.attempt.deadline.saturating_duration_since(now)).max();
-        let bytes: usize = batch.iter().map(|waiting| waiting.attempt.operation.bytes_in_batch()).sum();
-        let max = self.shared.config.attempt_timeout + transfer_time(bytes);
+        let max = self.shared.config.attempt_timeout + transfer_time(batch_bytes(batch));
         // Nodes receive whole milliseconds, though an attempt may have less than one left.
         left.unwrap_or_default().min(max).max(Duration::from_millis(1))
     }
@@ -386,7 +446,11 @@ impl BatchSenderTask {
             yield_while_queue_grows(|| lock_ignoring_poison(&self.lane.state).waiting.len()).await;
             let Some(batch) = self.take_batch() else { return };
             let lane = self.lane.clone();
-            lane.send_batch(batch, || self.enter_phase(BatchSenderPhase::Sending { ahead: 0 })).await;
+            lane.send_batch(batch, &mut self).await;
+            // A stalled batch has given its place to another sender.
+            if matches!(self.stage, BatchSenderPhase::Ended) {
+                return;
+            }
             self.enter_phase(BatchSenderPhase::Gathering);
         }
     }
@@ -495,6 +559,10 @@ impl BatchBuilder {
         self.consistency = self.consistency.or(waiting.attempt.consistency);
         self.items.push(waiting);
     }
+}
+
+fn batch_bytes(batch: &[QueuedAttempt]) -> usize {
+    batch.iter().map(|waiting| waiting.attempt.operation.bytes_in_batch()).sum()
 }
 
 fn item_count(batch: &[QueuedAttempt]) -> usize {

@@ -39,6 +39,10 @@
 //! subscriptions fail over after 2 s. A write that cannot be retried, such as a transaction, goes only to a node that has
 //! just responded, and ends as [`FailureOutcome::Unknown`] after 2 s of silence. These times grow with [`Config::connect_timeout`].
 //!
+//! ## Groups without a quorum
+//! Such a group delays the calls for other groups at most once, by 500 ms; its calls then go in batches of their own
+//! (`isolation.rs`). [`Client::unless_group_is_down`] lets work on many groups leave it out.
+//!
 //! ## Spaces
 //! Keys live in spaces, each with its own limits and permissions. A new client uses `default`. [`Client::space`] returns a
 //! client for another space, created with `flotilla space add` or `POST /v1/spaces`. Keys in different spaces are
@@ -103,16 +107,19 @@ mod fault;
 mod fence;
 mod health;
 mod http;
+mod isolation;
 mod lane;
 mod last_change;
 mod lease;
 pub mod log;
 mod multi_get;
 mod operation;
+mod outage;
 mod principal;
 mod random;
 mod read_your_writes;
 pub mod recipes;
+mod retry_limit;
 mod routes;
 mod scan;
 mod seeds;
@@ -152,6 +159,7 @@ pub use proto::{
     Version, WritePrecondition,
 };
 pub use recipes::{Election, Held, HolderInfo, Lock};
+pub use retry_limit::RetryLimit;
 pub use scan::{PAGE_BYTES, PAGE_RECORDS, Page, Range, Scan};
 pub use seeds::IntoSeeds;
 pub use sequence::SequencedWriteResult;

@@ -1,11 +1,11 @@
-//! Reads many keys at little more than the cost of one. The keys that one node leads share a call, and so its timer, its place in
+//! Reads many keys at little more than the cost of one. The keys of one group share a call, and so its timer, its place in
 //! the send queue and its retries. Keys that fail while others succeed are read again one by one.
 
 use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, Value, panic_on_unexpected_reply};
 use crate::{Client, ClusterTopology, Error};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use proto::NodeId;
+use proto::GroupId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
@@ -27,7 +27,7 @@ impl Client {
         if self.fits_one_call(&keys) {
             return self.get_in_one_call(keys).await;
         }
-        Box::pin(self.get_by_leader(&keys)).await
+        Box::pin(self.get_by_group(&keys)).await
     }
 
     /// A read-your-writes client has a write token for each shard, so each of its keys needs a call.
@@ -44,24 +44,24 @@ impl Client {
             return true;
         }
         let cluster = self.core.directory.cached_topology();
-        let leader = leader_of_key(&cluster, first);
+        let group = group_of_key(&cluster, first);
         keys.len() <= self.call_keys_max()
-            && (cluster.groups.len() == 1 || others.iter().all(|key| leader_of_key(&cluster, key) == leader))
+            && (cluster.groups.len() == 1 || others.iter().all(|key| group_of_key(&cluster, key) == group))
     }
 
-    async fn get_by_leader(&self, keys: &[Bytes]) -> Vec<GetResult> {
-        let (cluster, mut by_leader) =
+    async fn get_by_group(&self, keys: &[Bytes]) -> Vec<GetResult> {
+        let (cluster, mut by_group) =
             (self.core.directory.cached_topology(), BTreeMap::<_, Vec<usize>>::new());
         for (index, key) in keys.iter().enumerate() {
-            by_leader.entry(leader_of_key(&cluster, key)).or_default().push(index);
+            by_group.entry(group_of_key(&cluster, key)).or_default().push(index);
         }
         let mut calls = Vec::new();
-        for indexes in by_leader.values().flat_map(|indexes| indexes.chunks(self.call_keys_max())) {
+        for indexes in by_group.values().flat_map(|indexes| indexes.chunks(self.call_keys_max())) {
             calls.push(self.get_in_one_call(indexes.iter().map(|&index| keys[index].clone()).collect()));
         }
         let replies = join_all(calls).await;
         let mut results = vec![Ok(None); keys.len()];
-        for (&index, result) in by_leader.values().flatten().zip(replies.into_iter().flatten()) {
+        for (&index, result) in by_group.values().flatten().zip(replies.into_iter().flatten()) {
             results[index] = result;
         }
         results
@@ -97,6 +97,6 @@ impl Client {
     }
 }
 
-fn leader_of_key(cluster: &ClusterTopology, key: &[u8]) -> Option<NodeId> {
-    cluster.group(cluster.group_of(cluster.shard_of(key)))?.leader
+fn group_of_key(cluster: &ClusterTopology, key: &[u8]) -> GroupId {
+    cluster.group_of(cluster.shard_of(key))
 }

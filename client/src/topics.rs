@@ -181,8 +181,9 @@ impl Subscription {
             if let Err(error) = self.open_event_stream().await {
                 match error {
                     Error::Rejected { .. } => return Err(error),
-                    _ => sleep(PAUSE).await,
+                    _ => tracing::debug!(%error, "cannot subscribe; retrying"),
                 }
+                sleep(PAUSE).await;
             }
         }
         Ok(())

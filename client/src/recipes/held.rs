@@ -1,12 +1,12 @@
 //! Acquires and holds a key that is attached to a lease.
 
-use super::lease_renewer::{AutoRenewedLeaseGuard, RETRY_PAUSE};
+use super::lease_renewer::AutoRenewedLeaseGuard;
 use super::wait_queue::WaitQueue;
 use super::wakeups::retry_on_change;
 use crate::{Client, Code, Error, Fence, LeaseId, Record, Revision, Value, WritePrecondition};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// A guard for a lock or other claim, held until it is released or its lease is lost. Dropping it releases the claim in the
 /// background.
@@ -135,7 +135,9 @@ impl KeyClaimRequest {
         let Self { key, conditions, queue } = self;
         let value = format!("{name} (lease {lease})");
         let is_own = |found: &Value| found.bytes == value.as_bytes();
+        let mut retries = client.idempotent_retries("claim a key");
         let found = loop {
+            retries.begin_attempt().await?;
             let mut free = client.transaction().when(&key, WritePrecondition::Absent);
             for (key, expect) in &conditions {
                 free = free.when(key, *expect);
@@ -146,7 +148,7 @@ impl KeyClaimRequest {
             match free.put_leased(&key, &value, lease).otherwise().get(&key).commit().await {
                 Ok(taken) if taken.held => break client.get(&key).await?,
                 Ok(taken) => break taken.results.into_iter().next().flatten(),
-                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+                Err(Error::Indeterminate { .. }) => {}
                 Err(error) => return Err(error),
             }
         };

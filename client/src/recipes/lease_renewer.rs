@@ -14,7 +14,7 @@ const RENEWAL: u32 = 3;
 const WARNING: u32 = 4;
 
 /// The delay after an unanswered request.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The lease's state, as published by the renewal task.
 #[derive(Clone, Copy, Debug)]

@@ -7,12 +7,10 @@
 //! when a waiter tries; mutual exclusion rests on the holder's key alone. A waiter may therefore overtake, and does so when it
 //! finds the lock free: a dead or paused predecessor does not block the queue until its lease ends.
 
-use super::lease_renewer::RETRY_PAUSE;
 use super::wakeups::{WakeupReason, WakeupStream, retry_on_change};
 use crate::{Client, Code, Error, LeaseId, Page, WatchTarget};
 use futures_util::future::BoxFuture;
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// What follows the prefix of a lock or semaphore in its waiters' keys. It sorts after `holder` and after numbers.
 pub(super) const WAITERS: &str = "waiters/";
@@ -98,9 +96,11 @@ impl WaitQueue {
 }
 
 async fn enqueue_waiter(client: &Client, key: &str, lease: LeaseId) -> Result<(), Error> {
+    let mut retries = client.idempotent_retries("join the queue of waiters");
     loop {
+        retries.begin_attempt().await?;
         match client.transaction().put_leased(key, "", lease).commit().await {
-            Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+            Err(Error::Indeterminate { .. }) => {}
             committed => return committed.map(drop),
         }
     }

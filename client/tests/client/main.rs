@@ -6,6 +6,7 @@ mod exactly_once;
 mod gathering;
 mod hangs;
 mod http;
+mod isolation;
 mod looks;
 mod machine;
 mod network;

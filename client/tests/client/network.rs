@@ -64,6 +64,8 @@ pub struct State {
     pub faults: Faults,
     /// Nodes that never respond.
     pub hung: BTreeSet<u64>,
+    /// Groups without a quorum. A node holds a batch with any of their keys until its deadline.
+    pub stalled: BTreeSet<u64>,
     /// Nodes that refuse connections.
     pub down: BTreeSet<u64>,
     /// Followers forward instead of answering "not leader".
@@ -107,6 +109,7 @@ impl Network {
             behind: BTreeMap::new(),
             faults,
             hung: BTreeSet::new(),
+            stalled: BTreeSet::new(),
             down: BTreeSet::new(),
             forwarding: false,
             refusals: Vec::new(),
@@ -183,7 +186,11 @@ impl Network {
         let is_batch = request.path.split('?').next().is_some_and(|path| path.ends_with("/batch"));
         let (response, carried_out) = if is_batch {
             self.state().arrived(node, &body);
-            self.deliver(node, &body)
+            let (delivered, held) = (self.deliver(node, &body), self.state().hold_time(&body));
+            if let Some(held) = held {
+                tokio::time::sleep(held).await;
+            }
+            delivered
         } else {
             (Response { status: 200, body: ANSWER.into(), ..Response::default() }, Vec::new())
         };
@@ -291,6 +298,18 @@ impl State {
         Some((group, self.leaders.get(&group).copied().unwrap_or(self.leader)))
     }
 
+    fn is_stalled(&self, item: &Item<'_>) -> bool {
+        let group = self.leader_of(&item.operation);
+        group.map_or(!self.stalled.is_empty(), |(group, _)| self.stalled.contains(&group))
+    }
+
+    /// How long a stalled group delays the reply to a batch.
+    fn hold_time(&self, body: &[u8]) -> Option<Duration> {
+        let request: BatchRequest<'_> = proto::decode(body).expect("the client encodes batches");
+        let is_held = request.items.iter().any(|item| self.is_stalled(item));
+        is_held.then(|| Duration::from_millis(request.deadline_ms.into()))
+    }
+
     fn arrived(&mut self, node: u64, body: &[u8]) {
         let request: BatchRequest<'_> = proto::decode(body).expect("the client encodes batches");
         self.batches.push((node, request.items.len()));
@@ -305,6 +324,9 @@ impl State {
     /// The reply to a write or to a rejected item; `None` for a read, which the caller executes.
     fn decide(&mut self, node: u64, item: &Item<'_>) -> Option<OperationResult<'static>> {
         let (refused, forgotten) = (self.faults.item_refused, self.faults.item_forgotten);
+        if self.is_stalled(item) {
+            return Some(Err(Error::new(Code::Timeout, "no quorum")));
+        }
         if let Some((group, leader)) = self.leader_of(&item.operation).filter(|_| !self.forwarding)
             && node != leader
         {
