@@ -1,4 +1,5 @@
-//! Authentication and authorisation, for HTTP and for every other protocol.
+//! Authentication and authorisation, for HTTP and for every other protocol, and the fair sharing of a node among callers
+//! ([`FairBudget`], [`StreamQuota`]).
 //!
 //! # Vocabulary
 //! A **token** has a public name and a secret. The cluster stores a **record** of each token: its **grant** and a digest of
@@ -20,8 +21,10 @@
 mod audit_guard;
 mod audited_spaces;
 mod authenticator;
+mod budget;
 mod caller;
 mod clock;
+mod exhaustion_log;
 mod files;
 mod forbidden_message;
 mod grant;
@@ -38,7 +41,9 @@ mod topics;
 pub use audit_guard::{AuditGuard, UNANSWERED};
 pub use audited_spaces::AuditedSpaces;
 pub use authenticator::{AdminAuditEvent, Authenticator, TokenMode};
+pub use budget::{BudgetHolder, FairBudget, Reservation, TransferPace};
 pub use caller::{Caller, PermissionTarget, TokenHolder};
+pub use exhaustion_log::ExhaustionLog;
 pub use forbidden_message::display_key;
 pub use grant::{Grant, KeyScope, Role};
 pub use http_token::{COOKIE, token_from_headers};

@@ -4,6 +4,7 @@
 //! idle node, each further one gets the same fraction of the rest, and a caller without streams gets one while any is free.
 
 use crate::caller::Caller;
+use crate::exhaustion_log::ExhaustionLog;
 use proto::{Code, Error};
 use std::collections::HashMap;
 use std::fmt;
@@ -34,6 +35,7 @@ pub struct StreamQuota {
     streams_max: usize,
     ratio: usize,
     lock_usage: Mutex<OpenStreamCounts>,
+    log: ExhaustionLog,
 }
 
 #[derive(Debug, Default)]
@@ -81,7 +83,13 @@ impl StreamQuota {
     /// A quota of `streams_max` streams. It refuses a caller that holds `ratio` times as many as are free, so a single caller
     /// gets at most `ratio / (ratio + 1)` of all.
     pub fn new(streams_max: usize, ratio: usize) -> Arc<Self> {
-        Arc::new(Self { streams_max, ratio, lock_usage: Mutex::default() })
+        Self::named("streams", streams_max, ratio)
+    }
+
+    /// As [`new`](Self::new), with the name under which refusals are logged.
+    pub fn named(name: &'static str, streams_max: usize, ratio: usize) -> Arc<Self> {
+        let log = ExhaustionLog::new(name, streams_max);
+        Arc::new(Self { streams_max, ratio, lock_usage: Mutex::default(), log })
     }
 
     /// Takes one stream for `owner`.
@@ -92,12 +100,14 @@ impl StreamQuota {
         let mut usage = self.lock_open_counts();
         let free = self.streams_max - usage.total;
         if free == 0 {
+            self.log.warn("requests are refused");
             let message = format!("streams have reached their limit of {}", self.streams_max);
             return Err(Error::new(Code::Overloaded, message));
         }
         let held = usage.by_owner.get(&owner).copied().unwrap_or(0);
         let weight = if owner.is_node { NODE_WEIGHT } else { 1 };
         if held >= free.saturating_mul(self.ratio * weight) {
+            self.log.warn("the callers that hold most of it are refused");
             let message = format!(
                 "{owner} has reached its limit of watches and other streams on this node; close some, or watch a prefix \
                  instead of many keys: {held} are open"

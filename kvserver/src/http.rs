@@ -31,7 +31,6 @@ mod guard;
 pub(crate) mod json;
 pub(crate) mod keep_alive;
 mod origin;
-mod permit;
 mod pipeline;
 pub(crate) mod problem;
 pub(crate) mod request_id;

@@ -68,5 +68,5 @@ async fn handle_backup(context: RequestContext<'_>) -> Result<Response, Problem>
             context.build_request(Instant::now() + REPLICA_TIMEOUT, Operation::Backup(question)),
         )
         .await?;
-    context.server.build_memory_limited_response(content_type, answer, FailureOutcome::None)
+    context.server.build_memory_limited_response(context.holder(), content_type, answer, FailureOutcome::None)
 }

@@ -104,7 +104,12 @@ async fn handle_binary_batch(context: RequestContext<'_>) -> Result<Response, Pr
     let EncodedBatchReply { reply, epoch, forwarded } =
         context.authorize_and_send(context.build_request(deadline, batch)).await?;
     // The batch is not decoded here: it may have written.
-    let mut response = server.build_memory_limited_response(BINARY_TYPE, reply, FailureOutcome::Unknown)?;
+    let mut response = server.build_memory_limited_response(
+        context.holder(),
+        BINARY_TYPE,
+        reply,
+        FailureOutcome::Unknown,
+    )?;
     if let Some(epoch) = epoch {
         response.headers_mut().insert(EPOCH, HeaderValue::from(epoch.0));
     }
@@ -200,8 +205,12 @@ async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Prob
         .zip(&answers.answers)
         .map(|(operation, answer)| operation_result_json(operation, answer));
     let text = json::to_json_bytes(&BatchResultsJson { answers: items.collect() });
-    let mut response =
-        server.build_memory_limited_response(json::TYPE, text, outcome_if_reply_lost(&operations))?;
+    let mut response = server.build_memory_limited_response(
+        context.holder(),
+        json::TYPE,
+        text,
+        outcome_if_reply_lost(&operations),
+    )?;
     parameters::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
 }

@@ -146,7 +146,7 @@ async fn handle_read_key(context: RequestContext<'_>) -> Result<Response, Proble
         // This case is rare, so it stays out of every read's future.
         true => Box::pin(context.execute_after_writes(deadline, items)).await?,
     };
-    let mut response = match response_for_read(server, &key, &condition, &mut answers) {
+    let mut response = match response_for_read(&context, &key, &condition, &mut answers) {
         Ok(response) => response,
         Err(problem) => problem.to_response(context.id),
     };
@@ -159,11 +159,12 @@ async fn handle_read_key(context: RequestContext<'_>) -> Result<Response, Proble
 }
 
 fn response_for_read(
-    server: &HttpServerState,
+    context: &RequestContext<'_>,
     key: &[u8],
     condition: &Preconditions<'_>,
     answers: &mut BatchResults,
 ) -> Result<Response, Problem> {
+    let server = context.server;
     let (value, version, revision) = match answers.answers.swap_remove(0) {
         Ok(Reply::Value { value, version, revision }) => (value, version, revision),
         Err(error) if error.code == Code::NotFound => {
@@ -178,9 +179,12 @@ fn response_for_read(
     let mut response = match condition.evaluate(KeyVersionAndRevision { version, revision }) {
         PreconditionResult::Failed => return Err(Problem::version_mismatch(version)),
         PreconditionResult::Matched => response::empty_response(StatusCode::NOT_MODIFIED),
-        PreconditionResult::Serve => {
-            server.build_memory_limited_response("application/octet-stream", value, FailureOutcome::None)?
-        }
+        PreconditionResult::Serve => server.build_memory_limited_response(
+            context.holder(),
+            "application/octet-stream",
+            value,
+            FailureOutcome::None,
+        )?,
     };
     add_version_headers(server, &mut response, version, revision);
     response.headers_mut().insert(SHARD, HeaderValue::from(shard_of(key, server.shards).0));

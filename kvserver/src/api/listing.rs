@@ -142,7 +142,8 @@ async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
     let cursor = records.last().filter(|_| more).map(|last| listing.encode_cursor(&last.key));
     let keys = records.iter().map(|record| KeyValueJson::from_record(record, keys_only)).collect();
     let text = json::to_json_bytes(&KeyPageJson { keys, cursor });
-    let mut response = server.build_memory_limited_response(json::TYPE, text, FailureOutcome::None)?;
+    let mut response =
+        server.build_memory_limited_response(context.holder(), json::TYPE, text, FailureOutcome::None)?;
     parameters::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
 }

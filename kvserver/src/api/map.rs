@@ -42,7 +42,12 @@ async fn get_map(context: RequestContext<'_>) -> Result<Response, Problem> {
             let epoch = map.shard_map.epoch;
             let text = json::to_json_bytes(&ControllerMapJson::from(&map));
             Ok(with_epoch_etag(
-                server.build_memory_limited_response(json::TYPE, text, FailureOutcome::None)?,
+                server.build_memory_limited_response(
+                    context.holder(),
+                    json::TYPE,
+                    text,
+                    FailureOutcome::None,
+                )?,
                 epoch,
             ))
         }

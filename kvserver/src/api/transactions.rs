@@ -156,7 +156,7 @@ async fn handle_binary_transaction(context: RequestContext<'_>) -> Result<Respon
         Some(batch) => execute_batch(&context, &message, batch, lease).await?,
         None => execute_message(&context, &message, lease, false).await?,
     };
-    server.build_memory_limited_response(BINARY_TYPE, reply, FailureOutcome::Unknown)
+    server.build_memory_limited_response(context.holder(), BINARY_TYPE, reply, FailureOutcome::Unknown)
 }
 
 /// Executes the transactions of a batch concurrently and independently, so that their commits share log entries.
@@ -173,7 +173,8 @@ async fn execute_batch(
     }
     // Each transaction counts as a request; the first has the permit of this one.
     let full = || Error::new(Code::Overloaded, "requests in flight have reached their limit");
-    let _permits = context.server.requests.try_acquire(count.saturating_sub(1)).ok_or_else(full)?;
+    let _permits =
+        context.server.requests.try_reserve(context.holder(), count.saturating_sub(1)).ok_or_else(full)?;
     let messages: Vec<Bytes> = transactions.into_iter().map(|part| message.slice_ref(part)).collect();
     let replies = join_all(messages.iter().map(|it| execute_message(context, it, lease, true))).await;
     let replies: TransactionBatchReply<'_> =
@@ -241,6 +242,7 @@ async fn handle_json_transaction(context: RequestContext<'_>) -> Result<Response
     let TransactionResult { held, results } = context.authorize_and_send(request).await?;
     let results = results.iter().map(|found| found.as_ref().map(read_result_json)).collect();
     server.build_memory_limited_response(
+        context.holder(),
         json::TYPE,
         json::to_json_bytes(&TransactionResultJson { held, results }),
         FailureOutcome::Unknown,

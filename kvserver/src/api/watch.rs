@@ -175,12 +175,18 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<ResponseWithPermit,
         }
     };
     if let Some(answer) = server.await_unless_revoked(&context.caller, FailureOutcome::None, early).await? {
-        let response = server.build_memory_limited_response(json::TYPE, answer, FailureOutcome::None)?;
+        let response = server.build_memory_limited_response(
+            context.holder(),
+            json::TYPE,
+            answer,
+            FailureOutcome::None,
+        )?;
         return Ok(ResponseWithPermit::Sized(response.map(Body::new), None));
     }
     // The watch records its own idle time only when the body ends.
     stages::record_idle(began.elapsed());
     let (revoked, memory) = (server.authenticator.revoked(context.caller.clone()), server.answers.clone());
+    let holder = context.holder().clone();
     let answer = Box::pin(async move {
         let answer = tokio::select! {
             biased;
@@ -188,7 +194,8 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<ResponseWithPermit,
             answer = answer => answer,
         };
         let answer = answer.inspect_err(|error| tracing::debug!(%error, "a long poll ends early"));
-        memory.try_charge_bytes(answer.ok()?.into())
+        let answer = answer.ok()?;
+        Some(Bytes::from_owner(memory.try_reserve(&holder, answer.len())?.attach_to(answer)))
     });
     let empty_answer =
         json::to_json_bytes(&WatchPollResponse { changes: Vec::new(), compacted: false, token: start })

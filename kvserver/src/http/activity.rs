@@ -8,7 +8,7 @@
 //! and is cut off if it does not.
 
 use crate::http::config::Config;
-use access::{Caller, StreamPermit};
+use access::{BudgetHolder, Caller, StreamPermit};
 use futures_util::task::AtomicWaker;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -41,6 +41,8 @@ const UPGRADED: u8 = 4;
 /// until an upgrade, so the atomics are rarely contended: other tasks read them only when connection slots run out.
 #[derive(Debug)]
 pub(crate) struct ConnectionActivity {
+    /// The connection in the server's budgets.
+    pub(crate) holder: BudgetHolder,
     opened_at: Instant,
     phase: AtomicU8,
     /// When the phase began or, while idle or while an answer is sent, when the last byte moved; milliseconds since
@@ -74,6 +76,7 @@ pub(crate) struct ConnectionActivity {
 impl ConnectionActivity {
     pub(crate) fn new() -> Self {
         Self {
+            holder: BudgetHolder::default(),
             opened_at: Instant::now(),
             phase: AtomicU8::new(IDLE),
             since_ms: AtomicU64::new(0),
@@ -128,6 +131,8 @@ impl ConnectionActivity {
 
     /// A request has begun.
     pub(crate) fn begin_request(&self) {
+        self.holder.upload().restart();
+        self.holder.download().restart();
         self.enter_phase(REQUEST);
     }
 
@@ -198,6 +203,7 @@ impl ConnectionActivity {
 
     /// Records that the socket accepted `written` of the `offered` bytes.
     pub(crate) fn record_socket_write(&self, written: usize, offered: usize) {
+        self.holder.download().record_progress(written);
         let is_sending = self.is_sending();
         if is_sending || self.phase() == IDLE {
             self.record_activity();
@@ -215,6 +221,7 @@ impl ConnectionActivity {
 
     /// Records a blocked write. For an idle stream this starts the response's deadline.
     pub(crate) fn record_write_blocked(&self) {
+        self.holder.download().record_blocked();
         if self.is_stream() && !self.is_sending() {
             self.pace_ms.store(self.record_activity(), Ordering::Relaxed);
         }

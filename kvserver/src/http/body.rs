@@ -6,16 +6,15 @@
 //! The caller's token is checked when the head arrives, and the body may take much longer. A body is therefore also refused if
 //! the token is revoked or expires before its last byte.
 
-use crate::http::permit::{CapacityLimiter, CapacityPermit};
 use crate::stages::{self, RequestStage};
-use access::{Authenticator, Caller};
+use access::{Authenticator, BudgetHolder, Caller, FairBudget, Reservation};
 use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt;
 use http_routes::Problem;
 use hyper::HeaderMap;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::header::{CONTENT_ENCODING, EXPECT, HeaderValue};
 use proto::{Code, Error};
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -39,7 +38,7 @@ pub(crate) struct BodyLimits<'a> {
     pub(crate) too_large: Code,
     pub(crate) timeout: Duration,
     /// Where its bytes are counted while they are held.
-    pub(crate) gate: &'a CapacityLimiter,
+    pub(crate) gate: &'a Arc<FairBudget>,
 }
 
 /// An incoming request body.
@@ -47,6 +46,7 @@ pub(crate) struct BodyLimits<'a> {
 pub(crate) struct RequestBody {
     /// `None` once a [`RequestBodyStream`] has it.
     incoming: Option<Incoming>,
+    holder: BudgetHolder,
     /// Whether that stream has reached the end.
     stream_ended: Option<Arc<AtomicBool>>,
     /// The declared length; `None` where the body comes in chunks.
@@ -64,7 +64,7 @@ pub(crate) struct RequestBody {
 }
 
 impl RequestBody {
-    pub(crate) fn new(incoming: Incoming, headers: &HeaderMap) -> Self {
+    pub(crate) fn new(incoming: Incoming, headers: &HeaderMap, holder: BudgetHolder) -> Self {
         let declared = incoming.size_hint().exact();
         let ended = incoming.is_end_stream();
         let (waits, encoding) = match ended {
@@ -74,6 +74,7 @@ impl RequestBody {
         let (incoming, stream_ended) = (Some(incoming), None);
         Self {
             incoming,
+            holder,
             stream_ended,
             declared,
             expects_continue: waits,
@@ -97,10 +98,10 @@ impl RequestBody {
     }
 
     /// The whole body, and the permit for its memory.
-    pub(crate) async fn read_with_permit<'a>(
+    pub(crate) async fn read_with_permit(
         &mut self,
-        limits: BodyLimits<'a>,
-    ) -> Result<(Bytes, CapacityPermit<'a>), Problem> {
+        limits: BodyLimits<'_>,
+    ) -> Result<(Bytes, Reservation), Problem> {
         if let Some(encoding) = self.encoding.as_ref().filter(|encoding| !is_identity_encoding(encoding)) {
             return Err(Problem::unsupported_encoding(&String::from_utf8_lossy(encoding.as_bytes())));
         }
@@ -117,7 +118,7 @@ impl RequestBody {
         }
         let overloaded =
             || Error::new(Code::Overloaded, "bodies in flight take up all memory set aside for them");
-        let permit = limits.gate.try_acquire(expected).ok_or_else(overloaded)?;
+        let permit = limits.gate.try_reserve(&self.holder, expected).ok_or_else(overloaded)?;
         let began = Instant::now();
         let collected = self.collect_while_authorized(bytes_max, limits.timeout).await;
         stages::record_stage(RequestStage::Body, began.elapsed());
@@ -129,7 +130,7 @@ impl RequestBody {
     pub(crate) fn take_as_stream(&mut self, timeout: Duration) -> RequestBodyStream {
         let incoming = self.incoming.take().expect("a body is streamed once");
         let has_ended = Arc::clone(self.stream_ended.insert(Arc::default()));
-        RequestBodyStream { incoming, timeout, waits: None, has_ended }
+        RequestBodyStream { incoming, holder: self.holder.clone(), timeout, waits: None, has_ended }
     }
 
     /// Drains an unread body if possible; returns whether the connection can be reused.
@@ -215,7 +216,7 @@ impl RequestBody {
     /// The next chunk; `None` at the end. Skips trailers.
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, hyper::Error> {
         let incoming = self.incoming.as_mut().expect("a body is either read or streamed");
-        while let Some(frame) = incoming.frame().await {
+        while let Some(frame) = poll_fn(|cx| poll_client(incoming, &self.holder, cx)).await {
             if let Ok(bytes) = frame?.into_data() {
                 return Ok(Some(bytes));
             }
@@ -228,6 +229,7 @@ impl RequestBody {
 /// A body that a handler reads in chunks. It fails if nothing arrives for too long.
 pub(crate) struct RequestBodyStream {
     incoming: Incoming,
+    holder: BudgetHolder,
     timeout: Duration,
     /// Runs while the handler waits for more.
     waits: Option<Pin<Box<Sleep>>>,
@@ -243,7 +245,8 @@ impl Body for RequestBodyStream {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
-        let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(cx) else {
+        let Self { incoming, holder, .. } = &mut *self;
+        let Poll::Ready(frame) = poll_client(incoming, holder, cx) else {
             let timeout = self.timeout;
             let waits = self.waits.get_or_insert_with(|| Box::pin(sleep(timeout)));
             let late =
@@ -264,6 +267,23 @@ impl Body for RequestBodyStream {
     fn size_hint(&self) -> SizeHint {
         self.incoming.size_hint()
     }
+}
+
+/// Polls for the next frame, and records the client's pace.
+fn poll_client(
+    incoming: &mut Incoming,
+    holder: &BudgetHolder,
+    cx: &mut Context<'_>,
+) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    let frame = Pin::new(incoming).poll_frame(cx);
+    match &frame {
+        Poll::Pending => holder.upload().record_blocked(),
+        Poll::Ready(Some(Ok(frame))) => {
+            holder.upload().record_progress(frame.data_ref().map_or(0, Bytes::len))
+        }
+        Poll::Ready(_) => holder.upload().restart(),
+    }
+    frame
 }
 
 /// Whether `Content-Encoding` says that the body is not encoded.

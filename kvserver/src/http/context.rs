@@ -6,7 +6,7 @@ use crate::http::request_id::RequestId;
 use crate::http::response_body::{DetachedBodySlot, ResponseBody};
 use crate::http::state::HttpServerState;
 use crate::http::target::QueryParams;
-use access::{AuditGuard, Caller, StreamPermit, StreamQuotaKey};
+use access::{AuditGuard, BudgetHolder, Caller, StreamPermit, StreamQuotaKey};
 use futures_util::future::BoxFuture;
 use http_routes::{PathRoutes, Problem, RouteDoc, RouteLookupResult, RouteTable};
 use hyper::body::Incoming;
@@ -96,6 +96,11 @@ impl<'a> RequestContext<'a> {
 
     pub(super) fn is_for_service(&self) -> bool {
         self.entry.is_some_and(|entry| entry.is_service)
+    }
+
+    /// The request's connection in the server's budgets.
+    pub(crate) fn holder(&self) -> &'a BudgetHolder {
+        &self.connection.activity.holder
     }
 
     /// A permit for a stream, counted against the caller; callers without a token are told apart by address.

@@ -62,7 +62,7 @@ where
     let RoutedRequest { connection, request, lookup } = routed;
     let (server, activity, began) = (&*connection.server, &connection.activity, Instant::now());
     let (head, incoming) = request.into_parts();
-    let mut body = RequestBody::new(incoming, &head.headers);
+    let mut body = RequestBody::new(incoming, &head.headers, activity.holder.clone());
     let (id, route) = (RequestId::from_headers(&head.headers), server.traffic.path_label(lookup.path));
     let span = tracing::debug_span!("request", %id, method = %head.method, route);
     let responding = async {
@@ -125,8 +125,10 @@ where
     let full = || Error::new(Code::Overloaded, "requests in flight have reached their limit");
     let _permit = match limit {
         InflightLimitKind::None => None,
-        InflightLimitKind::Node => Some(server.requests.try_acquire(1).ok_or_else(full)?),
-        InflightLimitKind::Services => Some(server.service_requests.try_acquire(1).ok_or_else(full)?),
+        InflightLimitKind::Node => Some(server.requests.try_reserve(context.holder(), 1).ok_or_else(full)?),
+        InflightLimitKind::Services => {
+            Some(server.service_requests.try_reserve(context.holder(), 1).ok_or_else(full)?)
+        }
     };
     if permission.is_audited(&head.method) {
         // Rare, so it stays out of every request's future.

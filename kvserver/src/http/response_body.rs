@@ -3,9 +3,8 @@
 use crate::http::activity::ConnectionActivity;
 use crate::http::json;
 use crate::http::keep_alive::KeepAliveLongPoll;
-use crate::http::permit::OwnedCapacityPermit;
 use crate::http::response::{Response, with_content_type};
-use access::{Caller, StreamPermit};
+use access::{Caller, Reservation, StreamPermit};
 use axum::body::Body;
 use bytes::Bytes;
 use http_body_util::Full;
@@ -25,7 +24,7 @@ pub(crate) enum ResponseBody {
     /// In memory; handlers bound its size through their requests to the service.
     Whole(Full<Bytes>),
     /// Has a known length, and counts against the response memory limit.
-    Sized { body: Body, _share: Option<OwnedCapacityPermit> },
+    Sized { body: Body, _share: Option<Reservation> },
     /// Produced incrementally.
     Stream(StreamingBody),
     /// A stream that has moved to its [`DetachedBodySlot`]. It never yields anything.
@@ -47,7 +46,7 @@ impl HandlerOutput for Response {
 /// The response of a handler that may keep its connection, with the permit that it holds meanwhile.
 pub(crate) enum ResponseWithPermit {
     /// The handler did not stream after all.
-    Sized(axum::response::Response, Option<OwnedCapacityPermit>),
+    Sized(axum::response::Response, Option<Reservation>),
     Stream(axum::response::Response, StreamPermit),
     /// JSON behind keep-alives.
     LongPoll(KeepAliveLongPoll, StreamPermit),

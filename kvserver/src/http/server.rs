@@ -312,7 +312,11 @@ impl AcceptedConnectionContext {
         let activity = Arc::clone(&place.activity);
         let state =
             SharedConnectionState { server, routes, activity, peer, detached: DetachedBodySlot::default() };
-        connection::serve_connection(stream, Arc::new(state), stop).await;
+        tokio::select! {
+            biased;
+            () = connection::serve_connection(stream, Arc::new(state), stop) => {}
+            () = place.activity.holder.evicted() => tracing::debug!(?peer, "closing a slow client's connection for others"),
+        }
     }
 }
 

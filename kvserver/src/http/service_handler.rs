@@ -66,7 +66,8 @@ async fn handle_service_request(mut context: RequestContext<'_>) -> Result<Respo
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(bytes) = response.body().size_hint().exact().filter(|_| !is_upgrade) {
         if !is_long_running(&context) || bytes <= BODY_BYTES_MAX as u64 {
-            let permit = server.reserve_response_memory(body_bytes_in_memory(bytes), outcome)?;
+            let permit =
+                server.reserve_response_memory(context.holder(), body_bytes_in_memory(bytes), outcome)?;
             return Ok(ResponseWithPermit::Sized(response, permit));
         }
         // A download is a stream, so that it ends when its token is revoked. It keeps its length.
@@ -98,12 +99,13 @@ async fn call_service_router(
     let is_long_running = is_long_running(context);
     let limiter = if is_long_running { &server.uploads } else { &server.bodies };
     let _memory = limiter
-        .try_acquire(body_bytes_in_memory(body.size_hint().exact().unwrap_or(u64::MAX)))
+        .try_reserve(context.holder(), body_bytes_in_memory(body.size_hint().exact().unwrap_or(u64::MAX)))
         .ok_or_else(full)?;
     head.headers.insert(REQUEST_ID, context.id.header_value());
     head.extensions.insert(context.caller.clone());
     // As `Extension<Option<IpAddr>>`: it names a client that has no token.
     head.extensions.insert(context.connection.peer);
+    head.extensions.insert(context.holder().clone());
     let mut request = Request::from_parts(head, Body::new(body));
     DefaultBodyLimit::max(BODY_BYTES_MAX).apply(&mut request);
     // The service records its own writer, and its requests to the cluster join this request's trace.

@@ -5,7 +5,6 @@ use crate::http::body::BodyLimits;
 use crate::http::config::Config;
 use crate::http::cut_off::CutOffSignal;
 use crate::http::guard::OriginChecker;
-use crate::http::permit::{CapacityLimiter, OwnedCapacityPermit};
 use crate::http::response::{Response, response_with_body};
 use crate::http::suspension::SuspensionDetector;
 use crate::http::target::QueryParams;
@@ -14,7 +13,7 @@ use crate::permission::CallerScopedService;
 use crate::service::NodeApi;
 use crate::stages::SlowLogRateLimiter;
 use crate::tokens::{LeaseOwnerKeyBuilder, TokenStore};
-use access::{Authenticator, Caller, StreamQuota};
+use access::{Authenticator, BudgetHolder, Caller, FairBudget, Reservation, StreamQuota};
 use axum::body::Body;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
@@ -63,12 +62,12 @@ pub(crate) struct HttpServerState {
     pub(crate) cut_off: CutOffSignal,
     pub(crate) slow_log: SlowLogRateLimiter,
     pub(crate) tracer: Tracer,
-    pub(crate) requests: CapacityLimiter,
-    pub(crate) service_requests: CapacityLimiter,
-    pub(crate) bodies: CapacityLimiter,
+    pub(crate) requests: Arc<FairBudget>,
+    pub(crate) service_requests: Arc<FairBudget>,
+    pub(crate) bodies: Arc<FairBudget>,
     /// The bodies of long-running routes. Separate, so that slow uploads cannot crowd out writes of keys.
-    pub(crate) uploads: CapacityLimiter,
-    pub(crate) answers: Arc<CapacityLimiter>,
+    pub(crate) uploads: Arc<FairBudget>,
+    pub(crate) answers: Arc<FairBudget>,
     /// Streams hold their connections indefinitely, so they may use only some of them.
     pub(crate) streams: Arc<StreamQuota>,
 }
@@ -95,12 +94,12 @@ impl HttpServerState {
             cut_off: CutOffSignal(service.cut_off_signal()),
             slow_log: SlowLogRateLimiter::new(Duration::from_millis(config.slow_ms)),
             tracer,
-            requests: CapacityLimiter::new(config.requests_in_flight_max),
-            service_requests: CapacityLimiter::new(config.requests_in_flight_max),
-            bodies: CapacityLimiter::new(config.body_bytes_in_flight_max),
-            uploads: CapacityLimiter::new(config.body_bytes_in_flight_max),
-            answers: Arc::new(CapacityLimiter::new(ANSWER_BYTES_IN_FLIGHT_MAX)),
-            streams: StreamQuota::new(streams_max, STREAMS_PER_FREE_STREAM),
+            requests: FairBudget::new("http requests", config.requests_in_flight_max),
+            service_requests: FairBudget::new("http service requests", config.requests_in_flight_max),
+            bodies: FairBudget::new("http bodies", config.body_bytes_in_flight_max),
+            uploads: FairBudget::new("http uploads", config.body_bytes_in_flight_max),
+            answers: FairBudget::new("http responses", ANSWER_BYTES_IN_FLIGHT_MAX),
+            streams: StreamQuota::named("http streams", streams_max, STREAMS_PER_FREE_STREAM),
             config,
             service,
             authenticator,
@@ -203,16 +202,17 @@ impl HttpServerState {
     /// `overloaded` with `outcome` if the response memory is full; the request has already executed.
     pub(crate) fn build_memory_limited_response(
         &self,
+        holder: &BudgetHolder,
         content_type: &'static str,
         bytes: impl Into<Bytes>,
         outcome: FailureOutcome,
     ) -> Result<Response, Problem> {
         let bytes = bytes.into();
-        if bytes.len() <= ANSWER_BYTES_UNCOUNTED {
-            return Ok(response_with_body(content_type, bytes));
-        }
-        let held = self.answers.try_charge_bytes(bytes).ok_or_else(|| response_memory_error(outcome))?;
-        Ok(response_with_body(content_type, held))
+        let bytes = match self.reserve_response_memory(holder, bytes.len(), outcome)? {
+            Some(memory) => Bytes::from_owner(memory.attach_to(bytes)),
+            None => bytes,
+        };
+        Ok(response_with_body(content_type, bytes))
     }
 
     /// Reserves response memory for a body of `bytes` until it is sent; a small body needs none.
@@ -221,13 +221,14 @@ impl HttpServerState {
     /// As [`build_memory_limited_response`](Self::build_memory_limited_response).
     pub(crate) fn reserve_response_memory(
         &self,
+        holder: &BudgetHolder,
         bytes: usize,
         outcome: FailureOutcome,
-    ) -> Result<Option<OwnedCapacityPermit>, Problem> {
+    ) -> Result<Option<Reservation>, Problem> {
         if bytes <= ANSWER_BYTES_UNCOUNTED {
             return Ok(None);
         }
-        Ok(Some(self.answers.try_acquire_owned(bytes).ok_or_else(|| response_memory_error(outcome))?))
+        Ok(Some(self.answers.try_reserve(holder, bytes).ok_or_else(|| response_memory_error(outcome))?))
     }
 
     /// The request's deadline: now plus the query's `timeout`.

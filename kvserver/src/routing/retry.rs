@@ -2,6 +2,9 @@
 //! until the deadline. Writes beyond a session's window wait for stamps, with one queue position per shard. A write that
 //! meets a full queue fails at once, because a retry would fill it further.
 //!
+//! Each group's operations have their own rounds. A group without a quorum may use up the deadline in one attempt; meanwhile the
+//! others must be retried, and must close their stamps, which all callers of this node share.
+//!
 //! Relies on the router to report whether each attempt may have taken effect, and on machines to deduplicate stamps. Must
 //! never restamp a write once an attempt may have taken effect, nor report "no effect" in that case.
 
@@ -11,13 +14,16 @@ use crate::routing::router::BatchRouter;
 use crate::routing::stamps::{OpenSequenceGuard, SessionStampAllocator, SessionWindowPermit};
 use crate::service::{Answer, BatchWithDeadline, IdempotencyKey, Operation, Reply};
 use futures_util::StreamExt;
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::FuturesUnordered;
-use proto::{ClientSessionId, Code, Error, FailureOutcome, Item, Sequence, SessionStamp, ShardId, SpaceId};
+use proto::{
+    ClientSessionId, Code, Error, FailureOutcome, GroupId, Item, Sequence, SessionStamp, ShardId, SpaceId,
+};
 use raftstore::random;
 use rand::RngExt;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, timeout_at};
@@ -83,6 +89,11 @@ struct StampedBatchRetryDriver<'a> {
     queue: FuturesUnordered<BoxFuture<'a, (ShardId, SessionWindowPermit)>>,
     /// The shards for which writes await stamps, each with its permit once granted.
     turns: BTreeMap<ShardId, Option<SessionWindowPermit>>,
+    replies: &'a Mutex<CallReplies>,
+}
+
+/// What the groups of one call have answered.
+struct CallReplies {
     answers: Vec<Option<Answer>>,
     /// The remaining budget for values; `None` once one did not fit, which makes further reads pointless.
     bytes_left: Option<usize>,
@@ -100,60 +111,83 @@ pub(crate) async fn execute_with_retries(
 ) -> (Vec<Answer>, Duration) {
     let terms = BatchRoutingOptions::new(space, call.deadline, call.request_id);
     let terms = BatchRoutingOptions { consistency: call.consistency, after, ..terms };
-    let (mut settlement, mut pending) = StampedBatchRetryDriver::for_batch(space, stamps, shards, call);
-    let (mut lag, mut pause) = (Duration::ZERO, RETRY_MIN);
-    while !pending.is_empty() {
-        let (ready, waiting) = settlement.assign_stamps(pending);
-        if ready.is_empty() {
-            settlement.wait_for_permit(terms.deadline).await;
+    let answers = vec![None; call.operations.len()];
+    let replies = Mutex::new(CallReplies { answers, bytes_left: Some(call.answer_bytes_max) });
+    let settle = |pending| {
+        let (queue, turns) = (FuturesUnordered::new(), BTreeMap::new());
+        StampedBatchRetryDriver { stamps, call, queue, turns, replies: &replies }
+            .settle(route, pending, terms)
+    };
+    let pending = pending_operations(space, shards, call);
+    let lag = if pending.len() == 1 {
+        settle(pending).await
+    } else {
+        let mut by_group: BTreeMap<Option<GroupId>, Vec<PendingOperation>> = BTreeMap::new();
+        for open in pending {
+            let group = call.operations[open.at].to_wire().key().and_then(|key| route.group_of(key));
+            by_group.entry(group).or_default().push(open);
         }
-        let (mut again, of) = settlement.send_ready_once(route, ready, terms, pause).await;
-        lag = lag.max(of);
-        // If everything sent is answered, waiting writes may get stamps at once.
-        let at_once = again.is_empty();
-        again.extend(settlement.requeue_or_fail_unstamped(waiting, terms.time_left() <= pause));
-        pending = again;
-        if !pending.is_empty() && !at_once {
-            if pending.iter().all(|open| open.moving) {
-                pause = RETRY_MIN;
-            }
-            tokio::time::sleep(shorten_by_jitter(pause)).await;
-            pause = (pause * 2).min(RETRY_MAX);
-        }
-    }
+        join_all(by_group.into_values().map(settle)).await.into_iter().max().unwrap_or_default()
+    };
     let answer = |answer: Option<Answer>| answer.expect("the loop ends when every operation is answered");
-    (settlement.answers.into_iter().map(answer).collect(), lag)
+    let replies = replies.into_inner().unwrap_or_else(PoisonError::into_inner);
+    (replies.answers.into_iter().map(answer).collect(), lag)
+}
+
+/// The operations of `call`; writes under the front end's own sessions await their stamps.
+fn pending_operations(space: SpaceId, shards: u32, call: &BatchWithDeadline) -> Vec<PendingOperation> {
+    let stamped = |at: usize, operation: &Operation| match (operation.to_wire().key(), &call.idempotency_key)
+    {
+        (Some(_), Some(key)) if !operation.is_read() => {
+            SessionStampSource::Keyed(idempotency_stamp(key, space, at, operation))
+        }
+        (Some(key), None) if !operation.is_read() => {
+            SessionStampSource::Waiting(proto::shard_of(key, shards))
+        }
+        _ => SessionStampSource::Unstamped,
+    };
+    let pending = |(at, operation)| PendingOperation {
+        at,
+        stamped: stamped(at, operation),
+        unknown: false,
+        moving: false,
+    };
+    call.operations.iter().enumerate().map(pending).collect()
 }
 
 impl<'a> StampedBatchRetryDriver<'a> {
-    /// Starts with no replies; writes under the front end's own sessions await their stamps.
-    fn for_batch(
-        space: SpaceId,
-        stamps: &'a SessionStampAllocator,
-        shards: u32,
-        call: &'a BatchWithDeadline,
-    ) -> (Self, Vec<PendingOperation>) {
-        let stamped =
-            |at: usize, operation: &Operation| match (operation.to_wire().key(), &call.idempotency_key) {
-                (Some(_), Some(key)) if !operation.is_read() => {
-                    SessionStampSource::Keyed(idempotency_stamp(key, space, at, operation))
+    /// Sends `pending` until all have their final replies, and returns the largest lag.
+    async fn settle(
+        mut self,
+        route: &impl BatchRouter,
+        mut pending: Vec<PendingOperation>,
+        terms: BatchRoutingOptions<'_>,
+    ) -> Duration {
+        let (mut lag, mut pause) = (Duration::ZERO, RETRY_MIN);
+        while !pending.is_empty() {
+            let (ready, waiting) = self.assign_stamps(pending);
+            if ready.is_empty() {
+                self.wait_for_permit(terms.deadline).await;
+            }
+            let (mut again, of) = self.send_ready_once(route, ready, terms, pause).await;
+            lag = lag.max(of);
+            // If everything sent is answered, waiting writes may get stamps at once.
+            let at_once = again.is_empty();
+            again.extend(self.requeue_or_fail_unstamped(waiting, terms.time_left() <= pause));
+            pending = again;
+            if !pending.is_empty() && !at_once {
+                if pending.iter().all(|open| open.moving) {
+                    pause = RETRY_MIN;
                 }
-                (Some(key), None) if !operation.is_read() => {
-                    SessionStampSource::Waiting(proto::shard_of(key, shards))
-                }
-                _ => SessionStampSource::Unstamped,
-            };
-        let pending = call.operations.iter().enumerate();
-        let pending = pending.map(|(at, operation)| PendingOperation {
-            at,
-            stamped: stamped(at, operation),
-            unknown: false,
-            moving: false,
-        });
-        let answers = vec![None; call.operations.len()];
-        let (queue, turns, bytes_left) =
-            (FuturesUnordered::new(), BTreeMap::new(), Some(call.answer_bytes_max));
-        (Self { stamps, call, queue, turns, answers, bytes_left }, pending.collect())
+                tokio::time::sleep(shorten_by_jitter(pause)).await;
+                pause = (pause * 2).min(RETRY_MAX);
+            }
+        }
+        lag
+    }
+
+    fn lock_replies(&self) -> MutexGuard<'a, CallReplies> {
+        self.replies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stamps waiting writes as far as the windows allow; returns those ready to send and those still waiting.
@@ -251,7 +285,7 @@ impl<'a> StampedBatchRetryDriver<'a> {
         }
         for open in waiting {
             let error = Error::new(Code::Overloaded, "in-flight writes to the shard reached their limit");
-            self.answers[open.at] = Some(Err(error));
+            self.lock_replies().answers[open.at] = Some(Err(error));
         }
         Vec::new()
     }
@@ -273,7 +307,7 @@ impl<'a> StampedBatchRetryDriver<'a> {
                 RetryDecision::Retry(error) | RetryDecision::Final(error) => Err(error),
             },
         };
-        self.answers[open.at] = Some(answer);
+        self.lock_replies().answers[open.at] = Some(answer);
         None
     }
 
@@ -328,9 +362,9 @@ impl<'a> StampedBatchRetryDriver<'a> {
     /// `reply`, unless its value exceeds the remaining budget.
     fn charge_reply_budget(&mut self, reply: Reply) -> Answer {
         let Reply::Value { value, .. } = &reply else { return Ok(reply) };
-        let left = self.bytes_left.and_then(|left| left.checked_sub(value.len()));
-        self.bytes_left = left;
-        match left {
+        let mut replies = self.lock_replies();
+        replies.bytes_left = replies.bytes_left.and_then(|left| left.checked_sub(value.len()));
+        match replies.bytes_left {
             Some(_) => Ok(reply),
             None => Err(self.too_large_error()),
         }
@@ -343,14 +377,14 @@ impl<'a> StampedBatchRetryDriver<'a> {
 
     /// Fails the pending reads once the budget is exhausted.
     fn fail_pending_reads(&mut self, pending: &mut Vec<PendingOperation>) {
-        if self.bytes_left.is_some() {
+        if self.lock_replies().bytes_left.is_some() {
             return;
         }
         let error = self.too_large_error();
         pending.retain(|open| {
             let give_up = self.call.operations[open.at].is_read();
             if give_up {
-                self.answers[open.at] = Some(Err(error.clone()));
+                self.lock_replies().answers[open.at] = Some(Err(error.clone()));
             }
             !give_up
         });

@@ -69,6 +69,11 @@ pub(crate) trait BatchRouter: Sync {
         items: &[Item<'_>],
         terms: BatchRoutingOptions<'_>,
     ) -> impl Future<Output = RoutedReplies> + Send;
+
+    /// The group that serves a key, if that is known. Keys with the same answer are retried together.
+    fn group_of(&self, _key: &[u8]) -> Option<GroupId> {
+        None
+    }
 }
 
 /// Routes requests to the groups on this node and on all others.
@@ -101,6 +106,10 @@ pub(crate) struct GroupRequestRouter {
 impl BatchRouter for GroupRequestRouter {
     async fn execute_batch_once(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
         self.route_and_count_forwards(items, terms).await.0
+    }
+
+    fn group_of(&self, key: &[u8]) -> Option<GroupId> {
+        self.routes.group_of_shard(&*self.routes.cluster_map().ok()?, proto::shard_of(key, self.shards))
     }
 }
 

@@ -3,8 +3,19 @@
 use crate::Stand;
 use crate::wire::Wire;
 use kvserver::HttpConfig;
+use std::sync::mpsc;
+use std::time::Duration;
+use tokio::time::advance;
 
 const TOO_LARGE: usize = (1 << 20) + 1;
+
+/// Stops the clock until the result is dropped, or the test has hung for a minute. It does not skip ahead while a thread blocks.
+fn stop_clock() -> mpsc::Sender<()> {
+    let (guard, dropped) = mpsc::channel();
+    tokio::task::spawn_blocking(move || dropped.recv_timeout(Duration::from_secs(60)));
+    tokio::time::pause();
+    guard
+}
 
 /// A client that sends `Expect: 100-continue` gets 100 and is served, or is rejected before it sends the body.
 #[tokio::test]
@@ -158,7 +169,7 @@ async fn idle_connections_leave() {
 }
 
 /// Beyond the memory limit for unsent responses the status is 429, with an unknown outcome for a write; small responses
-/// always fit, and a client that reads or disconnects frees memory.
+/// always fit, and a client that reads or disconnects frees memory. One that has not read for a second gives way.
 #[tokio::test]
 async fn answer_bytes_in_flight() {
     let stand = Stand::new().await;
@@ -175,7 +186,7 @@ async fn answer_bytes_in_flight() {
         };
         crate::wire::patiently(held).await;
     };
-    let mut deaf = Vec::new();
+    let (_clock, mut deaf) = (stop_clock(), Vec::new());
     for _ in 0..16 {
         let mut wire = Wire::connect(stand.address).await;
         wire.send(Wire::request("GET /v1/kv/large", &[], b"")).await;
@@ -198,6 +209,27 @@ async fn answer_bytes_in_flight() {
     assert_eq!(stand.ask("GET /v1/kv/small", &[], b"").await.status, 200);
     assert_eq!(deaf.pop().unwrap().answer(false).await.body.len(), 16 << 20);
     assert_eq!(stand.ask("GET /v1/kv/large", &[], b"").await.status, 200);
-    drop(deaf);
+    let mut last = Wire::connect(stand.address).await;
+    last.send(Wire::request("GET /v1/kv/large", &[], b"")).await;
+    holds(256 << 20).await;
+    advance(Duration::from_secs(2)).await;
+    assert_eq!(stand.ask("GET /v1/kv/medium", &[], b"").await.status, 200);
+    holds(240 << 20).await;
+    drop((deaf, last));
     holds(0).await;
+}
+
+/// A client whose body stalls keeps its place for a second, and is then disconnected for the next request.
+#[tokio::test]
+async fn stalled_senders_give_way() {
+    let stand = Stand::with(HttpConfig { requests_in_flight_max: 1, ..HttpConfig::default() }).await;
+    let (_clock, mut stalled) = (stop_clock(), Wire::connect(stand.address).await);
+    stalled
+        .send("PUT /v1/kv/a HTTP/1.1\r\nhost: test\r\nexpect: 100-continue\r\ncontent-length: 9\r\n\r\n")
+        .await;
+    assert_eq!(stalled.answer(false).await.status, 100);
+    assert_eq!(stand.ask("PUT /v1/kv/k", &[], b"x").await.status, 429);
+    advance(Duration::from_secs(2)).await;
+    assert_eq!(stand.ask("PUT /v1/kv/k", &[], b"x").await.status, 201);
+    stalled.closed().await;
 }

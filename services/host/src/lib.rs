@@ -85,7 +85,10 @@ mod task;
 mod timeout_body;
 mod unread_input;
 
-pub use access::{COOKIE, Caller, is_protected_space};
+pub use access::{
+    BudgetHolder, COOKIE, Caller, FairBudget, Reservation, StreamQuota, StreamQuotaKey, TransferPace,
+    is_protected_space,
+};
 pub use adapter::JsonBody;
 pub use aligned_sleep::sleep_aligned;
 pub use auth::{ConnectionAuth, NodeAccessConfig};

@@ -18,8 +18,9 @@ impl RequestQuota {
     /// without a token are not counted.
     pub(crate) fn count_request(&self, host: &Host, caller: &Caller) -> Result<Option<StreamPermit>, Error> {
         let (Caller::Holder(_), Some(settings)) = (caller, host.listener_settings()) else { return Ok(None) };
-        let quota =
-            self.0.get_or_init(|| StreamQuota::new(settings.connections_max, REQUESTS_PER_FREE_CONNECTION));
+        let quota = self.0.get_or_init(|| {
+            StreamQuota::named(host.name(), settings.connections_max, REQUESTS_PER_FREE_CONNECTION)
+        });
         quota.acquire_stream(StreamQuotaKey::new(caller, None, false)).map(Some)
     }
 }

@@ -12,13 +12,15 @@ use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use futures_util::StreamExt;
 use proto::{Code, Error, FailureOutcome};
 use service_cli::escape::escape_line;
-use service_host::{BodyContentDoc, Caller, DocumentedInput, Host, Problem, RouteDoc};
+use service_host::{
+    BodyContentDoc, BudgetHolder, Caller, DocumentedInput, FairBudget, Host, Problem, Reservation, RouteDoc,
+};
 use service_lines::LineStore;
 use service_segments::{run_blocking, sender_name};
 use std::io::Read;
 use std::net::IpAddr;
 use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
 /// The limit of a body, both before and after decompression.
 const BODY_BYTES_MAX: usize = 16 << 20;
@@ -34,6 +36,7 @@ pub(crate) struct PushRequest {
     pub(crate) headers: HeaderMap,
     sender: String,
     peer: Option<IpAddr>,
+    holder: BudgetHolder,
     body: Body,
 }
 
@@ -45,7 +48,7 @@ pub(crate) struct PushRefusal {
 
 /// Shared by a node's pushes.
 struct PushLimits {
-    buffered_bytes: Arc<Semaphore>,
+    buffered_bytes: Arc<FairBudget>,
     parsers: Arc<Semaphore>,
 }
 
@@ -98,7 +101,7 @@ impl PushRequest {
     ) -> Result<PushedLines, Problem> {
         let limits = host.shared::<PushLimits>();
         let encoding = self.headers.get(CONTENT_ENCODING).map(|value| value.as_bytes().to_ascii_lowercase());
-        let (body, memory) = read_body(self.body, &limits.buffered_bytes).await?;
+        let (body, memory) = read_body(self.body, &limits.buffered_bytes, &self.holder).await?;
         let parser = limits.parsers.clone().acquire_owned().await.expect("it is never closed");
         run_blocking(move || {
             let (_permits, mut lines) = ((memory, parser), PushedLines::default());
@@ -146,13 +149,17 @@ fn read_bounded(decoder: impl Read) -> Result<Vec<u8>, Problem> {
 }
 
 /// Takes memory only as bytes arrive, so that a slow sender holds no more than it has sent.
-async fn read_body(body: Body, memory: &Arc<Semaphore>) -> Result<(Vec<u8>, OwnedSemaphorePermit), Problem> {
+async fn read_body(
+    body: Body,
+    memory: &Arc<FairBudget>,
+    holder: &BudgetHolder,
+) -> Result<(Vec<u8>, Reservation), Problem> {
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(too_large());
     }
     let reserve = |bytes: usize| {
-        let permit = memory.clone().try_acquire_many_owned(bytes as u32);
-        permit.map_err(|_| Error::new(Code::Overloaded, "too many lines are waiting to be parsed"))
+        let permit = memory.try_reserve(holder, bytes);
+        permit.ok_or_else(|| Error::new(Code::Overloaded, "too many lines are waiting to be parsed"))
     };
     let (mut chunks, mut bytes, mut permit) = (body.into_data_stream(), Vec::new(), reserve(0)?);
     while let Some(chunk) = chunks.next().await {
@@ -193,7 +200,8 @@ impl<S: Send + Sync> FromRequest<S> for PushRequest {
         let caller = head.extensions.remove::<Caller>().unwrap_or_default();
         let peer = head.extensions.remove::<Option<IpAddr>>().flatten();
         let sender = sender_name(&caller, peer);
-        Ok(Self { headers: head.headers, sender, peer, body })
+        let holder = head.extensions.remove().unwrap_or_default();
+        Ok(Self { headers: head.headers, sender, peer, holder, body })
     }
 }
 
@@ -227,8 +235,8 @@ impl IntoResponse for PushRefusal {
 
 impl Default for PushLimits {
     fn default() -> Self {
-        let [buffered_bytes, parsers] = [BUFFERED_BYTES_MAX, PARSERS_MAX].map(Semaphore::new).map(Arc::new);
-        Self { buffered_bytes, parsers }
+        let buffered_bytes = FairBudget::new("logs bodies", BUFFERED_BYTES_MAX);
+        Self { buffered_bytes, parsers: Arc::new(Semaphore::new(PARSERS_MAX)) }
     }
 }
 

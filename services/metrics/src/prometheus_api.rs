@@ -10,7 +10,7 @@ mod queries;
 mod response;
 
 use crate::slot::BlockingWorkPermit;
-use axum::extract::{Path, State};
+use axum::extract::{Extension, Path, State};
 use axum::http::Uri;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use parameters::{END, LIMIT, MATCH, Parameter, Parameters, QUERY, START, STEP, T
 use parameters::{LIMIT_PER_METRIC, METRIC};
 use response::success;
 use serde_json::json;
-use service_host::{BodyContentDoc, Host, Right, RouteDoc, Routes};
+use service_host::{BodyContentDoc, BudgetHolder, Host, Right, RouteDoc, Routes};
 use service_promql::QueryError;
 use tokio::sync::Semaphore;
 
@@ -59,7 +59,10 @@ const FORM_ROUTES: [(Endpoint, &str, [&str; 2], &str); 5] = [
 pub(crate) fn add_routes(mut routes: Routes) -> Routes {
     for (endpoint, path, [get_id, post_id], summary) in FORM_ROUTES {
         let posted = endpoint.clone();
-        let post = move |State(host): State<Host>, uri: Uri, form: Bytes| posted.respond(host, uri, form);
+        let post = move |State(host): State<Host>,
+                         Extension(holder): Extension<BudgetHolder>,
+                         uri: Uri,
+                         form: Bytes| posted.respond(host, holder, uri, form);
         routes = routes
             .route(&format!("POST /api/v1/{path}"), Right::Read, post, post_id, summary)
             .extend_route_doc(|doc| document_errors(doc).with_required_body(BodyContentDoc::FORM))
@@ -70,9 +73,11 @@ pub(crate) fn add_routes(mut routes: Routes) -> Routes {
     let routes = add_get_route(routes, Endpoint::Metadata, "metadata", "listMetadata", summary);
     let summary = "Name the compatible version of Prometheus";
     let routes = add_get_route(routes, Endpoint::BuildInfo, "status/buildinfo", "getBuildInfo", summary);
-    let values = |State(host): State<Host>, Path(name): Path<String>, uri: Uri| {
-        Endpoint::LabelValues(name).respond(host, uri, Bytes::new())
-    };
+    let values =
+        |State(host): State<Host>,
+         Extension(holder): Extension<BudgetHolder>,
+         Path(name): Path<String>,
+         uri: Uri| { Endpoint::LabelValues(name).respond(host, holder, uri, Bytes::new()) };
     let line = "GET /api/v1/label/{name}/values";
     let routes = routes.route(line, Right::Read, values, "listLabelValues", "List the values of a label");
     document_get_route(routes, Endpoint::Labels.parameters())
@@ -86,7 +91,9 @@ fn add_get_route(
     summary: &'static str,
 ) -> Routes {
     let parameters = endpoint.parameters();
-    let get = move |State(host): State<Host>, uri: Uri| endpoint.respond(host, uri, Bytes::new());
+    let get = move |State(host): State<Host>, Extension(holder): Extension<BudgetHolder>, uri: Uri| {
+        endpoint.respond(host, holder, uri, Bytes::new())
+    };
     document_get_route(
         routes.route(&format!("GET /api/v1/{path}"), Right::Read, get, id, summary),
         parameters,
@@ -118,12 +125,12 @@ impl Endpoint {
         }
     }
 
-    async fn respond(self, host: Host, uri: Uri, form: Bytes) -> Response {
+    async fn respond(self, host: Host, holder: BudgetHolder, uri: Uri, form: Bytes) -> Response {
         let responding = async {
             let parameters = Parameters::parse(uri.query().unwrap_or_default(), &form, self.parameters())?;
             let in_slot = async {
                 let slot = BlockingWorkPermit::acquire(&REQUEST_SLOTS).await;
-                self.execute(&host, &parameters, &slot).await
+                self.execute(&host, &parameters, &slot, &holder).await
             };
             tokio::time::timeout(parameters.timeout()?, in_slot).await.map_err(|_| QueryError::Timeout)?
         };
@@ -135,21 +142,24 @@ impl Endpoint {
         host: &Host,
         parameters: &Parameters,
         slot: &BlockingWorkPermit,
+        holder: &BudgetHolder,
     ) -> Result<Response, ApiError> {
         match self {
-            Self::Query => queries::instant_query(host, parameters, slot).await,
-            Self::QueryRange => queries::range_query(host, parameters, slot).await,
-            Self::QueryExemplars => queries::exemplar_query(parameters, slot).await,
-            Self::Series => label_search::list_series(host, parameters, slot).await,
-            Self::Labels => label_search::list_label_names(host, parameters, slot).await,
-            Self::LabelValues(name) => label_search::list_label_values(host, name, parameters, slot).await,
-            Self::Metadata => success(&json!({}), false),
-            Self::BuildInfo => build_info(),
+            Self::Query => queries::instant_query(host, parameters, slot, holder).await,
+            Self::QueryRange => queries::range_query(host, parameters, slot, holder).await,
+            Self::QueryExemplars => queries::exemplar_query(parameters, slot, holder).await,
+            Self::Series => label_search::list_series(host, parameters, slot, holder).await,
+            Self::Labels => label_search::list_label_names(host, parameters, slot, holder).await,
+            Self::LabelValues(name) => {
+                label_search::list_label_values(host, name, parameters, slot, holder).await
+            }
+            Self::Metadata => success(holder, &json!({}), false),
+            Self::BuildInfo => build_info(holder),
         }
     }
 }
 
-fn build_info() -> Result<Response, ApiError> {
+fn build_info(holder: &BudgetHolder) -> Result<Response, ApiError> {
     let info = json!({
         "application": concat!("flotilla ", env!("CARGO_PKG_VERSION")),
         "version": COMPATIBLE_VERSION,
@@ -159,5 +169,5 @@ fn build_info() -> Result<Response, ApiError> {
         "buildDate": "",
         "goVersion": "",
     });
-    success(&info, false)
+    success(holder, &info, false)
 }

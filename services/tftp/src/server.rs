@@ -8,26 +8,30 @@ use crate::packet::{ErrorCode, Packet, TransferRequest};
 use crate::settings::{BUCKET, BucketName, Switch, WRITABLE};
 use crate::transfer_port::{TransferPort, TransferTable};
 use crate::upload::{receive_file, repeat_last_ack};
-use service_host::{Datagram, Host, Right};
+use service_host::{Caller, Datagram, Host, Right, StreamQuota, StreamQuotaKey};
 use service_objects::{ObjectPath, Objects};
-use tokio::sync::Semaphore;
+use std::sync::Arc;
 
 /// The most writes at once on a node. Each may hold 24 MiB.
 const WRITES_MAX: usize = 8;
+
+/// An address may have this many writes per free one, so at most six.
+const WRITES_PER_FREE_WRITE: usize = 3;
 
 /// The state that a node's transfers share.
 pub(crate) struct TftpServer {
     bucket: String,
     is_writable: bool,
     transfers: TransferTable,
-    writes: Semaphore,
+    writes: Arc<StreamQuota>,
 }
 
 impl TftpServer {
     pub(crate) fn new(host: &Host) -> Self {
         let (BucketName(bucket), Switch(is_writable)) =
             (host.custom_setting(&BUCKET), host.custom_setting(&WRITABLE));
-        Self { bucket, is_writable, transfers: TransferTable::default(), writes: Semaphore::new(WRITES_MAX) }
+        let writes = StreamQuota::named("tftp writes", WRITES_MAX, WRITES_PER_FREE_WRITE);
+        Self { bucket, is_writable, transfers: TransferTable::default(), writes }
     }
 
     /// Serves the transfer that `datagram` requests, to its end. Anything but a request gets no answer.
@@ -63,7 +67,8 @@ impl TftpServer {
             return Err(TransferError::refused(ErrorCode::AccessViolation, "server is read-only"));
         }
         let busy = |_| TransferError::refused(ErrorCode::Other, "too many writes; try again");
-        let permit = self.writes.try_acquire().map_err(busy)?;
+        let sender = StreamQuotaKey::new(&Caller::Nobody, Some(datagram.peer.ip()), false);
+        let permit = self.writes.acquire_stream(sender).map_err(busy)?;
         let receiver = receive_file(&objects, &path, request, mode, port).await?;
         drop(permit);
         repeat_last_ack(receiver, port).await

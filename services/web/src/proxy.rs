@@ -10,7 +10,7 @@ use crate::site_request::{SiteRequest, VaryHeaders};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use reqwest::Url;
-use service_host::ConnectionKind;
+use service_host::{Caller, ConnectionKind, StreamQuota, StreamQuotaKey};
 use service_http1::proxy::{
     BodySource, ClientCapabilities, ExchangeError, Http1BodyReader, Http1Responder, LastUploadActivity,
     ProxyExchange, ProxyRequest, Responder,
@@ -23,13 +23,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, split};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 /// The most requests that a node proxies at once.
 const REQUESTS_MAX: usize = 512;
+
+/// An address may have this many requests per free one: seven eighths of all, since it may be that of another proxy.
+const REQUESTS_PER_FREE_REQUEST: usize = 7;
 
 /// How long resolving the origin's name may take, and connecting to it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,13 +47,14 @@ const BROKEN_BODY: HttpRejection =
 /// A node's reverse proxy for site rules.
 pub(crate) struct Proxy {
     egress: EgressPolicy,
-    requests: Semaphore,
+    requests: Arc<StreamQuota>,
     tls: TlsConnector,
 }
 
 /// A request's head on its way to an origin.
 pub(crate) struct OriginRequestHead {
     url: Url,
+    peer: IpAddr,
     forwarded: ProxyRequest,
     browser: ClientCapabilities,
     vary: VaryHeaders,
@@ -76,6 +79,7 @@ impl OriginRequestHead {
         Ok(Self {
             forwarded: origin_request(visitor, peer, &url)?,
             url,
+            peer,
             browser: visitor.request.into(),
             vary,
         })
@@ -86,7 +90,7 @@ impl Proxy {
     pub(crate) fn new(egress: EgressPolicy) -> Self {
         Self {
             egress,
-            requests: Semaphore::new(REQUESTS_MAX),
+            requests: StreamQuota::named("web proxy requests", REQUESTS_MAX, REQUESTS_PER_FREE_REQUEST),
             tls: Arc::new(tls::system_roots_client_config()).into(),
         }
     }
@@ -117,11 +121,12 @@ impl Proxy {
     /// The inner error is the answer for a browser that has received no final response.
     async fn exchange_with_origin(
         &self,
-        OriginRequestHead { url, forwarded, .. }: &OriginRequestHead,
+        OriginRequestHead { url, peer, forwarded, .. }: &OriginRequestHead,
         source: &mut impl BodySource,
         responder: &mut impl Responder,
     ) -> io::Result<Result<(), HttpRejection>> {
-        let (Ok(_permit), Ok(())) = (self.requests.try_acquire(), ConnectionKind::Upstream.admit()) else {
+        let permit = self.requests.acquire_stream(StreamQuotaKey::new(&Caller::Nobody, Some(*peer), false));
+        let (Ok(_permit), Ok(())) = (permit, ConnectionKind::Upstream.admit()) else {
             return Ok(Err(OVERLOADED));
         };
         let (reader, writer) = match self.connect(url).await {

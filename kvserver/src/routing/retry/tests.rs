@@ -36,6 +36,24 @@ impl BatchRouter for ScriptedRouter {
     }
 }
 
+/// Holds every attempt with the key `dead`, which has a group of its own, until its deadline.
+struct StalledGroupRouter(ScriptedRouter);
+
+impl BatchRouter for StalledGroupRouter {
+    async fn execute_batch_once(&self, items: &[Item<'_>], terms: BatchRoutingOptions<'_>) -> RoutedReplies {
+        if items.iter().all(|item| item.operation.key() != Some(b"dead")) {
+            return self.0.execute_batch_once(items, terms).await;
+        }
+        tokio::time::sleep_until(terms.deadline).await;
+        let answers = vec![EncodedReply::from_error(Error::unknown(Code::Timeout, "no quorum")); items.len()];
+        RoutedReplies { answers, lag: Duration::ZERO }
+    }
+
+    fn group_of(&self, key: &[u8]) -> Option<GroupId> {
+        Some(GroupId(if key == b"dead" { 2 } else { 1 }))
+    }
+}
+
 fn put(key: &'static str) -> Operation {
     Operation::Put { key: Bytes::from(key), value: Bytes::from("v"), expect: WritePrecondition::Any }
 }
@@ -435,4 +453,14 @@ async fn idempotency_keys_are_scoped_to_a_space() {
     let clients = [sent(0).await, sent(1).await, sent(2).await];
     assert!(clients[0] != clients[1] && clients[0] != clients[2] && clients[1] != clients[2]);
     assert_eq!(clients, [sent(0).await, sent(1).await, sent(2).await]);
+}
+
+/// A write is retried while another group of its batch uses up the deadline in one attempt.
+#[tokio::test(start_paused = true)]
+async fn a_stalled_group_takes_no_retries_from_others() {
+    let election = vec![Err(Error::new(Code::NoLeader, "election"))];
+    let router = StalledGroupRouter(ScriptedRouter::new([election, vec![written()]]));
+    let (stamps, call) = (SessionStampAllocator::default(), call(vec![put("dead"), put("healthy")]));
+    let (answers, _) = execute_with_retries(&router, &stamps, 1, SpaceId::DEFAULT, &call, None).await;
+    assert!(matches!(answers[..], [Err(_), Ok(_)]), "{answers:?}");
 }

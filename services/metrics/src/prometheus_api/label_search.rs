@@ -7,7 +7,7 @@ use crate::slot::BlockingWorkPermit;
 use axum::response::Response;
 use proto::Error;
 use serde::Serialize;
-use service_host::Host;
+use service_host::{BudgetHolder, Host};
 use service_series::{Matcher, SeriesReader, SeriesStore};
 use std::collections::BTreeSet;
 
@@ -27,24 +27,26 @@ pub(super) async fn list_series(
     host: &Host,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
+    holder: &BudgetHolder,
 ) -> Result<Response, ApiError> {
     parameters.all(MATCH).next().ok_or_else(|| MATCH.missing())?;
     let find = |LabelSearch { reader, matchers, from_ms, to_ms, limit }| async move {
         let found = reader.label_sets(&matchers, from_ms, to_ms, limit).await?;
         Ok(found.into_iter().map(LabelsJson).collect())
     };
-    list_union(host, parameters, slot, find).await
+    list_union(host, parameters, slot, holder, find).await
 }
 
 pub(super) async fn list_label_names(
     host: &Host,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
+    holder: &BudgetHolder,
 ) -> Result<Response, ApiError> {
     let find = |LabelSearch { reader, matchers, from_ms, to_ms, limit }| async move {
         reader.label_names(&matchers, from_ms, to_ms, limit).await
     };
-    list_union(host, parameters, slot, find).await
+    list_union(host, parameters, slot, holder, find).await
 }
 
 pub(super) async fn list_label_values(
@@ -52,12 +54,13 @@ pub(super) async fn list_label_values(
     name: &str,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
+    holder: &BudgetHolder,
 ) -> Result<Response, ApiError> {
     let name = &unescape_name(name).unwrap_or_else(|| name.to_owned());
     let find = |LabelSearch { reader, matchers, from_ms, to_ms, limit }| async move {
         reader.label_values(name, &matchers, from_ms, to_ms, limit).await
     };
-    list_union(host, parameters, slot, find).await
+    list_union(host, parameters, slot, holder, find).await
 }
 
 /// Responds with the sorted union of what `find` gives for each `match[]`.
@@ -65,6 +68,7 @@ async fn list_union<T, F>(
     host: &Host,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
+    holder: &BudgetHolder,
     find: impl Fn(LabelSearch) -> F,
 ) -> Result<Response, ApiError>
 where
@@ -85,7 +89,8 @@ where
             is_truncated |= union.pop_last().is_some();
         }
     }
-    slot.run_blocking(move || success(&union, is_truncated)).await?
+    let holder = holder.clone();
+    slot.run_blocking(move || success(&holder, &union, is_truncated)).await?
 }
 
 async fn parse_matchers(selector: Option<&str>, slot: &BlockingWorkPermit) -> Result<Vec<Matcher>, ApiError> {

@@ -8,12 +8,12 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::{Serialize, Serializer};
+use service_host::{BudgetHolder, FairBudget, Reservation};
 use service_promql::{Matrix, QueryResult, write_samples_json};
 use service_segments::run_blocking;
 use service_series::{Labels, Sample};
 use std::collections::VecDeque;
-use std::sync::Arc;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use std::sync::{Arc, LazyLock};
 
 /// A piece of a streamed response ends after this many samples, or with the series that takes it past this many bytes.
 const PIECE_SAMPLES: usize = 32 << 10;
@@ -22,8 +22,9 @@ const PIECE_BYTES: usize = 1 << 20;
 /// A connection takes the next piece only when little of the previous one is left.
 const BUFFERED_BYTES: usize = 4 * PIECE_BYTES;
 
-/// One permit for each byte that responses hold until they are sent, so that slow readers cannot fill the memory.
-static UNSENT_BYTES: Semaphore = Semaphore::const_new(640 << 20);
+/// The bytes that responses hold until they are sent, so that slow readers cannot fill the memory.
+static UNSENT_BYTES: LazyLock<Arc<FairBudget>> =
+    LazyLock::new(|| FairBudget::new("metrics responses", 640 << 20));
 
 const ENVELOPE_START: &[u8] = br#"{"status":"success","data":"#;
 
@@ -40,7 +41,7 @@ impl Serialize for LabelsJson {
 /// A share of [`UNSENT_BYTES`].
 #[derive(Clone)]
 struct ResponseMemoryPermit {
-    _permit: Arc<SemaphorePermit<'static>>,
+    _permit: Arc<Reservation>,
 }
 
 /// Keeps its reservation while it waits in a connection's buffer, which may be long after the body has ended.
@@ -50,13 +51,11 @@ struct ResponseChunk {
 }
 
 impl ResponseMemoryPermit {
-    fn new(bytes: usize) -> Result<Self, ApiError> {
-        let permit =
-            UNSENT_BYTES.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)).map_err(|_| {
-                let message =
-                    "too many large results are being sent: retry later, or ask for less".to_owned();
-                ApiError { kind: ErrorType::Unavailable, message }
-            })?;
+    fn new(holder: &BudgetHolder, bytes: usize) -> Result<Self, ApiError> {
+        let permit = UNSENT_BYTES.try_reserve(holder, bytes).ok_or_else(|| {
+            let message = "too many large results are being sent: retry later, or ask for less".to_owned();
+            ApiError { kind: ErrorType::Unavailable, message }
+        })?;
         Ok(Self { _permit: Arc::new(permit) })
     }
 
@@ -72,11 +71,15 @@ impl AsRef<[u8]> for ResponseChunk {
     }
 }
 
-pub(super) fn success(data: &impl Serialize, is_truncated: bool) -> Result<Response, ApiError> {
+pub(super) fn success(
+    holder: &BudgetHolder,
+    data: &impl Serialize,
+    is_truncated: bool,
+) -> Result<Response, ApiError> {
     let mut out = ENVELOPE_START.to_vec();
     write_json(&mut out, data);
     end_envelope(&mut out, is_truncated);
-    whole_response(out)
+    whole_response(holder, out)
 }
 
 /// The result of an instant query at `time_ms`, with at most `limit` series.
@@ -85,13 +88,15 @@ pub(super) async fn instant_response(
     time_ms: i64,
     limit: usize,
     slot: &BlockingWorkPermit,
+    holder: &BudgetHolder,
 ) -> Result<Response, ApiError> {
     let out = match result {
-        QueryResult::Matrix(matrix) => return matrix_response(matrix, limit, slot).await,
+        QueryResult::Matrix(matrix) => return matrix_response(matrix, limit, slot, holder).await,
         QueryResult::Vector(vector) => {
             let series =
                 vector.into_iter().map(move |(labels, value)| (labels, vec![Sample { time_ms, value }]));
-            let respond = move || SeriesWriter::new(series.collect(), limit, &VECTOR).respond();
+            let holder = holder.clone();
+            let respond = move || SeriesWriter::new(series.collect(), limit, &VECTOR).respond(&holder);
             return slot.run_blocking(respond).await?;
         }
         QueryResult::Scalar(value) => {
@@ -105,7 +110,7 @@ pub(super) async fn instant_response(
             end_result(out, false)
         }
     };
-    whole_response(out)
+    whole_response(holder, out)
 }
 
 /// The first `limit` series of `matrix`.
@@ -113,12 +118,14 @@ pub(super) async fn matrix_response(
     matrix: Matrix,
     limit: usize,
     slot: &BlockingWorkPermit,
+    holder: &BudgetHolder,
 ) -> Result<Response, ApiError> {
-    slot.run_blocking(move || SeriesWriter::new(matrix, limit, &MATRIX).respond()).await?
+    let holder = holder.clone();
+    slot.run_blocking(move || SeriesWriter::new(matrix, limit, &MATRIX).respond(&holder)).await?
 }
 
-fn whole_response(json: Vec<u8>) -> Result<Response, ApiError> {
-    Ok(json_response(ResponseMemoryPermit::new(json.len())?.attach_to(json).into()))
+fn whole_response(holder: &BudgetHolder, json: Vec<u8>) -> Result<Response, ApiError> {
+    Ok(json_response(ResponseMemoryPermit::new(holder, json.len())?.attach_to(json).into()))
 }
 
 /// The name of a type of result, and the text around the samples of each of its series.
@@ -152,12 +159,13 @@ impl SeriesWriter {
     }
 
     /// A result of one piece is sent whole.
-    fn respond(mut self) -> Result<Response, ApiError> {
+    fn respond(mut self, holder: &BudgetHolder) -> Result<Response, ApiError> {
         let first = self.next_piece();
         if self.series.is_empty() {
-            return whole_response(first);
+            return whole_response(holder, first);
         }
-        let reservation = ResponseMemoryPermit::new(first.len() + self.held_bytes() + BUFFERED_BYTES)?;
+        let reservation =
+            ResponseMemoryPermit::new(holder, first.len() + self.held_bytes() + BUFFERED_BYTES)?;
         let first = stream::iter([Ok(reservation.attach_to(first))]);
         let next_piece = |(mut writer, reservation): (Self, ResponseMemoryPermit)| {
             run_blocking(move || {
@@ -245,6 +253,7 @@ fn json_response(body: Body) -> Response {
 mod tests {
     use super::*;
     use serde_json::{Value, json};
+    use tokio::sync::Semaphore;
 
     async fn slot() -> BlockingWorkPermit {
         static SLOTS: Semaphore = Semaphore::const_new(16);
@@ -268,8 +277,10 @@ mod tests {
             let series =
                 lengths.iter().map(|length| json!({"metric": {"a\"": "\n"}, "values": values(*length)}));
             let data = json!({"resultType": "matrix", "result": series.collect::<Value>()});
-            let is_right = body_of(matrix_response(matrix, usize::MAX, &slot().await).await).await
-                == json!({"status": "success", "data": data});
+            let is_right =
+                body_of(matrix_response(matrix, usize::MAX, &slot().await, &BudgetHolder::default()).await)
+                    .await
+                    == json!({"status": "success", "data": data});
             assert!(is_right, "{lengths:?}");
         }
     }
@@ -277,7 +288,11 @@ mod tests {
     #[tokio::test]
     async fn a_truncated_result_has_a_warning() {
         let vector = ["1", "2"].map(|id| (Labels::from_pairs([("id", id)]), 7.0)).to_vec();
-        let body = body_of(instant_response(QueryResult::Vector(vector), 1500, 1, &slot().await).await).await;
+        let body = body_of(
+            instant_response(QueryResult::Vector(vector), 1500, 1, &slot().await, &BudgetHolder::default())
+                .await,
+        )
+        .await;
         assert_eq!(body["data"]["result"], json!([{"metric": {"id": "1"}, "value": [1.5, "7"]}]));
         assert_eq!(body["warnings"], json!(["results truncated due to limit"]));
     }
@@ -286,13 +301,20 @@ mod tests {
     #[tokio::test]
     async fn unsent_labels_are_bounded() {
         let (labels, slot) = (Labels::from_pairs([("a", "x".repeat(60_000).as_str())]), slot().await);
+        let holder = BudgetHolder::default();
         let vector = |count| {
-            instant_response(QueryResult::Vector(vec![(labels.clone(), 1.0); count]), 0, usize::MAX, &slot)
+            instant_response(
+                QueryResult::Vector(vec![(labels.clone(), 1.0); count]),
+                0,
+                usize::MAX,
+                &slot,
+                &holder,
+            )
         };
         assert_eq!(body_of(vector(40).await).await["data"]["result"].as_array().unwrap().len(), 40);
         let matrix = vec![(labels.clone(), vec![Sample { time_ms: 0, value: 1.0 }]); 3000];
         let _unread =
-            [vector(3000).await.unwrap(), matrix_response(matrix, usize::MAX, &slot).await.unwrap()];
+            [vector(3000).await.unwrap(), matrix_response(matrix, usize::MAX, &slot, &holder).await.unwrap()];
         let piece = vector(3000).await.unwrap().into_body().into_data_stream().next().await;
         assert!(matches!(vector(3000).await, Err(ApiError { kind: ErrorType::Unavailable, .. })));
         drop(piece);

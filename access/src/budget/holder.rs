@@ -1,0 +1,161 @@
+//! A connection as budgets see it: how long it has kept the node waiting, and the signal to close it.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+/// How long a client may keep the node waiting while others need what it holds.
+const GRACE: Duration = Duration::from_secs(1);
+
+/// A transfer below this many bytes per second counts as stalled.
+const RATE_MIN: u64 = 16 << 10;
+
+static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+
+/// One client's connection, in all the budgets that it reserves from. Clones are the same holder.
+///
+/// The connection reports its transfers, and closes when it is [evicted](Self::evicted). A holder that reports none is never
+/// evicted.
+#[derive(Clone, Debug)]
+pub struct BudgetHolder(Arc<HolderState>);
+
+#[derive(Debug, Default)]
+struct HolderState {
+    id: u64,
+    upload: TransferPace,
+    download: TransferPace,
+    is_evicted: AtomicBool,
+    eviction: Notify,
+}
+
+/// Measures how long a transfer waits for the client. Time in which the node does not read or write is not the client's fault.
+#[derive(Debug, Default)]
+pub struct TransferPace {
+    /// False while `waits` is the default, which spares prompt clients the lock and the clock.
+    has_waited: AtomicBool,
+    waits: Mutex<TransferWaits>,
+}
+
+#[derive(Debug, Default)]
+struct TransferWaits {
+    blocked_at: Option<Instant>,
+    /// All earlier waits of this transfer.
+    total: Duration,
+    /// How far those waits have put it behind [`RATE_MIN`]; at most [`GRACE`].
+    behind: Duration,
+}
+
+/// How a client treats the transfer that waits for it; the worst is the greatest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ClientPace {
+    Prompt,
+    /// The transfer advances, but has waited for longer than [`GRACE`] in all.
+    Slow,
+    Stalled,
+}
+
+impl Default for BudgetHolder {
+    fn default() -> Self {
+        Self(Arc::new(HolderState { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), ..HolderState::default() }))
+    }
+}
+
+impl BudgetHolder {
+    /// The pace of the request that the client is sending.
+    pub fn upload(&self) -> &TransferPace {
+        &self.0.upload
+    }
+
+    /// The pace of the response that the client is reading.
+    pub fn download(&self) -> &TransferPace {
+        &self.0.download
+    }
+
+    /// Completes when a budget needs this holder's reservations back. The connection must then close at once.
+    pub async fn evicted(&self) {
+        let eviction = self.0.eviction.notified();
+        if !self.is_evicted() {
+            eviction.await;
+        }
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.0.id
+    }
+
+    pub(super) fn is_evicted(&self) -> bool {
+        self.0.is_evicted.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn evict(&self) {
+        self.0.is_evicted.store(true, Ordering::SeqCst);
+        self.0.eviction.notify_waiters();
+    }
+
+    pub(super) fn pace(&self, now: Instant) -> ClientPace {
+        self.upload().pace(now).max(self.download().pace(now))
+    }
+}
+
+impl TransferPace {
+    /// Begins the next request or response.
+    pub fn restart(&self) {
+        if self.has_waited.load(Ordering::Relaxed) {
+            self.has_waited.store(false, Ordering::Relaxed);
+            *self.lock_waits() = TransferWaits::default();
+        }
+    }
+
+    /// Records that a read or write has to wait for the client.
+    pub fn record_blocked(&self) {
+        self.has_waited.store(true, Ordering::Relaxed);
+        self.lock_waits().blocked_at.get_or_insert_with(Instant::now);
+    }
+
+    /// Records a read or write that has ended.
+    pub fn record_progress(&self, bytes: usize) {
+        if self.has_waited.load(Ordering::Relaxed) {
+            let mut waits = self.lock_waits();
+            let waited = waits.blocked_at.take().map_or(Duration::ZERO, |at| at.elapsed());
+            let earned = Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / RATE_MIN);
+            waits.total += waited;
+            waits.behind = (waits.behind + waited).saturating_sub(earned).min(GRACE);
+        }
+    }
+
+    /// Runs and records a read or write that returns its number of bytes.
+    ///
+    /// # Errors
+    /// Those of `transfer`.
+    pub async fn measure(&self, transfer: impl Future<Output = io::Result<usize>>) -> io::Result<usize> {
+        let mut transfer = pin!(transfer);
+        poll_fn(|context| {
+            let poll = transfer.as_mut().poll(context);
+            match &poll {
+                Poll::Pending => self.record_blocked(),
+                Poll::Ready(bytes) => self.record_progress(*bytes.as_ref().unwrap_or(&0)),
+            }
+            poll
+        })
+        .await
+    }
+
+    fn pace(&self, now: Instant) -> ClientPace {
+        let waits = self.lock_waits();
+        match waits.blocked_at.map(|at| now.saturating_duration_since(at)) {
+            Some(waited) if waits.behind + waited >= GRACE => ClientPace::Stalled,
+            Some(waited) if waits.total + waited >= GRACE => ClientPace::Slow,
+            _ => ClientPace::Prompt,
+        }
+    }
+
+    fn lock_waits(&self) -> MutexGuard<'_, TransferWaits> {
+        self.waits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
