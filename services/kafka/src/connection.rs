@@ -21,7 +21,7 @@ use crate::sasl::SaslState;
 use framing::{Frame, FrameReader, write_frame};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use service_host::{Connection, ConnectionAuth, Failure};
+use service_host::{BudgetHolder, Connection, ConnectionAuth, Failure, TransferPace};
 use std::future::{pending, ready};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -50,13 +50,15 @@ pub(crate) async fn serve_connection(
     let (frame_sender, frames) = mpsc::channel(READ_AHEAD_MAX);
     let (responses, response_receiver) = mpsc::channel(PIPELINE_DEPTH_MAX);
     let (close_input, input_open) = watch::channel(());
-    let reader = FrameReader::new(input, budget, frame_bytes_max);
+    let holder = BudgetHolder::default();
+    let reader = FrameReader::new(input, (budget, holder.clone()), frame_bytes_max);
     let (sasl, pipeline) = Default::default();
     let pause_count = broker.host.pause_count();
     let session = ClientSession {
         broker,
         auth: auth.clone(),
         peer,
+        holder: holder.clone(),
         pause_count,
         input_open,
         sasl,
@@ -74,7 +76,8 @@ pub(crate) async fn serve_connection(
     // Requests that were read are served even if the input has ended: a producer with acks=0 does not wait before it closes.
     tokio::select! {
         never = read_and_start => never,
-        written = write_responses(output, response_receiver) => written,
+        written = write_responses(output, response_receiver, holder.download()) => written,
+        () = holder.evicted() => Err("the client is slow, and others need the memory that it holds".into()),
     }
 }
 
@@ -94,10 +97,11 @@ async fn read_frames(
 async fn write_responses(
     mut output: impl AsyncWrite + Unpin,
     mut responses: mpsc::Receiver<PendingResponse>,
+    pace: &TransferPace,
 ) -> Result<(), Failure> {
     while let Some(response) = responses.recv().await {
         if let Some(response) = response.await? {
-            write_frame(&mut output, response.into_segments()).await?;
+            write_frame(&mut output, response.into_segments(), pace).await?;
         }
     }
     Ok(())
@@ -108,6 +112,7 @@ struct ClientSession {
     broker: Arc<Broker>,
     auth: ConnectionAuth,
     peer: SocketAddr,
+    holder: BudgetHolder,
     /// How often the process had been paused when the client connected.
     pause_count: u64,
     input_open: watch::Receiver<()>,
@@ -212,6 +217,7 @@ impl ClientSession {
             caller: self.auth.caller(),
             client_id: header.client_id,
             peer: self.peer,
+            holder: self.holder.clone(),
             input_open: self.input_open.clone(),
         }
     }

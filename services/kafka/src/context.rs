@@ -2,7 +2,7 @@
 
 use crate::broker::Broker;
 use crate::error_code::ErrorCode;
-use service_host::{Caller, Right};
+use service_host::{BudgetHolder, Caller, Right};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -16,6 +16,8 @@ pub(crate) struct RequestContext {
     /// The name that the client gives itself; empty if it gives none.
     pub(crate) client_id: String,
     pub(crate) peer: SocketAddr,
+    /// The connection in the node's budgets.
+    pub(crate) holder: BudgetHolder,
     /// The connection drops the sender when its input ends.
     pub(crate) input_open: watch::Receiver<()>,
 }

@@ -113,13 +113,13 @@ async fn long_poll(
     // Reading again is worthwhile once the partitions have grown to this size.
     let mut awaited_size = 0;
     loop {
-        for (cursor, bounds) in cursors.iter_mut().zip(broker.log.bounds_of(&partitions).await) {
+        for (cursor, bounds) in cursors.iter_mut().zip(broker.log.available_bounds_of(&partitions).await) {
             cursor.set_bounds(bounds);
         }
         is_last_round |= cursors.iter().any(FetchCursor::has_failed);
         let size: u64 = cursors.iter().map(FetchCursor::partition_bytes).sum();
         if is_last_round || (size >= awaited_size && cursors.iter().any(FetchCursor::has_more)) {
-            let bytes = read_partitions(broker, cursors, max_bytes).await;
+            let bytes = read_partitions(context, cursors, max_bytes).await;
             // If a limit held something back, waiting would not add to the response.
             if is_last_round
                 || bytes >= min_bytes

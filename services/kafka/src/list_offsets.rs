@@ -107,7 +107,12 @@ async fn answer_all(
 ) -> std::vec::IntoIter<ListedOffset> {
     let answers = stream::iter(queries).map(|query| async move {
         let nothing = ListedOffset { partition_index: query.index, ..Default::default() };
-        match find_offset(log, query, isolation_level).await {
+        let found = async {
+            let partition = query.partition?;
+            log.unless_down(&partition, find_offset(log, &partition, query.timestamp, isolation_level))
+                .await?
+        };
+        match found.await {
             Ok(Some((offset, timestamp))) => {
                 ListedOffset { offset: wire_offset(offset), timestamp, leader_epoch: LEADER_EPOCH, ..nothing }
             }
@@ -121,15 +126,16 @@ async fn answer_all(
 /// The offset, and the timestamp of its record or -1; `None` if all records are older than the query.
 async fn find_offset(
     log: &Log,
-    query: OffsetQuery,
+    partition: &Partition,
+    timestamp: i64,
     isolation_level: i8,
 ) -> Result<Option<(u64, i64)>, ErrorCode> {
-    let (partition, isolation) = (query.partition?, isolation(isolation_level)?);
-    let offset = match (query.timestamp, isolation) {
-        (0.., _) => return Ok(log.offset_for_time(&partition, query.timestamp, isolation).await?),
-        (EARLIEST, _) => log.bounds(&partition).await?.start_offset,
-        (LATEST, Isolation::ReadCommitted) => log.bounds(&partition).await?.stable_offset,
-        (LATEST, _) => log.bounds(&partition).await?.end_offset,
+    let isolation = isolation(isolation_level)?;
+    let offset = match (timestamp, isolation) {
+        (0.., _) => return Ok(log.offset_for_time(partition, timestamp, isolation).await?),
+        (EARLIEST, _) => log.bounds(partition).await?.start_offset,
+        (LATEST, Isolation::ReadCommitted) => log.bounds(partition).await?.stable_offset,
+        (LATEST, _) => log.bounds(partition).await?.end_offset,
         // Later versions give meanings to other negative timestamps.
         _ => return Err(ErrorCode::UnsupportedVersion),
     };

@@ -2,6 +2,9 @@
 //!
 //! Every `acks` waits for the same commit by a majority; `acks=0` only omits the response. After a failure of the store, the
 //! connection takes no further request and closes. The producer then sends all that is unanswered again, in its order.
+//!
+//! A partition whose group is known to be down is refused at once, and the connection goes on serving the others. It closes at
+//! that partition's first batch after the outage, which could overtake a refused one.
 
 mod validation;
 
@@ -11,10 +14,13 @@ use crate::error_code::ErrorCode;
 use crate::partition_lookup::{PartitionLookup, wire_offset};
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use service_host::{Failure, Right};
-use service_partitions::{AppendOrderingGuard, Error, PendingAppend};
+use service_partitions::{AppendOrderingGuard, Error, Log, Partition, PendingAppend};
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 use validation::{BatchRejection, BatchValidationRules, validate_batches};
 
@@ -44,10 +50,12 @@ message! {
 pub(crate) struct ProducePipeline {
     sequence: AppendOrderingGuard,
     is_broken: watch::Sender<bool>,
+    /// The partitions that were refused because their group was down, by topic id and index.
+    refused: Arc<Mutex<HashSet<(u64, u32)>>>,
 }
 
 /// A batch that is enqueued, with the timestamp that the broker gave it or -1.
-type EnqueuedAppend = Result<(PendingAppend, i64), BatchRejection>;
+type EnqueuedAppend = Result<(Partition, PendingAppend, i64), BatchRejection>;
 
 impl ProducePipeline {
     /// Completes when the store has failed a request.
@@ -56,21 +64,26 @@ impl ProducePipeline {
     }
 
     /// Enqueues the request's batches. The returned future gives the response, if the client wants one.
-    pub(crate) async fn start(
+    pub(crate) async fn start<M: Send + 'static>(
         &self,
         context: &RequestContext,
         request: ProduceRequest,
-        memory: Vec<OwnedSemaphorePermit>,
-    ) -> Result<impl Future<Output = Result<Option<ProduceResponse>, Failure>> + use<>, Failure> {
+        memory: M,
+    ) -> Result<impl Future<Output = Result<Option<ProduceResponse>, Failure>> + use<M>, Failure> {
         let timeout = Duration::from_millis(request.timeout_ms.try_into().unwrap_or(0)).max(TIMEOUT_MIN);
         let (deadline, acks) = (Instant::now() + timeout, request.acks);
         let enqueued = self.enqueue(context, &request).await?;
-        let pipeline = self.clone();
+        let (pipeline, log, (sender, outcomes)) =
+            (self.clone(), context.broker.log.clone(), oneshot::channel());
         // The log holds the batches until it answers, so their memory stays reserved after a timeout or a disconnection.
-        let outcomes = tokio::spawn(async move {
-            let outcomes = join_all(enqueued.into_iter().map(|enqueued| pipeline.finish(enqueued))).await;
+        tokio::spawn(async move {
+            let finished =
+                join_all(enqueued.into_iter().map(|enqueued| pipeline.finish(&log, enqueued))).await;
+            let (outcomes, unanswered): (Vec<_>, Vec<_>) = finished.into_iter().unzip();
+            // The client may have gone.
+            drop(sender.send(outcomes));
+            join_all(unanswered.into_iter().flatten()).await;
             drop(memory);
-            outcomes
         });
         let mut response = timed_out_response(request);
         Ok(async move {
@@ -113,6 +126,7 @@ impl ProducePipeline {
                     -1..=1 => lookup.find(&topic.name, *index, -1).await,
                     _ => Err(ErrorCode::InvalidRequiredAcks),
                 };
+                let partition = partition.and_then(|partition| self.admit(&context.broker.log, partition));
                 batches.push(partition.map(|partition| (partition, records.clone().unwrap_or_default())));
             }
         }
@@ -127,16 +141,41 @@ impl ProducePipeline {
         let log = &context.broker.log;
         let enqueued = validated.into_iter().map(|valid| {
             valid.map(|valid| {
-                (log.append_in(&self.sequence, &valid.partition, valid.batch), valid.log_append_time_ms)
+                let append = log.append_in(&self.sequence, &valid.partition, valid.batch);
+                (valid.partition, append, valid.log_append_time_ms)
             })
         });
         Ok(enqueued.collect())
     }
 
-    async fn finish(&self, enqueued: EnqueuedAppend) -> ProducedPartition {
+    /// Refuses a partition whose group is down, or was so earlier in this connection.
+    fn admit(&self, log: &Log, partition: Partition) -> Result<Partition, ErrorCode> {
+        let (mut refused, id) = (self.refused.lock(), (partition.topic.id, partition.index));
+        if log.is_down(&partition) {
+            refused.insert(id);
+        } else if refused.contains(&id) {
+            self.is_broken.send_replace(true);
+        } else {
+            return Ok(partition);
+        }
+        Err(ErrorCode::NotLeaderOrFollower)
+    }
+
+    /// The outcome, and the append if the log has not answered it because its group is down.
+    async fn finish(
+        &self,
+        log: &Log,
+        enqueued: EnqueuedAppend,
+    ) -> (ProducedPartition, Option<PendingAppend>) {
+        let mut unanswered = None;
         let committed = async {
-            let (append, log_append_time_ms) = enqueued?;
-            let appended = append.await.inspect_err(|error| {
+            let (partition, mut append, log_append_time_ms) = enqueued?;
+            let Ok(appended) = log.unless_down(&partition, &mut append).await else {
+                unanswered = Some(append);
+                self.is_broken.send_replace(true);
+                return Err(ErrorCode::RequestTimedOut.into());
+            };
+            let appended = appended.inspect_err(|error| {
                 if matches!(error, Error::Store(_)) {
                     self.is_broken.send_replace(true);
                 }
@@ -147,11 +186,15 @@ impl ProducePipeline {
                 ..Default::default()
             })
         };
-        committed.await.unwrap_or_else(|BatchRejection { error_code, error_message, keyless_records }| {
-            let keyless = |batch_index| RecordError { batch_index, error_message: Some("no key".to_owned()) };
-            let record_errors = keyless_records.into_iter().map(keyless).collect();
-            ProducedPartition { error_code, error_message, record_errors, ..Default::default() }
-        })
+        let outcome = committed.await.unwrap_or_else(
+            |BatchRejection { error_code, error_message, keyless_records }| {
+                let keyless =
+                    |batch_index| RecordError { batch_index, error_message: Some("no key".to_owned()) };
+                let record_errors = keyless_records.into_iter().map(keyless).collect();
+                ProducedPartition { error_code, error_message, record_errors, ..Default::default() }
+            },
+        );
+        (outcome, unanswered)
     }
 }
 

@@ -142,8 +142,20 @@ impl AppendWatchers {
         }
     }
 
+    /// Stands in for a watch that has not begun. It cannot while any group lacks a quorum.
+    async fn poll_readers(&self) -> Infallible {
+        loop {
+            sleep(RETRY_DELAY).await;
+            self.notify_all();
+        }
+    }
+
     async fn follow_heads_until_error(&self) -> Result<Infallible, client::Error> {
-        let mut watch = self.store.client.watch(WatchTarget::prefix(keys::HEADS)).await?;
+        let mut watch = tokio::select! {
+            biased;
+            watch = self.store.client.watch(WatchTarget::prefix(keys::HEADS)) => watch?,
+            never = self.poll_readers() => match never {},
+        };
         // The watch does not report what happened before it began.
         self.notify_all();
         loop {

@@ -78,7 +78,13 @@ pub(crate) async fn cached_topic(store: &LogStore, name: &str) -> Result<Arc<Top
     let cached = store.topic_cache.lock().get(name).cloned();
     match cached {
         Some((read, topic)) if read.elapsed() < CACHE_TTL => Ok(topic),
-        _ => fresh_topic(store, name).await,
+        // No topic changes while that group has no quorum, and each head names its topic's id.
+        Some((_, topic)) => store
+            .reader
+            .unless_group_is_down(keys::topic(name), fresh_topic(store, name))
+            .await
+            .unwrap_or(Ok(topic)),
+        None => fresh_topic(store, name).await,
     }
 }
 

@@ -137,7 +137,8 @@ impl Log {
         catalog::decode_listed_topic(record).ok().filter(|topic| !topic.is_reserved)
     }
 
-    /// A topic as it was at most a second ago. Its absence is never cached.
+    /// A topic as it was at most a second ago, or as it was last read while the group of the topics' records is down. Its
+    /// absence is never cached.
     pub async fn topic(&self, name: &str) -> Result<Arc<Topic>, Error> {
         catalog::cached_topic(&self.store, name).await
     }
@@ -279,6 +280,26 @@ impl Log {
     /// The current bounds of several partitions, in few requests.
     pub async fn bounds_of(&self, partitions: &[Partition]) -> Vec<Result<PartitionBounds, Error>> {
         self.store.states(partitions).await.into_iter().map(|state| Ok(state?.bounds())).collect()
+    }
+
+    /// As [`bounds_of`](Self::bounds_of), but a group that is [down](Self::unless_down) does not delay the others' partitions.
+    pub async fn available_bounds_of(&self, partitions: &[Partition]) -> Vec<Result<PartitionBounds, Error>> {
+        self.store.available_states(partitions).await.into_iter().map(|state| Ok(state?.bounds())).collect()
+    }
+
+    /// The output of `work`, unless the partition's group is down; see [`Client::unless_group_is_down`]. For a request that names
+    /// several partitions, and must not wait for one of them.
+    pub async fn unless_down<T>(
+        &self,
+        partition: &Partition,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Error> {
+        self.store.unless_down(partition, work).await
+    }
+
+    /// Whether [`unless_down`](Self::unless_down) would fail at once.
+    pub fn is_down(&self, partition: &Partition) -> bool {
+        self.store.reader.check_group(partition.routing_key()).is_err()
     }
 
     /// Reads whole batches from `offset` within `bounds`: one if there is any, and more up to `bytes_max`.

@@ -1,7 +1,8 @@
 //! Schedules retention, sealing, compaction and the purge of deleted topics.
 //!
 //! A node maintains the partitions that it has appended to within a second. It also sweeps those whose shard it leads. Two nodes
-//! that work on one partition only waste effort, because every change is conditional on the tail.
+//! that work on one partition only waste effort, because every change is conditional on the tail. Partitions whose group
+//! is down are left out, so that they do not hold up the others.
 
 use crate::abort_removal::remove_old_aborts;
 use crate::catalog::{fresh_topic, list_topics};
@@ -91,6 +92,23 @@ pub(crate) async fn run(store: &LogStore, queue: &MaintenanceQueue, node: NodeId
         biased;
         never = maintain_appended(store, queue) => never,
         never = sweep_forever => never,
+        never = purge_forever(store, node) => never,
+    }
+}
+
+/// Apart from the sweep, because a deleted topic's keys are in all groups.
+async fn purge_forever(store: &LogStore, node: NodeId) -> Infallible {
+    loop {
+        sleep(SWEEP_INTERVAL).await;
+        let purge = async {
+            match leads(&store.reader.cluster().await?, node, keys::PURGES) {
+                true => purge_deleted_topics(store).await,
+                false => Ok(()),
+            }
+        };
+        if let Err(error) = purge.await {
+            tracing::debug!(%node, %error, "the purge of deleted topics is retried");
+        }
     }
 }
 
@@ -103,7 +121,7 @@ async fn maintain_appended(store: &LogStore, queue: &MaintenanceQueue) -> Infall
         };
         let appended = std::mem::take(&mut *queue.appended.lock());
         let maintain = |partition: Partition| async move {
-            let result = trim_and_seal(store, &partition).await;
+            let result = store.unless_down(&partition, trim_and_seal(store, &partition)).await.flatten();
             result.inspect_err(|error| report(&partition, error)).is_err()
         };
         let failures: Vec<bool> =
@@ -121,17 +139,12 @@ fn leads(topology: &ClusterTopology, node: NodeId, key: &str) -> bool {
 
 async fn sweep(store: &LogStore, node: NodeId) -> Result<(), Error> {
     let topology = store.reader.cluster().await?;
-    if leads(&topology, node, keys::PURGES)
-        && let Err(error) = purge_deleted_topics(store).await
-    {
-        tracing::debug!(%node, %error, "the purge of deleted topics is retried");
-    }
     let topics = list_topics(store).await?;
     let partitions = topics.into_iter().flat_map(|topic| topic.all_partitions());
     let led: Vec<_> =
         partitions.filter(|partition| leads(&topology, node, &partition.routing_key())).collect();
     for partition in led {
-        if let Err(error) = maintain(store, &partition).await {
+        if let Err(error) = store.unless_down(&partition, maintain(store, &partition)).await.flatten() {
             report(&partition, &error);
         }
         sleep(SWEEP_PAUSE).await;

@@ -37,7 +37,9 @@ pub(crate) struct TransactionRegistration {
 }
 
 pub(crate) async fn new_producer_id(store: &LogStore) -> Result<i64, Error> {
+    let mut retries = store.client.conflict_retries("issue a producer id");
     loop {
+        retries.begin_attempt().await?;
         let now_ms = store.client.time().await?.earliest_ms();
         let id = ((now_ms << RANDOM_ID_BITS) | (store.random() >> (64 - RANDOM_ID_BITS))) as i64;
         let key = keys::producer_id(id);

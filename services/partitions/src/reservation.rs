@@ -18,7 +18,9 @@ pub(crate) async fn reserve_topic(
 ) -> Result<Arc<Topic>, Error> {
     let owner = Some(owner.to_owned());
     let wanted = Topic { name: name.to_owned(), id: 0, partitions: 1, config, owner, is_reserved: true };
+    let mut retries = store.client.conflict_retries("reserve a topic");
     loop {
+        retries.begin_attempt().await?;
         if let Some(value) = store.client.get(keys::topic(name)).await? {
             let topic = decode_topic(name, &value.bytes)?;
             return if topic.owner == wanted.owner {

@@ -10,12 +10,13 @@ use bytes::{Bytes, BytesMut};
 use chunks::{Blob, Chunks, StagedBlob};
 use client::{Client, Consistency, Operation, Range, Reply, Transaction, WritePrecondition};
 use futures_util::TryStreamExt;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use proto::{Code, FormatLevel};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use record_batch::RecordBatch;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -149,6 +150,36 @@ impl LogStore {
             Ok(PartitionState { head, tail: tail.ok_or_else(|| self.topic_is_gone(partition))? })
         };
         partitions.iter().zip(values.chunks(2)).map(state).collect()
+    }
+
+    /// The output of `work`, unless the partition's group is down.
+    pub(crate) async fn unless_down<T>(
+        &self,
+        partition: &Partition,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Error> {
+        Ok(self.reader.unless_group_is_down(keys::head(partition), work).await?)
+    }
+
+    /// As [`states`](Self::states), but does not wait for groups that are down.
+    pub(crate) async fn available_states(
+        &self,
+        partitions: &[Partition],
+    ) -> Vec<Result<PartitionState, Error>> {
+        let mut by_group: BTreeMap<_, (Vec<usize>, Vec<Partition>)> = BTreeMap::new();
+        for (at, partition) in partitions.iter().enumerate() {
+            by_group
+                .entry(self.reader.group_of(partition.routing_key()))
+                .or_default()
+                .extend([(at, partition.clone())]);
+        }
+        let reads = by_group.into_values().map(|(positions, partitions)| async move {
+            let states = self.unless_down(&partitions[0], self.states(&partitions)).await;
+            let failed = |error: Error| partitions.iter().map(|_| Err(error.clone())).collect();
+            positions.into_iter().zip(states.unwrap_or_else(failed))
+        });
+        let states: BTreeMap<_, _> = join_all(reads).await.into_iter().flatten().collect();
+        states.into_values().collect()
     }
 
     pub(crate) async fn state(&self, partition: &Partition) -> Result<PartitionState, Error> {

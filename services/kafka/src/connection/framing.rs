@@ -3,7 +3,8 @@
 //! A frame's body is read only once its memory is reserved. Until then it stays in the socket, and TCP slows the client down.
 
 use bytes::{BufMut, Bytes};
-use service_host::Failure;
+use futures_util::TryFutureExt;
+use service_host::{BudgetHolder, Failure, FairBudget, Reservation, TransferPace};
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ const SMALL_FRAME_BYTES_MAX: usize = 16 << 10;
 /// What a request costs in memory besides its frame.
 const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
 
-/// A response that takes longer closes the connection, because it holds memory that other clients wait for.
+/// A response that takes longer closes the connection, even if no other client needs its memory.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// So does a request that makes no progress for this long. A response gets longer: some consumers read only while they poll.
@@ -31,13 +32,16 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The node's memory for requests, and how long a client may take to fill what it has reserved.
 #[derive(Clone)]
 pub(crate) struct RequestBudget {
-    bytes: Arc<Semaphore>,
+    bytes: Arc<FairBudget>,
     read_timeout: Duration,
 }
 
 impl Default for RequestBudget {
     fn default() -> Self {
-        Self { bytes: Arc::new(Semaphore::new(NODE_BYTES_MAX)), read_timeout: Duration::from_secs(30) }
+        Self {
+            bytes: FairBudget::new("kafka requests", NODE_BYTES_MAX),
+            read_timeout: Duration::from_secs(30),
+        }
     }
 }
 
@@ -45,23 +49,32 @@ impl Default for RequestBudget {
 pub(super) struct Frame {
     pub(super) bytes: Bytes,
     /// Hold it for as long as the request takes memory.
-    pub(super) memory: Vec<OwnedSemaphorePermit>,
+    pub(super) memory: FrameMemory,
 }
+
+/// A frame's place in its connection's memory and, unless it has the slot for a small frame, in the node's.
+pub(super) type FrameMemory = (OwnedSemaphorePermit, Option<Reservation>);
 
 pub(super) struct FrameReader<R> {
     input: BufReader<R>,
     frame_bytes_max: usize,
     node_budget: RequestBudget,
+    holder: BudgetHolder,
     connection_budget: Arc<Semaphore>,
     small_frame_slot: Arc<Semaphore>,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
-    pub(super) fn new(input: R, node_budget: RequestBudget, frame_bytes_max: usize) -> Self {
+    pub(super) fn new(
+        input: R,
+        (node_budget, holder): (RequestBudget, BudgetHolder),
+        frame_bytes_max: usize,
+    ) -> Self {
         Self {
             input: BufReader::new(input),
             frame_bytes_max,
             node_budget,
+            holder,
             connection_budget: Arc::new(Semaphore::new(CONNECTION_BYTES_MAX)),
             small_frame_slot: Arc::new(Semaphore::new(1)),
         }
@@ -84,10 +97,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         };
         let memory = self.reserve(length, is_authenticated).await?;
         let mut bytes = Vec::with_capacity(length);
+        let pace = self.holder.upload();
+        pace.restart();
         timeout(self.node_budget.read_timeout, async {
             while let missing @ 1.. = length - bytes.len() {
-                if timeout(STALL_TIMEOUT, self.input.read_buf(&mut (&mut bytes).limit(missing))).await?? == 0
-                {
+                let mut room = (&mut bytes).limit(missing);
+                if timeout(STALL_TIMEOUT, pace.measure(self.input.read_buf(&mut room))).await?? == 0 {
                     return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
                 }
             }
@@ -101,13 +116,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         &mut self,
         length: usize,
         is_authenticated: impl Fn() -> bool,
-    ) -> Result<Vec<OwnedSemaphorePermit>, Failure> {
+    ) -> Result<FrameMemory, Failure> {
         let is_small = length <= SMALL_FRAME_BYTES_MAX;
         if !is_authenticated() {
             // Once the slot is free, the previous frame has been handled, and it may have held the credentials.
             let slot = self.small_frame_slot.clone().acquire_owned().await?;
             if is_small {
-                return Ok(vec![slot]);
+                return Ok((slot, None));
             }
             if !is_authenticated() {
                 return Err(
@@ -115,14 +130,16 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 );
             }
         }
-        let cost = u32::try_from(length + REQUEST_OVERHEAD_BYTES)?;
-        let (connection, node) = (self.connection_budget.clone(), self.node_budget.bytes.clone());
+        let cost = length + REQUEST_OVERHEAD_BYTES;
+        let (connection, node, holder) =
+            (self.connection_budget.clone(), &self.node_budget.bytes, &self.holder);
         let budgeted = async {
-            Ok(vec![connection.acquire_many_owned(cost).await?, node.acquire_many_owned(cost).await?])
+            let own = connection.acquire_many_owned(u32::try_from(cost)?).await?;
+            Ok((own, Some(node.reserve(holder, cost..=cost).await)))
         };
         tokio::select! {
             biased;
-            slot = self.small_frame_slot.clone().acquire_owned(), if is_small => Ok(vec![slot?]),
+            slot = self.small_frame_slot.clone().acquire_owned(), if is_small => Ok((slot?, None)),
             memory = budgeted => memory,
         }
     }
@@ -132,19 +149,21 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 pub(super) async fn write_frame(
     output: &mut (impl AsyncWrite + Unpin),
     segments: Vec<Bytes>,
+    pace: &TransferPace,
 ) -> Result<(), Failure> {
+    pace.restart();
     let length = i32::try_from(segments.iter().map(Bytes::len).sum::<usize>())?.to_be_bytes();
     let mut slices = vec![IoSlice::new(&length)];
     slices.extend(segments.iter().map(|segment| IoSlice::new(segment)));
     let mut unwritten = &mut slices[..];
     let write = async {
         while !unwritten.is_empty() {
-            match output.write_vectored(unwritten).await? {
+            match pace.measure(output.write_vectored(unwritten)).await? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 written => IoSlice::advance_slices(&mut unwritten, written),
             }
         }
-        output.flush().await
+        pace.measure(output.flush().map_ok(|()| 0)).await.map(drop)
     };
     Ok(timeout(WRITE_TIMEOUT, write).await??)
 }
@@ -158,13 +177,13 @@ mod tests {
     fn reader(budget: &RequestBudget, lengths: &[usize]) -> FrameReader<Cursor<Vec<u8>>> {
         let frame = |length: &usize| [&(*length as u32).to_be_bytes()[..], &vec![7; *length]].concat();
         let input = lengths.iter().map(frame).collect::<Vec<_>>().concat();
-        FrameReader::new(Cursor::new(input), budget.clone(), 1 << 20)
+        FrameReader::new(Cursor::new(input), (budget.clone(), BudgetHolder::default()), 1 << 20)
     }
 
     /// While other connections hold the node's memory, a large frame waits and a small one does not.
     #[tokio::test]
     async fn only_large_frames_wait_for_memory() {
-        let budget = RequestBudget { bytes: Arc::new(Semaphore::new(150_000)), ..RequestBudget::default() };
+        let budget = RequestBudget { bytes: FairBudget::new("test", 150_000), ..RequestBudget::default() };
         let held = reader(&budget, &[100_000]).read_frame(|| true).await.unwrap();
         let mut second = reader(&budget, &[100_000]);
         let mut waiting = Box::pin(second.read_frame(|| true));
@@ -185,8 +204,10 @@ mod tests {
     async fn partial_writes_are_continued() {
         let (mut output, input) = tokio::io::duplex(3);
         let segments = ["abcd", "", "efg", ""].map(Bytes::from).to_vec();
-        let mut reader = FrameReader::new(input, RequestBudget::default(), 100);
-        let (written, read) = tokio::join!(write_frame(&mut output, segments), reader.read_frame(|| true));
+        let mut reader = FrameReader::new(input, Default::default(), 100);
+        let pace = TransferPace::default();
+        let (written, read) =
+            tokio::join!(write_frame(&mut output, segments, &pace), reader.read_frame(|| true));
         written.unwrap();
         assert_eq!(read.unwrap().unwrap().bytes, "abcdefg");
     }

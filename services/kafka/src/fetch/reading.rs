@@ -1,17 +1,17 @@
 //! Reads the partitions of one Fetch within the request's limits and the node's memory for responses.
 //!
 //! As in Kafka, partitions are served in the request's order, which clients rotate, and only the first batch of a response may
-//! exceed the limits: a consumer then always makes progress.
+//! exceed the limits: a consumer then always makes progress. Responses get smaller as unread ones fill the node's memory.
 
-use crate::broker::Broker;
+use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::CONCURRENT_READS_MAX;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use service_host::FairBudget;
 use service_partitions::{Error, FetchedBatches, Isolation, Log, Partition, PartitionBounds};
 use service_recipes::stable_hash;
 use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The most that one response reads, whatever the client allows. No batch is larger.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -80,46 +80,40 @@ impl FetchCursor {
 
     async fn read(&self, log: &Log, bytes_left: usize) -> Result<FetchedBatches, ErrorCode> {
         let bytes_max = self.bytes_max.min(bytes_left);
-        Ok(log.fetch(&self.partition, self.bounds?, self.offset, bytes_max, self.isolation).await?)
+        let fetch = log.fetch(&self.partition, self.bounds?, self.offset, bytes_max, self.isolation);
+        Ok(log.unless_down(&self.partition, fetch).await??)
     }
 }
 
-struct ResponseBudget(Arc<Semaphore>);
+struct ResponseBudget(Arc<FairBudget>);
 
 impl Default for ResponseBudget {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(NODE_BYTES_MAX)))
-    }
-}
-
-/// Batches that return their share of the [`ResponseBudget`] when they have been written.
-struct BudgetedBatches {
-    batches: Bytes,
-    _memory: Option<OwnedSemaphorePermit>,
-}
-
-impl AsRef<[u8]> for BudgetedBatches {
-    fn as_ref(&self) -> &[u8] {
-        &self.batches
+        Self(FairBudget::new("kafka responses", NODE_BYTES_MAX))
     }
 }
 
 /// Reads the cursors that have more, several at a time. Returns the size of what they hold then.
-pub(super) async fn read_partitions(broker: &Broker, cursors: &mut [FetchCursor], max_bytes: usize) -> usize {
+pub(super) async fn read_partitions(
+    context: &RequestContext,
+    cursors: &mut [FetchCursor],
+    max_bytes: usize,
+) -> usize {
+    let broker = &context.broker;
     let mut ready: Vec<&mut FetchCursor> = cursors.iter_mut().filter(|cursor| cursor.has_more()).collect();
     let Some(largest) = ready.iter().map(|cursor| cursor.read_bytes_max()).max() else { return 0 };
     let wanted: usize = ready.iter().map(|cursor| cursor.read_bytes_max()).sum();
-    if wanted.min(max_bytes) > RESPONSE_BYTES_MAX {
+    // One reservation for the whole response, so that no two requests wait for each other's.
+    let (budget, most) =
+        (broker.host.shared::<ResponseBudget>(), wanted.min(max_bytes).min(RESPONSE_BYTES_MAX));
+    let mut memory = budget.0.reserve(&context.holder, largest..=most.max(largest)).await;
+    if wanted.min(max_bytes) > memory.units() {
         // The client does not know of this limit, so it may not rotate. Each step of progress selects another start.
         let progress = ready.iter().fold(0_u64, |sum, cursor| sum.wrapping_add(cursor.offset));
         let start = stable_hash(&[], progress) % ready.len() as u64;
         ready.rotate_left(start as usize);
     }
-    let mut bytes_left = max_bytes.min(RESPONSE_BYTES_MAX);
-    // One reservation for the whole response, so that no two requests wait for each other's.
-    let reserved = wanted.min(bytes_left).max(largest) as u32;
-    let budget = broker.host.shared::<ResponseBudget>().0.clone();
-    let mut memory = budget.acquire_many_owned(reserved).await.expect("the budget is never closed");
+    let mut bytes_left = max_bytes.min(memory.units());
     let (mut ready, mut bytes) = (&mut ready[..], 0);
     while !ready.is_empty() && (bytes == 0 || bytes_left > 0) {
         let count = concurrent_reads(ready.iter().map(|cursor| cursor.read_bytes_max()), bytes_left);
@@ -130,9 +124,7 @@ pub(super) async fn read_partitions(broker: &Broker, cursors: &mut [FetchCursor]
                 Ok(mut fetched) => {
                     let size = fetched.batches.len();
                     if bytes == 0 || size <= cursor.bytes_max.min(bytes_left) {
-                        let _memory = memory.split(size.min(memory.num_permits()));
-                        fetched.batches =
-                            Bytes::from_owner(BudgetedBatches { batches: fetched.batches, _memory });
+                        fetched.batches = Bytes::from_owner(memory.split(size).attach_to(fetched.batches));
                         (cursor.fetched, bytes) = (Some(fetched), bytes + size);
                     }
                     // A batch that was too large counts too, or a request could have every partition read in vain.
