@@ -375,7 +375,9 @@ impl Records {
         membership: &Membership,
         new_space: SpaceIncarnation,
     ) -> Result<Placement, Error> {
+        let mut retries = self.client.conflict_retries("update the placement of chunks");
         loop {
+            retries.begin_attempt().await?;
             let (found, stored) = self.get::<Placement>(PLACEMENT).await?.unzip();
             let placement = match stored {
                 Some(stored) if !stored.is_well_formed() => {

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use service_recipes::missing_space_as_empty;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// The key of the active configuration. Its version is the revision.
 pub(crate) const CONFIG: &str = "{balancer}/config";
@@ -16,9 +16,6 @@ const REVISIONS: &str = "{balancer}/revisions/";
 
 /// How many revisions are retained.
 const REVISIONS_KEPT: u64 = 100;
-
-/// The delay after a write with an unknown outcome.
-const PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a node may take to say which format its balancer reads.
 const FORMAT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -66,7 +63,9 @@ impl ConfigRevisionStore {
                 "{field}: the balancer at {node} cannot read this setting; upgrade that node first"
             )));
         }
+        let mut retries = self.client.idempotent_retries("store the balancer's configuration");
         loop {
+            retries.begin_attempt().await?;
             let found = self.client.get(CONFIG).await?;
             let before = found.as_ref().map_or(0, |found| found.version.0);
             if expected.is_some_and(|expected| expected != before) {
@@ -86,7 +85,7 @@ impl ConfigRevisionStore {
             match write.commit().await {
                 Ok(written) if written.held => return Ok(revision),
                 Ok(_) => {}
-                Err(Error::Indeterminate { .. }) => sleep(PAUSE).await,
+                Err(Error::Indeterminate { .. }) => {}
                 Err(error) => return Err(error),
             }
         }

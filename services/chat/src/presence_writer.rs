@@ -138,7 +138,9 @@ impl UserPresenceWriter {
     /// Takes the name if it is free. If the same person has it on another lease, moves it to this one: the other node may be dead.
     async fn claim_name(&mut self, key: &str) -> Result<NicknameClaimStatus, Error> {
         let (identity, mut has_just_written) = (&self.speaker.identity, false);
+        let mut retries = self.client.conflict_retries("claim a nickname");
         loop {
+            retries.begin_attempt().await?;
             let found = self.client.get(key).await?;
             let unchanged = Value::unchanged(found.as_ref());
             match found {

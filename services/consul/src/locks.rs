@@ -69,7 +69,9 @@ impl<'a> EndedSessionLockReleaser<'a> {
     /// Releases or deletes `key` if the session still holds it, and starts the lock delay.
     pub(crate) async fn release_key(&mut self, key: &str) -> Result<(), ConsulApiError> {
         let (keys, at, held) = (self.keys, storage_key(key), held_lock_key(self.id, key));
+        let mut retries = keys.idempotent_retries("release a lock");
         loop {
+            retries.begin_attempt().await?;
             let Some(record) = keys.get(&held).await? else { return Ok(()) };
             let LockReleasePolicy { deletes, delay_ms } =
                 serde_json::from_slice(&record.bytes).map_err(|error| {

@@ -21,8 +21,6 @@ use service_host::{Host, ensure_service_space};
 use service_recipes::{missing_space_as_empty, scan_prefix, to_json};
 use service_work::WriteFence;
 use std::collections::BTreeMap;
-use std::time::Duration;
-use tokio::time::sleep;
 
 const JOBS: &str = "jobs/";
 
@@ -31,9 +29,6 @@ const BATCH_KEYS_MAX: usize = 200;
 
 /// The number of pinned files or partitions per key.
 const PAGE_FILES_MAX: usize = 100;
-
-/// The delay before retrying a write whose outcome is unknown.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Reads and writes jobs' keys. Clones are equivalent.
 #[derive(Clone, Debug)]
@@ -148,10 +143,12 @@ impl JobStore {
 
     /// Stores a job, unless its id exists.
     pub(crate) async fn create_job(&self, id: &str, record: &JobRecord) -> Result<(), Error> {
+        let mut retries = self.space.idempotent_retries("create a job");
         loop {
+            retries.begin_attempt().await?;
             match self.space.put_if(job_key(id), to_json(record), WritePrecondition::Absent).await {
                 Ok(_) | Err(Error::VersionMismatch { .. }) => return Ok(()),
-                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+                Err(Error::Indeterminate { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -187,13 +184,15 @@ impl JobStore {
         id: &str,
         change: impl Fn(&JobRecord) -> Option<JobRecord>,
     ) -> Result<(), Error> {
+        let mut retries = self.space.idempotent_retries("change a job");
         loop {
+            retries.begin_attempt().await?;
             let found = self.space.get(job_key(id)).await?.ok_or(Error::NotFound)?;
             let Some(next) = change(&decode_value(&found.bytes)?) else { return Ok(()) };
             match self.space.put_if(job_key(id), to_json(&next), Value::unchanged(Some(&found))).await {
                 Ok(_) => return Ok(()),
                 Err(Error::VersionMismatch { .. }) => {}
-                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+                Err(Error::Indeterminate { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -308,16 +307,15 @@ impl JobStore {
         turn: impl Fn() -> client::Transaction,
     ) -> Result<OutputCommitResult<T>, Error> {
         let key = format!("{}{number:05}", kept.output_key_prefix(id));
+        let mut retries = self.space.idempotent_retries("commit a task's output");
         loop {
+            retries.begin_attempt().await?;
             let transaction =
                 turn().space(SPACE).when(&key, WritePrecondition::Absent).put(&key, to_json(made));
             let found = match transaction.otherwise().get(&key).commit().await {
                 Ok(committed) if committed.held => return Ok(OutputCommitResult::Won),
                 Ok(found) => found.results.into_iter().next().flatten(),
-                Err(Error::Indeterminate { .. }) => {
-                    sleep(RETRY_PAUSE).await;
-                    continue;
-                }
+                Err(Error::Indeterminate { .. }) => continue,
                 Err(error) => return Err(error),
             };
             let Some(found) = found else { return Ok(OutputCommitResult::ClaimLost) };
@@ -343,7 +341,9 @@ impl JobStore {
         let total_key = format!("{}staged", job_key_prefix("plans", id));
         let own_key = format!("{total_key}/{number:05}");
         let count = |found: &Option<Value>| found.as_ref().map_or(Ok(0), |it| decode_value::<u64>(&it.bytes));
+        let mut retries = self.space.idempotent_retries("reserve room for output");
         loop {
+            retries.begin_attempt().await?;
             // A share changes only together with the total, so the total's condition covers a later read.
             let (total, own) = (self.space.get(&total_key).await?, self.space.get(&own_key).await?);
             let new_total = count(&total)?.saturating_sub(count(&own)?) + bytes;
@@ -358,7 +358,7 @@ impl JobStore {
                 Ok(committed) if committed.held => return Ok(StagingRoom::Reserved),
                 Ok(seen) if seen.results == [total] => return Ok(StagingRoom::ClaimLost),
                 Ok(_) => {}
-                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+                Err(Error::Indeterminate { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -372,7 +372,9 @@ impl JobStore {
         turn: impl Fn() -> client::Transaction,
     ) -> Result<bool, Error> {
         let key = job_key(id);
+        let mut retries = self.space.idempotent_retries("complete a job's output");
         loop {
+            retries.begin_attempt().await?;
             let found = self.space.get(&key).await?.ok_or(Error::NotFound)?;
             let record: JobRecord = decode_value(&found.bytes)?;
             if record.is_whole || record.end.is_some() {
@@ -385,7 +387,7 @@ impl JobStore {
                 // The record is unchanged, so the claim was lost.
                 Ok(seen) if seen.results == [Some(found)] => return Ok(false),
                 Ok(_) => {}
-                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+                Err(Error::Indeterminate { .. }) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -161,8 +161,12 @@ impl HeartbeatTracker {
     }
 
     /// Returns the renewals that are due: new senders, and those with a heartbeat since their last renewal a third of a TTL
-    /// ago. Drops expired senders.
-    pub(crate) fn take_due_renewals(&mut self, now: Instant) -> Vec<DueKeyRenewal> {
+    /// ago. Those that `may_renew` rejects stay due. Drops expired senders.
+    pub(crate) fn take_due_renewals(
+        &mut self,
+        now: Instant,
+        may_renew: impl Fn(&str) -> bool,
+    ) -> Vec<DueKeyRenewal> {
         let ttl = |sender: &HeartbeatSenderState| Duration::from_millis(sender.stats.ttl_ms);
         self.0.retain(|_, sender| now - sender.last.read_at < ttl(sender));
         let due = self.0.iter_mut().filter(|(_, sender)| {
@@ -178,7 +182,7 @@ impl HeartbeatTracker {
             sender.is_urgent = false;
             DueKeyRenewal { id: id.clone(), stats: sender.stats.clone(), is_new, arrival: sender.last }
         };
-        due.map(to_renewal).collect()
+        due.filter(|(id, _)| may_renew(id)).map(to_renewal).collect()
     }
 
     /// Marks a sender's renewal as due again after a failure.
@@ -207,10 +211,10 @@ mod tests {
     fn another_ttl_is_not_held_back() {
         let (mut beats, now) = (HeartbeatTracker::default(), Instant::now());
         beats.record_heartbeat(beat(1), fresh(now));
-        assert_eq!(beats.take_due_renewals(now).len(), 1);
+        assert_eq!(beats.take_due_renewals(now, |_| true).len(), 1);
         let later = now + Duration::from_millis(100);
         beats.record_heartbeat(Heartbeat { ttl_ms: Some(3_600_000), ..beat(2) }, fresh(later));
-        assert_eq!(beats.take_due_renewals(later)[0].stats.ttl_ms, 3_600_000);
+        assert_eq!(beats.take_due_renewals(later, |_| true)[0].stats.ttl_ms, 3_600_000);
     }
 
     /// The first fresh heartbeat after delayed ones is written at once.
@@ -218,11 +222,11 @@ mod tests {
     fn a_fresh_heartbeat_after_a_pause_is_not_held_back() {
         let (mut beats, now) = (HeartbeatTracker::default(), Instant::now());
         beats.record_heartbeat(beat(1), DatagramArrivalTime { earliest: None, ..fresh(now) });
-        assert!(beats.take_due_renewals(now)[0].arrival.is_delayed());
+        assert!(beats.take_due_renewals(now, |_| true)[0].arrival.is_delayed());
         let soon = now + Duration::from_millis(100);
         beats.record_heartbeat(beat(2), fresh(soon));
-        assert!(!beats.take_due_renewals(soon)[0].arrival.is_delayed());
-        assert_eq!(beats.take_due_renewals(soon).len(), 0);
+        assert!(!beats.take_due_renewals(soon, |_| true)[0].arrival.is_delayed());
+        assert_eq!(beats.take_due_renewals(soon, |_| true).len(), 0);
     }
 
     #[test]
@@ -232,7 +236,8 @@ mod tests {
         for (seq, ms) in [(1, 0), (2, 1_000), (4, 2_000), (3, 2_100), (7, 3_000)] {
             assert!(beats.record_heartbeat(beat(seq), fresh(at(ms))));
         }
-        let DueKeyRenewal { stats: sender_stats, is_new, .. } = beats.take_due_renewals(at(3_000)).remove(0);
+        let DueKeyRenewal { stats: sender_stats, is_new, .. } =
+            beats.take_due_renewals(at(3_000), |_| true).remove(0);
         assert_eq!(
             (sender_stats.received, sender_stats.lost, sender_stats.for_ms, is_new),
             (5, 2, 3_000, true)
@@ -243,11 +248,12 @@ mod tests {
             beats.record_heartbeat(beat(1_000), fresh(at(3_100)))
                 && beats.record_heartbeat(beat(1), fresh(at(3_200)))
         );
-        assert_eq!(beats.take_due_renewals(at(3_900)).len(), 0);
-        let DueKeyRenewal { stats: sender_stats, is_new, .. } = beats.take_due_renewals(at(4_000)).remove(0);
+        assert_eq!(beats.take_due_renewals(at(3_900), |_| true).len(), 0);
+        let DueKeyRenewal { stats: sender_stats, is_new, .. } =
+            beats.take_due_renewals(at(4_000), |_| true).remove(0);
         assert_eq!((sender_stats.lost, is_new), (2 + 992, false));
-        assert_eq!(beats.take_due_renewals(at(5_500)).len(), 0);
-        assert_eq!((beats.take_due_renewals(at(6_200)).len(), beats.0.len()), (0, 0));
+        assert_eq!(beats.take_due_renewals(at(5_500), |_| true).len(), 0);
+        assert_eq!((beats.take_due_renewals(at(6_200), |_| true).len(), beats.0.len()), (0, 0));
     }
 
     #[test]
@@ -272,7 +278,7 @@ mod tests {
             for (seq, ms) in steps {
                 now += Duration::from_millis(ms);
                 beats.record_heartbeat(beat(seq), fresh(now));
-                beats.take_due_renewals(now);
+                beats.take_due_renewals(now, |_| true);
             }
         }
     }

@@ -7,11 +7,13 @@ use crate::arrival::DatagramArrivalTime;
 use crate::heartbeats::DueKeyRenewal;
 use crate::{HeartbeatMemberRecord, MEMBERS_PREFIX, MembershipServiceState};
 use client::{Client, Error, WritePrecondition};
-use futures_util::{StreamExt, stream};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt, stream};
 use service_host::{Failure, Host};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// How often due renewals are collected.
 const RENEWAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -65,20 +67,51 @@ async fn write_renewals(
     host: &Host,
     creations: &mpsc::Sender<MemberKeyWriteParams>,
 ) -> Result<(), Failure> {
+    // Each group has its own rounds, so that one without a quorum does not let the others' keys expire.
+    let (client, mut busy, mut rounds) = (host.space(), BTreeSet::new(), FuturesUnordered::new());
+    let mut next_poll = Instant::now();
     loop {
-        let renewals = ear.heartbeats.lock().take_due_renewals(Instant::now());
-        let renew = async |renewal: DueKeyRenewal| match renew_member(ear, host, &renewal).await {
-            Ok(None) => {}
-            Ok(Some(write)) => {
-                if creations.try_send(write).is_err() {
-                    ear.heartbeats.lock().retry_renewal(&renewal.id);
-                }
+        tokio::select! {
+            biased;
+            Some(group) = rounds.next() => {
+                busy.remove(&group);
+                continue;
             }
-            Err(error) => schedule_retry(ear, &renewal.id, &error),
-        };
-        stream::iter(renewals).for_each_concurrent(CONCURRENT_WRITES_MAX, renew).await;
-        sleep(RENEWAL_POLL_INTERVAL).await;
+            () = sleep_until(next_poll) => next_poll = Instant::now() + RENEWAL_POLL_INTERVAL,
+        }
+        let mut by_group: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let may_renew = |id: &str| !busy.contains(&client.group_of(member_key(id)));
+        let due = ear.heartbeats.lock().take_due_renewals(Instant::now(), may_renew);
+        for renewal in due {
+            by_group.entry(client.group_of(member_key(&renewal.id))).or_default().push(renewal);
+        }
+        for (group, renewals) in by_group {
+            busy.insert(group);
+            rounds.push(renew_all(ear, host, creations, renewals).map(move |()| group));
+        }
     }
+}
+
+async fn renew_all(
+    ear: &MembershipServiceState,
+    host: &Host,
+    creations: &mpsc::Sender<MemberKeyWriteParams>,
+    renewals: Vec<DueKeyRenewal>,
+) {
+    let renew = async |renewal: DueKeyRenewal| match renew_member(ear, host, &renewal).await {
+        Ok(None) => {}
+        Ok(Some(write)) => {
+            if creations.try_send(write).is_err() {
+                ear.heartbeats.lock().retry_renewal(&renewal.id);
+            }
+        }
+        Err(error) => schedule_retry(ear, &renewal.id, &error),
+    };
+    stream::iter(renewals).for_each_concurrent(CONCURRENT_WRITES_MAX, renew).await;
+}
+
+fn member_key(id: &str) -> String {
+    format!("{MEMBERS_PREFIX}{id}")
 }
 
 fn schedule_retry(ear: &MembershipServiceState, id: &str, error: &Error) {
@@ -96,7 +129,7 @@ async fn renew_member(
     let (client, mut noted) =
         (host.space(), HeartbeatMemberRecord { node: host.node().0, heard: heard.clone() });
     if *is_new
-        && let Some(before) = client.get(format!("{MEMBERS_PREFIX}{id}")).await?
+        && let Some(before) = client.get(member_key(id)).await?
         && let Ok(before) = serde_json::from_slice::<HeartbeatMemberRecord>(&before.bytes)
     {
         // Another node received its heartbeats until now, or this node did before a restart.
@@ -118,7 +151,7 @@ async fn extend_member_key(
     client: &Client,
     MemberKeyWriteParams { id, value, ttl, .. }: &MemberKeyWriteParams,
 ) -> Result<bool, Error> {
-    let key = format!("{MEMBERS_PREFIX}{id}");
+    let key = member_key(id);
     let extension =
         client.transaction().when(&key, WritePrecondition::Present).put_for(&key, value, *ttl + WRITE_GRACE);
     Ok(extension.commit().await?.held)

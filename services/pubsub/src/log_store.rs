@@ -338,7 +338,9 @@ impl LogStore {
     ) -> Result<(), Problem> {
         let Some(partition) = self.find_partition(address).await? else { return Ok(()) };
         let key = position_key(&partition, subscriber);
+        let mut retries = self.client.conflict_retries("store a subscriber's position");
         loop {
+            retries.begin_attempt().await?;
             let (bounds, stored) = tokio::join!(self.partition_bounds(&partition), self.client.get(&key));
             let (number, stored) = (number.min(bounds?.last), stored?);
             if stored.as_ref().and_then(|stored| parse_integer(&stored.bytes)) >= Some(number) {

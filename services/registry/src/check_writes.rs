@@ -5,7 +5,7 @@ use crate::check::{Check, CheckResult, HealthStatus, StoredCheck};
 use crate::check_id::{CheckId, CheckSubject};
 use crate::check_options::CheckOptions;
 use crate::instance::StoredInstance;
-use crate::registry::{RETRY_PAUSE, Registry, did_commit};
+use crate::registry::{Registry, did_commit};
 #[cfg(doc)]
 use client::Client;
 use client::{Code, Error, LeaseId, Transaction, Value, WritePrecondition};
@@ -13,7 +13,6 @@ use serde::Serialize;
 use serde_json::Map;
 use service_host::ensure_service_space;
 use service_recipes::{bad_request, missing_space_as_empty, to_json};
-use tokio::time::sleep;
 
 /// The maximum number of checks per instance.
 const CHECKS_MAX: usize = 64;
@@ -127,7 +126,9 @@ impl Registry {
         if let CheckSubject::Machine(_) = subject {
             self.ensure_space(&key).await?;
         }
+        let mut retries = self.client.idempotent_retries("store a check");
         loop {
+            retries.begin_attempt().await?;
             let write = self.owner_guarded_transaction(subject).await?;
             let state = self.read_check_state(&CheckId::new(subject, &spec.name)).await?;
             if !state.has_subject() {
@@ -229,7 +230,9 @@ impl Registry {
         finding: &CheckResult,
     ) -> Result<bool, Error> {
         let (key, report) = subject.check_and_report_keys(name)?;
+        let mut retries = self.client.idempotent_retries("store a check's result");
         loop {
+            retries.begin_attempt().await?;
             let write = self.owner_guarded_transaction(subject).await?;
             let Some(found) = self.client.get(&key).await? else { return Ok(false) };
             let Ok(mut stored) = serde_json::from_slice::<StoredCheck>(&found.bytes) else {
@@ -294,9 +297,14 @@ impl Registry {
                 let removal =
                     self.client.transaction().when(subject.subject_key(), WritePrecondition::Absent);
                 let removal = records.iter().fold(removal, |removal, record| removal.delete(&record.key));
-                while let Err(error) = removal.clone().commit().await {
-                    let Error::Indeterminate { .. } = error else { return Err(error) };
-                    sleep(RETRY_PAUSE).await;
+                let mut retries = self.client.idempotent_retries("remove checks");
+                loop {
+                    retries.begin_attempt().await?;
+                    match removal.clone().commit().await {
+                        Ok(_) => break,
+                        Err(Error::Indeterminate { .. }) => {}
+                        Err(error) => return Err(error),
+                    }
                 }
             }
         }
@@ -308,7 +316,9 @@ impl Registry {
         let [checks, _] = subject.check_prefixes();
         let records = self.scan_records(&checks).await?;
         for id in records.iter().filter_map(|record| CheckId::from_store_key(&record.key)) {
+            let mut retries = self.client.conflict_retries("attach a check to its instance's lease");
             loop {
+                retries.begin_attempt().await?;
                 let state = self.read_check_state(&id).await?;
                 let (Some((StoredInstance { lease, .. }, _)), Some((stored, _))) =
                     (&state.instance, &state.stored)

@@ -86,7 +86,10 @@ async fn keep_checker_registered(
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
                 client.pause_for_missing_space(RETRY_DELAY).await
             }
-            Err(error) if error.retryable() => sleep(RETRY_DELAY).await,
+            Err(error) if error.retryable() => {
+                tracing::debug!(%error, "cannot register this node for checks; retrying");
+                sleep(RETRY_DELAY).await;
+            }
             Err(error) => return error,
         }
     }

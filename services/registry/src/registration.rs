@@ -69,7 +69,9 @@ impl Registry {
         let registration = registration.clone().without_ipv6_brackets();
         registration.validate_address()?;
         validate_checks(subject, checks)?;
+        let mut retries = self.client.idempotent_retries("register an instance");
         loop {
+            retries.begin_attempt().await?;
             let found = match self.client.get(&key).await {
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
                     ensure_service_space(&self.client, SPACE).await?;
@@ -122,7 +124,9 @@ impl Registry {
         (name, value): (&str, serde_json::Value),
     ) -> Result<(), Error> {
         let key = instance_key(service, instance)?;
+        let mut retries = self.client.idempotent_retries("change an instance");
         loop {
+            retries.begin_attempt().await?;
             let found = self.get_key_value(&key).await?;
             let Some(mut entry) = found.as_ref().and_then(StoredInstance::from_stored_value) else {
                 return Ok(());
@@ -225,7 +229,9 @@ impl Registry {
         may_remove: impl Fn(&Value) -> Result<bool, Error>,
     ) -> Result<bool, Error> {
         let key = instance_key(service, instance)?;
+        let mut retries = self.client.conflict_retries("remove an instance");
         let is_removed = loop {
+            retries.begin_attempt().await?;
             let Some(found) = self.get_key_value(&key).await? else { break false };
             if !may_remove(&found)? {
                 return Ok(false);

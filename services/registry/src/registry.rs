@@ -10,9 +10,6 @@ use service_recipes::{bad_request, missing_space_as_empty, scan_prefix};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The delay after a write with an unknown outcome.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
 /// The maximum number of hedged lease requests, and the delay between them.
 const GRANT_REQUESTS_MAX: u32 = 4;
 const GRANT_HEDGE_DELAY: Duration = Duration::from_millis(300);
@@ -240,11 +237,7 @@ fn decode_instance(record: &Record) -> Option<Instance> {
 pub(crate) async fn did_commit(write: Transaction) -> Result<bool, Error> {
     match write.commit().await {
         Ok(written) => Ok(written.held),
-        Err(Error::Rejected { code: Code::LeaseEnded, .. }) => Ok(false),
-        Err(Error::Indeterminate { .. }) => {
-            sleep(RETRY_PAUSE).await;
-            Ok(false)
-        }
+        Err(Error::Rejected { code: Code::LeaseEnded, .. } | Error::Indeterminate { .. }) => Ok(false),
         Err(error) => Err(error),
     }
 }

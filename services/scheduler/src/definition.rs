@@ -50,7 +50,9 @@ impl SchedulerClient {
         check_name(name)?;
         let schedule = &Schedule { when: schedule.when.normalized(), ..schedule.clone() };
         let (holder, files) = (file_holder_name(name), schedule.target.files());
+        let mut retries = self.space.idempotent_retries("store a schedule");
         loop {
+            retries.begin_attempt().await?;
             let found = self.load_schedule(name).await?;
             if found.as_ref().is_some_and(|found| found.schedule == *schedule) {
                 return Ok(ApplyOutcome::Unchanged);
@@ -187,7 +189,9 @@ impl SchedulerClient {
         check_name(name)?;
         // Set once a transaction was sent: if its reply is lost, the schedule may be gone while its runs still need cleanup.
         let mut active = None;
+        let mut retries = self.space.idempotent_retries("delete a schedule");
         while let Some(found) = self.load_schedule(name).await? {
+            retries.begin_attempt().await?;
             if !force {
                 self.reject_if_followed(name).await?;
             }

@@ -156,7 +156,9 @@ impl ScheduleDriver {
             match heartbeat.await {
                 Ok(_)
                 | Err(Error::Indeterminate { .. } | Error::Rejected { code: Code::UnknownSpace, .. }) => {}
-                Err(error) if error.retryable() => {}
+                Err(error) if error.retryable() => {
+                    tracing::debug!(%error, "cannot renew this scheduler's membership")
+                }
                 Err(error) => return error,
             }
             sleep(HEARTBEAT).await;

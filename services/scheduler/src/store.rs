@@ -309,7 +309,9 @@ impl SchedulerClient {
         id: &str,
         cause: Option<&WriteFence>,
     ) -> Result<(), Error> {
+        let mut retries = self.space.idempotent_retries("add a run");
         loop {
+            retries.begin_attempt().await?;
             let found = self.load_schedule(name).await?.ok_or(Error::NotFound)?;
             if found.state.is_paused && cause.is_some() {
                 return Ok(());
@@ -353,7 +355,9 @@ impl SchedulerClient {
         change: impl Fn(ScheduleState, u64) -> ScheduleState,
     ) -> Result<(), Error> {
         check_name(name)?;
+        let mut retries = self.space.idempotent_retries("change a schedule");
         loop {
+            retries.begin_attempt().await?;
             let found = self.load_schedule(name).await?.ok_or(Error::NotFound)?;
             let time = self.root.fetch_uncached_time().await?;
             let (state, timeline) = found.clock_adjusted_state(time.into());

@@ -350,7 +350,9 @@ impl StreamJobClient {
         pace: ProcessingMode,
     ) -> Result<u64, StreamJobError> {
         let key = keys::job_key(&description.name);
+        let mut retries = self.space.conflict_retries("start a job");
         loop {
+            retries.begin_attempt().await?;
             let found = match self.space.get(&key).await {
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
                     ensure_service_space(&self.root, SPACE).await?;

@@ -50,7 +50,9 @@ impl<'a> SiteVersionStore<'a> {
         lease: LeaseId,
     ) -> Result<Vec<HostPublishResult>, Failure> {
         let mut stored = HashSet::new();
+        let mut retries = self.client.idempotent_retries("publish a site");
         loop {
+            retries.begin_attempt().await?;
             let (mut write, mut versions) = (self.client.transaction().while_alive(lease), Vec::new());
             let mut now = self.wall_time_seconds().await?;
             for host in hosts {
@@ -77,7 +79,7 @@ impl<'a> SiteVersionStore<'a> {
             // If a commit of unknown outcome took effect, the next round finds the content shown.
             match write.commit().await {
                 Ok(written) if written.held => return Ok(versions),
-                Ok(_) | Err(Error::Indeterminate { .. }) => sleep(PAUSE).await,
+                Ok(_) | Err(Error::Indeterminate { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }

@@ -225,6 +225,7 @@ async fn retry_while_leased<T, F: Future<Output = Result<T, Error>>>(
             Err(error) if error.retryable() => error,
             result => return result,
         };
+        tracing::debug!(%error, "a request for a task is retried");
         tokio::select! {
             () = tenure.wait_until_lost() => return Err(error),
             () = sleep(RECHECK_DELAY) => {}

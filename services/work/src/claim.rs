@@ -46,9 +46,12 @@ async fn commit_until_known(transaction: impl Fn() -> Transaction) -> Result<boo
     loop {
         match transaction().commit().await {
             Ok(transacted) => return Ok(transacted.held),
-            Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+            Err(error @ Error::Indeterminate { .. }) => {
+                tracing::debug!(%error, "a write for a task is sent again")
+            }
             Err(error) => return Err(error),
         }
+        sleep(RETRY_PAUSE).await;
     }
 }
 

@@ -100,7 +100,9 @@ pub(crate) async fn upload_file(
     let length = client.cluster().await?.limits.value_bytes_max.clamp(1, CHUNK_BYTES);
     let pieces: Vec<Bytes> =
         (0..bytes.len()).step_by(length).map(|at| bytes.slice(at..bytes.len().min(at + length))).collect();
+    let mut retries = client.idempotent_retries("upload a file");
     loop {
+        retries.begin_attempt().await?;
         let found = client.get(&key).await?;
         let head = found.as_ref().and_then(|found| from_json::<UploadMetadata>(&found.bytes));
         // Concurrent uploads of the same file write the same chunks; the first to finish marks it complete.
@@ -156,7 +158,9 @@ pub(crate) async fn retain_task_files(client: &Client, orders: &[TaskSpec]) -> R
 /// Retains a file while the key `of` exists.
 pub(crate) async fn retain_file(client: &Client, digest: &str, of: &str) -> Result<(), Error> {
     let (key, own) = (metadata_key(digest), reference_key(digest, of));
+    let mut retries = client.idempotent_retries("keep a file for a job");
     loop {
+        retries.begin_attempt().await?;
         let found = client.get(&key).await?;
         let head = found.as_ref().and_then(|found| from_json::<UploadMetadata>(&found.bytes));
         let Some(head) = head.filter(|head| head.life.is_some()) else {

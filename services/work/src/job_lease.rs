@@ -1,12 +1,13 @@
 //! The leases by which a worker holds its tasks: one per job, in the job's shard, so that a claim and the writes that it
 //! fences commit in one shard. A lease is renewed while a task of the job is held, and briefly afterwards for the next one.
 
-use client::{Client, Error, Lease, LeaseId};
-use std::collections::HashMap;
+use client::{Client, Error, GroupId, Lease, LeaseId};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The lease's TTL: how long an unreachable worker keeps its tasks.
@@ -109,7 +110,11 @@ fn is_lease_needed(tenure: &Arc<WorkerJobLease>, used: Instant, now: Instant) ->
 
 /// The worker's leases by job, each with the time of its last use.
 #[derive(Debug, Default)]
-pub(crate) struct JobLeaseCache(Mutex<HashMap<String, (Arc<WorkerJobLease>, Instant)>>);
+pub(crate) struct JobLeaseCache {
+    jobs: Mutex<HashMap<String, (Arc<WorkerJobLease>, Instant)>>,
+    /// Held during a grant, so that a job's tasks share one lease. By group, so that one without a quorum holds up no other.
+    grants: Mutex<BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
+}
 
 impl JobLeaseCache {
     /// Periodically releases idle leases, even if no further task arrives.
@@ -117,7 +122,7 @@ impl JobLeaseCache {
         loop {
             sleep(LINGER).await;
             let now = Instant::now();
-            self.0.lock().await.retain(|_, (tenure, used)| is_lease_needed(tenure, *used, now));
+            self.jobs.lock().retain(|_, (tenure, used)| is_lease_needed(tenure, *used, now));
         }
     }
 
@@ -128,16 +133,26 @@ impl JobLeaseCache {
         job: &str,
         near: &str,
     ) -> Result<Arc<WorkerJobLease>, Error> {
-        let mut jobs = self.0.lock().await;
-        let now = Instant::now();
+        let grants = self.grants.lock().entry(client.group_of(near)).or_default().clone();
+        let get_or_grant = async {
+            let _granting = grants.lock().await;
+            if let Some(tenure) = self.get(job) {
+                return Ok(tenure);
+            }
+            let tenure = Arc::new(WorkerJobLease::grant(client, near).await?);
+            self.jobs.lock().insert(job.to_owned(), (tenure.clone(), Instant::now()));
+            Ok(tenure)
+        };
+        // The attempt holds one of the worker's slots meanwhile.
+        client.unless_group_is_down(near, get_or_grant).await?
+    }
+
+    fn get(&self, job: &str) -> Option<Arc<WorkerJobLease>> {
+        let (mut jobs, now) = (self.jobs.lock(), Instant::now());
         jobs.retain(|_, (tenure, used)| is_lease_needed(tenure, *used, now));
-        if let Some((tenure, used)) = jobs.get_mut(job) {
-            *used = now;
-            return Ok(tenure.clone());
-        }
-        let tenure = Arc::new(WorkerJobLease::grant(client, near).await?);
-        jobs.insert(job.to_owned(), (tenure.clone(), now));
-        Ok(tenure)
+        let (tenure, used) = jobs.get_mut(job)?;
+        *used = now;
+        Some(tenure.clone())
     }
 }
 

@@ -22,8 +22,6 @@ use serde::Serialize;
 use service_host::ensure_service_space;
 use service_recipes::{from_json, missing_space_as_empty, scan_prefix, to_json};
 use std::collections::BTreeSet;
-use std::time::Duration;
-use tokio::time::sleep;
 
 /// The limits of one transaction, in tasks and in bytes.
 const BATCH_TASKS_MAX: usize = 200;
@@ -34,9 +32,6 @@ const DELETE_KEYS_MAX: usize = 500;
 
 /// The number of tasks cancelled concurrently.
 const CONCURRENCY: usize = 16;
-
-/// The delay after a transaction whose outcome is unknown.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A client for the task queue. Clones are cheap and equivalent.
 #[derive(Clone, Debug)]
@@ -106,9 +101,11 @@ impl WorkClient {
 
     /// Commits a transaction that may be applied twice, and repeats it while its outcome is unknown.
     async fn commit_idempotent(&self, transaction: Transaction) -> Result<(), Error> {
+        let mut retries = self.root.idempotent_retries("change a job's keys");
         loop {
+            retries.begin_attempt().await?;
             match self.commit_fenced_transaction(transaction.clone()).await {
-                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+                Err(Error::Indeterminate { .. }) => {}
                 result => return result.map(drop),
             }
         }
@@ -178,7 +175,9 @@ impl WorkClient {
         let (place, time) = (TaskId::new(&order.job, &order.name), self.root.time().await?);
         let (record, key_of_record) =
             (TaskRecord::new(order.clone(), time), place.state_key(TaskKeyKind::Record));
+        let mut retries = self.root.idempotent_retries("submit a task");
         loop {
+            retries.begin_attempt().await?;
             let held = self
                 .begin_fenced_transaction()
                 .when(&key_of_record, WritePrecondition::Absent)
@@ -191,7 +190,7 @@ impl WorkClient {
                 .put(place.open_key(), to_json(&record.queue_entry()));
             match self.commit_fenced_transaction(held.otherwise().get(&key_of_record)).await {
                 Ok(done) => return Ok(done.held || done.results.iter().any(Option::is_some)),
-                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+                Err(Error::Indeterminate { .. }) => {}
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
                     ensure_service_space(&self.root, SPACE).await?
                 }
@@ -205,7 +204,9 @@ impl WorkClient {
         // A duplicate would change one key twice.
         let mut seen = BTreeSet::new();
         tasks.retain(|(place, ..)| seen.insert(place.clone()));
+        let mut retries = self.root.idempotent_retries("submit tasks");
         while !tasks.is_empty() {
+            retries.begin_attempt().await?;
             let mut all = self.begin_fenced_transaction();
             for (place, record, open) in &tasks {
                 let key = place.state_key(TaskKeyKind::Record);
@@ -221,7 +222,7 @@ impl WorkClient {
                     let mut found = found.results.iter();
                     tasks.retain(|_| found.next().is_some_and(Option::is_none));
                 }
-                Err(Error::Indeterminate { .. }) => sleep(RETRY_PAUSE).await,
+                Err(Error::Indeterminate { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -368,7 +369,9 @@ impl WorkClient {
         let keys =
             [TaskKeyKind::Record, TaskKeyKind::Begun, TaskKeyKind::Running].map(|part| place.state_key(part));
         let [key, _, running_key] = &keys;
+        let mut retries = self.root.idempotent_retries("change a task");
         loop {
+            retries.begin_attempt().await?;
             let [found, begun, running] = self.get_values(&keys).await?;
             let record = found
                 .as_ref()
@@ -392,9 +395,7 @@ impl WorkClient {
                 Ok(changed) if changed.held => return Ok(()),
                 Ok(_) => {}
                 // The worker's lease has just expired, so its claim is about to disappear.
-                Err(Error::Indeterminate { .. } | Error::Rejected { code: Code::LeaseEnded, .. }) => {
-                    sleep(RETRY_PAUSE).await;
-                }
+                Err(Error::Indeterminate { .. } | Error::Rejected { code: Code::LeaseEnded, .. }) => {}
                 Err(error) => return Err(error),
             }
         }

@@ -158,7 +158,9 @@ async fn stay_registered(bench: &WorkerContext, slots: usize) -> Error {
         match register_worker(bench, &key, slots).await {
             // No task has ever been submitted.
             Ok(()) | Err(Error::Rejected { code: Code::UnknownSpace | Code::LeaseEnded, .. }) => {}
-            Err(error) if error.retryable() || error.outcome() == client::FailureOutcome::Unknown => {}
+            Err(error) if error.retryable() || error.outcome() == client::FailureOutcome::Unknown => {
+                tracing::debug!(%error, "cannot register the worker; retrying")
+            }
             Err(error) => return error,
         }
         sleep(RETRY_DELAY).await;

@@ -101,8 +101,9 @@ impl ScrapeAssignment {
             self.is_registered.store(false, Ordering::Relaxed);
             match ended {
                 Err(error) if !error.retryable() => return error,
-                _ => sleep(DEBOUNCE_DELAY).await,
+                ended => tracing::debug!(error = ?ended.err(), "this node registers for scrapes again"),
             }
+            sleep(DEBOUNCE_DELAY).await;
         }
     }
 

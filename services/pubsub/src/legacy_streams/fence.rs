@@ -131,7 +131,9 @@ impl LegacyStreams {
         commands: Vec<Vec<Bytes>>,
         unless: Option<&str>,
     ) -> LegacyStreamResult<Vec<Reply>> {
+        let mut retries = self.client.conflict_retries("find where the topic is stored");
         loop {
+            retries.begin_attempt().await?;
             let location = self.locate(topic).await?;
             let fence = match location {
                 // No stream is frozen before this key exists.

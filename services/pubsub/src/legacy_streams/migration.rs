@@ -161,7 +161,9 @@ impl LegacyStreams {
     /// a stream back after its topic was deleted.
     async fn start_or_resume(&self, topic: &str) -> Result<MigrationState, Problem> {
         let key = progress_key(topic);
+        let mut retries = self.client.conflict_retries("start a topic's migration");
         loop {
+            retries.begin_attempt().await?;
             let stored = self.client.get(&key).await?;
             if !stream_exists(&self.data, topic).await? {
                 return Ok(MigrationState::NoStream);

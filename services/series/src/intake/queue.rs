@@ -63,8 +63,9 @@ impl SampleQueue {
         loop {
             match self.now_ms().await {
                 Ok(now_ms) => return now_ms,
-                Err(_) => sleep(RETRY_DELAY).await,
+                Err(error) => tracing::debug!(%error, "samples wait for the cluster's time"),
             }
+            sleep(RETRY_DELAY).await;
         }
     }
 
