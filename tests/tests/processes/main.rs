@@ -45,6 +45,7 @@ mod growing;
 mod guests;
 mod hanging_node;
 mod import;
+mod isolation;
 mod kafka;
 mod lab;
 mod lab_cap;
