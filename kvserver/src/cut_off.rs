@@ -14,9 +14,8 @@
 mod detector;
 mod monitor;
 mod report;
+mod signal;
 
 pub(crate) use monitor::run_monitor;
 pub(crate) use report::{CONTACT_SERVICE, serve_probe};
-
-/// The reason that readiness and errors give.
-pub(crate) const CUT_OFF_REASON: &str = "this node is cut off from the cluster";
+pub(crate) use signal::{CUT_OFF_REASON, CutOffSignal};

@@ -26,7 +26,6 @@ pub(crate) mod condition;
 pub(crate) mod config;
 mod connection;
 pub(crate) mod context;
-pub(crate) mod cut_off;
 mod guard;
 pub(crate) mod json;
 pub(crate) mod keep_alive;

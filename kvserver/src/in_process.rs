@@ -1,15 +1,15 @@
 //! The entry for the services in a node's own process. They pass a [`Request`] as it is: no HTTP, URL or JSON.
 
 use crate::audit::WriterIdentity;
+use crate::cut_off::CutOffSignal;
 use crate::http::keep_alive::KeepAliveSendTimer;
 use crate::permission::check_allowed_for_services;
 use crate::rejection::check_argument_ranges;
 use crate::service::{NodeApi, WATCH_BEGIN_TIME, wait_for_changes};
 use crate::stages::traced;
 use futures_util::future::FutureExt;
-use proto::Error;
 use proto::request::{Operation, Reply, Request, WatchStream};
-use std::future::ready;
+use proto::{Error, FailureOutcome};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,8 @@ use traces::{SpanKind, Tracer};
 /// each second while the node is up to date.
 ///
 /// # Errors
-/// `forbidden` for the space of tokens, and the errors of [`NodeApi::execute_request`].
+/// `forbidden` for the space of tokens, `unavailable` while the node is cut off, so that waiting requests do not fill the queue that
+/// stale reads share with them, and the errors of [`NodeApi::execute_request`].
 pub fn send_from_service<'a>(
     node: &'a dyn NodeApi,
     tracer: &Tracer,
@@ -40,12 +41,18 @@ pub fn send_from_service<'a>(
     let span = request.trace.take().and_then(|trace| tracer.go_on(trace, name, SpanKind::Internal));
     let checked =
         check_allowed_for_services(&request).and_then(|()| check_argument_ranges(&request.operation));
-    let reply = match (checked, long_poll) {
-        (Err(error), _) => ready(Err(error)).boxed(),
-        (Ok(()), None) => node.execute_request(request),
-        (Ok(()), Some((wait, is_behind))) => {
-            long_poll_watch(node, request, wait, is_behind, on_keep_alive).boxed()
-        }
+    let signal = CutOffSignal(node.cut_off_signal());
+    let sent = checked.and_then(|()| signal.admit(&request.operation)).map(|need| match long_poll {
+        None => (need, FailureOutcome::Unknown, node.execute_request(request)),
+        Some((wait, is_behind)) => (
+            need,
+            FailureOutcome::None,
+            long_poll_watch(node, request, wait, is_behind, on_keep_alive).boxed(),
+        ),
+    });
+    let reply = async move {
+        let (need, outcome, reply) = sent?;
+        signal.run(need, outcome, reply).await
     };
     WriterIdentity::run_as_writer(Some(WriterIdentity::Service(writer)), traced(span, reply))
 }

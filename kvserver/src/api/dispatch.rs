@@ -1,7 +1,6 @@
 //! How a handler sends its operation to the node: in the space of its path, under its request id, with its caller's permissions.
 
 use crate::http::context::RequestContext;
-use crate::http::cut_off::cut_off_error;
 use crate::http::state::GRACE;
 use crate::rejection::check_argument_ranges;
 use http_routes::Problem;
@@ -27,22 +26,16 @@ impl<'a> RequestContext<'a> {
     ) -> impl Future<Output = Result<T, Error>> {
         let (until, outcome) =
             (Instant::from(request.deadline) + GRACE, outcome_on_timeout(&request.operation));
-        let (signal, needs_quorum) = (&self.server.cut_off, ends_when_cut_off(&request.operation));
-        // A watch that resumes opens, and then ends: an `EventSource` would give up for good after a 503.
-        let is_refused =
-            needs_quorum && signal.is_cut_off() && !matches!(request.operation, Operation::Watch(_));
+        let (signal, service) = (&self.server.cut_off, self.server.authorized_service(&self.caller));
         // Outside the future, which would hold a copy of the request.
         let sent = check_argument_ranges(&request.operation)
-            .and_then(|()| if is_refused { Err(cut_off_error(FailureOutcome::None)) } else { Ok(()) })
-            .and_then(|()| self.server.authorized_service(&self.caller).authorize_and_send(request));
+            .and_then(|()| signal.admit(&request.operation))
+            .and_then(|need| Ok((need, service.authorize_and_send(request)?)));
         async move {
             let message = "the service did not answer within the deadline";
             let late = |_| Error { code: Code::Timeout, outcome, message: message.into() };
-            tokio::select! {
-                biased;
-                reply = timeout_at(until, sent?) => reply.map_err(late)??.try_into(),
-                error = signal.wait_for_error(outcome), if needs_quorum => Err(error),
-            }
+            let (need, reply) = sent?;
+            timeout_at(until, signal.clone().run(need, outcome, reply)).await.map_err(late)??.try_into()
         }
     }
 
@@ -99,16 +92,5 @@ fn outcome_on_timeout(operation: &Operation) -> FailureOutcome {
         Operation::Items(items) => outcome_if_reply_lost(&items.operations),
         Operation::Watch(_) | Operation::LastChange { .. } | Operation::Backup(_) => FailureOutcome::None,
         _ => FailureOutcome::Unknown,
-    }
-}
-
-/// Stale reads and backups may need no quorum. A binary batch may hold stale reads, and its client leaves a silent node by itself.
-fn ends_when_cut_off(operation: &Operation) -> bool {
-    match operation {
-        Operation::Items(SessionlessBatch { consistency: Consistency::Stale { .. }, operations, .. }) => {
-            !operations.iter().any(item::Operation::is_read)
-        }
-        Operation::Batch { .. } | Operation::Backup(_) => false,
-        _ => true,
     }
 }

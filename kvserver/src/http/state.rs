@@ -1,9 +1,9 @@
 //! What all connections share: the node, the settings, the limits and the counters.
 
+use crate::cut_off::CutOffSignal;
 use crate::http::blocking::BlockingStateReader;
 use crate::http::body::BodyLimits;
 use crate::http::config::Config;
-use crate::http::cut_off::CutOffSignal;
 use crate::http::guard::OriginChecker;
 use crate::http::response::{Response, response_with_body};
 use crate::http::suspension::SuspensionDetector;

@@ -1,14 +1,18 @@
 //! When a node knows that it is cut off. These tests run on tokio's paused clock, with the default timeouts.
 
 use crate::fleet::{address, host};
-use kvserver::{Node, NodeApi, NodeConfig, NodeDependencies, ServiceHttpHooks};
-use proto::NodeId;
+use kvserver::{Node, NodeApi, NodeConfig, NodeDependencies, ServiceHttpHooks, send_from_service};
+use proto::request::{Operation, Reply, Request};
+use proto::{
+    BatchRequest, Code, Consistency, DEFAULT_SPACE, Error, FailureOutcome, Item, NodeId, WritePrecondition,
+};
 use raftstore::{LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
+use traces::Tracer;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -87,6 +91,12 @@ impl Cluster {
         });
     }
 
+    /// Sends an operation as a service of `node`.
+    async fn send(&self, node: u64, operation: Operation) -> Result<Reply, Error> {
+        let request = Request::new(DEFAULT_SPACE, Instant::now() + 30 * SECOND, 1, operation);
+        send_from_service(&*self.members[&node].api, &Tracer::default(), "test".into(), request, &|| {}).await
+    }
+
     async fn expect_signal(&mut self, node: u64, is_cut_off: bool, within: Duration) {
         let signal = &mut self.members.get_mut(&node).unwrap().signal;
         let has_come = timeout(within, signal.wait_for(|signal| *signal == is_cut_off)).await.is_ok();
@@ -110,6 +120,12 @@ impl Cluster {
         self.expect_signal(node, false, 2 * SECOND).await;
         self.expect_no_signal(&[node]).await;
     }
+}
+
+fn batch(operation: proto::Operation<'_>, consistency: Consistency) -> Operation {
+    let items = vec![Item { stamp: None, operation }];
+    let batch = BatchRequest { deadline_ms: 30_000, consistency, request_id: 1, items };
+    Operation::Batch { message: proto::encode(&batch).into(), after: Vec::new() }
 }
 
 /// A leader or follower of quiescent groups knows within 3 s that it is cut off. The others replace it without a signal.
@@ -141,6 +157,24 @@ async fn a_node_that_cannot_forward_is_cut_off() {
         cluster.network.reset(&host(follower), &host(other));
     }
     cluster.expect_cut_off(follower).await;
+}
+
+/// A service's request that is in progress fails with an unknown outcome, and a later one without effect. Stale reads go on.
+#[tokio::test(start_paused = true)]
+async fn a_cut_off_node_fails_its_services_requests() {
+    let cluster = Cluster::start(3, 1).await;
+    let (node, _) = cluster.leader_and_follower();
+    let put = proto::Operation::Put { key: b"k", value: b"v", expect: WritePrecondition::Any };
+    let failure = |reply: Result<Reply, Error>| reply.err().map(|error| (error.code, error.outcome));
+    cluster.separate(node, &cluster.others(node));
+    let in_progress = cluster.send(node, Operation::RaiseSequence { prefix: "jobs/".into(), last: 1 }).await;
+    assert_eq!(failure(in_progress), Some((Code::Unavailable, FailureOutcome::Unknown)));
+    let later = cluster.send(node, batch(put, Consistency::Linearizable)).await;
+    assert_eq!(failure(later), Some((Code::Unavailable, FailureOutcome::None)));
+    let stale = cluster
+        .send(node, batch(proto::Operation::Get { key: b"k" }, Consistency::Stale { lag_ms_max: None }))
+        .await;
+    assert_eq!(failure(stale), None);
 }
 
 /// A node without a replica keeps contact through the leader, and notices its loss.

@@ -22,7 +22,7 @@ const NO_LEADER: &str = "No cluster leader: this node is cut off from the cluste
 const STALE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A stale read that takes longer needs the cluster after all.
-const STALE_READ_TIMEOUT: Duration = Duration::from_secs(2);
+const STALE_READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The layer around all routes.
 pub(crate) async fn answer_while_cut_off(

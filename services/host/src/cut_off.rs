@@ -64,17 +64,22 @@ impl CutOffSignal {
         if self.is_cut_off() && (!is_read || request.headers().contains_key(UPGRADE)) {
             return Err(error(FailureOutcome::None));
         }
+        let interrupted = || match (is_read, wants_events) {
+            (true, true) => Ok(empty_event_stream()),
+            (true, false) => Err(error(FailureOutcome::None)),
+            (false, _) => Err(error(FailureOutcome::Unknown)),
+        };
         let mut cut_off = self.wait_until(true);
         let response = tokio::select! {
             biased;
             response = handler(request) => response,
-            () = &mut cut_off => return match (is_read, wants_events) {
-                (true, true) => Ok(empty_event_stream()),
-                (true, false) => Err(error(FailureOutcome::None)),
-                (false, _) => Err(error(FailureOutcome::Unknown)),
-            },
+            () = &mut cut_off => return interrupted(),
         };
         let is_events = names_events(response.headers(), CONTENT_TYPE);
+        if is_events && self.is_cut_off() {
+            // Its first event would confirm a subscription that delivers nothing.
+            return interrupted();
+        }
         Ok(response.map(|body| Body::new(BodyUntilCutOff { body, cut_off: Some(cut_off), is_events })))
     }
 }

@@ -97,6 +97,7 @@ async fn check_new_requests(api: &str, addresses: &BTreeMap<&str, String>) {
         ("GET /v1/watch?key=k&wait=30000", ""),
         ("POST /v1/pubsub/topics/news", ""),
         ("GET /v1/topics/orders", ""),
+        ("GET /v1/pubsub/events?topic=news", ""),
         ("GET /v1/pubsub/socket", WEBSOCKET),
     ] {
         Client::request(api, line, headers)
