@@ -252,8 +252,11 @@ async fn a_turn_that_came_is_taken_first() {
     });
     full[0].mark_session_confirmed();
     let call = call(keys.map(put).into());
-    let (mut settlement, pending) = StampedBatchRetryDriver::for_batch(SpaceId::DEFAULT, &stamps, 256, &call);
-    let (ready, waiting) = settlement.assign_stamps(pending);
+    let replies = Mutex::new(CallReplies { answers: vec![None; 2], bytes_left: None });
+    let (queue, turns) = (FuturesUnordered::new(), BTreeMap::new());
+    let mut settlement =
+        StampedBatchRetryDriver { stamps: &stamps, call: &call, queue, turns, replies: &replies };
+    let (ready, waiting) = settlement.assign_stamps(pending_operations(SpaceId::DEFAULT, 256, &call));
     assert_eq!((ready.len(), waiting.len()), (0, 2));
     // Another call ends between two looks at the queue, as it may on another thread.
     full.remove(0);
