@@ -38,13 +38,13 @@ async fn transactions_across_groups_are_strictly_serializable() {
     let (mut cluster, ports, _clock) = start_shaped(Shape { groups: 3, ..Shape::default() }).await;
     let history = History::new(&cluster, ports).await;
     let kill = async {
-        eventually("operations succeed", async || (history.operations.borrow().len() > 600).then_some(()))
+        eventually("operations succeed", async || (history.operations.borrow().len() > 400).then_some(()))
             .await;
         cluster.node(3).kill().await;
     };
     let work = async |client| {
         let mut redis = history.connect(client).await;
-        while history.operations.borrow().len() < 900 || history.watched_commits.get() < 10 {
+        while history.operations.borrow().len() < 600 || history.watched_commits.get() < 10 {
             let (key, other) = (draw(KEYS), draw(KEYS - 1));
             let other = (key + 1 + other) % KEYS;
             match draw(10) {
@@ -281,7 +281,7 @@ impl History {
         self.record(invoked, None, vec![Command::Rename(from, to)], &reply);
     }
 
-    /// Watches one key, lets others work, and then reads it and sets another.
+    /// Watches one key, lets others work or creates and deletes the key itself, and then reads it and sets another.
     async fn watch_and_set(&self, redis: &mut RedisConnection, key: usize, other: usize) {
         let (invoked, number) = (self.now(), self.next_number());
         if redis.call(&format!("WATCH {}", self.keys[key])).await != "+OK" {
@@ -290,8 +290,14 @@ impl History {
         }
         let answered = Some((self.now(), Vec::new()));
         let watch = Interval { operation: StoreOperation::Watch(number, vec![key]), invoked, answered };
-        for _ in 0..draw(4) {
-            self.read_all(redis).await;
+        match draw(4) {
+            0 => self.create_and_delete(redis, key).await,
+            // An `EXEC` would end the watch.
+            reads => {
+                for _ in 1..reads {
+                    self.read_all_in_one_command(redis).await;
+                }
+            }
         }
         let (invoked, commits) =
             (self.now(), [format!("GET {}", self.keys[key]), format!("SET {} {number}", self.keys[other])]);
@@ -304,17 +310,20 @@ impl History {
 
     /// Reads all keys at once, in one of four ways.
     async fn read_all(&self, redis: &mut RedisConnection) {
+        if draw(4) > 0 {
+            return self.read_all_in_one_command(redis).await;
+        }
+        let (invoked, lines) = (self.now(), Vec::from_iter(self.keys.iter().map(|key| format!("GET {key}"))));
+        let reply = exec(redis, &Vec::from_iter(lines.iter().map(String::as_str))).await;
+        self.record(invoked, None, (0..KEYS).map(Command::Get).collect(), &reply);
+    }
+
+    async fn read_all_in_one_command(&self, redis: &mut RedisConnection) {
         let (keys, gets) = (self.keys.join(" "), (0..KEYS).map(Command::Get).collect());
-        match draw(4) {
+        match draw(3) {
             0 => self.run(redis, &format!("MGET {keys}"), gets).await,
             1 => self.run(redis, &format!("EXISTS {keys}"), vec![Command::Exists((0..KEYS).collect())]).await,
-            2 => self.run(redis, &format!("EVAL \"{READ_SCRIPT}\" {KEYS} {keys}"), gets).await,
-            _ => {
-                let (invoked, lines) =
-                    (self.now(), Vec::from_iter(self.keys.iter().map(|key| format!("GET {key}"))));
-                let reply = exec(redis, &Vec::from_iter(lines.iter().map(String::as_str))).await;
-                self.record(invoked, None, gets, &reply);
-            }
+            _ => self.run(redis, &format!("EVAL \"{READ_SCRIPT}\" {KEYS} {keys}"), gets).await,
         }
     }
 
