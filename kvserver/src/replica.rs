@@ -61,6 +61,9 @@ pub(crate) struct ReplicaSizeLimits {
 /// How often a replica checks whether its group has its initial shards.
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// A transaction that is still prepared this long after its recovery was due is stuck: its deciding group is down.
+const STUCK_AFTER_MS: u64 = 2_000;
+
 /// A group's replica on this node.
 pub(crate) struct Replica {
     pub(crate) group: Group<KvMachine>,
@@ -204,7 +207,7 @@ impl Replica {
         let (bounds, travels) = (self.bounds, !terms.forward);
         let of = operations.clone();
         let answer =
-            move |machine: &KvMachine| execute_reads(machine, terms.space, of.clone(), bounds, travels);
+            move |machine: &KvMachine| execute_reads(machine, terms.space, of.clone(), &[], bounds, travels);
         if let Consistency::Stale { lag_ms_max } = terms.consistency {
             if let Some(after) = terms.after {
                 return Box::pin(self.read_after_writes(operations, after, terms, answer)).await;
@@ -214,7 +217,7 @@ impl Replica {
                 Err((error, lag)) => (vec![EncodedReply::from_error(error); count], lag),
             };
         }
-        let again = answer.clone();
+        let of = operations.clone();
         let first = move |machine: &KvMachine| match machine.usage().held {
             0 => Ok(answer(machine)),
             _ => match blocking_transactions(machine, terms.space, operations, bounds.shards) {
@@ -224,7 +227,13 @@ impl Replica {
         };
         let answers = match self.read_linearizable(terms, first).await {
             Ok(Ok(answers)) => Ok(answers),
-            Ok(Err(holders)) => Box::pin(self.read_after_transactions(&holders, terms, again)).await,
+            Ok(Err(holders)) => {
+                let holders = holders.as_slice();
+                let again = move |machine: &KvMachine| {
+                    execute_reads(machine, terms.space, of, holders, bounds, travels)
+                };
+                Box::pin(self.read_after_transactions(holders, terms, again)).await
+            }
             Err(error) => Err(error),
         };
         (answers.unwrap_or_else(|error| vec![EncodedReply::from_error(error); count]), Duration::ZERO)
@@ -249,18 +258,23 @@ impl Replica {
         }
     }
 
-    /// Reads once these transactions have ended. Any that lock the keys by then began after the read, which may be ordered
-    /// before them.
+    /// Reads once these transactions have ended or are stuck, which must not hold up the reads of other keys in the batch. Any
+    /// others that lock the keys by then began after the read, which may be ordered before them.
     async fn read_after_transactions<T: Send>(
         &self,
         holders: &[(ShardId, TransactionId)],
         terms: BatchRoutingOptions<'_>,
         look: impl FnOnce(&KvMachine) -> T + Send,
     ) -> Result<T, Error> {
-        let is_unlocked =
-            |machine: &KvMachine| !holders.iter().any(|(shard, of)| machine.is_prepared(*shard, *of));
-        if !self.wait_until(terms.deadline, is_unlocked).await {
-            return Err(Error::new(Code::Contended, "a pending transaction has locked a key for too long"));
+        for &(shard, transaction) in holders {
+            let due_ms = self.group.try_read_stale(|machine| machine.recovery_due_ms(shard, transaction));
+            let Some(due_ms) = due_ms.flatten() else { continue };
+            let left_ms = due_ms.saturating_add(STUCK_AFTER_MS).saturating_sub(self.group.time_ms());
+            let until = Instant::now() + Duration::from_millis(left_ms).min(terms.time_left());
+            let has_ended = self.wait_until(until, |machine| !machine.is_prepared(shard, transaction)).await;
+            if !has_ended && terms.time_left().is_zero() {
+                return Err(locked_too_long_error());
+            }
         }
         self.read_linearizable(terms, look).await
     }
@@ -587,16 +601,28 @@ fn blocking_transactions<'a>(
     operations.flat_map(|operation| machine.holders(space, operation, shards)).collect()
 }
 
+fn locked_too_long_error() -> Error {
+    Error::new(Code::Contended, "a pending transaction has locked a key for too long")
+}
+
 /// Encodes the machine's replies while they fit. The rest are not even encoded, because the machine is locked meanwhile.
+/// Refuses the reads that one of the `awaited` transactions still blocks.
 fn execute_reads<'a>(
     machine: &KvMachine,
     space: SpaceId,
     operations: impl Iterator<Item = &'a Operation<'a>>,
+    awaited: &[(ShardId, TransactionId)],
     bounds: ReplicaSizeLimits,
     travels: bool,
 ) -> Vec<EncodedReply> {
     let mut left = bounds.answer_bytes_max;
+    let stuck: BTreeSet<_> = awaited.iter().filter(|(shard, of)| machine.is_prepared(*shard, *of)).collect();
     let query = |operation| {
+        if !stuck.is_empty()
+            && machine.holders(space, operation, bounds.shards).iter().any(|it| stuck.contains(it))
+        {
+            return Err(locked_too_long_error());
+        }
         let answer = machine.query_in(space, operation, bounds.shards);
         left = charge_reply_budget(encoded_bytes_max(&answer), left, bounds.answer_bytes_max, travels)?;
         answer

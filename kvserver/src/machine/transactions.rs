@@ -15,7 +15,8 @@ use super::outcome::WriteOutcome;
 use super::ranges::KeyRange;
 use super::records::{
     CrossShardWork, DECIDED, KeyExpiryRule, PREPARED, TransactionDecisionRecord, decode_prepared_part,
-    decode_prepared_step, encode_prepared_record, parse_be_u64, sequence_counter_key, transaction_record_key,
+    decode_prepared_step, encode_prepared_record, parse_be_u64, scheduled_action, sequence_counter_key,
+    transaction_record_key,
 };
 use super::shard::Shard;
 use super::system_writes::set_system_record;
@@ -182,6 +183,12 @@ impl KvMachine {
     pub fn is_prepared(&self, shard: ShardId, transaction: TransactionId) -> bool {
         self.served_shard(shard)
             .is_ok_and(|shard| shard.system_record(&transaction_record_key(PREPARED, transaction)).is_some())
+    }
+
+    /// When the leader takes over a transaction that is [prepared](Self::is_prepared) in a shard from its coordinator.
+    pub(crate) fn recovery_due_ms(&self, shard: ShardId, transaction: TransactionId) -> Option<u64> {
+        let key = transaction_record_key(PREPARED, transaction);
+        Some(scheduled_action(&key, self.served_shard(shard).ok()?.system_record(&key)?)?.0)
     }
 
     /// The served shards with expirations due at `now_ms`, for [`Operation::Expire`].

@@ -536,7 +536,7 @@ impl GroupRequestRouter {
     }
 }
 
-/// Whether a plain write hit a transaction's lock, which ends soon. Transactions do not wait like this, because they could
+/// Whether a read or a plain write hit a transaction's lock, which ends soon. Transactions do not wait like this, because they could
 /// deadlock.
 fn is_blocked_by_lock(item: &Item<'_>, answer: &EncodedReply) -> bool {
     !item.operation.is_internal()

@@ -1,6 +1,7 @@
 //! Routing during a shard move: one node, two single-voter groups, and steps applied by hand.
 
 mod hops;
+mod locks;
 mod spaces;
 
 use super::*;
