@@ -1,7 +1,8 @@
 //! Finds the groups that do not answer, so that work on several groups need not wait a deadline for each key of such a group.
 //!
 //! Nothing is probed while work ends promptly. Otherwise one task per group reads a key until the group answers. The group is
-//! **down** from the moment that such a read has failed for [`PROBE_TIMEOUT`], until one succeeds.
+//! **down** from the moment that such a read has failed for [`PROBE_TIMEOUT`], until one succeeds. A single key can also be
+//! locked, or in a shard that is stuck between groups, so a reply from another shard of the group counts as a success.
 
 use crate::call::{CallOptions, SharedCallState};
 use crate::operation::Operation;
@@ -9,7 +10,8 @@ use crate::sync::lock_ignoring_poison;
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::{Consistency, GroupId};
+use proto::{Consistency, GroupId, ShardId};
+use std::future::pending;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -20,6 +22,9 @@ const PROBE_DELAY: Duration = Duration::from_millis(250);
 
 /// Longer than an election, and than a read over links with a round trip of 500 ms.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
+
+/// How long a probe waits for its key before it also reads another shard.
+const OTHER_SHARD_DELAY: Duration = Duration::from_millis(750);
 
 impl Client {
     /// The group that serves `key` in the cached view, which may be out of date. Use it to keep the work of groups apart.
@@ -100,7 +105,11 @@ async fn probe_until_answered(
     is_down: watch::Sender<bool>,
 ) {
     while let Some(core) = core.upgrade() {
-        let read = core.call_with_retries(Operation::get(&key), &options).await;
+        let read = tokio::select! {
+            biased;
+            read = core.call_with_retries(Operation::get(&key), &options) => read,
+            () = wait_for_other_shard(&core, &options, group, &key) => break,
+        };
         let Err(error @ Error::Unavailable { .. }) = read else { break };
         if core.group_of(&key) != group {
             break;
@@ -113,6 +122,21 @@ async fn probe_until_answered(
     if is_down.send_replace(false) {
         tracing::info!(%group, "the group is used again");
     }
+}
+
+/// Completes if a shard of `group` other than that of `key` answers. The client may have no right to read there, so it tries
+/// only after `key` has had time to answer.
+async fn wait_for_other_shard(core: &SharedCallState, options: &CallOptions, group: GroupId, key: &[u8]) {
+    sleep(OTHER_SHARD_DELAY).await;
+    let (cluster, own) = (core.directory.cached_topology(), core.shard_of(key));
+    let other =
+        (0..cluster.shards).map(ShardId).find(|shard| *shard != own && cluster.group_of(*shard) == group);
+    if let Some(key) = other.and_then(|shard| core.key_in_shard(shard))
+        && let Ok(_) | Err(Error::NotFound) = core.call_with_retries(Operation::get(&key), options).await
+    {
+        return;
+    }
+    pending().await
 }
 
 fn is_running(probe: &watch::Receiver<bool>) -> bool {

@@ -101,6 +101,14 @@ async fn an_outage_is_found_once() {
     client.check_group(&dead[0]).unwrap();
 }
 
+/// A key that does not answer says nothing about its group while another shard of the group answers.
+#[tokio::test(start_paused = true)]
+async fn one_stuck_shard_is_no_outage() {
+    let (network, client, [healthy, _]) = two_groups().await;
+    network.state().moving.insert(proto::shard_of(healthy[0].as_bytes(), SHARDS).0);
+    client.unless_group_is_down(&healthy[0], sleep(20 * SECOND)).await.unwrap();
+}
+
 /// A loop that never succeeds backs off, and ends after three deadlines with its action and its outcome.
 #[tokio::test(start_paused = true)]
 async fn retry_loops_end() {
