@@ -12,10 +12,6 @@ use serde_json::Value as Json;
 use service_recipes::{from_json, to_json};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
-
-/// The delay after a transaction whose outcome is unknown.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// This worker's claim on a task.
 #[derive(Clone, Debug)]
@@ -40,10 +36,12 @@ pub(crate) enum AttemptOutcome {
     Retry(String, Duration),
 }
 
-/// Commits `transaction`, retrying until the outcome is known, and returns whether its conditions held the last time. It
+/// Commits `transaction`, retrying for a limited time until the outcome is known, and returns whether its conditions held the last time. It
 /// must be idempotent, or its conditions must fail once it has taken effect.
-async fn commit_until_known(transaction: impl Fn() -> Transaction) -> Result<bool, Error> {
+async fn commit_until_known(client: &Client, transaction: impl Fn() -> Transaction) -> Result<bool, Error> {
+    let mut retries = client.idempotent_retries("write a task's state");
     loop {
+        retries.begin_attempt().await?;
         match transaction().commit().await {
             Ok(transacted) => return Ok(transacted.held),
             Err(error @ Error::Indeterminate { .. }) => {
@@ -51,7 +49,6 @@ async fn commit_until_known(transaction: impl Fn() -> Transaction) -> Result<boo
             }
             Err(error) => return Err(error),
         }
-        sleep(RETRY_PAUSE).await;
     }
 }
 
@@ -75,7 +72,7 @@ pub(crate) async fn claim_task(
         (TaskQueueEntry { attempt, left, ..open.clone() }, place.state_key(TaskKeyKind::Running));
     // The random value distinguishes this claim from a concurrent one by another worker.
     let own = to_json(&ClaimRecord { worker: worker.to_owned(), lease: lease.0, draw: rand::random() });
-    commit_until_known(|| {
+    commit_until_known(client, || {
         let free = client
             .transaction()
             .when(place.open_key(), *expect)
@@ -140,7 +137,7 @@ pub(crate) async fn fail_lost_task(
             .when(place.taken_key(), WritePrecondition::Absent);
         write_final_record(free.when(&key, Value::unchanged(found.as_ref())), place, &record)
     };
-    commit_until_known(transaction).await.map(drop)
+    commit_until_known(client, transaction).await.map(drop)
 }
 
 /// Writes a task's final record, and deletes its temporary keys.
@@ -184,7 +181,9 @@ impl TaskClaim {
                 return Ok(());
             };
             let own = client.transaction().when(&self.key, Value::unchanged(Some(&found)));
-            if commit_until_known(|| own.clone().delete(&self.key).delete(self.task_id.taken_key())).await? {
+            if commit_until_known(client, || own.clone().delete(&self.key).delete(self.task_id.taken_key()))
+                .await?
+            {
                 return Ok(());
             }
         }
@@ -214,11 +213,11 @@ impl TaskClaim {
             held = held.put(self.task_id.state_key(TaskKeyKind::Progress), to_json(progress));
         }
         // Writing output twice is harmless: the same chunk goes under the same number.
-        if !commit_until_known(|| held.clone()).await? && piece.is_some() {
+        if !commit_until_known(client, || held.clone()).await? && piece.is_some() {
             let known = client
                 .transaction()
                 .when(self.task_id.state_key(TaskKeyKind::Record), WritePrecondition::Present);
-            commit_until_known(|| write(known.clone())).await?;
+            commit_until_known(client, || write(known.clone())).await?;
         }
         Ok(())
     }
@@ -292,9 +291,46 @@ impl TaskClaim {
                     .put_for(place.taken_key(), "", pause),
             }
         };
-        if !commit_until_known(transaction).await? {
+        if !commit_until_known(client, transaction).await? {
             self.write_progress(client, None, piece).await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use client::{Request, Response, Transport, TransportError};
+    use futures_util::future::BoxFuture;
+    use serde_json::json;
+    use tokio::time::timeout;
+
+    /// A node whose replies to writes are all lost.
+    #[derive(Debug)]
+    struct LostReplies;
+
+    impl Transport for LostReplies {
+        fn send<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Response, TransportError>> {
+            let view = json!({
+                "cluster": "test", "epoch": 1, "shards": 1, "nodes": [{"id": 1, "http": "n1:1"}],
+                "limits": {"key_bytes_max": 100, "value_bytes_max": 100, "batch_bytes_max": 1_000},
+                "groups": [{"id": 1, "leader": 1, "term": 1, "replicas": [1]}], "shard_groups": [[0, 0, 1]],
+            });
+            Box::pin(std::future::ready(match request.body {
+                Some(_) => Err(TransportError::NoAnswer("connection reset".into())),
+                None => Ok(Response { status: 200, body: view.to_string().into(), ..Response::default() }),
+            }))
+        }
+    }
+
+    /// A write that the cluster never confirms fails, which frees the worker's slot.
+    #[tokio::test(start_paused = true)]
+    async fn unconfirmed_writes_end() {
+        let client =
+            Client::builder().seeds(["n1:1"]).transport(Arc::new(LostReplies)).connect().await.unwrap();
+        let commit = commit_until_known(&client, || client.transaction().put("k", "v"));
+        let error = timeout(Duration::from_secs(60), commit).await.unwrap().unwrap_err();
+        assert!(error.to_string().contains("cannot write a task's state"), "{error}");
     }
 }
