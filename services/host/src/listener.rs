@@ -8,7 +8,7 @@ use crate::settings::ListenerSettings;
 use crate::sockets::{DatagramSocket, StreamListener, StreamSocket};
 use crate::status::PartStatusTracker;
 use crate::supervisor::catch_panic;
-use access::Caller;
+use access::{Caller, ExhaustionLog};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::Right;
@@ -252,6 +252,7 @@ impl Listener {
             dispatch: self.dispatch,
             closes_when_cut_off: self.closes_when_cut_off,
             slots: places,
+            slots_log: Arc::new(ExhaustionLog::new(host.name(), settings.connections_max)),
         };
         let address = socket.address()?;
         part.set_listening(address);
@@ -290,6 +291,7 @@ struct ListenerContext {
     dispatch: DatagramDispatch,
     closes_when_cut_off: bool,
     slots: Arc<Semaphore>,
+    slots_log: Arc<ExhaustionLog>,
 }
 
 impl ListenerContext {
@@ -391,6 +393,7 @@ impl ListenerContext {
         let place = self.slots.clone().try_acquire_owned().ok();
         if place.is_none() {
             self.part.count_rejection();
+            self.slots_log.warn("clients beyond the service's connections_max are refused");
         }
         place
     }

@@ -4,6 +4,7 @@
 //! group is never prompt.
 
 use crate::kafka::raw_client::{EncodedFields, RawClient, batch, fetch_request, fetch_result};
+use crate::redis_limits::{RedisConnection, start};
 use bytes::{Buf, Bytes};
 use client::{Client, ClusterTopology, GroupId};
 use futures_util::future::{BoxFuture, join_all, pending};
@@ -116,6 +117,22 @@ async fn busy_consumers_delay_nobody() {
         })
         .await;
     }
+}
+
+/// A service that refuses connections at its limit says so.
+#[tokio::test]
+async fn a_full_listener_is_logged() {
+    let (mut cluster, ports, _clock) = start(1, vec!["services.redis.connections_max=1".to_owned()]).await;
+    let _first = RedisConnection::open(&ports.address(0)).await;
+    let node = &*cluster.node(1);
+    eventually("the node names the budget", async || {
+        TcpStream::connect(ports.address(0)).await.ok()?;
+        node.log()
+            .lines()
+            .any(|it| it.contains("a budget is exhausted") && it.contains("redis"))
+            .then_some(())
+    })
+    .await;
 }
 
 /// Two nodes whose loss ends some groups, but not those of the cluster's clock and the topics' records.
