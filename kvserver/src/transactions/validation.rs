@@ -93,3 +93,34 @@ fn parse_answer(answer: Answer) -> Result<Option<(Version, Revision)>, Error> {
         Err(error) => Err(error),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::routing::router::tests::RouterHarness;
+    use crate::transactions::InternalShardClient;
+    use crate::transactions::coordinator::TransactionCoordinator;
+    use proto::WritePrecondition;
+    use std::time::Duration;
+    use tokio::time::Instant;
+
+    /// A key that is absent in both passes fails the validation if it existed in between. Other keys do not.
+    #[tokio::test]
+    async fn a_key_that_comes_and_goes_is_a_change() {
+        let bench = RouterHarness::start().await;
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let run = TransactionCoordinator::new(InternalShardClient::new(bench.router.clone()))
+            .new_execution(deadline, 7);
+        let keys = ["a", "b"].map(|key| SpaceKey { space: SpaceId::DEFAULT, key: key.into() }).into();
+        for (key, is_snapshot) in [("{a}other", true), ("a", false)] {
+            let (seen, revisions) = run.read_keys_and_revisions(&keys).await.ok().unwrap();
+            let expect = WritePrecondition::Any;
+            let put = Operation::Put { key: key.into(), value: "v".into(), expect };
+            for write in [put, Operation::Delete { key: key.into(), expect }] {
+                run.shards.execute_one(write, deadline, 7).await.unwrap();
+            }
+            let verdict = run.validate_reads(&seen, &revisions).await.ok().unwrap();
+            assert_eq!(matches!(verdict, SnapshotVerdict::Snapshot), is_snapshot, "{key}");
+        }
+    }
+}

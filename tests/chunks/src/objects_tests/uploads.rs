@@ -2,10 +2,12 @@
 
 use super::{BLOB_BYTES, create, for_seeds, put, put_at, put_part, read_after_collection};
 use crate::model::path;
+use client::{Client, ClusterTime, ClusterTimeSource};
 use futures_util::TryStreamExt;
-use futures_util::future::try_join_all;
-use service_objects::{Attributes, CompleteUploadRequest, Condition, Error, NewUpload, UploadKind};
+use futures_util::future::{BoxFuture, try_join_all};
+use service_objects::{Attributes, CompleteUploadRequest, Condition, Error, NewUpload, Objects, UploadKind};
 use sha2::{Digest, Sha256};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -144,6 +146,44 @@ fn idle_uploads_expire() {
         assert_eq!(objects.upload(upload.id).await, Err(Error::NoSuchUpload));
         objects.sweep().await.unwrap();
         assert_eq!((cluster.keys(service_objects::SPACE).len(), cluster.settle().await), (1, 0));
+    });
+}
+
+/// A clock whose reading takes four seconds.
+#[derive(Debug)]
+struct SlowClock(Client);
+
+impl ClusterTimeSource for SlowClock {
+    fn time_if_known(&self) -> Option<ClusterTime> {
+        None
+    }
+
+    fn fetch_time(&self) -> BoxFuture<'_, Result<ClusterTime, client::Error>> {
+        Box::pin(async {
+            sleep(Duration::from_secs(4)).await;
+            self.0.time().await
+        })
+    }
+}
+
+/// An upload that is renewed in time never reads as expired, however late the reader learns the time.
+#[test]
+fn a_renewed_upload_never_reads_as_expired() {
+    for_seeds(1, async |cluster| {
+        let (objects, client) = (cluster.objects(1), cluster.client(2));
+        let reader =
+            Objects::new(client.with_time_source(Arc::new(SlowClock(client.clone()))), cluster.chunks(2));
+        let mut request = NewUpload::new(path("a"), UploadKind::Numbered);
+        request.ttl = Duration::from_secs(10);
+        let upload = objects.create_upload(request).await.unwrap();
+        sleep(Duration::from_secs(8)).await;
+        let renew = async {
+            sleep(Duration::from_secs(1)).await;
+            put_part(&objects, &upload, 1, b"x").await.unwrap();
+        };
+        tokio::join!(reader.upload(upload.id), renew).0.unwrap();
+        sleep(Duration::from_secs(11)).await;
+        objects.sweep().await.unwrap();
     });
 }
 
