@@ -286,6 +286,8 @@ impl NodeSendQueue {
     async fn send_batch(&self, batch: Vec<QueuedAttempt>, sender: &mut BatchSenderTask) {
         let (request_id, time) = (self.shared.random.new_request_id(), self.batch_timeout(&batch));
         let message = encode_batch(&batch, request_id, time);
+        // Not the room for pages of scans: a stalled group sends none.
+        let stall_time = STALL_TIME + transfer_time(message.len());
         let after = latest_token_per_shard(batch.iter().filter_map(|waiting| waiting.attempt.seen));
         let timing = AttemptTimeouts::new(time, ANSWER_GRACE, self.reply_wait_kind(Duration::ZERO));
         let CallAttempt { space, principal, .. } = &*batch[0].attempt;
@@ -298,7 +300,7 @@ impl NodeSendQueue {
         let reply = tokio::select! {
             biased;
             reply = AuditPrincipal::run_as_principal(principal.clone(), self.send_request(request, timing, || slow.notify_one())) => Some(reply),
-            () = async { slow.notified().await; self.outwait_slow_batch(&batch, sender).await } => None,
+            () = async { slow.notified().await; self.outwait_slow_batch(&batch, stall_time, sender).await } => None,
         };
         let Some(reply) = reply else {
             // Writes keep their stamps, so none takes effect twice.
@@ -318,11 +320,16 @@ impl NodeSendQueue {
 
     /// Lets later batches pass a slow one, and isolates its scopes if it stalls. Returns only if it has several: it is then given up,
     /// because the node would hold back the replies of the healthy ones.
-    async fn outwait_slow_batch(&self, batch: &[QueuedAttempt], sender: &mut BatchSenderTask) {
+    async fn outwait_slow_batch(
+        &self,
+        batch: &[QueuedAttempt],
+        stall_time: Duration,
+        sender: &mut BatchSenderTask,
+    ) {
         sender.enter_phase(BatchSenderPhase::Sending { ahead: 0 });
         let scopes: BTreeSet<_> = batch.iter().filter_map(|waiting| waiting.attempt.shared_scope).collect();
         if !scopes.is_empty() {
-            sleep(STALL_TIME - SLOW_BATCH_THRESHOLD + transfer_time(batch_bytes(batch))).await;
+            sleep(stall_time - SLOW_BATCH_THRESHOLD).await;
             tracing::debug!(address = %self.address, ?scopes, "a batch has stalled; its groups are isolated");
             self.isolate(&scopes);
             if scopes.len() > 1 {

@@ -42,6 +42,17 @@ async fn a_stalled_batch_is_split() {
     assert_eq!(network.value(&healthy[0]), "x");
 }
 
+/// A scan, whose reply could be large, does not lengthen that wait.
+#[tokio::test(start_paused = true)]
+async fn a_stalled_scan_is_split_off_as_soon() {
+    let (_network, client, [healthy, dead]) = two_groups().await;
+    // Scans go to any node, so these meet the write at its leader.
+    let mut scans = [(); 12].map(|()| client.scan(Range::prefix(format!("{{{}}}", dead[0]))));
+    let scans = join_all(scans.iter_mut().map(|scan| scan.next_page()));
+    let (took, _) = tokio::join!(time(client.put(&healthy[0], "v")), scans);
+    assert!((SECOND / 2..SECOND * 6 / 10).contains(&took), "{took:?}");
+}
+
 /// More callers than may be in flight ask a stalled group, with every kind of call. Other calls do not wait for them.
 #[tokio::test(start_paused = true)]
 async fn a_stalled_group_keeps_to_its_share() {
