@@ -23,7 +23,7 @@ const PROMPT: Duration = Duration::from_millis(1_500);
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const PARTITIONS: usize = 16;
 
-/// Nodes with Kafka's and the members' ports.
+/// Nodes with Kafka's port at the index of their id. The members' ports follow these.
 struct Brokers {
     cluster: Cluster,
     ports: Ports,
@@ -31,12 +31,12 @@ struct Brokers {
 
 impl Brokers {
     async fn start(shape: Shape, topics: &[&str]) -> Self {
-        let (mut cluster, ports) = (Cluster::prepare(&shape), Ports::take(shape.nodes + 1));
+        let (mut cluster, ports) = (Cluster::prepare(&shape), Ports::take(2 * shape.nodes + 1));
         for id in 1..=shape.nodes {
             let node = cluster.node(id.into());
-            for service in ["kafka", "members"] {
+            for (service, port) in [("kafka", id), ("members", shape.nodes + id)] {
                 node.set(&format!("services.{service}.enabled=true"));
-                node.set(&format!("services.{service}.listen={}", ports.address(id)));
+                node.set(&format!("services.{service}.listen={}", ports.address(port)));
             }
             node.set(&format!("services.kafka.default_partitions={PARTITIONS}"));
         }
@@ -237,7 +237,7 @@ async fn a_group_without_a_quorum_affects_only_its_keys() {
             work,
             check_client(&client, &outage),
             check_kafka(&brokers, &alive, &outage),
-            check_members(&client, brokers.ports.address(alive[0]), &outage),
+            check_members(&client, brokers.ports.address(5 + alive[0]), &outage),
         );
     };
     tokio::select! {
