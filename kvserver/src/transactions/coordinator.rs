@@ -8,7 +8,6 @@ use super::backoff::Backoff;
 use super::plan::{ConditionalWritePlan, PlannedWrite, SpaceKey, is_cleanup, planned_writes};
 use super::relief::{ReliefBudget, ReliefCost, ReliefRefusal};
 use super::sequence_cache::LastSequenceNumberCache;
-use super::validation::{ShardRevisions, SnapshotVerdict};
 use super::{InternalShardClient, decode_transaction_status, random_transaction_id, would_delay_batch};
 use crate::audit::WriterIdentity;
 use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
@@ -57,6 +56,18 @@ pub(crate) enum TransactionSizeClass {
 
 /// The value read for each key.
 pub(super) type ReadSet = BTreeMap<SpaceKey, Option<KeyReadResult>>;
+
+/// The revisions of shards during the first pass of a [validation](super::validation). A shard is missing if its leader's
+/// build reports none.
+pub(super) type ShardRevisions = BTreeMap<ShardId, Revision>;
+
+/// The result of its second pass.
+pub(super) enum SnapshotVerdict {
+    Snapshot,
+    Changed,
+    /// A shard cannot answer for an absent key; only locks can validate the reads.
+    Unknown,
+}
 
 /// Runs transactions to completion, whether or not their callers wait.
 pub(crate) struct TransactionCoordinator {

@@ -4,24 +4,15 @@
 //! A key that exists has a revision to compare. For an absent key, the first pass notes the revision of its shard, and the
 //! second asks the shard whether the key has changed since.
 
-use super::coordinator::{ReadSet, TransactionAttemptFailure, TransactionExecution};
+use super::coordinator::{
+    ReadSet, ShardRevisions, SnapshotVerdict, TransactionAttemptFailure, TransactionExecution,
+};
 use super::plan::SpaceKey;
 use crate::machine::AbsenceQuery;
 use crate::service::{Answer, Operation, Reply};
 use futures_util::future::try_join;
 use proto::{Code, Error, Revision, ShardId, SpaceId, Version};
-use std::collections::{BTreeMap, BTreeSet};
-
-/// The revisions of shards during a first pass. A shard is missing if its leader has a build that does not report one.
-pub(super) type ShardRevisions = BTreeMap<ShardId, Revision>;
-
-/// The result of a second pass.
-pub(super) enum SnapshotVerdict {
-    Snapshot,
-    Changed,
-    /// A shard cannot answer for an absent key; only locks can validate the reads.
-    Unknown,
-}
+use std::collections::BTreeSet;
 
 impl TransactionExecution {
     /// The first pass: reads keys and the revisions of their shards.
