@@ -35,6 +35,8 @@ pub(super) struct CutOffDetector {
     postponed_at: Option<Duration>,
     /// When each node last reported a group as leaderless; cleared by new evidence.
     leaderless: BTreeMap<GroupId, BTreeMap<NodeId, Duration>>,
+    /// How long the latest evidence took to fetch.
+    probe_time: Duration,
     /// Only evidence ends this.
     is_cut_off: bool,
 }
@@ -49,6 +51,7 @@ impl CutOffDetector {
             contact_at: None,
             postponed_at: None,
             leaderless: BTreeMap::new(),
+            probe_time: Duration::ZERO,
             is_cut_off: false,
         }
     }
@@ -61,10 +64,17 @@ impl CutOffDetector {
         }
     }
 
-    /// Whether the driver should look for evidence. It then has about two thirds of the timeout to find some.
+    /// Whether the driver should look for evidence. It then has about two thirds of the timeout to find some, beyond the time
+    /// that a probe takes.
     pub(super) fn needs_evidence(&self) -> bool {
-        self.contact_at
-            .is_none_or(|at| self.now - at >= self.timeout * 7 / 20 || self.postponed_at > Some(at))
+        self.contact_at.is_none_or(|at| {
+            self.now - at + self.probe_time >= self.timeout * 7 / 20 || self.postponed_at > Some(at)
+        })
+    }
+
+    /// Records how long the probe took that brought evidence.
+    pub(super) fn record_probe_time(&mut self, probe_time: Duration) {
+        self.probe_time = probe_time;
     }
 
     /// Records that a quorum answered a reachable leader `age` ago. Returns false if that is too old to count: the verdict

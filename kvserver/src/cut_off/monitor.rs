@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Probes do not wait for each other, so this also bounds their number: ten for each peer.
+/// Probes do not wait for each other, so this also bounds their number: ten for each peer, and more on a slow link.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The least time without a leader after which a group counts as electing one, in milliseconds.
@@ -36,9 +36,9 @@ pub(crate) async fn run_monitor(
     loop {
         tokio::select! {
             biased;
-            Some((peer, report)) = probes.next() => {
+            Some((peer, report, probe_time)) = probes.next() => {
                 if let Some(report) = report {
-                    monitor.record_report(peer, &report);
+                    monitor.record_report(peer, &report, probe_time);
                 }
             }
             () = &mut timer => {
@@ -73,7 +73,7 @@ impl CutOffMonitor<'_> {
             // Its clients have nowhere else to go.
             self.detector.record_contact(Duration::ZERO);
         }
-        self.record_report(node, &local_report(router, &map, self.probe));
+        self.record_report(node, &local_report(router, &map, self.probe), Duration::ZERO);
         if !self.detector.needs_evidence() {
             return Vec::new();
         }
@@ -83,11 +83,14 @@ impl CutOffMonitor<'_> {
         peers.into_iter().filter(|peer| *peer != node).filter_map(with_address).collect()
     }
 
-    fn record_report(&mut self, node: NodeId, report: &ContactReport) {
+    fn record_report(&mut self, node: NodeId, report: &ContactReport, probe_time: Duration) {
         let is_evidence =
             report.quorum_age_ms.is_some_and(|ms| self.detector.record_contact(Duration::from_millis(ms)));
-        if is_evidence && !self.detector.needs_evidence() {
-            self.leader = Some(node);
+        if is_evidence {
+            self.detector.record_probe_time(probe_time);
+            if !self.detector.needs_evidence() {
+                self.leader = Some(node);
+            }
         }
         let Ok(map) = self.router.routes.cluster_map() else { return };
         for view in map.groups.iter().filter(|view| report.leaderless.contains(&view.group)) {
@@ -103,25 +106,31 @@ fn serving_voters(map: &ClusterMap) -> BTreeSet<NodeId> {
     views.flat_map(|view| view.voters.keys().chain(view.replicas.keys())).copied().collect()
 }
 
+/// Takes the way of forwarded requests, through a third node if need be, but does not wait behind them.
 async fn send_probe(
     router: &GroupRequestRouter,
     peer: NodeId,
     address: String,
     probe: ContactProbe,
-) -> (NodeId, Option<ContactReport>) {
+) -> (NodeId, Option<ContactReport>, Duration) {
+    let sent_at = Instant::now();
     let body = proto::encode(&probe).into();
-    let report = match router.host.call(peer, &address, CONTACT_SERVICE, body, PROBE_TIMEOUT).await {
-        Ok(reply) => proto::decode(&reply).ok(),
-        // A busy peer, or one of an earlier release, is reachable and may well lead.
-        Err(CallError::Refused(CallRejection::Overloaded(_) | CallRejection::Unsupported(_))) => {
-            Some(ContactReport { quorum_age_ms: Some(0), leaderless: Vec::new() })
-        }
-        Err(error) => {
-            tracing::trace!(%peer, %error, "a contact probe failed");
-            None
-        }
-    };
-    (peer, report)
+    let relays =
+        || router.routes.cluster_map().map(|map| Vec::from_iter(serving_voters(&map))).unwrap_or_default();
+    let timeout = PROBE_TIMEOUT + router.host.link_allowance(Some(peer));
+    let report =
+        match router.host.call_urgently((peer, &address), relays, CONTACT_SERVICE, body, timeout).await {
+            Ok(reply) => proto::decode(&reply).ok(),
+            // A busy peer, or one of an earlier release, is reachable and may well lead.
+            Err(CallError::Refused(CallRejection::Overloaded(_) | CallRejection::Unsupported(_))) => {
+                Some(ContactReport { quorum_age_ms: Some(0), leaderless: Vec::new() })
+            }
+            Err(error) => {
+                tracing::trace!(%peer, %error, "a contact probe failed");
+                None
+            }
+        };
+    (peer, report, sent_at.elapsed())
 }
 
 fn publish(node: NodeId, signal: &watch::Sender<bool>, is_cut_off: bool) {

@@ -143,14 +143,48 @@ async fn a_partitioned_node_is_cut_off() {
     }
 }
 
-/// A follower is cut off if it reaches only another follower, and if it hears its leader but can open no connection.
+/// A node that reaches its leader through a third one keeps its clients.
+#[tokio::test(start_paused = true)]
+async fn a_relayed_node_is_not_cut_off() {
+    let cluster = Cluster::start(3, 1).await;
+    let (leader, follower) = cluster.leader_and_follower();
+    cluster.network.reject(&host(follower), &host(leader));
+    cluster.network.reset(&host(follower), &host(leader));
+    cluster.expect_no_signal(&[1, 2, 3]).await;
+}
+
+/// A request that takes seconds on a narrow link is no silence.
+#[tokio::test(start_paused = true)]
+async fn a_large_request_cuts_no_node_off() {
+    let cluster = Cluster::start(3, 1).await;
+    let (leader, follower) = cluster.leader_and_follower();
+    let narrow = LinkConfig { bytes_per_second: Some(100_000), ..LinkConfig::default() };
+    cluster.network.set_link(&host(follower), &host(leader), narrow);
+    let value = vec![0; 500_000];
+    let put = proto::Operation::Put { key: b"k", value: &value, expect: WritePrecondition::Any };
+    assert_eq!(cluster.send(follower, batch(put, Consistency::Linearizable)).await.err(), None);
+    cluster.expect_no_signal(&[1, 2, 3]).await;
+}
+
+/// A follower whose probes take most of the timeout sends them early enough.
+#[tokio::test(start_paused = true)]
+async fn a_slow_follower_does_not_flap() {
+    let mut cluster = Cluster::start(3, 1).await;
+    let (leader, follower) = cluster.leader_and_follower();
+    for delay_ms in [300, 600, 850] {
+        let slow = LinkConfig { delay_min: Duration::from_millis(delay_ms), ..LinkConfig::default() };
+        cluster.network.set_link(&host(follower), &host(leader), slow);
+        cluster.network.set_link(&host(leader), &host(follower), slow);
+        sleep(5 * SECOND).await;
+    }
+    cluster.expect_signal(follower, false, SECOND).await;
+    cluster.expect_no_signal(&[1, 2, 3]).await;
+}
+
+/// A follower is cut off if it hears its leader but can open no connection.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_cannot_forward_is_cut_off() {
     let mut cluster = Cluster::start(3, 1).await;
-    let (leader, follower) = cluster.leader_and_follower();
-    cluster.separate(follower, &[leader]);
-    cluster.expect_cut_off(follower).await;
-
     let (_, follower) = cluster.leader_and_follower();
     for other in cluster.others(follower) {
         cluster.network.reject(&host(follower), &host(other));

@@ -6,7 +6,10 @@ use crate::transport::CallError;
 use bytes::Bytes;
 use proto::NodeId;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+
+/// How long an urgent call waits behind others before it is repeated on the heartbeat lane.
+const OVERTAKE_DELAY: Duration = Duration::from_millis(200);
 
 impl Host {
     /// As [`call`](Self::call), but waits no longer than `deadline`. While no connection to `to` can be made, the request goes
@@ -23,6 +26,32 @@ impl Host {
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
         self.transport.call_or_relay(to, relays, (service, body), deadline).await
+    }
+
+    /// As [`call_or_relay`](Self::call_or_relay), for a small call without effect. If large calls hold it up, it is repeated on
+    /// the heartbeat lane; but only while their lane is connected, so that a reply still shows that calls reach `to`.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn call_urgently(
+        &self,
+        to: (NodeId, &str),
+        relays: impl FnOnce() -> Vec<NodeId>,
+        service: u8,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, CallError> {
+        let call = self.call_or_relay(to, relays, service, body.clone(), deadline);
+        let overtake = async {
+            sleep(OVERTAKE_DELAY).await;
+            let repeated = self.transport.call_on_heartbeat_lane(to.0, service, body, deadline);
+            if self.transport.is_connected(to.0) { repeated.await.ok() } else { None }
+        };
+        tokio::select! {
+            biased;
+            result = call => result,
+            Some(reply) = overtake => Ok(reply),
+        }
     }
 
     /// Calls a service that answers at once, and records how long that took as the round trip to `to`.
@@ -45,10 +74,13 @@ impl Host {
         result
     }
 
-    /// What slow links add to a request that `to`, or else any peer, must commit; zero on a fast network.
+    /// What slow links add to a request that `to`, or else any reachable peer, must commit; zero on a fast network.
     pub fn link_allowance(&self, to: Option<NodeId>) -> Duration {
         let round_trips = self.transport.round_trips();
-        to.map_or_else(|| round_trips.allowance_max(), |to| round_trips.allowance(to))
+        to.map_or_else(
+            || round_trips.allowance_max(|peer| !self.is_unreachable(peer)),
+            |to| round_trips.allowance(to),
+        )
     }
 
     /// The longest round trip to a quorum with which a leader keeps its lease.

@@ -31,9 +31,14 @@ impl PeerRoundTrips {
         self.to_peer(peer).saturating_sub(NEGLIGIBLE) * ROUND_TRIPS_PER_CALL
     }
 
-    /// The same for a call to any peer.
-    pub(crate) fn allowance_max(&self) -> Duration {
-        let longest = lock_mutex(&self.0).values().copied().max().unwrap_or_default();
-        longest.saturating_sub(NEGLIGIBLE) * ROUND_TRIPS_PER_CALL
+    /// The same for a call to any peer that `counts`. A peer that is gone keeps its last round trip for ever.
+    pub(crate) fn allowance_max(&self, counts: impl Fn(NodeId) -> bool) -> Duration {
+        let peers: Vec<NodeId> = lock_mutex(&self.0).keys().copied().collect();
+        peers
+            .into_iter()
+            .filter(|peer| counts(*peer))
+            .map(|peer| self.allowance(peer))
+            .max()
+            .unwrap_or_default()
     }
 }

@@ -1,6 +1,6 @@
 //! Leaders that half work, and what their successors must not assume.
 
-use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, eventually};
+use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually};
 use crate::power::{Death, host_name};
 use crate::rounds;
 use raftstore::{LinkConfig, Machine, RaftRole};
@@ -66,6 +66,26 @@ async fn slow_links_keep_and_replace_a_leader() {
         cluster.check();
         cluster.end().await;
     }
+}
+
+/// A peer that was slow and is gone does not prolong later requests.
+#[tokio::test(start_paused = true)]
+async fn a_lost_peer_adds_no_allowance() {
+    let mut cluster = Cluster::start(Settings::new(3, 1)).await;
+    cluster.leader().await;
+    let (host, address) = (cluster.node(1).host.clone(), address_of(3).peer);
+    // A refusal of the unknown service measures the round trip too.
+    let probe = || host.probe((proto::NodeId(3), &address), 200, bytes::Bytes::new(), 2 * SECOND);
+    cluster.rack.network.set_link(&host_name(1), &host_name(3), delay(400 * MS));
+    for _ in 0..2 {
+        probe().await.unwrap_err();
+    }
+    assert!(host.link_allowance(None) > SECOND);
+    cluster.kill(3);
+    for _ in 0..2 {
+        probe().await.unwrap_err();
+    }
+    assert_eq!(host.link_allowance(None), Duration::ZERO);
 }
 
 /// A new leader takes the time from its predecessor's last entry, even if that is not applied yet when its first command comes.
