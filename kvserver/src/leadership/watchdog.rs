@@ -4,7 +4,7 @@
 //! - its link is **congested**: heartbeats pass, and entries take seconds.
 //!
 //! Both need evidence that the other voters can serve without this node. Either starts the [policy](super::policy)'s cooldown,
-//! so the group is not handed back at once, and a fault that all nodes share moves leadership only once.
+//! so the group is not handed back at once, and a fault that all nodes share moves leadership once per cooldown.
 
 use super::message::Request;
 use super::transfer::LeaderTransferHandler;

@@ -48,12 +48,16 @@ impl Drop for ReplicaTickerTask {
 impl ReplicaTickerTask {
     pub(crate) async fn run(self) {
         let mut server = self.raft.server_metrics();
+        let (mut has_led, mut led_until) = (false, None);
         loop {
             let (leads, term, is_sole_voter) = {
                 let metrics = server.borrow_and_update();
                 let is_sole_voter = metrics.membership_config.membership().voter_ids().eq([metrics.id]);
                 (metrics.state == ServerState::Leader, metrics.vote.leader_id().term, is_sole_voter)
             };
+            if std::mem::replace(&mut has_led, leads) && !leads {
+                led_until = Some(Instant::now());
+            }
             self.quiescence.leader.set_leading(leads);
             tokio::select! {
                 biased;
@@ -61,7 +65,7 @@ impl ReplicaTickerTask {
                     return;
                 },
                 () = self.lead(term, is_sole_voter), if leads => return,
-                () = self.follow(is_sole_voter), if !leads => return,
+                () = self.follow(is_sole_voter, led_until), if !leads => return,
             }
         }
     }
@@ -74,6 +78,10 @@ impl ReplicaTickerTask {
         // Counted in heartbeats and not in time, so that a leader that was paused asks before it gives up.
         let unanswered_max = election_timeout_ms_min / heartbeat_interval_ms;
         let (began, mut unanswered) = (Instant::now(), 0);
+        if is_sole_voter {
+            // Its lease may have expired while it had other voters.
+            self.lease.set_lease_expired(false);
+        }
         loop {
             timer_grid::sleep_aligned(interval).await;
             self.quiescence.leader.wait_until_awake().await;
@@ -102,14 +110,14 @@ impl ReplicaTickerTask {
         Some(silence)
     }
 
-    async fn follow(&self, is_sole_voter: bool) {
+    async fn follow(&self, is_sole_voter: bool, led_until: Option<Instant>) {
         // The next term that this replica leads begins with another lease.
         self.lease.set_lease_expired(false);
         if self.may_campaign.clone().wait_for(|may| *may).await.is_err() {
             return;
         }
         let Self { raft, config, quiescence, transport, .. } = self;
-        let timer = ElectionTimer { raft, config, quiescence: &quiescence.follower, transport };
+        let timer = ElectionTimer { raft, config, quiescence: &quiescence.follower, transport, led_until };
         if is_sole_voter { timer.elect_sole_voter().await } else { timer.run().await }
     }
 }

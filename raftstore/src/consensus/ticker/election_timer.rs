@@ -10,6 +10,9 @@
 //!
 //! A pre-vote changes no term, and replies count for whichever round is open when they arrive. So attempts may follow each
 //! other faster than a round trip, and slow links need no longer timeouts.
+//!
+//! A former leader abstains until the others have had time to elect one of themselves. Its log is usually the longest, so it
+//! would win back what it could not serve.
 
 use crate::config::RaftConfig;
 use crate::consensus::quiescence::follower::FollowerQuiescence;
@@ -26,12 +29,17 @@ use tokio::time::{Instant, sleep, sleep_until};
 /// A sole voter's election waits only for its disk, and another attempt would start it over.
 const SOLE_VOTER_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// For how many of the longest election timeouts a former leader abstains: its lease, and an election with a split vote.
+const ABSTENTION_TIMEOUTS: u32 = 3;
+
 /// See the [module](self).
 pub(super) struct ElectionTimer<'a> {
     pub(super) raft: &'a Raft,
     pub(super) config: &'a RaftConfig,
     pub(super) quiescence: &'a FollowerQuiescence,
     pub(super) transport: &'a PeerTransport,
+    /// When this replica last ceased to lead.
+    pub(super) led_until: Option<Instant>,
 }
 
 impl ElectionTimer<'_> {
@@ -50,6 +58,9 @@ impl ElectionTimer<'_> {
                 heard_at = now.checked_sub(contact.elapsed()).unwrap_or(now);
                 due = heard_at + timeout;
                 connecting.clear();
+            }
+            if let Some(led_until) = self.led_until.filter(|_| !vote.is_committed()) {
+                due = due.max(led_until + self.config.election_timeout_max() * ABSTENTION_TIMEOUTS);
             }
             if now < due {
                 self.sleep_towards(due).await;
