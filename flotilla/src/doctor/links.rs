@@ -6,7 +6,8 @@ use kvserver::service::ControllerMapJson;
 use std::collections::BTreeMap;
 
 const BROKEN_ADVICE: &str = "let the nodes reach each other's peer_listen, both ways: check firewalls, port forwards and \
-                             peer_advertise; if a round trip takes over a second, raise raft.election_timeout_ms_max";
+                             peer_advertise; if a round trip takes over a second, raise raft.election_timeout_ms_max \
+                             and transport.connect_timeout_ms";
 
 /// The problems of the links between the nodes that have metrics; none if all work.
 pub(super) fn check_links<'a>(

@@ -294,12 +294,14 @@ impl NodeApi for NodeService {
                 .unwrap_or_else(|why| unmeasured("memory_rss_bytes", &why)),
             groups: {
                 let own = self.controller.group().map(|group| {
-                    let serving = replica::unready_reason(&group, self.router.touch_max).is_none();
+                    let serving =
+                        replica::unready_reason(&group, self.router.ready_lag_max(group.leader())).is_none();
                     to_api_group_status(&group.status(), StoreUsage::default(), serving)
                 });
                 let data = self.router.replicas.all().into_iter().map(|replica| {
                     let usage = replica.report_usage();
-                    let serving = replica.unready_reason(self.router.touch_max).is_none();
+                    let serving =
+                        replica.unready_reason(self.router.ready_lag_max(replica.group.leader())).is_none();
                     to_api_group_status(&replica.group.status(), usage, serving)
                 });
                 own.into_iter().chain(data).collect()
@@ -421,7 +423,7 @@ impl NodeService {
         let serving = expected_groups(&map, &self.router.host).filter_map(|group| {
             match self.router.replicas.get(group) {
                 Some(replica) if replica.is_voter() => {
-                    replica.unready_reason(self.router.touch_max).or_else(|| {
+                    replica.unready_reason(self.router.ready_lag_max(replica.group.leader())).or_else(|| {
                         let leader = replica
                             .group
                             .leader()
@@ -456,7 +458,9 @@ impl NodeService {
                     id: id.0,
                     leader: leader.map(|leader| leader.0),
                     term,
-                    serving: replica.unready_reason(self.router.touch_max).is_none(),
+                    serving: replica
+                        .unready_reason(self.router.ready_lag_max(replica.group.leader()))
+                        .is_none(),
                     replicas: replica.group.member_ids().into_iter().map(|node| node.0).collect(),
                 }
             }

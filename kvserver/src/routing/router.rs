@@ -382,6 +382,11 @@ impl GroupRequestRouter {
         self.host.call_or_relay(to, || self.routes.voters_of(group), service, body, deadline).await
     }
 
+    /// How long a replica that follows `leader` may go unconfirmed and still be ready. A confirmation takes round trips.
+    pub(crate) fn ready_lag_max(&self, leader: Option<NodeId>) -> Duration {
+        self.touch_max + leader.map_or(Duration::ZERO, |leader| self.host.link_allowance(Some(leader)))
+    }
+
     /// Whether a replica has heard from no leader for longer than an election takes.
     fn is_out_of_touch(&self, replica: &Replica) -> bool {
         replica.group.lag().is_none_or(|lag| lag > self.touch_max)
