@@ -10,7 +10,7 @@ use crate::trace::Trace;
 use crate::wire::{Detail, Plug, Wire};
 use futures_util::FutureExt;
 use kvserver::moves::watch::TestReplicaInspector;
-use kvserver::{JoinConfig, Node, NodeConfig, StartError};
+use kvserver::{JoinConfig, Node, NodeConfig, NodeDependencies, ServiceHttpHooks, StartError};
 use proto::NodeId;
 use raftstore::{Disk, GroupStatus, RaftMemberAddresses, SimulatedDisk, SimulatedNetwork};
 use std::collections::BTreeMap;
@@ -242,8 +242,15 @@ impl Fleet {
         let clients = Wire::new(network, &format!("n{node}/http"), &plug, &self.trace, Detail::Length);
         let lies = self.plan.lying_disks;
         let traced = TracedDisk::new(disk, node, &self.trace, &refused, lies, &plug);
-        let (traced, peers, clients) = (Arc::new(traced), Arc::new(peers), Arc::new(clients));
-        let started = Node::start_within(self.config(node), traced, peers, clients, Arc::new(clock)).await;
+        let parts = NodeDependencies {
+            disk: Some(Arc::new(traced)),
+            network: Arc::new(peers),
+            clients: Arc::new(clients),
+            clock: Arc::new(clock),
+            ..NodeDependencies::default()
+        };
+        let hooks = ServiceHttpHooks::new(|_| Vec::new()).with_cut_off_detection();
+        let started = Node::start_with_services(self.config(node), parts, hooks).await;
         let (presence, result) = match started {
             Ok(node) => {
                 if !self.plan.is_full() {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use client::{Client, Config, Transport};
 use hyper::Method;
-use kvserver::{JoinConfig, Node, NodeConfig};
+use kvserver::{JoinConfig, Node, NodeConfig, NodeDependencies, ServiceHttpHooks};
 use proto::{NodeId, ShardId, shard_of};
 use raftstore::mutation::Mutation;
 use raftstore::{LinkConfig, RaftMemberAddresses, SimulatedClock, SimulatedDisk, SimulatedNetwork};
@@ -143,7 +143,15 @@ impl Cluster {
         let (host, disk) =
             (self.network.host(&format!("10.0.0.{node}")), Arc::new(self.disks[&node].clone()));
         let clock = Arc::new(self.clock);
-        async move { Node::start_within(config, disk, host.clone(), host, clock).await.unwrap() }
+        let parts = NodeDependencies {
+            disk: Some(disk),
+            network: host.clone(),
+            clients: host,
+            clock,
+            ..NodeDependencies::default()
+        };
+        let hooks = ServiceHttpHooks::new(|_| Vec::new()).with_cut_off_detection();
+        async move { Node::start_with_services(config, parts, hooks).await.unwrap() }
     }
 
     /// Starts a node, on the disk that it had before.

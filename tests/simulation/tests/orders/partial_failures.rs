@@ -88,6 +88,7 @@ async fn a_leader_that_cannot_be_called_gives_way() {
         let cluster = settled_cluster().await;
         [2, 3].into_iter().for_each(|node| cluster.block_connections(node, 1, is_silent));
         assert_serving(&cluster, &[2, 3], 30, "n1 accepts no connection").await;
+        assert_serving(&cluster, &[1], 2, "n1 hears no leader").await;
         assert_eq!((unready_reason(&cluster, 2).await, unready_reason(&cluster, 3).await), (None, None));
         assert!(unready_reason(&cluster, 1).await.is_some());
         let metrics = cluster.exchange(2, Method::GET, "/metrics", "").await.body;
@@ -119,18 +120,26 @@ async fn a_third_node_relays() {
     assert!(reason.contains("cannot call n1"), "{reason}");
 }
 
-/// A leader whose entries crawl gives way although its heartbeats pass. If all links are that narrow, only one leader does.
+/// A leader whose entries crawl gives way although its heartbeats pass, and does not win the election with its longer log. If
+/// all links are that narrow, only one leader gives way.
 #[tokio::test(start_paused = true)]
 async fn a_congested_leader_gives_way() {
+    // Stepping down takes one term, and electing a follower that lacks the last entry another.
+    const TERMS_PER_CHANGE: u64 = 2;
     let large: &'static str = "x".repeat(500_000).leak();
     let narrow = LinkConfig { bytes_per_second: Some(50_000), ..LinkConfig::default() };
-    let cluster = settled_cluster().await;
-    cluster.set_links(1, narrow);
-    tokio::join!(
-        cluster.exchange(1, Method::PUT, "/v1/kv/large", large),
-        assert_serving(&cluster, &[2, 3], 20, "n1 is narrow")
-    );
-    cluster.stop().await;
+    for pause_ms in [0, 110, 220, 330, 440] {
+        let cluster = settled_cluster().await;
+        let (_, term) = leader(&cluster, 1).await;
+        sleep(Duration::from_millis(pause_ms)).await;
+        cluster.set_links(1, narrow);
+        tokio::join!(
+            cluster.exchange(1, Method::PUT, "/v1/kv/large", large),
+            assert_serving(&cluster, &[2, 3], 20, "n1 is narrow")
+        );
+        assert!(leader(&cluster, 2).await.1 <= term + TERMS_PER_CHANGE, "after {pause_ms} ms");
+        cluster.stop().await;
+    }
 
     let cluster = settled_cluster().await;
     let (_, term) = leader(&cluster, 1).await;
@@ -142,7 +151,8 @@ async fn a_congested_leader_gives_way() {
             cluster.exchange(node, Method::PUT, "/v1/kv/large?timeout=30000", large).await.status.as_u16();
         sleep(Duration::from_secs(10)).await;
     }
-    assert!(status / 100 == 2 && leader(&cluster, 1).await.1 <= term + 1, "{status}");
+    assert_eq!(status / 100, 2);
+    assert!(leader(&cluster, 1).await.1 <= term + TERMS_PER_CHANGE);
 }
 
 /// With a round trip of 500 ms between all nodes, a cluster forms, stays ready without elections, runs transactions, survives
@@ -216,4 +226,19 @@ async fn late_heartbeats_make_no_data_fresh() {
             .await;
     }
     assert!(old_reads > 0);
+}
+
+/// The lag of a stale read includes the time that the leader's report was under way.
+#[tokio::test(start_paused = true)]
+async fn the_lag_includes_the_way_from_the_leader() {
+    let cluster = settled_cluster().await;
+    cluster.exchange(1, Method::PUT, "/v1/kv/k", "v").await;
+    cluster.set_links(3, round_trip(400));
+    sleep(Duration::from_secs(5)).await;
+    for _ in 0..50 {
+        let reply = cluster.exchange(3, Method::GET, "/v1/kv/k?consistency=stale", "").await;
+        let lag_ms: u64 = reply.headers["flotilla-lag-ms"].to_str().unwrap().parse().unwrap();
+        assert!(lag_ms >= 200, "a lag of {lag_ms} ms is less than the way from the leader");
+        sleep(Duration::from_millis(23)).await;
+    }
 }
