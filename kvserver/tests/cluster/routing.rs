@@ -302,7 +302,7 @@ async fn five_nodes() -> Fleet {
     fleet
 }
 
-/// A leader that is partitioned from its group, but not from the node that takes the request, still believes that it leads;
+/// A leader that is partitioned from its group, but not from the node that takes the request, steps down and knows no successor;
 /// after a failed attempt there, that node tries the other replicas, whatever leader it had cached.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_cut_off_is_not_asked_again() {
@@ -322,8 +322,8 @@ async fn a_leader_that_is_cut_off_is_not_asked_again() {
     let others: Vec<&str> = others.iter().map(String::as_str).collect();
     fleet.network.partition(&[&host(leader)], &others);
     eventually("the asker finds the new leader", async || put().await.is_done().then_some(())).await;
-    let replica = fleet.replica(leader, id).await;
-    assert_eq!(replica["role"], "leader", "the old one believes that it leads: {replica}");
+    let has_stepped_down = async || (fleet.replica(leader, id).await["role"] != "leader").then_some(());
+    eventually("the old leader steps down", has_stepped_down).await;
     fleet.heal();
     tokio::time::timeout(Duration::from_secs(30), fleet.stop_all()).await.unwrap();
 }

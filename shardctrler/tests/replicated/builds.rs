@@ -52,6 +52,11 @@ async fn who_cannot_read_a_cluster_does_not_join_it() {
         cluster.change(1, change).await.unwrap();
     }
     cluster.crash(4).await;
+    // From a map that still names it, n4 would learn that it is a member, and then that it was removed.
+    for node in cluster.up() {
+        let lacks_it = || cluster.known(node).filter(|map| map.nodes.iter().all(|view| view.node.0 != 4));
+        eventually("the removal is known", async || lacks_it()).await;
+    }
     for node in [2, 3] {
         cluster.say(node, None);
     }

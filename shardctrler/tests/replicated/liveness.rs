@@ -127,7 +127,11 @@ async fn a_question_is_asked_again() {
 async fn a_change_has_all_of_its_time() {
     let cluster = with_three_replicas(25).await;
     let leader = cluster.leader().await;
-    cluster.delay(4, leader, Duration::from_secs(2));
+    // In small steps, so that replies to heartbeats keep arriving: two seconds of silence would end the connection.
+    for step in 1..=20 {
+        cluster.delay(4, leader, step * Duration::from_millis(100));
+        sleep(Duration::from_secs(1)).await;
+    }
     let changed = cluster.handle(4).execute(None, ControllerChange::MovesPause, LONG).await;
     assert!(changed.is_ok(), "{changed:?}");
     cluster.end().await;

@@ -10,7 +10,7 @@ fn stdout(run: &Run) -> String {
     String::from_utf8_lossy(&run.stdout).into_owned()
 }
 
-/// `status` shows a leader without a quorum as not serving and its dead followers as unreachable although they do not lag,
+/// `status` shows a group whose leader has stepped down for lack of a quorum, and its dead followers as unreachable,
 /// and the exit code reports the outage. The group serves again once they return.
 #[tokio::test(flavor = "multi_thread")]
 async fn status_without_a_quorum() {
@@ -28,7 +28,9 @@ async fn status_without_a_quorum() {
     let lost = eventually("the lost quorum is shown", || async {
         let status = status(&[]).await;
         // The controller's group, which may have had another leader, is shown as lost at a moment of its own.
-        stdout(&status).contains(&format!("NOT SERVING  n{leader}")).then_some(status)
+        let is_shown =
+            stdout(&status).lines().any(|line| line.starts_with("g1 ") && line.contains("NO LEADER"));
+        is_shown.then_some(status)
     })
     .await;
     let text = stdout(&lost);
@@ -38,7 +40,7 @@ async fn status_without_a_quorum() {
     assert_eq!(lost.code(), Some(1));
     let json: Value = serde_json::from_slice(&lost.stdout).expect("JSON was asked for");
     let of_g1 = json["groups"].as_array().expect("a list").iter().find(|group| group["id"] == 1);
-    assert_eq!(of_g1.expect("g1 is shown")["state"], "not_serving", "{json}");
+    assert_eq!(of_g1.expect("g1 is shown")["state"], "no_leader", "{json}");
     let cluster_view =
         cluster.node(leader).get_json("/v1/cluster").await.expect("a node alone still answers");
     assert_eq!(cluster_view["groups"][0]["serving"], false, "{cluster_view}");

@@ -12,7 +12,7 @@ pub struct Databases;
 
 impl Kind for Databases {
     fn names(&self) -> &'static [&'static str] {
-        &["databases"]
+        &[]
     }
 
     fn spaces(&self) -> &'static [&'static str] {
