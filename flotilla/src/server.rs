@@ -172,7 +172,8 @@ async fn serve_until_stopped(
     let config::ServicesConfig(settings, custom_settings) = config.services.clone();
     let access = build_access(&config, id, audited_spaces);
     let first_token = read_first_token(&config)?;
-    let secured = |audience| Arc::new(TlsNetwork { tcp: TcpNetwork::default(), tls: tls.clone(), audience });
+    let secured =
+        |audience| Arc::new(TlsNetwork { tcp: Arc::new(TcpNetwork::default()), tls: tls.clone(), audience });
     let (network, clients) = (secured(TlsListenerAudience::Nodes), secured(TlsListenerAudience::Clients));
     let peer_check = PeerProber { config: node_config.clone(), network: network.clone() };
     let parts = NodeDependencies { first_token, network, clients, ..NodeDependencies::default() };

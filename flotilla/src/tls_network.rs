@@ -4,10 +4,11 @@
 
 use futures_util::future::BoxFuture;
 use kvserver::service::{MetricKind, MetricsText};
-use raftstore::{Listener, Network, Stream, TcpNetwork};
+use raftstore::{Listener, Network, Stream};
 use rustls::pki_types::ServerName;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tls::{ErrorExplainingStream, MaybeTlsStream, Tls, TlsListenerAudience, explain_tls_error};
 
 /// Separates a resolved address from its host name.
@@ -16,7 +17,7 @@ const HOST_SEPARATOR: char = '@';
 /// A TCP network with optional TLS.
 #[derive(Debug)]
 pub(crate) struct TlsNetwork {
-    pub(crate) tcp: TcpNetwork,
+    pub(crate) tcp: Arc<dyn Network>,
     pub(crate) tls: Arc<Tls>,
     pub(crate) audience: TlsListenerAudience,
 }
@@ -49,16 +50,29 @@ impl Network for TlsNetwork {
     }
 
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        self.connect_within(address, Duration::MAX)
+    }
+
+    fn connect_within<'a>(
+        &'a self,
+        address: &'a str,
+        step_timeout: Duration,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             let (address, name) = match address.split_once(HOST_SEPARATOR) {
                 Some(both) => both,
                 None => (address, proto::split_address(address).map_or(address, |(host, _)| host)),
             };
-            let stream = self.tcp.connect(address).await?;
+            let stream = self.tcp.connect_within(address, step_timeout).await?;
             let Some(connector) = self.tls.connector() else { return Ok(stream) };
             let named = ServerName::try_from(name.to_owned());
             let named = named.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-            let stream = connector.connect(named, stream).await.map_err(explain_tls_error)?;
+            let late = |_| {
+                let why = format!("no TLS handshake within {} ms", step_timeout.as_millis());
+                io::Error::new(io::ErrorKind::TimedOut, why)
+            };
+            let handshake = tokio::time::timeout(step_timeout, connector.connect(named, stream));
+            let stream = handshake.await.map_err(late)?.map_err(explain_tls_error)?;
             Ok(Box::new(ErrorExplainingStream(stream)) as Box<dyn Stream>)
         })
     }
@@ -83,5 +97,40 @@ impl Listener for TlsListener {
 
     fn local_address(&self) -> &str {
         self.inner.local_address()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use raftstore::{LinkConfig, SimulatedNetwork};
+    use tls::{CertificateFiles, TlsMode};
+    use tokio::io::AsyncReadExt;
+
+    /// TCP and TLS take a round trip each, and each has the whole timeout.
+    #[tokio::test(start_paused = true)]
+    async fn each_step_of_connecting_has_its_timeout() {
+        let folder = tempfile::tempdir().unwrap();
+        let identity = rcgen::generate_simple_self_signed(["server".to_owned()]).unwrap();
+        let (certificate, key) = (folder.path().join("node.pem"), folder.path().join("key.pem"));
+        std::fs::write(&certificate, identity.cert.pem()).unwrap();
+        std::fs::write(&key, identity.signing_key.serialize_pem()).unwrap();
+        let files = CertificateFiles { authority: certificate.clone(), certificate, key };
+        let (tls, network) = (Arc::new(Tls::new(TlsMode::Required, files).unwrap()), SimulatedNetwork::new());
+        network
+            .set_default_link(LinkConfig { delay_min: Duration::from_millis(300), ..LinkConfig::default() });
+        let [client, server] = ["client", "server"].map(|host| TlsNetwork {
+            tcp: network.host(host),
+            tls: tls.clone(),
+            audience: TlsListenerAudience::Nodes,
+        });
+        let (mut listener, _silent) =
+            (server.listen("server:1").await.unwrap(), server.listen("server:2").await.unwrap());
+        tokio::spawn(async move { listener.accept().await.unwrap().0.read_u8().await });
+
+        let timeout = Duration::from_secs(1);
+        client.connect_within("server:1", timeout).await.unwrap();
+        let error = client.connect_within("server:2", timeout).await.err().unwrap();
+        assert_eq!(error.to_string(), "no TLS handshake within 1000 ms");
     }
 }

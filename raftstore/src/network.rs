@@ -14,6 +14,7 @@ pub use tcp::TcpNetwork;
 use futures_util::future::BoxFuture;
 use std::fmt;
 use std::io;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Both directions of one connection.
@@ -21,7 +22,7 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 
-/// Makes and accepts connections. Implementations put no deadline on what they do: the caller does.
+/// Makes and accepts connections. Implementations choose no deadline for what they do: the caller does.
 pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// Resolves `address` (`host:port`) into addresses for [`connect`](Self::connect), the likeliest first. Returns it
     /// unchanged on a network without name resolution.
@@ -37,6 +38,23 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// If the connection cannot be made; the caller may retry.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
+
+    /// As [`connect`](Self::connect), with `step_timeout` for each round trip that a connection takes.
+    ///
+    /// # Errors
+    /// Also [`io::ErrorKind::TimedOut`].
+    fn connect_within<'a>(
+        &'a self,
+        address: &'a str,
+        step_timeout: Duration,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        Box::pin(async move {
+            tokio::time::timeout(step_timeout, self.connect(address)).await.unwrap_or_else(|_| {
+                let why = format!("no connection within {} ms", step_timeout.as_millis());
+                Err(io::Error::new(io::ErrorKind::TimedOut, why))
+            })
+        })
+    }
 
     /// Listens on `address` (`host:port`; port 0 takes a free one).
     ///

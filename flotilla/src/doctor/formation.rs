@@ -61,8 +61,11 @@ pub(super) async fn probe_peers(config: &Config) -> PeerProbeFindings {
     let (node, uses_tls) = (NodeId(config.node), config.tls.mode.connects_securely());
     let own_peer = config.own_advertised_address().peer;
     let is_certified = !uses_tls || tls.unnamed(split_address(&own_peer).map(|(host, _)| host)).is_empty();
-    let network =
-        TlsNetwork { tcp: TcpNetwork::default(), tls: Arc::new(tls), audience: TlsListenerAudience::Nodes };
+    let network = TlsNetwork {
+        tcp: Arc::new(TcpNetwork::default()),
+        tls: Arc::new(tls),
+        audience: TlsListenerAudience::Nodes,
+    };
     let check = PeerProber { config: config.into(), network: Arc::new(network) };
     let is_listening =
         TcpListener::bind(&config.peer_listen).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);

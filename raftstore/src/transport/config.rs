@@ -13,7 +13,7 @@ proto::settings! {
     /// Timing and bounds of the connections between nodes.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct TransportConfig {
-        /// Timeout for each of name lookup, connect and handshake with a peer, in ms. Raise it if a round trip takes a
+        /// Timeout for each of name lookup, connect, TLS and handshake with a peer, in ms. Raise it if a round trip takes a
         /// large part of it.
         pub connect_timeout_ms: u64 = 1_000; range = 1..,
         /// First backoff after a failed connect, in ms; it doubles, with jitter. At most `reconnect_ms_max`.

@@ -1,4 +1,4 @@
-//! Connects to the node at an address: name lookup, connect, then handshake. Each of the three has its own timeout,
+//! Connects to the node at an address: name lookup, connect, TLS if any, then handshake. Each has its own timeout,
 //! [`TransportConfig::connect_timeout_ms`](super::TransportConfig::connect_timeout_ms).
 //!
 //! A name may resolve to several addresses, some unreachable or belonging to another node. They are tried in turn, the next
@@ -12,7 +12,6 @@ use crate::network::Stream;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use proto::NodeId;
-use std::future::Future;
 use std::io;
 use std::time::Duration;
 use tokio::io::{ReadHalf, WriteHalf};
@@ -37,7 +36,16 @@ pub(super) async fn dial(
     address: &str,
     hello: &HelloMessage,
 ) -> Result<PeerConnection, HandshakeError> {
-    let found = with_connect_timeout(local, "name was not found", local.network.resolve(address)).await?;
+    let limit = local.config.connect_timeout();
+    let found = match timeout(limit, local.network.resolve(address)).await {
+        Ok(found) => found.map_err(unreached)?,
+        Err(_) => {
+            return Err(HandshakeError::Unreached(format!(
+                "name was not found within {} ms",
+                limit.as_millis()
+            )));
+        }
+    };
     let mut untried = found.iter();
     let mut trying = FuturesUnordered::new();
     let mut failure = HandshakeError::Unreached("the name has no address".to_owned());
@@ -63,7 +71,8 @@ async fn connect_and_handshake(
     address: &str,
     hello: &HelloMessage,
 ) -> Result<PeerConnection, HandshakeError> {
-    let stream = with_connect_timeout(local, "no connection", local.network.connect(address)).await?;
+    let stream =
+        local.network.connect_within(address, local.config.connect_timeout()).await.map_err(unreached)?;
     perform_handshake(local, stream, hello).await
 }
 
@@ -84,14 +93,6 @@ pub(super) async fn perform_handshake(
     Ok(PeerConnection { peer, reader, writer })
 }
 
-async fn with_connect_timeout<T>(
-    local: &LocalNodeContext,
-    what: &str,
-    step: impl Future<Output = io::Result<T>>,
-) -> Result<T, HandshakeError> {
-    let limit = local.config.connect_timeout();
-    match timeout(limit, step).await {
-        Ok(done) => done.map_err(|error| HandshakeError::Unreached(error.to_string())),
-        Err(_) => Err(HandshakeError::Unreached(format!("{what} within {} ms", limit.as_millis()))),
-    }
+fn unreached(error: io::Error) -> HandshakeError {
+    HandshakeError::Unreached(error.to_string())
 }
