@@ -269,6 +269,10 @@ async fn reads_are_linearizable_under_churn() {
         cluster.rack.network.set_default_link(unreliable());
         let mut answered = 0;
         for round in 0..60 {
+            if round % 6 == 0 {
+                // Without a leader, reads fail at once, and many rounds would pass during one election.
+                cluster.leader().await;
+            }
             let mut writes = Vec::new();
             for node in cluster.up() {
                 writes.push(tokio::spawn(cluster.propose(node, cluster.fresh("w"))));

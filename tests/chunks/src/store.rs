@@ -125,8 +125,11 @@ impl Store {
     fn read(&self, space: &str, operation: &Operation<'_>) -> Result<Reply<'_>, Error> {
         let at = |key: &[u8]| (space.to_owned(), Bytes::copy_from_slice(key));
         match *operation {
+            // The client probes a group's other shards with keys that are numbers.
             Operation::Get { key }
-                if self.unavailable_prefix.is_some_and(|prefix| key.starts_with(prefix.as_bytes())) =>
+                if self.unavailable_prefix.is_some_and(|prefix| {
+                    key.starts_with(prefix.as_bytes()) || key.iter().all(u8::is_ascii_digit)
+                }) =>
             {
                 Err(Error::new(Code::NoLeader, "the group has no quorum"))
             }

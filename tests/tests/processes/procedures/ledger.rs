@@ -28,7 +28,7 @@ impl Ledger {
             ledger.write(installation).await;
         }
         for kind in kinds::ALL {
-            eventually(&format!("{} are sealed", kind.names()[0]), async || {
+            eventually(&format!("{} are sealed", kind.label()), async || {
                 kind.is_sealed(installation).await.then_some(())
             })
             .await;
@@ -47,7 +47,7 @@ impl Ledger {
         assert!(self.deleted < self.written, "a round is left");
         for kind in kinds::ALL {
             for item in kind.delete(installation, self.deleted).await {
-                assert!(self.checksums.remove(&format!("{}: {item}", kind.names()[0])).is_some(), "{item}");
+                assert!(self.checksums.remove(&format!("{}: {item}", kind.label())).is_some(), "{item}");
             }
         }
         self.deleted += 1;
@@ -106,7 +106,7 @@ async fn checksums<F: Future<Output = Items>>(
     let mut checksums = BTreeMap::new();
     for (kind, items) in kinds.iter().zip(join_all(kinds.iter().map(|kind| items(*kind))).await) {
         for (item, bytes) in items {
-            let name = format!("{}: {item}", kind.names()[0]);
+            let name = format!("{}: {item}", kind.label());
             assert!(checksums.insert(name, hex(&Sha256::digest(bytes))).is_none(), "{item} appears twice");
         }
     }

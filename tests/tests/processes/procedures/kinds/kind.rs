@@ -11,8 +11,13 @@ pub type Items = Vec<(String, Vec<u8>)>;
 
 /// A kind of data, as its users write and read it.
 pub trait Kind {
-    /// The names of the `DataKind`s that it covers, its own first.
+    /// The names of the `DataKind`s that it covers, its own first; none if it is only keys.
     fn names(&self) -> &'static [&'static str];
+
+    /// What its items are called in the ledger.
+    fn label(&self) -> &'static str {
+        self.names()[0]
+    }
 
     /// The spaces that `restore --space` needs to bring it back.
     fn spaces(&self) -> &'static [&'static str];

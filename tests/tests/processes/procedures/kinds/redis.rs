@@ -15,6 +15,10 @@ impl Kind for Databases {
         &[]
     }
 
+    fn label(&self) -> &'static str {
+        "databases"
+    }
+
     fn spaces(&self) -> &'static [&'static str] {
         &["redis"]
     }
