@@ -153,6 +153,18 @@ async fn a_relayed_node_is_not_cut_off() {
     cluster.expect_no_signal(&[1, 2, 3]).await;
 }
 
+/// Nor does it lose them while its silent connection to the leader times out.
+#[tokio::test(start_paused = true)]
+async fn a_silent_link_to_the_leader_cuts_no_node_off() {
+    for phase_ms in PHASES_MS {
+        let cluster = Cluster::start(3, 1).await;
+        let (leader, follower) = cluster.leader_and_follower();
+        sleep(Duration::from_millis(phase_ms)).await;
+        cluster.separate(follower, &[leader]);
+        cluster.expect_no_signal(&[1, 2, 3]).await;
+    }
+}
+
 /// A request that takes seconds on a narrow link is no silence.
 #[tokio::test(start_paused = true)]
 async fn a_large_request_cuts_no_node_off() {

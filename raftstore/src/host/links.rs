@@ -28,29 +28,36 @@ impl Host {
         self.transport.call_or_relay(to, relays, (service, body), deadline).await
     }
 
-    /// As [`call_or_relay`](Self::call_or_relay), for a small call without effect. If large calls hold it up, it is repeated on
-    /// the heartbeat lane; but only while their lane is connected, so that a reply still shows that calls reach `to`.
+    /// As [`call_or_relay`](Self::call_or_relay), for a small call without effect. If it is held up, it is repeated on the ways
+    /// that show whether calls will reach `to`: on the heartbeat lane, past large calls, while their lane is connected; and
+    /// through the relays, which calls take once a silent connection has timed out.
     ///
     /// # Errors
     /// As [`call`](Self::call).
     pub async fn call_urgently(
         &self,
         to: (NodeId, &str),
-        relays: impl FnOnce() -> Vec<NodeId>,
+        relays: impl Fn() -> Vec<NodeId>,
         service: u8,
         body: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
-        let call = self.call_or_relay(to, relays, service, body.clone(), deadline);
+        let until = Instant::now() + deadline;
+        let call = self.call_or_relay(to, &relays, service, body.clone(), deadline);
         let overtake = async {
             sleep(OVERTAKE_DELAY).await;
-            let repeated = self.transport.call_on_heartbeat_lane(to.0, service, body, deadline);
+            let repeated = self.transport.call_on_heartbeat_lane(to.0, service, body.clone(), deadline);
             if self.transport.is_connected(to.0) { repeated.await.ok() } else { None }
+        };
+        let relay = async {
+            sleep(2 * OVERTAKE_DELAY).await;
+            self.transport.try_relays(to.0, relays(), service, &body, until).await?.ok()
         };
         tokio::select! {
             biased;
             result = call => result,
             Some(reply) = overtake => Ok(reply),
+            Some(reply) = relay => Ok(reply),
         }
     }
 

@@ -56,7 +56,7 @@ impl PeerTransport {
     }
 
     /// `None` if the request reached `target` through none of them.
-    async fn try_relays(
+    pub(crate) async fn try_relays(
         &self,
         target: NodeId,
         relays: Vec<NodeId>,
