@@ -816,7 +816,9 @@ impl PeerRequestHandler for PeerRpcHandler {
                 FILTERED_WATCH_SERVICE => {
                     watching::dispatcher::serve_filtered_watch_poll(&router, &body, deadline).await
                 }
-                BACKUP_SERVICE => router.replicas.handle_backup_request(&body).await,
+                BACKUP_SERVICE => {
+                    router.replicas.handle_backup_request(&body, router.host.link_allowance(None)).await
+                }
                 _ => Err(CallRejection::Unsupported(format!("service {service} is unknown"))),
             }
         }

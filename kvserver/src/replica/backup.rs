@@ -2,6 +2,7 @@
 //!
 //! Caches the last chunk of each copy, for a caller that lost the reply.
 
+use super::write_pause::pause_duration;
 use super::{INITIAL_EPOCH, LocalReplicas, Replica};
 use crate::machine::KvMachine;
 use crate::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
@@ -80,7 +81,8 @@ fn encode_backup_reply(word: &ReplicaBackupReply) -> Bytes {
 }
 
 impl Replica {
-    async fn handle_backup_request(&self, ask: BackupOperation) -> Bytes {
+    async fn handle_backup_request(&self, ask: BackupOperation, link_allowance: Duration) -> Bytes {
+        let confirm_timeout = CONFIRM_TIMEOUT + link_allowance;
         match ask {
             BackupOperation::Begin(copy) => {
                 let begun = self.group.try_read_stale(|machine| self.copies.begin_copy(machine, copy));
@@ -96,7 +98,7 @@ impl Replica {
                         .try_read_stale(next)
                         .unwrap_or_else(|| encode_backup_reply(&ReplicaBackupReply::Ended));
                 }
-                match timeout(CONFIRM_TIMEOUT, self.group.read_following(CONFIRM_TIMEOUT, next)).await {
+                match timeout(confirm_timeout, self.group.read_following(confirm_timeout, next)).await {
                     Ok(Ok(answer)) => answer,
                     Ok(Err(error)) => encode_backup_reply(&ReplicaBackupReply::Refused(error.to_string())),
                     Err(_) => encode_backup_reply(&ReplicaBackupReply::Refused(
@@ -108,27 +110,30 @@ impl Replica {
                 self.end_backup(copy);
                 encode_backup_reply(&ReplicaBackupReply::Done)
             }
-            BackupOperation::Hold { hold, time_ms } => {
-                encode_backup_reply(&match self.pause_writes(hold, time_ms).await {
-                    Ok(()) => ReplicaBackupReply::Held,
-                    Err(why) => {
-                        drop(self.gate.claim_pause_guard(hold));
-                        ReplicaBackupReply::Refused(why)
-                    }
-                })
+            BackupOperation::Hold { hold, time_ms } => encode_backup_reply(&match self
+                .pause_writes(hold, pause_duration(time_ms, link_allowance))
+                .await
+            {
+                Ok(()) => ReplicaBackupReply::Held,
+                Err(why) => {
+                    drop(self.gate.claim_pause_guard(hold));
+                    ReplicaBackupReply::Refused(why)
+                }
+            }),
+            BackupOperation::Release(hold) => {
+                encode_backup_reply(&self.resume_writes(hold, confirm_timeout).await)
             }
-            BackupOperation::Release(hold) => encode_backup_reply(&self.resume_writes(hold).await),
         }
     }
 
     /// Pauses writes, and waits until none is in flight and no transaction locks a key.
-    async fn pause_writes(&self, hold: u64, time_ms: u32) -> Result<(), String> {
+    async fn pause_writes(&self, hold: u64, time: Duration) -> Result<(), String> {
         let status = self.group.status();
         if status.role != RaftRole::Leader {
             return Err(format!("this node does not lead {}", self.group.id()));
         }
-        let until = Instant::now() + Duration::from_millis(time_ms.into());
-        self.gate.pause_writes(hold, status.term, time_ms).await?;
+        let until = Instant::now() + time;
+        self.gate.pause_writes(hold, status.term, time).await?;
         // Writes whose callers have gone may still be in flight to the log. A later command is applied after them.
         let nothing = Command::Own { shards: ShardSet::default(), epoch: INITIAL_EPOCH };
         let still = async {
@@ -151,12 +156,12 @@ impl Replica {
 
     /// Resumes writes and reports whether the group stayed quiescent: no other node led since the pause began, and no shard
     /// arrived.
-    async fn resume_writes(&self, hold: u64) -> ReplicaBackupReply {
+    async fn resume_writes(&self, hold: u64, confirm_timeout: Duration) -> ReplicaBackupReply {
         let held = self.gate.claim_pause_guard(hold);
         let was_still = match &held {
             Some(held) => {
                 let shards =
-                    timeout(CONFIRM_TIMEOUT, self.group.read(KvMachine::served_shards_if_unlocked)).await;
+                    timeout(confirm_timeout, self.group.read(KvMachine::served_shards_if_unlocked)).await;
                 let shards = shards.ok().and_then(Result::ok).flatten();
                 held.stayed_quiescent(self.group.status().term, shards.as_deref())
             }
@@ -173,15 +178,19 @@ impl Replica {
 }
 
 impl LocalReplicas {
-    /// Answers a backup request for a replica on this node.
+    /// Answers a backup request for a replica on this node. Its waits grow by `link_allowance` on slow links.
     ///
     /// # Errors
     /// [`CallRejection::Unsupported`] if the request cannot be decoded.
-    pub(crate) async fn handle_backup_request(&self, question: &[u8]) -> Result<Bytes, CallRejection> {
+    pub(crate) async fn handle_backup_request(
+        &self,
+        question: &[u8],
+        link_allowance: Duration,
+    ) -> Result<Bytes, CallRejection> {
         let question: ReplicaBackupRequest =
             proto::decode(question).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
         Ok(match self.get(question.group) {
-            Some(replica) => replica.handle_backup_request(question.ask).await,
+            Some(replica) => replica.handle_backup_request(question.ask, link_allowance).await,
             None => encode_backup_reply(&ReplicaBackupReply::Refused(format!(
                 "{} has no replica here",
                 question.group

@@ -27,6 +27,9 @@ const PAST_MAX: usize = 20;
 /// backups therefore cannot stop writes permanently.
 const PAUSE_BURST: Duration = Duration::from_secs(20);
 
+/// The longest pause, however slow the links are: writes must resume within 5 s.
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+
 /// See the [module](self).
 #[derive(Default)]
 pub(super) struct WritePauseGate {
@@ -153,8 +156,9 @@ impl WritePauseGate {
         loop {
             // A pause may begin while this waits.
             let held = self.lock_state().active.as_ref().map(|held| held.until);
-            let until =
-                held.unwrap_or_else(|| Instant::now() + capped_pause_duration(HOLD_MS_MAX)).min(deadline);
+            let until = held
+                .unwrap_or_else(|| Instant::now() + pause_duration(HOLD_MS_MAX, Duration::ZERO))
+                .min(deadline);
             match timeout_at(until, &mut way).await {
                 Ok(way) => return Ok(way),
                 Err(_) if Instant::now() >= deadline => {
@@ -165,16 +169,15 @@ impl WritePauseGate {
         }
     }
 
-    /// Waits for the in-flight writes, then blocks new ones for `time_ms`.
+    /// Waits for the in-flight writes, then blocks new ones for `time`.
     ///
     /// # Errors
     /// Why writes could not be paused.
-    pub(super) async fn pause_writes(&self, hold: u64, term: u64, time_ms: u32) -> Result<(), String> {
+    pub(super) async fn pause_writes(&self, hold: u64, term: u64, time: Duration) -> Result<(), String> {
         if self.lock_state().is_active(hold, term)? {
             return Ok(());
         }
         self.expire_overdue_pause();
-        let time = capped_pause_duration(time_ms);
         let way = timeout_at(Instant::now() + time, self.write_lock.clone().write_owned()).await;
         let way = way.map_err(|_| "in-flight writes did not finish in time".to_owned())?;
         let mut holds = self.lock_state();
@@ -224,8 +227,9 @@ impl WritePauseGate {
     }
 }
 
-fn capped_pause_duration(ms: u32) -> Duration {
-    Duration::from_millis(ms.min(HOLD_MS_MAX).into())
+/// How long a pause of `requested_ms` may last. It must outlast a commit and a read, each forwarded over the nodes' links.
+pub(super) fn pause_duration(requested_ms: u32, link_allowance: Duration) -> Duration {
+    (Duration::from_millis(requested_ms.min(HOLD_MS_MAX).into()) + 2 * link_allowance).min(PAUSE_MAX)
 }
 
 #[cfg(test)]
@@ -256,7 +260,7 @@ mod tests {
         let put = put();
         let in_flight =
             gate.admit_writes([&put].into_iter(), Instant::now()).await.expect("nothing is held up");
-        let mut holding = Box::pin(gate.pause_writes(7, 1, 100));
+        let mut holding = Box::pin(gate.pause_writes(7, 1, pause_duration(100, Duration::ZERO)));
         assert!(holding.as_mut().now_or_never().is_none());
         assert_eq!(
             gate.admit_writes([&put].into_iter(), Instant::now()).await.err().map(|error| error.code),
@@ -264,12 +268,12 @@ mod tests {
         );
         drop(in_flight);
         assert_eq!(holding.await, Ok(()));
-        assert_eq!(gate.pause_writes(7, 1, 100).await, Ok(()), "said twice");
+        assert_eq!(gate.pause_writes(7, 1, pause_duration(100, Duration::ZERO)).await, Ok(()), "said twice");
         let began = Instant::now();
         assert_eq!(code(&gate, &put).await, Ok(()));
         assert!((100..200).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
         assert!(gate.claim_pause_guard(7).is_none(), "it has ended");
-        assert_eq!(gate.pause_writes(8, 1, 100).await, Ok(()));
+        assert_eq!(gate.pause_writes(8, 1, pause_duration(100, Duration::ZERO)).await, Ok(()));
         assert!(gate.claim_pause_guard(7).is_none());
         drop(gate.claim_pause_guard(8).expect("it goes on"));
         assert_eq!(code(&gate, &put).now_or_never(), Some(Ok(())));
@@ -279,8 +283,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_later_hold_does_not_overtake_a_write() {
         let (gate, put) = (WritePauseGate::default(), put());
-        assert_eq!(gate.pause_writes(7, 1, 500).await, Ok(()));
-        assert_eq!(tokio::join!(biased; code(&gate, &put), gate.pause_writes(8, 1, 2_000)), (Ok(()), Ok(())));
+        assert_eq!(gate.pause_writes(7, 1, pause_duration(500, Duration::ZERO)).await, Ok(()));
+        assert_eq!(
+            tokio::join!(biased; code(&gate, &put), gate.pause_writes(8, 1, pause_duration(2_000, Duration::ZERO))),
+            (Ok(()), Ok(()))
+        );
     }
 
     /// Back-to-back pauses leave half of the time to writes; short ones are never rejected.
@@ -288,12 +295,13 @@ mod tests {
     async fn holds_take_half_of_the_time_at_most() {
         let gate = WritePauseGate::default();
         for hold in 0..100 {
-            assert_eq!(gate.pause_writes(hold, 1, 1_000).await, Ok(()));
+            assert_eq!(gate.pause_writes(hold, 1, pause_duration(1_000, Duration::ZERO)).await, Ok(()));
             drop(gate.claim_pause_guard(hold));
         }
         let mut held_seconds = 0;
         for hold in 100..300 {
-            held_seconds += u64::from(gate.pause_writes(hold, 1, 1_000).await.is_ok());
+            held_seconds +=
+                u64::from(gate.pause_writes(hold, 1, pause_duration(1_000, Duration::ZERO)).await.is_ok());
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         assert_eq!(held_seconds, 100 + PAUSE_BURST.as_secs());
@@ -305,14 +313,14 @@ mod tests {
     async fn no_hold_begins_twice() {
         let gate = WritePauseGate::default();
         let ended = Err(ENDED.to_owned());
-        assert_eq!(gate.pause_writes(7, 1, 100).await, Ok(()));
+        assert_eq!(gate.pause_writes(7, 1, pause_duration(100, Duration::ZERO)).await, Ok(()));
         assert_eq!(code(&gate, &put()).await, Ok(()), "its time is over");
-        assert_eq!(gate.pause_writes(7, 1, 100).await, ended);
-        assert_eq!(gate.pause_writes(8, 1, 100).await, Ok(()));
+        assert_eq!(gate.pause_writes(7, 1, pause_duration(100, Duration::ZERO)).await, ended);
+        assert_eq!(gate.pause_writes(8, 1, pause_duration(100, Duration::ZERO)).await, Ok(()));
         drop(gate.claim_pause_guard(8).expect("it goes on"));
-        assert_eq!(gate.pause_writes(8, 1, 100).await, ended);
+        assert_eq!(gate.pause_writes(8, 1, pause_duration(100, Duration::ZERO)).await, ended);
         assert!(gate.claim_pause_guard(9).is_none());
-        assert_eq!(gate.pause_writes(9, 1, 100).await, ended);
+        assert_eq!(gate.pause_writes(9, 1, pause_duration(100, Duration::ZERO)).await, ended);
         assert_eq!(code(&gate, &put()).now_or_never(), Some(Ok(())), "none of them holds anything up");
     }
 
@@ -323,7 +331,7 @@ mod tests {
         let gate = WritePauseGate::default();
         let (before, after) =
             (vec![(ShardId(1), Epoch(1))], vec![(ShardId(1), Epoch(1)), (ShardId(2), Epoch(5))]);
-        assert_eq!(gate.pause_writes(7, 3, 100).await, Ok(()));
+        assert_eq!(gate.pause_writes(7, 3, pause_duration(100, Duration::ZERO)).await, Ok(()));
         assert_eq!(gate.mark_quiescent(7, before.clone()), Ok(()));
         assert_eq!(gate.mark_quiescent(7, after.clone()), Ok(()), "asked twice");
         assert!(gate.mark_quiescent(8, before.clone()).is_err());
@@ -340,7 +348,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn transactions_end() {
         let gate = WritePauseGate::default();
-        assert_eq!(gate.pause_writes(7, 1, 500).await, Ok(()));
+        assert_eq!(gate.pause_writes(7, 1, pause_duration(500, Duration::ZERO)).await, Ok(()));
         let transaction = TransactionId(1);
         let step = |step: TransactionStep<'_>| proto::encode(&step);
         let commit = |others| {

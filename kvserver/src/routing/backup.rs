@@ -15,18 +15,22 @@ impl GroupRequestRouter {
         question: Bytes,
         deadline: Instant,
     ) -> Result<Bytes, Error> {
-        let ReplicaBackupRequest { node, .. } =
+        let ReplicaBackupRequest { node, group, .. } =
             proto::decode(&question).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
         let unavailable = |why: String| Error::new(Code::Unavailable, format!("{node}: {why}"));
         if node == self.host.node() {
-            let answered = self.replicas.handle_backup_request(&question).await;
+            let answered =
+                self.replicas.handle_backup_request(&question, self.host.link_allowance(None)).await;
             return answered.map_err(|refusal| unavailable(refusal.to_string()));
         }
         let map = self.routes.cluster_map()?;
         let address = RoutingTable::peer_address(&map, node)
             .ok_or_else(|| unavailable("the cluster has no such node".into()))?;
         let left = deadline.saturating_duration_since(Instant::now());
-        let called = self.host.call(node, &address, BACKUP_SERVICE, question, left).await;
+        let called = self
+            .host
+            .call_or_relay((node, &address), || self.routes.voters_of(group), BACKUP_SERVICE, question, left)
+            .await;
         called.map_err(|error| unavailable(error.to_string()))
     }
 }

@@ -50,7 +50,8 @@ pub enum BackupOperation {
     Hold {
         /// An id that the caller chooses.
         hold: u64,
-        /// The duration in milliseconds, at most [`HOLD_MS_MAX`]. In-flight writes may take as long again to finish.
+        /// The duration in milliseconds, at most [`HOLD_MS_MAX`]; the node adds to it on slow links. In-flight writes may
+        /// take as long again to finish.
         time_ms: u32,
     },
     /// Resumes writes.

@@ -3,6 +3,8 @@
 use crate::cluster::{Cluster, ClusterShape, GroupMembers, TEST_TIMEOUT};
 use futures_util::future::join_all;
 use hyper::Method;
+use kvserver::service::{BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
+use proto::{GroupId, NodeId, ShardCopyId};
 use raftstore::LinkConfig;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -186,6 +188,34 @@ async fn a_cluster_of_slow_links_works() {
     cluster.tell(3, "drain").await;
     let is_replaced = |group: &GroupMembers| group.is_whole() && !group.voters.contains(&3);
     assert_eq!(cluster.lacking(2 * TEST_TIMEOUT, is_replaced).await, []);
+}
+
+/// A backup's pause outlasts its last read, although each request is forwarded and waits for a quorum.
+#[tokio::test(start_paused = true)]
+async fn a_backup_pauses_writes_on_slow_links() {
+    let cluster = settled_cluster().await;
+    (1..=3).for_each(|node| cluster.set_links(node, round_trip(550)));
+    sleep(Duration::from_secs(10)).await;
+    let client = cluster.connect(2).await;
+    let send = async |node, ask| {
+        let request = proto::encode(&ReplicaBackupRequest { node: NodeId(node), group: GroupId(1), ask });
+        let reply = client.post("/v1/backup", request.into()).await.unwrap();
+        proto::decode::<ReplicaBackupReply>(&reply).unwrap()
+    };
+    let copy = ShardCopyId(7);
+    assert!(matches!(send(3, BackupOperation::Begin(copy)).await, ReplicaBackupReply::Begun { .. }));
+    assert_eq!(send(1, BackupOperation::Hold { hold: 1, time_ms: 1_000 }).await, ReplicaBackupReply::Held);
+    let finish = async {
+        let last =
+            send(3, BackupOperation::Next { copy, number: 0, bytes_max: 1 << 20, is_exact: true }).await;
+        assert!(matches!(last, ReplicaBackupReply::Piece { .. }), "{last:?}");
+        assert_eq!(
+            send(1, BackupOperation::Release(1)).await,
+            ReplicaBackupReply::Released { was_still: true }
+        );
+    };
+    // A waiting write ends a pause that is overdue.
+    tokio::join!(finish, assert_serving(&cluster, &[1], 0, "a backup pauses writes"));
 }
 
 /// On slow links the survivors of a leader do not split their votes.
