@@ -1,8 +1,10 @@
 //! Shared code of `flotilla shard`, `group` and `node`: choosing a node, and handling missing responses.
 //!
-//! A change is sent to one node and never retried. The next node is tried only after a failed connect, when nothing can have
-//! been sent.
+//! A change is sent to one node and never retried, so a ready one is chosen. The next node is tried only after a failed connect,
+//! when nothing can have been sent.
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
 use kvserver::service::{ControllerMapJson, MapChangeResponseJson};
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
@@ -262,7 +264,7 @@ async fn send_to_first_reachable(
         .build()
         .map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
     let mut unreached = Vec::new();
-    for node in args.nodes.seed_addresses()? {
+    for node in ready_node_first(&http, args.nodes.seed_addresses()?, args.timeout).await {
         let target = format!("{}?timeout={}{}", asking.path, args.timeout.as_millis(), asking.query);
         let mut request = http.request(asking.method.clone(), credentials.url(&node, &target));
         if let Some(epoch) = args.expect {
@@ -289,6 +291,32 @@ async fn send_to_first_reachable(
         }
     }
     Err(Failure::Failed(format!("no node answered: {}; {NO_ANSWER_ADVICE}", unreached.join("; "))))
+}
+
+/// `nodes` with the first ready one in front. A node that is cut off accepts requests, but lets them time out.
+pub(crate) async fn ready_node_first(
+    http: &reqwest::Client,
+    mut nodes: Vec<String>,
+    timeout: Duration,
+) -> Vec<String> {
+    if nodes.len() < 2 {
+        return nodes;
+    }
+    let credentials = credentials::process_credentials();
+    let is_ready = |node: &String| {
+        let request = http.get(credentials.url(node, "/readyz")).timeout(timeout.min(CONNECT_TIME_MAX));
+        async { request.send().await.is_ok_and(|response| response.status().is_success()) }
+    };
+    let mut answers: FuturesOrdered<_> = nodes.iter().map(is_ready).collect();
+    let mut at = 0;
+    while let Some(is_ready) = answers.next().await {
+        if is_ready {
+            nodes[..=at].rotate_right(1);
+            break;
+        }
+        at += 1;
+    }
+    nodes
 }
 
 /// Warns on stderr if the node is slow to respond.

@@ -51,6 +51,7 @@ impl ChunkClient {
         let http = credentials::process_credentials().http();
         let http = http.connect_timeout(CONNECT_TIMEOUT).timeout(ATTEMPT_TIMEOUT).build();
         let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
+        let nodes = crate::admin::ready_node_first(&http, nodes, CONNECT_TIMEOUT).await;
         Ok(Self { http, nodes, preferred: AtomicUsize::new(0) })
     }
 

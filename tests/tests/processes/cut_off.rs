@@ -196,3 +196,16 @@ async fn a_cut_off_node_sends_its_clients_away() {
     let log = cluster.node(1).log();
     assert!(log.contains("node is cut off") && log.contains("reaches the cluster again"), "{log}");
 }
+
+/// An operator's command, which sends its change only once, passes over a node that cannot serve it.
+#[tokio::test]
+async fn commands_choose_a_ready_node() {
+    let mut stranded = Cluster::prepare(&Shape::default());
+    stranded.node(1).start();
+    let node = &*stranded.node(1);
+    eventually("it answers", || node.get_json("/v1/status")).await;
+    let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let nodes = format!("{},{}", stranded.node(1).http(), cluster.node(1).http());
+    let run = tests::run(["space", "add", "billing", "--nodes", &nodes]).await;
+    assert_eq!(run.code(), Some(0), "{run:?}");
+}
