@@ -118,6 +118,24 @@ async fn begin_watch(keys: &Client, head: &[u8]) -> Result<(WatchCondition, Opti
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::head::StringOrCollection;
+    use crate::read_cache::ReadCache;
+    use crate::view::TxnView;
+    use client::{Revision, Version};
+
+    /// A watched key counts as touched from its deadline on, although the store still has it unchanged.
+    #[test]
+    fn expiry_touches_a_watched_key() {
+        let bytes =
+            KeyHeadRecord { expires_at_ms: 1_000, value: StringOrCollection::Text("v".into()) }.encode();
+        let (at, value) = ((0, b"k".to_vec()), Value { bytes, version: Version(1), revision: Revision(1) });
+        let (condition, mut cache) =
+            (WatchCondition::Live(Value::unchanged(Some(&value))), ReadCache::default());
+        cache.insert_key(at.clone(), Some(value));
+        let holds =
+            |now_ms| TxnView::new(&cache, ClusterTime::from_exact_ms(now_ms)).meets_condition(&at, condition);
+        assert!(holds(999) && !holds(1_001));
+    }
 
     /// A key that is watched again keeps its first state and counts once; one beyond the limit is refused.
     #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 /// The services whose ports close, and those whose ports stay open.
 const CLOSING: [&str; 5] = ["kafka", "redis", "s3", "pubsub", "chat"];
@@ -16,14 +16,14 @@ const WEBSOCKET: &str = "upgrade: websocket\r\nconnection: upgrade\r\nsec-websoc
 const EVENTS: &str = "accept: text/event-stream\r\n";
 const LAST_CHUNK: &str = "\r\n0\r\n\r\n";
 
-/// A client's connection, and all that it has received.
-struct Client(TcpStream, String);
+/// A client's connection, all that it has received, and its deadline, which keep-alives do not move.
+struct Client(TcpStream, String, Instant);
 
 impl Client {
     async fn send(address: &str, text: &str) -> Self {
         let mut stream = TcpStream::connect(address).await.expect("the port is open");
         stream.write_all(text.as_bytes()).await.expect("the request is sent");
-        Self(stream, String::new())
+        Self(stream, String::new(), Instant::now() + TEST_TIMEOUT)
     }
 
     async fn request(address: &str, line: &str, headers: &str) -> Self {
@@ -33,7 +33,7 @@ impl Client {
     /// Reads more; false at the end.
     async fn read(&mut self) -> bool {
         let mut bytes = Vec::new();
-        let read = timeout(TEST_TIMEOUT, self.0.read_buf(&mut bytes)).await;
+        let read = timeout_at(self.2, self.0.read_buf(&mut bytes)).await;
         read.unwrap_or_else(|_| panic!("the node keeps the client waiting: {}", self.1)).expect("no reset");
         self.1 += &String::from_utf8_lossy(&bytes);
         !bytes.is_empty()
