@@ -39,6 +39,7 @@ impl Brokers {
                 node.set(&format!("services.{service}.listen={}", ports.address(port)));
             }
             node.set(&format!("services.kafka.default_partitions={PARTITIONS}"));
+            node.set("log=info,service_host::listener=debug");
         }
         cluster.start_all().await;
         let brokers = Self { cluster, ports };
@@ -110,6 +111,9 @@ async fn busy_consumers_delay_nobody() {
         eventually("the node names the budget", async || node.log().lines().any(is_logged).then_some(()))
             .await;
     }
+    // The timeout for writes would free the memory too, but only after a minute.
+    let is_evicted = async || node.log().contains("client disconnected: the client is slow").then_some(());
+    eventually("a busy consumer loses its connection", is_evicted).await;
     for topic in ["live", "backlog"] {
         promptly("a consumer that reads is served", async || {
             let request = fetch_request(topic, [500, 1, 50 << 20], &[(0, 1 << 20)]);
