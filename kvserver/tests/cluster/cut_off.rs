@@ -165,11 +165,13 @@ async fn a_silent_link_to_the_leader_cuts_no_node_off() {
     }
 }
 
-/// A request that takes seconds on a narrow link is no silence.
+/// A request that takes seconds on a narrow link is no silence, also without a third node to relay the probes.
 #[tokio::test(start_paused = true)]
 async fn a_large_request_cuts_no_node_off() {
     let cluster = Cluster::start(3, 1).await;
     let (leader, follower) = cluster.leader_and_follower();
+    let third: Vec<u64> = cluster.others(follower).into_iter().filter(|node| *node != leader).collect();
+    cluster.separate(follower, &third);
     let narrow = LinkConfig { bytes_per_second: Some(100_000), ..LinkConfig::default() };
     cluster.network.set_link(&host(follower), &host(leader), narrow);
     let value = vec![0; 500_000];
