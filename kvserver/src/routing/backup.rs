@@ -27,10 +27,7 @@ impl GroupRequestRouter {
         let address = RoutingTable::peer_address(&map, node)
             .ok_or_else(|| unavailable("the cluster has no such node".into()))?;
         let left = deadline.saturating_duration_since(Instant::now());
-        let called = self
-            .host
-            .call_or_relay((node, &address), || self.routes.voters_of(group), BACKUP_SERVICE, question, left)
-            .await;
+        let called = self.call_member(group, (node, &address), (BACKUP_SERVICE, question), left).await;
         called.map_err(|error| unavailable(error.to_string()))
     }
 }

@@ -372,7 +372,7 @@ impl GroupRequestRouter {
     }
 
     /// Calls a member of `group`, through another one if this node cannot connect to it.
-    async fn call_member(
+    pub(super) async fn call_member(
         &self,
         group: GroupId,
         to: (NodeId, &str),

@@ -62,7 +62,7 @@ pub(super) type ReadSet = BTreeMap<SpaceKey, Option<KeyReadResult>>;
 pub(super) type ShardRevisions = BTreeMap<ShardId, Revision>;
 
 /// The result of its second pass.
-pub(super) enum SnapshotVerdict {
+pub(super) enum ReadValidationOutcome {
     Snapshot,
     Changed,
     /// A shard cannot answer for an absent key; only locks can validate the reads.
@@ -302,9 +302,9 @@ impl TransactionExecution {
                 return Ok((answer, None));
             }
             match self.validate_reads(&seen, &revisions).await? {
-                SnapshotVerdict::Snapshot => return Ok((answer, None)),
-                SnapshotVerdict::Changed => return Err(TransactionAttemptFailure::read_conflict()),
-                SnapshotVerdict::Unknown => {}
+                ReadValidationOutcome::Snapshot => return Ok((answer, None)),
+                ReadValidationOutcome::Changed => return Err(TransactionAttemptFailure::read_conflict()),
+                ReadValidationOutcome::Unknown => {}
             }
         }
         self.check_quota(&plan.changes, &seen).await?;

@@ -5,7 +5,7 @@
 //! second asks the shard whether the key has changed since.
 
 use super::coordinator::{
-    ReadSet, ShardRevisions, SnapshotVerdict, TransactionAttemptFailure, TransactionExecution,
+    ReadSet, ReadValidationOutcome, ShardRevisions, TransactionAttemptFailure, TransactionExecution,
 };
 use super::plan::SpaceKey;
 use crate::machine::AbsenceQuery;
@@ -34,7 +34,7 @@ impl TransactionExecution {
         &self,
         seen: &ReadSet,
         revisions: &ShardRevisions,
-    ) -> Result<SnapshotVerdict, TransactionAttemptFailure> {
+    ) -> Result<ReadValidationOutcome, TransactionAttemptFailure> {
         let (mut present, mut queries) = (BTreeSet::new(), Vec::new());
         for (place, found) in seen {
             if found.is_some() {
@@ -42,16 +42,16 @@ impl TransactionExecution {
                 continue;
             }
             let shard = self.shard_of(place);
-            let Some(&since) = revisions.get(&shard) else { return Ok(SnapshotVerdict::Unknown) };
+            let Some(&since) = revisions.get(&shard) else { return Ok(ReadValidationOutcome::Unknown) };
             queries.push((shard, AbsenceQuery { space: place.space, key: &place.key, since: Some(since) }));
         }
         let (again, answers) = try_join(self.read_keys(&present), self.ask_shards(queries)).await?;
         let has_changed = again.iter().any(|(place, found)| seen[place] != *found)
             || answers.iter().flatten().any(|(version, _)| *version != AbsenceQuery::STILL_ABSENT);
         Ok(match (has_changed, answers.contains(&None)) {
-            (true, _) => SnapshotVerdict::Changed,
-            (false, true) => SnapshotVerdict::Unknown,
-            (false, false) => SnapshotVerdict::Snapshot,
+            (true, _) => ReadValidationOutcome::Changed,
+            (false, true) => ReadValidationOutcome::Unknown,
+            (false, false) => ReadValidationOutcome::Snapshot,
         })
     }
 
@@ -111,7 +111,7 @@ mod tests {
                 run.shards.execute_one(write, deadline, 7).await.unwrap();
             }
             let verdict = run.validate_reads(&seen, &revisions).await.ok().unwrap();
-            assert_eq!(matches!(verdict, SnapshotVerdict::Snapshot), is_snapshot, "{key}");
+            assert_eq!(matches!(verdict, ReadValidationOutcome::Snapshot), is_snapshot, "{key}");
         }
     }
 }

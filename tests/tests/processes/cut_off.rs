@@ -17,9 +17,9 @@ const EVENTS: &str = "accept: text/event-stream\r\n";
 const LAST_CHUNK: &str = "\r\n0\r\n\r\n";
 
 /// A client's connection, all that it has received, and its deadline, which keep-alives do not move.
-struct Client(TcpStream, String, Instant);
+struct RawConnection(TcpStream, String, Instant);
 
-impl Client {
+impl RawConnection {
     async fn send(address: &str, text: &str) -> Self {
         let mut stream = TcpStream::connect(address).await.expect("the port is open");
         stream.write_all(text.as_bytes()).await.expect("the request is sent");
@@ -73,7 +73,7 @@ async fn get_text(address: &str, path: &str) -> String {
 }
 
 /// Clients that wait at the node's HTTP port, each with what must end its wait.
-async fn start_http_clients(api: &str) -> Vec<(Client, &'static str)> {
+async fn start_http_clients(api: &str) -> Vec<(RawConnection, &'static str)> {
     let mut clients = Vec::new();
     for (target, headers, begun, end) in [
         ("/v1/watch?key=k", EVENTS, "progress", LAST_CHUNK),
@@ -84,7 +84,10 @@ async fn start_http_clients(api: &str) -> Vec<(Client, &'static str)> {
         ("/v1/topics/orders/socket", WEBSOCKET, "101", "cut off"),
         ("/v1/topics/orders/records?wait=30000", "", "", "cut off"),
     ] {
-        clients.push((Client::request(api, &format!("GET {target}"), headers).await.until(begun).await, end));
+        clients.push((
+            RawConnection::request(api, &format!("GET {target}"), headers).await.until(begun).await,
+            end,
+        ));
     }
     clients
 }
@@ -100,18 +103,18 @@ async fn check_new_requests(api: &str, addresses: &BTreeMap<&str, String>) {
         ("GET /v1/pubsub/events?topic=news", ""),
         ("GET /v1/pubsub/socket", WEBSOCKET),
     ] {
-        Client::request(api, line, headers)
+        RawConnection::request(api, line, headers)
             .await
             .until_closed(&[" 503 ", "cut off", r#""outcome":"none""#])
             .await;
     }
-    Client::request(api, "GET /v1/topics/orders/events?from=end", EVENTS)
+    RawConnection::request(api, "GET /v1/topics/orders/events?from=end", EVENTS)
         .await
         .until(" 200 ")
         .await
         .until("cut off")
         .await;
-    Client::request(api, "GET /readyz", "").await.until(" 503 ").await;
+    RawConnection::request(api, "GET /readyz", "").await.until(" 503 ").await;
     assert_eq!(get_text(api, "/v1/kv/stale?consistency=stale").await, "copy");
     assert!(get_text(api, "/metrics").await.contains("\nflotilla_cut_off 1\n"));
     for path in ["/v1/status", "/v1/services", "/v1/balancer/status", "/v1/kafka/broker", "/chat", "/"] {
@@ -119,10 +122,14 @@ async fn check_new_requests(api: &str, addresses: &BTreeMap<&str, String>) {
     }
 
     let consul = &addresses["consul"];
-    Client::request(consul, "PUT /v1/kv/k", "").await.until_closed(&[" 500 ", "No cluster leader"]).await;
+    RawConnection::request(consul, "PUT /v1/kv/k", "")
+        .await
+        .until_closed(&[" 500 ", "No cluster leader"])
+        .await;
     assert_eq!(get_text(consul, "/v1/kv/stale?stale&raw").await, "copy");
     assert_eq!(get_text(consul, "/v1/status/leader").await, r#""""#);
-    let refusal = Client::send(&addresses["syslog"], RELP_OPEN).await.until_closed(&["serverclose"]).await;
+    let refusal =
+        RawConnection::send(&addresses["syslog"], RELP_OPEN).await.until_closed(&["serverclose"]).await;
     assert!(!refusal.contains("200 OK"), "{refusal}");
     for service in CLOSING {
         let is_refused = || async { TcpStream::connect(&addresses[service]).await.err() };
@@ -151,18 +158,19 @@ async fn a_cut_off_node_sends_its_clients_away() {
     }
     let http_clients = start_http_clients(api).await;
     let lines =
-        Client::request(api, "GET /v1/topics/orders/lines?follow=true", "").await.until(" 200 ").await;
+        RawConnection::request(api, "GET /v1/topics/orders/lines?follow=true", "").await.until(" 200 ").await;
     let blocked =
-        Client::send(&addresses["redis"], "PING\r\nBLPOP jobs 0\r\n").await.until("+PONG\r\n").await;
-    let subscriber = Client::send(&addresses["pubsub"], "SUB news\n").await.until("OK").await;
-    let relp = Client::send(&addresses["syslog"], RELP_OPEN).await.until("200 OK").await;
-    let mut syslog = Client::send(&addresses["syslog"], "before\n").await;
-    let query = Client::request(consul, "GET /v1/kv/stale?index=99999", "").await;
-    let stale_query = Client::request(consul, "GET /v1/kv/stale?index=99999&stale&raw", "").await;
+        RawConnection::send(&addresses["redis"], "PING\r\nBLPOP jobs 0\r\n").await.until("+PONG\r\n").await;
+    let subscriber = RawConnection::send(&addresses["pubsub"], "SUB news\n").await.until("OK").await;
+    let relp = RawConnection::send(&addresses["syslog"], RELP_OPEN).await.until("200 OK").await;
+    let mut syslog = RawConnection::send(&addresses["syslog"], "before\n").await;
+    let query = RawConnection::request(consul, "GET /v1/kv/stale?index=99999", "").await;
+    let stale_query = RawConnection::request(consul, "GET /v1/kv/stale?index=99999&stale&raw", "").await;
     // Their bodies never arrive, so these writes are in progress however slow the test is.
     let unfinished = "content-length: 1\r\nexpect: 100-continue\r\n";
-    let publish = Client::request(api, "POST /v1/pubsub/topics/news", unfinished).await.until(" 100 ").await;
-    let consul_put = Client::request(consul, "PUT /v1/kv/k", unfinished).await.until(" 100 ").await;
+    let publish =
+        RawConnection::request(api, "POST /v1/pubsub/topics/news", unfinished).await.until(" 100 ").await;
+    let consul_put = RawConnection::request(consul, "PUT /v1/kv/k", unfinished).await.until(" 100 ").await;
 
     [2, 3].into_iter().for_each(|node| cluster.node(node).signal("STOP"));
     assert_eq!(blocked.until_closed(&[]).await, "+PONG\r\n");
@@ -187,7 +195,7 @@ async fn a_cut_off_node_sends_its_clients_away() {
         })
         .await;
     }
-    Client::send(&addresses["redis"], "SET back 1\r\n").await.until("+OK").await;
+    RawConnection::send(&addresses["redis"], "SET back 1\r\n").await.until("+OK").await;
     let is_stored = || async {
         let text = http().get(format!("http://{api}/v1/logs/export")).send().await.ok()?.text().await.ok()?;
         text.contains("during the outage").then_some(())
