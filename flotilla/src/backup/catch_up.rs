@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Approximate chunk size; it blocks the replica's state machine for under a millisecond.
-pub(super) const CHUNK_BYTES: u32 = 128 << 10;
+const CHUNK_BYTES: u32 = 128 << 10;
 
 /// A copy has caught up once no more than this remains of it.
 const CAUGHT_UP_BYTES: u64 = 256 << 10;

@@ -1,13 +1,13 @@
 //! Fetches a group's copy from one replica in chunks and spools the records to disk by type.
 
-use super::catch_up::{CHUNK_BYTES, ChunkedCopy};
+use super::catch_up::ChunkedCopy;
 use super::entry::{EntrySortKey, KeyOrSequenceKind};
 use super::error::BackupCopyError;
 use super::spool::EntrySpool;
 use bytes::Bytes;
 use client::Client;
 use kvserver::machine::{BackupRecord, KeyExpiry, backup_records};
-use kvserver::service::{BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
+use kvserver::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
 use proto::{GroupId, GroupKnownSpaces, LeaseId, NodeId, ShardCopyId, ShardId, ShardState};
 use service_cli::Failure;
 use std::collections::BTreeMap;
@@ -228,7 +228,8 @@ impl GroupCopyDownload {
     /// If a chunk is not received.
     pub(super) async fn fetch_rest_while_paused(&mut self) -> Result<(), BackupCopyError> {
         loop {
-            self.fetch_next_chunk(CHUNK_BYTES, true).await?;
+            // On slow links the pause has time for hardly more than one request.
+            self.fetch_next_chunk(BACKUP_PIECE_BYTES_MAX, true).await?;
             if self.remaining == 0 {
                 return Ok(());
             }

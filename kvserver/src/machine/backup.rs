@@ -99,14 +99,18 @@ impl KvMachine {
         Ok(running.next_chunk(now, &self.shards, bytes_max))
     }
 
-    /// The served shards, each with the epoch of the move that brought it; `None` while a transaction locks any key in this
-    /// group.
+    /// As [`served_shard_epochs`](Self::served_shard_epochs); `None` while a transaction locks any key in this group.
     pub(crate) fn served_shards_if_unlocked(&self) -> Option<Vec<(ShardId, Epoch)>> {
+        (self.usage().held == 0).then(|| self.served_shard_epochs())
+    }
+
+    /// The served shards, each with the epoch of the move that brought it.
+    pub(crate) fn served_shard_epochs(&self) -> Vec<(ShardId, Epoch)> {
         let since = |(id, shard): (ShardId, &Shard)| match shard.state {
             ShardState::Serving { epoch, .. } => Some((id, epoch)),
             _ => None,
         };
-        (self.usage().held == 0).then(|| self.serving_shards().filter_map(since).collect())
+        self.serving_shards().filter_map(since).collect()
     }
 }
 

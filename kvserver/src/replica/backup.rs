@@ -157,18 +157,18 @@ impl Replica {
     /// Resumes writes and reports whether the group stayed quiescent: no other node led since the pause began, and no shard
     /// arrived.
     async fn resume_writes(&self, hold: u64, confirm_timeout: Duration) -> ReplicaBackupReply {
-        let held = self.gate.claim_pause_guard(hold);
-        let was_still = match &held {
-            Some(held) => {
-                let shards =
-                    timeout(confirm_timeout, self.group.read(KvMachine::served_shards_if_unlocked)).await;
-                let shards = shards.ok().and_then(Result::ok).flatten();
-                held.stayed_quiescent(self.group.status().term, shards.as_deref())
-            }
-            None => false,
+        let term = self.group.status().term;
+        let shards = self.group.try_read_stale(KvMachine::served_shards_if_unlocked).flatten();
+        let seems_still = self
+            .gate
+            .claim_pause_guard(hold)
+            .is_some_and(|held| held.stayed_quiescent(term, shards.as_deref()));
+        // Writes need not wait for this round trip: they change neither the term nor the shards.
+        let is_confirmed = async {
+            let served = timeout(confirm_timeout, self.group.read(KvMachine::served_shard_epochs)).await;
+            served.ok().and_then(Result::ok) == shards && self.group.status().term == term
         };
-        drop(held);
-        ReplicaBackupReply::Released { was_still }
+        ReplicaBackupReply::Released { was_still: seems_still && is_confirmed.await }
     }
 
     fn end_backup(&self, copy: ShardCopyId) {

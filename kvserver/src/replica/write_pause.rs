@@ -27,8 +27,12 @@ const PAST_MAX: usize = 20;
 /// backups therefore cannot stop writes permanently.
 const PAUSE_BURST: Duration = Duration::from_secs(20);
 
-/// The longest pause, however slow the links are: writes must resume within 5 s.
-const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// The longest that writes are held up, from the request for a pause on. They must succeed within 5 s, and on the slowest links
+/// forwarding and committing them takes the rest.
+const PAUSE_MAX: Duration = Duration::from_millis(3_500);
+
+/// How often a write behind a pause that has not begun looks for its deadline.
+const PENDING_PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// See the [module](self).
 #[derive(Default)]
@@ -156,9 +160,7 @@ impl WritePauseGate {
         loop {
             // A pause may begin while this waits.
             let held = self.lock_state().active.as_ref().map(|held| held.until);
-            let until = held
-                .unwrap_or_else(|| Instant::now() + pause_duration(HOLD_MS_MAX, Duration::ZERO))
-                .min(deadline);
+            let until = held.unwrap_or_else(|| Instant::now() + PENDING_PAUSE_POLL_INTERVAL).min(deadline);
             match timeout_at(until, &mut way).await {
                 Ok(way) => return Ok(way),
                 Err(_) if Instant::now() >= deadline => {
@@ -169,7 +171,8 @@ impl WritePauseGate {
         }
     }
 
-    /// Waits for the in-flight writes, then blocks new ones for `time`.
+    /// Waits for the in-flight writes, then blocks new ones for `time`. New ones wait during both, which therefore
+    /// share [`PAUSE_MAX`].
     ///
     /// # Errors
     /// Why writes could not be paused.
@@ -178,11 +181,13 @@ impl WritePauseGate {
             return Ok(());
         }
         self.expire_overdue_pause();
-        let way = timeout_at(Instant::now() + time, self.write_lock.clone().write_owned()).await;
+        let requested_at = Instant::now();
+        let way = timeout_at(requested_at + time, self.write_lock.clone().write_owned()).await;
         let way = way.map_err(|_| "in-flight writes did not finish in time".to_owned())?;
         let mut holds = self.lock_state();
         // Another request with the same id may have come first.
         holds.is_active(hold, term)?;
+        let time = time.min(PAUSE_MAX.saturating_sub(requested_at.elapsed()));
         holds.charge_pause_budget(time)?;
         holds.retire_pause_id(hold);
         holds.active = Some(WritePauseGuard {
@@ -277,6 +282,23 @@ mod tests {
         assert!(gate.claim_pause_guard(7).is_none());
         drop(gate.claim_pause_guard(8).expect("it goes on"));
         assert_eq!(code(&gate, &put).now_or_never(), Some(Ok(())));
+    }
+
+    /// However long the writes in flight take, a new one is held up for no longer than the longest pause.
+    #[tokio::test(start_paused = true)]
+    async fn draining_and_pausing_share_a_deadline() {
+        for drain_ms in [0, 1_000, 2_100, 3_300, 9_000] {
+            let (gate, put, began) = (WritePauseGate::default(), put(), Instant::now());
+            let admit = || gate.admit_writes([&put].into_iter(), began + Duration::from_secs(60));
+            let in_flight = admit().await.expect("nothing is held up");
+            let (paused, waited, ()) = tokio::join!(
+                biased;
+                gate.pause_writes(7, 1, pause_duration(HOLD_MS_MAX, Duration::from_secs(2))),
+                admit().map(|admitted| admitted.map(|_| began.elapsed())),
+                tokio::time::sleep(Duration::from_millis(drain_ms)).map(|()| drop(in_flight)),
+            );
+            assert_eq!((paused.is_ok(), waited), (drain_ms < 9_000, Ok(PAUSE_MAX)), "{drain_ms} ms");
+        }
     }
 
     /// A write that waits for one pause goes ahead of a pause requested after it.

@@ -51,7 +51,7 @@ pub enum BackupOperation {
         /// An id that the caller chooses.
         hold: u64,
         /// The duration in milliseconds, at most [`HOLD_MS_MAX`]; the node adds to it on slow links. In-flight writes may
-        /// take as long again to finish.
+        /// take as long again to finish, but both together at most 3.5 s.
         time_ms: u32,
     },
     /// Resumes writes.
