@@ -3,6 +3,7 @@
 //! ```text
 //!  monitor ── probes the voters of its groups once a second ──▶ latency ──▶ policy ──▶ transfer: a slow leader steps down
 //!          └──▶ links ──▶ watchdog: a leader that its followers cannot write through steps down at once
+//!  stall_monitor, at a node whose forwarded requests wait ── ReportCongestion ──▶ the leader ──▶ transfer
 //!  operator ──▶ any node ── Acquire ──▶ the named node ── Release ──▶ the leader ─────▶ transfer
 //!  membership driver ── may the preferred node have its group back? ──▶ policy
 //! ```
@@ -16,6 +17,7 @@ mod links;
 mod message;
 pub(crate) mod monitor;
 mod policy;
+pub(crate) mod stall_monitor;
 pub(crate) mod transfer;
 pub(crate) mod watchdog;
 

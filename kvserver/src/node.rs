@@ -16,7 +16,7 @@ use crate::cut_off::{self, CONTACT_SERVICE};
 use crate::error::{NodeStopReason, StartError};
 use crate::http::{self, HttpServerDependencies};
 use crate::leadership::transfer::LeaderTransferHandler;
-use crate::leadership::{LEADERSHIP_SERVICE, monitor, watchdog};
+use crate::leadership::{LEADERSHIP_SERVICE, monitor, stall_monitor, watchdog};
 use crate::moves::{MOVE_SERVICE, MoveProgressTracker, MoveSourceServer, ShardMoveSupervisor};
 use crate::reconcile::idle_node::IdleNodeWorkAssigner;
 use crate::reconcile::membership_driver::MembershipDriver;
@@ -485,6 +485,7 @@ impl Node {
         tasks.spawn(idle_node.run());
         let _latency_monitor = tasks.spawn(monitor::run(leadership.clone()));
         tasks.spawn(watchdog::run(leadership.clone()));
+        tasks.spawn(stall_monitor::run(router.clone(), leadership.clone()));
         let membership_driver =
             MembershipDriver { controller: controller.clone(), replicas: replicas.clone(), leadership };
         tasks.spawn(membership_driver.run());

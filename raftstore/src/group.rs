@@ -20,6 +20,7 @@ pub(crate) use admission::GroupWriteAdmission;
 pub(crate) use catch_up::CatchUpQuery;
 pub(crate) use follower_admission::FollowerAdmission;
 pub use log_outline::{LogEntryOutline, LogOutline};
+pub(crate) use reads::decode_read_index;
 pub use status::{GroupStatus, RaftRole};
 
 use crate::amnesia::formation::IncarnationAndInitialMembers;

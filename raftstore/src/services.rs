@@ -37,6 +37,9 @@ pub(crate) const CATCH_UP: u8 = 8;
 /// A node asks another to pass a request on to a third.
 pub(crate) const RELAY: u8 = RELAY_SERVICE;
 
+/// A node measures a link's bandwidth; the reply is the request's body.
+pub(crate) const BANDWIDTH_PROBE: u8 = 10;
+
 /// Handles other nodes' requests on the request lane, apart from Raft's messages.
 pub trait PeerRequestHandler: Send + Sync + 'static {
     /// Executes a request; `service` numbers from 16 are free. The future is dropped once `deadline` has passed.

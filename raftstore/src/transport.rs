@@ -70,6 +70,7 @@ pub use dissector::{RaftDissector, RaftMessage};
 pub use handshake_error::{HandshakeError, HandshakeRejection};
 pub use inbound::CallRejection;
 pub(crate) use inbound::{InboundHandler, RaftMessageHandler, ReplicaStoppedError, SnapshotSink};
+pub(crate) use lane_kind::LaneKind;
 pub(crate) use progress::ECHO_SERVICE;
 pub(crate) use relay::RELAY_SERVICE;
 pub(crate) use round_trips::PeerRoundTrips;
@@ -83,7 +84,6 @@ use crate::types::RaftMemberAddresses;
 use bytes::Bytes;
 use frame::FrameKind;
 use handshake::{ADDRESS_BYTES_MAX, ANY_NODE, CLUSTER_BYTES_MAX, HelloMessage};
-use lane_kind::LaneKind;
 use local::LocalNodeContext;
 use peer::PeerConnectionState;
 use proto::{GroupId, NodeId};
@@ -225,33 +225,20 @@ impl PeerTransport {
         call::call_once(&queue, &self.local.config, service, &body, deadline).await
     }
 
-    /// The same on the heartbeat lane, where no large message delays it, to a peer whose address is known.
+    /// The same behind the traffic of another lane, to a peer whose address is known. No large message delays a call on the
+    /// heartbeat lane.
     ///
     /// # Errors
     /// As [`call_peer_service`](Self::call_peer_service).
-    pub(crate) async fn call_on_heartbeat_lane(
+    pub(crate) async fn call_on_lane(
         &self,
+        lane: LaneKind,
         target: NodeId,
         service: u8,
         body: Bytes,
         deadline: Duration,
     ) -> Result<Bytes, CallError> {
-        let queue = self.get_or_create_peer(target, "").lane_queue(&self.local, LaneKind::Heartbeat);
-        call::call_once(&queue, &self.local.config, service, &body, deadline).await
-    }
-
-    /// The same on the entries lane, behind the appends that wait there.
-    ///
-    /// # Errors
-    /// As [`call_peer_service`](Self::call_peer_service).
-    pub(crate) async fn call_on_entries_lane(
-        &self,
-        target: NodeId,
-        service: u8,
-        body: Bytes,
-        deadline: Duration,
-    ) -> Result<Bytes, CallError> {
-        let queue = self.get_or_create_peer(target, "").lane_queue(&self.local, LaneKind::Entries);
+        let queue = self.get_or_create_peer(target, "").lane_queue(&self.local, lane);
         call::call_once(&queue, &self.local.config, service, &body, deadline).await
     }
 

@@ -18,6 +18,9 @@ pub(super) enum Request {
     Release { group: GroupId, term: u64 },
     /// Asks the receiver to probe its peers now. Answered with `Vec<NodeId>`: those that have answered.
     ListReachable,
+    /// The sender's calls to the receiver take seconds, although its link to another voter has bandwidth to spare. Answered with
+    /// `()`, once the receiver has handed over the groups that it can.
+    ReportCongestion,
 }
 
 /// How fit a node is to lead.
@@ -44,6 +47,7 @@ mod tests {
         assert_eq!(proto::encode(&Request::Acquire { group }), [1, 1, 3]);
         assert_eq!(proto::encode(&Request::Release { group, term: 7 }), [1, 2, 3, 7]);
         assert_eq!(proto::encode(&Request::ListReachable), [1, 3]);
+        assert_eq!(proto::encode(&Request::ReportCongestion), [1, 4]);
         let latency = Some(NodeWriteLatency { disk_us: Some(4), cpu_us: 5, network_us: 6 });
         let report = LeaderFitnessReport { latency, accepts_leadership: true, just_stepped_down: false };
         assert_eq!(proto::encode(&report), [1, 1, 1, 4, 5, 6, 1, 0]);

@@ -55,7 +55,9 @@ impl LeaderTransferHandler {
 
     /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.
     pub(crate) fn may_transfer_to_preferred(&self, group: GroupId, term: u64, preferred: NodeId) -> bool {
-        self.lock_policy().allows_rebalance(group, term, preferred)
+        // The policy has only the last report of a node that answers no probe, which may predate its step-down.
+        let is_answering = !self.lock_links().is_cut_off_from(preferred);
+        is_answering && self.lock_policy().allows_rebalance(group, term, preferred)
     }
 
     /// Makes `node` the leader of `group`, if the map is at the epoch `expect`, and returns its term.
@@ -105,6 +107,13 @@ impl LeaderTransferHandler {
                 proto::encode(&self.leader_fitness_report())
             }
             Request::ListReachable => proto::encode(&self.list_reachable_peers().await),
+            Request::ReportCongestion => {
+                if let Some(map) = self.cluster_map() {
+                    join_all(map.groups.iter().map(|view| self.hand_over_congested(&map, view.group, from)))
+                        .await;
+                }
+                proto::encode(&())
+            }
             // The reply must leave before the caller gives up.
             Request::Acquire { group } => {
                 proto::encode(&self.acquire_leadership(group, Instant::now() + time * 9 / 10).await)
@@ -245,6 +254,31 @@ impl LeaderTransferHandler {
         self.transfer_leadership_to(group, successor).await?;
         tracing::info!(%group, to = %successor, "leadership was transferred on an operator's request");
         Ok(())
+    }
+
+    /// Hands `group` to any voter that would lead, if this node leads it, and starts the cooldown.
+    async fn hand_over_congested(&self, map: &ClusterMap, group: GroupId, reporter: NodeId) {
+        let Some(status) = self.local_replica_status(group).filter(|status| status.role == RaftRole::Leader)
+        else {
+            return;
+        };
+        let mut candidates = Vec::from_iter(status.voters.iter().copied());
+        candidates.retain(|voter| {
+            eligible_node(map, group, *voter).is_ok() && self.lock_policy().accepts_leadership(*voter)
+        });
+        // If only the link to the reporter is narrow, a third node serves both of its ends.
+        candidates.sort_by_key(|voter| *voter == reporter);
+        let handed_over = async {
+            let to = self.await_caught_up_voter(group, status.term, &candidates).await?;
+            self.lock_policy().record_step_down(Instant::now());
+            self.transfer_leadership_to(group, to).await.map(|()| to)
+        };
+        match handed_over.await {
+            Ok(to) => tracing::warn!(
+                %group, %to, "this leader stepped down: requests of {reporter} take seconds to pass; check its link's bandwidth"
+            ),
+            Err(error) => tracing::debug!(%group, %error, "a congested leader has no successor"),
+        }
     }
 
     /// Waits for the first of `candidates` to store this leader's log as it is now.

@@ -300,8 +300,7 @@ impl NodeApi for NodeService {
                 });
                 let data = self.router.replicas.all().into_iter().map(|replica| {
                     let usage = replica.report_usage();
-                    let serving =
-                        replica.unready_reason(self.router.ready_lag_max(replica.group.leader())).is_none();
+                    let serving = self.router.unready_reason(&replica).is_none();
                     to_api_group_status(&replica.group.status(), usage, serving)
                 });
                 own.into_iter().chain(data).collect()
@@ -422,15 +421,11 @@ impl NodeService {
         }
         let serving = expected_groups(&map, &self.router.host).filter_map(|group| {
             match self.router.replicas.get(group) {
-                Some(replica) if replica.is_voter() => {
-                    replica.unready_reason(self.router.ready_lag_max(replica.group.leader())).or_else(|| {
-                        let leader = replica
-                            .group
-                            .leader()
-                            .filter(|leader| self.leadership.is_cut_off_from(*leader))?;
-                        Some(format!("this node cannot call {leader}, which leads {group}"))
-                    })
-                }
+                Some(replica) if replica.is_voter() => self.router.unready_reason(&replica).or_else(|| {
+                    let leader =
+                        replica.group.leader().filter(|leader| self.leadership.is_cut_off_from(*leader))?;
+                    Some(format!("this node cannot call {leader}, which leads {group}"))
+                }),
                 // A first member's replica is open a moment before it is given its group's members.
                 Some(replica)
                     if replica.group.status().members.is_empty()
@@ -458,9 +453,7 @@ impl NodeService {
                     id: id.0,
                     leader: leader.map(|leader| leader.0),
                     term,
-                    serving: replica
-                        .unready_reason(self.router.ready_lag_max(replica.group.leader()))
-                        .is_none(),
+                    serving: self.router.unready_reason(&replica).is_none(),
                     replicas: replica.group.member_ids().into_iter().map(|node| node.0).collect(),
                 }
             }

@@ -387,6 +387,11 @@ impl GroupRequestRouter {
         self.touch_max + leader.map_or(Duration::ZERO, |leader| self.host.link_allowance(Some(leader)))
     }
 
+    /// Why a replica cannot serve, if it cannot.
+    pub(crate) fn unready_reason(&self, replica: &Replica) -> Option<String> {
+        replica.unready_reason(self.ready_lag_max(replica.group.leader()))
+    }
+
     /// Whether a replica has heard from no leader for longer than an election takes.
     fn is_out_of_touch(&self, replica: &Replica) -> bool {
         replica.group.lag().is_none_or(|lag| lag > self.touch_max)

@@ -4,6 +4,7 @@
 //! the map does, and a follower names its leader. Hints may be wrong: a machine answers only for the shards that it serves,
 //! and redirects other requests.
 
+use super::stalls::StalledForwards;
 use proto::{ClusterMap, Code, Epoch, Error, GroupId, NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,6 +20,7 @@ pub(crate) struct RoutingTable {
     hints: Mutex<RouteHints>,
     /// One permit for each message that may wait for a shard to arrive.
     waiting: Semaphore,
+    pub(crate) stalls: StalledForwards,
 }
 
 #[derive(Default)]
@@ -31,6 +33,8 @@ struct RouteHints {
     /// The last node that was tried as a group's leader and did not confirm it; cleared when another node names
     /// it again.
     suspected: BTreeMap<GroupId, NodeId>,
+    /// The leader that the last successful search found, and when that search began.
+    successors: BTreeMap<GroupId, (NodeId, Instant)>,
     /// When any leader last confirmed a forwarded request.
     confirmed_at: Option<Instant>,
 }
@@ -46,7 +50,12 @@ impl RouteHints {
 
 impl RoutingTable {
     pub(crate) fn new(map: watch::Receiver<Option<Arc<ClusterMap>>>) -> Self {
-        Self { map, hints: Mutex::default(), waiting: Semaphore::new(WAITING_MAX) }
+        Self {
+            map,
+            hints: Mutex::default(),
+            waiting: Semaphore::new(WAITING_MAX),
+            stalls: StalledForwards::default(),
+        }
     }
 
     fn lock_hints(&self) -> MutexGuard<'_, RouteHints> {
@@ -173,6 +182,27 @@ impl RoutingTable {
     /// When the last such reply arrived, from any group.
     pub(crate) fn last_confirmed_forward(&self) -> Option<Instant> {
         self.lock_hints().confirmed_at
+    }
+
+    /// Records that `successor` has led `group` at some time after `searched_at`, while requests waited for `former`.
+    pub(crate) fn record_successor(
+        &self,
+        group: GroupId,
+        former: NodeId,
+        successor: NodeId,
+        searched_at: Instant,
+    ) {
+        let mut hints = self.lock_hints();
+        hints.leaders.insert(group, successor);
+        // A local replica that is out of touch still names it.
+        hints.suspected.insert(group, former);
+        hints.successors.insert(group, (successor, searched_at));
+    }
+
+    /// The node that a search has found to lead `group` after `since`.
+    pub(crate) fn successor_since(&self, group: GroupId, since: Instant) -> Option<NodeId> {
+        let (successor, searched_at) = *self.lock_hints().successors.get(&group)?;
+        (searched_at >= since).then_some(successor)
     }
 
     /// Records a reply that any member can give.

@@ -486,7 +486,7 @@ pub(crate) async fn supervise_replica(group: AnyGroup) {
     }
 }
 
-pub(super) fn encode_group_request(group: GroupId) -> Bytes {
+pub(crate) fn encode_group_request(group: GroupId) -> Bytes {
     Bytes::copy_from_slice(&group.0.to_le_bytes())
 }
 

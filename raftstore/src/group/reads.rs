@@ -194,7 +194,7 @@ fn encode_read_index(index: Result<u64, ReadError>) -> Bytes {
     bytes.freeze()
 }
 
-fn decode_read_index(group: GroupId, mut bytes: &[u8]) -> Result<u64, ReadError> {
+pub(crate) fn decode_read_index(group: GroupId, mut bytes: &[u8]) -> Result<u64, ReadError> {
     use bytes::Buf;
     match (bytes.try_get_u8(), bytes.try_get_u64_le()) {
         (Ok(INDEX), Ok(index)) => Ok(index),

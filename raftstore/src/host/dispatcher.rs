@@ -170,6 +170,7 @@ impl InboundHandler for InboundDispatcher {
             (services::NODE_HEARTBEAT, _) => ready(self.handle_node_heartbeat(from, &body)).boxed(),
             (services::CRASH, _) => self.crash_monitor.clone().answer_query(body).boxed(),
             (services::CATCH_UP, _) => self.handle_catch_up_query(body),
+            (services::BANDWIDTH_PROBE, _) => ready(Ok(body)).boxed(),
             (services::RELAY, _) => {
                 let transport = self.transport.clone();
                 async move { transport.relay(body, deadline).await }.boxed()

@@ -1,15 +1,20 @@
 //! What a node knows of its links to other nodes, and calls that take slow and broken ones into account.
 
 use super::Host;
+use crate::group::decode_read_index;
+use crate::group::membership::encode_group_request;
 use crate::services;
-use crate::transport::CallError;
+use crate::transport::{CallError, LaneKind};
 use bytes::Bytes;
-use proto::NodeId;
+use proto::{GroupId, NodeId};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How long an urgent call waits behind others before it is repeated on the heartbeat lane.
 const OVERTAKE_DELAY: Duration = Duration::from_millis(200);
+
+/// The messages of a bandwidth probe grow, so that a narrow link never gets the large ones.
+const BANDWIDTH_PROBE_BYTES: [usize; 4] = [16 << 10, 64 << 10, 256 << 10, 1 << 20];
 
 impl Host {
     /// As [`call`](Self::call), but waits no longer than `deadline`. While no connection to `to` can be made, the request goes
@@ -46,7 +51,7 @@ impl Host {
         let call = self.call_or_relay(to, &relays, service, body.clone(), deadline);
         let overtake = async {
             sleep(OVERTAKE_DELAY).await;
-            let repeated = self.transport.call_on_heartbeat_lane(to.0, service, body.clone(), deadline);
+            let repeated = self.call_on_heartbeat_lane(to.0, service, body.clone(), deadline);
             if self.transport.is_connected(to.0) { repeated.await.ok() } else { None }
         };
         let relay = async {
@@ -59,6 +64,33 @@ impl Host {
             Some(reply) = overtake => Ok(reply),
             Some(reply) = relay => Ok(reply),
         }
+    }
+
+    /// A small call that passes the others, to a peer whose address is known.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call); waits no longer than `deadline`.
+    pub async fn call_on_heartbeat_lane(
+        &self,
+        to: NodeId,
+        service: u8,
+        body: Bytes,
+        deadline: Duration,
+    ) -> Result<Bytes, CallError> {
+        self.transport.call_on_lane(LaneKind::Heartbeat, to, service, body, deadline).await
+    }
+
+    /// Whether `node` leads `group`, as a quorum confirms after this call began. This node needs no replica of the group.
+    pub async fn is_confirmed_leader(
+        &self,
+        (node, address): (NodeId, &str),
+        group: GroupId,
+        deadline: Duration,
+    ) -> bool {
+        let request = encode_group_request(group);
+        let reply =
+            self.transport.call_peer_service(node, address, services::READ_INDEX, request, deadline).await;
+        reply.is_ok_and(|reply| decode_read_index(group, &reply).is_ok())
     }
 
     /// Calls a service that answers at once, and records how long that took as the round trip to `to`.
@@ -75,7 +107,7 @@ impl Host {
         let (sent, was_connected) = (Instant::now(), self.transport.is_connected(to));
         let result = self.transport.call_within(to, address, service, body, deadline).await;
         // Otherwise the handshake has measured it.
-        if was_connected && matches!(result, Ok(_) | Err(CallError::Refused(_))) {
+        if was_connected && is_answered(&result) {
             self.transport.round_trips().record(to, sent.elapsed().min(deadline));
         }
         result
@@ -103,8 +135,59 @@ impl Host {
     /// Whether `peer` fails to answer a message within `timeout` that is queued behind this node's log entries. A follower
     /// answers it even while it cannot store them.
     pub async fn is_replication_congested(&self, peer: NodeId, timeout: Duration) -> bool {
-        let reply =
-            self.transport.call_on_entries_lane(peer, services::NODE_HEARTBEAT, Bytes::new(), timeout);
-        matches!(reply.await, Err(CallError::NotDelivered(_) | CallError::MaybeDelivered(_)))
+        !self.echo(LaneKind::Entries, peer, timeout).await
     }
+
+    /// Whether a message behind this node's calls to `peer`, and their replies, takes `delay` longer than one that passes them.
+    /// That is never so for a peer that is paused, distant or gone.
+    pub async fn are_calls_congested(&self, peer: NodeId, delay: Duration) -> bool {
+        let timeout = delay + self.link_allowance(Some(peer));
+        let overtaken = async {
+            self.echo(LaneKind::Heartbeat, peer, timeout).await && {
+                sleep(delay).await;
+                self.echo(LaneKind::Heartbeat, peer, timeout).await
+            }
+        };
+        tokio::select! {
+            biased;
+            // A lane that is full does not even take the message.
+            true = self.echo(LaneKind::Request, peer, 4 * timeout) => false,
+            is_overtaken = overtaken => is_overtaken,
+        }
+    }
+
+    /// Whether the link to `peer` carries 1.3 MiB there and back within `timeout`; never for a peer of an earlier release. The
+    /// probe takes the lane of snapshots, where it delays no call.
+    pub async fn has_spare_bandwidth(&self, peer: NodeId, timeout: Duration) -> bool {
+        let until = Instant::now() + timeout;
+        let transport = &self.config.transport;
+        let bytes_max = transport.frame_bytes_max.min(transport.request_frame_bytes_max) / 2;
+        for bytes in BANDWIDTH_PROBE_BYTES {
+            let (body, left) =
+                (vec![0; bytes.min(bytes_max)], until.saturating_duration_since(Instant::now()));
+            let reply = self.transport.call_on_lane(
+                LaneKind::Bulk,
+                peer,
+                services::BANDWIDTH_PROBE,
+                body.into(),
+                left,
+            );
+            if reply.await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Whether `peer` answers a message behind the traffic of `lane` in time.
+    async fn echo(&self, lane: LaneKind, peer: NodeId, timeout: Duration) -> bool {
+        is_answered(
+            &self.transport.call_on_lane(lane, peer, services::NODE_HEARTBEAT, Bytes::new(), timeout).await,
+        )
+    }
+}
+
+/// A refusal has crossed the link too.
+fn is_answered(result: &Result<Bytes, CallError>) -> bool {
+    matches!(result, Ok(_) | Err(CallError::Refused(_)))
 }

@@ -8,7 +8,7 @@ use crate::consensus::quiescence::message::{
 use crate::replicas::{HostedReplica, ReplicaRegistry};
 use crate::runtime::timer_grid::sleep_aligned;
 use crate::services;
-use crate::transport::{CallError, PeerTransport};
+use crate::transport::{CallError, LaneKind, PeerTransport};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -70,7 +70,10 @@ fn tick_leaders(replicas: &ReplicaRegistry) -> Vec<(NodeId, NodeHeartbeatGroups)
 async fn exchange(transport: &PeerTransport, peer: NodeId, groups: NodeHeartbeatGroups, timeout: Duration) {
     let (body, sent_at) =
         (encode_node_heartbeat(groups.iter().map(|(_, heartbeat)| *heartbeat)), Instant::now());
-    let reply = match transport.call_on_heartbeat_lane(peer, services::NODE_HEARTBEAT, body, timeout).await {
+    let reply = match transport
+        .call_on_lane(LaneKind::Heartbeat, peer, services::NODE_HEARTBEAT, body, timeout)
+        .await
+    {
         Ok(reply) => reply,
         // As from an earlier release: it confirms no group.
         Err(CallError::Refused(_)) => Bytes::new(),

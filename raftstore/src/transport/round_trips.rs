@@ -33,9 +33,14 @@ impl PeerRoundTrips {
 
     /// The same for a call to any peer that `counts`. A peer that is gone keeps its last round trip for ever.
     pub(crate) fn allowance_max(&self, counts: impl Fn(NodeId) -> bool) -> Duration {
-        let peers: Vec<NodeId> = lock_mutex(&self.0).keys().copied().collect();
-        peers
-            .into_iter()
+        // Empty on a fast network. `counts` takes other locks, so it runs outside of this one.
+        let slow = Vec::from_iter(
+            lock_mutex(&self.0)
+                .iter()
+                .filter(|(_, round_trip)| **round_trip > NEGLIGIBLE)
+                .map(|(peer, _)| *peer),
+        );
+        slow.into_iter()
             .filter(|peer| counts(*peer))
             .map(|peer| self.allowance(peer))
             .max()

@@ -1,6 +1,7 @@
 //! Leaders that half work, and what their successors must not assume.
 
 use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually};
+use crate::membership::{Change, make};
 use crate::power::{Death, host_name};
 use crate::rounds;
 use raftstore::{LinkConfig, Machine, RaftRole};
@@ -64,6 +65,25 @@ async fn slow_links_keep_and_replace_a_leader() {
         let written = timeout(ELECTION, write_at_any(&cluster, &cluster.up())).await;
         assert!(written.is_ok(), "seed {seed}, {nodes} nodes");
         cluster.check();
+        cluster.end().await;
+    }
+}
+
+/// A leader whose lease expired just before it became the only voter tells its learners of later commits.
+#[tokio::test(start_paused = true)]
+async fn a_sole_voter_has_no_expired_lease() {
+    for delay_ms in [600, 650, 700, 750] {
+        let mut cluster = Cluster::start(Settings::new(3, 1)).await;
+        cluster.boot(4).await.unwrap();
+        make(&cluster, Change::Add(4, cluster.member(4))).await;
+        let leader = cluster.leader().await;
+        cluster.write().await;
+        for voter in (1..=3).filter(|voter| *voter != leader) {
+            cluster.rack.network.set_link(&host_name(voter), &host_name(leader), delay(delay_ms * MS));
+        }
+        cluster.group(leader).change_voters(&[proto::NodeId(leader)].into(), ELECTION).await.unwrap();
+        let count = cluster.write().await + 1;
+        cluster.applied(&[4], count, ELECTION).await;
         cluster.end().await;
     }
 }

@@ -3,7 +3,6 @@
 use super::{GroupRequestRouter, envelope};
 use crate::encoded::{self, EncodedReply};
 use crate::rejection::{from_call_error, lost_reply_error, not_leader_error};
-use crate::replica::Replica;
 use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
 use crate::routing::routes::RoutingTable;
 use crate::stages::{self, RequestStage};
@@ -11,7 +10,6 @@ use futures_util::future::join_all;
 use proto::{BatchRequest, ClusterMap, Code, Consistency, FailureOutcome, GroupId, Item, NodeId};
 use raftstore::{CallError, CallRejection};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -133,7 +131,7 @@ impl GroupRequestRouter {
         let called = tokio::select! {
             biased;
             called = call => called,
-            successor = self.wait_for_successor(group, leader) => {
+            successor = self.wait_for_successor(group, leader, began) => {
                 Err(CallError::MaybeDelivered(format!("no answer, and {successor} leads now")))
             }
         };
@@ -168,16 +166,21 @@ impl GroupRequestRouter {
         (routed, word)
     }
 
-    /// Resolves with the node that has replaced `former` as leader of `group`, according to the local replica. It takes two
+    /// The leader of `group` according to the local replica, if there is one and it is in touch.
+    pub(crate) fn locally_known_leader(&self, group: GroupId) -> Option<NodeId> {
+        let replica = self.replica_of(group)?;
+        replica.group.lag().filter(|lag| *lag <= self.touch_max / 2).and_then(|_| replica.group.leader())
+    }
+
+    /// Resolves with the node that has replaced `former` as leader of `group`, and reports the stall until then. It takes two
     /// consecutive checks, so that a responsive former leader has time to report each write's outcome.
-    async fn wait_for_successor(&self, group: GroupId, former: NodeId) -> NodeId {
+    async fn wait_for_successor(&self, group: GroupId, former: NodeId, sent_at: Instant) -> NodeId {
         let mut was_replaced = false;
         loop {
             sleep(LEADER_CHECK_INTERVAL).await;
-            let is_in_touch =
-                |replica: &Arc<Replica>| replica.group.lag().is_some_and(|lag| lag <= self.touch_max / 2);
+            self.routes.stalls.report(group, former);
             let leader =
-                self.replica_of(group).filter(is_in_touch).and_then(|replica| replica.group.leader());
+                self.locally_known_leader(group).or_else(|| self.routes.successor_since(group, sent_at));
             match leader.filter(|leader| *leader != former) {
                 Some(successor) if was_replaced => return successor,
                 successor => was_replaced = successor.is_some(),

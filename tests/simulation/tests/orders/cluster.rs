@@ -251,12 +251,24 @@ impl Cluster {
 
     /// One request to one node.
     pub async fn exchange(&self, node: u64, method: Method, path: &str, body: &'static str) -> Reply {
+        self.exchange_bytes(node, method, path, "application/json", body.into()).await
+    }
+
+    /// The same with any body.
+    pub async fn exchange_bytes(
+        &self,
+        node: u64,
+        method: Method,
+        path: &str,
+        content_type: &str,
+        body: Bytes,
+    ) -> Reply {
         let message = Message {
             address: address(node).http,
             method,
             path: path.to_owned(),
-            headers: vec![("content-type", "application/json".to_owned())],
-            body: Bytes::from_static(body.as_bytes()),
+            headers: vec![("content-type", content_type.to_owned())],
+            body,
         };
         self.operator.exchange(&message).await.unwrap()
     }

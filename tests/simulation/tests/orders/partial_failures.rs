@@ -51,6 +51,39 @@ async fn assert_serving(cluster: &Cluster, nodes: &[u64], seconds: u64, what: &s
     join_all(nodes.iter().copied().map(serve)).await;
 }
 
+/// Adds n4, which gets no replica of g1.
+async fn add_forwarding_node(cluster: &mut Cluster) {
+    cluster.start_node(4).await;
+    cluster.ready(4).await;
+    cluster.tell(4, "drain").await;
+    sleep(Duration::from_secs(20)).await;
+    assert!(cluster.groups().await.iter().all(|group| !group.voters.contains(&4)));
+    assert_serving(cluster, &[4], 0, "n4 has joined").await;
+    assert_eq!(leader(cluster, 1).await.0, Some(1));
+}
+
+fn narrow_link() -> LinkConfig {
+    LinkConfig { bytes_per_second: Some(50_000), ..LinkConfig::default() }
+}
+
+/// It takes 10 s on that link.
+fn large_value() -> &'static str {
+    "x".repeat(500_000).leak()
+}
+
+/// Sends a backup's request through the node `via` to the replica of g1 on `node`.
+async fn send_backup_request(
+    cluster: &Cluster,
+    via: u64,
+    node: u64,
+    ask: BackupOperation,
+) -> ReplicaBackupReply {
+    let request = proto::encode(&ReplicaBackupRequest { node: NodeId(node), group: GroupId(1), ask });
+    let reply =
+        cluster.exchange_bytes(via, Method::POST, "/v1/backup", "application/octet-stream", request.into());
+    proto::decode(&reply.await.body).unwrap()
+}
+
 /// `None` if `node` is ready.
 async fn unready_reason(cluster: &Cluster, node: u64) -> Option<String> {
     let reply = cluster.exchange(node, Method::GET, "/readyz", "").await;
@@ -128,8 +161,7 @@ async fn a_third_node_relays() {
 async fn a_congested_leader_gives_way() {
     // Stepping down takes one term, and electing a follower that lacks the last entry another.
     const TERMS_PER_CHANGE: u64 = 2;
-    let large: &'static str = "x".repeat(500_000).leak();
-    let narrow = LinkConfig { bytes_per_second: Some(50_000), ..LinkConfig::default() };
+    let (large, narrow) = (large_value(), narrow_link());
     for pause_ms in [0, 110, 220, 330, 440] {
         let cluster = settled_cluster().await;
         let (_, term) = leader(&cluster, 1).await;
@@ -155,6 +187,102 @@ async fn a_congested_leader_gives_way() {
     }
     assert_eq!(status / 100, 2);
     assert!(leader(&cluster, 1).await.1 <= term + TERMS_PER_CHANGE);
+}
+
+/// A large request or reply on the leader's narrow link holds up neither itself nor those behind it, although the leader's entries
+/// flow. That holds at a follower, and at a node that has no replica to tell it of the next leader.
+#[tokio::test(start_paused = true)]
+async fn a_leader_behind_congested_calls_gives_way() {
+    let large = large_value();
+    for node in [2, 4] {
+        for (method, body) in [(Method::PUT, large), (Method::GET, "")] {
+            let mut cluster = settled_cluster().await;
+            add_forwarding_node(&mut cluster).await;
+            cluster.exchange(1, Method::PUT, "/v1/kv/large", large).await;
+            let (_, term) = leader(&cluster, 1).await;
+            cluster.set_links(1, narrow_link());
+            let what = format!("a large {method} at n{node}");
+            let (reply, ()) = tokio::join!(
+                timeout(OUTAGE_MAX, cluster.exchange(node, method, "/v1/kv/large", body)),
+                assert_serving(&cluster, &[2, 3, 4], 20, &what)
+            );
+            assert!(reply.expect(&what).status.is_success(), "{what}");
+            assert_eq!(leader(&cluster, 2).await.1, term + 1, "{what}");
+            cluster.stop().await;
+        }
+    }
+}
+
+/// A node whose own link is the narrow one does not blame the leader.
+#[tokio::test(start_paused = true)]
+async fn a_congested_follower_moves_no_leader() {
+    let cluster = settled_cluster().await;
+    let before = leader(&cluster, 1).await;
+    cluster.set_links(2, narrow_link());
+    let (reply, ()) = tokio::join!(
+        cluster.exchange(2, Method::PUT, "/v1/kv/large?timeout=30000", large_value()),
+        assert_serving(&cluster, &[1, 3], 20, "n2 is narrow")
+    );
+    assert!(reply.status.is_success());
+    assert_eq!(leader(&cluster, 1).await, before);
+}
+
+/// Neither does one that overloads a link which is as wide as the others.
+#[tokio::test(start_paused = true)]
+async fn an_overloaded_link_moves_no_leader() {
+    let (cluster, large) = (settled_cluster().await, large_value());
+    cluster.exchange(1, Method::PUT, "/v1/kv/large", large).await;
+    let before = leader(&cluster, 1).await;
+    cluster.set_links(2, LinkConfig { bytes_per_second: Some(4_000_000), ..LinkConfig::default() });
+    let replies = join_all((0..30).map(|_| cluster.exchange(2, Method::GET, "/v1/kv/large", ""))).await;
+    assert!(replies.iter().all(|reply| reply.status.is_success()));
+    sleep(OUTAGE_MAX).await;
+    assert_eq!(leader(&cluster, 1).await, before);
+}
+
+/// A leader whose disk stalls answers pings, and never learns of its successor. A node without a replica finds that one.
+#[tokio::test(start_paused = true)]
+async fn a_node_without_a_replica_leaves_a_replaced_leader() {
+    let mut cluster = settled_cluster().await;
+    add_forwarding_node(&mut cluster).await;
+    cluster.disk(1).set_sync_delay(Duration::from_secs(30));
+    for node in [2, 3] {
+        cluster.block_connections(1, node, true);
+        cluster.block_connections(node, 1, true);
+    }
+    assert_serving(&cluster, &[4], 10, "n1 reaches only n4").await;
+}
+
+/// A transaction whose deciding group has just lost its quorum leaves no key of a healthy group locked.
+#[tokio::test(start_paused = true)]
+async fn a_silent_decider_gets_no_commit() {
+    let mut cluster = Cluster::start(ClusterShape { groups: 2, ..ClusterShape::default() }).await;
+    for node in [4, 5] {
+        cluster.start_node(node).await;
+        cluster.ready(node).await;
+    }
+    sleep(Duration::from_secs(60)).await;
+    let groups = cluster.groups().await;
+    let (healthy, deciding) = (&groups[0].voters, &groups[1].voters);
+    let mut lost = Vec::from_iter(deciding.iter().copied());
+    lost.sort_by_key(|node| healthy.contains(node));
+    let survivor = lost.pop().unwrap();
+    assert!(!healthy.contains(&lost[0]) && healthy.contains(&survivor), "{groups:?}");
+    for group in [1, 2] {
+        let (path, body) = (format!("/v1/cluster/groups/{group}/lead"), format!(r#"{{"node":{survivor}}}"#));
+        assert_eq!(cluster.ask(Method::POST, &path, body.leak()).await.0, 200);
+    }
+    let (client, first, last) = (cluster.connect(1).await, cluster.name_in(false), cluster.name_in(true));
+    let puts = serde_json::json!({"then": [{"op": "put", "key": first, "value": "a"}, {"op": "put", "key": last, "value": "b"}]});
+    let puts = &*puts.to_string().leak();
+    let commit = || cluster.exchange(survivor, Method::POST, "/v1/txn?timeout=3000", puts);
+    assert_eq!(commit().await.status, 200);
+    sleep(Duration::from_millis(100)).await;
+
+    lost.into_iter().for_each(|node| cluster.freeze(node));
+    let problem: serde_json::Value = serde_json::from_slice(&commit().await.body).unwrap();
+    assert_eq!(problem["outcome"], "none", "{problem}");
+    timeout(OUTAGE_MAX, client.put(&first, "c")).await.unwrap().unwrap();
 }
 
 /// With a round trip of 500 ms between all nodes, a cluster forms, stays ready without elections, runs transactions, survives
@@ -196,12 +324,7 @@ async fn a_backup_pauses_writes_on_slow_links() {
     let cluster = settled_cluster().await;
     (1..=3).for_each(|node| cluster.set_links(node, round_trip(550)));
     sleep(Duration::from_secs(10)).await;
-    let client = cluster.connect(2).await;
-    let send = async |node, ask| {
-        let request = proto::encode(&ReplicaBackupRequest { node: NodeId(node), group: GroupId(1), ask });
-        let reply = client.post("/v1/backup", request.into()).await.unwrap();
-        proto::decode::<ReplicaBackupReply>(&reply).unwrap()
-    };
+    let send = |node, ask| send_backup_request(&cluster, 2, node, ask);
     let copy = ShardCopyId(7);
     assert!(matches!(send(3, BackupOperation::Begin(copy)).await, ReplicaBackupReply::Begun { .. }));
     assert_eq!(send(1, BackupOperation::Hold { hold: 1, time_ms: 1_000 }).await, ReplicaBackupReply::Held);
@@ -216,6 +339,34 @@ async fn a_backup_pauses_writes_on_slow_links() {
     };
     // A waiting write ends a pause that is overdue.
     tokio::join!(finish, assert_serving(&cluster, &[1], 0, "a backup pauses writes"));
+}
+
+/// A leader that no quorum confirms does not vouch for its pause: a successor may have taken writes.
+#[tokio::test(start_paused = true)]
+async fn a_pause_counts_only_if_its_leader_is_confirmed() {
+    let cluster = settled_cluster().await;
+    let send = |ask| send_backup_request(&cluster, 1, 1, ask);
+    assert_eq!(send(BackupOperation::Hold { hold: 1, time_ms: 100 }).await, ReplicaBackupReply::Held);
+    cluster.freeze(1);
+    assert_eq!(send(BackupOperation::Release(1)).await, ReplicaBackupReply::Released { was_still: false });
+}
+
+/// Writes resume in time although the backup that paused them is gone, whenever they arrive.
+#[tokio::test(start_paused = true)]
+async fn an_abandoned_pause_ends_in_time_on_slow_links() {
+    let cluster = settled_cluster().await;
+    (1..=3).for_each(|node| cluster.set_links(node, round_trip(500)));
+    sleep(Duration::from_secs(10)).await;
+    let pause = async {
+        sleep(Duration::from_secs(1)).await;
+        let hold = BackupOperation::Hold { hold: 1, time_ms: 2_000 };
+        assert_eq!(send_backup_request(&cluster, 2, 1, hold).await, ReplicaBackupReply::Held);
+    };
+    let writes = (0..40).map(async |number| {
+        sleep(Duration::from_millis(50 * number)).await;
+        assert_serving(&cluster, &[2], 0, "a backup has paused writes").await;
+    });
+    tokio::join!(pause, join_all(writes));
 }
 
 /// On slow links the survivors of a leader do not split their votes.
