@@ -23,6 +23,7 @@ use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreOwnershipClaim};
 use clap::Args;
 use client::{Client, WritePrecondition};
 use contents::{RestoreContents, SpaceHandling};
+use futures_util::{StreamExt, stream};
 use kvserver::service::SpaceJson;
 use puts::RestoreWriter;
 use selection::SpaceSelection;
@@ -43,6 +44,9 @@ use tokio::time::sleep;
 
 /// How long to wait after an interruption for spaces' rules to be reinstated, or for a nearly complete restore to finish.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many spaces are checked for keys at once.
+const SCANS_IN_FLIGHT_MAX: usize = 16;
 
 const HELP: &str = "All files are verified first, and nothing is written if one is damaged. An incremental backup is restored together with
 the backups it builds on.
@@ -336,8 +340,12 @@ async fn require_empty(
         // A cluster has tokens from the start.
         None => ![access::SPACE, access::SIGNING_SPACE, checkpoint::SPACE].contains(&space.name.as_str()),
     };
-    for SpaceJson { name, .. } in spaces.iter().filter(is_selected) {
-        if !contents.node_keys.has_only_node_keys(client, name).await? {
+    let scans = spaces.iter().filter(is_selected).map(|SpaceJson { name, .. }| async move {
+        (name, contents.node_keys.has_only_node_keys(client, name).await)
+    });
+    let mut scans = stream::iter(scans).buffered(SCANS_IN_FLIGHT_MAX);
+    while let Some((name, is_empty)) = scans.next().await {
+        if !is_empty? {
             return Err(Failure::Failed(match selection {
                 Some(_) => format!(
                     "the space {name} holds keys: --into-existing writes the backup's keys among them, --as NAME into another space"

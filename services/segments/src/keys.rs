@@ -4,13 +4,14 @@
 //! |---|---|
 //! | `{NAME}/journal/WRITER/NUMBER` | an entry |
 //! | `{NAME}/segment/BLOB` | a segment's manifest |
-//! | `{NAME}/state/head/WRITER` | the number of the writer's last entry, which is also the key's version |
+//! | `{NAME}/state/head/WRITER` | the number of the writer's last entry; the key's version counts its commits |
 //! | `{NAME}/state/sealed` | how far each writer's entries are sealed |
 //! | `{NAME}/state/generation` | a random number that changes with the set of segments |
 //! | `{NAME}/state/pause/START` | the Unix times of a backup and its restore: the time between them ages no data |
 //! | `{NAME}/clock` | the time of day that retention trusts |
 //! | `{NAME}/origin/ID` | empty: the store has all data of the store that chose this random id, up to some time |
-//! | `{NAME}/restored/BACKUP` | how much of a backup has been restored |
+//! | `{NAME}/restore-steps/BACKUP` | how many steps of a backup's restore are finished |
+//! | `{NAME}/restored/BACKUP` | empty: an earlier release counts those steps in this key's version |
 
 use bincode::{Decode, Encode};
 use chunks::BlobId;
@@ -82,6 +83,10 @@ impl StoreKeys {
 
     pub(crate) fn origins(&self) -> String {
         format!("{}origin/", self.root)
+    }
+
+    pub(crate) fn restore_steps(&self, backup: u64) -> String {
+        format!("{}restore-steps/{backup:016x}", self.root)
     }
 
     pub(crate) fn restored(&self, backup: u64) -> String {

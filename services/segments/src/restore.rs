@@ -1,20 +1,23 @@
 //! Adds the data of a backup to a store that is in use. Even a new cluster's store is: it holds the cluster's own logs or metrics.
 //!
-//! Each step is one transaction that also counts itself, so an interrupted restore continues where it stopped, and never brings
+//! Each transaction also counts the steps that it finishes, so an interrupted restore continues where it stopped, and never brings
 //! back a segment that the maintainer has merged since.
 //!
 //! Lines and samples keep their times. So that retention spares them, the store records the time since the backup as a pause.
+
+mod progress;
 
 use crate::access::{StoreContext, decode, unreadable};
 use crate::entry::JournalEntry;
 use crate::keys::{SPACE, StoreKeys, WriterId};
 use crate::segment::Segment;
 use crate::state::{SealProgress, StoreState, WriterHead};
-use crate::writer::{after_writes, append_entry};
+use crate::writer::after_writes;
 use bytes::Bytes;
 use chunks::BlobId;
 use client::{Client, Consistency, Transaction};
 use futures_util::future::BoxFuture;
+use progress::RestoreProgress;
 use proto::{Code, Error, IntoError};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -22,7 +25,13 @@ use service_host::{RestoreGap, RestorePlan, RestorePreview, RestoreTarget};
 use service_recipes::{scan_prefix, stable_hash};
 use std::collections::BTreeMap;
 
+/// A step is this many origins and manifests, or one entry. Stored counts of steps depend on it.
 const KEYS_PER_STEP: usize = 500;
+
+/// The limits of one transaction of entries, which one entry may exceed. A journal has thousands, and on slow links each
+/// transaction takes seconds.
+const BATCH_ENTRIES_MAX: usize = 500;
+const BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// How often the next sequence is raised while the maintainer seals.
 const ATTEMPTS_MAX: usize = 16;
@@ -33,13 +42,6 @@ pub struct StoreBackup {
     name: &'static str,
     keys: StoreKeys,
     records: BTreeMap<Bytes, Bytes>,
-}
-
-enum RestoreStep<'a> {
-    /// Origins or manifests, with their keys.
-    Keys(Vec<(&'a Bytes, &'a Bytes)>),
-    /// The value of an unsealed entry.
-    Entry(&'a Bytes),
 }
 
 impl StoreBackup {
@@ -81,11 +83,11 @@ impl StoreBackup {
     /// How many steps earlier runs have finished; `None` if the backup overlaps with the cluster's store.
     async fn finished_steps(&self, client: &Client) -> Result<Option<usize>, Error> {
         let client = client.space(SPACE).with_consistency(Consistency::Linearizable);
-        let scan = async |prefix| scan_prefix(&client, prefix).await.map_err(IntoError::into_error);
-        let (origins, progress) = (self.keys.origins(), self.keys.restored(self.id()));
-        let is_related = scan(&origins).await?.iter().any(|origin| self.records.contains_key(&origin.key));
-        let finished = scan(&progress).await?.first().map_or(0, |progress| progress.version.0 as usize);
-        Ok((!is_related || (1..self.steps()?.len()).contains(&finished)).then_some(finished))
+        let origins = scan_prefix(&client, &self.keys.origins()).await.map_err(IntoError::into_error)?;
+        let is_related = origins.iter().any(|origin| self.records.contains_key(&origin.key));
+        let finished = RestoreProgress::read(&client, &self.keys, self.id()).await?.finished_steps();
+        let steps = self.origins_and_manifests().chunks(KEYS_PER_STEP).len() + self.unsealed_entries()?.len();
+        Ok((!is_related || (1..steps).contains(&finished)).then_some(finished))
     }
 
     /// The blobs of the segments that the first `count` steps add.
@@ -110,24 +112,47 @@ impl StoreBackup {
         }
         let access = StoreContext::new(self.name, &target.client, &target.client, None, seed);
         self.commit(target, self.put_pauses(&access, &target.gap)).await?;
-        let progress_key = self.keys.restored(self.id());
-        let progress = access.client.get(&progress_key).await.map_err(IntoError::into_error)?;
-        let finished = progress.map_or(0, |progress| progress.version.0);
+        let mut progress = RestoreProgress::read(&access.client, &self.keys, self.id()).await?;
+        let finished = progress.finished_steps();
         if finished == 0 {
             self.raise_next_sequence(&access).await?;
         }
-        let writer = WriterId(access.random());
-        let mut head = WriterHead { number: 0, time_ms: access.now_ms().await? };
-        for (number, step) in (0..).zip(self.steps()?).skip(finished as usize) {
-            let transaction = match step {
-                RestoreStep::Keys(records) => put_records(&access, &records),
-                RestoreStep::Entry(value) => {
-                    head.number += 1;
-                    append_entry(&access, writer, head, value)
+        let (records, entries) = (self.origins_and_manifests(), self.unsealed_entries()?);
+        let key_steps = records.chunks(KEYS_PER_STEP);
+        let entries = entries.get(finished.saturating_sub(key_steps.len())..).unwrap_or_default();
+        for records in key_steps.skip(finished) {
+            self.commit(target, progress.advance(put_records(&access, records), 1)).await?;
+        }
+        self.append_entries(target, &access, progress, entries).await
+    }
+
+    async fn append_entries(
+        &self,
+        target: &RestoreTarget,
+        access: &StoreContext,
+        mut progress: RestoreProgress,
+        entries: &[&Bytes],
+    ) -> Result<(), Error> {
+        let (writer, time_ms) = (WriterId(access.random()), access.now_ms().await?);
+        let (mut written, mut commits, mut count_max) = (0, 0, BATCH_ENTRIES_MAX);
+        while written < entries.len() {
+            let batch = first_batch(&entries[written..], count_max);
+            let (key, head) =
+                (self.keys.head(writer), WriterHead { number: (written + batch.len()) as u64, time_ms });
+            let transaction =
+                access.client.transaction().when(&key, after_writes(commits)).put(&key, proto::encode(&head));
+            let transaction = (written as u64 + 1..)
+                .zip(batch)
+                .fold(transaction, |all, (number, value)| all.put(self.keys.entry(writer, number), value));
+            let mut advanced = progress.clone();
+            match self.commit(target, advanced.advance(transaction, batch.len())).await {
+                Ok(()) => (progress, written, commits) = (advanced, written + batch.len(), commits + 1),
+                // The cluster's limits are below the default ones.
+                Err(error) if error.code == Code::BatchTooLarge && batch.len() > 1 => {
+                    count_max = batch.len() / 2
                 }
-            };
-            let transaction = transaction.when(&progress_key, after_writes(number)).put(&progress_key, "");
-            self.commit(target, transaction).await?;
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
     }
@@ -147,11 +172,9 @@ impl StoreBackup {
             .put(format!("{}{:016x}", self.keys.pauses(), gap.unix_ms.start), proto::encode(&gap.unix_ms))
     }
 
-    fn steps(&self) -> Result<Vec<RestoreStep<'_>>, Error> {
+    fn origins_and_manifests(&self) -> Vec<(&Bytes, &Bytes)> {
         let prefixes = [self.keys.origins(), self.keys.segments()].into_iter();
-        let records = Vec::from_iter(prefixes.flat_map(|prefix| self.records_with_prefix(prefix)));
-        let keys = records.chunks(KEYS_PER_STEP).map(|records| RestoreStep::Keys(records.to_vec()));
-        Ok(keys.chain(self.unsealed_entries()?.into_iter().map(RestoreStep::Entry)).collect())
+        prefixes.flat_map(|prefix| self.records_with_prefix(prefix)).collect()
     }
 
     /// Differs between backups unless their store is the same.
@@ -258,4 +281,29 @@ fn put_records(access: &StoreContext, records: &[(&Bytes, &Bytes)]) -> Transacti
     let transaction =
         access.client.transaction().put(access.keys.generation(), proto::encode(&access.random()));
     records.iter().fold(transaction, |transaction, (key, value)| transaction.put(key, value))
+}
+
+/// The entries for the next transaction: at least one.
+fn first_batch<'a>(entries: &'a [&'a Bytes], count_max: usize) -> &'a [&'a Bytes] {
+    let mut bytes = 0;
+    let fitting = entries.iter().take(count_max).take_while(|entry| {
+        bytes += entry.len();
+        bytes <= BATCH_BYTES_MAX
+    });
+    &entries[..fitting.count().max(1)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A transaction respects both limits, and a larger entry has one of its own.
+    #[test]
+    fn batches_are_bounded() {
+        let [small, half, large] =
+            [1, BATCH_BYTES_MAX / 2, BATCH_BYTES_MAX + 1].map(|n| Bytes::from(vec![0; n]));
+        assert_eq!(first_batch(&[&small; 4], 3).len(), 3);
+        assert_eq!(first_batch(&[&half, &half, &small], 3).len(), 2);
+        assert_eq!(first_batch(&[&large, &small], 3).len(), 1);
+    }
 }

@@ -271,12 +271,7 @@ impl JournalWriter {
 }
 
 /// A transaction that writes the entry of `head`, unless the writer's previous entry is not its last.
-pub(crate) fn append_entry(
-    access: &StoreContext,
-    writer: WriterId,
-    head: WriterHead,
-    value: &[u8],
-) -> Transaction {
+fn append_entry(access: &StoreContext, writer: WriterId, head: WriterHead, value: &[u8]) -> Transaction {
     let (key, transaction) = (access.keys.head(writer), access.client.transaction());
     transaction
         .when(&key, after_writes(head.number - 1))

@@ -356,6 +356,66 @@ fn renumbered_lines_stay_visible() {
     });
 }
 
+/// A backup of `count` unsealed lines, each in an entry of its own, and their texts.
+async fn backup_of_journal(count: usize) -> (StoreBackup, Vec<String>) {
+    let (original, texts) = (LineNodes::new(4), Vec::from_iter((0..count).map(|number| number.to_string())));
+    for text in &texts {
+        original.append(1, "plain", &[text]).await;
+    }
+    let mut backup = StoreBackup::new(STORE_NAME);
+    original.cluster.keys(SPACE).into_iter().for_each(|(key, value)| backup.add(key.as_bytes(), &value));
+    (backup, texts)
+}
+
+/// The key in which a restore counts its steps.
+fn progress_key(nodes: &LineNodes) -> String {
+    nodes.cluster.keys(SPACE).into_iter().find(|(key, _)| key.contains("/restore-steps/")).unwrap().0
+}
+
+/// A long journal takes few transactions. Each line arrives once and in order, although replies are lost and the store seals.
+#[test]
+fn a_journal_is_restored_in_batches() {
+    run(async {
+        let (backup, texts) = backup_of_journal(1_100).await;
+        for seed in 1..=4 {
+            let nodes = LineNodes::new(seed);
+            let client = nodes.cluster.client(2);
+            nodes.start_maintenance(1);
+            nodes.cluster.lose_replies(30);
+            let restore =
+                async || backup.restore(&client, nodes.cluster.below(usize::MAX) as u64).await.is_ok();
+            nodes.cluster.wait_until("the restore ends", restore).await;
+            nodes.cluster.lose_replies(0);
+            nodes.wait_until_sealed().await;
+            assert_eq!(nodes.texts(3).await, texts);
+            assert!(backup.overlaps_with_cluster(&client).await.unwrap());
+            let transactions =
+                client.space(SPACE).get(progress_key(&nodes)).await.unwrap().unwrap().version.0;
+            assert_eq!(transactions, 1 + 3, "the origin, then the entries");
+            nodes.stop_maintenance();
+        }
+    });
+}
+
+/// A restore continues after the steps that an earlier release has counted, and removes that count.
+#[test]
+fn a_restore_of_an_earlier_release_is_continued() {
+    run(async {
+        let (backup, texts) = backup_of_journal(5).await;
+        let (trial, nodes) = (LineNodes::new(1), LineNodes::new(2));
+        backup.restore(&trial.cluster.client(1), 1).await.unwrap();
+        let legacy_key = progress_key(&trial).replace("/restore-steps/", "/restored/");
+        let client = nodes.cluster.client(1).space(SPACE);
+        // The origin and two entries.
+        for _ in 0..3 {
+            client.transaction().put(&legacy_key, "").commit().await.unwrap();
+        }
+        backup.restore(&client, 1).await.unwrap();
+        assert_eq!(nodes.texts(1).await, texts[2..]);
+        assert!(client.get(&legacy_key).await.unwrap().is_none());
+    });
+}
+
 /// Queries agree with a scan when lines are spread over several blocks, segments and entries.
 #[test]
 fn queries_span_blocks_segments_and_the_journal() {

@@ -92,6 +92,21 @@ async fn logs_and_metrics_are_merged_into_a_new_cluster_once() {
     assert!(lines_of(&target, "shop").await.len() < APPENDS / 2, "most lines were in segments");
 }
 
+/// A journal that exceeds the target's limit for one transaction is restored in smaller ones.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_journal_is_restored_under_low_limits() {
+    let shape = |settings| Shape { nodes: 1, settings, ..Shape::default() }.with_fast_elections();
+    let limits = ["key_bytes_max=512", "value_bytes_max=4096", "batch_bytes_max=8192"]
+        .map(|it| format!("limits.{it}"));
+    let (source, target) =
+        tokio::join!(Cluster::start(shape(Vec::new())), Cluster::start(shape(limits.into())));
+    let (from, folder) = (source.seeds().swap_remove(0), within(&source, "backup"));
+    stream::iter(0..200).for_each(|number| append(&from, number)).await;
+    ask(&source, 0, &["backup", &folder]).await;
+    ask(&target, 0, &["restore", &folder]).await;
+    assert_orders(&target, 200).await;
+}
+
 /// An operator can give up a segment, as after the loss of its chunk.
 async fn discard_segments(cluster: &Cluster, store: &str) {
     let client =
