@@ -182,10 +182,11 @@ async fn output_is_named_whole_or_not_at_all() {
     std::fs::write(path("text"), "one\ntwo\n").expect("the folder can be written");
     let _worker = site.worker("one");
     site.workers(1).await;
-    let map = "until [ -e ../../go ]; do sleep 0.1; done; cat";
+    let map = "touch ../../mapping; until [ -e ../../go ]; do sleep 0.1; done; cat";
     let words = ["--map", map, "--reduce", "cat", "--reducers", "2", "--input", "text", "--output", "out"];
     let mut job = site.job(&words).spawn().expect("started");
-    eventually("the output has its folder", || async { path("out").exists().then_some(()) }).await;
+    // The plan creates the output's folder, and only then checks that it is empty.
+    eventually("the plan has ended", || async { path("mapping").exists().then_some(()) }).await;
     // No file can have the name of a folder.
     std::fs::create_dir_all(path("out/part-00001/mine")).expect("the folder can be written");
     std::fs::write(path("go"), "").expect("the folder can be written");
