@@ -78,6 +78,11 @@ impl ScrapedMetrics {
         self.samples_named(name).map(|sample| sample.value).reduce(|sum, value| sum + value)
     }
 
+    /// Whether the node reaches no group's leader.
+    pub fn is_cut_off(&self) -> bool {
+        self.sum_series("flotilla_cut_off").is_some_and(|cut_off| cut_off > 0.0)
+    }
+
     /// How many inodes are left, if the node is running out of them.
     pub fn describe_low_inodes(&self) -> Option<String> {
         self.sum_series("flotilla_disk_inodes_low").filter(|low| *low > 0.0)?;

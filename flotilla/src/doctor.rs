@@ -11,6 +11,7 @@ mod machine;
 mod service_user;
 
 use crate::config::ConfigWithSources;
+use crate::status::quorum_reader::QuorumReader;
 use crate::status::survey::{ClusterStatusCollector, ReqwestNodeFetcher};
 use crate::status::{chunk_storage, stored_data};
 use cluster::{MeasuredClockOffset, NodeDiagnosticData};
@@ -82,14 +83,15 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
     };
     let answers =
         survey.query_each_node(|address| async move { Some(probe_node(reader, address).await) }).await;
-    let map = reader.fetch_first_map(survey.answering_addresses()).await;
+    let metrics = answers.iter().map(|(node, answer)| (*node, &answer.metrics));
+    let quorum = QuorumReader::new(&survey, metrics, args.timeout)?;
+    let map = reader.fetch_first_map(quorum.addresses.clone()).await;
     // A cluster that has not formed has no groups that could be served.
     let has_groups = survey.cluster.epoch > 0 || findings.is_empty();
     let examined = cluster::evaluate_cluster(&survey, map.as_ref(), &answers);
     findings.extend(examined.into_iter().filter(|finding| has_groups || finding.check != "groups"));
-    let (storage, data) =
-        tokio::join!(chunk_storage::fetch(reader, &survey), stored_data::fetch(reader, &survey));
-    let released = chunk_storage::fetch_released(reader, &survey.answering_addresses()[0], &storage).await;
+    let (storage, data) = tokio::join!(chunk_storage::fetch(reader, &survey), stored_data::fetch(&quorum));
+    let released = chunk_storage::fetch_released(&quorum.reader, &quorum.addresses[0], &storage).await;
     let problems = chunk_storage::problems(&storage, released);
     findings.extend(problems.map(|(saw, advice)| DoctorFinding::warning("chunks", saw, advice)));
     findings.extend(data.findings.into_iter().map(|it| match it.finding.is_loss {

@@ -1,18 +1,19 @@
 //! `flotilla status`: a cluster overview. `survey` queries the nodes, and `summary` prints the result.
 
 pub(crate) mod chunk_storage;
+pub(crate) mod quorum_reader;
 pub(crate) mod stored_data;
 pub(crate) mod summary;
 pub(crate) mod survey;
 
 use cluster_health::NodeHttpFetcher;
 use kvserver::service::SpacesJson;
+use quorum_reader::QuorumReader;
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::print_text;
 use service_cli::{Failure, NodesFlag};
 use service_host::{CLOCK_PATH, NodeClockResponse};
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Duration;
 use summary::ClusterStatusSummary;
@@ -46,33 +47,27 @@ pub(crate) struct StatusArgs {
 pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let surveyor = ClusterStatusCollector::new(&args.nodes, args.timeout)?;
     let (reader, survey) = (&surveyor.reader, surveyor.collect_reports().await?);
-    // A survey has at least one answer.
-    let first = survey.answering_addresses().swap_remove(0);
+    let metrics = survey.query_each_node(|at| reader.fetch_metrics(at)).await;
+    let metrics = || metrics.iter().map(|(node, page)| (*node, page));
+    let quorum = QuorumReader::new(&survey, metrics(), args.timeout)?;
+    let first = &quorum.addresses[0];
     let (spaces, map, clock_skew_ms, chunk_storage, stored_data) = tokio::join!(
-        reader.get_json::<SpacesJson>(&first, "/v1/spaces"),
+        quorum.reader.get_json::<SpacesJson>(first, "/v1/spaces"),
         reader.fetch_first_map(vec![first.clone()]),
         // Earlier builds do not report their skew.
         survey.query_each_node(|at| async move {
             Some(reader.get_json::<NodeClockResponse>(at, CLOCK_PATH).await.ok()?.skew_ms)
         }),
         chunk_storage::fetch(reader, &survey),
-        stored_data::fetch(reader, &survey)
+        stored_data::fetch(&quorum)
     );
-    let shortages = survey.health().shortages;
-    let low_inodes = match shortages.is_empty() {
-        true => BTreeMap::new(),
-        false => {
-            survey
-                .query_each_node(|at| async move { reader.fetch_metrics(at).await?.describe_low_inodes() })
-                .await
-        }
-    };
     let summary = ClusterStatusSummary {
         spaces: spaces.unwrap_or_default().spaces,
         idle_nodes: map.unwrap_or_default().idle_nodes(),
         clock_skew_ms,
-        low_inodes,
-        released_blobs: chunk_storage::fetch_released(reader, &first, &chunk_storage).await,
+        low_inodes: metrics().filter_map(|(node, page)| Some((node, page.describe_low_inodes()?))).collect(),
+        cut_off_nodes: metrics().filter(|(_, page)| page.is_cut_off()).map(|(node, _)| node).collect(),
+        released_blobs: chunk_storage::fetch_released(&quorum.reader, first, &chunk_storage).await,
         chunk_storage,
         stored_data,
         ..ClusterStatusSummary::from_survey(survey)

@@ -1,13 +1,14 @@
 //! What the kinds of stored data report about the whole cluster, as `flotilla status` and `doctor` show it.
 
-use super::survey::{ClusterStatusReports, ReqwestNodeFetcher};
+use super::quorum_reader::QuorumReader;
 use cluster_health::NodeHttpFetcher;
 use service_host::DataReport;
 
 /// The report of the first node that has one; empty if all run an earlier release.
-pub(crate) async fn fetch(reader: &ReqwestNodeFetcher, survey: &ClusterStatusReports) -> DataReport {
-    for address in survey.answering_addresses() {
-        if let Ok(report) = reader.get_json(&address, DataReport::PATH).await {
+pub(crate) async fn fetch(nodes: &QuorumReader) -> DataReport {
+    let path = format!("{}?timeout={}", DataReport::PATH, nodes.timeout.as_millis());
+    for address in &nodes.addresses {
+        if let Ok(report) = nodes.reader.get_json(address, &path).await {
             return report;
         }
     }

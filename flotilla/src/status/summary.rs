@@ -17,6 +17,9 @@ pub(crate) const IDLE: &str = "holds no data and only forwards requests";
 pub(crate) const IDLE_ADVICE: &str =
     "`flotilla group add` gives it a share, and `flotilla node drain` moves another node's replicas to it";
 
+const CUT_OFF: &str =
+    "is cut off: it reaches no group's leader and sends its clients away; run `flotilla doctor`";
+
 /// The output of `flotilla status`.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct ClusterStatusSummary {
@@ -33,6 +36,9 @@ pub(super) struct ClusterStatusSummary {
     /// By node, how many inodes are left where they are running out.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) low_inodes: BTreeMap<u64, String>,
+    /// The nodes that reach no group's leader.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) cut_off_nodes: Vec<u64>,
     /// The nodes that are up and hold no data.
     pub(super) idle_nodes: Vec<u64>,
     /// Empty unless the cluster stores chunks.
@@ -60,6 +66,7 @@ impl ClusterStatusSummary {
         let header = ["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"];
         let nodes = format_table(&header, self.nodes.iter().map(NodeStatusReport::table_row));
         let mut words: String = self.health.shortages.iter().map(shortage_lines).collect();
+        words.extend(self.cut_off_nodes.iter().map(|node| format!("n{node} {CUT_OFF}\n")));
         words.extend(self.low_inodes.iter().map(|(node, what)| format!("n{node}: {what}\n")));
         words.extend(self.clock_skew_ms.iter().filter_map(|(node, skew_ms)| {
             Some(format!("n{node}: clock is {}\n", SharedClockSkew::describe_skew(*skew_ms)?))

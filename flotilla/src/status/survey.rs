@@ -55,11 +55,6 @@ impl ClusterStatusReports {
         self.reports.iter().filter_map(|report| report.status.as_ref())
     }
 
-    /// The addresses that answered.
-    pub(crate) fn answering_addresses(&self) -> Vec<String> {
-        self.reports.iter().filter(|it| it.status.is_some()).map(|it| it.address.clone()).collect()
-    }
-
     /// Calls `read` concurrently for each node that answered, and returns the results by node.
     pub(crate) async fn query_each_node<'a, T, F: Future<Output = Option<T>>>(
         &'a self,
@@ -84,11 +79,10 @@ pub(crate) struct ClusterStatusCollector {
 impl ClusterStatusCollector {
     /// Uses `nodes`, or those of `flotilla dev`, as seeds, with `timeout` per request.
     pub(crate) fn new(nodes: &NodesFlag, timeout: Duration) -> Result<Self, Failure> {
-        let http = credentials::process_credentials().http().timeout(timeout).build();
-        let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
+        let reader = ReqwestNodeFetcher::with_timeout(timeout)?;
         let seeds = BTreeSet::from_iter(nodes.seed_addresses()?);
         match seeds.len() {
-            ..=NODES_MAX => Ok(Self { reader: ReqwestNodeFetcher(http), seeds }),
+            ..=NODES_MAX => Ok(Self { reader, seeds }),
             more => Err(Failure::Usage(format!("--nodes names more than {NODES_MAX} nodes: {more}"))),
         }
     }
@@ -120,6 +114,13 @@ impl ClusterStatusCollector {
 /// Reads nodes with this process's credentials.
 #[derive(Clone)]
 pub(crate) struct ReqwestNodeFetcher(pub(crate) reqwest::Client);
+
+impl ReqwestNodeFetcher {
+    pub(super) fn with_timeout(timeout: Duration) -> Result<Self, Failure> {
+        let http = credentials::process_credentials().http().timeout(timeout).build();
+        http.map(Self).map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))
+    }
+}
 
 impl NodeHttpFetcher for ReqwestNodeFetcher {
     type Error = RequestFailureCause;

@@ -19,6 +19,9 @@ use tokio::time::timeout;
 
 const TIMEOUT_MS_DEFAULT: u32 = 10_000;
 
+/// As long as `flotilla status` waits by default.
+const REPORT_TIMEOUT_MS_DEFAULT: u32 = 2_000;
+
 /// The most items that one request gives up.
 const GIVE_UP_ITEMS_MAX: usize = 100;
 
@@ -59,12 +62,20 @@ async fn within<T>(
     Ok(Json(timeout(time_max, work).await.unwrap_or_else(late)?))
 }
 
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ReportQuery {
+    /// How long the caller waits, in milliseconds; default 2000. A kind that takes over three quarters of it is reported as not known.
+    timeout: Option<u32>,
+}
+
 async fn report(
     State(host): State<Host>,
     Extension(data): Extension<Arc<StoredData>>,
-    Query(query): Query<TimeoutQuery>,
-) -> Result<Json<DataReport>, Problem> {
-    within(query.timeout, async { Ok(data.report(&host).await) }).await
+    Query(query): Query<ReportQuery>,
+) -> Json<DataReport> {
+    let time_max = Duration::from_millis(query.timeout.unwrap_or(REPORT_TIMEOUT_MS_DEFAULT).into());
+    Json(data.report(&host, time_max * 3 / 4).await)
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -14,9 +14,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long a kind may take for its findings. `flotilla status` waits 2 s by default.
-const FINDINGS_TIMEOUT: Duration = Duration::from_millis(1_500);
-
 /// All kinds of data that a node's binary knows, whichever services are enabled.
 pub struct StoredData {
     /// Each with the host of the service that declares it.
@@ -77,13 +74,14 @@ impl StoredData {
             .collect()
     }
 
-    pub(crate) async fn report(&self, own: &Host) -> DataReport {
+    /// A kind that takes longer than `time_max` is reported as not known.
+    pub(crate) async fn report(&self, own: &Host, time_max: Duration) -> DataReport {
         let examining = self.kinds.iter().map(|(host, kind)| async move {
             let unknown = |why: &str| {
                 let problem = format!("the state of the {} is not known: {why}", kind.name());
                 vec![DataFinding::warning(problem, "ask again once all groups serve")]
             };
-            let findings = match timeout(FINDINGS_TIMEOUT, kind.findings(host)).await {
+            let findings = match timeout(time_max, kind.findings(host)).await {
                 Ok(findings) => findings.unwrap_or_else(|error| unknown(&error.message)),
                 Err(_) => unknown("the cluster did not answer in time"),
             };

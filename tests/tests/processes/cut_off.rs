@@ -117,6 +117,8 @@ async fn check_new_requests(api: &str, addresses: &BTreeMap<&str, String>) {
     RawConnection::request(api, "GET /readyz", "").await.until(" 503 ").await;
     assert_eq!(get_text(api, "/v1/kv/stale?consistency=stale").await, "copy");
     assert!(get_text(api, "/metrics").await.contains("\nflotilla_cut_off 1\n"));
+    let status = tests::run(["status", "--nodes", api]).await;
+    assert!(String::from_utf8_lossy(&status.stdout).contains("n1 is cut off"), "{status:?}");
     for path in ["/v1/status", "/v1/services", "/v1/balancer/status", "/v1/kafka/broker", "/chat", "/"] {
         get_text(api, path).await;
     }
