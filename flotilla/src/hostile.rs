@@ -1,8 +1,8 @@
 //! Fuzz tests: a configuration from any layer is accepted or rejected with a reason, within memory proportional to its size.
 
-#[path = "../../proto/tests/hostile/damage.rs"]
+#[path = "../../libs/proto/tests/hostile/damage.rs"]
 pub(crate) mod damage;
-#[path = "../../proto/tests/hostile/memory.rs"]
+#[path = "../../libs/proto/tests/hostile/memory.rs"]
 pub(crate) mod memory;
 
 use crate::config::{Config, ConfigOverrides, list_settings_with_values, load_config, sample_config};

@@ -123,8 +123,9 @@ mod tests {
                 continue;
             };
             let file =
-                format!("{}/src/{}.rs", name.replace("service_", "services/"), module.replace("::", "/"));
-            assert!(root.join(&file).exists(), "{target}: no {file}");
+                format!("{}/src/{}.rs", name.trim_start_matches("service_"), module.replace("::", "/"));
+            let exists = |parent| root.join(parent).join(&file).exists();
+            assert!(["", "libs", "services"].into_iter().any(exists), "{target}: no {file}");
         }
     }
 

@@ -3,7 +3,7 @@
 
 #[path = "hostile/agreements.rs"]
 mod agreements;
-#[path = "../../proto/tests/hostile/damage.rs"]
+#[path = "../../libs/proto/tests/hostile/damage.rs"]
 mod damage;
 #[path = "hostile/later_build.rs"]
 mod later_build;

@@ -19,7 +19,7 @@ use std::time::SystemTime;
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 /// Folders, at any depth, that contribute nothing to the binary.
-const OTHER_FOLDERS: [&str; 7] = ["target", "tests", "benches", "examples", "fuzz", "docs", "deploy"];
+const OTHER_FOLDERS: [&str; 6] = ["target", "tests", "benches", "examples", "docs", "deploy"];
 
 /// The path of the binary; built where necessary, once for each process.
 ///
@@ -116,8 +116,8 @@ mod tests {
             "tests/src/lib.rs",
             "kvserver/src/machine/tests.rs",
             "README.md",
-            "fuzz/corpus/commands/0a",
-            "fuzz/targets/commands.rs",
+            "tests/fuzz/corpus/commands/0a",
+            "tests/fuzz/targets/commands.rs",
             "target/debug/x.rs",
         ];
         for other in others {

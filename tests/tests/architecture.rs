@@ -15,8 +15,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The dependencies that each core crate may have. Services, the binary and the test crates follow from their folders: see
-/// [`may_depend`].
+/// The dependencies that each core crate may have. Those of the others follow from their folders: see [`may_depend`].
 const CORE: &[(&str, &[&str])] = &[
     ("proto", &[]),
     ("access", &["proto"]),
@@ -37,6 +36,19 @@ const CORE: &[(&str, &[&str])] = &[
 
 /// The crates that no service may use: a service sees only what an external program can see.
 const HIDDEN_FROM_SERVICES: [&str; 5] = ["raftstore", "shardctrler", "kvserver", "flotilla", "bench"];
+
+/// The one dependency of `libs/` on `storage/`: the host's public interface hands services the node's chunk store.
+const HOST_TO_CHUNKS: (&str, &str) = ("service-host", "chunks");
+
+/// Each service on which others are built, with those. Code that services merely share belongs in `libs/` or `storage/`.
+const SERVICE_USERS: &[(&str, &[&str])] = &[
+    ("service-bus", &["service-chat", "service-pubsub", "service-redis", "service-topics"]),
+    ("service-lab", &["service-learn"]),
+    ("service-mapreduce", &["service-scheduler"]),
+    ("service-redis", &["service-chat", "service-pubsub"]),
+    ("service-registry", &["service-balancer", "service-consul", "service-dns", "service-metrics"]),
+    ("service-work", &["service-mapreduce", "service-scheduler", "service-stream"]),
+];
 
 /// Crates that any crate's tests may use, but no production code except that of the lab.
 const FOR_TESTS: [&str; 1] = ["checker"];
@@ -126,9 +138,15 @@ fn may_depend(package: &str, other: &str, folders: &BTreeMap<String, String>) ->
     }
     match folders[package].as_str() {
         "tests" => true,
+        _ if package == "service-catalog" => ["services", "libs"].contains(&folders[other].as_str()),
         "flotilla" => folders[other] != "tests",
         // Demonstrations run the product's own code, in a process or on a network of their own.
         "lab" => !["tests", "flotilla"].contains(&folders[other].as_str()),
+        "libs" => ["libs", "client"].contains(&folders[other].as_str()) || (package, other) == HOST_TO_CHUNKS,
+        "storage" => ["storage", "libs", "client"].contains(&folders[other].as_str()),
+        "services" if folders[other] == "services" => {
+            SERVICE_USERS.iter().any(|(used, users)| *used == other && users.contains(&package))
+        }
         // Examples, like services, see only what a program outside the cluster can.
         "services" | "examples" => folders[other] != "tests" && !HIDDEN_FROM_SERVICES.contains(&other),
         _ => panic!("{package} is a new core crate: add it to CORE and to docs/architecture/README.md"),
@@ -149,10 +167,28 @@ fn dependencies_follow_the_layers() {
     for package in CORE.iter().map(|(name, _)| name).chain(&HIDDEN_FROM_SERVICES) {
         assert!(dependencies.contains_key(*package), "{package} is listed and does not exist");
     }
-    assert!(!may_depend("service-sample", "kvserver", &folders));
+    for (used, users) in SERVICE_USERS {
+        assert!(
+            users.iter().all(|user| dependencies[*user].contains(*used)),
+            "a user of {used} is listed needlessly"
+        );
+    }
+    for package in ["service-recipes", "service-lines", "service-sample"] {
+        assert!(!may_depend(package, "service-bus", &folders) && !may_depend(package, "kvserver", &folders));
+    }
+    assert!(!may_depend("service-recipes", "service-lines", &folders));
     assert!(!may_depend("flotilla", "simulation", &folders));
     for package in ["kvserver", "service-sample", "flotilla"] {
         assert!(!may_depend(package, "checker", &folders), "{package} may ship the checker");
+    }
+}
+
+/// `services/` holds the services of the binary, and nothing else.
+#[test]
+fn every_crate_in_services_is_in_the_catalog() {
+    let catalog = &dependencies()["service-catalog"];
+    for (package, _) in folders().iter().filter(|(_, folder)| *folder == "services") {
+        assert!(catalog.contains(package), "{package} is no service: move it to libs/ or storage/");
     }
 }
 

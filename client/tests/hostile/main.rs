@@ -1,11 +1,11 @@
 //! Hostile responses: whatever nodes send, a call returns a result or an error, nothing panics, and memory use is bounded by
 //! the bytes received.
 
-#[path = "../../../proto/tests/hostile/damage.rs"]
+#[path = "../../../libs/proto/tests/hostile/damage.rs"]
 mod damage;
 mod http;
 mod liar;
-#[path = "../../../proto/tests/hostile/memory.rs"]
+#[path = "../../../libs/proto/tests/hostile/memory.rs"]
 mod memory;
 #[path = "../../../raftstore/tests/hostile/panics.rs"]
 mod panics;

@@ -1,11 +1,11 @@
 //! Hostile bytes at the front end and the state machine: every request gets a fitting response, and invalid snapshot chunks
 //! are rejected. Nothing panics, no response is an internal error, and memory use is bounded by the bytes received.
 
-#[path = "../../../proto/tests/hostile/damage.rs"]
+#[path = "../../../libs/proto/tests/hostile/damage.rs"]
 mod damage;
 mod http;
 mod machine;
-#[path = "../../../proto/tests/hostile/memory.rs"]
+#[path = "../../../libs/proto/tests/hostile/memory.rs"]
 mod memory;
 #[path = "../../../raftstore/tests/hostile/panics.rs"]
 mod panics;

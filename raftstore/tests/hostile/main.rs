@@ -1,11 +1,11 @@
 //! Hostile bytes on both inputs: the wire, where a peer may send anything, and the disk, which may contain anything. A node
 //! replies, rejects the input or stops with the reason; it never panics, and holds no more memory than it is sent.
 
-#[path = "../../../proto/tests/hostile/damage.rs"]
+#[path = "../../../libs/proto/tests/hostile/damage.rs"]
 mod damage;
 mod disk;
 mod log;
-#[path = "../../../proto/tests/hostile/memory.rs"]
+#[path = "../../../libs/proto/tests/hostile/memory.rs"]
 mod memory;
 mod panics;
 mod wire;

@@ -1,7 +1,7 @@
 //! The Kafka protocol for the partitioned log: each node is a *broker* for stock Kafka clients.
 //!
 //! ```text
-//!   connection ──▶ request ──▶ dispatch ──┬──▶ produce, fetch, list_offsets, admin ──▶ the log (services/partitions)
+//!   connection ──▶ request ──▶ dispatch ──┬──▶ produce, fetch, list_offsets, admin ──▶ the log (storage/topics/partitions)
 //!    frames, sasl   header, codec         ├──▶ group, transaction ──▶ the space flotilla-kafka
 //!                                         └──▶ metadata, find_coordinator ──▶ broker ◀── liveness
 //! ```

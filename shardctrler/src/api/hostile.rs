@@ -1,10 +1,10 @@
 //! Fuzz tests of the controller's requests and responses.
 
-#[path = "../../../proto/tests/hostile/damage.rs"]
+#[path = "../../../libs/proto/tests/hostile/damage.rs"]
 mod damage;
-#[path = "../../../proto/tests/hostile/memory.rs"]
+#[path = "../../../libs/proto/tests/hostile/memory.rs"]
 mod memory;
-#[path = "../../../proto/tests/hostile/read_back.rs"]
+#[path = "../../../libs/proto/tests/hostile/read_back.rs"]
 mod read_back;
 
 use super::{ControllerRpcRequest, ControllerRpcResponse, NodeBuildInfo, NodeHeartbeat, ShardMovePlan};

@@ -41,7 +41,11 @@ fn changes_are_noticed() {
 
 /// The shapes of the types in all libraries of the product below `root`.
 fn exhaustive_types(root: &Path) -> BTreeSet<String> {
-    let crates = children(root).into_iter().chain(children(&root.join("services")));
+    let parents =
+        ["", "flotilla", "libs", "services", "storage/files", "storage/telemetry", "storage/topics"];
+    // The release has only some of them.
+    let parents = parents.into_iter().map(|parent| root.join(parent)).filter(|parent| parent.exists());
+    let crates = parents.flat_map(|parent| children(&parent));
     let is_library = |folder: &PathBuf| folder.join("src/lib.rs").exists() && !folder.ends_with("tests");
     let mut pending: Vec<_> = crates.filter(is_library).map(|folder| folder.join("src")).collect();
     let (mut shapes, mut aliases) = (BTreeSet::new(), Vec::new());

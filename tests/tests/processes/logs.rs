@@ -93,7 +93,7 @@ async fn logs_name_leaders_and_hold_no_dumps() {
 #[test]
 fn log_statements_use_no_debug_formatting() {
     let mut folders: Vec<_> =
-        ["access", "client", "flotilla", "kvserver", "raftstore", "services", "shardctrler", "tls"]
+        ["client", "flotilla", "kvserver", "libs", "raftstore", "services", "shardctrler", "storage"]
             .map(|name| Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name))
             .into();
     let (mut statement_count, mut dumps) = (0, Vec::new());

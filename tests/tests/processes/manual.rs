@@ -43,8 +43,7 @@ async fn the_manuals_commands_work() {
     assert!(outputs >= 15, "only {outputs} outputs were compared");
 }
 
-/// Every folder under `services/` has a short README. A service's README starts that service alone and shows an example
-/// that works.
+/// Every service has a short README, which starts that service alone and shows an example that works.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_services_readmes_work() {
     let folders = entries(&root().join("services")).into_iter().filter(|path| path.is_dir());
@@ -53,12 +52,10 @@ async fn the_services_readmes_work() {
         let readme = folder.join("README.md");
         let (text, name) = (read(&readme), readme.display());
         assert!(text.lines().count() <= README_LINES_MAX, "{name} has more than {README_LINES_MAX} lines");
-        if is_service(&folder) {
-            let page = Page::parse(&text);
-            assert!(page.dev_arguments.contains(&"--only"), "{name} lacks `flotilla dev --only NAME`");
-            assert!(page.outputs() > 0, "{name} shows no command with its output");
-            readmes.push(readme);
-        }
+        let page = Page::parse(&text);
+        assert!(page.dev_arguments.contains(&"--only"), "{name} lacks `flotilla dev --only NAME`");
+        assert!(page.outputs() > 0, "{name} shows no command with its output");
+        readmes.push(readme);
     }
     assert!(readmes.len() > 10, "only {} services were found", readmes.len());
     run_pages(&readmes).await;
@@ -84,12 +81,6 @@ fn pages_in(folder: &Path) -> Vec<PathBuf> {
     let paths =
         entries(folder).into_iter().flat_map(|path| if path.is_dir() { pages_in(&path) } else { vec![path] });
     paths.filter(|path| path.extension().is_some_and(|end| end == "md")).collect()
-}
-
-/// Whether the catalog lists the crate in `folder`; the other crates are libraries.
-fn is_service(folder: &Path) -> bool {
-    let name = folder.file_name().expect("a folder has a name").display();
-    read(&root().join("services/catalog/Cargo.toml")).contains(&format!("\"../{name}\""))
 }
 
 /// Runs the pages and returns how many outputs it compared.

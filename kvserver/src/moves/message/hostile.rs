@@ -1,10 +1,10 @@
 //! Fuzzes the decoding of move requests and replies.
 
-#[path = "../../../../proto/tests/hostile/damage.rs"]
+#[path = "../../../../libs/proto/tests/hostile/damage.rs"]
 mod damage;
-#[path = "../../../../proto/tests/hostile/memory.rs"]
+#[path = "../../../../libs/proto/tests/hostile/memory.rs"]
 mod memory;
-#[path = "../../../../proto/tests/hostile/read_back.rs"]
+#[path = "../../../../libs/proto/tests/hostile/read_back.rs"]
 mod read_back;
 
 use super::{MoveSourceReply, MoveSourceRequest};

@@ -1,0 +1,33 @@
+//! What the HTTP routes of a node and of its services share.
+//!
+//! A [`Route`] is a path with its methods, the [`RoutePermission`] that callers need, its [`RouteDoc`] and its handler. A node puts its
+//! own routes and its services' into one [`RouteTable`], looks each request up there, and generates `/openapi.json` from the same
+//! table ([`generate_openapi`]). Every error response is a [`Problem`].
+//!
+//! ```text
+//!   kvserver/src/api ──Route──┐                 ┌─▶ kvserver/src/http: lookup, permission, limits, trace, handler
+//!                             ├─▶ RouteTable ───┤
+//!   libs/host ─────────Route──┘                 └─▶ /openapi.json
+//! ```
+//!
+//! This crate knows no socket, node or service.
+
+mod axum_router;
+mod doc;
+mod openapi;
+mod pattern;
+mod permission;
+mod problem;
+mod relative_url;
+mod schemas;
+mod signature;
+mod table;
+
+pub use axum_router::{ServiceRoute, into_router, registered_path_patterns, routes_from_router};
+pub use doc::{BodyContentDoc, ParameterDoc, ResponseDoc, ResponseHeaderDoc, RouteDoc};
+pub use openapi::generate_openapi;
+pub use permission::{RoutePermission, SIGN_IN, sign_in_redirect};
+pub use problem::{Problem, VERSION, format_etag};
+pub use relative_url::{relative_url, with_relative_urls};
+pub use signature::{DocumentedHandler, DocumentedInput, DocumentedOutput, ResponseBodyDoc};
+pub use table::{PathRoutes, Route, RouteLookupResult, RouteTable};

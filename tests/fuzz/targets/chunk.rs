@@ -1,0 +1,28 @@
+//! A chunk's file from a damaged disk. A header that decodes encodes to the same bytes.
+#![no_main]
+
+#[expect(dead_code, reason = "only the names of chunks are wanted")]
+#[path = "../../../storage/files/chunks/src/blob.rs"]
+mod blob;
+#[expect(dead_code, reason = "only reading is tested")]
+#[path = "../../../storage/files/chunks/src/format.rs"]
+mod format;
+
+use format::{ChunkHeader, HEADER_BYTES};
+
+fn read_chunk(input: &[u8]) {
+    let mut file = input.to_vec();
+    // Without the right checksum, no input would reach the fields.
+    if let Some(header) = file.get_mut(..HEADER_BYTES) {
+        let (fields, checksum) = header.split_at_mut(HEADER_BYTES - 4);
+        checksum.copy_from_slice(&crc32fast::hash(fields).to_le_bytes());
+    }
+    let Ok(header) = ChunkHeader::decode(&file) else { return };
+    let (encoded, data) = file.split_at(HEADER_BYTES);
+    assert_eq!(header.encode(), encoded);
+    if header.verify(0, blob::CHUNK_BYTES, data).is_ok() {
+        assert_eq!(data.len(), header.length as usize);
+    }
+}
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| read_chunk(input));
