@@ -15,8 +15,12 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// Every crate of the product may use it.
+const COMMON: &str = "flotilla-common";
+
 /// The dependencies that each core crate may have. Those of the others follow from their folders: see [`may_depend`].
 const CORE: &[(&str, &[&str])] = &[
+    (COMMON, &[]),
     ("proto", &[]),
     ("access", &["proto"]),
     ("http-routes", &["access", "proto"]),
@@ -131,7 +135,7 @@ fn folders() -> BTreeMap<String, String> {
 /// Whether `package` may depend on `other`.
 fn may_depend(package: &str, other: &str, folders: &BTreeMap<String, String>) -> bool {
     if let Some((_, allowed)) = CORE.iter().find(|(name, _)| *name == package) {
-        return allowed.contains(&other);
+        return allowed.contains(&other) || (other == COMMON && !FOR_TESTS.contains(&package));
     }
     if FOR_TESTS.contains(&other) {
         return package == "service-lab" || ["lab", "tests"].contains(&folders[package].as_str());

@@ -144,7 +144,6 @@ impl PackReader {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parts::encode_hex;
     use super::*;
 
     const ID: &str = "000102030405060708090a0b0c0d0e0f";
@@ -167,7 +166,7 @@ mod tests {
         let bytes = std::fs::read(&path).expect("a pack");
         assert_eq!(bytes[..58], *format!("flotilla chunks 1\n{ID}\x07\0\0\0\x03\0\0\0").as_bytes());
         let sha256 = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-        assert_eq!((encode_hex(&bytes[58..90]).as_str(), &bytes[90..]), (sha256, &b"abc"[..]));
+        assert_eq!((common::hex::encode(&bytes[58..90]).as_str(), &bytes[90..]), (sha256, &b"abc"[..]));
         assert_eq!(read_all(&path).expect("whole"), [(7, Bytes::from("abc"))]);
         for at in 0..bytes.len() {
             let mut flipped = bytes.clone();

@@ -8,12 +8,12 @@
 
 use super::entry::{BackupEntryOrTombstone, EntrySortKey, KeyOrSequenceValue};
 use super::merge::SortedEntrySource;
+use common::hex;
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
 use service_cli::Failure;
 use sha2::{Digest, Sha256};
-use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
@@ -66,7 +66,7 @@ impl ChecksumWriter {
     /// Syncs the file and returns its SHA-256.
     pub(super) fn finish(self) -> io::Result<String> {
         self.file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-        Ok(encode_hex(&self.sum.finalize()))
+        Ok(hex::encode(&self.sum.finalize()))
     }
 }
 
@@ -86,13 +86,6 @@ impl Write for ChecksumWriter {
     fn flush(&mut self) -> io::Result<()> {
         self.file.flush()
     }
-}
-
-pub(crate) fn encode_hex(sum: &[u8]) -> String {
-    sum.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("text can be written to a string");
-        text
-    })
 }
 
 impl BackupPartWriter {
@@ -230,7 +223,7 @@ pub(crate) fn file_sha256(path: &Path) -> io::Result<String> {
     let (mut sum, mut bytes) = (Sha256::new(), vec![0; 256 << 10]);
     loop {
         match file.read(&mut bytes)? {
-            0 => return Ok(encode_hex(&sum.finalize())),
+            0 => return Ok(hex::encode(&sum.finalize())),
             read => sum.update(&bytes[..read]),
         }
     }

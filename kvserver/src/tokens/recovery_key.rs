@@ -8,6 +8,7 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use common::hex;
 use proto::{Code, Error};
 use rand::Rng;
 use std::fmt;
@@ -34,7 +35,7 @@ impl RecoveryKey {
     /// Eight hexadecimal digits that tell it from other keys, and reveal nothing of it.
     pub fn id(&self) -> String {
         let hash = digest(&SHA256, &[PURPOSE, &self.0[..]].concat());
-        hash.as_ref()[..4].iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+        hex::encode(&hash.as_ref()[..4])
     }
 
     /// The [id](Self::id) of the key that opens `sealed`.

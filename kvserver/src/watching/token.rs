@@ -14,6 +14,7 @@ use crate::service::WatchTarget;
 use crate::watching::selection::WatchSelection;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use common::varint;
 use proto::{Revision, ShardId};
 
 const VERSION: u8 = 1;
@@ -35,7 +36,7 @@ pub(crate) struct ResumeTokenCodec<'a> {
 impl ResumeTokenCodec<'_> {
     pub(crate) fn encode(&self, positions: &[(ShardId, Revision)]) -> String {
         let mut revisions = Vec::with_capacity(3 * positions.len());
-        positions.iter().for_each(|(_, revision)| write_varint(&mut revisions, revision.0));
+        positions.iter().for_each(|(_, revision)| varint::write(&mut revisions, revision.0));
         let mut bytes = vec![VERSION];
         bytes.extend_from_slice(&self.checksum(&revisions).to_le_bytes());
         bytes.extend_from_slice(&revisions);
@@ -61,7 +62,7 @@ impl ResumeTokenCodec<'_> {
         if self.checksum(rest) != u32::from_le_bytes([a, b, c, d]) {
             return Err("token is damaged or belongs to another watch");
         }
-        let read = shards.iter().map(|shard| Some((*shard, Revision(read_varint(&mut rest)?))));
+        let read = shards.iter().map(|shard| Some((*shard, Revision(varint::read(&mut rest)?))));
         let positions: Option<WatchPositions> = read.collect();
         positions.filter(|_| rest.is_empty()).ok_or("token is of a cluster with other shards")
     }
@@ -83,31 +84,6 @@ impl ResumeTokenCodec<'_> {
         hasher.update(revisions);
         hasher.finalize()
     }
-}
-
-fn write_varint(bytes: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        bytes.push(number.to_le_bytes()[0] | 0x80);
-        number >>= 7;
-    }
-    bytes.push(number.to_le_bytes()[0]);
-}
-
-fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number = 0_u64;
-    for shift in (0..u64::BITS).step_by(7) {
-        let (&byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        let part = u64::from(byte & 0x7f);
-        if (part << shift) >> shift != part {
-            return None;
-        }
-        number |= part << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 #[cfg(test)]

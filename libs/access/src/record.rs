@@ -1,7 +1,8 @@
 //! The stored form of a token: a JSON value in the space [`SPACE`](crate::SPACE).
 
 use crate::grant::{Grant, Role};
-use crate::token::{Digest, decode_hex_32_bytes, encode_hex};
+use crate::token::{Digest, decode_hex_32_bytes};
+use common::hex;
 use serde::{Deserialize, Serialize};
 
 /// The stored form of a token.
@@ -54,7 +55,7 @@ impl StoredSecret {
 
 impl Serialize for Digest {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&encode_hex(&self.0))
+        serializer.serialize_str(&hex::encode(&self.0))
     }
 }
 

@@ -139,11 +139,11 @@ fn trim_edge_groups(mut run: &[DigitGroup], digits_min: usize) -> &[DigitGroup] 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::token::{SECRET_BYTES, encode_hex};
+    use crate::token::SECRET_BYTES;
     use sha2::{Digest, Sha256};
 
     fn secrets() -> impl Iterator<Item = String> {
-        (0..200_u8).map(|seed| encode_hex(&Sha256::digest([seed])))
+        (0..200_u8).map(|seed| common::hex::encode(&Sha256::digest([seed])))
     }
 
     fn in_groups(secret: &str, digits: usize, separator: &str) -> String {

@@ -6,7 +6,8 @@
 //! under a recovery key, which the operator holds and the cluster does not store.
 
 use crate::NODE_PREFIX;
-use crate::token::{Digest, PREFIX, SECRET_BYTES, encode_hex, is_token_name};
+use crate::token::{Digest, PREFIX, SECRET_BYTES, is_token_name};
+use common::hex;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use std::fmt;
@@ -44,7 +45,7 @@ impl SigningKey {
         let secret = mac.chain_update(b"s3").chain_update(digest.0).chain_update(name).finalize();
         S3Key {
             access_key_id: format!("{PREFIX}{name}"),
-            secret_access_key: encode_hex(&secret.into_bytes()),
+            secret_access_key: hex::encode(&secret.into_bytes()),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Tokens as their holders see them: `fl_<name>_<secret>`, with the secret in hexadecimal.
 
+use common::hex;
 use sha2::{Digest as _, Sha256};
 use std::fmt;
 use std::str::FromStr;
@@ -52,7 +53,7 @@ impl Token {
 
     /// The whole token, including the secret. Give it only to its holder.
     pub fn reveal(&self) -> String {
-        format!("{PREFIX}{}_{}", self.name, encode_hex(&self.secret))
+        format!("{PREFIX}{}_{}", self.name, hex::encode(&self.secret))
     }
 }
 
@@ -87,30 +88,10 @@ impl fmt::Debug for Digest {
     }
 }
 
-pub(crate) fn encode_hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    let mut text = String::with_capacity(2 * bytes.len());
-    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    text.extend(nibbles.map(|nibble| char::from(DIGITS[usize::from(nibble)])));
-    text
-}
-
 /// Decodes 64 hexadecimal digits. Only lowercase is accepted, so that a token has one spelling.
 pub(crate) fn decode_hex_32_bytes(text: &str) -> Option<[u8; 32]> {
-    let digits = text.as_bytes();
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        _ => None,
-    };
-    let mut bytes = [0; 32];
-    if digits.len() != 2 * bytes.len() {
-        return None;
-    }
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
-        *byte = digit(pair[0])? << 4 | digit(pair[1])?;
-    }
-    Some(bytes)
+    let is_canonical = text.len() == 64 && !text.bytes().any(|digit| digit.is_ascii_uppercase());
+    is_canonical.then(|| hex::decode(text)?.try_into().ok()).flatten()
 }
 
 #[cfg(test)]

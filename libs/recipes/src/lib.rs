@@ -30,12 +30,13 @@ pub use client::recipes::{
 };
 pub use clock::now_ms;
 pub use command::commands;
+pub use common::hex::encode as to_hex;
 pub use counter::Counter;
 pub use file_url::FileUrl;
 pub use hash::stable_hash;
 pub use journal::MirrorCursor;
 pub use mirror::{Mirror, MirrorEntry};
-pub use records::{bad_request, from_json, missing_space_as_empty, scan_prefix, to_hex, to_json};
+pub use records::{bad_request, from_json, missing_space_as_empty, scan_prefix, to_json};
 pub use singleton::{SingletonClaim, SingletonTask};
 
 use client::{Client, Consistency};

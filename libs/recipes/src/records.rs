@@ -35,12 +35,6 @@ pub fn from_json<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     serde_json::from_slice(bytes).ok()
 }
 
-/// A digest in lowercase hexadecimal digits.
-pub fn to_hex(digest: &[u8]) -> String {
-    let digits = digest.iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])).collect()
-}
-
 /// The error for invalid input: nothing was written, and a retry fails again.
 pub fn bad_request(message: String) -> Error {
     Error::Rejected { code: Code::BadRequest, message }

@@ -5,6 +5,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use common::hex;
 use maud::{Markup, html};
 
 /// The text representation of bytes.
@@ -69,7 +70,7 @@ impl ByteNotation {
             Self::Text => Ok(written.replace("\r\n", "\n").into_bytes()),
             Self::DosText => Ok(written.replace("\r\n", "\n").replace('\n', "\r\n").into_bytes()),
             Self::Hex => {
-                from_hex(&dense()).ok_or_else(|| "This is not hex: pairs of 0 to 9 and a to f.".into())
+                hex::decode(&dense()).ok_or_else(|| "This is not hex: pairs of 0 to 9 and a to f.".into())
             }
             Self::Base64 => BASE64.decode(dense()).map_err(|error| format!("This is not base64: {error}.")),
         }
@@ -84,14 +85,8 @@ fn as_printable_text(bytes: &[u8]) -> Option<&str> {
 }
 
 fn to_hex(bytes: &[u8]) -> String {
-    let pairs: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    let pairs: Vec<String> = bytes.chunks(1).map(hex::encode).collect();
     pairs.join(" ")
-}
-
-fn from_hex(digits: &str) -> Option<Vec<u8>> {
-    let digits: Vec<u8> =
-        digits.chars().map(|digit| Some(digit.to_digit(16)? as u8)).collect::<Option<_>>()?;
-    digits.len().is_multiple_of(2).then(|| digits.chunks(2).map(|pair| pair[0] << 4 | pair[1]).collect())
 }
 
 /// A preview of `bytes` for a list, labelled if it is hex.

@@ -12,6 +12,7 @@
 //!
 //! In JSON, a SHA-256 is 64 hex digits. In the headers [`REPR_DIGEST`] and [`CONTENT_DIGEST`] it has the form of RFC 9530.
 
+use common::hex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 pub use service_recipes::to_hex;
@@ -190,10 +191,7 @@ pub fn percent_encode(text: &str) -> String {
 
 /// Parses 64 hex digits.
 pub fn sha256_from_hex(text: &str) -> Option<Sha256Digest> {
-    let digits: Vec<u8> =
-        text.chars().map(|digit| u8::try_from(digit.to_digit(16)?).ok()).collect::<Option<_>>()?;
-    let bytes: Vec<u8> = digits.chunks_exact(2).map(|pair| (pair[0] << 4) | pair[1]).collect();
-    bytes.try_into().ok().filter(|_| digits.len() == 64)
+    hex::decode(text)?.try_into().ok()
 }
 
 /// Returns the value of a [`REPR_DIGEST`] or [`CONTENT_DIGEST`] header.

@@ -7,6 +7,7 @@
 //! Metadata, which is types and help texts, is not stored.
 
 use crate::pushed_samples::{DecodeError, PushedSamples, SAMPLES_MAX};
+use common::varint;
 use service_series::{Labels, Sample};
 
 /// Bounds the work for one series. The store's own limit is lower.
@@ -106,12 +107,12 @@ fn take_field<'a>(message: &mut &'a [u8]) -> Result<Option<(u64, WireValue<'a>)>
         return Ok(None);
     }
     let mut take = || {
-        let tag = take_varint(message)?;
+        let tag = varint::read(message)?;
         let value = match tag & 7 {
-            0 => WireValue::Varint(take_varint(message)?),
+            0 => WireValue::Varint(varint::read(message)?),
             1 => WireValue::Fixed64(u64::from_le_bytes(message.split_off(..8)?.try_into().ok()?)),
             2 => {
-                let length = usize::try_from(take_varint(message)?).ok()?;
+                let length = usize::try_from(varint::read(message)?).ok()?;
                 WireValue::Bytes(message.split_off(..length)?)
             }
             5 => message.split_off(..4).map(|_| WireValue::Fixed32)?,
@@ -120,19 +121,6 @@ fn take_field<'a>(message: &mut &'a [u8]) -> Result<Option<(u64, WireValue<'a>)>
         Some((tag >> 3, value))
     };
     take().map(Some).ok_or_else(not_protobuf)
-}
-
-#[inline(always)]
-fn take_varint(message: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *message.split_off_first()?;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(value);
-        }
-    }
-    None
 }
 
 fn not_protobuf() -> DecodeError {

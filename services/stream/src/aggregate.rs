@@ -4,6 +4,7 @@
 use crate::datum::{DATUM_BYTES_MAX, FieldValue};
 use crate::decimal::FixedDecimal;
 use crate::fields::{RecordFields, value_text, with_field_context};
+use common::hex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
@@ -207,7 +208,7 @@ fn distinct_key(value: &Value) -> String {
         return text;
     }
     let digest = Sha256::digest(text.as_bytes());
-    digest.iter().take(DISTINCT_KEY_BYTES / 2).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest[..DISTINCT_KEY_BYTES / 2])
 }
 
 /// Replaces `mine` with `other` if it is unset, or if `other` compares to it as `wanted`.

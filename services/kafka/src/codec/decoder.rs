@@ -2,6 +2,7 @@
 
 use super::WireField;
 use bytes::{Buf, Bytes};
+use common::varint;
 
 /// The most elements of all arrays of a request. Each may cost a lookup and an entry in the response.
 const ELEMENTS_MAX: usize = 200_000;
@@ -110,14 +111,13 @@ impl Decoder {
 
     /// An unsigned varint of at most five bytes.
     fn take_varint(&mut self) -> Result<usize, DecodeError> {
-        let mut value = 0_u64;
-        for shift in (0..35).step_by(7) {
-            let [byte] = self.take_fixed()?;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return usize::try_from(value).map_err(|_| DecodeError::InvalidLength);
-            }
-        }
-        Err(DecodeError::InvalidLength)
+        let (head, error) = match self.input.get(..5) {
+            Some(head) => (head, DecodeError::InvalidLength),
+            None => (&self.input[..], DecodeError::Truncated),
+        };
+        let mut rest = head;
+        let value = varint::read(&mut rest).ok_or(error)?;
+        self.input.advance(head.len() - rest.len());
+        usize::try_from(value).map_err(|_| DecodeError::InvalidLength)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::WireField;
 use bytes::{BufMut, Bytes, BytesMut};
+use common::varint;
 
 /// Bytes of this length or more become a segment of their own.
 const SHARED_BYTES_MIN: usize = 4 << 10;
@@ -72,11 +73,6 @@ impl Encoder {
         if !self.is_flexible {
             return self.tail.put_int(length.map_or(-1, |length| length as i64), classic_bytes);
         }
-        let mut rest = length.map_or(0, |length| length + 1);
-        while rest >= 0x80 {
-            self.tail.put_u8(rest as u8 | 0x80);
-            rest >>= 7;
-        }
-        self.tail.put_u8(rest as u8);
+        varint::write_with(length.map_or(0, |length| length as u64 + 1), |byte| self.tail.put_u8(byte));
     }
 }

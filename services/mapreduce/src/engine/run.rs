@@ -10,6 +10,7 @@
 
 use super::{RECORD_BYTES_MAX, bytes};
 use ::bytes::Buf;
+use common::varint;
 use crc32fast::Hasher;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -69,8 +70,8 @@ impl RunWriter {
     /// Adds a line that occurs `count` times.
     #[inline]
     pub(crate) fn add_counted_line(&mut self, line: &[u8], count: u64) -> io::Result<()> {
-        push_varint(&mut self.buffer, count);
-        push_varint(&mut self.buffer, line.len() as u64);
+        varint::write(&mut self.buffer, count);
+        varint::write(&mut self.buffer, line.len() as u64);
         self.buffer.extend_from_slice(line);
         if self.buffer.len() >= WRITE_BYTES { self.flush() } else { Ok(()) }
     }
@@ -109,14 +110,6 @@ impl RunWriter {
         self.file.write_all(&index)?;
         Ok(self.extents)
     }
-}
-
-fn push_varint(buffer: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        buffer.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    buffer.push(number as u8);
 }
 
 fn corruption_error(why: &str) -> io::Error {
@@ -260,16 +253,11 @@ impl RunReader {
 
     #[inline]
     fn read_varint(&mut self) -> io::Result<u64> {
-        let mut number = 0;
-        for place in 0..10 {
-            let byte = *self.buffer.get(self.at).ok_or_else(|| corruption_error("a number ends early"))?;
-            self.at += 1;
-            number |= u64::from(byte & 0x7f) << (7 * place);
-            if byte < 0x80 {
-                return Ok(number);
-            }
-        }
-        Err(corruption_error("a varint is too long"))
+        let mut rest = self.buffer.get(self.at..).unwrap_or_default();
+        let number =
+            varint::read(&mut rest).ok_or_else(|| corruption_error("a number ends early or is too long"))?;
+        self.at = self.buffer.len() - rest.len();
+        Ok(number)
     }
 
     /// Refills the buffer so that `wanted` bytes follow `at`, if the partition has that many.

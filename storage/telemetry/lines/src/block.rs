@@ -8,11 +8,12 @@
 //! run   = sequence and time_ms, each minus the previous run's (zigzag), the first index, the number of lines
 //! ```
 
-use crate::encoding::{ByteReader, malformed, write_delta, write_varint};
+use crate::encoding::{ByteReader, malformed, write_delta};
 use crate::payload::{HAS_MESSAGE_RANGE, HAS_SENT_TIME, IS_NUMBERED, LineFields, SourceRanges};
 use crate::position::LinePosition;
 use crate::severity::Severity;
 use bytes::Bytes;
+use common::varint;
 use proto::Error;
 use service_segments::JournalEntry;
 use std::ops::Range;
@@ -31,13 +32,13 @@ impl LineRun {
     }
 
     pub(crate) fn write_all(runs: &[Self], out: &mut Vec<u8>) {
-        write_varint(out, runs.len() as u64);
+        varint::write(out, runs.len() as u64);
         let mut previous = Self::default();
         for run in runs {
             write_delta(out, run.first.sequence.wrapping_sub(previous.first.sequence) as i64);
             write_delta(out, run.time_ms.wrapping_sub(previous.time_ms) as i64);
-            write_varint(out, run.first.index.into());
-            write_varint(out, run.lines.into());
+            varint::write(out, run.first.index.into());
+            varint::write(out, run.lines.into());
             previous = *run;
         }
     }

@@ -2,11 +2,12 @@
 
 use crate::block::{LineBlock, LineRecord, LineRun};
 use crate::directory::{BlockIndexEntry, Directory, LineExtent, SegmentLayout, SegmentSummary, SourceCount};
-use crate::encoding::{write_record, write_varint};
+use crate::encoding::write_record;
 use crate::filter::{STRIPES, WordFilter};
 use crate::payload::PayloadWriter;
 use crate::words::{fold_case, for_each_key};
 use bytes::Bytes;
+use common::varint;
 use foldhash::{HashMap, HashSet};
 use proto::{Code, Error};
 use std::io;
@@ -121,7 +122,7 @@ impl SegmentBuilder {
         let mut counts = Vec::new();
         for ([host, program, _], tally) in self.payload.sources() {
             self.scratch.clear();
-            write_varint(&mut self.scratch, host.len() as u64);
+            varint::write(&mut self.scratch, host.len() as u64);
             self.scratch.extend_from_slice(host);
             self.scratch.extend_from_slice(program);
             let source = self.source_numbers.get(&self.scratch).copied().unwrap_or_else(|| {

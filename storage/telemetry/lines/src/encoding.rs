@@ -1,6 +1,7 @@
 //! The primitives of the stored formats: LEB128 integers, bincode records and zstd frames. Bad bytes are errors, never panics.
 
 use bincode::{Decode, Encode};
+use common::varint;
 use proto::{Code, Error};
 use std::fmt::Display;
 use std::ops::Range;
@@ -16,17 +17,9 @@ pub(crate) fn malformed(detail: impl Display) -> Error {
     Error::new(Code::Internal, format!("cannot decode stored log lines: {detail}"))
 }
 
-pub(crate) fn write_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
 /// Writes a difference in zigzag form, so that small negative ones are short too.
 pub(crate) fn write_delta(out: &mut Vec<u8>, delta: i64) {
-    write_varint(out, ((delta << 1) ^ (delta >> 63)) as u64);
+    varint::write(out, varint::zigzag(delta));
 }
 
 pub(crate) fn write_record(out: &mut Vec<u8>, record: &impl Encode) {
@@ -84,20 +77,15 @@ impl<'a> ByteReader<'a> {
 
     #[inline]
     pub(crate) fn varint(&mut self) -> Result<u64, Error> {
-        let (mut value, mut shift) = (0, 0);
-        while shift < 64 {
-            let byte = self.byte()?;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok(value);
-            }
-            shift += 7;
-        }
-        Err(malformed("an integer is too long"))
+        let mut rest = &self.bytes[self.offset..];
+        let value =
+            varint::read(&mut rest).ok_or_else(|| malformed("an integer ends early or is too long"))?;
+        self.offset = self.bytes.len() - rest.len();
+        Ok(value)
     }
 
     pub(crate) fn delta(&mut self) -> Result<i64, Error> {
-        self.varint().map(|value| (value >> 1) as i64 ^ -((value & 1) as i64))
+        self.varint().map(varint::unzigzag)
     }
 
     /// Passes over `length` bytes, and returns where they are.

@@ -14,9 +14,10 @@
 use crate::block::LineBlock;
 use crate::builder::EncodedSegment;
 use crate::directory::{LineExtent, SegmentSummary};
-use crate::encoding::{ByteReader, write_varint};
+use crate::encoding::ByteReader;
 use crate::payload::LineFields;
 use crate::position::LinePosition;
+use common::varint;
 use foldhash::fast::RandomState;
 use proto::Error;
 use std::hash::BuildHasher;
@@ -35,7 +36,7 @@ pub(crate) type LineIdentity = [u8; 16];
 pub(crate) fn identity_of(line: &LineFields<'_>, scratch: &mut Vec<u8>) -> LineIdentity {
     scratch.clear();
     for name in line.source {
-        write_varint(scratch, name.len() as u64);
+        varint::write(scratch, name.len() as u64);
         scratch.extend_from_slice(name);
     }
     scratch.push(line.sent_ns.is_some().into());
@@ -125,7 +126,7 @@ impl IdentityRecords {
         let (sequence, time_ms, lines) =
             (first.position.sequence, first.time_ms, numbered.clone().count() as u64);
         let start = self.bytes.len();
-        [sequence, time_ms, lines].into_iter().for_each(|number| write_varint(&mut self.bytes, number));
+        [sequence, time_ms, lines].into_iter().for_each(|number| varint::write(&mut self.bytes, number));
         for line in numbered {
             self.bytes.extend_from_slice(&identity_of(&entry.fields(line), &mut self.scratch));
         }

@@ -12,8 +12,9 @@
 //! Integers are LEB128. The text is kept apart so that it compresses well and one pass can search it. A raw line may contain
 //! LF: the headers delimit lines, and the LFs only keep words of neighbouring lines apart.
 
-use crate::encoding::{FORMAT_VERSION, write_delta, write_varint};
+use crate::encoding::{FORMAT_VERSION, write_delta};
 use crate::severity::Severity;
+use common::varint;
 use foldhash::HashMap;
 use std::hash::BuildHasher;
 use std::ops::Range;
@@ -76,11 +77,11 @@ impl PayloadWriter {
                 | flag(has_range, HAS_MESSAGE_RANGE)
                 | flag(line.sent_ns.is_some(), HAS_SENT_TIME),
         );
-        write_varint(&mut self.headers, number as u64);
-        write_varint(&mut self.headers, line.raw.len() as u64);
+        varint::write(&mut self.headers, number as u64);
+        varint::write(&mut self.headers, line.raw.len() as u64);
         if has_range {
-            write_varint(&mut self.headers, line.message.start as u64);
-            write_varint(&mut self.headers, (line.raw.len() - line.message.end) as u64);
+            varint::write(&mut self.headers, line.message.start as u64);
+            varint::write(&mut self.headers, (line.raw.len() - line.message.end) as u64);
         }
         if let Some(sent_ns) = line.sent_ns {
             write_delta(&mut self.headers, sent_ns.wrapping_sub(self.previous_sent_ns));
@@ -109,10 +110,10 @@ impl PayloadWriter {
         out.reserve(self.bytes() + 16);
         out.push(FORMAT_VERSION);
         for section in [&self.source_section, &self.headers] {
-            write_varint(out, section.len() as u64);
+            varint::write(out, section.len() as u64);
             out.extend_from_slice(section);
         }
-        write_varint(out, self.text.len() as u64 + 1);
+        varint::write(out, self.text.len() as u64 + 1);
         out.push(b'\n');
         out.extend_from_slice(&self.text);
     }
@@ -143,7 +144,7 @@ impl PayloadWriter {
 
     fn add_source(&mut self, hash: u64, names: [&[u8]; 3]) -> usize {
         let ranges = names.map(|name| {
-            write_varint(&mut self.source_section, name.len() as u64);
+            varint::write(&mut self.source_section, name.len() as u64);
             self.source_section.extend_from_slice(name);
             self.source_section.len() - name.len()..self.source_section.len()
         });

@@ -5,6 +5,7 @@
 //! byte plane.
 
 use crate::sample::{Rollup, Sample};
+use common::varint::{self, unzigzag, zigzag};
 
 /// The tags of integer columns.
 const CONSTANT_STEP: u8 = 0;
@@ -19,7 +20,7 @@ const BYTE_PLANES: u8 = 255;
 const POINTS_MAX: u64 = 86_400_000;
 
 pub(crate) fn encode_samples(samples: &[Sample], out: &mut Vec<u8>) {
-    put_varint(samples.len() as u64, out);
+    varint::write(out, samples.len() as u64);
     encode_integers(&Vec::from_iter(samples.iter().map(|sample| sample.time_ms)), out);
     encode_floats(&Vec::from_iter(samples.iter().map(|sample| sample.value)), out);
 }
@@ -35,7 +36,7 @@ const ROLLUP_FLOATS: [fn(&mut Rollup) -> &mut f64; 4] =
     [|rollup| &mut rollup.sum, |rollup| &mut rollup.min, |rollup| &mut rollup.max, |rollup| &mut rollup.last];
 
 pub(crate) fn encode_rollups(rollups: &[Rollup], out: &mut Vec<u8>) {
-    put_varint(rollups.len() as u64, out);
+    varint::write(out, rollups.len() as u64);
     encode_integers(&Vec::from_iter(rollups.iter().map(|rollup| rollup.last_ms)), out);
     encode_integers(&Vec::from_iter(rollups.iter().map(|rollup| rollup.count as i64)), out);
     for field in ROLLUP_FLOATS {
@@ -55,7 +56,7 @@ pub(crate) fn decode_rollups(mut bytes: &[u8], width_ms: i64, rollups: &mut Vec<
 
 /// Reads the number of rows, and makes room for them.
 fn grow<'a, T: Clone + Default>(rows: &'a mut Vec<T>, bytes: &mut &[u8]) -> Option<&'a mut [T]> {
-    let (start, count) = (rows.len(), take_varint(bytes).filter(|count| *count <= POINTS_MAX)?);
+    let (start, count) = (rows.len(), varint::read(bytes).filter(|count| *count <= POINTS_MAX)?);
     rows.resize(start + count as usize, T::default());
     Some(&mut rows[start..])
 }
@@ -74,7 +75,7 @@ fn encode_integers(values: &[i64], out: &mut Vec<u8>) {
         SECOND_DIFFERENCES
     };
     out.push(tag);
-    let mut put = |value| put_varint(zigzag(value), out);
+    let mut put = |value| varint::write(out, zigzag(value));
     put(values.first().copied().unwrap_or(0));
     match tag {
         CONSTANT_STEP => put(first_step),
@@ -85,7 +86,7 @@ fn encode_integers(values: &[i64], out: &mut Vec<u8>) {
 
 fn decode_integers<T>(bytes: &mut &[u8], rows: &mut [T], set: impl Fn(&mut T, i64)) -> Option<()> {
     let tag = *bytes.split_off_first()?;
-    let mut take = || take_varint(bytes).map(unzigzag);
+    let mut take = || varint::read(bytes).map(unzigzag);
     let mut value = take()?;
     let mut step = if tag == CONSTANT_STEP { take()? } else { 0 };
     let Some((first, rest)) = rows.split_first_mut() else { return Some(()) };
@@ -151,9 +152,9 @@ fn encode_floats(values: &[f64], out: &mut Vec<u8>) {
     };
     out.push(column.exponent as u8);
     encode_integers(&column.integers, out);
-    put_varint(column.exceptions.len() as u64, out);
+    varint::write(out, column.exceptions.len() as u64);
     for (row, value) in column.exceptions {
-        put_varint(row as u64, out);
+        varint::write(out, row as u64);
         out.extend(value.to_le_bytes());
     }
 }
@@ -170,39 +171,11 @@ fn decode_floats<T>(bytes: &mut &[u8], rows: &mut [T], field: impl Fn(&mut T) ->
     }
     let scale = *SCALES.get(usize::from(tag))?;
     decode_integers(bytes, rows, |row, integer| *field(row) = integer as f64 / scale)?;
-    for _ in 0..take_varint(bytes)? {
-        let row = rows.get_mut(take_varint(bytes)? as usize)?;
+    for _ in 0..varint::read(bytes)? {
+        let row = rows.get_mut(varint::read(bytes)? as usize)?;
         *field(row) = f64::from_le_bytes(bytes.split_off(..8)?.try_into().ok()?);
     }
     Some(())
-}
-
-fn zigzag(value: i64) -> u64 {
-    ((value << 1) ^ (value >> 63)) as u64
-}
-
-fn unzigzag(value: u64) -> i64 {
-    (value >> 1) as i64 ^ -((value & 1) as i64)
-}
-
-fn put_varint(mut value: u64, out: &mut Vec<u8>) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
-fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for group in 0..10 {
-        let byte = *bytes.split_off_first()?;
-        value |= u64::from(byte & 0x7f) << (7 * group);
-        if byte < 0x80 {
-            return Some(value);
-        }
-    }
-    None
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 use crate::error::BatchError;
 use bytes::{BufMut, Bytes};
+use common::varint::{self, unzigzag, zigzag};
 
 /// One message of a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -140,32 +141,17 @@ fn write_bytes(bytes: Option<&[u8]>, out: &mut Vec<u8>) {
 }
 
 fn read_varint(input: &mut &[u8]) -> Result<i64, BatchError> {
-    let mut zigzag = 0u64;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *input.split_off_first().ok_or_else(|| BatchError::invalid("a record is truncated"))?;
-        zigzag |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
-        }
-    }
-    Err(BatchError::invalid("a varint is longer than ten bytes"))
+    varint::read(input)
+        .map(unzigzag)
+        .ok_or_else(|| BatchError::invalid("a varint is truncated or exceeds 64 bits"))
 }
 
 fn write_varint(number: i64, out: &mut Vec<u8>) {
-    let mut rest = zigzag(number);
-    while rest >= 0x80 {
-        out.put_u8(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    out.put_u8(rest as u8);
+    varint::write(out, zigzag(number));
 }
 
 fn varint_bytes(number: i64) -> usize {
-    (zigzag(number) | 1).ilog2() as usize / 7 + 1
-}
-
-fn zigzag(number: i64) -> u64 {
-    ((number << 1) ^ (number >> 63)).cast_unsigned()
+    varint::encoded_len(zigzag(number))
 }
 
 #[cfg(test)]

@@ -1,0 +1,7 @@
+//! Small mechanisms that several crates need. A helper moves here with its second use.
+//!
+//! This crate knows nothing of flotilla and depends on none of its crates. It draws no random numbers of its own, so simulations
+//! stay repeatable. Modules with large dependencies are features.
+
+pub mod hex;
+pub mod varint;
