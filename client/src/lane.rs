@@ -27,6 +27,7 @@ use crate::sync::lock_ignoring_poison;
 use crate::transport::{LocalTransport, Transport};
 use crate::{Config, Error};
 use bytes::Bytes;
+use common::backoff::Backoff;
 use proto::request::{self, EncodedBatchReply, Request};
 use proto::{
     BatchReply, BatchRequest, Code, Consistency, FailureOutcome, Item, Limits, OperationResult, SessionStamp,
@@ -258,7 +259,7 @@ impl NodeSendQueue {
         if serves {
             (state.failures, state.suspect_until) = (0, None);
         } else {
-            let wait = SUSPECT_MIN.saturating_mul(1 << state.failures.min(10)).min(SUSPECT_MAX);
+            let wait = Backoff::new(SUSPECT_MIN, SUSPECT_MAX).delay_after(state.failures);
             state.failures = state.failures.saturating_add(1);
             state.suspect_until = Some(Instant::now() + wait);
         }

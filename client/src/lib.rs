@@ -99,7 +99,6 @@ mod clock;
 mod config;
 mod credentials;
 mod directory;
-mod dns;
 mod draft;
 mod error;
 mod failover;

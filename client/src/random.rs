@@ -1,6 +1,7 @@
 //! The client's only source of randomness: ids, jitter and tie-breaking. A seed makes it deterministic.
 
 use crate::sync::lock_ignoring_poison;
+use common::backoff::{Backoff, jitter};
 use proto::ClientSessionId;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -40,8 +41,10 @@ impl ClientRng {
     /// The delay before attempt `attempt` (from 1): doubles from `min` to `max`, minus up to half as jitter, so that callers
     /// do not retry in step.
     pub(crate) fn backoff_delay(&self, attempt: u32, min: Duration, max: Duration) -> Duration {
-        let full = min.saturating_mul(1 << attempt.saturating_sub(1).min(16)).min(max);
-        full.mul_f64(lock_ignoring_poison(&self.0).random_range(0.5..=1.0))
+        jitter(
+            Backoff::new(min, max).delay_after(attempt.saturating_sub(1)),
+            &mut *lock_ignoring_poison(&self.0),
+        )
     }
 }
 

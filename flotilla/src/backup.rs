@@ -28,7 +28,6 @@ mod spool;
 mod stored_files;
 #[cfg(test)]
 mod tests;
-mod throttle;
 
 use crate::kv::progress::progress_bar;
 use assembly::ClusterDataTotals;
@@ -38,6 +37,7 @@ use clap::{Args, Subcommand};
 use client::{Client, ClusterTopology};
 use cluster_copy::{BackupClusterMetadata, ClusterCopier};
 use collection_hold::CollectionHold;
+use common::throttle::ByteThrottle;
 use damage::BackupDamage;
 pub(crate) use entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
 pub(crate) use group::random_u64;
@@ -62,7 +62,6 @@ use service_cli::{Failure, NodesFlag};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 pub(crate) use stored_files::StoredFiles;
-use throttle::ByteThrottle;
 
 /// Timeout of one request to a replica. Other replicas drop their copies after a minute without requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -293,7 +292,7 @@ async fn write_backup_contents(
         files::omit_files(&mut copied.moment);
     }
     progress.set_message("writing");
-    let mut pace = ByteThrottle::new(args.rate.unwrap_or(throttle::PER_SECOND));
+    let mut pace = ByteThrottle::new(args.rate.unwrap_or(catch_up::BYTES_PER_SECOND_DEFAULT));
     let step = async |written: u64| {
         progress.tick();
         pace.charge_and_wait(written).await;

@@ -4,7 +4,6 @@
 //! lanes, calls). TLS will wrap the streams that an implementation returns, transparently to the layers above.
 
 mod pipe;
-mod resolver;
 mod simulated;
 mod tcp;
 

@@ -2,10 +2,10 @@
 //! 30 crates.
 
 use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, format_error_chain, response_without_body};
-use crate::dns::DnsCache;
 use crate::transport::{Response, TransportError};
 use crate::{Config, Credentials, Error};
 use bytes::Bytes;
+use common::resolver::DnsResolver;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, TryStreamExt};
 use http_body_util::{BodyDataStream, Full};
@@ -15,6 +15,7 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use std::io;
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
 
@@ -25,22 +26,22 @@ pub struct Http {
     credentials: Credentials,
 }
 
-/// [`DnsCache`] as hyper's connector calls it.
+/// [`DnsResolver`] as hyper's connector calls it.
 #[derive(Clone, Default)]
-struct HyperDnsResolver(DnsCache);
+struct HyperDnsResolver(DnsResolver);
 
 impl tower_service::Service<Name> for HyperDnsResolver {
     type Response = std::vec::IntoIter<SocketAddr>;
-    type Error = String;
-    type Future = BoxFuture<'static, Result<Self::Response, String>>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), String>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, name: Name) -> Self::Future {
-        let lookup = self.0.clone().resolve_host(name.as_str().to_owned());
-        Box::pin(async move { Ok(lookup.await?.into_iter()) })
+        let (resolver, name) = (self.0.clone(), format!("{name}:0"));
+        Box::pin(async move { Ok(resolver.resolve(&name).await?.into_iter()) })
     }
 }
 

@@ -1,10 +1,10 @@
 //! The connection pool of a build with the feature `tls`: reqwest's.
 
 use super::{Chunk, ConnectionPool, IDLE_MAX, connect_failure, format_error_chain, response_without_body};
-use crate::dns::DnsCache;
 use crate::transport::{Response, TransportError};
 use crate::{Config, Credentials, Error};
 use bytes::Bytes;
+use common::resolver::DnsResolver;
 use futures_util::{Stream, TryStreamExt};
 use reqwest::Method;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
@@ -27,7 +27,7 @@ impl Http {
         let client = credentials
             .http()
             .connect_timeout(config.connect_timeout)
-            .dns_resolver(DnsCache::default())
+            .dns_resolver(ReqwestDnsResolver::default())
             .pool_idle_timeout(IDLE_MAX)
             .pool_max_idle_per_host(config.batches_per_node + 1)
             .tcp_nodelay(true)
@@ -75,10 +75,14 @@ impl ConnectionPool for Http {
     }
 }
 
-impl Resolve for DnsCache {
+/// [`DnsResolver`] as reqwest calls it.
+#[derive(Default)]
+struct ReqwestDnsResolver(DnsResolver);
+
+impl Resolve for ReqwestDnsResolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let finding = self.clone().resolve_host(name.as_str().to_owned());
-        Box::pin(async move { Ok(Box::new(finding.await?.into_iter()) as Addrs) })
+        let (resolver, name) = (self.0.clone(), format!("{}:0", name.as_str()));
+        Box::pin(async move { Ok(Box::new(resolver.resolve(&name).await?.into_iter()) as Addrs) })
     }
 }
 

@@ -3,12 +3,15 @@
 //! No copy may stay idle for long: its replica would drop it, and it would have to restart.
 
 use super::error::BackupCopyError;
-use super::throttle::{self, ByteThrottle};
+use common::throttle::ByteThrottle;
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
 use service_cli::Failure;
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// The rate of a backup unless the user sets one, so that nodes on the same machine are not starved.
+pub(super) const BYTES_PER_SECOND_DEFAULT: u64 = 16 << 20;
 
 /// Approximate chunk size; it blocks the replica's state machine for under a millisecond.
 const CHUNK_BYTES: u32 = 128 << 10;
@@ -65,7 +68,7 @@ struct CatchUpPass {
 
 impl CatchUpChunkFetcher {
     pub(super) fn new(rate: Option<u64>, progress: ProgressBar) -> Self {
-        let pace = ByteThrottle::new(rate.unwrap_or(throttle::PER_SECOND));
+        let pace = ByteThrottle::new(rate.unwrap_or(BYTES_PER_SECOND_DEFAULT));
         Self {
             bytes: 0,
             bytes_max: 0,
@@ -90,7 +93,8 @@ impl CatchUpChunkFetcher {
             return;
         }
         if self.may_raise_rate && left > self.pass.initial_bytes / 4 * 3 {
-            self.pace.double_rate();
+            let per_second = self.pace.double_rate();
+            tracing::debug!(per_second, "doubling the copy rate to keep up with writes");
         }
         self.pass = CatchUpPass { initial_bytes: left, end: self.bytes + left };
     }
@@ -110,7 +114,7 @@ impl CatchUpChunkFetcher {
                 "keys are written faster than they are copied: a higher --rate, or a quieter hour, may help";
             return Err(Failure::Failed(why.to_owned()).into());
         }
-        self.pace.charge_bytes(bytes);
+        self.pace.charge(bytes);
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use super::source::{MoveSourceServer, end_stale_exports, resolve_frozen_shards};
 use super::source_client::{MoveSourceClient, REQUEST_TIMEOUT};
 use super::{propose_step, propose_steps};
 use crate::replica::{LocalReplicas, Replica};
+use common::backoff::Backoff;
 use proto::{
     ControllerChange, Epoch, MoveCancellationState, MoveCommand, MoveStep, MoveStepError, MoveView, NodeId,
     ShardCopyId, ShardId, ShardLifecycleResult, ShardState,
@@ -34,7 +35,7 @@ const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(30);
 fn retry_backoff(setbacks: u32) -> Duration {
     match setbacks {
         0 => Duration::ZERO,
-        _ => RETRY_DELAY.saturating_mul(1 << setbacks.min(10)).min(RETRY_BACKOFF_MAX),
+        _ => Backoff::new(RETRY_DELAY, RETRY_BACKOFF_MAX).delay_after(setbacks),
     }
 }
 

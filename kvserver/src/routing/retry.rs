@@ -13,6 +13,7 @@ use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier};
 use crate::routing::router::BatchRouter;
 use crate::routing::stamps::{OpenSequenceGuard, SessionStampAllocator, SessionWindowPermit};
 use crate::service::{Answer, BatchWithDeadline, IdempotencyKey, Operation, Reply};
+use common::backoff::{Backoff, jitter};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::FuturesUnordered;
@@ -20,7 +21,6 @@ use proto::{
     ClientSessionId, Code, Error, FailureOutcome, GroupId, Item, Sequence, SessionStamp, ShardId, SpaceId,
 };
 use raftstore::random;
-use rand::RngExt;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -163,8 +163,9 @@ impl<'a> StampedBatchRetryDriver<'a> {
         mut pending: Vec<PendingOperation>,
         terms: BatchRoutingOptions<'_>,
     ) -> Duration {
-        let (mut lag, mut pause) = (Duration::ZERO, RETRY_MIN);
+        let (mut lag, mut backoff) = (Duration::ZERO, Backoff::new(RETRY_MIN, RETRY_MAX));
         while !pending.is_empty() {
+            let pause = backoff.peek();
             let (ready, waiting) = self.assign_stamps(pending);
             if ready.is_empty() {
                 self.wait_for_permit(terms.deadline).await;
@@ -177,10 +178,9 @@ impl<'a> StampedBatchRetryDriver<'a> {
             pending = again;
             if !pending.is_empty() && !at_once {
                 if pending.iter().all(|open| open.moving) {
-                    pause = RETRY_MIN;
+                    backoff.reset();
                 }
-                tokio::time::sleep(shorten_by_jitter(pause)).await;
-                pause = (pause * 2).min(RETRY_MAX);
+                tokio::time::sleep(jitter(backoff.next_delay(), &mut random())).await;
             }
         }
         lag
@@ -414,10 +414,6 @@ fn idempotency_stamp(
     let client = u128::from_le_bytes(*named.first_chunk().expect(enough));
     let sequence = Sequence(u64::from_le_bytes(*digest.first_chunk().expect(enough)).max(1));
     SessionStamp { client: ClientSessionId::named(client), sequence, lowest_open: sequence }
-}
-
-fn shorten_by_jitter(pause: Duration) -> Duration {
-    pause.mul_f64(random().random_range(0.5..1.0))
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ use crate::routing::spaces::{SpaceAdmissionRules, SpaceDirectory};
 use crate::stages::{RequestStageTimings, SlowLogRateLimiter};
 use access::Authenticator;
 use bytes::Bytes;
+use common::backoff::{Backoff, jitter};
 use envelope::ForwardedBatch;
 use futures_util::future::join_all;
 use proto::{
@@ -38,7 +39,6 @@ use proto::{
 };
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{CallError, CallRejection, Host, random};
-use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -148,7 +148,8 @@ impl GroupRequestRouter {
         let author = self.audit_author(items, terms.space);
         let terms = BatchRoutingOptions { author: author.as_deref(), ..terms };
         let mut all = self.route_items_once(items, terms).await;
-        let mut pause = Duration::ZERO;
+        let (mut pause, mut backoff) =
+            (Duration::ZERO, Backoff::new(REROUTE_BACKOFF_MIN, REROUTE_BACKOFF_MAX));
         loop {
             let comes_again = |at: &usize| {
                 let answer = &all.routed.answers[*at];
@@ -159,8 +160,8 @@ impl GroupRequestRouter {
             if at.is_empty() || terms.time_left() <= pause || began.elapsed() >= reroute_timeout {
                 break;
             }
-            tokio::time::sleep(pause.mul_f64(random().random_range(0.5..=1.0))).await;
-            pause = (pause * 2).clamp(REROUTE_BACKOFF_MIN, REROUTE_BACKOFF_MAX);
+            tokio::time::sleep(jitter(pause, &mut random())).await;
+            pause = backoff.next_delay();
             let again: Vec<Item<'_>> = at.iter().map(|&at| items[at].clone()).collect();
             let more = self.route_items_once(&again, terms).await;
             all.routed.lag = all.routed.lag.max(more.routed.lag);

@@ -3,5 +3,10 @@
 //! This crate knows nothing of flotilla and depends on none of its crates. It draws no random numbers of its own, so simulations
 //! stay repeatable. Modules with large dependencies are features.
 
+pub mod backoff;
 pub mod hex;
+#[cfg(feature = "runtime")]
+pub mod resolver;
+#[cfg(feature = "runtime")]
+pub mod throttle;
 pub mod varint;

@@ -3,6 +3,7 @@
 use crate::error::{Failure, PanicError};
 use crate::host::Host;
 use crate::status::PartStatusTracker;
+use common::backoff::Backoff;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
@@ -20,7 +21,7 @@ pub(crate) async fn supervise<F>(part: &PartStatusTracker, host: &Host, work: im
 where
     F: Future<Output = Result<(), Failure>>,
 {
-    let mut pause = BACKOFF_MIN;
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         let began = Instant::now();
         let ended = catch_panic(async { work().await }).await;
@@ -29,8 +30,9 @@ where
             return;
         }
         if began.elapsed() >= STEADY_TIME {
-            pause = BACKOFF_MIN;
+            backoff.reset();
         }
+        let pause = backoff.next_delay();
         part.record_failure(failure.to_string());
         let (node, service, name) = (host.node(), host.name(), part.status().name);
         tracing::warn!(%node, service, part = name, "part of a service failed, starts again in {pause:?}: {failure}");
@@ -39,7 +41,6 @@ where
             () = host.stopping() => return,
             () = sleep(pause) => {}
         }
-        pause = (pause * 2).min(BACKOFF_MAX);
     }
 }
 

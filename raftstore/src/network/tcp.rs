@@ -1,7 +1,7 @@
 //! TCP through tokio, with Nagle's algorithm disabled: the transport batches writes itself.
 
-use super::resolver::DnsResolver;
 use super::{Listener, Network, Stream};
+use common::resolver::DnsResolver;
 use futures_util::future::BoxFuture;
 use std::io;
 use tokio::net::{TcpListener, TcpStream};

@@ -20,8 +20,8 @@ use super::queue::LaneCallQueue;
 use super::stats::add_to_counter;
 use crate::network::Stream;
 use crate::runtime::timer_grid::{sleep_aligned, sleep_to_nearest_line};
+use common::backoff::{Backoff, jitter};
 use proto::{GroupId, NodeId};
-use rand::RngExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -62,34 +62,6 @@ impl Drop for PeerLane {
     }
 }
 
-/// The backoff between connection attempts.
-struct ReconnectBackoff {
-    min_ms: u64,
-    max_ms: u64,
-    next_ms: u64,
-}
-
-impl ReconnectBackoff {
-    fn new(config: &TransportConfig) -> Self {
-        Self {
-            min_ms: config.reconnect_ms_min,
-            max_ms: config.reconnect_ms_max,
-            next_ms: config.reconnect_ms_min,
-        }
-    }
-
-    /// Between half of the current backoff and all of it; the next is twice as long.
-    fn next_delay(&mut self) -> Duration {
-        let ms = self.next_ms;
-        self.next_ms = (ms * 2).min(self.max_ms);
-        Duration::from_micros(crate::random().random_range(ms * 500..=ms * 1_000))
-    }
-
-    fn reset_backoff(&mut self) {
-        self.next_ms = self.min_ms;
-    }
-}
-
 struct LaneConnectionTask {
     local: Arc<LocalNodeContext>,
     peer: NodeId,
@@ -98,7 +70,9 @@ struct LaneConnectionTask {
 
 impl LaneConnectionTask {
     async fn run_reconnect_loop(self) {
-        let mut pause = ReconnectBackoff::new(&self.local.config);
+        let TransportConfig { reconnect_ms_min, reconnect_ms_max, .. } = *self.local.config;
+        let mut backoff =
+            Backoff::new(Duration::from_millis(reconnect_ms_min), Duration::from_millis(reconnect_ms_max));
         loop {
             while !self.queue.has_frames() {
                 self.queue.wake.notified().await;
@@ -108,14 +82,14 @@ impl LaneConnectionTask {
                 let (reason, answered) = self.drive_connection(connection).await;
                 self.queue.fail_sent_calls(&reason);
                 if answered {
-                    pause.reset_backoff();
+                    backoff.reset();
                     continue;
                 }
             }
             tokio::select! {
                 biased;
-                () = self.local.reachability.wait_for_peer(self.peer) => pause.reset_backoff(),
-                () = tokio::time::sleep(pause.next_delay()) => {}
+                () = self.local.reachability.wait_for_peer(self.peer) => backoff.reset(),
+                () = tokio::time::sleep(jitter(backoff.next_delay(), &mut crate::random())) => {}
             }
         }
     }

@@ -20,6 +20,7 @@ use crate::types::{
     TransferLeaderRequest, TransferLeaderResponse, TypeConfig, Vote, VoteRequest, VoteResponse,
 };
 use bytes::Bytes;
+use common::backoff::{self, jitter};
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
@@ -29,7 +30,6 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use proto::{GroupId, NodeId};
-use rand::RngExt;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -265,8 +265,8 @@ impl<D: SnapshotChunkSource> NetBackoff<TypeConfig> for RaftPeerClient<D> {
 
 /// Jittered between half of each backoff and all of it, so that replicas that lost a peer together do not retry together.
 fn backoff_delays() -> impl Iterator<Item = Duration> + Send + 'static {
-    let pauses = std::iter::successors(Some(BACKOFF_MIN), |pause| Some((*pause * 2).min(BACKOFF_MAX)));
-    pauses.map(|pause| crate::random().random_range(pause / 2..=pause))
+    let mut delays = backoff::Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+    std::iter::repeat_with(move || jitter(delays.next_delay(), &mut crate::random()))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use crate::source::{SourceReader, initial_position, position_after_batch};
 use crate::store::CheckpointStore;
 use crate::view::read_checkpoint;
 use client::Client;
+use common::backoff::Backoff;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -108,7 +109,7 @@ async fn run_with_retries(
         if what.batch.is_some() && setbacks >= FAILURES_MAX {
             return Err(AttemptError::Again(why));
         }
-        sleep((BACKOFF_MIN * 2_u32.saturating_pow(setbacks.min(16))).min(BACKOFF_MAX)).await;
+        sleep(Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(setbacks)).await;
     }
 }
 

@@ -13,6 +13,7 @@ use crate::task::{TIMED_OUT, TaskState};
 use crate::time_limit::wait_for_time_limit;
 use crate::work_dir::WorkerDir;
 use client::{Client, Error};
+use common::backoff::Backoff;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -280,7 +281,7 @@ fn attempt_outcome(ended: Result<Result<Value, AttemptError>, JoinError>, attemp
 }
 
 fn retry_backoff(attempt: u32) -> Duration {
-    BACKOFF_MIN.saturating_mul(1 << attempt.saturating_sub(1).min(16)).min(BACKOFF_MAX)
+    Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(attempt.saturating_sub(1))
 }
 
 async fn wait_for_shutdown(bench: &WorkerContext) {

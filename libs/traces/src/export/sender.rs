@@ -6,6 +6,7 @@ use super::{Resource, otlp};
 use crate::record::SpanRecord;
 use crate::recorder::FinishedSpanReceiver;
 use bytes::Bytes;
+use common::backoff::Backoff;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::watch;
@@ -114,8 +115,9 @@ impl SpanBatchSender {
         let count = spans.len() as u64;
         let body = Bytes::from(otlp::encode_export_request(&self.resource, spans));
         self.wait_for_backoff().await;
-        let (until, mut pause) = (Instant::now() + RETRY_TIMEOUT, PAUSE_MIN);
+        let (until, mut backoff) = (Instant::now() + RETRY_TIMEOUT, Backoff::new(PAUSE_MIN, PAUSE_MAX));
         loop {
+            let pause = backoff.next_delay();
             let answered = self.collector.take(body.clone()).await;
             let (why, wait) = match classify_response(answered, self.ended.now_ns()) {
                 ExportOutcome::Accepted(refused) => {
@@ -131,7 +133,6 @@ impl SpanBatchSender {
             if self.is_stopping() || self.not_before.is_none_or(|again| again >= until) {
                 return self.ended.failed(count);
             }
-            pause = (pause * 2).min(PAUSE_MAX);
             self.wait_for_backoff().await;
         }
     }

@@ -12,7 +12,7 @@ use crate::config::Config;
 use crate::disk::Disk;
 use crate::format::SpaceIncarnation;
 use crate::message::{self, ChunkError, Reply, Request};
-use crate::pacing::{RateLimiter, WritePacer};
+use crate::pacing::WritePacer;
 use crate::pins::PinnedBlobs;
 use crate::placement::Placement;
 use crate::records::{Records, SPACE, without_effect};
@@ -21,6 +21,7 @@ use crate::status::{ChunkCensus, ChunkStatus};
 use crate::store::ChunkStore;
 use bytes::Bytes;
 use client::Client;
+use common::throttle::ByteThrottle;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use peers::Peers;
@@ -72,7 +73,7 @@ pub(crate) struct ChunkNode {
     pub(crate) counters: Mutex<ChunkStatus>,
     /// One permit per byte.
     pub(crate) upload_memory: Arc<Semaphore>,
-    pub(crate) repair_limiter: RateLimiter,
+    pub(crate) repair_limiter: ByteThrottle,
     pub(crate) pinned: PinnedBlobs,
     /// As this node last read it.
     pub(crate) last_census: Mutex<ChunkCensus>,
@@ -100,7 +101,7 @@ impl ChunkNode {
         Self {
             id: node,
             store: ChunkStore::new(disk, config.clone(), pacer),
-            repair_limiter: RateLimiter::new(config.repair_bytes_per_second),
+            repair_limiter: ByteThrottle::new(config.repair_bytes_per_second),
             pinned: PinnedBlobs::default(),
             last_census: Mutex::default(),
             checkpoint_loaded: OnceCell::new(),

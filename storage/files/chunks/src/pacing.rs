@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The bytes per step while keys are being written, and otherwise. The latter includes a header.
 const BUSY_STEP_BYTES: usize = 256 << 10;
@@ -121,31 +121,6 @@ impl DutyCycle {
         if worked >= Duration::from_millis(5) {
             sleep((worked * self.pause_factor).min(Self::PAUSE_MAX)).await;
             self.working_since = Instant::now();
-        }
-    }
-}
-
-/// Limits a flow of bytes, without bursts after idle times.
-pub(crate) struct RateLimiter {
-    bytes_per_second: u64,
-    free_at: Mutex<Instant>,
-}
-
-impl RateLimiter {
-    pub(crate) fn new(bytes_per_second: u64) -> Self {
-        Self { bytes_per_second, free_at: Mutex::new(Instant::now()) }
-    }
-
-    /// Waits until the bytes before these have had their time.
-    pub(crate) async fn acquire(&self, bytes: u64) {
-        let start = {
-            let mut free_at = self.free_at.lock();
-            let start = Instant::now().max(*free_at);
-            *free_at = start + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-            start
-        };
-        if start > Instant::now() {
-            sleep_until(start).await;
         }
     }
 }

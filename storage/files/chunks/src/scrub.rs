@@ -6,7 +6,7 @@
 use crate::blob::{CHUNK_BYTES, SLOTS, Slot};
 use crate::message::ChunkError;
 use crate::node::ChunkNode;
-use crate::pacing::RateLimiter;
+use common::throttle::ByteThrottle;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 const FILE_COST_BYTES: u64 = 64 << 10;
 
 pub(crate) async fn run(node: &ChunkNode) -> Infallible {
-    let limiter = RateLimiter::new(node.config.scrub_bytes_per_second);
+    let limiter = ByteThrottle::new(node.config.scrub_bytes_per_second);
     let slot_ms = node.config.scrub_interval_ms / SLOTS as u64;
     // Counts the slots' turns since the start of cluster time.
     let mut next_turn = None;
@@ -34,7 +34,7 @@ pub(crate) async fn run(node: &ChunkNode) -> Infallible {
     }
 }
 
-async fn scrub_slot(node: &ChunkNode, slot: Slot, limiter: &RateLimiter) -> Result<(), ChunkError> {
+async fn scrub_slot(node: &ChunkNode, slot: Slot, limiter: &ByteThrottle) -> Result<(), ChunkError> {
     for (chunk, size) in node.store.list_with_sizes(slot).await? {
         limiter.acquire(size.clamp(FILE_COST_BYTES, CHUNK_BYTES as u64)).await;
         match node.read_local(chunk, 0..CHUNK_BYTES).await {

@@ -7,6 +7,7 @@ use crate::{Error, ObjectPath, Objects, SPACE, keys, record};
 use bincode::BorrowDecode;
 use chunks::Blob;
 use client::{Transaction, Value, WritePrecondition};
+use common::backoff;
 use proto::{Code, FailureOutcome};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -29,7 +30,7 @@ pub(crate) struct Backoff<'a> {
     objects: &'a Objects,
     /// Set by the first conflict.
     deadline: Option<Instant>,
-    pause_max: Duration,
+    delays: backoff::Backoff,
 }
 
 impl<R: for<'a> BorrowDecode<'a, ()>> Stored<R> {
@@ -49,7 +50,7 @@ pub(crate) fn guard_of_entry(entry: &client::Record) -> WritePrecondition {
 
 impl<'a> Backoff<'a> {
     pub(crate) fn new(objects: &'a Objects) -> Self {
-        Self { objects, deadline: None, pause_max: Duration::from_millis(4) }
+        Self { objects, deadline: None, delays: backoff::Backoff::new(Duration::from_millis(4), BACKOFF_MAX) }
     }
 
     /// Waits before the next attempt, or fails if the change has taken too long.
@@ -59,8 +60,7 @@ impl<'a> Backoff<'a> {
                 "other writers kept changing the file, or its data expired before the commit; send it again";
             return Err(proto::Error::new(Code::Contended, why).into());
         }
-        tokio::time::sleep(self.pause_max.mul_f64(self.objects.random())).await;
-        self.pause_max = BACKOFF_MAX.min(self.pause_max * 2);
+        tokio::time::sleep(self.delays.next_delay().mul_f64(self.objects.random())).await;
         Ok(())
     }
 }

@@ -4,12 +4,12 @@
 //! a time, however many callers ask for it, and a cached result is used if the lookup is slow or fails. The threads belong
 //! to no runtime, so they never delay a runtime's shutdown.
 
-use crate::locks::lock_mutex;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -33,16 +33,16 @@ struct DnsCacheEntry {
     in_flight: Option<watch::Receiver<Option<LookupResult>>>,
 }
 
-/// See the [module](self). Clones share the cache.
+/// A caching resolver. Clones share the cache.
 #[derive(Clone)]
-pub(super) struct DnsResolver {
+pub struct DnsResolver {
     cache: Arc<Mutex<BTreeMap<String, DnsCacheEntry>>>,
     look_up: Arc<LookupFn>,
 }
 
 impl fmt::Debug for DnsResolver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Names").finish_non_exhaustive()
+        f.debug_struct("DnsResolver").finish_non_exhaustive()
     }
 }
 
@@ -54,14 +54,15 @@ impl Default for DnsResolver {
 
 impl DnsResolver {
     /// Creates a resolver that uses `look_up`, which may block.
-    pub(super) fn with_lookup(
-        look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
-    ) -> Self {
+    fn with_lookup(look_up: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static) -> Self {
         Self { cache: Arc::default(), look_up: Arc::new(look_up) }
     }
 
     /// All addresses of `name` (`host:port`), in the resolver's order.
-    pub(super) async fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
+    ///
+    /// # Errors
+    /// If the lookup fails and no earlier result is cached.
+    pub async fn resolve(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
         }
@@ -86,7 +87,7 @@ impl DnsResolver {
         &self,
         name: &str,
     ) -> io::Result<(Vec<SocketAddr>, watch::Receiver<Option<LookupResult>>)> {
-        let mut names = lock_mutex(&self.cache);
+        let mut names = self.cache.lock();
         if names.len() >= NAMES_MAX && !names.contains_key(name) {
             names.retain(|_, known| known.in_flight.is_some());
         }
@@ -101,7 +102,7 @@ impl DnsResolver {
                 true => Err(io::Error::new(io::ErrorKind::NotFound, "the name has no address")),
                 false => Ok(addresses),
             });
-            if let Some(known) = lock_mutex(&names.cache).get_mut(&name) {
+            if let Some(known) = names.cache.lock().get_mut(&name) {
                 known.in_flight = None;
                 if let Ok(addresses) = &found {
                     known.addresses.clone_from(addresses);
@@ -137,7 +138,7 @@ mod tests {
                 return Ok(vec![at(1)]);
             }
             count.fetch_add(1, Ordering::SeqCst);
-            let port = answers.lock().unwrap().recv().map_err(io::Error::other)?;
+            let port = answers.lock().recv().map_err(io::Error::other)?;
             Ok(vec![at(port), at(port + 1)])
         });
         let short = Duration::from_millis(20);
