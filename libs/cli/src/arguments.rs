@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+pub use common::units::{parse_bytes, parse_duration};
+
 /// The maximum request timeout.
 pub const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
@@ -38,50 +40,9 @@ fn parse_id<T: std::str::FromStr>(kind: &str, text: &str) -> Result<T, String> {
         .ok_or_else(|| format!("expected a {kind}, as {letter}7 or 7: {text}"))
 }
 
-/// Parses a duration such as `500ms`, `10s` or `1m30s`; a bare number is seconds.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("expected a number with ms, s or m, as in 10s or 1m30s: {text}");
-    if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return text.parse().map(Duration::from_secs).map_err(|_| wrong());
-    }
-    let (mut rest, mut time) = (text, Duration::ZERO);
-    while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len()));
-        let (unit, after) = after.split_at(after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len()));
-        let number: u64 = number.parse().map_err(|_| wrong())?;
-        let ms = match unit {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return Err(format!("expected ms, s, m, h or d after the number: {unit}")),
-        };
-        time = time.saturating_add(Duration::from_millis(number.saturating_mul(ms)));
-        rest = after;
-    }
-    if text.is_empty() { Err(wrong()) } else { Ok(time) }
-}
-
 /// `time` in milliseconds, as requests and records hold it.
 pub fn to_millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// A number of bytes, as `8388608`, `8MiB` or `8.0 MiB`.
-pub fn parse_bytes(text: &str) -> Result<u64, String> {
-    let wrong = || format!("expected a number of bytes, as 8388608 or 8MiB: {text}");
-    if let Ok(bytes) = text.parse() {
-        return Ok(bytes);
-    }
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit = unit.trim().trim_end_matches("/s").to_lowercase();
-    let power =
-        ["b", "kib", "mib", "gib", "tib"].iter().position(|known| *known == unit).ok_or_else(wrong)?;
-    let number: f64 = number.parse().map_err(|_| wrong())?;
-    // Saturates at `u64::MAX`.
-    Ok((number * 1024_f64.powi(power as i32)).round() as u64)
 }
 
 /// The folder that holds `path`; `.` for a bare name.

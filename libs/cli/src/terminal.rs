@@ -4,6 +4,9 @@
 use crate::failure::Failure;
 use crate::{escape, output};
 use std::io;
+use unicode_width::UnicodeWidthStr;
+
+pub use common::units::{format_bytes, format_duration_ms};
 
 /// Prints `text` with control characters escaped; adds no line break.
 pub fn print_text(text: &str) -> Result<(), Failure> {
@@ -41,30 +44,6 @@ fn ignore_closed_pipe(result: io::Result<()>) -> Result<(), Failure> {
     }
 }
 
-/// `bytes` as people read them: `12.4 MiB`.
-pub fn format_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let mut value = bytes as f64;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if unit == 0 { format!("{bytes} B") } else { format!("{value:.1} {}", UNITS[unit]) }
-}
-
-/// `ms` milliseconds as people read them: `3m12s`.
-pub fn format_duration_ms(ms: u64) -> String {
-    let seconds = ms / 1_000;
-    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
-    match (days, hours, minutes) {
-        (0, 0, 0) => format!("{seconds}s"),
-        (0, 0, _) => format!("{minutes}m{}s", seconds % 60),
-        (0, _, _) => format!("{hours}h{minutes}m"),
-        _ => format!("{days}d{hours}h"),
-    }
-}
-
 /// `lines` with their control characters escaped, and a line feed after each.
 pub fn format_lines(lines: impl IntoIterator<Item = String>) -> String {
     lines.into_iter().map(|line| escape::escape_line(line) + "\n").collect()
@@ -81,21 +60,22 @@ pub fn format_columns(rows: &[Vec<String>]) -> String {
     format_columns_within(rows, usize::MAX)
 }
 
-/// As [`format_columns`], but a cell of more than `chars_max` characters moves only the rest of its own row.
-pub fn format_columns_within(rows: &[Vec<String>], chars_max: usize) -> String {
+/// As [`format_columns`], but a cell wider than `width_max` moves only the rest of its own row.
+pub fn format_columns_within(rows: &[Vec<String>], width_max: usize) -> String {
     let rows: Vec<Vec<String>> =
         rows.iter().map(|row| row.iter().map(escape::escape_line).collect()).collect();
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = rows.iter().filter(|row| column + 1 < row.len());
-        cells.map(|row| row[column].chars().count()).filter(|chars| *chars <= chars_max).max().unwrap_or(0)
+        cells.map(|row| row[column].width()).filter(|width| *width <= width_max).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..count).map(width).collect();
     let mut text = String::new();
     for row in &rows {
         let mut line = String::new();
         for (cell, width) in row.iter().zip(&widths) {
-            line.push_str(&format!("{cell:<width$}  "));
+            line.push_str(cell);
+            line.extend(std::iter::repeat_n(' ', width.saturating_sub(cell.width()) + 2));
         }
         text.push_str(line.trim_end());
         text.push('\n');
@@ -107,15 +87,11 @@ pub fn format_columns_within(rows: &[Vec<String>], chars_max: usize) -> String {
 mod tests {
     use super::*;
 
-    /// Sizes and times keep one unit that a person can compare.
+    /// Wide characters take two columns, and combining ones none.
     #[test]
-    fn human_units() {
-        assert_eq!(format_bytes(1023), "1023 B");
-        assert_eq!(format_bytes(13_002_342), "12.4 MiB");
-        assert_eq!(format_bytes(u64::MAX), "16777216.0 TiB");
-        for (ms, text) in [(999, "0s"), (61_000, "1m1s"), (7_260_000, "2h1m"), (90_000_000, "1d1h")] {
-            assert_eq!(format_duration_ms(ms), text);
-        }
+    fn columns_align_in_a_terminal() {
+        let rows = [["日本", "1"], ["e\u{301}", "2"], ["abc", "3"]].map(|row| row.map(String::from).to_vec());
+        assert_eq!(format_columns(&rows), "日本  1\ne\u{301}     2\nabc   3\n");
     }
 
     /// A cell cannot begin another row, and its column is as wide as its escaped text.

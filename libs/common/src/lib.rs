@@ -9,4 +9,5 @@ pub mod hex;
 pub mod resolver;
 #[cfg(feature = "runtime")]
 pub mod throttle;
+pub mod units;
 pub mod varint;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub(crate) use common::units::format_bytes;
+
 /// `12,408`.
 pub(crate) fn format_count(number: u64) -> String {
     let digits = number.to_string();
@@ -21,14 +23,14 @@ pub(crate) fn format_count_with_noun(number: u64, one: &str) -> String {
     format!("{} {one}{plural}", format_count(number))
 }
 
-/// `820 B`, `5.6 MB`, `56 MB`.
-pub(crate) fn format_bytes(bytes: u64) -> String {
-    format_scaled(bytes as f64, 1000.0, &["B", "kB", "MB", "GB", "TB", "PB"])
-}
-
 /// `80 µs`, `4.1 ms`, `1.3 s`.
 pub(crate) fn format_latency(us: u64) -> String {
-    format_scaled(us as f64, 1000.0, &["µs", "ms", "s"])
+    let (number, unit) = match us {
+        0..1_000 => return format!("{us} µs"),
+        1_000..999_500 => (us as f64 / 1e3, "ms"),
+        _ => (us as f64 / 1e6, "s"),
+    };
+    format!("{number:.*} {unit}", usize::from(number < 9.95))
 }
 
 /// `12 s`, `3 min`, `5 h`.
@@ -40,17 +42,6 @@ pub(crate) fn format_duration(span: Duration) -> String {
     }
 }
 
-/// Scales `number` to the largest fitting unit, with one decimal for scaled values below 10.
-fn format_scaled(mut number: f64, step: f64, units: &[&str]) -> String {
-    let mut place = 0;
-    while number >= step - 0.5 && place + 1 < units.len() {
-        number /= step;
-        place += 1;
-    }
-    let digits = usize::from(number < 9.95 && place > 0);
-    format!("{number:.digits$} {}", units[place])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -60,8 +51,6 @@ mod tests {
     fn numbers_are_short() {
         let counts = [0, 999, 1_000, 12_408, 1_234_567].map(format_count);
         assert_eq!(counts, ["0", "999", "1,000", "12,408", "1,234,567"]);
-        let sizes = [0, 999, 1_000, 5_600_000, 56_400_000, u64::MAX].map(format_bytes);
-        assert_eq!(sizes, ["0 B", "999 B", "1.0 kB", "5.6 MB", "56 MB", "18447 PB"]);
         let times = [80, 4_100, 1_310_000, 60_000_000].map(format_latency);
         assert_eq!(times, ["80 µs", "4.1 ms", "1.3 s", "60 s"]);
         let spans = [5, 60, 7_300].map(|seconds| format_duration(Duration::from_secs(seconds)));

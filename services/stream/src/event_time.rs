@@ -1,6 +1,7 @@
 //! Parses timestamps in records and durations in job descriptions, all to ms.
 
 use crate::decimal::FixedDecimal;
+use common::units::parse_duration;
 use jiff::Timestamp;
 use jiff::fmt::strtime;
 use jiff::tz::TimeZone;
@@ -55,23 +56,15 @@ fn parse_with_format(text: &str, format: &str) -> Result<i64, String> {
     TimeZone::UTC.to_timestamp(local).map(Timestamp::as_millisecond).map_err(wrong)
 }
 
-/// `250ms`, `5s`, `1m`, `2h`, `7d`.
+/// `250ms`, `5s`, `1m30s`, `2h`, `7d`. The unit is required, because records have times in seconds or milliseconds.
 ///
 /// # Errors
 /// If the text is not a duration.
 pub(crate) fn parse_duration_ms(text: &str) -> Result<u64, String> {
-    let digits = text.find(|letter: char| !letter.is_ascii_digit()).unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let unit = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => 0,
-    };
-    let ms = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    ms.filter(|ms| unit > 0 && *ms <= LENGTH_MS_MAX)
+    let length = parse_duration(text).ok().filter(|_| text.ends_with(char::is_alphabetic));
+    length
+        .and_then(|length| u64::try_from(length.as_millis()).ok())
+        .filter(|ms| *ms <= LENGTH_MS_MAX)
         .ok_or_else(|| format!("must be a length of time as 250ms, 5s, 1m, 2h or 7d, not {text:?}"))
 }
 
@@ -107,8 +100,8 @@ mod tests {
     #[test]
     fn lengths_have_units() {
         assert_eq!(
-            ["250ms", "5s", "1m", "2h", "7d"].map(|text| parse_duration_ms(text).unwrap()),
-            [250, 5_000, 60_000, 7_200_000, 604_800_000]
+            ["250ms", "5s", "1m", "1m30s", "2h", "7d"].map(|text| parse_duration_ms(text).unwrap()),
+            [250, 5_000, 60_000, 90_000, 7_200_000, 604_800_000]
         );
         for text in ["", "5", "m", "1.5h", "-1s", "1 s", "9999999999d"] {
             assert!(parse_duration_ms(text).is_err(), "{text}");
