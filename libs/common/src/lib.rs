@@ -4,6 +4,8 @@
 //! stay repeatable. Modules with large dependencies are features.
 
 pub mod backoff;
+#[cfg(feature = "decompression")]
+pub mod decompression;
 pub mod hex;
 #[cfg(feature = "runtime")]
 pub mod resolver;

@@ -8,6 +8,7 @@ use axum::extract::{FromRequest, Request};
 use axum::http::header::{CONTENT_ENCODING, RETRY_AFTER};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use common::decompression::{self, DecompressionError, append_snappy_block};
 use flate2::read::{DeflateDecoder, MultiGzDecoder, ZlibDecoder};
 use futures_util::StreamExt;
 use proto::{Code, Error, FailureOutcome};
@@ -113,11 +114,8 @@ impl PushRequest {
 
 /// Decompresses Snappy's block format.
 pub(crate) fn decompress_snappy(body: &[u8]) -> Result<Vec<u8>, Problem> {
-    let malformed = |error| Problem::bad_request(format!("the body is not a block of Snappy: {error}"));
-    if snap::raw::decompress_len(body).map_err(malformed)? > BODY_BYTES_MAX {
-        return Err(too_large());
-    }
-    snap::raw::Decoder::new().decompress_vec(body).map_err(malformed)
+    append_snappy_block(Vec::new(), body, BODY_BYTES_MAX)
+        .map_err(|error| decompression_problem(error, "is not a block of Snappy"))
 }
 
 fn decompress(encoding: &[u8], body: Vec<u8>) -> Result<Vec<u8>, Problem> {
@@ -138,13 +136,14 @@ fn decompress(encoding: &[u8], body: Vec<u8>) -> Result<Vec<u8>, Problem> {
 }
 
 fn read_bounded(decoder: impl Read) -> Result<Vec<u8>, Problem> {
-    let mut bytes = Vec::new();
-    match decoder.take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut bytes) {
-        Ok(..=BODY_BYTES_MAX) => Ok(bytes),
-        Ok(_) => Err(too_large()),
-        Err(error) => {
-            Err(Problem::bad_request(format!("the body does not match its content-encoding: {error}")))
-        }
+    decompression::read_bounded(decoder, BODY_BYTES_MAX)
+        .map_err(|error| decompression_problem(error, "does not match its content-encoding"))
+}
+
+fn decompression_problem(error: DecompressionError, fault: &str) -> Problem {
+    match error {
+        DecompressionError::TooLarge => too_large(),
+        DecompressionError::Malformed(why) => Problem::bad_request(format!("the body {fault}: {why}")),
     }
 }
 

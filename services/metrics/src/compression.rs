@@ -1,24 +1,25 @@
 //! Decompresses what senders and targets deliver, within a limit.
 
 use crate::pushed_samples::{DECODED_BYTES_MAX, DecodeError};
-use std::io::Read;
+use common::decompression::{DecompressionError, append_snappy_block, read_bounded};
+use flate2::read::MultiGzDecoder;
 
-/// Decompresses snappy's block format, which states its length first.
 pub(crate) fn decompress_snappy(body: &[u8]) -> Result<Vec<u8>, DecodeError> {
-    let malformed =
-        |error| DecodeError::Malformed(format!("the body is not in snappy's block format: {error}"));
-    if snap::raw::decompress_len(body).map_err(malformed)? > DECODED_BYTES_MAX {
-        return Err(DecodeError::TooLarge);
-    }
-    snap::raw::Decoder::new().decompress_vec(body).map_err(malformed)
+    append_snappy_block(Vec::new(), body, DECODED_BYTES_MAX)
+        .map_err(|error| decode_error(error, "in snappy's block format"))
 }
 
 pub(crate) fn decompress_gzip(body: &[u8]) -> Result<Vec<u8>, DecodeError> {
-    let mut plain = Vec::new();
-    match flate2::read::MultiGzDecoder::new(body).take(DECODED_BYTES_MAX as u64 + 1).read_to_end(&mut plain) {
-        Ok(bytes) if bytes > DECODED_BYTES_MAX => Err(DecodeError::TooLarge),
-        Ok(_) => Ok(plain),
-        Err(error) => Err(DecodeError::Malformed(format!("the body is not valid gzip: {error}"))),
+    read_bounded(MultiGzDecoder::new(body), DECODED_BYTES_MAX)
+        .map_err(|error| decode_error(error, "valid gzip"))
+}
+
+fn decode_error(error: DecompressionError, expected: &str) -> DecodeError {
+    match error {
+        DecompressionError::TooLarge => DecodeError::TooLarge,
+        DecompressionError::Malformed(why) => {
+            DecodeError::Malformed(format!("the body is not {expected}: {why}"))
+        }
     }
 }
 

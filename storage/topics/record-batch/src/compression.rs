@@ -5,6 +5,7 @@
 
 use crate::error::BatchError;
 use bytes::{BufMut, Bytes};
+use common::decompression::{DecompressionError, append_snappy_block, read_bounded};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use ruzstd::encoding::CompressionLevel;
 use std::fmt::Display;
@@ -16,8 +17,6 @@ pub const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 /// The window of zstd's highest level, and the largest that consumers accept by default. The decoder's
 /// buffer grows with its output, not with the window.
 const ZSTD_WINDOW_BYTES_MAX: u64 = 128 << 20;
-/// The densest element of Snappy copies 64 bytes and takes three.
-const SNAPPY_RATIO_MAX: usize = 22;
 /// Java clients frame Snappy as the xerial library does: this, two versions, then blocks with their lengths.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
 const XERIAL_VERSIONS: [u8; 8] = [0, 0, 0, 1, 0, 0, 0, 1];
@@ -56,7 +55,14 @@ impl Compression {
             Self::Lz4 => decompress_lz4(&input, bytes_max),
             Self::Zstd => decompress_zstd(&input, bytes_max),
         };
-        output.map(Bytes::from)
+        output.map(Bytes::from).map_err(|error| match error {
+            DecompressionError::TooLarge => {
+                BatchError::TooLarge(format!("its records expand to more than {bytes_max} bytes"))
+            }
+            DecompressionError::Malformed(reason) => {
+                BatchError::corrupt(format!("its records cannot be decompressed: {reason}"))
+            }
+        })
     }
 
     pub(crate) fn compress(self, input: Vec<u8>) -> Vec<u8> {
@@ -71,7 +77,7 @@ impl Compression {
     }
 }
 
-fn decompress_gzip(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
+fn decompress_gzip(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, DecompressionError> {
     let output = read_bounded(flate2::bufread::GzDecoder::new(&mut input), bytes_max)?;
     if !input.is_empty() {
         return Err(undecodable("bytes follow the gzip member"));
@@ -79,11 +85,10 @@ fn decompress_gzip(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchE
     Ok(output)
 }
 
-fn decompress_snappy(input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
+fn decompress_snappy(input: &[u8], bytes_max: usize) -> Result<Vec<u8>, DecompressionError> {
     let mut output = Vec::new();
     let Some(framed) = input.strip_prefix(XERIAL_MAGIC) else {
-        decompress_snappy_block(input, bytes_max, &mut output)?;
-        return Ok(output);
+        return append_snappy_block(output, input, bytes_max);
     };
     let truncated = || undecodable("a Snappy block is truncated");
     let mut blocks = framed.get(XERIAL_VERSIONS.len()..).ok_or_else(truncated)?;
@@ -91,27 +96,13 @@ fn decompress_snappy(input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchErr
         let (length, rest) = blocks.split_first_chunk().ok_or_else(truncated)?;
         let (block, rest) =
             rest.split_at_checked(u32::from_be_bytes(*length) as usize).ok_or_else(truncated)?;
-        decompress_snappy_block(block, bytes_max, &mut output)?;
+        output = append_snappy_block(output, block, bytes_max)?;
         blocks = rest;
     }
     Ok(output)
 }
 
-fn decompress_snappy_block(block: &[u8], bytes_max: usize, output: &mut Vec<u8>) -> Result<(), BatchError> {
-    let length = snap::raw::decompress_len(block).map_err(undecodable)?;
-    if length > block.len().saturating_mul(SNAPPY_RATIO_MAX) {
-        return Err(undecodable("a Snappy block claims more than it can hold"));
-    }
-    let start = output.len();
-    if length > bytes_max - start {
-        return Err(too_large(bytes_max));
-    }
-    output.resize(start + length, 0);
-    snap::raw::Decoder::new().decompress(block, &mut output[start..]).map_err(undecodable)?;
-    Ok(())
-}
-
-fn decompress_lz4(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
+fn decompress_lz4(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, DecompressionError> {
     // The decoder takes the end of its input for the end of a frame. With an impossible block length behind
     // the input, it fails instead.
     const GUARD: [u8; 4] = [0xff; 4];
@@ -124,7 +115,7 @@ fn decompress_lz4(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchEr
     Ok(output)
 }
 
-fn decompress_zstd(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchError> {
+fn decompress_zstd(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, DecompressionError> {
     let mut output = Vec::new();
     while !input.is_empty() {
         // A decoder that is used again reserves the whole window.
@@ -134,22 +125,13 @@ fn decompress_zstd(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, BatchE
         let room = bytes_max - output.len();
         decoder.decode_blocks(&mut input, BlockDecodingStrategy::UptoBytes(room + 1)).map_err(undecodable)?;
         if !decoder.is_finished() || decoder.can_collect() > room {
-            return Err(too_large(bytes_max));
+            return Err(DecompressionError::TooLarge);
         }
         decoder.collect_to_writer(&mut output).map_err(undecodable)?;
         let stated = decoder.get_checksum_from_data();
         if stated.is_some() && stated != decoder.get_calculated_checksum() {
             return Err(undecodable("a zstd frame has the wrong checksum"));
         }
-    }
-    Ok(output)
-}
-
-fn read_bounded(decoder: impl Read, bytes_max: usize) -> Result<Vec<u8>, BatchError> {
-    let mut output = Vec::new();
-    decoder.take(bytes_max as u64 + 1).read_to_end(&mut output).map_err(undecodable)?;
-    if output.len() > bytes_max {
-        return Err(too_large(bytes_max));
     }
     Ok(output)
 }
@@ -180,10 +162,6 @@ fn compress_lz4(input: &[u8]) -> io::Result<Vec<u8>> {
     Ok(encoder.finish()?)
 }
 
-fn undecodable(reason: impl Display) -> BatchError {
-    BatchError::corrupt(format!("its records cannot be decompressed: {reason}"))
-}
-
-fn too_large(bytes_max: usize) -> BatchError {
-    BatchError::TooLarge(format!("its records expand to more than {bytes_max} bytes"))
+fn undecodable(reason: impl Display) -> DecompressionError {
+    DecompressionError::Malformed(reason.to_string())
 }
