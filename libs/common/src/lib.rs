@@ -6,6 +6,8 @@
 pub mod backoff;
 #[cfg(feature = "decompression")]
 pub mod decompression;
+#[cfg(feature = "glob")]
+pub mod glob;
 pub mod hex;
 #[cfg(feature = "runtime")]
 pub mod resolver;

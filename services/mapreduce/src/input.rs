@@ -1,6 +1,5 @@
 //! Finds the input files from the user's paths and patterns, and splits them into map tasks.
 
-mod pattern;
 mod sample;
 mod topic;
 
@@ -15,12 +14,16 @@ use crate::engine::split::InputSplit;
 use crate::json_bytes::JsonBytes;
 use crate::record::PinnedFile;
 use crate::skipped::SkippedFiles;
+use common::glob;
 use serde::{Deserialize, Serialize};
 use service_work::FileVersion;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+
+/// A job skips names that start with one of these.
+const HIDDEN_PREFIXES: &[u8] = b"._";
 
 /// The most files that a job reads.
 const FILES_MAX: usize = 200_000;
@@ -122,7 +125,12 @@ pub(crate) fn find_input_files(
     if wanted.exists() {
         return add_path(wanted, DEPTH_MAX, stop, found);
     }
-    for path in pattern::expand_glob(wanted, &mut |hidden| found.skip_hidden(hidden))? {
+    let matches = glob::expand(&PathBuf::from_iter(wanted), HIDDEN_PREFIXES).map_err(Error::Permanent)?;
+    if let Some((folder, error)) = matches.unreadable.into_iter().next() {
+        return Err(Error::with_path(&folder)(error));
+    }
+    matches.hidden.iter().for_each(|hidden| found.skip_hidden(hidden));
+    for path in matches.paths {
         add_entry(&path, DEPTH_MAX, stop, found)?;
     }
     if found.files.len() == before {
@@ -183,7 +191,8 @@ fn add_entry(
 }
 
 fn is_hidden(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| matches!(name.as_bytes().first(), Some(b'.' | b'_')))
+    path.file_name()
+        .is_some_and(|name| name.as_bytes().first().is_some_and(|first| HIDDEN_PREFIXES.contains(first)))
 }
 
 /// Groups the files into map tasks of about `split_bytes` each.

@@ -1,9 +1,9 @@
 //! Finds the files that a source's patterns match, and counts those that it skips.
 
 use crate::skipped::SkipReasonCounts;
-use regex_lite::Regex;
+use common::glob::{self, is_absent};
 use service_work::AttemptError;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tokio::fs;
@@ -38,9 +38,6 @@ pub(super) async fn list_matching_files(
     }
     paths.sort();
     paths.dedup();
-    if paths.len() > FILES_MAX {
-        return Err(AttemptError::Never(format!("source has {} files, limit is {FILES_MAX}", paths.len())));
-    }
     let mut found = Vec::new();
     for path in paths {
         let mut skip = |reason: &str| skipped.add(&format!("{reason}: {}", path.display()));
@@ -58,66 +55,54 @@ pub(super) async fn list_matching_files(
             Err(error) => return Err(AttemptError::Again(format!("{}: {error}", path.display()))),
         }
     }
+    if found.len() > FILES_MAX {
+        return Err(AttemptError::Never(format!("source has {} files, limit is {FILES_MAX}", found.len())));
+    }
     Ok(found)
 }
 
-fn is_absent(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
-}
-
-/// Expands a glob. `*` and `?` never match a slash.
+/// A path without wildcards is returned even if it does not exist.
 async fn expand_glob(pattern: &str, skipped: &mut SkipReasonCounts) -> Result<Vec<PathBuf>, AttemptError> {
-    let mut found = vec![PathBuf::from(if pattern.starts_with('/') { "/" } else { "" })];
-    let mut has_wildcard = false;
-    for part in pattern.split('/').filter(|part| !part.is_empty()) {
-        if !part.contains(['*', '?']) {
-            found.iter_mut().for_each(|path| path.push(part));
-            continue;
-        }
-        has_wildcard = true;
-        let escaped: String = part.chars().map(glob_char_to_regex).collect();
-        let names = Regex::new(&format!("^{escaped}$"));
-        let names = names
-            .map_err(|error| AttemptError::Never(format!("invalid file pattern: {pattern}: {error}")))?;
-        let mut below = Vec::new();
-        for path in found {
-            let mut entries = match fs::read_dir(&path).await {
-                Ok(entries) => entries,
-                Err(error) if is_absent(&error) => continue,
-                Err(error) => {
-                    skipped.add(&format!("unreadable folder: {}: {error}", path.display()));
-                    continue;
-                }
-            };
-            while let Some(entry) = entries.next_entry().await? {
-                let name = entry.file_name();
-                if !names.is_match(&name.to_string_lossy()) {
-                    continue;
-                }
-                if name.as_encoded_bytes().starts_with(b".") && !part.starts_with('.') {
-                    skipped.add(&format!("the name starts with a dot: {}", entry.path().display()));
-                } else {
-                    below.push(path.join(name));
-                }
-            }
-        }
-        found = below;
+    // Positions name files by their paths, so `.` stays as it is written.
+    let mut path = PathBuf::from(if pattern.starts_with('/') { "/" } else { "" });
+    path.extend(pattern.split('/').filter(|part| !part.is_empty()));
+    if !glob::has_wildcard(pattern) {
+        return Ok(vec![path]);
     }
-    let mut matches = Vec::new();
-    for path in found {
-        // `*/a.log` does not require that file in every folder.
-        if !has_wildcard || !fs::symlink_metadata(&path).await.is_err_and(|error| is_absent(&error)) {
-            matches.push(path);
-        }
+    if path.ends_with("**") {
+        path.push("*");
     }
-    Ok(matches)
+    let found = tokio::task::spawn_blocking(move || glob::expand(&path, b".")).await;
+    let found = found.map_err(io::Error::from)?.map_err(AttemptError::Never)?;
+    for path in found.hidden {
+        skipped.add(&format!("the name starts with a dot: {}", path.display()));
+    }
+    for (folder, error) in found.unreadable {
+        // Its files would count as gone, and be read from their start once the error passes.
+        if error.kind() != io::ErrorKind::PermissionDenied {
+            return Err(file_error(folder)(error));
+        }
+        skipped.add(&format!("unreadable folder: {}: {error}", folder.display()));
+    }
+    Ok(found.paths)
 }
 
-fn glob_char_to_regex(letter: char) -> String {
-    match letter {
-        '*' => ".*".to_owned(),
-        '?' => ".".to_owned(),
-        letter if letter.is_alphanumeric() || "_-/ ".contains(letter) => letter.to_string(),
-        letter => format!("\\x{{{:x}}}", u32::from(letter)),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `**` finds files at every depth, also at the end of a pattern.
+    #[tokio::test]
+    async fn files_are_found_at_any_depth() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| format!("{}/./{name}", root.path().display());
+        let files = ["1.log", "a/2.log", "a/b/3.log"].map(path);
+        std::fs::create_dir_all(path("a/b")).unwrap();
+        files.iter().for_each(|file| std::fs::write(file, "line\n").unwrap());
+        for pattern in ["**/*.log", "**/[0-9].log", "**"] {
+            let found =
+                list_matching_files(&[path(pattern)], &mut SkipReasonCounts::default()).await.unwrap();
+            assert_eq!(Vec::from_iter(found.into_iter().map(|file| file.path)), files, "{pattern}");
+        }
     }
 }
