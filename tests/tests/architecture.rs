@@ -46,7 +46,7 @@ const HOST_TO_CHUNKS: (&str, &str) = ("service-host", "chunks");
 
 /// Each service on which others are built, with those. Code that services merely share belongs in `libs/` or `storage/`.
 const SERVICE_USERS: &[(&str, &[&str])] = &[
-    ("service-bus", &["service-chat", "service-pubsub", "service-redis", "service-topics"]),
+    ("service-bus", &["service-chat", "service-pubsub", "service-redis"]),
     ("service-lab", &["service-learn"]),
     ("service-mapreduce", &["service-scheduler"]),
     ("service-redis", &["service-chat", "service-pubsub"]),

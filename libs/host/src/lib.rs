@@ -84,6 +84,7 @@ mod supervisor;
 mod task;
 mod timeout_body;
 mod unread_input;
+mod websocket_close;
 
 pub use access::{
     BudgetHolder, COOKIE, Caller, FairBudget, Reservation, StreamQuota, StreamQuotaKey, TransferPace,
@@ -134,6 +135,7 @@ pub use status::PartStatus;
 pub use stored_data::damage::{DamagePage, DamagedItem};
 pub use stored_data::{DataReport, KindFinding, StoredData};
 pub use task::{Task, with_state};
+pub use websocket_close::{close_for_cut_off, close_for_shutdown, close_websocket};
 
 // Names from the last release, which programs may still use.
 #[doc(hidden)]

@@ -19,16 +19,15 @@ mod queue;
 mod routes;
 mod subscriber;
 mod topic_filter;
-mod websocket_close;
 
 pub use bus::Bus;
 pub use escape::escape_controls;
 pub use message::Message;
 pub use pattern::matches;
 pub use queue::{OverflowPolicy, QueueLimits, QueuedMessage, SharedQueueByteBudget, SubscriberEvent};
+pub use service_host::{close_for_shutdown, close_websocket};
 pub use subscriber::Subscriber;
 pub use topic_filter::{TopicFilter, is_internal_topic, is_private_topic};
-pub use websocket_close::{close_for_cut_off, close_for_shutdown, close_websocket};
 
 use service_host::{Host, Parts, Service, Task};
 

@@ -12,8 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_bus::{close_for_cut_off, close_for_shutdown, close_websocket};
-use service_host::{Caller, Host, Problem};
+use service_host::{Caller, Host, Problem, close_for_cut_off, close_for_shutdown, close_websocket};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -8,8 +8,7 @@ use axum::extract::ws::{CloseFrame, Message, WebSocket, WebSocketUpgrade, close_
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use bytes::Bytes;
-use service_bus::{close_for_cut_off, close_for_shutdown, close_websocket};
-use service_host::{Caller, Host, Problem};
+use service_host::{Caller, Host, Problem, close_for_cut_off, close_for_shutdown, close_websocket};
 use service_recipes::to_json;
 use std::pin::pin;
 use std::time::Duration;
