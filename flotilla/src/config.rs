@@ -22,7 +22,7 @@ mod traces;
 pub(crate) use self::access::AccessConfig;
 pub(crate) use self::tls::TlsConfig;
 pub(crate) use self::traces::TracesConfig;
-pub(crate) use layers::{ConfigOverrides, load_config};
+pub(crate) use layers::{ConfigOverrides, load_config, load_config_over};
 pub(crate) use members::FoundingMembers;
 pub(crate) use otel_variables::VARIABLES as STANDARD_VARIABLES;
 pub(crate) use sample::sample_config;
@@ -126,6 +126,13 @@ impl Config {
     /// Validates the settings. The message starts with the path of the offending field.
     pub(crate) fn validate(&self) -> Result<(), Failure> {
         self.check_values().map_err(Failure::Usage)
+    }
+
+    /// All addresses that the node listens on, each with its id.
+    pub(crate) fn listen_addresses(&self) -> impl Iterator<Item = (NodeId, &str)> {
+        let services = self.services.listen_addresses().map(|(_, address)| address);
+        let addresses = [self.peer_listen.as_str(), &self.http_listen].into_iter().chain(services);
+        addresses.map(|address| (NodeId(self.node), address))
     }
 
     fn check_values(&self) -> Result<(), String> {

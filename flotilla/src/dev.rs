@@ -10,6 +10,7 @@ mod control;
 mod directory;
 mod driver;
 pub(crate) mod services;
+mod settings;
 mod switch;
 
 #[cfg(test)]
@@ -17,19 +18,20 @@ mod tests;
 
 pub(crate) use directory::{DevDirectory, is_dev_directory};
 
-use crate::config::{Config, FoundingMembers, ServicesConfig, TracesConfig};
+use crate::config::Config;
 use crate::descriptors;
-use crate::node_lifecycle::{self, RunningNode};
+use crate::node_access::{build_access, read_first_token};
+use crate::node_lifecycle::RunningNode;
 use crate::services::ServiceStartupContext;
+use access::AuditedSpaces;
 use control::DevClusterControl;
-use driver::{DevNodeDriver, TAKEN_PORT_ADVICE};
+use driver::DevNodeDriver;
 use kvserver::NodeConfig;
 use proto::NodeId;
-use raftstore::RaftMemberAddresses;
 use service_cli::Failure;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
-use service_host::{LogTail, NodeAccessConfig, Playground};
+use service_host::{LogTail, Playground};
 use services::PEER_PORTS_ABOVE;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -43,12 +45,14 @@ use tokio::task::JoinSet;
 /// Node 1 serves HTTP and the console on --port + 1, node 2 on --port + 2, and so on. Services listen from --port + 11, and
 /// peers from --port + 101. Without --data, the data is kept in a temporary directory that is removed on exit.
 #[derive(Debug, clap::Args)]
+#[cfg_attr(test, derive(Default))]
 #[command(after_help = "Examples:
   flotilla dev                            three nodes on 127.0.0.1:7101 to 7103
   curl -T README.md http://127.0.0.1:7101/v1/kv/readme
   curl http://127.0.0.1:7102/v1/kv/readme
   flotilla dev --only redis               Redis on 127.0.0.1:7171 to 7173, and no other port of a service
   flotilla dev --nodes 5 --groups 4 --data ./dev-data
+  flotilla dev --set access.tokens=required --set access.first_token_file=first-token
 
 Ctrl-C stops all nodes and exits with 0; a second Ctrl-C exits at once. Closing the terminal counts as a first Ctrl-C, unless
 this was started with nohup. A directory given with --data is kept, and the cluster resumes from it on the next start.
@@ -72,6 +76,12 @@ pub(crate) struct DevArgs {
     /// Run only these services and their dependencies, on their usual ports [default: all].
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = services::service_name_parser())]
     only: Vec<String>,
+    /// Settings for all nodes, in the format of `flotilla server` (TOML); - for standard input.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Override a setting of all nodes, by its path in the file; may be repeated.
+    #[arg(long, value_name = "FIELD=VALUE")]
+    set: Vec<String>,
 }
 
 impl DevArgs {
@@ -81,56 +91,6 @@ impl DevArgs {
 
     fn peer_address(&self, node: u16) -> String {
         format!("127.0.0.1:{}", self.port + PEER_PORTS_ABOVE + node)
-    }
-
-    /// The services of node `node`.
-    fn node_services_config(&self, node: u16) -> ServicesConfig {
-        services::dev_services_config(self.port + node, &self.only)
-    }
-
-    /// A dev cluster has few requests, so all are sampled.
-    fn traces_config(&self) -> TracesConfig {
-        TracesConfig {
-            endpoint: self.traces.clone().unwrap_or_default(),
-            share: 1.0,
-            ..TracesConfig::default()
-        }
-    }
-
-    /// Fails if a port is in use, before anything is created.
-    pub(crate) fn check_ports(&self) -> Result<(), Failure> {
-        let of_node = |node| {
-            let services = self.node_services_config(node);
-            let services = services.listen_addresses().map(|(_, address)| (node, address.to_owned()));
-            [(node, self.http_address(node)), (node, self.peer_address(node))]
-                .into_iter()
-                .chain(services)
-                .collect::<Vec<_>>()
-        };
-        let addresses: Vec<(u16, String)> = (1..=self.nodes).flat_map(of_node).collect();
-        let addresses: Vec<(NodeId, &str)> =
-            addresses.iter().map(|(node, address)| (NodeId((*node).into()), address.as_str())).collect();
-        node_lifecycle::check_addresses_bindable(&addresses, TAKEN_PORT_ADVICE)
-    }
-
-    /// Node `node`'s configuration, with its data below `data`.
-    fn node_config(&self, node: u16, data: &Path) -> Config {
-        let address =
-            |node| RaftMemberAddresses { peer: self.peer_address(node), http: self.http_address(node) };
-        Config {
-            cluster: "dev".into(),
-            node: node.into(),
-            data: data.join(format!("n{node}")),
-            peer_listen: self.peer_address(node),
-            http_listen: self.http_address(node),
-            groups: self.groups,
-            members: FoundingMembers(
-                (1..=self.nodes).map(|node| (NodeId(node.into()), address(node))).collect(),
-            ),
-            services: self.node_services_config(node),
-            traces: self.traces_config(),
-            ..Config::default()
-        }
     }
 }
 
@@ -142,11 +102,13 @@ pub(crate) async fn run(
     files: usize,
     log: Arc<LogTail>,
 ) -> Result<ExitCode, Failure> {
+    let configs = settings::load_node_configs(&args)?;
+    settings::check_ports(&configs)?;
     // Runs before anything exists that would need cleanup.
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let place = place.insert(DevDirectory::create_or_reuse(&args)?);
-    let (_, drivers) = create_drivers(&args, place.path(), files, &log)?;
-    let greeting = ready_message(&args, place.path());
+    let greeting = ready_message(&args, &configs, place.path());
+    let (_, drivers) = create_drivers(configs, place.path(), files, &log)?;
     let nodes = tokio::select! {
         nodes = start_cluster(drivers, &greeting) => nodes?,
         _ = signals.recv() => return Ok(ExitCode::SUCCESS),
@@ -188,17 +150,21 @@ fn unexpected_exit_failure(ended: Result<Result<(), Failure>, tokio::task::JoinE
 
 /// Creates the playground and a driver for each node, without starting any.
 fn create_drivers(
-    args: &DevArgs,
+    configs: Vec<Config>,
     data: &Path,
     files: usize,
     log: &Arc<LogTail>,
 ) -> Result<(Arc<dyn Playground>, Vec<DevNodeDriver>), Failure> {
-    let (fleet, seats) =
-        DevClusterControl::new((1..=args.nodes).map(|node| (NodeId(node.into()), args.http_address(node))));
+    let (fleet, seats) = DevClusterControl::new(
+        configs.iter().map(|config| (NodeId(config.node), config.http_listen.clone())),
+    );
     let playground: Arc<dyn Playground> = Arc::new(fleet);
-    let driver = |(node, seat)| {
-        let config = args.node_config(node, data);
-        config.validate()?;
+    let driver = |(config, seat): (Config, _)| {
+        let config = Config { data: data.join(&config.data), ..config };
+        let audited_spaces = Arc::<AuditedSpaces>::default();
+        audited_spaces.set(&config.audit.writes);
+        let access = build_access(&config, audited_spaces);
+        let first_token = read_first_token(&config)?;
         let traces = config.traces.export_config().map_err(Failure::Usage)?;
         let mut node_config: NodeConfig = (&config).into();
         descriptors::cap_connections(files, &mut node_config);
@@ -208,13 +174,14 @@ fn create_drivers(
             chunks: config.chunks,
             log: log.clone(),
             playground: Some(playground.clone()),
-            access: NodeAccessConfig::default(),
+            access,
             tls: Arc::default(),
             traces,
         };
-        Ok(DevNodeDriver::new(node_config, surroundings, seat))
+        Ok(DevNodeDriver::new(node_config, surroundings, first_token, seat))
     };
-    let drivers = (1..).zip(seats).map(driver).collect::<Result<Vec<DevNodeDriver>, Failure>>()?;
+    let drivers =
+        configs.into_iter().zip(seats).map(driver).collect::<Result<Vec<DevNodeDriver>, Failure>>()?;
     Ok((playground, drivers))
 }
 
@@ -252,12 +219,11 @@ async fn start_nodes(
 }
 
 /// The ready message. Programs may parse its first line.
-fn ready_message(args: &DevArgs, data: &Path) -> String {
-    let nodes = 1..=args.nodes;
-    let urls: Vec<String> = nodes.clone().map(|node| format!("http://{}", args.http_address(node))).collect();
+fn ready_message(args: &DevArgs, configs: &[Config], data: &Path) -> String {
+    let urls = Vec::from_iter(configs.iter().map(|config| format!("http://{}", config.http_listen)));
     let kept = if args.data.is_some() { "kept" } else { "removed at the end" };
     let mut text = format!("ready: {}  (data in {}, {kept}; Ctrl-C stops)\n", urls.join(" "), data.display());
-    let services: Vec<ServicesConfig> = nodes.map(|node| args.node_services_config(node)).collect();
+    let services = Vec::from_iter(configs.iter().map(|config| &config.services));
     for (index, (name, _)) in services[0].listen_addresses().enumerate() {
         let addresses =
             services.iter().filter_map(|services| Some(services.listen_addresses().nth(index)?.1));

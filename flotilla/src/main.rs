@@ -19,6 +19,7 @@ mod hostile;
 mod kv;
 mod logging;
 mod manual;
+mod node_access;
 mod node_command;
 mod node_lifecycle;
 mod ownership;
@@ -172,7 +173,6 @@ fn should_use_colours() -> bool {
 fn run_dev(args: dev::DevArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
     let log = start_logging(&invocation, logging::DEV_FILTER)?;
     node_lifecycle::restrict_umask();
-    args.check_ports()?;
     // Dropped after the runtime, when nothing writes there any more.
     let mut place = None;
     match block_on(0, dev::run(args, &mut place, descriptors::raise_open_file_limit(), log.tail_buffer()))? {

@@ -3,6 +3,7 @@
 use crate::config::{self, Config};
 use crate::descriptors;
 use crate::dev::is_dev_directory;
+use crate::node_access::{build_access, read_first_token};
 use crate::node_lifecycle;
 use crate::ownership;
 use crate::peer_check::{PeerCheckContext, PeerCheckFindings, PeerProber};
@@ -11,15 +12,14 @@ use crate::services::ServiceStartupContext;
 use crate::status::survey::ReqwestNodeFetcher;
 use crate::supervisor::SystemdNotifier;
 use crate::tls_network::TlsNetwork;
-use access::{AuditedSpaces, Authenticator, NODE_PREFIX, Token, TokenMode};
 use cluster_health::NodeHttpFetcher;
-use kvserver::{NodeConfig, NodeDependencies, fresh_token};
+use kvserver::{NodeConfig, NodeDependencies};
 use proto::NodeId;
-use raftstore::{SledDisk, TcpNetwork};
+use raftstore::TcpNetwork;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
 use service_cli::{Failure, credentials};
-use service_host::{LogTail, NodeAccessConfig};
+use service_host::LogTail;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -161,16 +161,14 @@ async fn serve_until_stopped(
         )));
     }
     let id = NodeId(config.node);
-    let nodes = [config.peer_listen.as_str(), &config.http_listen];
-    let addresses = nodes.into_iter().chain(config.services.listen_addresses().map(|(_, address)| address));
-    let addresses: Vec<_> = addresses.map(|address| (id, address)).collect();
+    let addresses = Vec::from_iter(config.listen_addresses());
     node_lifecycle::check_addresses_bindable(&addresses, TAKEN_ADDRESS_ADVICE)?;
     ownership::check_data_writable(id, &config.data)
         .map_err(|error| Failure::Permanent(error.to_string()))?;
     let mut node_config: NodeConfig = (&config).into();
     descriptors::cap_connections(files, &mut node_config);
     let config::ServicesConfig(settings, custom_settings) = config.services.clone();
-    let access = build_access(&config, id, audited_spaces);
+    let access = build_access(&config, audited_spaces);
     let first_token = read_first_token(&config)?;
     let secured =
         |audience| Arc::new(TlsNetwork { tcp: Arc::new(TcpNetwork::default()), tls: tls.clone(), audience });
@@ -228,40 +226,6 @@ async fn serve_until_stopped(
     }
 }
 
-/// The node's authentication settings.
-fn build_access(config: &Config, id: NodeId, audited_spaces: Arc<AuditedSpaces>) -> NodeAccessConfig {
-    let mode = config.access.tokens;
-    let own = (mode != TokenMode::Off).then(|| fresh_token(&format!("{NODE_PREFIX}{}", id.0)));
-    NodeAccessConfig {
-        authenticator: Arc::new(
-            Authenticator::new(mode, own)
-                .with_services(config.services.0.keys().cloned())
-                .with_audited_spaces(audited_spaces),
-        ),
-        public: config.access.public.clone().into(),
-    }
-}
-
-/// Reads the first admin token. A node that has run before tolerates a missing file.
-pub(crate) fn read_first_token(config: &Config) -> Result<Option<Token>, Failure> {
-    let file = &config.access.first_token_file;
-    if file.as_os_str().is_empty() {
-        return Ok(None);
-    }
-    if SledDisk::was_used(&config.data) && matches!(file.try_exists(), Ok(false)) {
-        let file = file.display();
-        tracing::warn!(%file, "access.first_token_file names a file that is gone; where the cluster has its token, leave the setting out");
-        return Ok(None);
-    }
-    let token = credentials::read_token(file)?;
-    let refused = |why| Failure::Usage(format!("access.first_token_file {}: {why}", file.display()));
-    let token: Token = token.parse().map_err(refused)?;
-    if token.name().starts_with(NODE_PREFIX) {
-        return Err(refused("nodes make their own tokens: choose another name"));
-    }
-    Ok(Some(token))
-}
-
 /// If a join failed because the seeds are client addresses, adds the right peer address to the error.
 async fn add_join_hint(error: Failure, seeds: &[String]) -> Failure {
     let (kind, why): (fn(String) -> Failure, _) = match error {
@@ -286,27 +250,5 @@ fn to_exit_result(ended: Result<Result<(), Failure>, tokio::task::JoinError>) ->
     match ended {
         Ok(result) => result.map(|()| ExitCode::SUCCESS),
         Err(error) => Err(Failure::Failed(format!("the node's task ended: {error}"))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Only a new node requires the first token's file.
-    #[test]
-    fn a_first_token_is_wanted_once() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (data, file) = (folder.path().join("data"), folder.path().join("first"));
-        let mut config = Config { data: data.clone(), ..Config::default() };
-        config.access.first_token_file = file.clone();
-        let refused = read_first_token(&config).expect_err("a new node").to_string();
-        assert!(refused.contains(&file.display().to_string()), "{refused}");
-        let disk = SledDisk::open(&data).expect("a disk");
-        assert!(read_first_token(&config).is_err(), "nothing is kept there yet");
-        raftstore::Disk::write_cell(&disk, "identity", b"n1").expect("kept");
-        assert!(read_first_token(&config).expect("it has run before").is_none());
-        std::fs::write(&file, fresh_token("first").reveal()).expect("written");
-        assert!(read_first_token(&config).expect("it is read where it is there").is_some());
     }
 }

@@ -35,10 +35,20 @@ pub(crate) fn load_config(
     file: Option<&Path>,
     layers: &ConfigOverrides<'_>,
 ) -> Result<(Config, Vec<String>), Failure> {
+    load_config_over(Config::default(), |_| None, file, layers)
+}
+
+/// The same on top of `defaults`. No layer may give a path for which `refusal` has a reason.
+pub(crate) fn load_config_over(
+    defaults: Config,
+    refusal: fn(&str) -> Option<&'static str>,
+    file: Option<&Path>,
+    layers: &ConfigOverrides<'_>,
+) -> Result<(Config, Vec<String>), Failure> {
     let text = file.map(read_config_file).transpose()?.unwrap_or_default();
     let mut fields = list_settings_with_values(Config::default());
     fields.sort_by(|one, other| one.path.cmp(&other.path));
-    let mut loader = ConfigLoader { fields: &fields, config: Config::default(), origins: BTreeMap::new() };
+    let mut loader = ConfigLoader { fields: &fields, config: defaults, refusal, origins: BTreeMap::new() };
     let loaded = loader.apply_layers(&text, layers).map(|warnings| (loader.config, warnings));
     loaded.map_err(|(origin, message)| {
         let place = match (origin, file) {
@@ -82,6 +92,7 @@ struct ConfigLoader<'a> {
     /// Sorted by path.
     fields: &'a [ConfigField],
     config: Config,
+    refusal: fn(&str) -> Option<&'static str>,
     /// The last origin of each path that was given: settings, sections, and the entries of `members`.
     origins: BTreeMap<String, SettingOrigin<'a>>,
 }
@@ -101,6 +112,11 @@ impl<'a> ConfigLoader<'a> {
             let (path, text) = flag.split_once('=').ok_or_else(malformed)?;
             let field = self.find_field(path.trim(), origin)?;
             self.set_field(field, field.parse_value(text), origin)?;
+        }
+        for (path, origin) in &self.origins {
+            if let Some(reason) = (self.refusal)(path) {
+                return Err((Some(*origin), format!("{path} cannot be set: {reason}")));
+            }
         }
         let layer_of = |path: &str| self.origins.get(path).map_or(SettingLayer::Default, |it| it.layer());
         warnings.extend(precedence::resolve_overlaps(&mut self.config, &layer_of));

@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     fn args(data: Option<PathBuf>, nodes: u16) -> DevArgs {
-        DevArgs { nodes, groups: 1, port: 7100, data, traces: None, only: Vec::new() }
+        DevArgs { nodes, groups: 1, port: 7100, data, ..DevArgs::default() }
     }
 
     /// A temporary directory is removed on drop, with its contents.

@@ -12,6 +12,7 @@ use super::control::{DevNodeCommand, NodeDriverChannelEnds};
 use super::switch::{FaultInjectingNetwork, LinkState};
 use crate::node_lifecycle::{self, RunningNode};
 use crate::services::ServiceStartupContext;
+use access::Token;
 use kvserver::{NodeConfig, NodeDependencies};
 use raftstore::{DiskError, SledDisk, TcpNetwork};
 use service_cli::Failure;
@@ -43,6 +44,7 @@ const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(super) struct DevNodeDriver {
     config: NodeConfig,
     surroundings: ServiceStartupContext,
+    first_token: Option<Token>,
     seat: NodeDriverChannelEnds,
     peers: FaultInjectingNetwork,
     clients: FaultInjectingNetwork,
@@ -53,12 +55,13 @@ impl DevNodeDriver {
     pub(super) fn new(
         config: NodeConfig,
         surroundings: ServiceStartupContext,
+        first_token: Option<Token>,
         seat: NodeDriverChannelEnds,
     ) -> Self {
         let network = Arc::new(TcpNetwork::default());
         let (peers, clients) =
             (FaultInjectingNetwork::new(network.clone()), FaultInjectingNetwork::new(network));
-        Self { config, surroundings, seat, peers, clients }
+        Self { config, surroundings, first_token, seat, peers, clients }
     }
 
     /// Starts the node on its data.
@@ -66,6 +69,7 @@ impl DevNodeDriver {
         self.peers.set_link_state(LinkState::Open);
         self.clients.set_link_state(LinkState::Open);
         let parts = NodeDependencies {
+            first_token: self.first_token.clone(),
             network: Arc::new(self.peers.clone()),
             clients: Arc::new(self.clients.clone()),
             ..NodeDependencies::default()

@@ -49,14 +49,16 @@ impl TestDevCluster {
         // Below the ephemeral port range. Each cluster starts its search at another port.
         let serial = std::process::id().wrapping_add(TRIALS.fetch_add(17, Ordering::Relaxed));
         let first = 12_000 + u16::try_from(serial % 40).expect("less than 40") * 200;
-        let on_port =
-            |port| DevArgs { nodes: 3, groups: 1, port, data: None, traces: None, only: Vec::new() };
+        let on_port = |port| DevArgs { nodes: 3, groups: 1, port, ..DevArgs::default() };
         let mut candidates = (first..20_000).chain(12_000..first).step_by(200).map(on_port);
-        let args = candidates.find(|args| args.check_ports().is_ok()).expect("there are free ports");
+        let configs = |args: &DevArgs| settings::load_node_configs(args).expect("a good configuration");
+        let args = candidates
+            .find(|args| settings::check_ports(&configs(args)).is_ok())
+            .expect("there are free ports");
         let place = DevDirectory::create_or_reuse(&args).expect("a temporary directory can be made");
         let log = Arc::new(LogTail::new(1));
         let (playground, drivers) =
-            create_drivers(&args, place.path(), 3 * FILES, &log).expect("a good configuration");
+            create_drivers(configs(&args), place.path(), 3 * FILES, &log).expect("a good configuration");
         let nodes = start_cluster(drivers, "").await.expect("the cluster starts");
         let (end, ending) = watch::channel(false);
         let running =

@@ -90,6 +90,30 @@ async fn a_cluster_in_one_process() {
     }
 }
 
+/// Tokens can be tried: every node requires one, and the services work with it.
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_turn_tokens_on() {
+    let (ports, scratch) = (Ports::take(Ports::DEV_CLUSTER), tempfile::tempdir().expect("a directory"));
+    let file = scratch.path().join("first-token").display().to_string();
+    assert_eq!(run(["token", "first", "--to", &file]).await.code(), Some(0));
+    let token = std::fs::read_to_string(&file).expect("it was written");
+    let settings = ["--set", "access.tokens=required", "--set", &format!("access.first_token_file={file}")];
+    let (child, _) = start(ports.port(0), scratch.path(), &settings).await;
+    for node in 1..=3 {
+        let post = || http().post(format!("http://{}/v1/sample", ports.address(node))).body("notice");
+        post()
+            .bearer_auth(token.trim())
+            .send()
+            .await
+            .expect("answered")
+            .error_for_status()
+            .expect("accepted");
+        assert_eq!(post().send().await.expect("answered").status(), 401);
+    }
+    signal(&child, "-TERM").await;
+    assert_eq!(exit_code(child).await, Some(0));
+}
+
 /// Under `nohup` the cluster survives the terminal's closing; an empty TMPDIR counts as unset.
 #[tokio::test(flavor = "multi_thread")]
 async fn nohup_is_respected() {
