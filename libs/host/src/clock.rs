@@ -19,8 +19,7 @@ pub use majority::CLOCK_SKEW_MS_MAX;
 pub use monitor::{CLOCK_PATH, NodeClockResponse, SharedClockSkew};
 pub use restore::{cluster_time_of_backup_ms, set_cluster_time};
 
-use crate::environment::HostEnvironment;
-use crate::pause::PauseDetector;
+use crate::pause::{PauseDetector, WallClock};
 use anchor::{AnchorReadResult, AnchorStore, ClockLeaseAnchorRecord};
 use client::{Client, ClusterTime, ClusterTimeSource, Error};
 use estimate::{ClusterClockSample, ClusterTimeEstimator, VALIDITY};
@@ -88,10 +87,10 @@ impl ClusterClock {
     pub(crate) fn new(
         node: NodeId,
         (client, founder): (&Client, &Client),
-        environment: &HostEnvironment,
+        wall_clock: WallClock,
+        skew: SharedClockSkew,
         pauses: Arc<PauseDetector>,
     ) -> Arc<Self> {
-        let (wall_clock, skew) = (environment.wall_clock.clone(), environment.clock_skew.clone());
         Arc::new_cyclic(|this| Self {
             this: this.clone(),
             node,

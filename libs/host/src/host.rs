@@ -350,7 +350,8 @@ impl SharedNodeState {
     pub(crate) fn new(mut context: NodeContext, mut environment: HostEnvironment) -> Arc<Self> {
         let pauses = Arc::new(PauseDetector::new(context.node, environment.wall_clock.clone()));
         let clients = (&context.client, &context.founder);
-        let clock = ClusterClock::new(context.node, clients, &environment, pauses.clone());
+        let (wall_clock, skew) = (environment.wall_clock.clone(), environment.clock_skew.clone());
+        let clock = ClusterClock::new(context.node, clients, wall_clock, skew, pauses.clone());
         context.client = context.client.with_time_source(clock.clone());
         context.founder = context.founder.with_time_source(clock.clone());
         let chunks =

@@ -11,7 +11,7 @@ mod v2;
 mod v4;
 
 pub(crate) use post_policy::authenticate_post_policy;
-pub(crate) use v4::ChunkSignatureVerifier;
+pub(crate) use v4::{CONTENT_SHA256, ChunkSignatureVerifier, UNSIGNED_PAYLOAD};
 
 use crate::error::{ErrorCode, S3Error};
 use crate::query::Query;

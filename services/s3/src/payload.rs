@@ -7,7 +7,7 @@ mod aws_chunked;
 #[cfg(test)]
 mod tests;
 
-use crate::auth::AuthenticatedCaller;
+use crate::auth::{AuthenticatedCaller, CONTENT_SHA256, UNSIGNED_PAYLOAD};
 use crate::checksum::{Checksum, ChecksumAlgorithm, Hasher};
 use crate::error::{ErrorCode, S3Error};
 use crate::query::Query;
@@ -25,9 +25,6 @@ use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
 use std::error::Error as _;
 use std::io;
-
-pub(crate) const CONTENT_SHA256: &str = "x-amz-content-sha256";
-pub(crate) const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 
 pub(crate) struct Payload {
     body: BodyDataStream,

@@ -8,7 +8,6 @@ use super::{
     parse_http_date,
 };
 use crate::error::{ErrorCode, S3Error};
-use crate::payload::{CONTENT_SHA256, UNSIGNED_PAYLOAD};
 use crate::query::{Query, url_decode, url_encode};
 use axum::http::HeaderName;
 use axum::http::request::Parts;
@@ -18,6 +17,9 @@ use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use subtle::ConstantTimeEq;
+
+pub(crate) const CONTENT_SHA256: &str = "x-amz-content-sha256";
+pub(crate) const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
 
 pub(super) const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
