@@ -41,6 +41,7 @@ mod inbound;
 mod lane;
 mod lane_kind;
 mod local;
+mod log_search;
 mod message;
 mod outbox;
 mod peer;
@@ -85,6 +86,7 @@ use bytes::Bytes;
 use frame::FrameKind;
 use handshake::{ADDRESS_BYTES_MAX, ANY_NODE, CLUSTER_BYTES_MAX, HelloMessage};
 use local::LocalNodeContext;
+use log_search::{LogSearch, VoterLogs};
 use peer::PeerConnectionState;
 use proto::{GroupId, NodeId};
 use queue::{LaneCallQueue, UnaryCallHandle};
@@ -167,7 +169,15 @@ impl PeerTransport {
         lease: LeaderLeaseExpiredFlag,
         pre_votes: CrossedPreVotes,
     ) -> RaftClientFactory<D> {
-        RaftClientFactory { transport: self.clone(), group, floor, lease, pre_votes, snapshots: PhantomData }
+        RaftClientFactory {
+            transport: self.clone(),
+            group,
+            floor,
+            lease,
+            pre_votes,
+            votes: VoterLogs::default(),
+            snapshots: PhantomData,
+        }
     }
 
     /// One group's client for one peer. Connects only when used.
@@ -189,6 +199,8 @@ impl PeerTransport {
             floor,
             lease,
             pre_votes,
+            votes: VoterLogs::default(),
+            search: LogSearch::default(),
             snapshots: PhantomData,
         }
     }

@@ -368,7 +368,10 @@ async fn wait_for_window(ready: &mut Option<PendingAppendFrame>) -> CapacityPerm
 }
 
 /// The next request, which openraft timestamps with `date` if given; closes the input at its end.
-async fn next_request<S>(input: &mut Option<S>, date: Option<Instant>) -> Option<AppendEntriesRequest>
+pub(super) async fn next_request<S>(
+    input: &mut Option<S>,
+    date: Option<Instant>,
+) -> Option<AppendEntriesRequest>
 where
     S: Stream<Item = AppendEntriesRequest> + Unpin,
 {

@@ -2,11 +2,12 @@
 //! retries; see [`super::rpc_error`].
 
 use super::PeerTransport;
-use super::append::{self, AppendItem, AppendStreamContext, ReplicationLogFloor};
+use super::append::{AppendItem, AppendStreamContext, ReplicationLogFloor};
 use super::crossed_pre_votes::CrossedPreVotes;
 use super::frame::{FrameKind, ReceivedFrame};
 use super::lane_kind::LaneKind;
 use super::local::LocalNodeContext;
+use super::log_search::{LogSearch, VoterLogs};
 use super::message::{
     self, AppendHeader, decode_append_result, decode_transfer_response, decode_vote_response,
 };
@@ -68,6 +69,7 @@ pub(crate) struct RaftClientFactory<D> {
     pub(crate) floor: ReplicationLogFloor,
     pub(crate) lease: LeaderLeaseExpiredFlag,
     pub(crate) pre_votes: CrossedPreVotes,
+    pub(crate) votes: VoterLogs,
     pub(crate) snapshots: PhantomData<fn() -> D>,
 }
 
@@ -77,7 +79,12 @@ impl<D: SnapshotChunkSource> RaftClientFactory<D> {
         let MembershipNodeRecord { address, replica } = &**node;
         let client =
             self.transport.raft_client(replica.frame_group_address(self.group), NodeId(target), address);
-        RaftPeerClient { lease: self.lease.clone(), pre_votes: self.pre_votes.clone(), ..client }
+        RaftPeerClient {
+            lease: self.lease.clone(),
+            pre_votes: self.pre_votes.clone(),
+            votes: self.votes.clone(),
+            ..client
+        }
     }
 }
 
@@ -101,9 +108,11 @@ pub(crate) struct RaftPeerClient<D> {
     pub(crate) group: GroupId,
     /// Whether appends are heartbeats and travel on their lane.
     pub(crate) heartbeats: bool,
+    pub(crate) search: LogSearch,
     pub(crate) floor: ReplicationLogFloor,
     pub(crate) lease: LeaderLeaseExpiredFlag,
     pub(crate) pre_votes: CrossedPreVotes,
+    pub(crate) votes: VoterLogs,
     pub(crate) snapshots: PhantomData<fn() -> D>,
 }
 
@@ -185,7 +194,9 @@ impl<D: SnapshotChunkSource> NetStreamAppend<TypeConfig> for RaftPeerClient<D> {
                 super::forged_acks::start_stream_with_forged_acks(appender, input, timeout)
             });
         }
-        Box::pin(async move { append::start_append_stream(appender, input, timeout) })
+        Box::pin(
+            async move { self.search.start_stream((&self.votes, self.peer.id), appender, input, timeout) },
+        )
     }
 }
 
@@ -196,7 +207,11 @@ impl<D: SnapshotChunkSource> NetVote<TypeConfig> for RaftPeerClient<D> {
         option: RPCOption,
     ) -> Result<VoteResponse, RPCError<TypeConfig>> {
         let put = |into: &mut Vec<u8>| message::encode_vote_request(into, &request);
-        self.send_rpc(FrameKind::Vote, RPCTypes::Vote, option.hard_ttl(), put, decode_vote_response).await
+        let response = self
+            .send_rpc(FrameKind::Vote, RPCTypes::Vote, option.hard_ttl(), put, decode_vote_response)
+            .await?;
+        self.votes.record_vote((self.peer.id, self.group), &request, &response);
+        Ok(response)
     }
 
     async fn pre_vote(

@@ -69,6 +69,45 @@ async fn slow_links_keep_and_replace_a_leader() {
     }
 }
 
+/// A cluster on links of 500 ms with a log that takes four probes to bisect, and a leader that has just been elected.
+async fn new_leader_of_long_log() -> (Cluster, u64) {
+    let mut cluster = Cluster::start(Settings::new(3, 1)).await;
+    let former = cluster.leader().await;
+    for _ in 0..5_000 {
+        cluster.propose(former, cluster.fresh("long")).await.unwrap();
+    }
+    cluster.write_all().await;
+    cluster.rack.network.set_default_link(delay(250 * MS));
+    cluster.kill_by(former, Death::Silent);
+    let leader = eventually("a leader", ELECTION, || {
+        cluster.up().into_iter().find(|node| cluster.group(*node).leads())
+    })
+    .await;
+    (cluster, leader)
+}
+
+/// However long the log is, a new leader commits within three round trips: two probes, and the entry.
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_does_not_bisect_its_voters_logs() {
+    let (cluster, leader) = new_leader_of_long_log().await;
+    timeout(1_750 * MS, cluster.propose(leader, cluster.fresh("first"))).await.unwrap().unwrap();
+    cluster.settle().await;
+}
+
+/// The probes that a leader answers itself are no sign of life of its follower.
+#[tokio::test(start_paused = true)]
+async fn skipped_probes_confirm_no_leader() {
+    let (cluster, leader) = new_leader_of_long_log().await;
+    let (elected_at, follower) =
+        (Instant::now(), cluster.up().into_iter().find(|node| *node != leader).unwrap());
+    // The first probe is under way, and its reply will come.
+    sleep(100 * MS).await;
+    cluster.rack.network.set_link(&host_name(leader), &host_name(follower), delay(60 * SECOND));
+    sleep(800 * MS).await;
+    let lag = cluster.group(leader).lag().unwrap();
+    assert!(lag + 100 * MS >= elected_at.elapsed(), "a lag of {lag:?}");
+}
+
 /// A leader whose lease expired just before it became the only voter tells its learners of later commits.
 #[tokio::test(start_paused = true)]
 async fn a_sole_voter_has_no_expired_lease() {
