@@ -1,5 +1,6 @@
 //! Confirms leadership once for all waiting reads (ReadIndex, Raft §6.4): while a round is in flight, reads queue up and
-//! share the next one. A read never joins a round that began before it.
+//! share the next one. A read never joins a round that began before it. On slow links rounds overlap, so that a read
+//! does not wait for two.
 //!
 //! Owns the queue of waiting reads. Must never hand out an index for a read that came after the round began.
 
@@ -10,13 +11,20 @@ use crate::consensus::quiescence::ReplicaQuiescence;
 use crate::consensus::state_machine::Raft;
 use crate::error::ReadError;
 use crate::mutation::{self, Mutation};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use openraft::ReadPolicy;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use proto::GroupId;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+/// A round that takes longer than this does not hold up the next.
+const ROUND_OVERLAP_DELAY: Duration = Duration::from_millis(100);
 
 type ReadIndexSender = oneshot::Sender<Result<u64, ReadError>>;
 
@@ -69,32 +77,51 @@ async fn run_read_confirmer(
     mut waiting: mpsc::Receiver<ReadIndexSender>,
     quiescence: Arc<ReplicaQuiescence>,
 ) {
-    let option = || LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout);
-    let mut round = Vec::new();
-    while let Some(first) = waiting.recv().await {
-        round.push(first);
-        yield_while_queue_grows(|| waiting.len()).await;
-        while round.len() < reads_max
-            && let Ok(next) = waiting.try_recv()
-        {
-            round.push(next);
+    let (mut rounds, mut overlap) = (FuturesUnordered::new(), pin!(sleep(Duration::ZERO)));
+    let (mut reads_in_flight, mut may_overlap) = (0, false);
+    loop {
+        tokio::select! {
+                    biased;
+                    Some(answered) = rounds.next() => {
+                        reads_in_flight -= answered;
+                        // The wait for an answer starts over, or constant reads would pass for one that is stuck.
+        quiescence.leader.set_read_in_flight(!rounds.is_empty());
+                    }
+                    first = waiting.recv(), if rounds.is_empty() || (may_overlap && reads_in_flight < reads_max) => {
+                        let Some(first) = first else { return };
+                        yield_while_queue_grows(|| waiting.len()).await;
+                        let others = std::iter::from_fn(|| waiting.try_recv().ok());
+                        let reads = Vec::from_iter([first].into_iter().chain(others).take(reads_max - reads_in_flight));
+                        (reads_in_flight, may_overlap) = (reads_in_flight + reads.len(), false);
+                        overlap.as_mut().reset(Instant::now() + ROUND_OVERLAP_DELAY);
+                        if rounds.is_empty() {
+                            quiescence.leader.set_read_in_flight(true);
+                        }
+                        rounds.push(run_round(group, &raft, timeout, reads));
+                    }
+                    () = &mut overlap, if !rounds.is_empty() && !may_overlap => may_overlap = true,
+                }
+    }
+}
+
+/// Answers `reads`, and returns their number.
+async fn run_round(group: GroupId, raft: &Raft, timeout: Duration, reads: Vec<ReadIndexSender>) -> usize {
+    let (option, count) =
+        (LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(timeout), reads.len());
+    let result = match raft.get_read_linearizer(option).await {
+        Ok(linearizer) => Ok(linearizer.read_log_id().index()),
+        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
+            Err(ReadError::NotLeader { group, leader: leader_from_rejection(&forward) })
         }
-        quiescence.leader.set_read_in_flight(true);
-        let result = match raft.get_read_linearizer(option()).await {
-            Ok(linearizer) => Ok(linearizer.read_log_id().index()),
-            Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
-                Err(ReadError::NotLeader { group, leader: leader_from_rejection(&forward) })
-            }
-            Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                Err(ReadError::NoQuorum(group))
-            }
-            Err(RaftError::Fatal(_)) => Err(ReadError::Stopped(group)),
-        };
-        quiescence.leader.set_read_in_flight(false);
-        for reply in round.drain(..) {
-            if reply.send(result.clone()).is_err() {
-                tracing::trace!(%group, "a reader left before its index came");
-            }
+        Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+            Err(ReadError::NoQuorum(group))
+        }
+        Err(RaftError::Fatal(_)) => Err(ReadError::Stopped(group)),
+    };
+    for reply in reads {
+        if reply.send(result.clone()).is_err() {
+            tracing::trace!(%group, "a reader left before its index came");
         }
     }
+    count
 }

@@ -108,6 +108,21 @@ async fn skipped_probes_confirm_no_leader() {
     assert!(lag + 100 * MS >= elected_at.elapsed(), "a lag of {lag:?}");
 }
 
+/// On slow links a read waits for the heartbeat in flight and for its own, but not for other reads.
+#[tokio::test(start_paused = true)]
+async fn reads_overlap_on_slow_links() {
+    let cluster = Cluster::start(Settings::new(3, 1)).await;
+    let leader = cluster.leader().await;
+    cluster.write_all().await;
+    cluster.read(leader).await.unwrap();
+    cluster.rack.network.set_default_link(delay(250 * MS));
+    let reads = (0..100).map(async |number| {
+        sleep(number * 70 * MS).await;
+        timeout(1_200 * MS, cluster.read(leader)).await.unwrap().unwrap();
+    });
+    futures_util::future::join_all(reads).await;
+}
+
 /// A leader whose lease expired just before it became the only voter tells its learners of later commits.
 #[tokio::test(start_paused = true)]
 async fn a_sole_voter_has_no_expired_lease() {
