@@ -61,6 +61,8 @@ pub(super) fn check_latency_and_idleness<'a>(
     metrics: impl Iterator<Item = (u64, &'a ScrapedMetrics)>,
     map: Option<&ControllerMapJson>,
 ) -> Vec<DoctorFinding> {
+    // A node that is cut off measures no round trip, and would pass for the fastest.
+    let metrics = metrics.filter(|(_, metrics)| !metrics.is_cut_off());
     let latencies: BTreeMap<u64, NodeLatency> =
         metrics.filter_map(|(node, metrics)| Some((node, NodeLatency::from_metrics(metrics)?))).collect();
     let mut findings: Vec<DoctorFinding> =
@@ -158,5 +160,22 @@ mod tests {
     fn an_idle_node_is_named() {
         let found = warnings([[1.0; 3]; 3], "up");
         assert!(found.len() == 1 && found[0].saw.starts_with("n4 holds no data"), "{found:?}");
+    }
+
+    /// No node is called slow beside one that is cut off.
+    #[test]
+    fn a_cut_off_node_is_no_reference() {
+        let page = |(cut_off, network)| {
+            let part = |resource, seconds| {
+                format!("flotilla_node_latency_seconds{{resource=\"{resource}\"}} {seconds}\n")
+            };
+            let parts = [part("disk", 0.001), part("cpu", 0.001), part("network", network)].concat();
+            ScrapedMetrics::parse_prometheus_text(&format!("flotilla_cut_off {cut_off}\n{parts}"))
+        };
+        for (cut_off, expected) in [(0, "n2 is slow"), (1, "no node stands out")] {
+            let pages = [(cut_off, 0.0), (0, 0.5), (0, 0.5)].map(page);
+            let found = check_latency_and_idleness((1..).zip(&pages), None);
+            assert!(found[0].saw.starts_with(expected), "{}", found[0].saw);
+        }
     }
 }
