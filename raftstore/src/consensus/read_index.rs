@@ -81,26 +81,26 @@ async fn run_read_confirmer(
     let (mut reads_in_flight, mut may_overlap) = (0, false);
     loop {
         tokio::select! {
-                    biased;
-                    Some(answered) = rounds.next() => {
-                        reads_in_flight -= answered;
-                        // The wait for an answer starts over, or constant reads would pass for one that is stuck.
-        quiescence.leader.set_read_in_flight(!rounds.is_empty());
-                    }
-                    first = waiting.recv(), if rounds.is_empty() || (may_overlap && reads_in_flight < reads_max) => {
-                        let Some(first) = first else { return };
-                        yield_while_queue_grows(|| waiting.len()).await;
-                        let others = std::iter::from_fn(|| waiting.try_recv().ok());
-                        let reads = Vec::from_iter([first].into_iter().chain(others).take(reads_max - reads_in_flight));
-                        (reads_in_flight, may_overlap) = (reads_in_flight + reads.len(), false);
-                        overlap.as_mut().reset(Instant::now() + ROUND_OVERLAP_DELAY);
-                        if rounds.is_empty() {
-                            quiescence.leader.set_read_in_flight(true);
-                        }
-                        rounds.push(run_round(group, &raft, timeout, reads));
-                    }
-                    () = &mut overlap, if !rounds.is_empty() && !may_overlap => may_overlap = true,
+            biased;
+            Some(answered) = rounds.next() => {
+                reads_in_flight -= answered;
+                // The wait for an answer starts over, or constant reads would pass for one that is stuck.
+                quiescence.leader.set_read_in_flight(!rounds.is_empty());
+            }
+            first = waiting.recv(), if rounds.is_empty() || (may_overlap && reads_in_flight < reads_max) => {
+                let Some(first) = first else { return };
+                yield_while_queue_grows(|| waiting.len()).await;
+                let others = std::iter::from_fn(|| waiting.try_recv().ok());
+                let reads = Vec::from_iter([first].into_iter().chain(others).take(reads_max - reads_in_flight));
+                (reads_in_flight, may_overlap) = (reads_in_flight + reads.len(), false);
+                overlap.as_mut().reset(Instant::now() + ROUND_OVERLAP_DELAY);
+                if rounds.is_empty() {
+                    quiescence.leader.set_read_in_flight(true);
                 }
+                rounds.push(run_round(group, &raft, timeout, reads));
+            }
+            () = &mut overlap, if !rounds.is_empty() && !may_overlap => may_overlap = true,
+        }
     }
 }
 
