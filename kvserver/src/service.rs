@@ -4,6 +4,7 @@
 //! node's place and the services can send the same value directly.
 
 mod backup;
+mod compat;
 mod last_change;
 mod leadership;
 mod metrics;
@@ -38,7 +39,7 @@ pub use watch::WatchOptions;
 pub(crate) use watch::{WATCH_BEGIN_TIME, wait_for_changes};
 
 use futures_util::future::BoxFuture;
-use proto::request::{self, Request, SessionlessBatch};
+use proto::request::{self, ClusterTopology, Request, SessionlessBatch, TopologyGroup, TopologyNode};
 use proto::{
     ClusterMap, Code, Consistency, ControllerChange, ControllerReply, Epoch, Error, FormatLevel, GroupId,
     Limits, NodeId, ShardMap,
@@ -73,17 +74,23 @@ pub use self::{
 /// anything else must leave no trace.
 pub trait NodeApi: Send + Sync + 'static {
     /// Executes a request on keys, leases, sequences or watches. It checks no permissions: callers go through HTTP or
-    /// [`send_from_service`](crate::send_from_service).
+    /// [`send_from_service`](crate::send_from_service). The default calls the deprecated method for each operation.
     ///
     /// # Errors
     /// An error for the request as a whole, whose outcome covers all its writes. The error of one item is in that item's answer.
-    fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>>;
+    fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
+        Box::pin(compat::dispatch(self, request))
+    }
+
+    compat::per_operation_methods!();
 
     /// All spaces, and how much each holds.
     ///
     /// # Errors
     /// If this node has no map yet.
-    fn spaces(&self) -> BoxFuture<'_, Result<SpacesJson, Error>>;
+    fn spaces(&self) -> BoxFuture<'_, Result<SpacesJson, Error>> {
+        Box::pin(async { Ok(SpacesJson::default()) })
+    }
 
     /// Resolves once this node knows a space of that name; it asks no other node. The default resolves at once.
     fn wait_for_space<'a>(&'a self, _name: &'a str) -> BoxFuture<'a, ()> {
@@ -130,20 +137,26 @@ pub trait NodeApi: Send + Sync + 'static {
     /// [`LeaderTransferError`] says whether leadership may have moved.
     fn transfer_leadership(
         &self,
-        expect: Option<Epoch>,
-        group: GroupId,
-        node: NodeId,
-        deadline: Instant,
-    ) -> BoxFuture<'_, Result<u64, LeaderTransferError>>;
+        _expect: Option<Epoch>,
+        _group: GroupId,
+        _node: NodeId,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<u64, LeaderTransferError>> {
+        Box::pin(async { Err(LeaderTransferError::Refused("this node transfers no leadership".to_owned())) })
+    }
 
     /// Which builds the nodes run.
     ///
     /// # Errors
     /// If this node has no map yet.
-    fn upgrade(&self, deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>>;
+    fn upgrade(&self, _deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {
+        Box::pin(async { Ok(UpgradeJson::default()) })
+    }
 
     /// The format level that all nodes can read, as far as this node knows.
-    fn level(&self) -> FormatLevel;
+    fn level(&self) -> FormatLevel {
+        FormatLevel::LATEST
+    }
 
     /// The nodes, groups and shards, as far as this node knows.
     fn cluster(&self) -> ClusterRoutingView;
@@ -223,7 +236,19 @@ impl dyn NodeApi {
     }
 }
 
-/// An [`SessionlessBatch`] with its deadline and request id, as the node stamps and retries it.
+pub(crate) fn topology_for_clients(
+    view: ClusterRoutingView,
+    limits: Limits,
+) -> Result<ClusterTopology, Error> {
+    let ClusterRoutingView { cluster: name, epoch, shards, nodes, groups, shard_groups: ranges, .. } = view;
+    let nodes = nodes.into_iter().map(|node| TopologyNode { id: NodeId(node.id), http: node.http }).collect();
+    let groups =
+        groups.iter().map(|it| TopologyGroup::new(it.id, it.leader, it.term, &it.replicas)).collect();
+    let cluster = ClusterTopology { name, epoch, shards, limits, nodes, groups, shard_groups: Vec::new() };
+    cluster.with_shard_ranges(&ranges).map_err(|why| Error::new(Code::Unavailable, why))
+}
+
+/// A [`SessionlessBatch`] with its deadline and request id, as the node stamps and retries it.
 #[derive(Clone, Debug)]
 pub struct BatchWithDeadline {
     /// Independent operations, executed in any order, each with its own reply. Never empty; a scan is always alone.

@@ -7,6 +7,7 @@ use crate::http::route::{GET_AND_HEAD, Route, unlimited_handler};
 use http_routes::RoutePermission::Anything;
 use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use proto::Right;
+use serde_json::Value;
 
 pub(super) fn routes() -> Vec<Route> {
     vec![
@@ -28,8 +29,25 @@ pub(super) fn routes() -> Vec<Route> {
 
 async fn get_openapi_document(context: RequestContext<'_>) -> Result<Response, Problem> {
     context.parse_query()?;
-    let generate = || json::to_json_bytes(&http_routes::generate_openapi(&context.connection.routes)).into();
+    let generate = || {
+        json::to_json_bytes(&with_former_names(http_routes::generate_openapi(&context.connection.routes)))
+            .into()
+    };
     Ok(response::response_with_body(json::TYPE, context.server.openapi.get_or_init(generate).clone()))
+}
+
+/// Adds a copy of each renamed schema, so that programs on a regenerated client find their types.
+fn with_former_names(mut document: Value) -> Value {
+    let schemas = &mut document["components"]["schemas"];
+    for (former, name) in [("NewSpace", "SpaceRequest"), ("NewToken", "TokenRequest")] {
+        let mut copy = schemas[name].clone();
+        copy["description"] = format!("Use {name}.").into();
+        copy["deprecated"] = true.into();
+        // Makes openapi-generator skip it: in Go, `NewSpace` is the constructor of `Space`.
+        copy["x-internal"] = true.into();
+        schemas[former] = copy;
+    }
+    document
 }
 
 #[cfg(test)]
@@ -37,7 +55,7 @@ mod tests {
     use super::*;
     use crate::api;
     use http_routes::RouteTable;
-    use serde_json::{Value, json};
+    use serde_json::json;
     use std::collections::BTreeSet;
 
     fn page() -> Value {

@@ -4,17 +4,16 @@ use super::frontend::{LEARN_TIME_MAX, NodeService, saturating_millis};
 use crate::encoded;
 use crate::request::{BatchRoutingOptions, ReadAfterWriteBarrier, RequestMetadata};
 use crate::routing::retry::execute_with_retries;
-use crate::service::{BatchWithDeadline, ClusterRoutingView, NodeApi, Transaction, wait_for_changes};
+use crate::service::{BatchWithDeadline, NodeApi, Transaction, topology_for_clients, wait_for_changes};
 use crate::transactions::coordinator::TransactionSizeClass;
 use crate::watching::selection::WatchSelection;
 use crate::watching::watcher::ActiveWatchStream;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{
-    self, BatchResults, ClusterTopology, EncodedBatchReply, Operation, Reply, Request, SessionlessBatch,
-    TopologyGroup, TopologyNode, WatchRequest,
+    self, BatchResults, EncodedBatchReply, Operation, Reply, Request, SessionlessBatch, WatchRequest,
 };
-use proto::{BatchRequest, Code, Error, FormatLevel, NodeId, SpaceId, WriteToken};
+use proto::{BatchRequest, Code, Error, FormatLevel, SpaceId, WriteToken};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -67,7 +66,11 @@ impl NodeService {
             }),
             Operation::Watch(watch) => self.open_watch(named, watch).boxed(),
             Operation::LastChange { key } => self.last_change_of_key(named, key).boxed(),
-            Operation::Cluster => Box::pin(async move { self.cluster_for_clients().map(Reply::Cluster) }),
+            Operation::Cluster => {
+                Box::pin(
+                    async move { topology_for_clients(self.cluster(), self.limits()).map(Reply::Cluster) },
+                )
+            }
             Operation::ResolveSpace => {
                 self.resolve_space(space, named.deadline).map(|id| id.map(Reply::Space)).boxed()
             }
@@ -88,25 +91,6 @@ impl NodeService {
         self.require_cluster_level(FormatLevel::SPACES)?;
         let RequestMetadata { space, deadline, request_id } = named;
         Ok(RequestMetadata { space: self.resolve_space(space, deadline).await?, deadline, request_id })
-    }
-
-    fn cluster_for_clients(&self) -> Result<ClusterTopology, Error> {
-        let ClusterRoutingView { cluster: name, epoch, shards, nodes, groups, shard_groups: ranges, .. } =
-            self.cluster();
-        let nodes =
-            nodes.into_iter().map(|node| TopologyNode { id: NodeId(node.id), http: node.http }).collect();
-        let groups =
-            groups.iter().map(|it| TopologyGroup::new(it.id, it.leader, it.term, &it.replicas)).collect();
-        let cluster = ClusterTopology {
-            name,
-            epoch,
-            shards,
-            limits: self.limits(),
-            nodes,
-            groups,
-            shard_groups: Vec::new(),
-        };
-        cluster.with_shard_ranges(&ranges).map_err(|why| Error::new(Code::Unavailable, why))
     }
 
     async fn execute_encoded_batch(
@@ -174,7 +158,7 @@ impl NodeService {
     async fn run_transaction(
         &self,
         named: RequestMetadata<&str>,
-        request: request::Transaction,
+        mut request: request::Transaction,
     ) -> Result<Reply, Error> {
         let RequestMetadata { space, deadline, request_id } = named;
         if request.reliance.is_none() {
@@ -185,22 +169,11 @@ impl NodeService {
             ids.insert(name.clone(), self.resolve_space(name.as_deref().unwrap_or(space), deadline).await?);
         }
         let id = |name: Option<String>| ids[&name];
-        let transaction = Transaction {
-            leases: request.leases,
-            conditions: request
-                .conditions
-                .into_iter()
-                .map(|(place, test)| (place.map_space(&id), test))
-                .collect(),
-            then: request.then.into_iter().map(|action| action.map_space(&id)).collect(),
-            otherwise: request.otherwise.into_iter().map(|action| action.map_space(&id)).collect(),
-            deadline,
-            request_id,
-        };
-        let Some(reliance) = request.reliance else {
-            let class =
-                if request.is_bulk { TransactionSizeClass::Bulk } else { TransactionSizeClass::Ordinary };
-            let result = self.coordinator.execute_transaction(transaction, class, request.is_batched).await;
+        let class = if request.is_bulk { TransactionSizeClass::Bulk } else { TransactionSizeClass::Ordinary };
+        let (reliance, is_batched) = (request.reliance.take(), request.is_batched);
+        let transaction = Transaction::from_request(request, deadline, request_id).map_spaces(&id);
+        let Some(reliance) = reliance else {
+            let result = self.coordinator.execute_transaction(transaction, class, is_batched).await;
             return result.map(Reply::Transaction);
         };
         // Not `self.require_level`: a node without a map must not assume the level, since earlier builds misread range guards.

@@ -25,7 +25,7 @@ use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{Reply, Request};
 use proto::{
     ClusterMap, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, FormatLevel, GroupId,
-    GroupView, LeaseId, Limits, NodeId, ShardMap, SpaceId, SpaceLookupStatus,
+    GroupView, LeaseId, Limits, NodeId, Revision, ShardId, ShardMap, SpaceId, SpaceLookupStatus,
 };
 use raftstore::{DiskSpaceMeasurement, Host, RaftMemberAddresses};
 use shardctrler::{ControllerHandle, ExecuteError, ShardMovePlan};
@@ -142,6 +142,31 @@ impl NodeService {
 impl NodeApi for NodeService {
     fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
         self.dispatch_request(request)
+    }
+
+    fn execute_for_old_method<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<Reply, Error>> {
+        self.dispatch_request(request)
+    }
+
+    fn has_come_to(&self, shard: ShardId, revision: Revision, deadline: Instant) -> BoxFuture<'_, bool> {
+        let routes = &self.router.routes;
+        let group = routes.cluster_map().ok().and_then(|map| routes.group_of_shard(&map, shard));
+        Box::pin(async move {
+            let Some(replica) = group.and_then(|group| self.router.replica_of(group)) else { return false };
+            let mut applied = replica.group.applied();
+            loop {
+                applied.borrow_and_update();
+                match replica.group.read_stale(|machine| machine.serving_or_frozen_revision(shard)) {
+                    Ok(reached) if reached >= revision => return true,
+                    Ok(_)
+                        if matches!(
+                            tokio::time::timeout_at(deadline, applied.changed()).await,
+                            Ok(Ok(()))
+                        ) => {}
+                    _ => return false,
+                }
+            }
+        })
     }
 
     fn spaces(&self) -> BoxFuture<'_, Result<SpacesJson, Error>> {

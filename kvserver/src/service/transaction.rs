@@ -1,7 +1,7 @@
 //! A transaction as the coordinator executes it, and its limits.
 
 use proto::LeaseId;
-use proto::request::{KeyAction, KeyCondition, QualifiedKey};
+use proto::request::{self, KeyAction, KeyCondition, QualifiedKey};
 use tokio::time::Instant;
 
 /// The most leases, conditions, and actions per branch in one transaction.
@@ -28,4 +28,22 @@ pub struct Transaction<S = Option<String>> {
     pub deadline: Instant,
     /// The request id, for responses, logs and traces on every node.
     pub request_id: u128,
+}
+
+impl Transaction {
+    /// Leaves out the request's conditions on ranges and sequences.
+    pub(crate) fn from_request(request: request::Transaction, deadline: Instant, request_id: u128) -> Self {
+        let request::Transaction { leases, conditions, then, otherwise, .. } = request;
+        Self { leases, conditions, then, otherwise, deadline, request_id }
+    }
+}
+
+impl<S> Transaction<S> {
+    pub(crate) fn map_spaces<T>(self, space: &impl Fn(S) -> T) -> Transaction<T> {
+        let Self { leases, conditions, then, otherwise, deadline, request_id } = self;
+        let conditions = conditions.into_iter().map(|(key, test)| (key.map_space(space), test)).collect();
+        let [then, otherwise] = [then, otherwise]
+            .map(|branch| branch.into_iter().map(|action| action.map_space(space)).collect());
+        Transaction { leases, conditions, then, otherwise, deadline, request_id }
+    }
 }

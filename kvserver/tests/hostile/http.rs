@@ -11,13 +11,13 @@ use futures_util::future::BoxFuture;
 use kvserver::HttpConfig;
 use kvserver::http::Server;
 use kvserver::service::{
-    Answer, BatchResults, ClusterRoutingView, EncodedBatchReply, LeaderTransferError, MetricsText, NodeApi,
-    NodeStatus, Operation, Record, Reply, SpacesJson, UpgradeJson,
+    Answer, BatchResults, ClusterRoutingView, EncodedBatchReply, MetricsText, NodeApi, NodeStatus, Operation,
+    Record, Reply,
 };
 use proto::request::{self, Request};
 use proto::{
     ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, DEFAULT_SPACE, Epoch, Error,
-    FormatLevel, GroupId, Limits, NodeId, Revision, ShardMap, Version,
+    Limits, NodeId, Revision, ShardMap, Version,
 };
 use raftstore::{Network, SimulatedNetwork};
 use shardctrler::{Controller, ExecuteError, ShardMovePlan};
@@ -102,28 +102,6 @@ fn reply(request: Request<'_>) -> Result<request::Reply, Error> {
 impl NodeApi for Node {
     fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
         async move { reply(request) }.boxed()
-    }
-
-    fn spaces(&self) -> BoxFuture<'_, Result<SpacesJson, Error>> {
-        async { Ok(SpacesJson::default()) }.boxed()
-    }
-
-    fn transfer_leadership(
-        &self,
-        _: Option<Epoch>,
-        _: GroupId,
-        _: NodeId,
-        _: Instant,
-    ) -> BoxFuture<'_, Result<u64, LeaderTransferError>> {
-        async { Err(LeaderTransferError::Unavailable("this node leads no group".into())) }.boxed()
-    }
-
-    fn upgrade(&self, _deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {
-        async { Ok(UpgradeJson::default()) }.boxed()
-    }
-
-    fn level(&self) -> FormatLevel {
-        FormatLevel::LATEST
     }
 
     fn cluster_map(&self) -> Result<ClusterMap, Error> {

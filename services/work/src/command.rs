@@ -4,11 +4,13 @@ mod follow;
 mod printer;
 mod tasks;
 mod wait;
+mod words;
 mod work;
 mod worker;
 
 pub use printer::print_log;
 pub use wait::{DelayNoticePrinter, report_skipped, wait_or_cancel};
+pub(crate) use words::word_command;
 
 use crate::executor::TaskExecutor;
 use bytes::Bytes;

@@ -6,7 +6,7 @@ use crate::program::ProgramExecutor;
 use crate::worker::{Worker, WorkerConfig};
 use crate::{SPACE, command, page, routes};
 use service_cli::CliCommand;
-use service_host::{ConsolePage, Failure, Host, Parts, Service, Task};
+use service_host::{Command, ConsolePage, Failure, Host, Parts, Service, Task};
 use std::sync::Arc;
 
 /// The number of slots of a node's worker in `flotilla dev`.
@@ -49,6 +49,10 @@ impl Service for WorkService {
 
     fn reaches_all_keys(&self) -> bool {
         true
+    }
+
+    fn command(&self) -> Option<Command> {
+        Some(command::word_command())
     }
 
     fn commands(&self) -> Vec<CliCommand> {

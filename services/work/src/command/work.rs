@@ -109,38 +109,10 @@ impl WorkArgs {
         }
     }
 
-    /// Builds a task for one attempt at `command`, under the next number in its job. Uploads the files, but does not submit
-    /// the task.
-    async fn build_task_spec(
-        &self,
-        client: &Client,
-        job: &str,
-        command: &[&str],
-    ) -> Result<TaskSpec, service_host::Failure> {
-        ensure_service_space(client, SPACE).await?;
-        let (orders, mut files) = (WorkClient::new(client), Vec::new());
-        for file in &self.files {
-            let (bytes, _) = read_file(file).await?;
-            let name = file.file_name().ok_or("a file needs a name")?.to_string_lossy();
-            files.push(orders.send(&name, bytes, true).await?);
-        }
-        // The random suffix separates concurrent submissions with the same number.
-        let name = format!("{:04}-{:04x}", orders.look(job).await?.len() + 1, rand::random::<u16>());
-        let order = TaskSpec::new(job, name, "program", json!({ "command": command }));
-        Ok(TaskSpec {
-            files,
-            attempts_max: 1,
-            on: self.on.clone(),
-            time_max_ms: self.time_limit.map(to_millis),
-            ..order
-        })
-    }
-
     async fn run_program(&self, client: &Client, job: &str, command: &[&str]) -> Result<(), Failure> {
-        let (orders, order) = (
-            WorkClient::new(client),
-            self.build_task_spec(client, job, command).await.map_err(Failure::from_error)?,
-        );
+        let order = program_task(client, job, command, &self.files).await.map_err(Failure::from_error)?;
+        let order = TaskSpec { on: self.on.clone(), time_max_ms: self.time_limit.map(to_millis), ..order };
+        let orders = WorkClient::new(client);
         if !self.detach {
             return run_attached(&orders, &order).await;
         }
@@ -183,6 +155,29 @@ impl WorkArgs {
     }
 }
 
+/// Builds a task for one attempt at `command`, under the next number in its job. Uploads the files, but does not submit the task.
+pub(super) async fn program_task(
+    client: &Client,
+    job: &str,
+    command: &[&str],
+    paths: &[PathBuf],
+) -> Result<TaskSpec, service_host::Failure> {
+    ensure_service_space(client, SPACE).await?;
+    let (orders, mut files) = (WorkClient::new(client), Vec::new());
+    for path in paths {
+        let (bytes, _) = read_file(path).await?;
+        let name = path.file_name().ok_or("a file needs a name")?.to_string_lossy();
+        files.push(orders.send(&name, bytes, true).await?);
+    }
+    // The random suffix separates concurrent submissions with the same number.
+    let name = format!("{:04}-{:04x}", orders.look(job).await?.len() + 1, rand::random::<u16>());
+    Ok(TaskSpec {
+        files,
+        attempts_max: 1,
+        ..TaskSpec::new(job, name, "program", json!({ "command": command }))
+    })
+}
+
 /// Submits the task and follows it. A signal cancels the task; a second one ends the wait for that.
 async fn run_attached(orders: &WorkClient, order: &TaskSpec) -> Result<(), Failure> {
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
@@ -214,7 +209,7 @@ async fn run_attached(orders: &WorkClient, order: &TaskSpec) -> Result<(), Failu
     Err(interruption_failure(signal, order, result))
 }
 
-fn task_exit_result(task: &TaskInfo) -> Result<(), Failure> {
+pub(super) fn task_exit_result(task: &TaskInfo) -> Result<(), Failure> {
     let status = match task.state {
         TaskState::Done { .. } => return Ok(()),
         TaskState::Cancelled => "was cancelled".to_owned(),
