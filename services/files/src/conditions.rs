@@ -111,7 +111,7 @@ fn parse_range(header: &str, size: u64) -> Option<Range<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{header_map, seeded};
+    use crate::testing::header_map;
     use proptest::prelude::*;
 
     const MODIFIED: &str = "Thu, 01 Jan 1970 00:00:05 GMT";
@@ -170,8 +170,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         /// No header selects bytes outside the file.
         #[test]
         fn ranges_stay_within_the_file(header in "bytes=[0-9]{0,21}[-, +]{0,2}[0-9]{0,21}", size in 0..2000_u64) {

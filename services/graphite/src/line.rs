@@ -58,7 +58,6 @@ fn parse_series<'a>(series: &'a str, labels: &mut Vec<(&'a str, &'a str)>) -> Op
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
     use service_segments::SenderCounters;
     use service_series::intake::LineBlock;
 
@@ -119,7 +118,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         /// No input panics, and an accepted line has a name and a number.
         #[test]

@@ -80,17 +80,6 @@ mod tests {
     use super::*;
     use proptest::collection::vec;
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
-
-    /// `PROPTEST_RNG_SEED` selects another.
-    const SEED: u64 = 0x5eed;
-
-    fn config() -> ProptestConfig {
-        let default = ProptestConfig::default();
-        let rng_seed =
-            if default.rng_seed == RngSeed::Random { RngSeed::Fixed(SEED) } else { default.rng_seed };
-        ProptestConfig { cases: 500, rng_seed, ..default }
-    }
 
     /// Every version of every API, with a header whose client id is null.
     fn headers() -> impl Iterator<Item = Vec<u8>> {
@@ -119,7 +108,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(config())]
+        #![proptest_config(ProptestConfig::with_cases(500))]
 
         /// No body makes the decoder of any version of any API panic.
         #[test]

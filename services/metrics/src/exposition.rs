@@ -196,7 +196,6 @@ mod tests {
     use super::ExpositionFormat::{OpenMetrics, Prometheus};
     use super::*;
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
     use service_series::Labels;
 
     fn parse(page: &str, format: ExpositionFormat) -> Vec<String> {
@@ -273,7 +272,7 @@ orders_total{path="C:\\a \"b\"\nc"} 3.0 # {trace_id="a1"} 3.0 1798313412.373645
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         /// No input panics.
         #[test]

@@ -132,7 +132,6 @@ mod tests {
     use super::*;
     use crate::compression::decompress_snappy;
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     /// Recorded from Prometheus 2.42: two scrapes, with an exemplar, and a stale marker for a series that the second one lacked.
     const SAMPLES: &str = "\
@@ -186,7 +185,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+        #![proptest_config(ProptestConfig::with_cases(2_000))]
 
         /// No damage to a message panics.
         #[test]

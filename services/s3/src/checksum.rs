@@ -237,7 +237,6 @@ impl Hasher {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::seeded;
     use proptest::prelude::*;
 
     fn checksum(algorithm: ChecksumAlgorithm, data: &[u8]) -> Checksum {
@@ -294,8 +293,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         #[test]
         fn the_crcs_of_parts_combine(parts in prop::collection::vec(any::<Vec<u8>>(), 0..4), index in 0..3_usize) {
             let algorithm = ChecksumAlgorithm::ALL[index];

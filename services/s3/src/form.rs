@@ -125,7 +125,6 @@ fn parameter<'a>(header: &'a str, wanted: &str) -> Option<&'a str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::seeded;
     use proptest::prelude::*;
 
     type Field = (String, Option<String>, Vec<u8>);
@@ -145,8 +144,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         #[test]
         fn fields_do_not_depend_on_how_the_body_is_cut(file in "(\r\n|--|x|\r|z){0,30}", piece_bytes in 1..40_usize) {
             let body = format!(

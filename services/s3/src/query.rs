@@ -56,7 +56,6 @@ pub(crate) fn url_encode(text: &str) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::seeded;
     use proptest::prelude::*;
 
     #[test]
@@ -69,8 +68,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         #[test]
         fn encoded_text_decodes(text in ".{0,20}", garbage in "[%&=+a-f0-9]{0,20}") {
             let query = Query::parse(&format!("a={}", url_encode(&text))).unwrap();

@@ -46,7 +46,6 @@ fn beyond_the_end(size: u64) -> S3Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::seeded;
     use proptest::prelude::*;
 
     #[test]
@@ -66,8 +65,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         #[test]
         fn accepted_ranges_lie_inside_the_object(header in "bytes=[0-9]{0,2}[-,]{1,2}[0-9]{0,21}", size in 0..50_u64) {
             let accepted = [parse_read_range(&header, size).ok().flatten(), parse_copy_range(&header, size).ok()];

@@ -6,11 +6,9 @@ use crate::receiver::{BlockKind, FileReceiver};
 use crate::sender::FileSender;
 use bytes::Bytes;
 use proptest::prelude::*;
-use proptest::test_runner::{RngAlgorithm, RngSeed, TestRng};
+use proptest::test_runner::{RngAlgorithm, TestRng};
 use std::collections::VecDeque;
 use std::time::Duration;
-
-const SEED: u64 = 1350;
 
 /// The chances of each fault, in percent of the packets.
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,14 +88,8 @@ fn transfer(file: &[u8], window_blocks: usize, rates: FaultRates, seed: [u8; 32]
     (received, sent)
 }
 
-fn config() -> ProptestConfig {
-    let default = ProptestConfig::default();
-    let rng_seed = if default.rng_seed == RngSeed::Random { RngSeed::Fixed(SEED) } else { default.rng_seed };
-    ProptestConfig { cases: 500, rng_seed, ..default }
-}
-
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(ProptestConfig::with_cases(500))]
 
     /// A file arrives whole whatever the network does.
     #[test]

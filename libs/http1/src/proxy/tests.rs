@@ -6,11 +6,7 @@ use crate::{BodyDecoder, BufferedStream, Framing, Request, Response};
 use futures_util::FutureExt;
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
 use std::time::Duration;
-
-/// `PROPTEST_RNG_SEED` selects another.
-const SEED: u64 = 0x5eed;
 
 const NEXT_MESSAGE: &str = "GET /next HTTP/1.1\r\nhost: a\r\n\r\n";
 
@@ -164,14 +160,8 @@ const OPTIONS: ProxyOptions<'_> = ProxyOptions {
     body_timeout: Duration::ZERO,
 };
 
-fn config() -> ProptestConfig {
-    let default = ProptestConfig::default();
-    let rng_seed = if default.rng_seed == RngSeed::Random { RngSeed::Fixed(SEED) } else { default.rng_seed };
-    ProptestConfig { cases: 2_000, rng_seed, ..default }
-}
-
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     /// A backend reads each forwarded request as exactly one, with the client's body and the client's real address.
     #[test]

@@ -65,7 +65,6 @@ impl fmt::Display for TransferCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::seeded;
     use proptest::prelude::*;
 
     /// Each value of a byte has a word of its own.
@@ -86,8 +85,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         /// No text becomes a code that could name another folder.
         #[test]
         fn codes_are_plain(text in "((fox|OWL)[- ]){5}(fox|\\PC{0,3})[/. ]?") {

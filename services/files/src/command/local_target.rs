@@ -113,7 +113,6 @@ fn open_subfolder(parent: &File, name: &str) -> Result<File, Errno> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::seeded;
     use proptest::prelude::*;
     use std::os::unix::fs::symlink;
     use std::path::Component;
@@ -155,8 +154,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         /// Every accepted key leads strictly below the root.
         #[test]
         fn accepted_keys_stay_below_the_root(key in r"[a./\\\x00]{0,8}") {

@@ -61,7 +61,6 @@ impl fmt::Display for RemotePath {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::seeded;
     use proptest::prelude::*;
 
     /// Paths join with exactly one slash, and their name is the last segment.
@@ -87,8 +86,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         /// Any text is refused, or parses to a path that survives printing.
         #[test]
         fn paths_survive_printing(text in "[a-c./-]{0,6}\\PC{0,6}") {

@@ -148,7 +148,7 @@ impl ChecksumVerifier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{header_map, seeded};
+    use crate::testing::header_map;
     use proptest::prelude::*;
 
     /// Metadata may be empty or have keys without values, but no repeated key and nothing but Base64.
@@ -205,8 +205,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         /// No header makes a parser panic.
         #[test]
         fn parsers_do_not_panic(header in "(final;|sha1 |sha-256=:)?[a-cä=,;:/ ]{0,60}") {

@@ -49,7 +49,6 @@ fn parse_topics(metadata: &[u8]) -> Option<Vec<String>> {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     fn topics(protocol_type: &str, metadata: &[u8]) -> Vec<String> {
         let protocols = [MemberProtocol { name: "range".into(), metadata: metadata.to_vec() }];
@@ -76,8 +75,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
         /// No metadata panics, or yields more than it holds.
         #[test]
         fn any_metadata_is_safe(metadata in prop::collection::vec(prop_oneof![4 => 0..3_u8, 1 => any::<u8>()], 0..40)) {

@@ -2,7 +2,7 @@
 
 use super::post_policy::{Policy, parse_signature};
 use super::*;
-use crate::testing::{header_map, seeded};
+use crate::testing::header_map;
 use axum::http::Request;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -180,8 +180,6 @@ fn a_signed_form_needs_a_policy() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
-
     #[test]
     fn damaged_signatures_do_not_panic(index in 0..4_usize, at: prop::sample::Index, damage in "[-/=,;:&%+TZa-f0-9]{0,20}", cut in 0..20_usize) {
         let request = [v4_get(), V4_URL.to_owned(), V2_HEADER.to_owned(), V2_URL.to_owned()][index].clone();

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::auth::tests::{V4_AUTHORIZATION, head, sender};
-use crate::testing::seeded;
 use futures_util::{FutureExt, stream};
 use proptest::prelude::*;
 
@@ -143,8 +142,6 @@ fn an_interrupted_body_stays_failed() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
-
     #[test]
     fn the_result_does_not_depend_on_how_the_body_is_cut(piece_bytes in 1..60_usize) {
         prop_assert_eq!(read(UNSIGNED, UNSIGNED_BODY, piece_bytes), Ok(("123456789".into(), Some("y/Q5Jg==".to_owned()))));

@@ -151,7 +151,6 @@ fn resolve(reference: &BytesRef<'_>) -> Result<char, S3Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::seeded;
     use crate::xml::XmlWriter;
     use proptest::prelude::*;
 
@@ -178,8 +177,6 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(seeded())]
-
         #[test]
         fn any_markup_is_parsed_or_refused(document in "(<A>|</A>|<B/>|&|#x?|;|<!|\\[CDATA\\[|\\]\\]>|<\\?|--|[0-9a>\"é]){0,24}") {
             drop(Element::parse(document.as_bytes(), "A"));

@@ -2,7 +2,6 @@
 
 use super::*;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 const CONFIG: AggregatorConfig = AggregatorConfig {
     name_expiry_ms: 20_000,
@@ -192,7 +191,7 @@ fn no_tag_is_lost() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     /// No input panics, in the parser or in a flush.
     #[test]

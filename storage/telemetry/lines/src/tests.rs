@@ -16,11 +16,7 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
-use proptest::test_runner::RngSeed;
 use service_segments::PAYLOAD_BYTES_MAX;
-
-/// `PROPTEST_RNG_SEED` selects another.
-const SEED: u64 = 0x5eed;
 
 const GOLDEN_PAYLOAD: &[u8] = b"\x01\x12\x04web1\x03app\x00\x00\x00\x05k=\"v\"\
     \x09\x13\x00\x0c\x04\x00\x2e\x01\x02\x05\x11\
@@ -286,14 +282,8 @@ fn occurs(term: &str, is_open: [bool; 2], text: &[u8]) -> bool {
     })
 }
 
-fn config() -> ProptestConfig {
-    let default = ProptestConfig::default();
-    let rng_seed = if default.rng_seed == RngSeed::Random { RngSeed::Fixed(SEED) } else { default.rng_seed };
-    ProptestConfig { cases: 1_000, rng_seed, ..default }
-}
-
 proptest! {
-    #![proptest_config(config())]
+    #![proptest_config(ProptestConfig::with_cases(1_000))]
 
     /// The journal, and a segment behind its filter, give what a naive scan gives, for any excerpt of a line.
     #[test]

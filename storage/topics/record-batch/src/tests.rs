@@ -6,10 +6,7 @@ use bytes::{Bytes, BytesMut};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
-use proptest::test_runner::RngSeed;
 
-/// `PROPTEST_RNG_SEED` selects another.
-const SEED: u64 = 0x5eed;
 const PRODUCER: Producer = Producer { id: 42, epoch: 3 };
 const TIME_MS: i64 = 1_700_000_000_000;
 
@@ -178,14 +175,8 @@ fn records() -> impl Strategy<Value = Vec<Record>> {
     vec(record, 1..8)
 }
 
-fn config(cases: u32) -> ProptestConfig {
-    let default = ProptestConfig::default();
-    let rng_seed = if default.rng_seed == RngSeed::Random { RngSeed::Fixed(SEED) } else { default.rng_seed };
-    ProptestConfig { cases, rng_seed, ..default }
-}
-
 proptest! {
-    #![proptest_config(config(200))]
+    #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
     fn stored_batches_return_their_records(batches in vec((records(), select(&Compression::ALL)), 1..3)) {
@@ -224,7 +215,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(config(5_000))]
+    #![proptest_config(ProptestConfig::with_cases(5_000))]
 
     /// The CRC is correct, so that the damage reaches the codecs and the records.
     #[test]

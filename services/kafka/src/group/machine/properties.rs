@@ -4,7 +4,6 @@
 use super::tests::{REBALANCE_MS, SESSION_MS, SETTINGS, first_join, protocols};
 use super::*;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 const CLIENTS: usize = 4;
 
@@ -214,7 +213,7 @@ impl Harness {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig::with_cases(300))]
 
     /// Members learn only what is stored, and from any state, the group becomes stable with exactly its live clients.
     #[test]

@@ -1,6 +1,6 @@
 use super::*;
 use proptest::prelude::*;
-use proptest::test_runner::{Config, RngSeed};
+use proptest::test_runner::Config;
 
 const TIMEOUT_MS: u32 = 1_000;
 const TOPIC: (&str, u64) = ("orders", 5);
@@ -159,7 +159,7 @@ fn the_stored_form_is_stable() {
 }
 
 proptest! {
-    #![proptest_config(Config { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
+    #![proptest_config(Config { failure_persistence: None, ..Config::default() })]
 
     /// Whatever current and earlier producers send, a transaction has one outcome, only its own producer commits it, and
     /// it ends only through its markers.

@@ -5,9 +5,6 @@ use crate::Query;
 use crate::functions::{FUNCTIONS, ValueType};
 use proptest::prelude::*;
 use proptest::sample::select;
-use proptest::test_runner::RngSeed;
-
-const SEED: u64 = 0x7072_6f6d;
 
 #[test]
 fn unusual_queries_are_valid() {
@@ -134,14 +131,8 @@ fn valid_vector() -> impl Strategy<Value = String> {
     })
 }
 
-fn config(cases: u32) -> ProptestConfig {
-    let default = ProptestConfig::default();
-    let rng_seed = if default.rng_seed == RngSeed::Random { RngSeed::Fixed(SEED) } else { default.rng_seed };
-    ProptestConfig { cases, rng_seed, failure_persistence: None, ..default }
-}
-
 proptest! {
-    #![proptest_config(config(10_000))]
+    #![proptest_config(ProptestConfig::with_cases(10_000))]
 
     #[test]
     fn no_text_makes_the_parser_panic(text in token_soup()) {
@@ -150,7 +141,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(config(1000))]
+    #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
     fn no_expression_makes_the_evaluator_panic(text in valid_vector()) {
