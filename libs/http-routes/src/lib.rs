@@ -13,6 +13,7 @@
 //! This crate knows no socket, node or service.
 
 mod axum_router;
+pub mod conditions;
 mod doc;
 mod openapi;
 mod pattern;

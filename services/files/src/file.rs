@@ -1,6 +1,5 @@
 //! `PUT`, `GET`, `HEAD` and `DELETE` of one file.
 
-use crate::conditions::{ReadPlan, Validators, http_date, is_conditional_write, permits_write, plan_read};
 use crate::media_type;
 use crate::request::{BodyReader, header_text, stated_digest};
 use crate::wire::{CONTENT_DIGEST, FileInfo, REPR_DIGEST, digest_header, to_hex};
@@ -14,6 +13,9 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, NoContent, Response};
 use axum::{Extension, Json};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use http_routes::conditions::{
+    ReadPlan, Validators, http_date, is_conditional_write, permits_write, plan_read,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use service_host::{Caller, Host, Problem, Right};
@@ -40,7 +42,7 @@ pub(crate) fn authorized_path(caller: &Caller, needs: Right, path: &str) -> Resu
 
 /// Describes the file at `path`.
 pub(crate) fn file_info(path: String, info: &ObjectInfo) -> FileInfo {
-    let Validators { etag, modified_ms } = validators(info);
+    let FileValidators { etag, modified_ms } = validators(info);
     FileInfo { path, size: info.size, etag, sha256: info.sha256.map(|digest| to_hex(&digest)), modified_ms }
 }
 
@@ -139,8 +141,24 @@ impl FileUrl {
     }
 }
 
-fn validators(info: &ObjectInfo) -> Validators {
-    Validators { etag: format!("\"{}\"", info.etag), modified_ms: info.modified_ms }
+struct FileValidators {
+    /// With its quotes.
+    etag: String,
+    modified_ms: u64,
+}
+
+impl Validators for FileValidators {
+    fn has_etag(&self, tag: &str) -> bool {
+        tag == self.etag
+    }
+
+    fn modified_s(&self) -> u64 {
+        self.modified_ms / 1_000
+    }
+}
+
+fn validators(info: &ObjectInfo) -> FileValidators {
+    FileValidators { etag: format!("\"{}\"", info.etag), modified_ms: info.modified_ms }
 }
 
 /// Checks a write's conditions against `current`, and returns what must still hold when the write commits.
@@ -148,7 +166,7 @@ pub(crate) fn write_condition(
     headers: &HeaderMap,
     current: Option<&ObjectInfo>,
 ) -> Result<Condition, Problem> {
-    if !permits_write(headers, current.map(validators).as_ref()) {
+    if !permits_write(headers, current.map(validators).as_ref().map(|file| file as _)) {
         return Err(Error::PreconditionFailed.into());
     }
     if headers.contains_key(IF_UNMODIFIED_SINCE) && !headers.contains_key(IF_MATCH) {

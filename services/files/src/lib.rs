@@ -19,7 +19,6 @@
 
 mod bucket;
 mod command;
-mod conditions;
 mod expiry;
 mod file;
 mod media_type;

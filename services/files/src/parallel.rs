@@ -1,6 +1,5 @@
 //! Uploads whose parts any number of clients write by offset, at any nodes. Every request is safe to repeat.
 
-use crate::conditions::is_conditional_write;
 use crate::file::{attributes, authorized_path, file_info, write_condition};
 use crate::request::{BodyReader, stated_digest};
 use crate::wire::{self, CONTENT_DIGEST, FileInfo, PartInfo, PartQuery, UploadInfo, sha256_from_hex, to_hex};
@@ -9,6 +8,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::HeaderMap;
 use axum::response::NoContent;
 use axum::{Extension, Json};
+use http_routes::conditions::is_conditional_write;
 use service_host::{Caller, Host, JsonBody, Problem, Right};
 use service_objects::{Condition, Error, NewUpload, ObjectInfo, Objects, Upload, UploadKind};
 

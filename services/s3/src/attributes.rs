@@ -7,9 +7,9 @@ use crate::tagging::parse_tagging_header;
 use crate::xml::XmlWriter;
 use axum::http::header::{CONTENT_TYPE, ETAG, LAST_MODIFIED};
 use axum::http::{HeaderMap, HeaderValue};
+use http_routes::conditions::http_date;
 use service_objects::{Attributes, ETag, ObjectInfo};
 use std::collections::BTreeMap;
-use std::time::{Duration, UNIX_EPOCH};
 
 /// The standard headers that an object keeps. A read can override each with a `response-` parameter.
 pub(crate) const STORED_HEADERS: [&str; 6] = [
@@ -90,11 +90,7 @@ pub(crate) fn add_attribute_headers(headers: &mut HeaderMap, attributes: &Attrib
 /// Adds `ETag` and `Last-Modified`.
 pub(crate) fn add_validators(headers: &mut HeaderMap, info: &ObjectInfo) -> Result<(), S3Error> {
     set_header(headers, ETAG, &quoted(info.etag))?;
-    set_header(
-        headers,
-        LAST_MODIFIED,
-        &httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(info.modified_ms)),
-    )
+    set_header(headers, LAST_MODIFIED, &http_date(info.modified_ms))
 }
 
 pub(crate) fn quoted(etag: ETag) -> String {

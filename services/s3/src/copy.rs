@@ -4,7 +4,7 @@ use crate::attributes::{
     encode_checksum, parse_attributes, part_etag, quoted, write_checksum, write_object_checksum,
 };
 use crate::checksum::{ChecksumAlgorithm, Hasher};
-use crate::conditions::{ConditionHeaders, write_condition};
+use crate::conditions::{CopySourceHeaders, is_modified, write_condition};
 use crate::error::{ErrorCode, S3Error};
 use crate::multipart::{UploadChecksum, find_open_upload, required_part_number};
 use crate::query::Query;
@@ -92,7 +92,7 @@ async fn read_source(request: &S3Request) -> Result<Object, S3Error> {
     let Target { bucket, key } = Target::parse(None, path)?;
     let object = request.objects.get(&request.path_of(Right::Read, &bucket, &key)?).await?;
     let info = &object.info;
-    match ConditionHeaders::COPY_SOURCE.is_modified(&request.head.headers, info.etag, info.modified_ms)? {
+    match is_modified(&CopySourceHeaders(&request.head.headers), info.etag, info.modified_ms)? {
         true => Ok(object),
         false => Err(Error::PreconditionFailed.into()),
     }

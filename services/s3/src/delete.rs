@@ -1,7 +1,7 @@
 //! DeleteObject and DeleteObjects. Deleting a key that does not exist succeeds, whatever the conditions.
 
 use crate::buckets::read_bucket;
-use crate::conditions::{parse_http_date, write_condition};
+use crate::conditions::write_condition;
 use crate::error::S3Error;
 use crate::request::{S3Request, check_version_id};
 use crate::xml::{Element, XmlWriter, malformed_xml};
@@ -9,6 +9,7 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
+use http_routes::conditions::parse_http_date;
 use service_host::Right;
 use service_objects::{Condition, Error};
 use std::sync::Arc;

@@ -1,28 +1,30 @@
 //! Byte ranges: the `Range` of a read (RFC 9110, section 14), and the stricter one of a part's copy.
 
+use crate::conditions::ObjectValidators;
 use crate::error::{ErrorCode, S3Error};
+use axum::http::HeaderMap;
 use axum::http::header::CONTENT_RANGE;
+use http_routes::conditions::{ReadPlan, parse_position, plan_range};
 use std::ops::Range;
 
-/// The bytes that `header` selects from an object of `size` bytes. Like S3, it ignores an invalid header and one with
-/// several ranges.
-pub(crate) fn parse_read_range(header: &str, size: u64) -> Result<Option<Range<u64>>, S3Error> {
-    let Some((first, last)) = split_range(header) else { return Ok(None) };
-    let range = match (parse_offset(first), parse_offset(last)) {
-        (Some(first), Some(last)) if first <= last => first..size.min(last.saturating_add(1)),
-        (Some(first), None) if last.is_empty() => first..size,
-        (None, Some(count)) if first.is_empty() => size.saturating_sub(count)..size,
-        _ => return Ok(None),
-    };
-    if range.is_empty() {
-        return Err(beyond_the_end(size).with_header(CONTENT_RANGE, format!("bytes */{size}")));
+/// The bytes that a read selects from an object of `size` bytes; `None` for the whole object.
+pub(crate) fn parse_read_range(
+    headers: &HeaderMap,
+    object: &ObjectValidators,
+    size: u64,
+) -> Result<Option<Range<u64>>, S3Error> {
+    match plan_range(headers, object, size) {
+        ReadPlan::Partial(range) => Ok(Some(range)),
+        ReadPlan::RangeNotSatisfiable => {
+            Err(beyond_the_end(size).with_header(CONTENT_RANGE, format!("bytes */{size}")))
+        }
+        _ => Ok(None),
     }
-    Ok(Some(range))
 }
 
 /// The bytes that `x-amz-copy-source-range` selects; both ends must be given and lie inside the source.
 pub(crate) fn parse_copy_range(header: &str, size: u64) -> Result<Range<u64>, S3Error> {
-    match split_range(header).map(|(first, last)| (parse_offset(first), parse_offset(last))) {
+    match split_range(header).map(|(first, last)| (parse_position(first), parse_position(last))) {
         Some((Some(first), Some(last))) if first <= last && last < size => Ok(first..last + 1),
         Some((Some(first), Some(last))) if first <= last => Err(beyond_the_end(size)),
         _ => Err(S3Error::invalid_argument("x-amz-copy-source-range", "must have the form bytes=first-last")),
@@ -33,11 +35,6 @@ fn split_range(header: &str) -> Option<(&str, &str)> {
     header.strip_prefix("bytes=")?.split_once('-')
 }
 
-fn parse_offset(digits: &str) -> Option<u64> {
-    let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    is_number.then(|| digits.parse().unwrap_or(u64::MAX))
-}
-
 fn beyond_the_end(size: u64) -> S3Error {
     S3Error::new(ErrorCode::InvalidRange, format!("the range is outside the object, which has {size} bytes"))
         .with_detail("ActualObjectSize", size.to_string())
@@ -46,7 +43,14 @@ fn beyond_the_end(size: u64) -> S3Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::header_map;
     use proptest::prelude::*;
+    use service_objects::ETag;
+
+    fn read_range(header: &str, size: u64) -> Result<Option<Range<u64>>, S3Error> {
+        let object = ObjectValidators { etag: ETag { md5: [0; 16], parts: 0 }, modified_ms: 0 };
+        parse_read_range(&header_map(&format!("range: {header}")), &object, size)
+    }
 
     #[test]
     fn a_read_range_is_clipped_ignored_or_refused() {
@@ -60,14 +64,14 @@ mod tests {
             ("bytes=10-", Err(ErrorCode::InvalidRange)),
             ("bytes=-0", Err(ErrorCode::InvalidRange)),
         ] {
-            assert_eq!(parse_read_range(header, 10).map_err(|error| error.code), expected, "{header}");
+            assert_eq!(read_range(header, 10).map_err(|error| error.code), expected, "{header}");
         }
     }
 
     proptest! {
         #[test]
         fn accepted_ranges_lie_inside_the_object(header in "bytes=[0-9]{0,2}[-,]{1,2}[0-9]{0,21}", size in 0..50_u64) {
-            let accepted = [parse_read_range(&header, size).ok().flatten(), parse_copy_range(&header, size).ok()];
+            let accepted = [read_range(&header, size).ok().flatten(), parse_copy_range(&header, size).ok()];
             for range in accepted.into_iter().flatten() {
                 prop_assert!(range.start < range.end && range.end <= size);
             }

@@ -4,7 +4,7 @@ use crate::attributes::{
     STORED_HEADERS, add_attribute_headers, add_checksum_header, add_checksum_type_header, add_validators,
     write_checksum, write_object_checksum,
 };
-use crate::conditions::{ConditionHeaders, range_applies};
+use crate::conditions::{ObjectValidators, is_modified};
 use crate::error::{ErrorCode, S3Error};
 use crate::headers::{STORAGE_CLASS, set_header};
 use crate::multipart::{PAGE_PARTS_MAX, part_number};
@@ -38,7 +38,7 @@ pub(crate) async fn get_object(request: &S3Request) -> Result<Response, S3Error>
     let info = &object.info;
     let mut headers = HeaderMap::with_capacity(16);
     add_validators(&mut headers, info)?;
-    if !ConditionHeaders::READ.is_modified(&request.head.headers, info.etag, info.modified_ms)? {
+    if !is_modified(&request.head.headers, info.etag, info.modified_ms)? {
         add_cache_headers(&mut headers, &object)?;
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
@@ -102,11 +102,11 @@ fn select(request: &S3Request, object: &Object, headers: &mut HeaderMap) -> Resu
             headers.insert("x-amz-mp-parts-count", info.etag.parts.into());
             Ok(Selection { is_partial: !part.range.is_empty(), range: part.range, checksum: part.checksum })
         }
-        (None, Some(range)) if range_applies(&request.head.headers, info.etag, info.modified_ms)? => {
-            let range = parse_read_range(range, info.size)?;
+        (None, _) => {
+            let version = ObjectValidators { etag: info.etag, modified_ms: info.modified_ms };
+            let range = parse_read_range(&request.head.headers, &version, info.size)?;
             Ok(range.map_or_else(whole, |range| Selection { range, is_partial: true, checksum: None }))
         }
-        (None, _) => Ok(whole()),
     }
 }
 
@@ -130,7 +130,7 @@ pub(crate) async fn get_object_attributes(request: &S3Request) -> Result<Respons
     let info = &object.info;
     let mut headers = HeaderMap::new();
     add_validators(&mut headers, info)?;
-    if !ConditionHeaders::READ.is_modified(&request.head.headers, info.etag, info.modified_ms)? {
+    if !is_modified(&request.head.headers, info.etag, info.modified_ms)? {
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
     headers.remove(ETAG);

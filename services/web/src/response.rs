@@ -1,10 +1,11 @@
 //! Writes the heads of responses.
 
-use crate::conditions::{ConditionalRangeOutcome, accepts_gzip, to_gzip_etag};
+use crate::conditions::{accepts_gzip, plan_response, to_gzip_etag};
 use crate::headers::HeaderOverrides;
 use crate::routing::{ResponseSource, RoutingDecision};
 use crate::site::{ContentLocation, SiteFile};
 use crate::site_request::VaryHeaders;
+use http_routes::conditions::ReadPlan;
 use service_http1::{HeadWriter, HttpRejection, Request, reason_phrase};
 
 /// Unless the site says otherwise, browsers ask each time whether a file has changed.
@@ -89,25 +90,21 @@ fn write_file<'a>(
     vary: &VaryHeaders,
     start: impl FnOnce(u16) -> HeadWriter<'a>,
 ) -> Option<ResponseBodyRange> {
-    let answer = if status == 200 {
-        ConditionalRangeOutcome::evaluate(request, file)
-    } else {
-        ConditionalRangeOutcome::Whole
-    };
-    let gzip = file.gzip.as_ref().filter(|_| {
-        matches!(answer, ConditionalRangeOutcome::Whole | ConditionalRangeOutcome::Unchanged)
-            && accepts_gzip(request)
-    });
+    let answer = if status == 200 { plan_response(request, file) } else { ReadPlan::Whole };
+    let gzip = file
+        .gzip
+        .as_ref()
+        .filter(|_| matches!(answer, ReadPlan::Whole | ReadPlan::NotModified) && accepts_gzip(request));
     let part = |content: &ContentLocation, from, bytes| {
         Some(ResponseBodyRange { content: content.clone(), from, bytes })
     };
-    let (status, part) = match (answer, gzip) {
-        (ConditionalRangeOutcome::Whole, Some((gzip, bytes))) => (status, part(gzip, 0, *bytes)),
-        (ConditionalRangeOutcome::Whole, None) => (status, part(&file.content, 0, file.bytes)),
-        (ConditionalRangeOutcome::Part { from, bytes }, _) => (206, part(&file.content, from, bytes)),
-        (ConditionalRangeOutcome::Unchanged, _) => (304, None),
-        (ConditionalRangeOutcome::PreconditionFailed, _) => (412, None),
-        (ConditionalRangeOutcome::OutOfRange, _) => (416, None),
+    let (status, part) = match (&answer, gzip) {
+        (ReadPlan::Whole, Some((gzip, bytes))) => (status, part(gzip, 0, *bytes)),
+        (ReadPlan::Whole, None) => (status, part(&file.content, 0, file.bytes)),
+        (ReadPlan::Partial(range), _) => (206, part(&file.content, range.start, range.end - range.start)),
+        (ReadPlan::NotModified, _) => (304, None),
+        (ReadPlan::PreconditionFailed, _) => (412, None),
+        (ReadPlan::RangeNotSatisfiable, _) => (416, None),
     };
     let (mut head, gzip_etag) = (start(status), gzip.map(|_| to_gzip_etag(&file.etag)));
     let defaults = [
@@ -132,16 +129,14 @@ fn write_file<'a>(
     if part.is_some() && (gzip.is_some() || file.path.ends_with(".svgz")) {
         head.header("content-encoding", "gzip");
     }
-    match answer {
-        ConditionalRangeOutcome::Part { from, bytes } => {
-            head.header("content-range", format!("bytes {from}-{}/{}", from + bytes - 1, file.bytes));
+    match &answer {
+        ReadPlan::Partial(range) => {
+            head.header("content-range", format!("bytes {}-{}/{}", range.start, range.end - 1, file.bytes));
         }
-        ConditionalRangeOutcome::OutOfRange => {
-            head.header("content-range", format!("bytes */{}", file.bytes))
-        }
+        ReadPlan::RangeNotSatisfiable => head.header("content-range", format!("bytes */{}", file.bytes)),
         _ => {}
     }
-    if answer != ConditionalRangeOutcome::Unchanged {
+    if answer != ReadPlan::NotModified {
         head.header("content-length", part.as_ref().map_or(0, |part| part.bytes).to_string());
     }
     head.end();

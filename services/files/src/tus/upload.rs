@@ -4,9 +4,9 @@ use super::headers::{
     FLOTILLA_FILE, UPLOAD_CONCAT, UPLOAD_DEFER_LENGTH, UPLOAD_EXPIRES, UPLOAD_LENGTH, UPLOAD_METADATA,
     UPLOAD_OFFSET,
 };
-use crate::conditions::http_date;
 use crate::wire::{ROOT_URL, file_url};
 use axum::http::{HeaderMap, HeaderName, StatusCode};
+use http_routes::conditions::http_date;
 use serde::{Deserialize, Serialize};
 use service_host::{Caller, Problem, Right};
 use service_objects::{Condition, Error, Objects, Upload, UploadKind};
