@@ -32,13 +32,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub(super) fn routes() -> Vec<Route> {
-    vec![Route::new(GET, "/v1/watch", Keys(Right::Read), unlimited_handler(handle_watch)).with_doc(RouteDoc::new("watch", "Wait for changes").with_details(
-                    "A long poll: pass each response's `token` as `from` of the next request. For an \
-                     `EventSource`, leave `wait` out: the response is then `text/event-stream`, with changes \
-                     as messages, whose ids are the tokens behind them; `progress`, with a new token and no \
-                     change; `compacted`, if some changes are no longer available: list the keys, what follows comes \
-                     after that; `refused`, the last one, with the reason.",
-).with_parameters(&[KEY, PREFIX, VALUES, FROM, WAIT]).with_json_response::<WatchPollResponse<'static>>(200, "Changes, in order for each key.").with_responses(GROUP_ERRORS))]
+    const DETAILS: &str = "A long poll: pass each response's `token` as `from` of the next request. For an \
+        `EventSource`, leave `wait` out: the response is then `text/event-stream`, with changes \
+        as messages, whose ids are the tokens behind them; `progress`, with a new token and no \
+        change; `compacted`, if some changes are no longer available: list the keys, what follows comes \
+        after that; `refused`, the last one, with the reason.";
+    let doc = RouteDoc::new("watch", "Wait for changes")
+        .with_details(DETAILS)
+        .with_parameters(&[KEY, PREFIX, VALUES, FROM, WAIT])
+        .with_json_response::<WatchPollResponse<'static>>(200, "Changes, in order for each key.")
+        .with_responses(GROUP_ERRORS);
+    vec![
+        Route::new(GET, "/v1/watch", Keys(Right::Read), unlimited_handler(handle_watch))
+            .with_doc(doc)
+            .long_poll(),
+    ]
 }
 
 /// The longest that a caller may wait for a change.

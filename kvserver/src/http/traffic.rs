@@ -3,7 +3,7 @@
 use crate::service::{MetricKind, MetricsText};
 use http_routes::{PathRoutes, RouteTable};
 use hyper::{Method, StatusCode};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The methods that have their own label; all others count as `other`.
@@ -38,6 +38,9 @@ struct PathCounters {
     is_service: bool,
     /// The documented methods and statuses. The page shows them from zero on, so that a rate includes the first request.
     documented: Vec<(Method, u16)>,
+    /// The methods whose duration is no latency.
+    long_polls: Vec<Method>,
+    is_used: AtomicBool,
     requests: StatusCounts,
     latencies: RouteLatencyHistogram,
 }
@@ -50,13 +53,30 @@ impl PathCounters {
                 documented.extend(route.methods.iter().map(|method| (method.clone(), *status)));
             }
         }
-        Self { label: entry.label.clone(), is_service: entry.is_service, documented, ..Self::default() }
+        let long_polls = entry
+            .routes
+            .iter()
+            .filter(|route| route.is_long_poll)
+            .flat_map(|route| route.methods.clone())
+            .collect();
+        Self {
+            label: entry.label.clone(),
+            is_service: entry.is_service,
+            documented,
+            long_polls,
+            ..Self::default()
+        }
     }
 
     fn record_response(&self, method: &Method, status: StatusCode, took: Duration) {
+        let is_long_poll = self.long_polls.contains(method);
         let method = METHODS.iter().position(|name| *name == method.as_str()).unwrap_or(METHODS.len() - 1);
         let status = STATUSES.iter().position(|code| *code == status.as_u16()).unwrap_or(STATUSES.len() - 1);
         self.requests[method][status].fetch_add(1, Ordering::Relaxed);
+        self.is_used.store(true, Ordering::Relaxed);
+        if is_long_poll {
+            return;
+        }
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = BUCKETS_US.iter().position(|bound| took_us <= *bound).unwrap_or(BUCKETS_US.len());
         self.latencies.counts[bucket].fetch_add(1, Ordering::Relaxed);
@@ -142,9 +162,7 @@ impl HttpMetrics {
     /// Calls `visit` with the label and the counters of each path that the page shows.
     fn for_each_path(&self, mut visit: impl FnMut(&str, &PathCounters)) {
         for counts in &self.paths {
-            if !counts.is_service
-                || counts.latencies.counts.iter().any(|count| count.load(Ordering::Relaxed) > 0)
-            {
+            if !counts.is_service || counts.is_used.load(Ordering::Relaxed) {
                 visit(&counts.label, counts);
             }
         }

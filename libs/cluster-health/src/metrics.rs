@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-/// Routes that inspect a cluster or stay open, and so do not count as load.
-const NO_LOAD: [&str; 6] =
-    ["/v1/status", "/v1/cluster", "/v1/console", "/v1/services", "/v1/watch", "/v1/bus"];
+/// Routes that inspect a cluster or connect its nodes, and so do not count as load.
+const NO_LOAD: [&str; 5] = ["/v1/status", "/v1/cluster", "/v1/console", "/v1/services", "/v1/bus"];
 
 /// All samples of a page.
 #[derive(Clone, Debug, Default)]
@@ -95,6 +94,7 @@ impl ScrapedMetrics {
     pub fn request_latencies(&self) -> LatencyHistogram {
         self.merged_histogram("flotilla_http_request_seconds", |sample| {
             let route = sample.label("route");
+            // A node of format level 3 or lower records the waits of its watches.
             route.starts_with("/v1/")
                 && !route.ends_with("/watch")
                 && !NO_LOAD.iter().any(|it| route.starts_with(it))

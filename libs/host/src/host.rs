@@ -11,6 +11,7 @@ use crate::descriptors::ConnectionKind;
 use crate::environment::HostEnvironment;
 use crate::guard::Guard;
 use crate::log_tail::LogTail;
+use crate::metrics::{NodeMetrics, OperationMetrics};
 use crate::pause::{PauseDetector, PausedError};
 use crate::playground::Playground;
 use crate::settings::{CustomSetting, ListenerSettings, Settings};
@@ -22,6 +23,7 @@ use client::{Client, ClusterTime, Transport};
 use futures_util::future::BoxFuture;
 use http_routes::RoutePermission;
 use parking_lot::Mutex;
+use prometheus_client::registry::Metric;
 use proto::{Code, NodeId, Right};
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -32,6 +34,7 @@ use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 use tls::Tls;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use traces::{SpanKind, Tracer};
 
 /// The resources that a node provides to all its services.
@@ -68,6 +71,7 @@ pub(crate) struct SharedNodeState {
     pauses: Arc<PauseDetector>,
     clock: Arc<ClusterClock>,
     chunks: Option<Chunks>,
+    pub(crate) metrics: NodeMetrics,
     /// Set once all services have declared their parts.
     pages: OnceLock<Vec<ServiceConsolePage>>,
     /// Values shared between services, by type.
@@ -257,6 +261,33 @@ impl Host {
         own.clone().downcast().expect("it is kept by its type")
     }
 
+    /// Exports `metric` at `/v1/services/metrics` as `flotilla_<service>_<name>`. Call it once, in [`Service::parts`](crate::Service::parts).
+    /// `help` gets a full stop, and a counter's name `_total`.
+    pub fn register_metric(&self, name: &str, help: &str, metric: impl Metric) {
+        self.node.metrics.register(self.name(), name, help, metric);
+    }
+
+    /// The counters of one operation at a TCP listener; the host itself counts HTTP requests and datagrams. Take `name` from a
+    /// fixed list, not from the client: each one adds series.
+    pub fn operation_metrics(&self, name: &str) -> OperationMetrics {
+        self.node.metrics.operation(self.name(), name)
+    }
+
+    /// Runs `request`, and counts it as the [operation](Self::operation_metrics) `name`.
+    ///
+    /// # Errors
+    /// That of `request`.
+    pub async fn measured<T, E>(
+        &self,
+        name: &str,
+        request: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let began = Instant::now();
+        let result = request.await;
+        self.operation_metrics(name).record(result.is_err(), Some(began.elapsed()));
+        result
+    }
+
     /// Runs `work` for a request whose protocol carries no trace context. Sampled requests start a trace called `name`,
     /// which includes the cluster requests of `work`.
     pub async fn traced<T>(&self, name: &'static str, work: impl Future<Output = T>) -> T {
@@ -356,8 +387,8 @@ impl SharedNodeState {
         context.founder = context.founder.with_time_source(clock.clone());
         let chunks =
             environment.chunk_storage.take().map(|storage| Chunks::new(context.founder.clone(), storage));
-        let (pages, shared) = Default::default();
-        Arc::new(Self { context, environment, pauses, clock, chunks, pages, shared })
+        let (metrics, pages, shared) = Default::default();
+        Arc::new(Self { context, environment, pauses, clock, chunks, metrics, pages, shared })
     }
 
     pub(crate) fn chunks(&self) -> Option<&Chunks> {

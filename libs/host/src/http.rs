@@ -7,6 +7,7 @@ use crate::error::Failure;
 use crate::host::Host;
 use crate::listener::{Listener, ListenerRouteDoc};
 use crate::methods::method_filter;
+use crate::metrics::{LongPoll, OperationName};
 use crate::request_authorizer::RequestAuthorizer;
 use crate::request_quota::RequestQuota;
 use crate::routes::BODY_BYTES_MAX;
@@ -129,6 +130,7 @@ impl<S: Clone + Send + Sync + 'static> ListenerRoutes<S> {
         let (method, path) = line.split_once(' ').expect("a method and a path");
         let operation = json!({"summary": summary, "externalDocs": {"url": self.reference}});
         self.docs.push((method.to_owned(), path.to_owned(), operation));
+        let handler = handler.with_default_operation(line);
         let handler = if method == "ANY" { any(handler) } else { on(method_filter(method), handler) };
         self.map_router(|router| router.route(path, handler))
     }
@@ -163,7 +165,12 @@ async fn serve_http_connection(
         HttpPeer { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };
     let answer = service_fn(|request: Request<Incoming>| {
         let (host, state, visitor, pass) = (host.clone(), state.clone(), visitor.clone(), pass.clone());
-        async move { Ok::<Response, Infallible>(handle_traced(&host, &state, (visitor, pass), request).await) }
+        async move {
+            let began = Instant::now();
+            let response = handle_traced(&host, &state, (visitor, pass), request).await;
+            record_response(&host, &response, began);
+            Ok::<Response, Infallible>(response)
+        }
     });
     let mut server = http1::Builder::new();
     // At shutdown the service stops reading and finishes requests in flight.
@@ -176,6 +183,13 @@ async fn serve_http_connection(
         server.max_buf_size(BULK_BUFFER_BYTES_MAX).max_header_size(HEAD_BYTES_MAX);
     }
     Ok(server.serve_connection(TokioIo::new(connection), answer).with_upgrades().await?)
+}
+
+fn record_response(host: &Host, response: &Response, began: Instant) {
+    let marks = response.extensions();
+    let operation = marks.get().map_or("other", |OperationName(name)| name);
+    let latency = marks.get::<LongPoll>().is_none().then(|| began.elapsed());
+    host.operation_metrics(operation).record_status(response.status().as_u16(), latency);
 }
 
 fn message_timeout(host: &Host) -> Duration {

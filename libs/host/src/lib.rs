@@ -6,7 +6,7 @@
 //!
 //! # Vocabulary
 //! A **service** is a name and its **parts**: **routes** under `/v1/<name>`, **listeners**, which are ports for other
-//! protocols, **tasks**, which run on every node or on one node at a time, and a **page** in the console. The **host** gives
+//! protocols, **tasks**, which run on every node or on one node at a time, and **pages** in the console. The **host** gives
 //! a service a cluster client, access to other nodes and the process's log. A **caller** sends a request; each route and
 //! listener declares the **right** that callers need.
 //!
@@ -66,6 +66,7 @@ mod http_client;
 mod listener;
 mod log_tail;
 mod methods;
+mod metrics;
 mod pause;
 mod playground;
 mod request_authorizer;
@@ -118,8 +119,10 @@ pub use http_routes::{
 pub use listener::{Datagram, Listener};
 pub use log_tail::{LogLine, LogTail, UnrecordedLogLines};
 pub use maud::Markup;
+pub use metrics::{LongPoll, OperationMetrics, OperationName};
 pub use pause::{PausedError, WallClock};
 pub use playground::{Action, NodeState, Playground, PlaygroundNode};
+pub use prometheus_client;
 pub use proto::{NodeId, PROGRAM_HEADER, Right};
 pub use request_authorizer::RequestAuthorizer;
 pub use required_space::RequiredSpace;

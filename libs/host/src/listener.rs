@@ -470,12 +470,14 @@ impl ListenerContext {
         let _open = self.part.track_connection();
         let answering = catch_panic(async { serve(self.host.clone(), datagram).await });
         if self.dispatch == DatagramDispatch::LongRunning {
-            return self.log_outcome(answering.await);
+            let outcome = answering.await;
+            self.host.operation_metrics("session").record(outcome.is_err(), None);
+            return self.log_outcome(outcome);
         }
-        match timeout(Duration::from_millis(self.settings.message_timeout_ms), answering).await {
-            Ok(answered) => self.log_outcome(answered),
-            Err(_) => tracing::debug!(node = %self.host.node(), "datagram was not answered in time"),
-        }
+        let limit = Duration::from_millis(self.settings.message_timeout_ms);
+        let answering =
+            async { timeout(limit, answering).await.map_err(|_| "datagram was not answered in time")? };
+        self.log_outcome(self.host.measured("datagram", answering).await);
     }
 
     /// Logs a client's failure at debug level, and a handler's panic as an error.

@@ -31,6 +31,7 @@ struct UnmountedRoute {
     needs: Right,
     is_open: bool,
     is_long_running: bool,
+    is_long_poll: bool,
     adapter: RouteHandlerSettings,
     doc: RouteDoc,
     /// The body of a successful response.
@@ -141,6 +142,7 @@ impl Routes {
             needs,
             is_open,
             is_long_running,
+            is_long_poll: false,
             adapter,
             doc,
             response,
@@ -160,6 +162,12 @@ impl Routes {
     #[must_use]
     pub fn long_running(self) -> Self {
         self.body_bytes_max(usize::MAX).update_last_route(|route| route.is_long_running = true)
+    }
+
+    /// Marks the last route as one whose requests wait for an event. Metrics count them, but record no latency.
+    #[must_use]
+    pub fn long_poll(self) -> Self {
+        self.update_last_route(|route| route.is_long_poll = true)
     }
 
     /// Opens the last route to callers without a token, as a sign-in page must be.
@@ -253,6 +261,7 @@ impl UnmountedRoute {
         let handler = Router::new().route(&path, self.adapter.wrap_handler(self.handler, host));
         let mut route = ServiceRoute::new(&self.methods, path, permission, handler).with_doc(doc);
         route.is_long_running = self.is_long_running;
+        route.is_long_poll = self.is_long_poll;
         route
     }
 

@@ -80,14 +80,14 @@ pub trait Service: Send + Sync + 'static {
     fn parts(&self, host: &Host) -> Parts;
 }
 
-/// A service's routes, listeners, tasks and page.
+/// A service's routes, listeners, tasks and pages.
 #[derive(Default)]
 pub struct Parts {
     pub(crate) routes: Routes,
     pub(crate) site: Routes,
     pub(crate) listeners: Vec<Listener>,
     pub(crate) tasks: Vec<Task>,
-    pub(crate) page: Option<ConsolePage>,
+    pub(crate) pages: Vec<ConsolePage>,
     pub(crate) is_loaded: Option<LoadedCheck>,
 }
 
@@ -140,9 +140,23 @@ impl Parts {
         Self { is_loaded: Some(Box::new(is_loaded)), ..self }
     }
 
-    /// Adds a console page.
+    /// Adds a console page. It replaces an earlier one of the same [name](ConsolePage::named).
     #[must_use]
-    pub fn page(self, page: ConsolePage) -> Self {
-        Self { page: Some(page), ..self }
+    pub fn page(mut self, page: ConsolePage) -> Self {
+        self.pages.retain(|earlier| earlier.name != page.name);
+        self.pages.push(page);
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_has_one_page_for_each_name() {
+        let page = || ConsolePage::new("Page", async |_, _| Ok(maud::html! {}));
+        let parts = Parts::new().page(page()).page(page().named("second")).page(page());
+        assert_eq!(Vec::from_iter(parts.pages.iter().map(|page| page.name)), [Some("second"), None]);
     }
 }

@@ -25,7 +25,9 @@ use chunks::Chunks;
 use client::ClusterTime;
 use http_routes::{Problem, ServiceRoute, into_router};
 use parking_lot::Mutex;
+use prometheus_client::encoding::prometheus_text;
 use proto::Right::Read;
+use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
@@ -139,7 +141,7 @@ impl Services {
                 is_valid_service_name(name) && is_new,
                 "a service needs a name of its own, of lowercase letters: {name}"
             );
-            let Parts { routes, site, listeners: service_listeners, tasks, page, is_loaded } =
+            let Parts { routes, site, listeners: service_listeners, tasks, pages: service_pages, is_loaded } =
                 service.parts(&host);
             loaded_checks.extend(is_loaded.map(|is_loaded| (name, is_loaded)));
             table.extend(
@@ -149,10 +151,11 @@ impl Services {
                     .chain(site.mount_routes("", &host)),
             );
             service_listeners.iter().for_each(|listener| list.add_listener(&host, listener));
-            pages.extend(page.map(|page| page.bind_to_service(&host)));
+            pages.extend(service_pages.into_iter().map(|page| page.bind_to_service(&host)));
             assembled.push(MountedService::new(host, service_listeners, tasks));
         }
         list.pages = pages.iter().map(ServiceConsolePage::service).collect();
+        list.pages.dedup();
         node.publish_pages(pages);
         let parts: Arc<[Arc<PartStatusTracker>]> =
             assembled.iter().flat_map(MountedService::part_trackers).collect();
@@ -348,14 +351,20 @@ fn status_routes(
     node: Arc<SharedNodeState>,
     endpoints: Vec<Value>,
 ) -> Routes {
-    const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-    let counted = parts.clone();
+    let (counted, measured) = (parts.clone(), node.clone());
     let list = async move || Json(PartStatusList { parts: collect_statuses(&parts) });
-    let metrics = async move || ([(CONTENT_TYPE, METRICS_TYPE)], format_metrics(&collect_statuses(&counted)));
+    let metrics = async move || {
+        let mut page = format_metrics(&collect_statuses(&counted));
+        measured
+            .metrics
+            .encode(&mut page)
+            .map_err(|_| Problem::from(Error::new(Code::Internal, "a service's metric cannot be encoded")))?;
+        Ok::<_, Problem>(([(CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], page))
+    };
     let clock = async move || Json(node.clock().own_clock());
     Routes::new()
         .route("GET /", Read, list, "listParts", "List the ports and tasks of this node's services")
-        .route("GET /metrics", Read, metrics, "getMetrics", "The same as Prometheus metrics")
+        .route("GET /metrics", Read, metrics, "getMetrics", "The services' Prometheus metrics")
         .route("GET /clock", Read, clock, "getClock", "Read this node's clock and its skew")
         .route("GET /routes", Read, list_routes, "listRoutes", "List the services' routes and pages")
         .extend_route_doc(|doc| doc.with_top_level_extension("x-endpoints", endpoints.into()))

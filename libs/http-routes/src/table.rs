@@ -21,6 +21,8 @@ pub struct Route<H> {
     pub doc: Option<RouteDoc>,
     /// Whether the route carries bulk data, so that its handler may run for any length of time.
     pub is_long_running: bool,
+    /// Whether its requests wait for an event, so that their duration is no latency.
+    pub is_long_poll: bool,
     /// Answers the request.
     pub handler: H,
 }
@@ -29,7 +31,7 @@ impl<H> Route<H> {
     /// An undocumented route.
     pub fn new(methods: &[Method], path: impl Into<String>, permission: RoutePermission, handler: H) -> Self {
         let (methods, path) = (methods.to_vec(), path.into());
-        Self { methods, path, permission, doc: None, is_long_running: false, handler }
+        Self { methods, path, permission, doc: None, is_long_running: false, is_long_poll: false, handler }
     }
 
     /// Documents the route.
@@ -38,10 +40,16 @@ impl<H> Route<H> {
         Self { doc: Some(doc), ..self }
     }
 
+    /// Marks the route as a [long poll](Self::is_long_poll).
+    #[must_use]
+    pub fn long_poll(self) -> Self {
+        Self { is_long_poll: true, ..self }
+    }
+
     /// Wraps the handler.
     pub fn map_handler<T>(self, wrap: impl FnOnce(H) -> T) -> Route<T> {
-        let Self { methods, path, permission, doc, is_long_running, handler } = self;
-        Route { methods, path, permission, doc, is_long_running, handler: wrap(handler) }
+        let Self { methods, path, permission, doc, is_long_running, is_long_poll, handler } = self;
+        Route { methods, path, permission, doc, is_long_running, is_long_poll, handler: wrap(handler) }
     }
 
     fn accepts_method(&self, method: &Method) -> bool {

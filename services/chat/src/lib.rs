@@ -93,8 +93,8 @@ impl Service for ChatService {
         Parts::new()
             .routes(routes)
             .site(Routes::new().route("GET /chat", Right::Read, page::serve_page, "getPage", "The chat page"))
-            .listener(Listener::tcp("lines", Right::Write, move |_, connection| {
-                line_protocol::serve_connection(rooms.clone(), connection)
+            .listener(Listener::tcp("lines", Right::Write, move |host, connection| {
+                line_protocol::serve_connection(host, rooms.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))
             // Its writes are conditional, and a restart would rewrite every key on a new lease.

@@ -4,7 +4,7 @@ use crate::event::RoomEvent;
 use crate::rooms::{NewChatMessage, RoomStore};
 use crate::session::{ChatNotification, ChatSession};
 use service_bus::escape_controls;
-use service_host::{Connection, Failure, Problem};
+use service_host::{Connection, Failure, Host, Problem};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
@@ -23,6 +23,7 @@ const HELP: &str = "\
 const LOBBY: &str = "lobby";
 
 pub(crate) async fn serve_connection(
+    host: Host,
     rooms: Arc<RoomStore>,
     mut connection: Connection,
 ) -> Result<(), Failure> {
@@ -43,7 +44,7 @@ pub(crate) async fn serve_connection(
             line = connection.line() => match line? {
                 Some(line) if line.trim().is_empty() => continue,
                 Some(line) if line.trim() == "/quit" => return Ok(()),
-                Some(line) => match handle_line(&mut person, &mut room, &mut names, line.trim()).await {
+                Some(line) => match host.measured("line", handle_line(&mut person, &mut room, &mut names, line.trim())).await {
                     Ok(answer) => answer,
                     Err(problem) => vec![format!("! {problem}")],
                 },

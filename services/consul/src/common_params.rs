@@ -24,6 +24,9 @@ pub(crate) async fn apply_common_params(
 ) -> Result<Response, ConsulApiError> {
     validate_common_params(&params, request.headers())?;
     let mut response = next.run(request).await;
+    if matches!(params.blocking_query(), Ok(Some(_))) || params.get("hash").is_some() {
+        response.extensions_mut().insert(service_host::LongPoll);
+    }
     if params.is_flag_set("cached") {
         // There is no cache, so every answer also meets the request's `Cache-Control`.
         response.headers_mut().insert("x-cache", HeaderValue::from_static("MISS"));

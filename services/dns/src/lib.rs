@@ -92,11 +92,13 @@ async fn serve_tcp_connection(
         };
         let mut question = vec![0; length.into()];
         connection.read_exact(&mut question).await?;
-        zone.await_listing_after(host.pause_count()).await;
-        let Some(answer) = message::handle_message(&zone, &question, message::ResponseSizeLimit::Frame).await
-        else {
-            return Ok(());
+        let answering = async {
+            zone.await_listing_after(host.pause_count()).await;
+            message::handle_message(&zone, &question, message::ResponseSizeLimit::Frame)
+                .await
+                .ok_or("the message is no query")
         };
+        let answer = host.measured("query", answering).await?;
         let length = u16::try_from(answer.len()).expect("a frame's answer is as long as its length can say");
         connection.write_all(&[&length.to_be_bytes()[..], &answer].concat()).await?;
     }

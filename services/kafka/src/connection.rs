@@ -27,6 +27,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 
 /// How many frames are read ahead of the request that is starting.
 const READ_AHEAD_MAX: usize = 8;
@@ -167,29 +168,29 @@ impl ClientSession {
                 Err("client sent a request before it authenticated with SASL PLAIN".into())
             }
             Request::Produce(request) => {
-                let mut encoder = header.start_response();
+                let (mut encoder, record) = (header.start_response(), self.measure(&header));
                 let response = self.pipeline.start(&self.context(header), request, memory).await?;
-                self.enqueue(async move {
+                let response = async move {
                     Ok(response.await?.map(|response| {
                         response.encode(&mut encoder);
                         encoder
                     }))
-                })
-                .await
+                };
+                self.enqueue(response.inspect(record)).await
             }
             Request::Serial(handler) => {
                 let (encoder, (done, finished)) = (header.start_response(), oneshot::channel::<()>());
-                let must_be_recent = header.must_be_recent();
+                let (must_be_recent, record) = (header.must_be_recent(), self.measure(&header));
                 // The handler runs when the last stage polls it, after all earlier responses are written.
                 let mut response = handler(self.context(header), encoder);
                 if must_be_recent {
                     response = self.unless_paused(response)?;
                 }
-                self.enqueue(response.map(|response| {
+                let response = response.map(|response| {
                     drop((done, memory));
                     response.map(Some)
-                }))
-                .await?;
+                });
+                self.enqueue(response.inspect(record)).await?;
                 drop(finished.await);
                 Ok(())
             }
@@ -208,6 +209,16 @@ impl ClientSession {
             return Err(PAUSED.into());
         }
         Ok(guarded.map(|response| response.unwrap_or_else(|_| Err(PAUSED.into()))).boxed())
+    }
+
+    /// Starts to time a request. The returned function records its response.
+    fn measure(&self, header: &RequestHeader) -> impl FnOnce(&Result<Option<Encoder>, Failure>) + use<> {
+        let metrics = self.broker.host.operation_metrics(header.api_name());
+        let began = (!header.is_long_poll()).then(Instant::now);
+        move |response| {
+            let is_error = matches!(response, Err(_) | Ok(Some(Encoder { has_error: true, .. })));
+            metrics.record(is_error, began.map(|began| began.elapsed()));
+        }
     }
 
     fn context(&self, header: RequestHeader) -> RequestContext {
@@ -243,7 +254,7 @@ impl ClientSession {
     ) -> Result<(), Failure> {
         let mut encoder = header.start_response();
         response.encode(&mut encoder);
-        self.enqueue(ready(Ok(Some(encoder)))).await
+        self.enqueue(ready(Ok(Some(encoder))).inspect(self.measure(header))).await
     }
 
     async fn enqueue(

@@ -12,6 +12,7 @@ use std::ops::RangeInclusive;
 /// A row of [`APIS`].
 pub(crate) struct ApiDefinition {
     pub(crate) key: i16,
+    pub(crate) name: &'static str,
     pub(crate) versions: RangeInclusive<i16>,
     pub(crate) first_flexible_version: i16,
     pub(crate) decode: fn(&mut Decoder) -> Result<Request, DecodeError>,
@@ -35,19 +36,20 @@ pub(crate) type Handler =
 /// For APIs that have no flexible version.
 const NEVER: i16 = i16::MAX;
 
-/// A row: key, versions, first flexible version, and an `async fn(&RequestContext, SomeRequest) -> SomeResponse`.
+/// A row: key, name, versions, first flexible version, and an `async fn(&RequestContext, SomeRequest) -> SomeResponse`.
 /// A handler that returns a `Result` is followed by `?`.
 macro_rules! api {
-    ($key:literal, $versions:expr, $flexible:expr, |$request:ident| $wrapped:expr) => {
+    ($key:literal, $name:literal, $versions:expr, $flexible:expr, |$request:ident| $wrapped:expr) => {
         ApiDefinition {
             key: $key,
+            name: $name,
             versions: $versions,
             first_flexible_version: $flexible,
             decode: |decoder| WireField::decode(decoder).map(|$request| $wrapped),
         }
     };
-    ($key:literal, $versions:expr, $flexible:expr, $handler:path $(, $question_mark:tt)?) => {
-        api!($key, $versions, $flexible, |request| {
+    ($key:literal, $name:literal, $versions:expr, $flexible:expr, $handler:path $(, $question_mark:tt)?) => {
+        api!($key, $name, $versions, $flexible, |request| {
             Request::Serial(Box::new(move |context, mut encoder| {
                 Box::pin(async move {
                     $handler(&context, request).await$($question_mark)?.encode(&mut encoder);
@@ -60,41 +62,41 @@ macro_rules! api {
 
 /// Every API, by key.
 pub(crate) static APIS: &[ApiDefinition] = &[
-    api!(0, 0..=9, 9, |request| Request::Produce(request)),
-    api!(1, 4..=12, 12, crate::fetch::fetch),
-    api!(2, 1..=6, 6, crate::list_offsets::list_offsets),
-    api!(3, 0..=10, 9, crate::metadata::metadata, ?),
-    api!(8, 2..=8, 8, crate::group::offset_commit),
-    api!(9, 1..=7, 6, crate::group::offset_fetch),
-    api!(10, 0..=3, 3, crate::find_coordinator::find_coordinator),
-    api!(11, 0..=7, 6, crate::group::join_group),
-    api!(12, 0..=4, 4, crate::group::heartbeat),
-    api!(13, 0..=4, 4, crate::group::leave_group),
-    api!(14, 0..=5, 4, crate::group::sync_group),
-    api!(15, 0..=5, 5, crate::group::describe_groups),
-    api!(16, 0..=4, 3, crate::group::list_groups),
-    api!(17, 0..=1, NEVER, |request| Request::SaslHandshake(request)),
-    api!(18, 0..=3, 3, |request| Request::ApiVersions(Some(request))),
-    api!(19, 0..=6, 5, crate::admin::create_topics),
-    api!(20, 0..=5, 4, crate::admin::delete_topics),
-    api!(21, 0..=2, 2, crate::admin::delete_records),
-    api!(22, 0..=4, 2, crate::transaction::init_producer_id),
-    api!(23, 2..=4, 4, crate::list_offsets::offset_for_leader_epoch),
-    api!(24, 0..=3, 3, crate::transaction::add_partitions_to_txn),
-    api!(25, 0..=3, 3, crate::transaction::add_offsets_to_txn),
-    api!(26, 0..=3, 3, crate::transaction::end_txn),
-    api!(28, 0..=3, 3, crate::transaction::txn_offset_commit),
-    api!(29, 0..=2, 2, crate::admin::describe_acls),
-    api!(30, 0..=2, 2, crate::admin::create_acls),
-    api!(31, 0..=2, 2, crate::admin::delete_acls),
-    api!(32, 0..=4, 4, crate::admin::describe_configs),
-    api!(33, 0..=2, 2, crate::admin::alter_configs),
-    api!(36, 0..=2, 2, |request| Request::SaslAuthenticate(request)),
-    api!(37, 0..=3, 2, crate::admin::create_partitions),
-    api!(42, 0..=2, 2, crate::group::delete_groups),
-    api!(44, 0..=1, 1, crate::admin::incremental_alter_configs),
-    api!(47, 0..=0, NEVER, crate::group::offset_delete),
-    api!(60, 0..=0, 0, crate::metadata::describe_cluster, ?),
-    api!(65, 0..=0, 0, crate::transaction::describe_transactions),
-    api!(66, 0..=1, 0, crate::transaction::list_transactions),
+    api!(0, "Produce", 0..=9, 9, |request| Request::Produce(request)),
+    api!(1, "Fetch", 4..=12, 12, crate::fetch::fetch),
+    api!(2, "ListOffsets", 1..=6, 6, crate::list_offsets::list_offsets),
+    api!(3, "Metadata", 0..=10, 9, crate::metadata::metadata, ?),
+    api!(8, "OffsetCommit", 2..=8, 8, crate::group::offset_commit),
+    api!(9, "OffsetFetch", 1..=7, 6, crate::group::offset_fetch),
+    api!(10, "FindCoordinator", 0..=3, 3, crate::find_coordinator::find_coordinator),
+    api!(11, "JoinGroup", 0..=7, 6, crate::group::join_group),
+    api!(12, "Heartbeat", 0..=4, 4, crate::group::heartbeat),
+    api!(13, "LeaveGroup", 0..=4, 4, crate::group::leave_group),
+    api!(14, "SyncGroup", 0..=5, 4, crate::group::sync_group),
+    api!(15, "DescribeGroups", 0..=5, 5, crate::group::describe_groups),
+    api!(16, "ListGroups", 0..=4, 3, crate::group::list_groups),
+    api!(17, "SaslHandshake", 0..=1, NEVER, |request| Request::SaslHandshake(request)),
+    api!(18, "ApiVersions", 0..=3, 3, |request| Request::ApiVersions(Some(request))),
+    api!(19, "CreateTopics", 0..=6, 5, crate::admin::create_topics),
+    api!(20, "DeleteTopics", 0..=5, 4, crate::admin::delete_topics),
+    api!(21, "DeleteRecords", 0..=2, 2, crate::admin::delete_records),
+    api!(22, "InitProducerId", 0..=4, 2, crate::transaction::init_producer_id),
+    api!(23, "OffsetForLeaderEpoch", 2..=4, 4, crate::list_offsets::offset_for_leader_epoch),
+    api!(24, "AddPartitionsToTxn", 0..=3, 3, crate::transaction::add_partitions_to_txn),
+    api!(25, "AddOffsetsToTxn", 0..=3, 3, crate::transaction::add_offsets_to_txn),
+    api!(26, "EndTxn", 0..=3, 3, crate::transaction::end_txn),
+    api!(28, "TxnOffsetCommit", 0..=3, 3, crate::transaction::txn_offset_commit),
+    api!(29, "DescribeAcls", 0..=2, 2, crate::admin::describe_acls),
+    api!(30, "CreateAcls", 0..=2, 2, crate::admin::create_acls),
+    api!(31, "DeleteAcls", 0..=2, 2, crate::admin::delete_acls),
+    api!(32, "DescribeConfigs", 0..=4, 4, crate::admin::describe_configs),
+    api!(33, "AlterConfigs", 0..=2, 2, crate::admin::alter_configs),
+    api!(36, "SaslAuthenticate", 0..=2, 2, |request| Request::SaslAuthenticate(request)),
+    api!(37, "CreatePartitions", 0..=3, 2, crate::admin::create_partitions),
+    api!(42, "DeleteGroups", 0..=2, 2, crate::group::delete_groups),
+    api!(44, "IncrementalAlterConfigs", 0..=1, 1, crate::admin::incremental_alter_configs),
+    api!(47, "OffsetDelete", 0..=0, NEVER, crate::group::offset_delete),
+    api!(60, "DescribeCluster", 0..=0, 0, crate::metadata::describe_cluster, ?),
+    api!(65, "DescribeTransactions", 0..=0, 0, crate::transaction::describe_transactions),
+    api!(66, "ListTransactions", 0..=1, 0, crate::transaction::list_transactions),
 ];

@@ -26,6 +26,7 @@ macro_rules! error_codes {
             }
 
             fn encode(&self, encoder: &mut Encoder) {
+                encoder.has_error |= *self != Self::None;
                 (*self as i16).encode(encoder);
             }
         }

@@ -33,6 +33,15 @@ impl RequestHeader {
         matches!(self.key, 8 | 11 | 13 | 19..=22 | 24..=26 | 28 | 33 | 42 | 44 | 47)
     }
 
+    pub(crate) fn api_name(&self) -> &'static str {
+        APIS.iter().find(|api| api.key == self.key).map_or("other", |api| api.name)
+    }
+
+    /// `Fetch` waits for records, and `JoinGroup` and `SyncGroup` for other members.
+    pub(crate) fn is_long_poll(&self) -> bool {
+        matches!(self.key, 1 | 11 | 14)
+    }
+
     /// An encoder that holds the response's header.
     pub(crate) fn start_response(&self) -> Encoder {
         let mut encoder = Encoder::new(self.version, self.is_flexible);

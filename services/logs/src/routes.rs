@@ -13,6 +13,7 @@ pub(crate) fn routes() -> Routes {
         .body_bytes_max(usize::MAX)
         .route("GET /", Read, search::search_lines, "searchLines", "Read a page of matching lines")
         .route("GET /tail", Read, search::tail_lines, "tailLines", "Wait for new matching lines")
+        .long_poll()
         .route("GET /export", Read, search::export_lines, "exportLines", "Download matching lines as text")
         .with_response_doc(BodyContentDoc::TEXT)
         .route("GET /histogram", Read, overview::count_lines, "countLines", "Count matching lines over time")
@@ -33,5 +34,6 @@ pub(crate) fn routes() -> Routes {
             "Give up a damaged segment",
         )
         .route("GET /rows", Read, page::tail_rows, "tailRows", "Wait for new lines of the console's page")
+        .long_poll()
         .route("GET /assets/{asset}", Read, page::serve_asset, "getAsset", "The page's script and styles")
 }

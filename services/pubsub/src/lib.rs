@@ -106,8 +106,8 @@ impl Service for PubSubService {
         let talk = topics.clone();
         Parts::new()
             .routes(routes::routes(&topics))
-            .listener(Listener::tcp("lines", Right::Write, move |_, connection| {
-                line_protocol::serve_connection(talk.clone(), connection)
+            .listener(Listener::tcp("lines", Right::Write, move |host, connection| {
+                line_protocol::serve_connection(host, talk.clone(), connection)
             }))
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("follow-log", follow_log))

@@ -6,7 +6,7 @@ use crate::session::PubSubSession;
 use crate::topics::{PublishRequest, PublishResult, TopicBroker};
 use bytes::Bytes;
 use service_bus::escape_controls;
-use service_host::{Connection, Failure, Problem};
+use service_host::{Connection, Failure, Host, Problem};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,7 @@ QUIT
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn serve_connection(
+    host: Host,
     topics: Arc<TopicBroker>,
     mut connection: Connection,
 ) -> Result<(), Failure> {
@@ -36,7 +37,7 @@ pub(crate) async fn serve_connection(
             line = connection.line() => match line? {
                 Some(line) if line.trim().eq_ignore_ascii_case("quit") => return Ok(()),
                 Some(line) if line.trim().is_empty() => continue,
-                Some(line) => match handle_line(&mut talk, &line).await {
+                Some(line) => match host.measured("line", handle_line(&mut talk, &line)).await {
                     Ok(answer) => answer,
                     Err(problem) => format!("ERR {}\n", escape_controls(problem.to_string().as_bytes())),
                 },

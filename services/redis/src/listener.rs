@@ -80,6 +80,7 @@ pub(crate) async fn serve_connection(
                 }
                 ConnectionNextStep::Block(blocking_command, ms) => {
                     flush_replies(&mut connection, &client, &mut out).await?;
+                    let name = blocking_command.spec.name;
                     let reply = tokio::select! {
                         reply = Box::pin(blocking::execute_blocking(&session.caller, blocking_command, ms)) => reply,
                         // A client that has disconnected must not consume an item.
@@ -87,6 +88,7 @@ pub(crate) async fn serve_connection(
                         () = client.kill.notified() => return Ok(()),
                     };
                     reply.encode(session.caller.is_resp3, &mut out);
+                    session.record_reply(name, &out, None);
                 }
             }
         }

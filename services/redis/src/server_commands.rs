@@ -92,7 +92,11 @@ const SETTINGS_ARE_FIXED: &str =
     "ERR settings are those of flotilla's nodes: see `flotilla server --sample-config`";
 
 pub(crate) fn is_server_command(name: &[u8]) -> bool {
-    SERVER_COMMANDS.iter().any(|known| is_keyword(name, known))
+    find_server_command(name).is_some()
+}
+
+pub(crate) fn find_server_command(name: &[u8]) -> Option<&'static str> {
+    SERVER_COMMANDS.iter().copied().find(|known| is_keyword(name, known))
 }
 
 /// Whether a lower-case command of [`SERVER_COMMANDS`] accepts this many words, including its name.

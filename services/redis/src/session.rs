@@ -154,6 +154,7 @@ impl RedisSession {
                 && !is_keyword(&command[0], "hello")
             {
                 Reply::Error("NOAUTH Authentication required.".into()).encode(self.caller.is_resp3, out);
+                self.caller.node.host.operation_metrics("other").record(true, None);
                 continue;
             }
             let is_plain = self.queued.is_none() && self.subscriptions.is_none();
@@ -180,14 +181,19 @@ impl RedisSession {
         commands: &mut VecDeque<Vec<Bytes>>,
         out: &mut Vec<u8>,
     ) -> Option<ConnectionNextStep> {
+        let (name, start, began) = (operation_name(&command[0]), out.len(), Instant::now());
+        let record =
+            |session: &Self, out: &[u8]| session.record_reply(name, &out[start..], Some(began.elapsed()));
         let command = match self.resolve_script(command).await {
             Ok(command) => command,
             Err(refusal) => {
                 refusal.encode(self.caller.is_resp3, out);
+                record(self, out);
                 return None;
             }
         };
         if self.handle_subscriber_command(&command, out).await {
+            record(self, out);
             return None;
         }
         let reply = if self.queued.is_some() {
@@ -211,6 +217,7 @@ impl RedisSession {
             }
         };
         self.write_reply(&reply, out);
+        record(self, out);
         None
     }
 
@@ -223,10 +230,16 @@ impl RedisSession {
     ) {
         let (mut batch, before) = (self.collect_batch(first, commands), out.len());
         let (name, host) = (batch[0].spec.name, &self.caller.node.host);
-        let mut written = 0;
+        let (names, began) = (Vec::from_iter(batch.iter().map(|command| command.spec.name)), Instant::now());
+        let (mut written, mut latency) = (0, None);
+        let mut write_reply = |name, reply: &Reply, out: &mut Vec<u8>| {
+            let start = out.len();
+            self.write_reply(reply, out);
+            self.record_reply(name, &out[start..], Some(*latency.get_or_insert_with(|| began.elapsed())));
+        };
         if batch[0].is_read_only() {
             for reply in host.traced(name, pin!(pipeline::execute_read_batch(self.engine(), &batch))).await {
-                self.write_reply(&reply, out);
+                write_reply(names[written], &reply, out);
                 written += 1;
                 if out.len() - before >= FLUSH_BYTES {
                     break;
@@ -236,12 +249,17 @@ impl RedisSession {
             batch.drain(written..).rev().for_each(|validated| commands.push_front(validated.words));
         } else {
             for reply in host.traced(name, pin!(self.execute_writes(batch))).await {
-                self.write_reply(&reply, out);
+                write_reply(names[written], &reply, out);
                 written += 1;
             }
         }
         let fitting = written * FLUSH_BYTES / (out.len() - before).max(1);
         self.batch_commands = fitting.min(2 * self.batch_commands).clamp(1, BATCH_COMMANDS_MAX);
+    }
+
+    /// Counts a command by its encoded reply. Each command of a batch has the batch's latency.
+    pub(crate) fn record_reply(&self, name: &str, reply: &[u8], latency: Option<Duration>) {
+        self.caller.node.host.operation_metrics(name).record(reply.starts_with(b"-"), latency);
     }
 
     fn write_reply(&self, reply: &Reply, out: &mut Vec<u8>) {
@@ -572,6 +590,14 @@ impl RedisSession {
             _ => server_commands::execute_server_command(&mut self.caller, &name, command).await,
         }
     }
+}
+
+/// A command's label in metrics.
+fn operation_name(name: &[u8]) -> &'static str {
+    find_command(name)
+        .map(|spec| spec.name)
+        .or_else(|| server_commands::find_server_command(name))
+        .unwrap_or("other")
 }
 
 /// The entry of a valid data command that neither blocks nor runs a script.

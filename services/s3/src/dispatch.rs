@@ -20,7 +20,7 @@ use axum::http::{HeaderMap, HeaderValue, Method};
 use axum::response::Response;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use service_host::Host;
+use service_host::{Host, OperationName};
 use service_objects::{Objects, check_bucket_name};
 use std::sync::Arc;
 
@@ -41,32 +41,37 @@ pub(crate) async fn handle(State(endpoint): State<Arc<Endpoint>>, request: Reque
     let id = format!("{:016X}", rand::random::<u64>());
     let (head, body) = request.into_parts();
     let has_body = !body.is_end_stream();
-    let mut headers = HeaderMap::new();
+    let (mut headers, mut operation) = (HeaderMap::new(), None);
     // hyper sends no `100 Continue` for an empty body. The AWS CLI 1 then misreads the next response on the connection.
     if !has_body && head.headers.contains_key(EXPECT) {
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    let mut response = endpoint.serve(&id, head, body, &mut headers).await.unwrap_or_else(|error| {
-        // hyper closes a connection whose request was not read to its end, so the client must not reuse it.
-        if has_body {
-            headers.insert(CONNECTION, HeaderValue::from_static("close"));
-        }
-        error.into_response(&id)
-    });
+    let mut response =
+        endpoint.serve(&id, head, body, &mut headers, &mut operation).await.unwrap_or_else(|error| {
+            // hyper closes a connection whose request was not read to its end, so the client must not reuse it.
+            if has_body {
+                headers.insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            error.into_response(&id)
+        });
     response.headers_mut().extend(headers);
+    response
+        .extensions_mut()
+        .insert(OperationName(operation.map_or_else(|| "other".to_owned(), Operation::name)));
     let id = HeaderValue::try_from(id).expect("hex digits are a valid header value");
     response.headers_mut().insert("x-amz-request-id", id);
     response
 }
 
 impl Endpoint {
-    /// `cors_headers` receives the headers that the response needs even if it is an error.
+    /// `cors_headers` receives the headers that the response needs even if it is an error, and `selected` the operation.
     async fn serve(
         &self,
         id: &str,
         mut head: Parts,
         body: Body,
         cors_headers: &mut HeaderMap,
+        selected: &mut Option<Operation>,
     ) -> Result<Response, S3Error> {
         let host_bucket = header(&head.headers, "host")?.and_then(|host| self.domain.bucket_of(host));
         let target = Target::parse(host_bucket, head.uri.path())?;
@@ -80,6 +85,7 @@ impl Endpoint {
                 cors::response_headers(&objects, &target.bucket, origin, &head.method).boxed().await?;
         }
         let operation = Operation::select(&head.method, &target, &query, &head.headers);
+        *selected = operation.as_ref().ok().copied();
         let (authenticated, input) = match operation {
             // A form carries its credentials in its body.
             Ok(Operation::PostObject) => {

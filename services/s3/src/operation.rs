@@ -116,6 +116,14 @@ const COMMON_PARAMETERS: [&str; 6] =
     ["AWSAccessKeyId", "Signature", "Expires", "content-type", "content-md5", "x-id"];
 
 impl Operation {
+    /// Its label in metrics.
+    pub(crate) fn name(self) -> String {
+        match self {
+            Self::GetAbsentConfiguration(_) => "GetBucketConfiguration".to_owned(),
+            operation => format!("{operation:?}"),
+        }
+    }
+
     pub(crate) fn select(
         method: &Method,
         target: &Target,

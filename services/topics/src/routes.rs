@@ -46,7 +46,9 @@ pub(crate) fn routes() -> Routes {
         .body_bytes_max(PRODUCE_BYTES_MAX)
         .extend_route_doc(|doc| doc.with_parameters(&[IDEMPOTENCY_KEY]))
         .route("GET /{topic}/records", Read, consume::poll_records, "readRecords", "Read a page of records")
+        .long_poll()
         .route("GET /{topic}/lines", Read, consume::stream_lines, "readLines", "Read values as lines of text")
+        .long_poll()
         .with_response_doc(BodyContentDoc::TEXT)
         .route(
             "GET /{topic}/events",

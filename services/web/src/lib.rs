@@ -52,13 +52,12 @@ use proxy::Proxy;
 use publish::SitePublisher;
 use serve::{ConnectionPeer, SiteSource, WebConnection};
 use service_host::{
-    Command, Connection, ConsolePage, CustomSetting, Failure, Host, Listener, Parts, Problem, Right, Routes,
-    Service, Settings, Task, with_state,
+    Command, Connection, ConsolePage, CustomSetting, Failure, Host, Listener, OperationMetrics, Parts,
+    Problem, Right, Routes, Service, Settings, Task, with_state,
 };
 use sites::SiteCache;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use tokio::io::AsyncReadExt;
 
 // Names from the last release, which programs may still use.
@@ -117,7 +116,7 @@ impl Service for WebService {
             Some(host.client().clone()),
         )));
         let sites = Arc::new(SiteCache::new(host));
-        let answered = Arc::new(AtomicU64::new(0));
+        let answered = host.operation_metrics("request");
         let loading = sites.clone();
         let follow =
             with_state(&sites, async |sites, host| Err(sites.watch_sites(&host.space()).await.into()));
@@ -154,7 +153,7 @@ async fn list_sites(State(host): State<Host>) -> Result<Json<Vec<publish::SiteSu
 async fn serve_connection(
     source: SiteSource,
     proxy: Arc<Proxy>,
-    answered: Arc<AtomicU64>,
+    answered: OperationMetrics,
     mut connection: Connection,
 ) -> Result<(), Failure> {
     let served = async {

@@ -10,11 +10,10 @@ use crate::warnings::BoundedWarnings;
 use client::Client;
 use futures_util::future::BoxFuture;
 use maud::html;
-use service_host::html::render_table;
 use service_host::{Failure, LinePrinter, Markup, ensure_service_space};
+use service_host::{OperationMetrics, html::render_table};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -103,7 +102,7 @@ pub(crate) fn serve_folder(
             let (source, proxy) = (source.clone(), proxy.clone());
             let peer = ConnectionPeer { address: address.ip(), is_encrypted: false };
             tokio::spawn(async move {
-                let answered = AtomicU64::new(0);
+                let answered = OperationMetrics::default();
                 // Limit the lifetime, because browsers keep idle connections open.
                 match timeout(
                     CONNECTION_LIFETIME,
@@ -122,7 +121,10 @@ pub(crate) fn serve_folder(
 }
 
 /// `/web` in the console.
-pub(crate) async fn render_page(sites: Arc<SiteCache>, answered: Arc<AtomicU64>) -> Result<Markup, Failure> {
+pub(crate) async fn render_page(
+    sites: Arc<SiteCache>,
+    answered: OperationMetrics,
+) -> Result<Markup, Failure> {
     let hosts = sites.hosts_with_versions();
     Ok(html! {
         @if hosts.is_empty() {
@@ -137,7 +139,7 @@ pub(crate) async fn render_page(sites: Arc<SiteCache>, answered: Arc<AtomicU64>)
                     }
                 }
             }))
-            p.soft { "This node has answered " (answered.load(Relaxed)) " requests since it started." }
+            p.soft { "This node has answered " (answered.requests()) " requests since it started." }
         }
     })
 }

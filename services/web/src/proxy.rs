@@ -95,7 +95,8 @@ impl Proxy {
         }
     }
 
-    /// Forwards the request, whose body is next on `reader`, and writes the response. Returns whether another request may follow.
+    /// Forwards the request, whose body is next on `reader`, and writes the response. Returns whether another request may follow;
+    /// `None` if this server answered with an error of its own.
     ///
     /// # Errors
     /// If a response cannot be completed. The caller closes the connection, so that the browser notices.
@@ -104,18 +105,18 @@ impl Proxy {
         request: &OriginRequestHead,
         reader: &mut BufferedStream<impl AsyncRead + Unpin + Send>,
         writer: &mut (impl AsyncWrite + Unpin + Send),
-    ) -> io::Result<bool> {
+    ) -> io::Result<Option<bool>> {
         let mut source = Http1BodyReader::new(reader, request.forwarded.framing);
         let browser = Http1Responder::new(&mut *writer, request.browser);
         let mut responder = OriginResponseWriter { browser, vary: &request.vary };
         let Err(refusal) = self.exchange_with_origin(request, &mut source, &mut responder).await? else {
-            return Ok(responder.browser.keeps_alive && source.discard_rest().await);
+            return Ok(Some(responder.browser.keeps_alive && source.discard_rest().await));
         };
         // The connection ends, because a part of the body may be unread.
         let mut out = Vec::new();
         write_rejection(refusal, !request.forwarded.is_head, &mut out);
         writer.write_all(&out).await?;
-        writer.flush().await.map(|()| false)
+        writer.flush().await.map(|()| None)
     }
 
     /// The inner error is the answer for a browser that has received no final response.

@@ -11,11 +11,11 @@ use crate::site_request::SiteRequest;
 use crate::sites::{SiteCache, SiteResolution};
 use bytes::{Buf, Bytes};
 use futures_util::TryStreamExt;
+use service_host::OperationMetrics;
 use service_http1::{BufferedStream, Framing, HttpRejection, Request, empty_header_slots};
 use std::io::{self, SeekFrom};
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{
     AsyncRead, AsyncReadExt, AsyncSeekExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split,
@@ -77,11 +77,16 @@ impl DateHeaderCache {
     }
 }
 
+/// The status of a response head that this server wrote.
+fn status_of_head(head: &[u8]) -> u16 {
+    head.iter().skip("HTTP/1.1 ".len()).take(3).fold(0, |status, digit| 10 * status + u16::from(digit - b'0'))
+}
+
 /// One client connection.
 pub(crate) struct WebConnection<'a, S> {
     source: &'a SiteSource,
     proxy: &'a Proxy,
-    answered: &'a AtomicU64,
+    answered: &'a OperationMetrics,
     peer: ConnectionPeer,
     reader: BufferedStream<ReadHalf<S>>,
     writer: WriteHalf<S>,
@@ -93,7 +98,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
     pub(crate) fn new(
         source: &'a SiteSource,
         proxy: &'a Proxy,
-        answered: &'a AtomicU64,
+        answered: &'a OperationMetrics,
         stream: S,
         peer: ConnectionPeer,
     ) -> Self {
@@ -113,8 +118,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
 
     /// Serves requests until the client closes the connection.
     pub(crate) async fn run(mut self) -> io::Result<()> {
-        let (mut resolved, mut since) = (None, None);
+        let (mut resolved, mut since, mut began) = (None, None, Instant::now());
         loop {
+            if resolved.is_none() {
+                began = Instant::now();
+            }
             let goes_on = match self.next_action(resolved.take()) {
                 NextConnectionStep::ReadMore if self.reader.read_head(&mut since).await? => continue,
                 NextConnectionStep::ReadMore => return Ok(()),
@@ -127,14 +135,17 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
                     continue;
                 }
                 NextConnectionStep::Respond(part, goes_on) => {
-                    self.answered.fetch_add(1, Relaxed);
+                    self.answered.record_status(status_of_head(&self.out), Some(began.elapsed()));
                     self.send_response(part).await?;
                     goes_on
                 }
                 NextConnectionStep::Proxy(request) => {
-                    self.answered.fetch_add(1, Relaxed);
                     // Boxed, or its state would enlarge the task of every connection.
-                    Box::pin(self.proxy.forward(&request, &mut self.reader, &mut self.writer)).await?
+                    let forwarded =
+                        Box::pin(self.proxy.forward(&request, &mut self.reader, &mut self.writer)).await;
+                    // The origin decides how long it takes.
+                    self.answered.record(!matches!(forwarded, Ok(Some(_))), None);
+                    forwarded?.unwrap_or(false)
                 }
             };
             since = None;

@@ -168,14 +168,67 @@ async fn top_shows_the_load() {
     assert_eq!((nodes.len(), nodes.iter().filter(leads).count()), (3, 1), "{picture}");
 }
 
-/// A request that waits for changes is not logged as slow.
+/// A request that waits for changes is counted, but has no latency and is not logged as slow.
 #[tokio::test(flavor = "multi_thread")]
-async fn waiting_requests_are_not_logged_as_slow() {
+async fn waiting_requests_are_not_slow() {
     let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
     let node = &cluster.nodes()[0];
-    let watch = format!("http://{}/v1/watch?key=k&wait=1500", node.http());
-    assert_eq!(http().get(watch).send().await.expect("an answer").status(), 200);
+    for route in ["/v1/watch", "/v1/spaces/{space}/watch"] {
+        get_text(node.http(), &(route.replace("{space}", "default") + "?key=k&wait=1500")).await;
+        let page = get_text(node.http(), "/metrics").await;
+        assert!(page.contains(&format!(r#"requests_total{{route="{route}",method="GET",status="200"}} 1"#)));
+        assert!(page.contains(&format!(r#"request_seconds_count{{route="{route}"}} 0"#)));
+    }
     assert!(!node.log().contains("request was slow"), "{}", node.log_end());
+}
+
+/// The endpoints count requests, errors and latencies by operation; a name that a client makes up gets no series.
+#[tokio::test(flavor = "multi_thread")]
+async fn endpoints_count_their_operations() {
+    let ports = Ports::take(5);
+    let settings = ["redis", "kafka", "s3", "consul", "web"].iter().zip(0..).flat_map(|(name, port)| {
+        [format!("services.{name}.enabled=true"), format!("services.{name}.listen={}", ports.address(port))]
+    });
+    let cluster = Cluster::start(Shape { nodes: 1, settings: settings.collect(), ..Shape::default() }).await;
+    let redis = b"SET a b\r\nINCR a\r\nGET a\r\nGET a\r\nBLPOP list 0.01\r\nPING\r\nMADEUP\r\n";
+    // ApiVersions, in version 0 and in a version that does not exist.
+    let kafka = [0, 99].map(|version| [0, 0, 0, 10, 0, 18, 0, version, 0, 0, 0, 1, 0, 0]).concat();
+    let mut connections = Vec::new();
+    for (port, requests) in [(0, &redis[..]), (1, &kafka)] {
+        let mut connection = TcpStream::connect(ports.address(port)).await.expect("the node listens");
+        connection.write_all(requests).await.expect("the requests are sent");
+        connections.push(connection);
+    }
+    for (port, path) in
+        [(2, "/"), (2, "/B_/key"), (3, "/v1/kv/a"), (3, "/v1/kv/a?index=9&wait=10ms"), (4, "/")]
+    {
+        get_text(&ports.address(port), path).await;
+    }
+    for (service, operation, counts) in [
+        ("redis", "get", [2, 0, 2]),
+        ("redis", "incr", [1, 1, 1]),
+        ("redis", "blpop", [1, 0, 0]),
+        ("redis", "ping", [1, 0, 1]),
+        ("redis", "other", [1, 1, 1]),
+        ("kafka", "ApiVersions", [2, 1, 2]),
+        ("s3", "ListBuckets", [1, 0, 1]),
+        ("s3", "GetObject", [1, 1, 1]),
+        ("consul", "GET /v1/kv/{*key}", [2, 0, 1]),
+        ("web", "request", [1, 0, 1]),
+    ] {
+        for (name, count) in ["requests_total", "errors_total", "request_seconds_count"].iter().zip(counts) {
+            let line = format!(
+                "flotilla_service_{name}{{service=\"{service}\",operation=\"{operation}\"}} {count}\n"
+            );
+            let page = || get_text(cluster.nodes()[0].http(), "/v1/services/metrics");
+            eventually(&line, async || page().await.contains(&line).then_some(())).await;
+        }
+    }
+}
+
+async fn get_text(address: &str, path: &str) -> String {
+    let response = http().get(format!("http://{address}{path}")).send().await;
+    response.expect("the node answers").text().await.expect("text")
 }
 
 /// A slow request is named in the log by its id, with the stage that took the time.

@@ -15,7 +15,7 @@ type Render = dyn Fn(Host, ConsolePageRequest) -> BoxFuture<'static, Result<Mark
 #[derive(Clone)]
 pub struct ConsolePage {
     title: &'static str,
-    name: Option<&'static str>,
+    pub(crate) name: Option<&'static str>,
     render: Arc<Render>,
 }
 
@@ -48,7 +48,7 @@ impl ConsolePage {
         Self { title, name: None, render: Arc::new(move |host, request| Box::pin(render(host, request))) }
     }
 
-    /// Serves the page at `/<name>`, for a service whose own name is one of the node's paths.
+    /// Serves the page at `/<name>`: a further page, or that of a service whose own name is one of the node's paths.
     #[must_use]
     pub fn named(self, name: &'static str) -> Self {
         Self { name: Some(name), ..self }

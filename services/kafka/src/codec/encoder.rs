@@ -14,11 +14,13 @@ pub(crate) struct Encoder {
     tail: BytesMut,
     version: i16,
     is_flexible: bool,
+    /// Whether the message holds any error code, even of one partition.
+    pub(crate) has_error: bool,
 }
 
 impl Encoder {
     pub(crate) fn new(version: i16, is_flexible: bool) -> Self {
-        Self { segments: Vec::new(), tail: BytesMut::new(), version, is_flexible }
+        Self { segments: Vec::new(), tail: BytesMut::new(), version, is_flexible, has_error: false }
     }
 
     pub(crate) fn version(&self) -> i16 {

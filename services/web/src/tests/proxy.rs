@@ -6,9 +6,9 @@ use crate::proxy::Proxy;
 use crate::serve::{ConnectionPeer, SiteSource, WebConnection};
 use crate::warnings::BoundedWarnings;
 use futures_util::FutureExt;
+use service_host::OperationMetrics;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -28,7 +28,7 @@ async fn connect(host: &str, is_allowed: bool) -> (DuplexStream, TcpListener) {
     tokio::spawn(async move {
         let (peer, _folder) =
             (ConnectionPeer { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_encrypted: false }, folder);
-        WebConnection::new(&source, &proxy, &AtomicU64::new(0), server, peer).run().await
+        WebConnection::new(&source, &proxy, &OperationMetrics::default(), server, peer).run().await
     });
     (browser, origin)
 }
