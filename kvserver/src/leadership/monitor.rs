@@ -4,7 +4,7 @@ use super::latency::{LatencyRoundMeasurements, LatencyWindow};
 use super::links::LinkProbeResult;
 use super::message::{LEADERSHIP_SERVICE, Request};
 use super::policy::LeaderFitnessProbeResult;
-use super::transfer::{LeaderTransferHandler, voters_sharing_any_group};
+use super::transfer::{LeaderTransferHandler, spread_by_group, voters_sharing_any_group};
 use crate::service::{MetricKind, MetricsText};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
@@ -158,24 +158,16 @@ async fn step_down_if_slow(leadership: &LeaderTransferHandler, map: &ClusterMap,
     let mut successors = leadership.lock_policy().step_down_candidates(Instant::now(), group, status.term);
     let is_up = |node| map.nodes.iter().any(|view| view.node == node && view.state == NodeState::Up);
     successors.retain(|successor| status.voters.contains(&successor.node) && is_up(successor.node));
-    // Rotating by the group's id spreads a slow node's groups over its peers.
-    let Some(first) = group.0.checked_rem(successors.len() as u64) else { return };
-    successors.rotate_left(first as usize);
+    let Some(own) = leadership.lock_policy().latency().filter(|_| !successors.is_empty()) else { return };
+    spread_by_group(group, &mut successors);
     successors.sort_by_key(|successor| Some(successor.node) != view.preferred);
     let candidates: Vec<NodeId> = successors.iter().map(|successor| successor.node).collect();
-    let to = match leadership.await_caught_up_voter(group, status.term, &candidates).await {
+    let to = match leadership.step_down(group, status.term, &candidates).await {
         Ok(to) => to,
         Err(error) => return tracing::debug!(%group, %error, "a slow leader has no successor"),
     };
-    let successor = successors.iter().find(|successor| successor.node == to);
-    let Some((successor, own)) = successor.zip(leadership.lock_policy().latency()) else { return };
-    leadership.lock_policy().record_step_down(Instant::now());
-    let reason = format!("{} ({own}; on {to}: {})", successor.bottleneck, successor.latency);
-    match leadership.transfer_leadership_to(group, to).await {
-        Ok(()) => tracing::warn!(%group, %to, "this leader cannot keep up and stepped down: {reason}"),
-        Err(error) => {
-            leadership.lock_policy().record_failed_transfer(to);
-            tracing::warn!(%group, %to, %error, "this leader cannot keep up and failed to step down: {reason}");
-        }
+    if let Some(successor) = successors.iter().find(|successor| successor.node == to) {
+        let reason = format!("{} ({own}; on {to}: {})", successor.bottleneck, successor.latency);
+        tracing::warn!(%group, %to, "this leader cannot keep up and stepped down: {reason}");
     }
 }

@@ -266,19 +266,30 @@ impl LeaderTransferHandler {
         candidates.retain(|voter| {
             eligible_node(map, group, *voter).is_ok() && self.lock_policy().accepts_leadership(*voter)
         });
+        spread_by_group(group, &mut candidates);
         // If only the link to the reporter is narrow, a third node serves both of its ends.
         candidates.sort_by_key(|voter| *voter == reporter);
-        let handed_over = async {
-            let to = self.await_caught_up_voter(group, status.term, &candidates).await?;
-            self.lock_policy().record_step_down(Instant::now());
-            self.transfer_leadership_to(group, to).await.map(|()| to)
-        };
-        match handed_over.await {
+        match self.step_down(group, status.term, &candidates).await {
             Ok(to) => tracing::warn!(
                 %group, %to, "this leader stepped down: requests of {reporter} take seconds to pass; check its link's bandwidth"
             ),
             Err(error) => tracing::debug!(%group, %error, "a congested leader has no successor"),
         }
+    }
+
+    /// Hands `group` to the first of `candidates` that has caught up, and returns that node.
+    pub(super) async fn step_down(
+        &self,
+        group: GroupId,
+        term: u64,
+        candidates: &[NodeId],
+    ) -> Result<NodeId, LeaderTransferError> {
+        let to = self.await_caught_up_voter(group, term, candidates).await?;
+        self.lock_policy().record_step_down(Instant::now());
+        self.transfer_leadership_to(group, to).await.map(|()| to).inspect_err(|error| {
+            self.lock_policy().record_failed_transfer(to);
+            tracing::warn!(%group, %to, %error, "this leader cannot keep up and failed to step down");
+        })
     }
 
     /// Waits for the first of `candidates` to store this leader's log as it is now.
@@ -431,6 +442,11 @@ fn call_failure(node: NodeId, error: &CallError) -> LeaderTransferError {
         }
         _ => LeaderTransferError::Unavailable(format!("{node} is not reachable: {error}")),
     }
+}
+
+/// Rotates `successors` by the group's id, which spreads one node's groups over its peers.
+pub(super) fn spread_by_group<T>(group: GroupId, successors: &mut [T]) {
+    successors.rotate_left(group.0.checked_rem(successors.len() as u64).unwrap_or(0) as usize);
 }
 
 fn not_a_voter_message<'a>(
