@@ -42,7 +42,9 @@ use damage::BackupDamage;
 pub(crate) use entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
 pub(crate) use group::random_u64;
 pub(crate) use inventory::BackupInventory;
-pub(crate) use kinds::{find_space_id, is_bulk_space, names_blobs, new_restore_plans, spaces_naming_blobs};
+pub(crate) use kinds::{
+    check_features, find_space_id, is_bulk_space, names_blobs, new_restore_plans, spaces_naming_blobs,
+};
 use kvserver::RecoveryKey;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::StoredBackup;

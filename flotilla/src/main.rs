@@ -4,6 +4,7 @@
 mod admin;
 mod atomic_file;
 mod backup;
+#[cfg(feature = "bench")]
 mod bench;
 mod cert;
 mod config;
@@ -64,7 +65,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Every command: the binary's own, then those of the recipes and the services.
 fn all_commands() -> Vec<CliCommand> {
-    use CommandHelpGroup::{Benchmarks, Cluster, GettingStarted, Keys};
+    use CommandHelpGroup::{Cluster, GettingStarted, Keys};
     let mut commands = vec![
         CliCommand::new_standalone("dev", GettingStarted, "Run a cluster on this machine", run_dev),
         CliCommand::new("status", GettingStarted, "Show nodes, groups and leaders", status::run),
@@ -98,7 +99,8 @@ fn all_commands() -> Vec<CliCommand> {
         }),
         CliCommand::new("restore", Keys, "Restore a backup", restore::run),
         CliCommand::new("damage", Keys, "List and give up lost data", damage::run),
-        CliCommand::new("bench", Benchmarks, "Measure throughput and latency", bench::run),
+        #[cfg(feature = "bench")]
+        CliCommand::new("bench", CommandHelpGroup::Benchmarks, "Measure throughput and latency", bench::run),
     ];
     commands.extend(service_recipes::commands());
     commands.extend(services::all_services().iter().flat_map(|service| service.commands()));

@@ -204,6 +204,7 @@ async fn restore_until_last_step(
     };
     let selected = selection.map_or(&manifest.spaces, |selection| &selection.spaces);
     let mut wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
+    backup::check_features(&wanted)?;
     let mut contents = RestoreContents::read(&chain, &wanted).await?;
     let client = args.nodes.connect().await?;
     contents.compare_with_cluster(&client).await?;

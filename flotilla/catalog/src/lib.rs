@@ -1,10 +1,14 @@
 //! The services that the binary and the simulator run.
 //!
 //! To add one, create its folder in `services/`, with a crate that exports `pub fn service() -> impl Service`, depend on it here,
-//! and add it to [`all_services`].
+//! and add it to a family's feature, to [`all_services`] and to the family's spaces in `families.rs`.
 
 // A dependency that the list lacks would be built and never run.
 #![warn(unused_crate_dependencies)]
+
+mod families;
+
+pub use families::missing_feature;
 
 use service_host::Service;
 
@@ -12,34 +16,62 @@ use service_host::Service;
 pub fn all_services() -> Vec<Box<dyn Service>> {
     let mut services: Vec<Box<dyn Service>> = vec![
         Box::new(service_console::service()),
+        #[cfg(feature = "lab")]
         Box::new(service_sample::service()),
+        #[cfg(feature = "discovery")]
         Box::new(service_registry::service()),
+        #[cfg(feature = "discovery")]
         Box::new(service_dns::service()),
+        #[cfg(feature = "discovery")]
         Box::new(service_consul::service()),
+        #[cfg(feature = "discovery")]
         Box::new(service_balancer::service()),
+        #[cfg(feature = "files")]
         Box::new(service_web::service()),
+        #[cfg(feature = "discovery")]
         Box::new(service_members::service()),
+        #[cfg(feature = "messaging")]
         Box::new(service_bus::service()),
+        #[cfg(feature = "messaging")]
         Box::new(service_redis::service()),
+        #[cfg(feature = "messaging")]
         Box::new(service_pubsub::service()),
+        #[cfg(feature = "messaging")]
         Box::new(service_chat::service()),
+        #[cfg(feature = "jobs")]
         Box::new(service_work::service()),
+        #[cfg(feature = "jobs")]
         Box::new(service_mapreduce::service()),
+        #[cfg(feature = "jobs")]
         Box::new(service_scheduler::service()),
+        #[cfg(feature = "jobs")]
         Box::new(service_stream::service()),
+        #[cfg(feature = "files")]
         Box::new(service_files::service()),
+        #[cfg(feature = "files")]
         Box::new(service_s3::service()),
+        #[cfg(feature = "files")]
         Box::new(service_tftp::service()),
+        #[cfg(feature = "topics")]
         Box::new(service_topics::service()),
+        #[cfg(feature = "topics")]
         Box::new(service_kafka::service()),
+        #[cfg(feature = "telemetry")]
         Box::new(service_logs::service()),
+        #[cfg(feature = "telemetry")]
         Box::new(service_syslog::service()),
+        #[cfg(feature = "telemetry")]
         Box::new(service_metrics::service()),
+        #[cfg(feature = "telemetry")]
         Box::new(service_graphite::service()),
+        #[cfg(feature = "telemetry")]
         Box::new(service_statsd::service()),
+        #[cfg(feature = "lab")]
         Box::new(service_lab::service()),
+        #[cfg(feature = "lab")]
         Box::new(service_learn::service()),
     ];
+    services.extend(families::stand_in());
     services.iter_mut().for_each(|service| service.receive_service_list(all_services));
     services
 }

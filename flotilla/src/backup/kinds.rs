@@ -5,6 +5,7 @@
 
 use crate::services::all_services;
 use kvserver::service::SpaceJson;
+use service_cli::Failure;
 use service_host::{DataKind, RestorePlan, SettingsRestorePlan, all_data_kinds, chunks};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -31,6 +32,16 @@ static ATTACHED: LazyLock<BTreeMap<&str, &str>> = LazyLock::new(|| {
     };
     spaces_naming_blobs().flat_map(attached).collect()
 });
+
+/// Refuses the spaces of services that are not built in: a restore would lack their plans.
+pub(crate) fn check_features(spaces: &[&SpaceJson]) -> Result<(), Failure> {
+    spaces.iter().try_for_each(|SpaceJson { name, .. }| match service_catalog::missing_feature(name) {
+        Some(feature) => Err(Failure::Failed(format!(
+            "the space {name} needs a flotilla that is built with the feature {feature}"
+        ))),
+        None => Ok(()),
+    })
+}
 
 /// The plans of all kinds and services, for one restore. Retention comes before the data that it protects.
 pub(crate) fn new_restore_plans() -> Vec<Box<dyn RestorePlan>> {
