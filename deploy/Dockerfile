@@ -8,6 +8,8 @@
 
 FROM rust:1.95.0-slim-trixie AS build
 ARG PROFILE=dist
+# What `flotilla --version` shows: --build-arg BUILD_COMMIT=$(git rev-parse --short=8 HEAD)
+ARG BUILD_COMMIT
 WORKDIR /src
 COPY . .
 # Downloads and compiled output are cached between builds, outside the image. Cargo detects changes by mtime, and copied

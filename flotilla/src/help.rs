@@ -26,7 +26,7 @@ pub(crate) fn root_command(commands: &[CliCommand]) -> Command {
         format_command_list(commands)
     );
     GlobalFlagsAndEnv::augment_args(Command::new("flotilla"))
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")"))
         .about(ABOUT)
         .long_about(format!("{ABOUT}.\n\n{DETAILS}"))
         .after_help(FIRST_STEPS)

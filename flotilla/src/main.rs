@@ -124,6 +124,7 @@ fn collect_env_vars() -> Result<Vec<(String, String)>, Failure> {
 }
 
 fn main() -> ExitCode {
+    shardctrler::NodeBuildInfo::set_commit(env!("BUILD_COMMIT"));
     match parse_and_run_command() {
         Ok(code) => code,
         Err(Failure::ClosedPipe) => ExitCode::SUCCESS,

@@ -18,7 +18,10 @@ fn stdout(output: &Output) -> String {
 /// The version is the package's.
 #[test]
 fn version() {
-    assert_eq!(stdout(&flotilla(&["--version"])), format!("flotilla {}\n", env!("CARGO_PKG_VERSION")));
+    assert_eq!(
+        stdout(&flotilla(&["--version"])),
+        format!("flotilla {} ({})\n", env!("CARGO_PKG_VERSION"), env!("BUILD_COMMIT"))
+    );
 }
 
 /// An unparsable variable is named without its value, which may be a token.

@@ -16,6 +16,7 @@ use proto::{
     FormatLevel, GroupId, Incarnation, NodeId, PlannedMove, ShardMap,
 };
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
 
 /// The number of this service on the request lane.
 pub const CONTROLLER_SERVICE: u8 = 17;
@@ -63,10 +64,13 @@ pub(crate) enum ControllerRpcRequest {
     Build,
 }
 
+/// Set by the binary, so that a new commit does not rebuild this crate and all above it.
+static COMMIT: OnceLock<&str> = OnceLock::new();
+
 /// A node's build information.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct NodeBuildInfo {
-    /// The release; empty if the build does not report it.
+    /// The release, and after a `+` the commit; empty if the build does not report it.
     pub version: String,
     /// The number of the highest [`FormatLevel`] that it reads, which this build may not know.
     pub latest: u16,
@@ -75,10 +79,16 @@ pub struct NodeBuildInfo {
 }
 
 impl NodeBuildInfo {
+    /// Sets the commit that this process's nodes report. Only the first call counts.
+    pub fn set_commit(commit: &'static str) {
+        COMMIT.get_or_init(|| commit);
+    }
+
     /// This node's build, with the cluster's level if known.
     pub(crate) fn of_this_node(level: Option<FormatLevel>) -> Self {
         let level = level.map_or(0, |level| level.0);
-        Self { version: env!("CARGO_PKG_VERSION").to_owned(), latest: FormatLevel::LATEST.0, level }
+        let commit = COMMIT.get().map(|commit| format!("+{commit}")).unwrap_or_default();
+        Self { version: env!("CARGO_PKG_VERSION").to_owned() + &commit, latest: FormatLevel::LATEST.0, level }
     }
 
     /// A build that predates this request, with or without support for spaces. Neither can read a level raise.
