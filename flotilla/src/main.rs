@@ -15,8 +15,6 @@ mod doctor;
 mod drain;
 mod group;
 mod help;
-#[cfg(test)]
-mod hostile;
 mod kv;
 mod logging;
 mod manual;

@@ -3,8 +3,6 @@
 
 #[path = "hostile/agreements.rs"]
 mod agreements;
-#[path = "../../libs/proto/tests/hostile/damage.rs"]
-mod damage;
 #[path = "hostile/later_build.rs"]
 mod later_build;
 mod machine_rig;
@@ -24,6 +22,7 @@ use proto::{
 use raftstore::{ApplyContext, Machine};
 use space_rig::{with_spaces, write_in};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use test_support::damage;
 
 fn command(number: u64) -> Vec<u8> {
     let key = [number as u8 % 5];

@@ -21,14 +21,12 @@ mod machine;
 #[expect(dead_code, reason = "only its samples are wanted")]
 #[path = "../../libs/proto/tests/hostile/messages.rs"]
 mod messages;
-#[expect(dead_code, reason = "only what it has in common with the others")]
-#[path = "../../raftstore/tests/hostile/panics.rs"]
-mod panics;
 #[expect(dead_code, reason = "only its samples are wanted")]
 #[path = "../../raftstore/tests/hostile/wire.rs"]
 mod wire;
 
 use std::path::PathBuf;
+use test_support::panics;
 
 /// Record batches from Kafka clients, in every codec.
 fn client_batches() -> Vec<Vec<u8>> {

@@ -54,8 +54,8 @@ const SERVICE_USERS: &[(&str, &[&str])] = &[
     ("service-work", &["service-mapreduce", "service-scheduler", "service-stream"]),
 ];
 
-/// Crates that any crate's tests may use, but no production code except that of the lab.
-const FOR_TESTS: [&str; 1] = ["checker"];
+/// Crates that any crate's tests may use, but no production code; only the lab ships the checker.
+const FOR_TESTS: [&str; 3] = ["checker", "test-support", "tests"];
 
 /// Dependencies that only one crate may use, so that they can be replaced there.
 const ONE_DOOR: [(&str, &str); 4] = [
@@ -72,7 +72,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     declared().into_iter().map(named).collect()
 }
 
-/// Our crates as cargo describes them, but for `raftstore-units`, which is raftstore's source again.
+/// Our crates as cargo describes them.
 fn packages() -> Vec<Value> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(cargo)
@@ -82,8 +82,7 @@ fn packages() -> Vec<Value> {
         .expect("cargo can be started");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
-    let packages = metadata["packages"].as_array().expect("packages are a list");
-    packages.iter().filter(|package| package["name"] != "raftstore-units").cloned().collect()
+    metadata["packages"].as_array().expect("packages are a list").clone()
 }
 
 /// Each of our crates with its dependencies as cargo describes them.
@@ -138,7 +137,8 @@ fn may_depend(package: &str, other: &str, folders: &BTreeMap<String, String>) ->
         return allowed.contains(&other) || (other == COMMON && !FOR_TESTS.contains(&package));
     }
     if FOR_TESTS.contains(&other) {
-        return package == "service-lab" || ["lab", "tests"].contains(&folders[package].as_str());
+        let is_lab = package == "service-lab" || folders[package] == "lab";
+        return folders[package] == "tests" || (is_lab && other == "checker");
     }
     match folders[package].as_str() {
         "tests" => true,

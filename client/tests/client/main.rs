@@ -8,8 +8,8 @@ mod hangs;
 mod http;
 mod isolation;
 mod looks;
-mod machine;
-mod network;
 mod routing;
 mod scans;
 mod traces;
+
+use test_support::fake_cluster::{machine, network};

@@ -1,14 +1,8 @@
 //! Hostile responses: whatever nodes send, a call returns a result or an error, nothing panics, and memory use is bounded by
 //! the bytes received.
 
-#[path = "../../../libs/proto/tests/hostile/damage.rs"]
-mod damage;
 mod http;
 mod liar;
-#[path = "../../../libs/proto/tests/hostile/memory.rs"]
-mod memory;
-#[path = "../../../raftstore/tests/hostile/panics.rs"]
-mod panics;
 
 use damage::damaged;
 use flotilla_client::Response;
@@ -17,6 +11,7 @@ use memory::Bound;
 use proptest::prelude::*;
 use proptest::sample::select;
 use std::time::Duration;
+use test_support::{damage, memory, panics};
 
 /// A client's fixed memory with a view of the maximum number of shards, and its memory per response byte: each node in a
 /// view needs a route and a queue.

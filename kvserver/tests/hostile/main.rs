@@ -1,19 +1,14 @@
 //! Hostile bytes at the front end and the state machine: every request gets a fitting response, and invalid snapshot chunks
 //! are rejected. Nothing panics, no response is an internal error, and memory use is bounded by the bytes received.
 
-#[path = "../../../libs/proto/tests/hostile/damage.rs"]
-mod damage;
 mod http;
 mod machine;
-#[path = "../../../libs/proto/tests/hostile/memory.rs"]
-mod memory;
-#[path = "../../../raftstore/tests/hostile/panics.rs"]
-mod panics;
 
 use damage::damaged;
 use memory::Bound;
 use proptest::prelude::*;
 use proptest::sample::select;
+use test_support::{damage, memory, panics};
 
 /// A front end's fixed memory for buffers and these responses, and its memory per request byte. A JSON batch costs most: one
 /// operation in ten bytes.

@@ -1,13 +1,8 @@
 //! Hostile bytes on both inputs: the wire, where a peer may send anything, and the disk, which may contain anything. A node
 //! replies, rejects the input or stops with the reason; it never panics, and holds no more memory than it is sent.
 
-#[path = "../../../libs/proto/tests/hostile/damage.rs"]
-mod damage;
 mod disk;
 mod log;
-#[path = "../../../libs/proto/tests/hostile/memory.rs"]
-mod memory;
-mod panics;
 mod wire;
 
 use damage::damaged;
@@ -15,6 +10,7 @@ use disk::Outcome;
 use memory::Bound;
 use proptest::prelude::*;
 use std::sync::Once;
+use test_support::{damage, memory, panics};
 
 /// The base memory use of a node with one group, and its use per byte received or read from disk.
 const BOUND: Bound = Bound { own: 8 << 20, each: 64 };

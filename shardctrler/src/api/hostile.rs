@@ -1,12 +1,5 @@
 //! Fuzz tests of the controller's requests and responses.
 
-#[path = "../../../libs/proto/tests/hostile/damage.rs"]
-mod damage;
-#[path = "../../../libs/proto/tests/hostile/memory.rs"]
-mod memory;
-#[path = "../../../libs/proto/tests/hostile/read_back.rs"]
-mod read_back;
-
 use super::{ControllerRpcRequest, ControllerRpcResponse, NodeBuildInfo, NodeHeartbeat, ShardMovePlan};
 use crate::Controller;
 use damage::damaged;
@@ -18,6 +11,7 @@ use proto::{
 };
 use read_back::read_back;
 use std::collections::{BTreeMap, BTreeSet};
+use test_support::{damage, memory, read_back};
 
 /// The memory bound for decoding. Maps cost most: the first pair allocates for eleven.
 const BOUND: Bound = Bound { own: 4 << 10, each: 256 };

@@ -5,7 +5,7 @@
 mod disk;
 #[path = "../../../raftstore/tests/hostile/log.rs"]
 mod log;
-#[path = "../../../raftstore/tests/hostile/panics.rs"]
-mod panics;
+
+use test_support::panics;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| drop(disk::start(input)));

@@ -4,7 +4,7 @@
 #[expect(dead_code, reason = "its samples are the seeds' business")]
 #[path = "../../../kvserver/tests/hostile/http.rs"]
 mod http;
-#[path = "../../../raftstore/tests/hostile/panics.rs"]
-mod panics;
+
+use test_support::panics;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| drop(http::ask(input)));

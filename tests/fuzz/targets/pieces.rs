@@ -4,7 +4,7 @@
 #[expect(dead_code, reason = "commands have a target of their own, and samples are the seeds' business")]
 #[path = "../../../kvserver/tests/hostile/machine.rs"]
 mod machine;
-#[path = "../../../raftstore/tests/hostile/panics.rs"]
-mod panics;
+
+use test_support::panics;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| machine::load(input));

@@ -3,10 +3,10 @@
 
 #[path = "../../../raftstore/tests/hostile/log.rs"]
 mod log;
-#[path = "../../../raftstore/tests/hostile/panics.rs"]
-mod panics;
 #[expect(dead_code, reason = "its samples are the seeds' business")]
 #[path = "../../../raftstore/tests/hostile/wire.rs"]
 mod wire;
+
+use test_support::panics;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| drop(wire::talk(input)));

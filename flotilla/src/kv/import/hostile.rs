@@ -68,10 +68,10 @@ pub(crate) fn check_exports(pairs: &[Pair]) {
 mod tests {
     use super::super::samples::sample_files;
     use super::*;
-    use crate::hostile::damage::damaged;
-    use crate::hostile::memory::Bound;
     use proptest::prelude::*;
     use proptest::sample::select;
+    use test_support::damage::damaged;
+    use test_support::memory::Bound;
 
     /// Memory bound: the parsed, exported and reparsed data, plus read buffers.
     const BOUND: Bound = Bound { own: 2 << 20, each: 400 };

@@ -1,12 +1,5 @@
 //! Fuzzes the decoding of move requests and replies.
 
-#[path = "../../../../libs/proto/tests/hostile/damage.rs"]
-mod damage;
-#[path = "../../../../libs/proto/tests/hostile/memory.rs"]
-mod memory;
-#[path = "../../../../libs/proto/tests/hostile/read_back.rs"]
-mod read_back;
-
 use super::{MoveSourceReply, MoveSourceRequest};
 use crate::machine::CopyResumePoint;
 use damage::damaged;
@@ -16,6 +9,7 @@ use proto::{
     ClientSessionId, Epoch, GroupId, MoveStepError, NodeId, Revision, ShardCopyId, ShardId, SpaceId,
 };
 use read_back::read_back;
+use test_support::{damage, memory, read_back};
 
 /// The memory that decoding may use: what a message's lengths may reserve, or an error's text.
 const BOUND: Bound = Bound { own: 1 << 10, each: 64 };

@@ -1,8 +1,6 @@
 //! Hostile bytes: a reader of messages from disk or wire returns a message or an error, and no length inside
 //! takes more memory than the message's own bytes pay for.
 
-mod damage;
-mod memory;
 mod messages;
 
 use damage::damaged;
@@ -13,6 +11,7 @@ use proto::{
     BatchReply, BatchRequest, ControllerReply, ControllerResult, Epoch, GroupId, Item, Operation,
     OperationResult, Record, Reply, Revision, ShardId, ShardSet, Version, decode, encode,
 };
+use test_support::{damage, memory};
 
 /// The memory bound for decoding a message as each kind. Maps cost the most: the first pair allocates space for eleven.
 const BOUND: Bound = Bound { own: 4 << 10, each: 512 };

@@ -63,7 +63,7 @@ fn value_key(number: usize) -> String {
 pub(crate) async fn start(gates: &Path) -> Cluster {
     let directory = gates.to_str().expect("the system's temporary directory is text");
     let program = Program {
-        path: Some(env!("CARGO_BIN_EXE_flotilla-failpoints").into()),
+        path: Some(env!("CARGO_BIN_EXE_flotilla").into()),
         environment: vec![(gates::VARIABLE.to_owned(), directory.to_owned())],
         ..Program::default()
     };

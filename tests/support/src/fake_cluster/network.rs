@@ -1,9 +1,9 @@
 //! A simulated cluster behind the client's [`Transport`]: three nodes in front of one [`Machine`], a leader that
 //! may change, and a network whose faults are drawn from a seed.
 
-use crate::machine::Machine;
+use super::machine::Machine;
 use bytes::Bytes;
-use flotilla_client::{Builder, Client, Config, Request, Response, Transport, TransportError};
+use client::{Builder, Client, Config, Request, Response, Transport, TransportError};
 use futures_util::future::BoxFuture;
 use proto::{
     BatchReply, BatchRequest, Code, Consistency, Epoch, Error, GroupId, Item, Limits, NodeId,
