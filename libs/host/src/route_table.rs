@@ -1,7 +1,7 @@
 //! `GET /v1/services/routes`: every route and console page of the services that run on this node.
 //!
 //! The list is made from the routes that the node serves, so it cannot differ from them. The permission matrix in
-//! `tests/tests/processes` reads it.
+//! `tests/e2e` reads it.
 
 use crate::host::Host;
 use crate::listener::Listener;

@@ -1,4 +1,4 @@
-"""The clients of tests/tests/log_faults.rs: main.py BROKERS SEED
+"""The clients of tests/e2e/messages/log_faults.rs: main.py BROKERS SEED
 
 Ten producers and three consumer groups use one topic until standard input closes. Then the groups and two new readers read to the end.
 The history goes to standard output. The exit status is 1 if a client got an error that no fault justifies.

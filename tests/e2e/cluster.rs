@@ -1,0 +1,20 @@
+//! Forming a cluster, its members, leaders and shards.
+
+mod cluster_settings;
+mod cluster_time;
+mod cut_off;
+mod descriptors;
+pub(crate) mod dev;
+mod durability;
+mod formation;
+mod frozen_node;
+mod growing;
+mod hanging_node;
+mod leadership;
+mod membership;
+mod moves;
+mod readiness;
+mod reload;
+mod routing;
+mod shards;
+mod space;

@@ -1,0 +1,174 @@
+//! Retention as a setting of the cluster.
+
+use crate::operations::backup::{ask, within};
+use serde_json::Value;
+use tests::{Cluster, Node, Shape, eventually, http, run};
+
+const HOUR_DAYS: &str = "services.metrics.hour_days";
+
+fn shape(nodes: u16, settings: &[&str]) -> Shape {
+    let quick = ["services.metrics.seal_age_ms=100", "services.logs.seal_age_ms=100"];
+    let settings = quick.iter().chain(settings).map(|setting| (*setting).to_owned()).collect();
+    Shape { nodes, settings, ..Shape::default() }.with_fast_elections()
+}
+
+/// The Unix time in seconds. By default metrics are kept for 3,650 days.
+async fn days_ago(node: &Node, days: u64) -> u64 {
+    let status = eventually("the node answers", || node.get_json("/v1/status")).await;
+    status["clock_ms"].as_u64().expect("a time") / 1_000 - days * 86_400
+}
+
+async fn send(node: &Node, method: reqwest::Method, path: &str, body: String) -> Option<()> {
+    let response = http().request(method, format!("http://{}{path}", node.http())).body(body).send().await;
+    response.ok()?.status().is_success().then_some(())
+}
+
+async fn import_rainfall(node: &Node, time_s: u64) {
+    let import =
+        || send(node, reqwest::Method::POST, "/v1/metrics/import", format!("rainfall 1 {time_s}000"));
+    eventually("the node accepts the sample", import).await;
+}
+
+async fn has_rainfall(node: &Node, time_s: u64) -> bool {
+    let path = format!("/v1/metrics/api/v1/query?query=last_over_time(rainfall[1d])&time={}", time_s + 3_600);
+    eventually("the query is answered", || node.get_json(&path)).await.pointer("/data/result/0").is_some()
+}
+
+async fn value_of(node: &Node, name: &str) -> Value {
+    let list = eventually("the settings are listed", || node.get_json("/v1/services/settings")).await;
+    let settings = list["settings"].as_array().expect("a list");
+    settings.iter().find(|setting| setting["name"] == name).expect("it is cluster-wide")["value"].clone()
+}
+
+async fn doctor(cluster: &Cluster) -> String {
+    let report = run(["doctor", "--nodes", &cluster.seeds().join(",")]).await.stdout;
+    Vec::from_iter(String::from_utf8_lossy(&report).split_whitespace()).join(" ")
+}
+
+async fn await_log_line(cluster: &Cluster, text: &str) -> String {
+    let find = |node: &Node| node.log().lines().find(|line| line.contains(text)).map(str::to_owned);
+    eventually(text, async || cluster.nodes().iter().find_map(find)).await
+}
+
+/// Whichever node deletes, it goes by the longest value of all members, also of one that is down or has never reported.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_longest_retention_of_the_nodes_wins() {
+    let mut cluster = Cluster::prepare(&shape(3, &[]));
+    cluster.node(1).set(&format!("{HOUR_DAYS}=36500"));
+    cluster.node(1).set("services.metrics.retention_bytes=22222222222");
+    cluster.node(2).set(&format!("{HOUR_DAYS}=5000"));
+    cluster.start_all().await;
+    let (older_s, newer_s) =
+        (days_ago(&cluster.nodes()[0], 6_000).await, days_ago(&cluster.nodes()[0], 4_000).await);
+    for time_s in [older_s, newer_s] {
+        import_rainfall(&cluster.nodes()[0], time_s).await;
+    }
+    // n3 has the default, and accepts the sample only when it has read the others' reports.
+    import_rainfall(&cluster.nodes()[2], older_s).await;
+    let report = doctor(&cluster).await;
+    let finding = format!("{HOUR_DAYS}: 36500 on n1; 5000 on n2; 3650 on n3; the longest wins: 36500");
+    assert!(report.contains(&finding), "{report}");
+
+    cluster.node(1).kill().await;
+    assert_eq!(value_of(&cluster.nodes()[2], HOUR_DAYS).await, 36_500);
+    let list = ask(&cluster, 0, &["setting", "list"]).await.stdout;
+    assert!(String::from_utf8_lossy(&list).contains("36500 on n1; 5000 on n2; 3650 on n3"));
+    assert!(has_rainfall(&cluster.nodes()[2], older_s).await);
+
+    cluster.node(1).set(&format!("{HOUR_DAYS}=1"));
+    cluster.node(1).start();
+    // No single node has both values.
+    let line = await_log_line(&cluster, "retention has deleted metrics").await;
+    assert!(line.contains("retention_days=5000 retention_bytes=22222222222"), "{line}");
+    // One of its two copies may have been sealed only later.
+    let is_gone = async || (!has_rainfall(&cluster.nodes()[2], older_s).await).then_some(());
+    eventually("the older sample is gone", is_gone).await;
+    assert!(has_rainfall(&cluster.nodes()[2], newer_s).await);
+}
+
+/// A member that has never answered keeps everything, until the cluster has a value. That value overrides the nodes' in both
+/// directions.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unknown_node_keeps_all_until_the_cluster_has_a_value() {
+    let mut cluster = Cluster::start(shape(3, &["services.files.transfer_ttl_ms=200"])).await;
+    cluster.node(3).kill().await;
+    let node = &cluster.nodes()[0];
+    let write = |method: reqwest::Method, path| {
+        eventually("the cluster takes writes", move || send(node, method.clone(), path, "hello".to_owned()))
+    };
+    write(reqwest::Method::POST, "/v1/logs").await;
+    write(reqwest::Method::PUT, "/v1/files/transfers/a").await;
+    assert_eq!(value_of(node, "services.files.transfer_ttl_ms").await, 0);
+    let is_reported = async || doctor(&cluster).await.contains("settings of n3 are unknown").then_some(());
+    eventually("doctor names the node", is_reported).await;
+
+    ask(&cluster, 1, &["setting", "set", "services.logs.seal_age_ms", "1"]).await;
+    let refused = run(["setting", "set", HOUR_DAYS, "0", "--nodes", node.http()]).await;
+    assert!(refused.stderr.contains("must be a number from 1 to 36500"), "{}", refused.stderr);
+    ask(&cluster, 0, &["setting", "set", "services.logs.retention_bytes", "1"]).await;
+    ask(&cluster, 0, &["setting", "set", "services.files.transfer_ttl_ms", "77"]).await;
+    let line = await_log_line(&cluster, "retention has deleted the oldest log lines").await;
+    assert!(line.ends_with("retention_bytes=1"), "{line}");
+    let line = await_log_line(&cluster, "retention has deleted a file").await;
+    assert!(line.ends_with("transfer_ttl_ms=77"), "{line}");
+}
+
+/// A new cluster with default settings keeps restored data as long as the original did, until an operator decides otherwise.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_brings_the_longer_retention() {
+    let original = shape(1, &[&format!("{HOUR_DAYS}=36500")]);
+    let (source, whole, partial) =
+        tokio::join!(Cluster::start(original), Cluster::start(shape(1, &[])), Cluster::start(shape(1, &[])));
+    let time_s = days_ago(&source.nodes()[0], 4_000).await;
+    import_rainfall(&source.nodes()[0], time_s).await;
+    ask(&source, 0, &["setting", "set", "services.logs.retention_days", "7"]).await;
+    let report = "/v1/spaces/flotilla-settings/kv?prefix=%7Bsettings%7D/node/";
+    let has_report = async || source.nodes()[0].get_json(report).await?.pointer("/keys/0").map(drop);
+    eventually("the node's report is stored", has_report).await;
+    let backup = within(&source, "backup");
+    ask(&source, 0, &["backup", &backup]).await;
+
+    // A cluster that has only settings counts as empty, and keeps them.
+    ask(&whole, 0, &["setting", "set", "services.metrics.raw_days", "99"]).await;
+    ask(&whole, 0, &["restore", &backup]).await;
+    assert_eq!(value_of(&whole.nodes()[0], "services.metrics.raw_days").await, 99);
+    ask(&partial, 0, &["restore", &backup, "--space", "flotilla-telemetry"]).await;
+    // Only a new cluster takes over a shorter value.
+    for (cluster, log_days) in [(&whole, 7), (&partial, 30)] {
+        let node = &cluster.nodes()[0];
+        assert_eq!(value_of(node, "services.logs.retention_days").await, log_days);
+        assert_eq!(value_of(node, HOUR_DAYS).await, 36_500);
+        assert!(has_rainfall(node, time_s).await);
+    }
+    let report = doctor(&whole).await;
+    assert!(report.contains(&format!("prolongs this cluster's retention: {HOUR_DAYS} is 36500")), "{report}");
+    ask(&whole, 0, &["setting", "unset", HOUR_DAYS]).await;
+    await_log_line(&whole, "retention has deleted metrics").await;
+}
+
+/// A cluster that refuses new data still takes a lower retention, from a node's configuration and from an operator.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_cluster_takes_a_lower_retention() {
+    let mut cluster = Cluster::start(shape(1, &[])).await;
+    let has_stored = async |node: &Node, text: &str| {
+        let keys = node.get_json("/v1/spaces/flotilla-settings/kv?prefix=%7Bsettings%7D/").await?;
+        keys.to_string().contains(text).then_some(())
+    };
+    send(&cluster.nodes()[0], reqwest::Method::POST, "/v1/logs", "hello".to_owned()).await.expect("stored");
+    eventually("the settings are stored", || has_stored(&cluster.nodes()[0], "cluster/services.logs")).await;
+
+    let node = cluster.node(1);
+    node.kill().await;
+    node.set("memory_bytes_max=4194304");
+    node.set("services.logs.retention_days=4321");
+    node.start();
+    let node = &cluster.nodes()[0];
+    eventually("the node refuses new data", async || {
+        let put = http().put(format!("http://{}/v1/kv/new", node.http())).body("data").send().await.ok()?;
+        (put.status() == 507).then_some(())
+    })
+    .await;
+    eventually("its report is replaced", || has_stored(node, "4321")).await;
+    ask(&cluster, 0, &["setting", "set", "services.logs.retention_bytes", "1"]).await;
+    await_log_line(&cluster, "retention has deleted the oldest log lines").await;
+}

@@ -1,0 +1,107 @@
+//! The programs in `examples/` run, and tell their story.
+
+use crate::cluster::dev;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use tests::{Ports, TEST_TIMEOUT};
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdout, Command};
+use tokio::time::timeout;
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+
+/// The ports of a dev cluster, and two for the gossip peers.
+const PORTS: u16 = 172;
+
+/// Where node 1 of a dev cluster receives heartbeats.
+const HEARTBEAT_PORT: u16 = 61;
+
+/// A running example. Dropping it kills it.
+struct ExampleProcess {
+    child: Child,
+    lines: Lines<BufReader<ChildStdout>>,
+}
+
+impl ExampleProcess {
+    fn start(program: impl AsRef<Path>, arguments: &[&str], ports: Ports) -> Self {
+        let mut command = Command::new(program.as_ref());
+        command.args(arguments).env("FLOTILLA_NODES", ports.address(1)).stdout(Stdio::piped());
+        let mut child = command.kill_on_drop(true).spawn().expect("the example can be started");
+        let lines = BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines();
+        Self { child, lines }
+    }
+
+    /// Waits until the example has printed each of `parts`, in this order.
+    async fn expect_output(&mut self, parts: &[&str]) {
+        let mut printed = Vec::new();
+        for part in parts {
+            let find = async {
+                while let Some(line) = self.lines.next_line().await.expect("the output is text") {
+                    if line.contains(part) {
+                        return true;
+                    }
+                    printed.push(line);
+                }
+                false
+            };
+            let found = timeout(TEST_TIMEOUT, find).await;
+            assert_eq!(found, Ok(true), "no line has {part:?} in {printed:#?}");
+        }
+    }
+
+    async fn expect_success(mut self, parts: &[&str]) {
+        self.expect_output(parts).await;
+        assert_eq!(dev::exit_code(self.child).await, Some(0), "after {parts:?}");
+    }
+}
+
+/// The folder of the compiled examples. `cargo test --workspace` builds them; a narrower run may not have.
+async fn compiled_examples() -> PathBuf {
+    let test = std::env::current_exe().expect("a running test knows its own executable");
+    let profile = test.ancestors().nth(2).expect("a test lies two levels below the profile's directory");
+    let folder = profile.join("examples");
+    if !folder.join("heartbeat").exists() {
+        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        cargo.args(["build", "--quiet", "-p", "examples", "--examples"]).current_dir(ROOT);
+        cargo.args(profile.ends_with("release").then_some("--release"));
+        assert!(cargo.status().await.expect("cargo can be started").success());
+    }
+    folder
+}
+
+/// Each example reaches the end that its README promises. The tests of the pages in `docs/learn` run the workbench's node.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_example_tells_its_story() {
+    let (folder, ports) = (compiled_examples().await, Ports::take(PORTS));
+    let start = |name: &str, arguments: &[&str]| ExampleProcess::start(folder.join(name), arguments, ports);
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (cluster, _) = dev::start(ports.port(0), scratch.path(), &["--only", "members,registry,work"]).await;
+
+    let heartbeat = start("heartbeat", &[&ports.address(HEARTBEAT_PORT)]);
+    let heartbeat = heartbeat.expect_success(&["lists this program", "removed this program"]);
+    let job = start("job", &[]).expect_success(&["101-200 printed 15050 in attempt", "The total is 45150"]);
+    let gossip = async {
+        let (first, second) = (ports.address(PORTS - 2), ports.address(PORTS - 1));
+        let mut ada = start("gossip", &["ada", &first]);
+        ada.expect_output(&["listens"]).await;
+        let mut ben = start("gossip", &["ben", &second, &first]);
+        ben.expect_output(&["A rumour from ada: hello, ben"]).await;
+        drop(ben);
+        ada.expect_output(&["ben is alive", "counts as gone"]).await;
+    };
+    let client_and_server = async {
+        let mut server = start("server", &[]);
+        server.expect_output(&["Registered"]).await;
+        start("client", &[]).expect_success(&["answers: hello from port-"]).await;
+    };
+    let locks = async {
+        let story = ["Ben holds the lock", "Ben's write is accepted", "Ada's write is refused"];
+        start("lock", &[]).expect_success(&story).await;
+        let script = format!("{ROOT}/examples/lock/lock.py");
+        ExampleProcess::start("python3", &[&script], ports).expect_success(&story).await;
+    };
+    tokio::join!(heartbeat, job, gossip, client_and_server, locks);
+
+    dev::signal(&cluster, "-TERM").await;
+    assert_eq!(dev::exit_code(cluster).await, Some(0));
+}

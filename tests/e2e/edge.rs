@@ -1,0 +1,12 @@
+//! Discovery, the balancer and the web server.
+
+pub(crate) mod balancer;
+mod consul;
+mod consul_agent;
+mod consul_dns;
+mod consul_keys;
+mod framing;
+mod protocols;
+mod proxying;
+mod registry;
+mod web;

@@ -1,0 +1,331 @@
+//! The registry on real nodes: instances register, send heartbeats, and leave with or without deregistering.
+
+use client::Client;
+use serde_json::{Value, json};
+use service_registry::{
+    Check, CheckResult, CheckSubject, HealthStatus, Instance, Registration, Registry, SPACE,
+    is_owner_conflict,
+};
+use service_work::{WorkClient, Worker, WorkerConfig};
+use std::process::Stdio;
+use std::time::Duration;
+use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, binary, eventually, http};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::TcpListener;
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+async fn start() -> (Cluster, Registry) {
+    let cluster = Cluster::start(Shape::default().with_fast_elections()).await;
+    let client = Client::connect(cluster.seeds()).await.expect("the nodes are ready");
+    (cluster, Registry::new(client.space(SPACE)))
+}
+
+fn at(port: u16, ttl: Duration) -> Registration {
+    let ttl_ms = u64::try_from(ttl.as_millis()).expect("a short time");
+    Registration {
+        address: "127.0.0.1".into(),
+        port,
+        tags: Default::default(),
+        meta: Default::default(),
+        ttl_ms,
+    }
+}
+
+/// A watcher of a service sees an instance register and sees its heartbeats stop; heartbeats at any node cause no event. An
+/// invalid registration is rejected with the reason.
+#[tokio::test(flavor = "multi_thread")]
+async fn programs_come_and_go() {
+    const SHORT: Duration = Duration::from_secs(2);
+    let (cluster, registry) = start().await;
+    let url = |node: usize, path: &str| format!("http://{}/v1/registry/{path}", cluster.nodes()[node].http());
+    let mut events = http().get(url(2, "web?watch=true")).send().await.expect("answered");
+    let mut next = async || {
+        let event = timeout(TEST_TIMEOUT, events.chunk())
+            .await
+            .expect("in time")
+            .expect("readable")
+            .expect("an event");
+        let text = String::from_utf8(event.to_vec()).expect("text");
+        let list: Vec<Value> =
+            serde_json::from_str(text.trim().strip_prefix("data: ").expect("data")).expect("JSON");
+        list.iter()
+            .map(|instance| instance["instance"].as_str().expect("a name").to_owned())
+            .collect::<Vec<_>>()
+    };
+    assert!(next().await.is_empty());
+
+    let lasting =
+        registry.register("web", "lasting", &at(80, Duration::from_secs(60))).await.expect("registered");
+    assert_eq!(next().await, ["lasting"]);
+    let again = registry.register("web", "lasting", &lasting.registration).await.expect("heard");
+    assert_eq!(again, lasting);
+    registry.register("web", "short", &at(81, SHORT)).await.expect("registered");
+    for round in 0..6 {
+        tokio::time::sleep(SHORT / 4).await;
+        let beat = http().post(url(round % 3, "web/short/heartbeat")).send().await.expect("answered");
+        assert_eq!(beat.status(), 204, "after more than its time to live it is still there");
+    }
+    assert_eq!(next().await, ["lasting", "short"]);
+    assert_eq!(next().await, ["lasting"]);
+    let beat = http().post(url(0, "web/short/heartbeat")).send().await.expect("answered");
+    assert_eq!(beat.status(), 404);
+
+    for (body, word) in [
+        ("", "EOF"),
+        (r#"{"address":"a","port":80,"tag":"x"}"#, "`tag`"),
+        (r#"{"address":"","port":80}"#, "address"),
+    ] {
+        let refused = http().put(url(0, "web/bad")).body(body).send().await.expect("answered");
+        assert_eq!(refused.status(), 400);
+        let why: Value = serde_json::from_slice(&refused.bytes().await.expect("a body")).expect("a problem");
+        assert!(why["detail"].as_str().is_some_and(|why| why.contains(word)), "{why}");
+    }
+    let listed = cluster.nodes()[1].get_json("/v1/registry").await.expect("answered");
+    assert_eq!(listed, json!({"web": {"instances": 1, "tags": []}}));
+}
+
+/// `flotilla run` makes a program discoverable once it accepts connections, withdraws it before telling it to stop, and
+/// exits as the program does.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_is_found_while_it_runs() {
+    let (cluster, registry) = start().await;
+    let names = async || {
+        let found = registry.instances("job").await.expect("the nodes answer");
+        found.into_iter().map(|Instance { instance, .. }| instance).collect::<Vec<_>>()
+    };
+    let nodes = cluster.seeds().join(",");
+    let run = |port: u16, script: &str| {
+        let port = port.to_string();
+        let mut command = Command::new(binary());
+        command.args([
+            "run",
+            "--service",
+            "job",
+            "--port",
+            &port,
+            "--nodes",
+            &nodes,
+            "--",
+            "sh",
+            "-c",
+            script,
+        ]);
+        command.stdin(Stdio::null()).kill_on_drop(true).spawn().expect("the binary can be started")
+    };
+    let taken = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let address = taken.local_addr().expect("it has one");
+    // On shutdown, the program checks whether others can still find it.
+    let look = format!("curl -s --noproxy '*' http://{}/v1/registry/job", cluster.nodes()[0].http());
+    let mut program = run(
+        address.port(),
+        &format!("trap '[ \"$({look})\" = \"[]\" ] && exit 5; exit 6' TERM; sleep 60 & wait"),
+    );
+    eventually("it is registered", || async { (names().await == [address.to_string()]).then_some(()) }).await;
+    let id = program.id().expect("it runs").to_string();
+    assert!(Command::new("kill").args(["-TERM", &id]).status().await.expect("kill runs").success());
+    let ended = timeout(TEST_TIMEOUT, program.wait()).await.expect("it ends in time").expect("it has run");
+    assert_eq!(ended.code(), Some(5));
+
+    drop(taken);
+    let ended = timeout(TEST_TIMEOUT, run(address.port(), "exit 7").wait()).await.expect("it ends in time");
+    assert_eq!((ended.expect("it has run").code(), names().await.len()), (Some(7), 0));
+}
+
+/// dig finds instances by service, tag and port, over UDP and TCP, and gets a negative answer for unknown names.
+#[tokio::test(flavor = "multi_thread")]
+async fn dig_finds_programs() {
+    let ports = Ports::take(4);
+    let (mut cluster, registry) = start().await;
+    registry.register("web", "a", &at(8081, Duration::from_secs(60))).await.expect("registered");
+    let tagged = Registration {
+        tags: ["v2".to_owned()].into(),
+        address: "::1".into(),
+        ..at(8082, Duration::from_secs(60))
+    };
+    registry.register("web", "b", &tagged).await.expect("registered");
+    crate::host::listeners::open(&mut cluster, 1, "dns", &ports.address(1)).await;
+    let dig = async |question: &str| {
+        let port = ports.port(1).to_string();
+        let fixed = ["@127.0.0.1", "-p", &port, "+tries=1", "+time=10"];
+        let run = Command::new("dig")
+            .args(fixed)
+            .args(question.split(' '))
+            .output()
+            .await
+            .expect("dig is installed");
+        assert!(run.status.success(), "{run:?}");
+        let mut lines: Vec<String> =
+            String::from_utf8_lossy(&run.stdout).lines().map(str::to_owned).collect();
+        lines.sort();
+        lines
+    };
+    assert_eq!(dig("+short Web.service.CONSUL").await, ["127.0.0.1"]);
+    assert_eq!(dig("+short +tcp web.service.consul AAAA").await, ["::1"]);
+    assert_eq!(
+        dig("+short v2.web.service.consul SRV").await,
+        ["1 1 8082 00000000000000000000000000000001.addr.consul."]
+    );
+    assert_eq!(dig("+short _web._tcp.service.consul SRV").await.len(), 2);
+    assert_eq!(dig("+short 7f000001.addr.consul").await, ["127.0.0.1"]);
+    for (question, status) in
+        [("web.service.consul MX", "NOERROR"), ("no.service.consul", "NXDOMAIN"), ("example.com", "REFUSED")]
+    {
+        let output = dig(question).await.join("\n");
+        assert!(output.contains(&format!("status: {status}")) && output.contains("ANSWER: 0"), "{output}");
+    }
+}
+
+/// Nodes run health checks, and take over the checks of a dead node.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cluster_makes_checks() {
+    const PROGRAMS: usize = 6;
+    let (mut cluster, registry) = start().await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let address = listener.local_addr().expect("it has one");
+    let check = Check { tcp: Some(address.to_string()), interval_ms: 1_000, ..Check::default() };
+    for name in 0..PROGRAMS {
+        let (name, finding) = (name.to_string(), CheckResult::new(HealthStatus::Critical, ""));
+        registry.register("api", &name, &at(address.port(), Duration::ZERO)).await.expect("registered");
+        let subject = CheckSubject::Program("api", &name);
+        assert!(registry.check(subject, "port", &check, finding, Default::default()).await.expect("taken"));
+    }
+    let all_are = async |health: HealthStatus| {
+        eventually("all programs are found to be so", || async {
+            let found = registry.programs("api").await.ok()?;
+            let is_so = found.iter().all(|program| program.health == health);
+            (found.len() == PROGRAMS && is_so).then_some(())
+        })
+        .await;
+    };
+    all_are(HealthStatus::Passing).await;
+    drop(listener);
+    all_are(HealthStatus::Critical).await;
+    cluster.node(2).kill().await;
+    let listener = TcpListener::bind(address).await.expect("the port is free again");
+    all_are(HealthStatus::Passing).await;
+    drop(listener);
+    assert!(registry.deregister("api", "0").await.expect("taken out"));
+    assert_eq!(registry.programs("api").await.expect("listed").len(), PROGRAMS - 1);
+}
+
+/// A program that is started twice by mistake neither changes nor removes the entry of the first, and a configuration that is
+/// applied again takes no instance out.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_writer_harms_no_entry() {
+    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let client = Client::connect(cluster.seeds()).await.expect("the node is ready");
+    let registry = Registry::new(client.space(SPACE));
+    owners_are_kept_apart(&cluster, &registry).await;
+    a_check_that_is_set_again_keeps_its_result(&cluster, &registry).await;
+    for ttl in ["10m", "0s"] {
+        a_second_run_leaves_the_first_registered(&cluster, &registry, ttl).await;
+    }
+    a_restart_replaces_a_killed_run(&cluster, &registry).await;
+    a_worker_outlives_its_namesake(&cluster, &client).await;
+}
+
+async fn send(cluster: &Cluster, method: &str, path: &str, body: Value) -> u16 {
+    let url = format!("http://{}/v1/registry/{path}", cluster.nodes()[0].http());
+    let body = if body.is_null() { String::new() } else { body.to_string() };
+    let request = http().request(method.parse().expect("a method"), url).body(body);
+    request.send().await.expect("answered").status().as_u16()
+}
+
+async fn owners_are_kept_apart(cluster: &Cluster, registry: &Registry) {
+    let [first, second] = ["a", "b"].map(|owner| registry.clone().with_owner(owner).expect("a short name"));
+    let registered = first.register("web", "1", &at(80, Duration::ZERO)).await.expect("registered");
+    let check = Check { ttl_ms: Some(1), ..Check::default() };
+    for result in [
+        second.register("web", "1", &at(81, Duration::ZERO)).await.map(drop),
+        second
+            .check(CheckSubject::Program("web", "1"), "c", &check, CheckResult::default(), Default::default())
+            .await
+            .map(drop),
+        second.deregister("web", "1").await.map(drop),
+        registry.deregister("web", "1").await.map(drop),
+    ] {
+        assert!(result.as_ref().is_err_and(is_owner_conflict), "{result:?}");
+    }
+    for (method, path) in [("PUT", "web/1"), ("DELETE", "web/1?owner=b"), ("POST", "web/1/heartbeat?owner=b")]
+    {
+        let body = if method == "PUT" { json!({"address": "b", "port": 1}) } else { Value::Null };
+        assert_eq!(send(cluster, method, path, body).await, 412, "{path}");
+    }
+    assert_eq!(registry.instance("web", "1").await.expect("read"), Some(registered));
+    assert_eq!(send(cluster, "DELETE", "web/1?owner=a", Value::Null).await, 204);
+    second.register("web", "1", &at(81, Duration::ZERO)).await.expect("the name is free");
+    assert_eq!(send(cluster, "DELETE", "web/1?force=true", Value::Null).await, 204);
+}
+
+async fn a_check_that_is_set_again_keeps_its_result(cluster: &Cluster, registry: &Registry) {
+    registry.register("api", "a/b", &at(80, Duration::ZERO)).await.expect("registered");
+    let (path, check) = ("api/a%2Fb/checks/alive", json!({"ttl_ms": 600_000}));
+    assert_eq!(send(cluster, "PUT", path, check.clone()).await, 204);
+    assert_eq!(send(cluster, "POST", &format!("{path}/passing"), json!("fine")).await, 204);
+    for check in [check, json!({"ttl_ms": 900_000, "output_bytes_max": 3})] {
+        assert_eq!(send(cluster, "PUT", path, check).await, 204);
+        assert_eq!(registry.programs("api").await.expect("listed")[0].health, HealthStatus::Passing);
+    }
+    let shown = cluster.nodes()[0].get_json("/v1/registry/api/a%2Fb").await.expect("answered");
+    let shown = &shown["checks"]["alive"];
+    assert_eq!((&shown["output_bytes_max"], &shown["output"]), (&json!(3), &json!("\"fi")));
+}
+
+/// Runs `cat`, which ends when its input is closed, as the program behind `listener`.
+fn run_cat(cluster: &Cluster, listener: &TcpListener, flags: &[&str]) -> Child {
+    let port = listener.local_addr().expect("it has an address").port().to_string();
+    let mut command = Command::new(binary());
+    command
+        .args(["run", "--port", &port, "--nodes", &cluster.seeds().join(",")])
+        .args(flags)
+        .args(["--", "cat"]);
+    command.stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("it starts")
+}
+
+async fn a_restart_replaces_a_killed_run(cluster: &Cluster, registry: &Registry) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let run_as = async |tag: &str| {
+        let run = run_cat(cluster, &listener, &["--service", "shop", "--ttl", "10m", "--tag", tag]);
+        eventually("the tag is registered", || async {
+            registry.instances("shop").await.ok()?.pop().filter(|found| found.registration.tags.contains(tag))
+        })
+        .await;
+        run
+    };
+    run_as("v1").await.kill().await.expect("killed");
+    timeout(TEST_TIMEOUT, run_as("v2").await.wait()).await.expect("it ends in time").expect("it has run");
+}
+
+async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &Registry, ttl: &str) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let service = format!("job-{ttl}");
+    let run = || run_cat(cluster, &listener, &["--service", &service, "--ttl", ttl]);
+    let mut first = run();
+    let registered =
+        eventually("it is registered", || async { registry.instances(&service).await.ok()?.pop() }).await;
+    let mut second = run();
+    let mut log = BufReader::new(second.stderr.take().expect("it is piped")).lines();
+    let mut next_line =
+        async || timeout(TEST_TIMEOUT, log.next_line()).await.expect("in time").expect("readable");
+    while !next_line().await.expect("a warning").contains("another process has registered") {}
+    // Waiting closes the input.
+    timeout(TEST_TIMEOUT, second.wait()).await.expect("it ends in time").expect("it has run");
+    assert_eq!(registry.instances(&service).await.expect("listed"), [registered]);
+    timeout(TEST_TIMEOUT, first.wait()).await.expect("it ends in time").expect("it has run");
+}
+
+async fn a_worker_outlives_its_namesake(cluster: &Cluster, client: &Client) {
+    eventually("the space exists", || cluster.nodes()[0].get_json("/v1/work")).await;
+    let config = WorkerConfig { name: "twin".to_owned(), slots: 1, folder: std::env::temp_dir() };
+    let is_listed = || {
+        eventually("the worker is listed", || async { WorkClient::new(client).workers().await.ok()?.pop() })
+    };
+    let scenario = async {
+        is_listed().await;
+        // As when the key was on the lease of another worker with this name.
+        client.space(service_work::SPACE).delete("workers/twin").await.expect("deleted");
+        is_listed().await;
+    };
+    Worker::new(client, config, Vec::new()).run(scenario).await.expect("the worker runs");
+}

@@ -1,0 +1,102 @@
+//! `/openapi.json` describes the routes of the services that a node runs.
+
+use crate::security::permissions::Matrix;
+use crate::security::secured::SecuredCluster;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use tests::Shape;
+
+/// Every route of every enabled service is in the document with a summary, and the document holds together.
+#[tokio::test(flavor = "multi_thread")]
+async fn every_route_of_every_service_is_documented() {
+    let node = Matrix::start().await.node;
+    let document = node.admin_json(1, "GET /openapi.json", "").await;
+    let table = node.admin_json(1, "GET /v1/services/routes", "").await;
+    let routes = table["routes"].as_array().unwrap();
+    assert!(routes.len() > 140, "{table}");
+    for route in routes {
+        let path = route["path"].as_str().unwrap().replace("{*", "{");
+        let Some(method) = route["method"].as_str() else {
+            let mut endpoints = document["x-endpoints"].as_array().unwrap().iter();
+            let endpoint =
+                endpoints.find(|it| it["service"] == route["service"] && it["name"] == route["door"]);
+            for operation in endpoint.unwrap()["paths"][&path].as_object().unwrap().values() {
+                assert!(has_summary(operation) && operation["externalDocs"]["url"].is_string(), "{route}");
+            }
+            continue;
+        };
+        let operation = &document["paths"][&path][method.to_lowercase()];
+        assert!(has_summary(operation), "declare it with Routes::route: {route}");
+        assert_eq!(operation["tags"], json!([route["service"]]), "{route}");
+    }
+    let ids: Vec<_> =
+        operations(&document).map(|operation| operation["operationId"].as_str().unwrap()).collect();
+    assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len(), "{ids:?}");
+    check_schemas(&document, &document, "");
+}
+
+/// A route's parameters, body and response come from its handler's types; a service that is off has no routes in the document.
+#[tokio::test(flavor = "multi_thread")]
+async fn handlers_document_the_routes_of_enabled_services() {
+    let settings = ["registry.enabled=false", "consul.enabled=false", "mapreduce.enabled=true"];
+    let settings = settings.map(|setting| format!("services.{setting}")).into();
+    let mut node = SecuredCluster::prepare(&Shape { nodes: 1, settings, ..Shape::default() }).await;
+    node.start().await;
+    let document = node.admin_json(1, "GET /openapi.json", "").await;
+    let paths = document["paths"].as_object().unwrap();
+    assert!(paths.keys().all(|path| !path.starts_with("/v1/registry")));
+    assert!(document["components"]["schemas"].get("RegistryRegistrationInput").is_none());
+    assert_eq!(document["x-endpoints"], json!([]));
+
+    let submit = &paths["/v1/mapreduce/jobs"]["post"];
+    assert_eq!(submit["operationId"], "mapreduceSubmitJob");
+    assert_eq!(
+        submit["description"],
+        "A token needs the right write for the service mapreduce and all keys."
+    );
+    let schema = |message: &Value| message["content"]["application/json"]["schema"]["$ref"].clone();
+    assert_eq!(schema(&submit["requestBody"]), "#/components/schemas/MapreduceJobInput");
+    assert_eq!(schema(&submit["responses"]["201"]), "#/components/schemas/MapreduceJobId");
+    assert!(paths["/v1/mapreduce/jobs/{id}/cancel"]["post"]["responses"]["204"].is_object());
+    assert!(paths["/shards"]["get"]["responses"]["200"]["content"]["text/html"].is_object());
+    let parameters = paths["/v1/mapreduce/jobs/{id}/log"]["get"]["parameters"].as_array().unwrap();
+    for (name, location, kind, is_required) in [
+        ("id", "path", "string", true),
+        ("task", "query", "string", true),
+        ("attempt", "query", "integer", false),
+    ] {
+        let parameter = parameters.iter().find(|parameter| parameter["name"] == name).unwrap();
+        assert!(parameter["in"] == location && parameter["schema"]["type"] == kind, "{parameter}");
+        assert_eq!(parameter["required"] == true, is_required, "{parameter}");
+    }
+}
+
+/// An undocumented route has its path as its summary.
+fn has_summary(operation: &Value) -> bool {
+    operation["summary"].as_str().is_some_and(|summary| !summary.is_empty() && !summary.contains('/'))
+}
+
+fn operations(document: &Value) -> impl Iterator<Item = &Value> {
+    let paths = document["paths"].as_object().expect("paths").values();
+    paths.flat_map(|path| path.as_object().expect("methods").values())
+}
+
+/// Checks that each reference in `value` resolves, and that it has no keyword that client generators get wrong.
+fn check_schemas(document: &Value, value: &Value, pointer: &str) {
+    match value {
+        Value::Array(values) => values.iter().for_each(|value| check_schemas(document, value, pointer)),
+        Value::Object(members) => {
+            if let Some(target) = value["$ref"].as_str() {
+                assert!(document.pointer(&target[1..]).is_some(), "{pointer} refers to {target}");
+            }
+            for keyword in ["oneOf", "const", "prefixItems", "patternProperties"] {
+                assert!(!members.contains_key(keyword), "{pointer} has {keyword}");
+            }
+            assert!(value["items"] != true, "{pointer} has a boolean schema");
+            for (name, member) in members {
+                check_schemas(document, member, &format!("{pointer}/{name}"));
+            }
+        }
+        _ => {}
+    }
+}

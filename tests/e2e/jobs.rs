@@ -1,0 +1,9 @@
+//! Workers, schedules, MapReduce and streams.
+
+mod batch_jobs;
+mod child_processes;
+mod file_jobs;
+mod mapreduce;
+mod schedule;
+mod stream;
+mod work;

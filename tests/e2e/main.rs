@@ -1,0 +1,16 @@
+//! Clusters of real processes and the commands that use them, by area.
+//!
+//! The tests share one binary, which compiles the harness once. Timed tests run alone, in `tests/leader_failure.rs`.
+
+mod cluster;
+mod docs;
+mod edge;
+mod host;
+mod jobs;
+mod keys;
+mod messages;
+mod operations;
+mod redis;
+mod security;
+mod storage;
+mod telemetry;

@@ -1,0 +1,276 @@
+//! The Kafka port on real nodes, byte by byte: the responses to bad input, and what stock clients rely on but never show.
+
+pub mod raw_client;
+
+use crate::security::secured::SecuredCluster;
+use bytes::Buf;
+use raw_client::{
+    EncodedFields, RawClient, batch, fetch_request, fetch_result, produce_request, produce_result,
+};
+use serde_json::json;
+use tests::{Ports, Shape, eventually};
+use tokio::net::TcpStream;
+
+/// Kafka's error codes.
+const OFFSET_OUT_OF_RANGE: i16 = 1;
+const CORRUPT_MESSAGE: i16 = 2;
+const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
+const MESSAGE_TOO_LARGE: i16 = 10;
+const INVALID_TOPIC: i16 = 17;
+const INVALID_REQUIRED_ACKS: i16 = 21;
+const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
+const INVALID_TIMESTAMP: i16 = 32;
+const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
+const UNSUPPORTED_VERSION: i16 = 35;
+const SASL_AUTHENTICATION_FAILED: i16 = 58;
+const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
+const INVALID_RECORD: i16 = 87;
+
+/// A limit or a wait that is never reached.
+const UNLIMITED: i32 = i32::MAX;
+
+/// Three brokers that require tokens.
+struct KafkaTestCluster {
+    secured: SecuredCluster,
+    ports: Ports,
+}
+
+impl KafkaTestCluster {
+    async fn start() -> Self {
+        let (ports, mut secured) = (Ports::take(4), SecuredCluster::prepare(&Shape::default()).await);
+        for id in 1..=3 {
+            let node = secured.cluster.node(id.into());
+            node.set("services.kafka.enabled=true");
+            node.set("services.kafka.default_partitions=2");
+            node.set(&format!("services.kafka.listen={}", ports.address(id)));
+        }
+        secured.start().await;
+        let brokers = Self { secured, ports };
+        let expected = Vec::from_iter((1..=3).map(|id| (i32::from(id), brokers.ports.address(id))));
+        // A new cluster accepts topics once it has reached its format level.
+        for id in 1..=3 {
+            eventually("the port is open", async || TcpStream::connect(brokers.ports.address(id)).await.ok())
+                .await;
+            eventually("the broker knows the others, and creates a topic", async || {
+                let metadata = brokers.client(id).await.try_metadata(&["first"]).await?;
+                (metadata.brokers == expected && metadata.leaders.len() == 2).then_some(())
+            })
+            .await;
+        }
+        brokers
+    }
+
+    async fn client(&self, id: u16) -> RawClient {
+        RawClient::authenticate(&self.ports.address(id), &self.secured.admin)
+            .await
+            .expect("the admin is admitted")
+    }
+
+    /// A client of node 1, which has created `topic`.
+    async fn client_with_topic(&self, topic: &str) -> RawClient {
+        let mut client = self.client(1).await;
+        assert_eq!(client.metadata(&[topic]).await.topics, [(topic.to_owned(), 0)]);
+        client
+    }
+}
+
+/// One cluster passes all checks below, since starting it takes longer than they do.
+#[tokio::test(flavor = "multi_thread")]
+async fn brokers_answer_as_kafka_does() {
+    let mut brokers = KafkaTestCluster::start().await;
+    malformed_frames_close_the_connection(&brokers).await;
+    bad_batches_get_their_error_codes(&brokers).await;
+    pipelined_requests_keep_their_order(&brokers).await;
+    fetches_wait_and_keep_their_limits(&brokers).await;
+    tokens_limit_topics(&brokers).await;
+    a_killed_broker_leads_nothing(&mut brokers).await;
+}
+
+/// Input that is no request gets no response, but the requests before it do. A future ApiVersions gets a list of versions.
+async fn malformed_frames_close_the_connection(brokers: &KafkaTestCluster) {
+    let fields = EncodedFields::default;
+    for (what, input) in [
+        ("a negative length", fields().i32(-1).0),
+        ("a length over the limit", fields().i32((16 << 20) + 1).0),
+        ("an empty frame", fields().i32(0).0),
+        ("HTTP", b"GET / HTTP/1.1\r\nhost: a\r\n\r\n".to_vec()),
+        ("TLS", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec()),
+        ("an unknown API", fields().frame(999, 0, 9)),
+        ("an unknown version", fields().frame(3, 99, 9)),
+        ("an array longer than its request", fields().i32(i32::MAX).frame(3, 1, 9)),
+        ("a negative array length", fields().i32(-2).frame(3, 1, 9)),
+    ] {
+        let mut client = brokers.client(1).await;
+        client.send(&[fields().frame(18, 0, 8), input].concat()).await;
+        assert_eq!(client.receive(8).await.get_i16(), 0, "{what}");
+        assert_eq!(client.next_frame().await, None, "{what}");
+    }
+    let mut response = RawClient::connect(&brokers.ports.address(1)).await.call(18, 99, fields()).await;
+    assert_eq!(response.get_i16(), UNSUPPORTED_VERSION);
+    assert_eq!(response.get_i32() as usize * 6, response.len());
+    assert!(response.chunks(6).any(|range| range == [0, 18, 0, 0, 0, 3]));
+}
+
+/// A refused batch takes no offset, and leaves the connection usable unless the producer wants no responses.
+async fn bad_batches_get_their_error_codes(brokers: &KafkaTestCluster) {
+    let (mut client, good) = (brokers.client_with_topic("bad").await, batch(b"value", 1, 1));
+    let altered = |at: usize, byte: u8| [&good[..at], &[byte], &good[at + 1..]].concat();
+    for (what, batch, error_code) in [
+        ("a wrong checksum", altered(good.len() - 2, b'!'), CORRUPT_MESSAGE),
+        ("a batch that is cut short", good[..good.len() - 1].to_vec(), CORRUPT_MESSAGE),
+        ("a batch over the topic's limit", batch(&vec![0; 1_100_000], 1, 1), MESSAGE_TOO_LARGE),
+        ("more offsets than records", batch(b"value", 2, 1), INVALID_RECORD),
+        ("two batches", good.repeat(2), INVALID_RECORD),
+        ("an old format", altered(16, 1), INVALID_RECORD),
+    ] {
+        assert_eq!(client.produce("bad", &batch).await, (error_code, -1), "{what}");
+    }
+    assert_eq!(client.produce("missing", &good).await.0, UNKNOWN_TOPIC_OR_PARTITION);
+    assert_eq!(client.metadata(&["a/b"]).await.topics, [("a/b".to_owned(), INVALID_TOPIC)]);
+    assert_eq!(
+        produce_result(client.call(0, 3, produce_request("bad", 2, 1_000, &good)).await).0,
+        INVALID_REQUIRED_ACKS
+    );
+    assert_eq!(client.produce("bad", &good).await, (0, 0));
+
+    for (setting, value, error_code) in [
+        ("message.timestamp.before.max.ms", "1000", INVALID_TIMESTAMP),
+        ("cleanup.policy", "compact", INVALID_RECORD),
+    ] {
+        let topic = EncodedFields::default()
+            .i32(1)
+            .string(setting)
+            .i32(1)
+            .i16(-1)
+            .i32(0)
+            .i32(1)
+            .string(setting)
+            .string(value);
+        client.call(19, 4, topic.i32(60_000).raw(&[0])).await;
+        assert_eq!(
+            client.produce(setting, &good).await.0,
+            error_code,
+            "an old record without a key, and {setting}"
+        );
+    }
+
+    // Whether a timeout of -1 is reported depends on the machine's speed; the batch is appended either way.
+    client.call(0, 3, produce_request("bad", -1, -1, &good)).await;
+    assert_eq!(client.produce("bad", &good).await, (0, 2));
+
+    client.send(&produce_request("missing", 0, 1_000, &good).frame(0, 3, 1)).await;
+    assert_eq!(client.next_frame().await, None);
+}
+
+/// Batches of any size and `acks` get offsets in the order of their requests, and a later request sees them all.
+async fn pipelined_requests_keep_their_order(brokers: &KafkaTestCluster) {
+    let mut client = brokers.client_with_topic("ordered").await;
+    let (small, large) = (batch(b"value", 1, 1), batch(&vec![0; 300_000], 1, 1));
+    let is_acknowledged = |number: &i32| number % 3 != 0;
+    for number in 0..100 {
+        let (acks, batch) =
+            (i16::from(is_acknowledged(&number)), if number % 25 == 5 { &large } else { &small });
+        client.send(&produce_request("ordered", acks, 60_000, batch).frame(0, 3, number)).await;
+    }
+    client.send(&EncodedFields::default().i32(-1).topic("ordered", 1).i32(0).i64(-1).frame(2, 1, 100)).await;
+    for number in (0..100).filter(is_acknowledged) {
+        assert_eq!(produce_result(client.receive(number).await), (0, number.into()));
+    }
+    let mut latest = client.receive(100).await;
+    raw_client::skip_to_partition_error(&mut latest);
+    assert_eq!((latest.get_i16(), latest.get_i64(), latest.get_i64()), (0, -1, 100));
+}
+
+/// A Fetch returns when appends at another node reach `min_bytes`. Only its first batch may exceed a limit.
+async fn fetches_wait_and_keep_their_limits(brokers: &KafkaTestCluster) {
+    let (mut producer, mut consumer) = (brokers.client_with_topic("polled").await, brokers.client(2).await);
+    let record = batch(b"value", 1, 1);
+    let size = record.len() as i32;
+    let waiting = fetch_request("polled", [UNLIMITED, 3 * size, UNLIMITED], &[(0, UNLIMITED)]);
+    consumer.send(&waiting.frame(1, 4, 1)).await;
+    for offset in 0..3 {
+        assert_eq!(producer.produce("polled", &record).await, (0, offset));
+    }
+    assert_eq!(fetch_result(consumer.receive(1).await), [Ok(vec![0, 1, 2])]);
+
+    producer
+        .call(
+            0,
+            3,
+            EncodedFields::default().i16(-1).i16(1).i32(60_000).topic("polled", 1).i32(1).bytes(&record),
+        )
+        .await;
+    for (limits, partitions, expected) in [
+        ([UNLIMITED, 1, 1], [(1, UNLIMITED), (0, UNLIMITED)], [Ok(vec![1]), Ok(vec![])]),
+        ([UNLIMITED, 1, UNLIMITED], [(0, 1), (0, 1)], [Ok(vec![0]), Ok(vec![])]),
+        ([UNLIMITED, 1, UNLIMITED], [(3, 1), (0, -1)], [Ok(vec![]), Ok(vec![0])]),
+        ([UNLIMITED, UNLIMITED, UNLIMITED], [(0, 2 * size), (0, size)], [Ok(vec![0, 1]), Ok(vec![0])]),
+        ([-1, 1, UNLIMITED], [(3, size), (1, size)], [Ok(vec![]), Ok(vec![])]),
+        (
+            [UNLIMITED, 1, UNLIMITED],
+            [(4, size), (-1, size)],
+            [Err(OFFSET_OUT_OF_RANGE), Err(OFFSET_OUT_OF_RANGE)],
+        ),
+    ] {
+        let response = consumer.call(1, 4, fetch_request("polled", limits, &partitions)).await;
+        assert_eq!(fetch_result(response), expected, "{limits:?} {partitions:?}");
+    }
+    let in_session =
+        EncodedFields::default().i32(-1).i32(0).i32(0).i32(0).raw(&[0]).i32(5).i32(1).i32(0).i32(0);
+    assert_eq!(consumer.call(1, 7, in_session).await.split_off(4).get_i16(), FETCH_SESSION_ID_NOT_FOUND);
+
+    // The end of the input ends the wait.
+    consumer.send(&fetch_request("polled", [UNLIMITED, 1, size], &[(3, size)]).frame(1, 4, 2)).await;
+    consumer.close_output().await;
+    assert_eq!(fetch_result(consumer.receive(2).await), [Ok(vec![])]);
+}
+
+/// Nothing is served before SASL, a token reaches only its topics, and its revocation closes the connection.
+async fn tokens_limit_topics(brokers: &KafkaTestCluster) {
+    let (address, secured) = (brokers.ports.address(1), &brokers.secured);
+    let mut anonymous = RawClient::connect(&address).await;
+    anonymous.send(&EncodedFields::default().i32(0).frame(3, 0, 1)).await;
+    assert_eq!(anonymous.next_frame().await, None);
+    let mut scram = RawClient::connect(&address).await;
+    assert_eq!(
+        scram.call(17, 1, EncodedFields::default().string("SCRAM-SHA-256")).await.get_i16(),
+        UNSUPPORTED_SASL_MECHANISM
+    );
+    assert_eq!(RawClient::authenticate(&address, "guess").await.err(), Some(SASL_AUTHENTICATION_FAILED));
+
+    let description =
+        json!({"name": "reader", "role": "read", "services": ["kafka"], "keys": ["topics/poll"]});
+    let token = secured.create_token(description).await;
+    let mut reader = RawClient::connect(&address).await;
+    assert_eq!(reader.call(17, 0, EncodedFields::default().string("PLAIN")).await.get_i16(), 0);
+    reader.send(&EncodedFields::default().bytes(format!("\0user\0{token}").as_bytes()).0).await;
+    assert_eq!(reader.next_frame().await.expect("the bare reply of version 0"), "");
+
+    assert_eq!(reader.metadata(&[]).await.topics, [("polled".to_owned(), 0)]);
+    for hidden_or_missing in ["ordered", "missing", "poll-new"] {
+        assert_eq!(reader.metadata(&[hidden_or_missing]).await.topics[0].1, TOPIC_AUTHORIZATION_FAILED);
+    }
+    assert_eq!(reader.produce("polled", &batch(b"value", 1, 1)).await.0, TOPIC_AUTHORIZATION_FAILED);
+    for (topic, expected) in [("polled", Ok(vec![0])), ("ordered", Err(TOPIC_AUTHORIZATION_FAILED))] {
+        assert_eq!(
+            fetch_result(reader.call(1, 4, fetch_request(topic, [0, 1, 1], &[(0, 1)])).await),
+            [expected]
+        );
+    }
+    assert!(secured.request(1, &secured.admin, "DELETE /v1/tokens/reader", "").await.status().is_success());
+    assert_eq!(reader.next_frame().await, None);
+}
+
+/// The other brokers take over a killed leader's partition, and its offsets continue.
+async fn a_killed_broker_leads_nothing(brokers: &mut KafkaTestCluster) {
+    let killed = brokers.client(1).await.metadata(&["ordered"]).await.leaders[0];
+    brokers.secured.cluster.node(killed as u64).kill().await;
+    let survivor = killed as u16 % 3 + 1;
+    eventually("the partitions have live leaders", async || {
+        let metadata = brokers.client(survivor).await.try_metadata(&["ordered"]).await?;
+        let is_live = |id: &i32| *id != killed && metadata.brokers.iter().any(|(listed, _)| listed == id);
+        metadata.leaders.iter().all(is_live).then_some(())
+    })
+    .await;
+    assert_eq!(brokers.client(survivor).await.produce("ordered", &batch(b"value", 1, 1)).await, (0, 100));
+}

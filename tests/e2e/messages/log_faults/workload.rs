@@ -1,0 +1,76 @@
+//! Runs the Python clients, and collects the history that they print.
+
+use super::progress::{Goal, Progress};
+use checker::partitioned_log::Event;
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::process::Stdio;
+use std::time::Duration;
+use tests::TEST_TIMEOUT;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{Child, ChildStdout, Command};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/kafka_faults/main.py");
+
+/// The last run's history stays here, for the analysis of a failure.
+const HISTORY_FILE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/log_faults.jsonl");
+
+/// Counting the progress after every event would take processor time from the nodes.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The clients' process. Dropping it kills the process.
+pub(crate) struct Workload {
+    process: Child,
+    /// Closed when the process has ended.
+    history: watch::Receiver<Vec<Event>>,
+}
+
+impl Workload {
+    pub(crate) fn start(brokers: &[String], seed: u64) -> Self {
+        let python = std::env::var_os("FLOTILLA_TEST_KAFKA_PYTHON").unwrap_or_else(|| "python3".into());
+        let mut command = Command::new(python);
+        command.args(["-B", SCRIPT, &brokers.join(","), &seed.to_string()]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+        let mut process = command.spawn().expect("Python can be started");
+        let (sender, history) = watch::channel(Vec::new());
+        println!("the history is in {HISTORY_FILE}");
+        tokio::spawn(collect(process.stdout.take().expect("stdout is a pipe"), sender));
+        Self { process, history }
+    }
+
+    /// Waits until the work that began after this call reaches `goal`, and prints it.
+    pub(crate) async fn await_progress(&self, phase: &str, goal: Goal) {
+        let (began, first) = (Instant::now(), self.history.borrow().len());
+        loop {
+            sleep(PROGRESS_INTERVAL).await;
+            let progress = Progress::of(&self.history.borrow()[first..]);
+            if goal(&progress) {
+                println!("{phase}, in {:.1?}: {progress}", began.elapsed());
+                return;
+            }
+            assert!(self.history.has_changed().is_ok(), "the clients failed {phase}");
+            assert!(began.elapsed() < TEST_TIMEOUT, "the clients are stuck {phase}: {progress}");
+        }
+    }
+
+    /// Lets the clients read to the end, and returns the history.
+    pub(crate) async fn finish(mut self) -> Vec<Event> {
+        drop(self.process.stdin.take());
+        let status = timeout(3 * TEST_TIMEOUT, self.process.wait()).await.expect("the clients end in time");
+        assert!(status.expect("a child can be waited for").success(), "the clients failed");
+        while self.history.changed().await.is_ok() {}
+        self.history.borrow().clone()
+    }
+}
+
+async fn collect(output: ChildStdout, history: watch::Sender<Vec<Event>>) {
+    let mut file = BufWriter::new(File::create(HISTORY_FILE).expect("cargo made the folder"));
+    let mut lines = BufReader::new(output).lines();
+    while let Some(line) = lines.next_line().await.expect("the history is text") {
+        writeln!(file, "{line}").expect("the history can be saved");
+        let event = serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"));
+        history.send_modify(|events| events.push(event));
+    }
+}

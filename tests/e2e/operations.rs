@@ -1,0 +1,18 @@
+//! Backups, upgrades, full disks and observability.
+
+pub(crate) mod backup;
+mod backup_damage;
+mod backup_page;
+mod damage;
+mod figures;
+mod full_disk;
+mod golden;
+mod late_restore;
+mod logs;
+mod low_memory;
+mod manifests;
+mod procedures;
+mod restore;
+mod rolling;
+mod traces;
+mod upgrade;

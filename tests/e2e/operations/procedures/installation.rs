@@ -1,0 +1,243 @@
+//! A cluster as its operator and its clients see it: commands, HTTP requests and credentials.
+
+use super::s3_client::S3Key;
+use crate::security::secured::SecuredCluster;
+use bytes::Bytes;
+use reqwest::{Method, RequestBuilder};
+use serde_json::Value;
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::process::Stdio;
+use std::time::{Duration, SystemTime};
+use tests::{Cluster, Ports, Run, Shape, TEST_TIMEOUT, WallClock, binary, http};
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long a command may take. Some wait for repair, which is slow on purpose.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The short form's number, or the full form's.
+pub fn rounds(few: u64, full: u64) -> u64 {
+    if std::env::var_os("FLOTILLA_FULL_ROUNDS").is_some() { full } else { few }
+}
+
+/// What clients hold. It outlives a cluster, in its backups and in its disks.
+#[derive(Clone, Default)]
+pub struct Credentials {
+    pub token: String,
+    pub s3_key: S3Key,
+}
+
+/// See the [module](self).
+pub struct Installation {
+    pub cluster: Cluster,
+    pub credentials: Credentials,
+    /// By node and service.
+    service_addresses: BTreeMap<(u64, &'static str), String>,
+    /// How far the wall clocks of nodes, commands and clients are from this machine's.
+    clock_offset_ms: i64,
+    /// The variables that set it.
+    clock_environment: Vec<(String, String)>,
+    /// Requests go to the nodes in turn.
+    turn: Cell<usize>,
+}
+
+impl Installation {
+    /// Starts a new cluster and creates its clients' credentials.
+    pub async fn start(shape: Shape) -> Self {
+        let mut installation = Self::prepare(shape).await;
+        installation.start_nodes().await;
+        installation.create_credentials("clients").await;
+        installation
+    }
+
+    /// The nodes, not started yet. Clients have only the first token.
+    pub async fn prepare(mut shape: Shape) -> Self {
+        shape.settings.extend([
+            // Filling a new disk takes longer than the cluster needs to accept the next one.
+            format!("chunks.repair_bytes_per_second={}", rounds(384 << 10, 1 << 20)),
+            "chunks.grace_ms=1500".into(),
+            "chunks.sweep_interval_ms=2000".into(),
+            "chunks.reserve_bytes=16777216".into(),
+            "services.logs.seal_age_ms=1000".into(),
+            "services.metrics.seal_age_ms=1000".into(),
+            "access.tokens=required".into(),
+            "access.public=balancer".into(),
+        ]);
+        let SecuredCluster { cluster, admin } = SecuredCluster::prepare(&shape).await;
+        let mut installation = Self {
+            cluster,
+            credentials: Credentials { token: admin, ..Credentials::default() },
+            service_addresses: BTreeMap::new(),
+            clock_offset_ms: 0,
+            clock_environment: Vec::new(),
+            turn: Cell::new(0),
+        };
+        installation.node_ids().into_iter().for_each(|id| installation.enable_services(id));
+        installation
+    }
+
+    /// Shifts every wall clock, before the nodes start.
+    pub fn shift_clocks(&mut self, offset_ms: i64) {
+        let clock = WallClock::new(self.cluster.directory(), "all");
+        clock.set(offset_ms);
+        for id in self.node_ids() {
+            self.cluster.node(id).exchange(clock.program());
+        }
+        (self.clock_offset_ms, self.clock_environment) = (offset_ms, clock.program().environment);
+    }
+
+    /// Starts all nodes, and waits until each knows the clients' token.
+    pub async fn start_nodes(&mut self) {
+        self.cluster.start_all().await;
+        self.await_token().await;
+        self.command(&["node", "dead-after", "5s"]).await;
+    }
+
+    /// Gives the clients a new token, with its S3 key.
+    pub async fn create_credentials(&mut self, name: &str) {
+        let printed = self.command(&["token", "create", name, "--role", "admin", "--s3"]).await;
+        let variable = |name: &str| {
+            let value = printed.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+            value.unwrap_or_else(|| panic!("no {name} is printed")).to_owned()
+        };
+        let s3_key = S3Key { id: variable("AWS_ACCESS_KEY_ID"), secret: variable("AWS_SECRET_ACCESS_KEY") };
+        self.credentials = Credentials { token: variable("FLOTILLA_TOKEN"), s3_key };
+        self.await_token().await;
+    }
+
+    /// Waits until every node accepts the clients' token.
+    pub async fn await_token(&self) {
+        for address in self.cluster.seeds() {
+            let request =
+                || http().get(format!("http://{address}/v1/tokens")).bearer_auth(&self.credentials.token);
+            send_until(request, |status| status == 200).await;
+        }
+    }
+
+    /// Turns on the services that are off by default, on ports of the node's own.
+    pub fn enable_services(&mut self, id: u64) {
+        let (ports, node) = (Ports::take(5), self.cluster.node(id));
+        for (index, service) in (0..).zip(["s3", "balancer", "chat", "pubsub", "redis"]) {
+            node.set(&format!("services.{service}.enabled=true"));
+            node.set(&format!("services.{service}.listen={}", ports.address(index)));
+            self.service_addresses.insert((id, service), ports.address(index));
+        }
+    }
+
+    pub fn node_ids(&self) -> Vec<u64> {
+        self.cluster.nodes().iter().map(tests::Node::id).collect()
+    }
+
+    /// The clients' wall clock, in Unix ms.
+    #[expect(clippy::disallowed_methods, reason = "signatures and samples carry the client's time of day")]
+    pub fn now_ms(&self) -> i64 {
+        let now = SystemTime::UNIX_EPOCH.elapsed().expect("a time after 1970");
+        i64::try_from(now.as_millis()).expect("a time of this era") + self.clock_offset_ms
+    }
+
+    /// Runs `flotilla` against this cluster.
+    pub async fn try_command(&self, words: &[&str]) -> Run {
+        let mut command = tokio::process::Command::new(binary());
+        command.args(words).env_clear().envs(self.clock_environment.iter().cloned());
+        command
+            .env("FLOTILLA_NODES", self.cluster.seeds().join(","))
+            .env("FLOTILLA_TOKEN", &self.credentials.token);
+        let output = timeout(COMMAND_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+        let output = output.unwrap_or_else(|_| panic!("{words:?} does not end")).expect("the binary starts");
+        Run {
+            status: output.status,
+            stdout: output.stdout,
+            stderr: String::from_utf8_lossy(&output.stderr).into(),
+        }
+    }
+
+    /// The output of a command that must succeed.
+    pub async fn command(&self, words: &[&str]) -> String {
+        let ended = self.try_command(words).await;
+        let printed = String::from_utf8_lossy(&ended.stdout).into_owned();
+        assert_eq!(ended.code(), Some(0), "{words:?}:\n{printed}{}", ended.stderr);
+        printed
+    }
+
+    pub async fn format_level(&self) -> u64 {
+        let printed = self.command(&["upgrade"]).await;
+        let level = printed.lines().find_map(|line| line.strip_prefix("the cluster is at level "));
+        level.and_then(|level| level.parse().ok()).unwrap_or_else(|| panic!("no level in {printed}"))
+    }
+
+    /// `flotilla ready`.
+    pub async fn ready(&self) {
+        self.command(&["ready", "--timeout", "150s"]).await;
+    }
+
+    fn next_node(&self) -> &tests::Node {
+        let nodes = self.cluster.nodes();
+        &nodes[self.turn.replace(self.turn.get() + 1) % nodes.len()]
+    }
+
+    pub fn next_address_of(&self, service: &'static str) -> &str {
+        &self.service_addresses[&(self.next_node().id(), service)]
+    }
+
+    /// A request such as `GET /v1/status`, to the next node.
+    pub fn request(&self, line: &str) -> RequestBuilder {
+        let (method, target) = line.split_once(' ').expect("a method and a target");
+        let method = Method::from_bytes(method.as_bytes()).expect("a method");
+        let url = format!("http://{}{target}", self.next_node().http());
+        http().request(method, url).bearer_auth(&self.credentials.token)
+    }
+
+    /// The response to a request that must succeed, and is safe to repeat.
+    pub async fn send(&self, line: &str, body: impl Into<Bytes>) -> Bytes {
+        let body = body.into();
+        send_successfully(|| self.request(line).body(body.clone())).await
+    }
+
+    /// Creates something, unless an earlier round or attempt has.
+    pub async fn create(&self, path: &str, description: &Value) {
+        let request = || self.request(&format!("POST {path}")).body(description.to_string());
+        send_until(request, |status| status < 300 || status == 409).await;
+    }
+
+    /// Deletes something. A repetition finds it gone.
+    pub async fn delete(&self, path: &str) {
+        send_until(|| self.request(&format!("DELETE {path}")), |status| status < 300 || status == 404).await;
+    }
+
+    pub async fn get_json(&self, path: &str) -> Value {
+        serde_json::from_slice(&self.send(&format!("GET {path}"), "").await).expect("JSON")
+    }
+}
+
+/// Repeats a request as a client would: while the cluster is unavailable, busy or short of room. Any other failure is final.
+pub async fn send_successfully(request: impl Fn() -> RequestBuilder) -> Bytes {
+    let (status, body) = send_until(&request, |status| !matches!(status, 429 | 503 | 504 | 507)).await;
+    assert!(status < 300, "{}: {status} {}", describe(request()), String::from_utf8_lossy(&body));
+    body
+}
+
+/// Repeats a request until its status `is_awaited`.
+pub async fn send_until(
+    request: impl Fn() -> RequestBuilder,
+    is_awaited: impl Fn(u16) -> bool,
+) -> (u16, Bytes) {
+    let until = Instant::now() + TEST_TIMEOUT;
+    loop {
+        let exchange = async {
+            let response = request().send().await?;
+            Ok::<_, reqwest::Error>((response.status().as_u16(), response.bytes().await?))
+        };
+        match exchange.await {
+            Ok(response) if is_awaited(response.0) => return response,
+            other => assert!(Instant::now() < until, "{}: {other:?}", describe(request())),
+        }
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+fn describe(request: RequestBuilder) -> String {
+    let request = request.build().expect("a valid request");
+    format!("{} {}", request.method(), request.url().path())
+}

@@ -1,0 +1,40 @@
+//! A cluster-wide setting, which each round changes.
+
+use super::kind::{Items, Kind, list, text};
+use crate::operations::procedures::installation::Installation;
+use futures_util::future::LocalBoxFuture;
+use serde_json::json;
+
+const SETTINGS: &str = "/v1/services/settings";
+
+pub struct Settings;
+
+impl Kind for Settings {
+    fn names(&self) -> &'static [&'static str] {
+        &["settings"]
+    }
+
+    fn spaces(&self) -> &'static [&'static str] {
+        &["flotilla-settings"]
+    }
+
+    fn format_level(&self) -> u64 {
+        4
+    }
+
+    fn write<'a>(&'a self, to: &'a Installation, round: u64) -> LocalBoxFuture<'a, Items> {
+        Box::pin(async move {
+            let (name, value) = ("services.logs.retention_bytes", (20 << 30) + round);
+            to.send(&format!("PUT {SETTINGS}/{name}"), json!({"value": value}).to_string()).await;
+            vec![(name.into(), value.to_string().into())]
+        })
+    }
+
+    fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
+        Box::pin(async move {
+            let all = from.get_json(SETTINGS).await;
+            let set = list(&all["settings"]).iter().filter(|it| !it["cluster_value"].is_null());
+            set.map(|it| (text(&it["name"]).to_owned(), it["value"].to_string().into())).collect()
+        })
+    }
+}

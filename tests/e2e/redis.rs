@@ -1,0 +1,8 @@
+//! The Redis endpoint.
+
+mod redis_histories;
+pub(crate) mod redis_limits;
+mod redis_outages;
+mod redis_ranges;
+mod redis_scripts;
+mod redis_transactions;

@@ -1,0 +1,158 @@
+//! Single and pipelined `GET`s and `SET`s through all nodes, while leaders are killed.
+
+use crate::redis::redis_limits::start_shaped;
+use checker::{Answer, Limits, Operation, Recorder, Verdict, check};
+use futures_util::future::join_all;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tests::{Ports, Shape, TEST_TIMEOUT, eventually};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+const NODES: u16 = 3;
+const KEYS: usize = 24;
+const PIPELINE: usize = 8;
+
+/// How many pipelines must succeed before each kill, and after the last.
+const PIPELINES_PER_PHASE: usize = 100;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_in_one_group_are_linearizable_and_in_order() {
+    check_under_kills(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_across_groups_are_linearizable_and_in_order() {
+    check_under_kills(3).await;
+}
+
+async fn check_under_kills(groups: u32) {
+    let (mut cluster, ports, _clock) = start_shaped(Shape { nodes: NODES, groups, ..Shape::default() }).await;
+    let load = RedisWorkload {
+        ports,
+        recorder: Recorder::new(),
+        next_id: 0.into(),
+        succeeded: 0.into(),
+        is_over: false.into(),
+    };
+    let (writing, acknowledged) = (Cell::new(0), RefCell::new(BTreeSet::new()));
+    let kills = async {
+        for _ in 0..2 {
+            load.wait_for_progress().await;
+            cluster.kill_leader(1).await;
+            load.wait_for_progress().await;
+            cluster.start_all().await;
+        }
+        load.wait_for_progress().await;
+        load.is_over.set(true);
+    };
+    let clients = join_all((0..2 * NODES).map(|client| load.record_history(client % NODES)));
+    let ((), _, (), gaps) =
+        tokio::join!(kills, clients, load.write_rounds(&writing, &acknowledged), load.find_gaps(&writing));
+    assert_eq!(check(&load.recorder.history(), &Limits::default()), Verdict::Linearizable);
+    assert!(!acknowledged.borrow().is_empty());
+    assert_eq!(acknowledged.borrow().intersection(&gaps).next(), None, "a round took effect out of order");
+}
+
+struct RedisWorkload {
+    ports: Ports,
+    recorder: Recorder,
+    next_id: Cell<u64>,
+    succeeded: Cell<usize>,
+    is_over: Cell<bool>,
+}
+
+impl RedisWorkload {
+    async fn wait_for_progress(&self) {
+        let target = self.succeeded.get() + PIPELINES_PER_PHASE;
+        eventually("pipelines succeed", async || (self.succeeded.get() >= target).then_some(())).await;
+    }
+
+    /// Alternates between `SET`s and `GET`s, and between single commands and pipelines. Each command counts as a process.
+    async fn record_history(&self, node: u16) {
+        for turn in (0_usize..).take_while(|_| !self.is_over.get()) {
+            let Some(connection) = self.connect(node).await else { continue };
+            let (is_write, count) = (turn % 2 == 0, if turn % 4 < 2 { PIPELINE } else { 1 });
+            let (mut commands, mut tickets) = (Vec::new(), Vec::new());
+            for _ in 0..count {
+                let id = self.next_id.replace(self.next_id.get() + 1);
+                let key = format!("k{}", id % KEYS as u64);
+                let (command, operation) = match is_write {
+                    true => (format!("SET {key} {id}"), Operation::put(&key, id.to_string())),
+                    false => (format!("GET {key}"), Operation::get(&key)),
+                };
+                commands.push(command);
+                tickets.push(self.recorder.invoke(id, operation));
+            }
+            let replies = exchange(connection, &commands).await;
+            self.succeeded.update(|count| count + usize::from(replies.iter().all(Option::is_some)));
+            for (ticket, reply) in tickets.into_iter().zip(replies) {
+                match reply.as_deref() {
+                    Some("+OK") => ticket.ok(Answer::Written { version: None }),
+                    Some("$-1") => ticket.ok(Answer::Absent),
+                    Some(value) => ticket.ok(Answer::Value { value: value.into(), version: None }),
+                    None if is_write => ticket.info(),
+                    None => ticket.fail(),
+                }
+            }
+        }
+    }
+
+    /// Creates the keys of one round after the other, each round in one pipeline.
+    async fn write_rounds(&self, writing: &Cell<usize>, acknowledged: &RefCell<BTreeSet<usize>>) {
+        for (round, node) in (0..NODES).cycle().enumerate().take_while(|_| !self.is_over.get()) {
+            let Some(connection) = self.connect(node).await else { continue };
+            writing.set(round);
+            let sets: Vec<String> = (0..PIPELINE).map(|index| format!("SET {round}:{index} v")).collect();
+            if exchange(connection, &sets).await.iter().all(Option::is_some) {
+                acknowledged.borrow_mut().insert(round);
+            }
+        }
+    }
+
+    /// The rounds in which a key was still absent after the round's last key had been seen.
+    async fn find_gaps(&self, writing: &Cell<usize>) -> BTreeSet<usize> {
+        let mut gaps = BTreeSet::new();
+        for node in (0..NODES).cycle().take_while(|_| !self.is_over.get()) {
+            let (Some(first), Some(second)) = (self.connect(node).await, self.connect(node).await) else {
+                continue;
+            };
+            let round = writing.get();
+            let gets: Vec<String> = (0..PIPELINE).map(|index| format!("GET {round}:{index}")).collect();
+            if exchange(first, &gets[PIPELINE - 1..]).await[0].as_deref() == Some("v")
+                && exchange(second, &gets).await.iter().flatten().any(|reply| reply != "v")
+            {
+                gaps.insert(round);
+            }
+        }
+        gaps
+    }
+
+    async fn connect(&self, node: u16) -> Option<BufReader<TcpStream>> {
+        let stream = TcpStream::connect(self.ports.address(node)).await.ok();
+        if stream.is_none() {
+            sleep(Duration::from_millis(20)).await;
+        }
+        stream.map(BufReader::new)
+    }
+}
+
+/// Sends commands at once. A reply is `None` if it is an error or the node has died.
+async fn exchange(mut connection: BufReader<TcpStream>, commands: &[String]) -> Vec<Option<String>> {
+    let mut replies = Vec::new();
+    if connection.write_all((commands.join("\r\n") + "\r\n").as_bytes()).await.is_ok() {
+        let mut lines = connection.lines();
+        while replies.len() < commands.len()
+            && let Ok(Some(line)) = timeout(TEST_TIMEOUT, lines.next_line()).await.expect("a reply in time")
+        {
+            let is_length = line.starts_with('$') && line != "$-1";
+            if !is_length {
+                replies.push(Some(line).filter(|line| !line.starts_with('-')));
+            }
+        }
+    }
+    replies.resize(commands.len(), None);
+    replies
+}

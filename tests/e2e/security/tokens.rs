@@ -1,0 +1,110 @@
+//! Tokens in real nodes: what the logs keep of them, which clock they expire by, and what a caller without one may hold.
+
+use crate::security::secured::SecuredCluster;
+use serde_json::json;
+use tests::{Cluster, Ports, Shape, WallClock, eventually, http};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+const HOUR_MS: i64 = 3_600_000;
+
+/// A token pasted into a path reaches neither the audit log, nor the node's log at any level, nor the log of slow requests.
+/// The console's key editor audits an admin's change of the balancer.
+#[tokio::test(flavor = "multi_thread")]
+async fn logs_record_changes_without_secrets() {
+    let settings = ["log=info,kvserver::http=debug", "http.slow_ms=1"].map(str::to_owned).into();
+    let mut node = SecuredCluster::prepare(&Shape { nodes: 1, settings, ..Shape::default() }).await;
+    node.start().await;
+    let token = node.create_token(json!({"name": "ci", "role": "write"})).await;
+    let secret = &token["fl_ci_".len()..];
+    let encoded: String = token.bytes().map(|byte| format!("%{byte:02X}")).collect();
+    node.admin_json(1, "POST /v1/spaces", r#"{"name":"balancer"}"#).await;
+    for line in [
+        format!("DELETE /v1/tokens/{token}"),
+        format!("DELETE /v1/tokens/{encoded}"),
+        format!("DELETE /v1/spaces/{secret}"),
+        format!("GET /v1/registry/{token}?token={token}"),
+        format!("POST /v1/balancer/revisions/{token}"),
+        format!("POST /keys/key?space=balancer&key={token}"),
+    ] {
+        node.request(1, &node.admin, &line, if line.contains("/keys/key") { "value=v" } else { "" }).await;
+    }
+    eventually("a write is slow enough for the log", async || {
+        node.request(1, &node.admin, &format!("PUT /v1/kv/{token}"), "v").await;
+        node.cluster.nodes()[0].log().contains(r#"target="/v1/kv/fl_ci_[redacted]""#).then_some(())
+    })
+    .await;
+    let entry = node.audit_entry("put balancer/fl_ci_[redacted]").await;
+    assert_eq!((&entry["who"], &entry["status"]), (&json!("first"), &json!(200)));
+    let stored = node.admin_json(1, "GET /v1/spaces/access/kv?prefix=audit/", "").await.to_string();
+    let tail = node.admin_json(1, "GET /v1/console/log", "").await.to_string();
+    for log in [stored, tail, node.cluster.nodes()[0].log()] {
+        assert!(log.contains("DELETE /v1/tokens/fl_ci_[redacted]"), "{log}");
+        assert!(!log.contains(&secret[..12]) && !log.contains(&encoded[encoded.len() - 36..]), "{log}");
+    }
+}
+
+/// A node whose clock is hours ahead accepts valid tokens and stamps the true time; hours behind, it refuses expired ones.
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_expire_by_the_time_of_most_nodes() {
+    let mut secured = SecuredCluster::prepare(&Shape::default().with_fast_elections()).await;
+    let clock = WallClock::new(secured.cluster.directory(), "n2");
+    clock.set(2 * HOUR_MS);
+    secured.cluster.node(2).exchange(clock.program());
+    secured.start().await;
+    let hourly = secured.create_token(json!({"name": "hourly", "role": "read", "lasts_ms": HOUR_MS})).await;
+    secured.await_status(2, &hourly, "/v1/cluster", 200).await;
+
+    let created = secured.admin_json(2, "POST /v1/tokens", r#"{"name":"stamped","role":"read"}"#).await;
+    let true_ms = secured.audit_entry("hourly").await["at_ms"].as_i64().expect("a time");
+    for stamp in [&created["about"]["created_ms"], &secured.audit_entry("stamped").await["at_ms"]] {
+        assert!((stamp.as_i64().expect("a time") - true_ms).abs() < HOUR_MS / 2, "{stamp} at {true_ms}");
+    }
+
+    clock.set(-2 * HOUR_MS);
+    eventually("n2 knows that its clock is behind", async || {
+        (secured.admin_json(2, "GET /v1/services/clock", "").await["skew_ms"].as_i64()? < -HOUR_MS)
+            .then_some(())
+    })
+    .await;
+    secured.await_status(2, &hourly, "/v1/cluster", 200).await;
+    // The old secret stays in the record and expires a moment later.
+    secured.admin_json(1, "POST /v1/tokens/hourly/rotate?keep=100", "").await;
+    secured.await_status(2, &hourly, "/v1/cluster", 401).await;
+}
+
+/// Without tokens, a user who holds all the watches it may does not keep the node's services, at the same address, from
+/// opening theirs.
+#[tokio::test(flavor = "multi_thread")]
+async fn services_watch_beside_a_greedy_user() {
+    let redis = Ports::take(1);
+    let settings = vec![
+        "http.connections_max=200".to_owned(),
+        "services.redis.enabled=true".to_owned(),
+        format!("services.redis.listen={}", redis.address(0)),
+    ];
+    let cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
+    let node = &cluster.nodes()[0];
+    let mut watches = Vec::new();
+    let refusal = loop {
+        let watch =
+            http().get(format!("http://{}/v1/watch?key=k", node.http())).send().await.expect("answered");
+        match watch.status().is_success() {
+            true => watches.push(watch),
+            false => break watch.text().await.expect("a whole answer"),
+        }
+    };
+    assert!(refusal.contains("the address 127.0.0.1 has reached its limit"), "{refusal}");
+    assert!((80..=100).contains(&watches.len()), "{}", watches.len());
+
+    let mut client =
+        eventually("the door is open", async || TcpStream::connect(redis.address(0)).await.ok()).await;
+    client.write_all(b"SET k v\r\n").await.expect("written");
+    client.read_exact(&mut [0; b"+OK\r\n".len()]).await.expect("an answer");
+    client.write_all(b"BLPOP jobs 0\r\n").await.expect("written");
+    eventually("the Redis service watches for its blocked client", async || {
+        let status = node.get_json("/v1/status").await?;
+        status["watches"].as_array()?.iter().any(|watch| watch["space"] == "redis").then_some(())
+    })
+    .await;
+}

@@ -1,0 +1,292 @@
+//! Alert rules and `flotilla metrics` on three nodes that require tokens, with a webhook receiver of the test's own.
+
+use crate::security::secured::SecuredCluster;
+use serde_json::{Value, json};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use tests::{Shape, eventually, run};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+/// Records each request. It answers 503 until it is opened, and never answers at `/hang`.
+#[derive(Default)]
+struct WebhookReceiver {
+    is_open: AtomicBool,
+    refused: Mutex<Vec<Value>>,
+    accepted: Mutex<Vec<Value>>,
+}
+
+struct AlertCluster {
+    nodes: SecuredCluster,
+    /// A node that runs.
+    node: u64,
+    receiver: Arc<WebhookReceiver>,
+    receiver_url: String,
+}
+
+/// Alerts reach a webhook at least once and a topic exactly once, in order, also when the evaluating node dies.
+#[tokio::test(flavor = "multi_thread")]
+async fn alerts_survive_their_evaluator() {
+    let mut cluster = AlertCluster::start().await;
+    assert_eq!(cluster.get("/alerts").await, json!({"alerts": [], "problems": []}));
+    let spaces = cluster.nodes.admin_json(1, "GET /v1/spaces", "").await.to_string();
+    assert!(!spaces.contains("flotilla-metrics"), "an idle service made a space: {spaces}");
+
+    bad_rules_are_refused(&cluster).await;
+    a_notification_waits_for_its_receiver(&cluster).await;
+    readers_see_no_secret(&cluster).await;
+
+    // With one group, its leader evaluates the rules.
+    let killed = eventually("the group has a leader", async || {
+        cluster.nodes.admin_json(1, "GET /v1/cluster", "").await["groups"][0]["leader"].as_u64()
+    })
+    .await;
+    cluster.nodes.cluster.node(killed).kill().await;
+    cluster.node = killed % 3 + 1;
+    cluster.import("load{host=\"a\"} 1").await;
+    cluster.until_topic_has("pages", &["firing a", "resolved a"]).await;
+    cluster.receiver.is_open.store(true, Ordering::SeqCst);
+
+    tokio::join!(
+        the_webhook_catches_up(&cluster),
+        a_silent_series_fires_until_it_returns(&cluster),
+        a_failing_query_resolves_nothing(&cluster),
+        the_command_queries_and_lists(&cluster),
+    );
+    changed_and_deleted_rules_resolve(&cluster).await;
+}
+
+async fn bad_rules_are_refused(cluster: &AlertCluster) {
+    for (rule, field) in [
+        (json!({"query": "load", "max": "high"}), "max: "),
+        (json!({"query": "load", "for": "soon"}), "for: "),
+        (json!({"query": "load[5m]"}), "query: "),
+        (json!({"query": "load", "maximum": 1}), "maximum"),
+    ] {
+        let response = cluster
+            .nodes
+            .request(1, &cluster.nodes.admin, "PUT /v1/metrics/rules/bad", &rule.to_string())
+            .await;
+        let (status, text) = (response.status(), response.text().await.expect("a body"));
+        assert!(status == 400 && text.contains(field), "{rule}: {text}");
+    }
+    assert!(cluster.command("alert remove bad", 1).await.contains("no such alert rule"));
+}
+
+async fn a_notification_waits_for_its_receiver(cluster: &AlertCluster) {
+    let url = &cluster.receiver_url;
+    cluster.import("load{host=\"a\"} 7\nload{host=\"b\"} 2").await;
+    cluster.command(&format!("alert add stuck load --max 0 --interval 1s --webhook {url}/hang"), 0).await;
+    let rule = "load --max 4 --for 1s --interval 1s --label team=db --summary {{$labels.host}}:{{$value}}";
+    cluster.command(&format!("alert add busy {rule} --webhook {url}/secret --topic pages"), 0).await;
+    cluster.until_topic_has("pages", &["firing a"]).await;
+    cluster.until_problem("busy", "503").await;
+
+    let rules = cluster.get("/api/v1/rules?rule_name%5B%5D=busy").await;
+    let rule = &rules["data"]["groups"][0]["rules"][0];
+    assert_eq!(
+        (&rule["state"], &rule["alerts"][0]["annotations"]["summary"]),
+        (&json!("firing"), &json!("a:7"))
+    );
+    assert_eq!(cluster.get("/api/v1/alerts").await["data"]["alerts"][0]["labels"]["team"], "db");
+    assert!(cluster.command("alert list", 0).await.contains("load{host=\"a\"} is 7, above 4"));
+}
+
+async fn readers_see_no_secret(cluster: &AlertCluster) {
+    let reader = cluster.nodes.create_token(json!({"name": "reader", "role": "read"})).await;
+    for (target, status) in [
+        ("/v1/metrics/rules", 200),
+        ("/v1/metrics/rules/busy", 200),
+        ("/v1/metrics/alerts", 200),
+        ("/v1/metrics/api/v1/rules", 200),
+        ("/v1/topics/pages/lines", 200),
+        ("/v1/spaces/flotilla-metrics/kv/rules/busy", 403),
+    ] {
+        let response = cluster.nodes.request(1, &reader, &format!("GET {target}"), "").await;
+        assert_eq!(response.status(), status, "{target}");
+        assert!(!response.text().await.expect("a body").contains("/secret"), "{target}");
+    }
+    let logs: String = cluster.nodes.cluster.nodes().iter().map(|node| node.log()).collect();
+    assert!(logs.contains("cannot deliver an alert") && !logs.contains("/secret"));
+}
+
+async fn the_webhook_catches_up(cluster: &AlertCluster) {
+    let accepted = eventually("the webhook has both notifications", async || {
+        let mut accepted = cluster.receiver.accepted.lock().expect("a lock").clone();
+        accepted.dedup();
+        (accepted.len() >= 2).then_some(accepted)
+    })
+    .await;
+    assert_eq!(accepted, cluster.topic("pages").await);
+    assert!(cluster.receiver.refused.lock().expect("a lock").iter().all(|message| *message == accepted[0]));
+    assert_eq!(accepted[0]["text"], "[FIRING] busy: a:7 (load{host=\"a\"} is 7, above 4)");
+    assert_eq!((&accepted[0]["version"], &accepted[1]["status"]), (&json!("4"), &json!("resolved")));
+}
+
+/// On a slow machine the series may also be late while it is sent, so further events may follow.
+async fn a_silent_series_fires_until_it_returns(cluster: &AlertCluster) {
+    cluster.command("alert add silent beat --absent-for 2s --interval 1s --topic beats", 0).await;
+    let expected = ["firing ", "resolved ", "firing a", "resolved a"];
+    for (index, event) in expected.into_iter().enumerate() {
+        let events = eventually(event, async || {
+            if event.starts_with("resolved") {
+                cluster.import("beat{host=\"a\"} 1").await;
+            }
+            Some(cluster.events("beats").await).filter(|events| events.len() > index)
+        })
+        .await;
+        assert_eq!(events[..=index], expected[..=index]);
+    }
+}
+
+/// A second series makes the match ambiguous.
+async fn a_failing_query_resolves_nothing(cluster: &AlertCluster) {
+    cluster.import("used{host=\"a\"} 9\nsize{host=\"a\",disk=\"1\"} 1").await;
+    cluster.command("alert add full used/on(host)size>1 --interval 1s --topic disks", 0).await;
+    cluster.until_topic_has("disks", &["firing a"]).await;
+    cluster.import("size{host=\"a\",disk=\"2\"} 1").await;
+    cluster.until_problem("full", "the query fails").await;
+    assert_eq!(
+        cluster.get("/api/v1/rules?rule_name%5B%5D=full").await["data"]["groups"][0]["rules"][0]["state"],
+        "firing"
+    );
+    assert_eq!(cluster.events("disks").await, ["firing a"]);
+}
+
+async fn the_command_queries_and_lists(cluster: &AlertCluster) {
+    cluster.import("odd{text=\"\u{1b}[2J\"} 3").await;
+    assert_eq!(cluster.command("query odd", 0).await, "odd{text=\"\\u{1b}[2J\"}  3\n");
+    assert_eq!(cluster.command("query vector(2) --since 2m --step 1m", 0).await.lines().count(), 3);
+    assert!(cluster.command("query 1+1 --json", 0).await.contains(r#""resultType":"scalar""#));
+    assert!(cluster.command("query rate(", 1).await.contains("parse error"));
+    assert!(cluster.command("senders", 0).await.contains("ACCEPTED"));
+    cluster.command(&format!("target add web {}/hang --label team=db", cluster.receiver_url), 0).await;
+    assert!(cluster.command("target list", 0).await.contains("web"));
+    cluster.command("target remove web", 0).await;
+}
+
+async fn changed_and_deleted_rules_resolve(cluster: &AlertCluster) {
+    let tested = cluster.command("alert test busy", 0).await;
+    assert_eq!(tested, format!("webhook {}/…: delivered\ntopic pages: delivered\n", cluster.receiver_url));
+    assert_eq!(cluster.events("pages").await, ["firing a", "resolved a", "firing ", "resolved "]);
+
+    cluster.command("alert add full used --max 1 --interval 1s --topic moved", 0).await;
+    cluster.until_topic_has("disks", &["firing a", "resolved a"]).await;
+    cluster.until_topic_has("moved", &["firing a"]).await;
+    cluster.command("alert remove full", 0).await;
+    cluster.until_topic_has("moved", &["firing a", "resolved a"]).await;
+    eventually("nothing is left of the rule", async || {
+        let keys = cluster
+            .nodes
+            .admin_json(cluster.node, "GET /v1/spaces/flotilla-metrics/kv?prefix=alerts/", "")
+            .await;
+        (!keys.to_string().contains("/full")).then_some(())
+    })
+    .await;
+}
+
+impl AlertCluster {
+    async fn start() -> Self {
+        let mut nodes = SecuredCluster::prepare(&Shape::default().with_fast_elections()).await;
+        nodes.start().await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let receiver_url = format!("http://{}", listener.local_addr().expect("an address"));
+        let receiver = Arc::new(WebhookReceiver::default());
+        let serving = receiver.clone();
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(serving.clone().answer(stream));
+            }
+        });
+        std::fs::write(nodes.cluster.directory().join("admin"), &nodes.admin).expect("a file for the token");
+        Self { nodes, node: 1, receiver, receiver_url }
+    }
+
+    /// Runs `flotilla metrics`, and returns its stdout or, if it is to fail, its stderr.
+    async fn command(&self, words: &str, code: i32) -> String {
+        let token_file = self.nodes.cluster.directory().join("admin").display().to_string();
+        let seeds = self.nodes.cluster.seeds().join(",");
+        let ran = run(["metrics", "--token-file", &token_file, "--nodes", &seeds]
+            .into_iter()
+            .chain(words.split(' ')))
+        .await;
+        assert_eq!(ran.code(), Some(code), "{words}: {}", ran.stderr);
+        if code == 0 { String::from_utf8(ran.stdout).expect("text") } else { ran.stderr }
+    }
+
+    /// Repeats the request until it succeeds, as it may not during an election.
+    async fn send(&self, line: &str, body: &str) -> String {
+        eventually(line, async || {
+            let response = self.nodes.request(self.node, &self.nodes.admin, line, body).await;
+            let (status, text) = (response.status(), response.text().await.ok()?);
+            assert!(!status.is_client_error(), "{line}: {text}");
+            status.is_success().then_some(text)
+        })
+        .await
+    }
+
+    async fn get(&self, path: &str) -> Value {
+        serde_json::from_str(&self.send(&format!("GET /v1/metrics{path}"), "").await).expect("JSON")
+    }
+
+    async fn import(&self, samples: &str) {
+        self.send("POST /v1/metrics/import", &format!("{samples}\n")).await;
+    }
+
+    async fn topic(&self, name: &str) -> Vec<Value> {
+        let page: Value =
+            serde_json::from_str(&self.send(&format!("GET /v1/topics/{name}/records"), "").await)
+                .expect("JSON");
+        let parse =
+            |record: &Value| serde_json::from_str(record["value"].as_str().expect("text")).expect("JSON");
+        page["records"].as_array().expect("records").iter().map(parse).collect()
+    }
+
+    /// The status and the label `host` of each alert in a topic.
+    async fn events(&self, topic: &str) -> Vec<String> {
+        let messages = self.topic(topic).await;
+        let alerts = messages.iter().flat_map(|message| message["alerts"].as_array().expect("alerts"));
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        alerts.map(|alert| format!("{} {}", text(&alert["status"]), text(&alert["labels"]["host"]))).collect()
+    }
+
+    async fn until_topic_has(&self, topic: &str, expected: &[&str]) {
+        let events = eventually(&format!("{topic} has {expected:?}"), async || {
+            Some(self.events(topic).await).filter(|events| events.len() >= expected.len())
+        })
+        .await;
+        assert_eq!(events, expected, "{topic}");
+    }
+
+    async fn until_problem(&self, rule: &str, text: &str) {
+        eventually(&format!("{rule} has the problem {text}"), async || {
+            let is_it =
+                |problem: &Value| problem["rule"] == rule && problem["error"].to_string().contains(text);
+            self.get("/alerts").await["problems"].as_array()?.iter().any(is_it).then_some(())
+        })
+        .await;
+    }
+}
+
+impl WebhookReceiver {
+    async fn answer(self: Arc<Self>, stream: TcpStream) -> std::io::Result<()> {
+        let (mut stream, mut head) = (BufReader::new(stream), String::new());
+        while stream.read_line(&mut head).await? > "\r\n".len() {}
+        if !head.starts_with("POST /secret ") {
+            return stream.read_to_end(&mut Vec::new()).await.map(drop);
+        }
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let mut body = vec![0; length.unwrap_or_default()];
+        stream.read_exact(&mut body).await?;
+        let (status, messages) = match self.is_open.load(Ordering::SeqCst) {
+            true => ("200 OK", &self.accepted),
+            false => ("503 Service Unavailable", &self.refused),
+        };
+        messages.lock().expect("a lock").push(serde_json::from_slice(&body)?);
+        stream
+            .write_all(
+                format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").as_bytes(),
+            )
+            .await
+    }
+}

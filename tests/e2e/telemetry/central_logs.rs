@@ -1,0 +1,204 @@
+//! Central logs through HTTP, Loki's push API, the console and `flotilla logs`, on three nodes that require tokens.
+
+use crate::security::secured::SecuredCluster;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::process::Stdio;
+use tests::{Run, Shape, TEST_TIMEOUT, binary, eventually, http, run};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+/// Lines that one node has acknowledged are found through every interface of the others, once and as text.
+#[tokio::test(flavor = "multi_thread")]
+async fn logs_work_through_every_interface() {
+    let mut shape = Shape { nodes: 3, ..Shape::default() }.with_fast_elections();
+    let settings = ["record_own=true", "sender_lines_per_second_max=100"];
+    shape.settings.extend(settings.map(|setting| format!("services.logs.{setting}")));
+    let mut nodes = SecuredCluster::prepare(&shape).await;
+    nodes.start().await;
+    tokio::join!(
+        searches_select_and_page(&nodes),
+        text_stays_text(&nodes),
+        a_long_line_spares_the_others(&nodes),
+        a_flood_spares_other_senders(&nodes),
+        nodes_store_their_own_log(&nodes),
+    );
+    a_follower_survives_its_nodes(&mut nodes).await;
+}
+
+async fn searches_select_and_page(nodes: &SecuredCluster) {
+    let body = "order 1 paid\norder 2 timed out\n{\"level\":\"error\",\"host\":\"web-2\",\"msg\":\"order 3 timed out\"}";
+    assert_eq!(
+        nodes.admin_json(1, "POST /v1/logs?host=web-1&program=shop", body).await,
+        json!({"accepted": 3})
+    );
+    let orders = async |arguments: &[&str]| {
+        let printed = logs(nodes, &[&["--program", "shop"], arguments].concat()).await;
+        String::from_iter(printed.lines().filter_map(|line| line.split_once(": order ")?.1.chars().next()))
+    };
+    assert_eq!(orders(&["--since", "1h"]).await, "123");
+    assert_eq!(orders(&["TIMED out", "--", "-3"]).await, "2");
+    assert_eq!(orders(&["--severity", "warn", "--from", "web-*"]).await, "3");
+    assert_eq!(orders(&["--lines", "2"]).await, "23");
+    assert_eq!(orders(&["--until", "1h"]).await, "");
+
+    let first = nodes.admin_json(2, "GET /v1/logs?program=shop&limit=1", "").await;
+    let cursor = first["cursor"].as_str().expect("a cursor");
+    let rest = nodes.admin_json(3, &format!("GET /v1/logs?program=shop&cursor={cursor}"), "").await;
+    assert_eq!(
+        (&rest["lines"][0]["message"], &rest["is_complete"]),
+        (&json!("order 2 timed out"), &json!(true))
+    );
+    for bad in ["?since=soon", "?limit=0", "?cursor=7", "/export?severity=loud"] {
+        assert_eq!(send(nodes, &nodes.admin, &format!("GET /v1/logs{bad}"), "").await.0, 400, "{bad}");
+    }
+}
+
+async fn text_stays_text(nodes: &SecuredCluster) {
+    const TEXT: &str = "<b>\x1b[2J\u{202e}\nforged";
+    let body = json!({"streams": [{"stream": {"app": "odd", "host": "a b", "zone": "eu"}, "values": [["1", TEXT]]}]});
+    assert_eq!(push_to_loki(nodes, 0, &body).await.0, 204);
+    let printed = logs(nodes, &["--program", "odd", "eu"]).await;
+    assert_eq!(
+        printed.split_once(' ').expect("a time").1,
+        "a\\x20b odd info: <b>\\x1b[2J\\u{202e}\\nforged\n"
+    );
+    let exact = logs(nodes, &["--program", "odd", "--json"]).await;
+    assert!(
+        exact.is_ascii() && serde_json::from_str::<Value>(&exact).expect("JSON")["raw"] == TEXT,
+        "{exact}"
+    );
+
+    let file = nodes.cluster.directory().join("export.txt");
+    logs(nodes, &["--program", "odd", "--export", &file.display().to_string()]).await;
+    assert_eq!(std::fs::read_to_string(&file).expect("the export"), printed);
+    assert_eq!(
+        send(nodes, &nodes.admin, "GET /v1/logs/export?program=odd", "").await,
+        (200, printed.clone())
+    );
+    let failed = run_logs(nodes, &["--export", &file.display().to_string(), &"word".repeat(2_000)]).await;
+    assert_eq!((failed.code(), std::fs::read_to_string(&file).expect("the old export")), (Some(1), printed));
+
+    let (_, page) = send(nodes, &nodes.admin, "GET /logs?q=forged", "").await;
+    assert!(page.contains("&lt;b&gt;\\x1b[2J\\u{202e}\\n<mark>forged</mark>"), "{page}");
+}
+
+/// The request is then repeated at another node, as after a lost reply.
+async fn a_long_line_spares_the_others(nodes: &SecuredCluster) {
+    let long = "x".repeat(10 << 20);
+    let values = json!([["1", "before"], ["2", long], ["3", "after"]]);
+    let body = json!({"streams": [{"stream": {"app": "long", "host": "db-1"}, "values": values}]});
+    for node in [0, 1] {
+        let (status, reply) = push_to_loki(nodes, node, &body).await;
+        assert!(
+            status == 400 && reply.contains("refused 1 and stored 2 of the lines from long@db-1"),
+            "{reply}"
+        );
+    }
+    assert_eq!(logs(nodes, &["--program", "long", "--raw"]).await, "before\nafter\n");
+    let token = nodes.create_token(json!({"name": "verbose", "role": "write"})).await;
+    let (status, reply) = send(nodes, &token, "POST /v1/logs", &long).await;
+    assert!(status == 413 && reply.contains("http@127.0.0.1 (verbose)"), "{reply}");
+}
+
+async fn a_flood_spares_other_senders(nodes: &SecuredCluster) {
+    let flood = nodes.create_token(json!({"name": "flood", "role": "write"})).await;
+    // This overdraws the sender's rate for many minutes.
+    let line = "POST /v1/logs?program=noisy&host=h";
+    assert_eq!(send(nodes, &flood, line, &"again\n".repeat(50_000)).await.0, 200);
+    let refused = nodes.request(1, &flood, line, "one\ntwo").await;
+    assert!(refused.status() == 429 && refused.headers()["retry-after"] != "1", "{refused:?}");
+    assert!(refused.text().await.expect("a body").contains("noisy@h (flood)"));
+    assert_eq!(send(nodes, &nodes.admin, line, "calm").await.0, 200);
+    let senders = logs(nodes, &["--senders"]).await;
+    let expected = ["flood", "50000", "2", "rate_limit=2"];
+    assert!(senders.lines().any(|row| row.split_whitespace().eq(expected)), "{senders}");
+    assert_eq!(logs(nodes, &["--program", "noisy", "--lines", "12000"]).await.lines().count(), 12_000);
+
+    let mut reader = spawn_logs(nodes, &["--program", "noisy"]);
+    drop(reader.stdout.take());
+    let ended = timeout(TEST_TIMEOUT, reader.wait_with_output()).await.expect("it ends").expect("its output");
+    assert!(ended.status.success() && ended.stderr.is_empty(), "a closed pipe is no error: {ended:?}");
+}
+
+async fn nodes_store_their_own_log(nodes: &SecuredCluster) {
+    eventually("every node's own lines are stored", async || {
+        let page = nodes.admin_json(1, "GET /v1/logs?program=flotilla", "").await;
+        let lines = page["lines"].as_array()?;
+        let unique =
+            BTreeSet::from_iter(lines.iter().map(|line| (line["host"].as_str(), line["sent"].as_str())));
+        assert_eq!(unique.len(), lines.len(), "{page}");
+        let hosts = BTreeSet::from_iter(unique.iter().filter_map(|(host, _)| *host));
+        hosts.into_iter().eq(["node-1", "node-2", "node-3"]).then_some(())
+    })
+    .await;
+}
+
+/// Each node dies in turn, so one of them is the follower's.
+async fn a_follower_survives_its_nodes(nodes: &mut SecuredCluster) {
+    let push = async |nodes: &SecuredCluster, node: u64, number: u64| {
+        let line = json!({"seq": number}).to_string();
+        eventually("a line is acknowledged", async || {
+            let response = nodes.request(node, &nodes.admin, "POST /v1/logs?program=count", &line).await;
+            response.status().is_success().then_some(())
+        })
+        .await;
+        line
+    };
+    let first = push(nodes, 1, 0).await;
+    let mut follower = spawn_logs(nodes, &["--follow", "--raw", "--program", "count"]);
+    let mut lines = BufReader::new(follower.stdout.take().expect("a pipe")).lines();
+    let mut next_line =
+        async || timeout(TEST_TIMEOUT, lines.next_line()).await.expect("in time").expect("text");
+    assert_eq!(next_line().await, Some(first));
+    for node in 1..=3 {
+        nodes.cluster.node(node).kill().await;
+        let pushed = push(nodes, node % 3 + 1, node).await;
+        assert_eq!(next_line().await, Some(pushed));
+        nodes.cluster.node(node).start();
+        nodes.cluster.node(node).ready().await;
+    }
+}
+
+/// The status and body of node 1's response.
+async fn send(nodes: &SecuredCluster, token: &str, line: &str, body: &str) -> (u16, String) {
+    let response = nodes.request(1, token, line, body).await;
+    (response.status().as_u16(), response.text().await.expect("a whole response"))
+}
+
+/// Sends the token as a password, as most of Loki's clients do.
+async fn push_to_loki(nodes: &SecuredCluster, node_index: usize, body: &Value) -> (u16, String) {
+    let url = format!("http://{}/v1/logs/loki/api/v1/push", nodes.cluster.nodes()[node_index].http());
+    let request =
+        http().post(url).basic_auth("any", Some(&nodes.admin)).header("content-type", "application/json");
+    let response = request.body(body.to_string()).send().await.expect("a response");
+    (response.status().as_u16(), response.text().await.expect("a whole response"))
+}
+
+fn command_line(nodes: &SecuredCluster, arguments: &[&str]) -> Vec<String> {
+    let token_file = nodes.cluster.directory().join("first-token").display().to_string();
+    let seeds = nodes.cluster.seeds().join(",");
+    ["logs", "--token-file", &token_file, "--nodes", &seeds]
+        .iter()
+        .chain(arguments)
+        .map(ToString::to_string)
+        .collect()
+}
+
+async fn run_logs(nodes: &SecuredCluster, arguments: &[&str]) -> Run {
+    run(command_line(nodes, arguments)).await
+}
+
+/// What `flotilla logs` prints; it must succeed.
+async fn logs(nodes: &SecuredCluster, arguments: &[&str]) -> String {
+    let ran = run_logs(nodes, arguments).await;
+    assert_eq!(ran.code(), Some(0), "{arguments:?}: {}", ran.stderr);
+    String::from_utf8(ran.stdout).expect("text")
+}
+
+fn spawn_logs(nodes: &SecuredCluster, arguments: &[&str]) -> Child {
+    let mut command = Command::new(binary());
+    command.args(command_line(nodes, arguments)).stdin(Stdio::null()).stdout(Stdio::piped());
+    command.stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("the command starts")
+}

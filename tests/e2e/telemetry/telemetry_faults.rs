@@ -1,0 +1,154 @@
+//! Three nodes are killed, paused and partitioned while 50 senders store log lines through RELP and HTTP, and others store samples.
+//!
+//! `FLOTILLA_TEST_FAULT_SECONDS` adds rounds with longer faults. `telemetry_faults/floods.rs` tests senders that exceed their limits.
+
+#![expect(clippy::print_stdout, reason = "a run shows each fault, and the work done before it")]
+
+mod floods;
+mod lines;
+mod samples;
+mod workload;
+
+use client::Client;
+use lines::{Follower, LineSender, assert_same_lines, export_lines};
+use samples::SampleWriter;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tests::{Cluster, Dice, Fault, Network, Ports, Shape, eventually};
+use tokio::time::{Instant, sleep};
+use workload::{Endpoint, Workload};
+
+const NODES: u64 = 3;
+const LINE_SENDERS: usize = 50;
+const SAMPLE_WRITERS: usize = 10;
+
+/// Every acknowledged line and sample is stored once. Each sender's lines keep their order, and all nodes and a follower that hops
+/// between them show one order.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_acknowledged_line_or_sample_is_lost() {
+    let mut dice = Dice::roll("no_acknowledged_line_or_sample_is_lost");
+    let (mut cluster, network, endpoints) = start_cluster().await;
+    let workload = Arc::new(Workload::new(endpoints, LINE_SENDERS + SAMPLE_WRITERS));
+    let follower = Follower::start(workload.clone(), dice.draw()).await;
+    let first_ms = samples::first_time_ms(&cluster.nodes()[0]).await;
+    let senders = Vec::from_iter(
+        (0..LINE_SENDERS).map(|id| tokio::spawn(workload.clone().run(id, dice.draw(), LineSender::new(id)))),
+    );
+    let writers = Vec::from_iter((0..SAMPLE_WRITERS).map(|id| {
+        tokio::spawn(workload.clone().run(LINE_SENDERS + id, dice.draw(), SampleWriter { id, first_ms }))
+    }));
+
+    inject_faults(&mut cluster, &network, &workload, &mut dice).await;
+
+    workload.stop();
+    let (mut line_counts, mut sample_counts) = (Vec::new(), Vec::new());
+    for (tasks, counts) in [(senders, &mut line_counts), (writers, &mut sample_counts)] {
+        for task in tasks {
+            counts.push(task.await.expect("the sender got only valid responses"));
+        }
+    }
+    println!("in total: {workload}");
+    assert!(workload.resends() >= LINE_SENDERS as u64, "the faults hardly hit the senders");
+    let stored = export_lines(&cluster.nodes()[0]).await;
+    lines::assert_complete_and_ordered(&stored, &line_counts);
+    assert_same_lines("the follower", &follower.finish(stored.len()).await, &stored);
+    // What is acknowledged is on two nodes, so readers must manage without any one of them.
+    let victim = dice.within(1..NODES + 1);
+    assert_same_lines("the last victim", &export_lines(cluster.node(victim)).await, &stored);
+    cluster.node(victim).kill().await;
+    for node in cluster.nodes().iter().filter(|node| node.is_running()) {
+        assert_same_lines(&format!("n{}", node.id()), &export_lines(node).await, &stored);
+        for (id, count) in sample_counts.iter().enumerate() {
+            SampleWriter { id, first_ms }.assert_stored(node, *count).await;
+        }
+    }
+}
+
+async fn start_cluster() -> (Cluster, Network, Vec<Endpoint>) {
+    // Both stores seal about once a second, so that faults hit seals and merges.
+    let settings = [
+        "syslog.enabled=true",
+        "logs.record_own=false",
+        "logs.seal_age_ms=300",
+        "metrics.record_own=false",
+        "metrics.seal_age_ms=300",
+    ];
+    let settings = settings.map(|setting| format!("services.{setting}")).into();
+    let mut cluster = Cluster::prepare(&Shape { nodes: NODES as u16, settings, ..Shape::default() });
+    let network = Network::interpose(&mut cluster).await;
+    let endpoints = Vec::from_iter(
+        cluster.seeds().into_iter().map(|http| Endpoint { http, syslog: Ports::take(1).address(0) }),
+    );
+    for (node, endpoint) in (1..).zip(&endpoints) {
+        cluster.node(node).set(&format!("services.syslog.listen={}", endpoint.syslog));
+    }
+    cluster.start_all().await;
+    (cluster, network, endpoints)
+}
+
+/// Continues until both stores have merged segments, so a slow machine tests as much as a fast one.
+async fn inject_faults(cluster: &mut Cluster, network: &Network, workload: &Workload, dice: &mut Dice) {
+    let end = Instant::now() + Fault::test_duration(0);
+    // The leader also seals and merges.
+    for fault in Fault::ALL {
+        workload.await_progress("before a fault").await;
+        let victims = BTreeSet::from([cluster.leader(1).await]);
+        println!("{fault:?} of the leader {victims:?} after {workload}");
+        fault
+            .inject(&victims, cluster, network, async || workload.await_progress("during a fault").await)
+            .await;
+    }
+    let (mut duration_ms_max, mut seals) = (1_500, 0);
+    loop {
+        for fault in Fault::ALL {
+            workload.await_progress("before a fault").await;
+            let stores = await_stores(cluster, "they seal", |store| store.seals > seals).await;
+            seals = stores[0].seals.min(stores[1].seals);
+            let victims: BTreeSet<u64> = (0..NODES).map(|_| dice.within(1..NODES + 1)).collect();
+            let duration = Duration::from_millis(dice.within(200..duration_ms_max));
+            println!("{fault:?} of {victims:?} for {duration:?} after {workload}, {stores:?}");
+            fault.inject(&victims, cluster, network, async || sleep(duration).await).await;
+        }
+        if Instant::now() >= end {
+            break;
+        }
+        // Longer than the 10 s for which a node retries an append.
+        duration_ms_max = 14_000;
+    }
+    println!("{:?}", await_stores(cluster, "they have merged", |store| store.merges > 0).await);
+}
+
+/// Waits until `goal` holds for the stores of logs and of metrics.
+async fn await_stores(
+    cluster: &Cluster,
+    what: &str,
+    goal: impl Fn(&StoreHistory) -> bool,
+) -> [StoreHistory; 2] {
+    eventually(&format!("both stores show that {what}"), async || {
+        sleep(Duration::from_millis(100)).await;
+        let stores =
+            [StoreHistory::read(cluster, "logs").await?, StoreHistory::read(cluster, "metrics").await?];
+        stores.iter().all(&goal).then_some(stores)
+    })
+    .await
+}
+
+#[derive(Debug)]
+struct StoreHistory {
+    seals: u64,
+    merges: u64,
+}
+
+impl StoreHistory {
+    /// A seal writes both keys, and a merge only `generation`. Nothing expires in a short run.
+    async fn read(cluster: &Cluster, store: &str) -> Option<Self> {
+        let space =
+            Client::builder().seeds(cluster.seeds()).connect().await.ok()?.space("flotilla-telemetry");
+        let writes = async |key: &str| {
+            Some(space.get(format!("{{{store}}}/state/{key}")).await.ok()?.map_or(0, |value| value.version.0))
+        };
+        let (changes, seals) = (writes("generation").await?, writes("sealed").await?);
+        Some(Self { seals, merges: changes.saturating_sub(seals) })
+    }
+}
