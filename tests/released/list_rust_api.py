@@ -1,0 +1,164 @@
+#!/usr/bin/env python3
+"""Adds a release's public Rust items to the lists in rust/: list_rust_api.py FOLDER
+
+FOLDER holds rustdoc's JSON of the release; CONTRIBUTING.md has the command. Each line of a list is a program that
+uses one item as the release allowed, so the compiler decides whether today's code still does.
+"""
+
+import json
+import re
+import sys
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from rustdoc import Item, Json, Printer, Release, UnnameableError, tagged
+
+# These may change in any release: the simulator's faults, and what only the lab uses.
+EXEMPT = re.compile(r"raftstore::mutation|GossipPeerIdentity|GossipTuning|SwimStateMachine")
+
+# Traits that programs cannot name, or that any private field changes.
+IGNORED_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "Drop", "UnwindSafe", "RefUnwindSafe"}
+
+
+def call(printer: Printer, path: str, function: Json, *outer: Json) -> str:
+    """A function with the same signature that calls it."""
+    inputs, header = function["sig"]["inputs"], function["header"]
+    # Without `self`, the result's elided lifetimes need a name.
+    borrows_self = bool(inputs) and inputs[0][0] == "self" and "borrowed_ref" in inputs[0][1]
+    own = (inputs[0][1]["borrowed_ref"]["lifetime"] or "'this") if borrows_self else None
+    output = replace(printer, elided=own).output(function["sig"])
+    first = replace(printer, elided=own) if "'this" in output else printer
+    names = [chr(ord("a") + place) for place in range(len(inputs))]
+    types = [(printer if place else first).type(kind) for place, (_, kind) in enumerate(inputs)]
+    parameters, where = printer.generics(*outer, function["generics"], extra=["'this"] * ("'this" in output))
+    explicit = printer.arguments_of(function["generics"], with_lifetimes=False)
+    body = f"{path}{explicit and '::' + explicit}({', '.join(names)}){'.await' * header['is_async']}"
+    arguments = ", ".join(f"{name}: {kind}" for name, kind in zip(names, types, strict=True))
+    qualifiers = "const " * header["is_const"] + "async " * header["is_async"]
+    return f"{qualifiers}fn f{parameters}({arguments}){output}{where} {{ {body} }}"
+
+
+def match_arm(printer: Printer, path: str, item: Item) -> str:
+    """Names each field of a struct or variant with its type, and has no `..` where programs need none."""
+    form, content = tagged(item.inner["kind"])
+    if content is None:
+        return f"{path}{' { .. }' * item.is_non_exhaustive} => {{}}"
+    ids = content if form == "tuple" else content["fields"]
+    is_open = item.is_non_exhaustive or (None in ids if form == "tuple" else content["has_stripped_fields"])
+    fields = [item.child(field) for field in ids if field is not None]
+    if form == "tuple" and not is_open:
+        pattern = f"({', '.join(f'_{field.name}' for field in fields)})"
+    else:
+        bindings = [f"{field.name}: _{field.name}" for field in fields] + [".."] * is_open
+        pattern = f" {{ {', '.join(bindings)} }}"
+    checks = "".join(f" let _: *const {printer.type(field.inner)} = _{field.name};" for field in fields)
+    return f"{path}{pattern} => {{{checks} }}"
+
+
+def shape(printer: Printer, path: str, item: Item) -> Iterator[str]:
+    if item.kind == "enum":
+        variants = map(item.child, item.inner["variants"])
+        arms = [match_arm(printer, f"{path}::{variant.name}", variant) for variant in variants]
+        arms += ["_ => {}"] * item.is_non_exhaustive
+    else:
+        arms = [match_arm(printer, path, item)]
+    if arms != [f"{path} {{ .. }} => {{ }}"]:
+        parameters, where = printer.generics(item.inner["generics"])
+        yield f"fn f{parameters}(a: &{printer.self_type}){where} {{ match a {{ {' '.join(arms)} }} }}"
+
+
+def implementations(outer: Printer, item: Item) -> Iterator[str]:
+    """A type's methods, constants and traits."""
+    traits: dict[tuple[str, str, str], list[str]] = {}
+    for block in (item.child(block).inner for block in item.inner["impls"]):
+        trait = block["trait"]
+        if block["blanket_impl"] or block["is_negative"] or (trait and trait["path"].split("::")[-1] in IGNORED_TRAITS):
+            continue
+        try:
+            printer = replace(outer, self_type=outer.type(block["for"]))
+            if trait:
+                name = printer.path(trait)
+                generics = [block["generics"], *[item.inner["generics"]] * block["is_synthetic"]]
+                traits.setdefault((*printer.generics(*generics), printer.self_type), []).append(name)
+                continue
+        except UnnameableError:
+            continue
+        for member in map(item.child, block["items"]):
+            path = f"<{printer.self_type}>::{member.name}"
+            parameters, where = printer.generics(block["generics"])
+            try:
+                if member.kind == "function":
+                    yield call(printer, path, member.inner, block["generics"])
+                else:
+                    kind = replace(printer, elided="'static").type(member.inner["type"])
+                    yield f"fn f{parameters}() -> {kind}{where} {{ {path} }}"
+            except UnnameableError as error:
+                print(f"{path} is left out: its signature has {error}", file=sys.stderr)
+    for (parameters, where, kind), names in traits.items():
+        yield f"fn f{parameters}(a: {kind}) -> impl {' + '.join(sorted(names))}{where} {{ a }}"
+
+
+def implementers(printer: Printer, path: str, item: Item) -> Iterator[str]:
+    """One type with the trait's required members, and one with all."""
+    trait, printer = printer.self_type, replace(printer, self_type="Self")
+    members: list[tuple[str, bool]] = []
+    for member in map(item.child, item.inner["items"]):
+        name, inner = member.name, member.inner
+        if member.kind == "function":
+            parameters, where = printer.generics(inner["generics"])
+            inputs = (f"{it if it == 'self' else '_'}: {printer.type(kind)}" for it, kind in inner["sig"]["inputs"])
+            output = printer.output(inner["sig"])
+            body = "async { loop {} }" if output.startswith(" -> impl") else "loop {}"
+            members.append((f"fn {name}{parameters}({', '.join(inputs)}){output}{where} {{ {body} }}", inner["has_body"]))
+        elif member.kind == "assoc_type":
+            members.append((f"type {name} = Other::{name};", False))
+        else:
+            members.append((f"const {name}: {printer.type(inner['type'])} = Other::{name};", bool(inner["value"])))
+    parameters, _ = printer.generics(item.inner["generics"], extra=[f"Other: {trait}"])
+    head = f"struct Own<T>(T); impl{parameters} {trait} for Own<Other> where Self: {printer.bounds(item.inner['bounds'])}"
+    yield f"{head} {{ {' '.join(text for text, is_provided in members if not is_provided)} }}"
+    yield f"{head} {{ {' '.join(text for text, _ in members)} }}"
+    if item.inner["is_dyn_compatible"] and trait == path and "Other::" not in str(members):
+        yield f"fn f(_: &dyn {path}) {{}}"
+
+
+def programs(release: Release, path: str, item: Item | None) -> Iterator[str]:
+    if item is None or item.kind in ("module", "macro"):
+        yield f"use {path};"
+        return
+    printer = Printer(release, item.crate)
+    if item.kind == "function":
+        yield call(printer, path, item.inner)
+    elif item.kind in ("constant", "static"):
+        yield f"fn f() {{ let _: *const {printer.type(item.inner['type'])} = &{path}; }}"
+    else:
+        main, arguments = release.main_paths[item.definition], printer.arguments_of(item.inner["generics"])
+        printer = replace(printer, self_type=path + arguments)
+        parameters, where = printer.generics(item.inner["generics"])
+        if item.kind == "trait":
+            yield from implementers(printer, path, item) if path == main else [f"use {path};"]
+        elif item.kind == "type_alias" or path != main:
+            same = printer.type(item.inner["type"]) if path == main else main + arguments
+            yield f"fn f{parameters}(a: *const {path}{arguments}) -> *const ({same}){where} {{ a }}"
+        else:
+            yield from implementations(printer, item)
+            yield from shape(printer, path, item)
+
+
+def main() -> None:
+    release = Release({file.stem: json.loads(file.read_text()) for file in sorted(Path(sys.argv[1]).glob("*.json"))})
+    for crate, exports in release.exports.items():
+        file = Path(__file__).parent / "rust" / f"{crate}.txt"
+        lines = file.read_text().splitlines() if file.exists() else []
+        for path, item in exports:
+            try:
+                lines.extend(programs(release, path, item))
+            except UnnameableError as error:
+                print(f"{path} is listed without {error}", file=sys.stderr)
+                lines.append(f"use {path};")
+        file.write_text("".join(f"{line}\n" for line in dict.fromkeys(lines) if not EXEMPT.search(line)))
+
+
+if __name__ == "__main__":
+    main()
