@@ -16,6 +16,7 @@
 
 mod cleanup;
 mod cluster;
+mod compat;
 mod coordination;
 mod disk;
 mod growth;
@@ -59,9 +60,8 @@ use std::io::Write as _;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{BenchOutcome as Ended, CoordinationArgs as AgreeArgs, set_credentials as introduce};
+pub use compat::*;
 
 /// The timeout of HTTP requests to servers.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(10);

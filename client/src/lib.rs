@@ -96,6 +96,7 @@ mod builder;
 mod call;
 mod client;
 mod clock;
+mod compat;
 mod config;
 mod credentials;
 mod directory;
@@ -174,11 +175,5 @@ pub use transport::{
 };
 pub use watch::{Change, ChangeKind, Watch, WatchChanges, WatchTarget};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    ClusterTopology as Cluster, FailureOutcome as Outcome, ParseTraceContextError as NoContext,
-    SequencedWriteResult as Numbered, StreamingResponse as Listening, TlsMismatch as Misfit,
-    TopologyGroup as Group, TopologyNode as Node, TransactionCommitResult as Transacted,
-    WatchChanges as Changes, WatchTarget as Watched, WritePrecondition as Expect,
-};
+pub use compat::*;

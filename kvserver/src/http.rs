@@ -51,6 +51,5 @@ pub(crate) use config::{TIMEOUT_MAX, json_bytes_max};
 pub use guard::OriginChecker;
 pub use server::{BindError, DrainOutcome, HttpServerDependencies, Server, WAITING_MAX};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{DrainOutcome as Drained, HttpServerDependencies as Beside, OriginChecker as Guard};
+pub use crate::compat::http_names::*;

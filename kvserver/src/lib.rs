@@ -19,6 +19,7 @@
 
 mod api;
 mod audit;
+mod compat;
 mod config;
 mod cut_off;
 mod encoded;
@@ -56,9 +57,5 @@ pub use stages::traced;
 pub use startup::member_list::fetch_configured_members;
 pub use tokens::{RecoveryKey, SEALED_SIGNING_KEY, fresh_token, is_node_token};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    BatchWithDeadline as Call, JoinConfig as Join, NodeApi as Service, NodeDependencies as Parts,
-    NodeStopReason as Failure, OriginChecker as Guard, RouterFactory as Mount,
-};
+pub use compat::*;

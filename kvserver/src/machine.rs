@@ -91,13 +91,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    CopyResumePoint as Held, DeferredFreeQueue as Garbage, KeyEventKind as Change, KeyExpiry as KeyStay,
-    ScanParams as ScanRange, ShardKeyEvent as Event, ShardSummary as ShardView, StoreUsage as Usage,
-    TransactionRecoveryTask as Errand,
-};
+pub use crate::compat::machine_names::*;
 
 /// A summary of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

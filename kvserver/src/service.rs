@@ -4,10 +4,10 @@
 //! node's place and the services can send the same value directly.
 
 mod backup;
-mod compat;
 mod last_change;
 mod leadership;
 mod metrics;
+mod per_operation;
 mod spaces;
 mod tokens;
 mod transaction;
@@ -50,23 +50,8 @@ use tokio::sync::watch::Receiver;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    ActiveLeaseStatus as LeaseStatus, AuditEntryJson as DeedJson, AuditLogJson as AuditJson,
-    BackupOperation as BackupAsk, BatchResults as Answers, BatchWithDeadline as Call,
-    ClusterNodeAddress as ClusterNode, ClusterRoutingView as ClusterView,
-    ClusterSettingsJson as SettingsJson, ClusterViewGroup as ClusterGroup, ControllerMapJson as MapJson,
-    CreateTokenRequestJson as NewTokenJson, DiskSpaceStatus as DiskRoomStatus,
-    EncodedBatchReply as BatchAnswer, ExtraMetricsHook as MoreMetrics, GroupReplicaStatus as GroupStatus,
-    IssuedTokenJson as MadeTokenJson, KeyCondition as KeyTest, KeyReadResult as KeyFound,
-    LeaseRequest as LeaseAsk, LeaseTtlStatus as LeaseView, MapChangeResponseJson as ChangedJson,
-    MoveFailureJson as SetbackJson, MovePlanJson as PlanJson, NodeApi as Service, QualifiedKey as KeyPlace,
-    ReplicaBackupReply as BackupWord, ReplicaBackupRequest as BackupQuestion,
-    RequestByteLimits as ClusterLimits, SequencedKey as KeyNumbered, TransactionResult as Transacted,
-    WatchNotification as Told, WatchOptions as Wanted, WatchStream as Watch, WatchTarget as Watched,
-    WatchedKeyStatus as WatchStatus, WriteLeaseOptions as LeaseTerms,
-};
+pub use crate::compat::service_names::*;
 
 /// The node, as its front end sees it.
 ///
@@ -79,10 +64,10 @@ pub trait NodeApi: Send + Sync + 'static {
     /// # Errors
     /// An error for the request as a whole, whose outcome covers all its writes. The error of one item is in that item's answer.
     fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
-        Box::pin(compat::dispatch(self, request))
+        Box::pin(per_operation::dispatch(self, request))
     }
 
-    compat::per_operation_methods!();
+    per_operation::per_operation_methods!();
 
     /// All spaces, and how much each holds.
     ///

@@ -110,6 +110,7 @@ mod amnesia;
 mod batching;
 mod capacity;
 mod codec;
+mod compat;
 mod config;
 mod consensus;
 mod disk;
@@ -163,16 +164,5 @@ pub use transport::{
 };
 pub use types::{Member, RaftMemberAddresses};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    ApplyContext as Moment, CallRejection as Refusal, DiskFault as Fault, DiskSpace as Space,
-    DiskSpaceMeasurement as DiskRoom, DiskWritePermit as Admitted, ExpectedSyncFrequency as Syncs,
-    FatalNodeError as Fatal, HandshakeError as GreetError, HandshakeRejection as Unwelcome,
-    InterruptedOperationOutcome as Effect, LinkConfig as Link, MachineCopyId as CopyId,
-    NodeIdentity as Identity, NumberKeyedTable as Table, PeerRequestHandler as Services,
-    ProposalStageDurations as Took, RaftMemberAddresses as Address, RaftRole as Role,
-    RaftRpcCounts as RaftCalls, ScarceResourceKind as Shortage, SeedableRandom as Random,
-    SnapshotChunk as CopyStep, WallClockSource as Clock, WriteAdmissionGate as Intake,
-    WriteObserver as Observer, panic_unreadable_command as unreadable, reset_disk as begin_anew,
-};
+pub use compat::*;

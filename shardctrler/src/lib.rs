@@ -92,6 +92,7 @@
 
 mod api;
 pub mod bounds;
+mod compat;
 mod controller;
 pub mod failpoint;
 mod handle;
@@ -117,13 +118,5 @@ pub use seed::{
     has_other_leader,
 };
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    ControllerHandleConfig as Settings, InitialClusterLayout as Shape, NodeBuildInfo as Build,
-    NodeBuilds as Builds, NodeIncarnationStatus as Disk, ReportedGroupMembership as Members,
-    SeedQueryError as SeedError, ShardMovePlan as Plan, check_all_support_level as all_read,
-    drained_groups as spent, fetch_cluster_map as map_of, fetch_extended_map as extended_map_of,
-    fetch_heartbeat_age as silence_of, fetch_map_and_spaces as map_and_spaces_of,
-    next_membership_step as next_step,
-};
+pub use compat::*;

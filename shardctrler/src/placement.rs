@@ -11,10 +11,5 @@ pub use leaders::{LeaderCandidates, balance_leaders};
 pub use replicas::{PlacementNode, place_group_replicas};
 pub use shards::{CurrentShardPlacement, assign_shards, shard_quotas};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    CurrentShardPlacement as Held, LeaderCandidates as Candidates, PlacementNode as Site,
-    assign_shards as assign, balance_leaders as leaders, place_group_replicas as place,
-    shard_quotas as quotas,
-};
+pub use crate::compat::placement_names::*;

@@ -9,9 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{FreezeInterval as Freeze, MoveProgressTracker as Progress};
+pub use crate::compat::progress_names::*;
 
 /// How many finished moves are kept.
 pub const ENDED_MOVES_MAX: usize = 64;

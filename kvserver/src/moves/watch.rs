@@ -8,9 +8,8 @@ use shardctrler::ControllerHandle;
 use std::sync::Arc;
 use std::time::Duration;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{ReplicaStateSummary as Seen, TestReplicaInspector as Watch};
+pub use crate::compat::watch_names::*;
 
 /// A test's handle to a node's replicas, which may outlive the node.
 #[derive(Clone)]

@@ -24,6 +24,7 @@ mod authenticator;
 mod budget;
 mod caller;
 mod clock;
+mod compat;
 mod exhaustion_log;
 mod files;
 mod forbidden_message;
@@ -55,13 +56,8 @@ pub use s3_key::{S3Key, SIGNING_KEY_NAME, SIGNING_SPACE, SigningKey};
 pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
 pub use token_role::AssignableTokenRole;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    AdminAuditEvent as Deed, AuditGuard as Witness, KeyScope as Keys, PermissionTarget as What,
-    StoredSecret as Secret, TokenHolder as Holder, TokenMode as Mode, TokenRecord as Record,
-    token_from_headers as token_in,
-};
+pub use compat::*;
 
 /// The space that holds the token records. Only admins can access it, because a write there changes permissions.
 pub const SPACE: &str = "access";

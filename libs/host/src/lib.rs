@@ -50,6 +50,7 @@ mod chunk_routes;
 mod clock;
 mod cluster_settings;
 mod command;
+mod compat;
 mod connection;
 mod cut_off;
 mod data_kind;
@@ -140,11 +141,5 @@ pub use stored_data::{DataReport, KindFinding, StoredData};
 pub use task::{Task, with_state};
 pub use websocket_close::{close_for_cut_off, close_for_shutdown, close_websocket};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    ConnectionAuth as Pass, ConsolePage as Page, ConsolePageRequest as PageRequest, HttpPeer as Visitor,
-    LinePrinter as Tell, Listener as Door, ListenerSettings as DoorSettings, NodeAccessConfig as Access,
-    ServiceConsolePage as ServicePage, ensure_service_space as found_space, external_http_client as web,
-    root_cause as deepest,
-};
+pub use compat::*;

@@ -119,13 +119,6 @@ impl Parts {
         self
     }
 
-    // The name in the last release, which programs may still use.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn door(self, listener: Listener) -> Self {
-        self.listener(listener)
-    }
-
     /// Adds a background task.
     #[must_use]
     pub fn task(mut self, task: Task) -> Self {

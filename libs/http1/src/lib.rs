@@ -18,6 +18,7 @@
 
 mod body;
 mod buffered_stream;
+mod compat;
 mod cookies;
 mod head;
 mod head_writer;
@@ -33,10 +34,5 @@ pub use head_writer::{HeadWriter, reason_phrase};
 pub use headers::{FORWARDED_FOR, HeaderFilter, is_hop_by_hop, split_header_list};
 pub use parser::{HEAD_BYTES_MAX, HeaderSlots, empty_header_slots};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    BodyDecoder as Body, BufferedStream as Wire, HeaderSlots as Slots, HttpRejection as Refusal,
-    MalformedChunksError as Broken, WireSegmentLength as Piece, empty_header_slots as slots,
-    strip_port as name_of,
-};
+pub use compat::*;

@@ -18,6 +18,7 @@ mod access;
 mod address;
 mod batch;
 mod codec;
+mod compat;
 mod controller;
 mod empty_body;
 mod error;
@@ -86,19 +87,5 @@ pub use transaction::{
 pub use transaction_batch::{TRANSACTION_BATCH_MAX, TransactionBatch, TransactionBatchReply};
 pub use transaction_status::{ShardTransactionStatus, TransactionResolutionMessage};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    AddGroupsSpec as NewGroups, AfterChunkAction as PieceEnd, BootstrapConfig as Birth,
-    ClientSessionId as ClientId, ConditionPredicate as Test, ControllerLevelAndSpaces as Extension,
-    ControllerResult as ControllerAnswer, FailureOutcome as Outcome, FormatLevel as Level,
-    GroupKnownSpaces as KnownSpaces, KeyExpiry as Stay, KeyMutation as Effect, KeyPrecondition as Guard,
-    LeaseCommand as LeaseWord, LeaseDependency as Tie, MoveCancellationState as MoveState,
-    MoveStepError as LifecycleError, OperationResult as Answer, ParseWriteTokenError as NoToken,
-    QualifiedKeyRef as Place, SequenceAdvance as Tally, SessionStamp as Stamp, ShardCopyId as CopyToken,
-    ShardLifecycleResult as LifecycleAnswer, ShardMoveFailuresView as SetbackView,
-    ShardRangeAssignment as ShardRun, ShardTransactionPart as Part, ShardTransactionStatus as Standing,
-    SpaceAccessMode as Access, SpaceLookupStatus as SpaceStanding, TransactionAction as Action,
-    TransactionReadValue as Found, TransactionResolutionMessage as Word,
-    TransactionResultRef as TransactionReply, TransactionStep as Step, WritePrecondition as Expect,
-};
+pub use compat::*;

@@ -73,12 +73,6 @@ impl TraceContext {
         Some(Self { state, ..context })
     }
 
-    // The name in the last release, which programs may still use.
-    #[doc(hidden)]
-    pub fn read<'h, V: Iterator<Item = &'h [u8]>>(header: impl Fn(&'static str) -> V) -> Option<Self> {
-        Self::from_headers(header)
-    }
-
     /// Sets the state from a `tracestate` header. An invalid header is dropped.
     #[must_use]
     pub fn with_state(self, tracestate: &str) -> Self {

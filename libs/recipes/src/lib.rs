@@ -15,6 +15,7 @@
 mod any_node;
 mod clock;
 mod command;
+mod compat;
 mod counter;
 mod file_url;
 mod hash;
@@ -41,13 +42,8 @@ pub use singleton::{SingletonClaim, SingletonTask};
 
 use client::{Client, Consistency};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    ClaimedItem as Taken, HeldClaimInfo as Claim, HolderInfo as Holder, MirrorEntry as Mirrored,
-    SingletonClaim as OnDuty, SingletonTask as Duty, default_holder_name as whoami,
-    get_from_any_node as look_anywhere, stable_hash as draw,
-};
+pub use compat::*;
 
 /// The same client with linearizable reads.
 fn linearizable_client(client: &Client) -> Client {

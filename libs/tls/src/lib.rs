@@ -10,6 +10,7 @@
 //! byte. A cluster can therefore migrate through the steps of [`TlsMode`] without rejecting connections. Files and mode can be
 //! [reloaded](Tls::reload) at any time and apply to new connections.
 
+mod compat;
 mod config;
 mod error_messages;
 mod files;
@@ -35,14 +36,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::{ClientConfig, ConfigBuilder, WantsVerifier};
 use std::sync::{Arc, OnceLock};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    CertificateFiles as Files, ErrorExplainingStream as Explained, MaybeTlsStream as Accepted,
-    TlsListenerAudience as Audience, TlsMode as Mode, TlsSettings as Settings,
-    client_config_with_ca as trusting, explain_tls_error as explained, plaintext_client_config as plain,
-    system_roots_client_config as of_this_machine,
-};
+pub use compat::*;
 
 /// The process-wide crypto provider.
 pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {

@@ -17,9 +17,8 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::CollectorResponse as Answer;
+pub use crate::compat::export_names::*;
 
 /// The OpenTelemetry resource attributes of the spans, chiefly `service.name`.
 pub type Resource = Vec<(&'static str, String)>;

@@ -36,6 +36,7 @@
 //! - Links between traces: work done for several traces at once appears in only one of them.
 //! - Baggage, and headers of other systems (B3, `uber-trace-id`).
 
+mod compat;
 mod current;
 #[cfg(feature = "export")]
 pub mod export;
@@ -54,11 +55,5 @@ pub use recorder::{FinishedSpanReceiver, SpanExportCounts};
 pub use span::Span;
 pub use tracer::Tracer;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    AttributeValue as Value, FinishedSpanReceiver as Ended, ParentSpanRef as Parent,
-    ParseTraceContextError as NoContext, SpanExportCounts as Counts, SpanKind as Kind, SpanRecord as Record,
-    TraceContext as Context, TraceState as State, current_trace_context as current,
-    with_trace_context as within,
-};
+pub use compat::*;

@@ -16,6 +16,7 @@ mod backend;
 mod balancer;
 mod client_info;
 mod command;
+mod compat;
 mod config;
 mod document;
 mod failure_kind;
@@ -52,12 +53,8 @@ use service_host::{
 use service_http1::BufferedStream;
 use std::sync::Arc;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    AffinityKey as Key, BalancerService as Balance, BalancingAlgorithm as Choice,
-    ConfigRevisionStore as Revisions,
-};
+pub use compat::*;
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {

@@ -10,6 +10,7 @@
 //! share their node's [`Bus`].
 
 mod bus;
+mod compat;
 mod escape;
 mod feed;
 mod link;
@@ -31,13 +32,8 @@ pub use topic_filter::{TopicFilter, is_internal_topic, is_private_topic};
 
 use service_host::{Host, Parts, Service, Task};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    BusService as Messages, OverflowPolicy as Policy, QueueLimits as Bounds, Subscriber as Ear,
-    SubscriberEvent as Heard, TopicFilter as Interest, close_websocket as part, is_internal_topic as is_own,
-    is_private_topic as is_closed,
-};
+pub use compat::*;
 
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {

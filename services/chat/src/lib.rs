@@ -7,6 +7,7 @@
 //! A room's events are numbered without gaps. A client that reconnects, to any node, sends the last number it has and
 //! receives all later events.
 
+mod compat;
 mod event;
 mod feed;
 mod line_protocol;
@@ -27,9 +28,8 @@ use service_host::{
 };
 use std::sync::Arc;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::ChatService as Chat;
+pub use compat::*;
 
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {

@@ -38,6 +38,7 @@
 //! - Reducers start only after all map tasks are done.
 
 mod command;
+mod compat;
 mod coordinator;
 mod engine;
 mod executor;
@@ -65,12 +66,8 @@ pub use record::JobState;
 pub use service::{MapReduceService, service};
 pub use service_work::LOOPBACK;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    JobState as State, JobStatus as Seen, MapReduceClient as Jobs, MapReduceService as MapReduce,
-    PhaseProgress as Share, executors as hands,
-};
+pub use compat::*;
 
 /// The space that stores jobs, which is also the service's name.
 pub const SPACE: &str = "mapreduce";

@@ -8,6 +8,7 @@
 //! A member is down only when its key expires: cluster time decides, not one node's view of the network.
 
 mod arrival;
+mod compat;
 mod events;
 mod gossip;
 mod heartbeats;
@@ -38,12 +39,8 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::sleep;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    GossipEvent as Event, GossipHandle as Gossip, GossipPeerState as Standing,
-    HeartbeatMemberRecord as Noted, HeartbeatStats as Heard,
-};
+pub use compat::*;
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {

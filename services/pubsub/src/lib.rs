@@ -11,6 +11,7 @@ mod ack;
 mod address;
 mod catalog;
 mod command;
+mod compat;
 mod consumer;
 mod current_mirror;
 mod delivery;
@@ -44,9 +45,8 @@ use service_host::{
 use std::sync::Arc;
 use topics::TopicBroker;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::PubSubService as PubSub;
+pub use compat::*;
 
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {

@@ -15,6 +15,7 @@ mod client_command;
 mod clients;
 mod collections;
 mod command_table;
+mod compat;
 mod consumer_groups;
 mod context;
 #[cfg(test)]
@@ -87,12 +88,8 @@ use service_host::{
 };
 use std::sync::Arc;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    InProcessRedisClient as Collections, KeyWatcher as Changes, RedisService as Redis,
-    build_command as words, reply_to_problem as refusal,
-};
+pub use compat::*;
 
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {

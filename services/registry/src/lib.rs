@@ -13,6 +13,7 @@ mod check_state;
 mod check_writes;
 mod checker;
 mod command;
+mod compat;
 mod instance;
 mod keys;
 mod machine;
@@ -45,13 +46,8 @@ use service_host::{
 };
 use std::sync::Arc;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    CheckResult as Finding, CheckSubject as Subject, CheckWithResult as Checked, HealthProber as Prober,
-    HealthStatus as Status, InstanceWithHealth as Program, RegisteredMachine as Machine,
-    RegistryCache as Catalogue, RegistryService as Discovery, RegistrySnapshot as Snapshot,
-};
+pub use compat::*;
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {

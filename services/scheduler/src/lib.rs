@@ -24,6 +24,7 @@
 
 mod clock;
 mod command;
+mod compat;
 mod crontab;
 mod definition;
 mod driver;
@@ -55,16 +56,8 @@ use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{ConsolePage, DataKind, Host, Parts, RequiredSpace, Service, Task};
 use std::sync::Arc;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    ClockChangePreview as Change, EndedRun as Ended, HttpTarget as Request, MessageTarget as Message,
-    MissedRunPolicy as Missed, OverlapPolicy as Overlap, ProgramTarget as Program, RunOutcome as Outcome,
-    RunTarget as Target, SchedulePreview as Preview, ScheduleState as State, ScheduleTrigger as When,
-    ScheduleWithState as Known, SchedulerClient as Schedules, SchedulerService as Scheduling,
-    StopReason as Ending, UnfinishedRun as Run, format_outcome as outcome, format_target as what,
-    format_trigger as when,
-};
+pub use compat::*;
 
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {

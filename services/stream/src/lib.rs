@@ -42,6 +42,7 @@
 
 mod aggregate;
 mod command;
+mod compat;
 mod counts;
 mod datum;
 mod decimal;
@@ -85,15 +86,8 @@ use service_work::ExecutorFactory;
 use std::any::Any;
 use std::sync::Arc;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    JobPartProgress as Part, OneOrManyNames as Names, ProcessingMode as Pace, SinkConfig as Sink,
-    SourceConfig as Source, StartJobResponse as Begun, StreamExecutor as Streaming, StreamJobClient as Jobs,
-    StreamJobDescription as Description, StreamJobError as Refusal, StreamJobResults as Shown,
-    StreamJobSummary as Glance, StreamService as Streams, WindowConfig as WindowWanted,
-    parse_interval_mode as pace,
-};
+pub use compat::*;
 
 /// The space that stores the jobs, which is also the service's name.
 pub const SPACE: &str = "stream";

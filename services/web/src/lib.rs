@@ -14,6 +14,7 @@
 mod blobs;
 mod cluster_files;
 mod cluster_folder;
+mod compat;
 mod conditions;
 mod content_type;
 mod egress;
@@ -60,9 +61,8 @@ use std::io;
 use std::sync::Arc;
 use tokio::io::AsyncReadExt;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::WebService as Web;
+pub use compat::*;
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {

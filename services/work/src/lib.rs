@@ -43,6 +43,7 @@ mod attempt_context;
 mod claim;
 mod clock;
 pub mod command;
+mod compat;
 mod encoding;
 mod environment;
 mod executor;
@@ -98,14 +99,8 @@ pub use topic_url::{TopicUrl, UndeliveredRevisions};
 pub use work_client::{JobSummary, RegisteredWorker, WorkClient};
 pub use worker::{Worker, WorkerConfig};
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{
-    AttemptContext as Turn, AttemptError as Trouble, JobSummary as Job, LogLine as Line,
-    ProgramEnvironment as Environment, ProgramExecutor as Program, RegisteredWorker as Present,
-    StopCause as Cause, TaskExecutor as Hand, TaskInfo as Known, TaskSpec as Order, TaskState as State,
-    UploadedFile as Sent, WorkClient as Orders, WorkService as Work,
-};
+pub use compat::*;
 
 /// The space that stores tasks, which is also the service's name.
 pub const SPACE: &str = "work";

@@ -16,9 +16,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::sleep;
 
-// Names from the last release, which programs may still use.
 #[doc(hidden)]
-pub use self::{closed_gate_path as shut, held_gate_path as held};
+pub use crate::compat::gates_names::*;
 
 /// The variable that names the directory.
 pub const VARIABLE: &str = "FAILPOINT_GATES";

@@ -142,12 +142,6 @@ impl Operation {
         }
     }
 
-    // The name in the last release, which programs may still use.
-    #[doc(hidden)]
-    pub fn wire(&self) -> crate::Operation<'_> {
-        self.to_wire()
-    }
-
     /// Whether it changes nothing.
     pub fn is_read(&self) -> bool {
         matches!(self, Self::Get { .. } | Self::Scan { .. })
@@ -259,12 +253,6 @@ impl Reply {
                 Self::Page { records: records.collect(), more: *more }
             }
         }
-    }
-
-    // The name in the last release, which programs may still use.
-    #[doc(hidden)]
-    pub fn sharing(message: &Bytes, reply: &crate::Reply<'_>) -> Self {
-        Self::from_borrowed(message, reply)
     }
 }
 

@@ -117,12 +117,6 @@ impl TransactionResult {
         let results = self.results.iter().map(|read| read.as_ref().map(KeyReadResult::to_wire)).collect();
         encode(&TransactionResultRef { held: self.held, results })
     }
-
-    // The name in the last release, which programs may still use.
-    #[doc(hidden)]
-    pub fn message(&self) -> Vec<u8> {
-        self.encode_reply()
-    }
 }
 
 impl KeyReadResult {
@@ -137,12 +131,6 @@ impl<S> KeyAction<S> {
         match self {
             Self::Get(place) | Self::Put(place, ..) | Self::Delete(place) => place,
         }
-    }
-
-    // The name in the last release, which programs may still use.
-    #[doc(hidden)]
-    pub fn place(&self) -> &QualifiedKey<S> {
-        self.qualified_key()
     }
 
     /// The same with its space mapped by `space`.

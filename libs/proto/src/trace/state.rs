@@ -44,12 +44,6 @@ impl TraceState {
         Self(String::from_utf8(text).ok().filter(|text| !text.is_empty()).map(Arc::from))
     }
 
-    // The name in the last release, which programs may still use.
-    #[doc(hidden)]
-    pub fn read<'h>(headers: impl Iterator<Item = &'h [u8]>) -> Self {
-        Self::from_headers(headers)
-    }
-
     /// The header value; empty if there are no members.
     pub fn as_str(&self) -> &str {
         self.0.as_deref().unwrap_or_default()

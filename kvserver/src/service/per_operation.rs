@@ -22,14 +22,17 @@ use tokio::time::Instant;
 macro_rules! per_operation_methods {
     () => {
         #[doc(hidden)]
-        fn execute_for_old_method<'a>(&'a self, request: Request<'a>) -> compat::Call<'a, request::Reply> {
-            Box::pin(std::future::ready(compat::unimplemented_reply(&request)))
+        fn execute_for_old_method<'a>(
+            &'a self,
+            request: Request<'a>,
+        ) -> per_operation::Call<'a, request::Reply> {
+            Box::pin(std::future::ready(per_operation::unimplemented_reply(&request)))
         }
 
         #[doc(hidden)]
         #[deprecated = "use `execute_request` with `Operation::Batch`"]
-        fn batch(&self, message: bytes::Bytes) -> compat::Call<'_, EncodedBatchReply> {
-            compat::send_batch(self, proto::DEFAULT_SPACE, message)
+        fn batch(&self, message: bytes::Bytes) -> per_operation::Call<'_, EncodedBatchReply> {
+            per_operation::send_batch(self, proto::DEFAULT_SPACE, message)
         }
 
         #[doc(hidden)]
@@ -39,18 +42,18 @@ macro_rules! per_operation_methods {
             &'a self,
             space: &'a str,
             message: bytes::Bytes,
-        ) -> compat::Call<'a, EncodedBatchReply> {
+        ) -> per_operation::Call<'a, EncodedBatchReply> {
             if space == proto::DEFAULT_SPACE {
                 self.batch(message)
             } else {
-                compat::send_batch(self, space, message)
+                per_operation::send_batch(self, space, message)
             }
         }
 
         #[doc(hidden)]
         #[deprecated = "use `execute_request` with `Operation::Items`"]
-        fn execute(&self, call: BatchWithDeadline) -> compat::Call<'_, BatchResults> {
-            compat::send_items(self, proto::DEFAULT_SPACE, call)
+        fn execute(&self, call: BatchWithDeadline) -> per_operation::Call<'_, BatchResults> {
+            per_operation::send_items(self, proto::DEFAULT_SPACE, call)
         }
 
         #[doc(hidden)]
@@ -60,11 +63,11 @@ macro_rules! per_operation_methods {
             &'a self,
             space: &'a str,
             call: BatchWithDeadline,
-        ) -> compat::Call<'a, BatchResults> {
+        ) -> per_operation::Call<'a, BatchResults> {
             if space == proto::DEFAULT_SPACE {
                 self.execute(call)
             } else {
-                compat::send_items(self, space, call)
+                per_operation::send_items(self, space, call)
             }
         }
 
@@ -85,11 +88,17 @@ macro_rules! per_operation_methods {
             &'a self,
             space: &'a str,
             transaction: Transaction,
-        ) -> compat::Call<'a, TransactionResult> {
+        ) -> per_operation::Call<'a, TransactionResult> {
             let Transaction { leases, conditions, then, otherwise, deadline, request_id } = transaction;
             let transaction =
                 request::Transaction { leases, conditions, then, otherwise, ..Default::default() };
-            compat::send(self, space, deadline, request_id, request::Operation::Transaction(transaction))
+            per_operation::send(
+                self,
+                space,
+                deadline,
+                request_id,
+                request::Operation::Transaction(transaction),
+            )
         }
 
         #[doc(hidden)]
@@ -99,8 +108,8 @@ macro_rules! per_operation_methods {
             lease: LeaseRequest,
             deadline: Instant,
             id: u128,
-        ) -> compat::Call<'_, LeaseTtlStatus> {
-            compat::send(self, proto::DEFAULT_SPACE, deadline, id, request::Operation::Lease(lease))
+        ) -> per_operation::Call<'_, LeaseTtlStatus> {
+            per_operation::send(self, proto::DEFAULT_SPACE, deadline, id, request::Operation::Lease(lease))
         }
 
         #[doc(hidden)]
@@ -110,8 +119,8 @@ macro_rules! per_operation_methods {
             lease: proto::LeaseId,
             limit: u32,
             deadline: Instant,
-        ) -> compat::Call<'_, Vec<QualifiedKey<String>>> {
-            compat::send(
+        ) -> per_operation::Call<'_, Vec<QualifiedKey<String>>> {
+            per_operation::send(
                 self,
                 proto::DEFAULT_SPACE,
                 deadline,
@@ -130,7 +139,7 @@ macro_rules! per_operation_methods {
             deadline: Instant,
             id: u128,
         ) -> BoxFuture<'a, Answer> {
-            compat::send(self, space, deadline, id, request::Operation::LeasedWrite { write, terms })
+            per_operation::send(self, space, deadline, id, request::Operation::LeasedWrite { write, terms })
         }
 
         #[doc(hidden)]
@@ -142,8 +151,14 @@ macro_rules! per_operation_methods {
             terms: WriteLeaseOptions,
             deadline: Instant,
             id: u128,
-        ) -> compat::Call<'a, SequencedKey> {
-            compat::send(self, space, deadline, id, request::Operation::PutNext { prefix, value, terms })
+        ) -> per_operation::Call<'a, SequencedKey> {
+            per_operation::send(
+                self,
+                space,
+                deadline,
+                id,
+                request::Operation::PutNext { prefix, value, terms },
+            )
         }
 
         #[doc(hidden)]
@@ -154,8 +169,8 @@ macro_rules! per_operation_methods {
             prefix: bytes::Bytes,
             deadline: Instant,
             id: u128,
-        ) -> compat::Call<'a, ()> {
-            compat::send(self, space, deadline, id, request::Operation::ForgetSequence { prefix })
+        ) -> per_operation::Call<'a, ()> {
+            per_operation::send(self, space, deadline, id, request::Operation::ForgetSequence { prefix })
         }
 
         #[doc(hidden)]
@@ -167,14 +182,14 @@ macro_rules! per_operation_methods {
             last: u64,
             deadline: Instant,
             id: u128,
-        ) -> compat::Call<'a, u64> {
-            compat::send(self, space, deadline, id, request::Operation::RaiseSequence { prefix, last })
+        ) -> per_operation::Call<'a, u64> {
+            per_operation::send(self, space, deadline, id, request::Operation::RaiseSequence { prefix, last })
         }
 
         #[doc(hidden)]
         #[deprecated = "use `execute_request` with `Operation::ResolveSpace`"]
-        fn space<'a>(&'a self, name: &'a str, deadline: Instant) -> compat::Call<'a, proto::SpaceId> {
-            compat::send(self, name, deadline, 0, request::Operation::ResolveSpace)
+        fn space<'a>(&'a self, name: &'a str, deadline: Instant) -> per_operation::Call<'a, proto::SpaceId> {
+            per_operation::send(self, name, deadline, 0, request::Operation::ResolveSpace)
         }
 
         #[doc(hidden)]
@@ -184,14 +199,14 @@ macro_rules! per_operation_methods {
             space: &'a str,
             options: WatchOptions<'a>,
             deadline: Instant,
-        ) -> compat::Call<'a, Box<dyn WatchStream>> {
-            compat::send(self, space, deadline, 0, options.into())
+        ) -> per_operation::Call<'a, Box<dyn WatchStream>> {
+            per_operation::send(self, space, deadline, 0, options.into())
         }
 
         #[doc(hidden)]
         #[deprecated = "use `execute_request` with `Operation::Backup`"]
-        fn back_up(&self, message: bytes::Bytes, deadline: Instant) -> compat::Call<'_, bytes::Bytes> {
-            compat::send(self, proto::DEFAULT_SPACE, deadline, 0, request::Operation::Backup(message))
+        fn back_up(&self, message: bytes::Bytes, deadline: Instant) -> per_operation::Call<'_, bytes::Bytes> {
+            per_operation::send(self, proto::DEFAULT_SPACE, deadline, 0, request::Operation::Backup(message))
         }
     };
 }

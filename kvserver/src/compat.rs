@@ -1,0 +1,153 @@
+//! Released names that have been replaced.
+
+#![doc(hidden)]
+
+#[deprecated = "use `NodeApi`"]
+pub use crate::NodeApi as Service;
+#[deprecated = "use `NodeStopReason`"]
+pub use crate::NodeStopReason as Failure;
+
+#[deprecated = "use `BatchWithDeadline`"]
+pub type Call = crate::BatchWithDeadline;
+#[deprecated = "use `JoinConfig`"]
+pub type Join = crate::JoinConfig;
+#[deprecated = "use `NodeDependencies`"]
+pub type Parts = crate::NodeDependencies;
+#[deprecated = "use `OriginChecker`"]
+pub type Guard = crate::OriginChecker;
+#[deprecated = "use `RouterFactory`"]
+pub type Mount = crate::RouterFactory;
+
+pub(crate) mod http_names {
+    #[deprecated = "use `DrainOutcome`"]
+    pub use crate::http::DrainOutcome as Drained;
+
+    #[deprecated = "use `HttpServerDependencies`"]
+    pub type Beside = crate::http::HttpServerDependencies;
+    #[deprecated = "use `OriginChecker`"]
+    pub type Guard = crate::http::OriginChecker;
+}
+
+pub(crate) mod machine_names {
+    #[deprecated = "use `KeyEventKind`"]
+    pub use crate::machine::KeyEventKind as Change;
+    #[deprecated = "use `KeyExpiry`"]
+    pub use crate::machine::KeyExpiry as KeyStay;
+    #[deprecated = "use `TransactionRecoveryTask`"]
+    pub use crate::machine::TransactionRecoveryTask as Errand;
+
+    #[deprecated = "use `CopyResumePoint`"]
+    pub type Held = crate::machine::CopyResumePoint;
+    #[deprecated = "use `DeferredFreeQueue`"]
+    pub type Garbage = crate::machine::DeferredFreeQueue;
+    #[deprecated = "use `ScanParams`"]
+    pub type ScanRange<'a> = crate::machine::ScanParams<'a>;
+    #[deprecated = "use `ShardKeyEvent`"]
+    pub type Event<'a> = crate::machine::ShardKeyEvent<'a>;
+    #[deprecated = "use `ShardSummary`"]
+    pub type ShardView = crate::machine::ShardSummary;
+    #[deprecated = "use `StoreUsage`"]
+    pub type Usage = crate::machine::StoreUsage;
+}
+
+#[cfg(feature = "failpoints")]
+pub(crate) mod gates_names {
+    #[deprecated = "use `closed_gate_path`"]
+    pub use crate::moves::failpoint::gates::closed_gate_path as shut;
+    #[deprecated = "use `held_gate_path`"]
+    pub use crate::moves::failpoint::gates::held_gate_path as held;
+}
+
+pub(crate) mod progress_names {
+
+    #[deprecated = "use `FreezeInterval`"]
+    pub type Freeze = crate::moves::progress::FreezeInterval;
+    #[deprecated = "use `MoveProgressTracker`"]
+    pub type Progress = crate::moves::progress::MoveProgressTracker;
+}
+
+#[cfg(feature = "watch")]
+pub(crate) mod watch_names {
+    #[deprecated = "use `ReplicaStateSummary`"]
+    pub use crate::moves::watch::ReplicaStateSummary as Seen;
+    #[deprecated = "use `TestReplicaInspector`"]
+    pub use crate::moves::watch::TestReplicaInspector as Watch;
+}
+
+pub(crate) mod service_names {
+    #[deprecated = "use `BackupOperation`"]
+    pub use crate::service::BackupOperation as BackupAsk;
+    #[deprecated = "use `KeyCondition`"]
+    pub use crate::service::KeyCondition as KeyTest;
+    #[deprecated = "use `LeaseRequest`"]
+    pub use crate::service::LeaseRequest as LeaseAsk;
+    #[deprecated = "use `NodeApi`"]
+    pub use crate::service::NodeApi as Service;
+    #[deprecated = "use `ReplicaBackupReply`"]
+    pub use crate::service::ReplicaBackupReply as BackupWord;
+    #[deprecated = "use `WatchNotification`"]
+    pub use crate::service::WatchNotification as Told;
+    #[deprecated = "use `WatchStream`"]
+    pub use crate::service::WatchStream as Watch;
+    #[deprecated = "use `WatchTarget`"]
+    pub use crate::service::WatchTarget as Watched;
+
+    #[deprecated = "use `ActiveLeaseStatus`"]
+    pub type LeaseStatus = crate::service::ActiveLeaseStatus;
+    #[deprecated = "use `AuditEntryJson`"]
+    pub type DeedJson = crate::service::AuditEntryJson;
+    #[deprecated = "use `AuditLogJson`"]
+    pub type AuditJson = crate::service::AuditLogJson;
+    #[deprecated = "use `BatchResults`"]
+    pub type Answers = crate::service::BatchResults;
+    #[deprecated = "use `BatchWithDeadline`"]
+    pub type Call = crate::service::BatchWithDeadline;
+    #[deprecated = "use `ClusterNodeAddress`"]
+    pub type ClusterNode = crate::service::ClusterNodeAddress;
+    #[deprecated = "use `ClusterRoutingView`"]
+    pub type ClusterView = crate::service::ClusterRoutingView;
+    #[deprecated = "use `ClusterSettingsJson`"]
+    pub type SettingsJson = crate::service::ClusterSettingsJson;
+    #[deprecated = "use `ClusterViewGroup`"]
+    pub type ClusterGroup = crate::service::ClusterViewGroup;
+    #[deprecated = "use `ControllerMapJson`"]
+    pub type MapJson = crate::service::ControllerMapJson;
+    #[deprecated = "use `CreateTokenRequestJson`"]
+    pub type NewTokenJson = crate::service::CreateTokenRequestJson;
+    #[deprecated = "use `DiskSpaceStatus`"]
+    pub type DiskRoomStatus = crate::service::DiskSpaceStatus;
+    #[deprecated = "use `EncodedBatchReply`"]
+    pub type BatchAnswer = crate::service::EncodedBatchReply;
+    #[deprecated = "use `ExtraMetricsHook`"]
+    pub type MoreMetrics = crate::service::ExtraMetricsHook;
+    #[deprecated = "use `GroupReplicaStatus`"]
+    pub type GroupStatus = crate::service::GroupReplicaStatus;
+    #[deprecated = "use `IssuedTokenJson`"]
+    pub type MadeTokenJson = crate::service::IssuedTokenJson;
+    #[deprecated = "use `KeyReadResult`"]
+    pub type KeyFound = crate::service::KeyReadResult;
+    #[deprecated = "use `LeaseTtlStatus`"]
+    pub type LeaseView = crate::service::LeaseTtlStatus;
+    #[deprecated = "use `MapChangeResponseJson`"]
+    pub type ChangedJson = crate::service::MapChangeResponseJson;
+    #[deprecated = "use `MoveFailureJson`"]
+    pub type SetbackJson = crate::service::MoveFailureJson;
+    #[deprecated = "use `MovePlanJson`"]
+    pub type PlanJson = crate::service::MovePlanJson;
+    #[deprecated = "use `QualifiedKey`"]
+    pub type KeyPlace<S = Option<String>> = crate::service::QualifiedKey<S>;
+    #[deprecated = "use `ReplicaBackupRequest`"]
+    pub type BackupQuestion = crate::service::ReplicaBackupRequest;
+    #[deprecated = "use `RequestByteLimits`"]
+    pub type ClusterLimits = crate::service::RequestByteLimits;
+    #[deprecated = "use `SequencedKey`"]
+    pub type KeyNumbered = crate::service::SequencedKey;
+    #[deprecated = "use `TransactionResult`"]
+    pub type Transacted = crate::service::TransactionResult;
+    #[deprecated = "use `WatchOptions`"]
+    pub type Wanted<'a> = crate::service::WatchOptions<'a>;
+    #[deprecated = "use `WatchedKeyStatus`"]
+    pub type WatchStatus = crate::service::WatchedKeyStatus;
+    #[deprecated = "use `WriteLeaseOptions`"]
+    pub type LeaseTerms = crate::service::WriteLeaseOptions;
+}

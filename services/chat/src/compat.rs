@@ -1,0 +1,6 @@
+//! Released names that have been replaced.
+
+#![doc(hidden)]
+
+#[deprecated = "use `ChatService`"]
+pub use crate::ChatService as Chat;
