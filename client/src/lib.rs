@@ -91,6 +91,7 @@
 //! - A scan over several pages is no snapshot, and the lag of a stale read is not reported.
 //! - Hundreds of nodes: choosing among them is linear.
 
+pub mod any_node;
 mod batching;
 mod builder;
 mod call;
@@ -105,6 +106,8 @@ mod error;
 mod failover;
 mod fault;
 mod fence;
+#[cfg(feature = "tls")]
+pub mod files;
 mod health;
 mod http;
 mod isolation;

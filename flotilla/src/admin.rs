@@ -3,6 +3,7 @@
 //! A change is sent to one node and never retried, so a ready one is chosen. The next node is tried only after a failed connect,
 //! when nothing can have been sent.
 
+use client::any_node::{AnyNode, FailureKind, RetryPolicy};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use kvserver::service::{ControllerMapJson, MapChangeResponseJson};
@@ -263,34 +264,32 @@ async fn send_to_first_reachable(
         .connect_timeout(args.timeout.min(CONNECT_TIME_MAX))
         .build()
         .map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
-    let mut unreached = Vec::new();
-    for node in ready_node_first(&http, args.nodes.seed_addresses()?, args.timeout).await {
+    let nodes = AnyNode::new(ready_node_first(&http, args.nodes.seed_addresses()?, args.timeout).await);
+    let (http, credentials) = (&http, &credentials);
+    let attempt = |node| async move {
         let target = format!("{}?timeout={}{}", asking.path, args.timeout.as_millis(), asking.query);
-        let mut request = http.request(asking.method.clone(), credentials.url(&node, &target));
+        let mut request = http.request(asking.method.clone(), credentials.url(node, &target));
         if let Some(epoch) = args.expect {
             request = request.header("if-match", format!("\"{epoch}\""));
         }
         if let Some(body) = &asking.body {
             request = request.header("content-type", "application/json").body(body.to_string());
         }
-        match warn_if_slow(&node, args.timeout, request.send()).await {
-            Ok(response) => return read_response(asking, &node, response).await,
-            Err(error) => match RequestFailureCause::from_tls_mismatch(&http, &node, &error).await {
-                // The node could not parse the request.
-                Some(cause) => return Err(Failure::Failed(format!("{node}: {}", cause.with_advice()))),
-                None if error.is_connect() => {
-                    unreached.push(format!("{node}: {}", cause::format_error_chain(error)))
-                }
-                None => {
-                    return Err(unknown_outcome_failure(
-                        asking,
-                        format!("{node}: {}", cause::format_error_chain(error)),
-                    ));
-                }
-            },
-        }
-    }
-    Err(Failure::Failed(format!("no node answered: {}; {NO_ANSWER_ADVICE}", unreached.join("; "))))
+        let error = match warn_if_slow(node, args.timeout, request.send()).await {
+            Ok(response) => return Ok(read_response(asking, node, response).await),
+            Err(error) => error,
+        };
+        Ok(Err(match RequestFailureCause::from_tls_mismatch(http, node, &error).await {
+            // The node could not parse the request.
+            Some(cause) => Failure::Failed(format!("{node}: {}", cause.with_advice())),
+            None if error.is_connect() => {
+                return Err(FailureKind::Unreachable.because(cause::format_error_chain(error)));
+            }
+            None => unknown_outcome_failure(asking, format!("{node}: {}", cause::format_error_chain(error))),
+        }))
+    };
+    let answered = nodes.request(RetryPolicy::ONE_ROUND, attempt).await;
+    answered.map_err(|round| Failure::Failed(format!("no node answered: {round}; {NO_ANSWER_ADVICE}")))?
 }
 
 /// `nodes` with the first ready one in front. A node that is cut off accepts requests, but lets them time out.

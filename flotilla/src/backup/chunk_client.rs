@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use client::Client;
+use client::any_node::FailureKind::{Refused, Unavailable, Unreachable};
+use client::any_node::{AnyNode, FailedRound, NodeFailure, RetryPolicy, is_transient_status};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use service_cli::cause::format_error_chain;
 use service_cli::escape::escape_line;
 use service_cli::{Failure, NodesFlag, credentials};
 use service_host::chunks::{Blob, BlobId, CHUNK_BYTES};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// How many chunks, and about how many bytes, a command transfers at once.
 pub(crate) const BATCH_CHUNKS_MAX: usize = 32;
@@ -22,25 +22,12 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long to keep trying once every node has failed: enough for an election or a node's restart.
 const RETRY_TIME: Duration = Duration::from_secs(15);
-const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// A client for the chunks of one cluster.
 pub(crate) struct ChunkClient {
     http: reqwest::Client,
     /// Those named on the command line first, since the others may be unreachable from here.
-    nodes: Vec<String>,
-    /// The index of the node that answered last.
-    preferred: AtomicUsize,
-}
-
-enum AttemptFailure {
-    /// Another node, or a later attempt, may succeed.
-    Transient(String),
-    /// The node could not be reached.
-    Unanswered(String),
-    /// The node has failed, which for a read means that every node has denied having the chunk.
-    Internal(String),
-    Permanent(String),
+    nodes: AnyNode,
 }
 
 impl ChunkClient {
@@ -52,7 +39,7 @@ impl ChunkClient {
         let http = http.connect_timeout(CONNECT_TIMEOUT).timeout(ATTEMPT_TIMEOUT).build();
         let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
         let nodes = crate::admin::ready_node_first(&http, nodes, CONNECT_TIMEOUT).await;
-        Ok(Self { http, nodes, preferred: AtomicUsize::new(0) })
+        Ok(Self { http, nodes: AnyNode::new(nodes) })
     }
 
     /// One whole chunk of `blob`; `None` if the cluster has lost it.
@@ -80,63 +67,44 @@ impl ChunkClient {
 
     /// `None` if all nodes that answer a read say that its chunk is lost.
     async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Option<Bytes>, String> {
-        let (first, until) = (self.preferred.load(Ordering::Relaxed), Instant::now() + RETRY_TIME);
-        loop {
-            // A node's answer explains more than another node's refused connection.
-            let (mut internal, mut transient, mut unanswered) = (None, None, None);
-            for at in (first..self.nodes.len()).chain(0..first) {
-                match self.send_to(&self.nodes[at], method.clone(), path, body.clone()).await {
-                    Ok(data) => {
-                        self.preferred.store(at, Ordering::Relaxed);
-                        return Ok(Some(data));
-                    }
-                    Err(AttemptFailure::Permanent(why)) => return Err(why),
-                    Err(AttemptFailure::Internal(why)) => internal = internal.or(Some(why)),
-                    Err(AttemptFailure::Transient(why)) => transient = transient.or(Some(why)),
-                    Err(AttemptFailure::Unanswered(why)) => unanswered = unanswered.or(Some(why)),
-                }
-            }
-            if method == Method::GET && internal.is_some() && transient.is_none() {
-                return Ok(None);
-            }
-            let reason = transient.or(internal).or(unanswered);
-            if Instant::now() >= until {
-                return Err(reason.unwrap_or_else(|| "no node is known".to_owned()));
-            }
-            sleep(RETRY_DELAY).await;
+        let is_lost = |round: &FailedRound| round.any(Refused) && !round.any(Unavailable);
+        let attempt = |node| self.send_to(node, method.clone(), path, body.clone());
+        match self.nodes.request(RetryPolicy::lasting(RETRY_TIME).unless(is_lost), attempt).await {
+            Ok(answer) => answer.map(Some),
+            Err(round) if is_lost(&round) => Ok(None),
+            Err(round) => Err(round.to_string()),
         }
     }
 
+    /// The inner error is one that every node would give.
     async fn send_to(
         &self,
         node: &str,
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<Bytes, AttemptFailure> {
+    ) -> Result<Result<Bytes, String>, NodeFailure> {
         let url = credentials::process_credentials().url(node, &format!("/v1/services/chunks/{path}"));
-        let lost = |error| AttemptFailure::Unanswered(format!("{node}: {}", format_error_chain(error)));
-        let response = self.http.request(method, url).body(body).send().await.map_err(lost)?;
+        let lost = |error| Unreachable.because(format_error_chain(error));
+        let response = self.http.request(method.clone(), url).body(body).send().await.map_err(lost)?;
         let status = response.status();
         if status == StatusCode::NO_CONTENT {
-            return Ok(Bytes::new());
+            return Ok(Ok(Bytes::new()));
         }
         if response.content_length().is_none_or(|length| length > CHUNK_BYTES as u64) {
-            return Err(AttemptFailure::Transient(format!("{node} answered {status} with too long a body")));
+            return Err(Unavailable.because(format!("answered {status} with too long a body")));
         }
         let body = response.bytes().await.map_err(lost)?;
         if status.is_success() {
-            return Ok(body);
+            return Ok(Ok(body));
         }
         let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let why =
-            format!("{node} answered {status}: {}", escape_line(problem["detail"].as_str().unwrap_or("")));
-        Err(match status {
-            _ if problem["code"] == "internal" => AttemptFailure::Internal(why),
-            StatusCode::INSUFFICIENT_STORAGE => AttemptFailure::Permanent(why),
-            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => AttemptFailure::Transient(why),
-            _ if status.is_server_error() => AttemptFailure::Transient(why),
-            _ => AttemptFailure::Permanent(why),
-        })
+        let why = format!("answered {status}: {}", escape_line(problem["detail"].as_str().unwrap_or("")));
+        match status.as_u16() {
+            // Every node has denied having the chunk.
+            _ if method == Method::GET && problem["code"] == "internal" => Err(Refused.because(why)),
+            status if is_transient_status(status) => Err(Unavailable.because(why)),
+            _ => Ok(Err(format!("{node} {why}"))),
+        }
     }
 }

@@ -6,6 +6,7 @@
 pub mod backoff;
 #[cfg(feature = "decompression")]
 pub mod decompression;
+pub mod error;
 #[cfg(feature = "glob")]
 pub mod glob;
 pub mod hex;

@@ -1,18 +1,10 @@
 //! The error type of a service's parts.
 
+pub use common::error::root_cause;
 use std::fmt;
 
 /// Why a task, a connection or a page ended early. Every error converts into it with `?`.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
-
-/// The message of an error's root cause.
-pub fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut error = error;
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
-}
 
 /// A caught panic.
 #[derive(Debug)]

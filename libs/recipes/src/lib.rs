@@ -17,7 +17,6 @@ mod clock;
 mod command;
 mod compat;
 mod counter;
-mod file_url;
 mod hash;
 mod journal;
 mod mirror;
@@ -25,6 +24,7 @@ mod records;
 mod singleton;
 
 pub use any_node::get_from_any_node;
+pub use client::files::FileUrl;
 pub use client::recipes::{
     Barrier, ClaimedItem, Election, Held, HeldClaimInfo, HolderInfo, Lock, Queue, RwLock, Semaphore,
     TTL_DEFAULT, claims, default_holder_name,
@@ -33,7 +33,6 @@ pub use clock::now_ms;
 pub use command::commands;
 pub use common::hex::encode as to_hex;
 pub use counter::Counter;
-pub use file_url::FileUrl;
 pub use hash::stable_hash;
 pub use journal::MirrorCursor;
 pub use mirror::{Mirror, MirrorEntry};

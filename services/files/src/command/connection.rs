@@ -7,21 +7,22 @@ use super::error::Error;
 use super::run_blocking;
 use bytes::Bytes;
 use client::Credentials;
+use client::any_node::FailureKind::{Refused, Unavailable, Unreachable};
+use client::any_node::{AnyNode, FailedRound, RetryPolicy, is_transient_status};
 use futures_util::stream;
 use reqwest::{Method, Response, StatusCode};
 use serde_json::Value;
 use service_cli::cause::{RequestFailureCause, format_error_chain};
 use service_cli::nodes::NO_ANSWER_ADVICE;
 use service_cli::{ConnectionAdvice, Failure, NodesFlag, credentials};
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// The largest JSON reply. A page of 1,000 keys that consist of escapes stays below it.
 const JSON_BYTES_MAX: u64 = 16 << 20;
@@ -29,8 +30,6 @@ const JSON_BYTES_MAX: u64 = 16 << 20;
 const BODY_PIECE_BYTES: u64 = 256 << 10;
 /// How many times an attempt is checked for progress within the timeout.
 const CHECKS_PER_TIMEOUT: u32 = 6;
-const RETRY_PAUSE_STEP: Duration = Duration::from_millis(50);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Request {
     pub method: Method,
@@ -62,9 +61,7 @@ pub(super) struct FailoverClient {
     http: reqwest::Client,
     credentials: Credentials,
     /// The given addresses, then those that the cluster advertises. The latter may be unreachable, as behind a tunnel.
-    nodes: Vec<String>,
-    /// The index of the node that gets all requests until one fails.
-    current: AtomicUsize,
+    nodes: AnyNode,
     timeout: Duration,
     in_flight_bytes: Arc<AtomicU64>,
     /// Until a node has answered, a refused connection means that no cluster is there.
@@ -92,63 +89,46 @@ impl FailoverClient {
         let credentials = credentials::process_credentials();
         let http = credentials.http().build();
         let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
-        let (nodes, current) = (flag.seed_addresses()?, AtomicUsize::new(0));
+        let nodes = AnyNode::new(flag.seed_addresses()?);
         let mut connection =
-            Self { http, credentials, nodes, current, timeout, in_flight_bytes, has_connected: false };
+            Self { http, credentials, nodes, timeout, in_flight_bytes, has_connected: false };
         let cluster = connection.send(&Request::new(Method::GET, "/v1/cluster".to_owned())).await?;
         let cluster: Value = serde_json::from_slice(&cluster).unwrap_or_default();
         for address in
             cluster["nodes"].as_array().into_iter().flatten().filter_map(|node| node["http"].as_str())
         {
-            if !connection.nodes.iter().any(|known| known == address) {
-                connection.nodes.push(address.to_owned());
-            }
+            connection.nodes.add(address.to_owned());
         }
         Ok(Self { has_connected: true, ..connection })
     }
 
     /// Returns the body of a successful reply. Gives up once every node has failed and the timeout has passed.
     pub(super) async fn send(&self, request: &Request) -> Result<Bytes, Error> {
-        let mut causes = BTreeMap::new();
-        let (mut first_failure, mut pause) = (None, Duration::ZERO);
-        let (mut is_all_unreachable, mut is_unreadable) = (true, false);
-        let mut index = self.current.load(Relaxed);
-        loop {
-            let node = self.nodes[index].as_str();
-            let error = match self.attempt(node, request).await {
-                Ok(body) => {
-                    self.current.store(index, Relaxed);
-                    return Ok(body);
+        let policy = RetryPolicy::lasting(self.timeout);
+        let policy = if self.has_connected { policy } else { policy.unless(|round| round.all(Unreachable)) };
+        let is_unreadable = &AtomicBool::new(false);
+        let attempt = |node| async move {
+            match self.attempt(node, request).await {
+                Ok(body) => Ok(Ok(body)),
+                Err(AttemptError::Final(error)) => Ok(Err(error)),
+                Err(AttemptError::Unreachable(cause)) => Err(Unreachable.because(cause)),
+                Err(AttemptError::Unavailable(cause)) => Err(Unavailable.because(cause)),
+                Err(AttemptError::Unreadable(cause)) => {
+                    is_unreadable.store(true, Relaxed);
+                    Err(Refused.because(cause))
                 }
-                Err(error) => error,
-            };
-            is_all_unreachable &= matches!(error, AttemptError::Unreachable(_));
-            is_unreadable |= matches!(error, AttemptError::Unreadable(_));
-            let cause = match error {
-                AttemptError::Final(error) => {
-                    self.current.store(index, Relaxed);
-                    return Err(error);
-                }
-                AttemptError::Unreachable(cause)
-                | AttemptError::Unavailable(cause)
-                | AttemptError::Unreadable(cause) => cause,
-            };
-            tracing::debug!(node, url = request.url, cause, "a request failed");
-            causes.insert(index, format!("{node}: {cause}"));
-            let is_late = first_failure.get_or_insert_with(Instant::now).elapsed() >= self.timeout;
-            if causes.len() == self.nodes.len() && (is_late || (is_all_unreachable && !self.has_connected)) {
-                return Err(self.give_up(&Vec::from_iter(causes.into_values()).join("; "), is_unreadable));
             }
-            index = (index + 1) % self.nodes.len();
-            sleep(pause).await;
-            pause = (pause + RETRY_PAUSE_STEP).min(RETRY_PAUSE_MAX);
-        }
+        };
+        self.nodes
+            .request(policy, attempt)
+            .await
+            .map_err(|round| self.give_up(&round, is_unreadable.load(Relaxed)))?
     }
 
-    fn give_up(&self, causes: &str, is_unreadable: bool) -> Error {
+    fn give_up(&self, round: &FailedRound, is_unreadable: bool) -> Error {
         let advice =
             if self.has_connected { "check the cluster with `flotilla doctor`" } else { NO_ANSWER_ADVICE };
-        let message = format!("no node completed the request: {causes}; {advice}");
+        let message = format!("no node completed the request: {round}; {advice}");
         if is_unreadable { Error::File(message) } else { Error::Fatal(Failure::from_error(message)) }
     }
 
@@ -315,8 +295,9 @@ fn classify_refusal(node: &str, status: StatusCode, body: &[u8]) -> AttemptError
             fatal(format!("{detail}; delete files or add disk space, then try again"))
         }
         StatusCode::INTERNAL_SERVER_ERROR => AttemptError::Unreadable(detail),
-        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => AttemptError::Unavailable(detail),
-        _ if status.is_server_error() || problem["retryable"] == true => AttemptError::Unavailable(detail),
+        _ if is_transient_status(status.as_u16()) || problem["retryable"] == true => {
+            AttemptError::Unavailable(detail)
+        }
         _ => AttemptError::Final(Error::Refused { status, detail }),
     }
 }
@@ -351,7 +332,7 @@ mod tests {
             () = serve => {}
             opened = FailoverClient::open(&nodes, Duration::from_secs(3), Arc::default()) => {
                 let connection = opened.unwrap();
-                assert_eq!(connection.current.load(Relaxed), 1);
+                assert_eq!(connection.nodes.current().unwrap(), healthy.local_addr().unwrap().to_string());
                 assert_eq!(connection.in_flight_bytes.load(Relaxed), 0);
             }
         }

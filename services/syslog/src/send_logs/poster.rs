@@ -3,6 +3,9 @@
 //! It uses only the given nodes: a token that is limited to the logs cannot list the others.
 
 use bytes::Bytes;
+use client::any_node::FailureKind::{Refused, Unavailable};
+use client::any_node::{AnyNode, NodeFailure, RetryPolicy, is_transient_status};
+use parking_lot::Mutex;
 use reqwest::{StatusCode, Url};
 use serde_json::Value;
 use service_cli::Failure;
@@ -10,78 +13,66 @@ use service_cli::cause::RequestFailureCause;
 use service_cli::credentials::process_credentials;
 use service_cli::escape::escape_line;
 use service_cli::terminal::print_note;
+use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::sleep;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node gives up on an append before this.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
-
 pub(super) struct LogPoster {
     http: reqwest::Client,
-    /// Addresses and URLs. The first node is the one in use.
-    nodes: Vec<(String, Url)>,
-}
-
-enum PostFailure {
-    Temporary(String),
-    /// The node would refuse the batch again.
-    Refused(String),
+    nodes: AnyNode,
+    query: Vec<(&'static str, String)>,
 }
 
 impl LogPoster {
     /// `labels` are the query's parameters.
-    pub(super) fn new(addresses: Vec<String>, labels: [(&str, Option<String>); 2]) -> Result<Self, Failure> {
-        let credentials = process_credentials();
+    pub(super) fn new(
+        addresses: Vec<String>,
+        labels: [(&'static str, Option<String>); 2],
+    ) -> Result<Self, Failure> {
         let query = Vec::from_iter(labels.into_iter().filter_map(|(name, value)| Some((name, value?))));
-        let with_url = |address: String| {
-            let url = Url::parse_with_params(&credentials.url(&address, "/v1/logs"), &query);
-            Ok((address, url.map_err(Failure::from_error)?))
-        };
-        let nodes = addresses.into_iter().map(with_url).collect::<Result<_, Failure>>()?;
-        let http = credentials.http().connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT).build();
-        Ok(Self { http: http.map_err(Failure::from_error)?, nodes })
+        let http =
+            process_credentials().http().connect_timeout(CONNECT_TIMEOUT).timeout(REQUEST_TIMEOUT).build();
+        Ok(Self { http: http.map_err(Failure::from_error)?, nodes: AnyNode::new(addresses), query })
     }
 
     /// Returns once the lines are durable. Fails only if every node refuses them.
-    pub(super) async fn post(&mut self, body: Bytes) -> Result<(), Failure> {
-        let (mut failures, mut refusals, mut delay) = (0, 0, RETRY_DELAY_MIN);
-        while let Err(failure) = self.post_once(body.clone()).await {
-            let why;
-            (why, refusals) = match failure {
-                PostFailure::Temporary(why) => (why, 0),
-                PostFailure::Refused(why) => (why, refusals + 1),
-            };
-            let why = escape_line(format!("cannot send lines to {}: {why}", self.nodes[0].0));
-            if refusals == self.nodes.len() {
-                return Err(Failure::Failed(why));
-            }
-            // Only once for each node, because this output may go to the journal that is being sent.
-            if failures < self.nodes.len() {
-                print_note(&format!("{why}; retrying"));
-            }
-            failures += 1;
-            self.nodes.rotate_left(1);
-            sleep(delay).await;
-            delay = RETRY_DELAY_MAX.min(2 * delay);
-        }
-        if failures > 0 {
-            print_note(&format!("sending lines to {}", self.nodes[0].0));
+    pub(super) async fn post(&self, body: Bytes) -> Result<(), Failure> {
+        let (body, reported) = (&body, &Mutex::new(BTreeSet::new()));
+        let attempt = |node| async move {
+            self.post_once(node, body.clone()).await.map(|()| node).inspect_err(|failure| {
+                // Only once for each node, because this output may go to the journal that is being sent.
+                if reported.lock().insert(node) {
+                    let next = if failure.kind == Refused { "" } else { "; retrying" };
+                    print_note(&escape_line(format!(
+                        "cannot send lines to {node}: {}{next}",
+                        failure.reason
+                    )));
+                }
+            })
+        };
+        let policy = RetryPolicy::lasting(Duration::MAX).unless(|round| round.all(Refused));
+        let posted = self.nodes.request(policy, attempt).await;
+        let node = posted.map_err(|round| {
+            Failure::Failed(escape_line(format!("every node refuses the lines: {round}")))
+        })?;
+        if !reported.lock().is_empty() {
+            print_note(&format!("sending lines to {node}"));
         }
         Ok(())
     }
 
-    async fn post_once(&self, body: Bytes) -> Result<(), PostFailure> {
-        let (address, url) = &self.nodes[0];
-        let request = self.http.post(url.clone()).header("content-type", "text/plain").body(body);
+    async fn post_once(&self, address: &str, body: Bytes) -> Result<(), NodeFailure> {
+        let url = Url::parse_with_params(&process_credentials().url(address, "/v1/logs"), &self.query);
+        let url = url.map_err(|error| Refused.because(error.to_string()))?;
+        let request = self.http.post(url).header("content-type", "text/plain").body(body);
         let response = match request.send().await {
             Ok(response) => response,
             Err(error) => {
-                return Err(RequestFailureCause::from_error(&self.http, address, error).await.into());
+                return Err(node_failure(RequestFailureCause::from_error(&self.http, address, error).await));
             }
         };
         let status = response.status();
@@ -91,21 +82,19 @@ impl LogPoster {
             return Ok(());
         }
         if let Some(cause) = RequestFailureCause::https_required(status, &body) {
-            return Err(cause.into());
+            return Err(node_failure(cause));
         }
         let problem: Value = serde_json::from_slice(&body).unwrap_or_default();
         let why = problem["detail"].as_str().map_or_else(|| status.to_string(), str::to_owned);
-        let is_temporary = status.is_server_error()
-            || matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT);
-        Err(if is_temporary { PostFailure::Temporary(why) } else { PostFailure::Refused(why) })
+        // A sender outlives a full disk.
+        let is_temporary = is_transient_status(status.as_u16()) || status == StatusCode::INSUFFICIENT_STORAGE;
+        Err(if is_temporary { Unavailable } else { Refused }.because(why))
     }
 }
 
-impl From<RequestFailureCause> for PostFailure {
-    fn from(cause: RequestFailureCause) -> Self {
-        match cause.remedy {
-            Some(_) => Self::Refused(cause.with_advice()),
-            None => Self::Temporary(cause.why),
-        }
+fn node_failure(cause: RequestFailureCause) -> NodeFailure {
+    match cause.remedy {
+        Some(_) => Refused.because(cause.with_advice()),
+        None => Unavailable.because(cause.why),
     }
 }

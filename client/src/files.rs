@@ -1,23 +1,22 @@
-//! Reads and writes the cluster's files for jobs. Workers run outside the nodes, so this uses `/v1/files` with the token of
-//! its client. Every request is idempotent, and is repeated at other nodes.
+//! Reads and writes the cluster's files through `/v1/files`. Every request is idempotent, and is repeated at other nodes.
 
 mod transport;
+mod url;
 
-use access::PermissionTarget;
+pub use url::FileUrl;
+
+use crate::{Client, Error};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use client::{Client, Error};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use service_host::{Caller, Right};
-use service_recipes::{FileUrl, bad_request};
 use sha2::{Digest, Sha256};
 use std::ops::Range;
 use std::sync::Arc;
-use transport::{FileRequest, FileTransport, ROOT};
+use transport::{FileRequest, FileTransport, ROOT, bad_request};
 
 /// A client for the cluster's files. Clones are cheap and share their connections.
 #[derive(Clone, Debug)]
@@ -56,17 +55,6 @@ impl FileVersion {
     pub fn path_below(&self, folder: &FileUrl) -> Option<&str> {
         self.path.strip_prefix(&folder.to_folder().path())
     }
-}
-
-/// Refuses a caller who could not use `url` directly. Workers access files with their own token, so without this check a job
-/// would lend it to anybody.
-///
-/// # Errors
-/// [`Error::Rejected`], which names the missing right.
-pub fn check_file_access(caller: &Caller, right: Right, url: &FileUrl) -> Result<(), Error> {
-    let checked = caller.may(right, PermissionTarget::Service("files"));
-    let checked = checked.and_then(|()| caller.may_access_file(right, &url.path()));
-    checked.map_err(|error| Error::Rejected { code: error.code, message: error.message })
 }
 
 /// Methods fail with [`Error::Rejected`] if a node refuses the request, and with [`Error::Unavailable`] if no node serves it. In

@@ -1,22 +1,21 @@
 //! Sends an idempotent request to `/v1/files`: to the node that answered last, then to the others.
 
+use crate::any_node::FailureKind::{Refused, Unavailable};
+use crate::any_node::{AnyNode, NodeFailure, RetryPolicy, is_transient_status};
+use crate::sync::lock_ignoring_poison;
+use crate::{Client, Code, Error};
 use bytes::Bytes;
-use client::{Client, Code, Error};
-use parking_lot::Mutex;
+use common::error::root_cause;
 use reqwest::{Method, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use service_host::root_cause;
-use service_recipes::bad_request;
+use std::sync::Mutex;
 use std::time::Duration;
 use tokio::sync::OnceCell;
-use tokio::time::sleep;
 
 pub(super) const ROOT: &str = "/v1/files";
 
-/// How often each node is tried, and the pause between two rounds.
-const ROUNDS_MAX: u32 = 3;
-const ROUND_PAUSE: Duration = Duration::from_millis(500);
+const RETRY: RetryPolicy = RetryPolicy::lasting(Duration::from_millis(1_500)).with_rounds_min(3);
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -45,15 +44,12 @@ pub(super) struct FileResponse {
 pub(super) struct FileTransport {
     client: Client,
     http: OnceCell<reqwest::Client>,
-    /// The address of the node that answered last.
+    /// The node that served last. Only when it fails are the nodes listed again.
     preferred: Mutex<Option<String>>,
 }
 
-/// Why a node gave no usable response.
-enum NodeFailure {
-    /// It runs an older release, or has the service disabled.
-    NoService,
-    Transient(String),
+pub(super) fn bad_request(message: String) -> Error {
+    Error::Rejected { code: Code::BadRequest, message }
 }
 
 impl FileRequest {
@@ -90,12 +86,6 @@ impl FileResponse {
         let problem: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         problem["detail"].as_str().map_or_else(|| format!("{ROOT} answered {}", self.status), str::to_owned)
     }
-
-    fn is_transient(&self) -> bool {
-        let is_server_error =
-            self.status.is_server_error() && self.status != StatusCode::INSUFFICIENT_STORAGE;
-        is_server_error || matches!(self.status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS)
-    }
 }
 
 impl FileTransport {
@@ -107,36 +97,26 @@ impl FileTransport {
         let build = async || self.client.credentials().http().connect_timeout(CONNECT_TIMEOUT).build();
         let http = self.http.get_or_try_init(build).await;
         let http = http.map_err(|error| Error::Config { field: "credentials", reason: error.to_string() })?;
-        let preferred = self.preferred.lock().clone();
+        let preferred = lock_ignoring_poison(&self.preferred).clone();
         if let Some(node) = &preferred
             && let Ok(response) = self.send_to_node(http, node, &request).await
         {
             return Ok(response);
         }
-        let mut nodes: Vec<String> =
-            self.client.cluster().await?.nodes.into_iter().map(|node| node.http).collect();
-        // Spread the workers over the nodes. The node that has just failed may be hanging, so it comes last.
-        nodes.sort_by_cached_key(|node| (Some(node) == preferred.as_ref(), rand::random::<u32>()));
-        let (mut attempts, mut last) = (0, None);
-        for round in 0..ROUNDS_MAX {
-            sleep(ROUND_PAUSE * round).await;
-            for node in &nodes {
-                attempts += 1;
-                match self.send_to_node(http, node, &request).await {
-                    Ok(response) => {
-                        *self.preferred.lock() = Some(node.clone());
-                        return Ok(response);
-                    }
-                    Err(NodeFailure::Transient(why)) => last = Some(format!("{node}: {why}")),
-                    Err(NodeFailure::NoService) => {}
-                }
-            }
-        }
-        Err(match last {
-            Some(last) => Error::Unavailable { attempts, last },
-            None => bad_request(
+        let mut addresses =
+            Vec::from_iter(self.client.cluster().await?.nodes.into_iter().map(|node| node.http));
+        // Spreads the clients over the nodes. The node that has just failed may hang, so it comes last.
+        let random = &self.client.core.shared.random;
+        addresses.sort_by_cached_key(|node| (Some(node) == preferred.as_ref(), random.new_request_id()));
+        let nodes = AnyNode::new(addresses);
+        let served = nodes.request(RETRY, |node| self.send_to_node(http, node, &request)).await;
+        *lock_ignoring_poison(&self.preferred) =
+            nodes.current().filter(|_| served.is_ok()).map(str::to_owned);
+        served.map_err(|round| match round.all(Refused) {
+            true => bad_request(
                 "no node serves files: upgrade all nodes, and set services.files.enabled".to_owned(),
             ),
+            false => Error::Unavailable { attempts: round.attempts, last: round.to_string() },
         })
     }
 
@@ -151,7 +131,7 @@ impl FileTransport {
         if response.status == StatusCode::NOT_FOUND {
             let buckets = self.exchange(http, node, &FileRequest::new(Method::GET, ROOT.to_owned())).await?;
             if buckets.status == StatusCode::NOT_FOUND {
-                return Err(NodeFailure::NoService);
+                return Err(Refused.because("it does not serve files"));
             }
         }
         Ok(response)
@@ -163,7 +143,7 @@ impl FileTransport {
         node: &str,
         request: &FileRequest,
     ) -> Result<FileResponse, NodeFailure> {
-        let failed = |error: reqwest::Error| NodeFailure::Transient(root_cause(&error));
+        let failed = |error: reqwest::Error| Unavailable.because(root_cause(&error));
         let url = self.client.credentials().url(node, &request.target);
         let mut builder = http.request(request.method.clone(), url).timeout(request.timeout);
         for (name, value) in &request.headers {
@@ -172,6 +152,10 @@ impl FileTransport {
         let response = builder.body(request.body.clone()).send().await.map_err(failed)?;
         let response =
             FileResponse { status: response.status(), body: response.bytes().await.map_err(failed)? };
-        if response.is_transient() { Err(NodeFailure::Transient(response.detail())) } else { Ok(response) }
+        if is_transient_status(response.status.as_u16()) {
+            Err(Unavailable.because(response.detail()))
+        } else {
+            Ok(response)
+        }
     }
 }
