@@ -12,6 +12,7 @@ mod logs;
 mod low_memory;
 mod manifests;
 mod procedures;
+mod released;
 mod restore;
 mod rolling;
 mod traces;

@@ -72,7 +72,7 @@ pub(crate) fn command() -> CliCommand {
 
 async fn run(args: SendLogsArgs) -> Result<(), Failure> {
     let labels = [("host", args.host.or_else(machine_name)), ("program", args.program)];
-    let mut poster = LogPoster::new(args.nodes.seed_addresses()?, labels)?;
+    let poster = LogPoster::new(args.nodes.seed_addresses()?, labels)?;
     let cursor_file = args.cursor_file.map(CursorFile::new);
     let (sender, mut lines) = mpsc::channel(QUEUED_LINES_MAX);
     let reading = match &cursor_file {

@@ -1,0 +1,126 @@
+//! The commands, flags, settings, routes and OpenAPI names of the releases, which `tests/released/interfaces.txt` lists.
+
+use crate::cluster::dev;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use tests::{Ports, http, run};
+
+const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/interfaces.txt");
+
+/// Every line of the list still describes the binary.
+#[tokio::test(flavor = "multi_thread")]
+async fn released_interfaces_remain() {
+    let (released, current) = (read_list(), describe_binary().await);
+    for kind in ["command ", "setting ", "route ", "parameter ", "schema ", "endpoint "] {
+        assert!(released.iter().filter(|line| line.starts_with(kind)).count() > 40, "the list lacks {kind}");
+    }
+    let missing = Vec::from_iter(released.difference(&current));
+    assert!(missing.is_empty(), "released, and now missing or changed: {missing:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a step of making a release: see CONTRIBUTING.md"]
+async fn add_this_build_to_the_list() {
+    let lines = &read_list() | &describe_binary().await;
+    std::fs::write(LIST, Vec::from_iter(lines).join("\n") + "\n").expect("the list can be written");
+}
+
+fn read_list() -> BTreeSet<String> {
+    std::fs::read_to_string(LIST).expect("the list exists").lines().map(str::to_owned).collect()
+}
+
+async fn describe_binary() -> BTreeSet<String> {
+    let stdout = async |arguments| String::from_utf8(run(arguments).await.stdout).expect("text");
+    let commands = describe_commands(&stdout(["completions", "bash"]).await);
+    let settings = describe_settings(&stdout(["server", "--sample-config"]).await);
+    let (ports, scratch) = (Ports::take(170), tempfile::tempdir().expect("a directory"));
+    let (_cluster, _) = dev::start(ports.port(0), scratch.path(), &["--nodes", "1"]).await;
+    let response = http().get(format!("http://{}/openapi.json", ports.address(1))).send().await;
+    let document = response.expect("the node answers").bytes().await.expect("a body");
+    let api = describe_api(&serde_json::from_slice(&document).expect("JSON"));
+    commands.into_iter().chain(settings).chain(api).collect()
+}
+
+/// Each command with each of its flags and subcommands. Unlike the help, the completions have the hidden ones.
+fn describe_commands(completions: &str) -> Vec<String> {
+    let mut described = Vec::new();
+    for (case, line) in completions.lines().zip(completions.lines().skip(1)) {
+        let Some((command, words)) = case.trim().strip_suffix(')').zip(line.trim().strip_prefix("opts="))
+        else {
+            continue;
+        };
+        let command = command.replace("__subcmd__", " ");
+        let words = words.trim_matches('"').split_whitespace().filter(|_| !command.contains(" help"));
+        let is_named =
+            |word: &&str| !word.starts_with(['<', '[']) && !["-h", "--help", "help"].contains(word);
+        described.extend(words.filter(is_named).map(|word| format!("command {command} {word}")));
+    }
+    described
+}
+
+/// Each setting with its default.
+fn describe_settings(sample: &str) -> Vec<String> {
+    let (mut described, mut section) = (Vec::new(), String::new());
+    for line in sample.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        match line.strip_prefix('[') {
+            Some(name) => section = name.replace(']', "."),
+            None => described.push(format!("setting {section}{line}")),
+        }
+    }
+    described
+}
+
+fn describe_api(document: &Value) -> Vec<String> {
+    let mut described = Vec::new();
+    for (route, operation) in operations(document) {
+        let id = text(&operation["operationId"]);
+        described.push(format!("route {route} {id}"));
+        for parameter in items(&operation["parameters"]) {
+            let shared = parameter["$ref"].as_str().and_then(|reference| document.pointer(&reference[1..]));
+            let parameter = shared.unwrap_or(parameter);
+            let [place, name] = ["in", "name"].map(|field| text(&parameter[field]));
+            described.push(format!("parameter {id} {place} {name}: {}", type_of(&parameter["schema"])));
+        }
+    }
+    for endpoint in items(&document["x-endpoints"]) {
+        described.extend(
+            operations(endpoint).map(|(route, _)| format!("endpoint {} {route}", text(&endpoint["service"]))),
+        );
+    }
+    for (name, schema) in members(&document["components"]["schemas"]) {
+        described.push(format!("schema {name}"));
+        described.extend(
+            members(&schema["properties"])
+                .map(|(field, schema)| format!("schema {name}.{field}: {}", type_of(schema))),
+        );
+    }
+    described
+}
+
+/// By method and path.
+fn operations(api: &Value) -> impl Iterator<Item = (String, &Value)> {
+    members(&api["paths"]).flat_map(|(path, methods)| {
+        members(methods).map(move |(method, operation)| (format!("{method} {path}"), operation))
+    })
+}
+
+fn type_of(schema: &Value) -> String {
+    let named = schema["$ref"].as_str().and_then(|reference| reference.rsplit('/').next());
+    let types = named.into_iter().chain(schema["type"].as_str()).chain(items(&schema["type"]).map(text));
+    let alternatives = items(&schema["anyOf"]).chain(items(&schema["allOf"])).map(type_of);
+    let all = types.map(str::to_owned).chain(alternatives).reduce(|all, next| all + " | " + &next);
+    let of_items = schema.get("items").map(|items| format!(" of {}", type_of(items)));
+    all.unwrap_or_else(|| "any".to_owned()) + &of_items.unwrap_or_default()
+}
+
+fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    object.as_object().into_iter().flatten()
+}
+
+fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().expect("a string")
+}
