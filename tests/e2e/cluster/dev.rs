@@ -32,6 +32,19 @@ pub(crate) async fn start(base: u16, scratch: &Path, more: &[&str]) -> (Child, S
     (child, line)
 }
 
+/// Shows the log of the cluster that was started in this folder if the test fails.
+pub(crate) struct LogOnPanic<'a>(pub(crate) &'a Path);
+
+impl Drop for LogOnPanic<'_> {
+    #[expect(clippy::print_stderr, reason = "the test runner shows it")]
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let log = std::fs::read_to_string(self.0.join(LOG));
+            eprintln!("--- a cluster's log:\n{}", log.unwrap_or_else(|error| error.to_string()));
+        }
+    }
+}
+
 /// Where programs are found, the binary among them: pages call it by its name, as its users do.
 pub(crate) fn path() -> String {
     let binaries = binary().parent().expect("the binary is in a folder");

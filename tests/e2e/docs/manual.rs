@@ -104,6 +104,7 @@ async fn run_page(path: &Path, ports: Ports) -> usize {
     }
     let scratch = tempfile::tempdir().expect("a directory");
     let (cluster, _) = dev::start(ports.port(0), scratch.path(), &page.dev_arguments).await;
+    let _log = dev::LogOnPanic(scratch.path());
     check_steps(path, &page.steps, scratch.path(), ports).await;
     dev::signal(&cluster, "-TERM").await;
     assert_eq!(dev::exit_code(cluster).await, Some(0), "{}", path.display());

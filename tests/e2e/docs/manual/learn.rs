@@ -129,6 +129,7 @@ fn solution(name: &str) -> &'static str {
 async fn run_on_cluster(names: &[&str], lanes: usize, dev_arguments: &[&str]) {
     let (ports, scratch) = (Ports::take(PORTS), tempfile::tempdir().expect("a directory"));
     let (cluster, _) = dev::start(ports.port(0), scratch.path(), dev_arguments).await;
+    let _log = dev::LogOnPanic(scratch.path());
     join_all(names.chunks(names.len().div_ceil(lanes)).map(|names| run_in_turn(names, ports))).await;
     dev::signal(&cluster, "-TERM").await;
     assert_eq!(dev::exit_code(cluster).await, Some(0), "after {names:?}");
