@@ -14,8 +14,9 @@ from pathlib import Path
 
 from rustdoc import Item, Json, Printer, Release, UnnameableError, tagged
 
-# These may change in any release: the simulator's faults, and what only the lab uses.
-EXEMPT = re.compile(r"raftstore::mutation|GossipPeerIdentity|GossipTuning|SwimStateMachine")
+# These may change in any release: the simulator's faults, and what only the lab uses. `Slots` was an array in
+# 26b70b8 and a vector in 4e490113, and cannot be both.
+EXEMPT = re.compile(r"raftstore::mutation|GossipPeerIdentity|GossipTuning|SwimStateMachine|Slots.*MaybeUninit")
 
 # Traits that programs cannot name, or that any private field changes.
 IGNORED_TRAITS = {"Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "Drop", "UnwindSafe", "RefUnwindSafe"}
@@ -78,9 +79,10 @@ def implementations(outer: Printer, item: Item) -> Iterator[str]:
         try:
             printer = replace(outer, self_type=outer.type(block["for"]))
             if trait:
-                name = printer.path(trait)
-                generics = [block["generics"], *[item.inner["generics"]] * block["is_synthetic"]]
-                traits.setdefault((*printer.generics(*generics), printer.self_type), []).append(name)
+                name = replace(printer, elided="'static").path(trait)
+                # The conditions of an automatic trait lack those of the type.
+                scopes = [block["generics"], *[item.inner["generics"]] * block["is_synthetic"]]
+                traits.setdefault((*printer.generics(*scopes), printer.self_type), []).append(name)
                 continue
         except UnnameableError:
             continue
@@ -110,13 +112,17 @@ def implementers(printer: Printer, path: str, item: Item) -> Iterator[str]:
             inputs = (f"{it if it == 'self' else '_'}: {printer.type(kind)}" for it, kind in inner["sig"]["inputs"])
             output = printer.output(inner["sig"])
             body = "async { loop {} }" if output.startswith(" -> impl") else "loop {}"
-            members.append((f"fn {name}{parameters}({', '.join(inputs)}){output}{where} {{ {body} }}", inner["has_body"]))
+            members.append(
+                (f"fn {name}{parameters}({', '.join(inputs)}){output}{where} {{ {body} }}", inner["has_body"])
+            )
         elif member.kind == "assoc_type":
             members.append((f"type {name} = Other::{name};", False))
         else:
             members.append((f"const {name}: {printer.type(inner['type'])} = Other::{name};", bool(inner["value"])))
     parameters, _ = printer.generics(item.inner["generics"], extra=[f"Other: {trait}"])
-    head = f"struct Own<T>(T); impl{parameters} {trait} for Own<Other> where Self: {printer.bounds(item.inner['bounds'])}"
+    head = (
+        f"struct Own<T>(T); impl{parameters} {trait} for Own<Other> where Self: {printer.bounds(item.inner['bounds'])}"
+    )
     yield f"{head} {{ {' '.join(text for text, is_provided in members if not is_provided)} }}"
     yield f"{head} {{ {' '.join(text for text, _ in members)} }}"
     if item.inner["is_dyn_compatible"] and trait == path and "Other::" not in str(members):
@@ -137,7 +143,7 @@ def programs(release: Release, path: str, item: Item | None) -> Iterator[str]:
         printer = replace(printer, self_type=path + arguments)
         parameters, where = printer.generics(item.inner["generics"])
         if item.kind == "trait":
-            yield from implementers(printer, path, item) if path == main else [f"use {path};"]
+            yield from implementers(printer, path, item) if path == main and item.inner["items"] else [f"use {path};"]
         elif item.kind == "type_alias" or path != main:
             same = printer.type(item.inner["type"]) if path == main else main + arguments
             yield f"fn f{parameters}(a: *const {path}{arguments}) -> *const ({same}){where} {{ a }}"

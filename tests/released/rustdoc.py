@@ -20,7 +20,9 @@ PUBLIC_PATHS = [
     (r"^futures_core::", "futures_util::"),
     (r"^clap_builder::.*::", "clap::"),
     (r"^(bytes|jiff|reqwest|regex|rustls|schemars)::.*::", r"\1::"),
-    (r"^(tokio::sync::(?:mpsc|watch|oneshot|broadcast)|tokio::\w+|http::header)::(.*::)?", r"\1::"),
+    (r"^tokio::runtime::task::", "tokio::task::"),
+    (r"^rustix::(pid|signal)::", "rustix::process::"),
+    (r"^(tokio::(?:sync::(?:mpsc|watch|oneshot|broadcast)|signal::unix|\w+)|http::header)::(.*::)?", r"\1::"),
     (r"^http::", "axum::http::"),
 ]
 
@@ -53,13 +55,21 @@ class Item:
 
 class Release:
     def __init__(self, crates: dict[str, Json]) -> None:
-        items = (Item(crate, key) for crate in crates.values() for key, it in crate["index"].items() if not it["crate_id"])
+        items = (
+            Item(crate, key) for crate in crates.values() for key, it in crate["index"].items() if not it["crate_id"]
+        )
         self.items = {item.definition: item for item in items if item.definition[0]}
         # Every public path; without an item if that is another project's.
         self.exports = {name: list(self.walk(name, Item(crate, crate["root"]))) for name, crate in crates.items()}
         self.main_paths: dict[tuple[str, str], str] = {}
         ranked = [
-            (path.split("::")[0] != item.definition[0].split("::")[0], not path.endswith(f"::{item.name}"), len(path), path, item.definition)
+            (
+                path.split("::")[0] != item.definition[0].split("::")[0],
+                not path.endswith(f"::{item.name}"),
+                len(path),
+                path,
+                item.definition,
+            )
             for exports in self.exports.values()
             for path, item in exports
             if item
@@ -107,12 +117,16 @@ class Printer:
         listed = [self.argument(argument) for argument in arguments["args"]] if arguments else []
         for constraint in arguments["constraints"] if arguments else []:
             form, value = tagged(constraint["binding"])
-            listed.append(constraint["name"] + (f" = {self.argument(value)}" if form == "equality" else f": {self.bounds(value)}"))
+            listed.append(
+                constraint["name"] + (f" = {self.argument(value)}" if form == "equality" else f": {self.bounds(value)}")
+            )
         return name + angled(listed)
 
     def argument(self, argument: Json) -> str:
         form, value = tagged(argument)
-        return self.lifetime(value) if form == "lifetime" else self.type(value) if form == "type" else value["expr"]
+        return (
+            self.lifetime(value) if form == "lifetime" else self.type(value) if form == "type" else str(value["expr"])
+        )
 
     def signature(self, inputs: list[Json], function: Json) -> str:
         inner = replace(self, elided=None)
@@ -151,7 +165,7 @@ class Printer:
         raise ValueError(f"unknown form of type: {kind}")
 
     def trait(self, bound: Json) -> str:
-        return binder(bound) + "?" * (bound.get("modifier") == "maybe") + self.path(bound["trait"])
+        return binder(bound) + ("?" if bound.get("modifier") == "maybe" else "") + self.path(bound["trait"])
 
     def bounds(self, bounds: list[Json]) -> str:
         forms = ((form, value) for form, value in map(tagged, bounds) if form != "use")
@@ -163,8 +177,8 @@ class Printer:
         for scope in scopes:
             for name, form, value in parameters_of(scope):
                 names.append(f"const {name}: {self.type(value['type'])}" if form == "const" else name)
-                if bounds := self.bounds(value.get("bounds", [])) or " + ".join(value.get("outlives", [])):
-                    conditions.append(f"{name}: {bounds}")
+                bounds = [self.bounds([bound]) for bound in value.get("bounds", [])] + value.get("outlives", [])
+                conditions += [f"{name}: {bound}" for bound in bounds]
             for form, it in map(tagged, scope["where_predicates"]):
                 if form == "lifetime_predicate":
                     conditions.append(f"{it['lifetime']}: {' + '.join(it['outlives'])}")
