@@ -34,12 +34,13 @@ async function main() {
   assert.equal(await consul.kv.set({ key: "lock", value: "a", acquire: holder.ID }), true);
   assert(!(await consul.kv.set({ key: "lock", value: "b", acquire: other.ID })));
   const free = first({ method: consul.kv.get, options: { key: "lock" } }, (update) => update && !update.Session);
+  const destroying = performance.now();
   await consul.session.destroy(holder.ID);
   assert.equal((await free).Value, "a");
-  assert(!(await consul.kv.set({ key: "lock", value: "b", acquire: other.ID })), "the lock's delay is not over");
   while (!(await consul.kv.set({ key: "lock", value: "b", acquire: other.ID }))) {
     await new Promise((resolve) => setTimeout(resolve, 100));
   }
+  assert(performance.now() - destroying >= 1000, "the lock was acquired within its delay");
   await consul.session.destroy(other.ID);
   await consul.kv.del("lock");
   await consul.agent.service.deregister("shop-1");

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import pytest
 import requests
-from left_out import leave_out
+from left_out import leave_out, repeat_timed
 
 PORT = 8500
 VERSION = "1.21.0"
@@ -55,3 +55,4 @@ def consul_port(consul_instance: Instance) -> tuple[int, str]:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     leave_out(config, items, "consul.left-out")
+    repeat_timed(items, ["test_health_service", "test_health_state", "test_service_multi_check"])

@@ -193,6 +193,9 @@ async def main() -> None:
             while True:
                 assert all(node.poll() is None for node in cluster.nodes), (Path(name) / "n0.log").read_text()
                 try:
+                    # Two nodes can serve the write before the third listens.
+                    for n in range(NODES):
+                        await get(n, "/healthz")
                     setting = post(0, "/v1/pubsub/settings/storm.log", "{}", "PUT", "application/json")
                     if await setting == 204:
                         break

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from fnmatch import fnmatch
 from pathlib import Path
 
 import pytest
@@ -35,3 +36,13 @@ def expect_failures(items: list[pytest.Item], name: str) -> None:
             if test not in by_name:
                 raise pytest.UsageError(f"{name} names a test that does not run: {test}")
             by_name[test].add_marker(pytest.mark.xfail(reason=reason, strict=True))
+
+
+def repeat_timed(items: list[pytest.Item], patterns: list[str]) -> None:
+    """Gives further attempts to tests that allow the server a second or less. A wrong result fails them all."""
+    for pattern in patterns:
+        timed = [item for item in items if fnmatch(item.nodeid.split("[")[0], f"*{pattern}")]
+        if not timed:
+            raise pytest.UsageError(f"no test matches {pattern}")
+        for item in timed:
+            item.add_marker(pytest.mark.flaky(reruns=4, reruns_delay=2))

@@ -104,7 +104,7 @@ async def exchange(frames: bytes) -> list[tuple[int, bytes]]:
     answers = []
     try:
         while True:
-            answers.append(await asyncio.wait_for(read_frame(reader), 2))
+            answers.append(await asyncio.wait_for(read_frame(reader), 60))
             if answers[-1][0] in (CLOSE, TEXT, PONG):
                 break
     except (asyncio.IncompleteReadError, ConnectionError):

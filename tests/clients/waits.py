@@ -53,6 +53,9 @@ def idle_consumers_are_idle() -> None:
     other.xgroup_create("log", "group", id="$")
     waiting = threading.Thread(target=lambda: one.xreadgroup("group", "one", {"log": ">"}, block=0), daemon=True)
     waiting.start()
+    deadline = time.monotonic() + 60
+    while not other.xinfo_consumers("log", "group") and time.monotonic() < deadline:
+        time.sleep(0.05)
     time.sleep(2.5)
     (consumer,) = other.xinfo_consumers("log", "group")
     assert consumer["idle"] >= 1_000, consumer
