@@ -296,6 +296,7 @@ fn pages_link_to_what_is_there() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut pages = files(&root.join("docs"), ".md");
     pages.extend(files(&root, "/README.md").into_iter().filter(|page| !page.starts_with(root.join("docs"))));
+    pages.push(root.join("CONTRIBUTING.md"));
     let mut links = 0;
     for page in &pages {
         let manual = read(page);
@@ -315,6 +316,24 @@ fn pages_link_to_what_is_there() {
         }
     }
     assert!(links > 50, "only {links} links were found");
+}
+
+/// Each function on the guide's walk through a put is in the file that its link names.
+#[test]
+fn the_walk_through_a_put_names_real_functions() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/architecture");
+    let guide = read(&folder.join("README.md"));
+    let walk =
+        guide.split("\n## ").find(|section| section.starts_with("One put")).expect("the guide has the walk");
+    let links = Vec::from_iter(walk.split("[`").filter_map(|rest| rest.split(')').next()?.split_once("`](")));
+    assert!(links.len() > 10, "only {} links were found", links.len());
+    for (function, file) in links {
+        let source = read(&folder.join(file));
+        assert!(
+            ['(', '<'].iter().any(|next| source.contains(&format!("fn {function}{next}"))),
+            "{file} lacks {function}"
+        );
+    }
 }
 
 /// The tests named on the hazards page exist, so each hazard is still covered.

@@ -1,8 +1,8 @@
 //! A caller's request to a node, and the node's reply.
 //!
 //! ```text
-//!   client method ── Request ──▶ transport ── HTTP ──▶ kvserver::api ── Request ──▶ permissions ──▶ Service::execute_request
-//!   service in a node ── Request ─────────────────────────────────────────────────▶ permissions ──▶ Service::execute_request
+//!   client method ── Request ──▶ transport ── HTTP ──▶ kvserver::api ── Request ──▶ permissions ──▶ NodeApi::execute_request
+//!   service in a node ── Request ─────────────────────────────────────────────────▶ permissions ──▶ NodeApi::execute_request
 //! ```
 //!
 //! A new operation is a variant of [`Operation`] with an arm in [`Request::for_each_permission`]; the compiler then requires

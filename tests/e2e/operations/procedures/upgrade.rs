@@ -1,4 +1,4 @@
-//! "Upgrades" of `operations.md`: with the previous release's program, or from the data directories that it wrote.
+//! `docs/upgrading.md`: with the previous release's program, or from the data directories that it wrote.
 
 use super::installation::{Credentials, Installation};
 use super::ledger::Ledger;
