@@ -1,18 +1,23 @@
 //! The commands, flags, settings, routes and OpenAPI names of the releases, which `tests/released/interfaces.txt` lists.
+//!
+//! A promise is an owner, such as a command, and one of its members. A line of the list has an owner and all its members, between tabs.
 
 use crate::cluster::dev;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use tests::{Ports, http, run};
 
 const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/interfaces.txt");
 
-/// Every line of the list still describes the binary.
+type Promise = (String, String);
+
+/// Every promise of the list still describes the binary.
 #[tokio::test(flavor = "multi_thread")]
 async fn released_interfaces_remain() {
     let (released, current) = (read_list(), describe_binary().await);
-    for kind in ["command ", "setting ", "route ", "parameter ", "schema ", "endpoint "] {
-        assert!(released.iter().filter(|line| line.starts_with(kind)).count() > 40, "the list lacks {kind}");
+    for kind in ["command ", "settings ", "route ", "schema ", "endpoint "] {
+        let promises = released.iter().filter(|(owner, _)| owner.starts_with(kind));
+        assert!(promises.count() > 40, "the list lacks {kind}");
     }
     let missing = Vec::from_iter(released.difference(&current));
     assert!(missing.is_empty(), "released, and now missing or changed: {missing:#?}");
@@ -21,15 +26,23 @@ async fn released_interfaces_remain() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a step of making a release: see CONTRIBUTING.md"]
 async fn add_this_build_to_the_list() {
-    let lines = &read_list() | &describe_binary().await;
-    std::fs::write(LIST, Vec::from_iter(lines).join("\n") + "\n").expect("the list can be written");
+    let mut lines = BTreeMap::new();
+    for (owner, member) in &read_list() | &describe_binary().await {
+        *lines.entry(owner.clone()).or_insert(owner) += &format!("\t{member}");
+    }
+    let text: String = lines.into_values().map(|line| line + "\n").collect();
+    std::fs::write(LIST, text).expect("the list can be written");
 }
 
-fn read_list() -> BTreeSet<String> {
-    std::fs::read_to_string(LIST).expect("the list exists").lines().map(str::to_owned).collect()
+fn read_list() -> BTreeSet<Promise> {
+    let text = std::fs::read_to_string(LIST).expect("the list exists");
+    let lines = text.lines().map(|line| line.split_once('\t').expect("an owner and a member"));
+    lines
+        .flat_map(|(owner, members)| members.split('\t').map(|member| (owner.into(), member.into())))
+        .collect()
 }
 
-async fn describe_binary() -> BTreeSet<String> {
+async fn describe_binary() -> BTreeSet<Promise> {
     let stdout = async |arguments| String::from_utf8(run(arguments).await.stdout).expect("text");
     let commands = describe_commands(&stdout(["completions", "bash"]).await);
     let settings = describe_settings(&stdout(["server", "--sample-config"]).await);
@@ -42,7 +55,7 @@ async fn describe_binary() -> BTreeSet<String> {
 }
 
 /// Each command with each of its flags and subcommands. Unlike the help, the completions have the hidden ones.
-fn describe_commands(completions: &str) -> Vec<String> {
+fn describe_commands(completions: &str) -> Vec<Promise> {
     let mut described = Vec::new();
     for (case, line) in completions.lines().zip(completions.lines().skip(1)) {
         let Some((command, words)) = case.trim().strip_suffix(')').zip(line.trim().strip_prefix("opts="))
@@ -53,45 +66,47 @@ fn describe_commands(completions: &str) -> Vec<String> {
         let words = words.trim_matches('"').split_whitespace().filter(|_| !command.contains(" help"));
         let is_named =
             |word: &&str| !word.starts_with(['<', '[']) && !["-h", "--help", "help"].contains(word);
-        described.extend(words.filter(is_named).map(|word| format!("command {command} {word}")));
+        described.extend(words.filter(is_named).map(|word| (format!("command {command}"), word.to_owned())));
     }
     described
 }
 
 /// Each setting with its default.
-fn describe_settings(sample: &str) -> Vec<String> {
-    let (mut described, mut section) = (Vec::new(), String::new());
+fn describe_settings(sample: &str) -> Vec<Promise> {
+    let (mut described, mut section) = (Vec::new(), "[]");
     for line in sample.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        match line.strip_prefix('[') {
-            Some(name) => section = name.replace(']', "."),
-            None => described.push(format!("setting {section}{line}")),
+        match line.starts_with('[') {
+            true => section = line,
+            false => described.push((format!("settings {section}"), line.to_owned())),
         }
     }
     described
 }
 
-fn describe_api(document: &Value) -> Vec<String> {
+fn describe_api(document: &Value) -> Vec<Promise> {
     let mut described = Vec::new();
     for (route, operation) in operations(document) {
-        let id = text(&operation["operationId"]);
-        described.push(format!("route {route} {id}"));
+        let owner = format!("route {route}");
+        described.push((owner.clone(), text(&operation["operationId"]).to_owned()));
         for parameter in items(&operation["parameters"]) {
             let shared = parameter["$ref"].as_str().and_then(|reference| document.pointer(&reference[1..]));
             let parameter = shared.unwrap_or(parameter);
             let [place, name] = ["in", "name"].map(|field| text(&parameter[field]));
-            described.push(format!("parameter {id} {place} {name}: {}", type_of(&parameter["schema"])));
+            described.push((owner.clone(), format!("{place} {name}: {}", type_of(&parameter["schema"]))));
         }
     }
     for endpoint in items(&document["x-endpoints"]) {
         described.extend(
-            operations(endpoint).map(|(route, _)| format!("endpoint {} {route}", text(&endpoint["service"]))),
+            operations(endpoint)
+                .map(|(route, _)| (format!("endpoint {}", text(&endpoint["service"])), route)),
         );
     }
     for (name, schema) in members(&document["components"]["schemas"]) {
-        described.push(format!("schema {name}"));
+        let owner = format!("schema {name}");
+        described.push((owner.clone(), "exists".to_owned()));
         described.extend(
             members(&schema["properties"])
-                .map(|(field, schema)| format!("schema {name}.{field}: {}", type_of(schema))),
+                .map(|(field, schema)| (owner.clone(), format!("{field}: {}", type_of(schema)))),
         );
     }
     described
