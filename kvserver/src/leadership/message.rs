@@ -19,7 +19,7 @@ pub(super) enum Request {
     /// Asks the receiver to probe its peers now. Answered with `Vec<NodeId>`: those that have answered.
     ListReachable,
     /// The sender's calls to the receiver take seconds, although its link to another voter has bandwidth to spare. Answered with
-    /// `()`, once the receiver has handed over the groups that it can.
+    /// a `bool`: whether the receiver has handed over any group.
     ReportCongestion,
 }
 

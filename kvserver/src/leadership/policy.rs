@@ -24,6 +24,9 @@ const OVERLOAD_DETECTION_TIME: Duration = Duration::from_secs(15);
 /// How long leaders then stay in place, unless a disk is slow: all replicas write the same.
 const OVERLOAD_HOLD_TIME: Duration = Duration::from_secs(900);
 
+/// How long a congested leader passes over a voter that failed to take a group.
+const FAILED_SUCCESSOR_BACKOFF: Duration = Duration::from_secs(60);
+
 /// The result of probing one peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum LeaderFitnessProbeResult {
@@ -47,6 +50,7 @@ struct PeerLatencyState {
     report: LeaderFitnessReport,
     /// Since when every round found this node much slower than the peer.
     faster_since: Option<Instant>,
+    transfer_failed_at: Option<Instant>,
 }
 
 /// An operator's choice of this node as a group's leader. It ends with the term.
@@ -90,6 +94,12 @@ impl StepDownPolicy {
         self.peers.get(&peer).is_some_and(|peer| peer.report.accepts_leadership)
     }
 
+    /// Whether `peer` would lead, and has not failed to do so lately.
+    pub(super) fn is_fit_successor(&self, now: Instant, peer: NodeId) -> bool {
+        let failed_at = self.peers.get(&peer).and_then(|peer| peer.transfer_failed_at);
+        self.accepts_leadership(peer) && failed_at.is_none_or(|at| now >= at + FAILED_SUCCESSOR_BACKOFF)
+    }
+
     /// This node's report, as far as latency decides it.
     pub(super) fn latency_fitness_report(&self, now: Instant) -> LeaderFitnessReport {
         let last = self.last_step_down;
@@ -112,10 +122,11 @@ impl StepDownPolicy {
         for (node, result) in probes {
             let peer = match (result, previous.remove(&node)) {
                 (LeaderFitnessProbeResult::Report(report), known) => {
-                    let since = known.and_then(|known| known.faster_since).unwrap_or(now);
+                    let since = known.as_ref().and_then(|known| known.faster_since).unwrap_or(now);
                     PeerLatencyState {
                         report,
                         faster_since: bottleneck_between_nodes(latency, report.latency).map(|_| since),
+                        transfer_failed_at: known.and_then(|known| known.transfer_failed_at),
                     }
                 }
                 (LeaderFitnessProbeResult::Failed, Some(known)) => {
@@ -174,8 +185,10 @@ impl StepDownPolicy {
     }
 
     /// A failed transfer pauses writes, so `node` must prove faster for the full time again before the next attempt.
-    pub(super) fn record_failed_transfer(&mut self, node: NodeId) {
-        self.peers.entry(node).and_modify(|peer| peer.faster_since = None);
+    pub(super) fn record_failed_transfer(&mut self, now: Instant, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            (peer.faster_since, peer.transfer_failed_at) = (None, Some(now));
+        }
     }
 
     /// Whether this node, which leads `group` in `term`, may hand it to the node that the map prefers.
@@ -295,6 +308,20 @@ mod tests {
     fn the_cooldown_doubles() {
         let steps = Model::new().run(600, |node, leads| if node == 0 && leads { STARVED } else { FAST });
         assert_eq!(steps, [11, 82, 213, 464]);
+    }
+
+    /// A voter that failed to take a group is passed over for a minute, whatever it reports meanwhile.
+    #[test]
+    fn a_failed_successor_is_passed_over() {
+        let mut model = Model::new();
+        let fit =
+            |model: &Model| [1, 2].map(|peer| model.policies[0].is_fit_successor(model.now, NodeId(peer)));
+        model.run(1, |_, _| FAST);
+        model.policies[0].record_failed_transfer(model.now, NodeId(1));
+        model.run(59, |_, _| FAST);
+        assert_eq!(fit(&model), [false, true]);
+        model.run(1, |_, _| FAST);
+        assert_eq!(fit(&model), [true, true]);
     }
 
     /// A pin lasts for its term, and keeps a slow leader only if that was slow when the operator chose it.

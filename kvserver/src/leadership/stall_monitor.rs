@@ -5,7 +5,7 @@
 //!   node tells it, after measuring that another voter is much faster to reach.
 
 use super::message::{LEADERSHIP_SERVICE, Request};
-use super::transfer::LeaderTransferHandler;
+use super::transfer::{LeaderTransferHandler, voters_sharing_any_group};
 use crate::routing::router::GroupRequestRouter;
 use crate::routing::routes::RoutingTable;
 use futures_util::StreamExt;
@@ -28,6 +28,9 @@ const CALLS_PER_BANDWIDTH_PROBE: u32 = 5;
 
 /// A leader's probe must take twice as long as another voter's, and this much more, which covers a retransmission.
 const BANDWIDTH_PROBE_MARGIN: Duration = Duration::from_millis(400);
+
+/// How many other voters' links a leader's is compared with.
+const BANDWIDTH_PROBES_MAX: usize = 4;
 
 /// Each runs at most once at a time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,7 +80,7 @@ impl StallMonitor {
             let address = RoutingTable::peer_address(map, voter).unwrap_or_default();
             host.is_confirmed_leader((voter, &address), group, self.probe_timeout).await
         };
-        if let Some(successor) = self.find_other_voter(group, former, leads).await {
+        if let Some(successor) = find_first(self.other_voters(group, former), leads).await {
             routes.record_successor(group, former, successor, searched_at);
         }
     }
@@ -91,10 +94,9 @@ impl StallMonitor {
             return sleep(PROBE_BACKOFF).await;
         }
         let report = proto::encode(&Request::ReportCongestion).into();
-        if let Err(error) =
-            host.call_on_heartbeat_lane(leader, LEADERSHIP_SERVICE, report, HAND_OVER_TIMEOUT).await
-        {
-            tracing::debug!(%leader, %error, "a congested leader has not taken the report");
+        let reply = host.call_on_heartbeat_lane(leader, LEADERSHIP_SERVICE, report, HAND_OVER_TIMEOUT).await;
+        if !matches!(reply.as_deref().map(proto::decode), Ok(Ok(true))) {
+            tracing::debug!(%leader, ?reply, "a congested leader has handed over no group");
             sleep(PROBE_BACKOFF).await;
         }
     }
@@ -106,23 +108,38 @@ impl StallMonitor {
             let allowance = CALLS_PER_BANDWIDTH_PROBE * host.link_allowance(Some(voter));
             host.has_spare_bandwidth(voter, self.probe_timeout + allowance)
         };
-        self.find_other_voter(group, leader, is_wide).await.is_some()
+        find_first(self.possible_successors(group, leader), is_wide).await.is_some()
             && !host.has_spare_bandwidth(leader, 2 * began.elapsed() + BANDWIDTH_PROBE_MARGIN).await
     }
 
-    /// The first voter of `group` to pass `test`, apart from this node and `stalled`.
-    async fn find_other_voter<F: Future<Output = bool>>(
-        &self,
-        group: GroupId,
-        stalled: NodeId,
-        test: impl Fn(NodeId) -> F,
-    ) -> Option<NodeId> {
+    /// The other voters of `group`, then those of the leader's other groups: their requests wait on the same link, and this
+    /// check stands for them too.
+    fn possible_successors(&self, group: GroupId, leader: NodeId) -> Vec<NodeId> {
+        let Ok(map) = self.router.routes.cluster_map() else { return Vec::new() };
+        let (host, nearest) = (&self.router.host, self.other_voters(group, leader));
+        let voters = voters_sharing_any_group(&map, leader).into_iter().map(|view| view.node);
+        let mut voters = Vec::from_iter(voters.filter(|voter| *voter != host.node()));
+        voters.sort_by_key(|voter| (host.is_unreachable(*voter), !nearest.contains(voter)));
+        voters.truncate(BANDWIDTH_PROBES_MAX);
+        voters
+    }
+
+    /// The voters of `group`, apart from this node and `stalled`.
+    fn other_voters(&self, group: GroupId, stalled: NodeId) -> Vec<NodeId> {
         let mut voters = self.router.routes.voters_of(group);
         voters.retain(|voter| ![stalled, self.router.host.node()].contains(voter));
-        let tests = FuturesUnordered::from_iter(voters.into_iter().map(|voter| {
-            let passes = test(voter);
-            async move { passes.await.then_some(voter) }
-        }));
-        tests.filter_map(ready).next().await
+        voters
     }
+}
+
+/// The first of `nodes` to pass `test`, which runs for all at once.
+async fn find_first<F: Future<Output = bool>>(
+    nodes: Vec<NodeId>,
+    test: impl Fn(NodeId) -> F,
+) -> Option<NodeId> {
+    let tests = FuturesUnordered::from_iter(nodes.into_iter().map(|node| {
+        let passes = test(node);
+        async move { passes.await.then_some(node) }
+    }));
+    tests.filter_map(ready).next().await
 }

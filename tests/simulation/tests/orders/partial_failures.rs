@@ -62,6 +62,23 @@ async fn add_forwarding_node(cluster: &mut Cluster) {
     assert_eq!(leader(cluster, 1).await.0, Some(1));
 }
 
+async fn five_nodes_with_two_groups() -> Cluster {
+    let mut cluster = Cluster::start(ClusterShape { groups: 2, ..ClusterShape::default() }).await;
+    for node in [4, 5] {
+        cluster.start_node(node).await;
+        cluster.ready(node).await;
+    }
+    sleep(Duration::from_secs(60)).await;
+    cluster
+}
+
+async fn lead_both_groups(cluster: &Cluster, node: u64) {
+    for group in [1, 2] {
+        let (path, body) = (format!("/v1/cluster/groups/{group}/lead"), format!(r#"{{"node":{node}}}"#));
+        assert_eq!(cluster.ask(Method::POST, &path, body.leak()).await.0, 200);
+    }
+}
+
 fn narrow_link() -> LinkConfig {
     LinkConfig { bytes_per_second: Some(50_000), ..LinkConfig::default() }
 }
@@ -213,6 +230,35 @@ async fn a_leader_behind_congested_calls_gives_way() {
     }
 }
 
+/// The leader's link is compared with that of any voter that could take one of its groups, although the group that stalls first has
+/// none left.
+#[tokio::test(start_paused = true)]
+async fn a_congested_leader_gives_way_in_the_groups_that_can_move() {
+    let mut cluster = five_nodes_with_two_groups().await;
+    let groups = cluster.groups().await;
+    let (stuck, movable) = (&groups[0].voters, &groups[1].voters);
+    let narrow = *stuck.intersection(movable).next().unwrap();
+    let mut others = Vec::from_iter(stuck.iter().copied().filter(|node| *node != narrow));
+    others.sort_by_key(|node| movable.contains(node));
+    let (stopped, caller) = (others[0], others[1]);
+    lead_both_groups(&cluster, narrow).await;
+    let paths =
+        [false, true].map(|last| format!("/v1/kv/%7B{}%7D", cluster.name_in(last).trim_matches(['{', '}'])));
+    for path in &paths {
+        assert!(cluster.exchange(narrow, Method::PUT, path, large_value()).await.status.is_success());
+    }
+    cluster.stop_node(stopped).await;
+    sleep(Duration::from_secs(3)).await;
+
+    cluster.set_links(narrow, narrow_link());
+    let later = async {
+        sleep(Duration::from_millis(200)).await;
+        timeout(OUTAGE_MAX, cluster.exchange(caller, Method::GET, &paths[1], "")).await
+    };
+    let (_, reply) = tokio::join!(cluster.exchange(caller, Method::GET, &paths[0], ""), later);
+    assert!(reply.expect("g2 has moved in time").status.is_success());
+}
+
 /// A node whose own link is the narrow one does not blame the leader.
 #[tokio::test(start_paused = true)]
 async fn a_congested_follower_moves_no_leader() {
@@ -256,22 +302,14 @@ async fn a_node_without_a_replica_leaves_a_replaced_leader() {
 /// A transaction whose deciding group has just lost its quorum leaves no key of a healthy group locked.
 #[tokio::test(start_paused = true)]
 async fn a_silent_decider_gets_no_commit() {
-    let mut cluster = Cluster::start(ClusterShape { groups: 2, ..ClusterShape::default() }).await;
-    for node in [4, 5] {
-        cluster.start_node(node).await;
-        cluster.ready(node).await;
-    }
-    sleep(Duration::from_secs(60)).await;
+    let cluster = five_nodes_with_two_groups().await;
     let groups = cluster.groups().await;
     let (healthy, deciding) = (&groups[0].voters, &groups[1].voters);
     let mut lost = Vec::from_iter(deciding.iter().copied());
     lost.sort_by_key(|node| healthy.contains(node));
     let survivor = lost.pop().unwrap();
     assert!(!healthy.contains(&lost[0]) && healthy.contains(&survivor), "{groups:?}");
-    for group in [1, 2] {
-        let (path, body) = (format!("/v1/cluster/groups/{group}/lead"), format!(r#"{{"node":{survivor}}}"#));
-        assert_eq!(cluster.ask(Method::POST, &path, body.leak()).await.0, 200);
-    }
+    lead_both_groups(&cluster, survivor).await;
     let (client, first, last) = (cluster.connect(1).await, cluster.name_in(false), cluster.name_in(true));
     let puts = serde_json::json!({"then": [{"op": "put", "key": first, "value": "a"}, {"op": "put", "key": last, "value": "b"}]});
     let puts = &*puts.to_string().leak();
