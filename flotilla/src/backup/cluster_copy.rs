@@ -1,8 +1,8 @@
 //! Copies all groups while they accept writes, then pauses writes to reach one consistent state.
 //!
 //! ```text
-//!   groups   chunk by chunk, in parallel, until little remains of each ◀──────────────┐
-//!            pause writes ─▶ last chunks ─▶ resume ─▶ did all groups stay paused? ────┘ no
+//!   groups   chunk by chunk, in parallel, until little remains of each ◀─────────────────────────────────┐
+//!            drain transactions ─▶ pause writes ─▶ last chunks ─▶ resume ─▶ did all groups stay paused? ─┘ no
 //! ```
 //!
 //! A pause takes as long as a few commits, whatever the cluster's size.
@@ -171,20 +171,30 @@ impl ClusterCopier<'_> {
         Err(why)
     }
 
-    /// Pauses a group's writes and returns the node that did so, which is the leader.
-    async fn pause_writes(
+    /// Lets prepared transactions finish while other writes go on, so that the pause need not wait for them.
+    async fn drain_transactions(&self, possible: &[PossibleLeaders]) {
+        let drain = BackupOperation::Hold { hold: random_u64(), time_ms: 0 };
+        for drained in join_all(possible.iter().map(|group| self.send_to_leader(group, drain))).await {
+            // Earlier releases cannot drain, and the pause may succeed without it.
+            if let Err(error) = drained {
+                tracing::debug!(?error, "a group has not drained its transactions");
+            }
+        }
+    }
+
+    /// Sends a hold to a group and returns the node that took it, which is the leader.
+    async fn send_to_leader(
         &self,
         (group, nodes): &PossibleLeaders,
-        hold: u64,
+        word: BackupOperation,
     ) -> Result<NodeId, BackupCopyError> {
-        let word = BackupOperation::Hold { hold, time_ms: HOLD_MS };
         let requests = nodes
             .iter()
             .map(|&node| async move { (node, send_backup_request(self.client, (node, *group), word).await) });
         let (mut requests, mut why) = (requests.collect::<FuturesUnordered<_>>(), no_leader_error(*group));
         while let Some((node, held)) = requests.next().await {
             why = match held {
-                Ok(ReplicaBackupReply::Held) => return Ok(node),
+                Ok(ReplicaBackupReply::Held | ReplicaBackupReply::Done) => return Ok(node),
                 Ok(other) => rejection_error(*group, &other),
                 Err(setback) => setback,
             };
@@ -214,7 +224,9 @@ impl ClusterCopier<'_> {
         groups: &mut [GroupCopyDownload],
     ) -> Result<BackupClusterMetadata, BackupCopyError> {
         let (possible, hold) = (self.possible_leaders().await?, random_u64());
-        let held = join_all(possible.iter().map(|group| self.pause_writes(group, hold))).await;
+        self.drain_transactions(&possible).await;
+        let pause = BackupOperation::Hold { hold, time_ms: HOLD_MS };
+        let held = join_all(possible.iter().map(|group| self.send_to_leader(group, pause))).await;
         let (mut leaders, mut refusal) = (Vec::new(), None);
         for ((group, nodes), held) in possible.iter().zip(held) {
             match held {
@@ -229,7 +241,7 @@ impl ClusterCopier<'_> {
         let taken_ms = SystemClock.now_ms();
         let finished: Result<(), BackupCopyError> = match refusal {
             Some(setback) => Err(setback),
-            None => join_all(groups.iter_mut().map(GroupCopyDownload::fetch_rest_while_paused))
+            None => join_all(groups.iter_mut().map(|copy| copy.fetch_rest_while_paused(&leaders)))
                 .await
                 .into_iter()
                 .collect(),

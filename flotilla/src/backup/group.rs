@@ -163,7 +163,10 @@ pub(super) async fn send_backup_request(
     ask: BackupOperation,
 ) -> Result<ReplicaBackupReply, BackupCopyError> {
     let question = Bytes::from(proto::encode(&ReplicaBackupRequest { node, group, ask }));
-    let answer = client.post(PATH, question).await.map_err(|error| match error {
+    let sent = Instant::now();
+    let answer = client.post(PATH, question).await;
+    tracing::trace!(%node, %group, ?ask, took = ?sent.elapsed(), "a backup request has ended");
+    let answer = answer.map_err(|error| match error {
         client::Error::NotFound => {
             Failure::Failed("the nodes run a build that makes no backups".into()).into()
         }
@@ -222,14 +225,19 @@ impl GroupCopyDownload {
         }
     }
 
-    /// Fetches the remainder while writes are paused.
+    /// Fetches the remainder while the `leaders` have paused their groups' writes.
     ///
     /// # Errors
     /// If a chunk is not received.
-    pub(super) async fn fetch_rest_while_paused(&mut self) -> Result<(), BackupCopyError> {
+    pub(super) async fn fetch_rest_while_paused(
+        &mut self,
+        leaders: &[(NodeId, GroupId)],
+    ) -> Result<(), BackupCopyError> {
+        // The replica that paused has applied every write, and its release confirms that it led throughout.
+        let needs_read_index = !leaders.contains(&(self.node, self.group));
         loop {
             // On slow links the pause has time for hardly more than one request.
-            self.fetch_next_chunk(BACKUP_PIECE_BYTES_MAX, true).await?;
+            self.fetch_next_chunk(BACKUP_PIECE_BYTES_MAX, needs_read_index).await?;
             if self.remaining == 0 {
                 return Ok(());
             }

@@ -7,7 +7,7 @@ use super::{INITIAL_EPOCH, LocalReplicas, Replica};
 use crate::machine::KvMachine;
 use crate::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
 use bytes::Bytes;
-use proto::{Command, ShardCopyId, ShardSet};
+use proto::{Command, Epoch, ShardCopyId, ShardId, ShardSet};
 use raftstore::{CallRejection, RaftRole};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -110,6 +110,12 @@ impl Replica {
                 self.end_backup(copy);
                 encode_backup_reply(&ReplicaBackupReply::Done)
             }
+            BackupOperation::Hold { time_ms: 0, .. } => {
+                let drained = self.drain_transactions(link_allowance).await;
+                encode_backup_reply(
+                    &drained.map_or_else(ReplicaBackupReply::Refused, |()| ReplicaBackupReply::Done),
+                )
+            }
             BackupOperation::Hold { hold, time_ms } => encode_backup_reply(&match self
                 .pause_writes(hold, pause_duration(time_ms, link_allowance))
                 .await
@@ -126,32 +132,45 @@ impl Replica {
         }
     }
 
+    /// Rejects prepares, and waits until no transaction locks a key.
+    async fn drain_transactions(&self, link_allowance: Duration) -> Result<(), String> {
+        self.leading_term()?;
+        let until = self.gate.begin_drain(link_allowance)?;
+        let late = |_| "transactions did not finish in time".to_owned();
+        timeout_at(until, self.wait_until_unlocked()).await.map_err(late)?.map(drop)
+    }
+
     /// Pauses writes, and waits until none is in flight and no transaction locks a key.
     async fn pause_writes(&self, hold: u64, time: Duration) -> Result<(), String> {
-        let status = self.group.status();
-        if status.role != RaftRole::Leader {
-            return Err(format!("this node does not lead {}", self.group.id()));
-        }
         let until = Instant::now() + time;
-        self.gate.pause_writes(hold, status.term, time).await?;
+        self.gate.pause_writes(hold, self.leading_term()?, time).await?;
+        let late = |_| "writes did not pause in time".to_owned();
+        let shards = timeout_at(until, self.wait_until_unlocked()).await.map_err(late)??;
+        self.gate.mark_quiescent(hold, shards)
+    }
+
+    fn leading_term(&self) -> Result<u64, String> {
+        let status = self.group.status();
+        match status.role {
+            RaftRole::Leader => Ok(status.term),
+            _ => Err(format!("this node does not lead {}", self.group.id())),
+        }
+    }
+
+    /// Returns the served shards once all proposed writes are applied and no transaction locks a key.
+    async fn wait_until_unlocked(&self) -> Result<Vec<(ShardId, Epoch)>, String> {
         // Writes whose callers have gone may still be in flight to the log. A later command is applied after them.
         let nothing = Command::Own { shards: ShardSet::default(), epoch: INITIAL_EPOCH };
-        let still = async {
-            let proposed = self.group.propose(Bytes::from(proto::encode(&nothing))).await;
-            proposed.map_err(|error| error.to_string())?;
-            let mut applied = self.group.applied();
-            loop {
-                applied.borrow_and_update();
-                if let Some(shards) =
-                    self.group.try_read_stale(KvMachine::served_shards_if_unlocked).flatten()
-                {
-                    return self.gate.mark_quiescent(hold, shards);
-                }
-                applied.changed().await.map_err(|_| "the replica has stopped".to_owned())?;
+        let proposed = self.group.propose(Bytes::from(proto::encode(&nothing))).await;
+        proposed.map_err(|error| error.to_string())?;
+        let mut applied = self.group.applied();
+        loop {
+            applied.borrow_and_update();
+            if let Some(shards) = self.group.try_read_stale(KvMachine::served_shards_if_unlocked).flatten() {
+                return Ok(shards);
             }
-        };
-        let late = |_| "writes did not pause in time".to_owned();
-        timeout_at(until, still).await.map_err(late)?
+            applied.changed().await.map_err(|_| "the replica has stopped".to_owned())?;
+        }
     }
 
     /// Resumes writes and reports whether the group stayed quiescent: no other node led since the pause began, and no shard

@@ -7,6 +7,8 @@
 //! Prepared transactions may finish and no new one may prepare; otherwise one could be applied in one group and not yet in
 //! another. Moves bypass the gate and may bring a shard with such a transaction into a paused group, so a pause records
 //! which shards were served.
+//!
+//! On slow links prepared transactions take longer to finish than a pause may last. A *drain* before it rejects only prepares.
 
 use crate::service::HOLD_MS_MAX;
 use proto::{Code, Epoch, Error, Item, Operation, ShardId, TransactionStep};
@@ -31,6 +33,10 @@ const PAUSE_BURST: Duration = Duration::from_secs(20);
 /// forwarding and committing them takes the rest.
 const PAUSE_MAX: Duration = Duration::from_millis(3_500);
 
+/// How long a drain lasts on a fast network, and on the slowest links. A pause ends it.
+const DRAIN_MIN: Duration = Duration::from_secs(1);
+const DRAIN_MAX: Duration = Duration::from_secs(6);
+
 /// How often a write behind a pause that has not begun looks for its deadline.
 const PENDING_PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -50,6 +56,7 @@ struct WritePauseState {
     past: VecDeque<u64>,
     /// A leaky bucket: each pause advances this by twice its duration.
     repaid_at: Option<Instant>,
+    draining_until: Option<Instant>,
 }
 
 impl WritePauseState {
@@ -65,6 +72,17 @@ impl WritePauseState {
         }
         self.repaid_at = Some(repaid_at + 2 * time);
         Ok(())
+    }
+
+    /// Refunds a pause or drain that ends now instead of at `until`.
+    fn refund_pause_budget(&mut self, until: Instant) {
+        let unused = until.saturating_duration_since(Instant::now());
+        self.repaid_at = self.repaid_at.map(|at| at - 2 * unused);
+    }
+
+    /// The end of the drain that is under way.
+    fn drain_deadline(&self) -> Option<Instant> {
+        self.draining_until.filter(|until| Instant::now() < *until)
     }
 
     /// Prevents any further pause with this id.
@@ -135,9 +153,14 @@ impl WritePauseGate {
     /// [`Code::Contended`] or [`Code::Timeout`]; the caller must not propose any of the writes.
     pub(super) async fn admit_writes<'a>(
         &self,
-        items: impl Iterator<Item = &'a Item<'a>>,
+        items: impl Iterator<Item = &'a Item<'a>> + Clone,
         deadline: Instant,
     ) -> Result<Option<RwLockReadGuard<'_, ()>>, Error> {
+        let treatment = || items.clone().map(|item| classify_for_write_pause(&item.operation)).max();
+        let is_draining = self.lock_state().drain_deadline().is_some();
+        if is_draining && treatment() == Some(WritePauseTreatment::Never) {
+            return Err(Error::new(Code::Contended, "a backup has paused transactions briefly"));
+        }
         if let Ok(way) = self.write_lock.try_read() {
             return Ok(Some(way));
         }
@@ -145,7 +168,7 @@ impl WritePauseGate {
         if let Ok(way) = self.write_lock.try_read() {
             return Ok(Some(way));
         }
-        match items.map(|item| classify_for_write_pause(&item.operation)).max() {
+        match treatment() {
             None | Some(WritePauseTreatment::Always) => Ok(None),
             Some(WritePauseTreatment::Never) => {
                 Err(Error::new(Code::Contended, "a backup has paused writes briefly"))
@@ -171,6 +194,21 @@ impl WritePauseGate {
         }
     }
 
+    /// Rejects prepares until the time that it returns, or the next pause. A repeated request does not prolong that.
+    ///
+    /// # Errors
+    /// If pauses have used up their share of the time.
+    pub(super) fn begin_drain(&self, link_allowance: Duration) -> Result<Instant, String> {
+        let mut holds = self.lock_state();
+        if let Some(until) = holds.drain_deadline() {
+            return Ok(until);
+        }
+        // A transaction prepares, commits and finishes, each step forwarded over the nodes' links.
+        let time = (DRAIN_MIN + 3 * link_allowance).min(DRAIN_MAX);
+        holds.charge_pause_budget(time)?;
+        Ok(*holds.draining_until.insert(Instant::now() + time))
+    }
+
     /// Waits for the in-flight writes, then blocks new ones for `time`. New ones wait during both, which therefore
     /// share [`PAUSE_MAX`].
     ///
@@ -188,6 +226,9 @@ impl WritePauseGate {
         // Another request with the same id may have come first.
         holds.is_active(hold, term)?;
         let time = time.min(PAUSE_MAX.saturating_sub(requested_at.elapsed()));
+        if let Some(until) = holds.draining_until.take() {
+            holds.refund_pause_budget(until);
+        }
         holds.charge_pause_budget(time)?;
         holds.retire_pause_id(hold);
         holds.active = Some(WritePauseGuard {
@@ -217,8 +258,7 @@ impl WritePauseGate {
         let mut holds = self.lock_state();
         holds.retire_pause_id(hold);
         let held = holds.active.take_if(|held| held.hold == hold)?;
-        let unused = held.until.saturating_duration_since(Instant::now());
-        holds.repaid_at = holds.repaid_at.map(|at| at - 2 * unused);
+        holds.refund_pause_budget(held.until);
         Some(held)
     }
 
@@ -364,6 +404,38 @@ mod tests {
                 && !held.stayed_quiescent(3, None)
                 && !held.stayed_quiescent(4, Some(&before))
         );
+    }
+
+    /// A drain rejects only prepares, cannot be prolonged, and ends in time or with the pause that follows it. Drains share the
+    /// pauses' half of the time.
+    #[tokio::test(start_paused = true)]
+    async fn a_drain_rejects_only_prepares() {
+        let gate = WritePauseGate::default();
+        let (transaction, part) = (TransactionId(1), ShardTransactionPart::default());
+        let step = proto::encode(&TransactionStep::Prepare { transaction, part, decider: ShardId(1) });
+        let prepare = item(Operation::Transact { key: b"k", adds_data: false, step: &step });
+        let until = gate.begin_drain(Duration::from_secs(9)).expect("the first drain");
+        assert_eq!(until, Instant::now() + DRAIN_MAX);
+        tokio::time::advance(DRAIN_MAX / 2).await;
+        assert_eq!(gate.begin_drain(Duration::ZERO), Ok(until));
+        assert_eq!(code(&gate, &prepare).now_or_never(), Some(Err(Code::Contended)));
+        assert_eq!(code(&gate, &put()).now_or_never(), Some(Ok(())));
+        tokio::time::advance(DRAIN_MAX / 2).await;
+        assert_eq!(code(&gate, &prepare).await, Ok(()), "its time is over");
+
+        let gate = WritePauseGate::default();
+        for hold in 0..100 {
+            assert!(gate.begin_drain(Duration::ZERO).is_ok());
+            assert_eq!(gate.pause_writes(hold, 1, DRAIN_MIN).await, Ok(()));
+            drop(gate.claim_pause_guard(hold));
+            assert_eq!(code(&gate, &prepare).await, Ok(()), "the pause has ended it");
+        }
+        let mut drained_seconds = 0;
+        for _ in 0..200 {
+            drained_seconds += u64::from(gate.begin_drain(Duration::ZERO).is_ok());
+            tokio::time::advance(DRAIN_MIN).await;
+        }
+        assert_eq!(drained_seconds, 100 + PAUSE_BURST.as_secs());
     }
 
     /// Prepared transactions finish, and no new one prepares.

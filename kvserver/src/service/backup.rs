@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   each group:   Begin ─▶ Next, Next, … while writes go on, until little remains
-//!   all groups:   Hold ─▶ Next, until nothing remains ─▶ Release: did writes stand still all the while?
+//!   all groups:   Hold for 0 ms ─▶ Hold ─▶ Next, until nothing remains ─▶ Release: did writes stand still all the while?
 //! ```
 //!
 //! While all groups pause their writes, their copies form one consistent state. Only the caller knows of more than one
@@ -52,6 +52,9 @@ pub enum BackupOperation {
         hold: u64,
         /// The duration in milliseconds, at most [`HOLD_MS_MAX`]; the node adds to it on slow links. In-flight writes may
         /// take as long again to finish, but both together at most 3.5 s.
+        ///
+        /// With 0, the leader only rejects new transactions across groups, until the next hold or for 1 to 6 s, and answers
+        /// [`Done`](ReplicaBackupReply::Done) once the prepared ones have finished. Earlier releases just answer.
         time_ms: u32,
     },
     /// Resumes writes.

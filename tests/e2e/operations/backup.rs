@@ -1,15 +1,16 @@
 //! Backups of clusters that are written to, restored into clusters of another shape.
 
 use client::{Client, Error, WritePrecondition};
+use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tests::{Cluster, Run, Shape, eventually, run};
-use tokio::time::sleep;
+use tests::{Cluster, Network, Run, Shape, eventually, run};
+use tokio::time::{Instant, sleep};
 
 const ACCOUNTS: u64 = 40;
 const DEPOSIT: u64 = 100;
@@ -40,6 +41,14 @@ async fn exported(cluster: &Cluster, space: &str) -> String {
     let file = within(cluster, &format!("{space}.jsonl"));
     ask(cluster, 0, &["kv", "export", &file, "--space", space]).await;
     std::fs::read_to_string(file).expect("the export is there")
+}
+
+async fn open_accounts(cluster: &Cluster) -> Client {
+    let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
+    let opening = client.transaction().when(account(0), WritePrecondition::Absent);
+    let opening = (0..ACCOUNTS).fold(opening, |all, number| all.put(account(number), DEPOSIT.to_string()));
+    opening.commit().await.expect("the cluster answers");
+    client
 }
 
 async fn money(client: &Client) -> u64 {
@@ -99,10 +108,7 @@ async fn move_shards(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_under_load_are_consistent() {
     let cluster = Cluster::start(Shape { groups: GROUPS, ..Shape::default() }).await;
-    let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
-    let opening = client.transaction().when(account(0), WritePrecondition::Absent);
-    let opening = (0..ACCOUNTS).fold(opening, |all, number| all.put(account(number), DEPOSIT.to_string()));
-    opening.commit().await.expect("the cluster answers");
+    let client = open_accounts(&cluster).await;
     let (ends, moved) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let tellers: Vec<_> = (0..TELLERS)
         .map(|teller| tokio::spawn(tell(client.clone(), teller, ends.clone(), moved.clone())))
@@ -144,6 +150,50 @@ async fn backups_under_load_are_consistent() {
             assert!(after <= before && before <= after + 7, "{name}: {before} before, {after} after");
         }
     }
+}
+
+/// With a round trip of 500 ms between all nodes, a backup finishes although transactions take longer than its pause.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_under_load_succeeds_on_slow_links() {
+    let mut cluster = Cluster::prepare(&Shape { groups: GROUPS, ..Shape::default() });
+    let network = Network::interpose(&mut cluster).await;
+    cluster.start_all().await;
+    let client = open_accounts(&cluster).await;
+    eventually("each node leads a group, so that no leader moves", async || {
+        let leaders = join_all((1..=u64::from(GROUPS)).map(|group| cluster.leader(group))).await;
+        (BTreeSet::from_iter(leaders).len() == GROUPS as usize).then_some(())
+    })
+    .await;
+    network.slow_down(Duration::from_millis(500));
+    // Each pair of accounts has a writer of its own, so that some transaction is in every phase at all times.
+    let write = async |number: u64| {
+        sleep(Duration::from_millis(150 * number)).await;
+        for part in (0..DEPOSIT).cycle() {
+            let transfer = client.transaction().put(account(2 * number), (DEPOSIT - part).to_string());
+            let transfer = transfer.put(account(2 * number + 1), (DEPOSIT + part).to_string());
+            let sent = Instant::now();
+            let result = transfer.commit().await.map(drop);
+            println!("a transfer took {:?}: {result:?}", sent.elapsed());
+        }
+    };
+    let put = async {
+        loop {
+            let sent = Instant::now();
+            client.put("alone", "v").await.expect("a hold is no failure");
+            println!("a put took {:?}", sent.elapsed());
+        }
+    };
+    let folder = within(&cluster, "backup");
+    let words = ["backup", &folder];
+    tokio::select! {
+        _ = ask(&cluster, 0, &words) => {}
+        () = put => {}
+        _ = join_all((0..ACCOUNTS / 2).map(write)) => {}
+    }
+    let other = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    ask(&other, 0, &["restore", &folder]).await;
+    let client = Client::connect(other.seeds()).await.expect("the cluster answers");
+    assert_eq!(money(&client).await, ACCOUNTS * DEPOSIT);
 }
 
 /// A restore into a cluster of another shape equals an export of the original in every space, including space rules,
