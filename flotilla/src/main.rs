@@ -25,6 +25,7 @@ mod ownership;
 mod peer_check;
 mod readiness;
 mod ready;
+mod reexec;
 mod reload;
 mod restore;
 mod server;
@@ -49,8 +50,7 @@ use service_cli::{
     CliCommand, CommandHelpGroup, Failure, GlobalFlagsAndEnv, block_on, credentials, terminal,
 };
 use std::io::IsTerminal;
-use std::os::unix::process::CommandExt;
-use std::process::{self, ExitCode};
+use std::process::ExitCode;
 
 /// Release binaries must not contain mutations: build with `-p flotilla`, separately from the simulator.
 const _: () = assert!(!raftstore::mutation::COMPILED || cfg!(debug_assertions), "built with mutations");
@@ -201,9 +201,12 @@ fn run_doctor(args: doctor::DoctorArgs, invocation: GlobalFlagsAndEnv) -> Result
 fn run_server(args: server::ServerArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
     let GlobalFlagsAndEnv { log, token_file, ca_file, environment, .. } = invocation;
     let Some(origin) = server::config_sources(&args, log, environment)? else { return Ok(ExitCode::SUCCESS) };
-    // Standard input has been consumed, so a re-executed process would find no settings.
-    let can_begin_anew = origin.file.as_deref().is_none_or(|file| file.as_os_str() != "-");
+    // A pipe has been consumed, so a re-executed process would find no settings.
+    let can_begin_anew = origin.file.as_deref().is_none_or(|file| file.as_os_str() != "-" && file.is_file());
     let (config, warnings) = origin.load_config()?;
+    if can_begin_anew {
+        reexec::shorten_purge_delay(config.memory_bytes_max)?;
+    }
     let log = logging::init_logging(&config.log, logging::NODE_FILTER, should_use_colours())?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     for (file, flag, field) in
@@ -222,21 +225,9 @@ fn run_server(args: server::ServerArgs, invocation: GlobalFlagsAndEnv) -> Result
         threads,
         server::run_node(config, reload, descriptors::raise_open_file_limit(), tail, supervisor),
     )? {
-        Err(Failure::Full(why) | Failure::Outdated(why)) if can_begin_anew => Err(reexec(&why)),
+        Err(Failure::Full(why) | Failure::Outdated(why)) if can_begin_anew => Err(reexec::restart(&why)),
         ended => ended,
     }
-}
-
-/// Re-executes this program with the same arguments and environment. Returns only on failure, with `why` in the error.
-fn reexec(why: &str) -> Failure {
-    let program = std::env::current_exe().ok().filter(|program| program.exists());
-    let mut command = process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
-    let mut arguments = std::env::args_os();
-    if let Some(name) = arguments.next() {
-        command.arg0(name);
-    }
-    let error = command.args(arguments).exec();
-    Failure::Failed(format!("{why}; nor can it start again by itself: {error}"))
 }
 
 #[cfg(test)]

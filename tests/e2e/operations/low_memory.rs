@@ -69,6 +69,9 @@ async fn a_follower_rejoins_within_its_memory_limit() {
     cluster.start_all().await;
     let client = Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).connect().await;
     let client = client.expect("a cluster that is ready");
+    // Without it the limit holds only while the CPUs are not busy.
+    let environment = std::fs::read_to_string(format!("/proc/{}/environ", cluster.node(SMALL).process_id()));
+    assert!(environment.expect("the node runs").contains("MIMALLOC_PURGE_DELAY="));
     put(&client, 0..VALUES).await;
     catches_up(&mut cluster, "at first").await;
 

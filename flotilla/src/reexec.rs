@@ -1,0 +1,44 @@
+//! Replaces a server's process by a new one with the same id, arguments and environment.
+
+use service_cli::Failure;
+use std::env;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+/// How long mimalloc keeps freed pages, in milliseconds. It reads this before `main`, and has no safe function to change it.
+const PURGE_DELAY_VARIABLE: &str = "MIMALLOC_PURGE_DELAY";
+
+/// With the default of a second, a node that loads a snapshot takes about 100 MiB more at its peak.
+const PURGE_DELAY_MS_WITHIN_LIMIT: &str = "10";
+
+/// Starts anew. Returns only on failure, with `why` in the error.
+pub(crate) fn restart(why: &str) -> Failure {
+    let error = own_command().exec();
+    Failure::Failed(format!("{why}; nor can it start again by itself: {error}"))
+}
+
+/// Starts anew with a short purge delay if the node has a memory limit of its own, unless the environment sets a delay.
+///
+/// # Errors
+/// If the program cannot be executed. The process must then end: the attempt has reset its handling of `SIGPIPE`.
+pub(crate) fn shorten_purge_delay(memory_bytes_max: u64) -> Result<(), Failure> {
+    let has_limit = kvserver::memory_bound(memory_bytes_max).is_some_and(|(_, source)| source != "machine");
+    if !has_limit || env::var_os(PURGE_DELAY_VARIABLE).is_some() {
+        return Ok(());
+    }
+    let error = own_command().env(PURGE_DELAY_VARIABLE, PURGE_DELAY_MS_WITHIN_LIMIT).exec();
+    Err(Failure::Failed(format!(
+        "the node cannot execute itself ({error}): start it with {PURGE_DELAY_VARIABLE}={PURGE_DELAY_MS_WITHIN_LIMIT}"
+    )))
+}
+
+fn own_command() -> Command {
+    let program = env::current_exe().ok().filter(|program| program.exists());
+    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut arguments = env::args_os();
+    if let Some(name) = arguments.next() {
+        command.arg0(name);
+    }
+    command.args(arguments);
+    command
+}
