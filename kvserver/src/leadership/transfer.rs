@@ -12,7 +12,7 @@ use crate::service::LeaderTransferError;
 use bincode::BorrowDecode;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use proto::{ClusterMap, ControllerError, Epoch, GroupId, GroupView, NodeId, NodeState, NodeView};
+use proto::{ClusterMap, ControllerError, Epoch, GroupId, NodeId, NodeState, NodeView};
 use raftstore::{CallError, CallRejection, Group, GroupStatus, Host, Machine, RaftRole};
 use shardctrler::ControllerHandle;
 use std::collections::BTreeSet;
@@ -253,39 +253,32 @@ impl LeaderTransferHandler {
     /// Whether any group has moved.
     async fn hand_over_all_congested(&self, reporter: NodeId) -> bool {
         let Some(map) = self.cluster_map() else { return false };
-        let moves = map.groups.iter().map(|view| self.hand_over_congested(&map, view, reporter));
+        let moves = map.groups.iter().map(|view| self.hand_over_congested(&map, view.group, reporter));
         join_all(moves).await.contains(&true)
     }
 
-    /// Hands a group that this node leads to any voter that would lead, and starts the cooldown. Whether the group has moved.
-    async fn hand_over_congested(&self, map: &ClusterMap, view: &GroupView, reporter: NodeId) -> bool {
-        let group = view.group;
-        // Each failed transfer rules one voter out.
-        for _ in 1..view.voters.len() {
-            let status = self.local_replica_status(group).filter(|status| status.role == RaftRole::Leader);
-            let Some(status) = status else { break };
-            let mut candidates = Vec::from_iter(status.voters.iter().copied());
-            candidates.retain(|voter| {
-                eligible_node(map, group, *voter).is_ok()
-                    && self.lock_policy().is_fit_successor(Instant::now(), *voter)
-            });
-            if candidates.is_empty() {
-                break;
-            }
-            spread_by_group(group, &mut candidates);
-            // If only the link to the reporter is narrow, a third node serves both of its ends.
-            candidates.sort_by_key(|voter| *voter == reporter);
-            match self.step_down(group, status.term, &candidates).await {
-                Ok(to) => {
-                    tracing::warn!(
-                        %group, %to, "this leader stepped down: requests of {reporter} take seconds to pass; check its link's bandwidth"
-                    );
-                    return true;
-                }
-                Err(error) => tracing::debug!(%group, %error, "a congested leader has no successor"),
-            }
+    /// Hands `group` to any voter that would lead, if this node leads it, and starts the cooldown. Whether the group has moved.
+    async fn hand_over_congested(&self, map: &ClusterMap, group: GroupId, reporter: NodeId) -> bool {
+        let Some(status) = self.local_replica_status(group).filter(|status| status.role == RaftRole::Leader)
+        else {
+            return false;
+        };
+        let mut candidates = Vec::from_iter(status.voters.iter().copied());
+        candidates.retain(|voter| {
+            eligible_node(map, group, *voter).is_ok()
+                && self.lock_policy().is_fit_successor(Instant::now(), *voter)
+        });
+        spread_by_group(group, &mut candidates);
+        // If only the link to the reporter is narrow, a third node serves both of its ends.
+        candidates.sort_by_key(|voter| *voter == reporter);
+        let successor = self.step_down(group, status.term, &candidates).await;
+        match &successor {
+            Ok(to) => tracing::warn!(
+                %group, %to, "this leader stepped down: requests of {reporter} take seconds to pass; check its link's bandwidth"
+            ),
+            Err(error) => tracing::debug!(%group, %error, "a congested leader has no successor"),
         }
-        false
+        successor.is_ok()
     }
 
     /// Hands `group` to the first of `candidates` that has caught up, and returns that node.
