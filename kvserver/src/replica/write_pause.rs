@@ -22,6 +22,9 @@ use tokio::time::{Instant, timeout_at};
 /// The error for a pause that has ended.
 const ENDED: &str = "this hold has ended";
 
+/// The message of a rejected prepare. Its transaction must release its other locks, for which the backup waits.
+pub(crate) const PREPARES_PAUSED: &str = "a backup has paused writes briefly";
+
 /// How many pause ids are remembered: enough for all retries of two backups.
 const PAST_MAX: usize = 20;
 
@@ -67,7 +70,8 @@ impl WritePauseState {
     fn charge_pause_budget(&mut self, time: Duration) -> Result<(), String> {
         let now = Instant::now();
         let repaid_at = self.repaid_at.map_or(now, |at| at.max(now));
-        if repaid_at > now + 2 * PAUSE_BURST {
+        // A drain must not use up the budget of the pause that it is for.
+        if repaid_at > now + 2 * PAUSE_BURST && self.drain_deadline().is_none() {
             return Err("backups have paused writes for too long; try again in a few seconds".to_owned());
         }
         self.repaid_at = Some(repaid_at + 2 * time);
@@ -159,7 +163,7 @@ impl WritePauseGate {
         let treatment = || items.clone().map(|item| classify_for_write_pause(&item.operation)).max();
         let is_draining = self.lock_state().drain_deadline().is_some();
         if is_draining && treatment() == Some(WritePauseTreatment::Never) {
-            return Err(Error::new(Code::Contended, "a backup has paused transactions briefly"));
+            return Err(Error::new(Code::Contended, PREPARES_PAUSED));
         }
         if let Ok(way) = self.write_lock.try_read() {
             return Ok(Some(way));
@@ -170,9 +174,7 @@ impl WritePauseGate {
         }
         match treatment() {
             None | Some(WritePauseTreatment::Always) => Ok(None),
-            Some(WritePauseTreatment::Never) => {
-                Err(Error::new(Code::Contended, "a backup has paused writes briefly"))
-            }
+            Some(WritePauseTreatment::Never) => Err(Error::new(Code::Contended, PREPARES_PAUSED)),
             Some(WritePauseTreatment::Waits) => self.wait_for_resume(deadline).await.map(Some),
         }
     }
@@ -226,10 +228,10 @@ impl WritePauseGate {
         // Another request with the same id may have come first.
         holds.is_active(hold, term)?;
         let time = time.min(PAUSE_MAX.saturating_sub(requested_at.elapsed()));
+        holds.charge_pause_budget(time)?;
         if let Some(until) = holds.draining_until.take() {
             holds.refund_pause_budget(until);
         }
-        holds.charge_pause_budget(time)?;
         holds.retire_pause_id(hold);
         holds.active = Some(WritePauseGuard {
             hold,
@@ -436,6 +438,14 @@ mod tests {
             tokio::time::advance(DRAIN_MIN).await;
         }
         assert_eq!(drained_seconds, 100 + PAUSE_BURST.as_secs());
+
+        while gate.begin_drain(DRAIN_MAX).is_err() {
+            tokio::time::advance(DRAIN_MIN).await;
+        }
+        tokio::time::advance(DRAIN_MAX / 2).await;
+        assert_eq!(gate.pause_writes(100, 1, DRAIN_MIN).await, Ok(()), "the drain's budget covers it");
+        drop(gate.claim_pause_guard(100));
+        assert!(gate.pause_writes(101, 1, DRAIN_MIN).await.is_err());
     }
 
     /// Prepared transactions finish, and no new one prepares.

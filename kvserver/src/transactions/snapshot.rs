@@ -7,6 +7,7 @@ use super::backoff::Backoff;
 use super::coordinator::{ReadSet, TransactionAttemptFailure, TransactionExecution};
 use super::plan::{ConditionalWritePlan, ShardTransactionPlan, SpaceKey};
 use super::{decode_transaction_status, random_transaction_id};
+use crate::replica::PREPARES_PAUSED;
 use crate::service::Operation;
 use proto::{Code, Error, FailureOutcome, ShardTransactionStatus, WritePrecondition};
 use std::collections::BTreeSet;
@@ -55,6 +56,9 @@ impl TransactionExecution {
                 self.shards.execute_one(prepare.clone(), deadline, request_id).await,
             ) {
                 Ok(_) => return Ok(()),
+                Err(error) if error.message == PREPARES_PAUSED => {
+                    return Err(TransactionAttemptFailure::Retryable(error));
+                }
                 Err(error) if error.code == Code::Contended => {
                     backoff.wait_or_fail(error).await?;
                 }

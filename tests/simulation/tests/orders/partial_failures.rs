@@ -88,14 +88,14 @@ fn large_value() -> &'static str {
     "x".repeat(500_000).leak()
 }
 
-/// Sends a backup's request through the node `via` to the replica of g1 on `node`.
+/// Sends a backup's request through the node `via` to the replica of `group` on `node`.
 async fn send_backup_request(
     cluster: &Cluster,
     via: u64,
-    node: u64,
+    (node, group): (u64, u64),
     ask: BackupOperation,
 ) -> ReplicaBackupReply {
-    let request = proto::encode(&ReplicaBackupRequest { node: NodeId(node), group: GroupId(1), ask });
+    let request = proto::encode(&ReplicaBackupRequest { node: NodeId(node), group: GroupId(group), ask });
     let reply =
         cluster.exchange_bytes(via, Method::POST, "/v1/backup", "application/octet-stream", request.into());
     proto::decode(&reply.await.body).unwrap()
@@ -362,7 +362,7 @@ async fn a_backup_pauses_writes_on_slow_links() {
     let cluster = settled_cluster().await;
     (1..=3).for_each(|node| cluster.set_links(node, round_trip(550)));
     sleep(Duration::from_secs(10)).await;
-    let send = |node, ask| send_backup_request(&cluster, 2, node, ask);
+    let send = |node, ask| send_backup_request(&cluster, 2, (node, 1), ask);
     let copy = ShardCopyId(7);
     assert!(matches!(send(3, BackupOperation::Begin(copy)).await, ReplicaBackupReply::Begun { .. }));
     assert_eq!(send(1, BackupOperation::Hold { hold: 1, time_ms: 1_000 }).await, ReplicaBackupReply::Held);
@@ -379,11 +379,47 @@ async fn a_backup_pauses_writes_on_slow_links() {
     tokio::join!(finish, assert_serving(&cluster, &[1], 0, "a backup pauses writes"));
 }
 
+/// A reader that locks busy keys, shard by shard, gives them up when a later shard's group drains: the backup waits for them.
+#[tokio::test(start_paused = true)]
+async fn a_locking_reader_gives_way_to_a_backup() {
+    let cluster = Cluster::start(ClusterShape { groups: 2, ..ClusterShape::default() }).await;
+    sleep(Duration::from_secs(8)).await;
+    lead_both_groups(&cluster, 1).await;
+    let (client, first, last) = (cluster.connect(1).await, cluster.name_in(false), cluster.name_in(true));
+    let writers = join_all((0..8).map(async |number| {
+        let client = cluster.connect(2 + number).await;
+        loop {
+            client.put(if number % 2 == 0 { &first } else { &last }, "v").await.unwrap();
+        }
+    }));
+    let drain =
+        |group| send_backup_request(&cluster, 1, (1, group), BackupOperation::Hold { hold: 1, time_ms: 0 });
+    let scene = async {
+        sleep(Duration::from_millis(100)).await;
+        assert_eq!(drain(2).await, ReplicaBackupReply::Done);
+        let began = Instant::now();
+        let drain_first = async {
+            sleep(Duration::from_millis(400)).await;
+            assert_eq!(timeout(Duration::from_millis(200), drain(1)).await, Ok(ReplicaBackupReply::Done));
+        };
+        let read = async {
+            client.transaction().get(&first).get(&last).commit().await.unwrap();
+            assert!(began.elapsed() > Duration::from_millis(900), "it has read without locks");
+        };
+        tokio::join!(read, drain_first);
+    };
+    tokio::select! {
+        biased;
+        () = scene => {}
+        _ = writers => {}
+    }
+}
+
 /// A leader that no quorum confirms does not vouch for its pause: a successor may have taken writes.
 #[tokio::test(start_paused = true)]
 async fn a_pause_counts_only_if_its_leader_is_confirmed() {
     let cluster = settled_cluster().await;
-    let send = |ask| send_backup_request(&cluster, 1, 1, ask);
+    let send = |ask| send_backup_request(&cluster, 1, (1, 1), ask);
     assert_eq!(send(BackupOperation::Hold { hold: 1, time_ms: 100 }).await, ReplicaBackupReply::Held);
     cluster.freeze(1);
     assert_eq!(send(BackupOperation::Release(1)).await, ReplicaBackupReply::Released { was_still: false });
@@ -398,7 +434,7 @@ async fn an_abandoned_pause_ends_in_time_on_slow_links() {
     let pause = async {
         sleep(Duration::from_secs(1)).await;
         let hold = BackupOperation::Hold { hold: 1, time_ms: 2_000 };
-        assert_eq!(send_backup_request(&cluster, 2, 1, hold).await, ReplicaBackupReply::Held);
+        assert_eq!(send_backup_request(&cluster, 2, (1, 1), hold).await, ReplicaBackupReply::Held);
     };
     let writes = (0..40).map(async |number| {
         sleep(Duration::from_millis(50 * number)).await;
