@@ -201,8 +201,7 @@ fn run_doctor(args: doctor::DoctorArgs, invocation: GlobalFlagsAndEnv) -> Result
 fn run_server(args: server::ServerArgs, invocation: GlobalFlagsAndEnv) -> Result<ExitCode, Failure> {
     let GlobalFlagsAndEnv { log, token_file, ca_file, environment, .. } = invocation;
     let Some(origin) = server::config_sources(&args, log, environment)? else { return Ok(ExitCode::SUCCESS) };
-    // A pipe has been consumed, so a re-executed process would find no settings.
-    let can_begin_anew = origin.file.as_deref().is_none_or(|file| file.as_os_str() != "-" && file.is_file());
+    let can_begin_anew = !origin.is_read_once();
     let (config, warnings) = origin.load_config()?;
     if can_begin_anew {
         reexec::shorten_purge_delay(config.memory_bytes_max)?;

@@ -10,7 +10,7 @@ use service_cli::Failure;
 use service_cli::credentials::permission_hint;
 use service_cli::signals::install_handler;
 use service_cli::terminal::format_duration_ms;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tls::Tls;
@@ -38,6 +38,13 @@ impl ConfigSources {
     pub(crate) fn load_config(&self) -> Result<(Config, Vec<String>), Failure> {
         let layers = ConfigOverrides { environment: self.environment.clone(), flags: &self.flags };
         config::load_config(self.file.as_deref(), &layers)
+    }
+
+    /// Whether the file is a pipe. A second read would find it empty, and so turn every setting to its default.
+    pub(crate) fn is_read_once(&self) -> bool {
+        let is_pipe =
+            |file: &Path| file.as_os_str() == "-" || file.metadata().is_ok_and(|file| !file.is_file());
+        self.file.as_deref().is_some_and(is_pipe)
     }
 
     /// The flag or variable that overrides the file's `log`, if any.
@@ -149,12 +156,12 @@ impl ConfigReloader {
     }
 
     fn reload_config(&mut self) {
-        let Some(file) = &self.origin.file else {
+        if self.origin.file.is_none() {
             tracing::info!("SIGHUP: there is no configuration file to read again, nothing changes");
             return;
-        };
-        if file.as_os_str() == "-" {
-            tracing::info!("SIGHUP: the configuration came from standard input, nothing changes");
+        }
+        if self.origin.is_read_once() {
+            tracing::info!("SIGHUP: the configuration came from standard input or a pipe, nothing changes");
             return;
         }
         match self.origin.load_config() {

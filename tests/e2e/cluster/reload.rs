@@ -47,3 +47,20 @@ async fn sighup_reads_the_configuration_again() {
     assert_eq!(node.stop().await.code(), Some(0));
     assert!(!node.log().contains("node stops"), "it is silent since: {}", node.log_end());
 }
+
+/// A pipe is read once: neither a memory limit, which otherwise restarts the process, nor SIGHUP resets its settings.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_configuration_from_a_pipe_stays() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let (ports, pipe) = (Ports::take(2), directory.path().join("node.toml"));
+    assert!(std::process::Command::new("mkfifo").arg(&pipe).status().expect("mkfifo runs").success());
+    let data = directory.path().join("data").display().to_string();
+    let args = ["--config".into(), pipe.display().to_string(), "--data".into(), data];
+    let mut node = Node::new(1, args.into(), ports.address(1), directory.path().join("log"));
+    node.start();
+    // A thread, because opening a pipe waits for its reader.
+    std::thread::spawn(move || write(&pipe, ports, "memory_bytes_max = 1073741824"));
+    node.ready().await;
+    node.signal("HUP");
+    said(&node, "a pipe, nothing changes").await;
+}
