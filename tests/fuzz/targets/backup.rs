@@ -1,5 +1,5 @@
 //! The entries of a backup's files.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[expect(dead_code, reason = "what else backups do with them")]
 #[path = "../../../flotilla/src/backup/entry.rs"]
@@ -8,4 +8,4 @@ mod entry;
 #[path = "../../../flotilla/src/backup/hostile.rs"]
 mod hostile;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| hostile::read_entries(input));
+fuzz::target!(hostile::read_entries);

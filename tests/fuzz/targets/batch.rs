@@ -1,5 +1,5 @@
 //! A record batch from a Kafka producer. Whatever the log accepts, consumers and compaction can read.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 use bytes::{Bytes, BytesMut};
 use record_batch::RecordBatch;
@@ -34,7 +34,7 @@ fn produce(input: &[u8]) {
     assert_eq!(compacted.records(), Ok(records));
 }
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+fuzz::target!(|input: &[u8]| {
     produce(input);
     // Stored batches are read without a check of their checksums.
     for batch in RecordBatch::split(Bytes::copy_from_slice(input)).flatten() {

@@ -1,5 +1,5 @@
 //! A chunk's file from a damaged disk. A header that decodes encodes to the same bytes.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[expect(dead_code, reason = "only the names of chunks are wanted")]
 #[path = "../../../storage/files/chunks/src/blob.rs"]
@@ -25,4 +25,4 @@ fn read_chunk(input: &[u8]) {
     }
 }
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| read_chunk(input));
+fuzz::target!(read_chunk);

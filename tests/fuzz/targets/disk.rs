@@ -1,5 +1,5 @@
 //! A node that starts on a disk of made-up bytes.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../raftstore/tests/hostile/disk.rs"]
 mod disk;
@@ -8,4 +8,4 @@ mod log;
 
 use test_support::panics;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| drop(disk::start(input)));
+fuzz::target!(|input: &[u8]| drop(disk::start(input)));

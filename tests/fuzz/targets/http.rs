@@ -1,5 +1,5 @@
 //! Whatever a caller sends to the front end.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[expect(dead_code, reason = "its samples are the seeds' business")]
 #[path = "../../../kvserver/tests/hostile/http.rs"]
@@ -7,4 +7,4 @@ mod http;
 
 use test_support::panics;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| drop(http::ask(input)));
+fuzz::target!(|input: &[u8]| drop(http::ask(input)));

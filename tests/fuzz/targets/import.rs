@@ -1,5 +1,5 @@
 //! Files to import: what is read is exported in every format, and read as the same.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../flotilla/src/kv/import/ahead.rs"]
 mod ahead;
@@ -27,4 +27,4 @@ mod table;
 #[path = "../../../flotilla/src/kv/import/text.rs"]
 mod text;
 
-libfuzzer_sys::fuzz_target!(|file: &[u8]| hostile::check_round_trip(file));
+fuzz::target!(hostile::check_round_trip);

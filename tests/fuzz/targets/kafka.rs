@@ -1,6 +1,6 @@
 //! A request body from anybody to the Kafka port. One macro generates the decoders of all requests, so one message with every
 //! kind of field stands for them. What decodes must survive encoding.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[expect(dead_code, reason = "what only request headers need")]
 #[path = "../../../services/kafka/src"]
@@ -17,7 +17,7 @@ message! {
     struct Partition { epoch: i16 [..=1], key: Bytes, records: Option<Bytes> }
 }
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+fuzz::target!(|input: &[u8]| {
     let Some((first, body)) = input.split_first() else { return };
     let (version, is_flexible) = (i16::from(first % 3), first % 3 == 2);
     let decode = |bytes: Vec<u8>| Request::decode(&mut Decoder::new(bytes.into(), version, is_flexible));

@@ -1,5 +1,5 @@
 //! Pieces of a copy of the key/value machine, from a snapshot or another group.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[expect(dead_code, reason = "commands have a target of their own, and samples are the seeds' business")]
 #[path = "../../../kvserver/tests/hostile/machine.rs"]
@@ -7,4 +7,4 @@ mod machine;
 
 use test_support::panics;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| machine::load(input));
+fuzz::target!(machine::load);

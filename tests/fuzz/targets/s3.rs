@@ -1,6 +1,6 @@
 //! The body of an S3 request, as an XML document and in the aws-chunked encoding. How the network splits a body must not change
 //! what it decodes to.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../services/s3/src/payload/aws_chunked.rs"]
 mod aws_chunked;
@@ -67,7 +67,7 @@ fn decode_chunks(body: &[u8], piece_bytes: usize) -> Result<(Vec<u8>, Option<Che
     Ok((decoded, decoder.finish()?))
 }
 
-libfuzzer_sys::fuzz_target!(|body: &[u8]| {
+fuzz::target!(|body: &[u8]| {
     drop(xml::Element::parse(body, "Delete"));
     assert_eq!(decode_chunks(body, 3).ok(), decode_chunks(body, usize::MAX).ok());
 });

@@ -1,6 +1,6 @@
 //! A TCP stream from anybody to the syslog listener, as plain syslog and as RELP. No message exceeds the limit, and a closed
 //! stream is consumed entirely.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[expect(dead_code, reason = "its timeouts")]
 #[path = "../../../services/syslog/src/framing.rs"]
@@ -16,7 +16,7 @@ use relp::{RelpDecoder, RelpEvent};
 
 const MESSAGE_BYTES_MAX: usize = 64;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+fuzz::target!(|input: &[u8]| {
     let (mut decoder, mut rest) = (RelpDecoder::new(MESSAGE_BYTES_MAX, "peer"), input);
     while decoder.next_event(&mut rest, &mut Vec::new()).is_some_and(|event| event != RelpEvent::Malformed) {}
 

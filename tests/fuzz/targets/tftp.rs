@@ -1,11 +1,11 @@
 //! A datagram from anybody to the TFTP server. Data packets encode to the bytes that they were parsed from.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[expect(dead_code, reason = "what the server sends")]
 #[path = "../../../services/tftp/src/packet.rs"]
 mod packet;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+fuzz::target!(|input: &[u8]| {
     if let Some(packet::Packet::Data { block, bytes }) = packet::Packet::parse(input) {
         assert_eq!(&packet::encode_data(block, bytes)[..], input);
     }

@@ -1,5 +1,5 @@
 //! A peer that says whatever comes to mind, before it is welcome and after.
-#![no_main]
+#![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../raftstore/tests/hostile/log.rs"]
 mod log;
@@ -9,4 +9,4 @@ mod wire;
 
 use test_support::panics;
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| drop(wire::talk(input)));
+fuzz::target!(|input: &[u8]| drop(wire::talk(input)));

@@ -1,36 +1,38 @@
-//! Writes what each target begins with: `seeds FOLDER` makes `FOLDER/TARGET/NUMBER` of the samples that the
+//! Writes what each target begins with: `fuzz-seeds FOLDER` makes `FOLDER/TARGET/NUMBER` of the samples that the
 //! bounded tests use.
 
 #[expect(dead_code, reason = "only its samples are wanted")]
-#[path = "../../flotilla/src/backup/hostile.rs"]
+#[path = "../../../flotilla/src/backup/hostile.rs"]
 mod entries;
 #[expect(dead_code, reason = "only what samples are made of")]
-#[path = "../../flotilla/src/backup/entry.rs"]
+#[path = "../../../flotilla/src/backup/entry.rs"]
 mod entry;
-#[path = "../../flotilla/src/kv/import/samples.rs"]
+#[path = "../../../flotilla/src/kv/import/samples.rs"]
 mod files;
 #[expect(dead_code, reason = "only its samples are wanted")]
-#[path = "../../kvserver/tests/hostile/http.rs"]
+#[path = "../../../kvserver/tests/hostile/http.rs"]
 mod http;
-#[expect(dead_code, reason = "only what it has in common with the others")]
-#[path = "../../raftstore/tests/hostile/log.rs"]
+#[path = "../../../raftstore/tests/hostile/log.rs"]
 mod log;
 #[expect(dead_code, reason = "only its samples are wanted")]
-#[path = "../../kvserver/tests/hostile/machine.rs"]
+#[path = "../../../kvserver/tests/hostile/machine.rs"]
 mod machine;
 #[expect(dead_code, reason = "only its samples are wanted")]
-#[path = "../../libs/proto/tests/hostile/messages.rs"]
+#[path = "../../../libs/proto/tests/hostile/messages.rs"]
 mod messages;
 #[expect(dead_code, reason = "only its samples are wanted")]
-#[path = "../../raftstore/tests/hostile/wire.rs"]
+#[path = "../../../raftstore/tests/hostile/wire.rs"]
 mod wire;
 
+// The coverage flags need its runtime.
+#[cfg(feature = "libfuzzer")]
+use libfuzzer_sys as _;
 use std::path::PathBuf;
 use test_support::panics;
 
 /// Record batches from Kafka clients, in every codec.
 fn client_batches() -> Vec<Vec<u8>> {
-    let lines = include_str!("../../storage/topics/record-batch/src/client_batches.txt").lines();
+    let lines = include_str!("../../../storage/topics/record-batch/src/client_batches.txt").lines();
     let decode = |hex: &str| {
         (0..hex.len()).step_by(2).filter_map(|at| u8::from_str_radix(&hex[at..at + 2], 16).ok()).collect()
     };
