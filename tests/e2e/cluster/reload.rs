@@ -58,8 +58,7 @@ async fn a_configuration_from_a_pipe_stays() {
     let args = ["--config".into(), pipe.display().to_string(), "--data".into(), data];
     let mut node = Node::new(1, args.into(), ports.address(1), directory.path().join("log"));
     node.start();
-    // A thread, because opening a pipe waits for its reader.
-    std::thread::spawn(move || write(&pipe, ports, "memory_bytes_max = 1073741824"));
+    write(&pipe, ports, "memory_bytes_max = 1073741824");
     node.ready().await;
     node.signal("HUP");
     said(&node, "a pipe, nothing changes").await;
