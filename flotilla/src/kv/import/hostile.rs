@@ -66,6 +66,7 @@ pub(crate) fn check_exports(pairs: &[Pair]) {
 
 #[cfg(test)]
 mod tests {
+    use super::super::format::{BINARY_SIGNATURES, ZIP_SIGNATURE};
     use super::super::samples::sample_files;
     use super::*;
     use proptest::prelude::*;
@@ -96,6 +97,14 @@ mod tests {
             let file = open.repeat(depth).into_bytes();
             let (pairs, is_whole) = BOUND.hold(&file, || import_pairs(&file, KvFileFormat::Jsonl, false));
             assert!(pairs.is_empty() && !is_whole);
+        }
+    }
+
+    /// No export is taken for a binary file because of its first key.
+    #[test]
+    fn keys_may_begin_like_binary_files() {
+        for start in BINARY_SIGNATURES.map(|(start, _)| start).into_iter().chain([ZIP_SIGNATURE]) {
+            check_exports(&[([start, b"key"].concat(), b"value".to_vec())]);
         }
     }
 

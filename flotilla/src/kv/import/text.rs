@@ -2,20 +2,9 @@
 
 use super::ahead::LookaheadReader;
 use super::fault::ImportReadError;
+use super::format::{BINARY_SIGNATURES, ZIP_SIGNATURE};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, WINDOWS_1252};
 use std::io::{self, ErrorKind, Read};
-
-/// Magic bytes of binary files that users mistake for tables, with advice.
-const BINARY_SIGNATURES: [(&[u8], &str); 8] = [
-    (b"\x1f\x8b", "the file is compressed: unpack it first, as with gunzip"),
-    (b"\x28\xb5\x2f\xfd", "the file is compressed: unpack it first, as with unzstd"),
-    (b"\xfd7zXZ\0", "the file is compressed: unpack it first, as with unxz"),
-    (b"BZh91AY&SY", "the file is compressed: unpack it first, as with bunzip2"),
-    (b"\xd0\xcf\x11\xe0", "the file is an old workbook or document: save its table as CSV first"),
-    (b"%PDF-", "the file is a PDF document, not text"),
-    (b"SQLite format 3\0", "the file is a database of SQLite: export its table as CSV first"),
-    (b"\x89PNG", "the file is an image, not text"),
-];
 
 /// Enough of an archive to see its first file's name.
 const ARCHIVE_BYTES: usize = 100;
@@ -31,7 +20,7 @@ pub(super) fn open_decoded(
     let mut source = LookaheadReader::new(source);
     // Do not wait for more input after a short typed line.
     let head = source.peek_until(|head| head.len() >= 16 || head.contains(&b'\n'));
-    if head.starts_with(b"PK\x03\x04") {
+    if head.starts_with(ZIP_SIGNATURE) {
         return Err(describe_archive(source.peek_until(|head| head.len() >= ARCHIVE_BYTES)).into());
     }
     if let Some((_, what)) = BINARY_SIGNATURES.iter().find(|(start, _)| head.starts_with(start)) {
