@@ -147,7 +147,7 @@ async fn run_in_turn(names: &[&str], ports: Ports) {
             let commands =
                 BTreeSet::from_iter(index_rows(&text).map(|[.., command]| command.trim_matches('`')));
             let new = commands.into_iter().filter(|command| !pages.lines().any(|line| line == *command));
-            steps.extend(new.map(|command| script(&format!("{command} >/dev/null"))));
+            steps.extend(new.map(|command| script(&format!("{command} >output || (tail output; exit 1)"))));
         } else {
             steps.extend(Page::parse(&text).steps);
             steps.push(script(solution(name)));
