@@ -1,6 +1,6 @@
 //! The faults that tests inject into a cluster of real processes while clients work.
 
-use crate::{Cluster, Network};
+use crate::{Cluster, ProxiedPeerNetwork};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -33,7 +33,7 @@ impl Fault {
         self,
         victims: &BTreeSet<u64>,
         cluster: &mut Cluster,
-        network: &Network,
+        network: &ProxiedPeerNetwork,
         meanwhile: impl AsyncFnOnce(),
     ) {
         match self {

@@ -26,7 +26,7 @@ pub use cluster::{Cluster, Shape};
 pub use dice::Dice;
 pub use fault::Fault;
 pub use http::http;
-pub use network::Network;
+pub use network::{ProxiedPeerNetwork, ProxiedPeerNetwork as Network};
 pub use node::{Node, Program, Run, WITHOUT_OWN_TELEMETRY, run};
 pub use operator::{ShardView, ShardView as Place, owner_and_target};
 pub use ports::Ports;

@@ -26,9 +26,9 @@ struct LinkConditions {
 
 /// The links between a cluster's nodes. Clients still reach every node.
 #[derive(Debug)]
-pub struct Network(watch::Sender<LinkConditions>);
+pub struct ProxiedPeerNetwork(watch::Sender<LinkConditions>);
 
-impl Network {
+impl ProxiedPeerNetwork {
     /// Moves each node of a cluster that is not started yet behind a proxy. The proxies end with the test's runtime.
     ///
     /// # Panics

@@ -13,7 +13,7 @@ use client::Client;
 use progress::{Goal, PARTITIONS, Progress};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tests::{Cluster, Dice, Fault, Network, Ports, Shape, eventually};
+use tests::{Cluster, Dice, Fault, Ports, ProxiedPeerNetwork, Shape, eventually};
 use tokio::time::{Instant, sleep};
 use workload::Workload;
 
@@ -54,11 +54,11 @@ async fn the_log_has_no_anomalies_under_faults() {
     assert!(history.iter().any(|event| matches!(event, Event::Aborted { .. })), "no transaction was aborted");
 }
 
-async fn start_cluster() -> (Cluster, Network, Vec<String>) {
+async fn start_cluster() -> (Cluster, ProxiedPeerNetwork, Vec<String>) {
     let settings = vec!["services.kafka.enabled=true".to_owned()];
     let shape = Shape { nodes: NODES as u16, groups: DATA_GROUPS as u32, settings, ..Shape::default() };
     let mut cluster = Cluster::prepare(&shape);
-    let network = Network::interpose(&mut cluster).await;
+    let network = ProxiedPeerNetwork::interpose(&mut cluster).await;
     let brokers: Vec<String> = (0..NODES).map(|_| Ports::take(1).address(0)).collect();
     for (node, broker) in (1..).zip(&brokers) {
         cluster.node(node).set(&format!("services.kafka.listen={broker}"));
@@ -80,7 +80,7 @@ async fn sealed_segments(cluster: &Cluster) -> Option<u64> {
 /// Each kind of fault hits a data group's leader, and lasts until the clients have reached `goal` in spite of it.
 async fn fail_leaders(
     cluster: &mut Cluster,
-    network: &Network,
+    network: &ProxiedPeerNetwork,
     workload: &Workload,
     dice: &mut Dice,
     goal: Goal,
@@ -96,7 +96,12 @@ async fn fail_leaders(
 
 /// Each kind of fault hits up to all nodes, at times for longer than a session or a transaction may last. Raft groups may
 /// lose their quorum, so the clients need not progress.
-async fn fail_several_nodes(cluster: &mut Cluster, network: &Network, workload: &Workload, dice: &mut Dice) {
+async fn fail_several_nodes(
+    cluster: &mut Cluster,
+    network: &ProxiedPeerNetwork,
+    workload: &Workload,
+    dice: &mut Dice,
+) {
     for fault in Fault::ALL {
         workload.await_progress("before a fault", Progress::is_complete).await;
         let victims: BTreeSet<u64> = (0..NODES).map(|_| dice.within(1..NODES + 1)).collect();

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tests::{Cluster, Network, Run, Shape, eventually, run};
+use tests::{Cluster, ProxiedPeerNetwork, Run, Shape, eventually, run};
 use tokio::time::{Instant, sleep};
 
 const ACCOUNTS: u64 = 40;
@@ -156,7 +156,7 @@ async fn backups_under_load_are_consistent() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_under_load_succeeds_on_slow_links() {
     let mut cluster = Cluster::prepare(&Shape { groups: GROUPS, ..Shape::default() });
-    let network = Network::interpose(&mut cluster).await;
+    let network = ProxiedPeerNetwork::interpose(&mut cluster).await;
     cluster.start_all().await;
     let client = open_accounts(&cluster).await;
     eventually("each node leads a group, so that no leader moves", async || {

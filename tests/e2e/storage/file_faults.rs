@@ -11,7 +11,7 @@ use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
-use tests::{Cluster, Dice, Fault, Network, Ports, Shape, eventually, http};
+use tests::{Cluster, Dice, Fault, Ports, ProxiedPeerNetwork, Shape, eventually, http};
 use tokio::time::{Instant, sleep};
 use uploader::{BUCKET, Endpoint, History, POOL_BYTES, Protocol, Uploader, Workload};
 
@@ -71,11 +71,11 @@ async fn no_acknowledged_file_is_lost() {
         .await;
 }
 
-async fn start_cluster() -> (Cluster, Network, Vec<Endpoint>) {
+async fn start_cluster() -> (Cluster, ProxiedPeerNetwork, Vec<Endpoint>) {
     let settings = vec!["services.s3.enabled=true".to_owned()];
     let shape = Shape { nodes: NODES as u16, groups: 2, settings, ..Shape::default() };
     let mut cluster = Cluster::prepare(&shape);
-    let network = Network::interpose(&mut cluster).await;
+    let network = ProxiedPeerNetwork::interpose(&mut cluster).await;
     let mut endpoints = Vec::new();
     for id in 1..=NODES {
         let (node, s3) = (cluster.node(id), Ports::take(1).address(0));

@@ -15,7 +15,7 @@ use samples::SampleWriter;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tests::{Cluster, Dice, Fault, Network, Ports, Shape, eventually};
+use tests::{Cluster, Dice, Fault, Ports, ProxiedPeerNetwork, Shape, eventually};
 use tokio::time::{Instant, sleep};
 use workload::{Endpoint, Workload};
 
@@ -65,7 +65,7 @@ async fn no_acknowledged_line_or_sample_is_lost() {
     }
 }
 
-async fn start_cluster() -> (Cluster, Network, Vec<Endpoint>) {
+async fn start_cluster() -> (Cluster, ProxiedPeerNetwork, Vec<Endpoint>) {
     // Both stores seal about once a second, so that faults hit seals and merges.
     let settings = [
         "syslog.enabled=true",
@@ -76,7 +76,7 @@ async fn start_cluster() -> (Cluster, Network, Vec<Endpoint>) {
     ];
     let settings = settings.map(|setting| format!("services.{setting}")).into();
     let mut cluster = Cluster::prepare(&Shape { nodes: NODES as u16, settings, ..Shape::default() });
-    let network = Network::interpose(&mut cluster).await;
+    let network = ProxiedPeerNetwork::interpose(&mut cluster).await;
     let endpoints = Vec::from_iter(
         cluster.seeds().into_iter().map(|http| Endpoint { http, syslog: Ports::take(1).address(0) }),
     );
@@ -88,7 +88,12 @@ async fn start_cluster() -> (Cluster, Network, Vec<Endpoint>) {
 }
 
 /// Continues until both stores have merged segments, so a slow machine tests as much as a fast one.
-async fn inject_faults(cluster: &mut Cluster, network: &Network, workload: &Workload, dice: &mut Dice) {
+async fn inject_faults(
+    cluster: &mut Cluster,
+    network: &ProxiedPeerNetwork,
+    workload: &Workload,
+    dice: &mut Dice,
+) {
     let end = Instant::now() + Fault::test_duration(0);
     // The leader also seals and merges.
     for fault in Fault::ALL {
