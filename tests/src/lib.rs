@@ -10,7 +10,6 @@
 
 mod binary;
 mod cluster;
-mod dice;
 mod fault;
 mod http;
 mod network;
@@ -18,12 +17,10 @@ mod node;
 mod operator;
 mod ports;
 mod small_disks;
-mod wait;
 mod wall_clock;
 
 pub use binary::{binary, build};
 pub use cluster::{Cluster, Shape};
-pub use dice::Dice;
 pub use fault::Fault;
 pub use http::http;
 pub use network::{ProxiedPeerNetwork, ProxiedPeerNetwork as Network};
@@ -31,5 +28,5 @@ pub use node::{Node, Program, Run, WITHOUT_OWN_TELEMETRY, run};
 pub use operator::{ShardView, ShardView as Place, owner_and_target};
 pub use ports::Ports;
 pub use small_disks::SmallDisks;
-pub use wait::{TEST_TIMEOUT, eventually};
+pub use test_support::{Dice, TEST_TIMEOUT, eventually, eventually_within, printed_seed, rounds};
 pub use wall_clock::WallClock;

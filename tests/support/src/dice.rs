@@ -7,25 +7,28 @@ use std::io::Write;
 /// The variable that repeats a run.
 const VARIABLE: &str = "FLOTILLA_TEST_SEED";
 
+/// The seed in `FLOTILLA_TEST_SEED`, or a fresh one; prints it after the name `test`.
+///
+/// # Panics
+/// If the variable is no number.
+pub fn printed_seed(test: &str) -> u64 {
+    let seed = match std::env::var(VARIABLE) {
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{VARIABLE} must be a whole number, not {text}")),
+        // A hasher's keys are the standard library's one source of randomness.
+        Err(_) => RandomState::new().hash_one(test) % 1_000_000_000,
+    };
+    writeln!(std::io::stdout(), "{test}: {VARIABLE}={seed}").expect("stdout of a test is open");
+    seed
+}
+
 /// A small random generator (splitmix64).
 #[derive(Debug)]
 pub struct Dice(u64);
 
 impl Dice {
-    /// A generator seeded from `FLOTILLA_TEST_SEED`, or with a fresh seed; prints the seed after the name `test`.
-    ///
-    /// # Panics
-    /// If the variable is no number.
+    /// A generator with the [`printed_seed`] of `test`.
     pub fn roll(test: &str) -> Self {
-        let seed = match std::env::var(VARIABLE) {
-            Ok(text) => {
-                text.parse().unwrap_or_else(|_| panic!("{VARIABLE} must be a whole number, not {text}"))
-            }
-            // A hasher's keys are the standard library's one source of randomness.
-            Err(_) => RandomState::new().hash_one(test),
-        };
-        writeln!(std::io::stdout(), "{test}: {VARIABLE}={seed}").expect("stdout of a test is open");
-        Self(seed)
+        Self(printed_seed(test))
     }
 
     /// A generator for a task of its own, seeded by a [`draw`](Self::draw) from the test's generator.

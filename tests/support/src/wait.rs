@@ -1,6 +1,5 @@
 //! Waiting for conditions. The timeout only detects hangs: a slow machine makes a test slow, but does not fail it.
 
-use std::future::Future;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -15,16 +14,27 @@ const PACE: Duration = Duration::from_millis(20);
 ///
 /// # Panics
 /// If no poll returns a value within [`TEST_TIMEOUT`]; `what` describes the condition.
-pub async fn eventually<T, F>(what: &str, mut look: impl FnMut() -> F) -> T
+pub async fn eventually<T, F>(what: &str, look: impl FnMut() -> F) -> T
 where
     F: Future<Output = Option<T>>,
 {
-    let until = Instant::now() + TEST_TIMEOUT;
+    eventually_within(TEST_TIMEOUT, what, look).await
+}
+
+/// [`eventually`] with another timeout: for a longer wait, or for a bound in simulated time.
+///
+/// # Panics
+/// If no poll returns a value within `timeout`.
+pub async fn eventually_within<T, F>(timeout: Duration, what: &str, mut look: impl FnMut() -> F) -> T
+where
+    F: Future<Output = Option<T>>,
+{
+    let until = Instant::now() + timeout;
     loop {
         if let Ok(Some(found)) = tokio::time::timeout_at(until, look()).await {
             return found;
         }
-        assert!(Instant::now() < until, "waited {TEST_TIMEOUT:?} in vain until {what}");
+        assert!(Instant::now() < until, "waited {timeout:?} in vain until {what}");
         tokio::time::sleep(PACE).await;
     }
 }
