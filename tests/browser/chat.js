@@ -2,24 +2,11 @@
 // Browser tests of /chat: node chat.js BINARY, with Chromium's path in CHROMIUM. `run` provides both.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
-import { chromium } from "playwright-core";
+import { test } from "node:test";
 import { dev, servers } from "./cluster.js";
-import { HANGS_MS, openIn } from "./page.js";
+import { HANGS_MS, open } from "./page.js";
 
 /** @typedef {import("playwright-core").Page} Page */
-
-const binary = process.argv[2];
-assert(binary, "the flotilla binary's path is missing");
-
-/** @type {import("playwright-core").Browser} */
-let browser;
-
-before(async () => {
-  // Chromium's sandbox does not work for root, and the pages are our own.
-  browser = await chromium.launch({ executablePath: process.env.CHROMIUM, chromiumSandbox: false });
-});
-after(() => browser.close());
 
 /**
  * Opens the chat and signs a user in.
@@ -28,7 +15,7 @@ after(() => browser.close());
  * @param {import("playwright-core").BrowserContextOptions} [options]
  */
 async function enter(node, name, options) {
-  const { page, faults } = await openIn(browser, `${node}/chat`, options);
+  const { page, faults } = await open(`${node}/chat`, options);
   await page.getByLabel("Your name here").fill(name);
   await page.getByRole("button", { name: "Come in" }).click();
   await page.getByLabel("Message", { exact: true }).waitFor();
@@ -45,8 +32,7 @@ async function say(page, text) {
 }
 
 test("people talk at different nodes, and text stays text", { timeout: HANGS_MS }, async (t) => {
-  const cluster = await dev(binary);
-  t.after(cluster.end);
+  const cluster = await dev(t);
   const ann = await enter(cluster.url(1), "ann");
   const bob = await enter(cluster.url(2), "bob", { viewport: { width: 390, height: 780 }, colorScheme: "dark" });
   const text = "<img src=x onerror=alert(1)> & \"bob\"";
@@ -70,8 +56,7 @@ test("people talk at different nodes, and text stays text", { timeout: HANGS_MS 
 });
 
 test("a room goes on at another node when its own is killed, with all that was said", { timeout: HANGS_MS }, async (t) => {
-  const cluster = await servers(binary, (port) => ["--set", "services.chat.enabled=true", "--set", `services.chat.listen=127.0.0.1:${port}`]);
-  t.after(cluster.end);
+  const cluster = await servers(t, (port) => ["--set", "services.chat.enabled=true", "--set", `services.chat.listen=127.0.0.1:${port}`]);
   const ann = await enter(cluster.url(1), "ann");
   const bob = await enter(cluster.url(2), "bob");
   await say(ann.page, "before");

@@ -1,6 +1,7 @@
 // @ts-check
-// Clusters for tests in a browser: `flotilla dev`, or three `flotilla server`, on ports of their own.
+// Clusters for tests in a browser: `flotilla dev`, or three `flotilla server`, on ports of their own. Each ends with its test.
 
+import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
@@ -11,6 +12,10 @@ import { createInterface } from "node:readline";
 import { setTimeout as pause } from "node:timers/promises";
 
 /** @typedef {import("node:child_process").ChildProcess} ChildProcess */
+/** @typedef {import("node:test").TestContext} TestContext */
+
+const binary = process.argv[2];
+assert(binary, "the flotilla binary's path is missing");
 
 // Below the ephemeral port range.
 const PORTS = { first: 20_000, last: 31_000 };
@@ -44,28 +49,29 @@ async function isFree(port) {
 
 /**
  * `flotilla dev`, once it is ready.
- * @param {string} binary
- * @returns {Promise<{ url: (node: number) => string, end: () => Promise<void> }>}
+ * @param {TestContext} t
+ * @returns {Promise<{ url: (node: number) => string }>}
  */
-export async function dev(binary) {
+export async function dev(t) {
   const port = await freePort();
   const cluster = spawn(binary, ["dev", "--port", String(port)], { stdio: ["ignore", "pipe", "ignore"] });
+  t.after(() => end(cluster, "SIGTERM"));
   let isReady = false;
   for await (const line of createInterface({ input: cluster.stdout })) {
     isReady = line.startsWith("ready: ");
     if (isReady) break;
   }
   if (!isReady) throw new Error("flotilla dev ended before it was ready: see what it says on the command line");
-  return { url: (node) => `http://127.0.0.1:${port + node}`, end: () => end(cluster, "SIGTERM") };
+  return { url: (node) => `http://127.0.0.1:${port + node}` };
 }
 
 /**
  * Three nodes, each a process, once they are ready.
- * @param {string} binary
+ * @param {TestContext} t
  * @param {(port: number) => string[]} [more] further options of a node, given a port of its own
- * @returns {Promise<{ url: (node: number) => string, kill: (node: number) => Promise<void>, end: () => Promise<void> }>}
+ * @returns {Promise<{ url: (node: number) => string, kill: (node: number) => Promise<void> }>}
  */
-export async function servers(binary, more = () => []) {
+export async function servers(t, more = () => []) {
   const port = await freePort();
   const data = await mkdtemp(join(tmpdir(), "flotilla-browser-"));
   const [http, peer] = [0, 100].map((above) => (/** @type {number} */ node) => `127.0.0.1:${port + above + node}`);
@@ -77,22 +83,17 @@ export async function servers(binary, more = () => []) {
   });
   const kill = async (/** @type {number} */ node) => end(nodes[node - 1], "SIGKILL");
   const url = (/** @type {number} */ node) => `http://${http(node)}`;
-  const endAll = async () => {
+  t.after(async () => {
     await Promise.all([1, 2, 3].map(kill));
     await rm(data, { recursive: true, force: true });
-  };
-  try {
-    for (const [index, process] of nodes.entries()) {
-      while (!(await isReady(url(index + 1)))) {
-        if (process.exitCode !== null) throw new Error(`node ${index + 1} ended with ${process.exitCode}`);
-        await pause(50);
-      }
+  });
+  for (const [index, process] of nodes.entries()) {
+    while (!(await isReady(url(index + 1)))) {
+      if (process.exitCode !== null) throw new Error(`node ${index + 1} ended with ${process.exitCode}`);
+      await pause(50);
     }
-  } catch (error) {
-    await endAll();
-    throw error;
   }
-  return { url, kill, end: endAll };
+  return { url, kill };
 }
 
 /** @param {string} url */

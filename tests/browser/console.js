@@ -4,27 +4,12 @@
 // Every wait is for a visible condition. The only timeout ends a hung test.
 
 import assert from "node:assert/strict";
-import { after, before, test } from "node:test";
-import { chromium } from "playwright-core";
+import { test } from "node:test";
 import { dev, servers } from "./cluster.js";
-import { HANGS_MS, openIn } from "./page.js";
+import { HANGS_MS, open } from "./page.js";
 import { PREFIX, proxy } from "./proxy.js";
 
 /** @typedef {import("playwright-core").Page} Page */
-
-const binary = process.argv[2];
-assert(binary, "the flotilla binary's path is missing");
-
-/** @type {import("playwright-core").Browser} */
-let browser;
-
-before(async () => {
-  // Chromium's sandbox does not work for root, and the pages are our own.
-  browser = await chromium.launch({ executablePath: process.env.CHROMIUM, chromiumSandbox: false });
-});
-after(() => browser.close());
-
-const open = (/** @type {string} */ url) => openIn(browser, url);
 
 /**
  * The node that leads group 1, as the table of the overview shows it.
@@ -41,8 +26,7 @@ async function leader(page, butNot) {
 }
 
 test("an election is seen after a node is stopped by its button, and writes go on", { timeout: HANGS_MS }, async (t) => {
-  const cluster = await dev(binary);
-  t.after(cluster.end);
+  const cluster = await dev(t);
   const first = await open(cluster.url(1));
   const old = await leader(first.page);
   // The page must not navigate.
@@ -137,8 +121,7 @@ async function keys(page) {
 }
 
 test("a page goes on at another node when its own is killed", { timeout: HANGS_MS }, async (t) => {
-  const cluster = await servers(binary);
-  t.after(cluster.end);
+  const cluster = await servers(t);
   const { page, faults } = await open(`${cluster.url(1)}/shards`);
   await page.getByText("node 1 of").waitFor();
   await page.waitForFunction(() => document.querySelector("#through.live"));

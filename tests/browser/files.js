@@ -4,20 +4,12 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
-import { chromium } from "playwright-core";
 import { dev } from "./cluster.js";
-import { HANGS_MS, openIn } from "./page.js";
-
-const binary = process.argv[2];
-assert(binary, "the flotilla binary's path is missing");
+import { HANGS_MS, open } from "./page.js";
 
 test("files are uploaded, resumed, downloaded and deleted, and never run", { timeout: HANGS_MS }, async (t) => {
-  // Chromium's sandbox does not work for root, and the pages are our own.
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, chromiumSandbox: false });
-  t.after(() => browser.close());
-  const cluster = await dev(binary);
-  t.after(cluster.end);
-  const { page, faults } = await openIn(browser, `${cluster.url(1)}/files`);
+  const cluster = await dev(t);
+  const { page, faults } = await open(`${cluster.url(1)}/files`);
   const stored = (/** @type {string} */ path) => fetch(`${cluster.url(2)}/v1/files/${path}`);
   const uploads = page.getByRole("list", { name: "Uploads" });
 

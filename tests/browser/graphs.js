@@ -3,12 +3,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { chromium } from "playwright-core";
 import { dev } from "./cluster.js";
-import { HANGS_MS, openIn } from "./page.js";
-
-const binary = process.argv[2];
-assert(binary, "the flotilla binary's path is missing");
+import { HANGS_MS, open } from "./page.js";
 
 const DAY_MS = 86_400_000;
 const HOSTILE = "<img src=x onerror=alert(1)>";
@@ -28,14 +24,10 @@ function exposition() {
 }
 
 test("a metric is found, zoomed, compared and shared, and its labels stay text", { timeout: HANGS_MS }, async (t) => {
-  // Chromium's sandbox does not work for root, and the pages are our own.
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, chromiumSandbox: false });
-  t.after(() => browser.close());
-  const cluster = await dev(binary);
-  t.after(cluster.end);
+  const cluster = await dev(t);
   const imported = await fetch(`${cluster.url(3)}/v1/metrics/import`, { method: "POST", body: exposition() });
   assert(imported.ok, await imported.text());
-  const { page, faults } = await openIn(browser, `${cluster.url(1)}/graphs`);
+  const { page, faults } = await open(`${cluster.url(1)}/graphs`);
   const button = (/** @type {string} */ name, on = page) => on.getByRole("button", { name, exact: true });
   const parameter = (/** @type {string} */ name) => new URL(page.url()).searchParams.get(name);
   await page.getByRole("article").filter({ hasText: "Memory" }).getByRole("button", { name: "node-1" }).waitFor();
@@ -78,7 +70,7 @@ test("a metric is found, zoomed, compared and shared, and its labels stay text",
   await button("Save").click();
   await page.getByRole("heading", { name: "Shop", exact: true }).waitFor();
 
-  const other = await openIn(browser, page.url().replace(cluster.url(1), cluster.url(2)));
+  const other = await open(page.url().replace(cluster.url(1), cluster.url(2)));
   await other.page.getByRole("heading", { name: HOSTILE }).waitFor();
   await other.page.getByRole("cell", { name: "42 kB" }).waitFor();
   assert.equal(await other.page.locator("main img").count(), 0);

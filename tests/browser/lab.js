@@ -3,21 +3,13 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { chromium } from "playwright-core";
 import { dev } from "./cluster.js";
-import { HANGS_MS, openIn } from "./page.js";
-
-const binary = process.argv[2];
-assert(binary, "the flotilla binary's path is missing");
+import { HANGS_MS, open } from "./page.js";
 
 test("a demonstration steps with and without its script, and pages lead to it", { timeout: HANGS_MS }, async (t) => {
-  // Chromium's sandbox does not work for root, and the pages are our own.
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, chromiumSandbox: false });
-  t.after(() => browser.close());
-  const cluster = await dev(binary);
-  t.after(cluster.end);
+  const cluster = await dev(t);
 
-  const { page: plain } = await openIn(browser, `${cluster.url(1)}/lab`, { javaScriptEnabled: false });
+  const { page: plain } = await open(`${cluster.url(1)}/lab`, { javaScriptEnabled: false });
   await plain.getByRole("link", { name: "raft", exact: true }).click();
   await plain.getByText("Change settings").click();
   await plain.getByLabel("nodes", { exact: true }).selectOption("5");
@@ -30,7 +22,7 @@ test("a demonstration steps with and without its script, and pages lead to it", 
   const second = await plain.locator(".lab-sentence").allTextContents();
   assert.equal(second.length, 2);
 
-  const { page, faults } = await openIn(browser, plain.url(), { viewport: { width: 360, height: 740 } });
+  const { page, faults } = await open(plain.url(), { viewport: { width: 360, height: 740 } });
   const fits = () => page.evaluate(() => document.documentElement.scrollWidth <= innerWidth);
   await page.keyboard.press("ArrowRight");
   await page.waitForURL(/step=3/);

@@ -3,25 +3,17 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { chromium } from "playwright-core";
 import { dev } from "./cluster.js";
-import { HANGS_MS, openIn } from "./page.js";
-
-const binary = process.argv[2];
-assert(binary, "the flotilla binary's path is missing");
+import { HANGS_MS, open } from "./page.js";
 
 test("lines are searched, paged and followed, and stay text", { timeout: HANGS_MS }, async (t) => {
-  // Chromium's sandbox does not work for root, and the pages are our own.
-  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, chromiumSandbox: false });
-  t.after(() => browser.close());
-  const cluster = await dev(binary);
-  t.after(cluster.end);
+  const cluster = await dev(t);
   const push = async (/** @type {string} */ body) => {
     assert((await fetch(`${cluster.url(2)}/v1/logs?program=shop`, { method: "POST", body })).ok);
   };
   await push(Array.from({ length: 250 }, (_, number) => `order ${number} paid`).join("\n"));
 
-  const { page } = await openIn(browser, `${cluster.url(1)}/logs?program=shop`, { javaScriptEnabled: false });
+  const { page } = await open(`${cluster.url(1)}/logs?program=shop`, { javaScriptEnabled: false });
   const follow = async (/** @type {string} */ name) => {
     await page.getByRole("link", { name, exact: true }).click();
     await page.waitForLoadState();
@@ -40,7 +32,7 @@ test("lines are searched, paged and followed, and stay text", { timeout: HANGS_M
   assert.equal(await page.locator("#line .message").textContent(), "order 120 paid");
 
   const phone = { viewport: { width: 360, height: 740 } };
-  const live = await openIn(browser, `${cluster.url(3)}/logs?q=refund&live=true`, phone);
+  const live = await open(`${cluster.url(3)}/logs?q=refund&live=true`, phone);
   const markup = `refund <img src=x onerror=alert(1)> ${"long".repeat(50)}`;
   for (const [count, line] of ["refund one", markup].entries()) {
     await push(`unrelated\n${line}`);

@@ -1,16 +1,22 @@
 // @ts-check
-// Opens pages for tests.
+// Opens pages for tests, in one Chromium that closes after the last test.
+
+import { after } from "node:test";
+import { chromium } from "playwright-core";
 
 /** A wait that takes longer counts as hung. */
 export const HANGS_MS = 120_000;
 
+// Chromium's sandbox does not work for root, and the pages are our own.
+const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, chromiumSandbox: false });
+after(() => browser.close());
+
 /**
  * Opens a page that must not load external resources or run scripts other than the console's.
- * @param {import("playwright-core").Browser} browser
  * @param {string} url
  * @param {import("playwright-core").BrowserContextOptions} [options]
  */
-export async function openIn(browser, url, options) {
+export async function open(url, options) {
   const context = await browser.newContext(options);
   context.setDefaultTimeout(HANGS_MS);
   const page = await context.newPage();
