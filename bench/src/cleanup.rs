@@ -1,6 +1,6 @@
 //! Removes a run's keys from a shared cluster, whether the run finished, failed or was interrupted.
 //!
-//! A write that arrives after its key was removed would stay forever. So every operation passes a [`OperationGate`], and cleanup
+//! A write that arrives after its key was removed would stay forever. So every operation passes an [`OperationGate`], and cleanup
 //! first closes it, which waits for operations in flight.
 
 use anyhow::{Context, Result, bail};
@@ -40,7 +40,7 @@ pub enum BenchOutcome<S> {
 pub(crate) struct OperationGate(Arc<Semaphore>);
 
 impl OperationGate {
-    pub(crate) fn open() -> Self {
+    fn open() -> Self {
         Self(Arc::new(Semaphore::new(PERMITS as usize)))
     }
 
@@ -63,7 +63,26 @@ impl OperationGate {
     }
 }
 
-/// A run's keys: those under `prefix` that `has` accepts.
+/// A client, and the gate that a run's operations pass.
+#[derive(Clone, Debug)]
+pub(crate) struct GatedClient {
+    pub(crate) client: Client,
+    pub(crate) gate: OperationGate,
+}
+
+impl GatedClient {
+    /// With a new gate, which is open.
+    pub(crate) fn new(client: Client) -> Self {
+        Self { client, gate: OperationGate::open() }
+    }
+
+    pub(crate) async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        let _pass = self.gate.acquire_permit().await;
+        Ok(self.client.put(key, value).await.map(drop)?)
+    }
+}
+
+/// A run's keys: those under `prefix` that `matches` accepts.
 #[derive(Clone, Debug)]
 pub(crate) struct RunKeys {
     pub(crate) prefix: String,
@@ -71,23 +90,25 @@ pub(crate) struct RunKeys {
 }
 
 impl RunKeys {
-    /// Removes the keys and returns their count.
-    async fn remove(&self, client: &Client) -> Result<u64> {
+    /// All keys under `prefix`.
+    pub(crate) fn under(prefix: &str) -> Self {
+        Self { prefix: prefix.to_owned(), matches: |_| true }
+    }
+
+    async fn remove(&self, client: &Client) -> Result<()> {
         let range = Range { page_records: PAGE_KEYS, page_bytes: PAGE_BYTES, ..Range::prefix(&self.prefix) };
-        let (mut scan, mut removed) = (client.scan(range), 0);
+        let mut scan = client.scan(range);
         while let Some(page) = scan.next_page().await? {
             let own = page.records.iter().filter(|record| (self.matches)(&record.key));
-            for reply in
-                client.batch(own.map(|record| Operation::delete(&record.key, WritePrecondition::Any))).await
-            {
+            let deletes = own.map(|record| Operation::delete(&record.key, WritePrecondition::Any));
+            for reply in client.batch(deletes).await {
                 match reply {
-                    Ok(_) => removed += 1,
-                    Err(Error::NotFound) => {}
+                    Ok(_) | Err(Error::NotFound) => {}
                     Err(error) => return Err(error.into()),
                 }
             }
         }
-        Ok(removed)
+        Ok(())
     }
 }
 
@@ -96,8 +117,7 @@ impl RunKeys {
 /// # Errors
 /// The error of `work`, or else of the cleanup.
 pub(crate) async fn run_with_cleanup<S>(
-    client: &Client,
-    gate: &OperationGate,
+    GatedClient { client, gate }: &GatedClient,
     own: &[RunKeys],
     work: impl Future<Output = Result<()>>,
     mut stop: impl AsyncFnMut() -> S,

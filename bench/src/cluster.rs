@@ -4,7 +4,7 @@
 use crate::ports;
 use crate::servers::{START_TIME, ServerCommand, ServerProcesses};
 use anyhow::{Context, Result};
-use client::Credentials;
+use client::{Client, Config, Credentials};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -149,12 +149,17 @@ impl LocalCluster {
         servers.poll_until("flotilla's nodes are ready", time, ready).await
     }
 
+    /// A client of the nodes, with its own connections.
+    pub(crate) async fn connect(&self, config: Config) -> Result<Client> {
+        crate::connect_with(&self.http, self.credentials.clone(), config).await
+    }
+
     /// An HTTP client for the nodes, with its own connections.
     ///
     /// # Errors
     /// The HTTP client cannot be built.
     pub(crate) fn http_client(&self) -> Result<reqwest::Client> {
-        crate::build_http_client_with(&self.credentials)
+        crate::build_http_client(&self.credentials)
     }
 }
 

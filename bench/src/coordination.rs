@@ -1,12 +1,13 @@
 //! Benchmarks coordination: transactions compared with puts, lease renewals and sequences.
 
-use crate::cleanup::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
+use crate::cleanup::{BenchOutcome, GatedClient, RunKeys, run_with_cleanup};
 use crate::print_result;
 use crate::tally::LatencyStats;
+use crate::tasks::join_tasks;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use client::{Client, ClusterTopology, Error, WritePrecondition};
-use futures_util::future::BoxFuture;
+use client::{Client, ClusterTopology, Lease, WritePrecondition};
+use futures_util::future::try_join_all;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -40,33 +41,24 @@ pub async fn run<S>(
     args: &CoordinationArgs,
     stop: impl AsyncFnMut() -> S,
 ) -> Result<BenchOutcome<S>> {
-    let client = crate::connect(nodes, client::Config::default()).await?;
-    let gate = OperationGate::open();
-    let own = [RunKeys { prefix: PREFIX.to_owned(), matches: |key| key.starts_with(PREFIX.as_bytes()) }];
-    run_with_cleanup(&client, &gate, &own, measure(args, &client, &gate), stop).await
+    let client = GatedClient::new(crate::connect(nodes).await?);
+    run_with_cleanup(&client, &[RunKeys::under(PREFIX)], measure(args, &client), stop).await
 }
 
-async fn measure(args: &CoordinationArgs, client: &Client, gate: &OperationGate) -> Result<()> {
-    let cluster = client.cluster().await?;
-    compare_latencies(args, client, &cluster, gate).await?;
-    let transaction: BenchOperation = |client, caller, count| {
-        Box::pin(async move {
-            let [one, other] = [0, 1].map(|half| format!("{PREFIX}{caller}/{half}"));
-            client
-                .transaction()
-                .put(one, count.to_string())
-                .put(other, count.to_string())
-                .commit()
-                .await
-                .map(drop)
-        })
-    };
-    let number: BenchOperation = |client, caller, _| {
-        Box::pin(async move { client.put_next(format!("{PREFIX}{caller}/"), "x").await.map(drop) })
-    };
-    measure_throughput(args, client, gate, ("transactions of two keys", transaction)).await?;
-    measure_throughput(args, client, gate, ("numbers, each caller's own sequence", number)).await?;
-    measure_lease_renewals(args, client, gate).await
+async fn measure(args: &CoordinationArgs, gated: &GatedClient) -> Result<()> {
+    compare_latencies(args, gated).await?;
+    let callers = 0..args.callers;
+    measure_throughput(args, gated, "transactions of two keys", callers.clone().map(Caller::Transact))
+        .await?;
+    measure_throughput(
+        args,
+        gated,
+        "numbers, each caller's own sequence",
+        callers.clone().map(Caller::Number),
+    )
+    .await?;
+    let leases = try_join_all(callers.map(|_| gated.client.lease(TTL))).await?;
+    measure_throughput(args, gated, "leases kept alive", leases.into_iter().map(Caller::KeepAlive)).await
 }
 
 /// Two keys in one shard or in different shards. The two pairs share no key, because a cross-shard transaction keeps its
@@ -82,12 +74,11 @@ fn pick_key_pair(cluster: &ClusterTopology, are_together: bool) -> Result<[Strin
 /// Interleaves sequential puts and transactions, so that noise affects them equally.
 async fn compare_latencies(
     args: &CoordinationArgs,
-    client: &Client,
-    cluster: &ClusterTopology,
-    gate: &OperationGate,
+    GatedClient { client, gate }: &GatedClient,
 ) -> Result<()> {
-    let (together, apart) = (pick_key_pair(cluster, true)?, pick_key_pair(cluster, false)?);
-    let mut tallies = [LatencyStats::new()?, LatencyStats::new()?, LatencyStats::new()?];
+    let cluster = client.cluster().await?;
+    let (together, apart) = (pick_key_pair(&cluster, true)?, pick_key_pair(&cluster, false)?);
+    let mut tallies: [LatencyStats; 3] = Default::default();
     for first in [&together[0], &apart[0]] {
         client.put(first, "").await?;
     }
@@ -117,64 +108,57 @@ async fn compare_latencies(
     ))
 }
 
-/// One operation, given the caller's index and the operation's index.
-type BenchOperation = fn(Client, u32, u64) -> BoxFuture<'static, Result<(), Error>>;
-
-async fn measure_throughput(
-    args: &CoordinationArgs,
-    client: &Client,
-    gate: &OperationGate,
-    (what, work): (&str, BenchOperation),
-) -> Result<()> {
-    let until = Instant::now() + Duration::from_secs(args.seconds);
-    let mut callers = JoinSet::new();
-    for caller in 0..args.callers {
-        let (client, gate) = (client.clone(), gate.clone());
-        callers.spawn(async move {
-            let mut count = 0;
-            while Instant::now() < until {
-                let _pass = gate.acquire_permit().await;
-                work(client.clone(), caller, count).await?;
-                count += 1;
-            }
-            Ok::<u64, Error>(count)
-        });
-    }
-    print_throughput(args, callers, what).await
+/// What one caller repeats. Those with an index have keys of their own.
+enum Caller {
+    Transact(u32),
+    Number(u32),
+    KeepAlive(Lease),
 }
 
-async fn measure_lease_renewals(
+impl Caller {
+    /// Executes the caller's operation number `count`.
+    async fn execute(&mut self, client: &Client, count: u64) -> Result<()> {
+        match self {
+            Self::Transact(caller) => {
+                let [one, other] = [0, 1].map(|half| format!("{PREFIX}{caller}/{half}"));
+                client
+                    .transaction()
+                    .put(one, count.to_string())
+                    .put(other, count.to_string())
+                    .commit()
+                    .await?;
+            }
+            Self::Number(caller) => drop(client.put_next(format!("{PREFIX}{caller}/"), "x").await?),
+            Self::KeepAlive(lease) => lease.keep_alive().await?,
+        }
+        Ok(())
+    }
+}
+
+/// Runs the callers concurrently, without a warm-up, and prints how many operations they complete.
+async fn measure_throughput(
     args: &CoordinationArgs,
-    client: &Client,
-    gate: &OperationGate,
+    gated: &GatedClient,
+    what: &str,
+    callers: impl Iterator<Item = Caller>,
 ) -> Result<()> {
-    let mut callers = JoinSet::new();
-    let leases = futures_util::future::try_join_all((0..args.callers).map(|_| client.lease(TTL))).await?;
     let until = Instant::now() + Duration::from_secs(args.seconds);
-    for mut lease in leases {
-        let gate = gate.clone();
-        callers.spawn(async move {
+    let mut tasks = JoinSet::new();
+    for mut caller in callers {
+        let GatedClient { client, gate } = gated.clone();
+        tasks.spawn(async move {
             let mut count = 0;
             while Instant::now() < until {
                 let _pass = gate.acquire_permit().await;
-                lease.keep_alive().await?;
+                caller.execute(&client, count).await?;
                 count += 1;
             }
-            lease.revoke().await?;
+            if let Caller::KeepAlive(lease) = caller {
+                lease.revoke().await?;
+            }
             Ok(count)
         });
     }
-    print_throughput(args, callers, "leases kept alive").await
-}
-
-async fn print_throughput(
-    args: &CoordinationArgs,
-    mut callers: JoinSet<Result<u64, Error>>,
-    what: &str,
-) -> Result<()> {
-    let mut done = 0;
-    while let Some(count) = callers.join_next().await {
-        done += count??;
-    }
+    let done: u64 = join_tasks(tasks).await?.into_iter().sum();
     print_result(&format!("{} callers: {} {what} a second", args.callers, done / args.seconds))
 }

@@ -8,26 +8,23 @@ mod point;
 mod row;
 mod watchers;
 
-use crate::cleanup::{BenchOutcome, OperationGate};
+use crate::cleanup::{BenchOutcome, GatedClient};
 use crate::cluster::LocalCluster;
 use crate::harness::HarnessArgs;
-use crate::html::HtmlReport;
 use crate::keys::{KeyDistribution, KeyGenerator, shared_key};
-use crate::load::{FILLERS, connect, fill_cluster};
+use crate::load::{FILLERS, client_config, fill_cluster};
 use crate::measure::{MeasurementPlan, measure};
-use crate::plot::Plot;
 use crate::probe::HardwareBaseline;
 use crate::process::{ProcessUsage, memory_available_bytes};
-use crate::report::{OutputFormat, ReportProperty, Table, print_properties, report_property};
+use crate::report::Report;
 use crate::servers::ServerProcesses;
 use crate::workload::{LoadGenerator, OperationMix, Workload};
 use anyhow::{Context, Result};
 use clap::Args;
-use client::Client;
 use point::{ScalingPoint, ScalingSeries};
 use row::{RecoveryTimes, ScalingRow, WorkloadStats, build_plots};
 use serde_json::json;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 use watchers::KeyWatchers;
@@ -85,109 +82,80 @@ pub async fn run<S>(
     flotilla: &Path,
     stop: impl Future<Output = S>,
 ) -> Result<BenchOutcome<S>> {
-    let work =
-        async |dir: &Path, servers: &mut ServerProcesses| measure_all(args, flotilla, dir, servers).await;
-    args.trial.run("growth", work, stop).await
+    let work = async |servers: &mut ServerProcesses, report: &mut Report| {
+        let machine = HardwareBaseline::measure(&servers.dir).await?;
+        let measured =
+            format!("puts and gets of each cluster for {} s each, after a fifth of it", args.seconds);
+        let mut facts = vec![("measured", measured)];
+        facts.extend(args.series.iter().map(|series| (series.name(), series.describe_fixed_parameters())));
+        report.print_setup(&machine, facts)?;
+        for &series in &args.series {
+            measure_series(series, args, flotilla, servers, report).await?;
+        }
+        Ok(())
+    };
+    args.trial.run("growth", "flotilla as it grows", work, stop).await
 }
 
-/// Measures everything, prints it, and returns it as a page.
-async fn measure_all(
+/// Measures and prints point by point, and then what each plot shows.
+async fn measure_series(
+    series: ScalingSeries,
     args: &GrowthArgs,
     flotilla: &Path,
-    dir: &Path,
     servers: &mut ServerProcesses,
-) -> Result<HtmlReport> {
-    let (probe, output) = (HardwareBaseline::measure(dir).await?, args.trial.output);
-    let mut facts = probe.facts();
-    facts.push(report_property(
-        "measured",
-        format!("puts and gets of each cluster for {} s each, after a fifth of it", args.seconds),
-    ));
-    facts.extend(
-        args.series.iter().map(|series| report_property(series.name(), series.describe_fixed_parameters())),
-    );
-    print_properties(output, &facts, &probe.json())?;
-    let mut page =
-        HtmlReport { title: "flotilla as it grows".to_owned(), facts, plots: vec![], tables: vec![] };
-    for &series in &args.series {
-        let mut table = ScalingRow::table(series);
-        output.print(&table.header(), None)?;
-        let mut rows = Vec::new();
-        for point in series.points(args) {
-            if let Some(why) = point.skip_reason(memory_available_bytes()?) {
-                page.facts.push(report_skipped_point(output, &point, why)?);
-                continue;
-            }
-            crate::print_progress(&format!("{}: a new cluster", point.name()))?;
-            let measured = measure_point(&point, args, flotilla, dir, servers).await;
-            // A dead server explains failed operations, so check for that first.
-            servers.check_running()?;
-            let row = measured.with_context(|| point.name())?;
-            remove_cluster(&point, dir, servers).await?;
-            print_row(output, &mut table, &row)?;
-            rows.push(row);
+    report: &mut Report,
+) -> Result<()> {
+    let mut table = ScalingRow::table(series);
+    report.print_text(&table.header())?;
+    for point in series.points(args) {
+        if let Some(why) = point.skip_reason(memory_available_bytes()?) {
+            let object = json!({"kind": "left-out", "series": series, "at": point.at, "why": why});
+            report.print(&format!("{}: {why}", point.name()), object)?;
+            report.page.add_fact(&point.name(), why);
+            continue;
         }
-        let plots = build_plots(series, &rows);
-        print_trends(output, &plots)?;
-        page.plots.extend(plots);
-        page.tables.push((series.name().to_owned(), table));
+        crate::print_progress(&format!("{}: a new cluster", point.name()))?;
+        let data =
+            servers.create_dir(&format!("{}-{}", series.name(), point.at)).with_context(|| point.name())?;
+        let measured = measure_point(&point, args, flotilla, &data, servers).await;
+        // A dead server explains failed operations, so check for that first.
+        servers.check_running()?;
+        let row = measured.with_context(|| point.name())?;
+        servers.kill_all().await?;
+        std::fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
+        report.print_row(&mut table, row)?;
     }
-    Ok(page)
-}
-
-fn print_row(output: OutputFormat, table: &mut Table, row: &ScalingRow) -> Result<()> {
-    let mut object = serde_json::to_value(row)?;
-    object["kind"] = json!("row");
-    output.print(&table.add(row.cells()), Some(&object.to_string()))
-}
-
-/// Prints why a point is skipped and returns that for the report.
-fn report_skipped_point(output: OutputFormat, point: &ScalingPoint, why: String) -> Result<ReportProperty> {
-    let object = json!({"kind": "left-out", "series": point.series, "at": point.at, "why": why});
-    output.print(&format!("{}: {why}", point.name()), Some(&object.to_string()))?;
-    Ok(report_property(&point.name(), why))
-}
-
-/// Prints what each plot shows.
-fn print_trends(output: OutputFormat, plots: &[Plot]) -> Result<()> {
-    output.print("", None)?;
-    for plot in plots {
-        let Plot { title, sentence: Some(sentence), .. } = plot else { continue };
-        let object = json!({"kind": "shape", "plot": title, "sentence": sentence});
-        output.print(&format!("{title}: {sentence}"), Some(&object.to_string()))?;
+    report.print_text("")?;
+    for plot in build_plots(series, table.rows()) {
+        if let Some(sentence) = &plot.sentence {
+            let object = json!({"kind": "shape", "plot": plot.title, "sentence": sentence});
+            report.print(&format!("{}: {sentence}", plot.title), object)?;
+        }
+        report.page.plots.push(plot);
     }
-    output.print("", None)
+    report.page.add_table(series.name(), &table);
+    report.print_text("")
 }
 
-/// Where the nodes of a point keep their data.
-fn data_dir(point: &ScalingPoint, dir: &Path) -> PathBuf {
-    dir.join(format!("{}-{}", point.series.name(), point.at))
-}
-
-/// Starts a cluster and leaves it running.
+/// Starts a cluster that keeps its data in `data`, and leaves it running.
 async fn measure_point(
     point: &ScalingPoint,
     args: &GrowthArgs,
     flotilla: &Path,
-    dir: &Path,
+    data: &Path,
     servers: &mut ServerProcesses,
 ) -> Result<ScalingRow> {
-    let data = data_dir(point, dir);
-    std::fs::create_dir(&data).with_context(|| format!("cannot make {}", data.display()))?;
-    let mut cluster = LocalCluster::start(servers, flotilla, &data, &point.node_settings()).await?;
+    let mut cluster = LocalCluster::start(servers, flotilla, data, &point.node_settings()).await?;
     let (value_bytes, in_flight) = (usize::try_from(point.value_bytes)?, u32::try_from(point.in_flight)?);
-    let client = connect(&cluster.http, in_flight).await?;
+    let client = GatedClient::new(cluster.connect(client_config(in_flight)).await?);
     let keys = KeyGenerator::new(point.keys, KeyDistribution::Uniform)?;
-    fill_cluster(&client, &OperationGate::open(), keys, value_bytes, in_flight.min(FILLERS)).await?;
+    fill_cluster(&client, keys, value_bytes, in_flight.min(FILLERS)).await?;
     let watchers = KeyWatchers::start(&cluster.http, point.watchers, point.keys).await?;
     let work = async |workload: Workload| {
-        let load =
-            LoadGenerator::new(&client, &OperationGate::open(), OperationMix { workload, keys, value_bytes })
-                .await?;
-        let spent = async || ProcessUsage::read(&cluster.pids);
-        WorkloadStats::from_measurement(
-            &measure(load.workers(in_flight), MeasurementPlan::new(args.seconds, None), spent).await?,
-        )
+        let load = LoadGenerator::new(&client, OperationMix { workload, keys, value_bytes }).await?;
+        let plan = MeasurementPlan::new(args.seconds, None);
+        let measured = measure(load.workers(in_flight), plan, &cluster.pids, async || Ok(())).await?;
+        WorkloadStats::from_measurement(&measured)
     };
     let (puts, gets) = (work(Workload::Put).await?, work(Workload::Get).await?);
     crate::print_progress(&format!(
@@ -200,10 +168,7 @@ async fn measure_point(
     watchers.stop()?;
     let recovery = match point.series {
         ScalingSeries::DataSet => Some(measure_recovery(&mut cluster, point.keys, servers).await?),
-        ScalingSeries::ValueSize
-        | ScalingSeries::Groups
-        | ScalingSeries::Clients
-        | ScalingSeries::Watchers => None,
+        _ => None,
     };
     Ok(ScalingRow { point: *point, puts, gets, memory_bytes, memory_peak_bytes, recovery })
 }
@@ -226,10 +191,8 @@ async fn measure_recovery(
             backoff_max: RETRY_INTERVAL,
             ..client::Config::default()
         };
-        let client =
-            Client::builder().config(config).seeds(cluster.http.iter().map(String::as_str)).connect();
         let last = shared_key(keys - 1);
-        let found = client.await?.get(&last).await?;
+        let found = cluster.connect(config).await?.get(&last).await?;
         found.with_context(|| format!("key {last} is gone"))?;
         anyhow::Ok(began.elapsed().as_secs_f64())
     };
@@ -242,28 +205,10 @@ async fn measure_recovery(
     Ok(RecoveryTimes { answers_s, ready_s })
 }
 
-/// Kills a point's cluster and removes its data.
-async fn remove_cluster(point: &ScalingPoint, dir: &Path, servers: &mut ServerProcesses) -> Result<()> {
-    servers.kill_all().await?;
-    let data = data_dir(point, dir);
-    std::fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
-
-    #[derive(Debug, Parser)]
-    struct Command {
-        #[command(flatten)]
-        growth: GrowthArgs,
-    }
-
-    pub(super) fn parse(arguments: &[&str]) -> Result<GrowthArgs, clap::Error> {
-        let arguments = std::iter::once("bench").chain(arguments.iter().copied());
-        Command::try_parse_from(arguments).map(|command| command.growth)
-    }
+    use crate::fixtures::{assert_fails_to_start, assert_refused, parse};
 
     /// All series are measured unless some are named, and what would measure nothing is refused.
     #[test]
@@ -275,13 +220,13 @@ mod tests {
             ScalingSeries::Clients,
             ScalingSeries::Watchers,
         ];
-        assert_eq!(parse(&[]).expect("good arguments").series, all);
-        let some = parse(&["--series", "clients,groups", "--clients", "1,64"]).expect("good arguments");
+        assert_eq!(parse::<GrowthArgs>(&[]).series, all);
+        let some: GrowthArgs = parse(&["--series", "clients,groups", "--clients", "1,64"]);
         assert_eq!(
             (some.series, some.clients),
             (vec![ScalingSeries::Clients, ScalingSeries::Groups], vec![1, 64])
         );
-        for bad in [
+        assert_refused::<GrowthArgs>(&[
             "--series=nodes",
             "--seconds=0",
             "--keys=0",
@@ -291,20 +236,15 @@ mod tests {
             "--groups=1025",
             "--watchers=0",
             "--clients=0",
-        ] {
-            assert!(parse(&[bad]).is_err(), "{bad}");
-        }
+        ]);
     }
 
     /// A run whose first server cannot be started fails, says what to do, and leaves no directory behind.
     #[tokio::test]
     async fn failures_leave_nothing_behind() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().to_str().expect("UTF-8");
-        let args = parse(&["--dir", path, "--series", "clients"]).expect("good arguments");
-        let ended = run(&args, Path::new("/nowhere/flotilla"), std::future::pending::<&str>()).await;
-        let why = format!("{:#}", ended.expect_err("there is no such program"));
-        assert!(why.contains("1 operations in flight: cannot start /nowhere/flotilla"), "{why}");
-        assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0);
+        let run =
+            async |args: &GrowthArgs, flotilla: &Path| run(args, flotilla, std::future::pending()).await;
+        let message = "1 operations in flight: cannot start /nowhere/flotilla";
+        assert_fails_to_start(&["--series", "clients"], run, message).await;
     }
 }

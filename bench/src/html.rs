@@ -2,7 +2,7 @@
 
 use crate::markup::escape_html;
 use crate::plot::{COLOURS, Plot};
-use crate::report::{ReportProperty, Table};
+use crate::table::Table;
 
 /// The style sheet, with [`COLOURS`] colours.
 const STYLE: &str = "
@@ -24,17 +24,33 @@ th { color: var(--faint); font-weight: 600; } th:first-child, td:first-child { t
 ";
 
 /// The report's content, from top to bottom.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct HtmlReport {
-    pub(crate) title: String,
-    /// What was measured, and on what.
-    pub(crate) facts: Vec<ReportProperty>,
+    title: String,
+    /// What was measured, and on what, as HTML.
+    facts: String,
     pub(crate) plots: Vec<Plot>,
-    /// Each under its heading.
-    pub(crate) tables: Vec<(String, Table)>,
+    /// Each table under its heading, as HTML.
+    tables: String,
 }
 
 impl HtmlReport {
+    pub(crate) fn new(title: &str) -> Self {
+        Self { title: title.to_owned(), ..Self::default() }
+    }
+
+    pub(crate) fn add_fact(&mut self, name: &str, fact: String) {
+        self.facts += &format!("<dt>{}</dt><dd>{}</dd>\n", escape_html(name), escape_html(&fact));
+    }
+
+    pub(crate) fn add_table<R>(&mut self, heading: &str, table: &Table<R>) {
+        let (heading, head) = (escape_html(heading), render_row("th", &table.column_names()));
+        let body: String = table.rows().iter().map(|row| render_row("td", &table.cells(row))).collect();
+        self.tables += &format!(
+            "<h2>{heading}</h2>\n<div class=\"table\">\n<table>\n<thead>\n{head}</thead>\n<tbody>\n{body}</tbody>\n</table>\n</div>\n"
+        );
+    }
+
     /// The whole page.
     pub(crate) fn render(&self) -> String {
         let title = escape_html(&self.title);
@@ -42,16 +58,10 @@ impl HtmlReport {
             "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\"/>\n<meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"/>\n<title>{title}</title>\n<style>{}</style>\n</head>\n<body>\n<h1>{title}</h1>\n<dl>\n",
             render_css()
         );
-        for (name, fact) in &self.facts {
-            page += &format!("<dt>{}</dt><dd>{}</dd>\n", escape_html(name), escape_html(fact));
-        }
+        page += &self.facts;
         page += "</dl>\n<div class=\"plots\">\n";
         self.plots.iter().for_each(|plot| page += &render_figure(plot));
-        page += "</div>\n";
-        for (heading, rows) in &self.tables {
-            page += &format!("<h2>{}</h2>\n{}", escape_html(heading), render_table(rows));
-        }
-        page + "</body>\n</html>\n"
+        page + "</div>\n" + &self.tables + "</body>\n</html>\n"
     }
 }
 
@@ -77,19 +87,9 @@ fn render_figure(plot: &Plot) -> String {
     figure + "</figure>\n"
 }
 
-fn render_table(table: &Table) -> String {
-    let cells = |tag: &str, cells: &mut dyn Iterator<Item = &str>| {
-        let mut row = String::from("<tr>");
-        cells.for_each(|cell| row += &format!("<{tag}>{}</{tag}>", escape_html(cell)));
-        row + "</tr>\n"
-    };
-    let mut html = String::from("<div class=\"table\">\n<table>\n<thead>\n");
-    html += &cells("th", &mut table.columns());
-    html += "</thead>\n<tbody>\n";
-    for row in table.rows() {
-        html += &cells("td", &mut row.iter().map(String::as_str));
-    }
-    html + "</tbody>\n</table>\n</div>\n"
+fn render_row(tag: &str, cells: &[String]) -> String {
+    let cells: String = cells.iter().map(|cell| format!("<{tag}>{}</{tag}>", escape_html(cell))).collect();
+    format!("<tr>{cells}</tr>\n")
 }
 
 #[cfg(test)]
@@ -129,14 +129,14 @@ mod tests {
         let point = PlotPoint { at: 64, median: 1.0, min: 0.5, max: 2.0 };
         let lines = vec![PlotLine { name: "<b>\"x\" & 'y'".into(), points: vec![point] }];
         let plot = Plot::new("put, p99 < 1 ms".into(), "keys & more", lines);
-        let mut rows = Table::new(vec![("NAME", 4), ("OPS/S", 5)]);
-        rows.add(vec!["a<script>".into(), "1".into()]);
-        HtmlReport {
-            title: "flotilla & <others>".into(),
-            facts: vec![("disk".into(), "</dd><script src=\"http://evil\">".into())],
-            plots: vec![Plot { sentence: Some("a < b".into()), ..plot }],
-            tables: vec![("a > b".into(), rows)],
-        }
+        let mut table =
+            Table::<()>::new(&[("NAME", 4, |()| "a<script>".into()), ("OPS/S", 5, |()| "1".into())]);
+        table.add(());
+        let mut page = HtmlReport::new("flotilla & <others>");
+        page.add_fact("disk", "</dd><script src=\"http://evil\">".into());
+        page.plots.push(Plot { sentence: Some("a < b".into()), ..plot });
+        page.add_table("a > b", &table);
+        page
     }
 
     /// The page is well formed whatever the words on it are, and loads nothing.

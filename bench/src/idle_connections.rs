@@ -4,6 +4,7 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use futures_util::{StreamExt, stream};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -54,18 +55,14 @@ impl IdleConnections {
         ensure!(!addresses.is_empty(), "no node is given");
         let (idle, slow) = (args.idle as usize, args.slow as usize);
         let mut standing = JoinSet::new();
-        let words = (0..idle + slow).map(|at| (at >= idle).then_some(()));
-        let all: Vec<_> = addresses.iter().cycle().zip(words).collect();
-        for some in all.chunks(CONNECT_CONCURRENCY) {
-            let mut coming = JoinSet::new();
-            for ((address, words), speaks) in some.iter().cloned() {
-                let (address, words) = (address.clone(), speaks.map(|()| *words));
-                coming.spawn(async move { connect(&address).await.map(|stream| (stream, address, words)) });
-            }
-            while let Some(come) = coming.join_next().await {
-                let (stream, address, words) = come?.context("a node takes no more connections")?;
-                standing.spawn(hold_connection(stream, address, words));
-            }
+        let connecting =
+            addresses.iter().cycle().zip(0..idle + slow).map(async |((address, words), index)| {
+                (connect(address).await, address.clone(), (index >= idle).then_some(*words))
+            });
+        let mut connecting = stream::iter(connecting).buffer_unordered(CONNECT_CONCURRENCY);
+        while let Some((stream, address, words)) = connecting.next().await {
+            let stream = stream.context("a node takes no more connections")?;
+            standing.spawn(hold_connection(stream, address, words));
         }
         if idle + slow > 0 {
             crate::print_progress(&format!("{idle} idle connections and {slow} slow ones are open"))?;

@@ -19,6 +19,8 @@ mod cluster;
 mod compat;
 mod coordination;
 mod disk;
+#[cfg(test)]
+mod fixtures;
 mod growth;
 mod harness;
 mod html;
@@ -39,7 +41,9 @@ mod report;
 mod rolling;
 mod servers;
 mod statistics;
+mod table;
 mod tally;
+mod tasks;
 mod timer;
 mod trend;
 mod watch_latency;
@@ -55,7 +59,7 @@ pub use rolling::{RollingArgs, run as rolling};
 pub use watch_latency::{WatchArgs, run as watch};
 
 use anyhow::{Context, Result};
-use client::{Client, Credentials};
+use client::{Client, Config, Credentials};
 use std::io::Write as _;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -78,20 +82,24 @@ fn credentials() -> Credentials {
     CREDENTIALS.get().cloned().unwrap_or_default()
 }
 
-/// A client of the cluster of `nodes`.
-async fn connect(nodes: &[String], config: client::Config) -> Result<Client> {
-    let config = client::Config { credentials: credentials(), ..config };
+/// A client of the existing cluster of `nodes`.
+async fn connect(nodes: &[String]) -> Result<Client> {
+    connect_with(nodes, credentials(), Config::default()).await
+}
+
+async fn connect_with(nodes: &[String], credentials: Credentials, config: Config) -> Result<Client> {
+    let config = Config { credentials, ..config };
     Ok(Client::builder().config(config).seeds(nodes.iter().map(String::as_str)).connect().await?)
 }
 
 /// An HTTP client for direct requests to the servers.
-fn build_http_client() -> Result<reqwest::Client> {
-    build_http_client_with(&credentials())
+fn build_http_client(credentials: &Credentials) -> Result<reqwest::Client> {
+    credentials.http().timeout(HTTP_TIMEOUT).build().context("cannot make HTTP requests")
 }
 
-/// The same with other credentials.
-fn build_http_client_with(credentials: &Credentials) -> Result<reqwest::Client> {
-    credentials.http().timeout(HTTP_TIMEOUT).build().context("cannot make HTTP requests")
+/// A flag's value as it is written on the command line.
+fn value_name(value: impl clap::ValueEnum) -> String {
+    value.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
 }
 
 /// The reader of the results has closed the pipe.

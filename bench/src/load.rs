@@ -3,19 +3,20 @@
 
 mod row;
 
-use crate::cleanup::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
+use crate::cleanup::{BenchOutcome, GatedClient, RunKeys, run_with_cleanup};
 use crate::html::HtmlReport;
 use crate::idle_connections::{IdleConnectionArgs, IdleConnections};
 use crate::keys::{self, KeyDistribution, KeyGenerator, RunId};
 use crate::measure::{MeasurementPlan, measure};
 use crate::metrics::LogCounters;
 use crate::open_loop::WAITING_MAX;
-use crate::process::ProcessUsage;
-use crate::report::{OutputFormat, ReportFile, Table, report_property};
+use crate::report::{OutputFormat, Report};
+use crate::table::Table;
+use crate::tasks::join_tasks;
 use crate::workload::{LoadGenerator, OperationMix, Workload};
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::Args;
-use client::Client;
+use client::{Client, Config};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use row::LoadResultRow;
@@ -86,13 +87,6 @@ impl LoadArgs {
     }
 }
 
-/// The servers' cumulative resource usage.
-#[derive(Clone, Copy, Debug)]
-struct ServerCosts {
-    usage: ProcessUsage,
-    logs: LogCounters,
-}
-
 /// Loads the cluster of `nodes` (each `http://host:port`) and prints a row per workload and concurrency, until done or
 /// `stop` yields a signal. Removes its keys afterwards, except those of `--fill`.
 ///
@@ -103,7 +97,8 @@ pub async fn run<S>(
     args: &LoadArgs,
     mut stop: impl AsyncFnMut() -> S,
 ) -> Result<BenchOutcome<S>> {
-    let client = connect(nodes, args.in_flight().iter().copied().max().unwrap_or(1)).await?;
+    let config = client_config(args.in_flight().iter().copied().max().unwrap_or(1));
+    let client = GatedClient::new(crate::connect_with(nodes, crate::credentials(), config).await?);
     let keys = KeyGenerator::new(args.keys, args.distribution)?;
     if args.fill {
         return tokio::select! {
@@ -111,101 +106,77 @@ pub async fn run<S>(
             signal = stop() => Ok(BenchOutcome::Left(signal, format!("some keys were written: {REMOVAL}"))),
         };
     }
-    let page = args.html.as_deref().map(ReportFile::create).transpose()?;
-    let (run, is_filled) = (RunId::random(), is_filled(&client, keys).await?);
-    let (keys, gate) = (keys.for_run(run, is_filled), OperationGate::open());
+    let mut report = Report::create("flotilla under load", args.output, args.html.as_deref())?;
+    let is_filled = has_keys(&client.client, keys.key(0), keys.key(keys.count() - 1)).await?;
+    let run = RunId::random();
+    let keys = keys.for_run(run, is_filled);
     let work = async {
         if !is_filled && args.workloads.iter().any(|workload| workload.reads()) {
             crate::print_progress(&format!("writes {} keys first, which are removed at the end", args.keys))?;
-            fill_cluster(&client, &gate, keys, usize::try_from(args.value_bytes)?, FILLERS).await?;
+            fill_cluster(&client, keys, usize::try_from(args.value_bytes)?, FILLERS).await?;
         }
         let _crowd = IdleConnections::open(args.crowd, nodes).await?;
-        let (rows, table) = measure_all(&client, &gate, keys, nodes, args).await?;
-        page.map_or(Ok(()), |file| file.write(&build_report(args, &rows, table).render()))
+        let table = measure_all(&client, keys, nodes, args, &report).await?;
+        fill_page(&mut report.page, args, &table);
+        report.finish()
     };
-    let own = RunKeys { prefix: run.prefix(), matches: |_| true };
-    run_with_cleanup(&client, &gate, &[own], work, stop).await
+    run_with_cleanup(&client, &[RunKeys::under(&run.prefix())], work, stop).await
 }
 
-/// Whether `--fill` has written enough keys, judged by the first and the last.
-async fn is_filled(client: &Client, keys: KeyGenerator) -> Result<bool> {
-    Ok(client.get(keys.key(0)).await?.is_some() && client.get(keys.key(keys.count() - 1)).await?.is_some())
+/// Whether an earlier run has written enough keys, judged by the first and the last.
+pub(crate) async fn has_keys(client: &Client, first: String, last: String) -> Result<bool> {
+    Ok(client.get(first).await?.is_some() && client.get(last).await?.is_some())
 }
 
-/// A client whose limit allows `in_flight` concurrent operations.
-pub(crate) async fn connect(nodes: &[String], in_flight: u32) -> Result<Client> {
-    let in_flight_max = client::Config::default().in_flight_max.max(usize::try_from(in_flight)?);
-    crate::connect(nodes, client::Config { in_flight_max, ..client::Config::default() }).await
+/// Allows `in_flight` concurrent operations.
+pub(crate) fn client_config(in_flight: u32) -> Config {
+    let usual = Config::default();
+    Config { in_flight_max: usual.in_flight_max.max(in_flight as usize), ..usual }
 }
 
 /// Measures and prints row by row.
 async fn measure_all(
-    client: &Client,
-    gate: &OperationGate,
+    client: &GatedClient,
     keys: KeyGenerator,
     nodes: &[String],
     args: &LoadArgs,
-) -> Result<(Vec<LoadResultRow>, Table)> {
-    let mut table = LoadResultRow::table();
-    let mut rows = Vec::new();
-    if args.output == OutputFormat::Table {
-        crate::print_result(&table.header())?;
-    }
+    report: &Report,
+) -> Result<Table<LoadResultRow>> {
+    let mut table = Table::new(row::COLUMNS);
+    report.print_text(&table.header())?;
+    let plan = MeasurementPlan::new(args.seconds, args.rate);
     for &workload in &args.workloads {
         for &in_flight in args.in_flight() {
             let mix = OperationMix { workload, keys, value_bytes: usize::try_from(args.value_bytes)? };
-            let load = LoadGenerator::new(client, gate, mix).await?;
-            let row = measure_workload(&load, nodes, args, workload, in_flight).await?;
-            let line = table.add(row.cells());
-            match args.output {
-                OutputFormat::Table => crate::print_result(&line)?,
-                OutputFormat::Json => crate::print_result(&serde_json::to_string(&row)?)?,
-            }
-            rows.push(row);
+            let workers = LoadGenerator::new(client, mix).await?.workers(in_flight);
+            let http = crate::build_http_client(&crate::credentials())?;
+            let logs = async || LogCounters::scrape(&http, nodes).await;
+            let measured = measure(workers, plan, &args.pids, logs).await?;
+            let row = LoadResultRow::new(workload, in_flight, args, &measured)?;
+            // Not `print_row`: the fields keep the order of the columns.
+            let object = serde_json::to_string(&row)?;
+            report.print(&table.add(row), object)?;
         }
     }
-    Ok((rows, table))
+    Ok(table)
 }
 
-async fn measure_workload(
-    load: &LoadGenerator,
-    nodes: &[String],
-    args: &LoadArgs,
-    workload: Workload,
-    in_flight: u32,
-) -> Result<LoadResultRow> {
-    let http = crate::build_http_client()?;
-    let spent = async || {
-        let logs = LogCounters::scrape(&http, nodes).await?;
-        Ok(ServerCosts { usage: ProcessUsage::read(&args.pids)?, logs })
-    };
-    let plan = MeasurementPlan::new(args.seconds, args.rate);
-    let measured = measure(load.workers(in_flight), plan, spent).await?;
-    LoadResultRow::new(workload, in_flight, args, &measured)
-}
-
-/// The rows as a page.
-fn build_report(args: &LoadArgs, rows: &[LoadResultRow], table: Table) -> HtmlReport {
+fn fill_page(page: &mut HtmlReport, args: &LoadArgs, table: &Table<LoadResultRow>) {
     let pace = match args.rate {
         None => "each operation is followed by the next".to_owned(),
         Some(rate) => format!("{rate} operations a second, of which {WAITING_MAX} may wait"),
     };
-    HtmlReport {
-        title: "flotilla under load".to_owned(),
-        facts: vec![
-            report_property("keys", format!("{}, {:?}", args.keys, args.distribution).to_lowercase()),
-            report_property("values", format!("{} bytes", args.value_bytes)),
-            report_property("measured", format!("{} s each, after a fifth of it", args.seconds)),
-            report_property("pace", pace),
-        ],
-        plots: row::build_plots(rows),
-        tables: vec![("Measured".to_owned(), table)],
-    }
+    page.add_fact("keys", format!("{}, {}", args.keys, crate::value_name(args.distribution)));
+    page.add_fact("values", format!("{} bytes", args.value_bytes));
+    page.add_fact("measured", format!("{} s each, after a fifth of it", args.seconds));
+    page.add_fact("pace", pace);
+    page.plots = row::build_plots(table.rows());
+    page.add_table("Measured", table);
 }
 
-async fn prefill_keys(client: &Client, keys: KeyGenerator, args: &LoadArgs) -> Result<()> {
+async fn prefill_keys(client: &GatedClient, keys: KeyGenerator, args: &LoadArgs) -> Result<()> {
     let began = Instant::now();
-    fill_cluster(client, &OperationGate::open(), keys, usize::try_from(args.value_bytes)?, FILLERS).await?;
+    fill_cluster(client, keys, usize::try_from(args.value_bytes)?, FILLERS).await?;
     let seconds = began.elapsed().as_secs_f64();
     crate::print_result(&format!("{} keys of {} bytes in {seconds:.1} s", args.keys, args.value_bytes))?;
     crate::print_progress(&format!("they stay for later runs: {REMOVAL}"))
@@ -213,19 +184,15 @@ async fn prefill_keys(client: &Client, keys: KeyGenerator, args: &LoadArgs) -> R
 
 /// Writes every key to a cluster once, with `fillers` concurrent writers.
 pub(crate) async fn fill_cluster(
-    client: &Client,
-    gate: &OperationGate,
+    client: &GatedClient,
     keys: KeyGenerator,
     value_bytes: usize,
     fillers: u32,
 ) -> Result<()> {
-    let (client, gate) = (client.clone(), gate.clone());
+    let client = client.clone();
     let put = move |key, value| {
-        let (client, gate) = (client.clone(), gate.clone());
-        async move {
-            let _pass = gate.acquire_permit().await;
-            Ok(client.put(key, value).await.map(drop)?)
-        }
+        let client = client.clone();
+        async move { client.put(key, value).await }
     };
     fill_keys(keys, value_bytes, fillers, put).await
 }
@@ -251,38 +218,21 @@ where
             anyhow::Ok(())
         });
     }
-    let mut finished = 0;
-    while let Some(done) = tasks.join_next().await {
-        done??;
-        finished += 1;
-    }
-    ensure!(finished == fillers, "not all keys were written");
-    Ok(())
-}
-
-#[cfg(test)]
-#[derive(Debug, clap::Parser)]
-struct Command {
-    #[command(flatten)]
-    load: LoadArgs,
+    join_tasks(tasks).await.map(drop)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
-
-    fn parse(arguments: &[&str]) -> Result<LoadArgs, clap::Error> {
-        let arguments = std::iter::once("bench").chain(arguments.iter().copied());
-        Command::try_parse_from(arguments).map(|command| command.load)
-    }
+    use crate::fixtures::{assert_refused, command, parse};
 
     /// Rejects arguments that would measure nothing.
     #[test]
     fn arguments() {
-        let load = parse(&["--in-flight", "1,2", "--workloads", "mixed-50,mixed-95,compare-and-set,scan"]);
-        assert_eq!(load.expect("good arguments").in_flight(), [1, 2]);
-        for bad in [
+        let load: LoadArgs =
+            parse(&["--in-flight", "1,2", "--workloads", "mixed-50,mixed-95,compare-and-set,scan"]);
+        assert_eq!(load.in_flight(), [1, 2]);
+        assert_refused::<LoadArgs>(&[
             "--keys=0",
             "--seconds=0",
             "--in-flight=0",
@@ -290,23 +240,20 @@ mod tests {
             "--value-bytes=0",
             "--distribution=normal",
             "--workloads=delete",
-        ] {
-            assert!(parse(&[bad]).is_err(), "{bad}");
-        }
+        ]);
     }
 
     /// A closed loop shows several concurrencies, a fixed rate one that does not stand in its way.
     #[test]
     fn concurrencies() {
-        assert_eq!(parse(&[]).expect("good arguments").in_flight(), IN_FLIGHT);
-        assert_eq!(parse(&["--rate", "500"]).expect("good arguments").in_flight(), IN_FLIGHT_AT_RATE);
+        assert_eq!(parse::<LoadArgs>(&[]).in_flight(), IN_FLIGHT);
+        assert_eq!(parse::<LoadArgs>(&["--rate", "500"]).in_flight(), IN_FLIGHT_AT_RATE);
     }
 
     /// The help states the actual backlog limit.
     #[test]
     fn the_help_tells_the_bound() {
-        use clap::CommandFactory;
-        assert!(Command::command().render_long_help().to_string().contains(&WAITING_MAX.to_string()));
+        assert!(command::<LoadArgs>().render_long_help().to_string().contains(&WAITING_MAX.to_string()));
     }
 
     /// Every key is written once.

@@ -1,10 +1,12 @@
 //! Runs workers in a closed or an open loop and samples the servers' resource usage.
 
 use crate::open_loop::OpenLoopSchedule;
+use crate::process::ProcessUsage;
 use crate::tally::LatencyStats;
+use crate::tasks::{join_tasks, lock};
 use crate::timer::{ThreadTimer, Timer};
 use anyhow::{Context, Result};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -42,21 +44,29 @@ impl MeasurementPlan {
     }
 }
 
+/// What the servers have spent since they started.
+#[derive(Debug)]
+pub(crate) struct CostSample<C> {
+    pub(crate) usage: ProcessUsage,
+    /// Whatever else the benchmark counts.
+    pub(crate) counters: C,
+}
+
 /// The result of a measurement.
 #[derive(Debug)]
-pub(crate) struct Measurement<S> {
+pub(crate) struct Measurement<C> {
     pub(crate) tally: LatencyStats,
     /// Open-loop operations rejected because the backlog was full.
     pub(crate) refused: u64,
     /// From the first operation that counts to the end of the last.
     pub(crate) seconds: f64,
     /// Resource usage before the first counted operation.
-    pub(crate) before: S,
+    pub(crate) before: CostSample<C>,
     /// Resource usage after the last.
-    pub(crate) after: S,
+    pub(crate) after: CostSample<C>,
 }
 
-impl<S> Measurement<S> {
+impl<C> Measurement<C> {
     /// Operations per second.
     pub(crate) fn throughput(&self) -> f64 {
         self.tally.operations() as f64 / self.seconds
@@ -66,33 +76,50 @@ impl<S> Measurement<S> {
     pub(crate) fn per_operation(&self, sum: f64) -> f64 {
         sum / self.tally.operations() as f64
     }
+
+    /// Divides `bytes` by those of the keys and values that were acknowledged; `None` if nothing was stored.
+    pub(crate) fn per_stored_byte(&self, bytes: u64) -> Option<f64> {
+        (self.tally.stored_bytes > 0).then(|| bytes as f64 / self.tally.stored_bytes as f64)
+    }
+
+    /// What the servers spent meanwhile; an error if one was restarted.
+    pub(crate) fn usage(&self) -> Result<ProcessUsage> {
+        self.after.usage.since(self.before.usage)
+    }
+
+    /// Of all servers together.
+    pub(crate) fn cpu_us_per_op(&self) -> Result<f64> {
+        Ok(self.per_operation(self.usage()?.cpu.as_secs_f64() * 1e6))
+    }
 }
 
-/// Runs the workers according to `plan` and samples `spent` before and after.
+/// Runs the workers according to `plan` and samples the processes `pids` and `counters` before and after.
 ///
 /// # Errors
-/// An operation failed or timed out, `spent` failed, or no operation completed.
-pub(crate) async fn measure<W: BenchWorker, S>(
+/// An operation failed or timed out, sampling failed, or no operation completed.
+pub(crate) async fn measure<W: BenchWorker, C>(
     workers: Vec<W>,
     plan: MeasurementPlan,
-    spent: impl AsyncFn() -> Result<S>,
-) -> Result<Measurement<S>> {
-    measure_with_timer(&ThreadTimer::start()?, workers, plan, spent).await
+    pids: &[u32],
+    counters: impl AsyncFn() -> Result<C>,
+) -> Result<Measurement<C>> {
+    measure_with_timer(&ThreadTimer::start()?, workers, plan, pids, counters).await
 }
 
 /// The same with a custom timer for the open loop.
-async fn measure_with_timer<W: BenchWorker, S>(
+async fn measure_with_timer<W: BenchWorker, C>(
     timer: &impl Timer,
     workers: Vec<W>,
     plan: MeasurementPlan,
-    spent: impl AsyncFn() -> Result<S>,
-) -> Result<Measurement<S>> {
+    pids: &[u32],
+    counters: impl AsyncFn() -> Result<C>,
+) -> Result<Measurement<C>> {
     let began = Instant::now();
     let (warm_until, until) = (began + plan.warm, began + plan.warm + plan.measured);
     let schedule = plan.per_second.map(|rate| OpenLoopSchedule::new(began, rate, plan.warm, plan.measured));
     let schedule = schedule.map(|schedule| Arc::new(Mutex::new(schedule)));
     // Shared: a thousand workers with a histogram each would measure memory latency.
-    let tally = Arc::new(Mutex::new(LatencyStats::new()?));
+    let tally = Arc::new(Mutex::new(LatencyStats::default()));
     let mut tasks = JoinSet::new();
     for worker in workers {
         match schedule.clone() {
@@ -100,14 +127,14 @@ async fn measure_with_timer<W: BenchWorker, S>(
             Some(schedule) => tasks.spawn(run_open_loop(worker, tally.clone(), timer.clone(), schedule)),
         };
     }
+    let spent =
+        async || anyhow::Ok(CostSample { counters: counters().await?, usage: ProcessUsage::read(pids)? });
     let watching = async {
         sleep_until(warm_until).await;
         spent().await
     };
     let working = async {
-        while let Some(done) = tasks.join_next().await {
-            done??;
-        }
+        join_tasks(tasks).await?;
         Ok(warm_until.elapsed())
     };
     let both = async { tokio::try_join!(watching, working) };
@@ -116,7 +143,7 @@ async fn measure_with_timer<W: BenchWorker, S>(
         format!("operations are still in flight {} s after the end", DRAIN_TIME.as_secs())
     })??;
     let after = spent().await?;
-    let tally = std::mem::replace(&mut *lock(&tally), LatencyStats::new()?);
+    let tally = std::mem::take(&mut *lock(&tally));
     anyhow::ensure!(tally.operations() > 0, "no operation completed in time: measure longer");
     let refused = schedule.map_or(0, |schedule| lock(&schedule).refused());
     Ok(Measurement { tally, refused, seconds: elapsed.as_secs_f64(), before, after })
@@ -159,11 +186,6 @@ async fn run_open_loop<W: BenchWorker>(
             lock(&tally).record(took, stored_bytes)?;
         }
     }
-}
-
-/// Ignores poisoning: the schedule and the tally are consistent between calls.
-fn lock<T>(shared: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -211,8 +233,8 @@ mod tests {
         let began = Instant::now();
         let workers = (0..workers).map(|_| Stalling { began, done: done.clone() }).collect();
         let spent = async || Ok(done.load(Ordering::Relaxed));
-        let measured = measure_with_timer(&RuntimeTimer, workers, MeasurementPlan::new(5, per_second), spent);
-        measured.await.expect("all succeed")
+        let plan = MeasurementPlan::new(5, per_second);
+        measure_with_timer(&RuntimeTimer, workers, plan, &[], spent).await.expect("all succeed")
     }
 
     /// In an open loop a stall counts against every operation that was due in it, in a closed one only against one for
@@ -246,8 +268,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn spent_meanwhile() {
         let open = stalled(100, Some(100)).await;
-        assert!((100..=101).contains(&open.before), "{}", open.before);
-        assert_eq!(open.after, 600);
+        assert!((100..=101).contains(&open.before.counters), "{:?}", open.before);
+        assert_eq!(open.after.counters, 600);
         assert_eq!(open.tally.stored_bytes, 5_000);
         assert!((open.throughput() - 100.0).abs() < 1.0, "{}", open.throughput());
     }
@@ -268,7 +290,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failures_end_it() {
         let began = Instant::now();
-        let failed = measure(vec![Failing], MeasurementPlan::new(3_600, None), async || Ok(())).await;
+        let failed = measure(vec![Failing], MeasurementPlan::new(3_600, None), &[], async || Ok(())).await;
         assert_eq!(failed.expect_err("it failed").to_string(), "the disk is full");
         assert!(began.elapsed() < Duration::from_secs(1));
     }
@@ -289,13 +311,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiting_is_bounded() {
         for rate in [None, Some(10)] {
-            let failed = measure_with_timer(
-                &RuntimeTimer,
-                vec![Hanging],
-                MeasurementPlan::new(10, rate),
-                async || Ok(()),
-            )
-            .await;
+            let plan = MeasurementPlan::new(10, rate);
+            let failed = measure_with_timer(&RuntimeTimer, vec![Hanging], plan, &[], async || Ok(())).await;
             let why = failed.expect_err("it hung").to_string();
             assert_eq!(why, "operations are still in flight 30 s after the end");
         }

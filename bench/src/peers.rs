@@ -17,17 +17,18 @@ use crate::cleanup::BenchOutcome;
 use crate::cluster::LocalCluster;
 use crate::disk::DiskCounters;
 use crate::harness::HarnessArgs;
-use crate::html::HtmlReport;
 use crate::keys::{KeyDistribution, KeyGenerator};
 use crate::load::{FILLERS, fill_keys};
 use crate::measure::{BenchWorker, MeasurementPlan, measure};
 use crate::probe::HardwareBaseline;
 use crate::process::ProcessUsage;
-use crate::report::{OutputFormat, ReportProperty, print_properties, report_property};
+use crate::report::Report;
 use crate::servers::ServerProcesses;
+use crate::table::Table;
+use crate::value_name;
 use anyhow::{Context, Result};
 use clap::{Args, ValueEnum};
-use comparison::{Comparison, RoundSample, SystemCosts};
+use comparison::{RoundSample, SystemRow};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use store::{StoreWorker, SystemClients};
@@ -101,26 +102,8 @@ enum ComparisonWorkload {
 }
 
 impl ComparisonWorkload {
-    /// As it is said on the command line.
-    fn name(self) -> &'static str {
-        match self {
-            Self::Put => "put",
-            Self::Get => "get",
-            Self::HttpPut => "http-put",
-            Self::HttpGet => "http-get",
-            Self::Txn => "txn",
-            Self::KeepAlive => "keep-alive",
-            Self::Watch => "watch",
-        }
-    }
-
     fn is_http(self) -> bool {
         matches!(self, Self::HttpPut | Self::HttpGet)
-    }
-
-    /// Whether the workload needs transactions, leases or watches.
-    fn is_coordination(self) -> bool {
-        matches!(self, Self::Txn | Self::KeepAlive | Self::Watch)
     }
 
     fn writes(self) -> bool {
@@ -173,94 +156,81 @@ pub async fn run<S>(
     flotilla: &Path,
     stop: impl Future<Output = S>,
 ) -> Result<BenchOutcome<S>> {
-    let work = async |dir: &Path, servers: &mut ServerProcesses| compare(args, flotilla, dir, servers).await;
-    args.trial.run("peers", work, stop).await
+    let work = async |servers: &mut ServerProcesses, report: &mut Report| {
+        compare(args, flotilla, servers, report).await
+    };
+    args.trial.run("peers", "flotilla beside its peers", work, stop).await
 }
 
-/// Measures everything, prints it, and returns it as a page.
+/// Measures and reports everything.
 async fn compare(
     args: &PeersArgs,
     flotilla: &Path,
-    dir: &Path,
     servers: &mut ServerProcesses,
-) -> Result<HtmlReport> {
-    let (disk, probe) = (DiskCounters::for_directory(dir)?, HardwareBaseline::measure(dir).await?);
-    let (peers, output) = (start_systems(args, flotilla, dir, servers).await?, args.trial.output);
-    let mut facts = probe.facts();
+    report: &mut Report,
+) -> Result<()> {
+    let disk = DiskCounters::for_directory(&servers.dir)?;
+    let machine = HardwareBaseline::measure(&servers.dir).await?;
+    let peers = start_systems(args, flotilla, servers).await?;
+    let mut facts = Vec::new();
     for peer in &peers {
-        facts.push(report_property(peer.name(), fill_system(peer, args).await?));
+        facts.push((peer.name(), fill_system(peer, args).await?));
     }
-    facts.push(report_property(
-        "measured",
-        format!(
-            "{} × {} s, in turns, {} keys, values of {} bytes",
-            args.rounds, args.seconds, args.keys, args.value_bytes
-        ),
-    ));
-    print_properties(output, &facts, &probe.json())?;
-    let mut comparison = Comparison::new(peers.iter().map(RunningSystem::name).collect());
-    output.print(&comparison.header(), None)?;
+    let PeersArgs { rounds, seconds, keys, value_bytes, .. } = args;
+    let measured = format!("{rounds} × {seconds} s, in turns, {keys} keys, values of {value_bytes} bytes");
+    facts.push(("measured", measured));
+    report.print_setup(&machine, facts)?;
+    let mut table = Table::new(comparison::COLUMNS);
+    report.print_text(&table.header())?;
     for &workload in &args.workloads {
         let in_flight: &[u32] = if workload.is_http() { &[HTTP_CONNECTIONS] } else { &args.in_flight };
         for &in_flight in in_flight {
             let samples = measure_rounds(&peers, &disk, servers, args, workload, in_flight).await?;
-            for row in comparison.add(workload.name(), in_flight, samples)? {
-                output.print(&row.text, Some(&row.json))?;
+            for (peer, rounds) in peers.iter().zip(samples) {
+                if let Some(row) = SystemRow::new(value_name(workload), in_flight, peer.name(), rounds) {
+                    report.print_row(&mut table, row)?;
+                }
             }
         }
     }
-    print_summary(args, &peers, comparison, facts)
+    print_summary(&peers, &table, report)
 }
 
-/// Prints the ratios and what memory was used, and makes a page of everything.
-fn print_summary(
-    args: &PeersArgs,
-    peers: &[RunningSystem],
-    comparison: Comparison,
-    mut facts: Vec<ReportProperty>,
-) -> Result<HtmlReport> {
-    let ((ratios, rows), output) = (comparison.ratios()?, args.trial.output);
-    output.print("", None)?;
-    output.print(&ratios.header(), None)?;
-    for row in &rows {
-        output.print(&row.text, Some(&row.json))?;
+/// Prints the ratios and what memory was used, and completes the page.
+fn print_summary(peers: &[RunningSystem], table: &Table<SystemRow>, report: &mut Report) -> Result<()> {
+    let mut ratios = Table::new(comparison::RATIO_COLUMNS);
+    report.print_text(&format!("\n{}", ratios.header()))?;
+    for row in comparison::ratios(table.rows()) {
+        report.print_row(&mut ratios, row)?;
     }
-    let mut memory = Vec::new();
+    let mut peaks = Vec::new();
     for peer in peers {
         let peak = ProcessUsage::read(peer.pids())?.memory_peak_bytes;
-        memory.push((peer.name(), peak));
+        report.print_json(json!({"kind": "memory", "server": peer.name(), "peak_bytes": peak}))?;
+        peaks.push(format!("{} {} MiB", peer.name(), peak >> 20));
     }
-    let peaks: Vec<String> = memory.iter().map(|(name, peak)| format!("{name} {} MiB", peak >> 20)).collect();
     let peaks = peaks.join(", ");
-    match output {
-        OutputFormat::Table => crate::print_result(&format!("\npeak memory of all processes: {peaks}"))?,
-        OutputFormat::Json => {
-            for (name, peak) in memory {
-                crate::print_result(
-                    &json!({"kind": "memory", "server": name, "peak_bytes": peak}).to_string(),
-                )?;
-            }
-        }
-    }
-    facts.push(report_property("peak memory of all processes", peaks));
-    let plots = comparison.plots();
-    let tables = vec![("Ratios of the rounds".to_owned(), ratios), ("Measured".to_owned(), comparison.table)];
-    Ok(HtmlReport { title: "flotilla beside its peers".to_owned(), facts, plots, tables })
+    report.print_text(&format!("\npeak memory of all processes: {peaks}"))?;
+    report.page.add_fact("peak memory of all processes", peaks);
+    report.page.plots = comparison::build_plots(table.rows());
+    report.page.add_table("Ratios of the rounds", &ratios);
+    report.page.add_table("Measured", table);
+    Ok(())
 }
 
 /// Starts all systems and waits until each has a leader, flotilla first.
 async fn start_systems(
     args: &PeersArgs,
     flotilla: &Path,
-    dir: &Path,
     servers: &mut ServerProcesses,
 ) -> Result<Vec<RunningSystem>> {
-    let mut peers = vec![RunningSystem::Flotilla(LocalCluster::start(servers, flotilla, dir, &[]).await?)];
+    let dir = servers.dir.clone();
+    let mut peers = vec![RunningSystem::Flotilla(LocalCluster::start(servers, flotilla, &dir, &[]).await?)];
     if args.vs.contains(&ComparedSystem::Etcd) {
-        peers.push(RunningSystem::Etcd(etcd::EtcdCluster::start(servers, &args.etcd, dir).await?));
+        peers.push(RunningSystem::Etcd(etcd::EtcdCluster::start(servers, &args.etcd).await?));
     }
     if args.vs.contains(&ComparedSystem::Redis) {
-        peers.push(RunningSystem::Redis(redis::RedisServer::start(servers, &args.redis, dir).await?));
+        peers.push(RunningSystem::Redis(redis::RedisServer::start(servers, &args.redis).await?));
     }
     Ok(peers)
 }
@@ -279,7 +249,7 @@ async fn fill_system(peer: &RunningSystem, args: &PeersArgs) -> Result<String> {
     Ok(connections.about)
 }
 
-/// Each system in turn, round by round.
+/// Each system in turn, round by round. Returns each system's rounds, which are none if it lacks the workload.
 async fn measure_rounds(
     peers: &[RunningSystem],
     disk: &DiskCounters,
@@ -287,25 +257,19 @@ async fn measure_rounds(
     args: &PeersArgs,
     workload: ComparisonWorkload,
     in_flight: u32,
-) -> Result<Vec<Vec<Option<RoundSample>>>> {
+) -> Result<Vec<Vec<RoundSample>>> {
+    let what = format!("{} with {in_flight} in flight", value_name(workload));
     let mut samples = vec![Vec::new(); peers.len()];
     for round in 1..=args.rounds {
         for (peer, samples) in peers.iter().zip(&mut samples) {
             let sample = measure_system(peer, disk, args, workload, in_flight).await;
             // A dead server explains failed operations, so check for that first.
             servers.check_running()?;
-            let sample = sample.with_context(|| {
-                format!("{} with {in_flight} in flight at {}", workload.name(), peer.name())
-            })?;
-            if let Some(RoundSample { ops_per_s, .. }) = &sample {
-                crate::print_progress(&format!(
-                    "{} with {in_flight} in flight, round {round} of {}: {} {ops_per_s:.0} ops/s",
-                    workload.name(),
-                    args.rounds,
-                    peer.name()
-                ))?;
+            if let Some(sample) = sample.with_context(|| format!("{what} at {}", peer.name()))? {
+                let result = format!("{} {:.0} ops/s", peer.name(), sample.ops_per_s);
+                crate::print_progress(&format!("{what}, round {round} of {}: {result}", args.rounds))?;
+                samples.push(sample);
             }
-            samples.push(sample);
         }
     }
     Ok(samples)
@@ -319,26 +283,15 @@ async fn measure_system(
     workload: ComparisonWorkload,
     in_flight: u32,
 ) -> Result<Option<RoundSample>> {
+    use ComparisonWorkload::{Get, HttpGet, HttpPut, KeepAlive, Put, Txn, Watch};
     let connections = peer.connect().await?;
     let natives = &connections.natives;
-    if workload.is_coordination() && matches!(peer, RunningSystem::Redis(_)) {
-        return Ok(None);
-    }
-    let sample = match workload {
-        ComparisonWorkload::Txn => {
-            collect_sample(coordination::transaction_workers(natives, in_flight), peer, disk, args).await
-        }
-        ComparisonWorkload::KeepAlive => {
-            collect_sample(coordination::lease_renewal_workers(natives, in_flight).await?, peer, disk, args)
-                .await
-        }
-        ComparisonWorkload::Watch => {
-            collect_sample(coordination::watch_workers(natives, in_flight).await?, peer, disk, args).await
-        }
-        ComparisonWorkload::Put
-        | ComparisonWorkload::Get
-        | ComparisonWorkload::HttpPut
-        | ComparisonWorkload::HttpGet => {
+    let workers = match workload {
+        Txn | KeepAlive | Watch if matches!(peer, RunningSystem::Redis(_)) => return Ok(None),
+        Txn => coordination::transaction_workers(natives, in_flight),
+        KeepAlive => coordination::lease_renewal_workers(natives, in_flight).await?,
+        Watch => coordination::watch_workers(natives, in_flight).await?,
+        Put | Get | HttpPut | HttpGet => {
             let keys = KeyGenerator::new(args.keys, KeyDistribution::Uniform)?;
             let mut workers = Vec::new();
             for index in 0..in_flight {
@@ -348,10 +301,10 @@ async fn measure_system(
                 let value_bytes = usize::try_from(args.value_bytes)?;
                 workers.push(StoreWorker::new(store, workload.writes(), keys, value_bytes, index));
             }
-            collect_sample(workers, peer, disk, args).await
+            return collect_sample(workers, peer, disk, args).await.map(Some);
         }
     };
-    sample.map(Some)
+    collect_sample(workers, peer, disk, args).await.map(Some)
 }
 
 /// Runs the workers against one system.
@@ -361,61 +314,39 @@ async fn collect_sample(
     disk: &DiskCounters,
     args: &PeersArgs,
 ) -> Result<RoundSample> {
-    let spent = async || {
-        Ok(SystemCosts { usage: ProcessUsage::read(peer.pids())?, disk_bytes: disk.written_bytes()? })
-    };
-    let measured = measure(workers, MeasurementPlan::new(args.seconds, None), spent).await?;
+    let plan = MeasurementPlan::new(args.seconds, None);
+    let measured = measure(workers, plan, peer.pids(), async || disk.written_bytes()).await?;
     RoundSample::from_measurement(&measured)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
-
-    #[derive(Debug, Parser)]
-    struct Command {
-        #[command(flatten)]
-        peers: PeersArgs,
-    }
-
-    fn parse(arguments: &[&str]) -> Result<PeersArgs, clap::Error> {
-        let arguments = std::iter::once("bench").chain(arguments.iter().copied());
-        Command::try_parse_from(arguments).map(|command| command.peers)
-    }
+    use crate::fixtures::{assert_fails_to_start, assert_refused, parse};
 
     /// What would measure nothing, or beside nothing that is known, is refused.
     #[test]
     fn arguments() {
-        let args = parse(&["--vs", "etcd", "--in-flight", "1,64", "--workloads", "put,http-get"]);
-        let args = args.expect("good arguments");
+        let args: PeersArgs = parse(&["--vs", "etcd", "--in-flight", "1,64", "--workloads", "put,http-get"]);
         assert_eq!((args.vs, args.in_flight), (vec![ComparedSystem::Etcd], vec![1, 64]));
         assert_eq!(args.workloads, [ComparisonWorkload::Put, ComparisonWorkload::HttpGet]);
-        for bad in
-            ["--vs=consul", "--rounds=0", "--seconds=0", "--in-flight=0", "--keys=0", "--value-bytes=0"]
-        {
-            assert!(parse(&[bad]).is_err(), "{bad}");
-        }
+        let bad =
+            ["--vs=consul", "--rounds=0", "--seconds=0", "--in-flight=0", "--keys=0", "--value-bytes=0"];
+        assert_refused::<PeersArgs>(&bad);
     }
 
     /// A workload is called in results as on the command line.
     #[test]
     fn workloads_have_one_name() {
-        for workload in ComparisonWorkload::value_variants() {
-            let value = workload.to_possible_value().expect("it can be said");
-            assert_eq!(value.get_name(), workload.name());
-        }
+        let names: Vec<String> =
+            ComparisonWorkload::value_variants().iter().copied().map(value_name).collect();
+        assert_eq!(names, ["put", "get", "http-put", "http-get", "txn", "keep-alive", "watch"]);
     }
 
     /// A run whose first server cannot be started fails, says what to do, and leaves no directory behind.
     #[tokio::test]
     async fn failures_leave_nothing_behind() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().to_str().expect("UTF-8");
-        let args = parse(&["--dir", path, "--keys", "1"]).expect("good arguments");
-        let ended = run(&args, Path::new("/nowhere/flotilla"), std::future::pending::<&str>()).await;
-        let why = format!("{:#}", ended.expect_err("there is no such program"));
-        assert!(why.contains("cannot start /nowhere/flotilla"), "{why}");
-        assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0);
+        let run = async |args: &PeersArgs, flotilla: &Path| run(args, flotilla, std::future::pending()).await;
+        assert_fails_to_start(&["--keys", "1"], run, "cannot start /nowhere/flotilla").await;
     }
 }

@@ -131,13 +131,13 @@ impl YAxis {
 struct PlotScale {
     first: f64,
     last: f64,
-    render_y_axis: YAxis,
+    y_axis: YAxis,
 }
 
 impl PlotScale {
     fn new(columns: &[u64], rows: YAxis) -> Self {
         let log = |column: Option<&u64>| (column.copied().unwrap_or(1) as f64).log2();
-        Self { first: log(columns.first()), last: log(columns.last()), render_y_axis: rows }
+        Self { first: log(columns.first()), last: log(columns.last()), y_axis: rows }
     }
 
     fn x(&self, at: u64) -> f64 {
@@ -151,12 +151,12 @@ impl PlotScale {
     }
 
     fn y(&self, figure: f64) -> f64 {
-        HEIGHT - BOTTOM - self.render_y_axis.height(figure) * (HEIGHT - TOP - BOTTOM)
+        HEIGHT - BOTTOM - self.y_axis.height(figure) * (HEIGHT - TOP - BOTTOM)
     }
 
     fn render_y_axis(&self) -> String {
         let mut svg = String::new();
-        for (figure, decimals) in self.render_y_axis.ticks() {
+        for (figure, decimals) in self.y_axis.ticks() {
             let (y, end) = (self.y(figure), WIDTH - RIGHT);
             svg +=
                 &format!("<line x1=\"{LEFT}\" y1=\"{y:.1}\" x2=\"{end}\" y2=\"{y:.1}\" class=\"grid\"/>\n");
@@ -226,7 +226,7 @@ mod tests {
             assert!((round_step(least) - step).abs() < 1e-9, "{least}: {}", round_step(least));
         }
         let scale = PlotScale::new(&[1, 64, 256], YAxis::from_zero(11_000.0));
-        assert!((scale.render_y_axis.height(15_000.0) - 1.0).abs() < 1e-9);
+        assert!((scale.y_axis.height(15_000.0) - 1.0).abs() < 1e-9);
         assert!((scale.x(1) - LEFT).abs() < 1e-9 && (scale.x(256) - (WIDTH - RIGHT)).abs() < 1e-9);
         assert!((scale.y(0.0) - (HEIGHT - BOTTOM)).abs() < 1e-9);
     }

@@ -1,7 +1,7 @@
 //! Finds free loopback ports for servers that need them in advance. The ports are below the ephemeral range, so no outgoing
 //! connection takes one before the server binds it.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result};
 use std::net::{TcpListener, UdpSocket};
 
 /// The range, `FIRST..FIRST + COUNT`.
@@ -15,22 +15,12 @@ const COUNT: u16 = 12_000;
 /// Too few ports are free.
 pub(crate) fn find_free_ports<const N: usize>() -> Result<[u16; N]> {
     let begin = u16::try_from(std::process::id().wrapping_mul(97) % u32::from(COUNT))?;
-    let mut listeners = Vec::new();
-    for offset in 0..COUNT {
-        let port = FIRST + (begin + offset) % COUNT;
-        if listeners.len() < N
-            && UdpSocket::bind(("127.0.0.1", port)).is_ok()
-            && let Ok(listener) = TcpListener::bind(("127.0.0.1", port))
-        {
-            listeners.push(listener);
-        }
-    }
-    ensure!(listeners.len() == N, "there are no {N} free ports on loopback from {FIRST} on");
-    let mut ports = [0; N];
-    for (port, listener) in ports.iter_mut().zip(&listeners) {
-        *port = listener.local_addr()?.port();
-    }
-    Ok(ports)
+    let is_free = |port: &u16| {
+        UdpSocket::bind(("127.0.0.1", *port)).is_ok() && TcpListener::bind(("127.0.0.1", *port)).is_ok()
+    };
+    let ports = (0..COUNT).map(|offset| FIRST + (begin + offset) % COUNT);
+    let free: Vec<u16> = ports.filter(is_free).take(N).collect();
+    free.try_into().ok().with_context(|| format!("there are no {N} free ports on loopback from {FIRST} on"))
 }
 
 #[cfg(test)]

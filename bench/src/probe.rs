@@ -1,7 +1,6 @@
 //! Measures the hardware floor of a durable write: one disk sync, one loopback round trip, and both combined across three
 //! replicas. Single-operation latency is compared with these.
 
-use crate::report::{ReportProperty, report_property};
 use crate::statistics::median;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -70,15 +69,13 @@ impl HardwareBaseline {
     }
 
     /// For people.
-    pub(crate) fn facts(&self) -> Vec<ReportProperty> {
-        vec![
-            report_property("fdatasync of 4 KiB", format!("{:.0} µs", self.sync_us)),
-            report_property("256 bytes over loopback and back", format!("{:.0} µs", self.round_trip_us)),
-            report_property(
-                "a write by three threads that only send and sync",
-                format!("{:.0} µs", self.replicated_us),
-            ),
-        ]
+    pub(crate) fn facts(&self) -> [(&'static str, String); 3] {
+        let times = [
+            ("fdatasync of 4 KiB", self.sync_us),
+            ("256 bytes over loopback and back", self.round_trip_us),
+            ("a write by three threads that only send and sync", self.replicated_us),
+        ];
+        times.map(|(name, micros)| (name, format!("{micros:.0} µs")))
     }
 }
 

@@ -1,8 +1,14 @@
-//! Prints results as a table, row by row, or as one JSON object per line.
+//! Prints results as they are measured, as text or as one JSON object per line, and collects them for the HTML page.
 
+use crate::html::HtmlReport;
+use crate::print_result;
+use crate::probe::HardwareBaseline;
+use crate::table::Table;
 use anyhow::{Context, Result};
 use clap::ValueEnum;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
+use std::fmt::Display;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -17,113 +23,66 @@ pub(crate) enum OutputFormat {
     Json,
 }
 
-impl OutputFormat {
-    /// Prints `text`, or in JSON format `object` if there is one.
-    pub(crate) fn print(self, text: &str, object: Option<&str>) -> Result<()> {
-        match (self, object) {
-            (Self::Table, _) => crate::print_result(text),
-            (Self::Json, Some(object)) => crate::print_result(object),
-            (Self::Json, None) => Ok(()),
-        }
-    }
-}
-
-/// What was measured, and on what: a name, and its value in words.
-pub(crate) type ReportProperty = (String, String);
-
-pub(crate) fn report_property(name: &str, fact: String) -> ReportProperty {
-    (name.to_owned(), fact)
-}
-
-/// Prints the benchmark's setup; in JSON format, `machine` comes first.
-pub(crate) fn print_properties(
-    output: OutputFormat,
-    facts: &[ReportProperty],
-    machine: &Value,
-) -> Result<()> {
-    if output == OutputFormat::Table {
-        for (name, fact) in facts {
-            crate::print_result(&format!("{name}: {fact}"))?;
-        }
-        return crate::print_result("");
-    }
-    crate::print_result(&machine.to_string())?;
-    for (name, fact) in facts {
-        crate::print_result(&json!({"kind": "fact", "name": name, "fact": fact}).to_string())?;
-    }
-    Ok(())
-}
-
-/// What stands in a cell of which nothing is known.
-pub(crate) const UNKNOWN: &str = "-";
-
-/// Rows under a head.
-#[derive(Clone, Debug)]
-pub(crate) struct Table {
-    columns: Vec<(&'static str, usize)>,
-    rows: Vec<Vec<String>>,
-}
-
-impl Table {
-    /// With these columns, each so many characters wide; the first keeps to the left, the others to the right.
-    pub(crate) fn new(columns: Vec<(&'static str, usize)>) -> Self {
-        Self { columns, rows: Vec::new() }
-    }
-
-    /// The head as a line of text.
-    pub(crate) fn header(&self) -> String {
-        self.format_line(self.columns.iter().map(|(name, _)| *name))
-    }
-
-    /// Adds a row, and returns it as a line of text.
-    pub(crate) fn add(&mut self, row: Vec<String>) -> String {
-        assert_eq!(row.len(), self.columns.len(), "a row has a cell for each column");
-        let line = self.format_line(row.iter().map(String::as_str));
-        self.rows.push(row);
-        line
-    }
-
-    pub(crate) fn columns(&self) -> impl Iterator<Item = &'static str> {
-        self.columns.iter().map(|(name, _)| *name)
-    }
-
-    pub(crate) fn rows(&self) -> &[Vec<String>] {
-        &self.rows
-    }
-
-    fn format_line<'a>(&self, cells: impl Iterator<Item = &'a str>) -> String {
-        let mut line = String::new();
-        for (index, (cell, (_, width))) in cells.zip(&self.columns).enumerate() {
-            let cell = match index {
-                0 => format!("{cell:<width$}"),
-                _ => format!("  {cell:>width$}"),
-            };
-            line.push_str(&cell);
-        }
-        line.trim_end().to_owned()
-    }
-}
-
-/// A figure that may be unknown, with so many decimals.
-pub(crate) fn format_number(figure: Option<f64>, decimals: usize) -> String {
-    figure.map_or_else(|| UNKNOWN.to_owned(), |figure| format!("{figure:.decimals$}"))
-}
-
-/// A report file, created at the start so that a bad path fails before a long run.
+/// The results of one run.
 #[derive(Debug)]
-pub(crate) struct ReportFile {
-    path: PathBuf,
-    file: File,
+pub(crate) struct Report {
+    output: OutputFormat,
+    pub(crate) page: HtmlReport,
+    /// Where the page goes, if the user asked for it.
+    file: Option<(PathBuf, File)>,
 }
 
-impl ReportFile {
-    pub(crate) fn create(path: &Path) -> Result<Self> {
-        let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
-        Ok(Self { path: path.to_owned(), file })
+impl Report {
+    /// Creates the file `html` at once, so that a bad path fails before a long run.
+    pub(crate) fn create(title: &str, output: OutputFormat, html: Option<&Path>) -> Result<Self> {
+        let create = |path: &Path| {
+            let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
+            anyhow::Ok((path.to_owned(), file))
+        };
+        Ok(Self { output, page: HtmlReport::new(title), file: html.map(create).transpose()? })
     }
 
-    pub(crate) fn write(mut self, page: &str) -> Result<()> {
-        self.file.write_all(page.as_bytes()).with_context(|| format!("cannot write {}", self.path.display()))
+    /// Prints `text` or `object`, whichever the output format calls for.
+    pub(crate) fn print(&self, text: &str, object: impl Display) -> Result<()> {
+        self.print_text(text)?;
+        self.print_json(object)
+    }
+
+    /// Prints nothing in JSON format.
+    pub(crate) fn print_text(&self, text: &str) -> Result<()> {
+        if self.output == OutputFormat::Table { print_result(text) } else { Ok(()) }
+    }
+
+    /// Prints nothing in table format.
+    pub(crate) fn print_json(&self, object: impl Display) -> Result<()> {
+        if self.output == OutputFormat::Json { print_result(&object.to_string()) } else { Ok(()) }
+    }
+
+    /// Adds a row to a table and prints it; in JSON format its fields are sorted by name.
+    pub(crate) fn print_row<R: Serialize>(&self, table: &mut Table<R>, row: R) -> Result<()> {
+        let object = serde_json::to_value(&row)?;
+        self.print(&table.add(row), object)
+    }
+
+    /// Prints what is measured, and on what machine, and adds both to the page.
+    pub(crate) fn print_setup(
+        &mut self,
+        machine: &HardwareBaseline,
+        facts: Vec<(&str, String)>,
+    ) -> Result<()> {
+        self.print_json(machine.json())?;
+        for (name, fact) in machine.facts().into_iter().chain(facts) {
+            self.print(&format!("{name}: {fact}"), json!({"kind": "fact", "name": name, "fact": fact}))?;
+            self.page.add_fact(name, fact);
+        }
+        self.print_text("")
+    }
+
+    /// Writes the page, if the user asked for it.
+    pub(crate) fn finish(self) -> Result<()> {
+        let Some((path, mut file)) = self.file else { return Ok(()) };
+        file.write_all(self.page.render().as_bytes())
+            .with_context(|| format!("cannot write {}", path.display()))
     }
 }
 
@@ -131,23 +90,14 @@ impl ReportFile {
 mod tests {
     use super::*;
 
-    /// Cells stand under their column's name, whatever their length.
-    #[test]
-    fn columns_are_aligned() {
-        let mut table = Table::new(vec![("WORKLOAD", 10), ("OPS/S", 7)]);
-        assert_eq!(table.header(), "WORKLOAD      OPS/S");
-        assert_eq!(table.add(vec!["put".into(), format_number(Some(12.34), 1)]), "put            12.3");
-        assert_eq!(table.add(vec!["put".into(), format_number(None, 1)]), "put               -");
-        assert_eq!(table.rows().len(), 2);
-    }
-
     /// A page that cannot be written is refused before anything is measured.
     #[test]
     fn page_files() {
         let dir = tempfile::tempdir().expect("a directory");
+        let create = |path: &Path| Report::create("title", OutputFormat::Table, Some(path));
         let path = dir.path().join("report.html");
-        ReportFile::create(&path).and_then(|file| file.write("<p>")).expect("it can be written");
-        assert_eq!(std::fs::read_to_string(&path).expect("it is there"), "<p>");
-        assert!(ReportFile::create(&dir.path().join("missing/report.html")).is_err());
+        create(&path).and_then(Report::finish).expect("it can be written");
+        assert_eq!(std::fs::read_to_string(&path).expect("it is there"), HtmlReport::new("title").render());
+        assert!(create(&dir.path().join("missing/report.html")).is_err());
     }
 }

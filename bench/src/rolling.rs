@@ -16,10 +16,11 @@ mod user;
 use crate::cleanup::BenchOutcome;
 use crate::cluster::{LocalCluster, NODES, worker_threads};
 use crate::harness::HarnessArgs;
-use crate::html::HtmlReport;
 use crate::probe::HardwareBaseline;
-use crate::report::{OutputFormat, Table, print_properties, report_property};
+use crate::report::Report;
 use crate::servers::{START_TIME, ServerProcesses};
+use crate::table::Table;
+use crate::tasks::join_tasks;
 use anyhow::{Context, Result};
 use certificates::Certificates;
 use clap::Args;
@@ -100,12 +101,11 @@ pub async fn run<S>(
     stop: impl Future<Output = S>,
 ) -> Result<BenchOutcome<S>> {
     let mut troubles = FailureLog::default();
-    let work = async |dir: &Path, servers: &mut ServerProcesses| {
-        let measured = measure_all(args, flotilla, dir, servers, &mut troubles).await;
-        let kept = args.logs.as_deref().map_or(Ok(()), |logs| copy_logs(dir, logs));
-        measured.and_then(|page| kept.map(|()| page))
+    let work = async |servers: &mut ServerProcesses, report: &mut Report| {
+        let measured = measure_all(args, flotilla, servers, report, &mut troubles).await;
+        measured.and(args.logs.as_deref().map_or(Ok(()), |logs| copy_logs(&servers.dir, logs)))
     };
-    let ended = args.trial.run("rolling", work, stop).await?;
+    let ended = args.trial.run("rolling", "flotilla while its nodes are changed", work, stop).await?;
     if let BenchOutcome::Measured = ended {
         troubles.ensure_empty()?;
     }
@@ -125,55 +125,44 @@ fn copy_logs(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Measures everything, prints it, and returns it as a page.
+/// Runs and reports each scenario.
 async fn measure_all(
     args: &RollingArgs,
     flotilla: &Path,
-    dir: &Path,
     servers: &mut ServerProcesses,
+    report: &mut Report,
     troubles: &mut FailureLog,
-) -> Result<HtmlReport> {
-    let (probe, output) = (HardwareBaseline::measure(dir).await?, args.trial.output);
-    let mut facts = probe.facts();
+) -> Result<()> {
+    let machine = HardwareBaseline::measure(&servers.dir).await?;
     let nodes = format!("{NODES}, default settings but worker_threads={}", worker_threads());
     let clients = format!(
         "{} of the Rust client, one operation after the other, half of them writes; {KEYS} keys of {VALUE_BYTES} bytes each",
         args.clients
     );
-    facts.extend([report_property("nodes", nodes), report_property("clients", clients)]);
-    print_properties(output, &facts, &probe.json())?;
-    let certificates = Certificates::generate(flotilla, &dir.join("certificates")).await?;
+    report.print_setup(&machine, vec![("nodes", nodes), ("clients", clients)])?;
+    let certificates = Certificates::generate(flotilla, &servers.dir.join("certificates")).await?;
     let mut courses = vec![RollingScenario::secured(flotilla, &certificates)];
     if let Some(from) = &args.from {
         courses.push(RollingScenario::upgraded(flotilla, from, args.back));
     }
-    let mut page = HtmlReport {
-        title: "flotilla while its nodes are changed".to_owned(),
-        facts,
-        plots: vec![],
-        tables: vec![],
-    };
     for course in courses {
-        let table = run_scenario(&course, args, dir, servers, troubles).await;
-        page.tables
-            .push((course.name.to_owned(), table.with_context(|| format!("{} cluster", course.name))?));
+        let ended = run_scenario(&course, args, servers, report, troubles).await;
+        ended.with_context(|| format!("{} cluster", course.name))?;
         // Its data goes with the directory.
         servers.kill_all().await?;
     }
-    Ok(page)
+    Ok(())
 }
 
 /// Takes a new cluster through its stages, and leaves it running.
 async fn run_scenario(
     course: &RollingScenario<'_>,
     args: &RollingArgs,
-    dir: &Path,
     servers: &mut ServerProcesses,
+    report: &mut Report,
     troubles: &mut FailureLog,
-) -> Result<Table> {
-    let (data, output) = (dir.join(course.name), args.trial.output);
-    std::fs::create_dir(&data).with_context(|| format!("cannot make {}", data.display()))?;
-    let mut cluster = LocalCluster::new(course.program, &data, &[])?;
+) -> Result<()> {
+    let mut cluster = LocalCluster::new(course.program, &servers.create_dir(course.name)?, &[])?;
     if let Some(certificates) = course.certificates {
         certificates.enable_tls(&mut cluster)?;
     }
@@ -181,13 +170,13 @@ async fn run_scenario(
     cluster.wait_until_ready(servers, START_TIME).await?;
     let users =
         try_join_all((0..args.clients).map(|number| VerifyingClient::connect(&cluster, number))).await?;
-    let current = Arc::new(CurrentStage::begin()?);
+    let current = Arc::new(CurrentStage::begin());
     let mut working = JoinSet::new();
     for user in users {
         working.spawn(user.run(current.clone()));
     }
-    let mut table = StageResultRow::table();
-    output.print(&format!("{} cluster\n{}", course.name, table.header()), None)?;
+    let mut table = Table::new(row::COLUMNS);
+    report.print_text(&format!("{} cluster\n{}", course.name, table.header()))?;
     let mut stages = course.stages.iter();
     while let Some(stage) = stages.next() {
         crate::print_progress(&format!("{} cluster: {stage}", course.name))?;
@@ -195,24 +184,18 @@ async fn run_scenario(
         stage.execute(&mut cluster, servers).await.with_context(|| stage.name())?;
         sleep_until(until).await;
         let seen = current.finish_stage(stages.len() > 0).await?;
-        let row = StageResultRow::new(course.name, stage.name(), &seen);
-        let mut object = serde_json::to_value(&row)?;
-        object["kind"] = json!("row");
-        output.print(&table.add(row.cells()), Some(&object.to_string()))?;
+        report.print_row(&mut table, StageResultRow::new(course.name, stage.name(), &seen))?;
         troubles.merge(seen.troubles, &format!("{} cluster, {}", course.name, stage.name()));
     }
-    let mut keys = Vec::new();
-    while let Some(known) = working.join_next().await {
-        keys.extend(known??);
-    }
-    verify_and_print(course.name, output, &cluster, &keys, troubles).await?;
-    Ok(table)
+    report.page.add_table(course.name, &table);
+    let keys = join_tasks(working).await?.concat();
+    verify_and_print(course.name, report, &cluster, &keys, troubles).await
 }
 
 /// Reads every key through each node and prints the result.
 async fn verify_and_print(
     name: &'static str,
-    output: OutputFormat,
+    report: &Report,
     cluster: &LocalCluster,
     keys: &[(String, ExpectedValue)],
     troubles: &mut FailureLog,
@@ -225,7 +208,7 @@ async fn verify_and_print(
     );
     let object =
         json!({"kind": "check", "cluster": name, "keys": keys.len(), "nodes": NODES, "wrong": wrong.count});
-    output.print(&summary, Some(&object.to_string()))?;
+    report.print(&summary, object)?;
     troubles.merge(wrong, &format!("{name} cluster, at the end"));
     Ok(())
 }
@@ -233,27 +216,14 @@ async fn verify_and_print(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::Parser;
-
-    #[derive(Debug, Parser)]
-    struct Command {
-        #[command(flatten)]
-        rolling: RollingArgs,
-    }
-
-    fn parse(arguments: &[&str]) -> Result<RollingArgs, clap::Error> {
-        let arguments = std::iter::once("bench").chain(arguments.iter().copied());
-        Command::try_parse_from(arguments).map(|command| command.rolling)
-    }
+    use crate::fixtures::{assert_fails_to_start, assert_refused, parse};
 
     /// The default is 50 clients, and a rollback needs an older release.
     #[test]
     fn arguments() {
-        assert_eq!(parse(&[]).expect("good arguments").clients, 50);
-        assert!(parse(&["--from=old", "--back"]).expect("good arguments").back);
-        for bad in ["--back", "--clients=0", "--seconds=0"] {
-            assert!(parse(&[bad]).is_err(), "{bad}");
-        }
+        assert_eq!(parse::<RollingArgs>(&[]).clients, 50);
+        assert!(parse::<RollingArgs>(&["--from=old", "--back"]).back);
+        assert_refused::<RollingArgs>(&["--back", "--clients=0", "--seconds=0"]);
     }
 
     /// An upgrade is finished last, after the way back and forward again.
@@ -283,11 +253,8 @@ mod tests {
     /// A run whose program cannot be started fails, names it, and leaves no directory behind.
     #[tokio::test]
     async fn failures_leave_nothing_behind() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let args = parse(&["--dir", dir.path().to_str().expect("UTF-8")]).expect("good arguments");
-        let ended = run(&args, Path::new("/nowhere/flotilla"), std::future::pending::<&str>()).await;
-        let why = format!("{:#}", ended.expect_err("there is no such program"));
-        assert!(why.contains("cannot start /nowhere/flotilla"), "{why}");
-        assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 0);
+        let run =
+            async |args: &RollingArgs, flotilla: &Path| run(args, flotilla, std::future::pending()).await;
+        assert_fails_to_start(&[], run, "cannot start /nowhere/flotilla").await;
     }
 }

@@ -55,37 +55,24 @@ impl ServerProcess {
     }
 }
 
-/// The processes that were started so far. [`run_in_temp_dir`](Self::run_in_temp_dir) ends them; dropping kills them.
+/// The processes that were started so far. [`run_then_stop`](Self::run_then_stop) ends them; dropping kills them.
 #[derive(Debug)]
 pub(crate) struct ServerProcesses {
     running: Vec<ServerProcess>,
-    /// Where their logs are written.
-    logs: PathBuf,
+    /// Where their logs and their data are written.
+    pub(crate) dir: PathBuf,
 }
 
 impl ServerProcesses {
-    fn new(logs: PathBuf) -> Self {
-        Self { running: Vec::new(), logs }
+    pub(crate) fn new(dir: &Path) -> Self {
+        Self { running: Vec::new(), dir: dir.to_owned() }
     }
 
-    /// Runs `work` in a temporary directory under `within` until it finishes, fails or `stop` yields a signal. Always stops
-    /// the servers and removes the directory.
-    ///
-    /// # Errors
-    /// The error of `work`, or else of the cleanup.
-    pub(crate) async fn run_in_temp_dir<S>(
-        within: &Path,
-        prefix: &str,
-        work: impl AsyncFnOnce(&Path, &mut Self) -> Result<()>,
-        stop: impl Future<Output = S>,
-    ) -> Result<BenchOutcome<S>> {
-        let within = std::path::absolute(within).context("--dir")?;
-        let dir = tempfile::Builder::new().prefix(prefix).tempdir_in(&within);
-        let dir = dir.with_context(|| format!("cannot make a directory in {}", within.display()))?;
-        let work = async |servers: &mut Self| work(dir.path(), servers).await;
-        let ended = Self::new(dir.path().to_owned()).run_then_stop(work, stop).await?;
-        dir.close().with_context(|| format!("cannot remove the servers' data in {}", within.display()))?;
-        Ok(ended)
+    /// Creates a directory for servers' data.
+    pub(crate) fn create_dir(&self, name: &str) -> Result<PathBuf> {
+        let data = self.dir.join(name);
+        std::fs::create_dir(&data).with_context(|| format!("cannot make {}", data.display()))?;
+        Ok(data)
     }
 
     /// Starts a process and returns its pid.
@@ -94,7 +81,7 @@ impl ServerProcesses {
     /// There is no such program, or it cannot be started.
     pub(crate) fn start(&mut self, program: ServerCommand<'_>) -> Result<u32> {
         let ServerCommand { name, path, arguments, advice } = program;
-        let log = self.logs.join(format!("{name}.log"));
+        let log = self.dir.join(format!("{name}.log"));
         // One that is started again goes on in the same log.
         let output = File::options().create(true).append(true).open(&log);
         let output = output.with_context(|| format!("cannot write {}", log.display()))?;
@@ -194,7 +181,7 @@ impl ServerProcesses {
     ///
     /// # Errors
     /// The error of `work`, or else of stopping the servers.
-    async fn run_then_stop<S>(
+    pub(crate) async fn run_then_stop<S>(
         mut self,
         work: impl AsyncFnOnce(&mut Self) -> Result<()>,
         stop: impl Future<Output = S>,
@@ -292,7 +279,7 @@ mod tests {
                     false => std::future::pending().await,
                 }
             };
-            let ended = ServerProcesses::new(logs.path().into()).run_then_stop(work, stop).await;
+            let ended = ServerProcesses::new(logs.path()).run_then_stop(work, stop).await;
             assert!(started > 0 && !runs(started));
             match (fails, stopped) {
                 (true, _) => assert_eq!(ended.expect_err("it failed").to_string(), "an operation failed"),
@@ -306,7 +293,7 @@ mod tests {
     #[tokio::test]
     async fn all_are_ended() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = ServerProcesses::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path());
         let ready = logs.path().join("ready");
         let deaf = format!("trap '' TERM; touch {}; exec sleep 600", ready.display());
         let deaf = servers.start(stand_in("deaf", "sh", &["-c", &deaf])).expect("it starts");
@@ -324,7 +311,7 @@ mod tests {
     #[tokio::test]
     async fn killed_ones_are_not_missed() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = ServerProcesses::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path());
         for _ in 0..2 {
             let started = ["one", "other"]
                 .map(|name| servers.start(stand_in(name, "sleep", &["600"])).expect("it starts"));
@@ -340,7 +327,7 @@ mod tests {
     #[tokio::test]
     async fn one_is_stopped() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = ServerProcesses::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path());
         let polite = "trap 'echo told; exit $0' TERM; echo ready; while :; do sleep 0.01; done";
         let mut start =
             |name, code| servers.start(stand_in(name, "sh", &["-c", polite, code])).expect("it starts");
@@ -371,7 +358,7 @@ mod tests {
     #[tokio::test]
     async fn an_end_is_noticed() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = ServerProcesses::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path());
         servers.start(stand_in("short", "sh", &["-c", "echo out of luck; exit 3"])).expect("it starts");
         let why = loop {
             match servers.check_running() {
@@ -393,7 +380,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waiting_is_bounded() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = ServerProcesses::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path());
         let fails = async || -> Result<()> { bail!("no quorum") };
         let never = servers.poll_until("a leader", START_TIME, fails).await;
         assert_eq!(format!("{:#}", never.expect_err("never")), "a leader: not within 60 s: no quorum");
@@ -406,7 +393,7 @@ mod tests {
     #[tokio::test]
     async fn missing_programs() {
         let logs = tempfile::tempdir().expect("a directory");
-        let mut servers = ServerProcesses::new(logs.path().into());
+        let mut servers = ServerProcesses::new(logs.path());
         let missing = servers.start(stand_in("none", "/nowhere/etcd", &[])).expect_err("no such program");
         assert_eq!(missing.to_string(), "cannot start /nowhere/etcd: install it");
     }

@@ -15,16 +15,27 @@ pub(crate) struct LatencyStats {
     pub(crate) stored_bytes: u64,
 }
 
-impl LatencyStats {
-    pub(crate) fn new() -> Result<Self> {
-        Ok(Self { micros: Histogram::new(DIGITS)?, stored_bytes: 0 })
+impl Default for LatencyStats {
+    fn default() -> Self {
+        Self {
+            micros: Histogram::new(DIGITS).expect("a histogram can keep up to five digits"),
+            stored_bytes: 0,
+        }
     }
+}
 
+impl LatencyStats {
     /// Notes one operation.
     pub(crate) fn record(&mut self, latency: Duration, stored_bytes: u64) -> Result<()> {
         self.micros.record(u64::try_from(latency.as_micros())?)?;
         self.stored_bytes += stored_bytes;
         Ok(())
+    }
+
+    /// Adds the operations of `other`.
+    pub(crate) fn merge(&mut self, other: &Self) -> Result<()> {
+        self.stored_bytes += other.stored_bytes;
+        Ok(self.micros.add(&other.micros)?)
     }
 
     pub(crate) fn operations(&self) -> u64 {
@@ -44,7 +55,7 @@ mod tests {
     /// Latencies and bytes are those that were noted.
     #[test]
     fn what_was_noted_is_told() {
-        let mut tally = LatencyStats::new().expect("a histogram");
+        let mut tally = LatencyStats::default();
         tally.record(Duration::from_millis(1), 10).expect("a latency");
         tally.record(Duration::from_millis(9), 20).expect("a latency");
         assert_eq!((tally.operations(), tally.stored_bytes), (2, 30));

@@ -239,12 +239,13 @@ mod tests {
     use super::*;
     use crate::plot::PlotPoint;
 
+    fn line(name: &str, points: &[(u64, f64)]) -> PlotLine {
+        let points = points.iter().map(|(at, figure)| PlotPoint::from_single_round(*at, *figure));
+        PlotLine { name: name.into(), points: points.collect() }
+    }
+
     fn told(points: &[(u64, f64)]) -> String {
-        let line = PlotLine {
-            name: "puts".into(),
-            points: points.iter().map(|(at, figure)| PlotPoint::from_single_round(*at, *figure)).collect(),
-        };
-        describe_trends("clients", "/s", &[line]).expect("there are figures")
+        describe_trends("clients", "/s", &[line("puts", points)]).expect("there are figures")
     }
 
     /// The summary describes every shape of trend, with the figures at which it changes.
@@ -330,10 +331,6 @@ mod tests {
     /// Several lines share one sentence, whatever the order of the points, and it omits unmeasured figures.
     #[test]
     fn lines_share_a_sentence() {
-        let line = |name: &str, points: &[(u64, f64)]| PlotLine {
-            name: name.into(),
-            points: points.iter().map(|(at, figure)| PlotPoint::from_single_round(*at, *figure)).collect(),
-        };
         let lines = [
             line("puts", &[(4, 200.0), (1, 100.0)]),
             line("scans", &[]),

@@ -1,14 +1,15 @@
 //! Measures watch delivery latency and the memory cost of idle watchers.
 
-use crate::cleanup::{BenchOutcome, OperationGate, RunKeys, run_with_cleanup};
+use crate::cleanup::{BenchOutcome, GatedClient, RunKeys, run_with_cleanup};
 use crate::print_result;
 use crate::tally::LatencyStats;
+use crate::tasks::{join_tasks, lock};
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use client::Client;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::Response;
 use serde_json::Value;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -54,14 +55,12 @@ pub async fn run<S>(
     args: &WatchArgs,
     stop: impl AsyncFnMut() -> S,
 ) -> Result<BenchOutcome<S>> {
-    let client = crate::connect(nodes, client::Config::default()).await?;
-    let gate = OperationGate::open();
-    let own = [RunKeys { prefix: PREFIX.to_owned(), matches: |key| key.starts_with(PREFIX.as_bytes()) }];
-    run_with_cleanup(&client, &gate, &own, measure(nodes, args, &client, &gate), stop).await
+    let client = GatedClient::new(crate::connect(nodes).await?);
+    run_with_cleanup(&client, &[RunKeys::under(PREFIX)], measure(nodes, args, &client), stop).await
 }
 
-async fn measure(nodes: &[String], args: &WatchArgs, client: &Client, gate: &OperationGate) -> Result<()> {
-    let http = crate::credentials().http().pool_max_idle_per_host(0).build()?;
+async fn measure(nodes: &[String], args: &WatchArgs, client: &GatedClient) -> Result<()> {
+    let http = build_watch_client()?;
     let first = nodes.first().context("no node is given")?;
     let before = resident_bytes(&http, first).await?;
     let idle =
@@ -80,27 +79,15 @@ async fn measure(nodes: &[String], args: &WatchArgs, client: &Client, gate: &Ope
     let mut putting = JoinSet::new();
     for number in 0..count {
         ticks.tick().await;
-        let (client, gate, sent) = (client.clone(), gate.clone(), sent.clone());
+        let client = client.clone();
         // The key's number is the index of its send time.
-        sent.lock().unwrap_or_else(PoisonError::into_inner).push(Instant::now());
-        putting.spawn(async move {
-            let _pass = gate.acquire_permit().await;
-            client.put(format!("{PREFIX}{number}"), "x").await
-        });
+        lock(&sent).push(Instant::now());
+        putting.spawn(async move { client.put(format!("{PREFIX}{number}"), "x").await });
     }
-    while let Some(put) = putting.join_next().await {
-        put??;
-    }
-    let mut all = LatencyStats::new()?;
-    let collected = async {
-        while let Some(collected) = hearing.join_next().await {
-            for latency in collected?? {
-                all.record(latency, 0)?;
-            }
-        }
-        anyhow::Ok(())
-    };
-    timeout(LATE, collected).await.context("some changes were never delivered")??;
+    join_tasks(putting).await?;
+    let heard = timeout(LATE, join_tasks(hearing)).await.context("some changes were never delivered")??;
+    let mut all = LatencyStats::default();
+    heard.into_iter().flatten().try_for_each(|latency| all.record(latency, 0))?;
     drop(idle);
     let [median, most, last] = [0.5, 0.99, 1.0].map(|quantile| all.quantile_ms(quantile));
     print_result(&format!(
@@ -116,27 +103,20 @@ fn prefix_watch_urls(nodes: &[String], count: u32, more: &str) -> Vec<String> {
     nodes.map(|node| format!("{node}/v1/watch?prefix={ESCAPED_PREFIX}{more}")).collect()
 }
 
+/// An HTTP client without a timeout, which keeps no idle connections.
+pub(crate) fn build_watch_client() -> Result<reqwest::Client> {
+    Ok(crate::credentials().http().pool_max_idle_per_host(0).build()?)
+}
+
 /// Opens a stream of events for each URL.
 pub(crate) async fn open_watches(http: &reqwest::Client, urls: Vec<String>) -> Result<Vec<Response>> {
-    let (mut streams, mut opening) = (Vec::new(), JoinSet::new());
-    for url in urls {
-        let request = http.get(url);
-        opening.spawn(async move {
-            let mut stream = request.send().await?.error_for_status()?;
-            // The first event confirms that the watch has started.
-            stream.chunk().await?.context("the stream ended")?;
-            anyhow::Ok(stream)
-        });
-        if opening.len() == OPENING
-            && let Some(opened) = opening.join_next().await
-        {
-            streams.push(opened??);
-        }
-    }
-    while let Some(opened) = opening.join_next().await {
-        streams.push(opened??);
-    }
-    Ok(streams)
+    let open = async |url: String| {
+        let mut stream = http.get(url).send().await?.error_for_status()?;
+        // The first event confirms that the watch has started.
+        stream.chunk().await?.context("the stream ended")?;
+        Ok(stream)
+    };
+    stream::iter(urls).map(open).buffer_unordered(OPENING).try_collect().await
 }
 
 /// The delivery latency of each of `count` changes.
@@ -156,11 +136,7 @@ async fn collect_latencies(mut stream: Response, sent: SendTimes, count: usize) 
             for change in notification["changes"].as_array().into_iter().flatten() {
                 let key = change["key"].as_str().context("a change has a key")?;
                 let number: usize = key.strip_prefix(PREFIX).context("a key of this run")?.parse()?;
-                let at = *sent
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .get(number)
-                    .context("it was sent")?;
+                let at = *lock(&sent).get(number).context("it was sent")?;
                 if latencies[number].replace(now - at).is_some() {
                     bail!("change {number} was delivered twice");
                 }

@@ -1,15 +1,16 @@
 //! The operations of each workload and their execution.
 
-use crate::cleanup::OperationGate;
+use crate::cleanup::{GatedClient, OperationGate};
 use crate::keys::{KeyGenerator, random_value};
 use crate::measure::BenchWorker;
+use crate::tasks::lock;
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
-use client::{Client, Error, PAGE_RECORDS, Range, Version, WritePrecondition};
+use client::{Client, Error, Operation, PAGE_RECORDS, Range, Version, WritePrecondition};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 /// How many keys a page of a scan has.
 const SCANNED_KEYS: u32 = 100;
@@ -44,11 +45,6 @@ pub(crate) enum Workload {
 }
 
 impl Workload {
-    /// As it is said on the command line.
-    pub(crate) fn name(self) -> String {
-        self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
-    }
-
     /// Whether the keys must be there.
     pub(crate) fn reads(self) -> bool {
         !matches!(self, Self::Put | Self::Append | Self::Batch)
@@ -125,7 +121,7 @@ impl LoadGenerator {
     ///
     /// # Errors
     /// The keys that it needs are not there, or the cluster does not say.
-    pub(crate) async fn new(client: &Client, gate: &OperationGate, mix: OperationMix) -> Result<Self> {
+    pub(crate) async fn new(GatedClient { client, gate }: &GatedClient, mix: OperationMix) -> Result<Self> {
         let mut versions = HashMap::new();
         if mix.workload == Workload::CompareAndSet {
             let mut scan = client.scan(Range::prefix(mix.keys.prefix()));
@@ -180,7 +176,7 @@ impl LoadGenerator {
     /// Does not retry a conflict: on a hot key, all workers but one would only retry.
     async fn compare_and_set(&self, number: u64, value: &[u8]) -> Result<u64> {
         let key = self.mix.keys.key(number);
-        let version = self.versions().get(&number).copied().unwrap_or(Version(0));
+        let version = lock(&self.versions).get(&number).copied().unwrap_or(Version(0));
         match self.client.compare_and_set(&key, version, value).await {
             Ok(written) => {
                 self.record_version(number, written.version);
@@ -196,13 +192,9 @@ impl LoadGenerator {
 
     /// Keeps the higher version, so that a late reply cannot overwrite a newer one.
     fn record_version(&self, number: u64, version: Version) {
-        let mut versions = self.versions();
+        let mut versions = lock(&self.versions);
         let known = versions.entry(number).or_insert(version);
         *known = version.max(*known);
-    }
-
-    fn versions(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Version>> {
-        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn scan(&self, start: String) -> Result<u64> {
@@ -219,16 +211,26 @@ impl LoadGenerator {
     }
 
     async fn batch(&self, puts: &[(String, Vec<u8>)]) -> Result<u64> {
-        let put =
-            |(key, value): &(String, Vec<u8>)| client::Operation::put(key, value, WritePrecondition::Any);
-        for reply in self.client.batch(puts.iter().map(put)).await {
-            reply?;
-        }
+        put_batch(&self.client, puts.iter().map(|(key, value)| (key, value))).await?;
         Ok(puts.iter().map(|(key, value)| stored_bytes(key, value)).sum())
     }
 }
 
-fn stored_bytes(key: &str, value: &[u8]) -> u64 {
+/// Writes all records in one call.
+pub(crate) async fn put_batch(
+    client: &Client,
+    records: impl Iterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+) -> Result<()> {
+    for reply in
+        client.batch(records.map(|(key, value)| Operation::put(key, value, WritePrecondition::Any))).await
+    {
+        reply?;
+    }
+    Ok(())
+}
+
+/// What a write adds to [`LatencyStats::stored_bytes`](crate::tally::LatencyStats::stored_bytes).
+pub(crate) fn stored_bytes(key: &str, value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64
 }
 
@@ -294,7 +296,7 @@ mod tests {
     #[test]
     fn who_reads() {
         let reading = Workload::value_variants().iter().filter(|workload| workload.reads());
-        let names: Vec<String> = reading.map(|workload| workload.name()).collect();
+        let names: Vec<String> = reading.copied().map(crate::value_name).collect();
         assert_eq!(names, ["get", "mixed-50", "mixed-95", "compare-and-set", "scan"]);
     }
 }

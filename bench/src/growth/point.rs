@@ -194,14 +194,13 @@ impl ScalingPoint {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::parse;
     use super::*;
+    use crate::fixtures::parse;
 
     /// Each series varies its own number, in order, and each number once.
     #[test]
     fn series_vary_one_number() {
         let args = parse(&["--keys=50,7,50", "--groups=2", "--clients=3", "--value-bytes=5"]);
-        let args = args.expect("good arguments");
         let of = |series: ScalingSeries| series.points(&args);
         assert_eq!(of(ScalingSeries::DataSet).iter().map(|point| point.keys).collect::<Vec<_>>(), [7, 50]);
         assert_eq!((of(ScalingSeries::Groups)[0].groups, of(ScalingSeries::Clients)[0].in_flight), (2, 3));

@@ -3,14 +3,33 @@
 use super::point::{ScalingPoint, ScalingSeries};
 use crate::measure::Measurement;
 use crate::plot::{self, Plot, PlotLine};
-use crate::process::ProcessUsage;
-use crate::report::{Table, format_number};
+use crate::table::{Column, Table, format_number};
 use crate::trend::describe_trends;
 use anyhow::Result;
 use serde::Serialize;
 
 /// Plots whose values span more than this factor use a logarithmic scale.
 const TENFOLD_FROM: f64 = 20.0;
+
+/// The columns that follow the varied number in every series.
+const COLUMNS: &[Column<ScalingRow>] = &[
+    ("PUTS/S", 8, |row| format_number(row.puts.ops_per_s, 0)),
+    ("PUT MIB/S", 9, |row| format_number(row.puts.mib_per_s, 2)),
+    ("PUT P50 MS", 10, |row| format_number(row.puts.p50_ms, 2)),
+    ("PUT P99 MS", 10, |row| format_number(row.puts.p99_ms, 2)),
+    ("PUT CPU µs", 10, |row| format_number(row.puts.cpu_us_per_op, 1)),
+    ("GETS/S", 8, |row| format_number(row.gets.ops_per_s, 0)),
+    ("GET P50 MS", 10, |row| format_number(row.gets.p50_ms, 2)),
+    ("GET P99 MS", 10, |row| format_number(row.gets.p99_ms, 2)),
+    ("GET CPU µs", 10, |row| format_number(row.gets.cpu_us_per_op, 1)),
+    ("MIB", 7, |row| format_number(bytes_to_mib(row.memory_bytes), 0)),
+    ("PEAK MIB", 8, |row| format_number(bytes_to_mib(row.memory_peak_bytes), 0)),
+];
+
+const RECOVERY_COLUMNS: &[Column<ScalingRow>] = &[
+    ("ANSWERS S", 9, |row| format_number(row.recovery.map(|recovery| recovery.answers_s), 2)),
+    ("READY S", 7, |row| format_number(row.recovery.map(|recovery| recovery.ready_s), 2)),
+];
 
 /// Results for one kind of operation.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -25,14 +44,13 @@ pub(super) struct WorkloadStats {
 }
 
 impl WorkloadStats {
-    pub(super) fn from_measurement(measured: &Measurement<ProcessUsage>) -> Result<Self> {
-        let usage = measured.after.since(measured.before)?;
+    pub(super) fn from_measurement(measured: &Measurement<()>) -> Result<Self> {
         Ok(Self {
             ops_per_s: measured.throughput(),
             mib_per_s: bytes_to_mib(measured.tally.stored_bytes) / measured.seconds,
             p50_ms: measured.tally.quantile_ms(0.5),
             p99_ms: measured.tally.quantile_ms(0.99),
-            cpu_us_per_op: measured.per_operation(usage.cpu.as_secs_f64() * 1e6),
+            cpu_us_per_op: measured.cpu_us_per_op()?,
         })
     }
 }
@@ -48,6 +66,7 @@ pub(super) struct RecoveryTimes {
 
 /// Figures of one point.
 #[derive(Clone, Copy, Debug, Serialize)]
+#[serde(tag = "kind", rename = "row")]
 pub(super) struct ScalingRow {
     #[serde(flatten)]
     pub(super) point: ScalingPoint,
@@ -67,52 +86,17 @@ fn bytes_to_mib(bytes: u64) -> f64 {
 
 impl ScalingRow {
     /// An empty table for the rows of a series.
-    pub(super) fn table(series: ScalingSeries) -> Table {
-        let varied = match series {
+    pub(super) fn table(series: ScalingSeries) -> Table<Self> {
+        let (name, width) = match series {
             ScalingSeries::ValueSize => ("VALUE B", 8),
             ScalingSeries::DataSet => ("KEYS", 10),
             ScalingSeries::Groups => ("GROUPS", 6),
             ScalingSeries::Clients => ("IN FLIGHT", 9),
             ScalingSeries::Watchers => ("WATCHERS", 8),
         };
-        let mut columns = vec![varied];
-        columns.extend([
-            ("PUTS/S", 8),
-            ("PUT MIB/S", 9),
-            ("PUT P50 MS", 10),
-            ("PUT P99 MS", 10),
-            ("PUT CPU µs", 10),
-        ]);
-        columns.extend([("GETS/S", 8), ("GET P50 MS", 10), ("GET P99 MS", 10), ("GET CPU µs", 10)]);
-        columns.extend([("MIB", 7), ("PEAK MIB", 8)]);
-        if series == ScalingSeries::DataSet {
-            columns.extend([("ANSWERS S", 9), ("READY S", 7)]);
-        }
-        Table::new(columns)
-    }
-
-    pub(super) fn cells(&self) -> Vec<String> {
-        let Self { puts, gets, .. } = self;
-        let shown = |number: f64, decimals: usize| format_number(Some(number), decimals);
-        let mut cells = vec![
-            self.point.at.to_string(),
-            shown(puts.ops_per_s, 0),
-            shown(puts.mib_per_s, 2),
-            shown(puts.p50_ms, 2),
-            shown(puts.p99_ms, 2),
-            shown(puts.cpu_us_per_op, 1),
-            shown(gets.ops_per_s, 0),
-            shown(gets.p50_ms, 2),
-            shown(gets.p99_ms, 2),
-            shown(gets.cpu_us_per_op, 1),
-            shown(bytes_to_mib(self.memory_bytes), 0),
-            shown(bytes_to_mib(self.memory_peak_bytes), 0),
-        ];
-        if self.point.series == ScalingSeries::DataSet {
-            cells.push(format_number(self.recovery.map(|recovery| recovery.answers_s), 2));
-            cells.push(format_number(self.recovery.map(|recovery| recovery.ready_s), 2));
-        }
-        cells
+        let varied: Column<Self> = (name, width, |row| row.point.at.to_string());
+        let recovery = if series == ScalingSeries::DataSet { RECOVERY_COLUMNS } else { &[] };
+        Table::new(&[&[varied], COLUMNS, recovery].concat())
     }
 }
 
@@ -197,11 +181,9 @@ fn build_plot(series: ScalingSeries, figure: &PlotSpec, rows: &[ScalingRow]) -> 
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::parse;
     use super::*;
-    use crate::tally::LatencyStats;
+    use crate::fixtures::{measurement, parse};
     use clap::ValueEnum;
-    use std::time::Duration;
 
     fn rows(series: ScalingSeries) -> Vec<ScalingRow> {
         let work = |ops_per_s| WorkloadStats {
@@ -227,17 +209,13 @@ mod tests {
             "--value-bytes=1,8,64",
             "--watchers=1,8,64",
         ]);
-        series.points(&args.expect("good arguments")).into_iter().map(row).collect()
+        series.points(&args).into_iter().map(row).collect()
     }
 
     /// What was spent is each operation's part.
     #[test]
     fn work() {
-        let mut tally = LatencyStats::new().expect("a histogram");
-        (0..100).for_each(|_| tally.record(Duration::from_millis(2), 1 << 20).expect("a latency"));
-        let spent = |cpu| ProcessUsage { cpu: Duration::from_millis(cpu), ..ProcessUsage::default() };
-        let measured = Measurement { tally, refused: 0, seconds: 2.0, before: spent(10), after: spent(35) };
-        let work = WorkloadStats::from_measurement(&measured).expect("counters grew");
+        let work = WorkloadStats::from_measurement(&measurement(1 << 20, (), ())).expect("counters grew");
         assert_eq!((work.ops_per_s, work.mib_per_s, work.cpu_us_per_op), (50.0, 50.0, 250.0));
     }
 
@@ -246,12 +224,13 @@ mod tests {
     fn cells() {
         for &series in ScalingSeries::value_variants() {
             let mut table = ScalingRow::table(series);
-            rows(series).iter().for_each(|row| drop(table.add(row.cells())));
-            let recovers = table.columns().any(|column| column == "READY S");
+            rows(series).into_iter().for_each(|row| drop(table.add(row)));
+            let recovers = table.column_names().iter().any(|column| column == "READY S");
             assert_eq!(recovers, series == ScalingSeries::DataSet);
         }
         let json = serde_json::to_value(rows(ScalingSeries::DataSet)[0]).expect("an object");
         assert_eq!((&json["series"], &json["at"], &json["keys"]), (&"data-set".into(), &1.into(), &1.into()));
+        assert_eq!(json["kind"], "row");
         assert_eq!(json["recovery"]["answers_s"], 1.5);
     }
 

@@ -1,7 +1,7 @@
 //! Watchers that follow the keys of a scaling point while it is measured.
 
 use crate::keys::shared_key;
-use crate::watch_latency::open_watches;
+use crate::watch_latency::{build_watch_client, open_watches};
 use anyhow::{Result, anyhow};
 use tokio::task::JoinSet;
 
@@ -14,11 +14,10 @@ impl KeyWatchers {
     /// # Errors
     /// A watch cannot start.
     pub(super) async fn start(nodes: &[String], count: u64, keys: u64) -> Result<Self> {
-        let http = crate::credentials().http().pool_max_idle_per_host(0).build()?;
         let url = |(number, node)| format!("http://{node}/v1/watch?key={}", shared_key(number % keys));
         let urls: Vec<String> = (0..count).zip(nodes.iter().cycle()).map(url).collect();
         let mut readers = JoinSet::new();
-        for mut stream in open_watches(&http, urls).await? {
+        for mut stream in open_watches(&build_watch_client()?, urls).await? {
             readers.spawn(async move {
                 loop {
                     match stream.chunk().await {

@@ -1,28 +1,29 @@
 //! The results of one workload at one concurrency, as a table row, a JSON object and plot points.
 
-use super::{LoadArgs, ServerCosts};
+use super::LoadArgs;
 use crate::measure::Measurement;
+use crate::metrics::LogCounters;
 use crate::plot::{Plot, PlotLine, PlotPoint};
-use crate::report::{Table, format_number};
+use crate::table::{Column, format_number};
 use crate::workload::Workload;
 use anyhow::Result;
 use serde::Serialize;
 
-const COLUMNS: [(&str, usize); 14] = [
-    ("WORKLOAD", 15),
-    ("IN FLIGHT", 9),
-    ("RATE", 7),
-    ("OPS/S", 8),
-    ("P50 MS", 8),
-    ("P99 MS", 8),
-    ("P99.9 MS", 8),
-    ("MAX MS", 8),
-    ("REFUSED", 7),
-    ("CPU µs/OP", 9),
-    ("SYNCS/OP", 8),
-    ("LOG B/OP", 8),
-    ("DISK B/B", 8),
-    ("PEAK MIB", 8),
+pub(super) const COLUMNS: &[Column<LoadResultRow>] = &[
+    ("WORKLOAD", 15, |row| row.workload.clone()),
+    ("IN FLIGHT", 9, |row| row.in_flight.to_string()),
+    ("RATE", 7, |row| format_number(row.rate.map(f64::from), 0)),
+    ("OPS/S", 8, |row| format_number(row.ops_per_s, 0)),
+    ("P50 MS", 8, |row| format_number(row.p50_ms, 2)),
+    ("P99 MS", 8, |row| format_number(row.p99_ms, 2)),
+    ("P99.9 MS", 8, |row| format_number(row.p999_ms, 2)),
+    ("MAX MS", 8, |row| format_number(row.max_ms, 2)),
+    ("REFUSED", 7, |row| format_number(row.refused.map(|count| count as f64), 0)),
+    ("CPU µs/OP", 9, |row| format_number(row.cpu_us_per_op, 1)),
+    ("SYNCS/OP", 8, |row| format_number(row.syncs_per_op, 3)),
+    ("LOG B/OP", 8, |row| format_number(row.log_bytes_per_op, 0)),
+    ("DISK B/B", 8, |row| format_number(row.disk_bytes_per_byte, 1)),
+    ("PEAK MIB", 8, |row| format_number(row.memory_peak_bytes.map(|bytes| (bytes >> 20) as f64), 0)),
 ];
 
 /// Results of one measurement. `None` means not requested or unknown.
@@ -53,16 +54,15 @@ impl LoadResultRow {
         workload: Workload,
         in_flight: u32,
         args: &LoadArgs,
-        measured: &Measurement<ServerCosts>,
+        measured: &Measurement<LogCounters>,
     ) -> Result<Self> {
-        let usage = measured.after.usage.since(measured.before.usage)?;
-        let logs = measured.after.logs.since(measured.before.logs)?;
+        let usage = measured.usage()?;
+        let logs = measured.after.counters.since(measured.before.counters)?;
         let tally = &measured.tally;
         // Without process ids the usage is unknown, not zero.
         let known = !args.pids.is_empty();
-        let stored_bytes = tally.stored_bytes;
         Ok(Self {
-            workload: workload.name(),
+            workload: crate::value_name(workload),
             in_flight,
             rate: args.rate,
             ops_per_s: measured.throughput(),
@@ -71,38 +71,12 @@ impl LoadResultRow {
             p999_ms: tally.quantile_ms(0.999),
             max_ms: tally.quantile_ms(1.0),
             refused: args.rate.map(|_| measured.refused),
-            cpu_us_per_op: known.then(|| measured.per_operation(usage.cpu.as_secs_f64() * 1e6)),
+            cpu_us_per_op: known.then_some(measured.cpu_us_per_op()?),
             syncs_per_op: measured.per_operation(logs.syncs as f64),
             log_bytes_per_op: measured.per_operation(logs.bytes as f64),
-            disk_bytes_per_byte: (known && stored_bytes > 0)
-                .then(|| usage.written_bytes as f64 / stored_bytes as f64),
+            disk_bytes_per_byte: measured.per_stored_byte(usage.written_bytes).filter(|_| known),
             memory_peak_bytes: known.then_some(usage.memory_peak_bytes),
         })
-    }
-
-    /// An empty table for such rows.
-    pub(super) fn table() -> Table {
-        Table::new(COLUMNS.to_vec())
-    }
-
-    pub(super) fn cells(&self) -> Vec<String> {
-        let whole = |number: Option<u64>| format_number(number.map(|number| number as f64), 0);
-        vec![
-            self.workload.clone(),
-            self.in_flight.to_string(),
-            whole(self.rate.map(u64::from)),
-            format_number(Some(self.ops_per_s), 0),
-            format_number(Some(self.p50_ms), 2),
-            format_number(Some(self.p99_ms), 2),
-            format_number(Some(self.p999_ms), 2),
-            format_number(Some(self.max_ms), 2),
-            whole(self.refused),
-            format_number(self.cpu_us_per_op, 1),
-            format_number(Some(self.syncs_per_op), 3),
-            format_number(Some(self.log_bytes_per_op), 0),
-            format_number(self.disk_bytes_per_byte, 1),
-            whole(self.memory_peak_bytes.map(|bytes| bytes >> 20)),
-        ]
     }
 }
 
@@ -113,10 +87,7 @@ pub(super) fn build_plots(rows: &[LoadResultRow]) -> Vec<Plot> {
     let plot = |title: &str, figure: fn(&LoadResultRow) -> f64| {
         let line = |workload: &&str| {
             let rows = rows.iter().filter(|row| row.workload == **workload);
-            let point = |row: &LoadResultRow| {
-                let figure = figure(row);
-                PlotPoint::from_single_round(row.in_flight.into(), figure)
-            };
+            let point = |row: &LoadResultRow| PlotPoint::from_single_round(row.in_flight.into(), figure(row));
             PlotLine { name: (*workload).to_owned(), points: rows.map(point).collect() }
         };
         Plot::new(title.to_owned(), "in flight", workloads.iter().map(line).collect())
@@ -126,31 +97,14 @@ pub(super) fn build_plots(rows: &[LoadResultRow]) -> Vec<Plot> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Command;
     use super::*;
-    use crate::metrics::LogCounters;
-    use crate::process::ProcessUsage;
-    use crate::tally::LatencyStats;
-    use clap::Parser;
-    use std::time::Duration;
+    use crate::fixtures::{measurement, parse};
+    use crate::table::Table;
 
     fn row(arguments: &[&str]) -> LoadResultRow {
-        let arguments = std::iter::once("bench").chain(arguments.iter().copied());
-        let args = Command::try_parse_from(arguments).expect("good arguments").load;
-        let mut tally = LatencyStats::new().expect("a histogram");
-        (0..100).for_each(|_| tally.record(Duration::from_millis(2), 50).expect("a latency"));
-        let spent = |cpu, written_bytes, syncs| ServerCosts {
-            usage: ProcessUsage {
-                cpu: Duration::from_millis(cpu),
-                written_bytes,
-                memory_bytes: 2 << 20,
-                memory_peak_bytes: 3 << 20,
-            },
-            logs: LogCounters { syncs, bytes: 0 },
-        };
-        let (before, after) = (spent(10, 0, 5), spent(35, 15_000, 15));
-        let measured = Measurement { tally, refused: 7, seconds: 2.0, before, after };
-        LoadResultRow::new(Workload::Put, 64, &args, &measured).expect("counters grew")
+        let measured =
+            measurement(50, LogCounters { syncs: 5, bytes: 0 }, LogCounters { syncs: 15, bytes: 0 });
+        LoadResultRow::new(Workload::Put, 64, &parse(arguments), &measured).expect("counters grew")
     }
 
     /// What was spent is each operation's part, and writes are compared with what was stored.
@@ -170,7 +124,7 @@ mod tests {
         let row = row(&[]);
         assert_eq!((row.cpu_us_per_op, row.disk_bytes_per_byte, row.memory_peak_bytes), (None, None, None));
         assert_eq!(row.refused, None, "a closed loop refuses nothing");
-        assert_eq!(row.cells().iter().filter(|cell| *cell == "-").count(), 5);
+        assert_eq!(Table::new(COLUMNS).cells(&row).iter().filter(|cell| *cell == "-").count(), 5);
         let json = serde_json::to_value(&row).expect("an object");
         assert!(json["cpu_us_per_op"].is_null() && json["ops_per_s"] == 50.0);
     }

@@ -1,6 +1,6 @@
-//! Reads a moving shard's location and the result of its last move from the cluster.
+//! Moves a shard, and reads its location and the result of its last move from the cluster.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -45,10 +45,65 @@ impl ShardMapEntry {
     }
 }
 
-pub(super) async fn fetch_map_entry(http: &reqwest::Client, node: &str, shard: u32) -> Result<ShardMapEntry> {
-    let map: Value =
-        serde_json::from_str(&http.get(format!("{node}/v1/cluster/map")).send().await?.text().await?)?;
-    parse_map_entry(&map, shard).with_context(|| format!("the map does not know shard {shard}"))
+/// The shard that moves, and the way to its cluster.
+pub(super) struct MovingShard<'a> {
+    pub(super) id: u32,
+    http: reqwest::Client,
+    /// At least one. The first is asked for the map and for moves.
+    nodes: &'a [String],
+}
+
+impl<'a> MovingShard<'a> {
+    pub(super) fn new(id: u32, nodes: &'a [String]) -> Result<Self> {
+        ensure!(!nodes.is_empty(), "no node is given");
+        Ok(Self { id, http: crate::build_http_client(&crate::credentials())?, nodes })
+    }
+
+    pub(super) async fn map_entry(&self) -> Result<ShardMapEntry> {
+        let map = self.get_json(&self.nodes[0], "/v1/cluster/map").await?;
+        parse_map_entry(&map, self.id).with_context(|| format!("the map does not know shard {}", self.id))
+    }
+
+    /// Starts a move and returns the epoch of the map that records it.
+    pub(super) async fn start_move(&self, to: u64) -> Result<u64> {
+        let asking = self.http.post(format!("{}/v1/cluster/shards/{}/move", self.nodes[0], self.id));
+        let body = json!({ "to": to }).to_string();
+        let answer = asking.header("content-type", "application/json").body(body).send().await?;
+        let (status, text) = (answer.status(), answer.text().await?);
+        ensure!(status.is_success(), "the move was refused: {status}: {text}");
+        let changed: Value = serde_json::from_str(&text)?;
+        changed["epoch"].as_u64().context("the answer to the move has no epoch")
+    }
+
+    /// Waits until the map says that the move that began at `epoch` has ended; an error where another command has
+    /// sent the shard elsewhere.
+    pub(super) async fn wait_for_move(&self, to: u64, epoch: u64) -> Result<()> {
+        while !self.map_entry().await?.has_arrived(to, epoch)? {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// The cutover of the move requested at `epoch` or later, from the node that drove it; `None` if no node reports it
+    /// because the driver changed.
+    pub(super) async fn cutover(&self, epoch: u64) -> Result<Option<ShardCutover>> {
+        let looking = async {
+            loop {
+                for node in self.nodes {
+                    let (status, now) = (self.get_json(node, "/v1/status").await?, Instant::now());
+                    let Some((paused, ago)) = parse_cutover(&status, self.id, epoch) else { continue };
+                    let at = |ago| now.checked_sub(ago).context("it lies before the clock's beginning");
+                    return Ok(ShardCutover { freeze_requested_at: at(ago + paused)?, served_at: at(ago)? });
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(WRITE_HISTORY / 2, looking).await.ok().transpose()
+    }
+
+    async fn get_json(&self, node: &str, path: &str) -> Result<Value> {
+        Ok(serde_json::from_str(&self.http.get(format!("{node}{path}")).send().await?.text().await?)?)
+    }
 }
 
 fn parse_map_entry(map: &Value, shard: u32) -> Option<ShardMapEntry> {
@@ -63,63 +118,6 @@ fn parse_map_entry(map: &Value, shard: u32) -> Option<ShardMapEntry> {
     let moving = map["moves"].as_array()?.iter().any(|of| of["shard"].as_u64() == Some(shard.into()));
     let (epoch, target) = (map["epoch"].as_u64()?, run[3].as_u64()?);
     Some(ShardMapEntry { epoch, owner, target, other: serving.find(|group| *group != owner), moving })
-}
-
-/// Starts a shard move and returns the epoch of the map that records it.
-pub(super) async fn start_move(http: &reqwest::Client, node: &str, shard: u32, to: u64) -> Result<u64> {
-    let asking = http.post(format!("{node}/v1/cluster/shards/{shard}/move"));
-    let body = json!({ "to": to }).to_string();
-    let answer = asking.header("content-type", "application/json").body(body).send().await?;
-    let status = answer.status();
-    let text = answer.text().await?;
-    if !status.is_success() {
-        bail!("the move was refused: {status}: {text}");
-    }
-    let changed: Value = serde_json::from_str(&text)?;
-    changed["epoch"].as_u64().context("the answer to the move has no epoch")
-}
-
-/// Waits until the map says that the move that began at `epoch` has ended; an error where another command has
-/// sent the shard elsewhere.
-pub(super) async fn wait_for_move(
-    http: &reqwest::Client,
-    node: &str,
-    shard: u32,
-    to: u64,
-    epoch: u64,
-) -> Result<()> {
-    while !fetch_map_entry(http, node, shard).await?.has_arrived(to, epoch)? {
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
-/// The cutover of the move requested at `epoch` or later, from the node that drove it; `None` if no node reports it because
-/// the driver changed.
-pub(super) async fn fetch_cutover(
-    http: &reqwest::Client,
-    nodes: &[String],
-    shard: u32,
-    epoch: u64,
-) -> Result<Option<ShardCutover>> {
-    let looking = async {
-        loop {
-            for node in nodes {
-                let answer = http.get(format!("{node}/v1/status")).send().await?.text().await?;
-                let now = Instant::now();
-                if let Some((paused, ago)) = parse_cutover(&serde_json::from_str(&answer)?, shard, epoch) {
-                    let at =
-                        |ago: Duration| now.checked_sub(ago).context("it lies before the clock's beginning");
-                    return anyhow::Ok(ShardCutover {
-                        freeze_requested_at: at(ago + paused)?,
-                        served_at: at(ago)?,
-                    });
-                }
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    timeout(WRITE_HISTORY / 2, looking).await.ok().transpose()
 }
 
 /// How long a move's cutover took and how long ago it was, if the node's status reports it.

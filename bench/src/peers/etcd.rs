@@ -26,7 +26,7 @@ pub(super) struct EtcdCluster {
 
 impl EtcdCluster {
     /// Starts the nodes, and waits until one leads.
-    pub(super) async fn start(servers: &mut ServerProcesses, executable: &Path, dir: &Path) -> Result<Self> {
+    pub(super) async fn start(servers: &mut ServerProcesses, executable: &Path) -> Result<Self> {
         let ports: [u16; 2 * NODES] = ports::find_free_ports()?;
         let (peers, clients) = ports.split_at(NODES);
         let url = |port: &u16| format!("http://127.0.0.1:{port}");
@@ -36,7 +36,7 @@ impl EtcdCluster {
         let mut pids = Vec::new();
         for (index, (peer, client)) in peers.iter().zip(clients).enumerate() {
             let name = format!("etcd-{}", index + 1);
-            let (peer, client, data) = (url(peer), url(client), dir.join(&name));
+            let (peer, client, data) = (url(peer), url(client), servers.dir.join(&name));
             let text = [
                 ["--name", &name],
                 ["--initial-cluster", &members],

@@ -67,10 +67,6 @@ impl EtcdClient {
     }
 }
 
-fn grpc_method_path(method: &'static str) -> Result<PathAndQuery> {
-    hyper::Uri::from_static(method).into_parts().path_and_query.context("a method has a path")
-}
-
 async fn call_unary<Q, A>(channel: &Channel, method: &'static str, request: Q) -> Result<A>
 where
     Q: prost::Message + 'static,
@@ -78,7 +74,8 @@ where
 {
     let mut grpc = Grpc::new(channel.clone());
     grpc.ready().await?;
-    let answer =
-        grpc.unary(tonic::Request::new(request), grpc_method_path(method)?, ProstCodec::default()).await?;
+    let answer = grpc
+        .unary(tonic::Request::new(request), PathAndQuery::from_static(method), ProstCodec::default())
+        .await?;
     Ok(answer.into_inner())
 }

@@ -4,14 +4,14 @@ use super::http::{HttpApiDialect, HttpEndpoint};
 use super::store::{NativeClient, SystemClients};
 use crate::cluster::{LocalCluster, NODES, worker_threads};
 use anyhow::{Context, Result};
-use client::{Client, GroupId};
+use client::{Config, GroupId};
 
 /// The group that holds the keys: a new cluster has one besides the controller.
 const GROUP: GroupId = GroupId(1);
 
 /// One client for all workers, as in an application, so that concurrent requests are batched.
 pub(super) async fn connect(cluster: &LocalCluster) -> Result<SystemClients> {
-    let client = Client::connect(cluster.http.iter().map(String::as_str)).await?;
+    let client = cluster.connect(Config::default()).await?;
     let cluster = client.cluster().await?;
     let leader =
         cluster.group(GROUP).and_then(|group| group.leader).context("the group of the keys has no leader")?;

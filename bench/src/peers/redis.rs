@@ -27,11 +27,10 @@ pub(super) struct RedisServer {
 
 impl RedisServer {
     /// Starts the server, and waits until it answers.
-    pub(super) async fn start(servers: &mut ServerProcesses, executable: &Path, dir: &Path) -> Result<Self> {
+    pub(super) async fn start(servers: &mut ServerProcesses, executable: &Path) -> Result<Self> {
         let [port] = ports::find_free_ports()?;
         let name = "redis".to_owned();
-        let data = dir.join("redis-data");
-        std::fs::create_dir(&data).with_context(|| format!("cannot make {}", data.display()))?;
+        let data = servers.create_dir("redis-data")?;
         let listen = port.to_string();
         let text = [
             ["--bind", "127.0.0.1"],

@@ -4,6 +4,7 @@ use super::etcd_client::EtcdClient;
 use super::http::{HttpConnection, HttpEndpoint};
 use crate::keys::{KeyGenerator, random_value, shared_key};
 use crate::measure::BenchWorker;
+use crate::workload::stored_bytes;
 use ::redis::aio::MultiplexedConnection;
 use anyhow::{Context, Result, bail, ensure};
 use client::Client;
@@ -109,7 +110,7 @@ impl StoreWorker {
     }
 
     async fn put(&mut self, key: &str, value: Vec<u8>) -> Result<u64> {
-        let stored_bytes = (key.len() + value.len()) as u64;
+        let stored_bytes = stored_bytes(key, &value);
         match &mut self.store {
             StoreConnection::Native(native) => native.put(key, &value).await?,
             StoreConnection::Http(connection) => connection.put(key, value).await?,

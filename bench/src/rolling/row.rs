@@ -1,22 +1,23 @@
 //! The results of one stage, as a table row and a JSON object.
 
 use super::stage_stats::StageStats;
-use crate::report::{Table, format_number};
+use crate::table::{Column, format_number};
 use serde::Serialize;
 
-const COLUMNS: [(&str, usize); 8] = [
-    ("STAGE", 12),
-    ("OPERATIONS", 10),
-    ("FAILED", 6),
-    ("P50 MS", 8),
-    ("P99 MS", 8),
-    ("P99.9 MS", 8),
-    ("MAX MS", 8),
-    ("SECONDS", 7),
+pub(super) const COLUMNS: &[Column<StageResultRow>] = &[
+    ("STAGE", 12, |row| row.stage.to_owned()),
+    ("OPERATIONS", 10, |row| row.operations.to_string()),
+    ("FAILED", 6, |row| row.failed.to_string()),
+    ("P50 MS", 8, |row| format_number(row.p50_ms, 2)),
+    ("P99 MS", 8, |row| format_number(row.p99_ms, 2)),
+    ("P99.9 MS", 8, |row| format_number(row.p999_ms, 2)),
+    ("MAX MS", 8, |row| format_number(row.max_ms, 2)),
+    ("SECONDS", 7, |row| format_number(row.seconds, 1)),
 ];
 
 /// Figures of one stage.
 #[derive(Clone, Debug, Serialize)]
+#[serde(tag = "kind", rename = "row")]
 pub(super) struct StageResultRow {
     cluster: &'static str,
     stage: &'static str,
@@ -43,23 +44,5 @@ impl StageResultRow {
             max_ms: seen.tally.quantile_ms(1.0),
             seconds: seen.took.as_secs_f64(),
         }
-    }
-
-    /// An empty table for such rows.
-    pub(super) fn table() -> Table {
-        Table::new(COLUMNS.to_vec())
-    }
-
-    pub(super) fn cells(&self) -> Vec<String> {
-        vec![
-            self.stage.to_owned(),
-            self.operations.to_string(),
-            self.failed.to_string(),
-            format_number(Some(self.p50_ms), 2),
-            format_number(Some(self.p99_ms), 2),
-            format_number(Some(self.p999_ms), 2),
-            format_number(Some(self.max_ms), 2),
-            format_number(Some(self.seconds), 1),
-        ]
     }
 }

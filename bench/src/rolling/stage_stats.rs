@@ -3,6 +3,7 @@
 
 use super::failures::FailureLog;
 use crate::tally::LatencyStats;
+use crate::tasks::lock;
 use anyhow::{Context, Result};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -21,9 +22,9 @@ pub(super) struct StageStats {
 }
 
 impl StageStats {
-    fn new() -> Result<Self> {
+    fn new() -> Self {
         let (began, took) = (Instant::now(), Duration::ZERO);
-        Ok(Self { began, took, tally: LatencyStats::new()?, troubles: FailureLog::default() })
+        Self { began, took, tally: LatencyStats::default(), troubles: FailureLog::default() }
     }
 }
 
@@ -37,8 +38,8 @@ pub(super) struct StageGuard<'c>(RwLockReadGuard<'c, Mutex<StageStats>>);
 
 impl CurrentStage {
     /// The first stage begins.
-    pub(super) fn begin() -> Result<Self> {
-        Ok(Self(RwLock::new(Some(Mutex::new(StageStats::new()?)))))
+    pub(super) fn begin() -> Self {
+        Self(RwLock::new(Some(Mutex::new(StageStats::new()))))
     }
 
     /// For one operation; `None` once all stages are over.
@@ -49,7 +50,7 @@ impl CurrentStage {
     /// Ends the stage once no operation is in flight, starts the next if there is one, and returns the statistics.
     pub(super) async fn finish_stage(&self, has_next: bool) -> Result<StageStats> {
         let mut current = self.0.write().await;
-        let next = has_next.then(StageStats::new).transpose()?.map(Mutex::new);
+        let next = has_next.then(StageStats::new).map(Mutex::new);
         let over = std::mem::replace(&mut *current, next).context("all stages are over")?;
         let mut over = over.into_inner().unwrap_or_else(PoisonError::into_inner);
         over.took = over.began.elapsed();
@@ -60,7 +61,7 @@ impl CurrentStage {
 impl StageGuard<'_> {
     /// Records an operation's latency and its error, if any.
     pub(super) fn record(&self, took: Duration, done: Result<(), String>) -> Result<()> {
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = lock(&self.0);
         seen.tally.record(took, 0)?;
         if let Err(why) = done {
             let at = seen.began.elapsed().as_secs_f64();
@@ -81,7 +82,7 @@ mod tests {
     /// A stage lasts until its operations have ended, and they count in it alone.
     #[tokio::test(start_paused = true)]
     async fn operations_belong_to_one_stage() {
-        let current = Arc::new(CurrentStage::begin().expect("a stage"));
+        let current = Arc::new(CurrentStage::begin());
         let slow = current.clone();
         let slow = tokio::spawn(async move {
             let pass = slow.enter().await.expect("a stage goes on");

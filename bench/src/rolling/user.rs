@@ -29,9 +29,7 @@ impl VerifyingClient {
     /// # Errors
     /// The first operation that failed: nothing has been done to the cluster yet.
     pub(super) async fn connect(cluster: &LocalCluster, number: u32) -> Result<Self> {
-        let config = Config { credentials: cluster.credentials.clone(), ..Config::default() };
-        let seeds = cluster.http.iter().map(String::as_str);
-        let client = Client::builder().config(config).seeds(seeds).connect().await?;
+        let client = cluster.connect(Config::default()).await?;
         let (write, mut keys) = (1, Vec::new());
         for key in 0..KEYS {
             let key = format!("rolling/{number}/{key}");

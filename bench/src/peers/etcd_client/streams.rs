@@ -4,10 +4,11 @@ use super::wire::{
     KeepAliveRequest, KeepAliveResponse, LeaseGrantRequest, LeaseGrantResponse, WatchCreateRequest,
     WatchRequest, WatchResponse,
 };
-use super::{EtcdClient, call_unary, grpc_method_path};
+use super::{EtcdClient, call_unary};
 use anyhow::{Context, Result, ensure};
 use futures_util::stream::{iter, pending, unfold};
 use futures_util::{Stream, StreamExt};
+use hyper::http::uri::PathAndQuery;
 use std::time::Duration;
 use tokio::sync::mpsc::{Sender, channel};
 use tonic::client::Grpc;
@@ -96,8 +97,6 @@ where
 {
     let mut grpc = Grpc::new(channel.clone());
     grpc.ready().await?;
-    Ok(grpc
-        .streaming(Request::new(requests), grpc_method_path(method)?, ProstCodec::default())
-        .await?
-        .into_inner())
+    let path = PathAndQuery::from_static(method);
+    Ok(grpc.streaming(Request::new(requests), path, ProstCodec::default()).await?.into_inner())
 }
