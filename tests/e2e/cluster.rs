@@ -4,7 +4,7 @@ mod cluster_settings;
 mod cluster_time;
 mod cut_off;
 mod descriptors;
-pub(crate) mod dev;
+mod dev;
 mod durability;
 mod formation;
 mod frozen_node;

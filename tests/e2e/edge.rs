@@ -1,8 +1,9 @@
 //! Discovery, the balancer and the web server.
 
-pub(crate) mod balancer;
+mod balancer;
 mod consul;
 mod consul_agent;
+mod consul_client;
 mod consul_dns;
 mod consul_keys;
 mod framing;

@@ -5,5 +5,6 @@ mod child_processes;
 mod file_jobs;
 mod mapreduce;
 mod schedule;
+mod site;
 mod stream;
 mod work;

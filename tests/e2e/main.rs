@@ -13,4 +13,5 @@ mod operations;
 mod redis;
 mod security;
 mod storage;
+mod support;
 mod telemetry;

@@ -1,6 +1,6 @@
 //! Backups, upgrades, full disks and observability.
 
-pub(crate) mod backup;
+mod backup;
 mod backup_damage;
 mod backup_page;
 mod damage;

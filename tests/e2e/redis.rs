@@ -1,7 +1,7 @@
 //! The Redis endpoint.
 
 mod redis_histories;
-pub(crate) mod redis_limits;
+mod redis_limits;
 mod redis_outages;
 mod redis_ranges;
 mod redis_scripts;

@@ -1,15 +1,14 @@
 //! Retention as a setting of the cluster.
 
-use crate::operations::backup::{ask, within};
+use crate::support::{ClusterExt, NodeExt, RunExt, ShapeExt, until};
 use serde_json::Value;
-use tests::{Cluster, Node, Shape, eventually, http, run};
+use tests::{Cluster, Node, Shape, eventually, run};
 
 const HOUR_DAYS: &str = "services.metrics.hour_days";
 
 fn shape(nodes: u16, settings: &[&str]) -> Shape {
     let quick = ["services.metrics.seal_age_ms=100", "services.logs.seal_age_ms=100"];
-    let settings = quick.iter().chain(settings).map(|setting| (*setting).to_owned()).collect();
-    Shape { nodes, settings, ..Shape::default() }.with_fast_elections()
+    Shape { nodes, ..Shape::default() }.with(&quick).with(settings).with_fast_elections()
 }
 
 /// The Unix time in seconds. By default metrics are kept for 3,650 days.
@@ -18,15 +17,13 @@ async fn days_ago(node: &Node, days: u64) -> u64 {
     status["clock_ms"].as_u64().expect("a time") / 1_000 - days * 86_400
 }
 
-async fn send(node: &Node, method: reqwest::Method, path: &str, body: String) -> Option<()> {
-    let response = http().request(method, format!("http://{}{path}", node.http())).body(body).send().await;
-    response.ok()?.status().is_success().then_some(())
+/// Repeats a write until the node accepts it.
+async fn write(node: &Node, line: &str, body: &str) {
+    until(line, async || node.api().try_send(line, body).await.is_some_and(|reply| reply.is_success())).await;
 }
 
 async fn import_rainfall(node: &Node, time_s: u64) {
-    let import =
-        || send(node, reqwest::Method::POST, "/v1/metrics/import", format!("rainfall 1 {time_s}000"));
-    eventually("the node accepts the sample", import).await;
+    write(node, "POST /v1/metrics/import", &format!("rainfall 1 {time_s}000")).await;
 }
 
 async fn has_rainfall(node: &Node, time_s: u64) -> bool {
@@ -41,8 +38,7 @@ async fn value_of(node: &Node, name: &str) -> Value {
 }
 
 async fn doctor(cluster: &Cluster) -> String {
-    let report = run(["doctor", "--nodes", &cluster.seeds().join(",")]).await.stdout;
-    Vec::from_iter(String::from_utf8_lossy(&report).split_whitespace()).join(" ")
+    Vec::from_iter(cluster.cli().run("doctor").await.text().split_whitespace()).join(" ")
 }
 
 async fn await_log_line(cluster: &Cluster, text: &str) -> String {
@@ -71,8 +67,7 @@ async fn the_longest_retention_of_the_nodes_wins() {
 
     cluster.node(1).kill().await;
     assert_eq!(value_of(&cluster.nodes()[2], HOUR_DAYS).await, 36_500);
-    let list = ask(&cluster, 0, &["setting", "list"]).await.stdout;
-    assert!(String::from_utf8_lossy(&list).contains("36500 on n1; 5000 on n2; 3650 on n3"));
+    assert!(cluster.cli().text("setting list").await.contains("36500 on n1; 5000 on n2; 3650 on n3"));
     assert!(has_rainfall(&cluster.nodes()[2], older_s).await);
 
     cluster.node(1).set(&format!("{HOUR_DAYS}=1"));
@@ -81,8 +76,8 @@ async fn the_longest_retention_of_the_nodes_wins() {
     let line = await_log_line(&cluster, "retention has deleted metrics").await;
     assert!(line.contains("retention_days=5000 retention_bytes=22222222222"), "{line}");
     // One of its two copies may have been sealed only later.
-    let is_gone = async || (!has_rainfall(&cluster.nodes()[2], older_s).await).then_some(());
-    eventually("the older sample is gone", is_gone).await;
+    let is_gone = async || !has_rainfall(&cluster.nodes()[2], older_s).await;
+    until("the older sample is gone", is_gone).await;
     assert!(has_rainfall(&cluster.nodes()[2], newer_s).await);
 }
 
@@ -93,20 +88,17 @@ async fn an_unknown_node_keeps_all_until_the_cluster_has_a_value() {
     let mut cluster = Cluster::start(shape(3, &["services.files.transfer_ttl_ms=200"])).await;
     cluster.node(3).kill().await;
     let node = &cluster.nodes()[0];
-    let write = |method: reqwest::Method, path| {
-        eventually("the cluster takes writes", move || send(node, method.clone(), path, "hello".to_owned()))
-    };
-    write(reqwest::Method::POST, "/v1/logs").await;
-    write(reqwest::Method::PUT, "/v1/files/transfers/a").await;
+    write(node, "POST /v1/logs", "hello").await;
+    write(node, "PUT /v1/files/transfers/a", "hello").await;
     assert_eq!(value_of(node, "services.files.transfer_ttl_ms").await, 0);
-    let is_reported = async || doctor(&cluster).await.contains("settings of n3 are unknown").then_some(());
-    eventually("doctor names the node", is_reported).await;
+    let is_reported = async || doctor(&cluster).await.contains("settings of n3 are unknown");
+    until("doctor names the node", is_reported).await;
 
-    ask(&cluster, 1, &["setting", "set", "services.logs.seal_age_ms", "1"]).await;
+    cluster.flotilla(1, &["setting", "set", "services.logs.seal_age_ms", "1"]).await;
     let refused = run(["setting", "set", HOUR_DAYS, "0", "--nodes", node.http()]).await;
     assert!(refused.stderr.contains("must be a number from 1 to 36500"), "{}", refused.stderr);
-    ask(&cluster, 0, &["setting", "set", "services.logs.retention_bytes", "1"]).await;
-    ask(&cluster, 0, &["setting", "set", "services.files.transfer_ttl_ms", "77"]).await;
+    cluster.flotilla(0, &["setting", "set", "services.logs.retention_bytes", "1"]).await;
+    cluster.flotilla(0, &["setting", "set", "services.files.transfer_ttl_ms", "77"]).await;
     let line = await_log_line(&cluster, "retention has deleted the oldest log lines").await;
     assert!(line.ends_with("retention_bytes=1"), "{line}");
     let line = await_log_line(&cluster, "retention has deleted a file").await;
@@ -121,18 +113,18 @@ async fn a_restore_brings_the_longer_retention() {
         tokio::join!(Cluster::start(original), Cluster::start(shape(1, &[])), Cluster::start(shape(1, &[])));
     let time_s = days_ago(&source.nodes()[0], 4_000).await;
     import_rainfall(&source.nodes()[0], time_s).await;
-    ask(&source, 0, &["setting", "set", "services.logs.retention_days", "7"]).await;
+    source.flotilla(0, &["setting", "set", "services.logs.retention_days", "7"]).await;
     let report = "/v1/spaces/flotilla-settings/kv?prefix=%7Bsettings%7D/node/";
     let has_report = async || source.nodes()[0].get_json(report).await?.pointer("/keys/0").map(drop);
     eventually("the node's report is stored", has_report).await;
-    let backup = within(&source, "backup");
-    ask(&source, 0, &["backup", &backup]).await;
+    let backup = source.path("backup");
+    source.flotilla(0, &["backup", &backup]).await;
 
     // A cluster that has only settings counts as empty, and keeps them.
-    ask(&whole, 0, &["setting", "set", "services.metrics.raw_days", "99"]).await;
-    ask(&whole, 0, &["restore", &backup]).await;
+    whole.flotilla(0, &["setting", "set", "services.metrics.raw_days", "99"]).await;
+    whole.flotilla(0, &["restore", &backup]).await;
     assert_eq!(value_of(&whole.nodes()[0], "services.metrics.raw_days").await, 99);
-    ask(&partial, 0, &["restore", &backup, "--space", "flotilla-telemetry"]).await;
+    partial.flotilla(0, &["restore", &backup, "--space", "flotilla-telemetry"]).await;
     // Only a new cluster takes over a shorter value.
     for (cluster, log_days) in [(&whole, 7), (&partial, 30)] {
         let node = &cluster.nodes()[0];
@@ -142,7 +134,7 @@ async fn a_restore_brings_the_longer_retention() {
     }
     let report = doctor(&whole).await;
     assert!(report.contains(&format!("prolongs this cluster's retention: {HOUR_DAYS} is 36500")), "{report}");
-    ask(&whole, 0, &["setting", "unset", HOUR_DAYS]).await;
+    whole.flotilla(0, &["setting", "unset", HOUR_DAYS]).await;
     await_log_line(&whole, "retention has deleted metrics").await;
 }
 
@@ -154,7 +146,7 @@ async fn a_full_cluster_takes_a_lower_retention() {
         let keys = node.get_json("/v1/spaces/flotilla-settings/kv?prefix=%7Bsettings%7D/").await?;
         keys.to_string().contains(text).then_some(())
     };
-    send(&cluster.nodes()[0], reqwest::Method::POST, "/v1/logs", "hello".to_owned()).await.expect("stored");
+    cluster.api(1).call("POST /v1/logs", "hello").await;
     eventually("the settings are stored", || has_stored(&cluster.nodes()[0], "cluster/services.logs")).await;
 
     let node = cluster.node(1);
@@ -163,12 +155,10 @@ async fn a_full_cluster_takes_a_lower_retention() {
     node.set("services.logs.retention_days=4321");
     node.start();
     let node = &cluster.nodes()[0];
-    eventually("the node refuses new data", async || {
-        let put = http().put(format!("http://{}/v1/kv/new", node.http())).body("data").send().await.ok()?;
-        (put.status() == 507).then_some(())
-    })
-    .await;
+    let refuses =
+        async || Some(node.api().try_send("PUT /v1/kv/new", "data").await?).filter(|put| put.status == 507);
+    eventually("the node refuses new data", refuses).await;
     eventually("its report is replaced", || has_stored(node, "4321")).await;
-    ask(&cluster, 0, &["setting", "set", "services.logs.retention_bytes", "1"]).await;
+    cluster.flotilla(0, &["setting", "set", "services.logs.retention_bytes", "1"]).await;
     await_log_line(&cluster, "retention has deleted the oldest log lines").await;
 }

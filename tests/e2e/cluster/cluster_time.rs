@@ -1,9 +1,10 @@
 //! The cluster's clock on real nodes, under wrong wall clocks, restarts, restores and callers who disturb its lease.
 
-use client::{Client, ClusterTime, LeaseId};
+use crate::support::{ClusterExt, RunExt, until};
+use client::{ClusterTime, LeaseId};
 use serde_json::Value;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tests::{Cluster, Shape, WallClock, eventually, http, run};
+use tests::{Cluster, Shape, WallClock, eventually};
 use tokio::time::Instant;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -15,13 +16,7 @@ const SLACK_MS: u64 = 30_000;
 async fn skewed(offsets_ms: &[i64]) -> (Cluster, Vec<WallClock>) {
     let nodes = u16::try_from(offsets_ms.len()).expect("a few nodes");
     let mut cluster = Cluster::prepare(&Shape { nodes, groups: 1, ..Shape::default() });
-    let mut clocks = Vec::new();
-    for (id, offset_ms) in (1..).zip(offsets_ms) {
-        let clock = WallClock::new(cluster.directory(), &format!("n{id}"));
-        clock.set(*offset_ms);
-        cluster.node(id).exchange(clock.program());
-        clocks.push(clock);
-    }
+    let clocks = (1..).zip(offsets_ms).map(|(id, offset_ms)| cluster.shift_clock(id, *offset_ms)).collect();
     cluster.start_all().await;
     (cluster, clocks)
 }
@@ -43,10 +38,6 @@ fn assert_near(ms: u64, expected_ms: u64) {
     assert!(ms.abs_diff(expected_ms) < SLACK_MS, "{ms} is not near {expected_ms}");
 }
 
-async fn printed(cluster: &Cluster, command: &str) -> String {
-    String::from_utf8(run([command, "--nodes", &cluster.seeds().join(",")]).await.stdout).expect("text")
-}
-
 /// A node whose clock is 12 hours ahead reports it in its log, `status`, `doctor` and metrics. It still returns the true
 /// time: when queried first, when another node is down, and when it restarts during that outage.
 #[tokio::test(flavor = "multi_thread")]
@@ -54,17 +45,16 @@ async fn a_wrong_clock_is_outvoted_and_reported() {
     let (mut cluster, clocks) = skewed(&[0, 12 * HOUR_MS, 0]).await;
     assert_near(time_at(&cluster, 2).await.earliest_ms(), true_ms());
     let status = eventually("status names the node", || async {
-        Some(printed(&cluster, "status").await).filter(|status| status.contains("n2: clock is 43"))
+        Some(cluster.cli().run("status").await.text()).filter(|status| status.contains("n2: clock is 43"))
     });
     let status = status.await;
     assert!(
         status.contains("s ahead of most nodes'") && status.matches(": clock is").count() == 1,
         "{status}"
     );
-    let doctor = printed(&cluster, "doctor").await;
+    let doctor = cluster.cli().run("doctor").await.text();
     assert!(doctor.contains("n2's clock is 43"), "{doctor}");
-    let metrics = http().get(format!("http://{}/metrics", cluster.node(2).http())).send().await.unwrap();
-    assert!(metrics.text().await.unwrap().contains("\nflotilla_clock_skew_seconds 43"));
+    assert!(cluster.api(2).page("/metrics").await.contains("\nflotilla_clock_skew_seconds 43"));
     let warns: Vec<bool> =
         cluster.nodes().iter().map(|node| node.log().contains("this node's clock is")).collect();
     assert_eq!(warns, [false, true, false]);
@@ -80,9 +70,9 @@ async fn a_wrong_clock_is_outvoted_and_reported() {
     }
     cluster.start_all().await;
     let says = async |words: &str| cluster.nodes()[1].log().matches(words).count();
-    eventually("n2 warns again", || async { (says("this node's clock is").await >= 2).then_some(()) }).await;
+    until("n2 warns again", async || says("this node's clock is").await >= 2).await;
     clocks[1].set(0);
-    eventually("n2 is content", || async { (says("clock agrees with most").await > 0).then_some(()) }).await;
+    until("n2 is content", async || says("clock agrees with most").await > 0).await;
 }
 
 /// Cluster time neither follows a single node's only clock nor a caller who revokes its lease. It stands still while the
@@ -93,10 +83,7 @@ async fn cluster_time_is_continuous() {
     let (started, first) = (Instant::now(), time_at(&cluster, 1).await);
     let expected_ms = || first.advanced_by(started.elapsed()).latest_ms();
     clocks[0].set(365 * 24 * HOUR_MS);
-    eventually("the step is noticed", || async {
-        cluster.nodes()[0].log().contains("was paused").then_some(())
-    })
-    .await;
+    until("the step is noticed", async || cluster.nodes()[0].log().contains("was paused")).await;
     let time = time_at(&cluster, 1).await;
     assert!((first.earliest_ms()..=expected_ms()).contains(&time.earliest_ms()), "{first:?} {time:?}");
 
@@ -108,29 +95,27 @@ async fn cluster_time_is_continuous() {
     assert!((first.earliest_ms()..=expected_ms()).contains(&time.earliest_ms()), "{first:?} {time:?}");
     assert_near(time.agreed_unix_ms(), true_ms());
 
-    let client = Client::connect(cluster.seeds()).await.unwrap();
+    let client = cluster.client().await;
     let lease = async || {
         let anchor = client.space("flotilla-clock").get("clock").await.unwrap().unwrap();
         LeaseId(serde_json::from_slice::<Value>(&anchor.bytes).unwrap()["lease"].as_u64().unwrap())
     };
     let revoked = lease().await;
     client.resume_lease(revoked).await.unwrap().revoke().await.unwrap();
-    eventually("the clock has another lease", || async {
+    until("the clock has another lease", async || {
         assert_near(client.time().await.unwrap().earliest_ms(), expected_ms());
-        (lease().await != revoked).then_some(())
+        lease().await != revoked
     })
     .await;
 
-    let backup = cluster.directory().join("backup").display().to_string();
-    let done = run(["backup", &backup, "--nodes", &cluster.seeds()[0]]).await;
-    assert_eq!(done.code(), Some(0), "{}", done.stderr);
+    let backup = cluster.path("backup");
+    cluster.flotilla(0, &["backup", &backup]).await;
     let (new, _clocks) = skewed(&[0]).await;
     assert_near(time_at(&new, 1).await.earliest_ms(), true_ms());
     // Leases of the same numbers as the old cluster's are not taken for its clock.
-    let other = Client::connect(new.seeds()).await.unwrap();
+    let other = new.client().await;
     other.lease_near("clock", Duration::from_secs(3_600)).await.unwrap();
-    let done = run(["restore", &backup, "--nodes", &new.seeds()[0]]).await;
-    assert_eq!(done.code(), Some(0), "{}", done.stderr);
+    new.flotilla(0, &["restore", &backup]).await;
     let restored = eventually("the restored clock is read", || async {
         Some(time_at(&new, 1).await).filter(|time| time.earliest_ms().abs_diff(expected_ms()) < SLACK_MS)
     });

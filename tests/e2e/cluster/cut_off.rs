@@ -1,8 +1,9 @@
 //! What every port of a node does while the node is cut off. tests/clients/cut_off.py shows that stock clients then move.
 
+use crate::support::{Api, Cli, NodeExt, one_node, until};
 use serde_json::json;
 use std::collections::BTreeMap;
-use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually, http};
+use tests::{Cluster, Shape, TEST_TIMEOUT, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
@@ -55,21 +56,16 @@ impl RawConnection {
 }
 
 /// Three nodes, of which the first has all the ports.
-async fn start_cluster(ports: &Ports) -> (Cluster, BTreeMap<&'static str, String>) {
+async fn start_cluster() -> (Cluster, BTreeMap<&'static str, String>) {
     let mut cluster = Cluster::prepare(&Shape::default());
-    let addresses: BTreeMap<_, _> =
-        CLOSING.into_iter().chain(STAYING).zip((0..).map(|at| ports.address(at))).collect();
-    for (service, address) in &addresses {
-        cluster.node(1).set(&format!("services.{service}.enabled=true"));
-        cluster.node(1).set(&format!("services.{service}.listen={address}"));
-    }
+    let services = CLOSING.into_iter().chain(STAYING);
+    let addresses = services.map(|service| (service, cluster.node(1).enable(service))).collect();
     cluster.start_all().await;
     (cluster, addresses)
 }
 
 async fn get_text(address: &str, path: &str) -> String {
-    let response = http().get(format!("http://{address}{path}")).send().await.expect("a response");
-    response.error_for_status().expect("a success").text().await.expect("a body")
+    Api::new(address).call(&format!("GET {path}"), "").await.text()
 }
 
 /// Clients that wait at the node's HTTP port, each with what must end its wait.
@@ -146,18 +142,12 @@ async fn check_new_requests(api: &str, addresses: &BTreeMap<&str, String>) {
 /// quorum, and takes clients again once the peers are back.
 #[tokio::test]
 async fn a_cut_off_node_sends_its_clients_away() {
-    let ports = Ports::take(12);
-    let (mut cluster, addresses) = start_cluster(&ports).await;
+    let (mut cluster, addresses) = start_cluster().await;
     let (api, consul) = (&cluster.node(1).http().to_owned(), &addresses["consul"]);
-    for request in [
-        http().put(format!("http://{api}/v1/kv/stale")).body("copy"),
-        http().put(format!("http://{consul}/v1/kv/stale")).body("copy"),
-        http()
-            .post(format!("http://{api}/v1/topics"))
-            .body(json!({"name": "orders", "partitions": 1}).to_string()),
-    ] {
-        request.send().await.expect("a response").error_for_status().expect("a success");
+    for address in [api, consul] {
+        Api::new(address).call("PUT /v1/kv/stale", "copy").await;
     }
+    Api::new(api).call("POST /v1/topics", json!({"name": "orders", "partitions": 1})).await;
     let http_clients = start_http_clients(api).await;
     let lines =
         RawConnection::request(api, "GET /v1/topics/orders/lines?follow=true", "").await.until(" 200 ").await;
@@ -198,11 +188,8 @@ async fn a_cut_off_node_sends_its_clients_away() {
         .await;
     }
     RawConnection::send(&addresses["redis"], "SET back 1\r\n").await.until("+OK").await;
-    let is_stored = || async {
-        let text = http().get(format!("http://{api}/v1/logs/export")).send().await.ok()?.text().await.ok()?;
-        text.contains("during the outage").then_some(())
-    };
-    eventually("the waiting sender's line is stored", is_stored).await;
+    let is_stored = async || Api::new(api).page("/v1/logs/export").await.contains("during the outage");
+    until("the waiting sender's line is stored", is_stored).await;
     let log = cluster.node(1).log();
     assert!(log.contains("node is cut off") && log.contains("reaches the cluster again"), "{log}");
 }
@@ -214,8 +201,7 @@ async fn commands_choose_a_ready_node() {
     stranded.node(1).start();
     let node = &*stranded.node(1);
     eventually("it answers", || node.get_json("/v1/status")).await;
-    let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let mut cluster = Cluster::start(one_node()).await;
     let nodes = format!("{},{}", stranded.node(1).http(), cluster.node(1).http());
-    let run = tests::run(["space", "add", "billing", "--nodes", &nodes]).await;
-    assert_eq!(run.code(), Some(0), "{run:?}");
+    Cli::new(&nodes).expect(0, "space add billing").await;
 }

@@ -1,14 +1,12 @@
 //! What was acknowledged survives the death of all nodes at once, at any instant.
 
+use crate::support::{ClusterExt, ShapeExt};
 use client::{Client, Range};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tests::{Cluster, Dice, Shape, eventually};
+use tests::{Cluster, Dice, Shape, eventually, rounds};
 use tokio::task::JoinSet;
-
-/// How often everything is killed.
-const ROUNDS: u64 = 50;
 
 /// Writers in each round; each puts fresh keys and appends to one key of its own by turns.
 const WRITERS: u64 = 16;
@@ -130,22 +128,17 @@ async fn stored(client: &Client) -> BTreeMap<String, String> {
     stored
 }
 
-async fn connect(cluster: &Cluster) -> Client {
-    let client = Client::builder().seeds(cluster.seeds()).deadline(Duration::from_secs(60));
-    client.connect().await.expect("a cluster that is ready")
-}
-
-/// All three processes are killed at fifty random instants under load; after each, every acknowledged write
+/// All three processes are killed at random instants under load; after each, every acknowledged write
 /// is there with its value, every append is there once and in order, and nothing is there that no client
 /// wrote.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost() {
     let mut dice = Dice::roll("nothing_acknowledged_is_lost");
-    let shape = Shape { settings: SMALL.map(String::from).to_vec(), ..Shape::default() };
+    let shape = Shape::default().with(&SMALL);
     let mut cluster = Cluster::start(shape.with_fast_elections()).await;
     let ledger = Shared::default();
-    for round in 0..ROUNDS {
-        let client = connect(&cluster).await;
+    for round in 0..rounds(50, 6) {
+        let client = cluster.patient_client().await;
         let mut writers = JoinSet::new();
         for writer in 0..WRITERS {
             writers.spawn(write(client.clone(), ledger.clone(), round, writer));
@@ -167,7 +160,7 @@ async fn nothing_acknowledged_is_lost() {
         cluster.kill_all().await;
         end(writers).await;
         cluster.start_all().await;
-        let stored = stored(&connect(&cluster).await).await;
+        let stored = stored(&cluster.patient_client().await).await;
         with(&ledger, |ledger| compare(&stored, ledger));
         println!("round {round}: {} keys are as they should be", stored.len());
     }

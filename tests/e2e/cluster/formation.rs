@@ -1,14 +1,14 @@
 //! A cluster that does not form: its nodes, `doctor` and `kv` report which node it waits for, and name the mistake.
 
+use crate::support::{ClusterExt, NodeExt, SecuredCluster, until};
 use std::path::Path;
-use tests::{Cluster, Node, Shape, eventually, http, run};
+use tests::{Cluster, Node, Shape, run};
 
 /// Waits until `/readyz` of `node` gives all of `reasons`.
 async fn reports(node: &Node, reasons: &[&str]) {
-    eventually(&format!("n{} reports {reasons:?}", node.id()), async || {
-        let answer = http().get(format!("http://{}/readyz", node.http())).send().await.ok()?;
-        let text = answer.text().await.ok()?;
-        reasons.iter().all(|reason| text.contains(reason)).then_some(())
+    until(&format!("n{} reports {reasons:?}", node.id()), async || {
+        let text = node.api().page("/readyz").await;
+        reasons.iter().all(|reason| text.contains(reason))
     })
     .await;
 }
@@ -32,11 +32,9 @@ fn members(cluster: &Cluster, ids: &[u64]) -> String {
 /// `doctor --machine` and `kv`, and the cluster forms once it is corrected.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_same_id_twice_is_named() {
-    let mut secured =
-        crate::security::secured::SecuredCluster::prepare(&Shape::default().with_fast_elections()).await;
+    let mut secured = SecuredCluster::prepare(&Shape::default().with_fast_elections()).await;
     let cluster = &mut secured.cluster;
-    let [token, data] =
-        ["first-token", "twin"].map(|name| cluster.directory().join(name).display().to_string());
+    let [token, data] = ["first-token", "twin"].map(|name| cluster.path(name));
     let (first, third, peer) =
         (cluster.seeds()[0].clone(), cluster.seeds()[2].clone(), cluster.peer(3).to_owned());
     let twin = [
@@ -58,10 +56,7 @@ async fn the_same_id_twice_is_named() {
     twin.start();
     let mistake = format!("the same node id twice: the node at {peer} calls itself n2");
     for node in [&cluster.nodes()[0], &twin] {
-        eventually("the log names the mistake", || {
-            std::future::ready(node.log().contains(&mistake).then_some(()))
-        })
-        .await;
+        until("the log names the mistake", async || node.log().contains(&mistake)).await;
     }
     fails_with(&machine, &mistake).await;
     fails_with(&["doctor", "--nodes", &first, "--token-file", &token], &mistake).await;
@@ -122,9 +117,6 @@ async fn tls_mismatches_are_named() {
         (0, format!("TLS on one side only: {third} does not answer with TLS")),
         (2, format!("TLS on one side only: {first} closes connections without TLS")),
     ] {
-        eventually(&mistake, || {
-            std::future::ready(cluster.nodes()[node].log().contains(&mistake).then_some(()))
-        })
-        .await;
+        until(&mistake, async || cluster.nodes()[node].log().contains(&mistake)).await;
     }
 }

@@ -1,46 +1,39 @@
 //! The registry and the member list when a node is frozen (SIGSTOP) and wakes up with old information.
 
-use client::{Client, NodeId};
+use crate::support::{Api, ClusterExt, NodeExt, TcpServer, in_time, one_node, start_with_service};
+use client::NodeId;
 use serde_json::{Value, json};
 use service_registry::{CheckId, CheckSubject, HealthStatus, Registry, SPACE};
 use std::time::Duration;
-use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually, http};
+use tests::{Cluster, Shape, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, UdpSocket};
-use tokio::time::{sleep, timeout};
+use tokio::net::{TcpStream, UdpSocket};
+use tokio::time::sleep;
 
 /// Answers every request with 200 after 900 ms, so that a node is nearly always frozen in the middle of a probe.
-async fn serve_slowly(listener: TcpListener) {
-    while let Ok((mut stream, _)) = listener.accept().await {
-        tokio::spawn(async move {
-            let mut request = [0; 1024];
-            while stream.read(&mut request).await? > 0 {
-                sleep(Duration::from_millis(900)).await;
-                stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await?;
-            }
-            Ok::<(), std::io::Error>(())
-        });
+async fn serve_slowly(mut stream: TcpStream) -> std::io::Result<()> {
+    while stream.read(&mut [0; 1024]).await? > 0 {
+        sleep(Duration::from_millis(900)).await;
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await?;
     }
+    Ok(())
 }
 
 /// The registry's routes at one node.
-struct RegistryApi(String);
+struct RegistryApi(Api);
 
 impl RegistryApi {
     async fn register(&self, service: &str, instance: usize, check: &Value) {
-        let url = format!("{}/{service}/{instance}", self.0);
-        let registration = json!({"address": "127.0.0.1", "port": 80, "ttl_ms": 0});
-        for (url, body) in [(url.clone(), &registration), (format!("{url}/checks/alive"), check)] {
-            let answer = http().put(url).body(body.to_string()).send().await.expect("answered");
-            assert_eq!(answer.status(), 204);
-        }
+        let line = format!("PUT /v1/registry/{service}/{instance}");
+        self.0.send(&line, json!({"address": "127.0.0.1", "port": 80, "ttl_ms": 0})).await.expect(204);
+        self.0.send(&format!("{line}/checks/alive"), check.clone()).await.expect(204);
     }
 
     /// False if the instance was removed before.
     async fn pass(&self, service: &str, instance: usize) -> bool {
-        let url = format!("{}/{service}/{instance}/checks/alive/passing", self.0);
+        let line = format!("POST /v1/registry/{service}/{instance}/checks/alive/passing");
         eventually("a report is answered", || async {
-            let status = http().post(&url).send().await.ok()?.status().as_u16();
+            let status = self.0.try_send(&line, "").await?.status;
             [204, 404].contains(&status).then_some(status == 204)
         })
         .await
@@ -55,9 +48,8 @@ async fn a_frozen_node_harms_no_healthy_instance() {
     let cluster = Cluster::start(Shape::default().with_fast_elections()).await;
     let leader = cluster.leader(1).await;
     let node = |id: u64| cluster.nodes().iter().find(|node| node.id() == id).expect("one of three");
-    let (api, frozen) =
-        (RegistryApi(format!("http://{}/v1/registry", node(leader).http())), node(leader % 3 + 1));
-    let client = Client::connect(cluster.seeds()).await.expect("the nodes are ready").space(SPACE);
+    let (api, frozen) = (RegistryApi(cluster.api(leader)), node(leader % 3 + 1));
+    let client = cluster.client().await.space(SPACE);
     let registry = Registry::new(client.clone());
     let count = async |service: &str, health: HealthStatus, count: usize| {
         eventually(&format!("{count} of {service} are {health}"), || async {
@@ -78,9 +70,8 @@ async fn a_frozen_node_harms_no_healthy_instance() {
         results.expect("the nodes answer")
     };
 
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let url = format!("http://{}/", listener.local_addr().expect("it has one"));
-    tokio::spawn(serve_slowly(listener));
+    let server = TcpServer::start(serve_slowly).await;
+    let url = format!("http://{}/", server.address);
     for instance in 0..INSTANCES {
         api.register("probed", instance, &json!({"http": url, "interval_ms": 1_000, "timeout_ms": 4_000}))
             .await;
@@ -113,9 +104,9 @@ async fn a_frozen_node_harms_no_healthy_instance() {
 /// A removal that was decided from a critical check has no effect once the check has passed, even if it is critical again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_removal_has_no_effect() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let api = RegistryApi(format!("http://{}/v1/registry", cluster.nodes()[0].http()));
-    let client = Client::connect(cluster.seeds()).await.expect("the node is ready").space(SPACE);
+    let cluster = Cluster::start(one_node()).await;
+    let api = RegistryApi(cluster.api(1));
+    let client = cluster.client().await.space(SPACE);
     let (registry, id) =
         (Registry::new(client.clone()), CheckId::new(CheckSubject::Program("web", "0"), "alive"));
     let removal = async || {
@@ -137,9 +128,8 @@ async fn a_late_removal_has_no_effect() {
 /// not does. The node still takes part in the gossip.
 #[tokio::test(flavor = "multi_thread")]
 async fn old_heartbeats_bring_no_member_back() {
-    let address = Ports::take(1).address(0);
-    let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    crate::host::listeners::open(&mut cluster, 1, "members", &address).await;
+    let (cluster, ports) = start_with_service(one_node(), "members").await;
+    let address = ports.address(0);
     let node = &cluster.nodes()[0];
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
     let beat = async |id: &str, ttl_ms: u64| {
@@ -150,8 +140,7 @@ async fn old_heartbeats_bring_no_member_back() {
     };
     let is_listed = async |id: &str| node.get_json("/v1/members").await?.get(id).map(drop);
     eventually("the node gossips", || node.get_json("/v1/members/gossip")).await;
-    let url = format!("http://{}/v1/members", node.http());
-    let mut events = http().get(format!("{url}/events")).send().await.expect("answered");
+    let mut events = node.api().request("GET /v1/members/events").send().await.expect("answered");
 
     node.signal("STOP");
     sleep(Duration::from_millis(500)).await;
@@ -168,9 +157,9 @@ async fn old_heartbeats_bring_no_member_back() {
 
     let mut text = String::new();
     while !text.contains("live") {
-        let chunk = timeout(TEST_TIMEOUT, events.chunk()).await.expect("in time").expect("readable");
+        let chunk = in_time(events.chunk()).await.expect("readable");
         text += &String::from_utf8_lossy(&chunk.expect("the stream goes on"));
     }
     assert!(text.contains("seldom") && !text.contains("dead"), "{text}");
-    assert_eq!(http().post(format!("{url}/gossip/news")).send().await.expect("answered").status(), 202);
+    node.api().send("POST /v1/members/gossip/news", "").await.expect(202);
 }

@@ -1,5 +1,6 @@
 //! Growing from one node to three, with common mistakes: each error proposes a fix, and the fix works.
 
+use crate::support::{Cli, NodeExt, RunExt};
 use std::path::Path;
 use tests::{Node, Ports, run};
 
@@ -13,8 +14,7 @@ fn second(directory: &Path, ports: Ports, more: &[&str]) -> Vec<String> {
 
 /// The error output of a server that fails to start with `args`.
 async fn refused(args: Vec<String>) -> String {
-    let ended = run(std::iter::once("server".to_owned()).chain(args)).await;
-    assert_eq!(ended.code(), Some(3), "{}", ended.stderr);
+    let ended = run(std::iter::once("server".to_owned()).chain(args)).await.expect(3, &[]);
     ended.stderr.lines().last().unwrap_or_default().to_owned()
 }
 
@@ -36,8 +36,7 @@ async fn one_node_becomes_two() {
     let data = directory.path().join("first").display().to_string();
     let args = ["--data", &data, "--peer-listen", &peer, "--http-listen", &http].map(str::to_owned);
     let mut first = Node::new(1, args.into(), http.clone(), directory.path().join("first.log"));
-    first.start();
-    first.ready().await;
+    first.start_and_wait().await;
     let log = first.log();
     let line = log.lines().next().expect("it says something");
     assert!([&data, &peer, &http].iter().all(|part| line.contains(part.as_str())), "{line}");
@@ -57,9 +56,7 @@ async fn one_node_becomes_two() {
     assert_eq!(join[1], peer, "{says}");
     let args = second(&["--config", &file, "--node", &id[1], &join[0], &join[1]]);
     let mut node = Node::new(2, args, ports.address(3), directory.path().join("second.log"));
-    node.start();
-    node.ready().await;
-    let listed = run(["node", "list", "--nodes", &http]).await;
-    let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
+    node.start_and_wait().await;
+    let listed = Cli::new(&http).text("node list").await;
     assert!(listed.contains("n1 ") && listed.contains("n2 "), "{listed}");
 }

@@ -1,10 +1,11 @@
 //! Waiting clients of real processes while one node is frozen (SIGSTOP). `tests/simulation` checks the exact bound.
 
-use client::{Client, WatchTarget};
+use crate::support::{ClusterExt, NodeExt};
+use client::WatchTarget;
 use futures_util::future::join_all;
 use service_recipes::Lock;
 use std::time::Duration;
-use tests::{Cluster, Shape, eventually, http};
+use tests::{Cluster, Shape};
 use tokio::time::timeout;
 
 /// Far above the 3 s that a wait may take, and far below the 30 s after which a long poll times out.
@@ -16,27 +17,26 @@ async fn waiting_clients_leave_a_frozen_node() {
     let cluster = Cluster::start(Shape::default()).await;
     let frozen = cluster.leader(1).await % 3 + 1;
     let (frozen, healthy): (Vec<_>, Vec<_>) = cluster.nodes().iter().partition(|node| node.id() == frozen);
-    let connect = async || Client::connect(cluster.seeds()).await.expect("the nodes are ready");
-    let (holder, waiter) = (connect().await, connect().await);
-    let watch = async |_| connect().await.watch(WatchTarget::key("order")).await.expect("a node answers");
+    let (holder, waiter) = (cluster.client().await, cluster.client().await);
+    let watch =
+        async |_| cluster.client().await.watch(WatchTarget::key("order")).await.expect("a node answers");
     let mut watches = join_all((0..8).map(watch)).await;
     let held = Lock::new(&holder, "a").ttl(Duration::from_secs(60)).acquire().await.expect("it is free");
     let mut lists = Vec::new();
     for node in &healthy {
-        let request = http().get(format!("http://{}/v1/registry/web?watch=true", node.http()));
-        lists.push(request.send().await.expect("the node answers"));
+        lists.push(
+            node.api().request("GET /v1/registry/web?watch=true").send().await.expect("the node answers"),
+        );
     }
 
     frozen[0].signal("STOP");
     let changes = async {
         holder.put("order", "paint").await.expect("a quorum is left");
         held.release().await.expect("a quorum is left");
-        let url = format!("http://{}/v1/registry/web/1", healthy[0].http());
-        eventually("the instance is registered", || async {
-            let request = http().put(&url).body(r#"{"address":"127.0.0.1","port":4711,"ttl_ms":0}"#);
-            request.send().await.ok()?.status().is_success().then_some(())
-        })
-        .await;
+        healthy[0]
+            .api()
+            .retry("PUT /v1/registry/web/1", r#"{"address":"127.0.0.1","port":4711,"ttl_ms":0}"#)
+            .await;
     };
     let watching = join_all(watches.iter_mut().map(async |watch| {
         assert_eq!(watch.next().await.expect("a node answers").changes.len(), 1);

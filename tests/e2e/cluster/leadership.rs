@@ -1,30 +1,26 @@
 //! `flotilla group lead`, `flotilla node drain --wait`, and what the commands say of a node without work.
 
-use tests::{Cluster, Shape, eventually, run};
+use crate::support::{Cli, NodeExt, RunExt, until};
+use tests::{Cluster, Shape};
 
 /// Each command of an operator who adds a node and retires another ends with the result, or with the reason why not.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_takes_over_from_another() {
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
     cluster.add(4, &[1]).set("spread_groups=false");
-    cluster.node(4).start();
-    cluster.node(4).ready().await;
-    let nodes = cluster.node(1).http().to_owned();
-    let flotilla = async |line: &str| {
-        let ended = run(line.split(' ').chain(["--nodes", &nodes])).await;
-        (ended.code(), format!("{}{}", String::from_utf8_lossy(&ended.stdout), ended.stderr))
-    };
+    cluster.node(4).start_and_wait().await;
+    let cli = Cli::new(cluster.node(1).http());
     let prints = async |line: &str, code: i32, part: &str| {
-        eventually(&format!("`{line}` exits with {code} and prints \"{part}\""), async || {
-            let (ended, text) = flotilla(line).await;
-            (ended == Some(code) && text.contains(part)).then_some(())
+        until(&format!("`{line}` exits with {code} and prints \"{part}\""), async || {
+            let ended = cli.run(line).await;
+            ended.code() == Some(code) && ended.all_text().contains(part)
         })
         .await;
     };
     prints("status", 0, "n4 holds no data and only forwards requests: `flotilla group add`").await;
     prints("doctor", 0, "n4 holds no data").await;
-    eventually("n4 logs that it has no work", async || {
-        cluster.nodes()[3].log().contains("because spread_groups is off").then_some(())
+    until("n4 logs that it has no work", async || {
+        cluster.nodes()[3].log().contains("because spread_groups is off")
     })
     .await;
     prints("group lead g1 n4", 1, "n4 is not a voter of g1").await;
@@ -35,6 +31,5 @@ async fn a_node_takes_over_from_another() {
     prints("group lead g1 n3", 1, "n3 is draining").await;
     cluster.node(4).start();
     prints("node drain n3 --wait --for 1m", 0, "n3 is drained").await;
-    let (code, text) = flotilla("node remove n3").await;
-    assert_eq!(code, Some(0), "{text}");
+    cli.expect(0, "node remove n3").await;
 }

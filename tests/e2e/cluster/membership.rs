@@ -1,103 +1,56 @@
-//! Nodes that join, are drained, removed, die and return, as real processes, while a client appends without a
-//! pause.
+//! Nodes that join, are drained, removed, die and return, as real processes, while a client appends.
 
-use client::Client;
+use crate::support::{Cli, ClusterExt, Load, NodeExt, RunExt, until};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
-use tests::{Cluster, Node, Run, Shape, eventually, http, run};
-use tokio::task::JoinHandle;
+use tests::{Cluster, Node, Shape, eventually, rounds, run};
 
 /// How long until a silent node counts as dead, in milliseconds, in tests that wait for that.
 const DEAD_AFTER_MS: u64 = 5_000;
-
-/// A call may sit out elections and moves.
-const DEADLINE: Duration = Duration::from_secs(60);
 
 fn shape(groups: u32) -> Shape {
     Shape { groups, ..Shape::default() }.with_fast_elections()
 }
 
 /// A client that appends numbers to one key, each once; it knows only the nodes that it is given.
-struct Writer {
-    stop: Arc<AtomicBool>,
-    done: Arc<AtomicUsize>,
-    task: JoinHandle<()>,
-}
-
-async fn connect(seeds: Vec<String>) -> Client {
-    let client = Client::builder().seeds(seeds).deadline(DEADLINE).connect().await;
-    client.expect("a cluster that is ready")
-}
+struct Writer(Load);
 
 impl Writer {
     async fn start(cluster: &Cluster) -> Self {
-        let client = connect(cluster.seeds()).await;
-        let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let (stopped, count) = (stop.clone(), done.clone());
-        let task = tokio::spawn(async move {
-            while !stopped.load(Ordering::Relaxed) {
-                let number = count.load(Ordering::Relaxed);
-                client.append("log", format!("{number},")).await.expect("a majority lives on");
-                count.fetch_add(1, Ordering::Relaxed);
-            }
-        });
-        Self { stop, done, task }
+        Self(Load::start(cluster.patient_client().await, 1, rounds(0, 40), |client, _, number| async move {
+            client.append("log", format!("{number},")).await.expect("a majority lives on");
+        }))
     }
 
-    /// Waits until `more` further appends are acknowledged.
-    async fn goes_on(&self, more: usize) {
-        let before = self.done.load(Ordering::Relaxed);
-        eventually("the writer goes on", || {
-            std::future::ready((self.done.load(Ordering::Relaxed) >= before + more).then_some(()))
-        })
-        .await;
+    /// Waits until further appends are acknowledged.
+    async fn goes_on(&self) {
+        self.0.await_progress(rounds(50, 10)).await;
     }
 
     /// Stops it; every append is there once, in order, whichever node answers.
     async fn check(self, cluster: &Cluster) {
-        self.stop.store(true, Ordering::Relaxed);
-        self.task.await.expect("no append fails");
-        let done = self.done.load(Ordering::Relaxed);
-        let expected: String = (0..done).map(|number| format!("{number},")).collect();
+        let expected: String = (0..self.0.stop().await[0]).map(|number| format!("{number},")).collect();
         for node in cluster.nodes().iter().filter(|node| node.is_running()) {
-            let answer = http().get(format!("http://{}/v1/kv/log", node.http())).send().await;
-            let value = answer.expect("it answers").text().await.expect("it answers in full");
-            assert_eq!(value, expected, "n{}", node.id());
+            assert_eq!(node.api().get("/v1/kv/log").await.text(), expected, "n{}", node.id());
         }
     }
 }
 
-/// Runs `flotilla …` against one node.
-async fn flotilla(node: &Node, args: &[&str]) -> Run {
-    run(args.iter().copied().chain(["--nodes", node.http()])).await
-}
-
-#[track_caller]
-fn assert_done(run: &Run) {
-    assert_eq!(run.code(), Some(0), "{}", run.stderr);
-}
-
 /// Drains a node and removes it once nothing is left on it.
 async fn drain_and_remove(ask: &Node, id: u64) {
-    let id = id.to_string();
-    assert_done(&flotilla(ask, &["node", "drain", &id]).await);
-    eventually(&format!("n{id} can be removed"), || async {
-        let removed = flotilla(ask, &["node", "remove", &id]).await;
+    let cli = Cli::new(ask.http());
+    cli.expect(0, &format!("node drain {id}")).await;
+    until(&format!("n{id} can be removed"), async || {
+        let removed = cli.run(&format!("node remove {id}")).await;
         let waits = removed.stderr.contains("still holds");
         assert!(removed.code() == Some(0) || waits, "{}", removed.stderr);
-        (removed.code() == Some(0)).then_some(())
+        removed.code() == Some(0)
     })
     .await;
 }
 
 async fn set_dead_after(node: &Node) {
-    let body = json!({ "dead_after_ms": DEAD_AFTER_MS }).to_string();
-    let url = format!("http://{}/v1/cluster/nodes", node.http());
-    let request = http().put(url).header("content-type", "application/json").body(body);
-    assert_eq!(request.send().await.expect("it answers").status(), 200);
+    node.api().send("PUT /v1/cluster/nodes", json!({"dead_after_ms": DEAD_AFTER_MS})).await.expect(200);
 }
 
 fn ids(of: &Value) -> Option<BTreeSet<u64>> {
@@ -145,8 +98,8 @@ async fn a_node_joins_and_leaves() {
     let mut cluster = Cluster::start(shape(3)).await;
     let writer = Writer::start(&cluster).await;
     cluster.join(4, &[2, 1]).await;
-    writer.goes_on(50).await;
-    assert_done(&flotilla(&cluster.nodes()[0], &["group", "add"]).await);
+    writer.goes_on().await;
+    Cli::new(cluster.node(1).http()).expect(0, "group add").await;
     let map = settled(&cluster.nodes()[0], &[]).await;
     let groups = map["groups"].as_array().expect("groups");
     assert_eq!(groups.len(), 4);
@@ -160,15 +113,14 @@ async fn a_node_joins_and_leaves() {
     .await;
     // Started again without a word of the others, it finds them by what its directory remembers.
     cluster.node(4).kill().await;
-    cluster.node(4).start();
-    cluster.node(4).ready().await;
+    cluster.node(4).start_and_wait().await;
     drain_and_remove(&cluster.nodes()[0], 4).await;
     settled(&cluster.nodes()[0], &[4]).await;
     let ended = cluster.node(4).ended().await;
     assert_eq!(ended.code(), Some(3), "the systemd unit must not restart it");
     let log = cluster.node(4).log();
     assert!(log.contains("n4 was removed from the cluster"), "{}", cluster.node(4).log_end());
-    writer.goes_on(50).await;
+    writer.goes_on().await;
     writer.check(&cluster).await;
 }
 
@@ -184,9 +136,8 @@ async fn a_dead_node_is_replaced() {
     let writer = Writer::start(&cluster).await;
     cluster.node(3).kill().await;
     settled(&cluster.nodes()[0], &[3]).await;
-    writer.goes_on(50).await;
-    cluster.node(3).start();
-    cluster.node(3).ready().await;
+    writer.goes_on().await;
+    cluster.node(3).start_and_wait().await;
     let is_up = |map: &Value| {
         map["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["state"] == "up"))
     };
@@ -194,16 +145,12 @@ async fn a_dead_node_is_replaced() {
         map(&cluster.nodes()[0]).await.filter(|map| is_up(map)).map(drop)
     })
     .await;
-    writer.goes_on(50).await;
+    writer.goes_on().await;
     writer.check(&cluster).await;
     // The controller too has three voters that live: with one of the others dead it still decides.
     cluster.node(2).kill().await;
-    let output = eventually("the controller decides", || async {
-        let added = flotilla(&cluster.nodes()[0], &["group", "add"]).await;
-        (added.code() == Some(0)).then_some(added)
-    })
-    .await;
-    assert_done(&output);
+    let cli = Cli::new(cluster.node(1).http());
+    until("the controller decides", async || cli.run("group add").await.status.success()).await;
 }
 
 /// A node that lost its disk rejoins under its id once the lost disk counts as dead, and is a voter again when it reports
@@ -213,19 +160,18 @@ async fn a_wiped_node_comes_back() {
     let mut cluster = Cluster::start(shape(2)).await;
     set_dead_after(&cluster.nodes()[0]).await;
     let writer = Writer::start(&cluster).await;
-    writer.goes_on(50).await;
+    writer.goes_on().await;
     cluster.node(3).kill().await;
     cluster.wipe(3);
     cluster.node(3).start();
-    writer.goes_on(50).await;
+    writer.goes_on().await;
     cluster.node(3).ready().await;
     // It is a voter in earnest, at once: with one of the others dead, it makes the quorum.
     cluster.node(1).kill().await;
-    writer.goes_on(50).await;
+    writer.goes_on().await;
     assert!(cluster.node(3).log().contains("it joins anew"), "{}", cluster.node(3).log_end());
     writer.check(&cluster).await;
-    let client = connect(cluster.seeds()).await;
-    client.put("after", "kept").await.expect("two of three voters");
+    cluster.patient_client().await.put("after", "kept").await.expect("two of three voters");
 }
 
 /// A data directory that is put back from an older copy is recognised, whichever node leads: the node says
@@ -235,28 +181,23 @@ async fn an_older_copy_is_emptied() {
     let mut cluster = Cluster::start(shape(2)).await;
     set_dead_after(&cluster.nodes()[0]).await;
     let writer = Writer::start(&cluster).await;
-    writer.goes_on(50).await;
+    writer.goes_on().await;
     cluster.node(3).stop().await;
     cluster.back_up(3);
-    cluster.node(3).start();
-    cluster.node(3).ready().await;
-    writer.goes_on(50).await;
+    cluster.node(3).start_and_wait().await;
+    writer.goes_on().await;
     cluster.node(3).stop().await;
     cluster.put_back(3);
     // The leader has forgotten how far its followers were.
     cluster.node(1).kill().await;
     cluster.node(1).start();
     cluster.node(3).start();
-    let url = format!("http://{}/readyz", cluster.node(3).http());
-    eventually("the node says what is wrong with its data", || async {
-        let answer = http().get(&url).send().await.ok()?;
-        answer.text().await.ok().filter(|why| why.contains("put back from an older copy")).map(drop)
-    })
-    .await;
-    writer.goes_on(50).await;
+    let says_why = async || cluster.api(3).page("/readyz").await.contains("put back from an older copy");
+    until("the node says what is wrong with its data", says_why).await;
+    writer.goes_on().await;
     cluster.node(3).ready().await;
     cluster.node(1).kill().await;
-    writer.goes_on(50).await;
+    writer.goes_on().await;
     assert!(cluster.node(3).log().contains("the node joins anew"), "{}", cluster.node(3).log_end());
     writer.check(&cluster).await;
 }
@@ -274,7 +215,7 @@ async fn every_node_is_replaced() {
         drain_and_remove(&cluster.nodes()[cluster.nodes().len() - 1], id).await;
         cluster.node(id).ended().await;
         drop(cluster.take(id));
-        writer.goes_on(50).await;
+        writer.goes_on().await;
     }
     settled(&cluster.nodes()[0], &[1, 2, 3]).await;
     cluster.join(7, &[4]).await;
@@ -293,41 +234,23 @@ async fn bad_joins() {
     let (peer, http, unused) = (ports.address(0), ports.address(1), ports.address(2));
     let seed = cluster.peer(1).to_owned();
     let join_args = |join: &str, id: &str, cluster: &str| {
-        let set = format!("cluster={cluster}");
-        let args = [
-            "server",
-            "--join",
-            join,
-            "--node",
-            id,
-            "--data",
-            &data,
-            "--peer-listen",
-            &peer,
-            "--http-listen",
-            &http,
-            "--set",
-            &set,
-        ];
-        args.map(str::to_owned)
+        let own = format!("--data {data} --peer-listen {peer} --http-listen {http} --set cluster={cluster}");
+        Vec::from_iter(format!("server --join {join} --node {id} {own}").split(' ').map(str::to_owned))
     };
     for (args, reason) in [
         (join_args(&unused, "4", "flotilla"), format!("no seed has answered: {unused}")),
         (join_args(&seed, "4", "elsewhere"), r#"cluster does not match: you are of "elsewhere""#.to_owned()),
         (join_args(&seed, "3", "flotilla"), "n3 is in use: the cluster hears of it at".to_owned()),
     ] {
-        let refused = run(args).await;
         let code = if reason.starts_with("no seed") { 1 } else { 3 };
-        assert_eq!(refused.code(), Some(code), "{}", refused.stderr);
-        assert!(refused.stderr.contains(&reason), "should say \"{reason}\": {}", refused.stderr);
+        run(args).await.expect(code, &[&reason]);
     }
-    let both = run(["server", "--join", &seed, "--members", "1=a:1/a:2"]).await;
-    assert_eq!(both.code(), Some(2), "{}", both.stderr);
-    assert!(both.stderr.contains("join and members exclude each other"), "{}", both.stderr);
+    run(["server", "--join", &seed, "--members", "1=a:1/a:2"])
+        .await
+        .expect(2, &["join and members exclude each other"]);
     assert_eq!(map(&cluster.nodes()[0]).await.expect("a map")["nodes"], before);
     let args = join_args(&seed, "5", "flotilla")[1..].to_vec();
     let mut joins = Node::new(5, args, http.clone(), scratch.path().join("n5.log"));
-    joins.start();
-    joins.ready().await;
+    joins.start_and_wait().await;
     cluster.node(3).ready().await;
 }

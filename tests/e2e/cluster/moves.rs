@@ -1,11 +1,12 @@
 //! Moving a shard, for real: SIGKILL in the middle of its copy, under load.
 
+use crate::support::ClusterExt;
 use client::Client;
 use reqwest::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tests::{Cluster, Shape, eventually};
+use tests::{Cluster, Shape, eventually, rounds};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -16,14 +17,6 @@ const COPY_BYTES_PER_SECOND: usize = 600 << 10;
 
 /// How many clients append to the shard that moves, and to others.
 const CLIENTS: usize = 4;
-
-/// A call may sit out an election and the end of a move.
-const DEADLINE: Duration = Duration::from_secs(60);
-
-async fn connect(cluster: &Cluster) -> Client {
-    let connecting = Client::builder().seeds(cluster.seeds()).deadline(DEADLINE).connect();
-    connecting.await.expect("a cluster that is ready")
-}
 
 /// Waits until the copy is partly transferred.
 async fn half_copied(cluster: &Cluster, shard: u64) {
@@ -53,7 +46,7 @@ async fn append(client: Client, number: usize, stopped: watch::Receiver<bool>) -
         let token = format!("{count},");
         client.append(&key, &token).await.expect("a majority lives on");
         expected.entry(key).or_default().push_str(&token);
-        tokio::time::sleep(Duration::from_millis(2)).await;
+        tokio::time::sleep(Duration::from_millis(rounds(2, 60))).await;
     }
     expected
 }
@@ -68,7 +61,7 @@ async fn append(client: Client, number: usize, stopped: watch::Receiver<bool>) -
 async fn moves_survive_sigkill() {
     let shape = Shape { groups: 3, ..Shape::default() }.with_fast_elections();
     let mut cluster = Cluster::start(shape).await;
-    let client = connect(&cluster).await;
+    let client = cluster.patient_client().await;
     for number in 0..VALUES {
         let value = vec![b'v'; VALUE_BYTES];
         client
@@ -83,7 +76,7 @@ async fn moves_survive_sigkill() {
     let (stop, stopped) = watch::channel(false);
     let mut appending = JoinSet::new();
     for number in 0..CLIENTS {
-        appending.spawn(append(connect(&cluster).await, number, stopped.clone()));
+        appending.spawn(append(cluster.patient_client().await, number, stopped.clone()));
     }
     let mut killed = Vec::new();
     for role in ["the source's leader", "the destination's leader", "the third node"] {

@@ -1,14 +1,12 @@
 //! How a server handles signals that do not stop it.
 
+use crate::support::{NodeExt, until};
 use std::path::Path;
-use tests::{Node, Ports, eventually, http};
+use tests::{Node, Ports};
 
 /// Waits until the node's log says `what`.
 async fn said(node: &Node, what: &str) {
-    eventually(&format!("the log says \"{what}\""), || {
-        std::future::ready(node.log().contains(what).then_some(()))
-    })
-    .await;
+    until(&format!("the log says \"{what}\""), async || node.log().contains(what)).await;
 }
 
 fn write(file: &Path, ports: Ports, rest: &str) {
@@ -27,8 +25,7 @@ async fn sighup_reads_the_configuration_again() {
     write(&file, ports, "log = 'Warning'");
     let args = ["--config".into(), file.display().to_string(), "--data".into(), data];
     let mut node = Node::new(1, args.into(), ports.address(1), directory.path().join("log"));
-    node.start();
-    node.ready().await;
+    node.start_and_wait().await;
     assert!(!node.log().contains("INFO"), "{}", node.log());
     write(&file, ports, "log = 'notice'\nraft.heartbeat_interval_ms = 100");
     node.signal("HUP");
@@ -42,8 +39,7 @@ async fn sighup_reads_the_configuration_again() {
     write(&file, ports, "log = 'off'");
     node.signal("HUP");
     said(&node, "the log has changed log=\"off\" before=\"notice\"").await;
-    let put = http().put(format!("http://{}/v1/kv/k", node.http())).body("v").send().await;
-    assert_eq!(put.expect("it serves").status(), 201);
+    node.api().send("PUT /v1/kv/k", "v").await.expect(201);
     assert_eq!(node.stop().await.code(), Some(0));
     assert!(!node.log().contains("node stops"), "it is silent since: {}", node.log_end());
 }

@@ -1,6 +1,7 @@
 //! The Rust client on a real cluster whose shards move and whose nodes join: straight to the leaders, by its
 //! own map.
 
+use crate::support::{Cli, ClusterExt, Load, RunExt, until};
 use client::{
     BATCH_CONTENT_TYPE, Client, EPOCH_HEADER, FORWARDED_HEADER, Operation, Request, Response, Transport,
     TransportError,
@@ -8,9 +9,9 @@ use client::{
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::str::FromStr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use tests::{Cluster, Shape, eventually, http, run};
+use tests::{Cluster, Shape, http, rounds};
 
 /// How many keys are written: several for every shard.
 const KEYS: usize = 120;
@@ -66,18 +67,10 @@ async fn detours(client: &Client, counting: &Counting) -> u64 {
     counting.forwarded.load(Ordering::Relaxed) - before
 }
 
-async fn operate(cluster: &Cluster, command: &[&str]) {
-    let done = run([command, &["--nodes", &cluster.seeds().join(",")]].concat()).await;
-    assert_eq!(done.code(), Some(0), "{command:?}: {}", done.stderr);
-}
-
 /// Waits until no shard moves are pending, and the client's requests go straight to the leaders.
 async fn settle(cluster: &Cluster, client: &Client, counting: &Counting) {
-    operate(cluster, &["shard", "wait", "--for", "50s"]).await;
-    eventually("no request takes a detour any more", async || {
-        (detours(client, counting).await == 0).then_some(())
-    })
-    .await;
+    cluster.flotilla(0, "shard wait --for 50s").await;
+    until("no request takes a detour any more", async || detours(client, counting).await == 0).await;
 }
 
 /// A client that follows its writes reads them from every replica, none misses one, and its token lets another program see
@@ -88,8 +81,8 @@ async fn reads_follow_writes_to_any_replica() {
     let counting = Arc::new(Counting::default());
     let client = Client::builder().seeds(cluster.seeds()).transport(counting.clone()).connect().await;
     let client = client.expect("a cluster that runs").following("").expect("no token is one");
-    let other = Client::connect(cluster.seeds()).await.expect("a cluster that runs");
-    for round in 0..300 {
+    let other = cluster.client().await;
+    for round in 0..rounds(300, 100) {
         let (key, value) = (key(round % 7), round.to_string());
         match round % 10 {
             9 => drop(client.transaction().put(&key, &value).commit().await.expect("a transaction")),
@@ -106,13 +99,11 @@ async fn reads_follow_writes_to_any_replica() {
     assert_eq!(answered.len(), 3, "each node has answered some: {answered:?}");
 
     let nodes = cluster.seeds();
-    let written = run(["kv", "put", "k", "v", "--output", "json", "--nodes", &nodes[0]]).await;
-    let written: serde_json::Value = serde_json::from_slice(&written.stdout).expect("JSON");
+    let written = Cli::new(&nodes[0]).json("kv put k v").await;
     let token = written["token"].as_str().expect("a token");
-    let read = run(["kv", "get", "k", "--token", token, "--nodes", &nodes[2]]).await;
-    assert_eq!((read.code(), &read.stdout[..]), (Some(0), &b"v"[..]), "{}", read.stderr);
-    let refused = run(["kv", "get", "k", "--token", "sesame", "--nodes", &nodes[2]]).await;
-    assert!(refused.code() == Some(1) && refused.stderr.contains("sesame"), "{}", refused.stderr);
+    let third = Cli::new(&nodes[2]);
+    assert_eq!(third.text(&["kv", "get", "k", "--token", token]).await, "v");
+    third.run("kv get k --token sesame").await.expect(1, &["sesame"]);
 }
 
 /// While groups come and go, the client is answered every call and every append takes effect once; each time
@@ -131,41 +122,28 @@ async fn the_client_follows_the_map() {
         done.expect("the cluster is ready");
     }
     settle(&cluster, &client, &counting).await;
-    let stop = Arc::new(AtomicBool::new(false));
-    let writers: Vec<_> = (0..4_usize)
-        .map(|writer| {
-            let (client, stop) = (client.clone(), stop.clone());
-            tokio::spawn(async move {
-                let mut rounds = 0;
-                while !stop.load(Ordering::Relaxed) {
-                    for number in (writer..KEYS).step_by(4) {
-                        let appended = client.append(key(number), format!("{rounds},")).await;
-                        appended.expect("calls do not notice moves");
-                    }
-                    rounds += 1;
-                }
-                rounds
-            })
-        })
-        .collect();
-    operate(&cluster, &["group", "add"]).await;
-    operate(&cluster, &["shard", "wait", "--for", "50s"]).await;
-    operate(&cluster, &["group", "remove", "1"]).await;
-    operate(&cluster, &["shard", "wait", "--for", "50s"]).await;
-    stop.store(true, Ordering::Relaxed);
-    for (writer, rounds) in writers.into_iter().enumerate() {
-        let rounds: usize = rounds.await.expect("no call failed");
-        let all: String = (0..rounds).map(|round| format!("{round},")).collect();
-        for number in (writer..KEYS).step_by(4) {
+    // Each writer appends to every fourth key in turn.
+    let writers = Load::start(client.clone(), 4, rounds(0, 20), |client, writer, step| async move {
+        let (number, round) = ((writer + 4 * step) % KEYS, 4 * step / KEYS);
+        client.append(key(number), format!("{round},")).await.expect("calls do not notice moves");
+    });
+    cluster.flotilla(0, "group add").await;
+    cluster.flotilla(0, "shard wait --for 50s").await;
+    cluster.flotilla(0, "group remove 1").await;
+    cluster.flotilla(0, "shard wait --for 50s").await;
+    for (writer, steps) in writers.stop().await.into_iter().enumerate() {
+        for (first_step, number) in (writer..KEYS).step_by(4).enumerate() {
+            let all: String =
+                (first_step..steps).step_by(KEYS / 4).map(|step| format!("{},", 4 * step / KEYS)).collect();
             let value = client.get(key(number)).await.expect("answered").expect("written");
             assert_eq!(value.bytes, all, "{}", key(number));
         }
     }
     settle(&cluster, &client, &counting).await;
     cluster.join(4, &[1]).await;
-    eventually("the client has heard of the new node", async || {
+    until("the client has heard of the new node", async || {
         let view = client.cluster().await.expect("answered");
-        view.nodes.iter().any(|node| node.id.0 == 4).then_some(())
+        view.nodes.iter().any(|node| node.id.0 == 4)
     })
     .await;
 }

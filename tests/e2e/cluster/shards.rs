@@ -1,30 +1,14 @@
 //! Groups and shards as operators change them, with the binary's own commands, while the cluster is used.
 
+use crate::support::{ChildExt, Cli, ClusterExt, RunExt, WordList};
 use serde_json::Value;
-use tests::{Cluster, Run, Shape, owner_and_target, run};
+use tests::{Cluster, Shape, owner_and_target, rounds};
 
-/// The list that Debian's package `wamerican` installs: about a hundred thousand lines, no two alike.
-const WORDS: &str = "/usr/share/dict/words";
-
-/// How often groups come and go at least while the words are imported.
-const ROUNDS_MIN: u32 = 2;
-
-/// A cluster with so many groups, and the `--nodes` of its commands.
-async fn start(groups: u32) -> (Cluster, String) {
+/// A cluster with so many groups, and its command line.
+async fn start(groups: u32) -> (Cluster, Cli) {
     let cluster = Cluster::start(Shape { groups, ..Shape::default() }).await;
-    let nodes = cluster.seeds().join(",");
-    (cluster, nodes)
-}
-
-async fn flotilla(nodes: &str, command: &[&str]) -> Run {
-    run([command, &["--nodes", nodes]].concat()).await
-}
-
-/// Runs a command that must succeed, and returns its JSON.
-async fn done(nodes: &str, command: &[&str]) -> Value {
-    let done = flotilla(nodes, &[command, &["--output", "json"]].concat()).await;
-    assert_eq!(done.code(), Some(0), "{command:?}: {}", done.stderr);
-    serde_json::from_slice(&done.stdout).expect("JSON was asked for")
+    let cli = cluster.cli();
+    (cluster, cli)
 }
 
 /// How many shards each group owns, by the map.
@@ -38,10 +22,10 @@ fn owned(map: &Value) -> std::collections::BTreeMap<u64, u64> {
 }
 
 /// Waits until no shard moves, for as long as the number of pending moves keeps falling: a busy machine is slow.
-async fn settle(nodes: &str) {
+async fn settle(cli: &Cli) {
     let mut pending = u64::MAX;
     loop {
-        let settled = flotilla(nodes, &["shard", "wait", "--for", "50s"]).await;
+        let settled = cli.run("shard wait --for 50s").await;
         if settled.code() == Some(0) {
             return;
         }
@@ -56,24 +40,24 @@ async fn settle(nodes: &str) {
 /// group to another, and its removal brings the same shards back to where they were.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fourth_group_comes_and_goes() {
-    let (_cluster, nodes) = start(3).await;
-    let before = done(&nodes, &["shard", "map"]).await;
+    let (_cluster, cli) = start(3).await;
+    let before = cli.json("shard map").await;
     assert_eq!(owned(&before).values().sum::<u64>(), 256);
-    let (plan, added) = planned_and_added(&nodes).await;
+    let (plan, added) = planned_and_added(&cli).await;
     let planned = plan["moves"].as_array().expect("moves").clone();
     assert_eq!(planned.len(), 64);
     assert!(planned.iter().all(|planned| planned["to"] == 4), "{plan}");
     assert_eq!(added["groups"], serde_json::json!([4]));
-    settle(&nodes).await;
-    let with = done(&nodes, &["shard", "map"]).await;
+    settle(&cli).await;
+    let with = cli.json("shard map").await;
     assert_eq!(owned(&with), [(1, 64), (2, 64), (3, 64), (4, 64)].into());
     for planned in &planned {
         let shard = planned["shard"].as_u64().expect("a number");
         assert_eq!(owner(&with, shard), 4);
     }
-    done(&nodes, &["group", "remove", "4"]).await;
-    settle(&nodes).await;
-    let after = done(&nodes, &["shard", "map"]).await;
+    cli.json("group remove 4").await;
+    settle(&cli).await;
+    let after = cli.json("shard map").await;
     for shard in 0..256 {
         assert_eq!(owner(&after, shard), owner(&before, shard), "shard {shard}");
     }
@@ -81,19 +65,19 @@ async fn a_fourth_group_comes_and_goes() {
 
 /// Plans and then adds a group. A plan is for one map epoch, and the nodes of a new cluster are still reporting to the
 /// controller, so an outdated plan is made again, as an operator would.
-async fn planned_and_added(nodes: &str) -> (Value, Value) {
+async fn planned_and_added(cli: &Cli) -> (Value, Value) {
     for _ in 0..10 {
-        let before = done(nodes, &["shard", "map"]).await;
-        let plan = done(nodes, &["shard", "plan", "--add-groups", "1"]).await;
-        let after = done(nodes, &["shard", "map"]).await;
+        let before = cli.json("shard map").await;
+        let plan = cli.json("shard plan --add-groups 1").await;
+        let after = cli.json("shard map").await;
         if before["epoch"] != plan["epoch"] || plan["epoch"] != after["epoch"] {
             continue;
         }
         assert_eq!(before, after, "a plan changes nothing");
         let expected = plan["epoch"].to_string();
-        let added = flotilla(nodes, &["group", "add", "--expect", &expected, "--output", "json"]).await;
+        let added = cli.run(&["group", "add", "--expect", &expected, "--output", "json"]).await;
         if added.code() == Some(0) {
-            return (plan, serde_json::from_slice(&added.stdout).expect("JSON was asked for"));
+            return (plan, added.json());
         }
         assert!(added.stderr.contains("epoch"), "{}", added.stderr);
     }
@@ -111,8 +95,8 @@ fn target(map: &Value, shard: u64) -> u64 {
 /// An impossible change exits with 1 and the reason, a usage error with 2, and the map is unchanged.
 #[tokio::test(flavor = "multi_thread")]
 async fn impossible_changes_are_rejected() {
-    let (_cluster, nodes) = start(1).await;
-    let before = done(&nodes, &["shard", "map"]).await;
+    let (_cluster, cli) = start(1).await;
+    let before = cli.json("shard map").await;
     for (command, code, reason) in [
         (&["shard", "move", "0", "--to", "1"][..], 1, "already: s0"),
         (&["shard", "move", "0", "--to", "9"], 1, "g9"),
@@ -133,12 +117,10 @@ async fn impossible_changes_are_rejected() {
         (&["shard", "map", "--epoch", "999"], 1, "has not reached that epoch"),
         (&["shard", "map", "--expect", "1"], 2, "--expect"),
     ] {
-        let refused = flotilla(&nodes, command).await;
-        assert_eq!(refused.code(), Some(code), "{command:?}: {}", refused.stderr);
-        assert!(refused.stderr.contains(reason), "{command:?} should say {reason}: {}", refused.stderr);
+        cli.run(command).await.expect(code, &[reason]);
     }
     // What the groups' leaders reported meanwhile may have raised the epoch.
-    let after = done(&nodes, &["shard", "map"]).await;
+    let after = cli.json("shard map").await;
     for part in ["shard_runs", "settings", "nodes", "moves", "setbacks"] {
         assert_eq!(after[part], before[part]);
     }
@@ -148,46 +130,44 @@ async fn impossible_changes_are_rejected() {
 /// Moves can be paused, resumed and limited; a manually moved shard stays until a rebalance.
 #[tokio::test(flavor = "multi_thread")]
 async fn moves_are_directed() {
-    let (_cluster, nodes) = start(2).await;
-    done(&nodes, &["shard", "pause"]).await;
-    done(&nodes, &["shard", "throttle", "--moves-max", "3", "--copy-bytes-per-second", "1000000"]).await;
-    let from = owner(&done(&nodes, &["shard", "map"]).await, 7);
+    let (_cluster, cli) = start(2).await;
+    cli.json("shard pause").await;
+    cli.json("shard throttle --moves-max 3 --copy-bytes-per-second 1000000").await;
+    let from = owner(&cli.json("shard map").await, 7);
     let to = 3 - from;
-    done(&nodes, &["shard", "move", "7", "--to", &to.to_string()]).await;
-    let map = done(&nodes, &["shard", "map"]).await;
+    cli.json(&["shard", "move", "7", "--to", &to.to_string()]).await;
+    let map = cli.json("shard map").await;
     assert_eq!(map["settings"]["moves_paused"], true);
     assert_eq!(
         (&map["settings"]["moves_max"], &map["settings"]["copy_bytes_per_second"]),
         (&3.into(), &1_000_000.into())
     );
     assert!(target(&map, 7) == to && map["moves"] == serde_json::json!([]), "it waits: {map}");
-    done(&nodes, &["shard", "resume"]).await;
-    settle(&nodes).await;
-    assert_eq!(owner(&done(&nodes, &["shard", "map"]).await, 7), to);
+    cli.json("shard resume").await;
+    settle(&cli).await;
+    assert_eq!(owner(&cli.json("shard map").await, 7), to);
     let epoch = map["epoch"].to_string();
-    let then = done(&nodes, &["shard", "map", "--epoch", &epoch]).await;
+    let then = cli.json(&["shard", "map", "--epoch", &epoch]).await;
     assert_eq!(owner(&then, 7), from);
-    done(&nodes, &["shard", "rebalance"]).await;
-    settle(&nodes).await;
-    assert_eq!(owned(&done(&nodes, &["shard", "map"]).await), [(1, 128), (2, 128)].into());
+    cli.json("shard rebalance").await;
+    settle(&cli).await;
+    assert_eq!(owned(&cli.json("shard map").await), [(1, 128), (2, 128)].into());
 }
 
 /// A group's removal can be undone, and a group with a higher weight gets more shards.
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_stay_and_are_weighed() {
-    let (_cluster, nodes) = start(2).await;
-    done(&nodes, &["shard", "pause"]).await;
-    done(&nodes, &["group", "remove", "2"]).await;
-    let wait = flotilla(&nodes, &["shard", "wait", "--for", "1s"]).await;
-    assert_eq!(wait.code(), Some(1));
-    for expected in ["moves are paused; 128 shard moves pending", "g2 is leaving"] {
-        assert!(wait.stderr.contains(expected), "{}", wait.stderr);
-    }
-    assert_eq!(done(&nodes, &["group", "add", "--ids", "2"]).await["groups"], serde_json::json!([2]));
-    done(&nodes, &["shard", "resume"]).await;
-    done(&nodes, &["group", "weight", "1", "3"]).await;
-    let settled = done(&nodes, &["shard", "wait", "--for", "50s"]).await;
-    let map = done(&nodes, &["shard", "map"]).await;
+    let (_cluster, cli) = start(2).await;
+    cli.json("shard pause").await;
+    cli.json("group remove 2").await;
+    cli.run("shard wait --for 1s")
+        .await
+        .expect(1, &["moves are paused; 128 shard moves pending", "g2 is leaving"]);
+    assert_eq!(cli.json("group add --ids 2").await["groups"], serde_json::json!([2]));
+    cli.json("shard resume").await;
+    cli.json("group weight 1 3").await;
+    let settled = cli.json("shard wait --for 50s").await;
+    let map = cli.json("shard map").await;
     assert!(settled["epoch"].as_u64() <= map["epoch"].as_u64(), "{settled} {map}");
     assert_eq!(owned(&map), [(1, 192), (2, 64)].into());
 }
@@ -195,41 +175,27 @@ async fn groups_stay_and_are_weighed() {
 /// A word list that is imported while groups come and go is exported again as it was, byte for byte.
 #[tokio::test(flavor = "multi_thread")]
 async fn words_are_imported_while_groups_come_and_go() {
-    let words = std::fs::read(WORDS).unwrap_or_else(|error| {
-        panic!("this test imports {WORDS} (Debian: apt-get install wamerican): {error}")
-    });
-    let (cluster, nodes) = start(2).await;
-    let import = tokio::spawn({
-        let nodes = nodes.clone();
-        async move { flotilla(&nodes, &["kv", "--timeout", "60s", "import", "--format", "lines", WORDS]).await }
-    });
-    let mut rounds = 0;
-    while rounds < ROUNDS_MIN || !import.is_finished() {
-        let added = done(&nodes, &["group", "add"]).await["groups"][0].to_string();
-        settle(&nodes).await;
-        done(&nodes, &["group", "remove", &added]).await;
-        settle(&nodes).await;
-        rounds += 1;
+    let words = WordList::new(25_000);
+    let (cluster, cli) = start(2).await;
+    let import = tokio::spawn(words.start_import(&cluster).finish());
+    let mut count = 0;
+    while count < rounds(2, 1) || !import.is_finished() {
+        let added = cli.json("group add").await["groups"][0].to_string();
+        settle(&cli).await;
+        cli.json(&["group", "remove", &added]).await;
+        settle(&cli).await;
+        count += 1;
     }
-    println!("{rounds} groups came and went");
-    let import = import.await.expect("the import's task ends");
-    assert_eq!(import.code(), Some(0), "{}", import.stderr);
-    let exported = cluster.directory().join("exported");
-    let path = exported.to_str().expect("an ASCII path");
-    let export = flotilla(&nodes, &["kv", "--timeout", "60s", "export", "--format", "lines", path]).await;
-    assert_eq!(export.code(), Some(0), "{}", export.stderr);
-    let exported = std::fs::read(&exported).expect("the export wrote its file");
-    assert!(exported == words, "export differs: {} bytes instead of {}", exported.len(), words.len());
+    println!("{count} groups came and went");
+    import.await.expect("the import's task ends").expect(0, &[]);
+    words.assert_exported(&cluster).await;
 }
 
 /// A move is measured under load: no client's operation fails, and the figures are printed.
 #[tokio::test(flavor = "multi_thread")]
 async fn moves_are_measured() {
-    let (_cluster, nodes) = start(2).await;
-    let bench = ["bench", "move", "--shard-mib", "1", "--clients", "4", "--others", "2", "--moves", "2"];
-    let measured = flotilla(&nodes, &[&bench[..], &["--rest-seconds", "1"]].concat()).await;
-    let text = String::from_utf8_lossy(&measured.stdout);
-    assert_eq!(measured.code(), Some(0), "{}{text}", measured.stderr);
+    let (_cluster, cli) = start(2).await;
+    let text = cli.text("bench move --shard-mib 1 --clients 4 --others 2 --moves 2 --rest-seconds 1").await;
     for line in ["pause: asked to freeze", "gap between writes at the switch", "reads of other shards, p99"] {
         assert!(text.contains(line), "{text}");
     }

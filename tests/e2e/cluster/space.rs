@@ -1,5 +1,6 @@
 //! The memory and disk that a node frees after a shard has moved away.
 
+use crate::support::{ClusterExt, ShapeExt};
 use client::{Client, Operation, WritePrecondition};
 use reqwest::Method;
 use serde_json::Value;
@@ -125,10 +126,8 @@ const MOVES_IN_PATH: &str = "%7Bmoves%7D";
 /// half that size: the operating system gets it back, not only the allocator.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_that_left_takes_no_memory_nor_disk() {
-    let settings = SETTINGS.map(str::to_owned).to_vec();
-    let cluster = Cluster::start(Shape { nodes: 6, groups: 2, settings, ..Shape::default() }).await;
-    let client = Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).connect().await;
-    let client = client.expect("a cluster that is ready");
+    let cluster = Cluster::start(Shape { nodes: 6, groups: 2, ..Shape::default() }.with(&SETTINGS)).await;
+    let client = cluster.patient_client().await;
     cluster.change(Method::PUT, "/v1/cluster/moves", r#"{"copy_bytes_per_second":null,"moves_max":4}"#).await;
     fill(&client, [format!("{MOVES}/0")].into_iter()).await;
     let shard = cluster.shard_of(&format!("{MOVES_IN_PATH}/0")).await;

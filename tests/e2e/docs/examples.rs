@@ -1,12 +1,10 @@
 //! The programs in `examples/` run, and tell their story.
 
-use crate::cluster::dev;
+use crate::support::{ChildExt, DevCluster, OutputLines};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use tests::{Ports, TEST_TIMEOUT};
-use tokio::io::{AsyncBufReadExt, BufReader, Lines};
-use tokio::process::{Child, ChildStdout, Command};
-use tokio::time::timeout;
+use tests::Ports;
+use tokio::process::{Child, Command};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
@@ -19,7 +17,7 @@ const HEARTBEAT_PORT: u16 = 61;
 /// A running example. Dropping it kills it.
 struct ExampleProcess {
     child: Child,
-    lines: Lines<BufReader<ChildStdout>>,
+    lines: OutputLines,
 }
 
 impl ExampleProcess {
@@ -27,31 +25,19 @@ impl ExampleProcess {
         let mut command = Command::new(program.as_ref());
         command.args(arguments).env("FLOTILLA_NODES", ports.address(1)).stdout(Stdio::piped());
         let mut child = command.kill_on_drop(true).spawn().expect("the example can be started");
-        let lines = BufReader::new(child.stdout.take().expect("stdout is a pipe")).lines();
-        Self { child, lines }
+        Self { lines: child.stdout_lines(), child }
     }
 
     /// Waits until the example has printed each of `parts`, in this order.
     async fn expect_output(&mut self, parts: &[&str]) {
-        let mut printed = Vec::new();
         for part in parts {
-            let find = async {
-                while let Some(line) = self.lines.next_line().await.expect("the output is text") {
-                    if line.contains(part) {
-                        return true;
-                    }
-                    printed.push(line);
-                }
-                false
-            };
-            let found = timeout(TEST_TIMEOUT, find).await;
-            assert_eq!(found, Ok(true), "no line has {part:?} in {printed:#?}");
+            self.lines.line_with(part).await;
         }
     }
 
     async fn expect_success(mut self, parts: &[&str]) {
         self.expect_output(parts).await;
-        assert_eq!(dev::exit_code(self.child).await, Some(0), "after {parts:?}");
+        assert_eq!(self.child.exit_code().await, Some(0), "after {parts:?}");
     }
 }
 
@@ -74,8 +60,7 @@ async fn compiled_examples() -> PathBuf {
 async fn each_example_tells_its_story() {
     let (folder, ports) = (compiled_examples().await, Ports::take(PORTS));
     let start = |name: &str, arguments: &[&str]| ExampleProcess::start(folder.join(name), arguments, ports);
-    let scratch = tempfile::tempdir().expect("a directory");
-    let (cluster, _) = dev::start(ports.port(0), scratch.path(), &["--only", "members,registry,work"]).await;
+    let mut cluster = DevCluster::start_at(ports, &["--only", "members,registry,work"]).await;
 
     let heartbeat = start("heartbeat", &[&ports.address(HEARTBEAT_PORT)]);
     let heartbeat = heartbeat.expect_success(&["lists this program", "removed this program"]);
@@ -102,6 +87,5 @@ async fn each_example_tells_its_story() {
     };
     tokio::join!(heartbeat, job, gossip, client_and_server, locks);
 
-    dev::signal(&cluster, "-TERM").await;
-    assert_eq!(dev::exit_code(cluster).await, Some(0));
+    cluster.stop("TERM").await;
 }

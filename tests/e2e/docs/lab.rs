@@ -1,16 +1,15 @@
 //! The lab's demonstrations as a student runs them: in a pipe, on a terminal and through a node.
 
+use crate::support::{ClusterExt, RunExt, in_time};
 use serde_json::Value;
 use std::process::Stdio;
-use tests::{Cluster, Shape, TEST_TIMEOUT, binary, http, run};
+use tests::{Cluster, Shape, binary, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
 
 /// What `flotilla lab` prints with `args`, which must succeed.
 async fn lab(args: &[&str]) -> String {
-    let run = run([&["lab"], args].concat()).await;
-    assert_eq!(run.code(), Some(0), "{args:?}: {}", run.stderr);
-    String::from_utf8(run.stdout).expect("the lab prints UTF-8")
+    run([&["lab"], args].concat()).await.expect(0, &[]).text()
 }
 
 /// Every demonstration gives the same timeline in two processes, says what code it ran, and can be replayed from its JSON.
@@ -41,11 +40,7 @@ async fn equal_seeds_give_equal_timelines() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_serves_the_same_timelines() {
     let cluster = Cluster::start(Shape::default().with_fast_elections()).await;
-    let get = async |path: &str| {
-        let url = format!("http://{}/v1/lab/{path}", cluster.nodes()[0].http());
-        let response = http().get(url).send().await.expect("the node answers");
-        (response.status().as_u16(), response.text().await.expect("a body"))
-    };
+    let get = async |path: &str| cluster.api(1).get(&format!("/v1/lab/{path}")).await.status_and_text();
     for name in ["raft", "paxos"] {
         let (status, json) = get(&format!("{name}?seed=3&nodes=5")).await;
         assert_eq!(status, 200, "{json}");
@@ -80,7 +75,7 @@ async fn keys_step_on_a_terminal() {
         }
         screen.read_to_end(&mut shown).await
     };
-    tokio::time::timeout(TEST_TIMEOUT, session).await.expect("the player ends in time").expect("pipes work");
+    in_time(session).await.expect("pipes work");
     let shown = String::from_utf8_lossy(&shown);
     assert!(shown.contains("q quit") && shown.contains("\x1b[?25h\x1b[?1049l"), "{shown}");
     assert_eq!(shown.lines().next(), shown.lines().last(), "the terminal's modes are as before");

@@ -1,32 +1,26 @@
 //! `flotilla lab cap` and `flotilla check`, on one cluster of `flotilla dev`.
 
-use crate::cluster::dev;
-use serde_json::Value;
+use crate::support::{ChildExt, DevCluster, RunExt, flotilla};
 use std::process::Stdio;
-use tests::{Ports, binary, http, run};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tests::run;
 
 /// The minority gives up availability or consistency, as asked, and `check` agrees. Every run, also one that is interrupted or started
 /// in the console, leaves the cluster healed and without its key: the next run refuses a cluster that is not whole.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_costs_availability_or_consistency() {
-    let (ports, scratch) = (Ports::take(170), tempfile::tempdir().expect("a directory"));
-    let (_cluster, _) = dev::start(ports.port(0), scratch.path(), &["--only", "console,lab"]).await;
-    let (node, out) = (ports.address(1), scratch.path().display().to_string());
+    let dev = DevCluster::start(&["--only", "console,lab"]).await;
+    let (node, out) = (dev.ports.address(1), dev.folder.path(""));
     let cap = ["lab", "cap", "--nodes", &node, "--out", &out];
 
-    let mut command = tokio::process::Command::new(binary());
-    let mut child = command.args(cap).stdout(Stdio::piped()).kill_on_drop(true).spawn().expect("it starts");
-    let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines();
-    while !lines.next_line().await.expect("text").expect("a partition").contains("A partition cuts") {}
-    dev::signal(&child, "-INT").await;
+    let mut child = flotilla().args(cap).stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut lines = child.stdout_lines();
+    lines.line_with("A partition cuts").await;
+    child.signal("INT");
     // On a busy machine the run may end before the signal arrives.
-    assert!(matches!(dev::exit_code(child).await, Some(130 | 0)));
+    assert!(matches!(child.exit_code().await, Some(130 | 0)));
 
     for (reads, is_stale) in [("linearizable", false), ("stale", true)] {
-        let ran = run([&cap[..], &["--json", "--reads", reads]].concat()).await;
-        assert_eq!(ran.code(), Some(0), "{}", ran.stderr);
-        let report: Value = serde_json::from_slice(&ran.stdout).expect("JSON");
+        let report = run([&cap[..], &["--json", "--reads", reads]].concat()).await.expect(0, &[]).json();
         let facts = ["majority_wrote", "minority_wrote", "minority_read", "linearizable"]
             .map(|name| report[name].as_bool());
         assert_eq!(facts, [true, false, is_stale, !is_stale].map(Some), "{report}");
@@ -37,12 +31,8 @@ async fn a_partition_costs_availability_or_consistency() {
     }
     assert_eq!(run(["check", &format!("{out}/cap.html")]).await.code(), Some(2));
 
-    let posted = http().post(format!("http://{node}/v1/lab/cap?reads=stale")).send().await.expect("answered");
-    assert_eq!(posted.status(), 200);
-    let get = async |path: &str| {
-        let response = http().get(format!("http://{node}{path}")).send().await.expect("answered");
-        response.error_for_status().expect("a success").text().await.expect("text")
-    };
+    dev.api(1).send("POST /v1/lab/cap?reads=stale", "").await.expect(200);
+    let get = async |path: &str| dev.api(1).get(path).await.expect(200).text();
     assert!(get("/lab/cap").await.contains("no order explains this"));
     assert!(!get("/v1/kv?prefix=lab/").await.contains("lab/cap"));
 }

@@ -1,19 +1,20 @@
 //! `flotilla lab test` as a command: what it prints, how it exits, and that no node outlives it. The workbench's own tests
 //! cover the workloads and faults.
 
+use crate::support::{ChildExt, RunExt, flotilla, is_running, output, until};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Stdio;
-use tests::{binary, eventually};
+use tests::eventually;
 use tokio::process::Command;
 
 const NODE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../lab/workbench/tests/programs/node.py");
 
 /// Tests the Python node with `fault` in `folder`. `flags` start with the workload.
 fn workbench(folder: &Path, flags: &str, fault: &str) -> Command {
-    let mut command = Command::new(binary());
+    let mut command = flotilla();
     command.args(["lab", "test"]).args(flags.split(' ')).args(["--startup-timeout", "60"]);
-    command.args(["--", "python3", NODE, "echo", fault]).current_dir(folder).kill_on_drop(true);
+    command.args(["--", "python3", NODE, "echo", fault]).current_dir(folder);
     command
 }
 
@@ -22,8 +23,8 @@ fn workbench(folder: &Path, flags: &str, fault: &str) -> Command {
 async fn verdicts_are_printed() {
     let folder = tempfile::tempdir().unwrap();
     let run = async |flags, fault| {
-        let output = workbench(folder.path(), flags, fault).output().await.unwrap();
-        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+        let ran = output(&mut workbench(folder.path(), flags, fault)).await;
+        (ran.code().unwrap(), ran.text())
     };
     let (code, text) = run("echo --seed 7 --request-timeout 60", "crash").await;
     assert!(
@@ -48,15 +49,9 @@ async fn nodes_end_with_the_command() {
     let read = async || std::fs::read_to_string(&log).ok().filter(|line| line.ends_with('\n'));
     let pids = eventually("the node has logged its own id and its child's", read).await;
 
-    let interrupt = Command::new("kill").args(["-INT", &process.id().unwrap().to_string()]).status().await;
-    assert!(interrupt.unwrap().success());
+    process.signal("INT");
     assert_eq!(process.wait().await.unwrap().code(), Some(130));
     for pid in pids.split_whitespace() {
-        // An orphan stays a zombie in a container whose first process reaps nothing.
-        let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
-        eventually("the process has ended", async || {
-            stat().is_none_or(|it| it.contains(") Z ")).then_some(())
-        })
-        .await;
+        until("the process has ended", async || !is_running(pid)).await;
     }
 }

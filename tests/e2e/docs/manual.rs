@@ -3,12 +3,11 @@
 mod learn;
 mod page;
 
-use crate::cluster::dev;
+use crate::support::{DevCluster, Shell};
 use futures_util::future::join_all;
 use page::{Page, Step};
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use tests::{Ports, TEST_TIMEOUT};
 use tokio::process::Command;
 
@@ -24,8 +23,7 @@ const LANES: usize = 3;
 const README_LINES_MAX: usize = 40;
 
 /// Makes an HTTP error fail the script, and names the command that failed.
-const PRELUDE: &str = r#"set -e
-trap 'echo "failed: $BASH_COMMAND" >&2' ERR
+const PRELUDE: &str = r#"trap 'echo "failed: $BASH_COMMAND" >&2' ERR
 curl() { command curl --silent --show-error --fail --noproxy '*' "$@"; }
 "#;
 
@@ -102,12 +100,9 @@ async fn run_page(path: &Path, ports: Ports) -> usize {
     if page.steps.is_empty() {
         return 0;
     }
-    let scratch = tempfile::tempdir().expect("a directory");
-    let (cluster, _) = dev::start(ports.port(0), scratch.path(), &page.dev_arguments).await;
-    let _log = dev::LogOnPanic(scratch.path());
-    check_steps(path, &page.steps, scratch.path(), ports).await;
-    dev::signal(&cluster, "-TERM").await;
-    assert_eq!(dev::exit_code(cluster).await, Some(0), "{}", path.display());
+    let mut cluster = DevCluster::start_at(ports, &page.dev_arguments).await;
+    check_steps(path, &page.steps, cluster.folder.root(), ports).await;
+    cluster.stop("TERM").await;
     page.outputs()
 }
 
@@ -141,16 +136,11 @@ async fn run_steps(steps: &[Step], folder: &Path, ports: Ports) -> Result<String
     // Files instead of pipes, which a command in the background would keep open.
     let (stdout, stderr) = (folder.join(".stdout"), folder.join(".stderr"));
     let create = |path| File::create(path).expect("the test's directory can be written");
-    let mut bash = Command::new("bash")
-        .args(["-c", &format!("{PRELUDE}{script}")])
-        .env("PATH", dev::path())
-        .env("FLOTILLA_NODES", ports.address(1))
-        .current_dir(folder)
-        .stdin(Stdio::null())
+    let mut bash = Shell::new(folder, &ports.address(1)).command(&format!("{PRELUDE}{script}"));
+    let mut bash = bash
         .stdout(create(&stdout))
         .stderr(create(&stderr))
         .process_group(0)
-        .kill_on_drop(true)
         .spawn()
         .expect("bash can be started");
     let group = format!("-{}", bash.id().expect("a running child has an id"));

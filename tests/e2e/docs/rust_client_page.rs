@@ -1,13 +1,12 @@
 //! `docs/rust-client.md` as a reader uses it: its examples are compiled outside the checkout and run against real nodes.
 
+use crate::support::{ChildExt, ClusterExt, NodeExt, Scratch, in_time, one_node, until};
 use client::{Client, Code, Error, Range};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use tests::{Cluster, Shape, TEST_TIMEOUT, eventually, run};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tests::{Cluster, Shape, run};
 use tokio::process::Command;
-use tokio::time::timeout;
 
 const PAGE: &str = include_str!("../../../docs/rust-client.md");
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
@@ -32,33 +31,25 @@ async fn output(command: &mut Command) -> String {
 }
 
 /// A crate in a temporary folder, with the page's dependencies.
-struct OutsideCrate(tempfile::TempDir);
+struct OutsideCrate(Scratch);
 
 impl OutsideCrate {
     fn new(default_features: bool) -> Self {
-        let outside = Self(tempfile::tempdir().expect("a temporary folder"));
+        let outside = Self(Scratch::new());
         let git = r#"git = "https://git.example.com/flotilla""#;
         let dependencies = blocks("toml")[0]
             .replace(git, &format!(r#"path = "{ROOT}/client", default-features = {default_features}"#));
         let package = "[package]\nname = \"examples-of-page\"\nedition = \"2024\"\n[[bin]]\nname = \"page\"\npath = \"main.rs\"";
-        outside.write("Cargo.toml", &format!("{package}\n{dependencies}"));
+        outside.0.write("Cargo.toml", format!("{package}\n{dependencies}"));
         for file in ["Cargo.lock", "rust-toolchain.toml"] {
-            std::fs::copy(Path::new(ROOT).join(file), outside.path(file)).expect("a copy");
+            std::fs::copy(Path::new(ROOT).join(file), outside.0.join(file)).expect("a copy");
         }
         outside
     }
 
-    fn path(&self, name: &str) -> PathBuf {
-        self.0.path().join(name)
-    }
-
-    fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.path(name), text).expect("the temporary folder can be written");
-    }
-
     fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new(program);
-        command.current_dir(self.0.path()).env_remove("CARGO_TARGET_DIR").kill_on_drop(true);
+        command.current_dir(self.0.root()).env_remove("CARGO_TARGET_DIR").kill_on_drop(true);
         command
     }
 
@@ -78,7 +69,7 @@ impl OutsideCrate {
         }
         let main =
             format!("fn main() {{ match &*std::env::args().nth(1).unwrap() {{ {arms} _ => panic!() }} }}");
-        self.write("main.rs", &format!("#![deny(warnings)]\n{source}{main}"));
+        self.0.write("main.rs", format!("#![deny(warnings)]\n{source}{main}"));
     }
 
     /// Compiles against the libraries that cargo built for this test. The program can name only the page's two crates.
@@ -99,17 +90,17 @@ impl OutsideCrate {
         rustc.arg(format!("-Ldependency={}", deps.display()));
         rustc.arg(format!("--extern=flotilla_client={}", client.display()));
         output(rustc.arg(format!("--extern=tokio={}", tokio.display()))).await;
-        self.path("page")
+        self.0.join("page")
     }
 
     async fn compile_with_cargo(&self) -> PathBuf {
         output(self.command("cargo").args(["build", "--offline"])).await;
-        self.path("target/debug/page")
+        self.0.join("target/debug/page")
     }
 
     /// Runs an example to its end.
     async fn run(&self, program: &Path, example: &str) -> String {
-        timeout(TEST_TIMEOUT, output(self.command(program).arg(example))).await.expect("the example ends")
+        in_time(output(self.command(program).arg(example))).await
     }
 }
 
@@ -128,9 +119,9 @@ fn libraries(deps: &Path, name: &str) -> Vec<(PathBuf, String)> {
 
 /// One node that requires TLS and tokens. `outside` gets `authority.pem`, and `shop.token` by the page's command.
 async fn start_secured(outside: &OutsideCrate) -> Cluster {
-    let path = |name| outside.path(name).display().to_string();
+    let path = |name| outside.0.path(name);
     assert_eq!(run(["cert", &path(""), "node=127.0.0.1"]).await.code(), Some(0));
-    outside.write("admin.token", &String::from_utf8_lossy(&run(["token", "first"]).await.stdout));
+    outside.0.write("admin.token", run(["token", "first"]).await.stdout);
     let settings = vec![
         "tls.mode=required".to_owned(),
         format!("tls.certificate={}", path("node.pem")),
@@ -139,7 +130,7 @@ async fn start_secured(outside: &OutsideCrate) -> Cluster {
         "access.tokens=required".to_owned(),
         format!("access.first_token_file={}", path("admin.token")),
     ];
-    let mut cluster = Cluster::prepare(&Shape { nodes: 1, settings, ..Shape::default() });
+    let mut cluster = Cluster::prepare(&Shape { settings, ..one_node() });
     cluster.node(1).start();
     let admin = [
         "--nodes",
@@ -149,9 +140,8 @@ async fn start_secured(outside: &OutsideCrate) -> Cluster {
         "--token-file",
         &path("admin.token"),
     ];
-    let is_ready =
-        async || (run(["token", "list"].iter().chain(&admin)).await.code() == Some(0)).then_some(());
-    eventually("the node knows the admin's token", is_ready).await;
+    let is_ready = async || run(["token", "list"].iter().chain(&admin)).await.code() == Some(0);
+    until("the node knows the admin's token", is_ready).await;
     let (command, file) = blocks("text")[0].trim().split_once(" --to ").expect("the command writes a file");
     let created = run(command.split(' ').skip(1).chain(["--to", &path(file)]).chain(admin)).await;
     assert_eq!(created.code(), Some(0), "{}", created.stderr);
@@ -168,28 +158,24 @@ async fn run_plain_examples(outside: &OutsideCrate, program: &Path, cluster: &mu
     ] {
         assert_eq!(outside.run(program, example).await, expected);
     }
-    let client =
-        Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).connect().await.expect("a client");
+    let client = cluster.patient_client().await;
     assert_eq!(client.scan(Range::prefix("orders/")).collect(9).await.expect("a scan").len(), 1);
 
     let mut watch = outside.command(program).arg("watch").stdout(Stdio::piped()).spawn().expect("it starts");
-    let mut lines = BufReader::new(watch.stdout.take().expect("a pipe")).lines();
-    let mut next_line =
-        async || timeout(TEST_TIMEOUT, lines.next_line()).await.expect("in time").expect("text");
-    assert_eq!(next_line().await.as_deref(), Some("0 prices"));
+    let mut lines = watch.stdout_lines();
+    assert_eq!(lines.next().await.as_deref(), Some("0 prices"));
     for id in 1..=3 {
         cluster.node(id).kill().await;
         client.put(format!("prices/{id}"), "9").await.expect("two nodes are a majority");
-        assert_eq!(next_line().await, Some(format!("Put b\"prices/{id}\" Some(b\"9\")")));
-        cluster.node(id).start();
-        cluster.node(id).ready().await;
+        assert_eq!(lines.next().await, Some(format!("Put b\"prices/{id}\" Some(b\"9\")")));
+        cluster.node(id).start_and_wait().await;
     }
 }
 
 /// What a token for `stock/`, `orders/` and `locks/` may not do fails with a message that names the key, also in a transaction.
 async fn refusals_name_the_key(outside: &OutsideCrate, secured: &Cluster) {
-    let token = std::fs::read_to_string(outside.path("shop.token")).expect("the token");
-    let builder = Client::builder().token(token).tls_ca_file(outside.path("authority.pem"));
+    let token = std::fs::read_to_string(outside.0.join("shop.token")).expect("the token");
+    let builder = Client::builder().token(token).tls_ca_file(outside.0.join("authority.pem"));
     let client = builder.seeds(secured.seeds()).connect().await.expect("a client");
     let put = client.try_transact(async |t| {
         t.scan(Range::prefix("stock/")).collect(9).await?;

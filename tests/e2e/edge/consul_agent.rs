@@ -1,54 +1,14 @@
 //! Consul's agent, catalog and health routes with callers on several machines, for which loopback addresses stand.
 
-use client::Client;
-use reqwest::Method;
+use crate::edge::consul_client::Consul;
+use crate::support::{ClusterExt, listen, until};
 use serde_json::{Map, Value, json};
 use service_registry::{Check, CheckResult, CheckSubject, Registration, Registry, SPACE};
 use std::net::Ipv4Addr;
-use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually};
+use tests::{Cluster, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
 
-/// A caller at `127.0.0.N`.
-struct Machine {
-    http: reqwest::Client,
-    consul: String,
-}
-
-impl Machine {
-    fn new(number: u8, consul: &str) -> Self {
-        let http = reqwest::Client::builder().no_proxy().timeout(TEST_TIMEOUT).pool_max_idle_per_host(0);
-        let http =
-            http.local_address(Some(Ipv4Addr::new(127, 0, 0, number).into())).build().expect("a client");
-        Self { http, consul: consul.to_owned() }
-    }
-
-    async fn call(&self, method: Method, path: &str, body: &Value) -> (u16, String) {
-        let request = self.http.request(method, format!("http://{}/v1/{path}", self.consul));
-        let response = request.body(body.to_string()).send().await.expect("answered");
-        (response.status().as_u16(), response.text().await.expect("text"))
-    }
-
-    async fn try_put(&self, path: &str, body: Value) -> (u16, String) {
-        self.call(Method::PUT, path, &body).await
-    }
-
-    async fn put(&self, path: &str, body: Value) -> String {
-        let (status, text) = self.try_put(path, body).await;
-        assert_eq!(status, 200, "{path}: {text}");
-        text
-    }
-
-    async fn get(&self, path: &str) -> Value {
-        let (status, text) = self.call(Method::GET, path, &Value::Null).await;
-        assert_eq!(status, 200, "{path}: {text}");
-        serde_json::from_str(&text).expect("JSON")
-    }
-
-    async fn register(&self, service: Value) {
-        self.put("agent/service/register", service).await;
-    }
-
+impl Consul {
     /// The sorted addresses of the instances that pass.
     async fn passing(&self, service: &str) -> Vec<String> {
         let entries = self.get(&format!("health/service/{service}?passing")).await;
@@ -62,10 +22,9 @@ impl Machine {
 /// The agent keeps the entries of its callers apart, keeps state across registrations, and accepts Consul's IDs and fields.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_agent_behaves_as_consuls_agents_do() {
-    let address = Ports::take(1).address(0);
-    let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    crate::host::listeners::open(&mut cluster, 1, "consul", &address).await;
-    let [local, two, three] = [1, 2, 3].map(|number| Machine::new(number, &address));
+    let (cluster, local) = Consul::start().await;
+    let [two, three] =
+        [2, 3].map(|number| Consul(local.0.clone().with_source(Ipv4Addr::new(127, 0, 0, number))));
     node_checks_affect_only_their_machine(&cluster, &two, &three).await;
     machines_may_use_the_same_id(&two, &three).await;
     equal_ids_remove_no_entry_of_the_registry(&cluster, &two).await;
@@ -76,7 +35,7 @@ async fn the_agent_behaves_as_consuls_agents_do() {
     thresholds_delay_a_change_of_status(&local).await;
 }
 
-async fn node_checks_affect_only_their_machine(cluster: &Cluster, two: &Machine, three: &Machine) {
+async fn node_checks_affect_only_their_machine(cluster: &Cluster, two: &Consul, three: &Consul) {
     for machine in [two, three] {
         machine.put("agent/check/register", json!({"Name": "disk", "TTL": "1h", "Status": "passing"})).await;
     }
@@ -85,30 +44,27 @@ async fn node_checks_affect_only_their_machine(cluster: &Cluster, two: &Machine,
     three.register(json!({"Name": "shop", "ID": "shop-3", "Port": 80})).await;
     let mut sessions = Vec::new();
     for machine in [two, three] {
-        let session = machine.put("session/create", json!({"NodeChecks": ["disk"]})).await;
-        let session: Value = serde_json::from_str(&session).expect("JSON");
-        sessions.push(format!("session/info/{}", session["ID"].as_str().expect("an ID")));
+        sessions.push(format!("session/info/{}", machine.session(json!({"NodeChecks": ["disk"]})).await));
     }
 
     two.put("agent/check/fail/disk", Value::Null).await;
     assert_eq!(three.passing("shop").await, ["10.0.0.9", "127.0.0.3"]);
     let native = cluster.nodes()[0].get_json("/v1/registry/shop/shop-2").await.expect("answered");
     assert_eq!(native["health"], "critical");
-    eventually("the session ends", || async { (two.get(&sessions[0]).await == json!([])).then_some(()) })
-        .await;
+    until("the session ends", async || two.get(&sessions[0]).await == json!([])).await;
     assert_ne!(two.get(&sessions[1]).await, json!([]));
 
     two.put("agent/check/pass/disk", Value::Null).await;
     three.put("agent/maintenance?enable=true", Value::Null).await;
     two.put("agent/maintenance?enable=false", Value::Null).await;
     assert_eq!(two.passing("shop").await, ["10.0.0.9", "127.0.0.2"]);
-    let health = three.call(Method::GET, "agent/health/service/id/shop-3?format=text", &Value::Null).await;
+    let health = three.0.get("agent/health/service/id/shop-3?format=text").await.status_and_text();
     assert_eq!(health, (503, "maintenance".to_owned()));
     three.put("agent/maintenance?enable=false", Value::Null).await;
     assert_eq!(two.passing("shop").await.len(), 3);
 }
 
-async fn machines_may_use_the_same_id(two: &Machine, three: &Machine) {
+async fn machines_may_use_the_same_id(two: &Consul, three: &Consul) {
     for machine in [two, three, two, three] {
         machine.register(json!({"Name": "web", "Port": 80, "Check": {"TTL": "1h"}})).await;
     }
@@ -120,12 +76,12 @@ async fn machines_may_use_the_same_id(two: &Machine, three: &Machine) {
     assert_eq!(three.get("agent/services").await["web"]["Address"], "127.0.0.3");
 
     three.put("agent/service/deregister/web", Value::Null).await;
-    assert_eq!(three.try_put("agent/service/deregister/web", Value::Null).await.0, 404);
+    assert_eq!(three.try_put("agent/service/deregister/web", Value::Null).await.status, 404);
     assert_eq!(two.passing("web").await, ["127.0.0.2"]);
 }
 
-async fn equal_ids_remove_no_entry_of_the_registry(cluster: &Cluster, two: &Machine) {
-    let client = Client::connect(cluster.seeds()).await.expect("the node is ready");
+async fn equal_ids_remove_no_entry_of_the_registry(cluster: &Cluster, two: &Consul) {
+    let client = cluster.client().await;
     let registry = Registry::new(client.space(SPACE));
     let registration: Registration =
         serde_json::from_value(json!({"address": "127.0.0.2", "port": 80, "ttl_ms": 0})).expect("valid");
@@ -137,20 +93,20 @@ async fn equal_ids_remove_no_entry_of_the_registry(cluster: &Cluster, two: &Mach
     registry.check(subject, "alive", &check, CheckResult::default(), Map::new()).await.expect("set");
 
     // The agent looks for equal IDs in its copy of the registry, which has them once it notices a rename.
-    eventually("the old name is gone", || async {
+    until("the old name is gone", async || {
         for name in ["before", "after"] {
             two.register(json!({"Name": name, "ID": "1", "Check": {"CheckID": "alive", "TTL": "1h"}})).await;
         }
-        (two.get("catalog/service/before").await == json!([])).then_some(())
+        two.get("catalog/service/before").await == json!([])
     })
     .await;
     assert_eq!(two.get("agent/services").await["1"]["Service"], "after");
-    assert_eq!(two.try_put("agent/service/register", json!({"Name": "owned", "ID": "1"})).await.0, 409);
+    assert_eq!(two.try_put("agent/service/register", json!({"Name": "owned", "ID": "1"})).await.status, 409);
     assert_eq!(registry.instances("owned").await.expect("listed").len(), 1);
     assert_eq!(two.get("health/checks/plain").await[0]["CheckID"], "alive");
 }
 
-async fn registering_again_keeps_the_status(local: &Machine) {
+async fn registering_again_keeps_the_status(local: &Consul) {
     let service = |check: Value| json!({"Name": "api", "Check": check});
     local.register(service(json!({"TTL": "1h", "Status": "passing"}))).await;
     for status in ["passing", "critical"] {
@@ -166,7 +122,7 @@ async fn registering_again_keeps_the_status(local: &Machine) {
     assert_eq!((&checks[0]["CheckID"], &checks[0]["Status"]), (&json!("service:api"), &json!("passing")));
 }
 
-async fn any_id_is_accepted(local: &Machine) {
+async fn any_id_is_accepted(local: &Consul) {
     let long = "x".repeat(1_300);
     for (name, path) in [("a/b: ü", "a/b:%20%C3%BC"), ("{a}/b", "%7Ba%7D%2Fb"), (&long, &long)] {
         local.register(json!({"Name": name, "Address": "[fd00::1]", "Check": {"TTL": "1h"}})).await;
@@ -179,7 +135,7 @@ async fn any_id_is_accepted(local: &Machine) {
     eventually("case does not matter", || async { local.passing("API").await.pop() }).await;
 }
 
-async fn catalog_checks_are_stored_and_not_run(local: &Machine) {
+async fn catalog_checks_are_stored_and_not_run(local: &Consul) {
     let register = async |node: &str, address: &str, status: &str| {
         let check = json!({"Name": "up", "Status": status, "Definition": {"TCP": "127.0.0.1:1"}});
         let body = json!({"Node": node, "Address": address, "Service": {"Service": "db"}, "Check": check});
@@ -193,7 +149,7 @@ async fn catalog_checks_are_stored_and_not_run(local: &Machine) {
     assert_eq!(local.get("catalog/service/db?near=rack/2").await[0]["Address"], "10.0.1.2");
 }
 
-async fn refused_requests_write_nothing(local: &Machine) {
+async fn refused_requests_write_nothing(local: &Consul) {
     for (path, body, word) in [
         ("agent/service/register", json!({"Name": "bad", "Prot": 80}), "Prot"),
         ("agent/service/register", json!({"Name": "bad", "Check": {"TCP": "no-port"}}), "tcp"),
@@ -204,7 +160,7 @@ async fn refused_requests_write_nothing(local: &Machine) {
         ),
         ("catalog/deregister", json!({"Node": "flotilla"}), "ServiceID"),
     ] {
-        let (status, text) = local.try_put(path, body).await;
+        let (status, text) = local.try_put(path, body).await.status_and_text();
         assert!(status == 400 && text.contains(word), "{status} {text}");
     }
     assert_eq!(local.get("catalog/service/bad").await, json!([]));
@@ -212,10 +168,10 @@ async fn refused_requests_write_nothing(local: &Machine) {
 }
 
 /// The test answers each probe itself, so the result of one is stored by the time the next arrives.
-async fn thresholds_delay_a_change_of_status(local: &Machine) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+async fn thresholds_delay_a_change_of_status(local: &Consul) {
+    let (listener, address) = listen().await;
     let check = json!({
-        "HTTP": format!("http://{}/", listener.local_addr().expect("it has an address")), "Interval": "1s",
+        "HTTP": format!("http://{address}/"), "Interval": "1s",
         "Timeout": "10m", "Status": "passing", "FailuresBeforeCritical": 1_000, "FailuresBeforeWarning": 2,
     });
     local.register(json!({"Name": "flaky", "Check": check})).await;
@@ -236,5 +192,5 @@ async fn thresholds_delay_a_change_of_status(local: &Machine) {
         fail_next_probe().await.filter(|before| before == "warning")
     })
     .await;
-    assert_eq!(local.try_put("agent/check/pass/service:flaky", Value::Null).await.0, 500);
+    assert_eq!(local.try_put("agent/check/pass/service:flaky", Value::Null).await.status, 500);
 }

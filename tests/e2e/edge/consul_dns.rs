@@ -1,26 +1,17 @@
 //! What is registered through Consul's HTTP paths, as `dig` finds it.
 
-use serde_json::{Value, json};
-use tests::{Cluster, Ports, Shape, eventually, http};
-use tokio::process::Command;
+use crate::edge::consul_client::{Consul, dig};
+use crate::support::{NodeExt, one_node, until};
+use serde_json::json;
+use tests::Cluster;
 
 /// DNS answers as Consul's does for datacenters, letter case, weights, both address families, host names, nodes, reverse lookups and
 /// large answers.
 #[tokio::test(flavor = "multi_thread")]
 async fn dns_answers_as_consul_does() {
-    let ports = Ports::take(2);
-    let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    cluster.node(1).set("services.consul.enabled=true");
-    cluster.node(1).set(&format!("services.consul.listen={}", ports.address(0)));
-    crate::host::listeners::open(&mut cluster, 1, "dns", &ports.address(1)).await;
-    let put = async |path: &str, body: Value| {
-        let url = format!("http://{}/v1/{path}", ports.address(0));
-        let reply = eventually("the endpoint listens", || async {
-            http().put(&url).body(body.to_string()).send().await.ok()
-        })
-        .await;
-        assert!(reply.status().is_success(), "{body}: {}", reply.text().await.expect("a reason"));
-    };
+    let mut cluster = Cluster::prepare(&one_node());
+    let (consul, dns) = (Consul::new(&cluster.node(1).enable("consul")), cluster.node(1).enable("dns"));
+    cluster.start_all().await;
     let (weights, warning) = (json!({"Passing": 7, "Warning": 3}), json!({"TTL": "1h", "Status": "warning"}));
     let many =
         (0..40).map(|n| json!({"Name": "many", "ID": format!("many-{n}"), "Address": format!("10.4.0.{n}")}));
@@ -31,23 +22,13 @@ async fn dns_answers_as_consul_does() {
         json!({"Name": "external", "Address": "db.example.com", "Port": 5432}),
         json!({"Name": "alias", "Address": "web.service.consul"}),
     ]) {
-        put("agent/service/register", service).await;
+        consul.register(service).await;
     }
-    put("catalog/register", json!({"Node": "Db.1", "Address": "10.3.0.1", "NodeMeta": {"rack": "7"}})).await;
+    consul
+        .put("catalog/register", json!({"Node": "Db.1", "Address": "10.3.0.1", "NodeMeta": {"rack": "7"}}))
+        .await;
 
-    let dig = async |question: &str| {
-        let server = ["@127.0.0.1", "-p", &ports.port(1).to_string(), "+tries=1", "+time=10"];
-        let run = Command::new("dig")
-            .args(server)
-            .args(question.split(' '))
-            .output()
-            .await
-            .expect("dig is installed");
-        let mut lines: Vec<String> =
-            String::from_utf8_lossy(&run.stdout).lines().map(str::to_owned).collect();
-        lines.sort();
-        lines.join("; ")
-    };
+    let ask = async |question: &str| dig(&dns, question).await.join("; ");
     for (question, answer) in [
         ("WEB.service.DC1.consul", "10.0.0.7"),
         ("web.service.dc1.consul AAAA", "::2"),
@@ -69,8 +50,7 @@ async fn dns_answers_as_consul_does() {
         ("-x 10.3.0.1", "Db.1.node.dc1.consul."),
         ("-x ::2", "Web.service.dc1.consul."),
     ] {
-        eventually(question, || async { (dig(&format!("+short {question}")).await == answer).then_some(()) })
-            .await;
+        until(question, async || ask(&format!("+short {question}")).await == answer).await;
     }
     for (question, parts) in [
         ("web.service.dc2.consul", ["NXDOMAIN", "AUTHORITY: 1"]),
@@ -84,9 +64,9 @@ async fn dns_answers_as_consul_does() {
             ["flags: qr aa rd;", "ANSWER: 40, AUTHORITY: 0, ADDITIONAL: 41"],
         ),
     ] {
-        eventually(question, || async {
-            let output = dig(question).await;
-            parts.iter().all(|part| output.contains(part)).then_some(())
+        until(question, async || {
+            let output = ask(question).await;
+            parts.iter().all(|part| output.contains(part))
         })
         .await;
     }

@@ -1,58 +1,23 @@
 //! Consul's sessions, locks, transactions and common parameters on a real node.
 
-use client::{Client, LeaseId};
+use crate::edge::consul_client::Consul;
+use crate::support::{ClusterExt, until};
+use client::LeaseId;
 use futures_util::future::join_all;
-use reqwest::Method;
 use serde_json::{Value, json};
 use std::time::Duration;
-use tests::{Cluster, Ports, Shape, eventually, http};
 use tokio::time::{Instant, sleep};
 
-/// One node with the Consul endpoint.
-struct ConsulClient {
-    cluster: Cluster,
-    address: String,
-}
-
-impl ConsulClient {
-    async fn start() -> Self {
-        let address = Ports::take(1).address(0);
-        let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-        crate::host::listeners::open(&mut cluster, 1, "consul", &address).await;
-        Self { cluster, address }
-    }
-
-    async fn call(&self, method: Method, path: &str, body: &Value) -> (u16, String) {
-        let request = http().request(method, format!("http://{}/v1/{path}", self.address));
-        let reply = request.body(body.to_string()).send().await.expect("a reply");
-        (reply.status().as_u16(), reply.text().await.expect("a body"))
-    }
-
-    async fn json(&self, method: Method, path: &str, body: Value) -> Value {
-        let (status, text) = self.call(method, path, &body).await;
-        assert!(matches!(status, 200 | 404 | 409), "{path}: {status} {text}");
-        serde_json::from_str(&text).unwrap_or_default()
-    }
-
-    async fn put(&self, path: &str, body: Value) -> Value {
-        self.json(Method::PUT, path, body).await
-    }
-
-    async fn get(&self, path: &str) -> Value {
-        self.json(Method::GET, path, Value::Null).await
-    }
-
-    async fn session(&self, body: Value) -> String {
-        self.put("session/create", body).await["ID"].as_str().expect("an id").to_owned()
-    }
-
+impl Consul {
     async fn acquire(&self, key: &str, session: &str) -> bool {
         self.put(&format!("kv/{key}?acquire={session}"), json!(1)).await == true
     }
 
     async fn txn(&self, operations: Value) -> Value {
         let operations = operations.as_array().expect("a list").iter().map(|kv| json!({"KV": kv}));
-        self.put("txn", operations.collect()).await
+        let reply = self.try_put("txn", operations.collect()).await;
+        assert!(matches!(reply.status, 200 | 409), "{reply:?}");
+        reply.json()
     }
 }
 
@@ -60,9 +25,9 @@ impl ConsulClient {
 /// ends with a service check or with its node.
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_follow_consul() {
-    let consul = ConsulClient::start().await;
+    let (cluster, consul) = Consul::start().await;
     let waiter = consul.session(json!({"TTL": "1h"})).await;
-    let keys = Client::connect(consul.cluster.seeds()).await.expect("connected").space("consul");
+    let keys = cluster.client().await.space("consul");
     let stored = keys.get(format!("{{consul}}/sessions/{waiter}")).await.expect("read").expect("stored");
     let lease =
         serde_json::from_slice::<Value>(&stored.bytes).expect("JSON")["lease"].as_u64().expect("a lease");
@@ -74,7 +39,7 @@ async fn sessions_follow_consul() {
         let (delay, started) = (Duration::from_millis(delay_ms), Instant::now());
         consul.put(&format!("session/destroy/{holder}"), Value::Null).await;
         if key == "polled" {
-            eventually("the delay ends", || async { consul.acquire(key, &waiter).await.then_some(()) }).await;
+            until("the delay ends", async || consul.acquire(key, &waiter).await).await;
             assert!(started.elapsed() >= delay);
         } else {
             // The node read its clock during the request, so the reading is off by no more than the request took.
@@ -93,10 +58,9 @@ async fn sessions_follow_consul() {
     );
     assert!(consul.acquire("leader", &holder).await);
     consul.put("agent/check/fail/service:db", Value::Null).await;
-    eventually("the key is deleted", || async { consul.get("kv/leader").await.is_null().then_some(()) })
-        .await;
+    until("the key is deleted", async || consul.0.get("kv/leader").await.status == 404).await;
     assert!(!consul.acquire("leader", &waiter).await, "the lock delay applies to a deleted key");
-    let refused = consul.call(Method::PUT, "session/create", &body).await;
+    let refused = consul.try_put("session/create", body).await.status_and_text();
     assert_eq!(refused, (500, "Check 'service:db' is in critical state".to_owned()));
 
     consul.put("catalog/register", json!({"Node": "ext", "Address": "10.0.0.1"})).await;
@@ -109,7 +73,7 @@ async fn sessions_follow_consul() {
 /// refused by name.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_are_atomic_and_no_parameter_is_dropped() {
-    let consul = ConsulClient::start().await;
+    let (_cluster, consul) = Consul::start().await;
     assert_eq!(consul.get("kv/?keys").await, json!([]));
     let session = consul.session(json!({})).await;
     let set = |key: &str| json!({"Verb": "set", "Key": key, "Value": "eA=="});
@@ -130,19 +94,19 @@ async fn transactions_are_atomic_and_no_parameter_is_dropped() {
     let writes = (0..32).map(|n| consul.put("kv/busy", json!(n)));
     assert!(join_all(writes).await.iter().all(|reply| *reply == true));
 
-    for (method, path, name) in [
-        (Method::GET, "kv/a?ns=team", "ns"),
-        (Method::GET, "status/leader?partition=p", "partition"),
-        (Method::GET, "status/peers?dc=dc2", "datacenter"),
-        (Method::GET, "kv/a?stale&consistent", "stale"),
-        (Method::GET, "kv/a?max_stale=x", "max_stale"),
-        (Method::GET, "session/list?filter=Name==a", "filter"),
-        (Method::GET, "event/list", "/v1/event/list"),
-        (Method::PUT, "kv/a?cas=0&acquire=s", "acquire"),
-        (Method::DELETE, "kv/a?cas=1&recurse", "recurse"),
+    for (line, name) in [
+        ("GET kv/a?ns=team", "ns"),
+        ("GET status/leader?partition=p", "partition"),
+        ("GET status/peers?dc=dc2", "datacenter"),
+        ("GET kv/a?stale&consistent", "stale"),
+        ("GET kv/a?max_stale=x", "max_stale"),
+        ("GET session/list?filter=Name==a", "filter"),
+        ("GET event/list", "/v1/event/list"),
+        ("PUT kv/a?cas=0&acquire=s", "acquire"),
+        ("DELETE kv/a?cas=1&recurse", "recurse"),
     ] {
-        let (status, text) = consul.call(method, path, &Value::Null).await;
-        assert!(status >= 400 && text.contains(name), "{path}: {status} {text}");
+        let (status, text) = consul.0.send(line, "null").await.status_and_text();
+        assert!(status >= 400 && text.contains(name), "{line}: {status} {text}");
     }
     let defaults = "kv/a?dc=dc1&ns=default&partition=&filter=&index=&wait=0&stale&cached&pretty";
     assert_eq!(consul.get(defaults).await, consul.get("kv/a").await);

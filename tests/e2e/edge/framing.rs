@@ -1,21 +1,18 @@
 //! What backends receive through the balancer: one request for each that a client sent, by either version of HTTP.
 
 use crate::edge::balancer::configure;
+use crate::support::{Api, TcpServer, in_time, one_node, serve_http, start_with_service, until};
 use bytes::Bytes;
 use futures_util::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Frame, Incoming};
 use hyper::header::HeaderMap;
-use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use std::convert::Infallible;
-use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually, http};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::net::TcpStream;
 
 /// A body that looks like a request.
 const BODY: &str = "GET /second HTTP/1.1\r\nhost: a\r\n\r\n";
@@ -39,25 +36,13 @@ async fn echo(request: Request<Incoming>, connection: usize) -> hyper::Result<Re
     Ok(Response::new(json!({"fields": fields, "body": body, "connection": connection}).to_string()))
 }
 
-async fn backend(tasks: &mut JoinSet<()>, by_http2: bool) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it has one").to_string();
-    tasks.spawn(async move {
-        let mut connections = JoinSet::new();
-        while let Ok((stream, _)) = listener.accept().await {
-            let (stream, number) = (TokioIo::new(stream), connections.len());
-            let service = service_fn(move |request| echo(request, number));
-            match by_http2 {
-                true => connections.spawn(
-                    hyper::server::conn::http2::Builder::new(TokioExecutor::new())
-                        .serve_connection(stream, service),
-                ),
-                false => connections
-                    .spawn(hyper::server::conn::http1::Builder::new().serve_connection(stream, service)),
-            };
-        }
-    });
-    address
+async fn backend(by_http2: bool) -> TcpServer {
+    let mut connections = 0;
+    TcpServer::start(move |stream| {
+        connections += 1;
+        serve_http(stream, by_http2, move |request| echo(request, connections))
+    })
+    .await
 }
 
 /// Sends a request that asks to close the connection, and returns the response. The body follows `100 Continue` if the head
@@ -75,7 +60,7 @@ async fn by_http1(address: &str, head: &str, body: &str) -> String {
         let mut response = String::new();
         stream.read_to_string(&mut response).await.map(|_| response)
     };
-    timeout(TEST_TIMEOUT, exchange).await.expect("answered in time").expect("answered")
+    in_time(exchange).await.expect("answered")
 }
 
 fn received(response: &str) -> Value {
@@ -96,22 +81,14 @@ fn assert_one_honest_request(received: &Value, case: &str) {
 /// backend connection is not reused after a body that a backend might have left unread, nor tunnelled without an upgrade.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backend_reads_one_request() {
-    let ports = Ports::take(1);
-    let address = ports.address(0);
-    let settings =
-        vec!["services.balancer.enabled=true".to_owned(), format!("services.balancer.listen={address}")];
-    let cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
-    let mut tasks = JoinSet::new();
-    let (one, two) = (backend(&mut tasks, false).await, backend(&mut tasks, true).await);
+    let (cluster, ports) = start_with_service(one_node(), "balancer").await;
+    let (address, one, two) = (ports.address(0), backend(false).await, backend(true).await);
     let config = json!({
         "routes": [{"pool": "one"}, {"host": "two", "pool": "two"}],
-        "pools": {"one": {"backends": {one: 1}}, "two": {"backends": {two: 1}, "http2": true}},
+        "pools": {"one": {"backends": {&one.address: 1}}, "two": {"backends": {&two.address: 1}, "http2": true}},
     });
     assert_eq!(configure(&cluster, config).await.0, 200);
-    eventually("the balancer knows its routes", async || {
-        http().get(format!("http://{address}/")).send().await.ok()?.error_for_status().ok()
-    })
-    .await;
+    until("the balancer knows its routes", async || Api::new(&address).get("/").await.is_success()).await;
     let stream = TcpStream::connect(&address).await.expect("the door is open");
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (mut client, connection) = handshake.expect("HTTP/2 is spoken");

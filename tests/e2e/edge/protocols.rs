@@ -1,21 +1,19 @@
 //! The balancer between clients and upstreams that use different HTTP versions.
 
 use crate::edge::balancer::{configure, start};
+use crate::edge::proxying::peers::expect;
+use crate::support::{Api, TcpServer, serve_http, until};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Empty, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
-use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
 use std::convert::Infallible;
-use std::io;
-use tests::{eventually, http};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
@@ -41,53 +39,26 @@ async fn answer(request: Request<Incoming>) -> Result<Response<Body>, Infallible
     Ok(answer.expect("it can be written"))
 }
 
-/// Starts an upstream for one of the two HTTP versions; returns its address.
-async fn program(work: &mut JoinSet<()>, by_http2: bool) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it has one").to_string();
-    work.spawn(async move {
-        let mut visitors = JoinSet::new();
-        while let Ok((stream, _)) = listener.accept().await {
-            let stream = TokioIo::new(stream);
-            visitors.spawn(async move {
-                // Who hangs up in the middle is not missed.
-                drop(match by_http2 {
-                    true => {
-                        let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-                        server.serve_connection(stream, service_fn(answer)).await
-                    }
-                    false => {
-                        let server = hyper::server::conn::http1::Builder::new();
-                        server.serve_connection(stream, service_fn(answer)).await
-                    }
-                });
-            });
-        }
-    });
-    address
-}
-
 /// Headers and bodies are the same for every combination of HTTP versions: all header lines from proxies in front of the
 /// balancer are trusted, bodiless responses have no body, and a stalled response ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn protocols_are_translated() {
     let (cluster, _registry, ports) = start().await;
-    let mut work = JoinSet::new();
-    let (old, new) = (program(&mut work, false).await, program(&mut work, true).await);
+    let program = |by_http2| TcpServer::start(move |stream| serve_http(stream, by_http2, answer));
+    let (old, new) = (program(false).await, program(true).await);
     let pool =
         |address: &str, http2: bool| json!({"backends": {address: 1}, "http2": http2, "answer_ms": 2000});
     let config = json!({
         "routes": [{"host": "old", "pool": "old"}, {"host": "new", "pool": "new"}],
-        "pools": {"old": pool(&old, false), "new": pool(&new, true)},
+        "pools": {"old": pool(&old.address, false), "new": pool(&new.address, true)},
         "trusts": ["127.0.0.1"],
     });
     assert_eq!(configure(&cluster, config).await, (200, json!({"revision": 1})));
 
     // Whom a connection comes from, and whether that is trusted, is settled when it begins.
-    let url = format!("http://{}/", ports.address(1));
-    eventually("the balancer knows its routes", || async {
-        let answer = http().get(&url).header("host", "old").send().await.ok()?;
-        answer.status().is_success().then_some(())
+    let front = Api::new(&ports.address(1));
+    until("the balancer knows its routes", async || {
+        front.send_with("GET /", &[("host", "old")], "").await.is_success()
     })
     .await;
 
@@ -95,7 +66,7 @@ async fn protocols_are_translated() {
     let stream = TcpStream::connect(ports.address(1)).await.expect("the door is open");
     let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (caller, connection) = shaken.expect("HTTP/2 is spoken");
-    work.spawn(async move { drop(connection.await) });
+    tokio::spawn(connection);
     let ask = |host: &str, path: &str| {
         let request = Request::builder().uri(format!("http://{host}{path}"));
         let request =
@@ -127,23 +98,11 @@ async fn protocols_are_translated() {
                 "{what} HTTP/1.1\r\nhost: {host}\r\n\r\nGET / HTTP/1.1\r\nhost: {host}\r\nx-forwarded-for: 192.0.2.9\r\n\r\n"
             );
             stream.write_all(request.as_bytes()).await.expect("written");
-            let received = until(&mut stream, "192.0.2.9, 127.0.0.1").await;
-            let received = received.unwrap_or_else(|error| panic!("{what} at {host}: {error}"));
+            let received = expect(&mut stream, "192.0.2.9, 127.0.0.1").await;
             let heads: Vec<_> = received.split("HTTP/1.1 ").skip(1).collect();
             assert_eq!(heads.len(), 2, "{received}");
             assert!(heads[0].starts_with(status) && heads[0].ends_with("\r\n\r\n"), "{received}");
             assert!(heads[1].starts_with("200"), "{received}");
         }
     }
-}
-
-/// Reads from `stream` up to `end`.
-async fn until(stream: &mut TcpStream, end: &str) -> io::Result<String> {
-    let mut received = Vec::new();
-    while !received.ends_with(end.as_bytes()) {
-        if stream.read_buf(&mut received).await? == 0 {
-            return Err(io::Error::other(String::from_utf8_lossy(&received).into_owned()));
-        }
-    }
-    Ok(String::from_utf8_lossy(&received).into_owned())
 }

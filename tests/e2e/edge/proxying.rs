@@ -3,7 +3,7 @@
 mod bodies;
 mod conformance;
 mod multiplexing;
-mod peers;
+pub(super) mod peers;
 mod retries;
 mod settings;
 mod transcript;

@@ -1,5 +1,7 @@
 //! The registry on real nodes: instances register, send heartbeats, and leave with or without deregistering.
 
+use super::consul_client;
+use crate::support::{ChildExt, ClusterExt, in_time, one_node, start_with_service, until};
 use client::Client;
 use serde_json::{Value, json};
 use service_registry::{
@@ -9,15 +11,13 @@ use service_registry::{
 use service_work::{WorkClient, Worker, WorkerConfig};
 use std::process::Stdio;
 use std::time::Duration;
-use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, binary, eventually, http};
-use tokio::io::{AsyncBufReadExt, BufReader};
+use tests::{Cluster, Shape, eventually};
 use tokio::net::TcpListener;
-use tokio::process::{Child, Command};
-use tokio::time::timeout;
+use tokio::process::Child;
 
 async fn start() -> (Cluster, Registry) {
     let cluster = Cluster::start(Shape::default().with_fast_elections()).await;
-    let client = Client::connect(cluster.seeds()).await.expect("the nodes are ready");
+    let client = cluster.client().await;
     (cluster, Registry::new(client.space(SPACE)))
 }
 
@@ -38,14 +38,10 @@ fn at(port: u16, ttl: Duration) -> Registration {
 async fn programs_come_and_go() {
     const SHORT: Duration = Duration::from_secs(2);
     let (cluster, registry) = start().await;
-    let url = |node: usize, path: &str| format!("http://{}/v1/registry/{path}", cluster.nodes()[node].http());
-    let mut events = http().get(url(2, "web?watch=true")).send().await.expect("answered");
+    let api = |node: u64| cluster.api(node + 1).below("/v1/registry/");
+    let mut events = api(2).request("GET web?watch=true").send().await.expect("answered");
     let mut next = async || {
-        let event = timeout(TEST_TIMEOUT, events.chunk())
-            .await
-            .expect("in time")
-            .expect("readable")
-            .expect("an event");
+        let event = in_time(events.chunk()).await.expect("readable").expect("an event");
         let text = String::from_utf8(event.to_vec()).expect("text");
         let list: Vec<Value> =
             serde_json::from_str(text.trim().strip_prefix("data: ").expect("data")).expect("JSON");
@@ -63,22 +59,19 @@ async fn programs_come_and_go() {
     registry.register("web", "short", &at(81, SHORT)).await.expect("registered");
     for round in 0..6 {
         tokio::time::sleep(SHORT / 4).await;
-        let beat = http().post(url(round % 3, "web/short/heartbeat")).send().await.expect("answered");
-        assert_eq!(beat.status(), 204, "after more than its time to live it is still there");
+        let beat = api(round % 3).send("POST web/short/heartbeat", "").await;
+        assert_eq!(beat.status, 204, "after more than its time to live it is still there");
     }
     assert_eq!(next().await, ["lasting", "short"]);
     assert_eq!(next().await, ["lasting"]);
-    let beat = http().post(url(0, "web/short/heartbeat")).send().await.expect("answered");
-    assert_eq!(beat.status(), 404);
+    api(0).send("POST web/short/heartbeat", "").await.expect(404);
 
     for (body, word) in [
         ("", "EOF"),
         (r#"{"address":"a","port":80,"tag":"x"}"#, "`tag`"),
         (r#"{"address":"","port":80}"#, "address"),
     ] {
-        let refused = http().put(url(0, "web/bad")).body(body).send().await.expect("answered");
-        assert_eq!(refused.status(), 400);
-        let why: Value = serde_json::from_slice(&refused.bytes().await.expect("a body")).expect("a problem");
+        let why = api(0).send("PUT web/bad", body).await.expect(400).json();
         assert!(why["detail"].as_str().is_some_and(|why| why.contains(word)), "{why}");
     }
     let listed = cluster.nodes()[1].get_json("/v1/registry").await.expect("answered");
@@ -94,24 +87,9 @@ async fn a_program_is_found_while_it_runs() {
         let found = registry.instances("job").await.expect("the nodes answer");
         found.into_iter().map(|Instance { instance, .. }| instance).collect::<Vec<_>>()
     };
-    let nodes = cluster.seeds().join(",");
     let run = |port: u16, script: &str| {
-        let port = port.to_string();
-        let mut command = Command::new(binary());
-        command.args([
-            "run",
-            "--service",
-            "job",
-            "--port",
-            &port,
-            "--nodes",
-            &nodes,
-            "--",
-            "sh",
-            "-c",
-            script,
-        ]);
-        command.stdin(Stdio::null()).kill_on_drop(true).spawn().expect("the binary can be started")
+        let words = ["--service", "job", "--port", &port.to_string(), "--", "sh", "-c", script];
+        cluster.cli().subcommand("run").command(&words).spawn().expect("the binary can be started")
     };
     let taken = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = taken.local_addr().expect("it has one");
@@ -121,22 +99,20 @@ async fn a_program_is_found_while_it_runs() {
         address.port(),
         &format!("trap '[ \"$({look})\" = \"[]\" ] && exit 5; exit 6' TERM; sleep 60 & wait"),
     );
-    eventually("it is registered", || async { (names().await == [address.to_string()]).then_some(()) }).await;
-    let id = program.id().expect("it runs").to_string();
-    assert!(Command::new("kill").args(["-TERM", &id]).status().await.expect("kill runs").success());
-    let ended = timeout(TEST_TIMEOUT, program.wait()).await.expect("it ends in time").expect("it has run");
-    assert_eq!(ended.code(), Some(5));
+    until("it is registered", async || names().await == [address.to_string()]).await;
+    program.signal("TERM");
+    assert_eq!(program.exit_code().await, Some(5));
 
     drop(taken);
-    let ended = timeout(TEST_TIMEOUT, run(address.port(), "exit 7").wait()).await.expect("it ends in time");
-    assert_eq!((ended.expect("it has run").code(), names().await.len()), (Some(7), 0));
+    let code = run(address.port(), "exit 7").exit_code().await;
+    assert_eq!((code, names().await.len()), (Some(7), 0));
 }
 
 /// dig finds instances by service, tag and port, over UDP and TCP, and gets a negative answer for unknown names.
 #[tokio::test(flavor = "multi_thread")]
 async fn dig_finds_programs() {
-    let ports = Ports::take(4);
-    let (mut cluster, registry) = start().await;
+    let (cluster, ports) = start_with_service(Shape::default().with_fast_elections(), "dns").await;
+    let registry = Registry::new(cluster.client().await.space(SPACE));
     registry.register("web", "a", &at(8081, Duration::from_secs(60))).await.expect("registered");
     let tagged = Registration {
         tags: ["v2".to_owned()].into(),
@@ -144,22 +120,7 @@ async fn dig_finds_programs() {
         ..at(8082, Duration::from_secs(60))
     };
     registry.register("web", "b", &tagged).await.expect("registered");
-    crate::host::listeners::open(&mut cluster, 1, "dns", &ports.address(1)).await;
-    let dig = async |question: &str| {
-        let port = ports.port(1).to_string();
-        let fixed = ["@127.0.0.1", "-p", &port, "+tries=1", "+time=10"];
-        let run = Command::new("dig")
-            .args(fixed)
-            .args(question.split(' '))
-            .output()
-            .await
-            .expect("dig is installed");
-        assert!(run.status.success(), "{run:?}");
-        let mut lines: Vec<String> =
-            String::from_utf8_lossy(&run.stdout).lines().map(str::to_owned).collect();
-        lines.sort();
-        lines
-    };
+    let dig = async |question: &str| consul_client::dig(&ports.address(0), question).await;
     assert_eq!(dig("+short Web.service.CONSUL").await, ["127.0.0.1"]);
     assert_eq!(dig("+short +tcp web.service.consul AAAA").await, ["::1"]);
     assert_eq!(
@@ -213,8 +174,8 @@ async fn the_cluster_makes_checks() {
 /// applied again takes no instance out.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_writer_harms_no_entry() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let client = Client::connect(cluster.seeds()).await.expect("the node is ready");
+    let cluster = Cluster::start(one_node()).await;
+    let client = cluster.client().await;
     let registry = Registry::new(client.space(SPACE));
     owners_are_kept_apart(&cluster, &registry).await;
     a_check_that_is_set_again_keeps_its_result(&cluster, &registry).await;
@@ -226,10 +187,7 @@ async fn a_second_writer_harms_no_entry() {
 }
 
 async fn send(cluster: &Cluster, method: &str, path: &str, body: Value) -> u16 {
-    let url = format!("http://{}/v1/registry/{path}", cluster.nodes()[0].http());
-    let body = if body.is_null() { String::new() } else { body.to_string() };
-    let request = http().request(method.parse().expect("a method"), url).body(body);
-    request.send().await.expect("answered").status().as_u16()
+    cluster.api(1).send(&format!("{method} /v1/registry/{path}"), body).await.status
 }
 
 async fn owners_are_kept_apart(cluster: &Cluster, registry: &Registry) {
@@ -275,12 +233,9 @@ async fn a_check_that_is_set_again_keeps_its_result(cluster: &Cluster, registry:
 /// Runs `cat`, which ends when its input is closed, as the program behind `listener`.
 fn run_cat(cluster: &Cluster, listener: &TcpListener, flags: &[&str]) -> Child {
     let port = listener.local_addr().expect("it has an address").port().to_string();
-    let mut command = Command::new(binary());
-    command
-        .args(["run", "--port", &port, "--nodes", &cluster.seeds().join(",")])
-        .args(flags)
-        .args(["--", "cat"]);
-    command.stdin(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("it starts")
+    let mut command = cluster.cli().subcommand("run").command(flags);
+    command.args(["--port", &port, "--", "cat"]);
+    command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts")
 }
 
 async fn a_restart_replaces_a_killed_run(cluster: &Cluster, registry: &Registry) {
@@ -294,7 +249,7 @@ async fn a_restart_replaces_a_killed_run(cluster: &Cluster, registry: &Registry)
         run
     };
     run_as("v1").await.kill().await.expect("killed");
-    timeout(TEST_TIMEOUT, run_as("v2").await.wait()).await.expect("it ends in time").expect("it has run");
+    run_as("v2").await.exit_code().await;
 }
 
 async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &Registry, ttl: &str) {
@@ -305,14 +260,12 @@ async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &
     let registered =
         eventually("it is registered", || async { registry.instances(&service).await.ok()?.pop() }).await;
     let mut second = run();
-    let mut log = BufReader::new(second.stderr.take().expect("it is piped")).lines();
-    let mut next_line =
-        async || timeout(TEST_TIMEOUT, log.next_line()).await.expect("in time").expect("readable");
-    while !next_line().await.expect("a warning").contains("another process has registered") {}
+    let mut log = second.stderr_lines();
+    log.line_with("another process has registered").await;
     // Waiting closes the input.
-    timeout(TEST_TIMEOUT, second.wait()).await.expect("it ends in time").expect("it has run");
+    second.exit_code().await;
     assert_eq!(registry.instances(&service).await.expect("listed"), [registered]);
-    timeout(TEST_TIMEOUT, first.wait()).await.expect("it ends in time").expect("it has run");
+    first.exit_code().await;
 }
 
 async fn a_worker_outlives_its_namesake(cluster: &Cluster, client: &Client) {

@@ -1,15 +1,14 @@
 //! Streams of events and WebSockets, as proxies and browsers use them.
 
-use crate::messages::messaging::{Messaging, Peer};
+use crate::support::{Messaging, in_time};
 use reqwest::Response;
 use serde_json::json;
-use tests::{TEST_TIMEOUT, eventually, http};
-use tokio::time::timeout;
+use tests::eventually;
 
 async fn open(nodes: &Messaging, path: &str, last_event_id: &str) -> Response {
-    let url = format!("http://{}{path}", nodes.http(1));
+    let line = format!("GET {path}");
     eventually(&format!("{path} is served"), async || {
-        let response = http().get(&url).header("last-event-id", last_event_id).send().await.ok()?;
+        let response = nodes.api().request(&line).header("last-event-id", last_event_id).send().await.ok()?;
         (!response.status().is_server_error()).then_some(response)
     })
     .await
@@ -19,7 +18,7 @@ async fn open(nodes: &Messaging, path: &str, last_event_id: &str) -> Response {
 async fn ids(stream: &mut Response, count: usize) -> Vec<String> {
     let mut text = String::new();
     while text.matches("id: ").count() < count || !text.ends_with("\n\n") {
-        let chunk = timeout(TEST_TIMEOUT, stream.chunk()).await.expect("an event in time").expect("no error");
+        let chunk = in_time(stream.chunk()).await.expect("no error");
         text.push_str(&String::from_utf8_lossy(&chunk.expect("the stream is open")));
     }
     text.lines().filter_map(|line| line.strip_prefix("id: ")).map(str::to_owned).collect()
@@ -57,7 +56,7 @@ async fn streams_are_unbuffered_and_sockets_close_in_order() {
     }
     let mut sockets = Vec::new();
     for path in ["/v1/pubsub/socket", "/v1/pubsub/socket", "/v1/chat/socket", "/v1/chat/socket"] {
-        sockets.push(Peer::websocket(nodes.http(1), path).await);
+        sockets.push(nodes.socket(1, path).await);
     }
     let mut responder = nodes.pubsub(1).await;
     assert!(responder.ask("SUB slow").await.starts_with("OK"));

@@ -1,7 +1,6 @@
 //! `/openapi.json` describes the routes of the services that a node runs.
 
-use crate::security::permissions::Matrix;
-use crate::security::secured::SecuredCluster;
+use crate::support::{SecuredCluster, one_node};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tests::Shape;
@@ -9,7 +8,7 @@ use tests::Shape;
 /// Every route of every enabled service is in the document with a summary, and the document holds together.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_route_of_every_service_is_documented() {
-    let node = Matrix::start().await.node;
+    let node = SecuredCluster::start_every_service().await.0;
     let document = node.admin_json(1, "GET /openapi.json", "").await;
     let table = node.admin_json(1, "GET /v1/services/routes", "").await;
     let routes = table["routes"].as_array().unwrap();
@@ -40,8 +39,7 @@ async fn every_route_of_every_service_is_documented() {
 async fn handlers_document_the_routes_of_enabled_services() {
     let settings = ["registry.enabled=false", "consul.enabled=false", "mapreduce.enabled=true"];
     let settings = settings.map(|setting| format!("services.{setting}")).into();
-    let mut node = SecuredCluster::prepare(&Shape { nodes: 1, settings, ..Shape::default() }).await;
-    node.start().await;
+    let node = SecuredCluster::start(Shape { settings, ..one_node() }).await;
     let document = node.admin_json(1, "GET /openapi.json", "").await;
     let paths = document["paths"].as_object().unwrap();
     assert!(paths.keys().all(|path| !path.starts_with("/v1/registry")));

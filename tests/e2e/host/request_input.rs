@@ -1,13 +1,9 @@
 //! No route on a node's port ignores a part of a request. The routes are those of `permissions.txt`, which `permissions.rs` holds
 //! to what the node serves. Consul's port is left out: it behaves as Consul does.
 
-use crate::security::permission_table::{Endpoint, cases, example_path};
-use crate::security::permissions::Matrix;
-use crate::security::secured::SecuredCluster;
-use reqwest::Method;
-use reqwest::header::CONTENT_TYPE;
+use crate::support::SecuredCluster;
+use crate::support::permission_table::{Endpoint, cases, example_path};
 use std::collections::BTreeSet;
-use tests::http;
 
 /// Routes whose body is not JSON: a value, a message, a file, a form or a format of their own.
 const OTHER_BODIES: [&str; 35] = [
@@ -54,7 +50,7 @@ const NO_BODY: &str = "takes no request body";
 /// A route without a body accepts `{}`.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_route_ignores_input() {
-    let node = Matrix::start().await.node;
+    let node = SecuredCluster::start_every_service().await.0;
     let endpoints = cases().into_iter().map(|case| case.endpoint);
     let routes: BTreeSet<Endpoint> = endpoints
         .filter(|endpoint| endpoint.door.is_none() && !["PAGE", "DOOR"].contains(&endpoint.method.as_str()))
@@ -99,12 +95,7 @@ async fn error_of(
 ) -> Option<String> {
     let path =
         example_path(&route.pattern.replace("{status}", "passing").replace("/lab/{name}", "/lab/clocks"));
-    let url = format!("http://{}{path}{query}", node.cluster.nodes()[0].http());
-    let request = http().request(Method::from_bytes(route.method.as_bytes()).expect("a method"), &url);
-    let request = request.bearer_auth(&node.admin).header(CONTENT_TYPE, "application/json").body(body);
-    let response = request.send().await.unwrap_or_else(|error| panic!("{url}: {error:?}"));
-    match response.status().as_u16() {
-        400 | 422 => Some(response.text().await.expect("a whole response")),
-        _ => None,
-    }
+    let line = format!("{} {path}{query}", route.method);
+    let reply = node.api(1).send_with(&line, &[("content-type", "application/json")], body).await;
+    matches!(reply.status, 400 | 422).then(|| reply.text())
 }

@@ -1,74 +1,30 @@
 //! MapReduce jobs and stream batches as users type them: Hadoop's options, input in any encoding, and honest status.
 
-use std::process::Stdio;
-use tempfile::TempDir;
-use tests::{Cluster, Shape, binary, eventually};
-use tokio::process::{Child, Command};
-
-/// One node, and a folder for the worker, input and output.
-struct Site {
-    cluster: Cluster,
-    folder: TempDir,
-}
+use crate::jobs::site::Site;
+use crate::support::{ChildExt, RunExt, one_node, until};
+use tokio::process::Child;
 
 impl Site {
-    /// Returns once the worker has registered.
-    async fn start() -> (Self, Child) {
-        let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-        let site = Self { cluster, folder: tempfile::tempdir().expect("a directory") };
+    /// One node and one worker, which has registered.
+    async fn with_worker() -> (Self, Child) {
+        let site = Self::start(one_node()).await;
         let worker = site.spawn("exec flotilla worker --slots 4 --folder .");
-        eventually("the worker has registered", async || {
-            let known = site.cluster.nodes()[0].get_json("/v1/work").await?;
-            (!known["workers"].as_array()?.is_empty()).then_some(())
-        })
-        .await;
+        site.await_workers(1).await;
         (site, worker)
     }
 
-    /// Starts a shell script in the folder, with the binary under test as `flotilla`.
     fn spawn(&self, script: &str) -> Child {
-        let script = script.replace("flotilla ", "\"$FLOTILLA\" ");
-        let mut bash = Command::new("bash");
-        bash.args(["-e", "-o", "pipefail", "-c", &script]).current_dir(self.folder.path());
-        bash.env("FLOTILLA", binary())
-            .env("FLOTILLA_NODES", self.cluster.seeds().join(","))
-            .env("LC_ALL", "C");
-        bash.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        bash.kill_on_drop(true).spawn().expect("bash can be started")
+        self.shell().with_variable("LC_ALL", "C").spawn(script)
     }
 
     /// Asserts a script's exit code, and that its stderr contains all of `notes`. Returns its stdout.
     async fn expect(&self, script: &str, code: i32, notes: &[&str]) -> String {
-        finish(self.spawn(script), code, notes).await
+        self.shell().with_variable("LC_ALL", "C").run(script).await.expect(code, notes).text()
     }
 
     async fn until_prints(&self, script: &str, text: &str) {
-        eventually(text, async || {
-            let output = self.spawn(script).wait_with_output().await.ok()?;
-            String::from_utf8_lossy(&output.stdout).contains(text).then_some(())
-        })
-        .await;
+        until(text, async || self.shell().run(script).await.text().contains(text)).await;
     }
-
-    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
-        let path = self.folder.path().join(name);
-        std::fs::create_dir_all(path.parent().expect("a folder")).expect("the folder can be written");
-        std::fs::write(path, content).expect("the folder can be written");
-    }
-
-    /// Sends Ctrl-C to a command, which must then say `note`.
-    async fn interrupt(&self, command: Child, note: &str) {
-        self.expect(&format!("kill -INT {}", command.id().expect("it runs")), 0, &[]).await;
-        finish(command, 130, &[note]).await;
-    }
-}
-
-async fn finish(command: Child, code: i32, notes: &[&str]) -> String {
-    let output = command.wait_with_output().await.expect("it can be waited for");
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{stderr}");
-    assert!(notes.iter().all(|note| stderr.contains(note)), "{notes:?} in {stderr}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 fn utf16(text: &str) -> Vec<u8> {
@@ -79,13 +35,13 @@ fn utf16(text: &str) -> Vec<u8> {
 /// skipped, that they timed out, and that they wait for a worker.
 #[tokio::test(flavor = "multi_thread")]
 async fn mapreduce_jobs_are_honest() {
-    let (site, mut worker) = Site::start().await;
-    site.write("pairs", "a,9\nb,1\na,100\n");
-    site.write("src/mapper.sh", "sed \"s/\\$/,$my_tag/\"\n");
-    site.write("windows.sh", "#!/bin/sh\r\ncat\r\n");
-    site.write("books/1", "\u{feff}The cat, the end.\n");
-    site.write("books/2", utf16("THE Über-cat\r\n"));
-    site.write("books/_draft", "hidden\n");
+    let (site, mut worker) = Site::with_worker().await;
+    site.folder.write("pairs", "a,9\nb,1\na,100\n");
+    site.folder.write("src/mapper.sh", "sed \"s/\\$/,$my_tag/\"\n");
+    site.folder.write("windows.sh", "#!/bin/sh\r\ncat\r\n");
+    site.folder.write("books/1", "\u{feff}The cat, the end.\n");
+    site.folder.write("books/2", utf16("THE Über-cat\r\n"));
+    site.folder.write("books/_draft", "hidden\n");
     let hadoop = "flotilla mapreduce hadoop jar streaming.jar -input pairs";
     let tutorial = format!(
         "{hadoop} -output sorted -file src/mapper.sh -mapper mapper.sh -D my.tag=x -D mapred.job.name='my sort' \
@@ -112,23 +68,24 @@ async fn mapreduce_jobs_are_honest() {
     let waiting =
         site.spawn("exec flotilla mapreduce run --map 'sleep 1000' --name endless -i pairs -o endless");
     site.until_prints("flotilla mapreduce show endless", "map/00000/1").await;
-    site.expect(&format!("kill {}", worker.id().expect("it runs")), 0, &[]).await;
+    worker.signal("TERM");
     worker.wait().await.expect("it ends");
     site.until_prints("flotilla mapreduce list", "waiting for a worker: none is running").await;
-    site.interrupt(waiting, "was cancelled").await;
+    waiting.signal("INT");
+    waiting.finish().await.expect(130, &["was cancelled"]);
 }
 
 /// A batch reads UTF-16 with a header, reports each kind of skipped input, fails with the reason when it cannot succeed, says that it
 /// waits for a worker, and stops on Ctrl-C.
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_batches_are_honest() {
-    let (site, _worker) = Site::start().await;
-    site.write("sales.csv", utf16("\u{feff}who;amount\r\nAda;12,50\r\nAda;3\r\nAda\r\nAda;4"));
+    let (site, _worker) = Site::with_worker().await;
+    site.folder.write("sales.csv", utf16("\u{feff}who;amount\r\nAda;12,50\r\nAda;3\r\nAda\r\nAda;4"));
     let describe = |name: &str, file: &str, more: &str| {
         let source =
             format!(r#"source = {{ files = "{file}", fields = ["who", "amount"], separator = ";" }}"#);
         let aggregate = r#"aggregate = { total = "sum amount", tips = "sum tip" }"#;
-        site.write(name, format!("name = \"{name}\"\nkey = \"who\"\n{source}\n{aggregate}\n{more}"));
+        site.folder.write(name, format!("name = \"{name}\"\nkey = \"who\"\n{source}\n{aggregate}\n{more}"));
     };
     describe("sales", "sales.csv", "");
     describe("typo", "sale.csv", "");
@@ -152,6 +109,7 @@ async fn stream_batches_are_honest() {
     site.expect("flotilla stream run sales --batch --strict", 1, &notes).await;
     assert_eq!(site.expect("flotilla stream show sales --group who=Ada", 0, &notes).await, results);
     site.until_prints("flotilla stream list", "waiting for a worker: none is named db9").await;
-    site.interrupt(waiting, "the batch of remote was stopped").await;
+    waiting.signal("INT");
+    waiting.finish().await.expect(130, &["the batch of remote was stopped"]);
     site.until_prints("flotilla stream list", "remote  batch stopped").await;
 }

@@ -2,59 +2,44 @@
 
 mod topics;
 
-use crate::security::secured::SecuredCluster;
+use crate::support::{Api, ChildExt, NodeExt, Reply, Scratch, SecuredCluster, Shell, until};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::process::Stdio;
-use tempfile::TempDir;
-use tests::{Dice, Ports, Shape, binary, eventually, http};
-use tokio::process::{Child, Command};
+use tests::{Dice, Shape, eventually};
+use tokio::process::Child;
 use topics::TopicJobs;
 
 /// Three nodes that require tokens, and a folder for commands.
 struct Fixture {
     secured: SecuredCluster,
-    folder: TempDir,
+    folder: Scratch,
     /// Where node 1 serves sites.
     web: String,
 }
 
 impl Fixture {
-    /// Starts a shell script with the binary under test as `flotilla`.
-    fn spawn(&self, token: &str, script: &str) -> Child {
-        let mut bash = Command::new("bash");
-        bash.args(["-e", "-o", "pipefail", "-c", &script.replace("flotilla ", "\"$FLOTILLA\" ")]);
-        bash.current_dir(self.folder.path()).env("FLOTILLA", binary()).env("FLOTILLA_TOKEN", token);
-        bash.env("FLOTILLA_NODES", self.secured.cluster.seeds().join(",")).env("LC_ALL", "C");
-        bash.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        bash.kill_on_drop(true).spawn().expect("bash can be started")
+    fn shell(&self, token: &str) -> Shell {
+        Shell::new(self.folder.root(), &self.secured.cluster.seeds().join(","))
+            .with_variable("FLOTILLA_TOKEN", token)
     }
 
     fn spawn_worker(&self) -> Child {
-        self.spawn(&self.secured.admin, "exec flotilla worker --slots 3 2>>worker.log")
+        self.shell(&self.secured.admin).spawn("exec flotilla worker --slots 3 2>>worker.log")
     }
 
     /// Runs a script as the admin, and returns its stdout.
     async fn run(&self, script: &str) -> String {
-        let output = self.spawn(&self.secured.admin, script).wait_with_output().await.expect("it ends");
-        assert!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        self.shell(&self.secured.admin).text(script).await
     }
 
     async fn expect_failure(&self, token: &str, script: &str, reason: &str) {
-        let output = self.spawn(token, script).wait_with_output().await.expect("it ends");
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && stderr.contains(reason), "{script}: {stderr}");
+        let ran = self.shell(token).run(script).await;
+        assert!(!ran.status.success() && ran.stderr.contains(reason), "{script}: {}", ran.stderr);
     }
 
     /// Repeats an idempotent request until it succeeds, since a test kills a node.
     async fn call(&self, line: &str, body: &str) -> String {
-        eventually(line, async || {
-            let response = self.secured.request(1, &self.secured.admin, line, body).await;
-            assert!(!response.status().is_client_error(), "{line}: {:?}", response.text().await);
-            response.error_for_status().ok()?.text().await.ok()
-        })
-        .await
+        self.secured.api(1).retry(line, body).await.text()
     }
 
     async fn put(&self, path: &str, content: &str) {
@@ -74,16 +59,14 @@ impl Fixture {
         files
     }
 
-    async fn visit(&self, path: &str, headers: &[(&str, &str)]) -> reqwest::Response {
-        let request = http().get(format!("http://{}{path}", self.web));
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        request.send().await.expect("answered")
+    async fn visit(&self, path: &str, headers: &[(&str, &str)]) -> Reply {
+        Api::new(&self.web).send_with(&format!("GET {path}"), headers, "").await
     }
 
     async fn await_page(&self, path: &str, status: u16, text: &str) {
-        eventually(&format!("{path} shows {text}"), async || {
+        until(&format!("{path} shows {text}"), async || {
             let response = self.visit(path, &[]).await;
-            (response.status() == status && response.text().await.ok()? == text).then_some(())
+            response.status == status && response.body == text
         })
         .await;
     }
@@ -92,14 +75,11 @@ impl Fixture {
 /// Jobs and sites read and write the cluster's files and topics, and only those that their submitter may access.
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_and_sites_use_files() {
-    let ports = Ports::take(1);
     let mut secured = SecuredCluster::prepare(&Shape::default().with_fast_elections()).await;
-    let web = ports.address(0);
-    for setting in ["services.web.enabled=true", &format!("services.web.listen={web}"), "access.public=web"] {
-        secured.cluster.node(1).set(setting);
-    }
-    secured.start().await;
-    let mut fixture = Fixture { secured, folder: tempfile::tempdir().expect("a directory"), web };
+    let web = secured.cluster.node(1).enable("web");
+    secured.cluster.node(1).set("access.public=web");
+    secured.start_all().await;
+    let mut fixture = Fixture { secured, folder: Scratch::new(), web };
 
     // Without a worker, the job waits until its input has been overwritten.
     fixture.put("changing", "old\n").await;
@@ -120,10 +100,10 @@ async fn jobs_and_sites_use_files() {
 }
 
 async fn check_pinned_job_fails(fixture: &Fixture) {
-    eventually("the job has failed and left nothing", async || {
+    until("the job has failed and left nothing", async || {
         let status = fixture.call("GET /v1/mapreduce/jobs/pinned", "").await;
         let listing = fixture.call("GET /v1/files/data?prefix=never/", "").await;
-        (status.contains("overwritten or deleted") && !listing.contains("never/")).then_some(())
+        status.contains("overwritten or deleted") && !listing.contains("never/")
     })
     .await;
 }
@@ -169,14 +149,14 @@ async fn check_site(fixture: &Fixture) {
     fixture.await_page("/", 200, "one").await;
     fixture.await_page("/blog/", 200, "blog").await;
     fixture.await_page("/.env", 404, "gone").await;
-    assert!(fixture.visit("/film.mp4", &[]).await.text().await.expect("a body") == film);
+    assert!(fixture.visit("/film.mp4", &[]).await.text() == film);
     let range = fixture.visit("/film.mp4", &[("range", "bytes=4194301-4194306")]).await;
-    assert_eq!((range.status().as_u16(), range.text().await.expect("a body")), (206, "123456".to_owned()));
-    let headers = fixture.visit("/app.js", &[("accept-encoding", "gzip")]).await.headers().clone();
+    assert_eq!((range.status, range.text()), (206, "123456".to_owned()));
+    let headers = fixture.visit("/app.js", &[("accept-encoding", "gzip")]).await.headers;
     assert_eq!(headers["content-encoding"], "gzip");
     assert_eq!(headers["content-type"], "text/javascript; charset=utf-8");
     let etag = headers["etag"].to_str().expect("ASCII");
-    assert_eq!(fixture.visit("/app.js", &[("if-none-match", etag)]).await.status(), 304);
+    assert_eq!(fixture.visit("/app.js", &[("if-none-match", etag)]).await.status, 304);
 
     fixture.put("www/index.html", "two").await;
     fixture.put("www/_redirects", "/app/* /index.html 200\n").await;
@@ -209,8 +189,8 @@ async fn check_permissions(fixture: &Fixture) {
         (&no_files, "POST /v1/stream/jobs", stream("/in", other)),
         (&token, "POST /v1/web/folders", json!({"folder": other})),
     ] {
-        let response = fixture.secured.request(1, token, line, &body.to_string()).await;
-        assert_eq!(response.status(), 403, "{line} {body}");
+        let response = fixture.secured.api_as(1, token).send(line, &body.to_string()).await;
+        assert_eq!(response.status, 403, "{line} {body}");
     }
     let command = format!("flotilla mapreduce run sort -i {other} -o sorted");
     fixture.expect_failure(&no_files, &command, "may not read from the service files").await;
@@ -219,12 +199,15 @@ async fn check_permissions(fixture: &Fixture) {
 
     // A record that was written as a key is not served. The later site shows that node 1 has seen it.
     let record = json!({"folder": other, "files": 0, "bytes": 0}).to_string();
-    let written =
-        fixture.secured.request(1, &token, "PUT /v1/spaces/web/kv/%7Bweb%7D/sites/books.test", &record).await;
-    assert!(written.status().is_success());
+    let written = fixture
+        .secured
+        .api_as(1, &token)
+        .send("PUT /v1/spaces/web/kv/%7Bweb%7D/sites/books.test", &record)
+        .await;
+    assert!(written.is_success());
     fixture.run("flotilla web publish local").await;
     fixture.await_page("/", 200, "local").await;
-    assert_eq!(fixture.visit("/_draft", &[("host", "books.test")]).await.status(), 404);
+    assert_eq!(fixture.visit("/_draft", &[("host", "books.test")]).await.status, 404);
 }
 
 /// Each record counts once and each result is written once, although a node and the worker are restarted.
@@ -265,7 +248,7 @@ async fn check_stream(fixture: &mut Fixture, topics: &TopicJobs, mut worker: Chi
     await_results(fixture, 300).await;
     fixture.secured.cluster.node(2).start();
     put_sales(fixture, 3).await;
-    fixture.run(&format!("kill {}", worker.id().expect("it runs"))).await;
+    worker.signal("TERM");
     worker.wait().await.expect("it ends");
     let _worker = fixture.spawn_worker();
     put_sales(fixture, 4).await;

@@ -1,43 +1,23 @@
 //! Schedules on real nodes: each due run happens once, whichever nodes crash at that moment.
 
-mod commands;
-
-use client::{Client, Range};
+use crate::jobs::site::Site;
+use crate::support::{Api, ClusterExt, NodeExt, Payload as _, Reply, RunExt, one_node, output, until};
+use client::Range;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
-use tests::{Cluster, Shape, WallClock, binary, eventually, http, run};
-use tokio::process::{Child, Command};
-
-/// How many times the leader is killed while a run is due.
-const KILLS: usize = 5;
-
-fn worker(cluster: &Cluster, folder: &Path) -> Child {
-    Command::new(binary())
-        .args(["worker", "--slots", "4", "--nodes", &cluster.seeds().join(",")])
-        .arg("--folder")
-        .arg(folder)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .expect("the binary can be started")
-}
+use tests::{Cluster, Shape, WallClock, eventually, rounds};
+mod commands;
 
 /// Asks any node that answers.
 async fn ask(cluster: &Cluster, method: &str, path: &str, body: Value) -> Value {
     eventually(&format!("{method} {path} is answered"), || async {
         for node in cluster.seeds() {
-            let method = method.parse().expect("a method");
-            let body = if body.is_null() { String::new() } else { body.to_string() };
-            let asked = http().request(method, format!("http://{node}/v1/schedule/{path}")).body(body);
-            let Ok(answer) = asked.timeout(Duration::from_secs(5)).send().await else { continue };
-            if answer.status().is_success() {
-                let bytes = answer.bytes().await.unwrap_or_default();
-                return Some(serde_json::from_slice(&bytes).unwrap_or_default());
+            let request = Api::new(&node).request(&format!("{method} /v1/schedule/{path}"));
+            let reply = Reply::try_fetch(body.clone().attach(request).timeout(Duration::from_secs(5))).await;
+            if let Some(reply) = reply.ok().filter(Reply::is_success) {
+                return Some(reply.json());
             }
         }
         None
@@ -54,27 +34,25 @@ fn begun(file: &Path) -> Vec<String> {
 /// While leaders crash in turn, a program that is due every second runs exactly once for each second.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_due_time_runs_once_across_leader_crashes() {
-    let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
-    let folder = tempfile::tempdir().expect("a directory");
-    let file = folder.path().join("begun");
-    let _worker = worker(&cluster, folder.path());
+    let site = Site::start(Shape::default().with_fast_elections()).await;
+    let (file, _worker) = (site.folder.join("begun"), site.worker("one", 4));
+    let mut cluster = site.cluster;
     let script = format!("echo $FLOTILLA_JOB >>{}", file.display());
     let schedule = json!({
         "when": {"every_ms": 1000}, "do": {"program": {"command": ["sh", "-c", script]}},
         "overlap": "allow", "missed": "all", "keep": 1000,
     });
     ask(&cluster, "PUT", "each", schedule).await;
-    for _ in 0..KILLS {
+    for _ in 0..rounds(5, 3) {
         let before = begun(&file).len();
         eventually("something is due", || async { (begun(&file).len() > before).then_some(()) }).await;
         let node = cluster.kill_leader(1).await;
-        cluster.node(node).start();
-        cluster.node(node).ready().await;
+        cluster.node(node).start_and_wait().await;
     }
     ask(&cluster, "POST", "each/pause", Value::Null).await;
-    eventually("all that has begun has ended", || async {
+    until("all that has begun has ended", async || {
         let known = ask(&cluster, "GET", "each", Value::Null).await;
-        known["state"]["runs"].as_array().is_some_and(Vec::is_empty).then_some(())
+        known["state"]["runs"].as_array().is_some_and(Vec::is_empty)
     })
     .await;
     let known = ask(&cluster, "GET", "each", Value::Null).await;
@@ -92,10 +70,9 @@ async fn each_due_time_runs_once_across_leader_crashes() {
 /// A run that replaces another starts only after that one has ended completely, however long it takes.
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_runs_end_first() {
-    let cluster = Cluster::start(Shape::default()).await;
-    let folder = tempfile::tempdir().expect("a directory");
-    let _worker = worker(&cluster, folder.path());
-    let [known, both] = ["known", "both"].map(|name| folder.path().join(name));
+    let site = Site::start(Shape::default()).await;
+    let (_worker, Site { cluster, folder }) = (site.worker("one", 4), &site);
+    let [known, both] = ["known", "both"].map(|name| folder.join(name));
     // Each looks for those before it that live, and has to be killed.
     let script = format!(
         "trap '' TERM; for old in $(cat {0}); do grep -qs ') [^XZ]' /proc/$old/stat && echo $old >>{1}; done; echo $$ >>{0}; sleep 100",
@@ -104,24 +81,19 @@ async fn replaced_runs_end_first() {
     );
     let program = json!({"program": {"command": ["sh", "-c", script]}});
     let schedule = json!({"when": {"every_ms": 1000}, "do": program, "overlap": "replace"});
-    ask(&cluster, "PUT", "next", schedule).await;
-    eventually("some have taken others' places", || async { (begun(&known).len() > 4).then_some(()) }).await;
-    ask(&cluster, "POST", "next/pause", Value::Null).await;
+    ask(cluster, "PUT", "next", schedule).await;
+    until("some have taken others' places", async || begun(&known).len() > 4).await;
+    ask(cluster, "POST", "next/pause", Value::Null).await;
     assert_eq!(std::fs::read_to_string(&both).unwrap_or_default(), "", "two ran at the same time");
 }
 
 /// How many batches and transactions the first node has received, apart from its own services'.
 async fn asked(cluster: &Cluster) -> u64 {
-    let page = http().get(format!("http://{}/metrics", cluster.seeds()[0])).send().await.expect("answered");
-    let page = page.text().await.expect("text");
-    let of = |line: &&str| {
-        ["batch", "txn"].iter().any(|what| {
-            let route = format!("flotilla_http_requests_total{{route=\"/v1/spaces/{{space}}/{what}\"");
-            line.starts_with(&route)
-        })
-    };
-    let count = |line: &str| line.rsplit(' ').next().and_then(|count| count.parse::<u64>().ok());
-    page.lines().filter(of).filter_map(count).sum()
+    let page = cluster.api(1).get("/metrics").await;
+    let routes = ["batch\"", "txn\""].into_iter();
+    routes
+        .flat_map(|route| page.samples("flotilla_http_requests_total{route=\"/v1/spaces/{space}/", route))
+        .sum()
 }
 
 /// Removing a schedule removes all records of its finished and unfinished runs, with no more requests per run than
@@ -131,16 +103,15 @@ async fn nothing_is_left_of_a_removed_schedule() {
     const RUNS: usize = 40;
     /// What workers and the schedule itself take beside its runs comes to less than two requests for each.
     const REQUESTS_MAX: u64 = 9 * RUNS as u64;
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let client = Client::connect(cluster.seeds()).await.expect("connected");
-    let folder = tempfile::tempdir().expect("a directory");
-    let _worker = worker(&cluster, folder.path());
+    let site = Site::start(one_node()).await;
+    let (_worker, cluster) = (site.worker("one", 4), &site.cluster);
+    let client = cluster.client().await;
     let begin = async |script: &str, overlap: &str, runs: usize| {
         let program = json!({"program": {"command": ["sh", "-c", script]}});
         let schedule = json!({"when": {"cron": "@yearly"}, "do": program, "overlap": overlap, "keep": RUNS});
-        ask(&cluster, "PUT", "gone", schedule).await;
+        ask(cluster, "PUT", "gone", schedule).await;
         for _ in 0..runs {
-            ask(&cluster, "POST", "gone/runs", Value::Null).await;
+            ask(cluster, "POST", "gone/runs", Value::Null).await;
         }
     };
     let left = async || {
@@ -154,33 +125,27 @@ async fn nothing_is_left_of_a_removed_schedule() {
     };
     begin("echo said", "allow", RUNS).await;
     eventually("the runs have ended", || async {
-        let ended = ask(&cluster, "GET", "gone/runs", Value::Null).await;
+        let ended = ask(cluster, "GET", "gone/runs", Value::Null).await;
         (ended.as_array()?.len() == RUNS).then_some(())
     })
     .await;
     begin("sleep 100", "queue", 2).await;
-    eventually("one has begun", || async {
-        left().await.iter().any(|key| key.contains("/running/")).then_some(())
-    })
-    .await;
-    let before = asked(&cluster).await;
-    let removed = run(["schedule", "remove", "gone", "--nodes", &cluster.seeds()[0]]).await;
-    assert_eq!(removed.code(), Some(0), "{}", removed.stderr);
-    let took = asked(&cluster).await - before;
+    until("one has begun", async || left().await.iter().any(|key| key.contains("/running/"))).await;
+    let before = asked(cluster).await;
+    cluster.flotilla(0, "schedule remove gone").await;
+    let took = asked(cluster).await - before;
     assert!(took <= REQUESTS_MAX, "{took} requests for {RUNS} runs");
-    eventually("nothing is left", || async { left().await.is_empty().then_some(()) }).await;
+    until("nothing is left", async || left().await.is_empty()).await;
 }
 
 /// A schedule's old files are released once they are replaced.
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_files_are_released() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let client = Client::connect(cluster.seeds()).await.expect("connected");
+    let cluster = Cluster::start(one_node()).await;
+    let client = cluster.client().await;
     let mut digests = Vec::new();
     for text in ["first", "second"] {
-        let url = format!("http://{}/v1/work/files/list", cluster.seeds()[0]);
-        let sent = http().post(url).body(text).send().await.expect("answered");
-        let sent: Value = serde_json::from_slice(&sent.bytes().await.expect("a body")).expect("JSON");
+        let sent = cluster.api(1).send("POST /v1/work/files/list", text).await.json();
         digests.push(sent["digest"].as_str().expect("a digest").to_owned());
         let program = json!({"program": {"command": ["cat", "list"], "files": [sent]}});
         ask(&cluster, "PUT", "lists", json!({"when": {"cron": "@yearly"}, "do": program})).await;
@@ -196,20 +161,12 @@ async fn replaced_files_are_released() {
 #[tokio::test(flavor = "multi_thread")]
 async fn schedules_ignore_the_callers_clock() {
     const HOUR_MS: u64 = 3_600_000;
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let folder = tempfile::tempdir().expect("a directory");
-    let [shim, clock] = ["shim.so", "clock"].map(|name| folder.path().join(name));
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/faults/src/shim.c");
-    let compiled =
-        Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&shim).args([source, "-ldl"]).status().await;
-    assert!(compiled.expect("a C compiler named cc").success());
-    std::fs::write(&clock, format!("{} 0 0\n", 24 * HOUR_MS)).expect("the directory can be written");
+    let cluster = Cluster::start(one_node()).await;
+    let clock = WallClock::new(cluster.directory(), "caller");
+    clock.set(DAY_MS);
     let ahead = async |words: &[&str]| {
-        let mut command = Command::new(binary());
-        command.args(["schedule", "--nodes", &cluster.seeds()[0]]).args(words);
-        let ran = command.env("LD_PRELOAD", &shim).env("FAULTS_CLOCK_CONTROL", &clock).output().await;
-        let ran = ran.expect("the binary can be started");
-        assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+        let mut command = cluster.cli().subcommand("schedule").command(words);
+        output(command.envs(clock.program().environment)).await.expect(0, &[]);
     };
     let schedule = json!({"when": {"every_ms": HOUR_MS}, "do": {"program": {"command": ["true"]}}});
     ask(&cluster, "PUT", "here", schedule).await;
@@ -227,23 +184,21 @@ async fn schedules_ignore_the_callers_clock() {
 /// A MapReduce job is done at its time, and the output of each run is in a folder of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_are_done_at_their_time() {
-    let cluster = Cluster::start(Shape::default()).await;
-    let folder = tempfile::tempdir().expect("a directory");
-    let _worker = worker(&cluster, folder.path());
-    std::fs::write(folder.path().join("text"), "to be or\nnot to be\n")
-        .expect("the directory can be written");
-    let job = json!({"map": "words", "reduce": "count", "input": ["text"], "output": "counts", "folder": folder.path()});
-    ask(&cluster, "PUT", "words", json!({"when": {"every_ms": 1000}, "do": {"mapreduce": job}})).await;
+    let site = Site::start(Shape::default()).await;
+    let (_worker, Site { cluster, folder }) = (site.worker("one", 4), &site);
+    folder.write("text", "to be or\nnot to be\n");
+    let job = json!({"map": "words", "reduce": "count", "input": ["text"], "output": "counts", "folder": folder.root()});
+    ask(cluster, "PUT", "words", json!({"when": {"every_ms": 1000}, "do": {"mapreduce": job}})).await;
     let ended = eventually("two runs have ended well", || async {
-        let ended = ask(&cluster, "GET", "words/runs", Value::Null).await;
+        let ended = ask(cluster, "GET", "words/runs", Value::Null).await;
         let ended = ended.as_array()?.iter().filter(|run| run["outcome"] != "skipped").cloned();
         Some(ended.collect::<Vec<_>>()).filter(|ended| ended.len() > 1)
     })
     .await;
-    ask(&cluster, "POST", "words/pause", Value::Null).await;
+    ask(cluster, "POST", "words/pause", Value::Null).await;
     for run in ended {
         assert_eq!(run["outcome"], "done", "{run}");
-        let output = folder.path().join("counts").join(run["id"].as_str().expect("text"));
+        let output = folder.join("counts").join(run["id"].as_str().expect("text"));
         let counts = std::fs::read_to_string(output.join("part-00000")).expect("it was written");
         assert_eq!(counts, "be\t2\nnot\t1\nor\t1\nto\t2\n");
         assert!(output.join("_SUCCESS").exists());
@@ -254,9 +209,8 @@ const DAY_MS: i64 = 86_400_000;
 
 /// One node whose wall clock the test sets.
 async fn node_with_clock() -> (Cluster, WallClock) {
-    let mut cluster = Cluster::prepare(&Shape { nodes: 1, ..Shape::default() });
-    let clock = WallClock::new(cluster.directory(), "n1");
-    cluster.node(1).exchange(clock.program());
+    let mut cluster = Cluster::prepare(&one_node());
+    let clock = cluster.shift_clock(1, 0);
     cluster.start_all().await;
     (cluster, clock)
 }
@@ -328,30 +282,28 @@ async fn intervals_ignore_steps_of_a_running_clock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_runs_share_a_watch() {
     const RUNS: usize = 30;
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let client = Client::connect(cluster.seeds()).await.expect("connected");
+    let site = Site::start(one_node()).await;
+    let cluster = &site.cluster;
+    let client = cluster.client().await;
     let program = json!({"program": {"command": ["true"]}});
     let schedule = json!({"when": {"cron": "@yearly"}, "do": program, "keep": RUNS});
     for number in 0..RUNS {
-        ask(&cluster, "PUT", &format!("s{number}"), schedule.clone()).await;
-        ask(&cluster, "POST", &format!("s{number}/runs"), Value::Null).await;
+        ask(cluster, "PUT", &format!("s{number}"), schedule.clone()).await;
+        ask(cluster, "POST", &format!("s{number}/runs"), Value::Null).await;
     }
     eventually("all runs wait for a worker", || async {
         let queued = client.space("work").scan(Range::prefix("queue/")).collect(usize::MAX).await.ok()?;
         (queued.len() == RUNS).then_some(())
     })
     .await;
-    let page = http().get(format!("http://{}/metrics", cluster.seeds()[0])).send().await.expect("answered");
-    let page = page.text().await.expect("text");
-    let streams = page.lines().find_map(|line| line.strip_prefix("flotilla_http_streams ")?.parse().ok());
-    assert!(streams.is_some_and(|streams: usize| streams < RUNS / 2), "{streams:?} watches");
+    let streams = cluster.api(1).get("/metrics").await.sample("flotilla_http_streams ");
+    assert!(streams < RUNS as u64 / 2, "{streams} watches");
 
-    let folder = tempfile::tempdir().expect("a directory");
-    let _worker = worker(&cluster, folder.path());
+    let _worker = site.worker("one", 4);
     for number in 0..RUNS {
-        eventually("the run is done", || async {
-            let ended = ask(&cluster, "GET", &format!("s{number}/runs"), Value::Null).await;
-            (ended[0]["outcome"] == "done").then_some(())
+        until("the run is done", async || {
+            let ended = ask(cluster, "GET", &format!("s{number}/runs"), Value::Null).await;
+            ended[0]["outcome"] == "done"
         })
         .await;
     }

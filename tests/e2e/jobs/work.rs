@@ -2,77 +2,32 @@
 
 mod commands;
 
-use client::{Client, Error};
+use crate::jobs::site::Site;
+use crate::support::{Api, ChildExt, ClusterExt, ShapeExt, one_node, until};
+use client::Error;
 use serde_json::{Value, json};
 use service_work::{TaskSpec, TaskState, WorkClient, WriteFence};
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
-use tempfile::TempDir;
-use tests::{Cluster, Shape, WallClock, binary, eventually, http, run};
-use tokio::process::{Child, Command};
+use std::path::Path;
+use tests::{Cluster, Shape, WallClock, eventually, run};
 
-/// A cluster, a folder that programs write to, and workers.
-struct Site {
-    cluster: Cluster,
-    folder: TempDir,
+fn three_nodes() -> Shape {
+    Shape::default().with_fast_elections()
 }
 
 impl Site {
-    async fn start() -> Self {
-        Self::with(&[]).await
-    }
-
-    async fn single() -> Self {
-        let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-        Self { cluster, folder: tempfile::tempdir().expect("a directory") }
-    }
-
-    async fn with(settings: &[&str]) -> Self {
-        let mut shape = Shape::default().with_fast_elections();
-        shape.settings.extend(settings.iter().map(|setting| (*setting).to_owned()));
-        let cluster = Cluster::start(shape).await;
-        Self { cluster, folder: tempfile::tempdir().expect("a directory") }
-    }
-
-    fn worker(&self, name: &str) -> Child {
-        self.worker_with(name, |_| {})
-    }
-
-    /// A worker whose command `more` adds to.
-    fn worker_with(&self, name: &str, more: impl FnOnce(&mut Command)) -> Child {
-        let mut command = Command::new(binary());
-        command
-            .args(["worker", "--name", name, "--slots", "2", "--nodes", &self.cluster.seeds().join(",")])
-            .arg("--folder")
-            .arg(self.folder.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .kill_on_drop(true);
-        more(&mut command);
-        command.spawn().expect("the binary can be started")
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
-    }
-
-    fn url(&self, path: &str) -> String {
-        format!("http://{}/v1/work/jobs/{path}", self.cluster.nodes()[0].http())
+    fn jobs(&self) -> Api {
+        self.cluster.api(1).below("/v1/work/jobs/")
     }
 
     /// Submits a shell script as a task, with the extra fields in `more`.
     async fn hand_in(&self, job: &str, name: &str, script: &str, more: Value) {
         let mut order = json!({"name": name, "kind": "program", "what": {"command": ["sh", "-c", script]}});
         order.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());
-        let sent =
-            http().post(self.url(job)).body(json!([order]).to_string()).send().await.expect("answered");
-        assert_eq!(sent.status(), 204, "{:?}", sent.text().await);
+        self.jobs().send(&format!("POST {job}"), json!([order]).to_string()).await.expect(204);
     }
 
     async fn get(&self, path: &str) -> Option<Value> {
-        let answer = http().get(self.url(path)).send().await.ok()?;
-        serde_json::from_slice(&answer.bytes().await.ok()?).ok()
+        Some(self.jobs().try_send(&format!("GET {path}"), "").await?.json())
     }
 
     /// Waits until the task is in `state`, and returns it.
@@ -84,8 +39,7 @@ impl Site {
     }
 
     async fn post(&self, path: &str) {
-        let done = http().post(self.url(path)).send().await.expect("answered");
-        assert_eq!(done.status(), 204, "{:?}", done.text().await);
+        self.jobs().send(&format!("POST {path}"), "").await.expect(204);
     }
 
     /// The last attempt's log.
@@ -100,37 +54,30 @@ fn lines(path: &Path) -> usize {
     std::fs::read_to_string(path).map_or(0, |text| text.lines().count())
 }
 
-async fn signal(id: u32, name: &str) {
-    let sent =
-        Command::new("kill").args([name, &id.to_string()]).status().await.expect("kill can be started");
-    assert!(sent.success());
-}
-
 /// A killed worker loses its task to another, which runs it once. So does a paused worker, whose report after it resumes has
 /// no effect.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_workers_task_is_done_once() {
-    let site = Site::start().await;
-    for (job, word) in [("killed", "-KILL"), ("asleep", "-STOP")] {
-        let (began, go) = (site.path(&format!("{job}-began")), site.path(&format!("{job}-go")));
+    let site = Site::start(three_nodes()).await;
+    for (job, word) in [("killed", "KILL"), ("asleep", "STOP")] {
+        let (began, go) = (site.folder.join(&format!("{job}-began")), site.folder.join(&format!("{job}-go")));
         let (began_at, go_at) = (began.display(), go.display());
         // The first attempt waits for a file, and then says that it is done like the second.
         let script = format!(
             "echo $FLOTILLA_WORKER >>{began_at}; test $FLOTILLA_ATTEMPT = 2 || until [ -e {go_at} ]; do sleep 0.1; done; echo done by $FLOTILLA_ATTEMPT"
         );
-        let first = site.worker(&format!("{job}-first"));
+        let first = site.worker(&format!("{job}-first"), 2);
         site.hand_in(job, "only", &script, json!({})).await;
-        eventually("the first attempt begins", || async { (lines(&began) == 1).then_some(()) }).await;
-        let id = first.id().expect("it runs");
-        signal(id, word).await;
-        let mut second = site.worker(&format!("{job}-second"));
+        until("the first attempt begins", async || lines(&began) == 1).await;
+        first.signal(word);
+        let mut second = site.worker(&format!("{job}-second"), 2);
         let task = site.at(job, "only", "done").await;
         assert_eq!((task["attempt"].as_u64(), lines(&began)), (Some(2), 2), "{task}");
         std::fs::write(&go, "").expect("the directory can be written");
-        if word == "-STOP" {
-            signal(id, "-CONT").await;
+        if word == "STOP" {
+            first.signal("CONT");
             // It has noticed once it does something else.
-            signal(second.id().expect("it runs"), "-TERM").await;
+            second.signal("TERM");
             assert!(second.wait().await.expect("it can be waited for").success());
             site.hand_in(job, "next", "true", json!({})).await;
             site.at(job, "next", "done").await;
@@ -144,19 +91,13 @@ async fn a_lost_workers_task_is_done_once() {
 /// would accept end it at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_waits_for_its_cluster() {
-    let mut site = Site::with(&[]).await;
+    let mut site = Site::start(three_nodes()).await;
     site.cluster.kill_all().await;
-    let stderr_log = site.path("said");
-    let mut early = Command::new(binary());
-    early.args(["worker", "--name", "early", "--nodes", &site.cluster.seeds().join(",")]);
-    early.arg("--folder").arg(site.folder.path()).stdin(Stdio::null()).kill_on_drop(true);
-    early.stderr(std::fs::File::create(&stderr_log).expect("the directory can be written"));
-    let mut early = early.spawn().expect("the binary can be started");
-    eventually("it says what it waits for", || async {
-        let stderr_log = std::fs::read_to_string(&stderr_log).ok()?;
-        stderr_log.contains("waits for the cluster").then_some(())
-    })
-    .await;
+    let stderr_log = site.folder.join("said");
+    let mut early =
+        site.worker_command("early", 2).stderr(site.folder.create("said")).spawn().expect("it starts");
+    until("it says what it waits for", async || site.folder.read("said").contains("waits for the cluster"))
+        .await;
     site.cluster.start_all().await;
     site.hand_in("late", "only", "true", json!({})).await;
     site.at("late", "only", "done").await;
@@ -175,11 +116,10 @@ async fn a_worker_waits_for_its_cluster() {
 /// timeout or cancellation ends a program with all its children. Files are delivered where needed, and a task can be rerun.
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_are_logged_retried_and_stopped() {
-    let site = Site::start().await;
-    let worker = site.worker("one");
-    let url = format!("http://{}/v1/work/files/words/list.txt", site.cluster.nodes()[1].http());
-    let sent = http().post(url).body("three\nwords\nhere\n").send().await.expect("answered");
-    let sent: Value = serde_json::from_slice(&sent.bytes().await.expect("a body")).expect("JSON");
+    let site = Site::start(three_nodes()).await;
+    let worker = site.worker("one", 2);
+    let sent =
+        site.cluster.api(2).send("POST /v1/work/files/words/list.txt", "three\nwords\nhere\n").await.json();
     let script = r"printf 'out \377\n'; wc -l <words/list.txt; printf 'no end' >&2; pwd >where";
     site.hand_in("a", "said", script, json!({"files": [sent]})).await;
     let task = site.at("a", "said", "done").await;
@@ -192,21 +132,21 @@ async fn programs_are_logged_retried_and_stopped() {
     site.hand_in("a", "fails", "exit 7", json!({"attempts_max": 2})).await;
     let task = site.at("a", "fails", "failed").await;
     assert_eq!((&task["attempt"], &task["progress"]), (&json!(2), &json!({"code": 7})), "{task}");
-    let left = site.path("left");
+    let left = site.folder.join("left");
     let script =
         format!("(trap '' TERM; while :; do date >>{}; sleep 0.1; done) & sleep 100", left.display());
     for name in ["late", "cancelled"] {
         let more = if name == "late" { json!({"time_max_ms": 500, "attempts_max": 1}) } else { json!({}) };
         site.hand_in("a", name, &script, more).await;
-        eventually("it writes", || async { left.exists().then_some(()) }).await;
+        until("it writes", async || left.exists()).await;
         if name == "cancelled" {
             site.post("a/tasks/cancelled/cancel").await;
         }
         site.at("a", name, if name == "late" { "failed" } else { "cancelled" }).await;
-        eventually("what it has started ends", || async {
+        until("what it has started ends", async || {
             let before = lines(&left);
             tokio::time::sleep(std::time::Duration::from_millis(500)).await;
-            (lines(&left) == before).then_some(())
+            lines(&left) == before
         })
         .await;
         std::fs::remove_file(&left).expect("it was written");
@@ -217,22 +157,18 @@ async fn programs_are_logged_retried_and_stopped() {
     });
     again.await;
     site.post("a/forget").await;
-    assert_eq!(http().get(site.url("a")).send().await.expect("answered").status(), 404);
-    signal(worker.id().expect("it runs"), "-TERM").await;
-    eventually("the worker leaves nothing behind", || async {
-        let left = std::fs::read_dir(site.folder.path()).expect("readable").filter_map(Result::ok);
-        let names: Vec<_> = left.map(|entry| entry.file_name()).collect();
-        (names == [".flotilla-worker-door"]).then_some(())
-    })
-    .await;
+    site.jobs().get("a").await.expect(404);
+    worker.signal("TERM");
+    until("the worker leaves nothing behind", async || site.folder.names_in("") == [".flotilla-worker-door"])
+        .await;
 }
 
 /// With a small value limit, logs are split into as many chunks as needed, and a task whose result exceeds the limit fails
 /// with that reason.
 #[tokio::test(flavor = "multi_thread")]
 async fn small_value_limits_split_logs_and_fail_long_results() {
-    let site = Site::with(&["limits.value_bytes_max=65536"]).await;
-    let _worker = site.worker("one");
+    let site = Site::start(three_nodes().with(&["limits.value_bytes_max=65536"])).await;
+    let _worker = site.worker("one", 2);
     site.hand_in("a", "talks", "seq -f '%0100.0f' 1 9999", json!({})).await;
     site.at("a", "talks", "done").await;
     let expected: Vec<String> = (1..=9999).map(|number| format!("{number:0100}")).collect();
@@ -248,11 +184,11 @@ async fn small_value_limits_split_logs_and_fail_long_results() {
 /// A program cannot see its worker's token, and gets the one that the worker's operator lends it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workers_token_is_its_own() {
-    let site = Site::start().await;
-    let _worker = site.worker_with("lender", |command| {
-        command.args(["--env", "FLOTILLA_TOKEN_FILE=/programs/token"]);
-        command.env("FLOTILLA_TOKEN", "fl_worker_0123").env("SHARED", "yes");
-    });
+    let site = Site::start(three_nodes()).await;
+    let mut command = site.worker_command("lender", 2);
+    command.args(["--env", "FLOTILLA_TOKEN_FILE=/programs/token"]);
+    let _worker =
+        command.env("FLOTILLA_TOKEN", "fl_worker_0123").env("SHARED", "yes").spawn().expect("it starts");
     let script = "echo token=$FLOTILLA_TOKEN file=$FLOTILLA_TOKEN_FILE shared=$SHARED";
     site.hand_in("env", "only", script, json!({})).await;
     site.at("env", "only", "done").await;
@@ -262,12 +198,11 @@ async fn a_workers_token_is_its_own() {
 /// The times of a task and of its log are the cluster's, although its worker's clock is a day ahead.
 #[tokio::test(flavor = "multi_thread")]
 async fn task_times_ignore_the_workers_clock() {
-    let site = Site::start().await;
+    let site = Site::start(three_nodes()).await;
     let clock = WallClock::new(site.cluster.directory(), "worker");
     clock.set(86_400_000);
-    let _worker = site.worker_with("ahead", |command| {
-        command.envs(clock.program().environment);
-    });
+    let _worker =
+        site.worker_command("ahead", 2).envs(clock.program().environment).spawn().expect("it starts");
     site.hand_in("a", "only", "echo said", json!({})).await;
     let task = site.at("a", "only", "done").await;
     let log = site.get("a/tasks/only/log").await.expect("a log");
@@ -280,8 +215,8 @@ async fn task_times_ignore_the_workers_clock() {
 /// A worker that is paused past a task's time limit does not report its pause as the program's timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workers_pause_is_no_timeout() {
-    let site = Site::start().await;
-    let _worker = site.worker("paused");
+    let site = Site::start(three_nodes()).await;
+    let _worker = site.worker("paused", 2);
     // The program is the worker's child: it pauses the worker, and ends directly after waking it.
     let script = "kill -STOP $PPID; sleep 1.6; kill -CONT $PPID; sleep 0.1";
     site.hand_in("a", "only", script, json!({"time_max_ms": 1500, "attempts_max": 1})).await;
@@ -295,8 +230,8 @@ async fn a_workers_pause_is_no_timeout() {
 /// A process that acts on an old read neither submits, cancels, reopens nor forgets a task.
 #[tokio::test(flavor = "multi_thread")]
 async fn old_decisions_have_no_effect() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let client = Client::connect(cluster.seeds()).await.expect("connected");
+    let cluster = Cluster::start(one_node()).await;
+    let client = cluster.client().await;
     let (orders, order) =
         (WorkClient::new(&client), |name| [TaskSpec::new("job", name, "program", json!({}))]);
     let states = async || {
@@ -328,14 +263,14 @@ async fn old_decisions_have_no_effect() {
 /// The service's word command runs a program with its file, and returns the output; that of a failed program is in the error.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_word_command_returns_output() {
-    let site = Site::single().await;
-    let _worker = site.worker("w");
-    std::fs::write(site.path("input"), "sent\n").expect("the file is written");
-    let client = Client::connect(site.cluster.seeds()).await.expect("a client");
+    let site = Site::start(one_node()).await;
+    let _worker = site.worker("w", 2);
+    std::fs::write(site.folder.join("input"), "sent\n").expect("the file is written");
+    let client = site.cluster.client().await;
     let command = service_host::Service::command(&service_work::service()).expect("a command");
     let execute =
         |words: &[&str]| command.run(client.clone(), words.iter().map(|word| (*word).to_owned()).collect());
-    let send = format!("--send={}", site.path("input").display());
+    let send = format!("--send={}", site.folder.join("input").display());
     assert_eq!(execute(&[&send, "run", "j", "cat", "input"]).await.expect("it succeeds"), "sent\n");
     assert_eq!(execute(&["log", "j", "0001"]).await.expect("a log"), "sent\n");
     let failure =

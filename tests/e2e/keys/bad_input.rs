@@ -1,9 +1,10 @@
 //! Operator mistakes: each fails at once with the right exit code and a message that says what to do, and leaves nothing
 //! behind.
 
+use crate::support::one_node;
 use std::net::TcpListener;
 use std::path::Path;
-use tests::{Cluster, Node, Ports, Run, Shape, run};
+use tests::{Cluster, Node, Ports, Run, run};
 
 /// Runs a server that is expected to fail at startup; its messages go to stderr.
 async fn server(args: &[&str]) -> Run {
@@ -108,7 +109,7 @@ async fn dev_with_a_taken_port() {
 /// A data directory is refused to another node and to another cluster, by name, and still serves its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn another_nodes_data_directory_is_rejected() {
-    let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let mut cluster = Cluster::start(one_node()).await;
     let data = cluster.directory().join("n1");
     assert!(cluster.node(1).stop().await.success(), "{}", cluster.node(1).log_end());
     let ports = Ports::take(2);
@@ -135,7 +136,7 @@ async fn another_nodes_data_directory_is_rejected() {
 /// A data directory in use is refused to a second process, and the first goes on.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_in_use() {
-    let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let mut cluster = Cluster::start(one_node()).await;
     let data = cluster.directory().join("n1");
     let ports = Ports::take(2);
     let (peer, http) = (ports.address(0), ports.address(1));
@@ -147,7 +148,7 @@ async fn data_in_use() {
 /// SIGTERM ends a node with 0 and leaves its log closed: the next start is ready again.
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_stop() {
-    let mut cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let mut cluster = Cluster::start(one_node()).await;
     for _ in 0..2 {
         let status = cluster.node(1).stop().await;
         assert_eq!(status.code(), Some(0), "{}", cluster.node(1).log_end());

@@ -1,52 +1,42 @@
 //! The commands that query a cluster, against real processes: their output for a healthy, degraded or unreachable cluster.
 
-use serde_json::Value;
+use crate::support::{Cli, ClusterExt, NodeExt, RunExt, flotilla, one_node, output, until};
 use std::process::Stdio;
-use tests::{Cluster, Node, Ports, Run, Shape, TEST_TIMEOUT, binary, eventually, run};
+use tests::{Cluster, Node, Ports, Shape, binary, eventually, run};
 use tokio::process::Command;
-
-/// The text that `run` wrote.
-fn stdout(run: &Run) -> String {
-    String::from_utf8_lossy(&run.stdout).into_owned()
-}
 
 /// `status` shows a group whose leader has stepped down for lack of a quorum, and its dead followers as unreachable,
 /// and the exit code reports the outage. The group serves again once they return.
 #[tokio::test(flavor = "multi_thread")]
 async fn status_without_a_quorum() {
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
-    let nodes = cluster.seeds().join(",");
-    let status = async |more: &[&str]| run([&["status", "--nodes", &nodes], more].concat()).await;
-    let whole = status(&[]).await;
-    assert_eq!(whole.code(), Some(0), "{}", stdout(&whole));
-    assert!(stdout(&whole).contains("serving"), "{}", stdout(&whole));
+    let cli = cluster.cli();
+    let whole = cli.run("status").await.expect(0, &[]).text();
+    assert!(whole.contains("serving"), "{whole}");
     let leader = cluster.leader(1).await;
     let followers: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
     for follower in &followers {
         cluster.node(*follower).kill().await;
     }
     let lost = eventually("the lost quorum is shown", || async {
-        let status = status(&[]).await;
+        let status = cli.run("status").await;
         // The controller's group, which may have had another leader, is shown as lost at a moment of its own.
         let is_shown =
-            stdout(&status).lines().any(|line| line.starts_with("g1 ") && line.contains("NO LEADER"));
+            status.text().lines().any(|line| line.starts_with("g1 ") && line.contains("NO LEADER"));
         is_shown.then_some(status)
     })
     .await;
-    let text = stdout(&lost);
+    let text = lost.text();
     assert!(lost.code() == Some(1) && lost.stderr.is_empty(), "{text}");
     assert!(followers.iter().all(|node| text.contains(&format!("n{node} (unreachable)"))), "{text}");
-    let lost = status(&["--output", "json"]).await;
-    assert_eq!(lost.code(), Some(1));
-    let json: Value = serde_json::from_slice(&lost.stdout).expect("JSON was asked for");
+    let json = cli.expect(1, "status --output json").await.json();
     let of_g1 = json["groups"].as_array().expect("a list").iter().find(|group| group["id"] == 1);
     assert_eq!(of_g1.expect("g1 is shown")["state"], "no_leader", "{json}");
     let cluster_view =
         cluster.node(leader).get_json("/v1/cluster").await.expect("a node alone still answers");
     assert_eq!(cluster_view["groups"][0]["serving"], false, "{cluster_view}");
     cluster.start_all().await;
-    eventually("the group serves again", || async { (status(&[]).await.code() == Some(0)).then_some(()) })
-        .await;
+    until("the group serves again", async || cli.run("status").await.code() == Some(0)).await;
 }
 
 /// If a node's advertised address is unreachable, as behind a tunnel, every command uses the address that it was given.
@@ -61,23 +51,18 @@ async fn through_a_tunnel() {
     let args = ["--data", &data, "--peer-listen", &peer, "--http-listen", &http, "--set", &inner];
     let args = args.map(str::to_owned).into();
     let mut node = Node::new(1, args, http.clone(), directory.path().join("log"));
-    node.start();
-    node.ready().await;
-    let ask = async |args: &[&str]| {
-        let answered = run([args, &["--nodes", &http]].concat()).await;
-        assert_eq!(answered.code(), Some(0), "{args:?}: {}", answered.stderr);
-        stdout(&answered)
-    };
-    ask(&["kv", "put", "k", "v"]).await;
-    let status = ask(&["status"]).await;
+    node.start_and_wait().await;
+    let cli = Cli::new(&http);
+    cli.text("kv put k v").await;
+    let status = cli.text("status").await;
     assert!(status.contains(&format!("n1    {http}")) && !status.contains("unreachable"), "{status}");
-    let added = ask(&["group", "add"]).await;
+    let added = cli.text("group add").await;
     assert!(added.contains("added g2 "), "{added}");
-    ask(&["shard", "wait"]).await;
-    assert!(ask(&["shard", "move", "s7", "--to", "g1"]).await.contains("g1"));
-    ask(&["group", "weight", "g2", "3"]).await;
-    ask(&["group", "remove", "g2"]).await;
-    ask(&["node", "undrain", "n1"]).await;
+    cli.text("shard wait").await;
+    assert!(cli.text("shard move s7 --to g1").await.contains("g1"));
+    cli.text("group weight g2 3").await;
+    cli.text("group remove g2").await;
+    cli.text("node undrain n1").await;
 }
 
 /// If no node responds, every command exits with 1 and one line that names the nodes tried and what to do.
@@ -106,21 +91,15 @@ async fn limits_are_the_clusters() {
     const VALUE_BYTES_MAX: usize = 1_500_000;
     let settings = [("value", VALUE_BYTES_MAX), ("batch", 2_000_000)];
     let settings = settings.map(|(what, bytes)| format!("limits.{what}_bytes_max={bytes}"));
-    let cluster = Cluster::start(Shape { nodes: 1, settings: settings.into(), ..Shape::default() }).await;
-    let nodes = cluster.seeds().join(",");
-    let file = cluster.directory().join("value");
+    let cluster = Cluster::start(Shape { settings: settings.into(), ..one_node() }).await;
+    let file = cluster.path("value");
     let put = async |bytes: usize| {
         std::fs::write(&file, vec![b'v'; bytes]).expect("the test's directory can be written");
-        let file = file.to_str().expect("an ASCII path");
-        run(["kv", "put", "large", "--file", file, "--nodes", &nodes]).await
+        cluster.cli().run(&["kv", "put", "large", "--file", &file]).await
     };
-    let largest = put(VALUE_BYTES_MAX).await;
-    assert_eq!(largest.code(), Some(0), "{}", largest.stderr);
-    let larger = put(VALUE_BYTES_MAX + 7).await;
-    assert_eq!(larger.code(), Some(1), "{}", larger.stderr);
-    assert!(larger.stderr.contains("value is longer than 1500000 bytes: 1500007"), "{}", larger.stderr);
-    let got = run(["kv", "get", "large", "--nodes", &nodes]).await;
-    assert_eq!(got.stdout.len(), VALUE_BYTES_MAX, "{}", got.stderr);
+    put(VALUE_BYTES_MAX).await.expect(0, &[]);
+    put(VALUE_BYTES_MAX + 7).await.expect(1, &["value is longer than 1500000 bytes: 1500007"]);
+    assert_eq!(cluster.cli().text("kv get large").await.len(), VALUE_BYTES_MAX);
 }
 
 /// What a command writes to a terminal, on stdout and stderr. `script` of util-linux provides the terminal.
@@ -129,10 +108,7 @@ async fn on_terminal(args: &[&str]) -> String {
     let words: Vec<String> = [program].iter().chain(args).map(|word| format!("'{word}'")).collect();
     let mut script = Command::new("script");
     script.args(["-qc", &words.join(" "), "/dev/null"]).env("SHELL", "/bin/sh").env("TERM", "dumb");
-    let output =
-        tokio::time::timeout(TEST_TIMEOUT, script.stdin(Stdio::null()).kill_on_drop(true).output()).await;
-    let output = output.expect("the command ends in time").expect("script can be started");
-    String::from_utf8(output.stdout).expect("a terminal receives UTF-8").replace("\r\n", "\n")
+    output(script.stdin(Stdio::null())).await.text().replace("\r\n", "\n")
 }
 
 /// No command lets a user's control characters reach a terminal. Listings and errors escape them in a pipe too, and data in a
@@ -141,14 +117,13 @@ async fn on_terminal(args: &[&str]) -> String {
 async fn control_characters_are_escaped() {
     const TEXT: &str = "a\x1b[2J\r\x7f\u{9b}\u{202e}z";
     const ESCAPED: &str = r"a\u001b[2J\r\u007f\u009b\u202ez";
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let cluster = Cluster::start(one_node()).await;
     let nodes = cluster.seeds().join(",");
-    let scratch = |name: &str| cluster.directory().join(name).display().to_string();
+    let scratch = |name: &str| cluster.path(name);
     let lending = Ports::take(1);
-    let mut worker = Command::new(binary());
+    let mut worker = flotilla();
     worker.args(["worker", "--nodes", &nodes, "--folder", &scratch("worker"), "--lend", &lending.address(0)]);
-    let worker = worker.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let _worker = worker.spawn().expect("a worker starts");
+    let _worker = worker.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("a worker starts");
     let (two_lines, file) = (format!("{TEXT}\nforged"), scratch("text"));
     std::fs::write(&file, TEXT).expect("the test's directory can be written");
     let nodes = format!("--nodes={nodes}");
@@ -170,7 +145,7 @@ async fn control_characters_are_escaped() {
         &["balancer", &nodes, "set", TEXT],
     ] {
         let (shown, piped) = (on_terminal(words).await, run(words).await);
-        let piped = stdout(&piped) + &piped.stderr;
+        let piped = piped.text() + &piped.stderr;
         assert!(is_plain(&shown) && is_plain(&piped), "{words:?}: {shown:?} {piped:?}");
         assert!(!shown.contains("\nforged") && !piped.contains("\nforged"), "{words:?}: {shown:?}");
     }
@@ -178,6 +153,7 @@ async fn control_characters_are_escaped() {
     let shown = on_terminal(&["token", "revoke", TEXT]).await;
     assert!(shown.contains(r"\u009b\u202ez") && !shown.contains(['\x1b', '\u{9b}', '\u{202e}']), "{shown:?}");
 
+    let fails = format!("cat {file}; cat {file} >&2; exit 1");
     let json = serde_json::to_string(TEXT).expect("text is JSON");
     for (words, exact) in [
         (&["kv", &nodes, "get", TEXT][..], two_lines.as_str()),
@@ -185,22 +161,10 @@ async fn control_characters_are_escaped() {
         (&["kv", &nodes, "scan", "--output", "json"], &json),
         (&["kv", &nodes, "export", "-", "--format", "jsonl"], &json),
         (&["work", &nodes, "run", "prints", "--", "cat", &file], TEXT),
-        (
-            &[
-                "work",
-                &nodes,
-                "run",
-                "fails",
-                "--",
-                "sh",
-                "-c",
-                &format!("cat {file}; cat {file} >&2; exit 1"),
-            ],
-            TEXT,
-        ),
+        (&["work", &nodes, "run", "fails", "--", "sh", "-c", &fails], TEXT),
         (&["mapreduce", "hadoop", "--root", &scratch("hdfs"), "fs", "-cat", &file], TEXT),
     ] {
-        let (shown, piped) = (on_terminal(words).await, stdout(&run(words).await));
+        let (shown, piped) = (on_terminal(words).await, run(words).await.text());
         assert!(is_plain(&shown) && piped.contains(exact), "{words:?}: {shown:?} {piped:?}");
     }
     assert_eq!(on_terminal(&["kv", &nodes, "scan"]).await, format!("{ESCAPED}\t{ESCAPED}\\nforged\n"));

@@ -1,28 +1,14 @@
 //! The command line that every machine has: curl against a real cluster.
 
+use crate::support::{RunExt, one_node, output};
 use std::path::Path;
 use tests::{Cluster, Dice, Shape};
 use tokio::process::Command;
 
 /// Runs curl and returns the status that it was answered and the body.
 async fn curl(args: &[&str]) -> (u16, Vec<u8>) {
-    let output = Command::new("curl")
-        .args([
-            "--silent",
-            "--show-error",
-            "--path-as-is",
-            "--noproxy",
-            "*",
-            "--max-time",
-            "60",
-            "--write-out",
-            "\n%{http_code}",
-        ])
-        .args(args)
-        .output()
-        .await
-        .expect("curl is installed (Debian: apt-get install curl)");
-    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let options = "--silent --show-error --path-as-is --noproxy * --write-out \n%{http_code}".split(' ');
+    let output = output(Command::new("curl").args(options).args(args)).await.expect(0, &[]);
     let cut = output.stdout.iter().rposition(|byte| *byte == b'\n').expect("the status follows a line break");
     let status = std::str::from_utf8(&output.stdout[cut + 1..]).expect("a status is digits");
     (status.parse().expect("a status is a number"), output.stdout[..cut].to_vec())
@@ -73,7 +59,7 @@ async fn any_bytes_round_trip() {
 /// Keys that path normalisation could alter stay distinct: slashes, dots, percent signs, every byte.
 #[tokio::test(flavor = "multi_thread")]
 async fn awkward_keys_stay_apart() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let cluster = Cluster::start(one_node()).await;
     let (nodes, file) = (cluster.seeds(), cluster.directory().join("upload"));
     // A last part that is empty or dots is encoded: curl -T would put the file's name in its place.
     let awkward = [

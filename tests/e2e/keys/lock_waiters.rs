@@ -1,12 +1,13 @@
 //! Waiters of a lock over a real node: what each costs, and what cannot block them. The tests count requests, not time.
 
+use crate::support::one_node;
 use client::{Client, Config, Http, Range, Request, Response, Transport, TransportError};
 use futures_util::future::{BoxFuture, join_all};
 use service_recipes::{Lock, Semaphore, claims};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tests::{Cluster, Shape, TEST_TIMEOUT, eventually};
+use tests::{Cluster, TEST_TIMEOUT, eventually};
 use tokio::time::timeout;
 
 /// No lease needs a renewal during a test.
@@ -51,7 +52,7 @@ async fn await_waiters(client: &Client, prefix: &str, count: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_costs_the_same_with_ten_times_as_many() {
     const WATCH_REQUESTS_PER_WAITER_MAX: usize = 8;
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let cluster = Cluster::start(one_node()).await;
     let (client, counter) = connect(&cluster, false).await;
     let (lock, semaphore) = (Lock::new(&client, "a").ttl(TTL), Semaphore::new(&client, "a", 1).ttl(TTL));
     for (prefix, count) in [("locks/{a}/", 5), ("locks/{a}/", 50), ("semaphores/{a}/", 50)] {
@@ -79,7 +80,7 @@ async fn a_waiter_costs_the_same_with_ten_times_as_many() {
 /// watch.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_depends_on_neither_predecessors_nor_watches() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let cluster = Cluster::start(one_node()).await;
     let watch_requests = async |name: &str, dead: usize, refuses_watches: bool| {
         let (client, counter) = connect(&cluster, refuses_watches).await;
         let (lock, prefix) = (Lock::new(&client, name).ttl(TTL), format!("locks/{{{name}}}/"));

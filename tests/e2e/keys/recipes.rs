@@ -1,19 +1,19 @@
 //! Locks and other recipes on real nodes: their guarantees while programs and tasks start, wait and are disconnected.
 
+use crate::support::{ClusterExt, RunExt, Scratch, Shell, one_node, until};
 use client::{Client, Code, Error};
 use service_recipes::{Barrier, Counter, Election, HolderInfo, Lock, Queue, RwLock, Semaphore};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tests::{Cluster, Shape, eventually, run};
-use tokio::process::Command;
 use tokio::task::JoinSet;
 
 const TTL: Duration = Duration::from_secs(2);
 
 async fn start() -> (Cluster, Client) {
     let cluster = Cluster::start(Shape { groups: 2, ..Shape::default() }.with_fast_elections()).await;
-    let client = Client::connect(cluster.seeds()).await.expect("the nodes are ready");
+    let client = cluster.client().await;
     (cluster, client)
 }
 
@@ -127,8 +127,7 @@ async fn a_holder_whose_key_is_deleted_is_fenced() {
     let write = || client.transaction().put("k", "v");
     let (key, expect) = first.guard();
     assert!(write().when(key, expect).while_alive(first.lease()).commit().await.expect("it holds").held);
-    let removed = run(["kv", "del", "locks/{job}/holder", "--nodes", &cluster.seeds().join(",")]).await;
-    assert_eq!(removed.code(), Some(0));
+    cluster.flotilla(0, "kv del locks/{job}/holder").await;
     let second = lock.acquire().await.expect("it is free again");
     let (key, expect) = first.guard();
     assert!(!write().when(key, expect).commit().await.expect("the nodes answer").held);
@@ -204,7 +203,7 @@ async fn programs_run_under_a_lock() {
     let lock = async |more: &[&str]| run([&["lock", "job", "--nodes", &nodes], more].concat()).await;
     let output = lock(&["--", "sh", "-c", "echo $FLOTILLA_FENCING_TOKEN $FLOTILLA_LEASE; exit 7"]).await;
     assert_eq!(output.code(), Some(7));
-    let numbers = String::from_utf8(output.stdout).expect("text");
+    let numbers = output.text();
     assert_eq!(
         numbers.split_whitespace().filter(|number| number.parse::<u64>().is_ok()).count(),
         2,
@@ -219,22 +218,22 @@ async fn programs_run_under_a_lock() {
     // What a program leaves behind, deaf to SIGTERM, is gone before others have the lock.
     let script = "(trap '' TERM; exec sleep 62.5) & exit 3";
     assert_eq!(lock(&["--", "sh", "-c", script]).await.code(), Some(3));
-    assert!(!is_running("sleep 62.5"));
+    assert!(!has_process("sleep 62.5"));
     // The lock is revoked: the program gets SIGTERM and exits in its own time, and so do its children.
     let script = "trap 'sleep 0.2; echo told; exit 3' TERM; sleep 61.5 & wait";
     let arguments = ["--ttl", "4s", "--", "sh", "-c", script];
     let (ended, ()) = tokio::join!(lock(&arguments), async {
         // If the lock were revoked before its holder learned of the grant, the holder would acquire it again.
-        eventually("the program runs", || async { is_running("sleep 61.5").then_some(()) }).await;
+        until("the program runs", async || has_process("sleep 61.5")).await;
         client.delete("locks/{job}/holder").await.expect("somebody holds it");
     });
     assert_eq!((ended.code(), &ended.stdout[..]), (Some(124), &b"told\n"[..]));
     assert!(ended.stderr.contains("was lost"), "{ended:?}");
-    assert!(!is_running("sleep 61.5"));
+    assert!(!has_process("sleep 61.5"));
 }
 
 /// Whether there is a process of exactly this command line.
-fn is_running(command: &str) -> bool {
+fn has_process(command: &str) -> bool {
     let found = std::process::Command::new("pgrep").args(["-f", "-x", command]).output().expect("pgrep runs");
     !found.stdout.is_empty()
 }
@@ -244,14 +243,14 @@ async fn lock_by_curl(node: &str) -> Option<(u64, u64)> {
     let page = include_str!("../../../docs/coordination.md");
     let block = page.split("```sh\n").find(|block| block.contains("If-None-Match")).expect("the example");
     let commands = block.split_once("```").expect("its end").0.replace("127.0.0.1:7101", node);
-    let script = format!("set -e\n{commands}echo \"$lease $token\"");
-    let output =
-        Command::new("bash").args(["-c", &script]).env("no_proxy", "*").output().await.expect("bash starts");
+    let folder = Scratch::new();
+    let shell = Shell::new(folder.root(), node).with_variable("no_proxy", "*");
+    let output = shell.run(&format!("{commands}echo \"$lease $token\"")).await;
     if !output.status.success() {
-        assert!(String::from_utf8_lossy(&output.stderr).contains("412"), "{output:?}");
+        assert!(output.stderr.contains("412"), "{output:?}");
         return None;
     }
-    let printed = String::from_utf8(output.stdout).expect("text");
+    let printed = output.text();
     let (lease, token) = printed.trim().split_once(' ').expect("two numbers");
     Some((lease.parse().expect("a lease"), token.parse().expect("a fencing token")))
 }
@@ -260,8 +259,8 @@ async fn lock_by_curl(node: &str) -> Option<(u64, u64)> {
 /// series of fencing tokens.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_http_requests_take_the_same_lock() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let client = Client::connect(cluster.seeds()).await.expect("the node is ready");
+    let cluster = Cluster::start(one_node()).await;
+    let client = cluster.client().await;
     let (node, lock) =
         (cluster.seeds().remove(0), Lock::new(&client, "backup").ttl(Duration::from_secs(600)));
     let before = lock.acquire().await.unwrap();
@@ -275,8 +274,7 @@ async fn two_http_requests_take_the_same_lock() {
     assert!(lock.try_acquire().await.unwrap().is_none());
     assert_eq!(run(["lock", "backup", "--now", "--nodes", &node, "--", "true"]).await.code(), Some(75));
 
-    let release = tests::http().post(format!("http://{node}/v1/leases/{lease}/revoke")).send();
-    let (released, after) = tokio::join!(release, lock.acquire());
-    assert!(released.unwrap().status().is_success());
+    let (api, line) = (cluster.api(1), format!("POST /v1/leases/{lease}/revoke"));
+    let (_, after) = tokio::join!(api.call(&line, ""), lock.acquire());
     assert!(token_before < token && token < after.unwrap().token());
 }

@@ -1,9 +1,10 @@
 //! `try_transact` on a cluster of two groups: own errors, scans, sequences, appends, leases and fences.
 
+use crate::support::{ClusterExt, until};
 use client::{Client, Code, Draft, Error, Range, Version, WritePrecondition};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tests::{Cluster, Shape, TEST_TIMEOUT, eventually};
+use tests::{Cluster, Shape, TEST_TIMEOUT};
 use tokio::task::JoinSet;
 
 #[derive(Debug, PartialEq)]
@@ -39,7 +40,7 @@ fn is_lease_ended(result: &Result<(), Error>) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn everything_works_inside_a_transaction() {
     let cluster = Cluster::start(Shape { groups: 2, ..Shape::default() }).await;
-    let client = Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).connect().await.unwrap();
+    let client = cluster.patient_client().await;
     concurrent_orders_leave_no_gap(&client).await;
     an_error_rests_on_consistent_reads(&client).await;
     numbers_skip_existing_keys(&client).await;
@@ -208,7 +209,7 @@ async fn keys_end_with_their_lease_or_ttl(client: &Client) {
     assert_eq!(client.try_transact(append).await, Ok(()));
     assert_eq!(stored(client, "ending/leased").await.as_deref(), Some("ab"));
     lease.revoke().await.expect("the lease ends");
-    eventually("both keys end", async || stored_keys(client, "ending/").await.is_empty().then_some(())).await;
+    until("both keys end", async || stored_keys(client, "ending/").await.is_empty()).await;
     assert!(is_lease_ended(&client.try_transact(append).await));
 }
 

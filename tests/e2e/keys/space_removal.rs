@@ -1,10 +1,8 @@
 //! The removal of the services' own spaces from a running node.
 
-use crate::cluster::dev;
+use crate::support::{DevCluster, RunExt, Shell, until};
 use futures_util::future::join_all;
-use std::path::Path;
-use tests::{Ports, eventually, run};
-use tokio::process::Command;
+use tests::Run;
 
 /// A service's space, a script that stores the word `$word` there, and one that prints what the service has.
 const REMOVABLE: [(&str, &str, &str); 11] = [
@@ -45,7 +43,8 @@ const WEB: (&str, &str, &str) =
 const REQUIRED: [&str; 7] =
     ["balancer", "chat", "flotilla-settings", "mapreduce", "pubsub", "schedule", "stream"];
 
-async fn bash(script: &str, word: &str, ports: Ports, folder: &Path) -> (bool, String) {
+async fn bash(script: &str, word: &str, dev: &DevCluster) -> Run {
+    let ports = dev.ports;
     let [node, consul, web] = [1, 31, 51].map(|index| format!("http://{}", ports.address(index)));
     let prelude = format!(
         "curl() {{ command curl -sS --noproxy '*' \"$@\"; }}; word={word} node={node} consul={consul} web={web} \
@@ -54,43 +53,35 @@ async fn bash(script: &str, word: &str, ports: Ports, folder: &Path) -> (bool, S
         ports.port(61),
         ports.port(71),
     );
-    let mut bash = Command::new("bash");
-    bash.args(["-c", &format!("{prelude}\n{script}")]).env("PATH", dev::path()).current_dir(folder);
-    let output =
-        bash.env("FLOTILLA_NODES", ports.address(1)).kill_on_drop(true).output().await.expect("bash runs");
-    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    Shell::new(dev.folder.root(), &ports.address(1)).run(&format!("{prelude}\n{script}")).await
 }
 
 /// A service whose space is removed forgets its data and works again without a restart, or the removal is refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_outlives_its_space_or_keeps_it() {
-    let (ports, scratch) = (Ports::take(Ports::DEV_CLUSTER), tempfile::tempdir().expect("a directory"));
-    let (cluster, _) = dev::start(ports.port(0), scratch.path(), &["--nodes", "1"]).await;
-    let space =
-        async |words: &[&str]| run([&["space"], words, &["--nodes", &ports.address(1)]].concat()).await;
+    let mut cluster = DevCluster::start(&["--nodes", "1"]).await;
+    let space = cluster.cli(1).subcommand("space");
     let store_only = async |(name, store, show): (&str, &str, &str), word: &str, removed: &str| {
-        let is_stored = async || bash(store, word, ports, scratch.path()).await.0.then_some(());
-        eventually(&format!("`{store}` stores {word} in {name}"), is_stored).await;
+        let is_stored = async || bash(store, word, &cluster).await.status.success();
+        until(&format!("`{store}` stores {word} in {name}"), is_stored).await;
         let shows_only_word = async || {
-            let (_, shown) = bash(show, word, ports, scratch.path()).await;
-            (shown.contains(word) && !shown.contains(removed)).then_some(())
+            let shown = bash(show, word, &cluster).await.all_text();
+            shown.contains(word) && !shown.contains(removed)
         };
-        eventually(&format!("`{show}` shows {word} and no {removed}"), shows_only_word).await;
+        until(&format!("`{show}` shows {word} and no {removed}"), shows_only_word).await;
     };
     for cases in [&REMOVABLE[..], &[WEB]] {
         join_all(cases.iter().map(|case| store_only(*case, "apple", "pear"))).await;
         for alike in cases.chunk_by(|one, next| one.0 == next.0) {
-            let removal = space(&["remove", alike[0].0, "--yes"]).await;
-            assert_eq!(removal.code(), Some(0), "{}", removal.stderr);
+            space.expect(0, &["remove", alike[0].0, "--yes"]).await;
         }
         join_all(cases.iter().map(|case| store_only(*case, "pear", "apple"))).await;
     }
     for name in REQUIRED {
         // Its service may have created it already.
-        space(&["add", name]).await;
-        let refusal = space(&["remove", name, "--yes"]).await.stderr;
+        space.run(&["add", name]).await;
+        let refusal = space.run(&["remove", name, "--yes"]).await.stderr;
         assert!(refusal.contains("cannot be removed"), "{name}: {refusal}");
     }
-    dev::signal(&cluster, "-TERM").await;
-    assert_eq!(dev::exit_code(cluster).await, Some(0));
+    cluster.stop("TERM").await;
 }

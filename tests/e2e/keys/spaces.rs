@@ -1,20 +1,14 @@
 //! Spaces, by the binary's own commands on a cluster of processes.
 
-use tests::{Cluster, Shape, run};
+use crate::support::{ClusterExt, RunExt};
+use tests::{Cluster, Shape};
 
 /// A space is created, filled, copied into another, shown, closed and removed; the same keys in `default` are others.
 #[tokio::test(flavor = "multi_thread")]
 async fn spaces_from_the_command_line() {
     let cluster = Cluster::start(Shape::default()).await;
-    let nodes = cluster.seeds().join(",");
-    let file = cluster.directory().join("billing.jsonl").display().to_string();
-    let ask = async |code: i32, command: &str| -> String {
-        let words: Vec<&str> =
-            command.split(' ').map(|word| if word == "FILE" { &file[..] } else { word }).collect();
-        let output = run([&words[..], &["--nodes", &nodes]].concat()).await;
-        assert_eq!(output.code(), Some(code), "{command}: {}", output.stderr);
-        String::from_utf8_lossy(&output.stdout).into_owned() + &output.stderr
-    };
+    let cli = cluster.cli().in_folder(cluster.directory());
+    let ask = async |code: i32, command: &str| cli.expect(code, command).await.all_text();
     let status = ask(0, "status").await;
     assert!(!status.contains("SPACE"), "{status}");
     ask(0, "space add billing --keys-max 2 --bytes-max 1MiB").await;
@@ -26,8 +20,8 @@ async fn spaces_from_the_command_line() {
     let full = ask(1, "kv put third value --space billing").await;
     assert!(full.contains("the space is full"), "{full}");
     ask(0, "space add copy").await;
-    ask(0, "kv export FILE --space billing").await;
-    ask(0, "kv import FILE --space copy").await;
+    ask(0, "kv export billing.jsonl --space billing").await;
+    ask(0, "kv import billing.jsonl --space copy").await;
     assert_eq!(ask(0, "kv get key --space copy").await.trim_end(), "here");
     ask(0, "space set billing --access read-only --keys-max none").await;
     let refused = ask(1, "kv put third value --space billing").await;

@@ -1,18 +1,18 @@
 //! The chat on real nodes: who holds a name, and what reaches a terminal.
 
-use crate::messages::messaging::{Messaging, Peer};
+use crate::support::{Connection, Messaging, WebSocket};
 use serde_json::json;
 use tests::eventually;
 
 /// Enters the lobby by the line protocol; `None` if the name is refused.
-async fn try_enter(nodes: &Messaging, node: u16, nick: &str) -> Option<Peer> {
+async fn try_enter(nodes: &Messaging, node: u16, nick: &str) -> Option<Connection> {
     let mut peer = nodes.chat(node).await;
     assert_eq!(peer.line().await, "Who are you?");
     peer.send(nick).await;
     peer.try_line().await?.starts_with("You are in lobby").then_some(peer)
 }
 
-async fn enter(nodes: &Messaging, node: u16, nick: &str) -> Peer {
+async fn enter(nodes: &Messaging, node: u16, nick: &str) -> Connection {
     eventually("the name is free", || try_enter(nodes, node, nick)).await
 }
 
@@ -56,13 +56,13 @@ async fn a_name_follows_its_owner() {
     let nodes = Messaging::start(2).await;
     let mut sockets = Vec::new();
     for node in [1, 2] {
-        let mut socket = Peer::websocket(nodes.http(node), "/v1/chat/socket").await;
+        let mut socket = nodes.socket(node, "/v1/chat/socket").await;
         socket.send_json(json!({"do": "hello", "nick": "ann", "secret": "s"})).await;
         socket.send_json(json!({"do": "join", "room": "lobby"})).await;
         socket.json_with("joined").await;
         sockets.push(socket);
     }
-    let say = async |socket: &mut Peer, stamp: &str| {
+    let say = async |socket: &mut WebSocket, stamp: &str| {
         socket.send_json(json!({"do": "say", "room": "lobby", "text": "hi", "stamp": stamp})).await;
         socket.json_with("said").await["said"].clone()
     };
@@ -80,7 +80,7 @@ async fn a_name_follows_its_owner() {
 async fn terminals_get_no_control_characters() {
     let nodes = Messaging::start(1).await;
     let mut tom = enter(&nodes, 1, "tom").await;
-    let mut eve = Peer::websocket(nodes.http(1), "/v1/chat/socket").await;
+    let mut eve = nodes.socket(1, "/v1/chat/socket").await;
     let text = "a\x1b[2K\u{9b}\x7f\nb";
     eve.send_json(json!({"do": "hello", "nick": "eve"})).await;
     eve.send_json(json!({"do": "join", "room": "lobby"})).await;
@@ -98,7 +98,7 @@ async fn terminals_get_no_control_characters() {
 #[tokio::test(flavor = "multi_thread")]
 async fn read_marks_only_advance() {
     let nodes = Messaging::start(1).await;
-    let mut author = Peer::websocket(nodes.http(1), "/v1/chat/socket").await;
+    let mut author = nodes.socket(1, "/v1/chat/socket").await;
     author.send_json(json!({"do": "hello", "nick": "bob"})).await;
     author.send_json(json!({"do": "join", "room": "lobby"})).await;
     let mut last = 0;
@@ -107,7 +107,7 @@ async fn read_marks_only_advance() {
         last = author.json_with("said").await["said"].as_u64().unwrap();
     }
     for (number, mark) in [(last + 100, json!(null)), (last - 1, json!(last)), (last - 1, json!(last))] {
-        let mut socket = Peer::websocket(nodes.http(1), "/v1/chat/socket").await;
+        let mut socket = nodes.socket(1, "/v1/chat/socket").await;
         socket.send_json(json!({"do": "hello", "nick": "ann", "secret": "s"})).await;
         assert_eq!(socket.json_with("welcome").await["read"]["lobby"], mark);
         socket.send_json(json!({"do": "read", "room": "lobby", "number": number})).await;

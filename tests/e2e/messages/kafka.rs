@@ -1,12 +1,11 @@
 //! The Kafka port on real nodes, byte by byte: the responses to bad input, and what stock clients rely on but never show.
 
-pub mod raw_client;
-
-use crate::security::secured::SecuredCluster;
-use bytes::Buf;
-use raw_client::{
+use crate::support::kafka::{
     EncodedFields, RawClient, batch, fetch_request, fetch_result, produce_request, produce_result,
+    skip_to_partition_error,
 };
+use crate::support::{ClusterExt, SecuredCluster, ShapeExt};
+use bytes::Buf;
 use serde_json::json;
 use tests::{Ports, Shape, eventually};
 use tokio::net::TcpStream;
@@ -37,20 +36,18 @@ struct KafkaTestCluster {
 
 impl KafkaTestCluster {
     async fn start() -> Self {
-        let (ports, mut secured) = (Ports::take(4), SecuredCluster::prepare(&Shape::default()).await);
-        for id in 1..=3 {
-            let node = secured.cluster.node(id.into());
-            node.set("services.kafka.enabled=true");
-            node.set("services.kafka.default_partitions=2");
-            node.set(&format!("services.kafka.listen={}", ports.address(id)));
-        }
-        secured.start().await;
+        let mut secured =
+            SecuredCluster::prepare(&Shape::default().with(&["services.kafka.default_partitions=2"])).await;
+        let ports = secured.cluster.enable("kafka");
+        secured.start_all().await;
         let brokers = Self { secured, ports };
-        let expected = Vec::from_iter((1..=3).map(|id| (i32::from(id), brokers.ports.address(id))));
+        let expected = Vec::from_iter((1..=3).map(|id| (i32::from(id), brokers.ports.address(id - 1))));
         // A new cluster accepts topics once it has reached its format level.
         for id in 1..=3 {
-            eventually("the port is open", async || TcpStream::connect(brokers.ports.address(id)).await.ok())
-                .await;
+            eventually("the port is open", async || {
+                TcpStream::connect(brokers.ports.address(id - 1)).await.ok()
+            })
+            .await;
             eventually("the broker knows the others, and creates a topic", async || {
                 let metadata = brokers.client(id).await.try_metadata(&["first"]).await?;
                 (metadata.brokers == expected && metadata.leaders.len() == 2).then_some(())
@@ -61,7 +58,7 @@ impl KafkaTestCluster {
     }
 
     async fn client(&self, id: u16) -> RawClient {
-        RawClient::authenticate(&self.ports.address(id), &self.secured.admin)
+        RawClient::authenticate(&self.ports.address(id - 1), &self.secured.admin)
             .await
             .expect("the admin is admitted")
     }
@@ -105,7 +102,7 @@ async fn malformed_frames_close_the_connection(brokers: &KafkaTestCluster) {
         assert_eq!(client.receive(8).await.get_i16(), 0, "{what}");
         assert_eq!(client.next_frame().await, None, "{what}");
     }
-    let mut response = RawClient::connect(&brokers.ports.address(1)).await.call(18, 99, fields()).await;
+    let mut response = RawClient::connect(&brokers.ports.address(0)).await.call(18, 99, fields()).await;
     assert_eq!(response.get_i16(), UNSUPPORTED_VERSION);
     assert_eq!(response.get_i32() as usize * 6, response.len());
     assert!(response.chunks(6).any(|range| range == [0, 18, 0, 0, 0, 3]));
@@ -177,7 +174,7 @@ async fn pipelined_requests_keep_their_order(brokers: &KafkaTestCluster) {
         assert_eq!(produce_result(client.receive(number).await), (0, number.into()));
     }
     let mut latest = client.receive(100).await;
-    raw_client::skip_to_partition_error(&mut latest);
+    skip_to_partition_error(&mut latest);
     assert_eq!((latest.get_i16(), latest.get_i64(), latest.get_i64()), (0, -1, 100));
 }
 
@@ -227,7 +224,7 @@ async fn fetches_wait_and_keep_their_limits(brokers: &KafkaTestCluster) {
 
 /// Nothing is served before SASL, a token reaches only its topics, and its revocation closes the connection.
 async fn tokens_limit_topics(brokers: &KafkaTestCluster) {
-    let (address, secured) = (brokers.ports.address(1), &brokers.secured);
+    let (address, secured) = (brokers.ports.address(0), &brokers.secured);
     let mut anonymous = RawClient::connect(&address).await;
     anonymous.send(&EncodedFields::default().i32(0).frame(3, 0, 1)).await;
     assert_eq!(anonymous.next_frame().await, None);
@@ -257,7 +254,7 @@ async fn tokens_limit_topics(brokers: &KafkaTestCluster) {
             [expected]
         );
     }
-    assert!(secured.request(1, &secured.admin, "DELETE /v1/tokens/reader", "").await.status().is_success());
+    secured.api(1).call("DELETE /v1/tokens/reader", "").await;
     assert_eq!(reader.next_frame().await, None);
 }
 

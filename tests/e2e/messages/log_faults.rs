@@ -8,12 +8,13 @@
 mod progress;
 mod workload;
 
+use crate::support::NodeExt;
 use checker::partitioned_log::{Event, check};
 use client::Client;
 use progress::{Goal, PARTITIONS, Progress};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tests::{Cluster, Dice, Fault, Ports, ProxiedPeerNetwork, Shape, eventually};
+use tests::{Cluster, Dice, Fault, ProxiedPeerNetwork, Shape, eventually};
 use tokio::time::{Instant, sleep};
 use workload::Workload;
 
@@ -55,21 +56,17 @@ async fn the_log_has_no_anomalies_under_faults() {
 }
 
 async fn start_cluster() -> (Cluster, ProxiedPeerNetwork, Vec<String>) {
-    let settings = vec!["services.kafka.enabled=true".to_owned()];
-    let shape = Shape { nodes: NODES as u16, groups: DATA_GROUPS as u32, settings, ..Shape::default() };
+    let shape = Shape { nodes: NODES as u16, groups: DATA_GROUPS as u32, ..Shape::default() };
     let mut cluster = Cluster::prepare(&shape);
     let network = ProxiedPeerNetwork::interpose(&mut cluster).await;
-    let brokers: Vec<String> = (0..NODES).map(|_| Ports::take(1).address(0)).collect();
-    for (node, broker) in (1..).zip(&brokers) {
-        cluster.node(node).set(&format!("services.kafka.listen={broker}"));
-    }
+    let brokers = (1..=NODES).map(|id| cluster.node(id).enable("kafka")).collect();
     cluster.start_all().await;
     (cluster, network, brokers)
 }
 
 /// Retention removes nothing here, so only sealing changes a partition's tail key after the topic's creation.
 async fn sealed_segments(cluster: &Cluster) -> Option<u64> {
-    let log = Client::builder().seeds(cluster.seeds()).connect().await.ok()?.space("flotilla-log");
+    let log = Client::connect(cluster.seeds()).await.ok()?.space("flotilla-log");
     let mut count = 0;
     for partition in 0..PARTITIONS {
         count += log.get(format!("tail/{{faults/{partition}}}")).await.ok()??.version.0 - 1;

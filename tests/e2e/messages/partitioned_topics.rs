@@ -1,14 +1,13 @@
 //! The partitioned log through HTTP, a WebSocket, the console, `flotilla topic` and the Rust client, on three nodes that
 //! require tokens.
 
-use crate::messages::messaging::Peer;
-use crate::security::secured::SecuredCluster;
+use crate::support::{RunExt, SecuredCluster, WebSocket, in_time};
 use client::log::{ReadStart, Record, SPACE, Topic, inbox_prefix, partition_for_key, undelivered_prefix};
 use client::{Client, Code, Error, Range, WritePrecondition};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use std::time::Duration;
-use tests::{Shape, TEST_TIMEOUT, eventually, http, run};
+use tests::{Shape, TEST_TIMEOUT, eventually};
 use tokio::sync::Barrier;
 use tokio::time::timeout;
 
@@ -20,8 +19,7 @@ const ORDERS_PER_TRANSACTION: u32 = 4;
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_work_through_every_interface() {
     let shape = Shape { nodes: 3, groups: 2, ..Shape::default() }.with_fast_elections();
-    let mut nodes = SecuredCluster::prepare(&shape).await;
-    nodes.start().await;
+    let mut nodes = SecuredCluster::start(shape).await;
     assert_eq!(nodes.admin_json(1, "GET /v1/topics", "").await, json!({"topics": []}));
     let spaces = nodes.admin_json(1, "GET /v1/spaces", "").await.to_string();
     assert!(
@@ -41,19 +39,18 @@ async fn topics_work_through_every_interface() {
 }
 
 async fn records_keep_their_bytes_and_order(nodes: &SecuredCluster) {
-    let client = connect(nodes, &nodes.admin).await;
+    let client = nodes.client_as(&nodes.admin).await;
     let topic = client.create_topic("mixed", 3, &[]).await.expect("a topic");
     assert_eq!(client.create_topic("mixed", 3, &[]).await.expect("a topic").id, topic.id);
-    assert_eq!(status(nodes, &nodes.admin, "POST /v1/topics", r#"{"name":"mixed"}"#).await, 409);
+    assert_eq!(nodes.api(1).send("POST /v1/topics", r#"{"name":"mixed"}"#).await.status, 409);
 
     let partition = partition_for_key(b"ada", 3);
-    let post = async |node: usize, value: &'static str| {
-        let url = format!("http://{}/v1/topics/mixed/records?key=ada", nodes.cluster.nodes()[node].http());
-        let request = http().post(url).bearer_auth(&nodes.admin).header("idempotency-key", "k").body(value);
-        serde_json::from_slice::<Value>(
-            &request.send().await.expect("a response").bytes().await.expect("a body"),
-        )
-        .expect("JSON")
+    let post = async |node: u64, value: &str| {
+        nodes
+            .api(node + 1)
+            .send_with("POST /v1/topics/mixed/records?key=ada", &[("idempotency-key", "k")], value)
+            .await
+            .json()
     };
     // A repetition at another node appends nothing; other records under the same key are not dropped.
     for (node, value, offset) in [(0, "<b>one\n", 0), (1, "<b>one\n", 0), (2, "two", 1)] {
@@ -65,21 +62,24 @@ async fn records_keep_their_bytes_and_order(nodes: &SecuredCluster) {
     let mut reader = client.read_topic(&topic).from(ReadStart::Time(4_000_000_000_000));
     let page = reader.next_page(Duration::ZERO).await.expect("a page");
     assert_eq!(Vec::from_iter(page.records.iter().map(|read| (read.offset, &read.record))), [(2, &binary)]);
-    assert_eq!(text(nodes, "GET /v1/topics/mixed/lines", "").await, "<b>one\\n\ntwo\n\\xff\\u0000\n");
+    assert_eq!(
+        nodes.api(1).call("GET /v1/topics/mixed/lines", "").await.text(),
+        "<b>one\\n\ntwo\n\\xff\\u0000\n"
+    );
 
     let first = nodes.admin_json(2, "GET /v1/topics/mixed/records?limit=1", "").await;
     assert_eq!(
         (&first["records"][0]["key"], &first["records"][0]["value"]),
         (&json!("ada"), &json!("<b>one\n"))
     );
-    text(nodes, "PUT /v1/topics/mixed/groups/a%2Fb", &json!({"next": first["next"]}).to_string()).await;
+    nodes.api(1).call("PUT /v1/topics/mixed/groups/a%2Fb", &json!({"next": first["next"]}).to_string()).await;
     let groups = nodes.admin_json(3, "GET /v1/topics/mixed", "").await["details"]["groups"].take();
     assert_eq!((&groups[0]["group"], &groups[0]["lag"]), (&json!("a/b"), &json!(2)));
-    let html = text(nodes, &format!("GET /topics?topic=mixed&partition={partition}"), "").await;
+    let html = nodes.api(1).call(&format!("GET /topics?topic=mixed&partition={partition}"), "").await.text();
     assert!(html.contains("&lt;b&gt;one") && html.contains("a/b") && !html.contains("<b>one"), "{html}");
 
     // Neither the offsets nor the readers of a deleted topic carry over to its successor.
-    text(nodes, "DELETE /v1/topics/mixed", "").await;
+    nodes.api(1).call("DELETE /v1/topics/mixed", "").await;
     assert!(matches!(
         client.describe_topic("mixed").await,
         Err(Error::Rejected { code: Code::NotFound, .. })
@@ -91,7 +91,9 @@ async fn records_keep_their_bytes_and_order(nodes: &SecuredCluster) {
 
 async fn bad_requests_append_nothing(nodes: &SecuredCluster) {
     let config = json!({"cleanup.policy": "compact", "max.message.bytes": "200"});
-    text(nodes, "POST /v1/topics", &json!({"name": "strict", "partitions": 2, "config": config}).to_string())
+    nodes
+        .api(1)
+        .call("POST /v1/topics", &json!({"name": "strict", "partitions": 2, "config": config}).to_string())
         .await;
     let after_good = |record: Value| json!({"records": [{"key": "k", "partition": 0}, record]}).to_string();
     for (line, body, expected) in [
@@ -113,41 +115,38 @@ async fn bad_requests_append_nothing(nodes: &SecuredCluster) {
         ("GET /v1/topics/strict/records?limit=0", String::new(), 400),
         ("PUT /v1/topics/strict/groups/g", json!({"next": "0:1"}).to_string(), 400),
     ] {
-        assert_eq!(status(nodes, &nodes.admin, line, &body).await, expected, "{line} {body}");
+        assert_eq!(nodes.api(1).send(line, &body).await.status, expected, "{line} {body}");
     }
     assert_eq!(nodes.admin_json(1, "GET /v1/topics/strict/records", "").await["next"], "0:0,1:0");
     assert_eq!(nodes.admin_json(1, "GET /v1/topics/strict", "").await["config"], config);
 }
 
 async fn readers_follow_and_resume(nodes: &SecuredCluster) {
-    let address = |node: usize| nodes.cluster.nodes()[node].http();
-    text(nodes, "POST /v1/topics", r#"{"name":"live"}"#).await;
-    text(nodes, "POST /v1/topics/live/records", "old").await;
-    let authorization = format!("authorization: Bearer {}\r\n", nodes.admin);
+    nodes.api(1).call("POST /v1/topics", r#"{"name":"live"}"#).await;
+    nodes.api(1).call("POST /v1/topics/live/records", "old").await;
+    let address = nodes.cluster.nodes()[1].http();
     let mut socket =
-        Peer::websocket_with_headers(address(1), "/v1/topics/live/socket?from=end", &authorization).await;
+        WebSocket::open_with_token(address, "/v1/topics/live/socket?from=end", &nodes.admin).await;
     assert_eq!(socket.json_with("next").await, json!({"records": [], "next": "0:1", "lost": 0}));
+    let api = nodes.api(1);
     let (poll, _) = tokio::join!(
         nodes.admin_json(3, "GET /v1/topics/live/records?from=0:1&wait=30000", ""),
-        text(nodes, "POST /v1/topics/live/records", "new"),
+        api.call("POST /v1/topics/live/records", "new"),
     );
     assert_eq!((&poll["records"][0]["value"], &poll), (&json!("new"), &socket.json_with("next").await));
-
-    text(nodes, "PATCH /v1/topics/live", r#"{"partitions":2}"#).await;
-    text(nodes, "POST /v1/topics/live/records?partition=1", "grown").await;
+    nodes.api(1).call("PATCH /v1/topics/live", r#"{"partitions":2}"#).await;
+    nodes.api(1).call("POST /v1/topics/live/records?partition=1", "grown").await;
     assert_eq!(socket.json_with("next").await["next"], "0:2,1:1");
 
-    let request = http().get(format!("http://{}/v1/topics/live/events?from=start", address(2)));
-    let mut events =
-        request.bearer_auth(&nodes.admin).header("last-event-id", "0:2").send().await.expect("a response");
+    let request = nodes.api(3).request("GET /v1/topics/live/events?from=start");
+    let mut events = request.header("last-event-id", "0:2").send().await.expect("a response");
     let mut received = String::new();
     while !received.contains("grown") {
         received +=
             str::from_utf8(&events.chunk().await.expect("an open stream").expect("an event")).expect("text");
     }
     assert!(received.contains("id: 0:2,1:1") && !received.contains("new"), "{received}");
-
-    text(nodes, "DELETE /v1/topics/live", "").await;
+    nodes.api(1).call("DELETE /v1/topics/live", "").await;
     assert_eq!(socket.json_with("code").await["code"], "not_found");
     assert_eq!(socket.close_code().await, 1008);
     assert!(events.text().await.expect("a body").contains("event: problem"));
@@ -162,7 +161,7 @@ async fn scopes_limit_tokens(nodes: &SecuredCluster) {
             .await
     };
     let (writer, reader) = (create("team-writer", "write").await, create("team-reader", "read").await);
-    text(nodes, "POST /v1/topics", r#"{"name":"team2"}"#).await;
+    nodes.api(1).call("POST /v1/topics", r#"{"name":"team2"}"#).await;
     let (batch, commit) = (r#"{"records":[]}"#, r#"{"next":"0:0"}"#);
     for (token, line, body, expected) in [
         (&writer, "POST /v1/topics", r#"{"name":"team"}"#, 200),
@@ -183,16 +182,13 @@ async fn scopes_limit_tokens(nodes: &SecuredCluster) {
         (&writer, "GET /v1/topics/team2/groups/g", "", 403),
         (&writer, "PUT /v1/topics/team2/groups/g", commit, 403),
     ] {
-        assert_eq!(status(nodes, token, line, body).await, expected, "{line}");
+        assert_eq!(nodes.api_as(1, token).send(line, body).await.status, expected, "{line}");
     }
-    let listed = nodes.request(1, &reader, "GET /v1/topics", "").await.text().await.expect("a body");
+    let listed = nodes.api_as(1, &reader).get("/v1/topics").await.text();
     assert_eq!(listed, r#"{"topics":[{"name":"team","partition_count":1,"config":{}}]}"#);
 
     // The same scope covers the topic's inbox, and no other.
-    for id in [2, 3] {
-        nodes.await_status(id, &writer, "/v1/cluster", 200).await;
-    }
-    let (admin, scoped) = (connect(nodes, &nodes.admin).await, connect(nodes, &writer).await);
+    let (admin, scoped) = (nodes.client_as(&nodes.admin).await, nodes.client_as(&writer).await);
     let (own, other) = (
         scoped.describe_topic("team").await.expect("a topic"),
         admin.describe_topic("team2").await.expect("a topic"),
@@ -204,16 +200,7 @@ async fn scopes_limit_tokens(nodes: &SecuredCluster) {
 }
 
 async fn the_command_produces_and_consumes(nodes: &SecuredCluster) {
-    let token_file = nodes.cluster.directory().join("first-token").display().to_string();
-    let seeds = nodes.cluster.seeds().join(",");
-    let topic = async |words: &str, code| {
-        let ran = run(["topic", "--token-file", &token_file, "--nodes", &seeds]
-            .into_iter()
-            .chain(words.split(' ')))
-        .await;
-        assert_eq!(ran.code(), Some(code), "{words}: {}", ran.stderr);
-        String::from_utf8(ran.stdout).expect("text")
-    };
+    let topic = async |words: &str, code| nodes.cli().subcommand("topic").expect(code, words).await.text();
     topic("create shell retention.ms=600000", 0).await;
     topic("produce shell a=1 --key-separator =", 0).await;
     topic("produce shell 2 --key b", 0).await;
@@ -228,14 +215,14 @@ async fn the_command_produces_and_consumes(nodes: &SecuredCluster) {
 }
 
 async fn undeliverable_entries_are_set_aside(nodes: &SecuredCluster) {
-    let client = connect(nodes, &nodes.admin).await;
+    let client = nodes.client_as(&nodes.admin).await;
     let produce = async |topic: &Topic, value: &str| {
         client.transact(async |t| t.produce(topic, Record::new(value))).await
     };
     let deleted = client.create_topic("changing", 1, &[]).await.expect("a topic");
-    text(nodes, "DELETE /v1/topics/changing", "").await;
+    nodes.api(1).call("DELETE /v1/topics/changing", "").await;
     let roomy = client.create_topic("changing", 1, &[]).await.expect("a topic");
-    text(nodes, "PATCH /v1/topics/changing", r#"{"config":{"max.message.bytes":"200"}}"#).await;
+    nodes.api(1).call("PATCH /v1/topics/changing", r#"{"config":{"max.message.bytes":"200"}}"#).await;
     let (tight, large, space) =
         (client.describe_topic("changing").await.expect("a topic"), "x".repeat(200), client.space(SPACE));
     assert!(matches!(produce(&tight, &large).await, Err(Error::Rejected { code: Code::ValueTooLarge, .. })));
@@ -269,7 +256,7 @@ async fn undeliverable_entries_are_set_aside(nodes: &SecuredCluster) {
 
 /// Both processors read the same first page, and a node dies when they are half done.
 async fn competing_processors_take_each_record_once(nodes: &mut SecuredCluster) {
-    let clients = [connect(nodes, &nodes.admin).await, connect(nodes, &nodes.admin).await];
+    let clients = [nodes.client_as(&nodes.admin).await, nodes.client_as(&nodes.admin).await];
     let client = &clients[0];
     let orders = client.create_topic("orders", 1, &[]).await.expect("a topic");
     let invoices = client.create_topic("invoices", 2, &[]).await.expect("a topic");
@@ -320,22 +307,6 @@ async fn competing_processors_take_each_record_once(nodes: &mut SecuredCluster) 
     assert_eq!(client.scan(Range::prefix("billed/")).collect(100).await.expect("a scan").len(), values.len());
 }
 
-async fn connect(nodes: &SecuredCluster, token: &str) -> Client {
-    Client::builder().seeds(nodes.cluster.seeds()).token(token).connect().await.expect("the cluster answers")
-}
-
-async fn status(nodes: &SecuredCluster, token: &str, line: &str, body: &str) -> u16 {
-    nodes.request(1, token, line, body).await.status().as_u16()
-}
-
-/// What node 1 answers the admin; it must succeed.
-async fn text(nodes: &SecuredCluster, line: &str, body: &str) -> String {
-    let response = nodes.request(1, &nodes.admin, line, body).await;
-    let (status, text) = (response.status(), response.text().await.expect("a whole answer"));
-    assert!(status.is_success(), "{line}: {text}");
-    text
-}
-
 /// Waits until the topic has at least `count` records.
 async fn read_values(client: &Client, topic: &Topic, count: usize) -> Vec<String> {
     let (mut reader, mut values) = (client.read_topic(topic), Vec::new());
@@ -346,6 +317,6 @@ async fn read_values(client: &Client, topic: &Topic, count: usize) -> Vec<String
             values.extend(bytes.map(|value| String::from_utf8_lossy(&value).into_owned()));
         }
     };
-    timeout(TEST_TIMEOUT, read).await.expect("the records arrive");
+    in_time(read).await;
     values
 }

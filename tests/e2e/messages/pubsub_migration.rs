@@ -1,17 +1,15 @@
 //! Persistent topics move from Redis streams to the log when an upgrade is finished.
 
-use crate::messages::messaging::{Messaging, Peer};
-use crate::operations::backup::{ask, within};
+use crate::support::{Api, Cli, ClusterExt, Connection, Messaging, NodeExt, Reply, in_time, until};
 use client::{Client, Range, Record, Subscription, WatchTarget};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use reqwest::StatusCode;
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tests::{Dice, Shape, TEST_TIMEOUT, eventually, http, run};
-use tokio::time::{sleep, timeout};
+use tests::{Dice, Shape, eventually, rounds};
+use tokio::time::sleep;
 
 /// Three nodes at format level 2, as the release of commit 26b70b8 left them. The topic `held` has the messages `m1` to `m6`, the first
 /// five with the replies `r1` to `r5`. The subscriber `clerk` has acknowledged 3. In the group `g`, `ann` holds 1, 3 and 5.
@@ -26,9 +24,8 @@ const LONG_MESSAGES: usize = 300;
 /// Publishes with a stamp until a node confirms it, and returns the message's number.
 async fn publish_once(address: &str, topic: &str, text: &str) -> u64 {
     eventually("a message is published", async || {
-        let url = format!("http://{address}/v1/pubsub/topics/{topic}?stamp={text}");
-        let answer = http().post(url).body(text.to_owned()).send().await.ok()?.error_for_status().ok()?;
-        let published: serde_json::Value = serde_json::from_slice(&answer.bytes().await.ok()?).ok()?;
+        let line = format!("POST /v1/pubsub/topics/{topic}?stamp={text}");
+        let published = Api::new(address).try_send(&line, text).await.filter(Reply::is_success)?.json();
         Some(published["number"].as_u64().expect("the topic is persistent"))
     })
     .await
@@ -47,16 +44,11 @@ async fn consume(mut subscription: Subscription, received: &RefCell<Vec<(u64, St
     }
 }
 
-async fn expect_lines(peer: &mut Peer, subscription: &str, lines: &[&str]) {
+async fn expect_lines(peer: &mut Connection, subscription: &str, lines: &[&str]) {
     assert_eq!(peer.ask(&format!("SUB {subscription}")).await, "OK");
     for line in lines {
         assert_eq!(peer.line().await, *line, "{subscription}");
     }
-}
-
-async fn message_count(nodes: &Messaging, topic: &str) -> Option<u64> {
-    let all = nodes.cluster.nodes()[0].get_json("/v1/pubsub").await?;
-    all["kept"].as_array()?.iter().find(|kept| kept["topic"] == topic)?["messages"].as_u64()
 }
 
 /// Finishes the upgrade, kills the migrating node in the middle of its work, and waits until all topics are in the log.
@@ -65,8 +57,7 @@ async fn upgrade_with_a_crash(nodes: &mut Messaging, space: &Client) {
     let claim = eventually("a node maintains topics", async || space.get("tasks/trim").await.ok()?).await;
     let victim =
         (1..=3).find(|id| claim.bytes.starts_with(format!("n{id}").as_bytes())).expect("a node's name");
-    let finished = run(["upgrade", "finish", "--nodes", &nodes.cluster.seeds().join(",")]).await;
-    assert_eq!(finished.code(), Some(0), "{}", finished.stderr);
+    nodes.cluster.flotilla(0, "upgrade finish").await;
     // The kill follows either the first step of the copy or the freeze.
     let step = [&b"/progress"[..], b"/frozen"][Dice::roll("pubsub_migration").within(0..2) as usize];
     let reached = async {
@@ -76,10 +67,9 @@ async fn upgrade_with_a_crash(nodes: &mut Messaging, space: &Client) {
             .is_ok_and(|batch| batch.changes.iter().any(|change| change.key.ends_with(step)))
         {}
     };
-    timeout(TEST_TIMEOUT, reached).await.expect("the migration begins");
+    in_time(reached).await;
     nodes.cluster.node(victim).kill().await;
-    nodes.cluster.node(victim).start();
-    nodes.cluster.node(victim).ready().await;
+    nodes.cluster.node(victim).start_and_wait().await;
     for topic in ["busy", "long", "held", "trimmed", "emptied"] {
         let path = format!("/v1/topics/{topic}");
         eventually("the topic is in the log", async || {
@@ -91,29 +81,26 @@ async fn upgrade_with_a_crash(nodes: &mut Messaging, space: &Client) {
 
 /// Deletes the topic `held`, and writes the `keys` of its stream back as a restore does. The stream moves again, but only afterwards.
 async fn restore_a_migrated_stream(nodes: &Messaging, space: &Client, keys: &[Record]) {
-    let (address, node) = (nodes.http(1), &nodes.cluster.nodes()[0]);
-    let url = |path: &str| format!("http://{address}/v1/{path}");
+    let (api, node) = (nodes.api(), &nodes.cluster.nodes()[0]);
+    let cli = Cli::new(node.http());
     let head = keys.iter().find(|record| record.key.ends_with(b"log:{held}")).expect("the stream's head");
     let is_deleted = async || space.get(&head.key).await.ok()?.is_none().then_some(());
     eventually("the migrated stream is deleted", is_deleted).await;
-    assert!(http().delete(url("topics/held")).send().await.expect("answered").status().is_success());
-    assert!(run(["space", "add", "flotilla-restore", "--nodes", address]).await.status.success());
+    api.call("DELETE /v1/topics/held", "").await;
+    cli.expect(0, "space add flotilla-restore").await;
     for part in keys.chunks(keys.len().div_ceil(2)) {
         for record in part {
             space.put(&record.key, &record.value).await.expect("a key is restored");
         }
-        let published = http().post(url("pubsub/topics/held")).body("x").send().await;
-        assert!(published.expect("answered").status().is_server_error());
+        assert!(api.send("POST /v1/pubsub/topics/held", "x").await.status >= 500);
     }
-    let put = http().put(url("pubsub/settings/new")).header("content-type", "application/json").body("{}");
-    assert_eq!(put.send().await.expect("answered").status(), StatusCode::SERVICE_UNAVAILABLE);
-    assert!(run(["space", "remove", "flotilla-restore", "--yes", "--nodes", address]).await.status.success());
+    api.send("PUT /v1/pubsub/settings/new", json!({})).await.expect(503);
+    cli.expect(0, "space remove flotilla-restore --yes").await;
     eventually("the topic is in the log again", async || {
         node.get_json("/v1/topics/held").await?.get("partitions").cloned()
     })
     .await;
-    eventually("it has all messages", async || (message_count(nodes, "held").await? == 6).then_some(()))
-        .await;
+    nodes.await_length("held", 6).await;
     expect_lines(&mut nodes.pubsub(1).await, "held AS clerk", &["MSG held #4 (r4) m4"]).await;
 }
 
@@ -125,7 +112,7 @@ async fn streams_move_to_the_log() {
     nodes.cluster.unpack(NODES.as_ref());
     nodes.cluster.start_all().await;
     let addresses = nodes.cluster.seeds();
-    let client = Client::connect(addresses.clone()).await.expect("the cluster answers");
+    let client = nodes.cluster.client().await;
     let space = client.space("pubsub");
     let mut held_keys = space.scan(Range::prefix("")).collect(usize::MAX).await.expect("a scan");
     // A Redis key begins with six digits and its tag.
@@ -152,18 +139,16 @@ async fn streams_move_to_the_log() {
         for text in (0..).map(|count| format!("p{index}-{count}")).take_while(|_| !is_over.get()) {
             let number = publish_once(&addresses[index % 3], "busy", &text).await;
             published.borrow_mut().insert(text, number);
+            sleep(Duration::from_millis(rounds(0, 200))).await;
         }
     };
     let until_published = async |count: usize| {
-        eventually("publishers go on", async || (published.borrow().len() >= count).then_some(())).await;
+        until("publishers go on", async || published.borrow().len() >= count).await;
     };
     let upgrade = async {
         until_published(BUSY_MESSAGES).await;
         for (topic, count) in [("trimmed", 2), ("emptied", 0)] {
-            eventually("retention has run", async || {
-                (message_count(&nodes, topic).await? == count).then_some(())
-            })
-            .await;
+            nodes.await_length(topic, count).await;
         }
         nodes.keep("emptied", json!({})).await;
         assert!(space.scan(Range::prefix("streams/")).collect(1).await.expect("a scan").is_empty());
@@ -185,7 +170,7 @@ async fn streams_move_to_the_log() {
         let has_all = |received: &RefCell<Vec<(u64, String)>>| {
             BTreeSet::from_iter(received.borrow().iter()).len() >= count
         };
-        eventually("all is delivered", async || (has_all(&in_order) && has_all(&shared)).then_some(())).await;
+        until("all is delivered", async || has_all(&in_order) && has_all(&shared)).await;
     };
     tokio::select! {
         () = work => {}
@@ -201,11 +186,8 @@ async fn streams_move_to_the_log() {
     assert!(in_order.iter().all(|(number, text)| [*number, 0].contains(&published[text])));
     assert_eq!(BTreeSet::from_iter(shared.into_inner()), BTreeSet::from_iter(in_order.clone()));
     for (topic, messages) in [("busy", BTreeMap::from_iter(in_order)), ("long", long)] {
-        let lines = http().get(format!("http://{}/v1/topics/{topic}/lines", addresses[0])).send().await;
-        assert!(
-            lines.expect("answered").text().await.expect("text").lines().eq(messages.values()),
-            "{topic}"
-        );
+        let lines = nodes.api().get(&format!("/v1/topics/{topic}/lines")).await.text();
+        assert!(lines.lines().eq(messages.values()), "{topic}");
     }
 
     assert_eq!(publish_once(&addresses[2], "trimmed", "t4").await, 4, "a stamp outlives the migration");
@@ -228,30 +210,26 @@ async fn a_restored_stream_waits_behind_its_topic() {
     let mut nodes = Messaging::prepare(&Shape::default().with_fast_elections());
     nodes.cluster.unpack(NODES.as_ref());
     nodes.cluster.start_all().await;
-    let (cluster, backup) = (&nodes.cluster, within(&nodes.cluster, "backup"));
-    ask(cluster, 0, &["backup", &backup]).await;
-    ask(cluster, 0, &["upgrade", "finish"]).await;
-    let space = Client::connect(cluster.seeds()).await.expect("the cluster answers").space("pubsub");
+    let (cluster, backup) = (&nodes.cluster, nodes.cluster.path("backup"));
+    cluster.flotilla(0, &["backup", &backup]).await;
+    cluster.flotilla(0, "upgrade finish").await;
+    let space = cluster.client().await.space("pubsub");
     let has_stream = async || {
         let keys = space.scan(Range::prefix("")).collect(usize::MAX).await.expect("a scan");
         keys.iter().any(|record| record.key.ends_with(b"log:{held}"))
     };
-    eventually("the stream has moved", async || (!has_stream().await).then_some(())).await;
+    until("the stream has moved", async || !has_stream().await).await;
 
-    let warning = ask(cluster, 0, &["restore", &backup, "--into-existing"]).await.stderr;
+    let warning = cluster.flotilla(0, &["restore", &backup, "--into-existing"]).await.stderr;
     assert!(warning.contains("already has the topic held"), "{warning}");
-    eventually("the migration has met the stream", async || {
+    until("the migration has met the stream", async || {
         assert!(has_stream().await, "the restored stream was dropped");
-        cluster.nodes().iter().any(|node| node.log().contains("must be deleted first")).then_some(())
+        cluster.nodes().iter().any(|node| node.log().contains("must be deleted first"))
     })
     .await;
-    assert_eq!(publish_once(nodes.http(2), "held", "later").await, 7);
+    assert_eq!(publish_once(&cluster.seeds()[1], "held", "later").await, 7);
 
-    let deleted = http().delete(format!("http://{}/v1/topics/held", nodes.http(1))).send().await;
-    assert!(deleted.expect("answered").status().is_success());
-    eventually("the stream has moved again", async || (!has_stream().await).then_some(())).await;
-    eventually("it has the backup's messages", async || {
-        (message_count(&nodes, "held").await? == 6).then_some(())
-    })
-    .await;
+    nodes.api().call("DELETE /v1/topics/held", "").await;
+    until("the stream has moved again", async || !has_stream().await).await;
+    nodes.await_length("held", 6).await;
 }

@@ -1,21 +1,19 @@
 //! What keeps topics and the other services working on a node that is short of memory, has lost a chunk or a space, or runs only
 //! Kafka.
 
-use crate::messages::kafka::raw_client::{
-    EncodedFields, RawClient, batch, fetch_request, fetch_result, skip_to_partition_error,
+use crate::support::kafka::{
+    EncodedFields, RawClient, batch, fetch_request, fetch_result, skip_to_partition_error, take_string,
 };
-use crate::messages::messaging::Peer;
-use crate::redis::redis_limits::RedisConnection;
-use bytes::{Buf, Bytes};
+use crate::support::{ClusterExt, NodeExt, RedisConnection, Reply, WebSocket, chunks_of, one_node, until};
+use bytes::Buf;
 use client::log::{Record, SPACE};
-use client::{Client, Code, Error, Range};
-use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use client::{Code, Error, Range};
+use serde_json::json;
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
-use tests::{Cluster, Ports, Run, Shape, binary, eventually, http, run};
+use tests::{Cluster, eventually};
 use tokio::net::TcpStream;
-use tokio::process::Command;
 
 /// Kafka's error codes.
 const CORRUPT_MESSAGE: i16 = 2;
@@ -24,74 +22,36 @@ const KAFKA_STORAGE_ERROR: i16 = 56;
 /// One node with Kafka, Redis and pub/sub.
 struct Broker {
     cluster: Cluster,
-    ports: Ports,
+    kafka: String,
+    redis: String,
 }
 
 impl Broker {
-    async fn start(overrides: &[&str]) -> Self {
-        let (ports, mut settings) = (Ports::take(3), Vec::new());
-        for (index, service) in [(0, "kafka"), (1, "redis"), (2, "pubsub")] {
-            settings.push(format!("services.{service}.enabled=true"));
-            settings.push(format!("services.{service}.listen={}", ports.address(index)));
-        }
-        settings.extend(overrides.iter().map(|it| (*it).to_owned()));
-        let shape = Shape { nodes: 1, settings, ..Shape::default() }.with_fast_elections();
-        Self { cluster: Cluster::start(shape).await, ports }
+    async fn start(settings: &[&str]) -> Self {
+        let mut cluster = Cluster::prepare(&one_node().with_fast_elections());
+        let [kafka, redis, _] = ["kafka", "redis", "pubsub"].map(|service| cluster.node(1).enable(service));
+        settings.iter().for_each(|setting| cluster.node(1).set(setting));
+        cluster.start_all().await;
+        Self { cluster, kafka, redis }
     }
 
     fn address(&self) -> &str {
         self.cluster.nodes()[0].http()
     }
 
-    async fn client(&self) -> Client {
-        Client::builder().seeds(self.cluster.seeds()).connect().await.expect("the node answers")
-    }
-
     /// A Kafka client that has created `topic`, or found it.
     async fn kafka(&self, topic: &str) -> RawClient {
         eventually("the broker leads the topic", async || {
-            TcpStream::connect(self.ports.address(0)).await.ok()?;
-            let mut client = RawClient::connect(&self.ports.address(0)).await;
+            TcpStream::connect(&self.kafka).await.ok()?;
+            let mut client = RawClient::connect(&self.kafka).await;
             (client.try_metadata(&[topic]).await?.leaders == [1]).then_some(client)
         })
         .await
     }
 
-    async fn request(&self, line: &str, body: &str) -> (u16, String) {
-        let (method, path) = line.split_once(' ').expect("a method and a path");
-        let request =
-            http().request(method.parse().expect("a method"), format!("http://{}{path}", self.address()));
-        let response = request.body(body.to_owned()).send().await.expect("an answer");
-        (response.status().as_u16(), response.text().await.expect("a body"))
+    async fn call(&self, line: &str, body: &str) -> Reply {
+        self.cluster.api(1).call(line, body).await
     }
-
-    async fn call(&self, line: &str, body: &str) -> Value {
-        let (status, text) = self.request(line, body).await;
-        assert!(status < 300, "{line}: {status} {text}");
-        serde_json::from_str(&text).unwrap_or_default()
-    }
-
-    async fn command(&self, words: &str) -> Run {
-        run(words.split(' ').chain(["--nodes", self.address()])).await
-    }
-
-    fn chunk_files(&self) -> Vec<PathBuf> {
-        fn list(path: &Path) -> Vec<PathBuf> {
-            match std::fs::read_dir(path) {
-                Ok(entries) => entries.flatten().flat_map(|entry| list(&entry.path())).collect(),
-                Err(_) => vec![path.to_owned()],
-            }
-        }
-        let is_chunk = |path: &PathBuf| {
-            path.iter().any(|part| part == "chunks") && path.extension() == Some("0".as_ref())
-        };
-        list(self.cluster.directory()).into_iter().filter(is_chunk).collect()
-    }
-}
-
-fn take_string(response: &mut Bytes) -> String {
-    let length = response.get_i16().max(0) as usize;
-    String::from_utf8_lossy(&response.split_to(length)).into_owned()
 }
 
 /// Joins a group as its only member, commits an offset of `orders`, leaves, and deletes the group.
@@ -133,23 +93,22 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     let transaction = begin_transaction(&mut kafka).await;
     broker.call("POST /v1/pubsub/acks?topic=orders&as=early&number=1", "").await;
     broker.call("PUT /v1/files/photos/cat", &value.repeat(500)).await;
-    let mut redis = RedisConnection::open(&broker.ports.address(1)).await;
+    let mut redis = RedisConnection::open(&broker.redis).await;
     let fill = format!("RPUSH list {}", "item ".repeat(2_000));
     for command in ["MSET a 1 b 2", "HSET hash a 1 b 2", "XADD stream * a 1", "XADD stream * a 2", &fill] {
         redis.call(command).await;
     }
-    let lease = broker.client().await.lease(Duration::from_secs(600)).await.expect("a lease").id();
+    let lease = broker.cluster.client().await.lease(Duration::from_secs(600)).await.expect("a lease").id();
 
     let node = broker.cluster.node(1);
     node.kill().await;
     node.set("memory_bytes_max=4194304");
     node.start();
     eventually("the node refuses new data", async || {
-        TcpStream::connect(broker.address()).await.ok()?;
-        (broker.request("PUT /v1/kv/new", "data").await.0 == 507).then_some(())
+        (broker.cluster.api(1).try_send("PUT /v1/kv/new", "data").await?.status == 507).then_some(())
     })
     .await;
-    let (mut kafka, client) = (broker.kafka("orders").await, broker.client().await);
+    let (mut kafka, client) = (broker.kafka("orders").await, broker.cluster.client().await);
     for record in [batch(b"small", 1, 1), batch(&[0; 600_000], 1, 1)] {
         // The broker closes a connection after a batch that the store has failed.
         assert_eq!(broker.kafka("orders").await.produce("orders", &record).await.0, KAFKA_STORAGE_ERROR);
@@ -158,7 +117,7 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     assert!(kafka.call(26, 0, transaction.raw(&[0])).await.ends_with(&[0, 0]), "the abort fails");
     broker.call("PUT /v1/topics/orders/groups/shipping", r#"{"next": "0:2"}"#).await;
     broker.call("POST /v1/pubsub/acks?topic=orders&as=audit&number=2", "").await;
-    let mut member = Peer::websocket(broker.address(), "/v1/pubsub/socket").await;
+    let mut member = WebSocket::open(broker.address(), "/v1/pubsub/socket").await;
     member.send_json(json!({"sub": "orders", "group": "packing", "from": 1})).await;
     assert_eq!(member.json_with("data").await["number"], 1);
     drop(member);
@@ -169,9 +128,9 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     let config =
         json!({"config": {"cleanup.policy": "compact", "segment.ms": "1", "retention.ms": "9000000"}});
     broker.call("PATCH /v1/topics/orders", &config.to_string()).await;
-    eventually("the records have moved into a chunk", async || {
-        let page = broker.call("GET /v1/topics/orders/records", "").await;
-        (page["records"][0]["offset"] == 3).then_some(())
+    until("the records have moved into a chunk", async || {
+        let page = broker.call("GET /v1/topics/orders/records", "").await.json();
+        page["records"][0]["offset"] == 3
     })
     .await;
     for line in ["DELETE /v1/topics/orders", "DELETE /v1/files/photos/cat", "DELETE /v1/files/photos"] {
@@ -179,7 +138,7 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     }
     broker.call(&format!("POST /v1/leases/{}/revoke", lease.0), "").await;
 
-    let mut redis = RedisConnection::open(&broker.ports.address(1)).await;
+    let mut redis = RedisConnection::open(&broker.redis).await;
     for (command, reply) in [
         ("EXPIRE a 1000", ":1"),
         ("DEL b", ":1"),
@@ -202,34 +161,39 @@ async fn a_full_node_can_be_consumed_and_emptied() {
 #[tokio::test(flavor = "multi_thread")]
 async fn consumers_report_a_lost_chunk() {
     let broker = Broker::start(&[]).await;
-    let (mut kafka, client) = (broker.kafka("orders").await, broker.client().await);
+    let (mut kafka, client) = (broker.kafka("orders").await, broker.cluster.client().await);
     for value in [&b"before"[..], &[0; 600_000], b"after"] {
         assert_eq!(kafka.produce("orders", &batch(value, 1, 1)).await.0, 0);
     }
     let is_large = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() >= 600_000);
-    broker.chunk_files().into_iter().filter(is_large).try_for_each(std::fs::remove_file).expect("removed");
+    chunks_of(&broker.cluster, 1)
+        .into_iter()
+        .filter(is_large)
+        .try_for_each(std::fs::remove_file)
+        .expect("removed");
 
     for (offset, expected) in [(0, Ok(vec![0])), (1, Err(CORRUPT_MESSAGE)), (2, Ok(vec![2]))] {
         let fetch = fetch_request("orders", [0, 1, i32::MAX], &[(offset, i32::MAX)]);
         assert_eq!(fetch_result(kafka.call(1, 4, fetch).await), [expected]);
     }
-    let stopped = broker.command("topic consume orders --follow").await;
+    let stopped = broker.cluster.cli().run("topic consume orders --follow").await;
     assert_eq!((&stopped.stdout[..], stopped.status.success()), (&b"before\n"[..], false));
     assert!(
         stopped.stderr.contains("offsets 1 to 1") && stopped.stderr.contains("at offset 2"),
         "{}",
         stopped.stderr
     );
-    let skipped = broker.command("topic consume orders --skip-damaged").await;
+    let skipped = broker.cluster.cli().run("topic consume orders --skip-damaged").await;
     assert_eq!((&skipped.stdout[..], skipped.code()), (&b"before\nafter\n"[..], Some(0)));
     assert!(skipped.stderr.contains("skipped offsets 1 to 1 of partition 0"), "{}", skipped.stderr);
-    let (status, problem) = broker.request("GET /v1/topics/orders/records?from=1", "").await;
+    let (status, problem) =
+        broker.cluster.api(1).send("GET /v1/topics/orders/records?from=1", "").await.status_and_text();
     assert!(status == 500 && problem.contains("damaged_records"), "{problem}");
     let mut socket =
-        Peer::websocket(broker.address(), "/v1/topics/orders/socket?from=1&skip_damaged=true").await;
+        WebSocket::open(broker.address(), "/v1/topics/orders/socket?from=1&skip_damaged=true").await;
     let damaged = json!([{"partition": 0, "start_offset": 1, "end_offset": 2}]);
     assert_eq!(socket.json_with("damaged").await["damaged"], damaged);
-    let mut subscriber = Peer::websocket(broker.address(), "/v1/pubsub/socket").await;
+    let mut subscriber = WebSocket::open(broker.address(), "/v1/pubsub/socket").await;
     subscriber.send_json(json!({"sub": "orders", "from": 1})).await;
     assert!(subscriber.json_with("ended").await.to_string().contains("offsets 1 to 1"));
     let topic = client.describe_topic("orders").await.expect("described");
@@ -239,17 +203,15 @@ async fn consumers_report_a_lost_chunk() {
 
     let job = json!({"map": "lines", "input": ["topic://orders"], "output": "topic://orders"});
     broker.call("PUT /v1/mapreduce/jobs/copy", &job.to_string()).await;
-    let mut worker = Command::new(binary());
-    worker.arg("worker").env("FLOTILLA_NODES", broker.address()).current_dir(broker.cluster.directory());
-    let _worker = worker.stderr(Stdio::null()).kill_on_drop(true).spawn().expect("a worker");
+    let mut worker = broker.cluster.cli().in_folder(broker.cluster.directory()).command("worker");
+    let _worker = worker.stderr(Stdio::null()).spawn().expect("a worker");
     let failed = eventually("the job has failed", async || {
-        Some(broker.call("GET /v1/mapreduce/jobs/copy", "").await).filter(|job| job["state"] == "failed")
+        Some(broker.call("GET /v1/mapreduce/jobs/copy", "").await.json())
+            .filter(|job| job["state"] == "failed")
     });
     assert!(failed.await["why"].to_string().contains("offsets 1 to 1"));
 
-    let setting = http().put(format!("http://{}/v1/pubsub/settings/orders", broker.address()));
-    let setting = setting.header("content-type", "application/json").body(r#"{"bytes_max": 1}"#);
-    assert!(setting.send().await.expect("an answer").status().is_success());
+    broker.cluster.api(1).call("PUT /v1/pubsub/settings/orders", json!({"bytes_max": 1})).await;
     eventually("pub/sub's retention has passed the lost chunk", async || {
         (client.describe_topic("orders").await.ok()?.partitions[0].start_offset == 3).then_some(())
     })
@@ -260,27 +222,25 @@ async fn consumers_report_a_lost_chunk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_work_after_their_spaces_are_removed() {
     let broker = Broker::start(&[]).await;
-    let client = broker.client().await;
+    let client = broker.cluster.client().await;
     for group in ["before", "after"] {
         let mut kafka = broker.kafka("orders").await;
-        eventually("the new topic gets its first record", async || {
-            (broker.kafka("orders").await.produce("orders", &batch(b"first", 1, 1)).await == (0, 0))
-                .then_some(())
+        until("the new topic gets its first record", async || {
+            broker.kafka("orders").await.produce("orders", &batch(b"first", 1, 1)).await == (0, 0)
         })
         .await;
         use_group(&mut kafka, group).await;
         let topic = client.describe_topic("orders").await.expect("described");
         let produce = client.transaction().produce(&topic, Record::new("second")).expect("a small record");
         produce.commit().await.expect("committed");
-        eventually("the inbox is delivered", async || {
-            (broker.request("GET /v1/topics/orders/lines", "").await.1 == "first\nsecond\n").then_some(())
+        until("the inbox is delivered", async || {
+            broker.cluster.api(1).send("GET /v1/topics/orders/lines", "").await.body == "first\nsecond\n"
         })
         .await;
-        let refused = broker.command("space remove flotilla-kafka --yes").await;
+        let refused = broker.cluster.cli().run("space remove flotilla-kafka --yes").await;
         assert!(refused.stderr.contains("open Kafka transactions"), "{}", refused.stderr);
         for space in ["flotilla-log", SPACE] {
-            let removed = broker.command(&format!("space remove {space} --yes")).await;
-            assert!(removed.status.success(), "{}", removed.stderr);
+            broker.cluster.flotilla(0, &format!("space remove {space} --yes")).await;
         }
     }
 }
@@ -294,7 +254,8 @@ async fn kafka_alone_maintains_its_topics() {
         "services.metrics.enabled=false",
     ])
     .await;
-    let (mut kafka, log) = (broker.kafka("orders").await, broker.client().await.space("flotilla-log"));
+    let (mut kafka, log) =
+        (broker.kafka("orders").await, broker.cluster.client().await.space("flotilla-log"));
     for _ in 0..3 {
         assert_eq!(kafka.produce("orders", &batch(&[0; 100_000], 1, 1)).await.0, 0);
     }

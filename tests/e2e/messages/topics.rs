@@ -1,55 +1,35 @@
 //! Publish and subscribe on real nodes: consumer groups, acknowledgements, retention and permissions.
 
-use crate::messages::messaging::{Messaging, Peer};
-use client::{Client, MessageOrLoss};
-use reqwest::{Method, StatusCode};
+use crate::support::{ClusterExt, Connection, Messaging, RunExt, in_time, one_node, require_tokens, until};
+use client::MessageOrLoss;
 use serde_json::json;
 use std::ops::RangeInclusive;
-use tests::{Shape, TEST_TIMEOUT, WallClock, eventually, http, run};
+use tests::{Shape, eventually};
 use tokio::time::timeout;
 
 const HOUR_MS: i64 = 3_600_000;
 
 /// Publishes the messages that get these numbers.
-async fn publish(peer: &mut Peer, topic: &str, numbers: RangeInclusive<u64>) {
+async fn publish(peer: &mut Connection, topic: &str, numbers: RangeInclusive<u64>) {
     for number in numbers {
         assert_eq!(peer.ask(&format!("PUB {topic} x")).await, format!("OK #{number}"));
     }
 }
 
 /// Asserts that the next lines, apart from `OK`, are the messages with these numbers.
-async fn expect(peer: &mut Peer, topic: &str, numbers: impl IntoIterator<Item = u64>) {
+async fn expect(peer: &mut Connection, topic: &str, numbers: impl IntoIterator<Item = u64>) {
     for number in numbers {
         assert_eq!(next_delivery(peer).await, format!("MSG {topic} #{number} x"));
     }
 }
 
-async fn next_delivery(peer: &mut Peer) -> String {
+async fn next_delivery(peer: &mut Connection) -> String {
     loop {
         let line = peer.line().await;
         if line != "OK" {
             return line;
         }
     }
-}
-
-async fn subscribe(nodes: &Messaging, node: u16, subscription: &str) -> Peer {
-    let mut peer = nodes.pubsub(node).await;
-    assert_eq!(peer.ask(&format!("SUB {subscription}")).await, "OK");
-    peer
-}
-
-async fn length(nodes: &Messaging, topic: &str) -> Option<u64> {
-    let all = nodes.cluster.nodes()[0].get_json("/v1/pubsub").await?;
-    all["kept"].as_array()?.iter().find(|kept| kept["topic"] == topic)?["messages"].as_u64()
-}
-
-async fn until_length(nodes: &Messaging, topic: &str, wanted: u64) {
-    eventually("retention has run", async || (length(nodes, topic).await? == wanted).then_some(())).await;
-}
-
-async fn client(nodes: &Messaging) -> Client {
-    Client::connect(nodes.cluster.seeds()).await.expect("the cluster answers")
 }
 
 /// A member holds no more than its prefetch count, on every interface; the rest goes to other members, and each acknowledgement
@@ -61,22 +41,19 @@ async fn members_share_a_backlog() {
     let mut publisher = nodes.pubsub(1).await;
     publish(&mut publisher, "jobs", 1..=30).await;
 
-    let mut ann = subscribe(&nodes, 1, "jobs GROUP g AS ann FROM 1").await;
+    let mut ann = nodes.subscribe(1, "jobs GROUP g AS ann FROM 1").await;
     expect(&mut ann, "jobs", 1..=8).await;
-    let mut bob = subscribe(&nodes, 1, "jobs GROUP g PREFETCH 2").await;
+    let mut bob = nodes.subscribe(1, "jobs GROUP g PREFETCH 2").await;
     expect(&mut bob, "jobs", 9..=10).await;
-    let mut socket = Peer::websocket(nodes.http(1), "/v1/pubsub/socket").await;
+    let mut socket = nodes.socket(1, "/v1/pubsub/socket").await;
     socket.send_json(json!({"sub": "jobs", "group": "g", "prefetch": 1})).await;
     assert_eq!(socket.json_with("data").await["number"], 11);
-    let mut events = client(&nodes).await.subscribe("jobs").group("g").with_unacked_max(1);
-    let held = timeout(TEST_TIMEOUT, events.next()).await.expect("in time").expect("a message");
+    let mut events = nodes.cluster.client().await.subscribe("jobs").group("g").with_unacked_max(1);
+    let held = in_time(events.next()).await.expect("a message");
     assert_eq!(held.number, Some(12));
 
     events.done(&held).await.expect("acknowledged");
-    assert_eq!(
-        timeout(TEST_TIMEOUT, events.next()).await.expect("in time").expect("a message").number,
-        Some(13)
-    );
+    assert_eq!(in_time(events.next()).await.expect("a message").number, Some(13));
     socket.send_json(json!({"ack": "jobs", "number": 11})).await;
     assert_eq!(socket.json_with("data").await["number"], 14);
     ann.send("ACK jobs 2\nACK jobs 2").await;
@@ -85,7 +62,7 @@ async fn members_share_a_backlog() {
     expect(&mut bob, "jobs", [16]).await;
 
     drop(ann);
-    let mut ann = subscribe(&nodes, 1, "jobs GROUP g AS ann").await;
+    let mut ann = nodes.subscribe(1, "jobs GROUP g AS ann").await;
     expect(&mut ann, "jobs", [1, 3, 4, 5, 6, 7, 8, 15]).await;
     for refused in
         ["GROUP g PREFETCH 0", "GROUP g PREFETCH 257", "PREFETCH 1", &format!("GROUP {}", "g".repeat(901))]
@@ -102,15 +79,18 @@ async fn late_acknowledgements_undo_nothing() {
     let mut publisher = nodes.pubsub(1).await;
     publish(&mut publisher, "bills", 1..=12).await;
     let acknowledge = async |number: u64| {
-        let url = format!("http://{}/v1/pubsub/acks?topic=bills&as=ann&number={number}", nodes.http(1));
-        assert_eq!(http().post(url).send().await.expect("answered").status(), StatusCode::OK);
+        nodes
+            .api()
+            .send(&format!("POST /v1/pubsub/acks?topic=bills&as=ann&number={number}"), "")
+            .await
+            .expect(200);
     };
     acknowledge(10).await;
     acknowledge(9).await;
-    expect(&mut subscribe(&nodes, 1, "bills AS ann").await, "bills", [11]).await;
+    expect(&mut nodes.subscribe(1, "bills AS ann").await, "bills", [11]).await;
     acknowledge(u64::MAX).await;
     publish(&mut publisher, "bills", 13..=13).await;
-    expect(&mut subscribe(&nodes, 1, "bills AS ann").await, "bills", [13]).await;
+    expect(&mut nodes.subscribe(1, "bills AS ann").await, "bills", [13]).await;
 }
 
 /// A group learns once how many messages retention removed, pending or never delivered, even if no message is left.
@@ -121,43 +101,26 @@ async fn groups_learn_of_removed_messages() {
     let mut publisher = nodes.pubsub(1).await;
     for topic in ["bills", "mail"] {
         publish(&mut publisher, topic, 1..=20).await;
-        let mut ann = subscribe(&nodes, 1, &format!("{topic} GROUP g AS ann FROM 1 PREFETCH 3")).await;
+        let mut ann = nodes.subscribe(1, &format!("{topic} GROUP g AS ann FROM 1 PREFETCH 3")).await;
         expect(&mut ann, topic, 1..=3).await;
     }
     nodes.keep("bills", json!({"count_max": 2})).await;
     nodes.keep("mail", json!({"age_ms_max": 1})).await;
-    until_length(&nodes, "bills", 2).await;
-    until_length(&nodes, "mail", 0).await;
+    nodes.await_length("bills", 2).await;
+    nodes.await_length("mail", 0).await;
 
-    let mut ann = subscribe(&nodes, 1, "bills GROUP g AS ann").await;
+    let mut ann = nodes.subscribe(1, "bills GROUP g AS ann").await;
     assert_eq!(ann.line().await, "LOST bills 18");
     expect(&mut ann, "bills", 19..=20).await;
-    let printed = run([
-        "sub",
-        "bills",
-        "--group",
-        "h",
-        "--from",
-        "1",
-        "--prefetch",
-        "1",
-        "--count",
-        "1",
-        "--nodes",
-        nodes.http(1),
-    ])
-    .await;
+    let printed = nodes.cluster.cli().run("sub bills --group h --from 1 --prefetch 1 --count 1").await;
     assert_eq!((printed.stdout.as_slice(), printed.stderr.as_str()), (&b"x\n"[..], "LOST bills 18\n"));
 
-    let mut events = client(&nodes).await.subscribe("mail").group("g").named("ann");
-    assert_eq!(
-        timeout(TEST_TIMEOUT, events.next_message_or_loss()).await.expect("in time"),
-        Ok(MessageOrLoss::Lost(20))
-    );
+    let mut events = nodes.cluster.client().await.subscribe("mail").group("g").named("ann");
+    assert_eq!(in_time(events.next_message_or_loss()).await, Ok(MessageOrLoss::Lost(20)));
     nodes.keep("mail", json!({})).await;
-    let mut newcomer = subscribe(&nodes, 1, "mail").await;
+    let mut newcomer = nodes.subscribe(1, "mail").await;
     publish(&mut publisher, "mail", 21..=21).await;
-    let next = timeout(TEST_TIMEOUT, events.next()).await.expect("in time").expect("a message");
+    let next = in_time(events.next()).await.expect("a message");
     assert_eq!((next.number, next.lost), (Some(21), 0));
     expect(&mut newcomer, "mail", [21]).await;
 }
@@ -169,10 +132,10 @@ async fn unacknowledged_messages_move_on() {
     let nodes = Messaging::start(1).await;
     nodes.keep("jobs", json!({})).await;
     publish(&mut nodes.pubsub(1).await, "jobs", 1..=3).await;
-    let mut hanging = subscribe(&nodes, 1, "jobs GROUP g FROM 1").await;
+    let mut hanging = nodes.subscribe(1, "jobs GROUP g FROM 1").await;
     expect(&mut hanging, "jobs", 1..=3).await;
     nodes.keep("jobs", json!({"count_max": 2})).await;
-    let mut worker = subscribe(&nodes, 1, "jobs GROUP g").await;
+    let mut worker = nodes.subscribe(1, "jobs GROUP g").await;
     assert_eq!(worker.line().await, "LOST jobs 1");
     expect(&mut worker, "jobs", 2..=3).await;
 }
@@ -180,44 +143,31 @@ async fn unacknowledged_messages_move_on() {
 /// A token that only reads may subscribe, but may neither join a group, by any route, nor acknowledge.
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_take_no_work() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let first = directory.path().join("first").display().to_string();
-    std::fs::write(&first, run(["token", "first"]).await.stdout).expect("a file of the test's own");
-    let settings = vec!["access.tokens=required".to_owned(), format!("access.first_token_file={first}")];
-    let mut nodes =
-        Messaging::prepare(&Shape { nodes: 1, settings, ..Shape::default() }.with_fast_elections());
+    let mut nodes = Messaging::prepare(&one_node().with_fast_elections());
+    require_tokens(&mut nodes.cluster).await;
     nodes.cluster.start_all().await;
-    let status = async |token: &str, method: Method, path: &str| {
-        let request = http().request(method, format!("http://{}/v1/{path}", nodes.http(1)));
-        request.bearer_auth(token).send().await.expect("answered").status()
+    let cli = nodes.cluster.cli().with_token_file(&nodes.cluster.path("first-token"));
+    let status = async |token: &str, line: &str| {
+        nodes.api().with_token(token).below("/v1/").request(line).send().await.expect("answered").status()
     };
     let token = async |role: &str| {
-        let create =
-            ["token", "create", role, "--role", role, "--token-file", &first, "--nodes", nodes.http(1)];
-        let created = eventually("the token is created", async || {
-            Some(run(create).await).filter(|run| run.status.success())
-        })
-        .await;
-        let token = String::from_utf8(created.stdout).expect("text").trim().to_owned();
-        let subscribes = async || {
-            status(&token, Method::GET, "pubsub/events?topic=jobs&as=a").await.is_success().then_some(())
-        };
-        eventually("the token may subscribe", subscribes).await;
+        let token = cli.text(&["token", "create", role, "--role", role]).await.trim().to_owned();
+        let subscribes = async || status(&token, "GET pubsub/events?topic=jobs&as=a").await.is_success();
+        until("the token may subscribe", subscribes).await;
         token
     };
     let (reader, writer) = (token("read").await, token("write").await);
-    let join = "pubsub/events?topic=jobs&group=g";
-    assert_eq!(status(&writer, Method::GET, join).await, StatusCode::OK);
-    for (method, path) in [
-        (Method::GET, join),
-        (Method::HEAD, join),
-        (Method::GET, "pubsub/events?topic=%3E&group="),
-        (Method::GET, "pubsub/socket"),
-        (Method::POST, "pubsub/acks?topic=jobs&group=g&number=1"),
-        (Method::GET, "bus/feeds/1"),
-        (Method::POST, "bus/feeds/1"),
+    assert_eq!(status(&writer, "GET pubsub/events?topic=jobs&group=g").await, 200);
+    for line in [
+        "GET pubsub/events?topic=jobs&group=g",
+        "HEAD pubsub/events?topic=jobs&group=g",
+        "GET pubsub/events?topic=%3E&group=",
+        "GET pubsub/socket",
+        "POST pubsub/acks?topic=jobs&group=g&number=1",
+        "GET bus/feeds/1",
+        "POST bus/feeds/1",
     ] {
-        assert_eq!(status(&reader, method, path).await, StatusCode::FORBIDDEN, "{path}");
+        assert_eq!(status(&reader, line).await, 403, "{line}");
     }
     let refusal = nodes.pubsub(1).await.ask(&format!("auth {reader}\nSUB jobs GROUP g")).await;
     assert!(refusal.contains("needs the role write"), "{refusal}");
@@ -227,9 +177,7 @@ async fn readers_take_no_work() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_wrong_clock_changes_nothing() {
     let mut nodes = Messaging::prepare(&Shape::default());
-    let clock = WallClock::new(nodes.cluster.directory(), "n2");
-    clock.set(-2 * HOUR_MS);
-    nodes.cluster.node(2).exchange(clock.program());
+    let clock = nodes.cluster.shift_clock(2, -2 * HOUR_MS);
     nodes.cluster.start_all().await;
     nodes.keep("hour", json!({"age_ms_max": HOUR_MS})).await;
     nodes.keep("instant", json!({"age_ms_max": 1})).await;
@@ -238,7 +186,7 @@ async fn one_wrong_clock_changes_nothing() {
 
     let mut times_ms = Vec::new();
     for node in [1, 2] {
-        let mut socket = Peer::websocket(nodes.http(node), "/v1/chat/socket").await;
+        let mut socket = nodes.socket(node, "/v1/chat/socket").await;
         socket.send_json(json!({"do": "hello", "nick": format!("n{node}")})).await;
         socket.send_json(json!({"do": "join", "room": format!("r{node}")})).await;
         socket.send_json(json!({"do": "say", "room": format!("r{node}"), "text": "hi"})).await;
@@ -250,9 +198,9 @@ async fn one_wrong_clock_changes_nothing() {
     // The second removal shows that a whole round over all topics has ended.
     for number in 1..=2 {
         publish(&mut publisher, "instant", number..=number).await;
-        until_length(&nodes, "instant", 0).await;
+        nodes.await_length("instant", 0).await;
     }
-    assert_eq!(length(&nodes, "hour").await, Some(3));
+    assert_eq!(nodes.length("hour").await, Some(3));
 }
 
 /// Subscribers of more persistent topics than a node has watches, alone and in groups, share one watch and all get their messages.
@@ -273,20 +221,16 @@ async fn thousands_of_topics_share_one_watch() {
         expect(&mut subscriber, &topic, [1]).await;
         subscriber.send(&format!("ACK {topic} 1")).await;
     }
-    let metrics = http().get(format!("http://{}/metrics", nodes.http(1))).send().await.expect("answered");
-    let metrics = metrics.text().await.expect("text");
-    let watchers = metrics.lines().find(|line| line.starts_with("flotilla_watchers")).expect("the gauge");
-    let count: f64 = watchers.rsplit(' ').next().and_then(|count| count.parse().ok()).expect("a number");
-    assert!(count < 20.0, "{watchers}");
+    let watchers = nodes.api().get("/metrics").await.sample("flotilla_watchers");
+    assert!(watchers < 20, "{watchers}");
 }
 
 /// No text of a publisher or of a command reaches a line client with its control characters.
 #[tokio::test(flavor = "multi_thread")]
 async fn lines_have_no_control_characters() {
     let nodes = Messaging::start(1).await;
-    let mut subscriber = subscribe(&nodes, 1, "t").await;
-    let publish = http().post(format!("http://{}/v1/pubsub/topics/t?reply=a%0AMSG", nodes.http(1)));
-    assert!(publish.body("\x1b[2K\u{9b}\x7f\\").send().await.expect("answered").status().is_success());
+    let mut subscriber = nodes.subscribe(1, "t").await;
+    nodes.api().call("POST /v1/pubsub/topics/t?reply=a%0AMSG", "\x1b[2K\u{9b}\x7f\\").await;
     assert_eq!(subscriber.line().await, r"MSG t (a\nMSG) \x1b[2K\xc2\x9b\x7f\\");
     assert!(subscriber.ask("\x1b[2K").await.ends_with(r": \x1b[2K"));
 
@@ -303,15 +247,15 @@ async fn lines_have_no_control_characters() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_acknowledgement_timeout_is_a_setting() {
     let nodes = Messaging::start(1).await;
-    let pubsub = async |args: &[&str]| run([&["pubsub", "--nodes", nodes.http(1)], args].concat()).await;
+    let pubsub = async |args: &[&str]| nodes.cluster.cli().subcommand("pubsub").run(args).await;
     nodes.keep("jobs.*", json!({"count_max": 9, "ack_timeout_ms": 3_600_000})).await;
     assert!(pubsub(&[]).await.stdout.starts_with(b"setting jobs.*"), "a topic without messages is listed");
-    let stored = client(&nodes).await.space("pubsub").get("settings/jobs.*").await.expect("read");
+    let stored = nodes.cluster.client().await.space("pubsub").get("settings/jobs.*").await.expect("read");
     assert_eq!(stored.expect("a setting").bytes, r#"{"count_max":9}"#);
     publish(&mut nodes.pubsub(1).await, "jobs.a", 1..=1).await;
-    let mut ann = subscribe(&nodes, 1, "jobs.a GROUP g FROM 1").await;
+    let mut ann = nodes.subscribe(1, "jobs.a GROUP g FROM 1").await;
     expect(&mut ann, "jobs.a", [1]).await;
-    let shown = String::from_utf8(pubsub(&["jobs.a"]).await.stdout).expect("text");
+    let shown = pubsub(&["jobs.a"]).await.text();
     assert!(shown.ends_with("setting jobs.*  count_max=9  ack_timeout_ms=3600000\n"), "{shown}");
     assert!(pubsub(&["other"]).await.stderr.contains("other is not kept"));
     let refused = pubsub(&["keep", "jobs.a", "--ack-timeout", "5ms"]).await;

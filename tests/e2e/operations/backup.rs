@@ -1,20 +1,19 @@
 //! Backups of clusters that are written to, restored into clusters of another shape.
 
+use crate::support::{ClusterExt, Load, RunExt, one_node, output, until};
 use client::{Client, Error, WritePrecondition};
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tests::{Cluster, ProxiedPeerNetwork, Run, Shape, eventually, run};
+use tests::{Cluster, ProxiedPeerNetwork, Shape, eventually, rounds, run};
 use tokio::time::{Instant, sleep};
 
 const ACCOUNTS: u64 = 40;
 const DEPOSIT: u64 = 100;
-const TELLERS: u64 = 6;
+const TELLERS: usize = 6;
 const GROUPS: u32 = 3;
 
 /// The pause between two moves of shards.
@@ -24,27 +23,15 @@ fn account(number: u64) -> String {
     format!("account {number}")
 }
 
-pub async fn ask(cluster: &Cluster, code: i32, words: &[&str]) -> Run {
-    let nodes = cluster.seeds().join(",");
-    let output = run([words, &["--nodes", &nodes]].concat()).await;
-    assert_eq!(output.code(), Some(code), "{words:?}: {}", output.stderr);
-    output
-}
-
-/// A folder below a cluster's own.
-pub fn within(cluster: &Cluster, name: &str) -> String {
-    cluster.directory().join(name).display().to_string()
-}
-
 /// All keys of a space, one a line.
 async fn exported(cluster: &Cluster, space: &str) -> String {
-    let file = within(cluster, &format!("{space}.jsonl"));
-    ask(cluster, 0, &["kv", "export", &file, "--space", space]).await;
+    let file = cluster.path(&format!("{space}.jsonl"));
+    cluster.flotilla(0, &["kv", "export", &file, "--space", space]).await;
     std::fs::read_to_string(file).expect("the export is there")
 }
 
 async fn open_accounts(cluster: &Cluster) -> Client {
-    let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
+    let client = cluster.client().await;
     let opening = client.transaction().when(account(0), WritePrecondition::Absent);
     let opening = (0..ACCOUNTS).fold(opening, |all, number| all.put(account(number), DEPOSIT.to_string()));
     opening.commit().await.expect("the cluster answers");
@@ -63,32 +50,26 @@ async fn money(client: &Client) -> u64 {
 
 /// Transfers money between accounts, then records its transfer count in keys of other shards, which exposes a backup that
 /// has the later write without the earlier one.
-async fn tell(client: Client, teller: u64, ends: Arc<AtomicBool>, moved: Arc<AtomicU64>) {
-    let mut round = 0;
-    while !ends.load(Ordering::Relaxed) {
-        round += 1;
-        let (from, to) = ((teller * 7 + round) % ACCOUNTS, (teller * 7 + round * 3 + 1) % ACCOUNTS);
-        if from == to {
-            continue;
-        }
-        let done = client
-            .transact(|draft| async move {
-                let read = async |number| -> Result<u64, Error> {
-                    let value = draft.get(account(number)).await?.unwrap_or_default();
-                    Ok(std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok()).unwrap_or(0))
-                };
-                let (one, other) = (read(from).await?, read(to).await?);
-                let part = one / 2;
-                draft.put(account(from), (one - part).to_string());
-                draft.put(account(to), (other + part).to_string());
-                Ok(())
-            })
-            .await;
-        done.expect("a hold is no failure");
-        for step in ["before", "after"] {
-            client.put(format!("{step} {teller}"), round.to_string()).await.expect("a hold is no failure");
-        }
-        moved.fetch_add(1, Ordering::Relaxed);
+async fn tell(client: Client, teller: usize, step: usize) {
+    let (teller, round) = (teller as u64, step as u64 + 1);
+    // The difference is odd, so the accounts differ.
+    let (from, to) = ((teller * 7 + round) % ACCOUNTS, (teller * 7 + round * 3 + 1) % ACCOUNTS);
+    let done = client
+        .transact(|draft| async move {
+            let read = async |number| -> Result<u64, Error> {
+                let value = draft.get(account(number)).await?.unwrap_or_default();
+                Ok(std::str::from_utf8(&value).ok().and_then(|text| text.parse().ok()).unwrap_or(0))
+            };
+            let (one, other) = (read(from).await?, read(to).await?);
+            let part = one / 2;
+            draft.put(account(from), (one - part).to_string());
+            draft.put(account(to), (other + part).to_string());
+            Ok(())
+        })
+        .await;
+    done.expect("a hold is no failure");
+    for step in ["before", "after"] {
+        client.put(format!("{step} {teller}"), round.to_string()).await.expect("a hold is no failure");
     }
 }
 
@@ -109,35 +90,27 @@ async fn move_shards(cluster: &Cluster) {
 async fn backups_under_load_are_consistent() {
     let cluster = Cluster::start(Shape { groups: GROUPS, ..Shape::default() }).await;
     let client = open_accounts(&cluster).await;
-    let (ends, moved) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    let tellers: Vec<_> = (0..TELLERS)
-        .map(|teller| tokio::spawn(tell(client.clone(), teller, ends.clone(), moved.clone())))
-        .collect();
-    let names = ["whole", "second", "third"].map(|name| within(&cluster, name));
+    let tellers = Load::start(client, TELLERS, rounds(0, 40), tell);
+    let names = ["whole", "second", "third"].map(|name| cluster.path(name));
     let backups = async {
         for (name, before) in names.iter().zip([None, Some(&names[0]), Some(&names[1])]) {
-            let known = moved.load(Ordering::Relaxed);
-            let is_moved = || async { (moved.load(Ordering::Relaxed) > known + 20).then_some(()) };
-            eventually("money is moved", is_moved).await;
+            tellers.await_progress(20).await;
             let mut words = vec!["backup", name];
             words.extend(before.into_iter().flat_map(|before| ["--since", before]));
-            ask(&cluster, 0, &words).await;
+            cluster.flotilla(0, &words[..]).await;
         }
     };
     tokio::select! {
         () = backups => {}
         () = move_shards(&cluster) => {}
     }
-    ends.store(true, Ordering::Relaxed);
-    for teller in tellers {
-        teller.await.expect("no write of a teller fails");
-    }
+    tellers.stop().await;
     for (name, shape) in names.iter().zip([(1, 1), (3, 2), (1, 4)]) {
         let (nodes, groups) = shape;
         let settings = vec![format!("shards={}", 16 * groups)];
         let other = Cluster::start(Shape { nodes, groups, settings, ..Shape::default() }).await;
-        ask(&other, 0, &["restore", name]).await;
-        let client = Client::connect(other.seeds()).await.expect("the cluster answers");
+        other.flotilla(0, &["restore", name]).await;
+        let client = other.client().await;
         assert_eq!(money(&client).await, ACCOUNTS * DEPOSIT, "{name}");
         for teller in 0..TELLERS {
             let written = async |step: &str| {
@@ -159,9 +132,9 @@ async fn a_backup_under_load_succeeds_on_slow_links() {
     let network = ProxiedPeerNetwork::interpose(&mut cluster).await;
     cluster.start_all().await;
     let client = open_accounts(&cluster).await;
-    eventually("each node leads a group, so that no leader moves", async || {
+    until("each node leads a group, so that no leader moves", async || {
         let leaders = join_all((1..=u64::from(GROUPS)).map(|group| cluster.leader(group))).await;
-        (BTreeSet::from_iter(leaders).len() == GROUPS as usize).then_some(())
+        BTreeSet::from_iter(leaders).len() == GROUPS as usize
     })
     .await;
     network.slow_down(Duration::from_millis(500));
@@ -183,16 +156,16 @@ async fn a_backup_under_load_succeeds_on_slow_links() {
             println!("a put took {:?}", sent.elapsed());
         }
     };
-    let folder = within(&cluster, "backup");
+    let folder = cluster.path("backup");
     let words = ["backup", &folder];
     tokio::select! {
-        _ = ask(&cluster, 0, &words) => {}
+        _ = cluster.flotilla( 0, &words) => {}
         () = put => {}
         _ = join_all((0..ACCOUNTS / 2).map(write)) => {}
     }
-    let other = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    ask(&other, 0, &["restore", &folder]).await;
-    let client = Client::connect(other.seeds()).await.expect("the cluster answers");
+    let other = Cluster::start(one_node()).await;
+    other.flotilla(0, &["restore", &folder]).await;
+    let client = other.client().await;
     assert_eq!(money(&client).await, ACCOUNTS * DEPOSIT);
 }
 
@@ -201,50 +174,44 @@ async fn a_backup_under_load_succeeds_on_slow_links() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_equals_an_export() {
     let cluster = Cluster::start(Shape { groups: 2, ..Shape::default() }).await;
-    ask(&cluster, 0, &["space", "add", "billing", "--keys-max", "1000", "--access", "full"]).await;
-    let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
+    cluster.flotilla(0, &["space", "add", "billing", "--keys-max", "1000", "--access", "full"]).await;
+    let client = cluster.client().await;
     for space in ["default", "billing"] {
-        let client = client.space(space);
-        for number in 0..500_u32 {
+        let puts = (0..500_u32).map(|number| {
             let key = [&number.to_be_bytes()[..], b"\xff\n"].concat();
-            client.put(key, vec![b'v'; (number as usize * 37) % 3_000]).await.expect("written");
-        }
+            client::Operation::put(key, vec![b'v'; (number as usize * 37) % 3_000], WritePrecondition::Any)
+        });
+        assert!(client.space(space).batch(puts).await.iter().all(Result::is_ok));
     }
-    ask(&cluster, 0, &["kv", "put", "for a while", "v", "--ttl", "1h"]).await;
+    cluster.flotilla(0, &["kv", "put", "for a while", "v", "--ttl", "1h"]).await;
     for _ in 0..3 {
         client.put_next("jobs/", "job").await.expect("written");
     }
     client.delete("jobs/0000000003").await.expect("removed");
     client.delete("jobs/0000000002").await.expect("removed");
-    ask(&cluster, 0, &["space", "set", "billing", "--access", "read-only"]).await;
-    let folder = within(&cluster, "backup");
-    ask(&cluster, 0, &["backup", &folder]).await;
+    cluster.flotilla(0, &["space", "set", "billing", "--access", "read-only"]).await;
+    let folder = cluster.path("backup");
+    cluster.flotilla(0, &["backup", &folder]).await;
     assert_eq!(run(["backup", "check", &folder]).await.code(), Some(0));
     let spaces = ["default", "billing"];
-    let other =
-        Cluster::start(Shape { nodes: 1, groups: 3, settings: vec!["shards=24".into()], ..Shape::default() })
-            .await;
-    ask(&other, 0, &["restore", &folder]).await;
+    let other = Cluster::start(Shape { groups: 3, settings: vec!["shards=24".into()], ..one_node() }).await;
+    other.flotilla(0, &["restore", &folder]).await;
     for space in spaces {
         assert!(exported(&cluster, space).await == exported(&other, space).await, "{space} differs");
     }
-    let rules = |listed: Run| -> Value {
-        let listed: Value = serde_json::from_slice(&listed.stdout).expect("JSON was asked for");
-        let spaces = listed["spaces"].as_array().expect("a list");
-        assert!(spaces.iter().all(|space| space["name"] != "flotilla-restore"), "{listed}");
-        spaces.iter().find(|space| space["name"] == "billing").expect("it was restored").clone()
-    };
-    let billing = rules(ask(&other, 0, &["space", "list", "--output", "json"]).await);
+    let listed = other.cli().json("space list").await;
+    let spaces = listed["spaces"].as_array().expect("a list");
+    assert!(spaces.iter().all(|space| space["name"] != "flotilla-restore"), "{listed}");
+    let billing = spaces.iter().find(|space| space["name"] == "billing").expect("it was restored");
     assert_eq!((&billing["access"], &billing["keys_max"]), (&"read-only".into(), &1_000.into()));
-    let restored = Client::connect(other.seeds()).await.expect("the cluster answers");
+    let restored = other.client().await;
     assert_eq!(restored.put_next("jobs/", "job").await.expect("written").number, 4);
-    let full = ask(&other, 1, &["restore", &folder]).await;
-    assert!(full.stderr.contains("--into-existing"), "{}", full.stderr);
+    other.cli().run(&["restore", &folder]).await.expect(1, &["--into-existing"]);
     restored.put("kept", "v").await.expect("written");
-    ask(&other, 0, &["restore", &folder, "--into-existing"]).await;
+    other.flotilla(0, &["restore", &folder, "--into-existing"]).await;
     assert!(restored.get("kept").await.expect("read").is_some());
     damage(&Path::new(&folder).join("part-00001.gz"));
-    let restored = ask(&other, 1, &["restore", &folder, "--into-existing"]).await;
+    let restored = other.flotilla(1, &["restore", &folder, "--into-existing"]).await;
     for refused in [restored, run(["backup", "check", &folder]).await] {
         assert_eq!(refused.code(), Some(1));
         assert!(refused.stderr.contains("part-00001.gz is damaged"), "{}", refused.stderr);
@@ -271,7 +238,7 @@ async fn all_are_behind(cluster: &Cluster, leaders: &BTreeMap<u64, u64>) -> bool
 #[tokio::test(flavor = "multi_thread")]
 async fn former_leaders_are_passed_over() {
     let mut cluster = Cluster::start(Shape { nodes: 6, groups: 2, ..Shape::default() }).await;
-    let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
+    let client = cluster.client().await;
     client.put("k", "v").await.expect("written");
     for round in 0.. {
         let leaders = cluster.leaders().await;
@@ -286,7 +253,7 @@ async fn former_leaders_are_passed_over() {
         // All nodes hear with this who leads for the moment.
         cluster.change(Method::POST, "/v1/spaces", &format!(r#"{{"name":"round-{round}"}}"#)).await;
     }
-    ask(&cluster, 0, &["backup", &within(&cluster, "backup")]).await;
+    cluster.flotilla(0, &["backup", &cluster.path("backup")]).await;
 }
 
 fn damage(file: &Path) {
@@ -302,41 +269,35 @@ async fn backup_fails_fast_during_an_upgrade() {
     let nodes = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v1/nodes.tar.gz");
     let cluster = Cluster::restore(Shape::default(), nodes.as_ref()).await;
     let began = tokio::time::Instant::now();
-    let refused = ask(&cluster, 1, &["backup", &within(&cluster, "backup")]).await;
-    assert!(refused.stderr.contains("flotilla upgrade finish"), "{}", refused.stderr);
+    cluster.cli().run(&["backup", &cluster.path("backup")]).await.expect(1, &["flotilla upgrade finish"]);
     assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
 }
 
 /// A killed restore resumes when restarted, and a restore of another backup is rejected meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_restore_resumes() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
+    let cluster = Cluster::start(one_node()).await;
+    let client = cluster.client().await;
     let value = vec![b'v'; 1_000];
     let puts =
         (0..20_000).map(|number| client::Operation::put(number.to_string(), &value, WritePrecondition::Any));
     assert!(client.batch(puts).await.iter().all(Result::is_ok));
-    let [folder, later] = ["backup", "later"].map(|name| within(&cluster, name));
-    ask(&cluster, 0, &["backup", &folder]).await;
-    ask(&cluster, 0, &["backup", &later]).await;
-    let other = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let mut restoring = tokio::process::Command::new(tests::binary())
-        .args(["restore", &folder, "--nodes", &other.seeds().join(",")])
-        .kill_on_drop(true)
-        .spawn()
-        .expect("the binary can be started");
-    let restored = Client::connect(other.seeds()).await.expect("the cluster answers");
+    let [folder, later] = ["backup", "later"].map(|name| cluster.path(name));
+    cluster.flotilla(0, &["backup", &folder]).await;
+    cluster.flotilla(0, &["backup", &later]).await;
+    let other = Cluster::start(one_node()).await;
+    let mut restoring = other.cli().spawn(&["restore", &folder]);
+    let restored = other.client().await;
     eventually("some keys are restored", || async {
         let page = restored.scan(client::Range::default()).next_page().await.ok()??;
         (!page.records.is_empty()).then_some(())
     })
     .await;
     restoring.kill().await.expect("a child of ours can be killed");
-    let begun = ask(&other, 0, &["space", "list"]).await;
+    let begun = other.flotilla(0, &["space", "list"]).await;
     if String::from_utf8_lossy(&begun.stdout).contains("flotilla-restore") {
-        let refused = ask(&other, 1, &["restore", &later]).await;
-        assert!(refused.stderr.contains("another backup"), "{}", refused.stderr);
-        ask(&other, 0, &["restore", &folder]).await;
+        other.cli().run(&["restore", &later]).await.expect(1, &["another backup"]);
+        other.flotilla(0, &["restore", &folder]).await;
     }
     assert!(exported(&cluster, "default").await == exported(&other, "default").await);
 }
@@ -345,32 +306,23 @@ async fn a_killed_restore_resumes() {
 /// is not used as a base after the next backup, and is removed in its turn.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_clock_that_is_ahead_decides_nothing() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let folder = within(&cluster, "backups");
+    let cluster = Cluster::start(one_node()).await;
+    let folder = cluster.path("backups");
     let nightly = ["backup", &folder, "--dated", "--since", "last", "--keep", "2", "--output", "json"];
     let place = |stdout: &[u8]| {
         serde_json::from_slice::<Value>(stdout).unwrap()["folder"].as_str().unwrap().to_owned()
     };
     let clock = tests::WallClock::new(cluster.directory(), "backup");
     clock.set(10 * 365 * 86_400_000);
-    let mut ahead = tokio::process::Command::new(tests::binary());
-    let ahead = ahead
-        .args(nightly)
-        .args(["--nodes", &cluster.seeds()[0]])
-        .envs(clock.program().environment)
-        .output()
-        .await
-        .unwrap();
-    let stderr = String::from_utf8_lossy(&ahead.stderr);
-    assert!(ahead.status.success() && stderr.contains("ahead of the nodes' clocks"), "{stderr}");
-    let (first, second) = (place(&ahead.stdout), place(&ask(&cluster, 0, &nightly).await.stdout));
+    let ahead = output(cluster.cli().command(&nightly).envs(clock.program().environment)).await;
+    let ahead = ahead.expect(0, &["ahead of the nodes' clocks"]);
+    let (first, second) = (place(&ahead.stdout), place(&cluster.flotilla(0, &nightly).await.stdout));
     assert!(first < second, "{first} {second}");
 
     std::fs::rename(&second, Path::new(&folder).join("2099-01-01T03-00-00Z")).unwrap();
-    let third = place(&ask(&cluster, 0, &nightly).await.stdout);
-    let fourth = place(&ask(&cluster, 0, &nightly).await.stdout);
-    let listed: Value =
-        serde_json::from_slice(&run(["backup", "list", &folder, "--output", "json"]).await.stdout).unwrap();
+    let third = place(&cluster.flotilla(0, &nightly).await.stdout);
+    let fourth = place(&cluster.flotilla(0, &nightly).await.stdout);
+    let listed = run(["backup", "list", &folder, "--output", "json"]).await.json();
     let backups = listed["backups"].as_array().unwrap();
     assert_eq!(
         backups.iter().map(|backup| backup["folder"].as_str().unwrap()).collect::<Vec<_>>(),

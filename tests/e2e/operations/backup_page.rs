@@ -1,9 +1,7 @@
 //! `docs/backup.md` on a cluster with TLS and tokens.
 
-use std::path::Path;
-use tests::{Cluster, Shape, TEST_TIMEOUT, eventually};
-use tokio::process::Command;
-use tokio::time::timeout;
+use crate::support::{RunExt, Shell, one_node};
+use tests::{Cluster, eventually};
 
 const PAGE: &str = include_str!("../../../docs/backup.md");
 
@@ -13,37 +11,21 @@ fn blocks() -> impl Iterator<Item = &'static str> {
     fenced.filter_map(|block| block.strip_prefix("sh\n").or_else(|| block.strip_prefix("bash\n")))
 }
 
-/// A shell in `directory` that finds the binary under test as `flotilla`.
-fn shell(directory: &Path, script: &str) -> Command {
-    let path = format!("{}:{}", directory.join("bin").display(), std::env::var("PATH").unwrap_or_default());
-    let mut bash = Command::new("bash");
-    bash.args(["-ec", script]).env("PATH", path).current_dir(directory).kill_on_drop(true);
-    bash
-}
-
 /// The page's commands work as written, the nightly backup with a token that can change nothing, and that backup restores.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_backup_page_is_true_with_tls_and_tokens() {
-    let mut cluster = Cluster::prepare(&Shape { nodes: 1, ..Shape::default() });
+    let mut cluster = Cluster::prepare(&one_node());
     let (directory, address) = (cluster.directory().to_owned(), cluster.seeds().remove(0));
-    std::fs::create_dir(directory.join("bin")).unwrap();
-    std::os::unix::fs::symlink(tests::binary(), directory.join("bin/flotilla")).unwrap();
+    let shell = || Shell::new(&directory, &address);
+    let admin = shell()
+        .with_variable("FLOTILLA_CA_FILE", "certs/authority.pem")
+        .with_variable("FLOTILLA_TOKEN_FILE", "first-token");
     let as_admin = async |script: &str| {
-        let mut bash = shell(&directory, script);
-        bash.env("FLOTILLA_NODES", &address)
-            .env("FLOTILLA_CA_FILE", "certs/authority.pem")
-            .env("FLOTILLA_TOKEN_FILE", "first-token");
-        let output = timeout(TEST_TIMEOUT, bash.output())
-            .await
-            .unwrap_or_else(|_| panic!("timed out: {script}"))
-            .unwrap();
-        match output.status.success() {
-            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-            false => Err(format!("{script}: {}", String::from_utf8_lossy(&output.stderr))),
-        }
+        let ran = admin.run(script).await;
+        if ran.status.success() { Ok(ran.text()) } else { Err(format!("{script}: {}", ran.stderr)) }
     };
-    let setup = "flotilla cert certs n1=127.0.0.1; flotilla token first --to first-token";
-    assert!(shell(&directory, setup).output().await.unwrap().status.success());
+
+    shell().text("flotilla cert certs n1=127.0.0.1; flotilla token first --to first-token").await;
     let node = cluster.node(1);
     node.set("tls.mode=required");
     node.set("access.tokens=required");
@@ -62,8 +44,7 @@ async fn the_backup_page_is_true_with_tls_and_tokens() {
     for block in blocks() {
         // The worker stays in the foreground, and has only the nodes and what its command line gives it.
         if block.contains(" worker --env ") {
-            let mut bash = shell(&directory, &format!("exec {block}"));
-            worker = Some(bash.env("FLOTILLA_NODES", &address).spawn().unwrap());
+            worker = Some(shell().command(&format!("exec {block}")).spawn().unwrap());
         } else {
             as_admin(block).await.unwrap();
         }

@@ -1,14 +1,13 @@
 //! Observability: metrics with their dashboards and alerts, the health commands, the slow request log, and service manager
 //! notifications.
 
+use crate::support::{Api, ClusterExt, Connection, NodeExt, one_node, start_with_service, until};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::time::Duration;
-use tests::{Cluster, Node, Ports, Program, Shape, TEST_TIMEOUT, eventually, http, run};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tests::{Cluster, Ports, Program, Shape, TEST_TIMEOUT, eventually, http, run};
 
 /// Where the dashboards and rules lie.
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy");
@@ -32,13 +31,10 @@ fn series(text: &str) -> BTreeSet<&str> {
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboards_and_alerts_name_what_is_there() {
     // One service with a listener: the others have no listener metrics.
-    let listen_setting = format!("services.sample.listen={}", Ports::take(1).address(0));
-    let settings = vec!["services.sample.enabled=true".to_owned(), listen_setting];
-    let cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
+    let (cluster, _) = start_with_service(one_node(), "sample").await;
     let mut pages = String::new();
     for path in ["/metrics", "/v1/services/metrics"] {
-        let answer = http().get(format!("http://{}{path}", cluster.nodes()[0].http())).send().await;
-        pages += &answer.expect("the node answers").text().await.expect("text");
+        pages += &cluster.api(1).page(path).await;
     }
     let samples = pages.lines().filter(|line| !line.starts_with('#'));
     let there: BTreeSet<&str> = samples.filter_map(|line| line.split(['{', ' ']).next()).collect();
@@ -60,8 +56,8 @@ async fn dashboards_and_alerts_name_what_is_there() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_doctor_finds_who_is_missing() {
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
-    let nodes = cluster.seeds().join(",");
-    let examine = async || run(["doctor", "--nodes", &nodes, "--output", "json"]).await;
+    let cli = cluster.cli();
+    let examine = || cli.run("doctor --output json");
     let findings = |run: &tests::Run| -> Vec<Value> {
         let lines = run.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
         lines.map(|line| serde_json::from_slice(line).expect("an object a line")).collect()
@@ -141,23 +137,19 @@ async fn the_doctor_looks_at_a_machine() {
 #[tokio::test(flavor = "multi_thread")]
 async fn top_shows_the_load() {
     let cluster = Cluster::start(Shape::default()).await;
-    let (nodes, url) = (cluster.seeds().join(","), format!("http://{}/v1/kv/hot", cluster.nodes()[0].http()));
-    let shard = {
-        assert_eq!(http().put(&url).body("x").send().await.expect("answered").status(), 201);
-        cluster.shard_of("hot").await
-    };
+    let (api, cli) = (cluster.api(1), cluster.cli());
+    api.send("PUT /v1/kv/hot", "x").await.expect(201);
+    let shard = cluster.shard_of("hot").await;
     let picture = eventually("the load is seen", async || {
         let writing = async {
             loop {
-                http().put(&url).body("x").send().await.expect("answered");
+                api.send("PUT /v1/kv/hot", "x").await;
             }
         };
-        let shown = tokio::select! {
-            shown = run(["top", "--once", "--interval", "500ms", "--output", "json", "--nodes", &nodes]) => shown,
-            () = writing => unreachable!("it writes until it is dropped"),
+        let picture = tokio::select! {
+        shown = cli.json("top --once --interval 500ms") => shown,
+        () = writing => unreachable!("it writes until it is dropped"),
         };
-        assert_eq!(shown.code(), Some(0), "{}", shown.stderr);
-        let picture: Value = serde_json::from_slice(&shown.stdout).expect("an object");
         (picture["shards"][0]["id"] == shard).then_some(picture)
     })
     .await;
@@ -171,11 +163,11 @@ async fn top_shows_the_load() {
 /// A request that waits for changes is counted, but has no latency and is not logged as slow.
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_requests_are_not_slow() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let cluster = Cluster::start(one_node()).await;
     let node = &cluster.nodes()[0];
     for route in ["/v1/watch", "/v1/spaces/{space}/watch"] {
-        get_text(node.http(), &(route.replace("{space}", "default") + "?key=k&wait=1500")).await;
-        let page = get_text(node.http(), "/metrics").await;
+        node.api().page(&(route.replace("{space}", "default") + "?key=k&wait=1500")).await;
+        let page = node.api().page("/metrics").await;
         assert!(page.contains(&format!(r#"requests_total{{route="{route}",method="GET",status="200"}} 1"#)));
         assert!(page.contains(&format!(r#"request_seconds_count{{route="{route}"}} 0"#)));
     }
@@ -185,24 +177,22 @@ async fn waiting_requests_are_not_slow() {
 /// The endpoints count requests, errors and latencies by operation; a name that a client makes up gets no series.
 #[tokio::test(flavor = "multi_thread")]
 async fn endpoints_count_their_operations() {
-    let ports = Ports::take(5);
-    let settings = ["redis", "kafka", "s3", "consul", "web"].iter().zip(0..).flat_map(|(name, port)| {
-        [format!("services.{name}.enabled=true"), format!("services.{name}.listen={}", ports.address(port))]
-    });
-    let cluster = Cluster::start(Shape { nodes: 1, settings: settings.collect(), ..Shape::default() }).await;
+    let mut cluster = Cluster::prepare(&one_node());
+    let addresses = ["redis", "kafka", "s3", "consul", "web"].map(|service| cluster.node(1).enable(service));
+    cluster.start_all().await;
     let redis = b"SET a b\r\nINCR a\r\nGET a\r\nGET a\r\nBLPOP list 0.01\r\nPING\r\nMADEUP\r\n";
     // ApiVersions, in version 0 and in a version that does not exist.
     let kafka = [0, 99].map(|version| [0, 0, 0, 10, 0, 18, 0, version, 0, 0, 0, 1, 0, 0]).concat();
     let mut connections = Vec::new();
     for (port, requests) in [(0, &redis[..]), (1, &kafka)] {
-        let mut connection = TcpStream::connect(ports.address(port)).await.expect("the node listens");
-        connection.write_all(requests).await.expect("the requests are sent");
+        let mut connection = Connection::open(&addresses[port]).await;
+        connection.write(requests).await;
         connections.push(connection);
     }
     for (port, path) in
         [(2, "/"), (2, "/B_/key"), (3, "/v1/kv/a"), (3, "/v1/kv/a?index=9&wait=10ms"), (4, "/")]
     {
-        get_text(&ports.address(port), path).await;
+        Api::new(&addresses[port]).get(path).await;
     }
     for (service, operation, counts) in [
         ("redis", "get", [2, 0, 2]),
@@ -220,35 +210,27 @@ async fn endpoints_count_their_operations() {
             let line = format!(
                 "flotilla_service_{name}{{service=\"{service}\",operation=\"{operation}\"}} {count}\n"
             );
-            let page = || get_text(cluster.nodes()[0].http(), "/v1/services/metrics");
-            eventually(&line, async || page().await.contains(&line).then_some(())).await;
+            until(&line, async || cluster.api(1).page("/v1/services/metrics").await.contains(&line)).await;
         }
     }
-}
-
-async fn get_text(address: &str, path: &str) -> String {
-    let response = http().get(format!("http://{address}{path}")).send().await;
-    response.expect("the node answers").text().await.expect("text")
 }
 
 /// A slow request is named in the log by its id, with the stage that took the time.
 #[tokio::test(flavor = "multi_thread")]
 async fn slow_requests_are_named() {
     const ID: &str = "00112233445566778899aabbccddeeff";
-    let shape = Shape { nodes: 1, settings: vec!["http.slow_ms=50".to_owned()], ..Shape::default() };
+    let shape = Shape { settings: vec!["http.slow_ms=50".to_owned()], ..one_node() };
     let cluster = Cluster::start(shape).await;
     let node = &cluster.nodes()[0];
-    let mut wire = TcpStream::connect(node.http()).await.expect("the node listens");
+    let mut wire = Connection::open(node.http()).await;
     let head = format!(
         "PUT /v1/kv/late HTTP/1.1\r\nhost: {}\r\nflotilla-request-id: {ID}\r\ncontent-length: 2\r\n\r\na",
         node.http()
     );
-    wire.write_all(head.as_bytes()).await.expect("taken");
+    wire.write(head.as_bytes()).await;
     tokio::time::sleep(Duration::from_millis(60)).await;
-    wire.write_all(b"b").await.expect("taken");
-    let mut answer = [0; 12];
-    wire.read_exact(&mut answer).await.expect("an answer");
-    assert_eq!(&answer, b"HTTP/1.1 201");
+    wire.write(b"b").await;
+    assert_eq!(wire.status().await, 201);
     let line = eventually("the log names it", async || {
         node.log()
             .lines()
@@ -262,8 +244,8 @@ async fn slow_requests_are_named() {
 /// A service manager that asks for notifications gets them when the node has started and when it stops.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_service_manager_is_notified() {
-    let (ports, scratch) = (Ports::take(2), tempfile::tempdir().expect("a directory"));
-    let socket = scratch.path().join("notify");
+    let mut cluster = Cluster::prepare(&one_node());
+    let socket = cluster.path("notify");
     let listener = UnixDatagram::bind(&socket).expect("a socket");
     listener.set_read_timeout(Some(TEST_TIMEOUT)).expect("a time");
     let receive = || {
@@ -271,19 +253,11 @@ async fn the_service_manager_is_notified() {
         let length = listener.recv(&mut news).expect("news in time");
         String::from_utf8_lossy(&news[..length]).into_owned()
     };
-    let settings = [
-        format!("data={}", scratch.path().join("data").display()),
-        format!("http_listen={}", ports.address(0)),
-        format!("peer_listen={}", ports.address(1)),
-    ];
-    let args = settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]).collect();
-    let environment = vec![("NOTIFY_SOCKET".to_owned(), socket.display().to_string())];
-    let program = Program { environment, ..Program::default() };
-    let mut node = Node::new(1, args, ports.address(0), scratch.path().join("log")).run_by(program);
+    let (node, environment) = (cluster.node(1), vec![("NOTIFY_SOCKET".to_owned(), socket)]);
+    node.exchange(Program { environment, ..Program::default() });
     node.start();
-    assert_eq!(receive(), format!("READY=1\nSTATUS=serves clients at {}", ports.address(0)));
-    let answer = http().get(format!("http://{}/healthz", ports.address(0))).send().await;
-    assert_eq!(answer.expect("it answers by then").status(), 200);
+    assert_eq!(receive(), format!("READY=1\nSTATUS=serves clients at {}", node.http()));
+    node.api().get("/healthz").await.expect(200);
     assert!(node.stop().await.success(), "{}", node.log_end());
     assert_eq!(receive(), "STOPPING=1");
 }

@@ -4,13 +4,14 @@
 //! The disks are in-memory file systems, mounted where only the nodes see them. If mounting is not permitted, the tests say
 //! so and skip.
 
+use crate::support::{ClusterExt, RunExt, one_node, until};
 use reqwest::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use tests::{Cluster, Shape, SmallDisks, TEST_TIMEOUT, eventually, http, run};
+use tests::{Cluster, Shape, SmallDisks, TEST_TIMEOUT, eventually, run};
 use tokio::time::Instant;
 
 const KIB: usize = 1 << 10;
@@ -32,19 +33,16 @@ fn value(key: &str, length: usize) -> Vec<u8> {
     key.bytes().cycle().take(length).collect()
 }
 
-async fn ask(cluster: &Cluster, method: Method, key: &str, body: Vec<u8>) -> Option<(u16, Value)> {
-    let address = cluster.nodes()[0].http();
-    let request = http().request(method, format!("http://{address}/v1/kv/{key}?timeout=8000")).body(body);
-    let response = request.send().await.ok()?;
-    let (status, body) = (response.status().as_u16(), response.bytes().await.ok()?);
-    Some((status, serde_json::from_slice(&body).unwrap_or_default()))
+async fn ask(cluster: &Cluster, method: Method, key: &str, body: &[u8]) -> Option<(u16, Value)> {
+    let reply = cluster.api(1).try_send(&format!("{method} /v1/kv/{key}?timeout=8000"), body).await?;
+    Some((reply.status, reply.json()))
 }
 
 impl Known {
     /// Puts a value and notes it where it was acknowledged.
     async fn put(&mut self, cluster: &Cluster, key: &str, length: usize) -> Option<(u16, Value)> {
         let body = value(key, length);
-        let answer = ask(cluster, Method::PUT, key, body.clone()).await;
+        let answer = ask(cluster, Method::PUT, key, &body).await;
         match answer.as_ref().map(|(status, _)| *status) {
             Some(200 | 201 | 204) => drop(self.0.insert(key.into(), body)),
             // It may stand or not.
@@ -75,7 +73,7 @@ impl Known {
     }
 
     async fn delete(&mut self, cluster: &Cluster, key: &str) {
-        let answer = ask(cluster, Method::DELETE, key, Vec::new()).await;
+        let answer = ask(cluster, Method::DELETE, key, b"").await;
         assert!(matches!(answer, Some((204, _))), "{key}: {answer:?}\n{}", cluster.nodes()[0].log_end());
         self.0.remove(key);
     }
@@ -83,11 +81,10 @@ impl Known {
     /// All that was acknowledged is there, as it was.
     async fn check(&self, cluster: &Cluster) {
         for (key, value) in &self.0 {
-            let address = cluster.nodes()[0].http();
-            let response =
-                http().get(format!("http://{address}/v1/kv/{key}")).send().await.expect("an answer");
-            assert_eq!(response.status().as_u16(), 200, "{key}");
-            assert!(response.bytes().await.expect("a body") == *value, "{key} is another");
+            assert!(
+                cluster.api(1).get(&format!("/v1/kv/{key}")).await.expect(200).body == *value,
+                "{key} is another"
+            );
         }
     }
 
@@ -115,15 +112,17 @@ impl Known {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_fills_its_disk() {
     let Some(disks) = SmallDisks::mount(&["n1"], 48) else { return println!("{SKIPPED}") };
-    let mut cluster = Cluster::start(Shape { nodes: 1, program: disks.program(), ..Shape::default() }).await;
+    let mut cluster = Cluster::start(Shape { program: disks.program(), ..one_node() }).await;
     let mut known = Known::default();
     for round in 0..3 {
         let count = known.fill(&cluster, &format!("r{round}")).await;
         assert!(count >= 20, "round {round}: {count} values");
         known.check(&cluster).await;
-        let address = cluster.nodes()[0].http().to_owned();
-        let put = run(["kv", "--nodes", &address, "put", "more", "than there is room for"]).await;
-        assert!(put.code() == Some(1) && put.stderr.contains("disk is full at /"), "{put:?}");
+        cluster
+            .cli()
+            .run(&["kv", "put", "more", "than there is room for"])
+            .await
+            .expect(1, &["disk is full at /"]);
         let status = cluster.nodes()[0].get_json("/v1/status").await.expect("a status");
         assert!(
             status["refuses_data"][0].as_str().is_some_and(|why| why.contains("disk is full")),
@@ -147,7 +146,7 @@ async fn a_node_fills_its_disk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_survives_another_program_filling_its_disk() {
     let Some(disks) = SmallDisks::mount(&["n1"], 64) else { return println!("{SKIPPED}") };
-    let mut cluster = Cluster::start(Shape { nodes: 1, program: disks.program(), ..Shape::default() }).await;
+    let mut cluster = Cluster::start(Shape { program: disks.program(), ..one_node() }).await;
     let mut known = Known::default();
     for number in 0..20 {
         let answer = known.put(&cluster, &format!("k{number}"), VALUE_BYTES).await;
@@ -172,19 +171,15 @@ async fn a_node_survives_another_program_filling_its_disk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_survives_without_inodes() {
     let Some(disks) = SmallDisks::mount(&["n1"], 512) else { return println!("{SKIPPED}") };
-    let mut cluster = Cluster::start(Shape { nodes: 1, program: disks.program(), ..Shape::default() }).await;
+    let mut cluster = Cluster::start(Shape { program: disks.program(), ..one_node() }).await;
     let (mut known, address) = (Known::default(), cluster.nodes()[0].http().to_owned());
     let most = disks.take_inodes("n1/most", 200);
-    eventually("the log warns", || {
-        std::future::ready(cluster.nodes()[0].log().contains("running out of inodes").then_some(()))
-    })
-    .await;
+    until("the log warns", async || cluster.nodes()[0].log().contains("running out of inodes")).await;
     for command in ["status", "doctor"] {
         let ended = run([command, "--nodes", &address]).await;
         assert!(String::from_utf8_lossy(&ended.stdout).contains("running out of inodes"), "{ended:?}");
     }
-    let metrics = http().get(format!("http://{address}/metrics")).send().await.expect("an answer");
-    assert!(metrics.text().await.expect("a page").contains("flotilla_disk_low 1"));
+    assert!(cluster.api(1).page("/metrics").await.contains("flotilla_disk_low 1"));
     for number in 0..20 {
         let answer = known.put(&cluster, &format!("k{number}"), VALUE_BYTES).await;
         assert!(matches!(answer, Some((201, _))), "{answer:?}");
@@ -246,7 +241,7 @@ async fn write(cluster: &Cluster, writer: usize, done: &AtomicBool, taken: &Atom
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_while_the_disk_fills_and_empties() {
     let Some(disks) = SmallDisks::mount(&["n1"], 96) else { return println!("{SKIPPED}") };
-    let cluster = Cluster::start(Shape { nodes: 1, program: disks.program(), ..Shape::default() }).await;
+    let cluster = Cluster::start(Shape { program: disks.program(), ..one_node() }).await;
     let (done, taken) = (AtomicBool::new(false), [const { AtomicU64::new(0) }; 4]);
     let counts = || taken.each_ref().map(|taken| taken.load(Ordering::Relaxed));
     let filling = async {

@@ -1,6 +1,7 @@
 //! Data stored by an earlier release survives an upgrade.
 
-use tests::{Cluster, Shape, run};
+use crate::support::ClusterExt;
+use tests::{Cluster, Shape};
 
 /// Three nodes' data directories as the first released build left them, and what it exported of them then.
 const NODES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v1/nodes.tar.gz");
@@ -10,7 +11,5 @@ const KEYS: &str = include_str!("../../golden/v1/export.jsonl");
 #[tokio::test]
 async fn the_first_format_opens_whole() {
     let cluster = Cluster::restore(Shape::default(), NODES.as_ref()).await;
-    let export = run(["kv", "--nodes", &cluster.seeds().join(","), "export", "--format", "jsonl", "-"]).await;
-    assert_eq!(export.code(), Some(0), "{}", export.stderr);
-    assert_eq!(String::from_utf8_lossy(&export.stdout), KEYS);
+    assert_eq!(cluster.cli().text("kv export --format jsonl -").await, KEYS);
 }

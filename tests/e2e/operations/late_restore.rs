@@ -1,11 +1,9 @@
 //! A backup that is a year old: everything keeps the time that it had left.
 
-use crate::operations::backup::{ask, within};
-use client::{Client, Range};
+use crate::support::{ClusterExt, NodeExt, Payload, RedisConnection, Reply, one_node, until};
+use client::Range;
 use serde_json::{Value, json};
-use tests::{Cluster, Ports, Shape, WallClock, eventually, http};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
+use tests::{Cluster, eventually};
 
 const DAY_MS: i64 = 86_400_000;
 const AGE_MS: i64 = 365 * DAY_MS;
@@ -21,35 +19,20 @@ struct Site {
 
 impl Site {
     fn prepare() -> Self {
-        let ports = Ports::take(2);
-        let (redis, pubsub) = (ports.address(0), ports.address(1));
-        let stores =
-            ["logs", "metrics"].map(|it| [format!("{it}.seal_age_ms=200"), format!("{it}.record_own=false")]);
-        let doors = [("redis", &redis), ("pubsub", &pubsub)]
-            .map(|(it, address)| [format!("{it}.enabled=true"), format!("{it}.listen={address}")]);
-        let others = ["metrics.hour_days=30", "bus.enabled=true"].map(str::to_owned);
-        let settings = stores.into_iter().chain(doors).chain([others]).flatten();
-        let settings = settings.map(|setting| format!("services.{setting}")).collect();
-        Self {
-            cluster: Cluster::prepare(
-                &Shape { nodes: 1, settings, ..Shape::default() }.with_fast_elections(),
-            ),
-            redis,
+        let mut cluster = Cluster::prepare(&one_node().with_fast_elections());
+        let node = cluster.node(1);
+        for setting in
+            ["logs.seal_age_ms=200", "metrics.seal_age_ms=200", "metrics.hour_days=30", "bus.enabled=true"]
+        {
+            node.set(&format!("services.{setting}"));
         }
+        let [redis, _] = ["redis", "pubsub"].map(|service| node.enable(service));
+        Self { cluster, redis }
     }
 
     /// Sends a request such as `PUT /v1/kv/a`, which must succeed.
-    async fn send(&self, line: &str, body: impl ToString) -> String {
-        let (method, path) = line.split_once(' ').expect("a method and a path");
-        let request = http()
-            .request(method.parse().expect("a method"), format!("http://{}{path}", self.cluster.seeds()[0]));
-        let body = body.to_string();
-        let kind = if body.starts_with('{') { "application/json" } else { "text/plain" };
-        let response =
-            request.header("content-type", kind).body(body).send().await.expect("the node answers");
-        let (status, text) = (response.status(), response.text().await.expect("text"));
-        assert!(status.is_success(), "{line}: {status} {text}");
-        text
+    async fn send(&self, line: &str, body: impl Payload) -> Reply {
+        self.cluster.api(1).call(line, body).await
     }
 
     async fn json(&self, path: &str) -> Value {
@@ -57,16 +40,11 @@ impl Site {
     }
 
     async fn redis(&self, command: &str) -> String {
-        let connect = async || TcpStream::connect(&self.redis).await.ok();
-        let (mut stream, mut reply) =
-            (BufReader::new(eventually("Redis listens", connect).await), String::new());
-        stream.write_all(format!("{command}\r\n").as_bytes()).await.expect("sent");
-        stream.read_line(&mut reply).await.expect("a reply");
-        reply.trim_end().to_owned()
+        RedisConnection::open(&self.redis).await.call(command).await
     }
 
     async fn now_ms(&self) -> i64 {
-        let client = Client::connect(self.cluster.seeds()).await.expect("the cluster answers");
+        let client = self.cluster.client().await;
         client.time().await.expect("the time").agreed_unix_ms().cast_signed()
     }
 
@@ -74,7 +52,7 @@ impl Site {
     async fn record(&self, name: &str, segments: usize) -> i64 {
         self.send("POST /v1/logs?program=shop", format!("{name}\n")).await;
         self.send("POST /v1/metrics/import", format!("{name} 1\n")).await;
-        let client = Client::connect(self.cluster.seeds()).await.expect("the cluster answers");
+        let client = self.cluster.client().await;
         eventually("both are sealed", async || {
             let keys =
                 client.space("flotilla-telemetry").scan(Range::default()).collect(usize::MAX).await.ok()?;
@@ -89,7 +67,7 @@ impl Site {
     /// Whether it has the line, and the sample, that were recorded before `time_ms`.
     async fn has_recorded(&self, name: &str, time_ms: i64) -> [bool; 2] {
         let lines =
-            ask(&self.cluster, 0, &["logs", "--raw", "--program", "shop", "--since", "500d"]).await.stdout;
+            self.cluster.flotilla(0, &["logs", "--raw", "--program", "shop", "--since", "500d"]).await.stdout;
         let query = format!(
             "/v1/metrics/api/v1/query?query=last_over_time({name}[1h])&time={}",
             time_ms / 1_000 + 60
@@ -149,34 +127,28 @@ impl Site {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_year_in_a_backup_ages_nothing() {
     let (mut source, mut new, mut existing) = (Site::prepare(), Site::prepare(), Site::prepare());
-    let clock = WallClock::new(source.cluster.directory(), "source");
-    clock.set(-AGE_MS - STALE_MS);
-    source.cluster.node(1).exchange(clock.program());
+    let clock = source.cluster.shift_clock(1, -AGE_MS - STALE_MS);
     tokio::join!(source.cluster.start_all(), new.cluster.start_all(), existing.cluster.start_all());
     let stale_ms = source.record("stale", 2).await;
     // After downtime, the source's retention waits for a day.
     source.cluster.kill_all().await;
     clock.set(-AGE_MS);
     source.cluster.start_all().await;
-    eventually("the time of day is corrected", async || {
-        (source.now_ms().await > stale_ms + DAY_MS).then_some(())
-    })
-    .await;
+    until("the time of day is corrected", async || source.now_ms().await > stale_ms + DAY_MS).await;
     let fresh_ms = source.record("fresh", 4).await;
     source.produce("orders", DAY_MS).await;
     source.send("PUT /v1/files/transfers/a", "a file").await;
     let upload =
         source.send("POST /v1/files/-/uploads", json!({"path": "transfers/b", "size": 9, "name": "b"})).await;
-    let upload: Value = serde_json::from_str(&upload).expect("JSON");
-    let upload = format!("/v1/files/-/uploads/{}", upload["id"].as_str().expect("an id"));
+    let upload = format!("/v1/files/-/uploads/{}", upload.json()["id"].as_str().expect("an id"));
     assert_eq!(source.redis(&format!("SET session 1 PX {DAY_MS}")).await, "+OK");
-    let backup = within(&source.cluster, "backup");
-    ask(&source.cluster, 0, &["backup", &backup]).await;
+    let backup = source.cluster.path("backup");
+    source.cluster.flotilla(0, &["backup", &backup]).await;
     let backed_up_ms = source.json("/v1/services/time").await["latest_ms"].as_i64().expect("a time");
     source.cluster.kill_all().await;
 
     let into_new = async {
-        ask(&new.cluster, 0, &["restore", &backup]).await;
+        new.cluster.flotilla(0, &["restore", &backup]).await;
         let time_ms = new.json("/v1/services/time").await["latest_ms"].as_i64().expect("a time");
         assert!((time_ms - backed_up_ms).abs() < DAY_MS, "{time_ms} does not continue {backed_up_ms}");
         new.assert_restored(&upload).await;
@@ -185,7 +157,7 @@ async fn a_year_in_a_backup_ages_nothing() {
     let into_existing = async {
         // This starts its own clock.
         existing.now_ms().await;
-        ask(&existing.cluster, 0, &["restore", &backup, "--into-existing"]).await;
+        existing.cluster.flotilla(0, &["restore", &backup, "--into-existing"]).await;
         existing.cluster.kill_all().await;
         existing.cluster.start_all().await;
         let is_expired =

@@ -1,9 +1,10 @@
 //! The nodes' logs after failures.
 
+use crate::support::{ClusterExt, until};
 use reqwest::Method;
 use std::collections::BTreeSet;
 use std::path::Path;
-use tests::{Cluster, Shape, eventually, http, run};
+use tests::{Cluster, Shape, run};
 
 /// What only `Debug` output and openraft's types contain.
 const DUMP_MARKS: [&str; 8] = ["Some(", "=None", "Ok(", "Err(", "Id(", " { ", "openraft", "log_id"];
@@ -34,11 +35,11 @@ async fn logs_name_leaders_and_hold_no_dumps() {
     cluster.owner(0).await;
 
     let suspended = cluster.leader(1).await;
-    let url = format!("http://{}/v1/kv/k", cluster.node(suspended).http());
+    let api = cluster.api(suspended);
     // Keeps the disk busy, so that the suspension is likely to fall into a sync. The writes themselves may fail.
     let writer = tokio::spawn(async move {
         loop {
-            drop(http().put(&url).body("v").send().await);
+            api.try_send("PUT /v1/kv/k", "v").await;
         }
     });
     let successors = |cluster: &Cluster| {
@@ -51,8 +52,8 @@ async fn logs_name_leaders_and_hold_no_dumps() {
     cluster.change(Method::PUT, "/v1/cluster/nodes", r#"{"dead_after_ms":60000}"#).await;
     cluster.node(suspended).signal("STOP");
     let began = tokio::time::Instant::now();
-    eventually("a successor is logged, and the suspension has lasted", || {
-        std::future::ready((successors(&cluster) > before && began.elapsed().as_secs() >= 2).then_some(()))
+    until("a successor is logged, and the suspension has lasted", async || {
+        successors(&cluster) > before && began.elapsed().as_secs() >= 2
     })
     .await;
     cluster.node(suspended).signal("CONT");
@@ -62,10 +63,10 @@ async fn logs_name_leaders_and_hold_no_dumps() {
     cluster.start_all().await;
     cluster.join(4, &[1]).await;
     let nodes = cluster.node(1).http().to_owned();
-    eventually("n3 is drained and removed", async || {
+    until("n3 is drained and removed", async || {
         run(["node", "drain", "3", "--nodes", &nodes]).await;
         let removed = run(["node", "remove", "3", "--nodes", &nodes]).await;
-        (removed.code() == Some(0) || cluster.nodes()[2].log().contains("was removed")).then_some(())
+        removed.code() == Some(0) || cluster.nodes()[2].log().contains("was removed")
     })
     .await;
     assert_eq!(cluster.node(3).ended().await.code(), Some(3));

@@ -1,9 +1,10 @@
 //! A node with a memory limit that comes back after its data was overwritten.
 
+use crate::support::ClusterExt;
 use client::{Client, Operation, WritePrecondition};
 use serde_json::Value;
 use std::ops::Range;
-use tests::{Cluster, Node, Shape, TEST_TIMEOUT, eventually, http};
+use tests::{Cluster, Node, Shape, eventually, http};
 
 /// The limited node holds 160 MiB: twice that does not fit beside what it needs anyway.
 const SMALL: u64 = 3;
@@ -67,8 +68,7 @@ async fn a_follower_rejoins_within_its_memory_limit() {
     let mut cluster = Cluster::prepare(&Shape { settings, ..Shape::default() });
     cluster.node(SMALL).set(&format!("memory_bytes_max={LIMIT_BYTES}"));
     cluster.start_all().await;
-    let client = Client::builder().seeds(cluster.seeds()).deadline(TEST_TIMEOUT).connect().await;
-    let client = client.expect("a cluster that is ready");
+    let client = cluster.patient_client().await;
     // Without it the limit holds only while the CPUs are not busy.
     let environment = std::fs::read_to_string(format!("/proc/{}/environ", cluster.node(SMALL).process_id()));
     assert!(environment.expect("the node runs").contains("MIMALLOC_PURGE_DELAY="));

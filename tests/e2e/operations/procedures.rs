@@ -9,14 +9,15 @@ mod installation;
 mod kinds;
 mod ledger;
 mod nodes;
-pub mod s3_client;
+
 mod shortages;
 mod upgrade;
 
-use installation::{Installation, rounds};
+use crate::support::one_node;
+use installation::Installation;
 use ledger::Ledger;
 use std::collections::BTreeSet;
-use tests::{Shape, SmallDisks};
+use tests::{Shape, SmallDisks, rounds};
 
 /// Three nodes that hold every kind of data.
 async fn start(shape: Shape) -> (Installation, Ledger) {
@@ -28,7 +29,7 @@ async fn start(shape: Shape) -> (Installation, Ledger) {
 /// The binary stores no kind of data that these tests leave out.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_of_data_takes_part() {
-    let installation = Installation::start(Shape { nodes: 1, ..Shape::default() }).await;
+    let installation = Installation::start(one_node()).await;
     let data = installation.get_json("/v1/services/data").await;
     let declared =
         data["kinds"].as_array().expect("a list").iter().map(|name| name.as_str().expect("a name"));
@@ -44,7 +45,7 @@ async fn every_kind_of_data_takes_part() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restarts_lose_nothing() {
     let (mut installation, mut ledger) = start(Shape { groups: 2, ..Shape::default() }).await;
-    for _ in 0..rounds(1, 3) {
+    for _ in 0..rounds(3, 1) {
         nodes::restart_each(&mut installation).await;
         ledger.verify_and_write(&installation, "a rolling restart").await;
         nodes::move_leaders(&installation).await;
@@ -62,7 +63,7 @@ async fn restarts_lose_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replacing_every_disk_loses_nothing() {
     let (mut installation, mut ledger) = start(Shape::default()).await;
-    for _ in 0..rounds(1, 2) {
+    for _ in 0..rounds(2, 1) {
         nodes::replace_each_disk(&mut installation).await;
         ledger.verify_and_write(&installation, "replacing all disks").await;
     }
@@ -72,7 +73,7 @@ async fn replacing_every_disk_loses_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn replacing_machines_loses_nothing() {
     let (mut installation, mut ledger) = start(Shape { groups: 2, ..Shape::default() }).await;
-    for old in 1..=rounds(1, 3) {
+    for old in 1..=rounds(3, 1) {
         nodes::add(&mut installation, old + 3).await;
         ledger.verify_and_write(&installation, "adding a node").await;
         nodes::drain(&installation, old).await;
@@ -85,11 +86,11 @@ async fn replacing_machines_loses_nothing() {
 /// Disks without bytes or without inodes serve reads, deletes and restarts, and lose nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_disks_lose_nothing() {
-    let Some(disks) = SmallDisks::mount(&["n1", "n2", "n3"], rounds(160, 512) as usize) else {
+    let Some(disks) = SmallDisks::mount(&["n1", "n2", "n3"], rounds(512, 160)) else {
         return println!("skipped: a small disk cannot be mounted here");
     };
     let (mut installation, mut ledger) = start(Shape { program: disks.program(), ..Shape::default() }).await;
-    for _ in 0..rounds(1, 2) {
+    for _ in 0..rounds(2, 1) {
         shortages::run_out_of_bytes(&mut installation, &mut ledger, &disks).await;
         ledger.verify_and_write(&installation, "full disks").await;
         shortages::run_out_of_inodes(&mut installation, &mut ledger, &disks).await;
@@ -102,7 +103,7 @@ async fn full_disks_lose_nothing() {
 async fn low_memory_loses_nothing() {
     let settings = vec![format!("memory_bytes_max={}", shortages::MEMORY_BYTES)];
     let (mut installation, mut ledger) = start(Shape { settings, ..Shape::default() }).await;
-    for _ in 0..rounds(1, 2) {
+    for _ in 0..rounds(2, 1) {
         shortages::run_out_of_memory(&mut installation, &mut ledger).await;
         ledger.verify_and_write(&installation, "low memory").await;
     }
@@ -127,7 +128,7 @@ async fn backups_restore_everything() {
     let (source, mut ledger) = start(Shape { groups: 2, ..Shape::default() }).await;
     let full = backups::take(&source, &ledger, None).await;
     let mut latest = full.clone();
-    for _ in 0..rounds(1, 4) {
+    for _ in 0..rounds(4, 1) {
         ledger.delete_some(&source).await;
         ledger.write(&source).await;
         latest = backups::take(&source, &ledger, Some(&latest)).await;
@@ -143,7 +144,7 @@ async fn backups_restore_everything() {
 /// A backup that is restored 40 days later loses nothing to retention, and its tokens and S3 keys work.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_restore_loses_nothing() {
-    let (source, ledger) = start(Shape { nodes: 1, ..Shape::default() }).await;
+    let (source, ledger) = start(one_node()).await;
     let backup = backups::take(&source, &ledger, None).await;
     drop(source);
     backups::restore_40_days_later(&backup).await;

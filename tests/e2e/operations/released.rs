@@ -2,10 +2,10 @@
 //!
 //! A promise is an owner, such as a command, and one of its members. A line of the list has an owner and all its members, between tabs.
 
-use crate::cluster::dev;
+use crate::support::{DevCluster, RunExt};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use tests::{Ports, http, run};
+use tests::run;
 
 const LIST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released/interfaces.txt");
 
@@ -43,14 +43,11 @@ fn read_list() -> BTreeSet<Promise> {
 }
 
 async fn describe_binary() -> BTreeSet<Promise> {
-    let stdout = async |arguments| String::from_utf8(run(arguments).await.stdout).expect("text");
+    let stdout = async |arguments| run(arguments).await.text();
     let commands = describe_commands(&stdout(["completions", "bash"]).await);
     let settings = describe_settings(&stdout(["server", "--sample-config"]).await);
-    let (ports, scratch) = (Ports::take(170), tempfile::tempdir().expect("a directory"));
-    let (_cluster, _) = dev::start(ports.port(0), scratch.path(), &["--nodes", "1"]).await;
-    let response = http().get(format!("http://{}/openapi.json", ports.address(1))).send().await;
-    let document = response.expect("the node answers").bytes().await.expect("a body");
-    let api = describe_api(&serde_json::from_slice(&document).expect("JSON"));
+    let dev = DevCluster::start(&["--nodes", "1"]).await;
+    let api = describe_api(&dev.api(1).get("/openapi.json").await.json());
     commands.into_iter().chain(settings).chain(api).collect()
 }
 

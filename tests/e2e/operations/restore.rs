@@ -1,64 +1,33 @@
 //! Restores into clusters that already have tokens, keys, sequences or space rules.
 
-use crate::operations::backup::{ask, within};
-use crate::operations::procedures::s3_client::S3Key;
+use crate::support::s3::S3Key;
+use crate::support::{
+    Api, ChildExt, Cli, ClusterExt, NodeExt, RunExt, Scratch, SecuredCluster, ShapeExt, in_time, listen,
+    one_node, until,
+};
 use client::{Client, Range, WritePrecondition};
 use serde_json::Value;
-use std::path::Path;
-use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
-use tests::{Cluster, Ports, Run, Shape, eventually, http, run};
+use tests::{Cluster, Run, Shape, eventually, run};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::process::{Child, Command};
+use tokio::net::TcpStream;
+use tokio::process::Child;
 use tokio::sync::Barrier;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-/// A cluster that requires tokens, and the arguments that pass its first token.
-async fn guarded(shape: Shape, first: &Path) -> (Cluster, Vec<String>) {
-    keep(first, run(["token", "first"]).await);
-    let mut settings = shape.settings;
-    settings
-        .extend(["access.tokens=required".into(), format!("access.first_token_file={}", first.display())]);
-    let cluster = Cluster::start(Shape { settings, ..shape }).await;
-    let as_first = saying(first, &cluster);
-    eventually("the first token is known", || async {
-        (asked(&as_first, "token list").await.code() == Some(0)).then_some(())
-    })
-    .await;
-    (cluster, as_first)
-}
-
-/// Writes the token that a command has printed to a file.
-fn keep(file: &Path, printed: Run) {
-    assert_eq!(printed.code(), Some(0), "{}", printed.stderr);
-    std::fs::write(file, printed.stdout).expect("a file of the test's own");
-}
-
-fn saying(token: &Path, cluster: &Cluster) -> Vec<String> {
-    let nodes = cluster.seeds().join(",");
-    ["--token-file", &token.display().to_string(), "--nodes", &nodes].map(str::to_owned).into()
-}
-
-async fn asked(who: &[String], words: &str) -> Run {
-    run(words.split(' ').map(str::to_owned).chain(who.iter().cloned())).await
-}
-
-/// A cluster that requires tokens, the arguments that pass its first token, and the address of its S3 port.
-async fn guarded_with_s3(first: &Path) -> (Cluster, Vec<String>, String) {
-    let s3 = Ports::take(1).address(0);
-    let settings = vec!["services.s3.enabled=true".into(), format!("services.s3.listen={s3}")];
-    let (cluster, as_first) = guarded(Shape { nodes: 1, settings, ..Shape::default() }, first).await;
-    (cluster, as_first, s3)
+/// A cluster that requires tokens, and the address of its S3 port.
+async fn start_with_s3() -> (SecuredCluster, String) {
+    let mut secured = SecuredCluster::prepare(&one_node()).await;
+    let s3 = secured.cluster.node(1).enable("s3");
+    secured.start_all().await;
+    (secured, s3)
 }
 
 /// Runs a command that must exit with `code`, and returns all that it has printed.
-async fn said(who: &[String], code: i32, words: &str) -> String {
-    let done = asked(who, words).await;
-    assert_eq!(done.code(), Some(code), "{words}: {}", done.stderr);
-    format!("{}{}", String::from_utf8_lossy(&done.stdout), done.stderr)
+async fn said(who: &Cli, code: i32, words: &str) -> String {
+    who.expect(code, words).await.all_text()
 }
 
 /// Waits until the S3 port answers a request of `key` with this text.
@@ -75,18 +44,16 @@ async fn await_s3_answer(s3: &str, key: &S3Key, text: &str) {
 /// nothing, and a cluster's own signing key is never replaced. Without it, backup, restore and the S3 port say what is needed.
 #[tokio::test(flavor = "multi_thread")]
 async fn s3_keys_are_restored_with_the_recovery_key() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let file = |name: &str| directory.path().join(name);
-    let [plain, backup, recovery, wrong] =
-        ["plain", "backup", "recovery", "wrong"].map(|name| file(name).display().to_string());
-    let firsts = ["old", "new", "late"].map(file);
-    let ((old, as_old, _), (_new, as_new, new_s3), (_late, as_late, late_s3)) =
-        tokio::join!(guarded_with_s3(&firsts[0]), guarded_with_s3(&firsts[1]), guarded_with_s3(&firsts[2]));
+    let folder = Scratch::new();
+    let [plain, backup, recovery, wrong, again] =
+        ["plain", "backup", "recovery", "wrong", "again"].map(|name| folder.path(name));
+    let ((old, _), (new, new_s3), (late, late_s3)) =
+        tokio::join!(start_with_s3(), start_with_s3(), start_with_s3());
+    let (as_old, as_new, as_late) = (old.cli(), new.cli(), late.cli());
     let issued = said(&as_old, 0, "token create app --role write --s3").await;
     let secret = issued.lines().find_map(|line| line.strip_prefix("AWS_SECRET_ACCESS_KEY=")).expect("a key");
     let key = S3Key { id: "fl_app".to_owned(), secret: secret.to_owned() };
-    keep(&file("nightly"), asked(&as_old, "token create nightly --role backup").await);
-    let as_nightly = saying(&file("nightly"), &old);
+    let as_nightly = old.cli_as(&as_old.text("token create nightly --role backup").await);
     assert!(said(&as_nightly, 0, &format!("backup {plain}")).await.contains("token recovery-key"));
     said(&as_nightly, 1, &format!("token recovery-key --to {wrong}")).await;
     let created = said(&as_old, 0, &format!("token recovery-key --to {recovery}")).await;
@@ -104,12 +71,12 @@ async fn s3_keys_are_restored_with_the_recovery_key() {
     assert!(said(&as_late, 0, &format!("restore {backup}")).await.contains("--recovery-key"));
     await_s3_answer(&late_s3, &key, "has no signing key").await;
     let only_key = format!("--space flotilla-signing --recovery-key {recovery}");
-    let again = file("again").display().to_string();
     said(&as_new, 0, &format!("backup {again}")).await;
     said(&as_late, 0, &format!("restore {again} {only_key}")).await;
     await_s3_answer(&late_s3, &key, "ListAllMyBucketsResult").await;
 
-    let (_other, as_other, _) = guarded_with_s3(&file("other")).await;
+    let (other, _) = start_with_s3().await;
+    let as_other = other.cli();
     said(&as_other, 0, "token create own --role write --s3").await;
     assert!(
         said(&as_other, 1, &format!("restore {backup} {only_key}")).await.contains("another signing key")
@@ -121,57 +88,40 @@ async fn s3_keys_are_restored_with_the_recovery_key() {
 /// revoked.
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_are_restored_once() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let file = |name: &str| directory.path().join(name);
-    let (old, as_old) = guarded(Shape::default(), &file("old")).await;
-    for name in ["app", "gone"] {
-        keep(&file(name), asked(&as_old, &format!("token create {name} --role write")).await);
-    }
-    assert_eq!(asked(&as_old, "token revoke gone").await.code(), Some(0));
-    eventually("it is written down", || async {
-        let audit = asked(&as_old, "audit").await.stdout;
-        String::from_utf8_lossy(&audit).contains("DELETE /v1/tokens/gone").then_some(())
-    })
-    .await;
-    let backup = within(&old, "backup");
-    let backed_up = asked(&as_old, &format!("backup {backup}")).await;
-    assert_eq!(backed_up.code(), Some(0), "{}", backed_up.stderr);
+    let old = SecuredCluster::start(Shape::default()).await;
+    let app = old.cli().text("token create app --role write").await;
+    let gone = old.cli().text("token create gone --role write").await;
+    old.cli().expect(0, "token revoke gone").await;
+    until("it is written down", async || old.cli().text("audit").await.contains("DELETE /v1/tokens/gone"))
+        .await;
+    let backup = old.cluster.path("backup");
+    old.cli().expect(0, &["backup", &backup]).await;
 
-    let shape = Shape { nodes: 1, groups: 2, settings: vec!["shards=24".into()], ..Shape::default() };
-    let (new, as_new) = guarded(shape, &file("new")).await;
-    let restored = asked(&as_new, &format!("restore {backup}")).await;
-    assert_eq!(restored.code(), Some(0), "{}", restored.stderr);
-    let put = async |token: &str| asked(&saying(&file(token), &new), "kv put app/1 v").await;
-    eventually("the old token is good in the new cluster", || async {
-        (put("app").await.code() == Some(0)).then_some(())
-    })
-    .await;
-    assert_eq!(put("new").await.code(), Some(0));
-    for refused in ["gone", "old"] {
+    let new = SecuredCluster::start(Shape { groups: 2, ..one_node() }.with(&["shards=24"])).await;
+    new.cli().expect(0, &["restore", &backup]).await;
+    let put = async |token: &str| new.cli_as(token).run("kv put app/1 v").await;
+    until("the old token is good in the new cluster", async || put(&app).await.status.success()).await;
+    put(&new.admin).await.expect(0, &[]);
+    for refused in [&gone, &old.admin] {
         assert!(put(refused).await.stderr.contains("unauthorized"), "{refused}");
     }
-    let audit = asked(&as_new, "audit").await.stdout;
-    let audit = String::from_utf8_lossy(&audit);
+    let audit = new.cli().text("audit").await;
     assert!(audit.contains("DELETE /v1/tokens/gone") && audit.contains("POST /v1/spaces"), "{audit}");
-    let kept = asked(&as_new, "kv scan --space access --prefix {tokens}/ --keys-only").await.stdout;
-    let kept = String::from_utf8_lossy(&kept);
+    let kept = new.cli().text("kv scan --space access --prefix {tokens}/ --keys-only").await;
     assert!(kept.contains("node-1") && !kept.contains("node-2"), "{kept}");
 
-    assert_eq!(asked(&as_new, "token revoke app").await.code(), Some(0));
-    let restored = asked(&as_new, &format!("restore {backup} --into-existing")).await;
-    assert_eq!(restored.code(), Some(0), "{}", restored.stderr);
-    let listed = asked(&as_new, "token list").await.stdout;
-    assert!(!String::from_utf8_lossy(&listed).contains("app"));
+    new.cli().expect(0, "token revoke app").await;
+    new.cli().expect(0, &["restore", &backup, "--into-existing"]).await;
+    assert!(!new.cli().text("token list").await.contains("app"));
 }
 
 /// No number of a sequence is given twice after a restore: whether its last key is there or not, and whether the cluster was
 /// behind the backup, or ahead of it.
 #[tokio::test(flavor = "multi_thread")]
 async fn numbers_are_given_once() {
-    let [old, new] = [(); 2].map(|()| Cluster::start(Shape { nodes: 1, ..Shape::default() }));
+    let [old, new] = [(); 2].map(|()| Cluster::start(one_node()));
     let (old, new) = (old.await, new.await);
-    let [before, after] = [&old, &new].map(|cluster| Client::connect(cluster.seeds()));
-    let (before, after) = (before.await.expect("it answers"), after.await.expect("it answers"));
+    let (before, after) = (old.client().await, new.client().await);
     let take = async |client: &Client, prefix: &str, count: u64| {
         for number in 1..=count {
             assert_eq!(client.put_next(prefix, "v").await.expect("written").number, number);
@@ -185,9 +135,9 @@ async fn numbers_are_given_once() {
     }
     take(&after, "behind/", 1).await;
     take(&after, "ahead/", 5).await;
-    let backup = within(&old, "backup");
-    ask(&old, 0, &["backup", &backup]).await;
-    ask(&new, 0, &["restore", &backup, "--into-existing"]).await;
+    let backup = old.path("backup");
+    old.flotilla(0, &["backup", &backup]).await;
+    new.flotilla(0, &["restore", &backup, "--into-existing"]).await;
     after.delete("jobs/0000000003").await.expect("it was restored");
     for (prefix, next) in [("jobs/", 4), ("behind/", 4), ("ahead/", 6)] {
         assert_eq!(after.put_next(prefix, "v").await.expect("written").number, next, "{prefix}");
@@ -200,8 +150,7 @@ async fn in_front<F>(node: &str, instead: impl Fn(TcpStream, String) -> F + Send
 where
     F: Future<Output = Option<TcpStream>> + Send + 'static,
 {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("a bound address").to_string();
+    let (listener, address) = listen().await;
     let (node, instead) = (node.to_owned(), Arc::new(instead));
     tokio::spawn(async move {
         loop {
@@ -231,8 +180,7 @@ async fn tell_of_none(mut stream: TcpStream, asked: String, node: String) -> Opt
     if !asked.starts_with("GET /v1/spaces?") {
         return Some(stream);
     }
-    let response = http().get(format!("http://{node}/v1/spaces")).send().await.expect("answered");
-    let mut response: Value = serde_json::from_slice(&response.bytes().await.expect("whole")).expect("JSON");
+    let mut response = Api::new(&node).get("/v1/spaces").await.json();
     for space in response["spaces"].as_array_mut().expect("a list") {
         space["keys"] = 0.into();
     }
@@ -283,25 +231,16 @@ async fn waiting(node: &str, line: &'static str, barrier: &Arc<Barrier>) -> Stri
 /// A restore rejects a cluster that holds keys, even if the contacted node does not know of them.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_rejects_a_cluster_with_keys() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
+    let cluster = Cluster::start(one_node()).await;
+    let client = cluster.client().await;
     client.put("k", "old").await.expect("written");
-    let backup = within(&cluster, "backup");
-    ask(&cluster, 0, &["backup", &backup]).await;
+    let backup = cluster.path("backup");
+    cluster.flotilla(0, &["backup", &backup]).await;
     client.put("k", "new").await.expect("written");
     let node = forgetful(cluster.seeds().remove(0)).await;
-    let refused = run(["restore", &backup, "--nodes", &node]).await;
-    assert_eq!(refused.code(), Some(1), "{}", refused.stderr);
-    assert!(refused.stderr.contains("--into-existing"), "{}", refused.stderr);
+    run(["restore", &backup, "--nodes", &node]).await.expect(1, &["--into-existing"]);
     let value = client.get("k").await.expect("read").expect("it is there");
     assert_eq!(value.bytes, "new");
-}
-
-/// Sends a signal to a command that has not been waited for.
-async fn signal(child: &Child, name: &str) {
-    let id = child.id().expect("it runs").to_string();
-    let sent = Command::new("kill").args([&format!("-{name}"), &id]).status().await;
-    assert!(sent.expect("kill can be started").success(), "SIG{name}");
 }
 
 async fn billing(cluster: &Cluster) -> (Value, Value) {
@@ -311,20 +250,9 @@ async fn billing(cluster: &Cluster) -> (Value, Value) {
     (billing["access"].clone(), billing["keys_max"].clone())
 }
 
-fn start(words: &[&str], nodes: &str) -> Child {
-    Command::new(tests::binary())
-        .args(words)
-        .args(["--nodes", nodes])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .spawn()
-        .expect("the binary can be started")
-}
-
 /// Starts a restore and waits until it has opened the space.
 async fn begin(cluster: &Cluster, backup: &str) -> Child {
-    let child = start(&["restore", backup, "--into-existing"], &cluster.seeds().join(","));
+    let child = cluster.cli().spawn(&["restore", backup, "--into-existing"]);
     eventually("the space is open", || async {
         (billing(cluster).await == ("full".into(), Value::Null)).then_some(())
     })
@@ -336,41 +264,40 @@ async fn begin(cluster: &Cluster, backup: &str) -> Child {
 /// next restore of any backup does. A completed restore leaves the backup's rules.
 #[tokio::test(flavor = "multi_thread")]
 async fn rules_are_put_back() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let client = Client::connect(cluster.seeds()).await.expect("the cluster answers");
+    let cluster = Cluster::start(one_node()).await;
+    let client = cluster.client().await;
     let value = vec![b'v'; 1_000];
     let puts =
         (0..20_000).map(|number| client::Operation::put(number.to_string(), &value, WritePrecondition::Any));
     assert!(client.batch(puts).await.iter().all(Result::is_ok));
-    ask(&cluster, 0, &["space", "add", "billing", "--keys-max", "1000"]).await;
-    let [backup, other] = ["backup", "other"].map(|name| within(&cluster, name));
-    ask(&cluster, 0, &["backup", &backup]).await;
-    ask(&cluster, 0, &["backup", &other]).await;
-    ask(&cluster, 0, &["space", "set", "billing", "--access", "read-only", "--keys-max", "5"]).await;
+    cluster.flotilla(0, &["space", "add", "billing", "--keys-max", "1000"]).await;
+    let [backup, other] = ["backup", "other"].map(|name| cluster.path(name));
+    cluster.flotilla(0, &["backup", &backup]).await;
+    cluster.flotilla(0, &["backup", &other]).await;
+    cluster.flotilla(0, &["space", "set", "billing", "--access", "read-only", "--keys-max", "5"]).await;
     let old = (Value::from("read-only"), Value::from(5));
 
     let mut restoring = begin(&cluster, &backup).await;
-    signal(&restoring, "INT").await;
-    assert_eq!(restoring.wait().await.expect("a child of ours").code(), Some(130));
+    restoring.signal("INT");
+    assert_eq!(restoring.exit_code().await, Some(130));
     assert_eq!(billing(&cluster).await, old);
 
     let mut restoring = begin(&cluster, &backup).await;
-    signal(&restoring, "STOP").await;
-    ask(&cluster, 0, &["space", "set", "billing", "--access", "closed"]).await;
-    signal(&restoring, "INT").await;
-    signal(&restoring, "CONT").await;
-    assert_eq!(restoring.wait().await.expect("a child of ours").code(), Some(130));
+    restoring.signal("STOP");
+    cluster.flotilla(0, &["space", "set", "billing", "--access", "closed"]).await;
+    restoring.signal("INT");
+    restoring.signal("CONT");
+    assert_eq!(restoring.exit_code().await, Some(130));
     assert_eq!(billing(&cluster).await, ("closed".into(), Value::Null));
-    ask(&cluster, 0, &["space", "set", "billing", "--access", "read-only", "--keys-max", "5"]).await;
+    cluster.flotilla(0, &["space", "set", "billing", "--access", "read-only", "--keys-max", "5"]).await;
 
     let mut restoring = begin(&cluster, &backup).await;
     restoring.kill().await.expect("a child of ours can be killed");
     assert_ne!(billing(&cluster).await, old);
-    let refused = ask(&cluster, 1, &["restore", &other, "--into-existing"]).await;
-    assert!(refused.stderr.contains("another backup"), "{}", refused.stderr);
+    cluster.cli().run(&["restore", &other, "--into-existing"]).await.expect(1, &["another backup"]);
     assert_eq!(billing(&cluster).await, old);
 
-    ask(&cluster, 0, &["restore", &backup]).await;
+    cluster.flotilla(0, &["restore", &backup]).await;
     assert_eq!(billing(&cluster).await, ("full".into(), 1_000.into()));
 }
 
@@ -378,39 +305,39 @@ async fn rules_are_put_back() {
 /// the user to rerun it.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_answer_may_be_lost() {
-    let [old, new] = [(); 2].map(|()| Cluster::start(Shape { nodes: 1, ..Shape::default() }));
+    let [old, new] = [(); 2].map(|()| Cluster::start(one_node()));
     let (old, new) = (old.await, new.await);
-    let client = Client::connect(old.seeds()).await.expect("the cluster answers");
+    let client = old.client().await;
     client.put("k", "v").await.expect("written");
-    let backup = within(&old, "backup");
-    ask(&old, 0, &["backup", &backup]).await;
+    let backup = old.path("backup");
+    old.flotilla(0, &["backup", &backup]).await;
     let node = losing_removals(new.seeds().remove(0)).await;
     let restored = run(["restore", &backup, "--nodes", &node]).await;
     assert_eq!(restored.code(), Some(0), "{}", restored.stderr);
     assert!(restored.stdout.starts_with(b"1 keys as of "));
     let ending = Arc::new(Barrier::new(2));
     let node = waiting(&new.seeds()[0], "DELETE /v1/spaces/", &ending).await;
-    let mut restoring = start(&["restore", &backup, "--into-existing"], &node);
+    let mut restoring = Cli::new(&node).spawn(&["restore", &backup, "--into-existing"]);
     ending.wait().await;
-    signal(&restoring, "INT").await;
+    restoring.signal("INT");
     ending.wait().await;
-    assert_eq!(restoring.wait().await.expect("a child of ours").code(), Some(0));
+    assert_eq!(restoring.exit_code().await, Some(0));
 }
 
 /// Of two concurrent restores of different backups into a new cluster, one is rejected, whether the other is in progress
 /// when it starts or has finished since its check.
 #[tokio::test(flavor = "multi_thread")]
 async fn backups_are_not_mixed() {
-    let old = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let client = Client::connect(old.seeds()).await.expect("the cluster answers");
-    let [first, second] = ["first", "second"].map(|name| within(&old, name));
+    let old = Cluster::start(one_node()).await;
+    let client = old.client().await;
+    let [first, second] = ["first", "second"].map(|name| old.path(name));
     for backup in [&first, &second] {
         client.put(backup, "v").await.expect("written");
-        ask(&old, 0, &["backup", backup]).await;
+        old.flotilla(0, &["backup", backup]).await;
         client.delete(backup).await.expect("removed");
     }
     for (is_over, reason) in [(false, "another backup"), (true, "the cluster holds keys")] {
-        let new = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
+        let new = Cluster::start(one_node()).await;
         let [beginning, ending] = [(); 2].map(|()| Arc::new(Barrier::new(2)));
         let late = restoring(&new, &second, "POST /v1/spaces?", &beginning).await;
         beginning.wait().await;
@@ -430,10 +357,10 @@ async fn backups_are_not_mixed() {
         assert_eq!(early.code(), Some(0), "{}", early.stderr);
         assert_eq!(late.code(), Some(1), "{}", late.stderr);
         assert!(late.stderr.contains(reason), "{}", late.stderr);
-        let client = Client::connect(new.seeds()).await.expect("the cluster answers");
+        let client = new.client().await;
         assert!(client.get(&first).await.expect("read").is_some());
         assert!(client.get(&second).await.expect("read").is_none());
-        let spaces = ask(&new, 0, &["space", "list"]).await.stdout;
+        let spaces = new.flotilla(0, &["space", "list"]).await.stdout;
         assert!(!String::from_utf8_lossy(&spaces).contains("flotilla-restore"));
     }
 }
@@ -453,33 +380,33 @@ async fn restoring(
 /// existing cluster, only its in-flight writes may.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_restore_overwrites_nothing() {
-    let old = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    let client = Client::connect(old.seeds()).await.expect("the cluster answers");
+    let old = Cluster::start(one_node()).await;
+    let client = old.client().await;
     let puts = |value: Vec<u8>| {
         (0..20_000)
             .map(move |number| client::Operation::put(number.to_string(), &value, WritePrecondition::Any))
     };
     assert!(client.batch(puts(vec![b'v'; 1_000])).await.iter().all(Result::is_ok));
-    let backup = within(&old, "backup");
-    ask(&old, 0, &["backup", &backup]).await;
+    let backup = old.path("backup");
+    old.flotilla(0, &["backup", &backup]).await;
     for (option, overwritten_max) in [(None, 0), (Some("--into-existing"), 1_001)] {
-        let new = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-        let client = Client::connect(new.seeds()).await.expect("the cluster answers");
+        let new = Cluster::start(one_node()).await;
+        let client = new.client().await;
         let words: Vec<&str> = ["restore", &backup].into_iter().chain(option).collect();
-        let mut late = start(&words, &new.seeds().join(","));
+        let mut late = new.cli().spawn(&words[..]);
         eventually("some keys are restored", || async {
             let page = client.scan(Range::default()).next_page().await.ok()??;
             (!page.records.is_empty()).then_some(())
         })
         .await;
-        signal(&late, "STOP").await;
+        late.signal("STOP");
         let halted = Instant::now();
-        ask(&new, 0, &words).await;
+        new.flotilla(0, &words[..]).await;
         assert!(client.batch(puts(b"new".into())).await.iter().all(Result::is_ok));
         // It notes every five seconds how far it has come, and learns of the other then.
         sleep_until(halted + Duration::from_secs(5)).await;
-        signal(&late, "CONT").await;
-        assert_ne!(late.wait().await.expect("a child of ours").code(), Some(0));
+        late.signal("CONT");
+        assert_ne!(late.exit_code().await, Some(0));
         let records = client.scan(Range::default()).collect(usize::MAX).await.expect("read");
         let overwritten = records.iter().filter(|record| record.value != "new").count();
         assert!(overwritten <= overwritten_max, "{overwritten} of {}", records.len());
@@ -489,50 +416,50 @@ async fn a_late_restore_overwrites_nothing() {
 /// A backup of a partly restored cluster fails, and the command says why.
 #[tokio::test(flavor = "multi_thread")]
 async fn half_a_restore_is_no_backup() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    ask(&cluster, 0, &["space", "add", "flotilla-restore"]).await;
-    let backup = within(&cluster, "backup");
-    let refused = ask(&cluster, 1, &["backup", &backup]).await;
-    assert!(refused.stderr.contains("a restore is under way"), "{}", refused.stderr);
-    ask(&cluster, 0, &["space", "remove", "flotilla-restore", "--yes"]).await;
-    ask(&cluster, 0, &["backup", &backup]).await;
+    let cluster = Cluster::start(one_node()).await;
+    cluster.flotilla(0, &["space", "add", "flotilla-restore"]).await;
+    let backup = cluster.path("backup");
+    cluster.cli().run(&["backup", &backup]).await.expect(1, &["a restore is under way"]);
+    cluster.flotilla(0, &["space", "remove", "flotilla-restore", "--yes"]).await;
+    cluster.flotilla(0, &["backup", &backup]).await;
 }
 
 /// One space comes back from an incremental backup with its rules and sequences, also after its restore was killed, and
 /// no other space changes.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_space_is_restored() {
-    let cluster = Cluster::start(Shape { nodes: 1, ..Shape::default() }).await;
-    ask(&cluster, 0, &["space", "add", "billing", "--keys-max", "1000"]).await;
-    let client = Client::connect(cluster.seeds()).await.unwrap();
+    let cluster = Cluster::start(one_node()).await;
+    cluster.flotilla(0, &["space", "add", "billing", "--keys-max", "1000"]).await;
+    let client = cluster.client().await;
     let space = client.space("billing");
     client.put("other", "old").await.unwrap();
     space.put("deleted", "v").await.unwrap();
     space.put_next("jobs/", "v").await.unwrap();
-    let [whole, changes] = ["whole", "changes"].map(|name| within(&cluster, name));
-    ask(&cluster, 0, &["backup", &whole]).await;
+    let [whole, changes] = ["whole", "changes"].map(|name| cluster.path(name));
+    cluster.flotilla(0, &["backup", &whole]).await;
     space.delete("deleted").await.unwrap();
     space.delete("jobs/0000000001").await.unwrap();
     space.put("added", "v").await.unwrap();
-    ask(&cluster, 0, &["kv", "--space", "billing", "put", "expires", "v", "--ttl", "1h"]).await;
-    ask(&cluster, 0, &["backup", &changes, "--since", &whole]).await;
+    cluster.flotilla(0, &["kv", "--space", "billing", "put", "expires", "v", "--ttl", "1h"]).await;
+    cluster.flotilla(0, &["backup", &changes, "--since", &whole]).await;
     client.put("other", "new").await.unwrap();
 
-    let unknown = ask(&cluster, 1, &["restore", &changes, "--space", "biling"]).await;
-    assert!(unknown.stderr.contains("it has: default, billing"), "{}", unknown.stderr);
+    cluster
+        .cli()
+        .run(&["restore", &changes, "--space", "biling"])
+        .await
+        .expect(1, &["it has: default, billing"]);
     let restore = ["restore", &changes, "--space", "billing"];
-    let full = ask(&cluster, 1, &restore).await;
-    assert!(full.stderr.contains("the space billing holds keys"), "{}", full.stderr);
+    cluster.cli().run(&restore).await.expect(1, &["the space billing holds keys"]);
 
-    ask(&cluster, 0, &["space", "remove", "billing", "--yes"]).await;
+    cluster.flotilla(0, &["space", "remove", "billing", "--yes"]).await;
     let barrier = Arc::new(Barrier::new(2));
     let node = waiting(&cluster.seeds()[0], "PUT /v1/spaces/billing", &barrier).await;
-    let mut killed = start(&restore, &node);
-    tokio::time::timeout(tests::TEST_TIMEOUT, barrier.wait()).await.expect("the restore reaches the rules");
+    let mut killed = Cli::new(&node).spawn(&restore);
+    in_time(barrier.wait()).await;
     killed.kill().await.unwrap();
-    let other = ask(&cluster, 1, &["restore", &changes, "--into-existing"]).await;
-    assert!(other.stderr.contains("with --space billing"), "{}", other.stderr);
-    let resumed = ask(&cluster, 0, &restore).await;
+    cluster.cli().run(&["restore", &changes, "--into-existing"]).await.expect(1, &["with --space billing"]);
+    let resumed = cluster.flotilla(0, &restore).await;
     assert!(resumed.stdout.starts_with(b"2 keys as of "));
 
     assert_eq!(billing(&cluster).await, ("full".into(), 1_000.into()));

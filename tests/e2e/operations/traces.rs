@@ -1,13 +1,11 @@
 //! Traces as a collector sees them: a request's path across nodes, and the fate of traces without a collector.
 
+use crate::support::{Api, ClusterExt, ShapeExt, TcpServer, one_node, serve_http, until};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
 use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::{KeyValue, any_value::Value};
 use opentelemetry_proto::tonic::trace::v1::Span;
@@ -15,7 +13,6 @@ use prost::Message;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 use tests::{Cluster, Ports, Shape, eventually, http, run};
-use tokio::net::TcpListener;
 
 /// The caller's span id.
 const CALLER: [u8; 8] = [0xb7, 0xad, 0x6b, 0x71, 0x69, 0x20, 0x33, 0x31];
@@ -29,7 +26,7 @@ struct Told {
 
 /// Takes spans on loopback for as long as the test runs.
 struct Collector {
-    address: String,
+    server: TcpServer,
     told: Arc<Mutex<Vec<Told>>>,
 }
 
@@ -62,27 +59,17 @@ async fn take(request: Request<Incoming>) -> Vec<Told> {
 
 impl Collector {
     async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
-        let address = listener.local_addr().expect("a bound socket has an address").to_string();
         let told = Arc::<Mutex<Vec<Told>>>::default();
         let into = told.clone();
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let into = into.clone();
-                let answer = service_fn(move |request| {
-                    let into = into.clone();
-                    async move {
-                        let more = take(request).await;
-                        into.lock().expect("nothing panics under this lock").extend(more);
-                        Ok::<_, Infallible>(Response::new(Full::<Bytes>::default()))
-                    }
-                });
-                let connection = http1::Builder::new().serve_connection(TokioIo::new(stream), answer);
-                // A node that was stopped goes away in the middle.
-                tokio::spawn(async move { drop(connection.await) });
+        let answer = move |request| {
+            let into = into.clone();
+            async move {
+                let more = take(request).await;
+                into.lock().expect("nothing panics under this lock").extend(more);
+                Ok::<_, Infallible>(Response::new(Full::<Bytes>::default()))
             }
-        });
-        Self { address, told }
+        };
+        Self { server: TcpServer::start(move |stream| serve_http(stream, false, answer.clone())).await, told }
     }
 
     /// The spans from a write's commit up to the caller's span, for the trace whose id ends in `trace`; `None` while any is
@@ -114,12 +101,9 @@ fn names(way: &[Told]) -> Vec<(&str, &str)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_is_followed_to_its_leader() {
     let collector = Collector::start().await;
-    let settings = [
-        format!("traces.endpoint=http://{}", collector.address),
-        "traces.service=orders".to_owned(),
-        "traces.share=0".to_owned(),
-    ];
-    let cluster = Cluster::start(Shape { settings: settings.to_vec(), ..Shape::default() }).await;
+    let endpoint = format!("traces.endpoint=http://{}", collector.server.address);
+    let cluster =
+        Cluster::start(Shape::default().with(&[&endpoint, "traces.service=orders", "traces.share=0"])).await;
     let leader = cluster.leaders().await[&1];
     let follower = cluster.nodes().iter().find(|node| node.id() != leader).expect("there are others");
     let (leader, node) = (format!("n{leader}"), format!("n{}", follower.id()));
@@ -155,7 +139,6 @@ async fn a_write_is_followed_to_its_leader() {
     let way = eventually("what a service does is told", async || collector.way(2)).await;
     let (top, names) = (names(&way).pop(), names(&way));
     assert_eq!(top, Some((node.as_str(), "PUT /v1/registry/{service}/{instance}")), "{names:?}");
-    let endpoint = format!("traces.endpoint=http://{}", collector.address);
     let examined = run(["doctor", "--machine", "--set", &endpoint, "--output", "json"]).await;
     let found = String::from_utf8_lossy(&examined.stdout).into_owned();
     assert!(found.contains("127.0.0.1 takes them"), "{found}{}", examined.stderr);
@@ -169,28 +152,26 @@ async fn a_write_is_followed_to_its_leader() {
 async fn requests_succeed_without_a_collector() {
     let settings =
         vec![format!("traces.endpoint=http://{}", Ports::take(1).address(0)), "traces.share=1".to_owned()];
-    let mut cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
+    let mut cluster = Cluster::start(Shape { settings, ..one_node() }).await;
     let address = cluster.nodes()[0].http().to_owned();
     let count = async |outcome: &str| {
-        let page = http().get(format!("http://{address}/metrics")).send().await.expect("the node answers");
-        let page = page.text().await.expect("text");
-        let line = format!("flotilla_trace_spans_total{{outcome=\"{outcome}\"}} ");
-        let count =
-            page.lines().find_map(|found| found.strip_prefix(&line)).expect("it is there from the start");
-        count.parse::<u64>().expect("a number")
+        Api::new(&address)
+            .get("/metrics")
+            .await
+            .sample(&format!("flotilla_trace_spans_total{{outcome=\"{outcome}\"}} "))
     };
     assert_eq!((count("sent").await, count("failed").await), (0, 0));
     // One that keeps its connections: there are many requests.
-    let client = reqwest::Client::builder().no_proxy().build().expect("a client");
-    eventually("too many traces wait", async || {
+    let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().expect("a client");
+    until("too many traces wait", async || {
         let get = |_| client.get(format!("http://{address}/v1/kv/absent")).send();
         let answers = stream::iter(0..1_000).map(get).buffer_unordered(16);
         answers.for_each(async |answer| assert_eq!(answer.expect("an answer").status(), 404)).await;
-        (count("dropped").await > 0).then_some(())
+        count("dropped").await > 0
     })
     .await;
-    let put = http().put(format!("http://{address}/v1/kv/k")).body("x").send().await;
-    assert_eq!((put.expect("an answer").status().as_u16(), count("sent").await), (201, 0));
+    cluster.api(1).send("PUT /v1/kv/k", "x").await.expect(201);
+    assert_eq!(count("sent").await, 0);
     let node = cluster.node(1);
     assert!(node.stop().await.success(), "{}", node.log_end());
     assert!(node.log().contains("traces do not reach their collector"), "{}", node.log_end());

@@ -1,5 +1,6 @@
 //! Rolling upgrades and rollbacks.
 
+use crate::support::{ClusterExt, NodeExt, RunExt};
 use reqwest::header::{ETAG, IF_MATCH};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -8,53 +9,39 @@ use tests::{Cluster, Dice, Program, Shape, eventually, http, run};
 /// Three nodes' data directories as the first released build left them.
 const NODES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v1/nodes.tar.gz");
 
-async fn upgrade(cluster: &Cluster, words: &[&str]) -> (Option<i32>, String) {
-    let seeds = cluster.seeds().join(",");
-    let ran = run(["upgrade", "--nodes", &seeds].iter().chain(words)).await;
-    (ran.code(), String::from_utf8_lossy(&ran.stdout).into_owned() + &ran.stderr)
-}
-
-async fn status(node: &str, path: &str, body: &'static str) -> u16 {
-    let answer = http().post(format!("http://{node}{path}")).body(body).send().await;
-    answer.expect("a node answers").status().as_u16()
-}
-
 /// Until the operator finishes the upgrade, a cluster of the first release accepts nothing that its builds could not read:
 /// no space, lease or tag with a revision, and no service starts. Afterwards it accepts all of them.
 #[tokio::test]
 async fn what_is_new_waits_for_the_end_of_an_upgrade() {
     let cluster = Cluster::restore(Shape::default(), NODES.as_ref()).await;
-    let node = cluster.nodes()[0].http().to_owned();
-    let put = async || {
-        let answer = http().put(format!("http://{node}/v1/kv/tagged")).body("x").send().await;
-        answer.expect("a node answers").headers()[ETAG].to_str().expect("a tag").to_owned()
-    };
+    let api = cluster.api(1);
+    let put = async || api.send("PUT /v1/kv/tagged", "x").await.header("etag").to_owned();
     assert_eq!(put().await, "\"1\"");
-    assert_eq!(status(&node, "/v1/spaces", r#"{"name":"new"}"#).await, 409);
-    assert_eq!(status(&node, "/v1/leases?ttl=5000", "").await, 400);
+    api.send("POST /v1/spaces", r#"{"name":"new"}"#).await.expect(409);
+    api.send("POST /v1/leases?ttl=5000", "").await.expect(400);
     let refused = run(["lock", "l", "--nodes", &cluster.seeds().join(","), "--", "true"]).await;
     // The command fails without retrying until its timeout.
     let names_it =
         refused.stderr.contains("`flotilla upgrade finish`") && !refused.stderr.contains("attempts");
     assert!(refused.code() == Some(125) && names_it, "{}", refused.stderr);
-    let (code, output) = upgrade(&cluster, &[]).await;
-    assert!(code == Some(0) && output.starts_with("the cluster is at level 1\n"), "{output}");
+    let output = cluster.flotilla(0, "upgrade").await.all_text();
+    assert!(output.starts_with("the cluster is at level 1\n"), "{output}");
     assert!(output.ends_with("once you are sure that no node will need the earlier build.\n"), "{output}");
     let spaces = cluster.nodes()[0].get_json("/v1/spaces").await.expect("spaces");
     assert_eq!(spaces["spaces"].as_array().map(Vec::len), Some(1), "{spaces}");
     let services = cluster.nodes()[1].get_json("/v1/services").await.expect("services");
     assert!(services["parts"].as_array().expect("parts").iter().all(|part| part["state"] != "running"));
-    let (code, output) = upgrade(&cluster, &["finish"]).await;
-    assert!(code == Some(0) && output.starts_with("the upgrade is finished"), "{output}");
+    let output = cluster.flotilla(0, "upgrade finish").await.all_text();
+    assert!(output.starts_with("the upgrade is finished"), "{output}");
     eventually("every node has heard of it, and services begin", async || {
         let services = cluster.nodes()[1].get_json("/v1/services").await?;
         services["parts"].as_array()?.iter().any(|part| part["state"] == "running").then_some(())
     })
     .await;
     assert!(put().await.starts_with("\"2-"));
-    assert_eq!(status(&node, "/v1/spaces", r#"{"name":"new"}"#).await, 200);
-    assert_eq!(status(&node, "/v1/leases?ttl=5000", "").await, 200);
-    assert!(upgrade(&cluster, &[]).await.1.ends_with("\nNothing to do.\n"));
+    api.send("POST /v1/spaces", r#"{"name":"new"}"#).await.expect(200);
+    api.send("POST /v1/leases?ttl=5000", "").await.expect(200);
+    assert!(cluster.flotilla(0, "upgrade").await.all_text().ends_with("\nNothing to do.\n"));
 }
 
 /// Writes keys through random nodes, half of them conditional on a tag from another node.
@@ -118,14 +105,12 @@ async fn there_and_back() {
                 assert!(node.stop().await.success(), "n{id} stops in good order");
             }
             node.exchange(program.clone().unwrap_or_default());
-            node.start();
-            node.ready().await;
+            node.start_and_wait().await;
             writer.write(&cluster, 100).await;
             writer.check(&cluster).await;
         }
     }
-    let (code, output) = upgrade(&cluster, &["finish"]).await;
-    assert_eq!(code, Some(0), "{output}");
+    cluster.flotilla(0, "upgrade finish").await;
     writer.write(&cluster, 200).await;
     writer.check(&cluster).await;
 }

@@ -1,22 +1,19 @@
 //! Single and pipelined `GET`s and `SET`s through all nodes, while leaders are killed.
 
-use crate::redis::redis_limits::start_shaped;
+use crate::support::{in_time, start_redis, until};
 use checker::{Answer, Limits, Operation, Recorder, Verdict, check};
 use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tests::{Ports, Shape, TEST_TIMEOUT, eventually};
+use tests::{Ports, Shape, rounds};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 const NODES: u16 = 3;
 const KEYS: usize = 24;
 const PIPELINE: usize = 8;
-
-/// How many pipelines must succeed before each kill, and after the last.
-const PIPELINES_PER_PHASE: usize = 100;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_in_one_group_are_linearizable_and_in_order() {
@@ -29,7 +26,7 @@ async fn commands_across_groups_are_linearizable_and_in_order() {
 }
 
 async fn check_under_kills(groups: u32) {
-    let (mut cluster, ports, _clock) = start_shaped(Shape { nodes: NODES, groups, ..Shape::default() }).await;
+    let (mut cluster, ports) = start_redis(Shape { nodes: NODES, groups, ..Shape::default() }).await;
     let load = RedisWorkload {
         ports,
         recorder: Recorder::new(),
@@ -65,9 +62,10 @@ struct RedisWorkload {
 }
 
 impl RedisWorkload {
+    /// Before each kill, and after the last, a number of pipelines must succeed.
     async fn wait_for_progress(&self) {
-        let target = self.succeeded.get() + PIPELINES_PER_PHASE;
-        eventually("pipelines succeed", async || (self.succeeded.get() >= target).then_some(())).await;
+        let target = self.succeeded.get() + rounds(100, 30);
+        until("pipelines succeed", async || self.succeeded.get() >= target).await;
     }
 
     /// Alternates between `SET`s and `GET`s, and between single commands and pipelines. Each command counts as a process.
@@ -131,6 +129,7 @@ impl RedisWorkload {
     }
 
     async fn connect(&self, node: u16) -> Option<BufReader<TcpStream>> {
+        sleep(Duration::from_millis(rounds(0, 30))).await;
         let stream = TcpStream::connect(self.ports.address(node)).await.ok();
         if stream.is_none() {
             sleep(Duration::from_millis(20)).await;
@@ -145,7 +144,7 @@ async fn exchange(mut connection: BufReader<TcpStream>, commands: &[String]) -> 
     if connection.write_all((commands.join("\r\n") + "\r\n").as_bytes()).await.is_ok() {
         let mut lines = connection.lines();
         while replies.len() < commands.len()
-            && let Ok(Some(line)) = timeout(TEST_TIMEOUT, lines.next_line()).await.expect("a reply in time")
+            && let Ok(Some(line)) = in_time(lines.next_line()).await
         {
             let is_length = line.starts_with('$') && line != "$-1";
             if !is_length {

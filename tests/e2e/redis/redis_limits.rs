@@ -1,104 +1,35 @@
 //! The Redis port under wrong clocks, pauses, many blocked clients, and clients that misbehave.
 
-use client::{Client, Range};
+use crate::support::{
+    ClusterExt, NodeExt, RedisConnection, SecuredCluster, ShapeExt, in_time, one_node, start_redis, until,
+};
+use client::Range;
 use std::time::Duration;
-use tests::{Cluster, Node, Ports, Shape, TEST_TIMEOUT, WallClock, eventually, http, run};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tests::{Cluster, Node, Ports, Shape, WallClock, eventually};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 const TWO_HOURS_MS: i64 = 7_200_000;
 
-pub(crate) struct RedisConnection(BufReader<TcpStream>);
-
-impl RedisConnection {
-    pub(crate) async fn open(address: &str) -> Self {
-        let stream =
-            eventually("the Redis port is open", async || TcpStream::connect(address).await.ok()).await;
-        Self(BufReader::new(stream))
-    }
-
-    /// Sends inline commands, one a line.
-    pub(crate) async fn send(&mut self, commands: &str) {
-        self.0.write_all(format!("{commands}\r\n").as_bytes()).await.expect("the connection is open");
-    }
-
-    /// Ends what the node reads; replies still arrive.
-    pub(crate) async fn close_input(&mut self) {
-        self.0.shutdown().await.expect("the connection is open");
-    }
-
-    /// The values of the next reply, with spaces between them.
-    pub(crate) async fn reply(&mut self) -> String {
-        let (mut values, mut left) = (Vec::new(), 1);
-        while left > 0 {
-            let mut line = String::new();
-            timeout(TEST_TIMEOUT, self.0.read_line(&mut line))
-                .await
-                .expect("a reply in time")
-                .expect("a reply");
-            match line.trim_end().split_at_checked(1).expect("the connection is open") {
-                ("*", count) if count != "-1" => left += count.parse::<usize>().expect("a count"),
-                ("$", length) if length != "-1" => continue,
-                _ => values.push(line.trim_end().to_owned()),
-            }
-            left -= 1;
-        }
-        values.join(" ")
-    }
-
-    pub(crate) async fn call(&mut self, command: &str) -> String {
-        self.send(command).await;
-        self.reply().await
-    }
-
-    /// Repeats a command until it has this reply.
-    pub(crate) async fn call_until(&mut self, command: &str, expected: &str) {
-        let repeat = async {
-            while self.call(command).await != expected {
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        assert!(timeout(TEST_TIMEOUT, repeat).await.is_ok(), "{command} never replied {expected}");
-    }
-
-    pub(crate) async fn integer(&mut self, command: &str) -> i64 {
-        self.call(command).await.trim_start_matches(':').parse().expect("an integer")
-    }
-}
-
-/// Starts nodes that serve Redis at `ports.address(id - 1)`. The last one goes by the returned clock.
-pub(crate) async fn start(nodes: u16, settings: Vec<String>) -> (Cluster, Ports, WallClock) {
-    start_shaped(Shape { nodes, settings, ..Shape::default() }).await
-}
-
-/// [`start`] for a cluster of any shape.
-pub(crate) async fn start_shaped(shape: Shape) -> (Cluster, Ports, WallClock) {
-    let (nodes, ports) = (shape.nodes, Ports::take(shape.nodes));
-    let mut cluster = Cluster::prepare(&shape.with_fast_elections());
-    for index in 0..nodes {
-        let node = cluster.node(u64::from(index) + 1);
-        node.set("services.redis.enabled=true");
-        node.set(&format!("services.redis.listen={}", ports.address(index)));
-    }
-    let clock = WallClock::new(cluster.directory(), "last");
-    cluster.node(nodes.into()).exchange(clock.program());
+/// As [`start_redis`]. The last node goes by the returned clock.
+async fn start_with_clock(nodes: u16) -> (Cluster, Ports, WallClock) {
+    let mut cluster = Cluster::prepare(&Shape { nodes, ..Shape::default() }.with_fast_elections());
+    let (ports, clock) = (cluster.enable("redis"), cluster.shift_clock(nodes.into(), 0));
     cluster.start_all().await;
     (cluster, ports, clock)
 }
 
 /// How many watches the node serves.
 async fn watchers(node: &Node) -> Option<u64> {
-    let response = http().get(format!("http://{}/metrics", node.http())).send().await.ok()?;
-    let metrics = response.text().await.ok()?;
-    metrics.lines().find(|line| line.starts_with("flotilla_watchers"))?.rsplit(' ').next()?.parse().ok()
+    node.api().try_send("GET /metrics", "").await?.samples("flotilla_watchers", "").next()
 }
 
 /// A node whose clock is two hours ahead honours locks and TTLs like the others. Its blocked clients, 200 of them at a key each,
 /// share one watch and get the items that were pushed at another node, also those pushed while their node was paused.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_clock_and_a_pause_lose_nothing() {
-    let (cluster, ports, clock) = start(3, Vec::new()).await;
+    let (cluster, ports, clock) = start_with_clock(3).await;
     clock.set(TWO_HOURS_MS);
     let mut right = RedisConnection::open(&ports.address(0)).await;
     let mut wrong = RedisConnection::open(&ports.address(2)).await;
@@ -136,7 +67,7 @@ async fn a_wrong_clock_and_a_pause_lose_nothing() {
 /// it deletes the head too, so that a `PERSIST` that a paused node sends late cannot bring back an emptied key.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_sweep_spares_live_collections() {
-    let (cluster, ports, clock) = start(1, Vec::new()).await;
+    let (cluster, ports, clock) = start_with_clock(1).await;
     let mut redis = RedisConnection::open(&ports.address(0)).await;
     let fields: String = (0..1_100).map(|index| format!(" f{index} v")).collect();
     assert_eq!(redis.call(&format!("HSET running {fields}")).await, ":1100", "it is written ahead");
@@ -149,7 +80,7 @@ async fn the_sweep_spares_live_collections() {
     clock.set(TWO_HOURS_MS);
 
     // An expired head that the store has not removed: the kind, the deadline, the id of its items, and their count.
-    let store = Client::connect(cluster.seeds()).await.expect("the node answers").space("redis");
+    let store = cluster.client().await.space("redis");
     let place = "acc910{user:7}";
     let stored = async |prefix: String| {
         let page = store.scan(Range::prefix(prefix)).next_page().await.expect("the node answers");
@@ -160,8 +91,8 @@ async fn the_sweep_spares_live_collections() {
         [b"H", &1_u64.to_be_bytes()[..], &item.key[place.len() + 1..][..8], &1_u64.to_be_bytes()].concat();
     store.put(place, head).await.expect("the node answers");
 
-    let is_swept = async || stored(format!("{place}\0")).await.is_empty().then_some(());
-    eventually("the expired collection is removed", is_swept).await;
+    let is_swept = async || stored(format!("{place}\0")).await.is_empty();
+    until("the expired collection is removed", is_swept).await;
     assert_eq!(store.get(place).await.expect("the node answers"), None);
     for key in ["running", "extended", "persisted"] {
         assert_eq!(redis.call(&format!("HGET {key} f0")).await, "v", "{key}");
@@ -171,7 +102,7 @@ async fn the_sweep_spares_live_collections() {
 /// Each `GET` of a pipeline has its own reply: whatever its key holds, and also if the values exceed one reply of the cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn pipelined_gets_reply_one_by_one() {
-    let (_cluster, ports, _clock) = start(1, Vec::new()).await;
+    let (_cluster, ports) = start_redis(one_node()).await;
     let mut redis = RedisConnection::open(&ports.address(0)).await;
     for write in
         ["SET plain a", "SET timed b EX 600", "SET expired c PX 1", "RPUSH list d", "SETRANGE large 999999 x"]
@@ -194,23 +125,12 @@ async fn pipelined_gets_reply_one_by_one() {
 /// Whatever a client without a token sends, it loses its connection after the message timeout; an authenticated one does not.
 #[tokio::test(flavor = "multi_thread")]
 async fn unauthenticated_connections_time_out() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (file, token) = (directory.path().join("first"), run(["token", "first"]).await.stdout);
-    std::fs::write(&file, &token).expect("the test's directory can be written");
-    let settings = vec![
-        "access.tokens=required".to_owned(),
-        format!("access.first_token_file={}", file.display()),
-        "services.redis.message_timeout_ms=1000".to_owned(),
-    ];
-    let (_cluster, ports, _clock) = start(1, settings).await;
-    let auth = format!("AUTH {}\r\n", String::from_utf8_lossy(&token).trim());
-    let mut authenticated = eventually("the token is known", async || {
-        let (mut redis, mut reply) = (RedisConnection::open(&ports.address(0)).await, String::new());
-        redis.0.write_all(auth.as_bytes()).await.ok()?;
-        redis.0.read_line(&mut reply).await.ok()?;
-        (reply == "+OK\r\n").then_some(redis)
-    })
-    .await;
+    let mut secured =
+        SecuredCluster::prepare(&one_node().with(&["services.redis.message_timeout_ms=1000"])).await;
+    let ports = secured.cluster.enable("redis");
+    secured.start_all().await;
+    let mut authenticated = RedisConnection::open(&ports.address(0)).await;
+    assert_eq!(authenticated.call(&format!("AUTH {}", secured.admin)).await, "+OK");
     let trickle = async |piece: &str| {
         let mut stream = TcpStream::connect(ports.address(0)).await.expect("the port is open");
         while stream.write_all(piece.as_bytes()).await.is_ok() {
@@ -219,14 +139,14 @@ async fn unauthenticated_connections_time_out() {
     };
     let closed =
         async { tokio::join!(trickle("a"), trickle("PING\r\n"), trickle("AUTH wrong\r\n"), trickle("\r\n")) };
-    timeout(TEST_TIMEOUT, closed).await.expect("all four are closed");
+    in_time(closed).await;
     assert_eq!(authenticated.call("PING").await, "+PONG");
 }
 
 /// Endless scripts, oversized transactions and unread replies cost only the client that causes them.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_client_does_not_hold_up_the_others() {
-    let (_cluster, ports, _clock) = start(1, Vec::new()).await;
+    let (_cluster, ports) = start_redis(one_node()).await;
     let open = async || RedisConnection::open(&ports.address(0)).await;
     let (mut redis, mut slow, mut silent) = (open().await, open().await, open().await);
 
@@ -241,7 +161,7 @@ async fn one_client_does_not_hold_up_the_others() {
     // No command runs behind replies that the socket does not take.
     assert_eq!(redis.call("SETRANGE large 999999 x").await, ":1000000");
     silent.send(&format!("{}SET reached 1", "GET large\r\n".repeat(500))).await;
-    silent.0.read_exact(&mut [0; 1_000]).await.expect("the first reply begins");
+    silent.0.0.read_exact(&mut [0; 1_000]).await.expect("the first reply begins");
     assert_eq!(redis.call("EXISTS reached").await, ":0");
     assert!(redis.call(&format!("MGET{}", " large".repeat(300))).await.contains("exceeds the limit"));
 
@@ -260,7 +180,7 @@ async fn one_client_does_not_hold_up_the_others() {
 /// connections. A frozen node holds up no answer, and its subscribers do not count until it wakes.
 #[tokio::test(flavor = "multi_thread")]
 async fn subscribers_count_at_every_node() {
-    let (cluster, ports, _clock) = start(3, Vec::new()).await;
+    let (cluster, ports) = start_redis(Shape::default()).await;
     let mut asker = RedisConnection::open(&ports.address(0)).await;
     let mut second = RedisConnection::open(&ports.address(1)).await;
     let mut third = RedisConnection::open(&ports.address(2)).await;

@@ -1,7 +1,7 @@
 //! The Redis port while one group has no quorum.
 
-use crate::redis::redis_limits::{RedisConnection, start_shaped};
 use crate::redis::redis_transactions::{key_in_group, topology};
+use crate::support::{RedisConnection, start_redis};
 use client::{Client, TopologyGroup};
 use futures_util::future::join_all;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 /// before those clients get their errors.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_without_a_quorum_fails_only_its_own_keys() {
-    let (mut cluster, ports, _clock) = start_shaped(Shape { nodes: 5, groups: 5, ..Shape::default() }).await;
+    let (mut cluster, ports) = start_redis(Shape { nodes: 5, groups: 5, ..Shape::default() }).await;
     let topology = topology(&cluster).await;
     let lost = topology.group(topology.group_of(topology.shard_of("clock"))).expect("a group");
     let survives =

@@ -1,10 +1,10 @@
 //! Redis' commands with many items or many keys, beside other clients.
 
-use crate::redis::redis_limits::{RedisConnection, start};
-use client::{Client, Range};
+use crate::support::{ClusterExt, RedisConnection, one_node, start_redis, until};
+use client::Range;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tests::eventually;
+use tests::Shape;
 use tokio::time::sleep;
 
 /// Where the head of the key `user:7` is in the store.
@@ -32,7 +32,7 @@ fn numbers(numbers: impl Iterator<Item = usize>) -> String {
 /// Commands take 10,000 keys, and a transaction or a pipeline more bytes than one log entry has. What exceeds a limit writes nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_take_many_keys() {
-    let (_cluster, ports, _clock) = start(1, Vec::new()).await;
+    let (_cluster, ports) = start_redis(one_node()).await;
     let redis = &mut RedisConnection::open(&ports.address(0)).await;
     let (keys, pairs) = (joined(0..10_000, |n| format!("k{n}")), joined(0..10_000, |n| format!("k{n} {n}")));
     assert_eq!(call_long(redis, &format!("MSETNX {pairs}")).await, ":1");
@@ -54,7 +54,7 @@ async fn commands_take_many_keys() {
 /// Large pops get through while two other nodes push to the list without a pause, and every item arrives once and in order.
 #[tokio::test(flavor = "multi_thread")]
 async fn large_pops_get_past_busy_producers() {
-    let (_cluster, ports, _clock) = start(3, Vec::new()).await;
+    let (_cluster, ports) = start_redis(Shape::default()).await;
     let redis = &mut RedisConnection::open(&ports.address(0)).await;
     assert_eq!(call_long(redis, &format!("LPUSH jobs {}", numbers(0..10_000))).await, ":10000");
     let is_done = AtomicBool::new(false);
@@ -67,9 +67,9 @@ async fn large_pops_get_past_busy_producers() {
         pushed
     };
     let consume = async {
-        eventually("the producers push", async || {
+        until("the producers push", async || {
             let mut redis = RedisConnection::open(&ports.address(0)).await;
-            (redis.integer("LLEN jobs").await > 10_010).then_some(())
+            redis.integer("LLEN jobs").await > 10_010
         })
         .await;
         assert_eq!(redis.call("LRANGE jobs -5000 -1").await, numbers((0..5_000).rev()));
@@ -85,10 +85,10 @@ async fn large_pops_get_past_busy_producers() {
 /// spares what was pushed into the same places since.
 #[tokio::test(flavor = "multi_thread")]
 async fn pops_lose_nothing_and_leave_nothing() {
-    let (cluster, ports, _clock) = start(1, Vec::new()).await;
+    let (cluster, ports) = start_redis(one_node()).await;
     let redis = &mut RedisConnection::open(&ports.address(0)).await;
     assert_eq!(call_long(redis, &format!("RPUSH user:7 {}", numbers(0..3_000))).await, ":3000");
-    let store = Client::connect(cluster.seeds()).await.expect("the node answers").space("redis");
+    let store = cluster.client().await.space("redis");
     let reservation = format!("lane/reserved/{PLACE}");
     store.put(&reservation, "another lane").await.expect("the node answers");
     let mut impatient = RedisConnection::open(&ports.address(0)).await;
@@ -96,13 +96,13 @@ async fn pops_lose_nothing_and_leave_nothing() {
     impatient.send("RPOP user:7 2500\r\nPING\r\nSET done 1").await;
     let is_running = async || {
         let clients = RedisConnection::open(&ports.address(0)).await.call(&listing).await;
-        (clients.contains("cmd=rpop") || clients.contains("cmd=set")).then_some(())
+        clients.contains("cmd=rpop") || clients.contains("cmd=set")
     };
-    eventually("the node has read the pop", is_running).await;
+    until("the node has read the pop", is_running).await;
     assert_eq!(redis.call("INCR visits").await, ":1");
     // The client's timeout. An end right behind a command is a half-close.
     sleep(Duration::from_millis(200)).await;
-    impatient.close_input().await;
+    impatient.0.close_output().await;
     for _ in 0..3 {
         assert!(impatient.reply().await.starts_with("-ERR not executed"));
     }
@@ -112,7 +112,7 @@ async fn pops_lose_nothing_and_leave_nothing() {
     stepwise.send("MULTI\r\nINCR steps\r\nDBSIZE\r\nLMOVE user:7 user:7 LEFT LEFT\r\nEXEC").await;
     redis.call_until("GET steps", "1").await;
     sleep(Duration::from_millis(200)).await;
-    stepwise.close_input().await;
+    stepwise.0.close_output().await;
     assert_eq!(redis.call("INCR visits").await, ":2");
     store.delete(&reservation).await.expect("the node answers");
     for _ in 0..4 {
@@ -128,8 +128,8 @@ async fn pops_lose_nothing_and_leave_nothing() {
     let is_swept = async || {
         let items =
             store.scan(Range::prefix(format!("{PLACE}\0"))).collect(503).await.expect("the node answers");
-        (items.len() == 502).then_some(())
+        items.len() == 502
     };
-    eventually("the popped items are deleted", is_swept).await;
+    until("the popped items are deleted", is_swept).await;
     assert_eq!(redis.call("LRANGE user:7 0 -1").await, format!("a b {}", numbers(2_500..3_000)));
 }

@@ -1,6 +1,7 @@
 //! Redis' scripts on a cluster: their cache, their messages, and their commands over all keys.
 
-use crate::redis::redis_limits::{RedisConnection, start};
+use crate::support::{RedisConnection, start_redis};
+use tests::Shape;
 
 /// The SHA-1 of `return 1`.
 const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
@@ -8,7 +9,7 @@ const SHA: &str = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
 /// Every node sees what one has loaded or flushed, messages leave once and only with a commit, and scripts see all keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn scripts_work_across_nodes() {
-    let (_cluster, ports, _clock) = start(3, Vec::new()).await;
+    let (_cluster, ports) = start_redis(Shape::default()).await;
     let open = async |index| RedisConnection::open(&ports.address(index)).await;
     let (mut first, mut second, mut subscriber) = (open(0).await, open(1).await, open(2).await);
     the_cache_is_shared(&mut first, &mut second).await;

@@ -1,14 +1,14 @@
 //! Redis transactions over keys that come and go: `WATCH`, snapshots across groups, and expiry.
 
-use crate::redis::redis_limits::{RedisConnection, start, start_shaped};
+use crate::support::{ClusterExt, RedisConnection, one_node, start_redis, until};
 use checker::transactions::{Command, StoreOperation, TransactionalStore};
 use checker::{Interval, Limits, Verdict, search};
-use client::{Client, ClusterTopology};
+use client::ClusterTopology;
 use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
-use tests::{Cluster, Ports, Shape, eventually, run};
+use tests::{Cluster, Ports, Shape, rounds};
 use tokio::time::{Instant, sleep};
 
 const KEYS: usize = 3;
@@ -21,7 +21,7 @@ const RENAME_SCRIPT: &str =
 
 /// The cluster's groups, once they all have shards.
 pub(crate) async fn topology(cluster: &Cluster) -> ClusterTopology {
-    let client = Client::connect(cluster.seeds()).await.expect("a client");
+    let client = cluster.client().await;
     client.cluster().await.expect("the cluster has formed")
 }
 
@@ -35,16 +35,16 @@ pub(crate) fn key_in_group(cluster: &ClusterTopology, group: u64) -> String {
 /// expire, and a node dies.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_across_groups_are_strictly_serializable() {
-    let (mut cluster, ports, _clock) = start_shaped(Shape { groups: 3, ..Shape::default() }).await;
+    let (mut cluster, ports) = start_redis(Shape { groups: 3, ..Shape::default() }).await;
     let history = History::new(&cluster, ports).await;
+    let operations = rounds(600, 210);
     let kill = async {
-        eventually("operations succeed", async || (history.operations.borrow().len() > 400).then_some(()))
-            .await;
+        until("operations succeed", async || history.operations.borrow().len() > operations * 2 / 3).await;
         cluster.node(3).kill().await;
     };
     let work = async |client| {
         let mut redis = history.connect(client).await;
-        while history.operations.borrow().len() < 600 || history.watched_commits.get() < 10 {
+        while history.operations.borrow().len() < operations || history.watched_commits.get() < 10 {
             let (key, other) = (draw(KEYS), draw(KEYS - 1));
             let other = (key + 1 + other) % KEYS;
             match draw(10) {
@@ -64,12 +64,12 @@ async fn transactions_across_groups_are_strictly_serializable() {
 /// A key that moves between groups is always in exactly one place.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_see_a_moving_key_once() {
-    let (cluster, ports, _clock) = start_shaped(Shape { groups: 3, ..Shape::default() }).await;
+    let (cluster, ports) = start_redis(Shape { groups: 3, ..Shape::default() }).await;
     let (history, is_over) = (History::new(&cluster, ports).await, Cell::new(false));
     let mut writer = history.connect(0).await;
     history.run(&mut writer, &format!("SET {} 0", history.keys[0]), vec![Command::Set(0, 0)]).await;
     let write = async {
-        for turn in 0..200 {
+        for turn in 0..rounds(200, 30) {
             history.rename(&mut writer, turn % KEYS, (turn + 1) % KEYS).await;
         }
         is_over.set(true);
@@ -87,7 +87,7 @@ async fn reads_see_a_moving_key_once() {
 /// `EXEC` fails exactly if a watched key was written or has expired, also if it is absent before and after.
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_notices_its_own_keys_only() {
-    let (cluster, ports, _clock) = start(1, Vec::new()).await;
+    let (cluster, ports) = start_redis(one_node()).await;
     let (mut watcher, mut other) =
         (RedisConnection::open(&ports.address(0)).await, RedisConnection::open(&ports.address(0)).await);
     let many_items = format!("RPUSH {{k}}list{}", " x".repeat(5_000));
@@ -124,13 +124,12 @@ async fn watch_notices_its_own_keys_only() {
 
     // A full space cannot keep track of an absent key, which fails only a transaction that relies on it.
     other.call("RPUSH jobs a b").await;
-    let limited = run(["space", "set", "redis", "--keys-max", "1", "--nodes", &cluster.seeds()[0]]).await;
-    assert_eq!(limited.code(), Some(0), "{}", limited.stderr);
+    cluster.flotilla(0, "space set redis --keys-max 1").await;
     let is_full = async || {
         let mut redis = RedisConnection::open(&ports.address(0)).await;
-        redis.call(&format!("SET new{} 1", draw(1 << 30))).await.starts_with("-OOM").then_some(())
+        redis.call(&format!("SET new{} 1", draw(1 << 30))).await.starts_with("-OOM")
     };
-    eventually("the quota holds", is_full).await;
+    until("the quota holds", is_full).await;
     assert_eq!(watcher.call("WATCH absent").await, "+OK");
     assert!(exec(&mut watcher, &["LPOP jobs"]).await.starts_with("-OOM"));
     assert_eq!(watcher.call("WATCH jobs").await, "+OK");
@@ -140,7 +139,7 @@ async fn watch_notices_its_own_keys_only() {
 /// A node that is paused between reading a key and judging its deadline still finds a key that was renewed meanwhile.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_renewed_key_never_reads_as_expired() {
-    let (mut cluster, ports, _clock) = start(3, Vec::new()).await;
+    let (mut cluster, ports) = start_redis(Shape::default()).await;
     let paused = (cluster.leader(1).await % 3) + 1;
     let address = |node: u64| ports.address(u16::try_from(node - 1).expect("a node"));
     let mut writer = RedisConnection::open(&address(paused % 3 + 1)).await;
@@ -162,7 +161,7 @@ async fn a_renewed_key_never_reads_as_expired() {
         has_missed.then_some(command)
     };
     let pause = async {
-        for _ in 0..4 {
+        for _ in 0..rounds(4, 2) {
             sleep(Duration::from_millis(400)).await;
             cluster.node(paused).signal("STOP");
             sleep(Duration::from_millis(1_300)).await;

@@ -3,8 +3,8 @@
 //! A check repeats its request until one is prompt, so a busy machine only makes it take longer. A request that waits for the dead
 //! group is never prompt.
 
-use crate::messages::kafka::raw_client::{EncodedFields, RawClient, batch, fetch_request, fetch_result};
-use crate::redis::redis_limits::{RedisConnection, start};
+use crate::support::kafka::{EncodedFields, RawClient, batch, fetch_request, fetch_result};
+use crate::support::{ClusterExt, RedisConnection, ShapeExt, one_node, start_redis, until};
 use bytes::{Buf, Bytes};
 use client::{Client, ClusterTopology, GroupId};
 use futures_util::future::{BoxFuture, join_all, pending};
@@ -23,29 +23,24 @@ const PROMPT: Duration = Duration::from_millis(1_500);
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 const PARTITIONS: usize = 16;
 
-/// Nodes with Kafka's port at the index of their id. The members' ports follow these.
+/// Nodes with the ports of Kafka and of the member list.
 struct Brokers {
     cluster: Cluster,
     ports: Ports,
+    members: Ports,
 }
 
 impl Brokers {
     async fn start(shape: Shape, topics: &[&str]) -> Self {
-        let (mut cluster, ports) = (Cluster::prepare(&shape), Ports::take(2 * shape.nodes + 1));
-        for id in 1..=shape.nodes {
-            let node = cluster.node(id.into());
-            for (service, port) in [("kafka", id), ("members", shape.nodes + id)] {
-                node.set(&format!("services.{service}.enabled=true"));
-                node.set(&format!("services.{service}.listen={}", ports.address(port)));
-            }
-            node.set(&format!("services.kafka.default_partitions={PARTITIONS}"));
-            node.set("log=info,service_host::listener=debug");
-        }
+        let partitions = format!("services.kafka.default_partitions={PARTITIONS}");
+        let mut cluster =
+            Cluster::prepare(&shape.clone().with(&[&partitions, "log=info,service_host::listener=debug"]));
+        let (ports, members) = (cluster.enable("kafka"), cluster.enable("members"));
         cluster.start_all().await;
-        let brokers = Self { cluster, ports };
+        let brokers = Self { cluster, ports, members };
         for id in 1..=shape.nodes {
             eventually("a broker has the topics", async || {
-                TcpStream::connect(brokers.ports.address(id)).await.ok()?;
+                TcpStream::connect(brokers.ports.address(id - 1)).await.ok()?;
                 let metadata = brokers.connect(id).await.try_metadata(topics).await?;
                 (metadata.leaders.len() == PARTITIONS * topics.len()).then_some(())
             })
@@ -55,7 +50,7 @@ impl Brokers {
     }
 
     async fn connect(&self, id: u16) -> RawClient {
-        RawClient::connect(&self.ports.address(id)).await
+        RawClient::connect(&self.ports.address(id - 1)).await
     }
 }
 
@@ -91,7 +86,7 @@ async fn promptly(what: &str, check: impl AsyncFn() -> Option<bool>) {
 /// Consumers that have asked for far more than the node's memory for responses, and do not read, delay no other.
 #[tokio::test]
 async fn busy_consumers_delay_nobody() {
-    let mut brokers = Brokers::start(Shape { nodes: 1, ..Shape::default() }, &["backlog", "live"]).await;
+    let mut brokers = Brokers::start(one_node(), &["backlog", "live"]).await;
     let mut producer = brokers.connect(1).await;
     // One batch is larger than a socket's buffers, so every response holds memory.
     let config =
@@ -108,12 +103,11 @@ async fn busy_consumers_delay_nobody() {
     let node = &*brokers.cluster.node(1);
     for line in ["requests wait", "closing the connections"] {
         let is_logged = |it: &str| it.contains(line) && it.contains("kafka responses");
-        eventually("the node names the budget", async || node.log().lines().any(is_logged).then_some(()))
-            .await;
+        until("the node names the budget", async || node.log().lines().any(is_logged)).await;
     }
     // The timeout for writes would free the memory too, but only after a minute.
-    let is_evicted = async || node.log().contains("client disconnected: the client is slow").then_some(());
-    eventually("a busy consumer loses its connection", is_evicted).await;
+    let is_evicted = async || node.log().contains("client disconnected: the client is slow");
+    until("a busy consumer loses its connection", is_evicted).await;
     for topic in ["live", "backlog"] {
         promptly("a consumer that reads is served", async || {
             let request = fetch_request(topic, [500, 1, 50 << 20], &[(0, 1 << 20)]);
@@ -126,7 +120,7 @@ async fn busy_consumers_delay_nobody() {
 /// A service that refuses connections at its limit says so.
 #[tokio::test]
 async fn a_full_listener_is_logged() {
-    let (mut cluster, ports, _clock) = start(1, vec!["services.redis.connections_max=1".to_owned()]).await;
+    let (mut cluster, ports) = start_redis(one_node().with(&["services.redis.connections_max=1"])).await;
     let _first = RedisConnection::open(&ports.address(0)).await;
     let node = &*cluster.node(1);
     eventually("the node names the budget", async || {
@@ -205,7 +199,7 @@ impl GatedTasks {
 
     async fn wait_until_begun(&self, number: usize) {
         let job = format!("j{number}");
-        eventually("a task begins", async || self.begun.borrow().contains(&job).then_some(())).await;
+        until("a task begins", async || self.begun.borrow().contains(&job)).await;
     }
 }
 
@@ -214,7 +208,7 @@ impl GatedTasks {
 #[tokio::test]
 async fn a_group_without_a_quorum_affects_only_its_keys() {
     let mut brokers = Brokers::start(Shape { nodes: 5, groups: 5, ..Shape::default() }, &["t"]).await;
-    let client = Client::builder().seeds(brokers.cluster.seeds()).connect().await.unwrap();
+    let client = brokers.cluster.client().await;
     let outage =
         eventually("all groups have their replicas", async || Outage::choose(&client.cluster().await.ok()?))
             .await;
@@ -241,7 +235,7 @@ async fn a_group_without_a_quorum_affects_only_its_keys() {
             work,
             check_client(&client, &outage),
             check_kafka(&brokers, &alive, &outage),
-            check_members(&client, brokers.ports.address(5 + alive[0]), &outage),
+            check_members(&client, brokers.members.address(alive[0] - 1), &outage),
         );
     };
     tokio::select! {

@@ -3,19 +3,17 @@
 //! The node says what it serves: `/openapi.json` comes from the route table of its own API, `/v1/services/routes` from the
 //! services' routers, and `/v1/services` lists the listeners. `permissions.txt` says who may use each.
 
-use crate::messages::kafka::raw_client::RawClient;
-use crate::security::permission_table::{Case, Endpoint, cases, example_path};
-use crate::security::secured::SecuredCluster;
+use crate::support::kafka::RawClient;
+use crate::support::permission_table::{Case, Endpoint, cases, example_path};
+use crate::support::{SecuredCluster, exchange};
 use futures_util::future::join_all;
 use reqwest::header::{ALLOW, CONTENT_TYPE};
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::time::Duration;
-use tests::{Ports, Shape, TEST_TIMEOUT, eventually, http, run};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
+use tests::http;
+use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
 /// How long a closed port must stay silent, where the system does not refuse the request at once.
@@ -28,8 +26,8 @@ const UNRELATED_SERVICE: &str = "chat";
 const DNS_QUERY: &[u8] = b"\0\x13\0\x01\0\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
 
 /// One node that runs every service and requires tokens.
-pub struct Matrix {
-    pub node: SecuredCluster,
+struct Matrix {
+    node: SecuredCluster,
     /// By the tokens' names.
     tokens: BTreeMap<String, String>,
     /// Each listener's entry in `/v1/services`.
@@ -64,32 +62,9 @@ async fn every_endpoint_follows_the_permission_table() {
 }
 
 impl Matrix {
-    pub async fn start() -> Self {
-        let sample = String::from_utf8(run(["server", "--sample-config"]).await.stdout).expect("text");
-        let sections: Vec<&str> = sample.split("\n[services.").skip(1).collect();
-        let services: Vec<&str> = sections.iter().filter_map(|section| section.split(']').next()).collect();
-        let ports = Ports::take(1 + u16::try_from(services.len()).expect("few"));
-        let mut settings = Vec::new();
-        for ((port, name), section) in (1..).zip(&services).zip(&sections) {
-            settings.push(format!("services.{name}.enabled=true"));
-            let listen = match *name {
-                "balancer" => format!("http={},tcp1={}", ports.address(port), ports.address(0)),
-                _ => ports.address(port),
-            };
-            settings
-                .extend(section.contains("\nlisten = ").then(|| format!("services.{name}.listen={listen}")));
-        }
-        let mut node = SecuredCluster::prepare(&Shape { nodes: 1, settings, ..Shape::default() }).await;
-        node.start().await;
-        node.admin_json(1, "POST /v1/spaces", r#"{"name":"app"}"#).await;
-        let tokens = create_tokens(&node, &services).await;
-        let doors = eventually("all doors are open or have failed", async || {
-            let parts = node.admin_json(1, "GET /v1/services", "").await["parts"].as_array()?.clone();
-            let doors: Vec<Value> = parts.into_iter().filter(|part| part["kind"] == "door").collect();
-            doors.iter().all(|door| door["state"] == "running" || door["state"] == "failed").then_some(doors)
-        })
-        .await;
-        Self { node, tokens, doors }
+    async fn start() -> Self {
+        let (node, services) = SecuredCluster::start_every_service().await;
+        Self { tokens: create_tokens(&node, &services).await, doors: node.listeners().await, node }
     }
 
     async fn served_endpoints(&self) -> BTreeSet<Endpoint> {
@@ -161,7 +136,7 @@ impl Matrix {
     }
 }
 
-async fn create_tokens(node: &SecuredCluster, services: &[&str]) -> BTreeMap<String, String> {
+async fn create_tokens(node: &SecuredCluster, services: &[String]) -> BTreeMap<String, String> {
     let mut descriptions = vec![
         json!({"name": "read", "role": "read"}),
         json!({"name": "write", "role": "write"}),
@@ -227,8 +202,7 @@ async fn door_result(door: &Value, protocol: &str, token: Option<&str>) -> &'sta
         ),
         _ => panic!("unknown protocol: {protocol}"),
     };
-    let answer = timeout(TEST_TIMEOUT, exchange(address, request.as_bytes())).await.expect("in time");
-    let answer = String::from_utf8(answer.expect("the door is open")).expect("text");
+    let answer = exchange(address, request).await.expect("the door is open");
     results.iter().find(|(start, _)| answer.starts_with(start)).map_or("no answer", |(_, result)| result)
 }
 
@@ -237,7 +211,7 @@ async fn is_closed(door: &Value, protocol: &str) -> bool {
     let address = text(&door["listen"]);
     let answer = async {
         if protocol == "tcp" {
-            return Ok(exchange(address, &[DNS_QUERY, b"\r\n\r\n"].concat()).await?.len());
+            return Ok(exchange(address, [DNS_QUERY, b"\r\n\r\n"].concat()).await?.len());
         }
         let socket = UdpSocket::bind("127.0.0.1:0").await?;
         socket.connect(address).await?;
@@ -246,13 +220,4 @@ async fn is_closed(door: &Value, protocol: &str) -> bool {
     };
     let is_silent = !matches!(timeout(SILENCE, answer).await, Ok(Ok(1..)));
     is_silent && door["state"] == "failed" && text(&door["last_failure"]).contains("access.public")
-}
-
-/// Sends `request` and reads to the end.
-async fn exchange(address: &str, request: &[u8]) -> io::Result<Vec<u8>> {
-    let (mut stream, mut answer) = (TcpStream::connect(address).await?, Vec::new());
-    stream.write_all(request).await?;
-    stream.shutdown().await?;
-    stream.read_to_end(&mut answer).await?;
-    Ok(answer)
 }

@@ -1,10 +1,10 @@
 //! Tokens in real nodes: what the logs keep of them, which clock they expire by, and what a caller without one may hold.
 
-use crate::security::secured::SecuredCluster;
+use crate::support::{
+    ClusterExt, RedisConnection, SecuredCluster, ShapeExt, one_node, start_with_service, until,
+};
 use serde_json::json;
-use tests::{Cluster, Ports, Shape, WallClock, eventually, http};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tests::{Shape, eventually, http};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -12,9 +12,8 @@ const HOUR_MS: i64 = 3_600_000;
 /// The console's key editor audits an admin's change of the balancer.
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_record_changes_without_secrets() {
-    let settings = ["log=info,kvserver::http=debug", "http.slow_ms=1"].map(str::to_owned).into();
-    let mut node = SecuredCluster::prepare(&Shape { nodes: 1, settings, ..Shape::default() }).await;
-    node.start().await;
+    let node =
+        SecuredCluster::start(one_node().with(&["log=info,kvserver::http=debug", "http.slow_ms=1"])).await;
     let token = node.create_token(json!({"name": "ci", "role": "write"})).await;
     let secret = &token["fl_ci_".len()..];
     let encoded: String = token.bytes().map(|byte| format!("%{byte:02X}")).collect();
@@ -27,11 +26,11 @@ async fn logs_record_changes_without_secrets() {
         format!("POST /v1/balancer/revisions/{token}"),
         format!("POST /keys/key?space=balancer&key={token}"),
     ] {
-        node.request(1, &node.admin, &line, if line.contains("/keys/key") { "value=v" } else { "" }).await;
+        node.api(1).send(&line, if line.contains("/keys/key") { "value=v" } else { "" }).await;
     }
-    eventually("a write is slow enough for the log", async || {
-        node.request(1, &node.admin, &format!("PUT /v1/kv/{token}"), "v").await;
-        node.cluster.nodes()[0].log().contains(r#"target="/v1/kv/fl_ci_[redacted]""#).then_some(())
+    until("a write is slow enough for the log", async || {
+        node.api(1).send(&format!("PUT /v1/kv/{token}"), "v").await;
+        node.cluster.nodes()[0].log().contains(r#"target="/v1/kv/fl_ci_[redacted]""#)
     })
     .await;
     let entry = node.audit_entry("put balancer/fl_ci_[redacted]").await;
@@ -48,10 +47,8 @@ async fn logs_record_changes_without_secrets() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_expire_by_the_time_of_most_nodes() {
     let mut secured = SecuredCluster::prepare(&Shape::default().with_fast_elections()).await;
-    let clock = WallClock::new(secured.cluster.directory(), "n2");
-    clock.set(2 * HOUR_MS);
-    secured.cluster.node(2).exchange(clock.program());
-    secured.start().await;
+    let clock = secured.cluster.shift_clock(2, 2 * HOUR_MS);
+    secured.start_all().await;
     let hourly = secured.create_token(json!({"name": "hourly", "role": "read", "lasts_ms": HOUR_MS})).await;
     secured.await_status(2, &hourly, "/v1/cluster", 200).await;
 
@@ -77,13 +74,7 @@ async fn tokens_expire_by_the_time_of_most_nodes() {
 /// opening theirs.
 #[tokio::test(flavor = "multi_thread")]
 async fn services_watch_beside_a_greedy_user() {
-    let redis = Ports::take(1);
-    let settings = vec![
-        "http.connections_max=200".to_owned(),
-        "services.redis.enabled=true".to_owned(),
-        format!("services.redis.listen={}", redis.address(0)),
-    ];
-    let cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
+    let (cluster, redis) = start_with_service(one_node().with(&["http.connections_max=200"]), "redis").await;
     let node = &cluster.nodes()[0];
     let mut watches = Vec::new();
     let refusal = loop {
@@ -97,11 +88,9 @@ async fn services_watch_beside_a_greedy_user() {
     assert!(refusal.contains("the address 127.0.0.1 has reached its limit"), "{refusal}");
     assert!((80..=100).contains(&watches.len()), "{}", watches.len());
 
-    let mut client =
-        eventually("the door is open", async || TcpStream::connect(redis.address(0)).await.ok()).await;
-    client.write_all(b"SET k v\r\n").await.expect("written");
-    client.read_exact(&mut [0; b"+OK\r\n".len()]).await.expect("an answer");
-    client.write_all(b"BLPOP jobs 0\r\n").await.expect("written");
+    let mut client = RedisConnection::open(&redis.address(0)).await;
+    client.call("SET k v").await;
+    client.send("BLPOP jobs 0").await;
     eventually("the Redis service watches for its blocked client", async || {
         let status = node.get_json("/v1/status").await?;
         status["watches"].as_array()?.iter().any(|watch| watch["space"] == "redis").then_some(())

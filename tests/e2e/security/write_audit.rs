@@ -1,43 +1,20 @@
 //! Who changed a key, and why a token may not, on clusters with tokens.
 
-use crate::security::secured::SecuredCluster;
-use client::{Client, Config, Credentials};
+use crate::support::{Api, Connection, NodeExt, SecuredCluster, ShapeExt, one_node, until};
 use serde_json::{Value, json};
 use std::path::Path;
-use tests::{Ports, Run, Shape, eventually, http, run};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tests::{Shape, http};
 
-async fn connect(cluster: &SecuredCluster, token: &str) -> Client {
-    let credentials = Credentials::default().with_token(token).expect("a token");
-    let config = Config { seeds: cluster.cluster.seeds(), credentials, ..Config::default() };
-    Client::builder().config(config).connect().await.expect("the cluster answers")
-}
-
-async fn command(cluster: &SecuredCluster, token: &str, words: &str) -> Run {
-    let file = cluster.cluster.directory().join("token");
-    std::fs::write(&file, token).expect("a file of the test's own");
-    let (file, nodes) = (file.display().to_string(), cluster.cluster.seeds().join(","));
-    let (name, rest) = words.split_once(' ').expect("a command and its arguments");
-    run(["--token-file", &file, name, "--nodes", &nodes].into_iter().chain(rest.split(' '))).await
-}
-
-/// Creates a token that may write, and waits until every node knows it.
+/// Creates a token that may write.
 async fn writer(cluster: &SecuredCluster, name: &str) -> String {
-    let token = cluster.create_token(json!({"name": name, "role": "write"})).await;
-    for node in cluster.cluster.nodes() {
-        cluster.await_status(node.id(), &token, "/v1/cluster", 200).await;
-    }
-    token
+    cluster.create_token(json!({"name": name, "role": "write"})).await
 }
 
 /// What node `id` answers of a key's last change: the token and the version, or `None` for 404.
 async fn who(cluster: &SecuredCluster, id: u64, space: &str, key: &str) -> Option<(String, u64)> {
-    let line = format!("GET /v1/spaces/{space}/last-change/{key}");
-    let response = cluster.request(id, &cluster.admin, &line, "").await;
-    let (status, text) = (response.status(), response.text().await.expect("a whole answer"));
-    assert!(status == 200 || status == 404, "{line}: {text}");
-    let change: Value = serde_json::from_str(&text).expect("JSON");
+    let reply = cluster.api(id).get(&format!("/v1/spaces/{space}/last-change/{key}")).await;
+    assert!(matches!(reply.status, 200 | 404), "{key}: {reply:?}");
+    let change = reply.json();
     Some((change["who"].as_str()?.to_owned(), change["version"].as_u64()?))
 }
 
@@ -52,7 +29,7 @@ async fn set_audit(cluster: &SecuredCluster, file: &Path, spaces: &str) {
         let changes = || node.log().matches("audit.writes has changed").count();
         let before = changes();
         node.signal("HUP");
-        eventually("the node has read its file", async || (changes() > before).then_some(())).await;
+        until("the node has read its file", async || changes() > before).await;
     }
 }
 
@@ -64,8 +41,7 @@ async fn the_last_change_names_its_caller() {
     let file = directory.path().join("node.toml");
     std::fs::write(&file, "audit.writes = ['default']").unwrap();
     let shape = Shape { groups: 2, file: Some(file.clone()), ..Shape::default() };
-    let mut cluster = SecuredCluster::prepare(&shape).await;
-    cluster.start().await;
+    let mut cluster = SecuredCluster::start(shape).await;
     let (ada, bob) = (writer(&cluster, "ada").await, writer(&cluster, "bob").await);
     let puts: Vec<Value> =
         (0..8).map(|number| json!({"op": "put", "key": format!("t{number}"), "value": "v"})).collect();
@@ -81,22 +57,21 @@ async fn the_last_change_names_its_caller() {
             ),
             ("POST /v1/txn", json!({"then": puts}).to_string(), "t0 t1 t2 t3 t4 t5 t6 t7"),
         ] {
-            let (method, target) = line.split_once(' ').unwrap();
-            let url = format!("http://{}{target}", cluster.cluster.node(id).http());
-            let request =
-                http().request(method.parse().unwrap(), url).header("content-type", "application/json");
-            let response = request.bearer_auth(token).body(body).send().await.unwrap();
-            assert!(response.status().is_success(), "{line}: {:?}", response.text().await);
+            let reply = cluster
+                .api_as(id, token)
+                .send_with(line, &[("content-type", "application/json")], body)
+                .await;
+            assert!(reply.is_success(), "{line}: {reply:?}");
             for key in keys.split(' ') {
                 assert_eq!(who(&cluster, 1, "default", key).await, by(name, id), "{line} at n{id}");
             }
         }
     }
-    let client = connect(&cluster, &bob).await;
+    let client = cluster.client_as(&bob).await;
     client.delete("batch").await.unwrap();
     client.put_next("jobs/", "v").await.unwrap();
     assert_eq!(who(&cluster, 2, "default", "jobs/0000000001").await, by("bob", 1));
-    let deleted = command(&cluster, &ada, "kv who batch").await;
+    let deleted = cluster.cli_as(&ada).run("kv who batch").await;
     assert!(deleted.stdout.starts_with(b"deleted by bob at 20"), "{}", deleted.stderr);
 
     let url = format!("http://{}/v1/kv/once", cluster.cluster.nodes()[0].http());
@@ -109,8 +84,7 @@ async fn the_last_change_names_its_caller() {
     let owner = client.cluster().await.unwrap().shard_groups[shard.parse::<usize>().unwrap()].0;
     let destination = 3 - owner;
     for words in [&*format!("shard move {shard} --to {destination}"), "shard wait"] {
-        let moved = command(&cluster, &cluster.admin, words).await;
-        assert_eq!(moved.code(), Some(0), "{}", moved.stderr);
+        cluster.cli().expect(0, words).await;
     }
     let groups = client.cluster().await.unwrap().groups;
     let leader = groups
@@ -127,39 +101,31 @@ async fn the_last_change_names_its_caller() {
     client.put("put", "unaudited").await.unwrap();
     set_audit(&cluster, &file, "default").await;
     assert_eq!(who(&cluster, survivor, "default", "append").await, by("ada", 3));
-    let unknown = command(&cluster, &ada, "kv who put").await;
+    let unknown = cluster.cli_as(&ada).run("kv who put").await;
     assert!(unknown.code() == Some(1) && unknown.stderr.contains("audit.writes"), "{}", unknown.stderr);
 }
 
 /// The console, Consul and Redis write with their node's client, and the record names their caller all the same.
 #[tokio::test(flavor = "multi_thread")]
 async fn services_write_for_their_callers() {
-    let ports = Ports::take(2);
-    let mut settings = vec!["audit.writes=default,consul,redis".to_owned()];
-    for (port, service) in [(0, "consul"), (1, "redis")] {
-        settings.extend([
-            format!("services.{service}.enabled=true"),
-            format!("services.{service}.listen={}", ports.address(port)),
-        ]);
-    }
-    let mut cluster = SecuredCluster::prepare(&Shape { nodes: 1, settings, ..Shape::default() }).await;
-    cluster.start().await;
+    let mut cluster = SecuredCluster::prepare(&one_node().with(&["audit.writes=default,consul,redis"])).await;
+    let [consul, redis] = ["consul", "redis"].map(|service| cluster.cluster.node(1).enable(service));
+    cluster.start_all().await;
     let (ada, bob) = (writer(&cluster, "ada").await, writer(&cluster, "bob").await);
-    cluster.request(1, &ada, "POST /keys/key?key=edited", "value=v&as=text").await;
+    cluster.api_as(1, &ada).send("POST /keys/key?key=edited", "value=v&as=text").await;
     assert_eq!(who(&cluster, 1, "default", "edited").await, by("ada", 1));
 
-    let consul = http().put(format!("http://{}/v1/kv/of-ada", ports.address(0))).bearer_auth(&ada).body("v");
-    assert_eq!(consul.send().await.unwrap().status(), 200);
+    Api::new(&consul).with_token(&ada).send("PUT /v1/kv/of-ada", "v").await.expect(200);
     let redis = async |token: &str, name: &str| {
-        let mut stream = TcpStream::connect(ports.address(1)).await.unwrap();
+        let mut stream = Connection::open(&redis).await;
         let commands = format!(
             "AUTH {token}\r\nSET of-{name} v\r\nPING\r\nINCR n-of-{name}\r\nMULTI\r\nINCR m-of-{name}\r\nEXEC\r\nQUIT\r\n"
         );
-        stream.write_all(commands.as_bytes()).await.unwrap();
-        stream.read_to_end(&mut Vec::new()).await.unwrap();
+        stream.write(commands).await;
+        stream.rest().await;
     };
     tokio::join!(redis(&ada, "ada"), redis(&bob, "bob"));
-    let client = connect(&cluster, &ada).await;
+    let client = cluster.client_as(&ada).await;
     for (space, count) in [("consul", 1), ("redis", 6)] {
         let page = client.space(space).scan(client::Range::default()).next_page().await.unwrap().unwrap();
         let keys = page.records.iter().map(|record| String::from_utf8_lossy(&record.key));
@@ -176,8 +142,7 @@ async fn services_write_for_their_callers() {
 /// A refusal names the key and what the token lacks, by every route, and reaches only the call that named that key.
 #[tokio::test(flavor = "multi_thread")]
 async fn refusals_name_the_key() {
-    let mut cluster = SecuredCluster::prepare(&Shape { nodes: 1, ..Shape::default() }).await;
-    cluster.start().await;
+    let cluster = SecuredCluster::start(one_node()).await;
     cluster.admin_json(1, "POST /v1/spaces", r#"{"name":"app"}"#).await;
     let stock =
         cluster.create_token(json!({"name": "stock", "role": "write", "keys": ["default/stock/"]})).await;
@@ -193,12 +158,9 @@ async fn refusals_name_the_key() {
             ("lock nightly -- true", "locks/{nightly}/"),
             ("elect nightly -- true", "{nightly}/"),
         ] {
-            let refused = command(&cluster, token, words).await;
-            assert!(
-                refused.stderr.contains(key) && refused.stderr.contains(reason),
-                "{words}: {}",
-                refused.stderr
-            );
+            let (name, rest) = words.split_once(' ').expect("a command and its arguments");
+            let refusal = cluster.cli_as(token).subcommand(name).run(rest).await.stderr;
+            assert!(refusal.contains(key) && refusal.contains(reason), "{words}: {refusal}");
         }
     }
     for (line, named) in [
@@ -206,10 +168,10 @@ async fn refusals_name_the_key() {
         ("GET /v1/spaces/app/kv?prefix=a", "read the keys that begin with app/a"),
         ("GET /v1/spaces/app/watch?key=a", "read the key app/a"),
     ] {
-        let text = cluster.request(1, &stock, line, "").await.text().await.unwrap();
+        let text = cluster.api_as(1, &stock).send(line, "").await.text();
         assert!(text.contains(named), "{line}: {text}");
     }
-    let client = connect(&cluster, &stock).await;
+    let client = cluster.client_as(&stock).await;
     let (allowed, refused) = tokio::join!(client.put("stock/a", "v"), client.put("other", "v"));
     assert!(allowed.is_ok() && refused.unwrap_err().to_string().contains("default/other"), "{allowed:?}");
 }

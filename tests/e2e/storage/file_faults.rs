@@ -4,14 +4,14 @@
 
 mod uploader;
 
+use crate::support::{NodeExt, until};
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::ready;
 use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
-use tests::{Cluster, Dice, Fault, Ports, ProxiedPeerNetwork, Shape, eventually, http};
+use tests::{Cluster, Dice, Fault, ProxiedPeerNetwork, Shape, eventually, http, rounds};
 use tokio::time::{Instant, sleep};
 use uploader::{BUCKET, Endpoint, History, POOL_BYTES, Protocol, Uploader, Workload};
 
@@ -28,7 +28,7 @@ const PROGRESS: usize = 5;
 #[tokio::test(flavor = "multi_thread")]
 async fn no_acknowledged_file_is_lost() {
     let mut dice = Dice::roll("no_acknowledged_file_is_lost");
-    let duration = Fault::test_duration(14);
+    let duration = Fault::test_duration(rounds(14, 0));
     let (mut cluster, network, endpoints) = start_cluster().await;
     let workload = Arc::new(Workload {
         endpoints,
@@ -46,7 +46,7 @@ async fn no_acknowledged_file_is_lost() {
             let before = acknowledged();
             let has_progressed =
                 || iter::zip(acknowledged(), before).all(|(now, before)| now >= before + PROGRESS);
-            eventually("uploads of every protocol succeed", || ready(has_progressed().then_some(()))).await;
+            until("uploads of every protocol succeed", async || has_progressed()).await;
             let victims: BTreeSet<u64> = (0..dice.within(1..3)).map(|_| dice.within(1..NODES + 1)).collect();
             let duration = Duration::from_millis(dice.within(1000..2600));
             println!("{fault:?} of {victims:?} for {duration:?}");
@@ -72,14 +72,13 @@ async fn no_acknowledged_file_is_lost() {
 }
 
 async fn start_cluster() -> (Cluster, ProxiedPeerNetwork, Vec<Endpoint>) {
-    let settings = vec!["services.s3.enabled=true".to_owned()];
-    let shape = Shape { nodes: NODES as u16, groups: 2, settings, ..Shape::default() };
+    let shape = Shape { nodes: NODES as u16, groups: 2, ..Shape::default() };
     let mut cluster = Cluster::prepare(&shape);
     let network = ProxiedPeerNetwork::interpose(&mut cluster).await;
     let mut endpoints = Vec::new();
     for id in 1..=NODES {
-        let (node, s3) = (cluster.node(id), Ports::take(1).address(0));
-        node.set(&format!("services.s3.listen={s3}"));
+        let node = cluster.node(id);
+        let s3 = node.enable("s3");
         endpoints.push(Endpoint { http: format!("http://{}", node.http()), s3: format!("http://{s3}") });
     }
     cluster.start_all().await;

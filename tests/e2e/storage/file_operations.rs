@@ -1,64 +1,17 @@
 //! Files as an operator meets them: damaged disks, nodes that come and go, a full disk, backups.
 
-use crate::operations::backup::{ask, within};
+use crate::support::{ClusterExt, MIB, ShapeExt, assert_file, chunks_of, content, put_file, until};
 use client::Client;
 use client::log::{Record, Topic};
-use reqwest::Method;
 use serde_json::Value;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
-use tests::{Cluster, Shape, eventually, http, run};
-
-pub(crate) const MIB: usize = 1 << 20;
+use tests::{Cluster, Shape, eventually, run};
 
 /// A cluster that collects deleted files within a second.
 async fn start(nodes: u16, setting: &str) -> Cluster {
     let settings = ["services.files.enabled=true", "chunks.grace_ms=300", setting];
-    let settings = settings.map(str::to_owned).into();
-    Cluster::start(Shape { nodes, settings, ..Shape::default() }.with_fast_elections()).await
-}
-
-/// Bytes that differ by `seed` and from chunk to chunk.
-pub(crate) fn content(seed: u8, length: usize) -> Vec<u8> {
-    let mut bytes = (0..251).map(|byte: u8| byte ^ seed).collect::<Vec<_>>().repeat(length / 251 + 1);
-    bytes.truncate(length);
-    bytes
-}
-
-/// Sends a request for the file `name` to `address`, and returns the status and the body.
-pub(crate) async fn send(address: &str, method: Method, name: &str, body: &[u8]) -> (u16, Vec<u8>) {
-    let request = http().request(method, format!("http://{address}/v1/files/photos/{name}"));
-    let response = request.body(body.to_vec()).send().await.expect("the node answers");
-    (response.status().as_u16(), response.bytes().await.expect("a whole body").into())
-}
-
-pub(crate) async fn change(address: &str, method: Method, name: &str, body: &[u8]) {
-    let (status, why) = send(address, method, name, body).await;
-    assert!(status < 300, "{name}: {status} {}", String::from_utf8_lossy(&why));
-}
-
-pub(crate) async fn assert_file(address: &str, name: &str, expected: &[u8]) {
-    let (status, body) = send(address, Method::GET, name, b"").await;
-    assert_eq!(status, 200, "{name}: {}", String::from_utf8_lossy(&body));
-    assert!(body == expected, "{name} has other bytes");
-}
-
-/// The files below `folder` that are large enough to be chunks of these tests, in order.
-fn chunk_files(folder: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-        match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => found.extend(chunk_files(&entry.path())),
-            Ok(metadata) if metadata.len() > 64 << 10 => found.push(entry.path()),
-            _ => {}
-        }
-    }
-    found.sort();
-    found
-}
-
-pub(crate) fn chunks_of(cluster: &Cluster, node: u64) -> Vec<PathBuf> {
-    chunk_files(&cluster.directory().join(format!("n{node}/chunks")))
+    Cluster::start(Shape { nodes, ..Shape::default() }.with(&settings).with_fast_elections()).await
 }
 
 /// Waits until each of `nodes` reports `count` chunks and has as many on its disk.
@@ -72,18 +25,14 @@ async fn await_chunks(cluster: &Cluster, nodes: &[u64], count: usize) {
     }
 }
 
-pub(crate) async fn printed(cluster: &Cluster, words: &[&str]) -> String {
-    String::from_utf8(ask(cluster, 0, words).await.stdout).expect("text")
-}
-
 /// A damaged or lost copy is never served and is repaired; a replaced node's chunks get three copies elsewhere before it can be
 /// removed; a deleted file's chunks leave every disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn files_survive_damage_and_a_replaced_node() {
     let mut cluster = start(3, "spread_groups=false").await;
-    let (first, photo) = (cluster.seeds().swap_remove(0), content(1, 5 * MIB));
-    assert!(!printed(&cluster, &["status"]).await.contains("FILES ON"));
-    change(&first, Method::PUT, "a", &photo).await;
+    let (first, photo) = (cluster.api(1), content(1, 5 * MIB));
+    assert!(!cluster.cli().text("status").await.contains("FILES ON"));
+    put_file(&first, "a", &photo).await;
     await_chunks(&cluster, &[1, 2, 3], 2).await;
 
     let paths = chunks_of(&cluster, 1);
@@ -92,40 +41,35 @@ async fn files_survive_damage_and_a_replaced_node() {
     flipped[good[0].len() / 2] ^= 1;
     std::fs::write(&paths[0], flipped).expect("the test's own file");
     std::fs::remove_file(&paths[1]).expect("the test's own file");
-    eventually("both copies are repaired", async || {
+    until("both copies are repaired", async || {
         assert_file(&first, "a", &photo).await;
-        paths
-            .iter()
-            .zip(&good)
-            .all(|(path, good)| std::fs::read(path).is_ok_and(|now| now == *good))
-            .then_some(())
+        paths.iter().zip(&good).all(|(path, good)| std::fs::read(path).is_ok_and(|now| now == *good))
     })
     .await;
-    let status = printed(&cluster, &["status"]).await;
+    let status = cluster.cli().text("status").await;
     assert!(status.contains("FILES ON") && status.contains("n1 has found corrupt chunks"), "{status}");
-    let status: Value =
-        serde_json::from_str(&printed(&cluster, &["status", "--output", "json"]).await).expect("JSON");
+    let status = cluster.cli().json("status").await;
     assert_eq!(status["chunk_storage"]["2"]["chunks"], 2, "{status}");
-    eventually("the console shows file storage", async || {
-        let page = http().get(format!("http://{first}/")).send().await.ok()?.text().await.ok()?;
-        (page.contains("left for files") && page.contains("corrupt chunk")).then_some(())
+    until("the console shows file storage", async || {
+        let page = first.page("/").await;
+        page.contains("left for files") && page.contains("corrupt chunk")
     })
     .await;
 
     cluster.join(4, &[1]).await;
-    let refusal = ask(&cluster, 1, &["node", "remove", "n3"]).await.stderr;
+    let refusal = cluster.flotilla(1, &["node", "remove", "n3"]).await.stderr;
     assert!(refusal.contains("files may still depend on n3"), "{refusal}");
-    let refusal = ask(&cluster, 1, &["node", "remove", "n3", "--discard-chunks"]).await.stderr;
+    let refusal = cluster.flotilla(1, &["node", "remove", "n3", "--discard-chunks"]).await.stderr;
     assert!(refusal.contains("still holds"), "{refusal}");
-    ask(&cluster, 0, &["node", "drain", "n3", "--wait"]).await;
+    cluster.flotilla(0, &["node", "drain", "n3", "--wait"]).await;
     for node in [1, 2, 4] {
         assert_eq!(chunks_of(&cluster, node).len(), 2, "the drain ended before n{node} had its copies");
     }
-    ask(&cluster, 0, &["node", "remove", "n3"]).await;
+    cluster.flotilla(0, &["node", "remove", "n3"]).await;
     drop(cluster.take(3));
-    assert_file(cluster.node(4).http(), "a", &photo).await;
+    assert_file(&cluster.api(4), "a", &photo).await;
 
-    change(&first, Method::DELETE, "a", b"").await;
+    first.call("DELETE /v1/files/photos/a", "").await;
     await_chunks(&cluster, &[1, 2, 4], 0).await;
 }
 
@@ -163,23 +107,23 @@ async fn assert_topic(client: &Client, topic: &Topic) {
 async fn files_are_backed_up_and_restored() {
     let (source, target) =
         tokio::join!(start(1, "spread_groups=false"), start(1, "chunks.bytes_max=25165824"));
-    let (from, to) = (source.seeds().swap_remove(0), target.seeds().swap_remove(0));
-    let [plain, monday, tuesday] = ["plain", "monday", "tuesday"].map(|name| within(&source, name));
+    let (from, to) = (source.api(1), target.api(1));
+    let [plain, monday, tuesday] = ["plain", "monday", "tuesday"].map(|name| source.path(name));
     let format = |folder: &str| {
         let manifest = std::fs::read(Path::new(folder).join("manifest.json")).expect("a manifest");
         serde_json::from_slice::<Value>(&manifest).expect("JSON")["format"].clone()
     };
-    ask(&source, 0, &["backup", &plain]).await;
+    source.flotilla(0, &["backup", &plain]).await;
     let (kept, old, large) = (content(1, MIB), content(2, MIB), content(3, 17 * MIB));
     for (name, bytes) in [("kept", &kept[..]), ("old", &old[..]), ("inline", &b"small"[..])] {
-        change(&from, Method::PUT, name, bytes).await;
+        put_file(&from, name, bytes).await;
     }
-    let topic = fill_topic(&Client::connect(source.seeds()).await.expect("the cluster answers")).await;
-    ask(&source, 0, &["backup", &monday, "--since", &plain]).await;
+    let topic = fill_topic(&source.client().await).await;
+    source.flotilla(0, &["backup", &monday, "--since", &plain]).await;
     assert_eq!([format(&plain), format(&monday)], [1, 2]);
 
-    change(&from, Method::PUT, "large", &large).await;
-    change(&from, Method::DELETE, "old", b"").await;
+    put_file(&from, "large", &large).await;
+    from.call("DELETE /v1/files/photos/old", "").await;
     let delete_while_copied = async {
         eventually("the backup copies chunks", async || {
             let folders = std::fs::read_dir(source.directory()).ok()?.flatten();
@@ -187,10 +131,10 @@ async fn files_are_backed_up_and_restored() {
             own.any(|folder| folder.path().join("chunks-00001").exists()).then_some(())
         })
         .await;
-        change(&from, Method::DELETE, "large", b"").await;
+        from.call("DELETE /v1/files/photos/large", "").await;
     };
     let slow_backup = ["backup", &tuesday, "--since", &monday, "--rate", "8MiB"];
-    tokio::join!(ask(&source, 0, &slow_backup), delete_while_copied);
+    tokio::join!(source.flotilla(0, &slow_backup), delete_while_copied);
     await_chunks(&source, &[1], 2).await;
     let pack = Path::new(&tuesday).join("chunks-00001");
     let packed = std::fs::read(&pack).expect("a pack");
@@ -198,29 +142,29 @@ async fn files_are_backed_up_and_restored() {
     let checked = run(["backup", "check", &tuesday]).await;
     assert!(String::from_utf8_lossy(&checked.stdout).contains("18.5 MiB of files"), "{}", checked.stderr);
     std::fs::write(&pack, &packed[1..]).expect("the test's own file");
-    assert!(ask(&target, 1, &["restore", &tuesday]).await.stderr.contains("chunks-00001 is damaged"));
+    assert!(target.flotilla(1, &["restore", &tuesday]).await.stderr.contains("chunks-00001 is damaged"));
     std::fs::write(&pack, packed).expect("the test's own file");
 
-    ask(&target, 2, &["restore", &tuesday, "--space", "flotilla-files", "--as", "copy"]).await;
-    ask(&target, 2, &["restore", &tuesday, "--space", "flotilla-topics"]).await;
-    ask(&target, 0, &["restore", &tuesday]).await;
-    let restored = Client::connect(target.seeds()).await.expect("the cluster answers");
+    target.flotilla(2, &["restore", &tuesday, "--space", "flotilla-files", "--as", "copy"]).await;
+    target.flotilla(2, &["restore", &tuesday, "--space", "flotilla-topics"]).await;
+    target.flotilla(0, &["restore", &tuesday]).await;
+    let restored = target.client().await;
     assert_topic(&restored, &topic).await;
     for (name, bytes) in [("kept", &kept[..]), ("large", &large[..]), ("inline", &b"small"[..])] {
         assert_file(&to, name, bytes).await;
     }
-    assert_eq!(send(&to, Method::GET, "old", b"").await.0, 404);
+    to.get("/v1/files/photos/old").await.expect(404);
     await_chunks(&target, &[1], 7).await;
-    let refusal = ask(&target, 1, &["restore", &monday, "--into-existing"]).await.stderr;
+    let refusal = target.flotilla(1, &["restore", &monday, "--into-existing"]).await.stderr;
     assert!(refusal.contains("cannot be merged"), "{refusal}");
-    ask(&target, 0, &["restore", &monday, "--into-existing", "--without-files"]).await;
+    target.flotilla(0, &["restore", &monday, "--into-existing", "--without-files"]).await;
     assert_eq!(restored.describe_topic("orders").await.expect("described").partitions[0].end_offset, 4);
-    assert_eq!(send(&to, Method::GET, "old", b"").await.0, 404);
+    to.get("/v1/files/photos/old").await.expect(404);
 
-    assert_eq!(send(&to, Method::PUT, "more", &content(4, 7 * MIB)).await.0, 507);
-    assert_eq!(send(&to, Method::GET, "more", b"").await.0, 404);
+    to.send("PUT /v1/files/photos/more", &content(4, 7 * MIB)).await.expect(507);
+    to.get("/v1/files/photos/more").await.expect(404);
     await_chunks(&target, &[1], 7).await;
-    assert!(printed(&target, &["status"]).await.contains("left for files"));
-    change(&to, Method::DELETE, "large", b"").await;
+    assert!(target.cli().text("status").await.contains("left for files"));
+    to.call("DELETE /v1/files/photos/large", "").await;
     await_chunks(&target, &[1], 2).await;
 }

@@ -3,13 +3,12 @@
 mod api;
 mod tus;
 
-use crate::security::secured::SecuredCluster;
-use api::{FilesApiClient, Reply};
+use crate::support::{Reply, SecuredCluster, ShapeExt, Shell, until};
+use api::FilesApiClient;
 use futures_util::future::join_all;
 use serde_json::json;
 use std::path::Path;
-use tests::{Dice, Shape, eventually};
-use tokio::process::Command;
+use tests::{Dice, Shape};
 
 const ABC_SHA256: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
 const ABC_DIGEST: &str = "sha-256=:ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0=:";
@@ -17,9 +16,7 @@ const ABC_DIGEST: &str = "sha-256=:ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0=:
 /// Every interface of the service stores the bytes that it acknowledges, for every node, and nothing of what it refuses.
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_written_and_read_at_any_node() {
-    let settings = vec!["services.files.transfer_ttl_ms=500".to_owned()];
-    let mut cluster = SecuredCluster::prepare(&Shape { settings, ..Shape::default() }).await;
-    cluster.start().await;
+    let cluster = SecuredCluster::start(Shape::default().with(&["services.files.transfer_ttl_ms=500"])).await;
     let [one, two] =
         [0, 1].map(|index| FilesApiClient::new(cluster.cluster.nodes()[index].http(), &cluster.admin));
     // More than one chunk.
@@ -45,10 +42,8 @@ async fn files_are_written_and_read_at_any_node() {
 async fn curl(api: &FilesApiClient, directory: &Path, arguments: &str) {
     let script =
         format!("curl --silent --show-error --fail --noproxy '*' --oauth2-bearer \"$TOKEN\" {arguments}");
-    let mut command = Command::new("sh");
-    command.args(["-c", &script]).current_dir(directory).env("TOKEN", &api.token).env("FILES", api.url(""));
-    let output = command.output().await.expect("curl is installed");
-    assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
+    let shell = Shell::new(directory, &api.address).with_variable("TOKEN", &api.token);
+    shell.with_variable("FILES", &api.url("")).text(&script).await;
 }
 
 async fn curl_writes_and_resumes(one: &FilesApiClient, two: &FilesApiClient, directory: &Path, data: &[u8]) {
@@ -245,7 +240,7 @@ async fn scopes_confine_a_token(cluster: &SecuredCluster, admin: &FilesApiClient
 async fn transfers_expire(api: &FilesApiClient) {
     api.send("PUT /kept/a", &[], "x").await.expect(201);
     api.send("PUT /transfers/code/a", &[], "x").await.expect(201);
-    let is_gone = async || (api.send("GET /transfers/code/a", &[], "").await.status == 404).then_some(());
-    eventually("the transfer has expired", is_gone).await;
+    let is_gone = async || api.send("GET /transfers/code/a", &[], "").await.status == 404;
+    until("the transfer has expired", is_gone).await;
     api.assert_stored("/kept/a", b"x").await;
 }

@@ -1,11 +1,9 @@
 //! The S3 endpoint of a real node, with unsigned requests: the response to each bad input that docs/s3.md lists. Stock
 //! clients and ceph/s3-tests run from `tests/clients`.
 
-use reqwest::Method;
+use crate::support::{Api, Connection, Payload, ShapeExt, one_node, start_with_service, until};
 use reqwest::header::HeaderMap;
-use tests::{Cluster, Ports, Shape, eventually, http};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tests::{Cluster, eventually};
 
 /// The smallest part that is not the last.
 const PART_BYTES_MIN: usize = 5 << 20;
@@ -22,9 +20,8 @@ struct S3Response {
 }
 
 impl S3Response {
-    async fn read_from(mut stream: TcpStream) -> Self {
-        let mut body = String::new();
-        stream.read_to_string(&mut body).await.expect("answered");
+    async fn read_from(connection: Connection) -> Self {
+        let body = connection.rest().await;
         let status = body.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
         Self { status, headers: HeaderMap::new(), body }
     }
@@ -46,14 +43,9 @@ impl S3Response {
 
 impl Endpoint {
     /// Sends a request such as `GET /bucket/key`.
-    async fn send(&self, line: &str, headers: &[(&str, &str)], body: impl Into<reqwest::Body>) -> S3Response {
-        let (method, path) = line.split_once(' ').expect("a method and a path");
-        let method: Method = method.parse().expect("a method");
-        let request = http().request(method, format!("http://{}{path}", self.address)).body(body);
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        let response = request.send().await.expect("answered");
-        let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        S3Response { status, headers, body: response.text().await.expect("a body") }
+    async fn send(&self, line: &str, headers: &[(&str, &str)], body: impl Payload) -> S3Response {
+        let reply = Api::new(&self.address).send_with(line, headers, body).await;
+        S3Response { status: reply.status, body: reply.text(), headers: reply.headers }
     }
 
     async fn outcome(&self, line: &str) -> String {
@@ -63,15 +55,15 @@ impl Endpoint {
     /// Sends what an HTTP client would not, closes the sending side, and reads the answer.
     async fn send_raw(&self, line: &str, headers: &str, body: &[u8]) -> S3Response {
         let mut stream = self.start_request(line, headers, body).await;
-        stream.shutdown().await.expect("closed");
+        stream.close_output().await;
         S3Response::read_from(stream).await
     }
 
     /// Sends the beginning of a request, and leaves the connection open.
-    async fn start_request(&self, line: &str, headers: &str, body: &[u8]) -> TcpStream {
-        let mut stream = TcpStream::connect(&self.address).await.expect("connected");
+    async fn start_request(&self, line: &str, headers: &str, body: &[u8]) -> Connection {
+        let mut stream = Connection::open(&self.address).await;
         let head = format!("{line} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\r\n", self.address);
-        stream.write_all(&[head.as_bytes(), body].concat()).await.expect("sent");
+        stream.write([head.as_bytes(), body].concat()).await;
         stream
     }
 }
@@ -79,11 +71,7 @@ impl Endpoint {
 /// Each bad input gets its documented response and stores nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_gets_the_documented_response() {
-    let ports = Ports::take(1);
-    let address = ports.address(0);
     let settings = [
-        "services.s3.enabled=true",
-        &format!("services.s3.listen={address}"),
         "services.s3.domain=s3.localhost",
         "services.s3.message_timeout_ms=5000",
         "http.allowed_hosts=app.example",
@@ -91,14 +79,9 @@ async fn bad_input_gets_the_documented_response() {
         "chunks.grace_ms=500",
         "chunks.sweep_interval_ms=100",
     ];
-    let settings = settings.map(str::to_owned).into();
-    let cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
-    eventually("a bucket can be created", || async {
-        let response = http().put(format!("http://{address}/pail")).send().await.ok()?;
-        response.status().is_success().then_some(())
-    })
-    .await;
-    let s3 = Endpoint { address };
+    let (cluster, ports) = start_with_service(one_node().with(&settings), "s3").await;
+    let s3 = Endpoint { address: ports.address(0) };
+    until("a bucket can be created", async || s3.outcome("PUT /pail").await == "200").await;
     // Its timeout runs during the other checks.
     let stalled = s3.start_request("PUT /pail/stalled", "content-length: 9\r\n", b"half").await;
     check_damaged_bodies(&s3).await;

@@ -1,12 +1,12 @@
 //! Alert rules and `flotilla metrics` on three nodes that require tokens, with a webhook receiver of the test's own.
 
-use crate::security::secured::SecuredCluster;
+use crate::support::{Reply, RunExt, SecuredCluster, TcpServer, until};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use tests::{Shape, eventually, run};
+use tests::{Shape, eventually};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 
 /// Records each request. It answers 503 until it is opened, and never answers at `/hang`.
 #[derive(Default)]
@@ -22,6 +22,7 @@ struct AlertCluster {
     node: u64,
     receiver: Arc<WebhookReceiver>,
     receiver_url: String,
+    _server: TcpServer,
 }
 
 /// Alerts reach a webhook at least once and a topic exactly once, in order, also when the evaluating node dies.
@@ -63,11 +64,8 @@ async fn bad_rules_are_refused(cluster: &AlertCluster) {
         (json!({"query": "load[5m]"}), "query: "),
         (json!({"query": "load", "maximum": 1}), "maximum"),
     ] {
-        let response = cluster
-            .nodes
-            .request(1, &cluster.nodes.admin, "PUT /v1/metrics/rules/bad", &rule.to_string())
-            .await;
-        let (status, text) = (response.status(), response.text().await.expect("a body"));
+        let (status, text) =
+            cluster.nodes.api(1).send("PUT /v1/metrics/rules/bad", rule.to_string()).await.status_and_text();
         assert!(status == 400 && text.contains(field), "{rule}: {text}");
     }
     assert!(cluster.command("alert remove bad", 1).await.contains("no such alert rule"));
@@ -102,9 +100,9 @@ async fn readers_see_no_secret(cluster: &AlertCluster) {
         ("/v1/topics/pages/lines", 200),
         ("/v1/spaces/flotilla-metrics/kv/rules/busy", 403),
     ] {
-        let response = cluster.nodes.request(1, &reader, &format!("GET {target}"), "").await;
-        assert_eq!(response.status(), status, "{target}");
-        assert!(!response.text().await.expect("a body").contains("/secret"), "{target}");
+        let response = cluster.nodes.api_as(1, &reader).get(target).await;
+        assert_eq!(response.status, status, "{target}");
+        assert!(!response.text().contains("/secret"), "{target}");
     }
     let logs: String = cluster.nodes.cluster.nodes().iter().map(|node| node.log()).collect();
     assert!(logs.contains("cannot deliver an alert") && !logs.contains("/secret"));
@@ -175,58 +173,38 @@ async fn changed_and_deleted_rules_resolve(cluster: &AlertCluster) {
     cluster.until_topic_has("moved", &["firing a"]).await;
     cluster.command("alert remove full", 0).await;
     cluster.until_topic_has("moved", &["firing a", "resolved a"]).await;
-    eventually("nothing is left of the rule", async || {
+    until("nothing is left of the rule", async || {
         let keys = cluster
             .nodes
             .admin_json(cluster.node, "GET /v1/spaces/flotilla-metrics/kv?prefix=alerts/", "")
             .await;
-        (!keys.to_string().contains("/full")).then_some(())
+        !keys.to_string().contains("/full")
     })
     .await;
 }
 
 impl AlertCluster {
     async fn start() -> Self {
-        let mut nodes = SecuredCluster::prepare(&Shape::default().with_fast_elections()).await;
-        nodes.start().await;
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let receiver_url = format!("http://{}", listener.local_addr().expect("an address"));
+        let nodes = SecuredCluster::start(Shape::default().with_fast_elections()).await;
         let receiver = Arc::new(WebhookReceiver::default());
         let serving = receiver.clone();
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(serving.clone().answer(stream));
-            }
-        });
-        std::fs::write(nodes.cluster.directory().join("admin"), &nodes.admin).expect("a file for the token");
-        Self { nodes, node: 1, receiver, receiver_url }
+        let server = TcpServer::start(move |stream| serving.clone().answer(stream)).await;
+        Self { nodes, node: 1, receiver, receiver_url: format!("http://{}", server.address), _server: server }
     }
 
     /// Runs `flotilla metrics`, and returns its stdout or, if it is to fail, its stderr.
     async fn command(&self, words: &str, code: i32) -> String {
-        let token_file = self.nodes.cluster.directory().join("admin").display().to_string();
-        let seeds = self.nodes.cluster.seeds().join(",");
-        let ran = run(["metrics", "--token-file", &token_file, "--nodes", &seeds]
-            .into_iter()
-            .chain(words.split(' ')))
-        .await;
-        assert_eq!(ran.code(), Some(code), "{words}: {}", ran.stderr);
-        if code == 0 { String::from_utf8(ran.stdout).expect("text") } else { ran.stderr }
+        let ran = self.nodes.cli().subcommand("metrics").expect(code, words).await;
+        if code == 0 { ran.text() } else { ran.stderr }
     }
 
     /// Repeats the request until it succeeds, as it may not during an election.
-    async fn send(&self, line: &str, body: &str) -> String {
-        eventually(line, async || {
-            let response = self.nodes.request(self.node, &self.nodes.admin, line, body).await;
-            let (status, text) = (response.status(), response.text().await.ok()?);
-            assert!(!status.is_client_error(), "{line}: {text}");
-            status.is_success().then_some(text)
-        })
-        .await
+    async fn send(&self, line: &str, body: &str) -> Reply {
+        self.nodes.api(self.node).retry(line, body).await
     }
 
     async fn get(&self, path: &str) -> Value {
-        serde_json::from_str(&self.send(&format!("GET /v1/metrics{path}"), "").await).expect("JSON")
+        self.send(&format!("GET /v1/metrics{path}"), "").await.json()
     }
 
     async fn import(&self, samples: &str) {
@@ -234,9 +212,7 @@ impl AlertCluster {
     }
 
     async fn topic(&self, name: &str) -> Vec<Value> {
-        let page: Value =
-            serde_json::from_str(&self.send(&format!("GET /v1/topics/{name}/records"), "").await)
-                .expect("JSON");
+        let page = self.send(&format!("GET /v1/topics/{name}/records"), "").await.json();
         let parse =
             |record: &Value| serde_json::from_str(record["value"].as_str().expect("text")).expect("JSON");
         page["records"].as_array().expect("records").iter().map(parse).collect()

@@ -1,22 +1,15 @@
 //! Central logs through HTTP, Loki's push API, the console and `flotilla logs`, on three nodes that require tokens.
 
-use crate::security::secured::SecuredCluster;
+use crate::support::{ChildExt, NodeExt, Payload as _, Reply, SecuredCluster, ShapeExt, until};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::process::Stdio;
-use tests::{Run, Shape, TEST_TIMEOUT, binary, eventually, http, run};
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::{Child, Command};
-use tokio::time::timeout;
+use tests::{Shape, eventually};
 
 /// Lines that one node has acknowledged are found through every interface of the others, once and as text.
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_work_through_every_interface() {
-    let mut shape = Shape { nodes: 3, ..Shape::default() }.with_fast_elections();
-    let settings = ["record_own=true", "sender_lines_per_second_max=100"];
-    shape.settings.extend(settings.map(|setting| format!("services.logs.{setting}")));
-    let mut nodes = SecuredCluster::prepare(&shape).await;
-    nodes.start().await;
+    let settings = ["services.logs.record_own=true", "services.logs.sender_lines_per_second_max=100"];
+    let mut nodes = SecuredCluster::start(Shape::default().with_fast_elections().with(&settings)).await;
     tokio::join!(
         searches_select_and_page(&nodes),
         text_stays_text(&nodes),
@@ -77,7 +70,11 @@ async fn text_stays_text(nodes: &SecuredCluster) {
         send(nodes, &nodes.admin, "GET /v1/logs/export?program=odd", "").await,
         (200, printed.clone())
     );
-    let failed = run_logs(nodes, &["--export", &file.display().to_string(), &"word".repeat(2_000)]).await;
+    let failed = nodes
+        .cli()
+        .subcommand("logs")
+        .run(&["--export", &file.display().to_string(), &"word".repeat(2_000)])
+        .await;
     assert_eq!((failed.code(), std::fs::read_to_string(&file).expect("the old export")), (Some(1), printed));
 
     let (_, page) = send(nodes, &nodes.admin, "GET /logs?q=forged", "").await;
@@ -107,18 +104,18 @@ async fn a_flood_spares_other_senders(nodes: &SecuredCluster) {
     // This overdraws the sender's rate for many minutes.
     let line = "POST /v1/logs?program=noisy&host=h";
     assert_eq!(send(nodes, &flood, line, &"again\n".repeat(50_000)).await.0, 200);
-    let refused = nodes.request(1, &flood, line, "one\ntwo").await;
-    assert!(refused.status() == 429 && refused.headers()["retry-after"] != "1", "{refused:?}");
-    assert!(refused.text().await.expect("a body").contains("noisy@h (flood)"));
+    let refused = nodes.api_as(1, &flood).send(line, "one\ntwo").await;
+    assert!(refused.status == 429 && refused.header("retry-after") != "1", "{refused:?}");
+    assert!(refused.text().contains("noisy@h (flood)"));
     assert_eq!(send(nodes, &nodes.admin, line, "calm").await.0, 200);
     let senders = logs(nodes, &["--senders"]).await;
     let expected = ["flood", "50000", "2", "rate_limit=2"];
     assert!(senders.lines().any(|row| row.split_whitespace().eq(expected)), "{senders}");
     assert_eq!(logs(nodes, &["--program", "noisy", "--lines", "12000"]).await.lines().count(), 12_000);
 
-    let mut reader = spawn_logs(nodes, &["--program", "noisy"]);
+    let mut reader = nodes.cli().subcommand("logs").spawn(&["--program", "noisy"]);
     drop(reader.stdout.take());
-    let ended = timeout(TEST_TIMEOUT, reader.wait_with_output()).await.expect("it ends").expect("its output");
+    let ended = reader.finish().await;
     assert!(ended.status.success() && ended.stderr.is_empty(), "a closed pipe is no error: {ended:?}");
 }
 
@@ -139,66 +136,37 @@ async fn nodes_store_their_own_log(nodes: &SecuredCluster) {
 async fn a_follower_survives_its_nodes(nodes: &mut SecuredCluster) {
     let push = async |nodes: &SecuredCluster, node: u64, number: u64| {
         let line = json!({"seq": number}).to_string();
-        eventually("a line is acknowledged", async || {
-            let response = nodes.request(node, &nodes.admin, "POST /v1/logs?program=count", &line).await;
-            response.status().is_success().then_some(())
+        until("a line is acknowledged", async || {
+            let response = nodes.api(node).send("POST /v1/logs?program=count", &line).await;
+            response.is_success()
         })
         .await;
         line
     };
     let first = push(nodes, 1, 0).await;
-    let mut follower = spawn_logs(nodes, &["--follow", "--raw", "--program", "count"]);
-    let mut lines = BufReader::new(follower.stdout.take().expect("a pipe")).lines();
-    let mut next_line =
-        async || timeout(TEST_TIMEOUT, lines.next_line()).await.expect("in time").expect("text");
-    assert_eq!(next_line().await, Some(first));
+    let mut follower = nodes.cli().subcommand("logs").spawn(&["--follow", "--raw", "--program", "count"]);
+    let mut lines = follower.stdout_lines();
+    assert_eq!(lines.next().await, Some(first));
     for node in 1..=3 {
         nodes.cluster.node(node).kill().await;
         let pushed = push(nodes, node % 3 + 1, node).await;
-        assert_eq!(next_line().await, Some(pushed));
-        nodes.cluster.node(node).start();
-        nodes.cluster.node(node).ready().await;
+        assert_eq!(lines.next().await, Some(pushed));
+        nodes.cluster.node(node).start_and_wait().await;
     }
 }
 
 /// The status and body of node 1's response.
 async fn send(nodes: &SecuredCluster, token: &str, line: &str, body: &str) -> (u16, String) {
-    let response = nodes.request(1, token, line, body).await;
-    (response.status().as_u16(), response.text().await.expect("a whole response"))
+    nodes.api_as(1, token).send(line, body).await.status_and_text()
 }
 
 /// Sends the token as a password, as most of Loki's clients do.
 async fn push_to_loki(nodes: &SecuredCluster, node_index: usize, body: &Value) -> (u16, String) {
-    let url = format!("http://{}/v1/logs/loki/api/v1/push", nodes.cluster.nodes()[node_index].http());
-    let request =
-        http().post(url).basic_auth("any", Some(&nodes.admin)).header("content-type", "application/json");
-    let response = request.body(body.to_string()).send().await.expect("a response");
-    (response.status().as_u16(), response.text().await.expect("a whole response"))
-}
-
-fn command_line(nodes: &SecuredCluster, arguments: &[&str]) -> Vec<String> {
-    let token_file = nodes.cluster.directory().join("first-token").display().to_string();
-    let seeds = nodes.cluster.seeds().join(",");
-    ["logs", "--token-file", &token_file, "--nodes", &seeds]
-        .iter()
-        .chain(arguments)
-        .map(ToString::to_string)
-        .collect()
-}
-
-async fn run_logs(nodes: &SecuredCluster, arguments: &[&str]) -> Run {
-    run(command_line(nodes, arguments)).await
+    let request = nodes.cluster.nodes()[node_index].api().request("POST /v1/logs/loki/api/v1/push");
+    Reply::fetch(body.clone().attach(request.basic_auth("any", Some(&nodes.admin)))).await.status_and_text()
 }
 
 /// What `flotilla logs` prints; it must succeed.
 async fn logs(nodes: &SecuredCluster, arguments: &[&str]) -> String {
-    let ran = run_logs(nodes, arguments).await;
-    assert_eq!(ran.code(), Some(0), "{arguments:?}: {}", ran.stderr);
-    String::from_utf8(ran.stdout).expect("text")
-}
-
-fn spawn_logs(nodes: &SecuredCluster, arguments: &[&str]) -> Child {
-    let mut command = Command::new(binary());
-    command.args(command_line(nodes, arguments)).stdin(Stdio::null()).stdout(Stdio::piped());
-    command.stderr(Stdio::piped()).kill_on_drop(true).spawn().expect("the command starts")
+    nodes.cli().subcommand("logs").text(arguments).await
 }

@@ -1,17 +1,15 @@
 //! Every way into the metrics store, on one cluster that requires tokens: Graphite, StatsD, remote write, import, scraping and
 //! the nodes' own metrics.
 
-use crate::security::secured::SecuredCluster;
+use crate::support::{ClusterExt, Connection, Reply, SecuredCluster, ShapeExt, TcpServer, until};
 use reqwest::Url;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
-use tests::{Ports, Shape, eventually, http};
+use tests::{Ports, Shape, eventually};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::task::JoinSet;
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::sleep;
 
 /// The paths of [`answer_scrape`] that misbehave, each with a part of the error that it causes.
@@ -26,10 +24,10 @@ const BAD_SOURCES: [(&str, &str); 6] = [
 
 struct IngestionCluster {
     nodes: SecuredCluster,
-    /// Graphite's ports of nodes 1 to 3, then StatsD's.
-    ports: Ports,
+    graphite: Ports,
+    statsd: Ports,
     /// The scraped servers.
-    sources: JoinSet<()>,
+    sources: Vec<TcpServer>,
 }
 
 /// Valid samples arrive by each protocol, whatever else is sent, and survive a shutdown and an outage.
@@ -69,11 +67,13 @@ async fn statsd_adds_up_across_nodes(cluster: &IngestionCluster) {
 async fn pushes_store_what_is_valid(cluster: &IngestionCluster) {
     let now_ms = cluster.now_ms().await;
     let write = async |content_type: &str, samples: &[(&str, u64)]| {
-        let url = format!("http://{}/v1/metrics/api/v1/write", cluster.nodes.cluster.nodes()[1].http());
-        let request = http().post(url).bearer_auth(&cluster.nodes.admin).body(write_request(samples));
-        let request = request.header("content-type", content_type).header("content-encoding", "snappy");
-        let response = request.send().await.expect("answered");
-        (response.status().as_u16(), response.text().await.expect("whole"))
+        let headers = [("content-type", content_type), ("content-encoding", "snappy")];
+        cluster
+            .nodes
+            .api(2)
+            .send_with("POST /v1/metrics/api/v1/write", &headers, &write_request(samples))
+            .await
+            .status_and_text()
     };
     assert_eq!(write("application/x-protobuf", &[("written", now_ms)]).await.0, 204);
     assert_eq!(cluster.value("written").await, Some(1.0));
@@ -90,10 +90,10 @@ async fn pushes_store_what_is_valid(cluster: &IngestionCluster) {
 async fn bad_sources_affect_no_other(cluster: &mut IngestionCluster) {
     let mut urls = Vec::new();
     for (path, _) in BAD_SOURCES {
-        urls.push(format!("http://{}/{path}", cluster.start_source().await));
+        urls.push(format!("http://{}/{path}", cluster.start_source().await.address));
     }
     cluster.put_target("bad", json!({"urls": urls, "interval_ms": 2_000})).await;
-    let urls = [format!("http://{}", cluster.start_source().await)];
+    let urls = [format!("http://{}", cluster.start_source().await.address)];
     cluster.put_target("good", json!({"urls": urls, "labels": {"dc": "x"}, "bearer_token": "s3cret"})).await;
     for (path, error) in BAD_SOURCES {
         eventually(&format!("{path} is down with {error}"), async || {
@@ -116,7 +116,7 @@ async fn bad_sources_affect_no_other(cluster: &mut IngestionCluster) {
 async fn registered_instances_come_and_go(cluster: &mut IngestionCluster) {
     cluster.put_target("web", json!({"service": "web"})).await;
     for instance in 0..10 {
-        let port = cluster.start_source().await.port();
+        let port = cluster.start_source().await.port;
         let registration = json!({"address": "127.0.0.1", "port": port, "ttl_ms": 0}).to_string();
         assert!(cluster.send(&format!("PUT /v1/registry/web/{instance}"), &registration).await.0 < 300);
     }
@@ -131,9 +131,9 @@ async fn a_stopping_node_flushes_and_is_replaced(cluster: &mut IngestionCluster)
     cluster.await_drops("127.0.0.1", json!({"dogstatsd_service_check": 1})).await;
     assert!(cluster.nodes.cluster.node(3).stop().await.success());
     cluster.await_value("last_total", Some(6.0)).await;
-    eventually("the other nodes scrape all endpoints", async || {
+    until("the other nodes scrape all endpoints", async || {
         let endpoints = cluster.endpoints(1).await;
-        (endpoints.len() == 10 && endpoints.values().all(|endpoint| endpoint["health"] == "up")).then_some(())
+        endpoints.len() == 10 && endpoints.values().all(|endpoint| endpoint["health"] == "up")
     })
     .await;
 }
@@ -154,44 +154,35 @@ impl IngestionCluster {
     async fn start() -> Self {
         let settings = [
             "access.public=graphite,statsd",
-            "services.graphite.enabled=true",
-            "services.statsd.enabled=true",
             "services.metrics.record_own=true",
             "services.metrics.scrape_interval_ms=1000",
         ];
-        let shape = Shape { settings: settings.map(str::to_owned).into(), ..Shape::default() };
-        let nodes = SecuredCluster::prepare(&shape).await;
-        let mut cluster = Self { nodes, ports: Ports::take(6), sources: JoinSet::new() };
+        let mut nodes = SecuredCluster::prepare(&Shape::default().with(&settings)).await;
+        let (graphite, statsd) = (nodes.cluster.enable("graphite"), nodes.cluster.enable("statsd"));
         // Node 3 flushes only when it stops.
         for (id, flush_interval_ms) in [(1, 500), (2, 500), (3, 3_600_000)] {
-            let (graphite, statsd) = (cluster.graphite(id), cluster.statsd(id));
-            let node = cluster.nodes.cluster.node(id.into());
-            node.set(&format!("services.graphite.listen={graphite}"));
-            node.set(&format!("services.statsd.listen={statsd}"));
-            node.set(&format!("services.statsd.flush_interval_ms={flush_interval_ms}"));
+            nodes.cluster.node(id).set(&format!("services.statsd.flush_interval_ms={flush_interval_ms}"));
         }
-        cluster.nodes.start().await;
-        cluster
+        nodes.start_all().await;
+        Self { nodes, graphite, statsd, sources: Vec::new() }
     }
 
     fn graphite(&self, node: u16) -> String {
-        self.ports.address(node - 1)
+        self.graphite.address(node - 1)
     }
 
     fn statsd(&self, node: u16) -> String {
-        self.ports.address(node + 2)
+        self.statsd.address(node - 1)
     }
 
     /// The status and the body of node 1's response.
     async fn send(&self, line: &str, body: &str) -> (u16, String) {
-        let response = self.nodes.request(1, &self.nodes.admin, line, body).await;
-        (response.status().as_u16(), response.text().await.expect("whole"))
+        self.nodes.api(1).send(line, body).await.status_and_text()
     }
 
     /// `None` while the cluster is unavailable.
     async fn get_json(&self, node: u64, target: &str) -> Option<Value> {
-        let response = self.nodes.request(node, &self.nodes.admin, &format!("GET {target}"), "").await;
-        serde_json::from_str(&response.error_for_status().ok()?.text().await.ok()?).ok()
+        Some(self.nodes.api(node).get(target).await).filter(Reply::is_success).map(|reply| reply.json())
     }
 
     /// The value of a query that has at most one series; the outer `None` if it fails.
@@ -207,7 +198,7 @@ impl IngestionCluster {
 
     async fn await_value(&self, query: &str, expected: Option<f64>) {
         let what = format!("{query} is {expected:?}");
-        eventually(&what, async || (self.try_value(query).await? == expected).then_some(())).await;
+        until(&what, async || self.try_value(query).await == Some(expected)).await;
     }
 
     /// A little earlier, so that the next query is not before it.
@@ -244,16 +235,9 @@ impl IngestionCluster {
             .collect()
     }
 
-    async fn start_source(&mut self) -> SocketAddr {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("it is bound");
-        self.sources.spawn(async move {
-            let mut connections = JoinSet::new();
-            while let Ok((stream, _)) = listener.accept().await {
-                connections.spawn(answer_scrape(stream));
-            }
-        });
-        address
+    async fn start_source(&mut self) -> &TcpServer {
+        self.sources.push(TcpServer::start(answer_scrape).await);
+        self.sources.last().expect("it was added")
     }
 }
 
@@ -286,8 +270,7 @@ async fn answer_scrape(stream: TcpStream) -> io::Result<()> {
 }
 
 async fn send_tcp(address: &str, bytes: impl AsRef<[u8]>) {
-    let mut stream = TcpStream::connect(address).await.expect("the port is open");
-    stream.write_all(bytes.as_ref()).await.expect("sent");
+    Connection::open(address).await.write(bytes).await;
 }
 
 async fn send_udp(address: &str, text: &str) {

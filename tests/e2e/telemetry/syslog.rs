@@ -1,17 +1,14 @@
 //! The syslog listener and `flotilla send-logs` on real nodes. `tests/clients/log_senders.py` runs the stock senders.
 
+use crate::support::{ChildExt, Cli, ClusterExt, Connection, NodeExt, start_with_service};
 use std::process::Stdio;
-use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, binary, eventually, run};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tests::{Shape, eventually};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::process::Command;
-use tokio::time::timeout;
 
 /// What `flotilla logs` prints at `node`.
 async fn logs(node: &str, arguments: &[&str]) -> String {
-    let output = run([&["logs", "--nodes", node], arguments].concat()).await;
-    assert_eq!(output.code(), Some(0), "{}", output.stderr);
-    String::from_utf8(output.stdout).expect("text")
+    Cli::new(node).subcommand("logs").text(arguments).await
 }
 
 /// The lines of `program`, without their times.
@@ -32,13 +29,10 @@ async fn send_by_relp(address: &str, numbers: std::ops::Range<usize>) {
         let line = format!("<14>1 - web relp - - [meta sequenceId=\"{number}\"] line {number}");
         frames += &format!("{transaction} syslog {} {line}\n", line.len());
     }
-    let mut stream = TcpStream::connect(address).await.expect("it is open");
-    stream.write_all(frames.as_bytes()).await.expect("written");
-    let (mut responses, mut transaction) = (BufReader::new(stream).lines(), 2);
-    while transaction < 2 + numbers.len() {
-        let response = timeout(TEST_TIMEOUT, responses.next_line()).await.expect("in time");
-        let response = response.expect("read").expect("a response");
-        transaction += usize::from(response == format!("{transaction} rsp 6 200 OK"));
+    let mut connection = Connection::open(address).await;
+    connection.write(frames).await;
+    for transaction in 2..2 + numbers.len() {
+        while connection.line().await != format!("{transaction} rsp 6 200 OK") {}
     }
 }
 
@@ -46,18 +40,13 @@ async fn send_by_relp(address: &str, numbers: std::ops::Range<usize>) {
 /// line costs only itself, and a node that stops stores what it has read.
 #[tokio::test(flavor = "multi_thread")]
 async fn lines_arrive_by_every_transport() {
-    let (ports, mut cluster) = (Ports::take(3), Cluster::prepare(&Shape::default().with_fast_elections()));
-    for id in 1..=2 {
-        cluster.node(id.into()).set("services.syslog.enabled=true");
-        cluster.node(id.into()).set(&format!("services.syslog.listen={}", ports.address(id)));
-    }
-    cluster.start_all().await;
-    let (nodes, reader) = (cluster.seeds().join(","), cluster.node(3).http().to_owned());
+    let (mut cluster, ports) = start_with_service(Shape::default().with_fast_elections(), "syslog").await;
+    let reader = cluster.node(3).http().to_owned();
 
     // A new cluster stores lines once it has reached its format level; until then the sender waits.
-    send_by_relp(&ports.address(1), 0..200).await;
+    send_by_relp(&ports.address(0), 0..200).await;
 
-    let mut stream = TcpStream::connect(ports.address(1)).await.expect("it is open");
+    let mut stream = TcpStream::connect(ports.address(0)).await.expect("it is open");
     let text = format!("<11>tcp: before\n<11>tcp: {}\n<11>tcp: unterminated", "x".repeat(10 << 20));
     stream.write_all(text.as_bytes()).await.expect("written");
     drop(stream);
@@ -67,31 +56,28 @@ async fn lines_arrive_by_every_transport() {
 
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
     for datagram in ["<12>udp: two\nlines\0", r#"{"app":"udp","hostname":"web","msg":"caf\u00e9"}"#] {
-        socket.send_to(datagram.as_bytes(), ports.address(2)).await.expect("sent");
+        socket.send_to(datagram.as_bytes(), ports.address(1)).await.expect("sent");
     }
     let expected = [r"127.0.0.1 udp warning: two\nlines", r"web udp info: caf\u00e9"];
     assert_eq!(wait_for_lines(&reader, "udp", 2).await, expected);
     assert!(logs(&reader, &["café"]).await.contains(expected[1]));
 
-    send_by_relp(&ports.address(1), 200..400).await;
+    send_by_relp(&ports.address(0), 200..400).await;
     cluster.node(1).kill().await;
-    send_by_relp(&ports.address(2), 300..500).await;
+    send_by_relp(&ports.address(1), 300..500).await;
     let expected = Vec::from_iter((0..500).map(|number| format!("web relp info: line {number}")));
     assert_eq!(lines_of(&reader, "relp").await, expected);
 
     // The first of the nodes is dead.
-    let mut command = Command::new(binary());
-    command.args(["send-logs", "--nodes", &nodes, "--host", "web", "--program", "piped"]);
-    let mut child =
-        command.stdin(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true).spawn().expect("started");
+    let mut command = cluster.cli().command("send-logs --host web --program piped");
+    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().expect("started");
     child.stdin.take().expect("a pipe").write_all(b"a\nb").await.expect("written");
-    assert!(timeout(TEST_TIMEOUT, child.wait()).await.expect("in time").expect("ended").success());
+    assert_eq!(child.exit_code().await, Some(0));
     assert_eq!(lines_of(&reader, "piped").await, ["web piped info: a", "web piped info: b"]);
 
     // Node 2 must leave a quorum behind.
-    cluster.node(1).start();
-    cluster.node(1).ready().await;
-    let mut stream = TcpStream::connect(ports.address(2)).await.expect("it is open");
+    cluster.node(1).start_and_wait().await;
+    let mut stream = TcpStream::connect(ports.address(1)).await.expect("it is open");
     stream.write_all(b"<14>last: a\n<14>last: b").await.expect("written");
     wait_for_lines(&reader, "last", 1).await;
     cluster.node(2).signal("TERM");

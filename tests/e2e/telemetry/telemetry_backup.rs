@@ -1,34 +1,28 @@
 //! Logs and metrics in backups.
 
-use crate::operations::backup::{ask, within};
-use client::{Client, Range};
+use crate::support::{Api, ClusterExt, one_node};
+use client::Range;
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
-use tests::{Cluster, Shape, eventually, http};
+use tests::{Cluster, Shape, eventually};
 
 /// A seal takes 900 entries, so some of these appends are in a segment and some in the journal.
 const APPENDS: usize = 1_000;
 
 async fn start() -> Cluster {
     let settings = ["logs", "metrics"].map(|name| format!("services.{name}.record_own=true")).into();
-    Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }.with_fast_elections()).await
+    Cluster::start(Shape { settings, ..one_node() }.with_fast_elections()).await
 }
 
-async fn post(address: &str, path: &str, body: String) {
-    let response =
-        http().post(format!("http://{address}{path}")).body(body).send().await.expect("the node answers");
-    assert!(response.status().is_success(), "{path}: {:?}", response.text().await);
-}
-
-async fn append(address: &str, number: usize) {
+async fn append(api: &Api, number: usize) {
     tokio::join!(
-        post(address, "/v1/logs?program=shop", format!("order {number}\n")),
-        post(address, "/v1/metrics/import", format!("price{{order=\"{number}\"}} {number}\n")),
+        api.call("POST /v1/logs?program=shop", format!("order {number}\n")),
+        api.call("POST /v1/metrics/import", format!("price{{order=\"{number}\"}} {number}\n"))
     );
 }
 
 async fn lines_of(cluster: &Cluster, program: &str) -> Vec<String> {
-    let printed = ask(cluster, 0, &["logs", "--raw", "--program", program, "--since", "1h"]).await.stdout;
+    let printed = cluster.flotilla(0, &["logs", "--raw", "--program", program, "--since", "1h"]).await.stdout;
     String::from_utf8_lossy(&printed).lines().map(str::to_owned).collect()
 }
 
@@ -58,27 +52,27 @@ async fn await_own_records(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_and_metrics_are_merged_into_a_new_cluster_once() {
     let (source, target) = tokio::join!(start(), start());
-    let (from, to) = (source.seeds().swap_remove(0), target.seeds().swap_remove(0));
+    let (from, to) = (source.api(1), target.api(1));
     stream::iter(0..APPENDS).for_each(|number| append(&from, number)).await;
     eventually("both stores have a segment", async || {
         let status = source.nodes()[0].get_json("/v1/services/chunks/local").await?;
         (status["chunks"].as_u64()? >= 2).then_some(())
     })
     .await;
-    let [monday, tuesday] = ["monday", "tuesday"].map(|name| within(&source, name));
-    ask(&source, 0, &["backup", &monday]).await;
+    let [monday, tuesday] = ["monday", "tuesday"].map(|name| source.path(name));
+    source.flotilla(0, &["backup", &monday]).await;
     await_own_records(&target).await;
 
-    ask(&target, 0, &["restore", &monday]).await;
+    target.flotilla(0, &["restore", &monday]).await;
     assert_orders(&target, APPENDS).await;
     append(&to, APPENDS).await;
     assert_orders(&target, APPENDS + 1).await;
 
-    ask(&source, 0, &["backup", &tuesday, "--since", &monday]).await;
+    source.flotilla(0, &["backup", &tuesday, "--since", &monday]).await;
     for (cluster, backup, count) in
         [(&source, &monday, APPENDS), (&target, &monday, APPENDS + 1), (&target, &tuesday, APPENDS + 1)]
     {
-        let warnings = ask(cluster, 0, &["restore", backup, "--into-existing"]).await.stderr;
+        let warnings = cluster.flotilla(0, &["restore", backup, "--into-existing"]).await.stderr;
         assert!(
             warnings.contains("logs are left out") && warnings.contains("metrics are left out"),
             "{warnings}"
@@ -95,30 +89,28 @@ async fn logs_and_metrics_are_merged_into_a_new_cluster_once() {
 /// A journal that exceeds the target's limit for one transaction is restored in smaller ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_journal_is_restored_under_low_limits() {
-    let shape = |settings| Shape { nodes: 1, settings, ..Shape::default() }.with_fast_elections();
+    let shape = |settings| Shape { settings, ..one_node() }.with_fast_elections();
     let limits = ["key_bytes_max=512", "value_bytes_max=4096", "batch_bytes_max=8192"]
         .map(|it| format!("limits.{it}"));
     let (source, target) =
         tokio::join!(Cluster::start(shape(Vec::new())), Cluster::start(shape(limits.into())));
-    let (from, folder) = (source.seeds().swap_remove(0), within(&source, "backup"));
+    let (from, folder) = (source.api(1), source.path("backup"));
     stream::iter(0..200).for_each(|number| append(&from, number)).await;
-    ask(&source, 0, &["backup", &folder]).await;
-    ask(&target, 0, &["restore", &folder]).await;
+    source.flotilla(0, &["backup", &folder]).await;
+    target.flotilla(0, &["restore", &folder]).await;
     assert_orders(&target, 200).await;
 }
 
 /// An operator can give up a segment, as after the loss of its chunk.
 async fn discard_segments(cluster: &Cluster, store: &str) {
-    let client =
-        Client::connect(cluster.seeds()).await.expect("the cluster answers").space("flotilla-telemetry");
+    let client = cluster.client().await.space("flotilla-telemetry");
     let prefix = format!("{{{store}}}/segment/");
     let segments = client.scan(Range::prefix(&prefix)).collect(usize::MAX).await.expect("listed");
     assert!(!segments.is_empty());
     for segment in segments {
         let blob = String::from_utf8_lossy(&segment.key[prefix.len()..]);
-        let url = format!("http://{}/v1/{store}/segments/{blob}", cluster.seeds()[0]);
         for status in [204, 404] {
-            assert_eq!(http().delete(&url).send().await.expect("the node answers").status(), status);
+            cluster.api(1).send(&format!("DELETE /v1/{store}/segments/{blob}"), "").await.expect(status);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Three nodes are killed, paused and partitioned while 50 senders store log lines through RELP and HTTP, and others store samples.
+//! Three nodes are killed, paused and partitioned while many senders store log lines through RELP and HTTP, and others store samples.
 //!
 //! `FLOTILLA_TEST_FAULT_SECONDS` adds rounds with longer faults. `telemetry_faults/floods.rs` tests senders that exceed their limits.
 
@@ -9,19 +9,18 @@ mod lines;
 mod samples;
 mod workload;
 
+use crate::support::{NodeExt, ShapeExt};
 use client::Client;
 use lines::{Follower, LineSender, assert_same_lines, export_lines};
 use samples::SampleWriter;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tests::{Cluster, Dice, Fault, Ports, ProxiedPeerNetwork, Shape, eventually};
+use tests::{Cluster, Dice, Fault, ProxiedPeerNetwork, Shape, eventually, rounds};
 use tokio::time::{Instant, sleep};
 use workload::{Endpoint, Workload};
 
 const NODES: u64 = 3;
-const LINE_SENDERS: usize = 50;
-const SAMPLE_WRITERS: usize = 10;
 
 /// Every acknowledged line and sample is stored once. Each sender's lines keep their order, and all nodes and a follower that hops
 /// between them show one order.
@@ -29,14 +28,15 @@ const SAMPLE_WRITERS: usize = 10;
 async fn no_acknowledged_line_or_sample_is_lost() {
     let mut dice = Dice::roll("no_acknowledged_line_or_sample_is_lost");
     let (mut cluster, network, endpoints) = start_cluster().await;
-    let workload = Arc::new(Workload::new(endpoints, LINE_SENDERS + SAMPLE_WRITERS));
+    let (line_senders, sample_writers) = rounds((50, 10), (16, 3));
+    let workload = Arc::new(Workload::new(endpoints, line_senders + sample_writers));
     let follower = Follower::start(workload.clone(), dice.draw()).await;
     let first_ms = samples::first_time_ms(&cluster.nodes()[0]).await;
     let senders = Vec::from_iter(
-        (0..LINE_SENDERS).map(|id| tokio::spawn(workload.clone().run(id, dice.draw(), LineSender::new(id)))),
+        (0..line_senders).map(|id| tokio::spawn(workload.clone().run(id, dice.draw(), LineSender::new(id)))),
     );
-    let writers = Vec::from_iter((0..SAMPLE_WRITERS).map(|id| {
-        tokio::spawn(workload.clone().run(LINE_SENDERS + id, dice.draw(), SampleWriter { id, first_ms }))
+    let writers = Vec::from_iter((0..sample_writers).map(|id| {
+        tokio::spawn(workload.clone().run(line_senders + id, dice.draw(), SampleWriter { id, first_ms }))
     }));
 
     inject_faults(&mut cluster, &network, &workload, &mut dice).await;
@@ -49,7 +49,7 @@ async fn no_acknowledged_line_or_sample_is_lost() {
         }
     }
     println!("in total: {workload}");
-    assert!(workload.resends() >= LINE_SENDERS as u64, "the faults hardly hit the senders");
+    assert!(workload.resends() >= line_senders as u64, "the faults hardly hit the senders");
     let stored = export_lines(&cluster.nodes()[0]).await;
     lines::assert_complete_and_ordered(&stored, &line_counts);
     assert_same_lines("the follower", &follower.finish(stored.len()).await, &stored);
@@ -67,22 +67,12 @@ async fn no_acknowledged_line_or_sample_is_lost() {
 
 async fn start_cluster() -> (Cluster, ProxiedPeerNetwork, Vec<Endpoint>) {
     // Both stores seal about once a second, so that faults hit seals and merges.
-    let settings = [
-        "syslog.enabled=true",
-        "logs.record_own=false",
-        "logs.seal_age_ms=300",
-        "metrics.record_own=false",
-        "metrics.seal_age_ms=300",
-    ];
-    let settings = settings.map(|setting| format!("services.{setting}")).into();
-    let mut cluster = Cluster::prepare(&Shape { nodes: NODES as u16, settings, ..Shape::default() });
+    let settings = ["services.logs.seal_age_ms=300", "services.metrics.seal_age_ms=300"];
+    let mut cluster = Cluster::prepare(&Shape { nodes: NODES as u16, ..Shape::default() }.with(&settings));
     let network = ProxiedPeerNetwork::interpose(&mut cluster).await;
-    let endpoints = Vec::from_iter(
-        cluster.seeds().into_iter().map(|http| Endpoint { http, syslog: Ports::take(1).address(0) }),
-    );
-    for (node, endpoint) in (1..).zip(&endpoints) {
-        cluster.node(node).set(&format!("services.syslog.listen={}", endpoint.syslog));
-    }
+    let endpoint =
+        |id| Endpoint { syslog: cluster.node(id).enable("syslog"), http: cluster.node(id).http().to_owned() };
+    let endpoints = (1..=NODES).map(endpoint).collect();
     cluster.start_all().await;
     (cluster, network, endpoints)
 }
@@ -148,8 +138,7 @@ struct StoreHistory {
 impl StoreHistory {
     /// A seal writes both keys, and a merge only `generation`. Nothing expires in a short run.
     async fn read(cluster: &Cluster, store: &str) -> Option<Self> {
-        let space =
-            Client::builder().seeds(cluster.seeds()).connect().await.ok()?.space("flotilla-telemetry");
+        let space = Client::connect(cluster.seeds()).await.ok()?.space("flotilla-telemetry");
         let writes = async |key: &str| {
             Some(space.get(format!("{{{store}}}/state/{key}")).await.ok()?.map_or(0, |value| value.version.0))
         };

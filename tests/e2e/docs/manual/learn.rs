@@ -5,7 +5,7 @@
 
 use super::page::{ExpectedOutput, Page, Step};
 use super::{LANES, PORTS, check_steps, pages_in, read, root, with_ports};
-use crate::cluster::dev;
+use crate::support::{DevCluster, RunExt};
 use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -72,7 +72,7 @@ async fn the_commands_work_and_the_exercises_can_be_solved() {
         run_in_turn(&offline, Ports::take(PORTS)),
     );
 
-    let list = String::from_utf8(run(["lab", "exercise"]).await.stdout).expect("the list is text");
+    let list = run(["lab", "exercise"]).await.text();
     let entries = list.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     let listed = BTreeSet::from_iter(entries.filter(|name| !name.is_empty()));
     let has_exercise = |name: &&String| check_command(&read(&path(name))).contains("lab exercise");
@@ -127,12 +127,10 @@ fn solution(name: &str) -> &'static str {
 
 /// Runs `lanes` pages at a time.
 async fn run_on_cluster(names: &[&str], lanes: usize, dev_arguments: &[&str]) {
-    let (ports, scratch) = (Ports::take(PORTS), tempfile::tempdir().expect("a directory"));
-    let (cluster, _) = dev::start(ports.port(0), scratch.path(), dev_arguments).await;
-    let _log = dev::LogOnPanic(scratch.path());
+    let ports = Ports::take(PORTS);
+    let mut cluster = DevCluster::start_at(ports, dev_arguments).await;
     join_all(names.chunks(names.len().div_ceil(lanes)).map(|names| run_in_turn(names, ports))).await;
-    dev::signal(&cluster, "-TERM").await;
-    assert_eq!(dev::exit_code(cluster).await, Some(0), "after {names:?}");
+    cluster.stop("TERM").await;
 }
 
 async fn run_in_turn(names: &[&str], ports: Ports) {

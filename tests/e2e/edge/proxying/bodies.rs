@@ -2,9 +2,8 @@
 //!
 //! Each side sends its next step only after the other side has received the previous one, so any buffering blocks the test.
 
-use super::peers::{
-    TestBalancer, accept_http2, expect, in_time, listen, read_until, response, routed, write,
-};
+use super::peers::{TestBalancer, accept_http2, expect, read_until, response, routed, write};
+use crate::support::{in_time, listen};
 use bytes::Bytes;
 use h2::client::ResponseFuture;
 use h2::server::SendResponse;

@@ -1,6 +1,7 @@
 //! Requests of different clients on shared connections to an HTTP/2 backend.
 
-use super::peers::{Backend, TestBalancer, in_time, response, routed};
+use super::peers::{TestBalancer, response, routed};
+use crate::support::{TcpServer, in_time};
 use bytes::Bytes;
 use serde_json::{Map, json};
 use std::sync::Arc;
@@ -31,7 +32,7 @@ async fn serve(stream: TcpStream) {
 async fn stalled_streams_hold_up_no_other_request() {
     let (front, connections) = (TestBalancer::start().await, Arc::new(AtomicUsize::new(0)));
     let accepted = connections.clone();
-    let backend = Backend::start(move |stream| {
+    let backend = TcpServer::start(move |stream| {
         accepted.fetch_add(1, SeqCst);
         serve(stream)
     })

@@ -1,17 +1,16 @@
 //! A node with a balancer, and the clients and backends around it.
 
 use crate::edge::balancer::configure;
+use crate::support::{ClusterExt, NodeExt, in_time, one_node, until};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::server::SendResponse;
 use h2::{RecvStream, SendStream};
 use hyper::{Request, Response};
 use serde_json::{Map, Value, json};
-use tests::{Cluster, Ports, Shape, TEST_TIMEOUT, eventually, http};
+use tests::{Cluster, Ports};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
-use tokio::time::timeout;
 
 pub const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 
@@ -21,35 +20,30 @@ pub struct TestBalancer {
     /// The balancer's HTTP port and its port `tcp1`.
     pub address: String,
     pub tcp_address: String,
-    _ports: Ports,
 }
 
 impl TestBalancer {
     pub async fn start() -> Self {
         let ports = Ports::take(2);
         let (address, tcp_address) = (ports.address(0), ports.address(1));
-        let settings = vec![
-            "services.balancer.enabled=true".to_owned(),
-            format!("services.balancer.listen=http={address},tcp1={tcp_address}"),
-        ];
-        let cluster = Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await;
-        Self { cluster, address, tcp_address, _ports: ports }
+        let mut cluster = Cluster::prepare(&one_node());
+        cluster.node(1).enable_at("balancer", &format!("http={address},tcp1={tcp_address}"));
+        cluster.start_all().await;
+        Self { cluster, address, tcp_address }
     }
 
     /// Stores `config` and waits until the balancer follows it.
     pub async fn configure(&self, config: Value) {
         let (status, stored) = configure(&self.cluster, config).await;
         assert_eq!(status, 200, "{stored}");
-        eventually("the balancer follows the configuration", async || {
-            (self.status().await["revision"] == stored["revision"]).then_some(())
+        until("the balancer follows the configuration", async || {
+            self.status().await["revision"] == stored["revision"]
         })
         .await;
     }
 
     pub async fn status(&self) -> Value {
-        let url = format!("http://{}/v1/balancer/status", self.cluster.nodes()[0].http());
-        let response = http().get(url).send().await.expect("the node answers");
-        serde_json::from_slice(&response.bytes().await.expect("a body")).expect("JSON")
+        self.cluster.api(1).get("/v1/balancer/status").await.json()
     }
 
     /// Opens a connection and sends `text`.
@@ -93,34 +87,6 @@ pub fn routed(pools: Map<String, Value>) -> Value {
     json!({"routes": routes, "pools": pools})
 }
 
-/// A backend that runs a task for each connection until it is dropped.
-pub struct Backend {
-    pub address: String,
-    _server: JoinSet<()>,
-}
-
-impl Backend {
-    pub async fn start<F: Future<Output = ()> + Send + 'static>(
-        serve: impl Fn(TcpStream) -> F + Send + 'static,
-    ) -> Self {
-        let (listener, address) = listen().await;
-        let mut server = JoinSet::new();
-        server.spawn(async move {
-            let mut connections = JoinSet::new();
-            while let Ok((stream, _)) = listener.accept().await {
-                connections.spawn(serve(stream));
-            }
-        });
-        Self { address, _server: server }
-    }
-}
-
-pub async fn listen() -> (TcpListener, String) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("it has one").to_string();
-    (listener, address)
-}
-
 /// A socket that holds a port without listening, so that connections to it are refused; and its address.
 pub fn refusing() -> (tokio::net::TcpSocket, String) {
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
@@ -158,8 +124,4 @@ pub async fn read_until(stream: &mut TcpStream, end: &str) -> Option<String> {
 /// Reads up to and including `end`, which must come.
 pub async fn expect(stream: &mut TcpStream, end: &str) -> String {
     in_time(read_until(stream, end)).await.unwrap_or_else(|| panic!("the connection ended before {end:?}"))
-}
-
-pub async fn in_time<T>(work: impl Future<Output = T>) -> T {
-    timeout(TEST_TIMEOUT, work).await.expect("the peer acts in time")
 }

@@ -1,15 +1,12 @@
 //! Which requests the balancer sends a second time.
 
-use super::peers::{
-    Backend, OK, TestBalancer, accept_http2, expect, in_time, listen, read_until, refusing, response, routed,
-    write,
-};
+use super::peers::{OK, TestBalancer, accept_http2, expect, read_until, refusing, response, routed, write};
+use crate::support::{TcpServer, in_time, listen, until};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use tests::eventually;
 use tokio::io::AsyncReadExt;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -77,7 +74,7 @@ async fn only_requests_that_did_not_start_are_retried() {
             let started = Arc::new(AtomicUsize::new(0));
             let start = || {
                 let started = started.clone();
-                Backend::start(move |stream| fail(stream, fault, started.clone()))
+                TcpServer::start(move |stream| fail(stream, fault, started.clone()))
             };
             let backends = [start().await, start().await];
             let host = format!("{fault:?}-{method}-{by_http2}").to_lowercase();
@@ -97,7 +94,7 @@ async fn only_requests_that_did_not_start_are_retried() {
         }
         let expected = if *fault == Fault::Hang { 504 } else { 502 };
         assert_eq!(status(front, *by_http2, (method, host, "")).await, expected, "{host}");
-        eventually("a backend reads the request", async || (started.load(SeqCst) > 0).then_some(())).await;
+        until("a backend reads the request", async || started.load(SeqCst) > 0).await;
         let counted = front.status().await["pools"][host].clone();
         let failures =
             counted.as_array().expect("a list").iter().filter_map(|backend| backend["failures"].as_u64());
@@ -112,7 +109,7 @@ async fn only_requests_that_did_not_start_are_retried() {
 
 /// After a refused connection or a connect timeout, a request with a body and a TCP connection reach another backend.
 async fn unsent_requests_go_elsewhere(front: &TestBalancer) {
-    let healthy = Backend::start(async |mut stream| {
+    let healthy = TcpServer::start(async |mut stream| {
         while read_until(&mut stream, "the body").await.is_some() {
             write(&mut stream, OK).await;
         }
@@ -167,7 +164,7 @@ async fn an_unread_request_survives_a_closed_connection(front: &TestBalancer) {
 
 /// A backend stops with a request unread on a new connection: a GET reaches another backend.
 async fn an_unread_request_survives_a_stopping_backend(front: &TestBalancer) {
-    let healthy = Backend::start(async |mut stream| {
+    let healthy = TcpServer::start(async |mut stream| {
         while read_until(&mut stream, HEAD_END).await.is_some() {
             write(&mut stream, OK).await;
         }

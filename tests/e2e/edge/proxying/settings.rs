@@ -1,6 +1,7 @@
 //! Health checks and trusted ranges, as backends and clients see them.
 
-use super::peers::{Backend, TestBalancer, read_until, refusing, routed, write};
+use super::peers::{TestBalancer, read_until, refusing, routed, write};
+use crate::support::{ClusterExt, TcpServer};
 use serde_json::{Map, json};
 use service_registry::{Check, Registration, Registry, SPACE};
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use tests::eventually;
 async fn checks_and_trusts_take_effect() {
     let front = TestBalancer::start().await;
     // Like Django, it refuses other hosts. Its body is the request's head.
-    let picky = Backend::start(async |mut stream| {
+    let picky = TcpServer::start(async |mut stream| {
         while let Some(head) = read_until(&mut stream, "\r\n\r\n").await {
             let is_accepted = head.contains("host: app.test") && head.contains("x-key: secret");
             let status = if is_accepted { 200 } else { 400 };
@@ -25,7 +26,7 @@ async fn checks_and_trusts_take_effect() {
     })
     .await;
     let ((_socket, refused), address) = (refusing(), &picky.address);
-    let client = client::Client::connect(front.cluster.seeds()).await.expect("the node is ready");
+    let client = front.cluster.client().await;
     let registry = Registry::new(client.space(SPACE));
     let registration = Registration {
         address: "127.0.0.1".to_owned(),
@@ -36,9 +37,7 @@ async fn checks_and_trusts_take_effect() {
     };
     registry.register("app", "1", &registration).await.expect("registered");
     let check = Check { http: Some(format!("http://{address}/")), ..Check::default() };
-    let url = format!("http://{}/v1/registry/app/1/checks/http", front.cluster.nodes()[0].http());
-    let set = tests::http().put(url).body(serde_json::to_vec(&check).expect("JSON")).send().await;
-    set.expect("the node answers").error_for_status().expect("the check is set");
+    front.cluster.api(1).call("PUT /v1/registry/app/1/checks/http", json!(check)).await;
 
     let check = json!({"path": "/health", "host": "app.test", "headers": {"X-Key": "secret"}});
     let mut config = routed(Map::from_iter([

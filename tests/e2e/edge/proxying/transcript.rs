@@ -2,7 +2,7 @@
 //!
 //! The readers here share no code with the balancer. Each character of a case stands for one byte.
 
-use super::peers::{Backend, in_time};
+use crate::support::{TcpServer, in_time};
 use serde_json::Value;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
@@ -37,7 +37,7 @@ struct Script {
 }
 
 pub struct Recorder {
-    pub backend: Backend,
+    pub backend: TcpServer,
     script: Arc<Mutex<Script>>,
 }
 
@@ -45,7 +45,7 @@ impl Recorder {
     pub async fn start() -> Self {
         let script = Arc::<Mutex<Script>>::default();
         let shared = script.clone();
-        let backend = Backend::start(move |stream| {
+        let backend = TcpServer::start(move |stream| {
             let (mut stream, script) = (BufReader::new(stream), shared.clone());
             async move { while record(&mut stream, &script).await.is_some() {} }
         });

@@ -1,13 +1,13 @@
 //! The same jobs on topics of the partitioned log.
 
 use super::Fixture;
-use crate::security::secured::SecuredCluster;
+use crate::support::{Scratch, SecuredCluster, one_node, until};
 use client::Client;
 use client::log::{Record, SPACE, Topic};
 use serde_json::{Value, json};
 use std::ops::Range;
 use std::time::Duration;
-use tests::{Shape, eventually};
+use tests::eventually;
 
 /// The admin's client for topics.
 pub(super) struct TopicJobs(Client);
@@ -53,7 +53,7 @@ impl TopicJobs {
         self.produce_words(&replaced, 0..5).await;
         self.produce_words(&expiring, 0..5).await;
         // The reducer's first attempt fails after it has written everything.
-        let marker = fixture.folder.path().join("failed-once");
+        let marker = fixture.folder.join("failed-once");
         let reduce = format!("uniq -c | awk '{{ print $2 \"\\t\" $1 }}'; ! mkdir '{}'", marker.display());
         let count = json!({"map": "words", "reduce": {"program": reduce}, "split_bytes": 6_000,
             "input": ["topic://words"], "output": "topic://counts"});
@@ -151,22 +151,13 @@ impl TopicJobs {
     }
 }
 
-/// The total of the node's metrics whose lines start with `prefix`.
-async fn sum_metrics(fixture: &Fixture, prefix: &str) -> u64 {
-    let page = fixture.call("GET /metrics", "").await;
-    let samples = page.lines().filter(|line| line.starts_with(prefix));
-    samples.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
-}
-
 /// A task reads neither the other tasks' outputs nor the topic's undelivered entries, and the plan describes its input once. One
 /// key of each kind is so large that the bytes which the node sends count its reads.
 #[tokio::test(flavor = "multi_thread")]
 async fn tasks_do_not_repeat_the_reads_of_their_job() {
     const PADDING_BYTES: u64 = 900_000;
-    let mut secured =
-        SecuredCluster::prepare(&Shape { nodes: 1, ..Shape::default() }.with_fast_elections()).await;
-    secured.start().await;
-    let fixture = Fixture { secured, folder: tempfile::tempdir().expect("a directory"), web: String::new() };
+    let secured = SecuredCluster::start(one_node().with_fast_elections()).await;
+    let fixture = Fixture { secured, folder: Scratch::new(), web: String::new() };
     let topics = TopicJobs::connect(&fixture).await;
     topics.produce_words(&topics.create("words", 1).await, 0..1_200).await;
     topics.create("sorted", 1).await;
@@ -180,16 +171,16 @@ async fn tasks_do_not_repeat_the_reads_of_their_job() {
         topics.0.space(space).put(key, &padded).await.expect("stored");
     }
     let _worker = fixture.spawn_worker();
-    eventually("the job is done", async || {
+    until("the job is done", async || {
         let status = fixture.call("GET /v1/mapreduce/jobs/sort", "").await;
         assert!(!status.contains(r#""state":"failed""#), "{status}");
-        status.contains(r#""state":"done""#).then_some(())
+        status.contains(r#""state":"done""#)
     })
     .await;
-    let reads = sum_metrics(&fixture, "flotilla_http_sent_bytes_total").await / PADDING_BYTES;
+    let metrics = fixture.secured.api(1).get("/metrics").await;
+    let reads = metrics.samples("flotilla_http_sent_bytes_total", "").sum::<u64>() / PADDING_BYTES;
     assert!((3..=6).contains(&reads), "the large keys were read {reads} times");
-    let descriptions =
-        sum_metrics(&fixture, r#"flotilla_http_requests_total{route="/v1/topics/{topic}",method="GET""#)
-            .await;
+    let descriptions: u64 =
+        metrics.samples(r#"flotilla_http_requests_total{route="/v1/topics/{topic}",method="GET""#, "").sum();
     assert!((8..30).contains(&descriptions), "the topics were described {descriptions} times");
 }

@@ -4,6 +4,7 @@ use super::installation::{Credentials, Installation};
 use super::kinds::{self, USER_SPACE};
 use super::ledger::Ledger;
 use super::nodes;
+use crate::support::{one_node, until};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -43,13 +44,13 @@ pub async fn restore_removed_space(source: &Installation, backup: &Backup) {
 }
 
 pub async fn restore_into_new_cluster(backup: &Backup) {
-    let mut target = Installation::prepare(single_node()).await;
+    let mut target = Installation::prepare(one_node()).await;
     restore_with_credentials(&mut target, backup).await;
     backup.ledger.clone().verify_and_write(&target, "restoring an incremental backup").await;
 }
 
 pub async fn restore_named_spaces(backup: &Backup) {
-    let target = Installation::start(single_node()).await;
+    let target = Installation::start(one_node()).await;
     let spaces = BTreeSet::from_iter(kinds::ALL.iter().flat_map(|kind| kind.spaces()));
     let mut words = vec!["restore", &backup.path];
     words.extend(spaces.into_iter().flat_map(|space| ["--space", space]));
@@ -60,13 +61,12 @@ pub async fn restore_named_spaces(backup: &Backup) {
 /// A restore runs out of room and is abandoned. That frees its chunks, and hinders neither backups nor the next restore.
 pub async fn abandon_and_repeat_restore(backup: &Backup) {
     let mut target =
-        Installation::start(Shape { settings: vec!["chunks.bytes_max=2000000".into()], ..single_node() })
-            .await;
+        Installation::start(Shape { settings: vec!["chunks.bytes_max=2000000".into()], ..one_node() }).await;
     let failed = target.try_command(&["restore", &backup.path]).await;
     assert_eq!(failed.code(), Some(1), "{}", failed.stderr);
     target.command(&["space", "remove", "flotilla-restore", "--yes"]).await;
-    eventually("the restore's chunks are freed", async || {
-        (target.get_json("/v1/services/chunks/local").await["chunks"] == 0).then_some(())
+    until("the restore's chunks are freed", async || {
+        target.get_json("/v1/services/chunks/local").await["chunks"] == 0
     })
     .await;
     target.command(&["damage", "list"]).await;
@@ -93,10 +93,6 @@ fn recovery_key_path(folder: &TempDir) -> String {
     format!("{}/recovery-key", folder.path().display())
 }
 
-fn single_node() -> Shape {
-    Shape { nodes: 1, ..Shape::default() }
-}
-
 /// "Lost data": restores with a new cluster's first token. Clients keep what they had.
 async fn restore_with_credentials(target: &mut Installation, backup: &Backup) {
     target.start_nodes().await;
@@ -117,9 +113,9 @@ async fn await_retention(target: &Installation) {
         .create("/v1/topics", &json!({"name": "brief", "partitions": 1, "config": {"retention.ms": "1000"}}))
         .await;
     target.send("POST /v1/topics/brief/records", "due").await;
-    eventually("retention has run", async || {
+    until("retention has run", async || {
         let topic = target.get_json("/v1/topics/brief").await;
-        (topic["partitions"][0]["start_offset"] == topic["partitions"][0]["end_offset"]).then_some(())
+        topic["partitions"][0]["start_offset"] == topic["partitions"][0]["end_offset"]
     })
     .await;
 }

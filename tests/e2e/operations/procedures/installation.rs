@@ -1,26 +1,21 @@
 //! A cluster as its operator and its clients see it: commands, HTTP requests and credentials.
 
-use super::s3_client::S3Key;
-use crate::security::secured::SecuredCluster;
+use crate::support::s3::S3Key;
+use crate::support::{Api, ChildExt, NodeExt, Reply, RunExt, flotilla, require_tokens};
 use bytes::Bytes;
-use reqwest::{Method, RequestBuilder};
+use reqwest::RequestBuilder;
 use serde_json::Value;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
-use tests::{Cluster, Ports, Run, Shape, TEST_TIMEOUT, WallClock, binary, http};
-use tokio::time::{Instant, sleep, timeout};
+use tests::{Cluster, Run, Shape, TEST_TIMEOUT, WallClock, rounds};
+use tokio::time::{Instant, sleep};
 
 /// How long a command may take. Some wait for repair, which is slow on purpose.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-/// The short form's number, or the full form's.
-pub fn rounds(few: u64, full: u64) -> u64 {
-    if std::env::var_os("FLOTILLA_FULL_ROUNDS").is_some() { full } else { few }
-}
 
 /// What clients hold. It outlives a cluster, in its backups and in its disks.
 #[derive(Clone, Default)]
@@ -56,7 +51,7 @@ impl Installation {
     pub async fn prepare(mut shape: Shape) -> Self {
         shape.settings.extend([
             // Filling a new disk takes longer than the cluster needs to accept the next one.
-            format!("chunks.repair_bytes_per_second={}", rounds(384 << 10, 1 << 20)),
+            format!("chunks.repair_bytes_per_second={}", rounds(1 << 20, 384 << 10)),
             "chunks.grace_ms=1500".into(),
             "chunks.sweep_interval_ms=2000".into(),
             "chunks.reserve_bytes=16777216".into(),
@@ -65,7 +60,8 @@ impl Installation {
             "access.tokens=required".into(),
             "access.public=balancer".into(),
         ]);
-        let SecuredCluster { cluster, admin } = SecuredCluster::prepare(&shape).await;
+        let mut cluster = Cluster::prepare(&shape);
+        let admin = require_tokens(&mut cluster).await;
         let mut installation = Self {
             cluster,
             credentials: Credentials { token: admin, ..Credentials::default() },
@@ -110,19 +106,15 @@ impl Installation {
     /// Waits until every node accepts the clients' token.
     pub async fn await_token(&self) {
         for address in self.cluster.seeds() {
-            let request =
-                || http().get(format!("http://{address}/v1/tokens")).bearer_auth(&self.credentials.token);
+            let request = || Api::new(&address).with_token(&self.credentials.token).request("GET /v1/tokens");
             send_until(request, |status| status == 200).await;
         }
     }
 
     /// Turns on the services that are off by default, on ports of the node's own.
     pub fn enable_services(&mut self, id: u64) {
-        let (ports, node) = (Ports::take(5), self.cluster.node(id));
-        for (index, service) in (0..).zip(["s3", "balancer", "chat", "pubsub", "redis"]) {
-            node.set(&format!("services.{service}.enabled=true"));
-            node.set(&format!("services.{service}.listen={}", ports.address(index)));
-            self.service_addresses.insert((id, service), ports.address(index));
+        for service in ["s3", "balancer", "chat", "pubsub", "redis"] {
+            self.service_addresses.insert((id, service), self.cluster.node(id).enable(service));
         }
     }
 
@@ -139,26 +131,20 @@ impl Installation {
 
     /// Runs `flotilla` against this cluster.
     pub async fn try_command(&self, words: &[&str]) -> Run {
-        let mut command = tokio::process::Command::new(binary());
+        let mut command = flotilla();
         command.args(words).env_clear().envs(self.clock_environment.iter().cloned());
         command
             .env("FLOTILLA_NODES", self.cluster.seeds().join(","))
             .env("FLOTILLA_TOKEN", &self.credentials.token);
-        let output = timeout(COMMAND_TIMEOUT, command.stdin(Stdio::null()).kill_on_drop(true).output()).await;
-        let output = output.unwrap_or_else(|_| panic!("{words:?} does not end")).expect("the binary starts");
-        Run {
-            status: output.status,
-            stdout: output.stdout,
-            stderr: String::from_utf8_lossy(&output.stderr).into(),
-        }
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the binary starts");
+        child.finish_within(COMMAND_TIMEOUT).await
     }
 
     /// The output of a command that must succeed.
     pub async fn command(&self, words: &[&str]) -> String {
         let ended = self.try_command(words).await;
-        let printed = String::from_utf8_lossy(&ended.stdout).into_owned();
-        assert_eq!(ended.code(), Some(0), "{words:?}:\n{printed}{}", ended.stderr);
-        printed
+        assert_eq!(ended.code(), Some(0), "{words:?}:\n{}", ended.all_text());
+        ended.text()
     }
 
     pub async fn format_level(&self) -> u64 {
@@ -183,10 +169,7 @@ impl Installation {
 
     /// A request such as `GET /v1/status`, to the next node.
     pub fn request(&self, line: &str) -> RequestBuilder {
-        let (method, target) = line.split_once(' ').expect("a method and a target");
-        let method = Method::from_bytes(method.as_bytes()).expect("a method");
-        let url = format!("http://{}{target}", self.next_node().http());
-        http().request(method, url).bearer_auth(&self.credentials.token)
+        self.next_node().api().with_token(&self.credentials.token).request(line)
     }
 
     /// The response to a request that must succeed, and is safe to repeat.
@@ -225,12 +208,8 @@ pub async fn send_until(
 ) -> (u16, Bytes) {
     let until = Instant::now() + TEST_TIMEOUT;
     loop {
-        let exchange = async {
-            let response = request().send().await?;
-            Ok::<_, reqwest::Error>((response.status().as_u16(), response.bytes().await?))
-        };
-        match exchange.await {
-            Ok(response) if is_awaited(response.0) => return response,
+        match Reply::try_fetch(request()).await {
+            Ok(reply) if is_awaited(reply.status) => return (reply.status, reply.body),
             other => assert!(Instant::now() < until, "{}: {other:?}", describe(request())),
         }
         sleep(RETRY_DELAY).await;

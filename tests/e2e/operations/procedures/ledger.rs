@@ -1,14 +1,15 @@
 //! The checksums of all that a cluster has acknowledged.
 
-use super::installation::{Installation, rounds};
+use super::installation::Installation;
 use super::kinds::{self, Items, Kind};
-use super::s3_client::hex;
+use crate::support::s3::hex;
+use crate::support::until;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use tests::eventually;
+use tests::rounds;
 
 /// See the [module](self).
 #[derive(Clone, Default)]
@@ -24,14 +25,11 @@ impl Ledger {
     /// Writes the first rounds, and waits until every kind has data in its lasting form.
     pub async fn begin(installation: &Installation) -> Self {
         let mut ledger = Self::default();
-        for _ in 0..rounds(2, 8) {
+        for _ in 0..rounds(8, 2) {
             ledger.write(installation).await;
         }
         for kind in kinds::ALL {
-            eventually(&format!("{} are sealed", kind.label()), async || {
-                kind.is_sealed(installation).await.then_some(())
-            })
-            .await;
+            until(&format!("{} are sealed", kind.label()), async || kind.is_sealed(installation).await).await;
         }
         ledger
     }

@@ -2,7 +2,7 @@
 
 use super::installation::Installation;
 use super::ledger::Ledger;
-use tests::eventually;
+use crate::support::until;
 
 /// Stops a node, lets `change` alter it, starts it and waits for `flotilla ready`.
 pub async fn restart(installation: &mut Installation, id: u64, change: impl FnOnce(&mut tests::Cluster)) {
@@ -29,13 +29,8 @@ pub async fn move_leaders(installation: &Installation) {
     for id in installation.node_ids() {
         for group in ["g0", "g1", "g2"] {
             // It fails without effect while the node catches up.
-            eventually(&format!("n{id} leads {group}"), async || {
-                installation
-                    .try_command(&["group", "lead", group, &format!("n{id}")])
-                    .await
-                    .status
-                    .success()
-                    .then_some(())
+            until(&format!("n{id} leads {group}"), async || {
+                installation.try_command(&["group", "lead", group, &format!("n{id}")]).await.status.success()
             })
             .await;
         }

@@ -3,7 +3,7 @@
 use super::installation::{Credentials, Installation};
 use super::ledger::Ledger;
 use super::nodes;
-use super::s3_client::S3Key;
+use crate::support::s3::S3Key;
 use serde_json::json;
 use std::fs;
 use std::process::Command;

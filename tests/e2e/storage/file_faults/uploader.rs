@@ -1,8 +1,10 @@
 //! One client: it uploads files through random nodes, retries as stock clients do, and records what was acknowledged.
 
+use crate::support::Reply;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use reqwest::header::HeaderMap;
-use reqwest::{RequestBuilder, StatusCode};
+use reqwest::RequestBuilder;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -68,12 +70,6 @@ pub(super) struct Uploader {
     has_failed: bool,
 }
 
-struct Reply {
-    status: StatusCode,
-    headers: HeaderMap,
-    body: String,
-}
-
 impl Uploader {
     pub(super) fn new(id: u64, seed: u64, workload: Arc<Workload>) -> Self {
         Self { id, dice: Dice::from_seed(seed), workload, has_failed: false }
@@ -125,7 +121,7 @@ impl Uploader {
 
     async fn multipart(&mut self, key: &str, data: Bytes) -> Option<()> {
         let url = |node: &Endpoint, query: &str| format!("{}/{BUCKET}/{key}?{query}", node.s3);
-        let created = self.retry(|node| http().post(url(node, "uploads"))).await?.body;
+        let created = self.retry(|node| http().post(url(node, "uploads"))).await?.text();
         let id = created.split_once("<UploadId>").and_then(|(_, rest)| rest.split_once('<'));
         let upload = format!("uploadId={}", id.expect("the reply names the upload").0);
         let mut parts = String::new();
@@ -145,7 +141,7 @@ impl Uploader {
     /// end as the acknowledgement, whichever request reports it.
     async fn tus(&mut self, key: &str, data: Bytes) -> Option<()> {
         let tus = |request: RequestBuilder| request.header("tus-resumable", "1.0.0");
-        let metadata = format!("path {}", base64(format!("{BUCKET}/{key}").as_bytes()));
+        let metadata = format!("path {}", STANDARD.encode(format!("{BUCKET}/{key}")));
         let create = |node: &Endpoint| {
             let request = tus(http().post(format!("{}/v1/files/-/tus", node.http)));
             request.header("upload-length", data.len()).header("upload-metadata", &metadata)
@@ -187,44 +183,15 @@ impl Uploader {
     async fn send(&mut self, request: impl Fn(&Endpoint) -> RequestBuilder) -> Option<Reply> {
         let endpoints = &self.workload.endpoints;
         let request = request(&endpoints[self.dice.within(0..endpoints.len() as u64) as usize]);
-        let reply = Reply::fetch(request.timeout(REQUEST_TIMEOUT)).await.ok();
+        let reply = Reply::try_fetch(request.timeout(REQUEST_TIMEOUT)).await.ok();
         // S3 reports the failure of a slow completion in the body of a 200.
         let succeeded = |reply: &Reply| {
-            let is_explained =
-                !reply.status.is_client_error() || [408, 409, 429].contains(&reply.status.as_u16());
-            assert!(is_explained, "client {} got {}: {}", self.id, reply.status, reply.body);
-            reply.status.is_success() && !reply.body.contains("<Error>")
+            let is_explained = !(400..500).contains(&reply.status) || [408, 409, 429].contains(&reply.status);
+            assert!(is_explained, "client {} got {}: {}", self.id, reply.status, reply.text());
+            reply.is_success() && !reply.text().contains("<Error>")
         };
         let reply = reply.filter(succeeded);
         self.has_failed |= reply.is_none();
         reply
     }
-}
-
-impl Reply {
-    async fn fetch(request: RequestBuilder) -> reqwest::Result<Self> {
-        let response = request.send().await?;
-        Ok(Self {
-            status: response.status(),
-            headers: response.headers().clone(),
-            body: response.text().await?,
-        })
-    }
-
-    fn header(&self, name: &str) -> &str {
-        let value = self.headers.get(name).and_then(|value| value.to_str().ok());
-        value.unwrap_or_else(|| panic!("a reply with status {} lacks {name}", self.status))
-    }
-}
-
-fn base64(bytes: &[u8]) -> String {
-    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let encode = |group: &[u8]| {
-        let bits =
-            group.iter().zip([16, 8, 0]).map(|(byte, shift)| usize::from(*byte) << shift).sum::<usize>();
-        let digit =
-            |index: usize| if index > group.len() { b'=' } else { DIGITS[(bits >> (18 - 6 * index)) & 63] };
-        [0, 1, 2, 3].map(digit).map(char::from)
-    };
-    bytes.chunks(3).flat_map(encode).collect()
 }

@@ -1,6 +1,7 @@
 //! What stock tus clients do not exercise: bad requests, broken connections and competing requests.
 
-use super::api::{FilesApiClient, OpenRequest, Reply};
+use super::api::{FilesApiClient, OpenRequest};
+use crate::support::Reply;
 use tests::eventually;
 
 const VERSION: (&str, &str) = ("tus-resumable", "1.0.0");

@@ -3,17 +3,18 @@
 use super::lines::export_lines;
 use super::samples::query;
 use super::workload::try_request;
+use crate::support::{Api, NodeExt, ShapeExt, one_node, start_with_service};
 use reqwest::StatusCode;
 use serde_json::Value;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::time::Duration;
-use tests::{Cluster, Node, Ports, Shape, TEST_TIMEOUT, eventually, http};
+use tests::{Node, eventually, http};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-const FLOODER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 3));
+const FLOODER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 const LINES_PER_SECOND_MAX: usize = 1_000;
 const SERIES_MAX: usize = 5_000;
 const BUGGY_SERIES: usize = 1_000_000;
@@ -29,11 +30,11 @@ const MEMORY_GROWTH_BYTES_MAX: u64 = 96 << 20;
 /// nothing, and the node's memory stays bounded.
 #[tokio::test(flavor = "multi_thread")]
 async fn floods_are_refused_and_other_senders_continue() {
-    let syslog = Ports::take(1).address(0);
-    let cluster = start_node(&syslog).await;
-    let node = &cluster.nodes()[0];
-    let flooder = reqwest::Client::builder().no_proxy().timeout(TEST_TIMEOUT).local_address(FLOODER).build();
-    let flooder = Flooder { http: flooder.expect("a client without certificates"), node };
+    let lines_max = format!("services.logs.sender_lines_per_second_max={LINES_PER_SECOND_MAX}");
+    let series_max = format!("services.metrics.sender_series_max={SERIES_MAX}");
+    let (cluster, ports) = start_with_service(one_node().with(&[&lines_max, &series_max]), "syslog").await;
+    let (node, syslog) = (&cluster.nodes()[0], ports.address(0));
+    let flooder = Flooder(node.api().with_source(FLOODER));
 
     let (memory_before, rounds) = (resident_bytes(node).await, watch::Sender::new(0));
     let floods = async {
@@ -76,34 +77,13 @@ async fn floods_are_refused_and_other_senders_continue() {
     );
 }
 
-async fn start_node(syslog: &str) -> Cluster {
-    let settings = [
-        "syslog.enabled=true",
-        &format!("syslog.listen={syslog}"),
-        "logs.record_own=false",
-        "metrics.record_own=false",
-        &format!("logs.sender_lines_per_second_max={LINES_PER_SECOND_MAX}"),
-        &format!("metrics.sender_series_max={SERIES_MAX}"),
-    ];
-    let settings = settings.map(|setting| format!("services.{setting}")).into();
-    Cluster::start(Shape { nodes: 1, settings, ..Shape::default() }).await
-}
+struct Flooder(Api);
 
-struct Flooder<'a> {
-    http: reqwest::Client,
-    node: &'a Node,
-}
-
-impl Flooder<'_> {
+impl Flooder {
     /// Returns the status and the body, which names the sender if it is a refusal.
-    async fn post(&self, path: &str, body: String) -> (StatusCode, String) {
-        let response = self.http.post(format!("http://{}{path}", self.node.http())).body(body).send().await;
-        let response = response.expect("the node answers");
-        let (status, body) = (response.status(), response.text().await.expect("a whole response"));
-        assert!(
-            status.is_success() || body.contains(&FLOODER.to_string()),
-            "{status} names no sender: {body}"
-        );
+    async fn post(&self, path: &str, body: String) -> (u16, String) {
+        let (status, body) = self.0.send(&format!("POST {path}"), body).await.status_and_text();
+        assert!(status < 300 || body.contains(&FLOODER.to_string()), "{status} names no sender: {body}");
         (status, body)
     }
 
@@ -145,7 +125,7 @@ impl Flooder<'_> {
             let samples =
                 (first..first + SERIES_PER_REQUEST).map(|id| format!("buggy_requests{{id=\"{id}\"}} 1\n"));
             let (status, body) = self.post("/v1/metrics/import", samples.collect()).await;
-            assert!(status.is_client_error() && body.contains("sender_series_max"), "{status}: {body}");
+            assert!((400..500).contains(&status) && body.contains("sender_series_max"), "{status}: {body}");
         }
     }
 }
@@ -163,10 +143,7 @@ async fn send_round(node: &Node, round: usize) {
 }
 
 async fn resident_bytes(node: &Node) -> u64 {
-    let metrics =
-        try_request(http().get(format!("http://{}/metrics", node.http()))).await.expect("the node answers");
-    let value = metrics.lines().find_map(|line| line.strip_prefix("process_resident_memory_bytes "));
-    value.and_then(|value| value.parse().ok()).expect("the node reports its memory")
+    node.api().get("/metrics").await.sample("process_resident_memory_bytes ")
 }
 
 async fn count_series(node: &Node, name: &str) -> usize {

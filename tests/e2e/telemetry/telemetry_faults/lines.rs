@@ -1,8 +1,8 @@
 //! Sends, follows and checks log lines. Each line contains `(SENDER NUMBER)`.
 
 use super::workload::{Endpoint, Sender, Workload, try_request};
+use crate::support::until;
 use serde_json::{Value, json};
-use std::future::ready;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -144,7 +144,7 @@ impl Follower {
     /// Returns what it has seen, once that is at least `count` lines.
     pub(crate) async fn finish(self, count: usize) -> Vec<String> {
         let is_done = || self.task.is_finished() || self.lines.borrow().len() >= count;
-        eventually("the follower has seen all lines", || ready(is_done().then_some(()))).await;
+        until("the follower has seen all lines", async || is_done()).await;
         self.task.abort();
         self.lines.borrow().clone()
     }

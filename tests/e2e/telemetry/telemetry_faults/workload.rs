@@ -1,13 +1,13 @@
 //! Runs senders of numbered items. Each repeats a batch, at other nodes, until it is acknowledged, and only then sends the next.
 
+use crate::support::until;
 use reqwest::{RequestBuilder, StatusCode};
 use std::fmt;
-use std::future::ready;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tests::{Dice, TEST_TIMEOUT, eventually};
+use tests::{Dice, TEST_TIMEOUT};
 use tokio::time::{Instant, sleep, timeout};
 
 /// A sender gives up on a node early, so that its first copy often arrives after the second. The timeout then grows.
@@ -49,7 +49,11 @@ impl Workload {
     pub(crate) fn new(endpoints: Vec<Endpoint>, senders: usize) -> Self {
         Self {
             endpoints,
-            http: reqwest::Client::builder().no_proxy().build().expect("a client without certificates"),
+            http: reqwest::Client::builder()
+                .no_proxy()
+                .tls_certs_only([])
+                .build()
+                .expect("a client without certificates"),
             batches: (0..senders).map(|_| AtomicU64::new(0)).collect(),
             resends: AtomicU64::new(0),
             is_stopped: AtomicBool::new(false),
@@ -97,7 +101,7 @@ impl Workload {
         let before = Vec::from_iter(self.batches.iter().map(|count| count.load(Relaxed)));
         let has_progressed =
             || self.batches.iter().zip(&before).all(|(count, before)| count.load(Relaxed) >= before + 2);
-        eventually(&format!("all senders progress {when}"), || ready(has_progressed().then_some(()))).await;
+        until(&format!("all senders progress {when}"), async || has_progressed()).await;
     }
 
     pub(crate) fn stop(&self) {

@@ -1,10 +1,11 @@
 //! Files: inside their key, in one chunk and in several, through HTTP and S3, and an upload that stays open until the next round.
 
 use super::kind::{Items, Kind, content, list, text};
-use crate::operations::procedures::installation::{Installation, rounds, send_successfully, send_until};
+use crate::operations::procedures::installation::{Installation, send_successfully, send_until};
 use futures_util::future::{LocalBoxFuture, join_all};
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
+use tests::rounds;
 
 const BUCKET: &str = "/v1/files/photos";
 const UPLOADS: &str = "/v1/files/-/uploads";
@@ -30,7 +31,7 @@ impl Kind for Files {
         Box::pin(async move {
             let mut sizes = vec![(format!("small/{round}"), 900), ("overwritten".into(), 9_000)];
             sizes.extend((0..4).map(|number| (format!("medium/{round}/{number}"), 30_000)));
-            if round < rounds(1, 3) {
+            if round < rounds(3, 1) {
                 sizes.push((format!("large/{round}"), CHUNK_BYTES + 70_000));
             }
             let mut items = Items::new();

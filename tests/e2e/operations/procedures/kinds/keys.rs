@@ -2,9 +2,9 @@
 
 use super::kind::{Items, Kind, content, list, text};
 use crate::operations::procedures::installation::{Installation, send_until};
+use crate::support::until;
 use futures_util::future::{LocalBoxFuture, join_all};
 use serde_json::json;
-use tests::eventually;
 
 /// A space that the test's user has created.
 pub const USER_SPACE: &str = "shop";
@@ -60,8 +60,8 @@ impl Kind for Keys {
 
     fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
-            eventually("keys with a short TTL expire", async || {
-                list(&from.get_json("/v1/kv?prefix=brief/").await["keys"]).is_empty().then_some(())
+            until("keys with a short TTL expire", async || {
+                list(&from.get_json("/v1/kv?prefix=brief/").await["keys"]).is_empty()
             })
             .await;
             let mut items = Items::new();
@@ -97,7 +97,7 @@ fn numbered_key(number: u64) -> String {
 async fn take_number(to: &Installation, number: u64) -> (String, Vec<u8>) {
     let (key, space) = (numbered_key(number), format!("/v1/spaces/{USER_SPACE}"));
     let value = content(&key, 40);
-    eventually(&format!("the sequence has given out {number}"), async || {
+    until(&format!("the sequence has given out {number}"), async || {
         let taken =
             to.request(&format!("POST {space}/sequences/kept/orders/")).body(value.clone()).send().await;
         let (status, _) =
@@ -106,7 +106,7 @@ async fn take_number(to: &Installation, number: u64) -> (String, Vec<u8>) {
             status == 200 || !taken.is_ok_and(|it| it.status().is_success()),
             "the number is not {number}"
         );
-        (status == 200).then_some(())
+        status == 200
     })
     .await;
     (format!("{USER_SPACE} {key}"), value.into_bytes())

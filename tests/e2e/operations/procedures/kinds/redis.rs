@@ -1,8 +1,8 @@
 //! Redis keys, with a TTL that is shorter than the wait before the late restore.
 
 use super::kind::{Items, Kind, content};
-use crate::messages::messaging::Peer;
 use crate::operations::procedures::installation::Installation;
+use crate::support::RedisConnection;
 use futures_util::future::LocalBoxFuture;
 use tests::eventually;
 
@@ -27,7 +27,7 @@ impl Kind for Databases {
         Box::pin(async move {
             let key = format!("cart:{round}");
             let value = content(&key, 100);
-            assert_eq!(call(to, &format!("SET {key} {value} EX {TTL_SECONDS}")).await, ["OK"]);
+            assert_eq!(call(to, &format!("SET {key} {value} EX {TTL_SECONDS}")).await, "+OK");
             vec![(key, value.into())]
         })
     }
@@ -35,34 +35,22 @@ impl Kind for Databases {
     fn read<'a>(&'a self, from: &'a Installation) -> LocalBoxFuture<'a, Items> {
         Box::pin(async move {
             let mut items = Items::new();
-            for key in call(from, "KEYS cart:*").await {
-                let value = call(from, &format!("GET {key}")).await.concat();
-                items.push((key, value.into()));
+            for key in call(from, "KEYS cart:*").await.split_whitespace() {
+                let value = call(from, &format!("GET {key}")).await;
+                items.push((key.to_owned(), value.into()));
             }
             items
         })
     }
 }
 
-/// The one-line strings in the reply to a command, which is repeated after an error.
-async fn call(at: &Installation, command: &str) -> Vec<String> {
+/// The reply to a command, which is repeated after an error.
+async fn call(at: &Installation, command: &str) -> String {
     eventually(&format!("Redis answers {command}"), async || {
-        let mut peer = Peer::connect(at.next_address_of("redis")).await;
-        peer.send(&format!("AUTH {}\r\n{command}\r", at.credentials.token)).await;
-        peer.try_line().await.filter(|line| line.starts_with("+OK"))?;
-        let (mut strings, mut left) = (Vec::new(), 1_usize);
-        while left > 0 {
-            let line = peer.try_line().await?;
-            match line.trim_end().split_at_checked(1)? {
-                ("*", count) => left += count.parse::<usize>().ok()?,
-                ("$", "-1") => {}
-                ("$", _) => strings.push(peer.try_line().await?.trim_end().to_owned()),
-                ("+", text) => strings.push(text.to_owned()),
-                _ => return None,
-            }
-            left -= 1;
-        }
-        Some(strings)
+        let mut redis = RedisConnection::open(at.next_address_of("redis")).await;
+        redis.send(&format!("AUTH {}\r\n{command}", at.credentials.token)).await;
+        redis.try_reply().await.filter(|reply| reply == "+OK")?;
+        redis.try_reply().await.filter(|reply| !reply.starts_with('-'))
     })
     .await
 }

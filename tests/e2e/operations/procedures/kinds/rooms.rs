@@ -1,8 +1,8 @@
 //! A chat room, with a message for each round.
 
 use super::kind::{Items, Kind, content, list};
-use crate::messages::messaging::Peer;
 use crate::operations::procedures::installation::Installation;
+use crate::support::WebSocket;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::LocalBoxFuture;
@@ -25,9 +25,9 @@ impl Kind for Rooms {
             let text = format!("{nick} says {}", content(&nick, 40));
             // The socket does not retry, so a write shows first that the cluster takes data.
             to.send("PUT /v1/kv/chatting", "").await;
-            let header = format!("authorization: Bearer {}\r\n", to.credentials.token);
             let mut socket =
-                Peer::websocket_with_headers(&to.cluster.seeds()[0], "/v1/chat/socket", &header).await;
+                WebSocket::open_with_token(&to.cluster.seeds()[0], "/v1/chat/socket", &to.credentials.token)
+                    .await;
             socket.send_json(json!({"do": "hello", "nick": nick})).await;
             socket.send_json(json!({"do": "join", "room": "lobby"})).await;
             socket.send_json(json!({"do": "say", "room": "lobby", "text": text})).await;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-const TABLE: &str = include_str!("permissions.txt");
+const TABLE: &str = include_str!("../security/permissions.txt");
 
 /// Something that a node serves.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -126,8 +126,9 @@ pub fn skip_to_partition_error(response: &mut Bytes) {
     response.advance(4);
 }
 
-fn take_string(response: &mut Bytes) -> String {
-    let length = response.get_i16();
+/// A null string is empty.
+pub fn take_string(response: &mut Bytes) -> String {
+    let length = response.get_i16().max(0);
     String::from_utf8(response.split_to(length as usize).into()).expect("text")
 }
 

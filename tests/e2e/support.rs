@@ -1,0 +1,40 @@
+//! What the areas share, on top of the harness in `tests/src`. An area uses this module, and never another area.
+
+mod api;
+mod chunks;
+mod cli;
+mod cluster;
+mod connection;
+mod dev;
+pub mod kafka;
+mod load;
+mod messaging;
+pub mod permission_table;
+mod process;
+mod redis;
+pub mod s3;
+mod scratch;
+mod secured;
+mod server;
+mod shell;
+mod wait;
+mod websocket;
+mod word_list;
+
+pub use api::{Api, Payload, Reply};
+pub use chunks::{MIB, assert_file, chunks_of, content, put_file};
+pub use cli::{Cli, Words, flotilla};
+pub use cluster::{ClusterExt, NodeExt, ShapeExt, one_node, start_with_service};
+pub use connection::{Connection, exchange};
+pub use dev::DevCluster;
+pub use load::Load;
+pub use messaging::Messaging;
+pub use process::{ChildExt, OutputLines, RunExt, is_running, kill, output};
+pub use redis::{RedisConnection, start_redis};
+pub use scratch::Scratch;
+pub use secured::{SecuredCluster, require_tokens};
+pub use server::{TcpServer, listen, serve_http};
+pub use shell::Shell;
+pub use wait::{in_time, until};
+pub use websocket::WebSocket;
+pub use word_list::WordList;
