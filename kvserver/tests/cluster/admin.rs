@@ -1,6 +1,7 @@
 //! Groups are added and removed over HTTP without losing keys.
 
-use crate::fleet::{Fleet, NODES, Settings, eventually};
+use crate::fleet::{Fleet, eventually};
+use crate::settings::{NODES, Settings};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -42,7 +43,7 @@ async fn settled(fleet: &Fleet, epoch: &Value) -> Value {
     eventually("no shard moves pending", async || {
         let mut map = Value::Null;
         for node in NODES {
-            map = fleet.http_client(node).get("/v1/cluster/map").await.json();
+            map = fleet.http_client(node).map().await;
             let runs = map["shard_runs"].as_array()?;
             let rests = map["moves"] == json!([]) && runs.iter().all(|run| run[2] == run[3]);
             if !rests || map["epoch"].as_u64() < epoch.as_u64() {
@@ -88,7 +89,7 @@ async fn a_node_shows_the_change_that_it_answered() {
             let body = json!({ "dead_after_ms": ms }).to_string();
             let answer = fleet.http_client(node).ask(Method::PUT, "/v1/cluster/nodes", &[], body).await;
             assert_eq!(answer.status, 200, "{}", answer.text());
-            let map = fleet.http_client(node).get("/v1/cluster/map").await.json();
+            let map = fleet.http_client(node).map().await;
             // Nodes that settle down after their start change the map as well, in between.
             let [shown, answered] = [&map, &answer.json()].map(|json| json["epoch"].as_u64().unwrap());
             assert!(shown >= answered, "{map}");
@@ -103,7 +104,7 @@ async fn a_node_shows_the_change_that_it_answered() {
 async fn groups_come_and_go() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     write_all(&fleet, 1, "first").await;
-    let born = fleet.http_client(1).get("/v1/cluster/map").await.json();
+    let born = fleet.http_client(1).map().await;
     assert_eq!(owners(&born), [1, 2].into());
 
     let plan = change(&fleet, 2, Method::POST, "/v1/cluster/plan", r#"{"add_groups":1}"#).await;
@@ -125,7 +126,7 @@ async fn groups_come_and_go() {
     write_all(&fleet, 2, "third").await;
     assert_all(&fleet, "third").await;
     eventually("the group is gone", async || {
-        let map = fleet.http_client(1).get("/v1/cluster/map").await.json();
+        let map = fleet.http_client(1).map().await;
         (map["groups"].as_array().unwrap().len() == 2).then_some(())
     })
     .await;

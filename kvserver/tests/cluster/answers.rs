@@ -1,7 +1,8 @@
 //! Write outcomes are accurate: acknowledged writes persist, `none` never takes effect, and `unknown` may.
 
-use crate::fleet::{Fleet, NODES, Settings, others};
+use crate::fleet::Fleet;
 use crate::http_client::{Answer, NodeHttpClient};
+use crate::settings::{NODES, Settings, others};
 use reqwest::Method;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +24,7 @@ async fn a_partitioned_leader_reports_accurate_outcomes() {
         let key = |node: u64, number: usize| format!("r{round}-n{node}-{number}");
         // These writes race with the partition: some arrive before it, some during it, some after it.
         let before = (0..40).map(|number| {
-            let (key, http_client) = (key(leader, number), fleet.http_client(leader).clone());
+            let (key, http_client) = (key(leader, number), fleet.http_client(leader));
             async move {
                 tokio::time::sleep(Duration::from_millis(number as u64)).await;
                 let answer = put(&http_client, &key, 700).await;
@@ -34,15 +35,15 @@ async fn a_partitioned_leader_reports_accurate_outcomes() {
             tokio::time::sleep(Duration::from_millis(10)).await;
             fleet.deafen(leader);
             tokio::time::sleep(Duration::from_millis(20)).await;
-            fleet.isolate(leader);
+            fleet.partition(&[leader]);
         };
         let (before, ()) = tokio::join!(futures_util::future::join_all(before), cut);
-        let late = put(fleet.http_client(leader), &key(leader, 99), 300).await;
+        let late = put(&fleet.http_client(leader), &key(leader, 99), 300).await;
         assert!(!late.is_done(), "a leader without a quorum acknowledged: {late:?}");
         responses.extend(before);
         responses.insert(key(leader, 99), late);
         for node in others(&[leader]) {
-            let answer = put(fleet.http_client(node), &key(node, 0), 10_000).await;
+            let answer = put(&fleet.http_client(node), &key(node, 0), 10_000).await;
             assert_eq!(answer.status, 201, "a majority goes on: {}", answer.text());
             responses.insert(key(node, 0), answer);
         }
@@ -78,7 +79,7 @@ async fn keyed_appends_take_effect_once() {
         let leader = fleet.leader(1).await;
         let appends =
             (0..12).map(|number| {
-                let clients = NODES.map(|node| fleet.http_client(node).clone());
+                let clients = NODES.map(|node| fleet.http_client(node));
                 async move {
                     let (key, token) = (format!("order-{round}-{number}"), format!("{round}/{number},"));
                     let headers = [("idempotency-key", key.as_str())];
@@ -107,7 +108,7 @@ async fn keyed_appends_take_effect_once() {
             });
         let faults = async {
             tokio::time::sleep(Duration::from_millis(5)).await;
-            fleet.isolate(leader);
+            fleet.partition(&[leader]);
             fleet.leader_among(1, &others(&[leader])).await;
             fleet.heal();
         };
@@ -130,7 +131,7 @@ async fn idempotency_key_reuse_is_rejected() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     let named =
         |node: u64, method: Method, key: &'static str, condition: &'static str, value: &'static str| {
-            let http_client = fleet.http_client(node).clone();
+            let http_client = fleet.http_client(node);
             async move {
                 let headers = [("idempotency-key", "order-17"), ("if-none-match", condition)];
                 let headers = if condition.is_empty() { &headers[..1] } else { &headers[..] };
@@ -176,7 +177,7 @@ async fn retried_appends_take_effect_once() {
     for round in 0..3 {
         let leader = fleet.leader(1).await;
         let appends = (0..24).map(|number: usize| {
-            let http_client = fleet.http_client(NODES[number % 3]).clone();
+            let http_client = fleet.http_client(NODES[number % 3]);
             async move {
                 tokio::time::sleep(Duration::from_millis(number as u64 * 2)).await;
                 let token = format!("{round}/{number},");
@@ -186,7 +187,7 @@ async fn retried_appends_take_effect_once() {
         });
         let faults = async {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            fleet.isolate(leader);
+            fleet.partition(&[leader]);
             fleet.leader_among(1, &others(&[leader])).await;
             fleet.heal();
         };

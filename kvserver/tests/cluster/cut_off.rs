@@ -1,6 +1,6 @@
 //! When a node knows that it is cut off. These tests run on tokio's paused clock, with the default timeouts.
 
-use crate::fleet::{address, host};
+use crate::settings::{address, host};
 use kvserver::{Node, NodeApi, NodeConfig, NodeDependencies, ServiceHttpHooks, send_from_service};
 use proto::request::{Operation, Reply, Request};
 use proto::{

@@ -1,6 +1,7 @@
 //! Disks that are lost, fail, or belong to a cluster of another shape.
 
-use crate::fleet::{Fleet, NODES, Settings, eventually, keys_of_groups, others};
+use crate::fleet::{Fleet, eventually};
+use crate::settings::{NODES, Settings, keys_of_groups, others};
 use kvserver::NodeConfig;
 use raftstore::{DiskFault, SimulatedDisk};
 use reqwest::Method;
@@ -14,10 +15,10 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// the others continue without its vote.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_stays_out() {
-    let mut fleet = Fleet::start(Settings::default()).await;
+    let fleet = Fleet::start(Settings::default()).await;
     assert!(fleet.http_client(1).put("k", "v").await.is_done());
     fleet.stop(2).await;
-    fleet.disks.insert(2, SimulatedDisk::new());
+    fleet.set_disk(2, SimulatedDisk::new());
     fleet.start_node(2).await;
     eventually("n2 says what it waits for", async || {
         let answer = fleet.http_client(2).get("/readyz").await;
@@ -37,18 +38,15 @@ async fn a_wiped_node_stays_out() {
 /// then on another node may fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_is_ready_with_its_votes() {
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
+    let fleet = Fleet::start(Settings::groups(2)).await;
     let set =
         fleet.http_client(1).ask(Method::PUT, "/v1/cluster/nodes", &[], r#"{"dead_after_ms":5000}"#).await;
     assert!(set.is_done(), "{set:?}");
     assert!(fleet.http_client(1).put("k", "v").await.is_done());
     fleet.stop(2).await;
-    fleet.disks.insert(2, SimulatedDisk::new());
+    fleet.set_disk(2, SimulatedDisk::new());
     fleet.start_node(2).await;
-    eventually("n2 is ready", async || {
-        (fleet.http_client(2).get("/readyz").await.status == 200).then_some(())
-    })
-    .await;
+    fleet.ready(2).await;
     fleet.stop(3).await;
     let keys = keys_of_groups("k", 2, 1);
     for key in keys.values().flatten() {
@@ -64,13 +62,13 @@ async fn a_wiped_node_is_ready_with_its_votes() {
 /// until then it may be the last copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_copy_is_kept_as_long_as_it_may_be_the_last() {
-    let mut fleet = Fleet::start(Settings::default()).await;
+    let fleet = Fleet::start(Settings::default()).await;
     fleet.stop(3).await;
-    let older = fleet.disks[&3].duplicate();
+    let older = fleet.disk(3).duplicate();
     fleet.start_all().await;
     assert!(fleet.http_client(1).put("k", "v").await.is_done());
     fleet.stop(3).await;
-    fleet.disks.insert(3, older);
+    fleet.set_disk(3, older);
     fleet.start_node(3).await;
     let found_out = async |fleet: &Fleet| {
         let why = timeout(3 * TEST_TIMEOUT, fleet.node(3).failed()).await.expect("it is to be emptied");
@@ -103,7 +101,7 @@ async fn a_failed_disk_stops_its_node() {
         let failing = if leads { leader } else { others(&[leader])[0] };
         let writer = fleet.http_client(others(&[leader, failing])[0]);
         assert!(writer.put("before", "v").await.is_done());
-        fleet.disks[&failing].fail_sync(0, DiskFault::Failed);
+        fleet.disk(failing).fail_sync(0, DiskFault::Failed);
         assert!(writer.put("after", "v").await.is_done());
         let why = timeout(TEST_TIMEOUT, fleet.node(failing).failed()).await.unwrap();
         // Either the log writer or the group that waits for it reports the error first.
@@ -118,7 +116,7 @@ async fn a_failed_disk_stops_its_node() {
 /// original ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_shape_of_a_cluster_is_fixed() {
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
+    let fleet = Fleet::start(Settings::groups(2)).await;
     assert!(fleet.http_client(1).put("k", "v").await.is_done());
     fleet.stop(3).await;
     let config = fleet.config(3);
@@ -138,14 +136,14 @@ async fn the_shape_of_a_cluster_is_fixed() {
 /// bootstrapping node stops with the reason, and the others serve.
 #[tokio::test(flavor = "multi_thread")]
 async fn initial_members_must_agree_on_the_group_count() {
-    let mut fleet = Fleet::prepare(Settings::groups(2));
+    let fleet = Fleet::prepare(Settings::groups(2));
     for node in NODES {
         let config = fleet.config(node);
         let groups = if node == 3 { 3 } else { 2 };
         fleet.try_start(node, NodeConfig { groups, ..config }).await.unwrap();
     }
     let born = eventually("the cluster is born", async || {
-        let map = fleet.http_client(1).get("/v1/cluster/map").await.json();
+        let map = fleet.http_client(1).map().await;
         Some(map["groups"].as_array()?.len())
     })
     .await;
@@ -166,9 +164,9 @@ async fn initial_members_must_agree_on_the_group_count() {
 /// A node that restarts alone under load catches up and becomes ready while the load goes on.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_becomes_ready_under_load() {
-    let mut fleet = Fleet::start(Settings::default()).await;
+    let fleet = Fleet::start(Settings::default()).await;
     let back = others(&[fleet.leader(1).await])[0];
-    let client = fleet.http_client(others(&[back])[0]).clone();
+    let client = fleet.http_client(others(&[back])[0]);
     fleet.stop(back).await;
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let writers: Vec<_> = (0..4)
@@ -182,10 +180,7 @@ async fn a_node_becomes_ready_under_load() {
         })
         .collect();
     fleet.start_node(back).await;
-    eventually("the node is ready", async || {
-        (fleet.http_client(back).get("/readyz").await.status == 200).then_some(())
-    })
-    .await;
+    fleet.ready(back).await;
     stop.send_replace(true);
     for writer in writers {
         writer.await.unwrap();

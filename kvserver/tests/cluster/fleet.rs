@@ -1,220 +1,238 @@
-//! A harness that starts, partitions, stops, wipes and inspects nodes.
+//! The harness: it starts, partitions, crashes, stops and inspects nodes, also while other tasks use them.
 
 use crate::http_client::NodeHttpClient;
-pub(crate) use crate::wait::eventually;
-use kvserver::{HttpConfig, Node, NodeConfig, StartError};
-use proto::{GroupId, Limits, NodeId};
-use raftstore::{
-    Disk, RaftConfig, RaftMemberAddresses, SimulatedDisk, SimulatedNetwork, SystemClock, TransportConfig,
-    WallClockSource,
-};
+use crate::settings::{Settings, host};
+use futures_util::future::join_all;
+use kvserver::moves::watch::TestReplicaInspector;
+use kvserver::{Node, NodeConfig, StartError};
+use raftstore::{LinkConfig, SimulatedDisk, SimulatedNetwork, SystemClock, WallClockSource};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use test_support::TEST_TIMEOUT;
+use tokio::task::JoinHandle;
 
-/// The timeout for conditions, long enough for a busy machine.
-const TEST_TIMEOUT: Duration = Duration::from_secs(30);
-
-pub(crate) const NODES: [u64; 3] = [1, 2, 3];
-
-/// How many shards the clusters of these tests have.
-pub(crate) const SHARDS: u32 = 16;
-
-/// Node settings other than identity.
-#[derive(Clone)]
-pub(crate) struct Settings {
-    /// Who the nodes of a [`Fleet`] are.
-    pub(crate) nodes: [u64; 3],
-    pub(crate) groups: u32,
-    pub(crate) limits: Limits,
-    pub(crate) raft: RaftConfig,
-    pub(crate) transport: TransportConfig,
-    pub(crate) http: HttpConfig,
+/// Waits for a condition, long enough for a busy machine and a lossy network.
+pub(crate) async fn eventually<T, F>(what: &str, look: impl FnMut() -> F) -> T
+where
+    F: Future<Output = Option<T>>,
+{
+    test_support::eventually_within(2 * TEST_TIMEOUT, what, look).await
 }
 
-impl Default for Settings {
-    fn default() -> Self {
-        let raft = RaftConfig {
-            heartbeat_interval_ms: 50,
-            election_timeout_ms_min: 250,
-            election_timeout_ms_max: 450,
-            ..RaftConfig::default()
-        };
-        let transport = TransportConfig {
-            connect_timeout_ms: 300,
-            silence_timeout_ms: 500,
-            ..TransportConfig::default()
-        };
-        let (limits, http) = (Limits::default(), HttpConfig::default());
-        Self { nodes: NODES, groups: 1, limits, raft, transport, http }
-    }
-}
-
-impl Settings {
-    pub(crate) fn groups(groups: u32) -> Self {
-        Self { groups, ..Self::default() }
-    }
-
-    /// The bootstrap configuration of one of a cluster's `members`.
-    pub(crate) fn node_config(
-        &self,
-        node: u64,
-        members: impl IntoIterator<Item = u64>,
-        shards: u32,
-    ) -> NodeConfig {
-        let members = members.into_iter().map(|node| (NodeId(node), address(node))).collect();
-        NodeConfig {
-            // It need not be among the members of its cluster.
-            peer_listen: address(node).peer,
-            http_listen: "127.0.0.1:0".into(),
-            groups: self.groups,
-            shards,
-            limits: self.limits,
-            raft: self.raft.clone(),
-            transport: self.transport.clone(),
-            http: self.http.clone(),
-            ..NodeConfig::founder("test", NodeId(node), members)
-        }
-    }
-}
-
-/// The host that a node is on, unless it has moved.
-pub(crate) fn host(node: u64) -> String {
-    format!("n{node}")
-}
-
-/// Where a node is, unless it has moved.
-pub(crate) fn address(node: u64) -> RaftMemberAddresses {
-    at(&host(node))
-}
-
-/// The addresses of a node on `host`.
-pub(crate) fn at(host: &str) -> RaftMemberAddresses {
-    RaftMemberAddresses { peer: format!("{host}:1"), http: format!("{host}:2") }
+#[derive(Default)]
+struct State {
+    disks: BTreeMap<u64, SimulatedDisk>,
+    running: BTreeMap<u64, (Arc<Node>, NodeHttpClient)>,
+    /// The tasks that dispose of crashed nodes.
+    crashed: BTreeMap<u64, JoinHandle<()>>,
+    crashes: u64,
+    is_unreliable: bool,
 }
 
 /// See the module.
 pub(crate) struct Fleet {
     pub(crate) settings: Settings,
     pub(crate) network: SimulatedNetwork,
-    pub(crate) disks: BTreeMap<u64, SimulatedDisk>,
     /// The wall clock of all nodes.
     pub(crate) clock: Arc<dyn WallClockSource>,
-    nodes: BTreeMap<u64, Node>,
-    http_clients: BTreeMap<u64, NodeHttpClient>,
+    state: Mutex<State>,
 }
 
 impl Fleet {
-    /// Three nodes that are ready.
+    /// Nodes that are ready.
     pub(crate) async fn start(settings: Settings) -> Self {
-        let mut fleet = Self::prepare(settings);
+        let fleet = Self::prepare(settings);
         fleet.start_all().await;
         fleet
     }
 
-    /// Three nodes that are not started.
+    /// Nodes that are not started.
     pub(crate) fn prepare(settings: Settings) -> Self {
         Self {
-            disks: settings.nodes.into_iter().map(|node| (node, SimulatedDisk::new())).collect(),
             settings,
             network: SimulatedNetwork::new(),
             clock: Arc::new(SystemClock),
-            nodes: BTreeMap::new(),
-            http_clients: BTreeMap::new(),
+            state: Mutex::default(),
         }
     }
 
-    pub(crate) fn config(&self, node: u64) -> NodeConfig {
-        self.settings.node_config(node, self.settings.nodes, SHARDS)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) async fn start_node(&mut self, node: u64) {
+    /// The founders, running or not.
+    pub(crate) fn nodes(&self) -> RangeInclusive<u64> {
+        1..=self.settings.nodes
+    }
+
+    pub(crate) fn config(&self, node: u64) -> NodeConfig {
+        self.settings.node_config(node, self.nodes())
+    }
+
+    /// A node's disk, which is empty at first.
+    pub(crate) fn disk(&self, node: u64) -> SimulatedDisk {
+        self.lock().disks.entry(node).or_default().clone()
+    }
+
+    pub(crate) fn set_disk(&self, node: u64, disk: SimulatedDisk) {
+        self.lock().disks.insert(node, disk);
+    }
+
+    // Starting and stopping.
+
+    pub(crate) async fn try_start(&self, node: u64, config: NodeConfig) -> Result<(), StartError> {
+        let crashed = self.lock().crashed.remove(&node);
+        if let Some(crashed) = crashed {
+            crashed.await.unwrap();
+        }
+        // It is on the host on which it listens.
+        let network = self.network.host(config.peer_listen.split(':').next().unwrap());
+        let started = Node::start_on(config, Arc::new(self.disk(node)), network, self.clock.clone());
+        let started = tokio::time::timeout(TEST_TIMEOUT, started).await.expect("a start comes to an end")?;
+        let http_client = NodeHttpClient::new(started.http_address());
+        let before = self.lock().running.insert(node, (Arc::new(started), http_client));
+        assert!(before.is_none(), "n{node} runs already");
+        Ok(())
+    }
+
+    pub(crate) async fn start_node(&self, node: u64) {
         let started = self.try_start(node, self.config(node)).await;
         started.unwrap_or_else(|error| panic!("n{node}: {error}"));
     }
 
-    pub(crate) async fn try_start(&mut self, node: u64, config: NodeConfig) -> Result<(), StartError> {
-        let disk: Arc<dyn Disk> = Arc::new(self.disks[&node].clone());
-        // It is on the host on which it listens.
-        let network = self.network.host(config.peer_listen.split(':').next().unwrap());
-        let started = Node::start_on(config, disk, network, self.clock.clone());
-        let started =
-            tokio::time::timeout(2 * TEST_TIMEOUT, started).await.expect("a start comes to an end")?;
-        self.http_clients.insert(node, NodeHttpClient::new(started.http_address()));
-        self.nodes.insert(node, started);
-        Ok(())
+    /// Starts the founders that do not run, all at once.
+    pub(crate) async fn boot_all(&self) {
+        let up = self.up();
+        join_all(self.nodes().filter(|node| !up.contains(node)).map(|node| self.start_node(node))).await;
     }
 
-    /// Starts the nodes that do not run and waits until all are ready.
-    pub(crate) async fn start_all(&mut self) {
-        for node in self.settings.nodes {
-            if !self.nodes.contains_key(&node) {
-                self.start_node(node).await;
-            }
-        }
+    /// The same, and waits until all nodes are ready.
+    pub(crate) async fn start_all(&self) {
+        self.boot_all().await;
         self.all_ready().await;
     }
 
     pub(crate) async fn all_ready(&self) {
-        for node in self.nodes.values() {
-            node.ready(TEST_TIMEOUT).await.unwrap();
+        for node in self.up() {
+            self.node(node).ready(TEST_TIMEOUT).await.unwrap();
         }
-        for (node, http_client) in &self.http_clients {
-            eventually(&format!("n{node} is ready"), async || {
-                (http_client.get("/readyz").await.status == 200).then_some(())
-            })
-            .await;
+        for node in self.up() {
+            self.ready(node).await;
         }
     }
 
-    pub(crate) fn node(&self, node: u64) -> &Node {
-        &self.nodes[&node]
-    }
-
-    pub(crate) fn http_client(&self, node: u64) -> &NodeHttpClient {
-        &self.http_clients[&node]
+    /// Waits until a node's front end says that it is ready.
+    pub(crate) async fn ready(&self, node: u64) {
+        eventually(&format!("n{node} is ready"), async || {
+            (self.http_client(node).get("/readyz").await.status == 200).then_some(())
+        })
+        .await;
     }
 
     /// Removes a node from the fleet, so that it can be stopped while others serve requests.
-    pub(crate) fn take(&mut self, node: u64) -> Node {
-        self.http_clients.remove(&node);
-        self.nodes.remove(&node).unwrap()
+    pub(crate) fn take(&self, node: u64) -> Node {
+        let (running, _) = self.lock().running.remove(&node).unwrap_or_else(|| panic!("n{node} runs"));
+        Arc::into_inner(running).expect("the test no longer holds the node")
     }
 
-    pub(crate) async fn stop(&mut self, node: u64) {
+    pub(crate) async fn stop(&self, node: u64) {
         self.take(node).shutdown(Duration::from_secs(5)).await.unwrap();
     }
 
     /// Stops all at once.
-    pub(crate) async fn stop_all(&mut self) {
-        self.http_clients.clear();
-        let nodes = std::mem::take(&mut self.nodes).into_values();
-        let stops = nodes.map(|node| node.shutdown(Duration::from_millis(200)));
-        for stopped in futures_util::future::join_all(stops).await {
-            stopped.unwrap();
+    pub(crate) async fn stop_all(&self) {
+        let stops = self.up().into_iter().map(|node| self.take(node).shutdown(Duration::from_millis(200)));
+        join_all(stops).await.into_iter().for_each(Result::unwrap);
+    }
+
+    /// Takes a node's power: what was not synced is lost or torn, and its peers see their connections break.
+    pub(crate) fn crash(&self, node: u64) {
+        let (dead, network) = (self.take(node), self.network.clone());
+        network.power_off(&host(node));
+        let mut state = self.lock();
+        state.crashes += 1;
+        let survived =
+            state.disks[&node].crash((self.settings.seed ^ (state.crashes << 8)).wrapping_add(node));
+        state.disks.insert(node, survived);
+        let disposal = tokio::spawn(async move {
+            // Its log cannot be closed any more.
+            drop(dead.shutdown(Duration::ZERO).await);
+            network.power_on(&host(node));
+        });
+        state.crashed.insert(node, disposal);
+    }
+
+    pub(crate) fn crash_all(&self, nodes: &[u64]) {
+        nodes.iter().for_each(|node| self.crash(*node));
+    }
+
+    pub(crate) async fn restart(&self, node: u64) {
+        self.crash(node);
+        self.start_node(node).await;
+    }
+
+    // The peer network. Callers reach every node.
+
+    /// Cuts `side` off from the other founders.
+    pub(crate) fn partition(&self, side: &[u64]) {
+        for other in self.nodes().filter(|other| !side.contains(other)) {
+            side.iter().for_each(|node| self.network.partition(&[&host(*node)], &[&host(other)]));
         }
-    }
-
-    /// The fleet's nodes but this one.
-    fn peers(&self, node: u64) -> impl Iterator<Item = u64> {
-        self.settings.nodes.into_iter().filter(move |other| *other != node)
-    }
-
-    /// Cuts a node off from its peers; callers still reach it.
-    pub(crate) fn isolate(&self, node: u64) {
-        let others: Vec<String> = self.peers(node).map(host).collect();
-        let others: Vec<&str> = others.iter().map(String::as_str).collect();
-        self.network.partition(&[&host(node)], &others);
     }
 
     /// Drops all messages from its peers to a node; its own messages still arrive.
     pub(crate) fn deafen(&self, node: u64) {
-        self.peers(node).for_each(|other| self.network.cut(&host(other), &host(node)));
+        self.nodes()
+            .filter(|other| *other != node)
+            .for_each(|other| self.network.cut(&host(other), &host(node)));
     }
 
     pub(crate) fn heal(&self) {
         self.network.heal();
+    }
+
+    /// Makes every message late, and loses some, between nodes and on the way from and to clerks.
+    ///
+    /// Each message takes up to 26 ms, and one write in fifty resets its connection and loses what is in flight: an exchange
+    /// between nodes takes several writes, and a lost connection loses more than one message.
+    pub(crate) fn make_unreliable(&self) {
+        self.lock().is_unreliable = true;
+        let (delay_max, reset_probability) = (Duration::from_millis(26), 0.02);
+        self.network.set_default_link(LinkConfig { delay_max, reset_probability, ..LinkConfig::default() });
+    }
+
+    pub(crate) fn make_reliable(&self) {
+        self.lock().is_unreliable = false;
+        self.network.set_default_link(LinkConfig::default());
+    }
+
+    pub(crate) fn is_unreliable(&self) -> bool {
+        self.lock().is_unreliable
+    }
+
+    // The nodes that run.
+
+    pub(crate) fn up(&self) -> Vec<u64> {
+        self.lock().running.keys().copied().collect()
+    }
+
+    pub(crate) fn node(&self, node: u64) -> Arc<Node> {
+        self.lock().running[&node].0.clone()
+    }
+
+    pub(crate) fn http_client(&self, node: u64) -> NodeHttpClient {
+        self.lock().running[&node].1.clone()
+    }
+
+    pub(crate) fn http_clients(&self) -> BTreeMap<u64, NodeHttpClient> {
+        self.lock().running.iter().map(|(id, (_, http_client))| (*id, http_client.clone())).collect()
+    }
+
+    pub(crate) fn watches(&self) -> BTreeMap<u64, TestReplicaInspector> {
+        self.lock().running.iter().map(|(id, (node, _))| (*id, node.watch().clone())).collect()
     }
 
     /// One replica's status, as its node reports it.
@@ -241,30 +259,6 @@ impl Fleet {
     }
 
     pub(crate) async fn leader(&self, group: u64) -> u64 {
-        self.leader_among(group, &self.nodes.keys().copied().collect::<Vec<_>>()).await
+        self.leader_among(group, &self.up()).await
     }
-}
-
-/// All of [`NODES`] but these.
-pub(crate) fn others(than: &[u64]) -> Vec<u64> {
-    NODES.into_iter().filter(|node| !than.contains(node)).collect()
-}
-
-/// `count` keys for each of `groups` groups, under `prefix`.
-pub(crate) fn keys_of_groups(prefix: &str, groups: u32, count: usize) -> BTreeMap<GroupId, Vec<String>> {
-    // A cluster is born with as many shards next to each other in each group.
-    let group_of =
-        |key: &str| GroupId(u64::from(1 + proto::shard_of(key.as_bytes(), SHARDS).0 * groups / SHARDS));
-    let mut keys: BTreeMap<GroupId, Vec<String>> =
-        (1..=u64::from(groups)).map(|group| (GroupId(group), Vec::new())).collect();
-    for number in 0.. {
-        let key = format!("{prefix}{number:04}");
-        let of = keys.get_mut(&group_of(&key)).unwrap();
-        if of.len() < count {
-            of.push(key);
-        } else if keys.values().all(|keys| keys.len() == count) {
-            break;
-        }
-    }
-    keys
 }

@@ -1,13 +1,23 @@
 //! An HTTP client for a node's front end.
 
 use bytes::Bytes;
-use reqwest::{Client, Method};
+use reqwest::{Client, ClientBuilder, Method};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 /// A test that waits longer hangs: it fails here instead.
 const TEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Loading the system's root certificates would take longer than most requests.
+fn builder() -> ClientBuilder {
+    Client::builder().no_proxy().tls_certs_only([])
+}
+
+/// A client for streamed responses.
+pub(crate) fn http() -> Client {
+    builder().build().unwrap()
+}
 
 /// A client for one node.
 #[derive(Clone, Debug)]
@@ -27,6 +37,12 @@ pub(crate) struct Answer {
 impl Answer {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(given, _)| given == name).map(|(_, value)| value.as_str())
+    }
+
+    /// The key's version.
+    pub(crate) fn version(&self) -> u64 {
+        let version = self.header("flotilla-version").and_then(|version| version.parse().ok());
+        version.unwrap_or_else(|| panic!("{self:?} tells no version"))
     }
 
     pub(crate) fn json(&self) -> Value {
@@ -64,7 +80,12 @@ impl Answer {
 
 impl NodeHttpClient {
     pub(crate) fn new(address: SocketAddr) -> Self {
-        Self { http: Client::builder().timeout(TEST_TIMEOUT).no_proxy().build().unwrap(), address }
+        Self { http: builder().timeout(TEST_TIMEOUT).build().unwrap(), address }
+    }
+
+    /// The cluster's map, as this node knows it.
+    pub(crate) async fn map(&self) -> Value {
+        self.get("/v1/cluster/map").await.json()
     }
 
     /// Sends a request; an error where no answer came.

@@ -1,6 +1,7 @@
 //! Requests that the services in a node's process send to it directly.
 
-use crate::fleet::{SHARDS, Settings, eventually};
+use crate::fleet::eventually;
+use crate::settings::{SHARDS, Settings};
 use bytes::Bytes;
 use kvserver::service::{BatchWithDeadline, ClusterRoutingView, MetricsText, NodeStatus, WatchOptions};
 use kvserver::{Node, NodeApi, NodeDependencies, send_from_service};
@@ -23,7 +24,7 @@ const TIME: Duration = Duration::from_secs(60);
 /// A cluster of one node, and what its services get of it.
 async fn start() -> (Node, Arc<dyn NodeApi>) {
     let (sender, receiver) = mpsc::channel();
-    let config = Settings::default().node_config(1, [1], SHARDS);
+    let config = Settings::default().node_config(1, [1]);
     let parts = NodeDependencies {
         disk: Some(Arc::new(SimulatedDisk::new())),
         network: SimulatedNetwork::new().host(config.peer_listen.split(':').next().unwrap()),

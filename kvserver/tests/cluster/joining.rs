@@ -1,7 +1,8 @@
 //! Nodes join a running cluster, and are drained, removed, wiped, replaced, and restarted at other addresses.
 
-use crate::fleet::{Fleet, NODES, SHARDS, Settings, address, at, eventually};
+use crate::fleet::{Fleet, eventually};
 use crate::http_client::NodeHttpClient;
+use crate::settings::{NODES, SHARDS, Settings, address, at};
 use crate::watching::event;
 use kvserver::{JoinConfig, NodeConfig, StartError};
 use proto::NodeId;
@@ -31,24 +32,19 @@ fn joiner(fleet: &Fleet, node: u64, seeds: &[u64]) -> NodeConfig {
     }
 }
 
-async fn join(fleet: &mut Fleet, node: u64, seeds: &[u64]) {
-    fleet.disks.entry(node).or_default();
+async fn join(fleet: &Fleet, node: u64, seeds: &[u64]) {
     let config = joiner(fleet, node, seeds);
     fleet.try_start(node, config).await.unwrap_or_else(|error| panic!("n{node}: {error}"));
     fleet.node(node).ready(Duration::from_secs(60)).await.unwrap();
 }
 
 /// Why a node does not join; it stays out.
-async fn refused(fleet: &mut Fleet, node: u64, config: NodeConfig) -> String {
-    fleet.disks.insert(node, SimulatedDisk::new());
+async fn refused(fleet: &Fleet, node: u64, config: NodeConfig) -> String {
+    fleet.set_disk(node, SimulatedDisk::new());
     match fleet.try_start(node, config).await {
         Err(StartError::Join(why)) => why,
         other => panic!("n{node} should have been refused: {other:?}"),
     }
-}
-
-async fn map(http_client: &NodeHttpClient) -> Value {
-    http_client.get("/v1/cluster/map").await.json()
 }
 
 async fn ask(http_client: &NodeHttpClient, method: Method, path: &str, body: &'static str) -> (u16, Value) {
@@ -67,7 +63,7 @@ fn ids(of: &Value) -> BTreeSet<u64> {
 /// Waits until all groups, the controller's own among them, have exactly these voters, and no other members.
 async fn voters_are(http_client: &NodeHttpClient, voters: &[u64]) -> Value {
     eventually(&format!("the voters of all groups are {voters:?}"), async || {
-        let map = map(http_client).await;
+        let map = http_client.map().await;
         let own = map.get("controller").filter(|own| own.is_object())?;
         let settled = map["groups"].as_array()?.iter().chain([own]).all(|group| {
             ids(&group["voters"]) == voters.iter().copied().collect() && ids(&group["learners"]).is_empty()
@@ -118,6 +114,7 @@ impl Writer {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
                 count.fetch_add(1, Ordering::Relaxed);
+                tokio::time::sleep(Duration::from_millis(10)).await;
             }
         });
         Self { stop, done, task }
@@ -144,12 +141,12 @@ impl Writer {
 /// although its seed is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_joins_and_returns() {
-    let mut fleet = Fleet::start(Settings::groups(4)).await;
+    let fleet = Fleet::start(Settings::groups(4)).await;
     assert!(fleet.http_client(1).put("k", "v").await.is_done());
-    join(&mut fleet, 4, &[3]).await;
+    join(&fleet, 4, &[3]).await;
     assert_eq!(fleet.http_client(4).value("k").await.unwrap(), "v");
     let map = eventually("every node has its share of replicas and leaders", async || {
-        let map = map(fleet.http_client(4)).await;
+        let map = fleet.http_client(4).map().await;
         let groups = map["groups"].as_array()?.clone();
         for node in 1..=4 {
             let held = groups.iter().filter(|group| ids(&group["voters"]).contains(&node)).count();
@@ -163,7 +160,7 @@ async fn a_node_joins_and_returns() {
         Some(map)
     })
     .await;
-    assert_eq!(map["shards"], u64::from(crate::fleet::SHARDS), "the cluster's, not its own");
+    assert_eq!(map["shards"], u64::from(SHARDS), "the cluster's, not its own");
     fleet.stop(4).await;
     fleet.stop(3).await;
     let alone = joiner(&fleet, 4, &[9]);
@@ -176,22 +173,22 @@ async fn a_node_joins_and_returns() {
 /// in use on another disk, another node's address.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_joins_are_refused() {
-    let mut fleet = Fleet::start(Settings::default()).await;
-    let before = map(fleet.http_client(1)).await["nodes"].clone();
+    let fleet = Fleet::start(Settings::default()).await;
+    let before = fleet.http_client(1).map().await["nodes"].clone();
     let no_seed = joiner(&fleet, 4, &[9]);
     let other_cluster = NodeConfig { cluster: "other".into(), ..joiner(&fleet, 4, &[1]) };
     let mut taken_address = joiner(&fleet, 4, &[1]);
     taken_address.join.as_mut().unwrap().address.peer = "n2:1".into();
     let mut taken_http = joiner(&fleet, 4, &[1]);
     taken_http.join.as_mut().unwrap().address.http =
-        map(fleet.http_client(1)).await["nodes"][1]["http"].as_str().unwrap().to_owned();
+        fleet.http_client(1).map().await["nodes"][1]["http"].as_str().unwrap().to_owned();
     for (config, reason) in [
         (no_seed, "no seed has answered: n9:1"),
         (other_cluster, r#"n1:1: cluster does not match: you are of "other", this node is of "test""#),
         (taken_address, "the address n2:1 is already used by n2"),
         (taken_http, "is already used by n2"),
     ] {
-        let why = refused(&mut fleet, 4, config).await;
+        let why = refused(&fleet, 4, config).await;
         assert!(why.contains(reason), "{why}");
     }
     // A second process under the id of each node, elsewhere on the network: one of them leads the controller.
@@ -210,11 +207,11 @@ async fn bad_joins_are_refused() {
             other => panic!("n{taken} lives: {:?}", other.map(|node| node.node())),
         }
     }
-    assert_eq!(map(fleet.http_client(1)).await["nodes"], before);
+    assert_eq!(fleet.http_client(1).map().await["nodes"], before);
     fleet.node(3).ready(Duration::from_secs(30)).await.unwrap();
     // The disk that was refused belongs to no node: another id takes it.
-    fleet.disks.insert(5, fleet.disks[&4].clone());
-    join(&mut fleet, 5, &[1]).await;
+    fleet.set_disk(5, fleet.disk(4));
+    join(&fleet, 5, &[1]).await;
 }
 
 /// A drain that would leave a group without enough nodes, and the removal of a node that is in use, are
@@ -223,30 +220,30 @@ async fn bad_joins_are_refused() {
 async fn bad_drains_and_removals_are_refused() {
     let fleet = Fleet::start(Settings::default()).await;
     let http_client = fleet.http_client(2);
-    let before = voters_are(http_client, &NODES).await;
+    let before = voters_are(&http_client, &NODES).await;
     for (method, path, code) in [
         (Method::POST, "/v1/cluster/nodes/1/drain", "no_place"),
         (Method::POST, "/v1/cluster/nodes/9/drain", "unknown_node"),
         (Method::DELETE, "/v1/cluster/nodes/1", "node_in_use"),
         (Method::DELETE, "/v1/cluster/groups/0", "invalid"),
     ] {
-        let (status, answer) = ask(http_client, method, path, "").await;
+        let (status, answer) = ask(&http_client, method, path, "").await;
         assert!(status >= 400 && answer["code"] == code && answer["outcome"] == "none", "{path}: {answer}");
     }
-    let after = map(http_client).await;
+    let after = http_client.map().await;
     assert_eq!((&after["nodes"], &after["shard_runs"]), (&before["nodes"], &before["shard_runs"]));
-    voters_are(http_client, &NODES).await;
+    voters_are(&http_client, &NODES).await;
 }
 
 /// All initial nodes are replaced one by one, including the controller's replicas, while a client writes: nothing is lost or
 /// duplicated, and a removed node stops and cannot return.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_is_replaced() {
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
+    let fleet = Fleet::start(Settings::groups(2)).await;
     for node in 4..=6 {
-        join(&mut fleet, node, &[1, 2]).await;
+        join(&fleet, node, &[1, 2]).await;
     }
-    let http_client = fleet.http_client(4).clone();
+    let http_client = fleet.http_client(4);
     let writer = Writer::start(&http_client, "log");
     for node in NODES {
         let (status, answer) =
@@ -270,22 +267,22 @@ async fn every_node_is_replaced() {
     fleet.try_start(1, config).await.unwrap();
     let why = timeout(Duration::from_secs(30), fleet.node(1).failed()).await.unwrap();
     assert!(why.contains("n1 was removed from the cluster"), "{why}");
-    assert!(map(&http_client).await["nodes"].as_array().unwrap().iter().all(|node| node["id"] != 1));
+    assert!(http_client.map().await["nodes"].as_array().unwrap().iter().all(|node| node["id"] != 1));
 }
 
 /// A first member whose disk was lost comes back by itself once its old disk counts as dead: as a learner
 /// first, then a voter again, of the controller too, and everything that was acknowledged is there.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_comes_back() {
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
-    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
-    let writer = Writer::start(fleet.http_client(1), "log");
+    let fleet = Fleet::start(Settings::groups(2)).await;
+    dead_after(&fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
+    let writer = Writer::start(&fleet.http_client(1), "log");
     writer.goes_on(20).await;
     fleet.stop(3).await;
-    fleet.disks.insert(3, SimulatedDisk::new());
+    fleet.set_disk(3, SimulatedDisk::new());
     fleet.start_node(3).await;
     fleet.node(3).ready(Duration::from_secs(60)).await.unwrap();
-    voters_are(fleet.http_client(3), &NODES).await;
+    voters_are(&fleet.http_client(3), &NODES).await;
     writer.goes_on(20).await;
     let expected = writer.finish().await;
     // With the new disk a quorum by itself of either other: n3's voice counts again.
@@ -296,30 +293,27 @@ async fn a_wiped_node_comes_back() {
     .await;
     assert_eq!(fleet.http_client(3).value("log").await.unwrap(), expected);
     let changed =
-        ask(fleet.http_client(3), Method::PUT, "/v1/cluster/nodes", r#"{"dead_after_ms":60000}"#).await;
+        ask(&fleet.http_client(3), Method::PUT, "/v1/cluster/nodes", r#"{"dead_after_ms":60000}"#).await;
     assert_eq!(changed.0, 200, "the controller has a quorum: {}", changed.1);
 }
 
 /// Gives `node` a new disk and `members`, and waits until it is ready and votes in every group beside the other members.
-async fn replace_disk(fleet: &mut Fleet, node: u64, members: [u64; 3]) {
+async fn replace_disk(fleet: &Fleet, node: u64, members: [u64; 3]) {
     fleet.stop(node).await;
-    fleet.disks.insert(node, SimulatedDisk::new());
-    fleet.try_start(node, fleet.settings.node_config(node, members, SHARDS)).await.unwrap();
-    eventually(&format!("n{node} is ready"), async || {
-        (fleet.http_client(node).get("/readyz").await.status == 200).then_some(())
-    })
-    .await;
-    voters_are(fleet.http_client(node), &members).await;
+    fleet.set_disk(node, SimulatedDisk::new());
+    fleet.try_start(node, fleet.settings.node_config(node, members)).await.unwrap();
+    fleet.ready(node).await;
+    voters_are(&fleet.http_client(node), &members).await;
 }
 
 /// Disks can be replaced after the last of the first ones is gone, and the lowest id forms no second cluster then.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_first_disk_is_replaced() {
-    let mut fleet = Fleet::start(Settings::default()).await;
-    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
+    let fleet = Fleet::start(Settings::default()).await;
+    dead_after(&fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
     assert!(fleet.http_client(1).put("k", "v").await.is_done());
     for node in [1, 2, 3, 1] {
-        replace_disk(&mut fleet, node, NODES).await;
+        replace_disk(&fleet, node, NODES).await;
     }
     fleet.stop(2).await;
     assert_eq!(fleet.http_client(1).value("k").await.unwrap(), "v");
@@ -329,20 +323,20 @@ async fn every_first_disk_is_replaced() {
 /// cluster does not know is sent to `--join`.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_may_name_the_successors_of_the_founders() {
-    let mut fleet = Fleet::start(Settings::default()).await;
-    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
+    let fleet = Fleet::start(Settings::default()).await;
+    dead_after(&fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
     assert!(fleet.http_client(1).put("k", "v").await.is_done());
     for node in NODES {
-        join(&mut fleet, node + 3, &[node]).await;
+        join(&fleet, node + 3, &[node]).await;
         let drain = format!("/v1/cluster/nodes/{node}/drain");
-        assert_eq!(ask(fleet.http_client(4), Method::POST, &drain, "").await.0, 200);
-        remove(fleet.http_client(4), node).await;
+        assert_eq!(ask(&fleet.http_client(4), Method::POST, &drain, "").await.0, 200);
+        remove(&fleet.http_client(4), node).await;
         fleet.stop(node).await;
     }
-    replace_disk(&mut fleet, 4, [4, 5, 6]).await;
+    replace_disk(&fleet, 4, [4, 5, 6]).await;
     assert_eq!(fleet.http_client(4).value("k").await.unwrap(), "v");
-    fleet.disks.insert(7, SimulatedDisk::new());
-    fleet.try_start(7, fleet.settings.node_config(7, [5, 6, 7], SHARDS)).await.unwrap();
+    fleet.set_disk(7, SimulatedDisk::new());
+    fleet.try_start(7, fleet.settings.node_config(7, [5, 6, 7])).await.unwrap();
     let why = timeout(Duration::from_secs(60), fleet.node(7).failed()).await.unwrap();
     assert!(why.contains("start it with --join n4:1"), "{why}");
 }
@@ -351,36 +345,36 @@ async fn members_may_name_the_successors_of_the_founders() {
 /// refusal: the same settings are refused again, and a new disk joins under its id at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_founder_leaves_no_trace() {
-    let mut fleet = Fleet::start(Settings::default()).await;
-    fleet.disks.insert(4, SimulatedDisk::new());
+    let fleet = Fleet::start(Settings::default()).await;
+    fleet.set_disk(4, SimulatedDisk::new());
     for start in ["first", "second"] {
-        fleet.try_start(4, fleet.settings.node_config(4, [1, 2, 3, 4], SHARDS)).await.unwrap();
+        fleet.try_start(4, fleet.settings.node_config(4, [1, 2, 3, 4])).await.unwrap();
         let why = timeout(Duration::from_secs(60), fleet.node(4).failed()).await.expect(start);
         assert!(why.contains("formed the cluster without n4"), "{why}");
         // Longer than the pause between two attempts to join.
         tokio::time::sleep(Duration::from_millis(1_500)).await;
         fleet.stop(4).await;
-        assert_eq!(map(fleet.http_client(1)).await["nodes"].as_array().unwrap().len(), 3, "{start}");
+        assert_eq!(fleet.http_client(1).map().await["nodes"].as_array().unwrap().len(), 3, "{start}");
     }
-    fleet.disks.insert(4, SimulatedDisk::new());
-    join(&mut fleet, 4, &[1]).await;
+    fleet.set_disk(4, SimulatedDisk::new());
+    join(&fleet, 4, &[1]).await;
 }
 
 /// A node that was partitioned until a node with another disk and address replaced it stops when it learns of that, and
 /// leaves its id to the successor.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_replaced_stops() {
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
-    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
-    fleet.isolate(3);
+    let fleet = Fleet::start(Settings::groups(2)).await;
+    dead_after(&fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
+    fleet.partition(&[3]);
     let old = fleet.take(3);
-    fleet.disks.insert(3, SimulatedDisk::new());
+    fleet.set_disk(3, SimulatedDisk::new());
     let elsewhere = at("elsewhere");
     let join = Some(JoinConfig { seeds: vec![address(1).peer], address: elsewhere.clone() });
     let config = NodeConfig { peer_listen: elsewhere.peer, join, ..joiner(&fleet, 3, &[1]) };
     fleet.try_start(3, config).await.unwrap();
     fleet.node(3).ready(Duration::from_secs(60)).await.unwrap();
-    voters_are(fleet.http_client(1), &NODES).await;
+    voters_are(&fleet.http_client(1), &NODES).await;
     fleet.heal();
     let why = timeout(Duration::from_secs(60), old.failed()).await.unwrap();
     assert!(why.contains("n3 was removed from the cluster"), "{why}");
@@ -392,23 +386,23 @@ async fn a_node_that_was_replaced_stops() {
 /// it has its votes again; what they acknowledged without it stays.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_from_when_a_node_was_alone_is_emptied() {
-    let mut fleet = Fleet::prepare(Settings::default());
-    let config = fleet.settings.node_config(1, [1], SHARDS);
+    let fleet = Fleet::prepare(Settings::default());
+    let config = fleet.settings.node_config(1, [1]);
     fleet.try_start(1, config.clone()).await.unwrap();
     fleet.node(1).ready(Duration::from_secs(60)).await.unwrap();
     assert!(fleet.http_client(1).put("k", "old").await.is_done());
     fleet.stop(1).await;
-    let copy = fleet.disks[&1].duplicate();
+    let copy = fleet.disk(1).duplicate();
     fleet.try_start(1, config.clone()).await.unwrap();
     for node in [2, 3] {
-        join(&mut fleet, node, &[1]).await;
+        join(&fleet, node, &[1]).await;
     }
-    voters_are(fleet.http_client(2), &NODES).await;
-    dead_after(fleet.http_client(2), r#"{"dead_after_ms":5000}"#).await;
+    voters_are(&fleet.http_client(2), &NODES).await;
+    dead_after(&fleet.http_client(2), r#"{"dead_after_ms":5000}"#).await;
     assert!(fleet.http_client(2).put("k", "new").await.is_done());
     fleet.stop(1).await;
 
-    fleet.disks.insert(1, copy);
+    fleet.set_disk(1, copy);
     for what in ["it finds out", "the others go on without it"] {
         fleet.try_start(1, config.clone()).await.unwrap();
         let why = timeout(Duration::from_secs(60), fleet.node(1).failed()).await.expect(what);
@@ -417,7 +411,7 @@ async fn a_copy_from_when_a_node_was_alone_is_emptied() {
     }
     fleet.try_start(1, config).await.unwrap();
     fleet.node(1).ready(Duration::from_secs(60)).await.unwrap();
-    voters_are(fleet.http_client(1), &NODES).await;
+    voters_are(&fleet.http_client(1), &NODES).await;
     assert_eq!(fleet.http_client(1).value("k").await.unwrap(), "new");
 }
 
@@ -425,14 +419,14 @@ async fn a_copy_from_when_a_node_was_alone_is_emptied() {
 /// it restarts after the cluster has recorded the new disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_node_that_is_started_again_waits() {
-    let mut fleet = Fleet::start(Settings::default()).await;
-    join(&mut fleet, 4, &[1]).await;
-    voters_are(fleet.http_client(1), &NODES).await;
-    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
+    let fleet = Fleet::start(Settings::default()).await;
+    join(&fleet, 4, &[1]).await;
+    voters_are(&fleet.http_client(1), &NODES).await;
+    dead_after(&fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
     // What n3 loses is rebuilt on n4, which comes to hold none of it.
-    fleet.disks[&4].set_sync_delay(Duration::from_secs(3_600));
+    fleet.disk(4).set_sync_delay(Duration::from_secs(3_600));
     fleet.stop(3).await;
-    fleet.disks.insert(3, SimulatedDisk::new());
+    fleet.set_disk(3, SimulatedDisk::new());
     for start in ["first", "second"] {
         fleet.start_node(3).await;
         eventually(&format!("n3 waits at its {start} start"), async || {
@@ -440,7 +434,7 @@ async fn a_wiped_node_that_is_started_again_waits() {
             (answer.status == 503 && answer.text().contains("g1 has 2 of 3 voters")).then_some(())
         })
         .await;
-        assert_eq!(ids(&map(fleet.http_client(3)).await["groups"][0]["replicas"]), [1, 2, 4].into());
+        assert_eq!(ids(&fleet.http_client(3).map().await["groups"][0]["replicas"]), [1, 2, 4].into());
         fleet.stop(3).await;
     }
 }
@@ -449,15 +443,15 @@ async fn a_wiped_node_that_is_started_again_waits() {
 /// and is given replicas anew.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wiped_newcomer_comes_back() {
-    let mut fleet = Fleet::start(Settings::groups(4)).await;
-    dead_after(fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
-    join(&mut fleet, 4, &[1]).await;
+    let fleet = Fleet::start(Settings::groups(4)).await;
+    dead_after(&fleet.http_client(1), r#"{"dead_after_ms":5000}"#).await;
+    join(&fleet, 4, &[1]).await;
     assert!(fleet.http_client(4).put("k", "v").await.is_done());
     fleet.stop(4).await;
-    fleet.disks.insert(4, SimulatedDisk::new());
-    join(&mut fleet, 4, &[1]).await;
+    fleet.set_disk(4, SimulatedDisk::new());
+    join(&fleet, 4, &[1]).await;
     eventually("it is a voter again", async || {
-        let map = map(fleet.http_client(4)).await;
+        let map = fleet.http_client(4).map().await;
         let held = map["groups"].as_array()?.iter().filter(|group| ids(&group["voters"]).contains(&4));
         (held.count() == 3).then_some(())
     })
@@ -469,11 +463,11 @@ async fn a_wiped_newcomer_comes_back() {
 /// when it returns, nothing depends on it, and it takes no place that was given to another.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_node_is_replaced() {
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
-    join(&mut fleet, 4, &[1]).await;
-    let http_client = fleet.http_client(1).clone();
+    let fleet = Fleet::start(Settings::groups(2)).await;
+    join(&fleet, 4, &[1]).await;
+    let http_client = fleet.http_client(1);
     dead_after(&http_client, r#"{"dead_after_ms":5000}"#).await;
-    assert_eq!(map(&http_client).await["settings"]["dead_after_ms"], DEAD_AFTER_MS);
+    assert_eq!(http_client.map().await["settings"]["dead_after_ms"], DEAD_AFTER_MS);
     let writer = Writer::start(&http_client, "log");
     writer.goes_on(20).await;
     fleet.stop(2).await;
@@ -481,7 +475,7 @@ async fn a_dead_node_is_replaced() {
     writer.goes_on(20).await;
     fleet.start_node(2).await;
     eventually("it lives again", async || {
-        let map = map(&http_client).await;
+        let map = http_client.map().await;
         map["nodes"].as_array()?.iter().any(|node| node["id"] == 2 && node["state"] == "up").then_some(())
     })
     .await;
@@ -496,7 +490,7 @@ async fn a_dead_node_is_replaced() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_cluster_writes_nothing() {
     let raft = raftstore::RaftConfig::default();
-    let mut fleet = Fleet::start(Settings { raft, ..Settings::groups(3) }).await;
+    let fleet = Fleet::start(Settings { raft, ..Settings::groups(3) }).await;
     // The node that led the most leads no more, for as long as it is away; then the preferred nodes lead
     // again.
     let leader = fleet.leader(1).await;
@@ -535,7 +529,7 @@ fn moved(fleet: &Fleet, node: u64, host: &str) -> NodeConfig {
 }
 
 /// Starts nodes that were stopped.
-async fn come_back(fleet: &mut Fleet, configs: Vec<NodeConfig>) {
+async fn come_back(fleet: &Fleet, configs: Vec<NodeConfig>) {
     for config in configs {
         let node = config.node.0;
         fleet.try_start(node, config).await.unwrap_or_else(|error| panic!("n{node}: {error}"));
@@ -544,10 +538,10 @@ async fn come_back(fleet: &mut Fleet, configs: Vec<NodeConfig>) {
 
 /// Waits until the map has each node where it is now, then shows that each of them counts: with any one of them stopped,
 /// the others go on.
-async fn all_are_found(fleet: &mut Fleet, hosts: [&str; 3], configs: [NodeConfig; 3]) {
+async fn all_are_found(fleet: &Fleet, hosts: [&str; 3], configs: [NodeConfig; 3]) {
     for looker in NODES {
         eventually(&format!("n{looker} knows every address"), async || {
-            let map = map(fleet.http_client(looker)).await;
+            let map = fleet.http_client(looker).map().await;
             let peers = map["nodes"].as_array()?.iter().map(|node| node["peer"].as_str().unwrap().to_owned());
             (peers.collect::<Vec<_>>() == hosts.map(|host| at(host).peer)).then_some(())
         })
@@ -557,7 +551,7 @@ async fn all_are_found(fleet: &mut Fleet, hosts: [&str; 3], configs: [NodeConfig
     for config in configs {
         let node = config.node.0;
         fleet.stop(node).await;
-        let other = fleet.http_client(node % 3 + 1).clone();
+        let other = fleet.http_client(node % 3 + 1);
         eventually("two of three serve", async || other.put("k", "v").await.is_done().then_some(())).await;
         fleet.try_start(node, config).await.unwrap();
         fleet.all_ready().await;
@@ -568,17 +562,17 @@ async fn all_are_found(fleet: &mut Fleet, hosts: [&str; 3], configs: [NodeConfig
 /// does not respond, not even with a refusal.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_comes_back_elsewhere() {
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
-    let writer = Writer::start(fleet.http_client(1), "log");
+    let fleet = Fleet::start(Settings::groups(2)).await;
+    let writer = Writer::start(&fleet.http_client(1), "log");
     writer.goes_on(20).await;
     fleet.stop(3).await;
     fleet.network.partition(&["n3"], &["n1", "n2", "m3"]);
     let config = moved(&fleet, 3, "m3");
-    come_back(&mut fleet, vec![config.clone()]).await;
+    come_back(&fleet, vec![config.clone()]).await;
     writer.goes_on(20).await;
     let configs = [fleet.config(1), fleet.config(2), config];
     let expected = writer.finish().await;
-    all_are_found(&mut fleet, ["n1", "n2", "m3"], configs).await;
+    all_are_found(&fleet, ["n1", "n2", "m3"], configs).await;
     for node in NODES {
         assert_eq!(fleet.http_client(node).value("log").await.unwrap(), expected, "n{node}");
     }
@@ -588,26 +582,26 @@ async fn a_node_comes_back_elsewhere() {
 /// others' new addresses; the third node reconnects them.
 #[tokio::test(flavor = "multi_thread")]
 async fn two_nodes_come_back_elsewhere_at_once() {
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
+    let fleet = Fleet::start(Settings::groups(2)).await;
     assert!(fleet.http_client(1).put("before", "v").await.is_done());
     fleet.stop(2).await;
     fleet.stop(3).await;
     let configs = vec![moved(&fleet, 2, "m2"), moved(&fleet, 3, "m3")];
-    come_back(&mut fleet, configs.clone()).await;
+    come_back(&fleet, configs.clone()).await;
     let configs = [fleet.config(1), configs[0].clone(), configs[1].clone()];
-    all_are_found(&mut fleet, ["n1", "m2", "m3"], configs).await;
+    all_are_found(&fleet, ["n1", "m2", "m3"], configs).await;
     assert_eq!(fleet.http_client(2).value("before").await.unwrap(), "v");
 }
 
 /// Restarts all three nodes at once on `hosts`, with configurations changed by `told`; they find each other and keep their
 /// data.
 async fn all_come_back(hosts: [&str; 3], configure: impl Fn(NodeConfig) -> NodeConfig) {
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
+    let fleet = Fleet::start(Settings::groups(2)).await;
     assert!(fleet.http_client(1).put("before", "v").await.is_done());
     fleet.stop_all().await;
     let configs = NODES.map(|node| configure(moved(&fleet, node, hosts[node as usize - 1])));
-    come_back(&mut fleet, configs.to_vec()).await;
-    all_are_found(&mut fleet, hosts, configs).await;
+    come_back(&fleet, configs.to_vec()).await;
+    all_are_found(&fleet, hosts, configs).await;
     assert_eq!(fleet.http_client(2).value("before").await.unwrap(), "v");
 }
 
@@ -645,7 +639,7 @@ async fn nodes_come_back_in_each_others_places() {
 /// An address that is taken is named once, with the reason.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_taken_address_is_named() {
-    let mut fleet = Fleet::prepare(Settings::default());
+    let fleet = Fleet::prepare(Settings::default());
     fleet.start_node(1).await;
     let second = NodeConfig { peer_listen: address(1).peer, ..fleet.config(2) };
     let error = fleet.try_start(2, second).await.unwrap_err();
@@ -655,12 +649,12 @@ async fn a_taken_address_is_named() {
 /// A stream at a node goes on when the node gives up its replicas.
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_outlive_replicas() {
-    let mut fleet = Fleet::start(Settings::default()).await;
-    join(&mut fleet, 4, &[1, 2]).await;
+    let fleet = Fleet::start(Settings::default()).await;
+    join(&fleet, 4, &[1, 2]).await;
     let url = format!("http://{}/v1/watch?key=k", fleet.node(3).http_address());
-    let (mut stream, mut read) = (crate::http().get(url).send().await.unwrap(), String::new());
+    let (mut stream, mut read) = (crate::http_client::http().get(url).send().await.unwrap(), String::new());
     assert_eq!(event(&mut stream, &mut read).await.0, "progress");
-    let http_client = fleet.http_client(1).clone();
+    let http_client = fleet.http_client(1);
     assert_eq!(ask(&http_client, Method::POST, "/v1/cluster/nodes/3/drain", "").await.0, 200);
     voters_are(&http_client, &[1, 2, 4]).await;
     eventually("n3 has no replica", async || {

@@ -1,8 +1,9 @@
 //! Leases through any node: attached keys in any shard expire with the lease, and no write that requires a lease succeeds
 //! after it ends.
 
-use crate::fleet::{Fleet, Settings, eventually, keys_of_groups};
+use crate::fleet::{Fleet, eventually};
 use crate::http_client::NodeHttpClient;
+use crate::settings::{Settings, keys_of_groups};
 use proto::{
     BatchReply, BatchRequest, Code, Consistency, Item, LeaseCommand, LeaseId, Operation, OperationResult,
     Reply,
@@ -30,8 +31,8 @@ async fn put(
 /// Keys in all groups are deleted when their lease is revoked or expires; keys rewritten since stay.
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_go_with_their_lease() {
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
-    let http_client = fleet.http_client(1).clone();
+    let fleet = Fleet::start(Settings::groups(2)).await;
+    let http_client = fleet.http_client(1);
     let keys: Vec<String> = keys_of_groups("k", 2, 2).into_values().flatten().collect();
     for ends_by_time in [false, true] {
         let ttl = if ends_by_time { 5_000 } else { 60_000 };
@@ -49,7 +50,7 @@ async fn keys_go_with_their_lease() {
                 fleet.start_node(leader).await;
             }
         } else {
-            lease(fleet.http_client(2), Method::DELETE, &format!("/v1/leases/{number}")).await;
+            lease(&fleet.http_client(2), Method::DELETE, &format!("/v1/leases/{number}")).await;
         }
         eventually("the keys are gone", async || {
             let mut left = Vec::new();
@@ -73,9 +74,9 @@ async fn keys_go_with_their_lease() {
 async fn writes_demand_leases() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     let http_client = fleet.http_client(2);
-    let near = lease(http_client, Method::POST, "/v1/leases?ttl=60000&near=k").await["lease"].to_string();
+    let near = lease(&http_client, Method::POST, "/v1/leases?ttl=60000&near=k").await["lease"].to_string();
     let elsewhere =
-        lease(http_client, Method::POST, "/v1/leases?ttl=60000&near=other").await["lease"].to_string();
+        lease(&http_client, Method::POST, "/v1/leases?ttl=60000&near=other").await["lease"].to_string();
     for (round, number) in [&near, &elsewhere].into_iter().enumerate() {
         let demands = [("if-lease", &**number)];
         let written = http_client.ask(Method::PUT, "/v1/kv/k", &demands, "a").await;
@@ -87,11 +88,11 @@ async fn writes_demand_leases() {
         assert_eq!((read.text(), read.header("etag")), ("ab", appended.header("etag")));
         for stale in ["\"9\"", "\"9\", \"8\""] {
             let stale = [("if-lease", &**number), ("if-match", stale)];
-            assert_eq!(put(http_client, "k", "", &stale).await, (412, "version_mismatch".into()));
+            assert_eq!(put(&http_client, "k", "", &stale).await, (412, "version_mismatch".into()));
         }
-        lease(http_client, Method::POST, &format!("/v1/leases/{number}/keepalive")).await;
-        lease(http_client, Method::POST, &format!("/v1/leases/{number}/revoke")).await;
-        assert_eq!(put(http_client, "k", "", &demands).await, (412, "lease_ended".into()));
+        lease(&http_client, Method::POST, &format!("/v1/leases/{number}/keepalive")).await;
+        lease(&http_client, Method::POST, &format!("/v1/leases/{number}/revoke")).await;
+        assert_eq!(put(&http_client, "k", "", &demands).await, (412, "lease_ended".into()));
         let body = json!({"leases": [number.parse::<u64>().unwrap()], "then": [{"op": "put", "key": "k", "value": "x"}]});
         let json = [("content-type", "application/json")];
         let refused = http_client.ask(Method::POST, "/v1/txn", &json, body.to_string()).await;
@@ -99,12 +100,12 @@ async fn writes_demand_leases() {
         assert_eq!(http_client.get("/v1/kv/k").await.text(), "ab");
     }
     assert_eq!(
-        put(http_client, "k", "", &[("if-lease", "9000000000000000")]).await,
+        put(&http_client, "k", "", &[("if-lease", "9000000000000000")]).await,
         (412, "lease_ended".into())
     );
-    assert_eq!(put(http_client, "k", "?lease=1&ttl=5", &[]).await, (400, "bad_request".into()));
+    assert_eq!(put(&http_client, "k", "?lease=1&ttl=5", &[]).await, (400, "bad_request".into()));
     let named = [("if-lease", &*near), ("idempotency-key", "order-17")];
-    assert_eq!(put(http_client, "k", "", &named).await, (422, "idempotency_key_not_taken".into()));
+    assert_eq!(put(&http_client, "k", "", &named).await, (422, "idempotency_key_not_taken".into()));
 }
 
 /// A key with a time to live goes when that has passed since it was written last.
@@ -112,10 +113,10 @@ async fn writes_demand_leases() {
 async fn keys_have_a_time_to_live() {
     let fleet = Fleet::start(Settings::default()).await;
     let http_client = fleet.http_client(3);
-    assert_eq!(put(http_client, "kept", "?ttl=3000", &[]).await.0, 201);
-    assert_eq!(put(http_client, "kept", "?ttl=600000", &[]).await.0, 200);
+    assert_eq!(put(&http_client, "kept", "?ttl=3000", &[]).await.0, 201);
+    assert_eq!(put(&http_client, "kept", "?ttl=600000", &[]).await.0, 200);
     // Its time is over later than that of the first value.
-    assert_eq!(put(http_client, "short", "?ttl=3000", &[]).await.0, 201);
+    assert_eq!(put(&http_client, "short", "?ttl=3000", &[]).await.0, 201);
     eventually("the key is gone", async || http_client.value("short").await.is_none().then_some(())).await;
     assert!(http_client.value("kept").await.is_some());
 }
@@ -126,11 +127,11 @@ async fn batches_keep_leases_alive() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     let http_client = fleet.http_client(1);
     let grant = async |near| {
-        let granted = lease(http_client, Method::POST, &format!("/v1/leases?ttl=60000&near={near}")).await;
+        let granted = lease(&http_client, Method::POST, &format!("/v1/leases?ttl=60000&near={near}")).await;
         LeaseId(granted["lease"].as_u64().unwrap())
     };
     let (kept, ended) = (grant("k").await, grant("k").await);
-    lease(http_client, Method::POST, &format!("/v1/leases/{ended}/revoke")).await;
+    lease(&http_client, Method::POST, &format!("/v1/leases/{ended}/revoke")).await;
     let say = async |words: &[LeaseCommand]| {
         let item = |word: &LeaseCommand| Item {
             stamp: None,

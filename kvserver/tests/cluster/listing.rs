@@ -1,6 +1,7 @@
 //! Listing all keys, in order, whatever happens meanwhile.
 
-use crate::fleet::{Fleet, SHARDS, Settings, others};
+use crate::fleet::Fleet;
+use crate::settings::{SHARDS, Settings, others};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -8,16 +9,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// and a leader leaves.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listing_misses_nothing() {
-    let mut fleet = Fleet::start(Settings::groups(3)).await;
+    let fleet = Fleet::start(Settings::groups(3)).await;
     let leaving = fleet.leader(1).await;
-    let client = fleet.http_client(others(&[leaving])[0]).clone();
+    let client = fleet.http_client(others(&[leaving])[0]);
     let stays: Vec<String> = (0..120).map(|number| format!("stay{number:03}")).collect();
     for key in &stays {
         assert_eq!(client.put(key, key.clone()).await.status, 201);
     }
     let stop = Arc::new(AtomicBool::new(false));
     let churn = {
-        let (stop, client) = (stop.clone(), fleet.http_client(others(&[leaving])[1]).clone());
+        let (stop, client) = (stop.clone(), fleet.http_client(others(&[leaving])[1]));
         tokio::spawn(async move {
             for round in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
                 let key = format!("stay{:03}-comes-and-goes", round % 120);

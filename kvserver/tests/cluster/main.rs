@@ -1,13 +1,17 @@
-//! Three complete nodes in one process: simulated disks and peer network, real HTTP on loopback, real time with short
-//! elections. Responses are checked against what the cluster stores.
+//! Complete nodes in one process: simulated disks and peer network, real HTTP on loopback, real time with short elections.
+//! Responses are checked against what the cluster stores. [`fleet`] is the harness.
 
 #![expect(clippy::unwrap_used, reason = "in a test, a panic is the answer")]
+#![expect(clippy::print_stdout, reason = "a failing run tells its seed and its figures")]
 
 mod admin;
 mod answers;
+mod clerk;
 mod cut_off;
 mod disks;
 mod fleet;
+mod history;
+mod hooks;
 mod http_client;
 mod in_process;
 mod joining;
@@ -15,20 +19,19 @@ mod largest;
 mod leaders;
 mod leases;
 mod listing;
+mod moves;
 mod reads;
+mod replicated;
+mod request;
 mod routing;
 mod sequences;
 mod serving;
+mod settings;
+mod sharded;
 mod spaces;
 mod stopping;
 mod tokens;
 mod transactions;
-#[path = "../sharded/wait.rs"]
-mod wait;
+mod virtual_time;
 mod watching;
 mod wire;
-
-/// A client for streamed responses.
-fn http() -> reqwest::Client {
-    reqwest::Client::builder().no_proxy().build().unwrap()
-}

@@ -1,7 +1,8 @@
 //! How fresh reads are, and when they are refused.
 
-use crate::fleet::{Fleet, Settings, eventually, others};
+use crate::fleet::{Fleet, eventually};
 use crate::http_client::Answer;
+use crate::settings::{Settings, others};
 
 fn lag_ms(answer: &Answer) -> u64 {
     answer.header("flotilla-lag-ms").unwrap_or_else(|| panic!("{answer:?}")).parse().unwrap()
@@ -37,7 +38,7 @@ async fn a_cut_off_follower_knows_its_lag() {
         (answer.status == 200 && answer.text() == "before").then_some(())
     })
     .await;
-    fleet.isolate(follower);
+    fleet.partition(&[follower]);
     assert!(fleet.http_client(leader).put("k", "after").await.is_done());
     for consistency in ["linearizable", "follower"] {
         let answer = http_client.get(&format!("/v1/kv/k?consistency={consistency}&timeout=500")).await;
@@ -71,7 +72,7 @@ async fn a_cut_off_follower_knows_its_lag() {
 /// goes back in time.
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_reads_wait_for_recovery() {
-    let mut fleet = Fleet::start(Settings::default()).await;
+    let fleet = Fleet::start(Settings::default()).await;
     for number in 0..40 {
         assert!(fleet.http_client(1).put("k", format!("{number:02}")).await.is_done());
     }

@@ -1,7 +1,8 @@
 //! Any node answers for any key while shards move, leaders change and not every node has every group.
 
-use crate::fleet::{Fleet, NODES, SHARDS, Settings, eventually, host};
+use crate::fleet::{Fleet, eventually};
 use crate::http_client::{Answer, NodeHttpClient};
+use crate::settings::{NODES, SHARDS, Settings, host};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -36,7 +37,7 @@ async fn move_shard(http_client: &NodeHttpClient, shard: u32, to: u64) {
     let started = http_client.ask(Method::POST, &path, &[], format!("{{\"to\":{to}}}")).await;
     assert_eq!(started.status, 200, "{}", started.text());
     eventually("the shard has moved", async || {
-        let map = http_client.get("/v1/cluster/map").await.json();
+        let map = http_client.map().await;
         (map["moves"] == json!([]) && owner(&map, shard) == to).then_some(())
     })
     .await;
@@ -93,8 +94,8 @@ fn times_of(what: &str, mut took_us: Vec<u128>) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn callers_do_not_notice_moves() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node).clone()).into();
-    let born = clients[0].get("/v1/cluster/map").await.json();
+    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node)).into();
+    let born = clients[0].map().await;
     let moving = 3;
     let resting = (0..SHARDS).find(|&shard| shard != moving && owner(&born, shard) == 2).unwrap();
     let stop = Arc::new(AtomicBool::new(false));
@@ -142,7 +143,7 @@ async fn callers_do_not_notice_moves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn listings_survive_moves() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node).clone()).into();
+    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node)).into();
     let keys: Vec<String> = (0..120).map(|number| format!("key{number:03}")).collect();
     let puts: Vec<Value> = keys.iter().map(|key| json!({"op": "put", "key": key, "value": key})).collect();
     assert_eq!(clients[0].batch(&json!(puts)).await.status, 200);
@@ -153,7 +154,7 @@ async fn listings_survive_moves() {
             let mut moved = 0;
             while !stop.load(Ordering::Relaxed) {
                 let (http_client, shard) = (&clients[moved % 3], (moved * 5) as u32 % SHARDS);
-                let to = 3 - owner(&http_client.get("/v1/cluster/map").await.json(), shard);
+                let to = 3 - owner(&http_client.map().await, shard);
                 move_shard(http_client, shard, to).await;
                 moved += 1;
             }
@@ -209,7 +210,7 @@ async fn cursors_outlive_groups() {
         for node in NODES {
             assert_eq!(page(node, &format!("&cursor={cursor}")).await, (keys[25..].to_vec(), None));
         }
-        let map = http_client.get("/v1/cluster/map").await.json();
+        let map = http_client.map().await;
         (map["groups"].as_array().unwrap().len() == 1).then_some(())
     })
     .await;
@@ -223,7 +224,7 @@ async fn cursors_outlive_groups() {
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_survive_moves() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node).clone()).into();
+    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node)).into();
     let keys: Vec<String> = (0..SHARDS).map(|shard| key_of("k", shard)).collect();
     let stop = Arc::new(AtomicBool::new(false));
     let batches = tokio::spawn({
@@ -256,7 +257,7 @@ async fn batches_survive_moves() {
         }
     });
     for shard in [2, 9, 2, 9] {
-        let to = 3 - owner(&clients[0].get("/v1/cluster/map").await.json(), shard);
+        let to = 3 - owner(&clients[0].map().await, shard);
         move_shard(&clients[0], shard, to).await;
     }
     stop.store(true, Ordering::Relaxed);
@@ -272,14 +273,14 @@ async fn batches_survive_moves() {
 #[tokio::test(flavor = "multi_thread")]
 async fn idempotency_keys_move_with_their_shard() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let (shard, born) = (5, fleet.http_client(1).get("/v1/cluster/map").await.json());
+    let (shard, born) = (5, fleet.http_client(1).map().await);
     let (key, home) = (key_of("k", shard), owner(&born, shard));
     let path = format!("/v1/kv/{key}");
     let headers = [("idempotency-key", "order-17")];
     let first = fleet.http_client(1).ask(Method::POST, &path, &headers, "once,").await;
     assert_eq!(first.status, 201);
     for to in [3 - home, home] {
-        move_shard(fleet.http_client(2), shard, to).await;
+        move_shard(&fleet.http_client(2), shard, to).await;
         for node in NODES {
             let again = fleet.http_client(node).ask(Method::POST, &path, &headers, "once,").await;
             assert_eq!(again.essence(), first.essence(), "n{node}, in g{to}");
@@ -292,22 +293,15 @@ async fn idempotency_keys_move_with_their_shard() {
 
 /// More nodes than a group has replicas, all ready, and four groups.
 async fn five_nodes() -> Fleet {
-    let mut fleet = Fleet::prepare(Settings::groups(4));
-    for node in 1..=5 {
-        fleet.disks.entry(node).or_default();
-        let config = fleet.settings.node_config(node, 1..=5, SHARDS);
-        fleet.try_start(node, config).await.unwrap();
-    }
-    fleet.all_ready().await;
-    fleet
+    Fleet::start(Settings { nodes: 5, ..Settings::groups(4) }).await
 }
 
 /// A leader that is partitioned from its group, but not from the node that takes the request, steps down and knows no successor;
 /// after a failed attempt there, that node tries the other replicas, whatever leader it had cached.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_cut_off_is_not_asked_again() {
-    let mut fleet = five_nodes().await;
-    let map = fleet.http_client(1).get("/v1/cluster/map").await.json();
+    let fleet = five_nodes().await;
+    let map = fleet.http_client(1).map().await;
     let group = &map["groups"][0];
     let voters: Vec<u64> =
         group["voters"].as_array().unwrap().iter().map(|node| node.as_u64().unwrap()).collect();
@@ -332,8 +326,8 @@ async fn a_leader_that_is_cut_off_is_not_asked_again() {
 /// replica, and goes on doing so when the leader of such a group stops.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_without_a_replica_answer_all_the_same() {
-    let mut fleet = five_nodes().await;
-    let map = fleet.http_client(1).get("/v1/cluster/map").await.json();
+    let fleet = five_nodes().await;
+    let map = fleet.http_client(1).map().await;
     let groups = map["groups"].as_array().unwrap();
     assert!(groups.iter().all(|group| group["voters"].as_array().unwrap().len() == 3), "{groups:?}");
     let keys: Vec<String> = (0..SHARDS).map(|shard| key_of("k", shard)).collect();

@@ -1,6 +1,7 @@
 //! Numbered keys through all nodes at once.
 
-use crate::fleet::{Fleet, NODES, Settings};
+use crate::fleet::Fleet;
+use crate::settings::{NODES, Settings};
 use reqwest::Method;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ async fn numbers_have_no_gap() {
         assert_eq!((first.status, first.json()["number"].as_u64()), (200, Some(10)));
         assert!(fleet.http_client(1).put(&format!("{prefix}0000000015"), "mine").await.is_done());
         let writers = NODES.map(|node| {
-            let client = fleet.http_client(node).clone();
+            let client = fleet.http_client(node);
             tokio::spawn(async move {
                 let mut numbers = Vec::new();
                 for round in 0..EACH {

@@ -1,6 +1,7 @@
 //! Any node serves any key, and all answer alike.
 
-use crate::fleet::{Fleet, NODES, Settings, keys_of_groups, others};
+use crate::fleet::Fleet;
+use crate::settings::{NODES, Settings, keys_of_groups, others};
 use proto::Limits;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -116,7 +117,7 @@ async fn racing_appends_keep_to_the_limit() {
     let limits = Limits { value_bytes_max: 10_000, ..Limits::default() };
     let fleet = Fleet::start(Settings { limits, ..Settings::default() }).await;
     let appends = (0..48).map(|number| {
-        let client = fleet.http_client(NODES[number % 3]).clone();
+        let client = fleet.http_client(NODES[number % 3]);
         async move { client.append("hot", vec![b'a'; 1_000]).await }
     });
     let answers = futures_util::future::join_all(appends).await;

@@ -1,7 +1,8 @@
 //! Spaces over HTTP: created, limited, closed and removed while nodes come and go.
 
-use crate::fleet::{Fleet, NODES, Settings, eventually};
+use crate::fleet::{Fleet, eventually};
 use crate::http_client::{Answer, NodeHttpClient};
+use crate::settings::{NODES, Settings};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -43,29 +44,29 @@ async fn told(http_client: &NodeHttpClient, space: &str) -> Option<Value> {
 /// and a new space with that name starts empty.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_space_is_removed_while_a_node_is_away() {
-    let mut fleet = Fleet::start(Settings::groups(3)).await;
-    create(fleet.http_client(1), &json!({"name": "billing"})).await;
-    fill(fleet.http_client(2), "billing").await;
-    let held = told(fleet.http_client(3), "billing").await.unwrap();
+    let fleet = Fleet::start(Settings::groups(3)).await;
+    create(&fleet.http_client(1), &json!({"name": "billing"})).await;
+    fill(&fleet.http_client(2), "billing").await;
+    let held = told(&fleet.http_client(3), "billing").await.unwrap();
     assert_eq!(held["keys"], KEYS, "{held}");
-    ask(fleet.http_client(1), 200, Method::GET, "/v1/spaces/billing/kv/key7", "").await;
-    ask(fleet.http_client(1), 404, Method::GET, "/v1/kv/key7", "").await;
+    ask(&fleet.http_client(1), 200, Method::GET, "/v1/spaces/billing/kv/key7", "").await;
+    ask(&fleet.http_client(1), 404, Method::GET, "/v1/kv/key7", "").await;
     fleet.stop(3).await;
-    let http_client = fleet.http_client(1).clone();
+    let http_client = fleet.http_client(1);
     ask(&http_client, 200, Method::DELETE, "/v1/spaces/billing", "").await;
     for node in [1, 2] {
         let path = "/v1/spaces/billing/kv/key7";
-        let gone = ask(fleet.http_client(node), 404, Method::GET, path, "").await;
+        let gone = ask(&fleet.http_client(node), 404, Method::GET, path, "").await;
         assert_eq!(gone.json()["code"], "unknown_space", "{}", gone.text());
-        ask(fleet.http_client(node), 404, Method::PUT, path, "v").await;
+        ask(&fleet.http_client(node), 404, Method::PUT, path, "v").await;
     }
     create(&http_client, &json!({"name": "billing"})).await;
     ask(&http_client, 201, Method::PUT, "/v1/spaces/billing/kv/key7", "new").await;
     fleet.start_all().await;
     for node in NODES {
-        let read = ask(fleet.http_client(node), 200, Method::GET, "/v1/spaces/billing/kv/key7", "").await;
+        let read = ask(&fleet.http_client(node), 200, Method::GET, "/v1/spaces/billing/kv/key7", "").await;
         assert_eq!(read.text(), "new");
-        ask(fleet.http_client(node), 404, Method::GET, "/v1/spaces/billing/kv/key8", "").await;
+        ask(&fleet.http_client(node), 404, Method::GET, "/v1/spaces/billing/kv/key8", "").await;
         eventually("nothing is left of the former", async || {
             let mut keys = 0;
             for group in 1..=3 {
@@ -83,43 +84,43 @@ async fn a_space_is_removed_while_a_node_is_away() {
 async fn a_space_keeps_to_its_rules() {
     let fleet = Fleet::start(Settings::groups(3)).await;
     let rules = json!({"name": "small", "keys_max": 10, "value_bytes_max": 4});
-    create(fleet.http_client(1), &rules).await;
+    create(&fleet.http_client(1), &rules).await;
     let path = |number: usize| format!("/v1/spaces/small/kv/key{number}");
     for number in 0..10 {
-        ask(fleet.http_client(1 + number as u64 % 3), 201, Method::PUT, &path(number), "v").await;
+        ask(&fleet.http_client(1 + number as u64 % 3), 201, Method::PUT, &path(number), "v").await;
     }
     for http_client in NODES.map(|node| fleet.http_client(node)) {
-        let full = ask(http_client, 507, Method::PUT, &path(10), "v").await;
+        let full = ask(&http_client, 507, Method::PUT, &path(10), "v").await;
         assert_eq!(full.json()["code"], "insufficient_storage");
-        ask(http_client, 200, Method::PUT, &path(3), "w").await;
-        ask(http_client, 413, Method::PUT, &path(3), "12345").await;
-        ask(http_client, 201, Method::PUT, "/v1/kv/key10", "12345").await;
-        ask(http_client, 204, Method::DELETE, "/v1/kv/key10", "").await;
+        ask(&http_client, 200, Method::PUT, &path(3), "w").await;
+        ask(&http_client, 413, Method::PUT, &path(3), "12345").await;
+        ask(&http_client, 201, Method::PUT, "/v1/kv/key10", "12345").await;
+        ask(&http_client, 204, Method::DELETE, "/v1/kv/key10", "").await;
     }
     let set = async |rules: Value| {
-        ask(fleet.http_client(2), 200, Method::PUT, "/v1/spaces/small", &rules.to_string()).await;
+        ask(&fleet.http_client(2), 200, Method::PUT, "/v1/spaces/small", &rules.to_string()).await;
         // The leader of a key's group checks the rules, too, and may hear of them a moment after the answer.
         for http_client in NODES.map(|node| fleet.http_client(node)) {
             eventually("the node knows the new rules", async || {
-                told(http_client, "small").await.filter(|shown| shown["access"] == rules["access"])
+                told(&http_client, "small").await.filter(|shown| shown["access"] == rules["access"])
             })
             .await;
         }
     };
     set(json!({"access": "read-only"})).await;
     let http_client = fleet.http_client(2);
-    ask(http_client, 403, Method::DELETE, &path(3), "").await;
-    ask(http_client, 200, Method::GET, &path(3), "").await;
+    ask(&http_client, 403, Method::DELETE, &path(3), "").await;
+    ask(&http_client, 200, Method::GET, &path(3), "").await;
     set(json!({"access": "full", "keys_max": null})).await;
-    ask(http_client, 201, Method::PUT, &path(10), "v").await;
-    ask(http_client, 413, Method::PUT, &path(3), "12345").await;
-    let shown = told(http_client, "small").await.unwrap();
+    ask(&http_client, 201, Method::PUT, &path(10), "v").await;
+    ask(&http_client, 413, Method::PUT, &path(3), "12345").await;
+    let shown = told(&http_client, "small").await.unwrap();
     assert_eq!((&shown["keys_max"], &shown["value_bytes_max"]), (&Value::Null, &json!(4)), "{shown}");
     for (name, status) in [("small", 409), ("default", 400), ("No", 400), ("", 400)] {
-        ask(http_client, status, Method::POST, "/v1/spaces", &json!({"name": name}).to_string()).await;
+        ask(&http_client, status, Method::POST, "/v1/spaces", &json!({"name": name}).to_string()).await;
     }
-    ask(http_client, 400, Method::DELETE, "/v1/spaces/default", "").await;
-    ask(http_client, 404, Method::DELETE, "/v1/spaces/other", "").await;
+    ask(&http_client, 400, Method::DELETE, "/v1/spaces/default", "").await;
+    ask(&http_client, 404, Method::DELETE, "/v1/spaces/other", "").await;
 }
 
 /// A listing shows the keys of its space alone, and a cursor of one space is refused in another.
@@ -128,14 +129,14 @@ async fn a_listing_keeps_to_its_space() {
     let fleet = Fleet::start(Settings::groups(3)).await;
     let http_client = fleet.http_client(1);
     for space in ["one", "two"] {
-        create(http_client, &json!({"name": space})).await;
+        create(&http_client, &json!({"name": space})).await;
     }
     for (root, keys) in [("/v1/kv", "ab"), ("/v1/spaces/one/kv", "bcd"), ("/v1/spaces/two/kv", "e")] {
         for key in keys.chars() {
-            ask(http_client, 201, Method::PUT, &format!("{root}/{key}"), root).await;
+            ask(&http_client, 201, Method::PUT, &format!("{root}/{key}"), root).await;
         }
     }
-    let list = async |path: &str| ask(http_client, 200, Method::GET, path, "").await.json();
+    let list = async |path: &str| ask(&http_client, 200, Method::GET, path, "").await.json();
     let keys = |page: &Value| -> String {
         page["keys"].as_array().unwrap().iter().map(|of| of["key"].as_str().unwrap()).collect()
     };
@@ -146,6 +147,7 @@ async fn a_listing_keeps_to_its_space() {
     assert_eq!(keys(&first), "bc");
     let cursor = first["cursor"].as_str().unwrap();
     assert_eq!(keys(&list(&format!("/v1/spaces/one/kv?cursor={cursor}")).await), "d");
-    let refused = ask(http_client, 400, Method::GET, &format!("/v1/spaces/two/kv?cursor={cursor}"), "").await;
+    let refused =
+        ask(&http_client, 400, Method::GET, &format!("/v1/spaces/two/kv?cursor={cursor}"), "").await;
     assert_eq!(refused.json()["code"], "bad_cursor");
 }

@@ -1,6 +1,7 @@
 //! Stopping a node while it serves, and starting a cluster again.
 
-use crate::fleet::{Fleet, NODES, Settings, eventually, others};
+use crate::fleet::{Fleet, eventually};
+use crate::settings::{NODES, Settings, others};
 use raftstore::RaftConfig;
 use reqwest::Method;
 use std::time::Duration;
@@ -24,9 +25,9 @@ fn slow_elections() -> Settings {
 /// election; requests that the node has already received are answered.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_leaves_unnoticed() {
-    let mut fleet = Fleet::start(slow_elections()).await;
+    let fleet = Fleet::start(slow_elections()).await;
     let leader = fleet.leader(1).await;
-    let steady = fleet.http_client(others(&[leader])[0]).clone();
+    let steady = fleet.http_client(others(&[leader])[0]);
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let writer = tokio::spawn(async move {
         let (mut longest, mut number) = (Duration::ZERO, 0_u64);
@@ -47,7 +48,7 @@ async fn a_leader_leaves_unnoticed() {
     // an error.
     let requests: Vec<_> = (0..4)
         .map(|number| {
-            let client = fleet.http_client(leader).clone();
+            let client = fleet.http_client(leader);
             tokio::spawn(async move {
                 let mut acknowledged = Vec::new();
                 for round in 0.. {
@@ -78,12 +79,12 @@ async fn a_leader_leaves_unnoticed() {
 /// Requests in flight on a node when it shuts down succeed.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_under_way_are_answered() {
-    let mut fleet = Fleet::start(slow_elections()).await;
+    let fleet = Fleet::start(slow_elections()).await;
     let leader = fleet.leader(1).await;
-    fleet.disks.values().for_each(|disk| disk.set_sync_delay(Duration::from_millis(300)));
+    fleet.nodes().for_each(|node| fleet.disk(node).set_sync_delay(Duration::from_millis(300)));
     let requests: Vec<_> = (0..8)
         .map(|number| {
-            let client = fleet.http_client(leader).clone();
+            let client = fleet.http_client(leader);
             tokio::spawn(async move { client.put(&format!("k{number}"), "v").await })
         })
         .collect();
@@ -107,7 +108,7 @@ async fn requests_under_way_are_answered() {
 /// that was done before is not done again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_keeps_everything() {
-    let mut fleet = Fleet::start(Settings::groups(3)).await;
+    let fleet = Fleet::start(Settings::groups(3)).await;
     let keyed = [("idempotency-key", "order-1")];
     let post = Method::POST;
     let first = fleet.http_client(1).ask(post.clone(), "/v1/kv/log", &keyed, "once").await;

@@ -1,6 +1,7 @@
 //! The cluster's tokens, as its nodes write and read them.
 
-use crate::fleet::{SHARDS, Settings, at, eventually};
+use crate::fleet::eventually;
+use crate::settings::{Settings, at};
 use access::{Authenticator, Token, TokenMode};
 use kvserver::{Node, NodeConfig, NodeDependencies, fresh_token};
 use proto::Code;
@@ -25,7 +26,7 @@ struct Machine {
 impl Machine {
     /// Starts the node with a first token, and waits until `known` is known there.
     async fn start(&self, first: &Token, known: &Token) -> (Node, Arc<Authenticator>) {
-        let (node, authenticator) = self.begin(Settings::default().node_config(1, [1], SHARDS), first).await;
+        let (node, authenticator) = self.begin(Settings::default().node_config(1, [1]), first).await;
         knows(&authenticator, known).await;
         (node, authenticator)
     }
@@ -54,7 +55,7 @@ async fn knows(authenticator: &Authenticator, token: &Token) {
 }
 
 async fn ask(node: &Node, method: Method, path: &str, token: &Token, body: &'static str) -> (u16, Value) {
-    let request = crate::http().request(method, format!("http://{}{path}", node.http_address()));
+    let request = crate::http_client::http().request(method, format!("http://{}{path}", node.http_address()));
     let answer = request.bearer_auth(token.reveal()).body(body).send().await.unwrap();
     let (status, body) = (answer.status().as_u16(), answer.bytes().await.unwrap());
     (status, serde_json::from_slice(&body).unwrap_or_default())
@@ -103,9 +104,9 @@ async fn a_node_keeps_its_record() {
     let (settings, first) = (Settings::default(), fresh_token("first"));
     let network = SimulatedNetwork::default();
     let machine = || Machine { disk: SimulatedDisk::default(), network: network.clone() };
-    let (one, _) = machine().begin(settings.node_config(1, [1, 2, 3], SHARDS), &first).await;
-    let (two, _) = machine().begin(settings.node_config(2, [1, 2, 3], SHARDS), &first).await;
-    let (three, own) = machine().begin(settings.node_config(3, [1, 2, 3], SHARDS), &first).await;
+    let (one, _) = machine().begin(settings.node_config(1, [1, 2, 3]), &first).await;
+    let (two, _) = machine().begin(settings.node_config(2, [1, 2, 3]), &first).await;
+    let (three, own) = machine().begin(settings.node_config(3, [1, 2, 3]), &first).await;
     for node in [&one, &two, &three] {
         node.ready(READY_TIME).await.unwrap();
     }
@@ -118,13 +119,17 @@ async fn a_node_keeps_its_record() {
 
     // A node that has a leader's own number never reaches that leader, so n3 must not lead any group meanwhile.
     network.partition(&["n3"], &["n1", "n2"]);
-    let config = settings.node_config(3, [1, 2, 3], SHARDS);
+    let config = settings.node_config(3, [1, 2, 3]);
     let (other, authenticator) =
         machine().begin(NodeConfig { peer_listen: at("n9").peer, ..config }, &first).await;
     // It has read the tokens, and so had its chance to write.
     knows(&authenticator, &first).await;
     eventually("the number is refused", async || {
-        let ready = crate::http().get(format!("http://{}/readyz", other.http_address())).send().await.ok()?;
+        let ready = crate::http_client::http()
+            .get(format!("http://{}/readyz", other.http_address()))
+            .send()
+            .await
+            .ok()?;
         ready.text().await.ok()?.contains("n3 is in use, on the disk").then_some(())
     })
     .await;

@@ -1,9 +1,11 @@
 //! Transactions through any node: over one shard and several, with conditions and without, beside each other and beside
 //! coordinators that die.
 
-use crate::fleet::{Fleet, NODES, Settings, eventually, keys_of_groups};
+use crate::fleet::{Fleet, eventually};
+use crate::hooks::set_own_hook;
 use crate::http_client::NodeHttpClient;
-use kvserver::moves::failpoint::{Failpoint, set_hook};
+use crate::settings::{NODES, Settings, keys_of_groups};
+use kvserver::moves::failpoint::Failpoint;
 use raftstore::{SystemClock, WallClockSource};
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -11,7 +13,6 @@ use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::runtime::Handle;
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
@@ -35,25 +36,28 @@ async fn conditions_choose_a_branch() {
             {"op": "put", "key": c, "value": "2"},
             {"op": "delete", "key": b},
         ]});
-        assert_eq!(transact(http_client, &begun).await, json!({"held": true, "results": [null, null, null]}));
+        assert_eq!(
+            transact(&http_client, &begun).await,
+            json!({"held": true, "results": [null, null, null]})
+        );
         let moved = json!({
             "if": [{"key": a, "value": "1"}, {"key": c, "exists": true}, {"key": b, "version": 0}],
             "then": [{"op": "get", "key": c}, {"op": "put", "key": c, "value": "3"}, {"op": "put", "key": d, "value": "4"}],
             "else": [{"op": "get", "key": a}],
         });
-        let response = transact(http_client, &moved).await;
+        let response = transact(&http_client, &moved).await;
         assert_eq!((&response["held"], &response["results"][0]["value"]), (&json!(true), &json!("2")));
         assert_eq!(
             (http_client.value(c).await, http_client.value(d).await),
             (Some("3".into()), Some("4".into()))
         );
         let changed = json!({"if": [{"key": a, "value": "9"}], "then": moved["then"], "else": moved["else"]});
-        let response = transact(http_client, &changed).await;
+        let response = transact(&http_client, &changed).await;
         assert_eq!((&response["held"], &response["results"][0]["value"]), (&json!(false), &json!("1")));
         let nothing = json!({"if": [{"key": d, "version": 0}], "then": [{"op": "delete", "key": d}]});
-        assert_eq!(transact(http_client, &nothing).await, json!({"held": false, "results": []}));
+        assert_eq!(transact(&http_client, &nothing).await, json!({"held": false, "results": []}));
         let absent = json!({"if": [{"key": "none", "version": 0.0, "revision": 0}], "then": [{"op": "get", "key": "none"}]});
-        assert_eq!(transact(http_client, &absent).await, json!({"held": true, "results": [null]}));
+        assert_eq!(transact(&http_client, &absent).await, json!({"held": true, "results": [null]}));
         assert_eq!(http_client.value(d).await, Some("4".into()), "{round}");
     }
 }
@@ -82,9 +86,9 @@ async fn senseless_transactions_are_refused() {
 /// Keys locked by a coordinator whose node stopped are released soon, and none of its transactions is partly applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_coordinator_leaves_nothing_held() {
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
+    let fleet = Fleet::start(Settings::groups(2)).await;
     let keys: Vec<String> = keys_of_groups("k", 2, 1).into_values().flatten().collect();
-    let http_client = fleet.http_client(3).clone();
+    let http_client = fleet.http_client(3);
     let writers: Vec<_> = (0..8)
         .map(|writer| {
             let (http_client, keys) = (http_client.clone(), keys.clone());
@@ -102,14 +106,14 @@ async fn a_dead_coordinator_leaves_nothing_held() {
         })
         .collect();
     eventually("both are written", async || fleet.http_client(1).value(&keys[1]).await).await;
-    fleet.isolate(3);
+    fleet.partition(&[3]);
     for writer in writers {
         writer.await.unwrap();
     }
     fleet.stop(3).await;
     let both = json!({"then": [{"op": "get", "key": keys[0]}, {"op": "get", "key": keys[1]}]});
     let response =
-        tokio::time::timeout(Duration::from_secs(20), transact(fleet.http_client(1), &both)).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(20), transact(&fleet.http_client(1), &both)).await.unwrap();
     assert_eq!(response["results"][0]["value"], response["results"][1]["value"], "{response}");
     for key in &keys {
         assert!(fleet.http_client(2).put(key, "free").await.is_done());
@@ -137,13 +141,11 @@ async fn no_transaction_outlasts_a_sleep() {
     let mut fleet = Fleet::prepare(Settings::groups(2));
     fleet.clock = clock.clone();
     fleet.start_all().await;
-    let (noting, runtime) = (clock.clone(), Handle::current().id());
-    set_hook(Some(Arc::new(move |_, _, at| {
-        // The hook is process-wide, and other tests prepare transactions at the same time.
-        let is_own = at == Failpoint::TransactionPrepared && Handle::current().id() == runtime;
-        noting.prepared.fetch_add(u64::from(is_own), Ordering::Relaxed);
+    let noting = clock.clone();
+    set_own_hook(Arc::new(move |_, _, at| {
+        noting.prepared.fetch_add(u64::from(at == Failpoint::TransactionPrepared), Ordering::Relaxed);
         Box::pin(ready(()))
-    })));
+    }));
     let keys: Vec<String> = keys_of_groups("k", 2, 1).into_values().flatten().collect();
     let then: Vec<Value> = keys.iter().map(|key| json!({"op": "put", "key": key, "value": "v"})).collect();
     let body = json!({"then": then}).to_string();

@@ -1,7 +1,8 @@
 //! Watches on any node deliver every change once across leader changes, restarts and shard moves.
 
-use crate::fleet::{Fleet, NODES, SHARDS, Settings, address, eventually, host, others};
+use crate::fleet::{Fleet, eventually};
 use crate::http_client::{Answer, NodeHttpClient};
+use crate::settings::{NODES, SHARDS, Settings, address, host, others};
 use kvserver::{JoinConfig, NodeConfig};
 use raftstore::LinkConfig;
 use reqwest::Method;
@@ -48,9 +49,9 @@ async fn follow(clients: Vec<NodeHttpClient>, mut token: String, last: Arc<Atomi
 #[tokio::test(flavor = "multi_thread")]
 async fn every_change_is_delivered_once() {
     const ROUNDS: usize = 60;
-    let mut fleet = Fleet::start(Settings::groups(2)).await;
+    let fleet = Fleet::start(Settings::groups(2)).await;
     // The address of a node that starts again is another: these callers know it by its first one, and go on with others.
-    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node).clone()).into();
+    let clients: Vec<NodeHttpClient> = NODES.map(|node| fleet.http_client(node)).into();
     let begun = clients[0].get("/v1/watch?wait=0").await.json();
     assert_eq!(begun["changes"], json!([]));
     let token = begun["token"].as_str().unwrap();
@@ -84,7 +85,7 @@ async fn every_change_is_delivered_once() {
     fleet.start_node(3).await;
     let written = writer.await.unwrap();
     eventually("all shards have moved", async || {
-        let map = fleet.http_client(1).get("/v1/cluster/map").await.json();
+        let map = fleet.http_client(1).map().await;
         map["moves"].as_array()?.is_empty().then_some(())
     })
     .await;
@@ -129,11 +130,11 @@ async fn reach(http_client: &NodeHttpClient, key: &str, written: &Answer) {
 #[tokio::test(flavor = "multi_thread")]
 async fn events_go_on_where_they_stopped() {
     let fleet = Fleet::start(Settings::groups(2)).await;
-    let [first, second] = [1, 2].map(|node| fleet.http_client(node).clone());
+    let [first, second] = [1, 2].map(|node| fleet.http_client(node));
     first.ask(Method::POST, "/v1/spaces", &[], r#"{"name":"work"}"#).await;
     let open = async |node: u64, query: &str, last: &str| {
         let url = format!("http://{}{query}", fleet.node(node).http_address());
-        crate::http().get(url).header("last-event-id", last).send().await.unwrap()
+        crate::http_client::http().get(url).header("last-event-id", last).send().await.unwrap()
     };
     let mut stream = open(1, "/v1/watch?prefix=jobs/&values", "").await;
     assert_eq!(stream.headers()["content-type"], "text/event-stream");
@@ -188,14 +189,14 @@ async fn a_change_is_found_behind_many_others() {
     let fleet = Fleet::start(Settings::default()).await;
     let http_client = fleet.http_client(1);
     let (key, path) = ("{t}key", "%7Bt%7Dkey");
-    let token = token_of(http_client, path).await;
+    let token = token_of(&http_client, path).await;
     let neighbour = json!({"op": "put", "key": "{t}neighbour", "value": ""});
     assert_eq!(proto::shard_of(key.as_bytes(), SHARDS), proto::shard_of(b"{t}neighbour", SHARDS));
     let others = json!(vec![neighbour; 1_000]);
     for _ in 0..3 {
         assert!(http_client.batch(&others).await.is_done());
     }
-    reach(http_client, path, &http_client.put(path, "x").await).await;
+    reach(&http_client, path, &http_client.put(path, "x").await).await;
     let response = http_client.get(&format!("/v1/watch?key={path}&wait=0&from={token}")).await.json();
     assert_eq!(response["changes"][0]["key"], key, "{response}");
 }
@@ -206,9 +207,9 @@ async fn a_restored_cluster_says_that_changes_are_forgotten() {
     let (before, after) = (Fleet::start(Settings::default()).await, Fleet::start(Settings::default()).await);
     for number in 0..20 {
         let written = before.http_client(1).put("k", format!("{number}")).await;
-        reach(before.http_client(1), "k", &written).await;
+        reach(&before.http_client(1), "k", &written).await;
     }
-    let token = token_of(before.http_client(1), "k").await;
+    let token = token_of(&before.http_client(1), "k").await;
     for http_client in NODES.map(|node| after.http_client(node)) {
         let response = http_client.get(&format!("/v1/watch?key=k&wait=0&from={token}")).await.json();
         assert_eq!(response["compacted"], true, "{response}");
@@ -228,10 +229,10 @@ async fn a_watch_passes_by_a_replica_that_is_cut_off() {
     let [reader, writer] = others(&[leader])[..] else { panic!("there are three nodes") };
     let watch = |token: &str| {
         let (http_client, path) =
-            (fleet.http_client(reader).clone(), format!("/v1/watch?key=k&wait=30000&from={token}"));
+            (fleet.http_client(reader), format!("/v1/watch?key=k&wait=30000&from={token}"));
         tokio::spawn(async move { http_client.get(&path).await })
     };
-    let watching = watch(&token_of(fleet.http_client(reader), "k").await);
+    let watching = watch(&token_of(&fleet.http_client(reader), "k").await);
     // It waits at the reader's own replica.
     sleep(Duration::from_millis(300)).await;
     fleet.network.partition(&[&host(reader)], &[&host(leader)]);
@@ -239,7 +240,7 @@ async fn a_watch_passes_by_a_replica_that_is_cut_off() {
     let response =
         timeout(Duration::from_secs(15), watching).await.expect("the change is heard").unwrap().json();
     assert_eq!(response["changes"][0]["key"], "k", "{response}");
-    fleet.isolate(reader);
+    fleet.partition(&[reader]);
     let ended = timeout(Duration::from_secs(20), watch(response["token"].as_str().unwrap())).await;
     let ended = ended.expect("the watch ends").unwrap();
     assert_eq!((ended.status, &ended.json()["retryable"]), (503, &json!(true)), "{ended:?}");
@@ -248,16 +249,15 @@ async fn a_watch_passes_by_a_replica_that_is_cut_off() {
 /// Watches at a node go on while the node is being given a replica, however long that takes.
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_go_on_while_a_replica_arrives() {
-    let mut fleet = Fleet::start(Settings::default()).await;
+    let fleet = Fleet::start(Settings::default()).await;
     let join = Some(JoinConfig { seeds: vec![address(1).peer], address: address(4) });
-    fleet.disks.entry(4).or_default();
     fleet.try_start(4, NodeConfig { members: BTreeMap::new(), join, ..fleet.config(4) }).await.unwrap();
     fleet.node(4).ready(Duration::from_secs(60)).await.unwrap();
     let http_client = fleet.http_client(1);
     for number in 0..4 {
         assert!(http_client.put(&format!("large{number}"), vec![b'v'; 1 << 20]).await.is_done());
     }
-    let token = token_of(fleet.http_client(4), "k").await;
+    let token = token_of(&fleet.http_client(4), "k").await;
     let slow = LinkConfig { bytes_per_second: Some(100 << 10), ..LinkConfig::default() };
     NODES.iter().for_each(|node| fleet.network.set_link(&host(*node), &host(4), slow));
     let drained = http_client.ask(Method::POST, "/v1/cluster/nodes/3/drain", &[], "").await;

@@ -1,7 +1,8 @@
 //! The binary batch, byte by byte: what clients send, and what none should.
 
-use crate::fleet::{Fleet, Settings, eventually, keys_of_groups, others};
+use crate::fleet::{Fleet, eventually};
 use crate::http_client::{Answer, NodeHttpClient};
+use crate::settings::{Settings, keys_of_groups, others};
 use proto::{
     BatchReply, BatchRequest, ClientSessionId, Code, Consistency, FailureOutcome, Item, Operation, Reply,
     Sequence, SessionStamp, WritePrecondition,
@@ -45,7 +46,7 @@ async fn a_batch_sent_again_takes_effect_once() {
     for node in [1, 2, 3, 1] {
         // A group may be between two leaders: the same bytes are sent again, as a client would.
         let whole = async || {
-            let answer = send(fleet.http_client(node), body.clone()).await;
+            let answer = send(&fleet.http_client(node), body.clone()).await;
             let reply: BatchReply<'_> = proto::decode(&answer.body).unwrap();
             reply.answers.iter().all(Result::is_ok).then_some(answer.body)
         };
@@ -63,11 +64,11 @@ async fn hostile_batches_are_refused() {
     let fleet = Fleet::start(Settings::groups(2)).await;
     let http_client = fleet.http_client(others(&[fleet.leader(1).await])[0]);
     for body in [vec![], vec![1], vec![9; 40], request(1_000, vec![scan(1)])[..10].to_vec()] {
-        let answer = send(http_client, body).await;
+        let answer = send(&http_client, body).await;
         assert_eq!(answer.said(), (400, "bad_request".into(), "none".into()));
     }
     let many = vec![Item { stamp: None, operation: Operation::Get { key: b"k" } }; (16 << 10) + 1];
-    assert_eq!(send(http_client, request(1_000, many)).await.said().1, "batch_too_large");
+    assert_eq!(send(&http_client, request(1_000, many)).await.said().1, "batch_too_large");
     let long = [b'k'; (16 << 10) + 1];
     // No such key can be written, but one may be there from when it could: it is looked for.
     let older = &long[..5_000];
@@ -83,7 +84,7 @@ async fn hostile_batches_are_refused() {
         Item { stamp: None, operation: Operation::Get { key: older } },
         Item { stamp: None, operation: Operation::Delete { key: older, expect: WritePrecondition::Any } },
     ];
-    let answer = send(http_client, request(5_000, items)).await;
+    let answer = send(&http_client, request(5_000, items)).await;
     let reply: BatchReply<'_> = proto::decode(&answer.body).unwrap();
     let codes: Vec<(Code, FailureOutcome)> =
         reply.answers.into_iter().map(|answer| answer.unwrap_err()).map(|e| (e.code, e.outcome)).collect();
@@ -105,7 +106,7 @@ async fn a_batch_without_time_has_no_effect() {
     let fleet = Fleet::start(Settings::default()).await;
     let http_client = fleet.http_client(fleet.leader(1).await);
     let put = Operation::Put { key: b"late", value: b"v", expect: WritePrecondition::Any };
-    let answer = send(http_client, request(0, vec![Item { stamp: None, operation: put }])).await;
+    let answer = send(&http_client, request(0, vec![Item { stamp: None, operation: put }])).await;
     let reply: BatchReply<'_> = proto::decode(&answer.body).unwrap();
     let error = reply.answers[0].clone().unwrap_err();
     assert_eq!((error.code, error.outcome), (Code::Timeout, FailureOutcome::None));
@@ -120,7 +121,7 @@ async fn many_scans_share_one_answer() {
         assert!(fleet.http_client(1).put(&format!("k{number}"), vec![b'v'; 1 << 19]).await.is_done());
     }
     for node in [1, 2, 3] {
-        let answer = send(fleet.http_client(node), request(20_000, vec![scan(u32::MAX); 200])).await;
+        let answer = send(&fleet.http_client(node), request(20_000, vec![scan(u32::MAX); 200])).await;
         assert!(answer.body.len() < 4 << 20, "{} bytes", answer.body.len());
         let reply: BatchReply<'_> = proto::decode(&answer.body).unwrap();
         let pages = reply.answers.iter().filter(|answer| matches!(answer, Ok(Reply::Page { .. }))).count();
@@ -141,7 +142,7 @@ async fn stale_scans_keep_to_the_deadline() {
         proto::encode(&BatchRequest { deadline_ms, consistency, request_id: 7, items })
     };
     for deadline_ms in [0, 2] {
-        let answer = send(http_client, body(deadline_ms)).await;
+        let answer = send(&http_client, body(deadline_ms)).await;
         let reply: BatchReply<'_> = proto::decode(&answer.body).unwrap();
         let late = reply.answers.iter().filter_map(|answer| answer.as_ref().err());
         let late: Vec<(Code, FailureOutcome)> =

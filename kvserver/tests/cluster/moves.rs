@@ -1,0 +1,14 @@
+//! Moves of shards on three nodes, while clients append and nodes die. A move can be held at each of its steps.
+
+mod batches;
+mod clients;
+mod control;
+mod crashes;
+mod following;
+mod notifications;
+mod pause;
+mod resumption;
+mod sentinel;
+mod space;
+mod spaces;
+mod world;

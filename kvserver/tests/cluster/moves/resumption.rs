@@ -1,0 +1,88 @@
+//! A copy is resumed as long as the node that sends it is alive.
+
+use super::world::World;
+use crate::fleet::eventually;
+use kvserver::moves::failpoint::Failpoint;
+use proto::{GroupId, NodeId};
+use std::time::Duration;
+
+/// Pieces hold at most 128 KiB: one of these values each. A driver is at most four pieces ahead of what it
+/// knows to be taken in.
+const VALUES: usize = 30;
+const VALUE_BYTES: usize = 120 << 10;
+
+/// The destination's new leader resumes the copy that its state machine knows: it starts no new one and imports only what
+/// was missing.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_new_destination_leader_resumes_the_copy() {
+    let world = World::start(600).await;
+    let route = world.route().await;
+    world.fill(route.shard, VALUES, VALUE_BYTES).await;
+    let mut gate = world.gate(Failpoint::PieceTaken, route.shard);
+    world.move_shard(route.shard, route.to).await;
+    gate.reached().await;
+    world.fleet.crash(route.destination_leader);
+    gate.open();
+    world.arrived(route.shard, route.to).await;
+    let ended = world.end(route).await;
+    assert_eq!((ended.copies, &ended.aborted), (0, &None));
+    let total = (VALUES * VALUE_BYTES) as u64;
+    assert!(
+        (total / 2..total).contains(&ended.copied_bytes),
+        "{} of {total} bytes came after the first piece",
+        ended.copied_bytes
+    );
+    world.fleet.start_all().await;
+    world.finish().await;
+}
+
+/// The source's new leader resumes its predecessor's copy, even if the shard is frozen, and starts no new one. The copy's
+/// bookkeeping is dropped when the move ends.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_new_source_leader_resumes_the_copy() {
+    let world = World::start(650).await;
+    for point in [Failpoint::PieceTaken, Failpoint::FreezeAnswered] {
+        let route = world.route().await;
+        world.fill(route.shard, VALUES, VALUE_BYTES).await;
+        let mut gate = world.gate(point, route.shard);
+        world.move_shard(route.shard, route.to).await;
+        gate.reached().await;
+        // Appends to the shard, behind and ahead of what was copied, unless it is frozen: then no client gets
+        // far.
+        if point == Failpoint::PieceTaken {
+            world.served(100).await;
+        }
+        world.fleet.crash(route.source_leader);
+        gate.open();
+        world.arrived(route.shard, route.to).await;
+        let ended = world.end(route).await;
+        assert_eq!((ended.copies, &ended.aborted), (1, &None), "{point:?}");
+        world.fleet.start_all().await;
+        eventually("what was noted is forgotten", async || {
+            let noting = |node| world.watch(node).unwrap().exports();
+            world.fleet.up().into_iter().all(|node| noting(node).is_empty()).then_some(())
+        })
+        .await;
+    }
+    world.finish().await;
+}
+
+/// A source leader that transfers leadership keeps sending the copy: no other copy is started, and none is needed after the
+/// new leader freezes the shard.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_copy_outlives_its_nodes_lead() {
+    let world = World::start(700).await;
+    let route = world.route().await;
+    world.fill(route.shard, VALUES, VALUE_BYTES).await;
+    let mut gate = world.gate(Failpoint::PieceTaken, route.shard);
+    world.move_shard(route.shard, route.to).await;
+    gate.reached().await;
+    let watch = world.watch(route.source_leader).unwrap();
+    let to = NodeId(route.controller_leader);
+    watch.hand_over(GroupId(route.from), to, Duration::from_secs(5)).await.unwrap();
+    gate.open();
+    world.arrived(route.shard, route.to).await;
+    let ended = world.end(route).await;
+    assert_eq!((ended.copies, &ended.aborted), (1, &None));
+    world.finish().await;
+}
