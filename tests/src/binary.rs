@@ -36,7 +36,7 @@ pub fn binary() -> &'static Path {
         let profile = test.ancestors().nth(2).expect("a test lies two levels below the profile's directory");
         let binary = profile.join("flotilla");
         if !is_fresh(&binary, Path::new(ROOT)).expect("the sources can be looked through") {
-            build(profile);
+            build(profile).expect("there is a binary to test");
         }
         assert!(binary.exists(), "cargo built no {}", binary.display());
         binary
@@ -76,18 +76,17 @@ fn modified(path: &Path) -> io::Result<SystemTime> {
 
 /// Builds the binary into the folder of its profile.
 ///
-/// # Panics
+/// # Errors
 /// If it does not build.
-pub fn build(folder: &Path) {
-    let profile = match folder.file_name().expect("a profile's folder has its name").to_str() {
+pub fn build(folder: &Path) -> io::Result<()> {
+    let profile = match folder.file_name().and_then(|name| name.to_str()) {
         // The one profile whose folder is called otherwise.
         Some("debug") | None => "dev",
         Some(name) => name,
     };
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args(["build", "--quiet", "-p", "flotilla", "--profile", profile]).current_dir(ROOT);
-    let status = cargo.status().expect("cargo can be started");
-    assert!(status.success(), "flotilla does not build, so there is nothing to test");
+    cargo.status()?.success().then_some(()).ok_or_else(|| io::Error::other("flotilla does not build"))
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! A cluster of processes, with its directory, its ports and its members' configuration.
 
-use crate::{Node, Ports, Program, eventually};
+use crate::{Member, Node, Ports, Program, TEST_TIMEOUT, eventually, run_tool};
+use client::Client;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use tempfile::TempDir;
 
 /// The configuration of a test cluster.
@@ -78,9 +78,9 @@ impl Cluster {
     /// # Panics
     /// If the archive cannot be unpacked.
     pub fn unpack(&self, archive: &Path) {
-        let mut tar = Command::new("tar");
-        tar.arg("-xzf").arg(archive).arg("--no-same-owner").arg("-C").arg(self.directory());
-        assert!(tar.status().expect("tar can be started").success(), "{} unpacks", archive.display());
+        let (archive, directory) = (archive.to_string_lossy(), self.directory().to_string_lossy());
+        run_tool(&["tar", "-xzf", &archive, "--no-same-owner", "-C", &directory])
+            .expect("the archive unpacks");
     }
 
     /// The nodes, not started yet.
@@ -91,28 +91,21 @@ impl Cluster {
         let directory =
             tempfile::Builder::new().prefix("flotilla-test-").tempdir().expect("a temporary directory");
         let ports = Ports::take(2 * shape.nodes);
-        let (peer, http) = (|node: u16| ports.address(2 * node), |node: u16| ports.address(2 * node + 1));
-        let member = |node| format!("{}={}/{}", node + 1, peer(node), http(node));
-        let members: Vec<String> = (0..shape.nodes).map(member).collect();
-        let nodes = (0..shape.nodes).map(|node| {
-            let name = format!("n{}", node + 1);
-            let data = directory.path().join(&name);
-            let mut settings = vec![
-                format!("node={}", node + 1),
-                format!("data={}", data.display()),
-                format!("peer_listen={}", peer(node)),
-                format!("http_listen={}", http(node)),
-                format!("groups={}", shape.groups),
-                format!("members={}", members.join(",")),
-            ];
-            settings.extend(shape.settings.iter().cloned());
-            let mut args: Vec<String> =
-                settings.into_iter().flat_map(|setting| ["--set".into(), setting]).collect();
+        let member = |index: u16| Member {
+            id: u64::from(index) + 1,
+            peer: ports.address(2 * index),
+            http: ports.address(2 * index + 1),
+        };
+        let members: Vec<Member> = (0..shape.nodes).map(member).collect();
+        let nodes = members.iter().map(|member| {
+            let data = directory.path().join(format!("n{}", member.id));
+            let settings = [format!("groups={}", shape.groups), Member::list(&members)];
+            let mut args = member.flags(&data, settings.into_iter().chain(shape.settings.clone()));
             args.extend(shape.file.iter().flat_map(|file| ["--config".into(), file.display().to_string()]));
-            let log = directory.path().join(format!("{name}.log"));
-            Node::new(u64::from(node) + 1, args, http(node), log).run_by(shape.program.clone())
+            Node::new(member.id, args, member.http.clone(), data.with_extension("log"))
+                .run_by(shape.program.clone())
         });
-        let peers = (0..shape.nodes).map(|node| (u64::from(node) + 1, peer(node))).collect();
+        let peers = members.iter().map(|member| (member.id, member.peer.clone())).collect();
         let (settings, program) = (shape.settings.clone(), shape.program.clone());
         Self { nodes: nodes.collect(), directory, peers, settings, program }
     }
@@ -180,8 +173,12 @@ impl Cluster {
             node.set_http(ports.address(1));
             self.peers.insert(id, ports.address(0));
         }
-        let member = |node: &Node| format!("{}={}/{}", node.id(), self.peers[&node.id()], node.http());
-        let members = format!("members={}", Vec::from_iter(self.nodes.iter().map(member)).join(","));
+        let member = |node: &Node| Member {
+            id: node.id(),
+            peer: self.peer(node.id()).into(),
+            http: node.http().into(),
+        };
+        let members = Member::list(&Vec::from_iter(self.nodes.iter().map(member)));
         self.nodes.iter_mut().for_each(|node| node.set(&members));
     }
 
@@ -208,8 +205,8 @@ impl Cluster {
         if to.exists() {
             std::fs::remove_dir_all(&to).expect("a directory of the test's own");
         }
-        let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status();
-        assert!(copied.expect("cp can be started").success(), "a directory of the test's own");
+        run_tool(&["cp", "-a", &from.to_string_lossy(), &to.to_string_lossy()])
+            .expect("a directory of the test's own");
     }
 
     /// The peer address of node `id`.
@@ -228,6 +225,15 @@ impl Cluster {
     /// All nodes' HTTP addresses, running or not.
     pub fn seeds(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.http().to_owned()).collect()
+    }
+
+    /// A new client of all nodes, whose calls may sit out an election and the end of a move.
+    ///
+    /// # Panics
+    /// If no node answers in time.
+    pub async fn connect(&self) -> Client {
+        let client = Client::builder().seeds(self.seeds()).deadline(TEST_TIMEOUT).connect().await;
+        client.expect("a cluster that is ready")
     }
 
     /// The nodes, in the order of their ids.
@@ -287,9 +293,7 @@ impl Cluster {
     async fn agreed_leader(&self, group: u64) -> Option<u64> {
         let mut views = Vec::new();
         for node in self.nodes.iter().filter(|node| node.is_running()) {
-            let status = node.get_json("/v1/status").await?;
-            let replica = status["groups"].as_array()?.iter().find(|replica| replica["id"] == group)?.clone();
-            views.push((node.id(), replica));
+            views.push((node.id(), node.replica(group).await?));
         }
         let (_, first) = views.first()?;
         let (leader, term) = (first["leader"].as_u64()?, &first["term"]);

@@ -1,5 +1,6 @@
 //! The tests' HTTP client: no proxy, and always a timeout.
 
+use serde_json::Value;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -16,8 +17,24 @@ pub fn http() -> &'static reqwest::Client {
     static HTTP: OnceLock<reqwest::Client> = OnceLock::new();
     HTTP.get_or_init(|| {
         let client = reqwest::Client::builder().no_proxy().timeout(ANSWER_MAX).pool_max_idle_per_host(0);
-        client.build().expect("a client without certificates can be built")
+        // Loading the system's root certificates would cost every test process more than most of its requests.
+        client.tls_certs_only([]).build().expect("a client without certificates can be built")
     })
+}
+
+/// What the node at `address` answers to `GET path` as JSON with status 200; `None` for anything else.
+pub async fn get_json(address: &str, path: &str) -> Option<Value> {
+    let response = http().get(format!("http://{address}{path}")).send().await.ok()?;
+    match response.status().as_u16() {
+        200 => serde_json::from_slice(&response.bytes().await.ok()?).ok(),
+        _ => None,
+    }
+}
+
+/// Whether the node at `address` answers that it is ready.
+pub async fn is_ready(address: &str) -> bool {
+    let response = http().get(format!("http://{address}/readyz")).send().await;
+    response.is_ok_and(|response| response.status().is_success())
 }
 
 #[cfg(test)]

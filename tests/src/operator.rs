@@ -1,9 +1,13 @@
 //! Operator requests to a cluster: the shard map, leaders and shard moves.
 
-use crate::{Cluster, eventually, http};
+use crate::{Cluster, TEST_TIMEOUT, eventually, http, poll};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A leader waits for seconds before it hands its group to the preferred node, so eager polls would only burn CPU.
+const LEADERS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Cluster {
     /// Sends an admin change, retrying until it succeeds.
@@ -96,21 +100,19 @@ impl Cluster {
     /// # Panics
     /// If that does not come to be in time.
     pub async fn leaders(&self) -> BTreeMap<u64, u64> {
-        eventually("the preferred node leads every group", async || {
+        poll(TEST_TIMEOUT, LEADERS_POLL_INTERVAL, async || {
             let map = self.map().await?;
             let mut leaders = BTreeMap::new();
             for group in map["groups"].as_array()?.iter().filter(|group| group["id"] != 0) {
                 let (id, preferred) = (group["id"].as_u64()?, group["preferred"].as_u64()?);
                 let node = self.nodes().iter().find(|node| node.id() == preferred)?;
-                let status = node.get_json("/v1/status").await?;
-                let replicas = status["groups"].as_array()?;
-                let replica = replicas.iter().find(|replica| replica["id"] == id)?;
-                (replica["role"] == "leader").then_some(())?;
+                (node.replica(id).await?["role"] == "leader").then_some(())?;
                 leaders.insert(id, preferred);
             }
             Some(leaders)
         })
         .await
+        .expect("the preferred node leads every group in time")
     }
 }
 

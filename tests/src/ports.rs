@@ -4,6 +4,7 @@
 //! A killed node must find its port free on restart, even while other test processes search for ports. A process therefore
 //! reserves a port by holding the same UDP port on another loopback address, which no node uses, until it exits.
 
+use std::io;
 use std::net::{TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -36,6 +37,14 @@ impl Ports {
     /// # Panics
     /// If there are none.
     pub fn take(count: u16) -> Self {
+        Self::try_take(count).expect("ports are free")
+    }
+
+    /// As [`take`](Self::take).
+    ///
+    /// # Errors
+    /// If there are none.
+    pub fn try_take(count: u16) -> io::Result<Self> {
         let start = std::process::id().wrapping_mul(97) % COUNT;
         for _ in 0..COUNT {
             let offset = start + NEXT.fetch_add(count.into(), Ordering::Relaxed);
@@ -44,10 +53,10 @@ impl Ports {
             let kept: Option<Vec<UdpSocket>> = (first..first + count).map(keep).collect();
             if let Some(kept) = kept {
                 KEPT.lock().unwrap_or_else(PoisonError::into_inner).extend(kept);
-                return Self { first };
+                return Ok(Self { first });
             }
         }
-        panic!("no {count} consecutive free ports from {FIRST} on");
+        Err(io::Error::other(format!("no {count} consecutive free ports from {FIRST} on")))
     }
 
     /// The `index`th of them, from 0.

@@ -2,9 +2,9 @@
 
 use crate::{Program, binary};
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use tempfile::TempDir;
 
@@ -19,27 +19,40 @@ pub struct SmallDisks {
 impl SmallDisks {
     /// Mounts a disk of so many MiB and 4,000 inodes at each of `places`; `None` where that is not allowed.
     pub fn mount(places: &[&str], mebibytes: usize) -> Option<Self> {
-        let directory = tempfile::Builder::new().prefix("flotilla-disks-").tempdir().expect("a directory");
-        let mounts = places.iter().map(|place| {
-            let path = directory.path().join(place);
-            fs::create_dir_all(&path).expect("a directory of the test's own");
-            format!("mount -t tmpfs -o size={mebibytes}m,nr_inodes=4000 small '{}' && ", path.display())
-        });
-        let script = format!("{}echo mounted && exec cat", mounts.collect::<String>());
-        let mut keeper = Command::new("unshare")
-            .args(["--mount", "sh", "-c", &script])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .ok()?;
-        let mut line = String::new();
-        BufReader::new(keeper.stdout.as_mut()?).read_line(&mut line).ok()?;
-        if line.trim() == "mounted" {
-            return Some(Self { directory, keeper });
+        Self::try_mount(places, mebibytes, 4_000).expect("a directory of the test's own")
+    }
+
+    /// As [`mount`](Self::mount), with so many inodes.
+    ///
+    /// # Errors
+    /// If the mount points cannot be made.
+    pub fn try_mount(places: &[&str], mebibytes: usize, inodes: usize) -> io::Result<Option<Self>> {
+        let directory = tempfile::Builder::new().prefix("flotilla-disks-").tempdir()?;
+        let mut mounts = String::new();
+        for path in places.iter().map(|place| directory.path().join(place)) {
+            fs::create_dir_all(&path)?;
+            mounts += &format!(
+                "mount -t tmpfs -o size={mebibytes}m,nr_inodes={inodes} small '{}' && ",
+                path.display()
+            );
         }
-        keeper.wait().expect("a child of ours can be waited for");
-        None
+        let mut keeper = Command::new("unshare");
+        keeper.args(["--mount", "sh", "-c", &format!("{mounts}echo mounted && exec cat")]);
+        let keeper = keeper.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+        let Ok(keeper) = keeper else { return Ok(None) };
+        let (mut disks, mut line) = (Self { directory, keeper }, String::new());
+        BufReader::new(disks.keeper.stdout.as_mut().expect("it is piped")).read_line(&mut line)?;
+        Ok((line.trim() == "mounted").then_some(disks))
+    }
+
+    /// The [wrapper](Program::wrapper) of a program that sees the disks. It changes the working directory to `/`.
+    pub fn wrapper(&self) -> Vec<String> {
+        ["nsenter", "--target", &self.keeper.id().to_string(), "--mount", "--"].map(str::to_owned).into()
+    }
+
+    /// The folder in which such a program finds the places.
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     /// `flotilla`, with each node's data in a folder of its number on these disks.
@@ -47,14 +60,14 @@ impl SmallDisks {
         let path = self.directory.path().with_extension("sh");
         let script = format!(
             "#!/bin/sh\nfor arg; do case $arg in node=*) node=${{arg#node=}};; esac; done\n\
-             exec nsenter --target {} --mount -- '{}' \"$@\" --data '{}'/n\"$node\"/data\n",
-            self.keeper.id(),
+             exec {} '{}' \"$@\" --data '{}'/n\"$node\"/data\n",
+            self.wrapper().join(" "),
             binary().display(),
             self.directory.path().display()
         );
         fs::write(&path, script).expect("a file of the test's own");
         fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).expect("a file of the test's own");
-        Program { path: Some(path), ..Program::default() }
+        Program::at(path)
     }
 
     /// A place on the disks as this process reaches it.
@@ -65,13 +78,24 @@ impl SmallDisks {
 
     /// Fills the disk, as another program would.
     pub fn fill(&self, place: &str) -> PathBuf {
-        let path = self.path(place);
-        let mut file = File::create(&path).expect("an inode is left");
+        self.try_fill(place).expect("an inode is left");
+        self.path(place)
+    }
+
+    /// Appends to the file `place` until its disk is full.
+    ///
+    /// # Errors
+    /// If a write fails for another reason.
+    pub fn try_fill(&self, place: &str) -> io::Result<()> {
+        let mut file = File::options().create(true).append(true).open(self.path(place))?;
         let zeros = vec![0; 64 << 10];
-        for bytes in [zeros.len(), 4 << 10] {
-            while file.write_all(&zeros[..bytes]).is_ok() {}
+        loop {
+            // The last write that succeeds is short, and takes the last page.
+            match file.write_all(&zeros) {
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(()),
+                written => written?,
+            }
         }
-        path
     }
 
     /// Takes all but `left` of the disk's inodes for empty files in the new folder `place`, as another program would.

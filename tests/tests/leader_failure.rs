@@ -1,14 +1,9 @@
 //! Losing leaders, for real: SIGKILL under load, over and over.
 
-use client::Client;
 use futures_util::future::join_all;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tests::{Cluster, Node, Shape, eventually};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tests::{Appenders, Cluster, Node, Shape, eventually};
 use tokio::time::Instant;
 
 /// How often the leader is killed while one client measures.
@@ -27,26 +22,14 @@ const FAILOVER_MEDIAN_MAX: Duration = Duration::from_millis(300);
 /// How often the leader is killed while clients append, how many append, and how many appends of theirs are
 /// acknowledged before each kill.
 const KILLS_UNDER_APPENDS: usize = 10;
-const CLIENTS: usize = 5;
+const CLIENTS: u64 = 5;
 const APPENDS_BETWEEN: usize = 50;
-
-/// A call may sit out a whole election and then some.
-const DEADLINE: Duration = Duration::from_secs(60);
-
-async fn connect(cluster: &Cluster) -> Client {
-    Client::builder()
-        .seeds(cluster.seeds())
-        .deadline(DEADLINE)
-        .connect()
-        .await
-        .expect("a cluster that is ready")
-}
 
 /// When the leader dies, writes go on within a second in the median of twenty deaths, and nothing is lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_go_on_after_a_leader_dies() {
     let mut cluster = Cluster::start(Shape::default()).await;
-    let client = connect(&cluster).await;
+    let client = cluster.connect().await;
     let mut pauses = Vec::new();
     for round in 0..KILLS_MEASURED {
         client.put("warm", round.to_string()).await.expect("a cluster that is ready takes writes");
@@ -73,7 +56,7 @@ async fn writes_go_on_after_a_leader_dies() {
 #[ignore = "a measurement: it needs an optimised binary and an idle machine"]
 async fn failover_meets_its_target() {
     let mut cluster = Cluster::start(Shape { groups: FAILOVER_GROUPS, ..Shape::default() }).await;
-    let client = connect(&cluster).await;
+    let client = cluster.connect().await;
     let put_all = || join_all((0..FAILOVER_KEYS).map(|key| client.put(format!("client/{key}"), "value")));
     let mut pauses = Vec::new();
     for _ in 0..FAILOVER_KILLS {
@@ -132,68 +115,22 @@ async fn put_until_acknowledged(url: String, body: &'static str) {
     .await;
 }
 
-/// What one client has begun and what of it was acknowledged; one append of it is open at most.
-#[derive(Debug, Default)]
-struct Progress {
-    begun: AtomicUsize,
-    acknowledged: AtomicUsize,
-}
-
-impl Progress {
-    fn acknowledged(&self) -> usize {
-        self.acknowledged.load(Ordering::SeqCst)
-    }
-
-    /// The number of the append that is open now.
-    fn open(&self) -> Option<usize> {
-        let acknowledged = self.acknowledged();
-        let begun = self.begun.load(Ordering::SeqCst);
-        (begun > acknowledged).then_some(begun)
-    }
-}
-
-/// Appends continuously, to a fresh key in each round, until the rounds end; returns each key's expected value.
-async fn append(
-    client: Client,
-    number: usize,
-    rounds: watch::Receiver<Option<usize>>,
-    progress: Arc<Progress>,
-) -> BTreeMap<String, String> {
-    let mut expected: BTreeMap<String, String> = BTreeMap::new();
-    loop {
-        let Some(round) = *rounds.borrow() else { return expected };
-        let key = format!("client/{number}/{round}");
-        let token = format!("{},", progress.begun.fetch_add(1, Ordering::SeqCst));
-        client.append(&key, &token).await.expect("a majority lives on");
-        progress.acknowledged.fetch_add(1, Ordering::SeqCst);
-        expected.entry(key).or_default().push_str(&token);
-    }
-}
-
 /// Five clients append without a pause while the leader is killed ten times, each time in the middle of some appends:
 /// all take effect exactly once each, in each client's order.
 #[tokio::test(flavor = "multi_thread")]
 async fn appends_take_effect_once_across_leaders() {
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
-    let (round, rounds) = watch::channel(Some(0));
-    let progress: Vec<Arc<Progress>> = (0..CLIENTS).map(|_| Arc::default()).collect();
-    let mut appending = JoinSet::new();
-    for (number, progress) in progress.iter().enumerate() {
-        appending.spawn(append(connect(&cluster).await, number, rounds.clone(), progress.clone()));
-    }
-    let acknowledged = || progress.iter().map(|progress| progress.acknowledged()).sum::<usize>();
-    let open = || progress.iter().map(|progress| progress.open()).collect::<Vec<_>>();
+    let key = |client, round, _| format!("client/{client}/{round}");
+    let appenders = Appenders::start(&cluster, CLIENTS, key, false).await;
     let mut interrupted = 0;
     for kill in 0..KILLS_UNDER_APPENDS {
-        round.send_replace(Some(kill));
-        let before = acknowledged();
-        let enough = || std::future::ready((acknowledged() >= before + APPENDS_BETWEEN).then_some(()));
-        eventually("appends are acknowledged", enough).await;
+        appenders.begin_round(kill, Duration::ZERO);
+        appenders.served(APPENDS_BETWEEN).await;
         let leader = cluster.leader(1).await;
-        let (open_before, node) = (open(), cluster.node(leader));
+        let (open_before, node) = (appenders.in_flight(), cluster.node(leader));
         node.begin_kill();
-        let across =
-            open().iter().zip(&open_before).filter(|(now, then)| now.is_some() && now == then).count();
+        let open = appenders.in_flight();
+        let across = open.iter().zip(&open_before).filter(|(now, then)| now.is_some() && now == then).count();
         node.ended().await;
         assert!(open_before.iter().any(Option::is_some), "no append was open when n{leader} was killed");
         println!("kill {kill} of n{leader}: {across} of {CLIENTS} clients had an append open");
@@ -201,12 +138,7 @@ async fn appends_take_effect_once_across_leaders() {
         cluster.start_all().await;
     }
     assert!(interrupted >= KILLS_UNDER_APPENDS, "too few appends were open at a kill: {interrupted}");
-    round.send_replace(None);
-    let client = connect(&cluster).await;
-    for (key, expected) in appending.join_all().await.into_iter().flatten() {
-        let value = client.get(&key).await.expect("a cluster that is ready answers");
-        assert_eq!(value.expect("appended").bytes, expected, "{key}");
-    }
+    appenders.finish(cluster.connect().await).await;
 }
 
 /// A node that was away while thousands of writes were made catches up, and serves them when it is the only
@@ -214,7 +146,7 @@ async fn appends_take_effect_once_across_leaders() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_returning_node_catches_up() {
     let mut cluster = Cluster::start(Shape::default()).await;
-    let client = connect(&cluster).await;
+    let client = cluster.connect().await;
     let leader = cluster.leader(1).await;
     let away = (1..=3).find(|node| *node != leader).expect("two followers");
     cluster.node(away).kill().await;

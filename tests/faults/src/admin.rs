@@ -1,19 +1,20 @@
 //! What operators ask of the cluster: looking at it, and changing it.
 
 use anyhow::{Result, bail};
+use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::Value;
 use std::time::Duration;
-use tokio::task::JoinSet;
+use tests::{get_json, http, is_ready};
+use tokio::time::timeout;
 
 /// How long a look may take, and a change.
 const LOOK: Duration = Duration::from_millis(1_500);
 const CHANGE: Duration = Duration::from_secs(8);
 
-/// Asks any node.
-#[derive(Clone, Debug)]
+/// Asks whichever nodes answer: any may be down, paused or cut off.
+#[derive(Debug)]
 pub(crate) struct Admin {
-    http: reqwest::Client,
     /// Every node's address, by id from 1.
     nodes: Vec<String>,
 }
@@ -30,42 +31,35 @@ pub(crate) enum Changed {
 }
 
 impl Admin {
-    pub(crate) fn new(nodes: Vec<String>) -> Result<Self> {
-        let http = reqwest::Client::builder().no_proxy().pool_max_idle_per_host(0).build()?;
-        Ok(Self { http, nodes })
+    pub(crate) fn new(nodes: Vec<String>) -> Self {
+        Self { nodes }
+    }
+
+    /// A node's HTTP address.
+    pub(crate) fn address(&self, node: u64) -> &str {
+        &self.nodes[node as usize - 1]
+    }
+
+    /// Whether a node answers in time that it is ready.
+    pub(crate) async fn is_ready(&self, node: u64) -> bool {
+        timeout(LOOK, is_ready(self.address(node))).await.unwrap_or(false)
     }
 
     /// What a node answers to `GET path` in time; `None` for all but a success.
     pub(crate) async fn look(&self, node: u64, path: &str) -> Option<Value> {
-        let address = self.nodes.get(usize::try_from(node).ok()?.checked_sub(1)?)?;
-        let response = self.http.get(format!("http://{address}{path}")).timeout(LOOK).send().await.ok()?;
-        if !response.status().is_success() {
-            return None;
-        }
-        let body = response.bytes().await.ok()?;
-        // Probes answer without JSON, and successfully.
-        Some(serde_json::from_slice(&body).unwrap_or_default())
+        timeout(LOOK, get_json(self.address(node), path)).await.ok()?
     }
 
     /// Whether a node acknowledges the write of a key in time.
     pub(crate) async fn put(&self, node: u64, key: &str, value: Vec<u8>, timeout: Duration) -> bool {
-        let Some(address) = (1..).zip(&self.nodes).find_map(|(id, address)| (id == node).then_some(address))
-        else {
-            return false;
-        };
-        let response =
-            self.http.put(format!("http://{address}/v1/kv/{key}")).body(value).timeout(timeout).send().await;
-        response.is_ok_and(|response| response.status().is_success())
+        let request = http().put(format!("http://{}/v1/kv/{key}", self.address(node))).body(value);
+        request.timeout(timeout).send().await.is_ok_and(|response| response.status().is_success())
     }
 
     /// What every node answers; those that do not are left out.
-    async fn look_everywhere(&self, path: &'static str) -> Vec<(u64, Value)> {
-        let mut looking = JoinSet::new();
-        for node in 1..=self.nodes.len() as u64 {
-            let admin = self.clone();
-            looking.spawn(async move { Some((node, admin.look(node, path).await?)) });
-        }
-        looking.join_all().await.into_iter().flatten().collect()
+    async fn look_everywhere(&self, path: &str) -> Vec<(u64, Value)> {
+        let look = |node| async move { Some((node, self.look(node, path).await?)) };
+        join_all((1..=self.nodes.len() as u64).map(look)).await.into_iter().flatten().collect()
     }
 
     /// The node that leads a group by its own word, of the highest term.
@@ -89,7 +83,7 @@ impl Admin {
     pub(crate) async fn change(&self, method: Method, path: &str, body: &str) -> Result<Changed> {
         for address in &self.nodes {
             let url = format!("http://{address}{path}?timeout=6000");
-            let request = self.http.request(method.clone(), url).timeout(CHANGE).body(body.to_owned());
+            let request = http().request(method.clone(), url).timeout(CHANGE).body(body.to_owned());
             let response = match request.send().await {
                 Ok(response) => response,
                 Err(error) if error.is_connect() => continue,

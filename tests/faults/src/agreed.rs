@@ -2,6 +2,7 @@
 //! two who watch everything.
 
 use crate::field::Field;
+use crate::options::Options;
 use agreements::{Bank, Ground, Holders, Lists, Numbers, Promise, ReadYourWrites, Watchers};
 use anyhow::{Context, Result};
 use client::{Client, ClusterTopology};
@@ -16,9 +17,6 @@ use tokio::task::JoinSet;
 
 const ACCOUNTS: usize = 100;
 const WATCHERS: usize = 2;
-
-/// The longest pause between two transactions.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// How long a holder's lease lasts.
 const TTL: Duration = Duration::from_secs(3);
@@ -57,10 +55,10 @@ pub(crate) struct Agreed {
 }
 
 impl Agreed {
-    /// Has so many clients begin to work; nothing may have been written yet.
+    /// Has the clients begin to work; nothing may have been written yet.
     pub(crate) async fn begin(
         field: &Arc<Field>,
-        (count, seed): (u64, u64),
+        options: &Options,
         stopped: &watch::Receiver<bool>,
     ) -> Result<Self> {
         let ground: Arc<dyn Ground> = Arc::new(Real { field: field.clone(), stopped: stopped.clone() });
@@ -82,28 +80,28 @@ impl Agreed {
             cluster,
             working: JoinSet::new(),
         };
-        for number in 0..count {
+        for number in 0..options.agreed {
             // Tellers and list workers share a client, so that their transactions travel in batches.
             let client = match number % 6 {
                 0..=2 => agreed.client.clone(),
                 _ => Client::connect(field.seeds()).await?,
             };
-            let rng = StdRng::seed_from_u64(seed.wrapping_mul(1_000_003).wrapping_add(number));
-            agreed.employ(number, client, rng);
+            let rng = StdRng::seed_from_u64(options.seed.wrapping_mul(1_000_003).wrapping_add(number));
+            agreed.employ(number, client, rng, options.rest_max * 5 / 2);
         }
         Ok(agreed)
     }
 
     /// One audits, and of any six others two are tellers.
-    fn employ(&mut self, number: u64, client: Client, rng: StdRng) {
+    fn employ(&mut self, number: u64, client: Client, rng: StdRng, pause_max: Duration) {
         let working = &mut self.working;
         match number % 6 {
-            0 if number == 0 => working.spawn(self.bank.clone().audit(client, rng, PAUSE_MAX)),
-            0 | 1 => working.spawn(self.bank.clone().tell(client, rng, PAUSE_MAX)),
-            2 => working.spawn(self.lists.clone().work(client, rng, PAUSE_MAX)),
-            3 => working.spawn(self.holders.clone().work(number, client, rng, PAUSE_MAX)),
-            4 => working.spawn(self.read_your_writes.clone().work(number, client, rng, PAUSE_MAX)),
-            _ => working.spawn(self.numbers.clone().work(number, client, rng, PAUSE_MAX)),
+            0 if number == 0 => working.spawn(self.bank.clone().audit(client, rng, pause_max)),
+            0 | 1 => working.spawn(self.bank.clone().tell(client, rng, pause_max)),
+            2 => working.spawn(self.lists.clone().work(client, rng, pause_max)),
+            3 => working.spawn(self.holders.clone().work(number, client, rng, pause_max)),
+            4 => working.spawn(self.read_your_writes.clone().work(number, client, rng, pause_max)),
+            _ => working.spawn(self.numbers.clone().work(number, client, rng, pause_max)),
         };
     }
 

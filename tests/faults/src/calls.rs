@@ -123,7 +123,8 @@ enum Attempt {
 impl Http {
     /// A caller that asks `nodes`, addresses such as `10.0.0.1:7101`.
     pub(crate) fn new(nodes: Vec<String>, name: String) -> Result<Self> {
-        let http = reqwest::Client::builder().no_proxy().connect_timeout(ATTEMPT / 2).build()?;
+        let http =
+            reqwest::Client::builder().no_proxy().tls_certs_only([]).connect_timeout(ATTEMPT / 2).build()?;
         Ok(Self { http, nodes, name, count: 0 })
     }
 

@@ -1,7 +1,6 @@
 //! Counts the elections of a cluster in which no node fails, while its CPUs are overcommitted and its packets are lost.
 //! Every one of them is unnecessary, unless a leader asked for it by transferring its leadership.
 
-use crate::calls::Reads;
 use crate::field::Field;
 use crate::options::{NetworkChoice, Options};
 use anyhow::{Context, Result, ensure};
@@ -22,8 +21,6 @@ const LOSS_PERCENT: u32 = 5;
 
 /// Busy threads per CPU, beside the nodes and their clients.
 const OVERCOMMIT: usize = 2;
-
-const READY: Duration = Duration::from_secs(60);
 
 /// What a node logs when it gives a group away, and when it takes its leader for crashed.
 const TRANSFER_LINE: &str = "transferring leadership";
@@ -47,25 +44,10 @@ pub struct ElectionCounts {
 /// # Errors
 /// If the harness fails, as on a machine without network namespaces.
 pub async fn count_elections(binary: &Path, folder: &Path, length: Duration) -> Result<ElectionCounts> {
-    let options = Options {
-        seed: 0,
-        length,
-        clients: WRITERS,
-        agreed: 0,
-        nodes: NODES,
-        groups: GROUPS,
-        kinds: Vec::new(),
-        pace: length,
-        reads: Reads::Linearizable,
-        network: NetworkChoice::Namespaces,
-        binary: binary.to_owned(),
-        folder: folder.to_owned(),
-    };
-    let field = Field::prepare(&options, binary, folder).await?;
+    let network = NetworkChoice::Namespaces;
+    let options = Options { nodes: NODES, groups: GROUPS, network, ..Options::small(binary, folder) };
+    let field = Field::prepare(&options, binary).await?;
     field.start().await?;
-    for node in field.first() {
-        ensure!(field.ready(node, READY).await, "n{node} is not ready {READY:?} after its start");
-    }
     let client = Client::connect(field.seeds()).await?;
     let (terms_before, transfers_before) = (sum_terms(&field).await?, count_lines(folder, TRANSFER_LINE)?);
 

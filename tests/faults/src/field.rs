@@ -3,20 +3,18 @@
 
 use crate::admin::Admin;
 use crate::capabilities::Capabilities;
-use crate::clock::Clock;
-use crate::disk::Disk;
-use crate::network::{Namespaces, Network, Proxies};
+use crate::network::{Namespaces, Network};
 use crate::node::Node;
 use crate::options::{NetworkChoice, Options};
-use crate::process::{Launch, Pids, Process};
 use crate::schedule::{Kind, Victim};
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex as StdMutex, PoisonError};
 use std::time::Duration;
+use tests::{Member, Process, Program, Shim, SmallDisks, poll};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
 
@@ -28,6 +26,13 @@ const SETTINGS: [&str; 5] = [
     "raft.snapshot_log_bytes_min=262144",
     "raft.log_bytes_kept=65536",
 ];
+
+/// A node's own file system: several times what the workload needs.
+const DISK_MIB: usize = 96;
+const DISK_INODES: usize = 100_000;
+
+/// How long the first members may take to be ready.
+const READY: Duration = Duration::from_secs(60);
 
 /// How often ended processes are looked for.
 const WATCH: Duration = Duration::from_millis(300);
@@ -45,7 +50,6 @@ pub(crate) struct Field {
     pub(crate) admin: Admin,
     pub(crate) capabilities: Capabilities,
     network_description: String,
-    addresses: Vec<String>,
     log: Log,
 }
 
@@ -60,10 +64,11 @@ struct Log {
 }
 
 impl Field {
-    /// Makes network, disks and nodes; nothing runs yet.
-    pub(crate) async fn prepare(options: &Options, binary: &Path, folder: &Path) -> Result<Self> {
-        let capabilities = Capabilities::find(folder);
-        let pids = Pids::default();
+    /// Makes network, disks and nodes that will run `binary`; nothing runs yet.
+    pub(crate) async fn prepare(options: &Options, binary: &Path) -> Result<Self> {
+        // A node on a disk of its own starts in another working directory.
+        let (binary, folder) = (std::path::absolute(binary)?, std::path::absolute(&options.folder)?);
+        let capabilities = Capabilities::find(&folder);
         let spare = options.nodes + 1;
         let needs_proxies = options.kinds.iter().any(|kind| Kind::PARTIAL.contains(kind));
         let network = match (options.network, capabilities.namespaces && !needs_proxies) {
@@ -73,14 +78,20 @@ impl Field {
                 Network::Namespaces(Namespaces::make(spare)?)
             }
             (NetworkChoice::Proxies | NetworkChoice::Auto, _) => {
-                Network::Proxies(Proxies::make(spare, &pids, options.seed).await?)
+                Network::proxies(spare, options.seed).await?
             }
         };
-        let addresses: Vec<String> = (1..=spare).map(|node| network.http(node)).collect();
+        let admin = Admin::new((1..=spare).map(|node| network.member(node).http).collect());
         let mut nodes = Vec::new();
         for id in 1..=spare {
-            let node = make_node(id, options, binary, folder, &network, &capabilities, &pids)?;
-            nodes.push(Arc::new(Mutex::new(node)));
+            nodes.push(Arc::new(Mutex::new(make_node(
+                id,
+                options,
+                &binary,
+                &folder,
+                &network,
+                &capabilities,
+            )?)));
         }
         let file = File::create(folder.join("nemesis.log"))?;
         let log = Log {
@@ -96,9 +107,8 @@ impl Field {
             network: Arc::new(Mutex::new(network)),
             members: Arc::default(),
             groups: Arc::default(),
-            admin: Admin::new(addresses.clone())?,
+            admin,
             capabilities,
-            addresses,
             log,
         })
     }
@@ -120,7 +130,7 @@ impl Field {
 
     /// The first members' HTTP addresses.
     pub(crate) fn seeds(&self) -> Vec<String> {
-        self.addresses[..self.addresses.len() - 1].to_vec()
+        self.first().map(|id| self.admin.address(id).to_owned()).collect()
     }
 
     fn node(&self, id: u64) -> &Arc<Mutex<Node>> {
@@ -153,24 +163,20 @@ impl Field {
         order.filter_map(|id| self.try_hold(id)).find(|node| node.process.is_running())
     }
 
-    /// Starts the first members.
+    /// Starts the first members, and waits until they are ready.
     pub(crate) async fn start(&self) -> Result<()> {
         for id in self.first() {
             self.hold(id).await.start()?;
         }
+        for id in self.first() {
+            self.hold(id).await.process.ready(self.admin.address(id), READY).await?;
+        }
         Ok(())
     }
 
-    /// Waits until a node says that it is ready.
+    /// Waits until a node says that it is ready, whichever fault has it.
     pub(crate) async fn ready(&self, id: u64, timeout: Duration) -> bool {
-        let until = Instant::now() + timeout;
-        while Instant::now() < until {
-            if self.admin.look(id, "/readyz").await.is_some() {
-                return true;
-            }
-            tokio::time::sleep(WATCH / 3).await;
-        }
-        false
+        poll(timeout, WATCH / 3, || async { self.admin.is_ready(id).await.then_some(()) }).await.is_some()
     }
 
     /// Looks after processes that end though no fault has them, for ever: each is a finding, and is started
@@ -180,7 +186,7 @@ impl Field {
             tokio::time::sleep(WATCH).await;
             for id in self.first().chain([self.spare()]) {
                 let Some(mut node) = self.try_hold(id) else { continue };
-                let Some(status) = node.process.ended()? else { continue };
+                let Some(status) = node.process.try_wait()? else { continue };
                 if !node.wanted {
                     continue;
                 }
@@ -236,7 +242,7 @@ impl Field {
     /// Copies what would go with the mounts.
     pub(crate) async fn keep(&self, folder: &Path) -> Result<()> {
         for id in self.first().chain([self.spare()]) {
-            self.hold(id).await.disk.keep(&folder.join(format!("n{id}-data")))?;
+            self.hold(id).await.keep_data(&folder.join(format!("n{id}-data")))?;
         }
         Ok(())
     }
@@ -249,34 +255,42 @@ fn make_node(
     folder: &Path,
     network: &Network,
     capabilities: &Capabilities,
-    pids: &Pids,
 ) -> Result<Node> {
-    let path = |what: &str| -> PathBuf { folder.join(format!("n{id}{what}")) };
-    let disk = Disk::prepare(path(""), capabilities.mounts, capabilities.shim.clone())?;
-    let clock = capabilities.shim.as_ref().map(|_| Clock::new(path(".time"))).transpose()?;
-    let mut settings: Vec<String> = SETTINGS.map(str::to_owned).to_vec();
-    let member = |node: u64| format!("{node}={}/{}", network.peer(node), network.http(node));
-    let first = 1..=options.nodes;
-    if first.contains(&id) {
-        settings.push(format!("members={}", first.map(member).collect::<Vec<_>>().join(",")));
-        settings.push(format!("groups={}", options.groups));
+    let name = format!("n{id}");
+    let shim = capabilities.shim.then(|| Shim::new(folder, &name)).transpose()?;
+    let mut program = Program::at(binary);
+    program.wrapper = network.wrapper(id);
+    program.environment = shim.as_ref().map(Shim::environment).unwrap_or_default();
+    let (disk, data, own_view) = if capabilities.mounts {
+        let disk =
+            SmallDisks::try_mount(&[""], DISK_MIB, DISK_INODES)?.context("a disk cannot be mounted")?;
+        program.wrapper.extend(disk.wrapper());
+        let (data, own_view) = (disk.path("data"), disk.directory().join("data"));
+        (Some(disk), data, own_view)
     } else {
-        let seeds: Vec<String> = first.map(|node| network.peer(node)).collect();
-        settings.push(format!("join={}", seeds.join(",")));
-        settings.push(format!("peer_advertise={}", network.peer(id)));
-        settings.push(format!("http_advertise={}", network.http(id)));
-    }
-    settings.push(format!("node={id}"));
-    settings.push(format!("data={}", disk.data().display()));
-    settings.push(format!("peer_listen={}", network.peer_listen(id)));
-    settings.push(format!("http_listen={}", network.http(id)));
-    let set = settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]);
-    let launch = Launch {
-        wrapper: network.wrapper(id),
-        program: binary.to_owned(),
-        arguments: ["server".to_owned()].into_iter().chain(set).collect(),
-        environment: Vec::new(),
+        let data = folder.join(&name).join("data");
+        (None, data.clone(), data)
     };
-    let process = Process::new(id, launch, path(".log"), pids.clone());
-    Ok(Node { id, process, disk, clock, wanted: false })
+    let flags = network.member(id).flags(&own_view, settings(id, options, network));
+    let process = Process::new(program, "server", flags, folder.join(format!("{name}.log")));
+    Ok(Node { id, process, disk, data, shim, wanted: false })
+}
+
+/// The first members know each other, and the spare joins them.
+fn settings(id: u64, options: &Options, network: &Network) -> Vec<String> {
+    let first: Vec<Member> = (1..=options.nodes).map(|id| network.member(id)).collect();
+    let mut settings = SETTINGS.map(str::to_owned).to_vec();
+    settings.push(format!("peer_listen={}", network.peer_listen(id)));
+    if id <= options.nodes {
+        settings.extend([Member::list(&first), format!("groups={}", options.groups)]);
+    } else {
+        let seeds = Vec::from_iter(first.into_iter().map(|member| member.peer)).join(",");
+        let Member { peer, http, .. } = network.member(id);
+        settings.extend([
+            format!("join={seeds}"),
+            format!("peer_advertise={peer}"),
+            format!("http_advertise={http}"),
+        ]);
+    }
+    settings
 }

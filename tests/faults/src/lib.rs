@@ -24,9 +24,11 @@
 //! [`run_services`] is a second kind of run: all services under wrong clocks and pauses, checked by `service-model`.
 //! [`count_elections`] is a third: no node fails, so none should lose its leadership.
 //!
+//! Processes, proxies, small disks and the shim come from the harness in `tests/src`; this crate decides what happens to them.
+//!
 //! # What it must never do
 //! End, unmount or reconfigure anything that it did not start, mount or make itself. All of that is undone
-//! when [`run`] is over or dropped.
+//! when [`run`] is over or dropped; only the proxies last as long as the runtime.
 //!
 //! # What is missing
 //! - The seed repeats the schedule, not what the machine does at the same time.
@@ -38,9 +40,6 @@ mod admin;
 mod agreed;
 mod calls;
 mod capabilities;
-mod clock;
-mod command;
-mod disk;
 mod election_soak;
 mod field;
 mod journal;
@@ -49,9 +48,6 @@ mod network;
 mod node;
 mod options;
 mod partial;
-#[cfg(test)]
-mod pauses;
-mod process;
 mod report;
 mod run;
 mod schedule;
@@ -61,7 +57,7 @@ mod workload;
 
 pub use calls::Reads;
 pub use election_soak::{ElectionCounts, count_elections};
-pub use options::{NetworkChoice, Options};
+pub use options::{NetworkChoice, Options, REST_MAX};
 pub use report::Report;
 pub use run::run;
 pub use schedule::{Fault, Kind, Schedule, Victim};

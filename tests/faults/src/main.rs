@@ -3,7 +3,7 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, ValueEnum};
-use faults::{Kind, NetworkChoice, Options, Reads, Report, run, run_services};
+use faults::{Kind, NetworkChoice, Options, REST_MAX, Reads, Report, run, run_services};
 use service_model::Plan;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -98,6 +98,7 @@ fn start(args: Args) -> Result<ExitCode> {
         length,
         clients: args.clients,
         agreed: args.agreed,
+        rest_max: REST_MAX,
         nodes: args.nodes,
         groups: args.groups,
         kinds: if args.kinds.is_empty() { Kind::ALL.to_vec() } else { args.kinds },
@@ -181,6 +182,6 @@ fn conclude(report: &Report, keep: bool) -> Result<ExitCode> {
 fn built() -> Result<PathBuf> {
     let own = std::env::current_exe()?;
     let folder = own.parent().context("a program lies in a folder")?;
-    tests::build(folder);
+    tests::build(folder)?;
     Ok(folder.join("flotilla"))
 }

@@ -2,8 +2,6 @@
 //! leaves everything in order; a fault that finds nothing free is left out, and said so.
 
 use crate::admin::Changed;
-use crate::clock::Pace;
-use crate::disk::Trouble;
 use crate::field::Field;
 use crate::node::Node;
 use crate::partial;
@@ -13,6 +11,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
+use tests::{ClockSkew, DiskFault};
 use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -41,10 +40,10 @@ const PACE: Duration = Duration::from_millis(200);
 const SHARDS: u64 = 4;
 
 /// How far a monotonic clock jumps, in seconds.
-const JUMP: i32 = 10;
+const JUMP: i64 = 10;
 
 /// How far a wall clock is set ahead or back, in seconds: by NTP, and by who got the time zone wrong.
-const SETTINGS: [i32; 4] = [10, -10, 5 * 3_600, -5 * 3_600];
+const SETTINGS: [i64; 4] = [10, -10, 5 * 3_600, -5 * 3_600];
 
 /// The clocks' drift, in thousandths.
 const DRIFT: i32 = 10;
@@ -53,9 +52,9 @@ const DRIFT: i32 = 10;
 pub(crate) fn possible(field: &Field, kinds: &[Kind]) -> Vec<Kind> {
     let capabilities = &field.capabilities;
     let can = |kind: &Kind| match kind {
-        Kind::ClockJump | Kind::ClockDrift | Kind::MonotonicJump => capabilities.shim.is_some(),
-        Kind::WriteError | Kind::SyncError | Kind::SlowDisk => capabilities.shim.is_some(),
-        Kind::DiskFull => capabilities.mounts || capabilities.shim.is_some(),
+        Kind::ClockJump | Kind::ClockDrift | Kind::MonotonicJump => capabilities.shim,
+        Kind::WriteError | Kind::SyncError | Kind::SlowDisk => capabilities.shim,
+        Kind::DiskFull => capabilities.mounts || capabilities.shim,
         _ => true,
     };
     kinds.iter().copied().filter(can).collect()
@@ -246,13 +245,12 @@ async fn links(field: &Field, fault: &Fault) -> Result<bool> {
 
 async fn clock_jump(field: &Field, fault: &Fault) -> Result<bool> {
     let Some(node) = field.seize(fault.victim).await else { return Ok(false) };
-    let Some(clock) = &node.clock else { return Ok(false) };
     let seconds = SETTINGS[usize::try_from(fault.choice % SETTINGS.len() as u64)?];
     let (id, lasts) = (node.id, fault.duration);
     field.say(&format!("clock-jump ({}): {seconds:+} s on n{id} for {lasts:?}", fault.victim));
-    clock.set_wall(seconds)?;
+    node.set_clocks(ClockSkew::wall(seconds * 1_000))?;
     sleep(fault.duration).await;
-    clock.set_right()?;
+    node.set_clocks(ClockSkew::default())?;
     field.say(&format!("clock-jump: n{id} is right again"));
     Ok(true)
 }
@@ -262,19 +260,18 @@ async fn other_time(field: &Field, fault: &Fault) -> Result<bool> {
     let Some(mut node) = field.seize(fault.victim).await else { return Ok(false) };
     let sign: i32 = if fault.choice.is_multiple_of(2) { 1 } else { -1 };
     let (id, kind, lasts) = (node.id, fault.kind, fault.duration);
-    let jumps = kind == Kind::MonotonicJump;
-    let how = if jumps { format!("{:+} s", sign * JUMP) } else { format!("{:+} ‰", sign * DRIFT) };
-    field.say(&format!("{kind} ({}): {how} on n{id} for {lasts:?}", fault.victim));
-    match &node.clock {
-        Some(clock) if jumps => clock.set_both(sign * JUMP)?,
-        _ => {
-            stop(field, &mut node).await?;
-            node.start_at(Pace::Drifting(sign * DRIFT))?;
-        }
+    if kind == Kind::MonotonicJump {
+        let seconds = i64::from(sign) * JUMP;
+        field.say(&format!("{kind} ({}): {seconds:+} s on n{id} for {lasts:?}", fault.victim));
+        node.set_clocks(ClockSkew::both(seconds * 1_000))?;
+    } else {
+        field.say(&format!("{kind} ({}): {:+} ‰ on n{id} for {lasts:?}", fault.victim, sign * DRIFT));
+        stop(field, &mut node).await?;
+        node.start_with(ClockSkew::drift(sign * DRIFT))?;
     }
     sleep(fault.duration).await;
     // Whatever it did meanwhile: it goes on with true clocks.
-    match node.process.ended()? {
+    match node.process.try_wait()? {
         Some(status) => {
             field.find(&format!("n{id} ended by itself with {status}:\n{}", node.process.log_end()));
         }
@@ -291,27 +288,27 @@ async fn disk(field: &Field, fault: &Fault) -> Result<bool> {
     field.say(&format!("{kind} ({}): on n{id} for {:?}", fault.victim, fault.duration));
     let until = Instant::now() + fault.duration;
     match kind {
-        Kind::WriteError => node.disk.fail(Trouble::Write)?,
-        Kind::SyncError => node.disk.fail(Trouble::Sync)?,
-        Kind::SlowDisk => node.disk.fail(Trouble::Slow)?,
+        Kind::WriteError => node.fail_disk(DiskFault::Write)?,
+        Kind::SyncError => node.fail_disk(DiskFault::Sync)?,
+        Kind::SlowDisk => node.fail_disk(DiskFault::Slow)?,
         _ => {}
     }
     let mut ended = None;
     while Instant::now() < until {
         if kind == Kind::DiskFull {
-            node.disk.fill()?;
+            node.fill_disk()?;
         }
         if ended.is_none() {
-            ended = node.process.ended()?;
+            ended = node.process.try_wait()?;
         }
         sleep(PACE).await;
     }
-    node.disk.heal()?;
+    node.heal_disk()?;
     let healed = Instant::now();
     while ended.is_none() && kind != Kind::SlowDisk && healed.elapsed() < CLOSED {
         sleep(PACE).await;
-        ended = node.process.ended()?;
-        if healed.elapsed() > NOTICED && field.admin.look(id, "/readyz").await.is_some() {
+        ended = node.process.try_wait()?;
+        if healed.elapsed() > NOTICED && field.admin.is_ready(id).await {
             break;
         }
     }
@@ -358,7 +355,7 @@ async fn membership(field: &Field) -> Result<bool> {
             node.process.begin_kill()?;
             node.process.wait(STOP).await?;
             node.wanted = false;
-            node.disk.wipe()?;
+            node.wipe()?;
             return Ok(true);
         }
         sleep(PACE).await;
@@ -372,10 +369,10 @@ async fn membership(field: &Field) -> Result<bool> {
 async fn join(field: &Field, node: &mut Node) -> Result<bool> {
     let id = node.id;
     field.say(&format!("membership: n{id} joins"));
-    node.disk.wipe()?;
+    node.wipe()?;
     let until = Instant::now() + MEMBERSHIP;
     while Instant::now() < until {
-        if node.process.ended()?.is_some() || !node.process.is_running() {
+        if node.process.try_wait()?.is_some() || !node.process.is_running() {
             node.start()?;
         }
         if field.ready(id, Duration::from_secs(2)).await {
@@ -444,10 +441,8 @@ pub(crate) async fn heal(field: &Field) -> Result<()> {
     field.network.lock().await.heal()?;
     for id in field.first().chain([field.spare()]) {
         let mut node = field.hold(id).await;
-        node.disk.heal()?;
-        if let Some(clock) = &node.clock {
-            clock.set_right()?;
-        }
+        node.heal_disk()?;
+        node.set_clocks(ClockSkew::default())?;
         if node.wanted && !node.process.is_running() {
             node.start()?;
         }

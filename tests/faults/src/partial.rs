@@ -24,7 +24,7 @@ const LARGE_VALUE_BYTES: usize = 512 << 10;
 /// Inflicts a fault of [`Kind::PARTIAL`] on a cluster that is ready; whether it did.
 pub(crate) async fn inflict(field: &Field, fault: &Fault) -> Result<bool> {
     let network = field.network.lock().await;
-    let Network::Proxies(proxies) = &*network else { return Ok(false) };
+    let Network::Proxies(proxies, _) = &*network else { return Ok(false) };
     if join_all(field.first().map(|node| field.ready(node, READY))).await.contains(&false) {
         return Ok(false);
     }
@@ -47,13 +47,15 @@ pub(crate) async fn inflict(field: &Field, fault: &Fault) -> Result<bool> {
         _ => "no connection from the first to the second".to_owned(),
     };
     field.say(&format!("{} ({}): {what} on {links:?} for {:?}", fault.kind, fault.victim, fault.duration));
-    proxies.change(|state| {
-        for &link in &links {
-            match fault.kind {
-                Kind::SteadyDelay => state.delay_link(link, round_trip_ms / 2),
-                Kind::Bandwidth => state.narrow_link(link, bytes_per_second),
-                _ => state.block_connections(link),
+    proxies.change(|from, to, link| {
+        let is_either_way = links.contains(&(from, to)) || links.contains(&(to, from));
+        match fault.kind {
+            Kind::SteadyDelay if is_either_way => {
+                link.delay = Duration::from_millis((round_trip_ms / 2).into())
             }
+            Kind::Bandwidth if is_either_way => link.bytes_per_second = Some(bytes_per_second),
+            Kind::OneWayConnect => link.blocks_connections = links.contains(&(from, to)),
+            _ => {}
         }
     });
     let until = Instant::now() + fault.duration;

@@ -22,11 +22,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tests::{Program, poll};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// How long a cluster may take to be ready at first, and to be healthy once all faults are over.
+/// How long a cluster may take to be healthy once all faults are over.
 const READY: Duration = Duration::from_secs(60);
 
 /// How long the map may take to come to rest after that: shards and replicas may still be on their way.
@@ -60,20 +61,19 @@ pub async fn run(options: &Options) -> Result<Report> {
     std::fs::create_dir_all(folder).with_context(|| format!("{}", folder.display()))?;
     let binary = folder.join("flotilla");
     std::fs::copy(&options.binary, &binary).with_context(|| format!("{}", options.binary.display()))?;
-    let field = Arc::new(Field::prepare(options, &binary, folder).await?);
+    let field = Arc::new(Field::prepare(options, &binary).await?);
     let kinds = nemesis::possible(&field, &options.kinds);
     let Options { seed, length, nodes, groups, pace, .. } = *options;
     let schedule = Schedule::draw(seed, length, &kinds, nodes, groups, pace);
     describe(&field, options, &kinds, &schedule);
     field.start().await?;
-    await_ready(&field).await?;
     let dead_after = json!({ "dead_after_ms": DEAD_AFTER_MS }).to_string();
     field.admin.change(Method::PUT, "/v1/cluster/nodes", &dead_after).await?;
 
     let history = folder.join("history.jsonl");
     let journal = Journal::begin(&history, field.started())?;
     let (stop, stopped) = watch::channel(false);
-    let agreed = Agreed::begin(&field, (options.agreed, options.seed), &stopped).await?;
+    let agreed = Agreed::begin(&field, options, &stopped).await?;
     let mut working = start_workers(options, &field, &journal, &stopped).await?;
     let faults = async {
         nemesis::run(&field, &schedule).await?;
@@ -131,7 +131,7 @@ fn describe(field: &Field, options: &Options, kinds: &[Kind], schedule: &Schedul
     field.say(&format!("links: {}", field.network_description()));
     let capabilities = &field.capabilities;
     let disks = if capabilities.mounts { "a tmpfs each" } else { "plain folders" };
-    let shim = capabilities.shim.is_some();
+    let shim = capabilities.shim;
     field.say(&format!("disks: {disks}; their errors and wrong clocks by a shim: {shim}"));
     for missing in &capabilities.missing {
         field.say(&format!("not here: {missing}"));
@@ -139,18 +139,6 @@ fn describe(field: &Field, options: &Options, kinds: &[Kind], schedule: &Schedul
     let names: Vec<&str> = kinds.iter().map(|kind| kind.name()).collect();
     field.say(&format!("kinds: {}", names.join(" ")));
     field.say(&format!("schedule of {} faults:\n{schedule}", schedule.faults.len()));
-}
-
-async fn await_ready(field: &Field) -> Result<()> {
-    for id in field.first() {
-        if !field.ready(id, READY).await {
-            bail!(
-                "n{id} is not ready {READY:?} after its start:\n{}",
-                field.hold(id).await.process.log_end()
-            );
-        }
-    }
-    Ok(())
 }
 
 /// Three clients in four are the Rust client's, the others speak plain HTTP.
@@ -169,7 +157,8 @@ async fn start_workers(
         };
         let (keys, journal) = (keys.clone(), journal.clone());
         let seed = options.seed.wrapping_mul(1_000).wrapping_add(process);
-        let worker = Worker { process, caller, reads: options.reads, keys, journal, seed };
+        let worker =
+            Worker { process, caller, reads: options.reads, keys, journal, seed, rest_max: options.rest_max };
         working.spawn(worker.work(stopped.clone()));
     }
     Ok(working)
@@ -197,30 +186,21 @@ async fn flush(journal: &Journal) -> anyhow::Error {
 /// Waits until `flotilla status` says that every group is served.
 async fn await_healthy(field: &Field, binary: &Path) -> Option<Duration> {
     let began = Instant::now();
-    while began.elapsed() < READY {
-        let mut status = tokio::process::Command::new(binary);
+    let status = || async {
+        let mut status = tokio::process::Command::from(Program::at(binary).command());
         status.args(["status", "--nodes", &field.seeds().join(",")]).kill_on_drop(true);
-        if let Ok(output) = status.output().await
-            && output.status.success()
-        {
-            let after = began.elapsed();
-            field.say(&format!("healthy after {after:.1?}:\n{}", String::from_utf8_lossy(&output.stdout)));
-            return Some(after);
-        }
-        tokio::time::sleep(PACE).await;
-    }
-    None
+        status.output().await.ok().filter(|output| output.status.success())
+    };
+    let output = poll(READY, PACE, status).await?;
+    let after = began.elapsed();
+    field.say(&format!("healthy after {after:.1?}:\n{}", String::from_utf8_lossy(&output.stdout)));
+    Some(after)
 }
 
 async fn await_settled(field: &Field) -> Option<Duration> {
     let began = Instant::now();
-    while began.elapsed() < SETTLED {
-        if field.admin.map().await.as_ref().is_some_and(is_settled) {
-            return Some(began.elapsed());
-        }
-        tokio::time::sleep(PACE).await;
-    }
-    None
+    poll(SETTLED, PACE, || async { field.admin.map().await.filter(is_settled) }).await?;
+    Some(began.elapsed())
 }
 
 /// Reads every key that was ever worked on, as processes of their own, into the history.

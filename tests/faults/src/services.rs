@@ -6,10 +6,7 @@
 mod backend;
 mod machine;
 
-use crate::admin::Admin;
-use crate::capabilities::compile;
-use crate::command;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use backend::Backend;
 use client::Client;
 use futures_util::future::BoxFuture;
@@ -19,12 +16,9 @@ use service_model::{Cluster, Fault, Plan, Port, Report, Stream};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
+use tests::run_tool;
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::time::{Instant, sleep};
-
-/// How long the nodes may take to start.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 const PAGE: &str = "<h1>Hello</h1>\n";
 
@@ -60,10 +54,8 @@ struct ProcessCluster {
 
 impl ProcessCluster {
     async fn start(plan: &Plan, binary: &Path, folder: &Path) -> Result<Self> {
-        let shim = compile(folder).context("wrong clocks need a C compiler named cc")?;
-        let machines = Machine::start_all(&plan.initial_offsets_ms, binary, &shim, folder)?;
+        let machines = Machine::start_all(&plan.initial_offsets_ms, binary, folder).await?;
         let addresses: Vec<String> = machines.iter().map(|machine| machine.address(Port::Http)).collect();
-        await_ready(&machines, &Admin::new(addresses.clone())?).await?;
         publish_site(binary, folder, &addresses[0])?;
         std::fs::write(folder.join(EXECUTIONS), "")?;
         let mut clients = Vec::new();
@@ -75,28 +67,13 @@ impl ProcessCluster {
     }
 }
 
-async fn await_ready(machines: &[Machine], admin: &Admin) -> Result<()> {
-    let deadline = Instant::now() + READY_TIMEOUT;
-    for (id, machine) in (1..).zip(machines) {
-        while admin.look(id, "/readyz").await.is_none() {
-            if let Some(exit) = machine.unexpected_exits()?.first() {
-                bail!("{exit}");
-            }
-            if Instant::now() > deadline {
-                bail!("n{id} is not ready {READY_TIMEOUT:?} after its start");
-            }
-            sleep(Duration::from_millis(100)).await;
-        }
-    }
-    Ok(())
-}
-
 fn publish_site(binary: &Path, folder: &Path, address: &str) -> Result<()> {
     let site = folder.join("site");
     std::fs::create_dir_all(&site)?;
     std::fs::write(site.join("index.html"), PAGE)?;
     let (binary, site) = (binary.display().to_string(), site.display().to_string());
-    command::run(&[&binary, "web", "publish", &site, "--nodes", address, "--timeout", "60s"]).map(drop)
+    run_tool(&[&binary, "web", "publish", &site, "--nodes", address, "--timeout", "60s"])?;
+    Ok(())
 }
 
 impl Cluster for ProcessCluster {
@@ -130,12 +107,11 @@ impl Cluster for ProcessCluster {
     }
 
     fn inject(&self, fault: Fault) -> io::Result<()> {
-        let injected = match fault {
+        match fault {
             Fault::SetClock { node, offset_ms } => self.machines[node].set_clock(offset_ms),
             Fault::Pause { node } => self.machines[node].signal("STOP"),
             Fault::Resume { node } => self.machines[node].signal("CONT"),
-        };
-        injected.map_err(io::Error::other)
+        }
     }
 
     fn backend_address(&self) -> Option<String> {

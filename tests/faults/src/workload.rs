@@ -22,9 +22,6 @@ const UNKNOWN_MAX: u32 = 10;
 /// The times that calls are given, in milliseconds.
 const DEADLINES_MS: [u64; 4] = [500, 2_000, 5_000, 10_000];
 
-/// How long a client rests between two calls at most, in milliseconds.
-const REST_MS_MAX: u64 = 40;
-
 /// What the keys of appends begin with: no client replaces or deletes those.
 pub(crate) const LOGS: &str = "log";
 
@@ -110,6 +107,7 @@ pub(crate) struct Worker {
     pub(crate) keys: Keys,
     pub(crate) journal: Journal,
     pub(crate) seed: u64,
+    pub(crate) rest_max: Duration,
 }
 
 impl Worker {
@@ -130,7 +128,7 @@ impl Worker {
                 .await?;
             self.keys.learn(&slot, &event);
             self.journal.complete(self.process, event)?;
-            tokio::time::sleep(Duration::from_millis(chance.random_range(0..=REST_MS_MAX))).await;
+            tokio::time::sleep(self.rest_max.mul_f64(chance.random())).await;
         }
         Ok(())
     }

@@ -2,9 +2,9 @@
 //! dropped where they arrive, by the namespace's own packet filter: silently, as a broken link does, and in
 //! one direction where that is wanted.
 
-use crate::command;
 use anyhow::{Context, Result, bail};
 use std::net::Ipv4Addr;
+use tests::run_tool;
 
 /// Interfaces' names hold fifteen bytes; ours begin so and go on with the process id of their maker.
 const PREFIX: &str = "flt";
@@ -38,16 +38,16 @@ impl Namespaces {
     /// A network for nodes 1 to `nodes`.
     pub(crate) fn make(nodes: u64) -> Result<Self> {
         let run = std::process::id();
-        let taken = command::run(&["ip", "-o", "-4", "addr"])?;
+        let taken = run_tool(&["ip", "-o", "-4", "addr"])?;
         let free = |subnet: &u8| !taken.contains(&format!("10.231.{subnet}."));
         let first = u8::try_from(run % 250).expect("below 250");
         let subnet = (first..250).chain(0..first).find(free).context("no free subnet in 10.231.0.0/16")?;
         // Made before anything is, so that a failure half-way removes what there is.
         let mut made = Self { run, subnet, nodes, netem: false };
         let bridge = made.bridge();
-        command::run(&["ip", "link", "add", &bridge, "type", "bridge"])?;
-        command::run(&["ip", "addr", "add", &format!("10.231.{subnet}.{BRIDGE}/24"), "dev", &bridge])?;
-        command::run(&["ip", "link", "set", &bridge, "up"])?;
+        run_tool(&["ip", "link", "add", &bridge, "type", "bridge"])?;
+        run_tool(&["ip", "addr", "add", &format!("10.231.{subnet}.{BRIDGE}/24"), "dev", &bridge])?;
+        run_tool(&["ip", "link", "set", &bridge, "up"])?;
         for node in 1..=nodes {
             made.join(node)?;
         }
@@ -57,10 +57,10 @@ impl Namespaces {
 
     fn join(&self, node: u64) -> Result<()> {
         let (space, outer) = (self.space(node), self.outer(node));
-        command::run(&["ip", "netns", "add", &space])?;
+        run_tool(&["ip", "netns", "add", &space])?;
         let pair = ["ip", "link", "add", &outer, "type", "veth", "peer", "name", "eth0", "netns", &space];
-        command::run(&pair)?;
-        command::run(&["ip", "link", "set", &outer, "master", &self.bridge(), "up"])?;
+        run_tool(&pair)?;
+        run_tool(&["ip", "link", "set", &outer, "master", &self.bridge(), "up"])?;
         self.within(node, &["ip", "link", "set", "lo", "up"])?;
         self.within(node, &["ip", "addr", "add", &format!("{}/24", self.address(node)), "dev", "eth0"])?;
         self.within(node, &["ip", "link", "set", "eth0", "up"])
@@ -114,7 +114,8 @@ impl Namespaces {
     fn within(&self, node: u64, words: &[&str]) -> Result<()> {
         let wrapper = self.wrapper(node);
         let words: Vec<&str> = wrapper.iter().map(String::as_str).chain(words.iter().copied()).collect();
-        command::run(&words).map(drop)
+        run_tool(&words)?;
+        Ok(())
     }
 
     pub(crate) fn cut(&self, from: u64, to: u64) -> Result<()> {
@@ -161,9 +162,9 @@ impl Drop for Namespaces {
         // Whatever is not there was not made. A pair disappears with one of its ends, an end with its
         // namespace.
         for node in 1..=self.nodes {
-            command::succeeds(&["ip", "link", "del", &self.outer(node)]);
-            command::succeeds(&["ip", "netns", "del", &self.space(node)]);
+            run_tool(&["ip", "link", "del", &self.outer(node)]).ok();
+            run_tool(&["ip", "netns", "del", &self.space(node)]).ok();
         }
-        command::succeeds(&["ip", "link", "del", &self.bridge()]);
+        run_tool(&["ip", "link", "del", &self.bridge()]).ok();
     }
 }

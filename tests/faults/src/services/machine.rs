@@ -1,12 +1,15 @@
 //! One machine: a node with all services, a worker, and the wall clock that both read.
 
-use crate::clock::{Clock, Pace};
-use crate::process::{Launch, Pids, Process};
-use anyhow::Result;
+use anyhow::{Context, Result, bail};
 use service_model::{Port, Violation};
+use std::io;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use tests::Ports;
+use std::time::Duration;
+use tests::{ClockSkew, Member, Ports, Process, Program, Shim};
+
+/// How long a node may take to start.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The indexes of a machine's ports. Those of [`Port::DOORS`] follow.
 const PEER: u16 = 0;
@@ -16,39 +19,53 @@ const FIRST_DOOR: u16 = 3;
 
 /// See the module. Dropping it kills its processes.
 pub(super) struct Machine {
+    id: u64,
     ports: Ports,
-    clock: Clock,
+    shim: Shim,
+    /// The server and the worker.
     processes: Mutex<[Process; 2]>,
 }
 
 impl Machine {
-    /// Starts one machine for each clock offset, and does not wait until they are ready.
-    pub(super) fn start_all(
-        offsets_ms: &[i64],
-        binary: &Path,
-        shim: &Path,
-        folder: &Path,
-    ) -> Result<Vec<Self>> {
-        let ports: Vec<Ports> =
-            offsets_ms.iter().map(|_| Ports::take(FIRST_DOOR + Port::DOORS.len() as u16)).collect();
+    /// Starts one machine for each clock offset, and waits until they are ready.
+    pub(super) async fn start_all(offsets_ms: &[i64], binary: &Path, folder: &Path) -> Result<Vec<Self>> {
+        let ports = offsets_ms.iter().map(|_| Ports::try_take(FIRST_DOOR + Port::DOORS.len() as u16));
+        let ports = ports.collect::<io::Result<Vec<Ports>>>()?;
+        let member =
+            |(id, ports): (u64, &Ports)| Member { id, peer: ports.address(PEER), http: ports.address(HTTP) };
+        let members: Vec<Member> = (1..).zip(&ports).map(member).collect();
         let mut machines = Vec::new();
-        for (index, &offset_ms) in offsets_ms.iter().enumerate() {
-            let id = index as u64 + 1;
-            let path = |suffix: &str| folder.join(format!("n{id}{suffix}"));
-            let clock = Clock::new(path(".time"))?;
-            let environment =
-                vec![("LD_PRELOAD".to_owned(), shim.display().to_string()), clock.environment(Pace::True)?];
-            clock.set_wall_ms(offset_ms)?;
-            let start = |arguments, log| {
-                let (program, environment) = (binary.to_owned(), environment.clone());
-                let launch = Launch { wrapper: Vec::new(), program, arguments, environment };
-                let mut process = Process::new(id, launch, log, Pids::default());
-                process.start().map(|()| process)
-            };
+        for ((member, ports), &offset_ms) in members.iter().zip(ports).zip(offsets_ms) {
+            let name = format!("n{}", member.id);
+            let path = |suffix: &str| folder.join(format!("{name}{suffix}"));
+            let shim = Shim::new(folder, &name).context("wrong clocks need a C compiler named cc")?;
+            shim.set_clocks(ClockSkew::wall(offset_ms))?;
+            let program = Program { environment: shim.environment(), ..Program::at(binary) };
             std::fs::create_dir_all(path("-worker"))?;
-            let server = start(server_arguments(index, &ports, &path("")), path(".log"))?;
-            let worker = start(worker_arguments(&ports, &path("-worker")), path("-worker.log"))?;
-            machines.push(Self { ports: ports[index], clock, processes: Mutex::new([server, worker]) });
+            let mut processes = [
+                Process::new(
+                    program.clone(),
+                    "server",
+                    member.flags(&path(""), settings(&members, ports)),
+                    path(".log"),
+                ),
+                Process::new(
+                    program,
+                    "worker",
+                    worker_flags(&members, &path("-worker")),
+                    path("-worker.log"),
+                ),
+            ];
+            processes.iter_mut().try_for_each(Process::start)?;
+            machines.push(Self { id: member.id, ports, shim, processes: Mutex::new(processes) });
+        }
+        for (machine, member) in machines.iter_mut().zip(&members) {
+            let [server, _] = machine.processes.get_mut().unwrap_or_else(PoisonError::into_inner);
+            server.ready(&member.http, READY_TIMEOUT).await?;
+            // A worker that cannot start is a failure of the harness, and no violation.
+            if let Some(exit) = machine.unexpected_exits()?.first() {
+                bail!("{exit}");
+            }
         }
         Ok(machines)
     }
@@ -57,12 +74,12 @@ impl Machine {
         address(self.ports, port)
     }
 
-    pub(super) fn set_clock(&self, offset_ms: i64) -> Result<()> {
-        self.clock.set_wall_ms(offset_ms)
+    pub(super) fn set_clock(&self, offset_ms: i64) -> io::Result<()> {
+        self.shim.set_clocks(ClockSkew::wall(offset_ms))
     }
 
     /// Sends a signal to the node and the worker.
-    pub(super) fn signal(&self, name: &str) -> Result<()> {
+    pub(super) fn signal(&self, name: &str) -> io::Result<()> {
         self.processes().iter().try_for_each(|process| process.signal(name))
     }
 
@@ -70,8 +87,8 @@ impl Machine {
     pub(super) fn unexpected_exits(&self) -> Result<Vec<Violation>> {
         let mut exits = Vec::new();
         for process in self.processes().iter_mut() {
-            if let Some(status) = process.ended()? {
-                let subject = format!("{} n{}", process.launch.arguments[0], process.node);
+            if let Some(status) = process.try_wait()? {
+                let subject = format!("{} n{}", process.subcommand(), self.id);
                 exits.push(Violation::new(
                     &subject,
                     format!("it ended with {status}:\n{}", process.log_end()),
@@ -91,18 +108,15 @@ fn address(ports: Ports, port: Port) -> String {
     ports.address(listener.map_or(HTTP, |(index, _)| index))
 }
 
-fn server_arguments(index: usize, all: &[Ports], data: &Path) -> Vec<String> {
-    let member = |(id, ports): (u64, &Ports)| format!("{id}={}/{}", ports.address(PEER), ports.address(HTTP));
-    let (members, ports) = ((1..).zip(all).map(member).collect::<Vec<_>>().join(","), all[index]);
+fn settings(members: &[Member], ports: Ports) -> Vec<String> {
     let mut settings = vec![
-        format!("node={}", index + 1),
-        format!("members={members}"),
+        Member::list(members),
         "groups=2".to_owned(),
         // A watch of a prefix costs in proportion to the shards, and services open theirs anew after each pause.
         "shards=16".to_owned(),
-        format!("data={}", data.display()),
-        format!("peer_listen={}", ports.address(PEER)),
-        format!("http_listen={}", ports.address(HTTP)),
+        // The harness turns these off.
+        "services.logs.record_own=true".to_owned(),
+        "services.metrics.record_own=true".to_owned(),
     ];
     let listeners =
         Port::DOORS.into_iter().filter_map(|listener| Some((listener.service()?, address(ports, listener))));
@@ -112,13 +126,10 @@ fn server_arguments(index: usize, all: &[Ports], data: &Path) -> Vec<String> {
             format!("services.{service}.listen={address}"),
         ]);
     }
-    let flags = settings.into_iter().flat_map(|setting| ["--set".to_owned(), setting]);
-    ["server".to_owned()].into_iter().chain(flags).collect()
+    settings
 }
 
-fn worker_arguments(all: &[Ports], folder: &Path) -> Vec<String> {
-    let nodes = all.iter().map(|ports| ports.address(HTTP)).collect::<Vec<_>>().join(",");
-    ["worker", "--nodes", &nodes, "--slots", "3", "--folder", &folder.display().to_string()]
-        .map(str::to_owned)
-        .to_vec()
+fn worker_flags(members: &[Member], folder: &Path) -> Vec<String> {
+    let nodes = Vec::from_iter(members.iter().map(|member| member.http.as_str())).join(",");
+    ["--nodes", &nodes, "--slots", "3", "--folder", &folder.display().to_string()].map(str::to_owned).into()
 }

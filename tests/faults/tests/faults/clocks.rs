@@ -1,21 +1,19 @@
 //! Wrong clocks: alone under the key/value workload, and together with pauses under all services.
 
-mod whole;
-
+use crate::{passes, turn};
 use faults::{Kind, run_services};
 use service_model::Plan;
 use std::time::Duration;
 
 /// How long faults are injected; up to three are active at once.
 const LENGTH: Duration = Duration::from_secs(20);
-const PACE: Duration = Duration::from_secs(1);
 
 /// While wall clocks are set ten seconds or five hours ahead or back and processes run whose clocks are a hundredth fast or
 /// slow, five clients see nothing that a correct store could not have shown, and nothing acknowledged is
 /// lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_clocks_break_nothing() {
-    let report = whole::passes(&[Kind::ClockJump, Kind::ClockDrift], LENGTH, PACE).await;
+    let report = passes(&[Kind::ClockJump, Kind::ClockDrift], LENGTH).await;
     assert_eq!(report.faults().1, 2, "clocks jumped and drifted; for that a C compiler named cc is needed");
 }
 
@@ -27,11 +25,11 @@ const SERVICES_LENGTHS: [Duration; 2] = [Duration::from_secs(26), Duration::from
 /// removed, each lock has one holder, and each message is delivered as promised.
 #[tokio::test(flavor = "multi_thread")]
 async fn services_survive_wrong_clocks_and_pauses() {
-    let folder = tempfile::Builder::new().prefix("flotilla-faults-").tempdir().unwrap();
-    let seed = whole::seed();
+    let (_turn, folder) = turn().await;
+    let seed = tests::printed_seed("services");
     for length in SERVICES_LENGTHS {
         let plan = Plan::generate(seed, 3, length);
-        println!("{}={seed}\n{plan}", whole::VARIABLE);
+        println!("{plan}");
         let own_folder = folder.path().join(format!("{length:?}"));
         let report = run_services(&plan, tests::binary(), &own_folder).await.expect("the harness works");
         println!("{report}");
@@ -42,5 +40,5 @@ async fn services_survive_wrong_clocks_and_pauses() {
             break;
         }
     }
-    panic!("{}={seed}: logs and data are in {}", whole::VARIABLE, folder.keep().display());
+    panic!("logs and data are in {}", folder.keep().display());
 }

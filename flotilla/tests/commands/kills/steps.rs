@@ -1,6 +1,6 @@
 //! The steps of a move, and a kill at each.
 
-use crate::cluster::{MovingShard, Victim};
+use super::cluster::{MovingShard, Victim};
 use kvserver::moves::failpoint::Failpoint;
 
 /// The steps of a move up to the word that its shard is frozen.
@@ -39,10 +39,8 @@ const RETURNING: [Failpoint; 6] = [
 
 /// The victims at each of `steps`, one after the other.
 fn kills(steps: &[Failpoint]) -> Vec<(Failpoint, Victim)> {
-    match std::env::var_os("FLOTILLA_FULL_ROUNDS") {
-        Some(_) => steps.iter().flat_map(|point| Victim::LEADERS.map(|victim| (*point, victim))).collect(),
-        None => steps.iter().map(|point| (*point, Victim::Held)).collect(),
-    }
+    let victims = tests::rounds(&Victim::LEADERS[..], &[Victim::Held]);
+    steps.iter().flat_map(|point| victims.iter().map(|victim| (*point, *victim))).collect()
 }
 
 async fn arrives_over_kills(steps: &[Failpoint]) {

@@ -6,7 +6,7 @@ use tests::Fault;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes ten minutes of all CPUs, and needs root, iproute2 and iptables"]
 async fn slow_nodes_cause_no_elections() {
-    let folder = tempfile::Builder::new().prefix("flotilla-faults-").tempdir().unwrap();
+    let (_turn, folder) = crate::turn().await;
     let length = Fault::test_duration(600);
     let counts = faults::count_elections(tests::binary(), folder.path(), length).await.unwrap();
     println!("in {length:?}: {counts:?}");

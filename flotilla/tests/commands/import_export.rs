@@ -1,15 +1,15 @@
 //! What `kv import` and `kv export` do when their surroundings fail them: closed pipes, input that never ends, signals.
-//! Against one real node, started for the file's tests together.
 
 mod files;
 mod node;
 
-use node::{BINARY, Node, run};
+use crate::flotilla;
+use node::Node;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
+use tests::{Run, signal};
 
 /// The pipe's end for a process whose reader has gone away.
 fn closed_pipe() -> Stdio {
@@ -19,11 +19,11 @@ fn closed_pipe() -> Stdio {
 }
 
 /// A closed stdout hides the summary of an import, never its failure; a clean import stays a success.
-#[test]
-fn closed_stdout_hides_no_failure() {
-    let node = Node::start();
-    fs::write(node.folder.path().join("bad"), "a\t1\nno tab\n").expect("written");
-    fs::write(node.folder.path().join("good"), "a\t1\n").expect("written");
+#[tokio::test]
+async fn closed_stdout_hides_no_failure() {
+    let node = Node::start().await;
+    node.write("bad", "a\t1\nno tab\n");
+    node.write("good", "a\t1\n");
     for (file, expected) in [("bad", 1), ("good", 0)] {
         let mut import = node.kv(&["import", "--format", "tsv", file]);
         let status = import.stdout(closed_pipe()).stderr(Stdio::null()).status().expect("started");
@@ -32,9 +32,9 @@ fn closed_stdout_hides_no_failure() {
 }
 
 /// An import that gave up does not wait for the rest of its input.
-#[test]
-fn given_up_import_awaits_no_input() {
-    let node = Node::start();
+#[tokio::test]
+async fn given_up_import_awaits_no_input() {
+    let node = Node::start().await;
     let mut import = node.kv(&["import", "--format", "tsv", "-"]);
     import.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut import = import.spawn().expect("started");
@@ -49,71 +49,68 @@ fn given_up_import_awaits_no_input() {
 }
 
 /// Lines come back through stdout, without the empty ones, of equal ones the last, and each with a line break.
-#[test]
-fn lines_go_in_and_out() {
-    let node = Node::start();
-    fs::write(node.folder.path().join("lines"), "b\n\na\nb\nc").expect("written");
-    let (code, stdout, stderr) = run(&mut node.kv(&["import", "--format", "lines", "lines"]));
-    assert_eq!(code, Some(0), "{stderr}");
-    assert_eq!(stdout, "4 lines confirmed: 3 keys created, 1 replaced, 1 empty lines skipped\n");
-    let (code, stdout, stderr) = run(&mut node.kv(&["export", "--format", "lines", "-"]));
-    assert_eq!((code, &*stdout, &*stderr), (Some(0), "a\nb\nc\n", ""));
-    let (code, _, stderr) = run(&mut node.kv(&["export", "--format", "lines", "/dev/stderr"]));
-    assert_eq!(code, Some(2), "a pipe is no target: {stderr}");
+#[tokio::test]
+async fn lines_go_in_and_out() {
+    let node = Node::start().await;
+    node.write("lines", "b\n\na\nb\nc");
+    let summary = node.said(&["import", "--format", "lines", "lines"]);
+    assert_eq!(summary, "4 lines confirmed: 3 keys created, 1 replaced, 1 empty lines skipped\n");
+    assert_eq!(node.said(&["export", "--format", "lines", "-"]), "a\nb\nc\n");
+    // A pipe is no target.
+    node.refused(2, &["export", "--format", "lines", "/dev/stderr"]);
 }
 
 /// Without `--format`, the file's extension or first line decides the format; if neither does, the error lists the formats.
-#[test]
-fn formats_are_told_by_endings() {
-    let node = Node::start();
-    fs::write(node.folder.path().join("keys.TSV"), "a\t1\n").expect("written");
-    fs::write(node.folder.path().join("keys.txt"), "b\t2\n").expect("written");
-    fs::write(node.folder.path().join("words.txt"), "hello\n").expect("written");
+#[tokio::test]
+async fn formats_are_told_by_endings() {
+    let node = Node::start().await;
+    node.write("keys.TSV", "a\t1\n");
+    node.write("keys.txt", "b\t2\n");
+    node.write("words.txt", "hello\n");
     node.said(&["import", "keys.TSV"]);
     node.said(&["import", "keys.txt"]);
-    let (code, _, stderr) = run(&mut node.kv(&["import", "words.txt"]));
-    assert_eq!(code, Some(1), "{stderr}");
+    let stderr = node.refused(1, &["import", "words.txt"]);
     for part in ["no --format was given", "formats are lines, tsv, csv and jsonl", "nothing was written"] {
         assert!(stderr.contains(part), "should say \"{part}\": {stderr}");
     }
-    let (code, _, stderr) = run(&mut node.kv(&["import", "--format", "jsonl", "words.txt"]));
-    assert!(code == Some(1) && stderr.contains("line 1: line is not {\"key\""), "{stderr}");
+    let stderr = node.refused(1, &["import", "--format", "jsonl", "words.txt"]);
+    assert!(stderr.contains("line 1: line is not {\"key\""), "{stderr}");
     assert_eq!(node.said(&["scan"]), "a\t1\nb\t2\n");
     for (file, first) in [("out.CSV", "key,value"), ("out.tsv", "a\t1"), ("out", "{\"key\":\"a\"")] {
         node.said(&["export", file]);
         let exported = fs::read_to_string(node.folder.path().join(file)).expect("it was written");
         assert!(exported.starts_with(first), "{exported}");
     }
-    let (code, _, stderr) = run(&mut node.kv(&["export", "out.txt"]));
-    assert!(code == Some(2) && stderr.contains(".csv, .tsv and .jsonl"), "{stderr}");
+    let stderr = node.refused(2, &["export", "out.txt"]);
+    assert!(stderr.contains(".csv, .tsv and .jsonl"), "{stderr}");
     node.said(&["export", "out.txt", "--format", "tsv"]);
 }
 
 /// Ctrl-C during an export leaves the earlier file and nothing beside it, and says so.
-#[test]
-fn interrupted_export_leaves_nothing() {
-    let node = Node::start();
+#[tokio::test]
+async fn interrupted_export_leaves_nothing() {
+    let node = Node::start().await;
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("a bound address").to_string();
-    let cluster = node.cluster().replace(&node.address, &address);
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let place = folder.path().join("exported");
-    fs::write(&place, "earlier").expect("written");
-    let export = Command::new(BINARY)
+    let real = &node.cluster.nodes()[0];
+    let cluster =
+        real.get_json("/v1/cluster").await.expect("it answers").to_string().replace(real.http(), &address);
+    node.write("exported", "earlier");
+    let place = node.folder.path().join("exported");
+    let export = flotilla()
+        .command()
         .args(["kv", "--nodes", &address, "--timeout", "10s", "export"])
         .arg(&place)
         .stderr(Stdio::piped())
         .spawn()
         .expect("the binary can be started");
     let unanswered = answer_only_cluster(&listener, &cluster);
-    let kill = Command::new("kill").args(["-INT", &export.id().to_string()]).status();
-    assert!(kill.expect("kill can be started").success());
-    let output = export.wait_with_output().expect("the export ends");
+    signal(&export, "INT").expect("it runs");
+    let Run { status, stderr, .. } = export.wait_with_output().expect("the export ends").into();
     drop(unanswered);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(130), "{stderr}");
+    assert_eq!(status.code(), Some(130), "{stderr}");
     assert!(stderr.contains("nothing was written"), "{stderr}");
-    assert_eq!(files(folder.path()), 1);
+    assert_eq!(fs::read_dir(node.folder.path()).expect("it can be listed").count(), 1);
     assert_eq!(fs::read(&place).expect("still there"), b"earlier");
 }
 
@@ -138,8 +135,4 @@ fn answer_only_cluster(listener: &TcpListener, cluster: &str) -> TcpStream {
         );
         stream.write_all((head + cluster).as_bytes()).expect("the export reads");
     }
-}
-
-fn files(folder: &Path) -> usize {
-    fs::read_dir(folder).expect("the folder can be listed").count()
 }

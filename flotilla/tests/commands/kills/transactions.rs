@@ -1,10 +1,8 @@
 //! Transactions whose coordinator dies.
 
-use crate::gate::Gate;
+use super::gate::Gate;
 use kvserver::moves::failpoint::Failpoint;
 use tokio::time::Instant;
-
-const NODES: [u64; 3] = [1, 2, 3];
 
 /// The steps, and whether the transaction has taken effect by then.
 const STEPS: [(Failpoint, bool); 3] = [
@@ -29,8 +27,8 @@ fn keys_apart(map: &client::ClusterTopology) -> ([String; 2], u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_end_without_their_coordinator() {
     let gates = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = crate::cluster::start(gates.path()).await;
-    let client = crate::clients::connect(&cluster).await;
+    let mut cluster = super::cluster::start(gates.path()).await;
+    let client = cluster.connect().await;
     let map = client.cluster().await.expect("a cluster that is ready");
     let ([one, other], decider) = keys_apart(&map);
     client.transaction().put(&one, "0").put(&other, "0").commit().await.expect("a cluster that is ready");
@@ -39,7 +37,7 @@ async fn transactions_end_without_their_coordinator() {
         let value = round.to_string();
         let writing = client.transaction().put(&one, &value).put(&other, &value);
         let writing = tokio::spawn(writing.commit());
-        let held = gate.reached(&NODES).await;
+        let held = gate.reached().await;
         cluster.node(held).kill().await;
         gate.open(held);
         let began = Instant::now();

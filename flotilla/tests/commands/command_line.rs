@@ -1,25 +1,20 @@
-//! What the binary says about itself, without any cluster. That this package has an integration test also makes
-//! `cargo test` build the binary that the package `tests` starts.
+//! What the binary says about itself, without any cluster.
 
+use crate::{run, stdout};
 use std::ffi::OsStr;
 use std::net::TcpListener;
 use std::os::unix::ffi::OsStrExt;
-use std::process::{Command, Output};
+use tests::{Ports, Run};
 
-fn flotilla(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_flotilla")).args(args).output().expect("the binary can be started")
-}
-
-fn stdout(output: &Output) -> String {
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8(output.stdout.clone()).expect("text")
+fn flotilla(args: &[&str]) -> Run {
+    run(crate::flotilla().command().args(args))
 }
 
 /// The version is the package's.
 #[test]
 fn version() {
     assert_eq!(
-        stdout(&flotilla(&["--version"])),
+        stdout(flotilla(&["--version"])),
         format!("flotilla {} ({})\n", env!("CARGO_PKG_VERSION"), env!("BUILD_COMMIT"))
     );
 }
@@ -28,22 +23,19 @@ fn version() {
 #[test]
 fn variables_are_not_repeated() {
     let token = OsStr::from_bytes(b"fl_ci_secret\xff");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_flotilla"));
-    let refused =
-        command.arg("status").env("FLOTILLA_TOKEN", token).output().expect("the binary can be started");
-    let stderr = String::from_utf8_lossy(&refused.stderr);
+    let stderr = run(crate::flotilla().command().arg("status").env("FLOTILLA_TOKEN", token)).stderr;
     assert!(stderr.contains("FLOTILLA_TOKEN is not UTF-8") && !stderr.contains("secret"), "{stderr}");
 }
 
 /// The help leads from nothing to a first key, and each command's help has examples and its exit codes.
 #[test]
 fn help_has_examples_and_exit_codes() {
-    let help = stdout(&flotilla(&["--help"]));
+    let help = stdout(flotilla(&["--help"]));
     for step in ["flotilla dev", "flotilla kv put", "curl http", "flotilla status", "FLOTILLA_LOG"] {
         assert!(help.contains(step), "{help}");
     }
     for command in ["dev", "server", "status"] {
-        let help = stdout(&flotilla(&[command, "--help"]));
+        let help = stdout(flotilla(&[command, "--help"]));
         assert!(help.contains("Examples:") && help.contains("Exit codes:"), "{help}");
     }
     for command in [
@@ -63,7 +55,7 @@ fn help_has_examples_and_exit_codes() {
         &["file", "ls"],
         &["sample"],
     ] {
-        let help = stdout(&flotilla(&[command, &["--help"]].concat()));
+        let help = stdout(flotilla(&[command, &["--help"]].concat()));
         assert!(help.contains("Exit codes:"), "{help}");
     }
 }
@@ -72,7 +64,7 @@ fn help_has_examples_and_exit_codes() {
 #[test]
 fn help_groups_the_commands() {
     for flag in ["--help", "-h", "help"] {
-        let help = stdout(&flotilla(&[flag]));
+        let help = stdout(flotilla(&[flag]));
         for (heading, command) in [
             ("Getting started", "dev"),
             ("Cluster", "server"),
@@ -97,8 +89,8 @@ fn help_groups_the_commands() {
 /// whatever its timeout.
 #[test]
 fn commands_fail_fast_if_all_connections_are_refused() {
-    let closed = [0, 1].map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    let closed = closed.map(|listener| listener.local_addr().expect("a bound address").to_string());
+    let ports = Ports::take(2);
+    let closed = [0, 1].map(|index| ports.address(index));
     let nodes = closed.join(",");
     for command in [
         &["kv", "get", "k", "--timeout", "5m"][..],
@@ -110,9 +102,8 @@ fn commands_fail_fast_if_all_connections_are_refused() {
         &["file", "ls", "--timeout", "5m"],
         &["bench", "load"],
     ] {
-        let refused = flotilla(&[command, &["--nodes", &nodes]].concat());
-        let stderr = String::from_utf8_lossy(&refused.stderr);
-        assert_eq!((refused.status.code(), refused.stdout.len()), (Some(1), 0), "{command:?}: {stderr}");
+        let Run { status, stdout, stderr } = flotilla(&[command, &["--nodes", &nodes]].concat());
+        assert_eq!((status.code(), stdout.len()), (Some(1), 0), "{command:?}: {stderr}");
         assert_eq!(stderr.lines().count(), 1, "{command:?}: {stderr}");
         for part in [&closed[0], &closed[1], "Connection refused", "FLOTILLA_NODES"] {
             assert!(stderr.contains(part), "{command:?} should say \"{part}\": {stderr}");
@@ -129,9 +120,8 @@ fn silent_nodes_are_named() {
         (&["kv", "get", "k", "--timeout", "4s"][..], "no node has answered yet, goes on asking for"),
         (&["node", "list", "--timeout", "1s"], "has not answered yet, waiting up to 1 s"),
     ] {
-        let ended = flotilla(&[command, &["--nodes", &node]].concat());
-        let stderr = String::from_utf8_lossy(&ended.stderr);
-        assert_eq!(ended.status.code(), Some(1), "{command:?}: {stderr}");
+        let Run { status, stderr, .. } = flotilla(&[command, &["--nodes", &node]].concat());
+        assert_eq!(status.code(), Some(1), "{command:?}: {stderr}");
         let has_notice =
             stderr.lines().next().is_some_and(|line| line.contains(notice) && line.contains(&node));
         assert!(has_notice && stderr.lines().count() == 2, "{command:?}: {stderr}");
@@ -141,17 +131,15 @@ fn silent_nodes_are_named() {
 /// A joining node names its seeds; while none responds, it reports why at once and then periodically, until it gives up.
 #[test]
 fn silent_seeds_are_named() {
-    let closed = [0, 1, 2, 3].map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-    let [one, other, peer, http] =
-        closed.map(|listener| listener.local_addr().expect("a bound address").to_string());
+    let ports = Ports::take(4);
+    let [one, other, peer, http] = [0, 1, 2, 3].map(|index| ports.address(index));
     let data = tempfile::tempdir().expect("a temporary directory");
     let path = data.path().to_str().expect("an ASCII path");
     let listen = ["--peer-listen", &peer, "--http-listen", &http];
     let seeds = format!("{one},{other}");
     let joins = [&["server", "--node", "4", "--data", path, "--join", &seeds][..], &listen].concat();
-    let ended = flotilla(&joins);
-    let stderr = String::from_utf8_lossy(&ended.stderr);
-    assert_eq!(ended.status.code(), Some(1), "{stderr}");
+    let Run { status, stderr, .. } = flotilla(&joins);
+    assert_eq!(status.code(), Some(1), "{stderr}");
     let lines: Vec<&str> = stderr.lines().collect();
     assert!(
         [http.as_str(), &peer, path].iter().all(|part| lines[0].contains(part)),
@@ -183,9 +171,8 @@ fn senseless_values_are_refused() {
         (&["kv", "get", "k", "--timeout", "6m"], "--timeout"),
         (&["shard", "map", "--timeout", "fast"], "expected a number with ms, s or m"),
     ] {
-        let refused = flotilla(command);
-        let stderr = String::from_utf8_lossy(&refused.stderr);
-        assert_eq!(refused.status.code(), Some(2), "{command:?}: {stderr}");
+        let Run { status, stderr, .. } = flotilla(command);
+        assert_eq!(status.code(), Some(2), "{command:?}: {stderr}");
         assert!(stderr.contains(reason) && !stderr.contains("dead_after_ms"), "{command:?}: {stderr}");
     }
 }
@@ -196,32 +183,23 @@ fn dev_rejects_an_unrelated_directory() {
     let data = tempfile::tempdir().expect("a temporary directory");
     std::fs::write(data.path().join("letters.txt"), "x").expect("written");
     let path = data.path().to_str().expect("an ASCII path");
-    // Ports are looked at first, and others may take one at any time.
-    for _ in 0..20 {
-        let free = TcpListener::bind("127.0.0.1:0").expect("a free port").local_addr().expect("bound").port();
-        let port = free.min(65_000).to_string();
-        let refused = flotilla(&["dev", "--nodes", "1", "--port", &port, "--data", path]);
-        let stderr = String::from_utf8_lossy(&refused.stderr);
-        if stderr.contains("Address already in use") {
-            continue;
-        }
-        assert_eq!(refused.status.code(), Some(2), "{stderr}");
-        assert!(stderr.contains("was not made by flotilla dev"), "{stderr}");
-        return;
-    }
-    panic!("no two free ports in a row in 20 attempts");
+    // It checks its ports first.
+    let port = Ports::take(Ports::DEV_CLUSTER).port(0).to_string();
+    let Run { status, stderr, .. } = flotilla(&["dev", "--nodes", "1", "--port", &port, "--data", path]);
+    assert_eq!(status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("was not made by flotilla dev"), "{stderr}");
 }
 
 /// The binary accepts its own sample configuration, as far as it can be checked without starting.
 #[test]
 fn sample_config_is_accepted() {
-    let sample = stdout(&flotilla(&["server", "--sample-config"]));
+    let sample = stdout(flotilla(&["server", "--sample-config"]));
     let file = tempfile::NamedTempFile::new().expect("a temporary file");
     // The one wrong thing in it, found last, shows that everything before was taken.
     std::fs::write(file.path(), sample.replace("node = 1", "node = 0")).expect("written");
-    let refused = flotilla(&["server", "--config", file.path().to_str().expect("an ASCII path")]);
-    let stderr = String::from_utf8_lossy(&refused.stderr);
-    assert_eq!(refused.status.code(), Some(2), "{stderr}");
+    let Run { status, stderr, .. } =
+        flotilla(&["server", "--config", file.path().to_str().expect("an ASCII path")]);
+    assert_eq!(status.code(), Some(2), "{stderr}");
     assert!(stderr.contains("node must be at least 1"), "{stderr}");
 }
 
@@ -233,7 +211,8 @@ fn closed_stderr_is_survived() {
     let address = taken.local_addr().expect("a bound address").to_string();
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
-    let status = Command::new(env!("CARGO_BIN_EXE_flotilla"))
+    let status = crate::flotilla()
+        .command()
         .args(["server", "--peer-listen", &address, "--http-listen", &address, "--data"])
         .arg(data.path())
         // The log says that this is no setting, before the node finds its port taken.

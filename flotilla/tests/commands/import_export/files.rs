@@ -1,9 +1,11 @@
 //! Files as editors and spreadsheets save them: equal content gives equal keys, ambiguous input is rejected, and an
 //! interrupted import resumes.
 
-use crate::node::{Node, run};
+use super::node::Node;
+use crate::run;
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::{Child, Stdio};
+use tests::{Run, eventually, signal};
 
 /// `text` in UTF-16 with its byte-order mark, in the order that `bytes` gives.
 fn utf_16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
@@ -11,9 +13,9 @@ fn utf_16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
 }
 
 /// One table gives the same keys and values whichever program saved it.
-#[test]
-fn the_same_content_gives_the_same_keys() {
-    let node = Node::start();
+#[tokio::test]
+async fn the_same_content_gives_the_same_keys() {
+    let node = Node::start().await;
     let windows_1252 = |text: &str| text.chars().map(|it| it as u8).collect::<Vec<u8>>();
     let files: Vec<(&str, Vec<u8>, &[&str])> = vec![
         ("plain.csv", "town,Zürich\nrate,\"1,5\"\n".into(), &[]),
@@ -39,7 +41,7 @@ fn the_same_content_gives_the_same_keys() {
         ),
     ];
     for (name, content, options) in files {
-        fs::write(node.folder.path().join(name), content).expect("written");
+        node.write(name, content);
         let summary = node.said(&[&["import", name], options].concat());
         assert!(summary.starts_with("2 lines confirmed: 2 keys created"), "{name}: {summary}");
         assert_eq!(node.said(&["scan"]), "rate\t1,5\ntown\tZürich\n", "{name}");
@@ -49,9 +51,9 @@ fn the_same_content_gives_the_same_keys() {
 }
 
 /// Ambiguous or non-text input is rejected, with cause and remedy, before any write.
-#[test]
-fn what_is_ambiguous_is_refused() {
-    let node = Node::start();
+#[tokio::test]
+async fn what_is_ambiguous_is_refused() {
+    let node = Node::start().await;
     let files: [(&str, &[u8], &str); 12] = [
         (
             "latin.csv",
@@ -71,25 +73,24 @@ fn what_is_ambiguous_is_refused() {
         ("array.jsonl", b"[\n{\"key\":\"a\",\"value\":\"1\"}]\n", "jq -c"),
     ];
     for (name, content, cause) in files {
-        fs::write(node.folder.path().join(name), content).expect("written");
-        let (code, _, stderr) = run(&mut node.kv(&["import", name]));
-        assert_eq!(code, Some(1), "{name}: {stderr}");
+        node.write(name, content);
+        let stderr = node.refused(1, &["import", name]);
         assert!(stderr.contains(cause) && stderr.contains("nothing was written"), "{name}: {stderr}");
     }
-    fs::write(node.folder.path().join("words"), "apple \npear \n").expect("written");
-    let (code, _, stderr) = run(&mut node.kv(&["import", "--format", "lines", "words"]));
-    assert!(code == Some(1) && stderr.contains("--spaces trim"), "{stderr}");
-    let (code, _, stderr) = run(&mut node.kv(&["import", "."]));
-    assert!(code == Some(2) && stderr.contains("folder"), "{stderr}");
+    node.write("words", "apple \npear \n");
+    let stderr = node.refused(1, &["import", "--format", "lines", "words"]);
+    assert!(stderr.contains("--spaces trim"), "{stderr}");
+    let stderr = node.refused(2, &["import", "."]);
+    assert!(stderr.contains("folder"), "{stderr}");
     assert_eq!(node.said(&["scan"]), "");
 }
 
 /// Of several lines with one key the last one wins, however many are on their way at once.
-#[test]
-fn the_last_line_wins() {
-    let node = Node::start();
+#[tokio::test]
+async fn the_last_line_wins() {
+    let node = Node::start().await;
     let lines: String = (1..=2000).map(|number| format!("k{},{number}\n", number % 7)).collect();
-    fs::write(node.folder.path().join("same.csv"), lines).expect("written");
+    node.write("same.csv", lines);
     node.said(&["import", "same.csv", "--no-header"]);
     let expected = "k0\t1995\nk1\t1996\nk2\t1997\nk3\t1998\nk4\t1999\nk5\t2000\nk6\t1994\n";
     assert_eq!(node.said(&["scan"]), expected);
@@ -97,9 +98,9 @@ fn the_last_line_wins() {
 
 /// An export in any format comes back as it was, formulas and quotes included; where the format cannot hold a value, the
 /// refusal names one that can, and leaves no file.
-#[test]
-fn exports_come_back() {
-    let node = Node::start();
+#[tokio::test]
+async fn exports_come_back() {
+    let node = Node::start().await;
     let pairs =
         [("=1+2", "@x"), ("'=1", "-12.5"), ("a", "\"json\""), ("b", " two\r\nlines,\t; "), ("key", "value")];
     for (key, value) in pairs {
@@ -108,59 +109,57 @@ fn exports_come_back() {
     let scanned = node.said(&["scan"]);
     for file in ["all.csv", "all.jsonl"] {
         node.said(&["export", file]);
-        let other = Node::start();
+        let other = Node::start().await;
         let file = node.folder.path().join(file);
         other.said(&["import", file.to_str().expect("an ASCII path")]);
         assert_eq!(other.said(&["scan"]), scanned, "{}", file.display());
     }
-    let (code, _, stderr) = run(&mut node.kv(&["export", "all.tsv"]));
-    assert!(
-        code == Some(1) && stderr.contains("names of columns, use --format jsonl or --raw: key"),
-        "{stderr}"
-    );
+    let stderr = node.refused(1, &["export", "all.tsv"]);
+    assert!(stderr.contains("names of columns, use --format jsonl or --raw: key"), "{stderr}");
     let left = fs::read_dir(node.folder.path()).expect("it can be listed").count();
-    assert_eq!(left, 3, "the node's data and two exports");
+    assert_eq!(left, 2, "two exports");
+}
+
+/// The size of an import that is still under way when a test interrupts it.
+const LINES: usize = 20_000;
+
+/// Starts an import of `many.tsv`, one line at a time, and waits until it has written some.
+async fn begin_long_import(node: &Node, options: &[&str]) -> Child {
+    node.write("many.tsv", String::from_iter((1..=LINES).map(|number| format!("k{number}\t{number}\n"))));
+    let mut import = node.kv(&["import", "many.tsv", "--concurrency", "1"]);
+    let import = import.args(options).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
+    eventually("k20 is imported", async || run(&mut node.kv(&["get", "k20"])).status.success().then_some(()))
+        .await;
+    import
 }
 
 /// Ctrl-C ends an import with the line to resume from, and an import from that line completes it.
-#[test]
-fn interrupted_import_goes_on() {
-    const LINES: usize = 20_000;
-    let node = Node::start();
-    let lines: String = (1..=LINES).map(|number| format!("k{number}\t{number}\n")).collect();
-    fs::write(node.folder.path().join("many.tsv"), lines).expect("written");
-    let mut import = node.kv(&["import", "many.tsv", "--concurrency", "1", "--output", "json"]);
-    let import = import.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("started");
-    while run(&mut node.kv(&["get", "k20"])).0 != Some(0) {}
+#[tokio::test]
+async fn interrupted_import_goes_on() {
+    let node = Node::start().await;
+    let import = begin_long_import(&node, &["--output", "json"]).await;
     // `timeout` passes it on.
-    let kill = Command::new("kill").args(["-INT", &import.id().to_string()]).status();
-    assert!(kill.expect("kill can be started").success());
-    let output = import.wait_with_output().expect("the import ends");
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    let summary: serde_json::Value = serde_json::from_slice(&output.stdout).expect("a summary");
+    signal(&import, "INT").expect("it runs");
+    let Run { stdout, stderr, .. } = import.wait_with_output().expect("the import ends").into();
+    let summary: serde_json::Value = serde_json::from_slice(&stdout).expect("a summary");
     let from_line = summary["from_line"].as_u64().expect("a line to go on from").to_string();
     assert!(stderr.contains(&format!("ended by SIGINT; all lines before line {from_line}")), "{stderr}");
     let summary = node.said(&["import", "many.tsv", "--from-line", &from_line]);
     let rest = LINES + 1 - from_line.parse::<usize>().expect("a number");
     assert!(summary.starts_with(&format!("{rest} lines confirmed")), "{summary}");
     assert_eq!(node.said(&["scan", "--keys-only"]).lines().count(), LINES);
-    let (code, _, stderr) = run(&mut node.kv(&["import", "many.tsv", "--from-line", "20002"]));
-    assert!(code == Some(1) && stderr.contains("ends before line 20002"), "{stderr}");
+    let stderr = node.refused(1, &["import", "many.tsv", "--from-line", "20002"]);
+    assert!(stderr.contains("ends before line 20002"), "{stderr}");
 }
 
 /// An import that loses its cluster stops instead of trying every line, and names the line to resume from.
-#[test]
-fn import_without_its_cluster_gives_up() {
-    let mut node = Node::start();
-    let lines: String = (1..=20_000).map(|number| format!("k{number}\t{number}\n")).collect();
-    fs::write(node.folder.path().join("many.tsv"), lines).expect("written");
-    let mut import = node.kv(&["import", "many.tsv", "--concurrency", "1", "--timeout", "1s"]);
-    let import = import.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("started");
-    while run(&mut node.kv(&["get", "k20"])).0 != Some(0) {}
-    node.kill();
-    let output = import.wait_with_output().expect("the import ends");
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(matches!(output.status.code(), Some(1 | 5)), "{stderr}");
+#[tokio::test]
+async fn import_without_its_cluster_gives_up() {
+    let mut node = Node::start().await;
+    let import = begin_long_import(&node, &["--timeout", "1s"]).await;
+    node.cluster.node(1).kill().await;
+    let Run { status, stderr, .. } = import.wait_with_output().expect("the import ends").into();
+    assert!(matches!(status.code(), Some(1 | 5)), "{stderr}");
     assert!(
         stderr.contains("1 failed, the rest was not tried") && stderr.contains("--from-line"),
         "{stderr}"

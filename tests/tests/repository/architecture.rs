@@ -1,13 +1,11 @@
 //! The structure of the workspace: which crate may depend on which, which may use what only tests should have, and that the files
 //! of a crate use each other without cycles.
 
-#[path = "architecture/circles.rs"]
 mod circles;
-#[path = "architecture/modules.rs"]
 mod modules;
-#[path = "architecture/source.rs"]
 mod source;
 
+use crate::{read, root};
 use circles::Circle;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -125,10 +123,9 @@ fn files_have_no_dependency_cycles() {
 
 /// The top-level folder of each of our crates.
 fn folders() -> BTreeMap<String, String> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this crate is in the workspace");
     let of = |package: &Value| {
         let manifest = Path::new(package["manifest_path"].as_str().expect("packages have manifests"));
-        let folder = manifest.strip_prefix(root).ok().and_then(|path| path.iter().next());
+        let folder = manifest.strip_prefix(root()).ok().and_then(|path| path.iter().next());
         let folder = folder.expect("a crate is in a folder of the workspace").to_string_lossy();
         (package["name"].as_str().expect("packages have names").to_owned(), folder.into_owned())
     };
@@ -231,7 +228,7 @@ fn only_the_simulator_enables_mutations() {
         }
     }
     assert_eq!(offered_by, BTreeSet::from(["kvserver".to_owned(), "raftstore".to_owned()]));
-    let main = include_str!("../../flotilla/src/main.rs");
+    let main = read("flotilla/src/main.rs");
     assert!(
         main.contains("assert!(!raftstore::mutation::COMPILED || cfg!(debug_assertions)"),
         "the binary's word"
@@ -261,7 +258,7 @@ fn failpoints_are_for_tests_alone() {
 /// The diagram in the architecture guide shows every top-level folder that holds a crate.
 #[test]
 fn the_guide_shows_every_layer() {
-    let guide = read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/architecture/README.md"));
+    let guide = read("docs/architecture/README.md");
     let (_, crates) = guide.split_once("## Crates").expect("the guide has a section on crates");
     for folder in folders().values() {
         assert!(crates.contains(folder), "the guide's diagram lacks {folder}");
@@ -280,10 +277,6 @@ fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
     paths.flat_map(inside).filter(|path| path.to_string_lossy().ends_with(ending)).collect()
 }
 
-fn read(path: &Path) -> String {
-    std::fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
-
 /// The link anchor of a heading.
 fn anchor(heading: &str) -> String {
     let kept = heading.to_lowercase().replace(' ', "-");
@@ -293,9 +286,9 @@ fn anchor(heading: &str) -> String {
 /// Every link in the manual points to an existing file and heading.
 #[test]
 fn pages_link_to_what_is_there() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let root = root();
     let mut pages = files(&root.join("docs"), ".md");
-    pages.extend(files(&root, "/README.md").into_iter().filter(|page| !page.starts_with(root.join("docs"))));
+    pages.extend(files(root, "/README.md").into_iter().filter(|page| !page.starts_with(root.join("docs"))));
     pages.push(root.join("CONTRIBUTING.md"));
     let mut links = 0;
     for page in &pages {
@@ -321,14 +314,14 @@ fn pages_link_to_what_is_there() {
 /// Each function on the guide's walk through a put is in the file that its link names.
 #[test]
 fn the_walk_through_a_put_names_real_functions() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/architecture");
-    let guide = read(&folder.join("README.md"));
+    let folder = root().join("docs/architecture");
+    let guide = read(folder.join("README.md"));
     let walk =
         guide.split("\n## ").find(|section| section.starts_with("One put")).expect("the guide has the walk");
     let links = Vec::from_iter(walk.split("[`").filter_map(|rest| rest.split(')').next()?.split_once("`](")));
     assert!(links.len() > 10, "only {} links were found", links.len());
     for (function, file) in links {
-        let source = read(&folder.join(file));
+        let source = read(folder.join(file));
         assert!(
             ['(', '<'].iter().any(|next| source.contains(&format!("fn {function}{next}"))),
             "{file} lacks {function}"
@@ -339,9 +332,8 @@ fn the_walk_through_a_put_names_real_functions() {
 /// The tests named on the hazards page exist, so each hazard is still covered.
 #[test]
 fn tests_named_for_hazards_exist() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let page = read(&root.join("docs/architecture/hazards.md"));
-    let sources: String = files(&root, ".rs").iter().map(|path| read(path)).collect();
+    let page = read("docs/architecture/hazards.md");
+    let sources: String = files(root(), ".rs").iter().map(read).collect();
     let holders = page.lines().filter_map(|line| line.strip_suffix(" |")?.rsplit(" | ").next());
     let named: Vec<&str> = holders.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
     assert!(named.len() > 30, "only {} tests are named", named.len());

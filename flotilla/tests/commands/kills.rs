@@ -9,7 +9,6 @@
 
 #![expect(clippy::print_stdout, reason = "a failing run shows which node was killed at which step")]
 
-mod clients;
 mod cluster;
 mod gate;
 mod steps;

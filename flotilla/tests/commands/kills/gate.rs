@@ -6,6 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use tests::eventually;
 
+const NODES: [u64; 3] = [1, 2, 3];
+
 /// See the module.
 pub(crate) struct Gate {
     directory: PathBuf,
@@ -26,11 +28,11 @@ impl Gate {
         gates::held_gate_path(&self.directory, self.shard, self.point, NodeId(node))
     }
 
-    /// Waits until one of `nodes` is held; which.
-    pub(crate) async fn reached(&self, nodes: &[u64]) -> u64 {
+    /// Waits until a node is held; which.
+    pub(crate) async fn reached(&self) -> u64 {
         let holds = |node: &&u64| self.held(**node).exists();
         eventually(&format!("a node is held at {:?}", self.point), || {
-            std::future::ready(nodes.iter().find(holds).copied())
+            std::future::ready(NODES.iter().find(holds).copied())
         })
         .await
     }

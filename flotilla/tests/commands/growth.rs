@@ -1,7 +1,7 @@
 //! A small, short run of `flotilla bench growth` on its own clusters: checks the report, not the measured values.
 
+use crate::{flotilla, run, stdout};
 use serde_json::Value;
-use std::process::Command;
 
 /// A data point is measured, killed, recovered and reported; one that exceeds memory is reported too; the page has plots
 /// with captions, and nothing else is left behind.
@@ -9,16 +9,10 @@ use std::process::Command;
 fn clusters_are_measured_and_gone() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let page = dir.path().join("growth.html");
-    let output = Command::new(env!("CARGO_BIN_EXE_flotilla"))
-        .args(["bench", "growth", "--series", "data-set", "--keys", "300,1000000000", "--seconds", "1"])
-        .args(["--output", "json", "--dir"])
-        .arg(dir.path())
-        .arg("--html")
-        .arg(&page)
-        .output()
-        .expect("the binary can be started");
-    assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));
-    let stdout = String::from_utf8(output.stdout).expect("text");
+    let mut growth = flotilla().command();
+    growth.args(["bench", "growth", "--series", "data-set", "--keys", "300,1000000000", "--seconds", "1"]);
+    let stdout =
+        stdout(run(growth.args(["--output", "json", "--dir"]).arg(dir.path()).arg("--html").arg(&page)));
     let objects: Vec<Value> = stdout.lines().map(|line| serde_json::from_str(line).expect(line)).collect();
     let of = |kind: &str| objects.iter().filter(|object| object["kind"] == kind).collect::<Vec<_>>();
     let [row] = of("row")[..] else { panic!("one row: {stdout}") };

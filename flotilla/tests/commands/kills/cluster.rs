@@ -1,21 +1,27 @@
 //! Three processes with three groups, each led by a node of its own, and a shard that moves between the two
 //! whose leaders do not lead the controller.
 
-use crate::clients::Clients;
-use crate::gate::Gate;
+use super::gate::Gate;
+use crate::flotilla;
 use kvserver::moves::failpoint::{Failpoint, gates};
 use reqwest::Method;
 use std::future::pending;
 use std::path::Path;
+use std::time::Duration;
 use tempfile::TempDir;
-use tests::{Cluster, Program, Shape, eventually};
+use tests::{Appenders, Cluster, Program, Shape, eventually, rounds};
 
 /// What the shard that moves holds beside what clients append: a few pieces more than are on their way at a
 /// time.
 const VALUES: usize = 24;
 const VALUE_BYTES: usize = 100 << 10;
 
-const NODES: [u64; 3] = [1, 2, 3];
+const CLIENTS: u64 = 4;
+
+/// A client's pause after each append: during a move and its kill, and in the seconds between two kills in which the groups
+/// return to their preferred leaders.
+const BUSY_PAUSE: Duration = Duration::from_millis(4);
+const IDLE_PAUSE: Duration = Duration::from_millis(500);
 
 /// How many appends must be acknowledged after a node has come back, before the test kills the next.
 const SERVED: usize = 20;
@@ -49,7 +55,7 @@ pub(crate) struct MovingShard {
     cluster: Cluster,
     /// Where gates are shut and opened.
     gates: TempDir,
-    clients: Clients,
+    clients: Appenders,
     shard: u64,
     /// How many nodes were killed.
     kills: usize,
@@ -59,14 +65,19 @@ fn value_key(number: usize) -> String {
     format!("{{moving}}/{number}")
 }
 
+/// Two appends in three meet at the keys of the shard that moves.
+fn append_key(client: u64, round: usize, number: usize) -> String {
+    match number % 3 {
+        2 => format!("client/{client}/{round}"),
+        at => format!("{{moving}}/{round}/{at}"),
+    }
+}
+
 /// Starts the processes, whose gates are in a directory.
 pub(crate) async fn start(gates: &Path) -> Cluster {
     let directory = gates.to_str().expect("the system's temporary directory is text");
-    let program = Program {
-        path: Some(env!("CARGO_BIN_EXE_flotilla").into()),
-        environment: vec![(gates::VARIABLE.to_owned(), directory.to_owned())],
-        ..Program::default()
-    };
+    let program =
+        Program { environment: vec![(gates::VARIABLE.to_owned(), directory.to_owned())], ..flotilla() };
     Cluster::start(Shape { groups: 3, program, ..Shape::default() }.with_fast_elections()).await
 }
 
@@ -74,18 +85,19 @@ impl MovingShard {
     pub(crate) async fn start() -> Self {
         let gates = tempfile::tempdir().expect("a temporary directory");
         let cluster = start(gates.path()).await;
-        let client = crate::clients::connect(&cluster).await;
+        let client = cluster.connect().await;
         for number in 0..VALUES {
             let put = client.put(value_key(number), vec![b'v'; VALUE_BYTES]).await;
             put.expect("a cluster that is ready takes writes");
         }
         let shard = cluster.shard_of("%7Bmoving%7D/0").await;
-        let clients = Clients::start(&cluster).await;
+        let clients = Appenders::start(&cluster, CLIENTS, append_key, true).await;
         Self { cluster, gates, clients, shard, kills: 0 }
     }
 
-    /// Finds a way for the shard, once every group is led by a node of its own.
+    /// Finds a way for the shard, once every group is led by a node of its own, and begins the clients' next round.
     async fn route(&self) -> Route {
+        self.clients.begin_round(self.kills, rounds(BUSY_PAUSE, IDLE_PAUSE));
         loop {
             let leaders = self.cluster.leaders().await;
             let controller = self.cluster.leader(0).await;
@@ -94,6 +106,7 @@ impl MovingShard {
             let is_other = |(_, leader): &(&u64, &u64)| **leader != controller && **leader != source;
             let (&to, _) = leaders.iter().find(is_other).expect("leaders are spread");
             if source != controller {
+                self.clients.begin_round(self.kills, BUSY_PAUSE);
                 return Route { from, to };
             }
             self.ask_for_move(to).await;
@@ -120,7 +133,7 @@ impl MovingShard {
             pending().await
         };
         tokio::select! {
-            held = gate.reached(&NODES) => held,
+            held = gate.reached() => held,
             () = asking => unreachable!("it waits for ever"),
         }
     }
@@ -144,7 +157,6 @@ impl MovingShard {
     async fn recover(&mut self) {
         self.cluster.start_all().await;
         self.clients.served(SERVED).await;
-        self.clients.begin_round(self.kills);
     }
 
     /// A move arrives while the `victim` is killed at a step of it.
@@ -168,7 +180,7 @@ impl MovingShard {
         self.all_know_of_the_cancel().await;
         let gate = Gate::shut(self.gates.path(), point, self.shard);
         frozen.open(destination);
-        let held = gate.reached(&NODES).await;
+        let held = gate.reached().await;
         self.kill(route, victim, point, gate, held).await;
         assert_eq!(self.cluster.owner(self.shard).await, route.from, "{point:?}");
         self.recover().await;
@@ -189,8 +201,8 @@ impl MovingShard {
 
     /// Nothing was lost, nothing doubled, nothing served twice.
     pub(crate) async fn finish(self) {
-        let client = crate::clients::connect(&self.cluster).await;
-        self.clients.finish(&client).await;
+        let client = self.cluster.connect().await;
+        self.clients.finish(client.clone()).await;
         for number in 0..VALUES {
             let value = client.get(value_key(number)).await.expect("a cluster that is ready answers");
             assert_eq!(value.expect("it was put").bytes, vec![b'v'; VALUE_BYTES]);

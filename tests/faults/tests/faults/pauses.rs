@@ -1,13 +1,10 @@
 //! A leader that is stopped and goes on, and what it says then: the moment at which it believes to lead and
 //! has been replaced, aimed at rather than waited for.
 
-use crate::calls::Reads;
-use crate::field::Field;
-use crate::options::{NetworkChoice, Options};
-use client::Client;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use tests::{Cluster, Shape, http, rounds};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -21,10 +18,8 @@ const AFTERWARDS: Duration = Duration::from_secs(2);
 const READ_PACE: Duration = Duration::from_millis(100);
 const READ_PACE_AFTERWARDS: Duration = Duration::from_millis(2);
 
-/// The time that a call is given: more than the pause.
+/// The time that a read is given: more than the pause.
 const DEADLINE: Duration = Duration::from_secs(30);
-
-const READY: Duration = Duration::from_secs(60);
 
 /// The key whose value is a number that rises.
 const KEY: &str = "number";
@@ -40,12 +35,12 @@ struct Told {
     value: Option<u64>,
 }
 
-async fn read(http: reqwest::Client, address: String, during: bool, number: u64, at_least: u64) -> Told {
+async fn read(address: String, during: bool, number: u64, at_least: u64) -> Told {
     let consistency = if number.is_multiple_of(2) { "linearizable" } else { "follower" };
     let timeout = DEADLINE.as_millis();
     let url = format!("http://{address}/v1/kv/{KEY}?consistency={consistency}&timeout={timeout}");
     let value = async {
-        let response = http.get(url).timeout(DEADLINE).send().await.ok()?.error_for_status().ok()?;
+        let response = http().get(url).timeout(DEADLINE).send().await.ok()?.error_for_status().ok()?;
         response.text().await.ok()?.parse().ok()
     };
     Told { during, consistency, at_least, value: value.await }
@@ -55,35 +50,14 @@ async fn read(http: reqwest::Client, address: String, during: bool, number: u64,
 /// was true before, neither those that have waited for it meanwhile nor those that come once it goes on.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stopped_leader_answers_nothing_stale() {
-    let folder =
-        tempfile::Builder::new().prefix("flotilla-faults-").tempdir().expect("a temporary directory");
-    let options = Options {
-        seed: 1,
-        length: PAUSE,
-        clients: 1,
-        agreed: 0,
-        nodes: 3,
-        groups: 1,
-        kinds: Vec::new(),
-        pace: PAUSE,
-        reads: Reads::Linearizable,
-        network: NetworkChoice::Auto,
-        binary: tests::binary().to_owned(),
-        folder: folder.path().to_owned(),
-    };
-    let field = Field::prepare(&options, &options.binary, folder.path()).await.expect("the harness works");
-    field.start().await.expect("processes start");
-    for id in field.first() {
-        assert!(field.ready(id, READY).await, "n{id}: {}", field.hold(id).await.process.log_end());
-    }
-    let client = Client::builder().seeds(field.seeds()).deadline(DEADLINE).connect().await;
-    let client = client.expect("a cluster that is ready");
+    let mut cluster = Cluster::start(Shape::default()).await;
+    let client = cluster.connect().await;
     client.put(KEY, "1").await.expect("a cluster that is ready takes writes");
-    let leader = field.admin.leader(1).await.expect("a group that takes writes has a leader");
-    let address = field.seeds()[usize::try_from(leader - 1).expect("a handful of nodes")].clone();
-    let stopped = field.hold(leader).await;
+    let leader = cluster.leader(1).await;
+    let stopped = cluster.node(leader);
+    let address = stopped.http().to_owned();
 
-    stopped.process.signal("STOP").expect("a process of ours can be stopped");
+    stopped.signal("STOP");
     let (acknowledged, ends) = (Arc::new(AtomicU64::new(1)), Arc::new(AtomicBool::new(false)));
     let writing = tokio::spawn({
         let (acknowledged, ends) = (acknowledged.clone(), ends.clone());
@@ -92,11 +66,11 @@ async fn a_stopped_leader_answers_nothing_stale() {
                 let next = acknowledged.load(Ordering::SeqCst) + 1;
                 client.put(KEY, next.to_string()).await.expect("two of three nodes take writes");
                 acknowledged.store(next, Ordering::SeqCst);
+                sleep(rounds(Duration::ZERO, READ_PACE)).await;
             }
         }
     });
-    // Each read on a connection of its own: none waits behind another.
-    let http = reqwest::Client::builder().no_proxy().pool_max_idle_per_host(0).build().expect("a client");
+    // Each read has a connection of its own: none waits behind another.
     let mut reading = JoinSet::new();
     let stopped_at = Instant::now();
     let resumed = |at: Instant| at >= stopped_at + PAUSE;
@@ -105,14 +79,14 @@ async fn a_stopped_leader_answers_nothing_stale() {
         let now = Instant::now();
         if resumed(now) && at_resume.is_none() {
             at_resume = Some(acknowledged.load(Ordering::SeqCst));
-            stopped.process.signal("CONT").expect("a process of ours can go on");
+            stopped.signal("CONT");
         }
         if resumed(now - AFTERWARDS) {
             break;
         }
         let at_least = acknowledged.load(Ordering::SeqCst);
         let during = at_resume.is_none();
-        reading.spawn(read(http.clone(), address.clone(), during, number, at_least));
+        reading.spawn(read(address.clone(), during, number, at_least));
         sleep(if during { READ_PACE } else { READ_PACE_AFTERWARDS }).await;
     }
     ends.store(true, Ordering::SeqCst);

@@ -1,20 +1,12 @@
 //! The scorecard is accurate: every row names existing tests, and the table shows every row.
 
+use crate::read;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("a package below the root").to_owned()
-}
-
-fn text(path: &str) -> String {
-    std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
-}
 
 /// Each section's name with its rows: name and tests.
 fn sections() -> Vec<(String, Vec<(String, String)>)> {
     let mut sections: Vec<(String, Vec<(String, String)>)> = Vec::new();
-    for line in text("tests/scorecard.rows").lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
+    for line in read("tests/scorecard.rows").lines().filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
         if let Some(name) = line.strip_prefix("== ") {
             sections.push((name.to_owned(), Vec::new()));
@@ -55,7 +47,7 @@ fn every_named_test_exists() {
             for test in tests.split(',').map(str::trim) {
                 let (path, function) =
                     test.split_once("::").unwrap_or_else(|| panic!("{section}, {name}: {test}"));
-                assert!(holds_test(&text(path), function), "{section}, {name}: {test} is no test");
+                assert!(holds_test(&read(path), function), "{section}, {name}: {test} is no test");
             }
         }
     }
@@ -64,7 +56,7 @@ fn every_named_test_exists() {
 /// The table shows each row with the tests that the list names.
 #[test]
 fn the_table_shows_every_row() {
-    let table = text("tests/scorecard.md");
+    let table = read("tests/scorecard.md");
     for (section, rows) in sections() {
         let section = section.split(" (").next().unwrap();
         for (name, tests) in rows {

@@ -1,0 +1,25 @@
+//! Tests of this package's own binary, which has failpoints. That there are any also makes `cargo test` build the binary that the
+//! package `tests` starts.
+
+mod command_line;
+mod growth;
+mod import_export;
+mod kills;
+
+use std::process::Command;
+use tests::{Program, Run};
+
+fn flotilla() -> Program {
+    Program::at(env!("CARGO_BIN_EXE_flotilla"))
+}
+
+/// Runs a command to its end.
+fn run(command: &mut Command) -> Run {
+    command.output().expect("the command can be started").into()
+}
+
+/// The standard output of a command that must have succeeded.
+fn stdout(run: Run) -> String {
+    assert!(run.status.success(), "{}: {}", run.status, run.stderr);
+    String::from_utf8(run.stdout).expect("text")
+}

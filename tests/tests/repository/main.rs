@@ -1,0 +1,18 @@
+//! Checks of the repository that start no node: its structure, its documents, and limits that two crates must agree on.
+
+mod architecture;
+mod bounds;
+mod rows;
+
+use std::path::Path;
+
+/// The workspace's root.
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this crate is in the workspace")
+}
+
+/// The text of a file; a relative path starts at the root.
+fn read(path: impl AsRef<Path>) -> String {
+    let path = root().join(path);
+    std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
