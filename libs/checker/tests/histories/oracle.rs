@@ -1,10 +1,8 @@
 //! The search is held against another judge that knows none of its shortcuts: it tries every order, and every
 //! choice of the operations of unknown outcome, with a register of its own.
 
-mod rng;
-
 use checker::{Answer, Call, End, Entry, Event, History, Limits, Operation, Verdict, check};
-use rng::Rng;
+use test_support::Dice;
 
 /// Whether some order of the calls is right: the slow judge.
 fn has_an_order(calls: &[Call<'_>]) -> bool {
@@ -87,6 +85,10 @@ fn agrees(given: &Answer, full: &Answer) -> bool {
     }
 }
 
+fn pick<T: Copy>(dice: &mut Dice, choices: &[T]) -> T {
+    choices[dice.within(0..choices.len() as u64) as usize]
+}
+
 /// What a random history is made of.
 #[derive(Clone, Copy, Debug)]
 struct Mix {
@@ -113,32 +115,32 @@ struct Done {
 }
 
 /// A correct store's history of one key: operations execute one at a time, each between its invocation and its reply.
-fn correct(rng: &mut Rng, mix: Mix) -> History {
+fn correct(dice: &mut Dice, mix: Mix) -> History {
     let mut held: Held = None;
     let mut done = Vec::new();
     let mut at = 1_000;
     for number in 0..mix.calls {
-        at += 1 + rng.below(mix.spread);
-        let letter = char::from(b'a' + u8::try_from(rng.below(3)).expect("small"));
+        at += 1 + dice.within(0..mix.spread);
+        let letter = pick(dice, &["a", "b", "c"]);
         let value = if mix.unique { format!("{number},") } else { letter.to_string() };
-        let operation = match rng.below(mix.kinds) {
+        let operation = match dice.within(0..mix.kinds) {
             0 | 1 => Operation::get("k"),
             2 | 3 => Operation::append("k", value),
             4 => Operation::put("k", value),
-            5 => Operation::compare_and_set("k", rng.below(4), value),
+            5 => Operation::compare_and_set("k", dice.within(0..4), value),
             _ => Operation::delete("k"),
         };
-        let unknown = !operation.is_read() && rng.below(100) < mix.unknown;
+        let unknown = !operation.is_read() && dice.within(0..100) < mix.unknown;
         let (mut answer, next) = execute(&operation, &held);
         // Of unknown outcome, it took effect at this moment or not at all.
-        if !unknown || rng.below(2) == 0 {
+        if !unknown || dice.within(0..2) == 0 {
             held = next;
         }
-        if rng.below(100) < mix.silent {
+        if dice.within(0..100) < mix.silent {
             forget(&mut answer);
         }
         let event = if unknown { Event::Info } else { Event::Ok(answer) };
-        let (invoked, completed) = (at - rng.below(30), at + rng.below(30));
+        let (invoked, completed) = (at - dice.within(0..30), at + dice.within(0..30));
         done.push(Done { at, invoked, completed, operation, event });
     }
     assert!(done.iter().all(|it| it.invoked <= it.at && it.at <= it.completed));
@@ -154,6 +156,10 @@ fn history(calls: Vec<Done>) -> History {
         entries.push(entry(2 * call.completed + 1, call.event));
     }
     entries.sort_by_key(|entry| entry.time_ns);
+    history_of(entries)
+}
+
+fn history_of(entries: Vec<Entry>) -> History {
     let mut history = History::new();
     for entry in entries {
         history.push(entry).expect("each process does one thing");
@@ -172,30 +178,26 @@ fn forget(answer: &mut Answer) {
 }
 
 /// The same history with one answer that says something else; `None` where there is no answer.
-fn mutated(rng: &mut Rng, history: &History) -> Option<History> {
+fn mutated(dice: &mut Dice, history: &History) -> Option<History> {
     let mut entries = history.entries().to_vec();
     let answers = entries.iter().enumerate().filter(|(_, entry)| matches!(entry.event, Event::Ok(_)));
     let places: Vec<usize> = answers.map(|(place, _)| place).collect();
-    let place = *places.get(usize::try_from(rng.below(places.len().max(1) as u64)).expect("small"))?;
+    let place = (!places.is_empty()).then(|| pick(dice, &places))?;
     let Event::Ok(answer) = &mut entries[place].event else { panic!("an answer was picked") };
-    let other = 1 + rng.below(4);
-    let value = ["a", "b", "ab", "ba", "abc", ""][usize::try_from(rng.below(6)).expect("small")];
+    let other = dice.within(1..5);
+    let value = pick(dice, &["a", "b", "ab", "ba", "abc", ""]);
     *answer = match answer.clone() {
-        Answer::Value { version, .. } if rng.below(2) == 0 => Answer::value(value, version),
-        Answer::Value { .. } if rng.below(3) == 0 => Answer::Absent,
+        Answer::Value { version, .. } if dice.within(0..2) == 0 => Answer::value(value, version),
+        Answer::Value { .. } if dice.within(0..3) == 0 => Answer::Absent,
         Answer::Value { value, .. } => Answer::value(value, other),
         Answer::Absent => Answer::value(value, None),
         Answer::Written { .. } => Answer::written(other),
-        Answer::Mismatch { .. } if rng.below(2) == 0 => Answer::written(None),
+        Answer::Mismatch { .. } if dice.within(0..2) == 0 => Answer::written(None),
         Answer::Mismatch { .. } => Answer::mismatch(other),
         Answer::Deleted { found } => Answer::deleted(found != Some(true)),
         Answer::Items(_) => panic!("one key is not scanned"),
     };
-    let mut mutated = History::new();
-    for entry in entries {
-        mutated.push(entry).expect("only an answer is another one");
-    }
-    Some(mutated)
+    Some(history_of(entries))
 }
 
 fn found(history: &History) -> bool {
@@ -207,13 +209,13 @@ fn found(history: &History) -> bool {
 }
 
 /// What is drawn from: with and without versions, unknown outcomes, and anything but appends.
-fn mix(rng: &mut Rng, calls: u64) -> Mix {
+fn mix(dice: &mut Dice, calls: u64) -> Mix {
     Mix {
         calls,
-        unknown: [0, 30, 60][usize::try_from(rng.below(3)).expect("small")],
-        silent: [0, 50, 100][usize::try_from(rng.below(3)).expect("small")],
-        kinds: [4, 7][usize::try_from(rng.below(2)).expect("small")],
-        spread: [1, 8, 30][usize::try_from(rng.below(3)).expect("small")],
+        unknown: pick(dice, &[0, 30, 60]),
+        silent: pick(dice, &[0, 50, 100]),
+        kinds: pick(dice, &[4, 7]),
+        spread: pick(dice, &[1, 8, 30]),
         unique: false,
     }
 }
@@ -222,15 +224,15 @@ fn mix(rng: &mut Rng, calls: u64) -> Mix {
 /// both agree again whether it still is.
 #[test]
 fn both_judges_agree() {
-    let mut rng = Rng::announced("both_judges_agree");
+    let mut dice = Dice::roll("both_judges_agree");
     let (mut right, mut wrong) = (0, 0);
     for round in 0..20_000 {
-        let calls = 1 + rng.below(7);
-        let mix = mix(&mut rng, calls);
-        let history = correct(&mut rng, mix);
+        let calls = dice.within(1..8);
+        let mix = mix(&mut dice, calls);
+        let history = correct(&mut dice, mix);
         assert!(has_an_order(&history.calls()), "round {round}: {history:?}");
         assert!(found(&history), "round {round}: {history:?}");
-        let Some(mutated) = mutated(&mut rng, &history) else { continue };
+        let Some(mutated) = mutated(&mut dice, &history) else { continue };
         let expected = has_an_order(&mutated.calls());
         assert_eq!(found(&mutated), expected, "round {round}: {mutated:?}");
         if expected {
@@ -246,11 +248,12 @@ fn both_judges_agree() {
 /// behind.
 #[test]
 fn a_failures_prefix_is_right() {
-    let mut rng = Rng::announced("a_failures_prefix_is_right");
+    let mut dice = Dice::roll("a_failures_prefix_is_right");
     let mut failures = 0;
     for round in 0..4_000 {
-        let mix = mix(&mut rng, 7);
-        let Some(history) = mutated_correct(&mut rng, mix) else { continue };
+        let mix = mix(&mut dice, 7);
+        let history = correct(&mut dice, mix);
+        let Some(history) = mutated(&mut dice, &history) else { continue };
         let verdict = check(&history, &Limits::default());
         let Some(failure) = verdict.failure() else { continue };
         failures += 1;
@@ -279,19 +282,14 @@ fn answered(call: &Call<'_>) -> bool {
     matches!(call.end, End::Answered(_))
 }
 
-fn mutated_correct(rng: &mut Rng, mix: Mix) -> Option<History> {
-    let history = correct(rng, mix);
-    mutated(rng, &history)
-}
-
 /// Long histories of many clients are decided as well, and a wrong answer at the end of a thousand is found;
 /// where outcomes are unknown, as long as values only grow.
 #[test]
 fn long_histories_are_decided() {
-    let mut rng = Rng::announced("long_histories_are_decided");
+    let mut dice = Dice::roll("long_histories_are_decided");
     for (unknown, kinds) in [(0, 4), (0, 7), (3, 4), (3, 7)] {
         let mix = Mix { calls: 1_000, unknown, silent: 20, kinds, spread: 8, unique: true };
-        let history = correct(&mut rng, mix);
+        let history = correct(&mut dice, mix);
         assert!(found(&history), "{mix:?}");
         if unknown > 0 && kinds > 4 {
             continue;
@@ -300,10 +298,6 @@ fn long_histories_are_decided() {
         let is_read = |entry: &Entry| matches!(entry.event, Event::Ok(Answer::Value { .. } | Answer::Absent));
         let last = entries.iter().rposition(is_read).expect("some read was answered");
         entries[last].event = Event::Ok(Answer::value("never", None));
-        let mut wrong = History::new();
-        for entry in entries {
-            wrong.push(entry).expect("only an answer is another one");
-        }
-        assert!(!found(&wrong), "{mix:?}");
+        assert!(!found(&history_of(entries)), "{mix:?}");
     }
 }
