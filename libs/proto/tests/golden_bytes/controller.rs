@@ -1,5 +1,6 @@
 //! The bytes of the controller's messages: they are on disks and on the wire.
 
+use crate::assert_bytes;
 use proto::{
     AddGroupsSpec, BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand,
     ControllerError, ControllerReply, ControllerResult, Epoch, FormatLevel, GroupId, GroupState, GroupView,
@@ -95,9 +96,7 @@ fn golden_changes() {
     ];
     for (change, bytes) in golden {
         let command = ControllerCommand { expect: None, change };
-        let want = [b"\x01\x00", &bytes[..]].concat();
-        assert_eq!(encode(&command), want, "{command:?}");
-        assert_eq!(decode::<ControllerCommand>(&want), Ok(command));
+        assert_bytes(command, &[b"\x01\x00", &bytes[..]].concat());
     }
     let fenced = ControllerCommand { expect: Some(Epoch(9)), change: ControllerChange::ShardRebalance };
     assert_eq!(encode(&fenced), b"\x01\x01\x09\x0c");
@@ -139,22 +138,17 @@ fn golden_answers() {
         (Err(Error::EarlierBuild { why: why() }), b"\x01\x17\x01w"),
     ];
     for (answer, bytes) in golden {
-        let want = [b"\x01", bytes].concat();
-        assert_eq!(encode(&answer), want, "{answer:?}");
-        assert_eq!(decode::<ControllerResult>(&want), Ok(answer));
+        assert_bytes(answer, &[b"\x01", bytes].concat());
     }
 }
 
 /// The list of spaces stands at the end of its message, and takes nothing there as long as there was never one.
 #[test]
 fn golden_spaces() {
-    assert_eq!(encode(&(Epoch(3), Spaces::default())), b"\x01\x03");
-    assert_eq!(decode::<(Epoch, Spaces)>(b"\x01\x03"), Ok((Epoch(3), Spaces::default())));
+    assert_bytes((Epoch(3), Spaces::default()), b"\x01\x03");
     let space = Space { name: "s".into(), limits: SpaceLimits::default(), access: SpaceAccessMode::Closed };
     let spaces = Spaces { last: SpaceId(9), live: [(SpaceId(4), space)].into() };
-    let want = b"\x01\x03\x01\x09\x01\x04\x01s\x00\x00\x00\x00";
-    assert_eq!(encode(&(Epoch(3), spaces.clone())), want);
-    assert_eq!(decode::<(Epoch, Spaces)>(want), Ok((Epoch(3), spaces)));
+    assert_bytes((Epoch(3), spaces), b"\x01\x03\x01\x09\x01\x04\x01s\x00\x00\x00\x00");
     assert!(decode::<(Epoch, Spaces)>(b"\x01\x03\x02\x09\x00").is_err(), "another layout");
 }
 
@@ -209,8 +203,7 @@ fn golden_map() {
         b"\x01\x09\x02\x01w",        // setbacks
         b"\x03",                     // groups at birth
     ];
-    assert_eq!(encode(&map), want.concat());
-    assert_eq!(decode::<ClusterMap>(&want.concat()), Ok(map));
+    assert_bytes(map, &want.concat());
     let planned = PlannedMove { shard: SHARD, from: GroupId(1), to: GroupId(2) };
     assert_eq!(encode(&vec![planned]), b"\x01\x01\x09\x01\x02");
 }

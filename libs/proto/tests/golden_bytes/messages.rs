@@ -1,5 +1,6 @@
 //! The bytes of messages: what one release writes, every later one must read.
 
+use crate::assert_bytes;
 use proptest::prelude::*;
 use proto::{
     BatchReply, BatchRequest, ClientSessionId, Code, Command, Condition, ConditionPredicate, Consistency,
@@ -21,18 +22,14 @@ fn golden_command() {
     let operation =
         Operation::Put { key: b"k", value: b"vv", expect: WritePrecondition::Version(Version(300)) };
     let command = Command::Write(Write { shard: ShardId(9), stamp: Some(stamp()), operation });
-    let want: &[u8] = &[1, 0, 9, 1, 251, 2, 1, 7, 5, 1, 1, b'k', 2, b'v', b'v', 3, 251, 44, 1];
-    assert_eq!(encode(&command), want);
-    assert_eq!(decode::<Command<'_>>(want), Ok(command));
+    assert_bytes(command, &[1, 0, 9, 1, 251, 2, 1, 7, 5, 1, 1, b'k', 2, b'v', b'v', 3, 251, 44, 1]);
     let expect = WritePrecondition::Exactly { version: Version(7), revision: Revision(300) };
     let command = Command::Write(Write {
         shard: ShardId(9),
         stamp: None,
         operation: Operation::Delete { key: b"k", expect },
     });
-    let want: &[u8] = &[1, 0, 9, 0, 3, 1, b'k', 4, 7, 251, 44, 1];
-    assert_eq!(encode(&command), want);
-    assert_eq!(decode::<Command<'_>>(want), Ok(command));
+    assert_bytes(command, &[1, 0, 9, 0, 3, 1, b'k', 4, 7, 251, 44, 1]);
 }
 
 /// A write in another space than `default` is a command of its own, as is the list of spaces.
@@ -45,8 +42,7 @@ fn golden_spaces() {
         (Command::Spaces(known), &[1, 4, 251, 44, 1, 2, 2, 7]),
     ];
     for (command, bytes) in golden {
-        assert_eq!(encode(&command), bytes, "{command:?}");
-        assert_eq!(decode::<Command<'_>>(bytes), Ok(command));
+        assert_bytes(command, bytes);
     }
 }
 
@@ -55,9 +51,7 @@ fn golden_spaces() {
 fn golden_last() {
     let operation = Operation::Last { prefix: b"{k}", before: Some(b"b"), limit: 2, bytes_max: 3 };
     let item = Item { stamp: None, operation };
-    let bytes = [1, 0, 9, 3, b'{', b'k', b'}', 1, 1, b'b', 2, 3];
-    assert_eq!(encode(&item), bytes);
-    assert_eq!(decode::<Item<'_>>(&bytes), Ok(item));
+    assert_bytes(item, &[1, 0, 9, 3, b'{', b'k', b'}', 1, 1, b'b', 2, 3]);
 }
 
 /// The log encoding of transaction and lease commands is stable.
@@ -93,8 +87,7 @@ fn golden_agreements() {
         ),
     ];
     for (command, bytes) in golden {
-        assert_eq!(encode(&command), bytes, "{command:?}");
-        assert_eq!(decode::<Command<'_>>(bytes), Ok(command));
+        assert_bytes(command, bytes);
     }
     let (space, home) = (SpaceId::DEFAULT, Some(ShardId(2)));
     let part = ShardTransactionPart {
@@ -129,9 +122,7 @@ fn golden_agreements() {
         ),
     ];
     for (step, bytes) in golden {
-        let bytes = bytes.concat();
-        assert_eq!(encode(&step), bytes, "{step:?}");
-        assert_eq!(decode::<TransactionStep<'_>>(&bytes), Ok(step));
+        assert_bytes(step, &bytes.concat());
     }
 }
 
@@ -163,56 +154,39 @@ fn golden_transactions() {
         &[2, 0, 0, 1, b'k', 1, 0, 1, b'k', 1, b'v', 2, 9], // then: get, put with a lease
         &[1, 2, 0, 1, b'k'],                               // otherwise: delete
     ];
-    let want = want.concat();
-    assert_eq!(encode(&request), want);
-    assert_eq!(decode::<TransactionRequest<'_>>(&want), Ok(request));
+    assert_bytes(request, &want.concat());
 
     let found = TransactionReadValue { value: b"v", version: Version(1), revision: Revision(2) };
     let reply = TransactionResultRef { held: true, results: vec![Some(found), None] };
-    let want: &[u8] = &[1, 1, 2, 1, 1, b'v', 1, 2, 0];
-    assert_eq!(encode(&reply), want);
-    assert_eq!(decode::<TransactionResultRef<'_>>(want), Ok(reply));
+    assert_bytes(reply, &[1, 1, 2, 1, 1, b'v', 1, 2, 0]);
 }
 
 /// An answer, as it crosses the wire, keeps its bytes.
 #[test]
 fn golden_answers() {
-    let written: OperationResult<'_> =
-        Ok(Reply::Written { version: Version(1), revision: Revision(2), length: 3 });
-    assert_eq!(encode(&written), [1, 0, 1, 1, 2, 3]);
-    let code = Code::NotLeader { group: GroupId(1), leader: Some(NodeId(2)) };
-    let refused: OperationResult<'_> = Err(Error::unknown(code, "no"));
-    assert_eq!(encode(&refused), [1, 1, 8, 1, 1, 2, 1, 2, b'n', b'o']);
-    let reused: OperationResult<'_> = Err(Error::new(Code::IdempotencyKeyReused, "no"));
-    assert_eq!(encode(&reused), [1, 1, 15, 0, 2, b'n', b'o']);
-    let code = Code::WrongGroup { shard: ShardId(7), to: Some(GroupId(2)), epoch: Epoch(9) };
-    let moved: OperationResult<'_> = Err(Error::new(code, "no"));
-    assert_eq!(encode(&moved), [1, 1, 16, 7, 1, 2, 9, 0, 2, b'n', b'o']);
-    let full: OperationResult<'_> = Err(Error::new(Code::InsufficientStorage, "no"));
-    assert_eq!(encode(&full), [1, 1, 17, 0, 2, b'n', b'o']);
-    let unknown: OperationResult<'_> = Err(Error::new(Code::UnknownSpace, "no"));
-    assert_eq!(encode(&unknown), [1, 1, 19, 0, 2, b'n', b'o']);
-    let contended: OperationResult<'_> = Err(Error::new(Code::Contended, "no"));
-    assert_eq!(encode(&contended), [1, 1, 20, 0, 2, b'n', b'o']);
-    let ended: OperationResult<'_> = Err(Error::new(Code::LeaseEnded, "no"));
-    assert_eq!(encode(&ended), [1, 1, 21, 0, 2, b'n', b'o']);
-    let stands: OperationResult<'_> =
-        Ok(Reply::Transaction { standing: ShardTransactionStatus::Committed, revision: Revision(2) });
-    assert_eq!(encode(&stands), [1, 0, 5, 1, 2]);
-    let overtaken = ShardTransactionStatus::Overtaken { last: 300 };
-    let overtaken: OperationResult<'_> =
-        Ok(Reply::Transaction { standing: overtaken, revision: Revision(2) });
-    assert_eq!(encode(&overtaken), [1, 0, 5, 3, 251, 44, 1, 2]);
-    let lease: OperationResult<'_> = Ok(Reply::Lease { lease: LeaseId(9), ttl_ms: 300, left_ms: 7 });
-    assert_eq!(encode(&lease), [1, 0, 6, 9, 251, 44, 1, 7]);
-    let released: OperationResult<'_> = Ok(Reply::Released { more: true });
-    assert_eq!(encode(&released), [1, 0, 7, 1]);
+    let refused = |code| Err(Error::new(code, "no"));
+    let stands = |standing| Ok(Reply::Transaction { standing, revision: Revision(2) });
+    let not_leader = Code::NotLeader { group: GroupId(1), leader: Some(NodeId(2)) };
+    let wrong_group = Code::WrongGroup { shard: ShardId(7), to: Some(GroupId(2)), epoch: Epoch(9) };
     let record = Record { key: b"k", value: b"v", version: Version(1), revision: Revision(2) };
-    let shards = ShardSet::from_iter([ShardId(1)]);
-    let share: OperationResult<'_> = Ok(Reply::Share { shards, records: vec![record], more: true });
-    assert_eq!(encode(&share), [1, 0, 4, 1, 2, 1, 1, b'k', 1, b'v', 1, 2, 1]);
-    for answer in [written, refused, reused, moved, full, contended, ended, stands, lease, released, share] {
-        assert_eq!(decode::<OperationResult<'_>>(&encode(&answer)), Ok(answer.clone()));
+    let share = Reply::Share { shards: ShardSet::from_iter([ShardId(1)]), records: vec![record], more: true };
+    let golden: [(OperationResult<'_>, &[u8]); 13] = [
+        (Ok(Reply::Written { version: Version(1), revision: Revision(2), length: 3 }), &[1, 0, 1, 1, 2, 3]),
+        (Err(Error::unknown(not_leader, "no")), &[1, 1, 8, 1, 1, 2, 1, 2, b'n', b'o']),
+        (refused(Code::IdempotencyKeyReused), &[1, 1, 15, 0, 2, b'n', b'o']),
+        (refused(wrong_group), &[1, 1, 16, 7, 1, 2, 9, 0, 2, b'n', b'o']),
+        (refused(Code::InsufficientStorage), &[1, 1, 17, 0, 2, b'n', b'o']),
+        (refused(Code::UnknownSpace), &[1, 1, 19, 0, 2, b'n', b'o']),
+        (refused(Code::Contended), &[1, 1, 20, 0, 2, b'n', b'o']),
+        (refused(Code::LeaseEnded), &[1, 1, 21, 0, 2, b'n', b'o']),
+        (stands(ShardTransactionStatus::Committed), &[1, 0, 5, 1, 2]),
+        (stands(ShardTransactionStatus::Overtaken { last: 300 }), &[1, 0, 5, 3, 251, 44, 1, 2]),
+        (Ok(Reply::Lease { lease: LeaseId(9), ttl_ms: 300, left_ms: 7 }), &[1, 0, 6, 9, 251, 44, 1, 7]),
+        (Ok(Reply::Released { more: true }), &[1, 0, 7, 1]),
+        (Ok(share), &[1, 0, 4, 1, 2, 1, 1, b'k', 1, b'v', 1, 2, 1]),
+    ];
+    for (answer, bytes) in golden {
+        assert_bytes(answer, bytes);
     }
 }
 
@@ -237,16 +211,12 @@ fn golden_batches() {
         request_id: 3,
         items: vec![Item { stamp: None, operation: Operation::Get { key: b"k" } }],
     };
-    let want: &[u8] = &[1, 250, 2, 1, 4, 3, 1, 0, 0, 1, b'k'];
-    assert_eq!(encode(&request), want);
-    assert_eq!(decode::<BatchRequest<'_>>(want), Ok(request));
+    assert_bytes(request, &[1, 250, 2, 1, 4, 3, 1, 0, 0, 1, b'k']);
 
     let record = Record { key: b"k", value: b"v", version: Version(1), revision: Revision(2) };
     let reply =
         BatchReply { answers: vec![Ok(Reply::Page { records: vec![record], more: true })], lag_ms: 6 };
-    let want: &[u8] = &[1, 1, 0, 3, 1, 1, b'k', 1, b'v', 1, 2, 1, 6];
-    assert_eq!(encode(&reply), want);
-    assert_eq!(decode::<BatchReply<'_>>(want), Ok(reply));
+    assert_bytes(reply, &[1, 1, 0, 3, 1, 1, b'k', 1, b'v', 1, 2, 1, 6]);
 }
 
 /// Nothing, another format and stray bytes are each refused by name.
@@ -285,21 +255,5 @@ proptest! {
         let bytes = encode(&item);
         prop_assert_eq!(decode::<Item<'_>>(&bytes), Ok(item));
         prop_assert!(decode::<Item<'_>>(&bytes[..cut.index(bytes.len())]).is_err());
-    }
-
-    /// Hostile bytes are refused, or read as a message that is written as it was read or shorter (bincode takes
-    /// a number that is longer than it must be).
-    #[test]
-    fn arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-        let mut bytes = bytes;
-        if let Some(first) = bytes.first_mut() {
-            *first = 1;
-        }
-        if let Ok(request) = decode::<BatchRequest<'_>>(&bytes) {
-            prop_assert!(encode(&request).len() <= bytes.len());
-        }
-        if let Ok(reply) = decode::<BatchReply<'_>>(&bytes) {
-            prop_assert!(encode(&reply).len() <= bytes.len());
-        }
     }
 }

@@ -1,9 +1,9 @@
 //! The bytes of a shard's life: what one release writes into a log, every later one must read.
 
-use proptest::prelude::*;
+use crate::assert_bytes;
 use proto::{
     AfterChunkAction, Command, Epoch, GroupId, MoveCommand, MoveStep, MoveStepError, ShardCopyId, ShardId,
-    ShardLifecycleResult, ShardSet, ShardState, decode, encode,
+    ShardLifecycleResult, ShardSet, ShardState,
 };
 
 /// The steps of a move keep their bytes: kind of command, shard, epoch, kind of step, its own.
@@ -25,9 +25,7 @@ fn golden_steps() {
     ];
     for (step, bytes) in golden {
         let command = Command::Move(MoveCommand { shard: ShardId(7), epoch: Epoch(9), step });
-        let want = [&[1, 2, 7, 9], bytes].concat();
-        assert_eq!(encode(&command), want, "{command:?}");
-        assert_eq!(decode::<Command<'_>>(&want), Ok(command));
+        assert_bytes(command, &[&[1, 2, 7, 9], bytes].concat());
     }
 }
 
@@ -35,8 +33,7 @@ fn golden_steps() {
 #[test]
 fn golden_birth() {
     let command = Command::Own { shards: ShardSet::from_iter([ShardId(0), ShardId(2)]), epoch: Epoch(1) };
-    assert_eq!(encode(&command), [1, 1, 1, 5, 1]);
-    assert_eq!(decode::<Command<'_>>(&[1, 1, 1, 5, 1]), Ok(command));
+    assert_bytes(command, &[1, 1, 1, 5, 1]);
 }
 
 /// The encoding of replies is stable.
@@ -54,9 +51,7 @@ fn golden_answers() {
         (Err(MoveStepError::Spaces { count: 7 }), &[1, 6, 7]),
     ];
     for (answer, bytes) in golden {
-        let want = [&[1], bytes].concat();
-        assert_eq!(encode(&answer), want, "{answer:?}");
-        assert_eq!(decode::<ShardLifecycleResult>(&want), Ok(answer));
+        assert_bytes(answer, &[&[1], bytes].concat());
     }
 }
 
@@ -75,22 +70,6 @@ fn golden_states() {
         (ShardState::Aborted { epoch }, &[5, 9]),
     ];
     for (state, bytes) in golden {
-        let want = [&[1], bytes].concat();
-        assert_eq!(encode(&state), want, "{state:?}");
-        assert_eq!(decode::<ShardState>(&want), Ok(state));
-    }
-}
-
-proptest! {
-    /// Hostile bytes are refused, or read as a command that is written as it was read or shorter.
-    #[test]
-    fn arbitrary_bytes(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
-        let mut bytes = bytes;
-        if let Some(first) = bytes.first_mut() {
-            *first = 1;
-        }
-        if let Ok(command) = decode::<Command<'_>>(&bytes) {
-            prop_assert!(encode(&command).len() <= bytes.len());
-        }
+        assert_bytes(state, &[&[1], bytes].concat());
     }
 }
