@@ -1,9 +1,10 @@
 //! At which level a cluster is while some of its nodes may run the first release.
 
-use crate::cluster::{Cluster, Says, eventually};
+use crate::cluster::{Cluster, Says};
 use proto::{ControllerChange, FormatLevel, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
+use test_support::eventually;
 use tokio::time::sleep;
 
 /// More than a cluster needs to be born.
@@ -43,8 +44,7 @@ async fn a_birth_waits_for_all_first_nodes() {
 #[tokio::test(start_paused = true)]
 async fn who_cannot_read_a_cluster_does_not_join_it() {
     let cluster = Cluster::start_mixed(3, 1, two_say(Says::FirstRelease), 53).await;
-    let names =
-        |node: u64| cluster.known(1).is_some_and(|map| map.nodes.iter().any(|view| view.node.0 == node));
+    let names = |node| cluster.names(1, node);
     eventually("all nodes have joined", async || (names(4) && names(5)).then_some(())).await;
     for change in
         [ControllerChange::NodeDrain { node: NodeId(4) }, ControllerChange::NodeRemove { node: NodeId(4) }]

@@ -26,6 +26,11 @@ fn weights(weight: std::ops::Range<u32>) -> impl Strategy<Value = BTreeMap<Group
     prop::collection::btree_map((1..9_u64).prop_map(GroupId), weight, 1..6)
 }
 
+/// A shard at rest on `target`, which came from `origin`.
+fn at(target: GroupId, origin: GroupId) -> CurrentShardPlacement {
+    CurrentShardPlacement { target, owner: target, origin, moving: false }
+}
+
 fn counts(groups: impl IntoIterator<Item = GroupId>) -> BTreeMap<GroupId, usize> {
     let mut counts = BTreeMap::new();
     groups.into_iter().for_each(|group| *counts.entry(group).or_default() += 1);
@@ -108,17 +113,14 @@ proptest! {
     /// A group that is added and removed again leaves every shard where it was, whatever the weights.
     #[test]
     fn what_is_undone_is_as_before(shards in 1..200_usize, weights in weights(1..4), weight in 1..4_u32) {
-        let fresh = CurrentShardPlacement { target: GroupId(0), owner: GroupId(0), origin: GroupId(0), moving: false };
         let settled = |targets: &[GroupId], origins: &[GroupId]| -> Vec<CurrentShardPlacement> {
-            let pairs = targets.iter().zip(origins);
-            pairs.map(|(&target, &origin)| CurrentShardPlacement { target, owner: target, origin, moving: false }).collect()
+            targets.iter().zip(origins).map(|(&target, &origin)| at(target, origin)).collect()
         };
-        let before = assign_shards(&vec![fresh; shards], &weights);
+        let before = assign_shards(&vec![at(GroupId(0), GroupId(0)); shards], &weights);
         let mut more = weights.clone();
         more.insert(GroupId(99), weight);
         let with = assign_shards(&settled(&before, &before), &more);
-        let origins: Vec<GroupId> = before.clone();
-        prop_assert_eq!(assign_shards(&settled(&with, &origins), &weights), before);
+        prop_assert_eq!(assign_shards(&settled(&with, &before), &weights), before);
     }
 }
 
@@ -127,31 +129,13 @@ proptest! {
 #[test]
 fn newcomers_move_nothing_between_others() {
     let mut weights: BTreeMap<GroupId, u32> = (1..).map(GroupId).zip([3, 2, 3, 1, 3]).collect();
-    let at = |target| CurrentShardPlacement { target, owner: target, origin: target, moving: false };
-    let five = assign_shards(&[at(GroupId(0)); 6], &weights);
-    let held: Vec<CurrentShardPlacement> = five.iter().copied().map(at).collect();
+    let five = assign_shards(&[at(GroupId(0), GroupId(0)); 6], &weights);
+    let held: Vec<CurrentShardPlacement> = five.iter().map(|&target| at(target, target)).collect();
     for (weight, given) in [(1, 0), (2, 1)] {
         weights.insert(GroupId(99), weight);
         let moved = held.iter().zip(assign_shards(&held, &weights)).filter(|(held, to)| held.target != *to);
         assert_eq!(moved.map(|(_, to)| to).collect::<Vec<_>>(), vec![GroupId(99); given]);
     }
-}
-
-/// A fourth group takes exactly its share of 256 shards, and gives exactly those back.
-#[test]
-fn sixty_four_of_256() {
-    let weights = |groups: u64| (1..=groups).map(|group| (GroupId(group), 1)).collect::<BTreeMap<_, _>>();
-    let at = |target, origin| CurrentShardPlacement { target, owner: target, origin, moving: false };
-    let fresh = vec![at(GroupId(0), GroupId(0)); 256];
-    let three = assign_shards(&fresh, &weights(3));
-    let four =
-        assign_shards(&three.iter().map(|&target| at(target, target)).collect::<Vec<_>>(), &weights(4));
-    let moved: Vec<usize> = (0..256).filter(|&shard| three[shard] != four[shard]).collect();
-    assert_eq!(moved.len(), 64);
-    assert!(moved.iter().all(|&shard| four[shard] == GroupId(4)));
-    let held: Vec<CurrentShardPlacement> =
-        four.iter().zip(&three).map(|(&target, &origin)| at(target, origin)).collect();
-    assert_eq!(assign_shards(&held, &weights(3)), three);
 }
 
 /// Placement first reassigns a shard whose move has not started, then one that needs a new copy, and last one that is moving. A
@@ -179,9 +163,15 @@ struct Cluster {
 }
 
 impl Cluster {
+    /// Fit nodes of these weights in one zone, once so many new groups have come to rest on them.
+    fn of_weights(weights: &[u32], groups: u64) -> Self {
+        let nodes = (1..).zip(weights).map(|(id, &weight)| (NodeId(id), (String::new(), weight, true)));
+        let groups = (1..=groups).map(|group| (GroupId(group), BTreeSet::new())).collect();
+        Self { nodes: nodes.collect(), groups }.settled()
+    }
+
     fn sites(&self) -> BTreeMap<NodeId, PlacementNode<'_>> {
-        let site = |(zone, weight, fit): &(String, u32, bool)| (zone.clone(), *weight, *fit);
-        assert!(self.nodes.values().all(|node| site(node).1 > 0));
+        assert!(self.nodes.values().all(|(_, weight, _)| *weight > 0));
         self.nodes
             .iter()
             .map(|(&id, (zone, weight, fit))| (id, PlacementNode { zone, weight: *weight, fit: *fit }))
@@ -281,11 +271,9 @@ proptest! {
     /// node.
     #[test]
     fn a_join_moves_to_the_new_node_only(nodes in 3..8_u64, groups in 1..20_u64) {
-        let node = |id| (NodeId(id), (String::new(), 1, true));
-        let groups = (1..=groups).map(|group| (GroupId(group), BTreeSet::new())).collect();
-        let before = Cluster { nodes: (1..=nodes).map(node).collect(), groups }.settled();
+        let before = Cluster::of_weights(&vec![1; nodes as usize], groups);
         let mut joined = before.clone();
-        joined.nodes.extend([node(nodes + 1)]);
+        joined.nodes.insert(NodeId(nodes + 1), (String::new(), 1, true));
         let after = joined.place();
         let mut gained = 0;
         for (group, replicas) in &before.groups {
@@ -303,9 +291,7 @@ proptest! {
         (nodes, groups) in (4..8_u64, 1..20_u64),
         dead in any::<prop::sample::Index>(),
     ) {
-        let node = |id| (NodeId(id), (String::new(), 1, true));
-        let groups = (1..=groups).map(|group| (GroupId(group), BTreeSet::new())).collect();
-        let mut cluster = Cluster { nodes: (1..=nodes).map(node).collect(), groups }.settled();
+        let mut cluster = Cluster::of_weights(&vec![1; nodes as usize], groups);
         let dead = NodeId(1 + dead.index(nodes as usize) as u64);
         cluster.nodes.entry(dead).and_modify(|node| node.2 = false);
         for (group, after) in cluster.place() {
@@ -319,9 +305,7 @@ proptest! {
     /// take one.
     #[test]
     fn weighted_nodes_carry_more(groups in 1..30_u64) {
-        let node = |id| (NodeId(id), (String::new(), if id == 1 { 2 } else { 1 }, true));
-        let groups = (1..=groups).map(|group| (GroupId(group), BTreeSet::new())).collect();
-        let cluster = Cluster { nodes: (1..=7).map(node).collect(), groups }.settled();
+        let cluster = Cluster::of_weights(&[2, 1, 1, 1, 1, 1, 1], groups);
         let loads = cluster.loads();
         let share = 3.0 * cluster.groups.len() as f64 / 8.0;
         prop_assert!((loads[&NodeId(1)] as f64 - 2.0 * share).abs() <= 2.0, "{:?}", loads);

@@ -1,12 +1,13 @@
 //! Nodes that join at the same instant, such as are removed before they know that they have joined, and groups whose ids
 //! would leave none for others.
 
-use crate::cluster::{Cluster, eventually};
+use crate::cluster::Cluster;
 use proto::{
     AddGroupsSpec, ControllerChange, ControllerError, Epoch, GroupId, Incarnation, NodeId, NodeSpec,
 };
 use shardctrler::ExecuteError;
 use std::time::Duration;
+use test_support::eventually;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -70,11 +71,7 @@ async fn the_last_id_is_not_given() {
 /// A cluster that n4 is to join on a disk that knows of nothing, with a leader that is far away from it, as all others
 /// are; and the leader.
 async fn with_a_distant_newcomer(seed: u64) -> (Cluster, u64) {
-    let cluster = Cluster::start_with(3, 1, seed).await;
-    eventually("all nodes have joined", async || {
-        (cluster.known(1).is_some_and(|map| map.nodes.len() == 5)).then_some(())
-    })
-    .await;
+    let cluster = Cluster::start_with_newcomers(seed).await;
     let leader = cluster.leader().await;
     cluster.change(leader, ControllerChange::NodeDrain { node: NodeId(4) }).await.unwrap();
     cluster.change(leader, remove(4)).await.unwrap();
@@ -90,24 +87,20 @@ fn remove(node: u64) -> ControllerChange {
     ControllerChange::NodeRemove { node: NodeId(node) }
 }
 
-fn names(cluster: &Cluster, at: u64, node: u64) -> bool {
-    cluster.known(at).is_some_and(|map| map.nodes.iter().any(|view| view.node == NodeId(node)))
-}
-
 /// A node that cannot know yet that it is a member is not removed: it would join again. It is once it has given a sign
 /// of life, and then stays away.
 #[tokio::test(start_paused = true)]
 async fn who_may_join_again_is_not_removed() {
     let (cluster, leader) = with_a_distant_newcomer(42).await;
-    eventually("n4 is a member", async || names(&cluster, leader, 4).then_some(())).await;
+    eventually("n4 is a member", async || cluster.names(leader, 4).then_some(())).await;
     let early = cluster.handle(leader).execute(None, remove(4), Duration::from_millis(140)).await;
     let Err(ExecuteError::Unreached(why)) = early else { panic!("{early:?}") };
     assert!(why.contains("n4 may not know yet that it is a member"), "{why}");
-    assert!(names(&cluster, leader, 4));
+    assert!(cluster.names(leader, 4));
     cluster.handle(leader).execute(None, remove(4), TIME).await.unwrap();
     assert!(cluster.handle(4).named() > Epoch(0));
     sleep(TIME).await;
-    assert!(!names(&cluster, leader, 4));
+    assert!(!cluster.names(leader, 4));
     cluster.end().await;
 }
 
@@ -122,8 +115,8 @@ async fn a_join_that_comes_late_does_nothing() {
             if round % 2 == 0 { ControllerChange::MovesPause } else { ControllerChange::MovesResume };
         cluster.change(leader, change).await.unwrap();
         sleep(Duration::from_millis(100)).await;
-        assert!(!names(&cluster, leader, 4), "all that it says is several changes old");
+        assert!(!cluster.names(leader, 4), "all that it says is several changes old");
     }
-    eventually("n4 is a member", async || names(&cluster, leader, 4).then_some(())).await;
+    eventually("n4 is a member", async || cluster.names(leader, 4).then_some(())).await;
     cluster.end().await;
 }

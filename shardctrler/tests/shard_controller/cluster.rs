@@ -18,20 +18,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use test_support::{eventually, seed_of};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{Instant, sleep};
 
 pub const NODES: u64 = 5;
 pub const SHARDS: u32 = 64;
 
-/// What must happen, happens within this time.
-const TEST_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// How long one command may take before it is looked for on the map.
 const COMMAND_TIME: Duration = Duration::from_secs(2);
-
-/// How often a condition is looked at.
-const LOOK: Duration = Duration::from_millis(10);
 
 struct Node {
     host: Arc<Host>,
@@ -101,21 +95,6 @@ fn address(node: u64) -> RaftMemberAddresses {
     RaftMemberAddresses { peer: format!("{}:1", host(node)), http: format!("{}:2", host(node)) }
 }
 
-/// Waits until `condition` gives something, and panics with `what` where it never does.
-pub async fn eventually<T, F>(what: &str, mut condition: impl FnMut() -> F) -> T
-where
-    F: Future<Output = Option<T>>,
-{
-    let until = Instant::now() + TEST_TIMEOUT;
-    loop {
-        if let Some(value) = condition().await {
-            return value;
-        }
-        assert!(Instant::now() < until, "never came: {what}");
-        sleep(LOOK).await;
-    }
-}
-
 impl Cluster {
     /// Five nodes, and as many groups at the birth, once all nodes know the map.
     pub async fn start(groups: u32, seed: u64) -> Self {
@@ -131,6 +110,14 @@ impl Cluster {
         cluster
     }
 
+    /// One group, and replicas of the controller on n1, n2 and n3 alone, once n4 and n5 have joined.
+    pub async fn start_with_newcomers(seed: u64) -> Self {
+        let cluster = Self::start_with(3, 1, seed).await;
+        eventually("all nodes have joined", async || cluster.known(1).filter(|map| map.nodes.len() == 5))
+            .await;
+        cluster
+    }
+
     /// As [`start_with`](Self::start_with), before any node knows a map.
     pub async fn start_unborn(members: u64, groups: u32, seed: u64) -> Self {
         Self::start_mixed(members, groups, BTreeMap::new(), seed).await
@@ -138,8 +125,7 @@ impl Cluster {
 
     /// As [`start_unborn`](Self::start_unborn), with nodes that say something else of their builds.
     pub async fn start_mixed(members: u64, groups: u32, says: BTreeMap<u64, Says>, seed: u64) -> Self {
-        let offset = std::env::var("FLOTILLA_SEED_OFFSET").map(|offset| offset.parse::<u64>());
-        let seed = offset.map_or(seed, |offset| seed + 1_000 * offset.unwrap());
+        let seed = seed_of(seed);
         println!("seed {seed}");
         raftstore::seed(seed);
         let cluster = Self {
@@ -251,9 +237,7 @@ impl Cluster {
     /// Cuts a node off from all others.
     pub fn isolate(&self, node: u64) {
         self.isolated.borrow_mut().insert(node);
-        let others: Vec<String> = (1..=NODES).filter(|other| *other != node).map(host).collect();
-        let others: Vec<&str> = others.iter().map(String::as_str).collect();
-        self.network.partition(&[&host(node)], &others);
+        self.cut(&[node], &Vec::from_iter((1..=NODES).filter(|other| *other != node)));
     }
 
     /// Cuts the nodes on one side off from those on the other, and from no others.
@@ -289,6 +273,11 @@ impl Cluster {
     /// The map that a node knows.
     pub fn known(&self, node: u64) -> Option<Arc<ClusterMap>> {
         self.handle(node).map().borrow().clone()
+    }
+
+    /// Whether the map that node `at` knows names `node`.
+    pub fn names(&self, at: u64, node: u64) -> bool {
+        self.known(at).is_some_and(|map| map.nodes.iter().any(|view| view.node == NodeId(node)))
     }
 
     /// The leader of the controller's group, of the nodes that are connected.

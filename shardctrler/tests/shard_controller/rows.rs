@@ -1,34 +1,16 @@
 //! The rows.
 
-use crate::cluster::{Cluster, NODES, SHARDS, eventually};
+use crate::cluster::{Cluster, NODES, SHARDS};
+use crate::maps::{check_balance, groups, moved, targets};
 use proto::{
-    AddGroupsSpec, ClusterMap, ControllerChange, ControllerError, ControllerReply, Epoch, GroupId, ShardId,
-    ShardMap,
+    AddGroupsSpec, ControllerChange, ControllerError, ControllerReply, Epoch, GroupId, ShardId, ShardMap,
 };
 use shardctrler::ExecuteError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use test_support::eventually;
 use tokio::task::JoinSet;
-
-/// The target of each shard.
-fn targets(map: &ShardMap) -> Vec<u64> {
-    map.runs.iter().flat_map(|run| std::iter::repeat_n(run.target.0, run.count as usize)).collect()
-}
-
-/// Every shard has exactly one of these groups, and no group has two shards more than another.
-fn check_balance(map: &ShardMap, groups: &[u64]) {
-    let mut counts: BTreeMap<u64, u32> = groups.iter().map(|group| (*group, 0)).collect();
-    for target in targets(map) {
-        *counts.get_mut(&target).unwrap() += 1;
-    }
-    assert!(counts.values().max().unwrap() - counts.values().min().unwrap() <= 1, "{counts:?}");
-}
-
-/// The data groups on the map.
-fn groups(map: &ClusterMap) -> Vec<u64> {
-    map.groups.iter().map(|view| view.group.0).filter(|group| *group != 0).collect()
-}
 
 /// LeaveJoin: groups join and leave, singly and several at once, through any node. After each step every node sees the shards
 /// spread evenly over exactly the current groups, and groups that left eventually own none.
@@ -193,14 +175,12 @@ async fn minimal_transfer() {
     let cluster = Cluster::start(3, 5).await;
     let mut serving: Vec<u64> = vec![1, 2, 3];
     for node in 1..=NODES {
-        let before = targets(&cluster.map().await.shard_map);
+        let before = cluster.map().await;
         let new = cluster.join(node, 1).await[0];
         serving.push(new);
-        let after = targets(&cluster.map().await.shard_map);
-        let moved: Vec<u64> =
-            before.iter().zip(&after).filter(|(old, now)| old != now).map(|(_, now)| *now).collect();
+        let moved = moved(&before.shard_map, &cluster.map().await.shard_map);
         assert_eq!(moved.len(), SHARDS as usize / serving.len());
-        assert!(moved.iter().all(|to| *to == new), "nothing moves between bystanders: {moved:?}");
+        assert!(moved.iter().all(|(_, to)| *to == new), "nothing moves between bystanders: {moved:?}");
         check_balance(&cluster.settle(node).await.shard_map, &serving);
     }
     cluster.end().await;
@@ -212,13 +192,14 @@ async fn minimal_transfer_after_leave() {
     let cluster = Cluster::start(5, 6).await;
     let mut serving: Vec<u64> = vec![1, 2, 3, 4, 5];
     for (node, leaving) in [(1, 4), (2, 1), (3, 5)] {
-        let before = targets(&cluster.map().await.shard_map);
+        let before = cluster.map().await;
         cluster.leave(node, leaving).await;
         serving.retain(|group| *group != leaving);
-        let after = targets(&cluster.map().await.shard_map);
-        for (old, now) in before.iter().zip(&after) {
-            assert!(*old == leaving || old == now, "nothing moves between bystanders");
-        }
+        let moved = moved(&before.shard_map, &cluster.map().await.shard_map);
+        assert!(
+            moved.iter().all(|(from, _)| *from == leaving),
+            "nothing moves between bystanders: {moved:?}"
+        );
         check_balance(&cluster.settle(node).await.shard_map, &serving);
     }
     cluster.end().await;

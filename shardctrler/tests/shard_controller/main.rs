@@ -1,5 +1,6 @@
-//! The controller as it runs: a replicated machine on five nodes with simulated disks and network, in virtual time,
-//! called through the nodes' handles. Each row of the public shard controller test suite has a test of the same name.
+//! The controller at three levels: [`placement`] tests its pure functions, [`scorecard`] its machine, and all other modules the
+//! controller as it runs, on five nodes with simulated disks and network, in virtual time, called through the nodes' handles.
+//! Each row of the public shard controller test suite has a test of the same name in [`rows`].
 //!
 //! Nothing moves shards here: each test says itself that a move has ended, as its destination would.
 //!
@@ -12,4 +13,7 @@ mod admission;
 mod builds;
 mod cluster;
 mod liveness;
+mod maps;
+mod placement;
 mod rows;
+mod scorecard;

@@ -1,9 +1,10 @@
 //! Failure detection and request routing while leaders are partitioned and nodes do not respond.
 
-use crate::cluster::{Cluster, NODES, SHARDS, eventually};
+use crate::cluster::{Cluster, NODES, SHARDS};
 use proto::{ControllerChange, Epoch, NodeState};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use test_support::eventually;
 use tokio::time::{Instant, sleep};
 
 /// The shortest silence that counts as death.
@@ -20,11 +21,7 @@ async fn die_early(cluster: &Cluster, node: u64) {
 /// A cluster whose controller has replicas on n1, n2 and n3 alone, while n4 and n5 have joined; nodes count as dead as
 /// early as may be, and all have found the leader.
 async fn with_three_replicas(seed: u64) -> Cluster {
-    let cluster = Cluster::start_with(3, 1, seed).await;
-    eventually("all nodes have joined", async || {
-        (cluster.known(1).is_some_and(|map| map.nodes.len() == 5)).then_some(())
-    })
-    .await;
+    let cluster = Cluster::start_with_newcomers(seed).await;
     die_early(&cluster, 4).await;
     sleep(DEAD_AFTER).await;
     cluster

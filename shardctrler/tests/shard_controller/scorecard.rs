@@ -1,6 +1,7 @@
 //! The controller's rows of the public examination, at the level of the machine: commands and answers in
 //! bytes, as they are in the log.
 
+use crate::maps::{check_balance, moved, targets};
 use proptest::prelude::*;
 use proto::{
     AddGroupsSpec, BootstrapConfig, ControllerChange, ControllerCommand, ControllerError, ControllerReply,
@@ -8,7 +9,7 @@ use proto::{
 };
 use raftstore::{ApplyContext, Machine};
 use shardctrler::ControllerMachine;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 const SHARDS: u32 = 256;
 
@@ -50,26 +51,16 @@ fn map(machine: &ControllerMachine, epoch: Option<Epoch>) -> ShardMap {
     machine.controller().shard_map(epoch).expect("the epoch is known")
 }
 
-/// The target of each shard.
-fn targets(machine: &ControllerMachine) -> Vec<GroupId> {
-    let runs = map(machine, None).runs;
-    runs.iter().flat_map(|run| std::iter::repeat_n(run.target, run.count as usize)).collect()
-}
-
-/// Every shard has a target among exactly these groups, and no group has two shards more than another.
-fn check_balance(machine: &ControllerMachine, groups: &[u64]) {
-    let mut counts: BTreeMap<GroupId, u32> = groups.iter().map(|&group| (GroupId(group), 0)).collect();
-    for target in targets(machine) {
-        *counts.get_mut(&target).expect("a group that serves") += 1;
-    }
-    assert!(counts.values().max() <= counts.values().min().map(|least| least + 1).as_ref(), "{counts:?}");
+/// Reports the first move as done; false if there is none.
+fn end_first_move(machine: &mut ControllerMachine) -> bool {
+    let Some(MoveView { shard, from, to, id, .. }) = moves(machine).first().cloned() else { return false };
+    apply(machine, None, ControllerChange::MoveDone { shard, from, to, id }).expect("the move ends");
+    true
 }
 
 /// Lets all moves come to their ends, and spent groups go.
 fn finish(machine: &mut ControllerMachine) {
-    while let Some(MoveView { shard, from, to, id, .. }) = moves(machine).first().cloned() {
-        apply(machine, None, ControllerChange::MoveDone { shard, from, to, id }).expect("the move ends");
-    }
+    while end_first_move(machine) {}
     let now = machine.controller().cluster_map().expect("it is born");
     for group in shardctrler::drained_groups(&now) {
         apply(machine, None, ControllerChange::GroupGone { group }).expect("the group goes");
@@ -102,22 +93,22 @@ fn crashed(machine: &mut ControllerMachine) -> ControllerMachine {
 #[test]
 fn leave_join() {
     let mut machine = born(1);
-    check_balance(&machine, &[1]);
+    check_balance(&map(&machine, None), &[1]);
     assert_eq!(join(&mut machine, 1), [GroupId(2)]);
-    check_balance(&machine, &[1, 2]);
+    check_balance(&map(&machine, None), &[1, 2]);
     finish(&mut machine);
     assert_eq!(join(&mut machine, 3), [GroupId(3), GroupId(4), GroupId(5)]);
-    check_balance(&machine, &[1, 2, 3, 4, 5]);
+    check_balance(&map(&machine, None), &[1, 2, 3, 4, 5]);
     leave(&mut machine, 2);
-    check_balance(&machine, &[1, 3, 4, 5]);
+    check_balance(&map(&machine, None), &[1, 3, 4, 5]);
     leave(&mut machine, 5);
-    check_balance(&machine, &[1, 3, 4]);
+    check_balance(&map(&machine, None), &[1, 3, 4]);
     finish(&mut machine);
     let groups = machine.controller().cluster_map().expect("the cluster is born").groups;
     assert_eq!(groups.iter().map(|view| view.group.0).collect::<Vec<_>>(), [1, 3, 4]);
     assert_eq!(join(&mut machine, 1), [GroupId(6)]);
     finish(&mut machine);
-    check_balance(&machine, &[1, 3, 4, 6]);
+    check_balance(&map(&machine, None), &[1, 3, 4, 6]);
 }
 
 /// HistoricalQueries: each epoch's map is answered as it was then, by the machine itself and by one that was
@@ -141,8 +132,7 @@ fn historical_queries() {
     join(&mut machine, 2);
     record(&mut machine);
     for _ in 0..40 {
-        let MoveView { shard, from, to, id, .. } = moves(&machine)[0].clone();
-        apply(&mut machine, None, ControllerChange::MoveDone { shard, from, to, id }).expect("the move ends");
+        assert!(end_first_move(&mut machine));
         record(&mut machine);
     }
     leave(&mut machine, 1);
@@ -162,7 +152,7 @@ fn moves_are_pinned() {
     let mut machine = born(2);
     for shard in 0..10 {
         let to = GroupId(1 + u64::from(shard % 2));
-        let there = targets(&machine)[shard as usize] == to;
+        let there = targets(&map(&machine, None))[shard as usize] == to.0;
         let sent = apply(&mut machine, None, ControllerChange::ShardMove { shard: ShardId(shard), to });
         assert_eq!(sent.is_err(), there);
         finish(&mut machine);
@@ -171,7 +161,7 @@ fn moves_are_pinned() {
         assert_eq!(map(&machine, None).owner_of(ShardId(shard)), Some(GroupId(1 + u64::from(shard % 2))));
     }
     join(&mut machine, 1);
-    check_balance(&machine, &[1, 2, 3]);
+    check_balance(&map(&machine, None), &[1, 2, 3]);
     finish(&mut machine);
 }
 
@@ -182,18 +172,13 @@ fn minimal_transfer() {
     let mut machine = born(3);
     let mut groups: Vec<u64> = vec![1, 2, 3];
     for _ in 0..7 {
-        let before = targets(&machine);
+        let before = map(&machine, None);
         let [new] = join(&mut machine, 1)[..] else { panic!("one group joins") };
         groups.push(new.0);
-        let moved: Vec<GroupId> = before
-            .iter()
-            .zip(targets(&machine))
-            .filter(|(old, now)| **old != *now)
-            .map(|(_, now)| now)
-            .collect();
+        let moved = moved(&before, &map(&machine, None));
         assert_eq!(moved.len(), SHARDS as usize / groups.len());
-        assert!(moved.iter().all(|to| *to == new));
-        check_balance(&machine, &groups);
+        assert!(moved.iter().all(|(_, to)| *to == new.0));
+        check_balance(&map(&machine, None), &groups);
         finish(&mut machine);
     }
 }
@@ -203,19 +188,18 @@ fn minimal_transfer() {
 #[test]
 fn minimal_transfer_after_leave() {
     let mut machine = born(3);
-    let before = targets(&machine);
+    let before = map(&machine, None);
     join(&mut machine, 1);
     finish(&mut machine);
-    assert_eq!(before.iter().zip(targets(&machine)).filter(|(old, now)| **old != *now).count(), 64);
+    assert_eq!(moved(&before, &map(&machine, None)).len(), 64);
     leave(&mut machine, 4);
-    assert_eq!(targets(&machine), before);
+    assert_eq!(targets(&map(&machine, None)), targets(&before));
     finish(&mut machine);
-    let before = targets(&machine);
+    let before = map(&machine, None);
     leave(&mut machine, 2);
-    for (old, now) in before.iter().zip(targets(&machine)) {
-        assert!(*old == GroupId(2) || *old == now, "nothing moves between bystanders");
-    }
-    check_balance(&machine, &[1, 3]);
+    let moved = moved(&before, &map(&machine, None));
+    assert!(moved.iter().all(|(from, _)| *from == 2), "nothing moves between bystanders: {moved:?}");
+    check_balance(&map(&machine, None), &[1, 3]);
 }
 
 /// What one of several operators does next: reads the map, or sends what it decided by it.
@@ -272,11 +256,8 @@ proptest! {
                 let again = apply(&mut machine, Some(expect), change);
                 prop_assert_eq!(again, Err(ControllerError::EpochMismatch { current: now }), "sent twice");
             }
-            check_balance(&machine, &serving.iter().copied().collect::<Vec<_>>());
-            if let Some(MoveView { shard, from, to, id, .. }) = moves(&machine).first().cloned() {
-                let done = ControllerChange::MoveDone { shard, from, to, id };
-                apply(&mut machine, None, done).expect("the move ends");
-            }
+            check_balance(&map(&machine, None), &serving.iter().copied().collect::<Vec<_>>());
+            end_first_move(&mut machine);
         }
         finish(&mut machine);
         let groups = machine.controller().cluster_map().expect("the cluster is born").groups;
