@@ -5,7 +5,7 @@ use super::{
     read_after_collection, stage, start,
 };
 use crate::model::{path, read};
-use crate::{SimulatedCluster, Victims, run};
+use crate::{SimulatedCluster, Victims, run, seeds};
 use service_objects::{Attributes, CompleteUploadRequest, Condition, Error, UploadKind};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -107,7 +107,7 @@ fn an_orphan_joins_the_next_bucket() {
 /// With lost replies, a put that reports success or a definite failure is right about it, and no blob is leaked.
 #[test]
 fn lost_replies_are_resolved_or_reported() {
-    for_seeds(2, async |cluster| {
+    for_seeds(seeds(2, 2), async |cluster| {
         cluster.lose_replies(50);
         let (mut stored, mut unknown) = (None, 0);
         for round in 0..30 {
@@ -128,7 +128,7 @@ fn lost_replies_are_resolved_or_reported() {
 /// A client that repeats every failed call finishes its upload although replies are lost.
 #[test]
 fn uploads_survive_lost_replies() {
-    for_seeds(4, async |cluster| {
+    for_seeds(seeds(4, 4), async |cluster| {
         let objects = cluster.objects(1);
         let (upload, bytes) = (create(&objects, "a", UploadKind::Offset).await, cluster.random_bytes(800));
         cluster.lose_replies(60);

@@ -1,8 +1,8 @@
 //! Which keys own blobs, and how a file or an upload is given up after the loss of a chunk.
 
 use super::{BLOB_BYTES, create, for_seeds, put, put_at, put_part, read_after_collection};
-use crate::SimulatedCluster;
 use crate::model::path;
+use crate::{SimulatedCluster, seeds};
 use client::{Range, Record};
 use service_host::DataKind;
 use service_objects::{CompleteUploadRequest, Condition, Error, FileData, NewUpload, SPACE, UploadKind};
@@ -21,7 +21,7 @@ async fn owners(cluster: &SimulatedCluster) -> Vec<(String, Record)> {
 /// Each committed blob has exactly one owner, however it was written, and the owner has a name that its user knows.
 #[test]
 fn every_blob_has_one_owner() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let objects = cluster.objects(1);
         put(&objects, "small", b"inline", &Condition::NONE).await.unwrap();
         let object = put(&objects, "a{b}", &BYTES, &Condition::NONE).await.unwrap();
@@ -55,7 +55,7 @@ fn every_blob_has_one_owner() {
 /// A file that was written again since it was found damaged stays, and giving up twice releases once.
 #[test]
 fn only_an_unchanged_file_is_given_up() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let objects = cluster.objects(1);
         put(&objects, "a", &[0; BLOB_BYTES], &Condition::NONE).await.unwrap();
         let (_, replaced) = owners(cluster).await.remove(0);
@@ -74,7 +74,7 @@ fn only_an_unchanged_file_is_given_up() {
 /// Giving up a part ends its upload, unless the part was sent again. If completion is faster, the object keeps all its blobs.
 #[test]
 fn an_upload_never_completes_without_a_part() {
-    for_seeds(12, async |cluster| {
+    for_seeds(seeds(12, 6), async |cluster| {
         let (objects, other) = (cluster.objects(1), cluster.objects(2));
         let upload = create(&objects, "a", UploadKind::Numbered).await;
         put_part(&objects, &upload, 1, b"old").await.unwrap();

@@ -1,7 +1,7 @@
 //! Lost chunks in a partition, and the removal of old aborted transactions.
 
 use super::nodes::LogNodes;
-use crate::{SilentFault, run};
+use crate::run;
 use bytes::Bytes;
 use chunks::Blob;
 use client::Range;
@@ -76,11 +76,7 @@ impl TestPartition {
         let [blob] = added[..] else { panic!("not one blob: {added:?}") };
         let pieces = self.nodes.cluster.chunks(1).read(blob, blob.chunk_range(0));
         let data = pieces.try_collect::<Vec<_>>().await.unwrap().concat();
-        for (path, holders) in self.nodes.cluster.files() {
-            for node in holders.into_iter().filter(|_| path.ends_with(&format!("{}.0", blob.id))) {
-                self.nodes.cluster.damage(node, &path, SilentFault::Deleted, 0);
-            }
-        }
+        self.nodes.cluster.delete_first_chunk(blob);
         (blob, data.into())
     }
 
@@ -138,31 +134,29 @@ impl TestPartition {
 }
 
 /// Sealing steps over a lost segment and over a producer's lost blob, and readers and lookups by time learn where they are.
-#[test]
-fn a_lost_chunk_stops_neither_sealing_nor_readers() {
-    run(async {
-        let topic = TestPartition::new(&[("segment.ms", "10000")]).await;
-        let seal_three = async || {
-            for _ in 0..3 {
-                topic.append("a", Some(100_000)).await;
-            }
-            topic.maintain().await;
-        };
-        topic.lose(seal_three).await;
-        topic.append("b", Some(10)).await;
-        topic.lose(async || topic.append("c", Some(400_000)).await).await;
-        sleep(Duration::from_secs(10)).await;
-        seal_three().await;
-        assert!(topic.nodes.count_keys(&topic.partition, "entry").1 < 1_000, "records stay in keys");
-        let blobs = topic.blobs();
-        topic.append("d", Some(1_000)).await;
+#[tokio::test(start_paused = true)]
+async fn a_lost_chunk_stops_neither_sealing_nor_readers() {
+    let topic = TestPartition::new(&[("segment.ms", "10000")]).await;
+    let seal_three = async || {
+        for _ in 0..3 {
+            topic.append("a", Some(100_000)).await;
+        }
         topic.maintain().await;
-        assert_eq!(topic.blobs(), blobs, "a small append is sealed at once");
-        assert_eq!(topic.read().await, (vec![3, 5, 6, 7, 8], vec![(0, 3), (4, 5)]));
-        let found = topic.nodes.log(2).offset_for_time(&topic.partition, 0, Isolation::ReadCommitted).await;
-        assert_eq!(found.unwrap(), Some((0, 0)));
-        topic.nodes.check_nothing_remains().await;
-    });
+    };
+    topic.lose(seal_three).await;
+    topic.append("b", Some(10)).await;
+    topic.lose(async || topic.append("c", Some(400_000)).await).await;
+    sleep(Duration::from_secs(10)).await;
+    seal_three().await;
+    assert!(topic.nodes.count_keys(&topic.partition, "entry").1 < 1_000, "records stay in keys");
+    let blobs = topic.blobs();
+    topic.append("d", Some(1_000)).await;
+    topic.maintain().await;
+    assert_eq!(topic.blobs(), blobs, "a small append is sealed at once");
+    assert_eq!(topic.read().await, (vec![3, 5, 6, 7, 8], vec![(0, 3), (4, 5)]));
+    let found = topic.nodes.log(2).offset_for_time(&topic.partition, 0, Isolation::ReadCommitted).await;
+    assert_eq!(found.unwrap(), Some((0, 0)));
+    topic.nodes.check_nothing_remains().await;
 }
 
 /// Compaction continues around a lost entry, but keeps the tombstone of a record in it, which therefore cannot come back.
@@ -201,73 +195,67 @@ fn compaction_goes_around_a_lost_chunk_and_resurrects_nothing() {
 }
 
 /// A deleted record does not come back with its chunk while a later chunk stays lost.
-#[test]
-fn one_of_two_lost_chunks_returns_and_resurrects_nothing() {
-    run(async {
-        let topic = TestPartition::new(&COMPACTED).await;
-        let (blob, data) = topic.lose(async || topic.append("deleted", Some(LARGE)).await).await;
-        topic.append("deleted", None).await;
-        topic.lose(async || topic.append("b", Some(LARGE)).await).await;
+#[tokio::test(start_paused = true)]
+async fn one_of_two_lost_chunks_returns_and_resurrects_nothing() {
+    let topic = TestPartition::new(&COMPACTED).await;
+    let (blob, data) = topic.lose(async || topic.append("deleted", Some(LARGE)).await).await;
+    topic.append("deleted", None).await;
+    topic.lose(async || topic.append("b", Some(LARGE)).await).await;
+    topic.append("a", Some(10)).await;
+    topic.maintain().await;
+    topic.nodes.cluster.chunks(1).restore_chunk(blob.id, 0, data).await.unwrap();
+    for _ in 0..4 {
         topic.append("a", Some(10)).await;
         topic.maintain().await;
-        topic.nodes.cluster.chunks(1).restore_chunk(blob.id, 0, data).await.unwrap();
-        for _ in 0..4 {
-            topic.append("a", Some(10)).await;
-            topic.maintain().await;
-        }
-        assert_eq!(topic.read().await, (vec![7], vec![(2, 3)]));
-        topic.nodes.check_nothing_remains().await;
-    });
+    }
+    assert_eq!(topic.read().await, (vec![7], vec![(2, 3)]));
+    topic.nodes.check_nothing_remains().await;
 }
 
 /// After gaps at the start, over an abort marker and at the end, consumers get every other committed record and no aborted one.
-#[test]
-fn consumers_continue_behind_records_that_were_given_up() {
-    run(async {
-        let topic = TestPartition::new(&[]).await;
-        let (first, _) = topic.lose(async || topic.append("a", Some(LARGE)).await).await;
-        let aborted = topic.begin(0, LARGE).await;
-        let seal_marker = async || {
-            topic.end(aborted, false).await;
-            for _ in 0..3 {
-                topic.append("b", Some(100_000)).await;
-            }
-            topic.maintain().await;
-        };
-        let (middle, _) = topic.lose(seal_marker).await;
-        topic.end(topic.begin(1, 10).await, true).await;
-        let (last, _) = topic.lose(async || topic.append("c", Some(LARGE)).await).await;
-        assert_eq!(topic.read().await, (vec![6], vec![(0, 1), (2, 6), (8, 9)]));
-        for (end_offset, blob) in [(1, first), (6, middle), (9, last)] {
-            topic.give_up(end_offset, blob).await;
+#[tokio::test(start_paused = true)]
+async fn consumers_continue_behind_records_that_were_given_up() {
+    let topic = TestPartition::new(&[]).await;
+    let (first, _) = topic.lose(async || topic.append("a", Some(LARGE)).await).await;
+    let aborted = topic.begin(0, LARGE).await;
+    let seal_marker = async || {
+        topic.end(aborted, false).await;
+        for _ in 0..3 {
+            topic.append("b", Some(100_000)).await;
         }
-        assert_eq!((topic.read().await, topic.fetch().await), ((vec![6], vec![]), vec![6]));
-        topic.append("d", Some(10)).await;
-        assert_eq!(topic.fetch().await, [6, 9]);
-        topic.nodes.check_nothing_remains().await;
-    });
+        topic.maintain().await;
+    };
+    let (middle, _) = topic.lose(seal_marker).await;
+    topic.end(topic.begin(1, 10).await, true).await;
+    let (last, _) = topic.lose(async || topic.append("c", Some(LARGE)).await).await;
+    assert_eq!(topic.read().await, (vec![6], vec![(0, 1), (2, 6), (8, 9)]));
+    for (end_offset, blob) in [(1, first), (6, middle), (9, last)] {
+        topic.give_up(end_offset, blob).await;
+    }
+    assert_eq!((topic.read().await, topic.fetch().await), ((vec![6], vec![]), vec![6]));
+    topic.append("d", Some(10)).await;
+    assert_eq!(topic.fetch().await, [6, 9]);
+    topic.nodes.check_nothing_remains().await;
 }
 
 /// Under unlimited retention, aborted transactions keep a bounded number of keys. A reader that has fetched their batches before
 /// the keys go does not take them for committed.
-#[test]
-fn old_aborted_transactions_are_removed_and_never_exposed() {
-    run(async {
-        let topic = TestPartition::new(&[("retention.ms", "-1")]).await;
-        let mut committed = Vec::new();
-        for number in 0..1_700 {
-            let commit = number % 17 == 0;
-            topic.end(topic.begin(number, 10).await, commit).await;
-            committed.extend(commit.then_some(2 * number));
-        }
-        topic.nodes.cluster.stall_next_read("/aborted/", Duration::from_secs(8));
-        let slow_read = async { (topic.read().await, Instant::now()) };
-        let maintain = async { (topic.maintain().await, Instant::now()) };
-        let ((read, read_at), ((), maintained_at)) = tokio::join!(slow_read, maintain);
-        assert!(maintained_at < read_at, "maintenance has not overtaken the reader");
-        assert_eq!(read, (committed.clone(), vec![]));
-        assert_eq!(topic.nodes.count_keys(&topic.partition, "aborted").0, 600);
-        assert_eq!(topic.fetch().await, committed);
-        topic.nodes.check_nothing_remains().await;
-    });
+#[tokio::test(start_paused = true)]
+async fn old_aborted_transactions_are_removed_and_never_exposed() {
+    let topic = TestPartition::new(&[("retention.ms", "-1")]).await;
+    let mut committed = Vec::new();
+    for number in 0..1_700 {
+        let commit = number % 17 == 0;
+        topic.end(topic.begin(number, 10).await, commit).await;
+        committed.extend(commit.then_some(2 * number));
+    }
+    topic.nodes.cluster.stall_next_read("/aborted/", Duration::from_secs(8));
+    let slow_read = async { (topic.read().await, Instant::now()) };
+    let maintain = async { (topic.maintain().await, Instant::now()) };
+    let ((read, read_at), ((), maintained_at)) = tokio::join!(slow_read, maintain);
+    assert!(maintained_at < read_at, "maintenance has not overtaken the reader");
+    assert_eq!(read, (committed.clone(), vec![]));
+    assert_eq!(topic.nodes.count_keys(&topic.partition, "aborted").0, 600);
+    assert_eq!(topic.fetch().await, committed);
+    topic.nodes.check_nothing_remains().await;
 }

@@ -4,8 +4,7 @@ use super::consumers::{CONSUMER_KINDS, ConsumerKind, read_all, read_page};
 use super::history::PartitionHistory;
 use super::nodes::{LogNodes, attempt};
 use super::producers::register;
-use crate::model::long_form_seeds;
-use crate::{Victims, run};
+use crate::{Victims, run, seed_factor};
 use service_partitions::{Log, Producer, TransactionId};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -63,66 +62,58 @@ impl CompactedPartition {
     }
 }
 
-#[test]
-fn compaction_waits_for_the_minimum_lag_and_the_dirty_ratio_but_not_beyond_the_maximum_lag() {
-    run(async {
-        let lags = [("min.compaction.lag.ms", "10000"), ("max.compaction.lag.ms", "60000")];
-        let topic = CompactedPartition::new(0, &lags).await;
-        topic.append("a a b c", 1_000, None).await;
-        assert_eq!(topic.maintain_after(9).await, [0, 1, 2, 3]);
-        assert_eq!(topic.maintain_after(1).await, [1, 2, 3]);
-        topic.append("a b", 1_000, None).await;
-        assert_eq!(topic.maintain_after(20).await, [1, 2, 3, 4, 5]);
-        topic.append("a a", 1_000, None).await;
-        assert_eq!(topic.maintain_after(10).await, [3, 5, 7]);
-        topic.append("c", 1_000, None).await;
-        assert_eq!(topic.maintain_after(59).await, [3, 5, 7, 8]);
-        assert_eq!(topic.maintain_after(1).await, [5, 7, 8]);
-        assert_eq!(topic.nodes.count_keys(&topic.history.partition, "entry").0, 1);
-        topic.finish().await;
-    });
+#[tokio::test(start_paused = true)]
+async fn compaction_waits_for_the_minimum_lag_and_the_dirty_ratio_but_not_beyond_the_maximum_lag() {
+    let lags = [("min.compaction.lag.ms", "10000"), ("max.compaction.lag.ms", "60000")];
+    let topic = CompactedPartition::new(0, &lags).await;
+    topic.append("a a b c", 1_000, None).await;
+    assert_eq!(topic.maintain_after(9).await, [0, 1, 2, 3]);
+    assert_eq!(topic.maintain_after(1).await, [1, 2, 3]);
+    topic.append("a b", 1_000, None).await;
+    assert_eq!(topic.maintain_after(20).await, [1, 2, 3, 4, 5]);
+    topic.append("a a", 1_000, None).await;
+    assert_eq!(topic.maintain_after(10).await, [3, 5, 7]);
+    topic.append("c", 1_000, None).await;
+    assert_eq!(topic.maintain_after(59).await, [3, 5, 7, 8]);
+    assert_eq!(topic.maintain_after(1).await, [5, 7, 8]);
+    assert_eq!(topic.nodes.count_keys(&topic.history.partition, "entry").0, 1);
+    topic.finish().await;
 }
 
-#[test]
-fn a_tombstone_is_kept_from_the_pass_that_reaches_it_and_goes_without_new_records() {
-    run(async {
-        let topic = CompactedPartition::new(0, &[("delete.retention.ms", "10000")]).await;
-        topic.append("ab A c", 100, None).await;
-        assert_eq!(topic.maintain_after(30).await, [1, 2, 3]);
-        assert_eq!(topic.maintain_after(9).await, [1, 2, 3]);
-        assert_eq!(topic.maintain_after(1).await, [1, 3]);
-        topic.finish().await;
-    });
+#[tokio::test(start_paused = true)]
+async fn a_tombstone_is_kept_from_the_pass_that_reaches_it_and_goes_without_new_records() {
+    let topic = CompactedPartition::new(0, &[("delete.retention.ms", "10000")]).await;
+    topic.append("ab A c", 100, None).await;
+    assert_eq!(topic.maintain_after(30).await, [1, 2, 3]);
+    assert_eq!(topic.maintain_after(9).await, [1, 2, 3]);
+    assert_eq!(topic.maintain_after(1).await, [1, 3]);
+    topic.finish().await;
 }
 
-#[test]
-fn an_open_transaction_holds_compaction_back_and_an_aborted_one_leaves_no_trace() {
-    run(async {
-        let topic = CompactedPartition::new(0, &[("min.cleanable.dirty.ratio", "0")]).await;
-        topic.append("a b b", 100, None).await;
-        let id = topic.begin_transaction("ab").await;
-        topic.append("b", 100, None).await;
-        assert_eq!(topic.maintain_after(2).await, [0, 2]);
-        topic.abort(id).await;
-        assert_eq!(topic.maintain_after(2).await, [0, 5]);
-        assert_eq!(topic.nodes.count_keys(&topic.history.partition, "aborted").0, 0);
-        topic.finish().await;
-    });
+#[tokio::test(start_paused = true)]
+async fn an_open_transaction_holds_compaction_back_and_an_aborted_one_leaves_no_trace() {
+    let topic = CompactedPartition::new(0, &[("min.cleanable.dirty.ratio", "0")]).await;
+    topic.append("a b b", 100, None).await;
+    let id = topic.begin_transaction("ab").await;
+    topic.append("b", 100, None).await;
+    assert_eq!(topic.maintain_after(2).await, [0, 2]);
+    topic.abort(id).await;
+    assert_eq!(topic.maintain_after(2).await, [0, 5]);
+    assert_eq!(topic.nodes.count_keys(&topic.history.partition, "aborted").0, 0);
+    topic.finish().await;
 }
 
-#[test]
-fn a_log_without_chunks_is_compacted_in_its_keys() {
-    run(async {
-        let topic = CompactedPartition::new(0, &[]).await;
-        topic.append("a b c a b", 50_000, None).await;
-        sleep(Duration::from_secs(2)).await;
-        let client = topic.nodes.cluster.client(1);
-        let log = Log::with_seed(&client, &client, None, 1);
-        log.maintain(&topic.history.partition).await.unwrap();
-        assert_eq!(read_all(&log, &topic.history, ConsumerKind::Kafka).await, [2, 3, 4]);
-        assert_eq!(topic.nodes.count_keys(&topic.history.partition, "entry").0, 2);
-        topic.finish().await;
-    });
+#[tokio::test(start_paused = true)]
+async fn a_log_without_chunks_is_compacted_in_its_keys() {
+    let topic = CompactedPartition::new(0, &[]).await;
+    topic.append("a b c a b", 50_000, None).await;
+    sleep(Duration::from_secs(2)).await;
+    let client = topic.nodes.cluster.client(1);
+    let log = Log::with_seed(&client, &client, None, 1);
+    log.maintain(&topic.history.partition).await.unwrap();
+    assert_eq!(read_all(&log, &topic.history, ConsumerKind::Kafka).await, [2, 3, 4]);
+    assert_eq!(topic.nodes.count_keys(&topic.history.partition, "entry").0, 2);
+    topic.finish().await;
 }
 
 /// Old values, an aborted transaction, a large segment and tombstones. The live offsets are 3, 6 and 10.
@@ -156,8 +147,7 @@ fn compaction_survives_a_kill_at_each_step() {
         check_compacted(topic).await;
         has_ended
     };
-    let steps =
-        (0..).step_by(if long_form_seeds().is_some() { 1 } else { 3 }).find(|step| run(run_once(*step)));
+    let steps = (0..).step_by(if seed_factor().is_some() { 1 } else { 3 }).find(|step| run(run_once(*step)));
     assert!(steps >= Some(10), "the pass has only {steps:?} steps");
 }
 

@@ -30,45 +30,41 @@ async fn finish(nodes: LogNodes, history: PartitionHistory) {
 }
 
 /// A record stays for `retention.ms`, and is gone an eighth of that and one sweep later.
-#[test]
-fn retention_by_age_is_never_early_and_not_very_late() {
-    run(async {
-        let (nodes, history) = start(&[("retention.ms", "16000")]).await;
-        let mut appended = Vec::new();
-        for round in 0..300 {
-            if round < 160 {
-                appended.push(Instant::now());
-                append(&nodes, &history, 30_000).await;
-            }
-            sleep(Duration::from_millis(200)).await;
-            let start_offset = nodes.log(2).bounds(&history.partition).await.unwrap().start_offset;
-            let (removed, kept) = appended.split_at(start_offset as usize);
-            assert!(removed.last().is_none_or(|at| at.elapsed() >= Duration::from_secs(16)));
-            assert!(kept.first().is_none_or(|at| at.elapsed() < Duration::from_secs(16 + 2 + 6)));
+#[tokio::test(start_paused = true)]
+async fn retention_by_age_is_never_early_and_not_very_late() {
+    let (nodes, history) = start(&[("retention.ms", "16000")]).await;
+    let mut appended = Vec::new();
+    for round in 0..300 {
+        if round < 160 {
+            appended.push(Instant::now());
+            append(&nodes, &history, 30_000).await;
         }
-        assert_eq!((nodes.count_keys(&history.partition, "entry").0, nodes.cluster.settle().await), (0, 0));
-        assert_eq!(append(&nodes, &history, 10).await, 160);
-        finish(nodes, history).await;
-    });
+        sleep(Duration::from_millis(200)).await;
+        let start_offset = nodes.log(2).bounds(&history.partition).await.unwrap().start_offset;
+        let (removed, kept) = appended.split_at(start_offset as usize);
+        assert!(removed.last().is_none_or(|at| at.elapsed() >= Duration::from_secs(16)));
+        assert!(kept.first().is_none_or(|at| at.elapsed() < Duration::from_secs(16 + 2 + 6)));
+    }
+    assert_eq!((nodes.count_keys(&history.partition, "entry").0, nodes.cluster.settle().await), (0, 0));
+    assert_eq!(append(&nodes, &history, 10).await, 160);
+    finish(nodes, history).await;
 }
 
 /// At least `retention.bytes` stay, and at most one segment more.
-#[test]
-fn retention_by_size_keeps_the_newest_bytes() {
-    run(async {
-        let (nodes, history) = start(&[("retention.bytes", "1000000")]).await;
-        for round in 1..=20 {
-            for _ in 0..10 {
-                append(&nodes, &history, 50_000).await;
-            }
-            sleep(Duration::from_secs(2)).await;
-            let bounds = nodes.log(2).bounds(&history.partition).await.unwrap();
-            let records = bounds.end_offset - bounds.start_offset;
-            assert!((20.min(10 * round)..40).contains(&records), "{bounds:?}");
-            assert_eq!(bounds.bytes / 50_000, records);
+#[tokio::test(start_paused = true)]
+async fn retention_by_size_keeps_the_newest_bytes() {
+    let (nodes, history) = start(&[("retention.bytes", "1000000")]).await;
+    for round in 1..=20 {
+        for _ in 0..10 {
+            append(&nodes, &history, 50_000).await;
         }
-        finish(nodes, history).await;
-    });
+        sleep(Duration::from_secs(2)).await;
+        let bounds = nodes.log(2).bounds(&history.partition).await.unwrap();
+        let records = bounds.end_offset - bounds.start_offset;
+        assert!((20.min(10 * round)..40).contains(&records), "{bounds:?}");
+        assert_eq!(bounds.bytes / 50_000, records);
+    }
+    finish(nodes, history).await;
 }
 
 /// Three thousand appends never have more than a few hundred keys, nor more than a fraction of their bytes in them.

@@ -1,7 +1,7 @@
 //! Listings against a model: a sorted set of names.
 
 use super::{create, for_seeds, put};
-use crate::SimulatedCluster;
+use crate::{SimulatedCluster, seeds};
 use futures_util::future::try_join_all;
 use service_objects::{Condition, ListRequest, UploadKind};
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ fn expected(names: &BTreeSet<String>, request: &ListRequest<'_>) -> Vec<(String,
 /// For any prefix, delimiter, start and page size, the pages are full and together list what the model does.
 #[test]
 fn pages_match_the_model() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let objects = cluster.objects(1);
         let names: BTreeSet<_> =
             (0..400).map(|_| random_text(cluster, 5)).filter(|name| !name.is_empty()).collect();
@@ -59,7 +59,7 @@ fn pages_match_the_model() {
 /// Open uploads are listed by key and then by age, and a page can end between two uploads of one key.
 #[test]
 fn uploads_are_listed_in_order() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let objects = cluster.objects(1);
         let mut open = Vec::new();
         for name in ["a{", "a/b", "a", "b", "a", "a"] {
@@ -90,7 +90,7 @@ fn uploads_are_listed_in_order() {
 /// Deleting a bucket aborts its uploads beyond the first page, too.
 #[test]
 fn bucket_deletion_aborts_every_upload() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let objects = cluster.objects(1);
         for _ in 0..=ListRequest::default().limit {
             create(&objects, "a", UploadKind::Numbered).await;

@@ -19,17 +19,14 @@ use std::time::Duration;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-/// Runs `test` on one thread and in simulated time.
-///
-/// # Panics
-/// If the test does.
+/// Runs `test` in simulated time, on a runtime that no task of an earlier run shares.
 pub fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime needs only memory").block_on(async {
-        // Otherwise the periodic loops would wake at other times in each run.
-        proto::timer_grid::set_simulated_origin(tokio::time::Instant::now().into_std());
-        test.await
-    })
+    runtime.expect("a runtime needs only memory").block_on(test)
+}
+
+pub async fn wait(seconds: u64) {
+    sleep(Duration::from_secs(seconds)).await;
 }
 
 /// Files are the only declared kind of data.
@@ -74,6 +71,8 @@ impl SimulatedCluster {
 
     /// A cluster whose nodes have these settings.
     pub fn with_config(seed: u64, nodes: u64, config: Config) -> Self {
+        // Otherwise the periodic loops would wake at other times in each run.
+        proto::timer_grid::set_simulated_origin(tokio::time::Instant::now().into_std());
         let membership = Membership { epoch: Epoch(1), level: FormatLevel::LATEST, nodes: Vec::new() };
         let network = Arc::new(Mutex::new(Network {
             membership,
@@ -104,14 +103,8 @@ impl SimulatedCluster {
 
     /// The nodes in the shard map that are in `state`.
     pub fn nodes_in(&self, state: NodeState) -> Vec<u64> {
-        self.network
-            .lock()
-            .membership
-            .nodes
-            .iter()
-            .filter(|view| view.state == state)
-            .map(|view| view.node.0)
-            .collect()
+        let nodes = &self.network.lock().membership.nodes;
+        nodes.iter().filter(|view| view.state == state).map(|view| view.node.0).collect()
     }
 
     /// Joins a new node, or replaces the disk of an old one.
@@ -158,6 +151,12 @@ impl SimulatedCluster {
             node.process.kill();
             node.background.abort();
         }
+    }
+
+    /// Cuts a node's power, and marks it as dead in the shard map.
+    pub fn kill_and_mark_dead(&self, node: u64) {
+        self.kill(node);
+        self.set_state(node, NodeState::Dead);
     }
 
     /// Stops a node in good order. [`restart_killed`](Self::restart_killed) starts it again.
@@ -287,6 +286,11 @@ impl SimulatedCluster {
     /// Deletes every copy of a blob's first chunk, once all are written.
     pub async fn lose_blob(&self, blob: chunks::Blob) {
         self.settle().await;
+        self.delete_first_chunk(blob);
+    }
+
+    /// Deletes the copies of a blob's first chunk that exist now.
+    pub fn delete_first_chunk(&self, blob: chunks::Blob) {
         for (path, holders) in self.files().iter().filter(|(path, _)| path[3..] == format!("{}.0", blob.id)) {
             holders.iter().for_each(|node| self.damage(*node, path, SilentFault::Deleted, 0));
         }
@@ -304,6 +308,11 @@ impl SimulatedCluster {
     /// The content of a file on a node's disk.
     pub fn file(&self, node: u64, path: &str) -> Option<Vec<u8>> {
         self.nodes.lock()[&node].disk.lock().content(path)
+    }
+
+    /// Whether all of `holders` have the same bytes in a file.
+    pub fn are_copies_equal(&self, path: &str, holders: &[u64]) -> bool {
+        holders.iter().all(|holder| self.file(*holder, path) == self.file(holders[0], path))
     }
 
     /// The keys and values of a space.
@@ -369,6 +378,21 @@ impl SimulatedCluster {
         }
         let records: Vec<String> = self.keys(chunks::SPACE).into_iter().map(|(key, _)| key).collect();
         panic!("waited in vain until {what}; files: {:?}; records: {records:?}", self.files());
+    }
+
+    /// Waits until node `asked` agrees to the removal of `node`.
+    pub async fn wait_until_removable(&self, node: u64, asked: u64) {
+        let is_removable = async || self.chunks(asked).check_removable(NodeId(node)).await.is_ok();
+        self.wait_until(&format!("n{node} is removable"), is_removable).await;
+    }
+
+    /// Checks, once all owners are deleted, that no blob was released twice and that none remains.
+    pub async fn check_no_blob_remains(&self) {
+        let records = self.keys(chunks::SPACE).into_iter();
+        let garbage = records.filter_map(|(key, value)| chunks::parse_garbage_record(key.as_bytes(), &value));
+        let released: Vec<_> = garbage.flatten().collect();
+        assert_eq!(released.len(), BTreeSet::from_iter(&released).len(), "a blob was released twice");
+        assert_eq!(self.settle().await, 0, "a blob has no owner");
     }
 
     /// Waits until no blob is pending or released, and the disks hold three copies of each committed chunk and nothing else.

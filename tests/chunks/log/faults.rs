@@ -2,10 +2,10 @@
 
 use super::consumers::{CONSUMER_KINDS, consume, read_all};
 use super::history::PartitionHistory;
-use super::nodes::{LogNodes, NODES, attempt};
+use super::nodes::{LogNodes, attempt};
 use super::producers::{produce_idempotently, produce_plainly, produce_transactions};
-use crate::model::long_form_seeds;
-use crate::{Victims, run};
+use crate::nodes::NODES;
+use crate::{run, seeds};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use service_partitions::{Error, Record, RecordBatch, TopicConfig};
@@ -19,18 +19,7 @@ async fn inject_faults(nodes: &LogNodes) {
     let (cluster, began) = (&nodes.cluster, Instant::now());
     cluster.apply_lost_transactions_late();
     while began.elapsed() < FAULT_TIME {
-        cluster.lose_replies(*nodes.choose(&[0, 5, 30]));
-        match cluster.below(8) {
-            0 => cluster.kill_after_steps(cluster.below(50) as u64, Victims::All),
-            1..4 => cluster.kill_after_steps(cluster.below(50) as u64, Victims::Actor),
-            4 => cluster.pause(nodes.any_node(), Duration::from_secs(*nodes.choose(&[1, 3, 20]))),
-            5 => cluster.isolate(&[nodes.any_node()]),
-            _ => {}
-        }
-        nodes.sleep_below(1_500).await;
-        cluster.cancel_kill();
-        cluster.isolate(&[]);
-        nodes.restart_killed();
+        nodes.inject_fault().await;
         // A node that has just started would not reach its first sweep.
         let (log, topic) =
             (nodes.log(nodes.any_node()), *nodes.choose(&["compacted", "compacted", "trimmed"]));
@@ -137,37 +126,31 @@ async fn simulate(seed: u64) {
 /// No acknowledged record is lost, repeated or reordered, no offset is skipped, and no aborted record is read.
 #[test]
 fn the_log_keeps_its_promises_under_faults() {
-    for seed in 0..3 * long_form_seeds().unwrap_or(1) {
-        println!("seed {seed}");
+    for seed in seeds(3, 1) {
         run(simulate(seed));
     }
 }
 
 /// A reader that waits at the end of a partition is woken by an append at any node, whenever that comes.
-#[test]
-fn no_append_escapes_a_watch() {
-    run(async {
-        let nodes = LogNodes::new(0);
-        let partition = nodes.create("watched", &[]).await;
-        for offset in 0..40 {
-            let wait = async {
-                let log = nodes.log(nodes.any_node());
-                let watch = log.watch(std::slice::from_ref(&partition));
-                while log.bounds(&partition).await.unwrap().end_offset == offset {
-                    watch.changed().await;
-                }
-            };
-            let append = async {
-                nodes.sleep_below(10).await;
-                nodes
-                    .log(nodes.any_node())
-                    .append(&partition, RecordBatch::encode(&[Record::default()]))
-                    .await
-            };
-            let (woken, appended) = tokio::join!(attempt(wait), append);
-            assert_eq!((woken, appended.unwrap().base_offset), (Some(()), offset));
-            // Long enough, sometimes, for the node to end its watch.
-            nodes.sleep_below(*nodes.choose(&[1, 10, 25_000])).await;
-        }
-    });
+#[tokio::test(start_paused = true)]
+async fn no_append_escapes_a_watch() {
+    let nodes = LogNodes::new(0);
+    let partition = nodes.create("watched", &[]).await;
+    for offset in 0..40 {
+        let wait = async {
+            let log = nodes.log(nodes.any_node());
+            let watch = log.watch(std::slice::from_ref(&partition));
+            while log.bounds(&partition).await.unwrap().end_offset == offset {
+                watch.changed().await;
+            }
+        };
+        let append = async {
+            nodes.sleep_below(10).await;
+            nodes.log(nodes.any_node()).append(&partition, RecordBatch::encode(&[Record::default()])).await
+        };
+        let (woken, appended) = tokio::join!(attempt(wait), append);
+        assert_eq!((woken, appended.unwrap().base_offset), (Some(()), offset));
+        // Long enough, sometimes, for the node to end its watch.
+        nodes.sleep_below(*nodes.choose(&[1, 10, 25_000])).await;
+    }
 }

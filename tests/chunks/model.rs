@@ -18,11 +18,6 @@ type Content = Option<(usize, [u8; 32])>;
 #[derive(Default)]
 pub(crate) struct Model(Mutex<BTreeMap<String, (Content, Vec<Content>)>>);
 
-/// The number of seeds in the long form.
-pub(crate) fn long_form_seeds() -> Option<u64> {
-    std::env::var("CHUNK_SEEDS").ok().map(|seeds| seeds.parse().expect("CHUNK_SEEDS is a number"))
-}
-
 pub(crate) fn path(name: &str) -> ObjectPath {
     format!("bucket/{name}").parse().unwrap()
 }
@@ -74,6 +69,23 @@ impl Model {
         is_acknowledged
     }
 
+    /// Puts an object of `length` bytes through node 1 for each name; all must be acknowledged.
+    pub(crate) async fn write_all(
+        &self,
+        cluster: &SimulatedCluster,
+        names: impl IntoIterator<Item: ToString>,
+        length: usize,
+    ) {
+        for name in names {
+            assert!(self.write(cluster, 1, &name.to_string(), Some(length)).await);
+        }
+    }
+
+    /// Reads an object through `node` and checks it; returns its length.
+    pub(crate) async fn check_object(&self, cluster: &SimulatedCluster, node: u64, name: &str) -> usize {
+        self.check_read(name, read(cluster, node, name).await.unwrap().as_deref())
+    }
+
     /// Asserts that what a read returned was written, whole; returns its length.
     pub(crate) fn check_read(&self, name: &str, bytes: Option<&[u8]>) -> usize {
         let (acknowledged, unknown) = self.0.lock().get(name).cloned().unwrap_or_default();
@@ -90,8 +102,8 @@ impl Model {
         let (nodes, mut blobs) = (cluster.nodes_in(NodeState::Up), 0);
         let names: Vec<String> = self.0.lock().keys().cloned().collect();
         for name in names {
-            let bytes = read(cluster, nodes[cluster.below(nodes.len())], &name).await.unwrap();
-            blobs += usize::from(self.check_read(&name, bytes.as_deref()) > INLINE_BYTES_MAX);
+            let length = self.check_object(cluster, nodes[cluster.below(nodes.len())], &name).await;
+            blobs += usize::from(length > INLINE_BYTES_MAX);
         }
         blobs
     }
@@ -100,9 +112,7 @@ impl Model {
     pub(crate) async fn check_settled(&self, cluster: &SimulatedCluster) {
         let blobs = cluster.settle().await;
         assert_eq!(self.check_objects(cluster).await, blobs, "a committed blob belongs to no object");
-        let are_equal = |(path, holders): (&String, &Vec<u64>)| {
-            holders.iter().all(|holder| cluster.file(*holder, path) == cluster.file(holders[0], path))
-        };
+        let are_equal = |(path, holders): (&String, &Vec<u64>)| cluster.are_copies_equal(path, holders);
         cluster.wait_until("all copies are equal", async || cluster.files().iter().all(are_equal)).await;
     }
 }

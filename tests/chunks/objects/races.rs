@@ -5,17 +5,18 @@ use super::{
     read_after_collection, stage, start, within,
 };
 use crate::model::{path, read};
-use crate::run;
+use crate::{run, seeds};
 use futures_util::future::join_all;
 use service_objects::{Attributes, CompleteUploadRequest, Condition, Error, UploadKind};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use test_support::rounds;
 use tokio::join;
 
 /// Fifty unconditional writers of one key all succeed, and only the last one's blob stays.
 #[test]
 fn concurrent_puts_all_succeed() {
-    for_seeds(2, async |cluster| {
+    for_seeds(seeds(2, 2), async |cluster| {
         let contents: Vec<_> = (0..50).map(|writer| cluster.random_bytes(4_080 + writer)).collect();
         let write =
             async |bytes: &bytes::Bytes| put(&any_node(cluster), "a", bytes, &Condition::NONE).await.unwrap();
@@ -27,7 +28,7 @@ fn concurrent_puts_all_succeed() {
 /// Of several writers with the same condition exactly one succeeds.
 #[test]
 fn one_conditional_writer_wins() {
-    for_seeds(3, async |cluster| {
+    for_seeds(seeds(3, 3), async |cluster| {
         let mut condition = Condition::ABSENT;
         for _ in 0..2 {
             let write =
@@ -45,7 +46,7 @@ fn one_conditional_writer_wins() {
 /// A completion uses the parts that it names even while they are being replaced and others added.
 #[test]
 fn parts_race_with_completion() {
-    for_seeds(25, async |cluster| {
+    for_seeds(seeds(25, 8), async |cluster| {
         let objects = cluster.objects(1);
         let upload = create(&objects, "a", UploadKind::Numbered).await;
         let bytes = cluster.random_bytes(100);
@@ -67,7 +68,7 @@ fn parts_race_with_completion() {
 /// An upload is either completed or aborted, and a part that arrives meanwhile is not leaked.
 #[test]
 fn abort_races_with_completion() {
-    for_seeds(15, async |cluster| {
+    for_seeds(seeds(15, 8), async |cluster| {
         let nodes = [1, 2, 3].map(|node| cluster.objects(node));
         let upload = create(&nodes[0], "a", UploadKind::Numbered).await;
         let bytes = cluster.random_bytes(100);
@@ -88,7 +89,7 @@ fn abort_races_with_completion() {
 /// Writers of random overlapping ranges of the same bytes all succeed, and the file is intact.
 #[test]
 fn overlapping_parts_with_equal_bytes_are_accepted() {
-    for_seeds(8, async |cluster| {
+    for_seeds(seeds(8, 4), async |cluster| {
         let upload = create(&cluster.objects(1), "a", UploadKind::Offset).await;
         let bytes = cluster.random_bytes(1_000);
         let write = async |tenth: usize| {
@@ -107,7 +108,7 @@ fn overlapping_parts_with_equal_bytes_are_accepted() {
 /// Of writers whose parts share one byte and differ in it, exactly one succeeds, also across the border of a stripe.
 #[test]
 fn overlapping_parts_with_other_bytes_are_rejected() {
-    for_seeds(10, async |cluster| {
+    for_seeds(seeds(10, 5), async |cluster| {
         const SHARED: usize = 1 << 20;
         let upload = create(&cluster.objects(1), "a", UploadKind::Offset).await;
         let write = async |writer: u8| {
@@ -126,7 +127,7 @@ fn overlapping_parts_with_other_bytes_are_rejected() {
 /// Of several appends at the same offset exactly one succeeds.
 #[test]
 fn one_append_wins() {
-    for_seeds(3, async |cluster| {
+    for_seeds(seeds(3, 3), async |cluster| {
         let upload = create(&cluster.objects(1), "a", UploadKind::Sequential).await;
         let append = async |length| {
             put_at(&any_node(cluster), &upload, 0, &vec![7; length]).await.map(|now| now.received)
@@ -165,10 +166,13 @@ fn put_races_with_bucket_deletion() {
         check_nothing_remains(&cluster).await;
         (outcome.0.is_ok(), was_undone)
     };
-    let outcomes: BTreeSet<_> = (0..60).map(|seed| run(race(seed))).collect();
-    assert_eq!(
-        outcomes,
-        [(true, false), (false, false), (false, true)].into(),
-        "the seeds miss an order of events"
-    );
+    let (mut outcomes, all) = (BTreeSet::new(), [(true, false), (false, false), (false, true)].into());
+    for seed in 0..60 {
+        outcomes.insert(run(race(seed)));
+        let ends_early = rounds(false, true);
+        if ends_early && outcomes == all {
+            break;
+        }
+    }
+    assert_eq!(outcomes, all, "the seeds miss an order of events");
 }

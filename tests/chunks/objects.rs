@@ -7,24 +7,22 @@ mod listings;
 mod races;
 mod uploads;
 
-use crate::model::{long_form_seeds, path, read};
+use crate::model::{path, read};
 use crate::{SimulatedCluster, run};
 use bytes::Bytes;
 use service_objects::{
     Attributes, COMPLETED_UPLOAD_TTL, Condition, Error, Hashes, ListRequest, NewUpload, Object, ObjectPath,
     Objects, Part, Staged, Upload, UploadKind,
 };
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{advance, sleep};
 
 /// Larger than an inline object.
 const BLOB_BYTES: usize = 5_000;
 
-/// Runs `scenario` for several seeds on three nodes that have the bucket `bucket`.
-fn for_seeds(seeds: u64, scenario: impl AsyncFn(&SimulatedCluster)) {
-    for seed in 0..seeds * long_form_seeds().unwrap_or(1) {
-        println!("seed {seed}");
+/// Runs `scenario` for each seed on three nodes that have the bucket `bucket`.
+fn for_seeds(seeds: impl Iterator<Item = u64>, scenario: impl AsyncFn(&SimulatedCluster)) {
+    for seed in seeds {
         run(async {
             let cluster = start(seed).await;
             scenario(&cluster).await;
@@ -106,11 +104,7 @@ async fn check_nothing_remains(cluster: &SimulatedCluster) {
         objects.delete_bucket(&bucket.name).await.unwrap();
     }
     objects.sweep().await.unwrap();
-    let garbage = cluster.keys(chunks::SPACE).into_iter();
-    let garbage = garbage.filter_map(|(key, value)| chunks::parse_garbage_record(key.as_bytes(), &value));
-    let released: Vec<_> = garbage.flatten().collect();
-    assert_eq!(released.len(), BTreeSet::from_iter(&released).len(), "a blob was released twice");
-    assert_eq!(cluster.settle().await, 0, "a blob has no owner");
+    cluster.check_no_blob_remains().await;
     // Idle nodes would take long to simulate a day.
     (1..=3).for_each(|node| cluster.kill(node));
     advance(COMPLETED_UPLOAD_TTL).await;

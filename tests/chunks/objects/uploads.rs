@@ -2,6 +2,7 @@
 
 use super::{BLOB_BYTES, create, for_seeds, put, put_at, put_part, read_after_collection};
 use crate::model::path;
+use crate::seeds;
 use client::{Client, ClusterTime, ClusterTimeSource};
 use futures_util::TryStreamExt;
 use futures_util::future::{BoxFuture, try_join_all};
@@ -18,7 +19,7 @@ fn sha256(bytes: &[u8]) -> Option<[u8; 32]> {
 /// A completion checks its list of parts, yields S3's ETag, and reads back in any range.
 #[test]
 fn numbered_parts_become_an_object() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let objects = cluster.objects(1);
         let upload = create(&objects, "a", UploadKind::Numbered).await;
         let mut parts = Vec::new();
@@ -53,7 +54,7 @@ fn numbered_parts_become_an_object() {
 /// More parts than one transaction can remove, written all at once, are cleaned up in batches.
 #[test]
 fn many_parts_are_cleaned_in_batches() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let objects = cluster.objects(1);
         let upload = create(&objects, "a", UploadKind::Numbered).await;
         // Most parts are empty, because blobs are slow to simulate.
@@ -71,7 +72,7 @@ fn many_parts_are_cleaned_in_batches() {
 /// A file gets its name only without gaps and with its SHA-256, and a named upload resumes until its object is gone.
 #[test]
 fn named_uploads_resume_and_are_verified() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let objects = cluster.objects(1);
         let mut request = NewUpload::new(path("a"), UploadKind::Offset);
         (request.name, request.size, request.sha256) = (Some("n".into()), Some(6), sha256(b"abcdef"));
@@ -106,7 +107,7 @@ fn named_uploads_resume_and_are_verified() {
 /// Partial uploads, one of deferred length, concatenate into a file that outlives them.
 #[test]
 fn partial_uploads_concatenate() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let objects = cluster.objects(1);
         let mut sources = Vec::new();
         for (name, size) in [("elsewhere/x", Some(3)), ("elsewhere/y", None)] {
@@ -132,7 +133,7 @@ fn partial_uploads_concatenate() {
 /// Parts keep an upload alive; without them it expires and the sweeper releases what it has.
 #[test]
 fn idle_uploads_expire() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let objects = cluster.objects(1);
         let mut request = NewUpload::new(path("a"), UploadKind::Numbered);
         request.ttl = Duration::from_secs(10);
@@ -169,7 +170,7 @@ impl ClusterTimeSource for SlowClock {
 /// An upload that is renewed in time never reads as expired, however late the reader learns the time.
 #[test]
 fn a_renewed_upload_never_reads_as_expired() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let (objects, client) = (cluster.objects(1), cluster.client(2));
         let reader =
             Objects::new(client.with_time_source(Arc::new(SlowClock(client.clone()))), cluster.chunks(2));
@@ -190,7 +191,7 @@ fn a_renewed_upload_never_reads_as_expired() {
 /// A copy outlives its source, and a copy onto itself keeps the blob.
 #[test]
 fn copies_own_their_bytes() {
-    for_seeds(1, async |cluster| {
+    for_seeds(seeds(1, 1), async |cluster| {
         let (objects, bytes) = (cluster.objects(1), cluster.random_bytes(BLOB_BYTES));
         let source = put(&objects, "a", &bytes, &Condition::NONE).await.unwrap();
         let copy =
