@@ -19,14 +19,15 @@ import os
 import random
 import resource
 import shutil
+import signal
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
-import urllib.request
 from pathlib import Path
 from typing import NamedTuple
+
+from harness import Cluster, cpu_seconds, fetch
 
 PORT = 7600
 BLOCK_BYTES = 32 << 20
@@ -86,76 +87,39 @@ def make_text(path: Path, size: int, seed: int) -> None:
             block += 1
 
 
-class Site:
+class Site(Cluster):
     """Three nodes and two workers, each a process; or one node with a worker in it."""
 
-    def __init__(self, flotilla: Path, folder: Path, injects_faults: bool) -> None:
-        self.flotilla, self.folder = flotilla, folder
-        self.environment = {**os.environ, "TMPDIR": str(folder)}
+    def __init__(self, flotilla: Path, injects_faults: bool) -> None:
+        super().__init__(flotilla, {"http": PORT + 1, "peer": PORT + 11}, size=3 if injects_faults else 1)
+        self.environment = {**os.environ, "TMPDIR": str(self.folder), "FLOTILLA_NODES": ",".join(self.addresses("http"))}
         # Otherwise one write per word would dominate the measurement.
         self.environment.pop("PYTHONUNBUFFERED", None)
-        self.nodes: list[subprocess.Popen[bytes]] = []
-        self.workers: list[subprocess.Popen[bytes]] = []
-        if injects_faults:
-            self.environment["FLOTILLA_NODES"] = ",".join(f"127.0.0.1:{PORT + n}" for n in range(1, 4))
-            self.nodes = [self.node(n) for n in range(1, 4)]
+
+    def start_all(self) -> None:
+        # SIGTERM lets a worker end its tasks' programs.
+        options = {"env": self.environment, "stop_signal": signal.SIGTERM}
+        if len(self.ids) == 1:
+            self.start_dev(**options)
         else:
-            self.environment["FLOTILLA_NODES"] = f"127.0.0.1:{PORT + 1}"
-            self.nodes = [self.start("dev", "--nodes", "1", "--port", str(PORT), "--log", "warn")]
-        subprocess.run([str(flotilla), "ready", "--timeout", "60s"], env=self.environment, check=True, stdout=subprocess.DEVNULL)
-        if injects_faults:
-            self.workers = [self.worker() for _ in range(2)]
-
-    def start(self, *words: str) -> subprocess.Popen[bytes]:
-        """Starts a flotilla process that logs to a file."""
-        with (self.folder / "log").open("ab") as log:
-            return subprocess.Popen([str(self.flotilla), *words], stdout=log, stderr=log, env=self.environment)
-
-    def node(self, n: int) -> subprocess.Popen[bytes]:
-        """One of three nodes."""
-        members = ",".join(f"{m}=127.0.0.1:{PORT + 10 + m}/127.0.0.1:{PORT + m}" for m in range(1, 4))
-        return self.start(
-            "server", "--node", str(n), "--data", str(self.folder / f"n{n}"), "--members", members,
-            "--peer-listen", f"127.0.0.1:{PORT + 10 + n}", "--http-listen", f"127.0.0.1:{PORT + n}",
-        )  # fmt: skip
-
-    def worker(self) -> subprocess.Popen[bytes]:
-        """Starts one of two workers, each with one CPU."""
-        return self.start("worker", "--slots", "1", "--folder", str(self.folder))
+            self.start_nodes(**options)
+            self.workers = [self.start(self.binary, "worker", "--slots", "1", "--folder", self.folder, **options) for _ in range(2)]
 
     def kill(self, deaths: int) -> None:
         """Kills a worker and starts another; the second time, also the node that drives the jobs."""
-        at = deaths % 2
-        self.workers[at].kill()
-        self.workers[at].wait()
-        self.workers[at] = self.worker()
+        self.workers[deaths % 2].restart()
         if deaths == 2:
-            for n in range(3):
-                with urllib.request.urlopen(f"http://127.0.0.1:{PORT + n + 1}/v1/services", timeout=5) as answer:
-                    parts = json.load(answer)["parts"]
+            for node in self.ids:
+                parts = json.loads(fetch("GET", self.url("/v1/services", node)))["parts"]
                 if any(part["name"] == "coordinator" and part["state"] == "running" for part in parts):
-                    self.nodes[n].kill()
-                    self.nodes[n].wait()
-                    self.nodes[n] = self.node(n + 1)
-                    print(f"node {n + 1}, which drove the job, was killed", file=sys.stderr)
+                    self.nodes[node].restart()
+                    print(f"node {node}, which drove the job, was killed", file=sys.stderr)
                     break
 
     def spent(self) -> float:
         """CPU seconds used so far by these processes and all finished commands."""
         used = resource.getrusage(resource.RUSAGE_CHILDREN)
-        ticks = 0
-        for process in [*self.workers, *self.nodes]:
-            fields = Path(f"/proc/{process.pid}/stat").read_text().rsplit(")", 1)[1].split()
-            # The process's own time, and that of its reaped children.
-            ticks += sum(map(int, fields[11:15]))
-        return used.ru_utime + used.ru_stime + ticks / os.sysconf("SC_CLK_TCK")
-
-    def end(self) -> None:
-        """Ends all processes, and waits for them."""
-        for process in [*self.workers, *self.nodes]:
-            process.terminate()
-        for process in [*self.workers, *self.nodes]:
-            process.wait(30)
+        return used.ru_utime + used.ru_stime + sum(cpu_seconds(process.pid, with_reaped_children=True) for process in self.processes)
 
 
 class Timing(NamedTuple):
@@ -203,23 +167,19 @@ def main() -> None:
     parser.add_argument("--memory", default="4G", help="what sort and DuckDB may use")
     parser.add_argument("--kill-every", type=float, metavar="SECONDS", help="have workers die, and a node once")
     args = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="flotilla-bench-") as name:
-        folder = Path(name)
-        make_text(folder / "text", args.mib << 20, args.seed)
+    with Site(args.flotilla, injects_faults=args.kill_every is not None) as site:
+        make_text(site.folder / "text", args.mib << 20, args.seed)
         for program, source in (("mapper.py", MAPPER), ("reducer.py", REDUCER), ("duck.py", DUCKDB)):
-            (folder / program).write_text(source)
-        site = Site(args.flotilla.resolve(), folder, injects_faults=args.kill_every is not None)
-        try:
-            measure(args, site)
-        finally:
-            site.end()
+            (site.folder / program).write_text(source)
+        site.start_all()
+        measure(args, site)
 
 
 def measure(args: argparse.Namespace, site: Site) -> None:
     """Runs the contenders in turns, and prints a row for each."""
     sort = f"LC_ALL=C sort --parallel={os.cpu_count()} -S {args.memory} -T {site.folder}"
     split = "LC_ALL=C tr -s '[:space:]' '\\n'"
-    run = f"{site.flotilla} mapreduce run --input text --output out"
+    run = f"{site.binary} mapreduce run --input text --output out"
     own = {
         "flotilla wordcount": f"{run} wordcount",
         "flotilla streaming": f"{run} --map 'python3 mapper.py' --reduce 'python3 reducer.py'",

@@ -14,15 +14,13 @@ from __future__ import annotations
 import argparse
 import shlex
 import socket
-import statistics
 import sys
-import tempfile
 import time
 from collections.abc import Iterable
-from contextlib import ExitStack
 from pathlib import Path
 
-from redis import FIRST_LISTENER_PORT, REDIS, leader, running, start  # bench/redis.py, which is first on the path
+from comparison.rounds import medians
+from redis import REDIS, SYNC_EACH_WRITE, leader_port, running  # bench/redis.py, which is first on the path
 
 # A key's letter says which collection it holds. Each has 10 n items, and the last three commands take 10 n keys.
 COMMANDS = """
@@ -91,7 +89,7 @@ def compare_pops(ours: Connection, theirs: Connection, rounds: int) -> bool:
             readings.append((ours.time_ms(pop), theirs.time_ms(pop), ours.time_ms([["SET", "commit", "v"]])))
             for connection in (ours, theirs):
                 connection.fill("l", 10_000)
-        own, other, commit = (statistics.median(column) for column in zip(*readings, strict=True))
+        own, other, commit = medians(readings)
         target = 2 * other + commit
         print(f"{command} 10,000 of 100,000: flotilla {own:.1f} ms, Redis {other:.1f} ms, a commit {commit:.1f} ms, target {target:.1f} ms")
         is_met &= own <= target
@@ -127,16 +125,8 @@ def main() -> None:
     parser.add_argument("--count", type=int, default=1_000, help="the smaller count of --all")
     parser.add_argument("--dir", type=Path, help="the disk that is measured")
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory(dir=arguments.dir) as name, ExitStack() as stack:
-        folder = Path(name)
-        redis = [
-            "redis-server", "--port", str(REDIS), "--bind", "127.0.0.1", "--dir", name, "--save", "",
-            "--appendonly", "yes", "--appendfsync", "always",
-        ]  # fmt: skip
-        stack.enter_context(running(redis, folder / "redis.log"))
-        start(stack, arguments.flotilla, folder)
-        time.sleep(1)
-        ours, theirs = Connection(FIRST_LISTENER_PORT + leader()), Connection(REDIS)
+    with running(arguments.flotilla, arguments.dir, *SYNC_EACH_WRITE) as (cluster, _):
+        ours, theirs = Connection(leader_port(cluster)), Connection(REDIS)
         if arguments.all:
             compare_all(ours, theirs, arguments.count)
         elif not compare_pops(ours, theirs, arguments.rounds):

@@ -12,16 +12,14 @@ from __future__ import annotations
 import argparse
 import os
 import re
-import statistics
+import signal
 import subprocess
 import sys
-import tempfile
-import time
-import urllib.request
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
+
+from comparison.rounds import median_and_range, medians
+from harness import Cluster, cpu_seconds, fetch, retry
 
 # Ports are consecutive from here.
 PORT = 8390
@@ -74,34 +72,10 @@ class Reading(NamedTuple):
     cpu_us: float
 
 
-@contextmanager
-def running(command: list[str], folder: Path) -> Iterator[int]:
-    """Runs a process for the duration of the context, and yields its pid."""
-    log = (folder / f"{Path(command[0]).name}.log").open("ab")
-    process = subprocess.Popen(command, stdout=log, stderr=log)
-    try:
-        yield process.pid
-    finally:
-        process.terminate()
-        process.wait()
-
-
-def wait_for(port: int, path: str = "/small.txt") -> None:
-    for _ in range(600):
-        try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=5):
-                return
-        except OSError:
-            time.sleep(0.1)
-    sys.exit(f"nothing answers at port {port}")
-
-
 def processor_time(process: int) -> float:
     """The CPU seconds of a process and its children."""
     children = Path(f"/proc/{process}/task/{process}/children").read_text().split()
-    fields = Path(f"/proc/{process}/stat").read_text().rsplit(")", 1)[1].split()
-    own = (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-    return own + sum(processor_time(int(child)) for child in children)
+    return cpu_seconds(process) + sum(processor_time(int(child)) for child in children)
 
 
 def run_wrk(port: int, file: str, process: int, seconds: int) -> Reading:
@@ -123,10 +97,9 @@ def run_wrk(port: int, file: str, process: int, seconds: int) -> Reading:
 def compare(what: str, file: str, ours: tuple[int, int], theirs: tuple[int, int], rounds: int, seconds: int) -> None:
     pairs = [(run_wrk(ours[0], file, ours[1], seconds), run_wrk(theirs[0], file, theirs[1], seconds)) for _ in range(rounds)]
     row = [what]
-    for field in Reading._fields:
-        ratios = sorted(getattr(own, field) / max(getattr(their, field), 1e-9) for own, their in pairs)
-        middle = [statistics.median(getattr(pair[side], field) for pair in pairs) for side in (0, 1)]
-        row.append(f"{middle[0]:,.1f}, {middle[1]:,.1f}: {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
+    for field, middle, other in zip(Reading._fields, *map(medians, zip(*pairs))):
+        ratios = [getattr(own, field) / max(getattr(their, field), 1e-9) for own, their in pairs]
+        row.append(f"{middle:,.1f}, {other:,.1f}: {median_and_range(ratios)}")
     print(" | ".join(row), flush=True)
 
 
@@ -136,9 +109,8 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=5)
     arguments = parser.parse_args()
-    binary = str(arguments.binary.resolve())
-    with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+    with Cluster(arguments.binary, {"http": HTTP, "peer": PEER, "web": WEB, "balancer": BALANCER}, size=1) as cluster:
+        folder = cluster.folder
         # nginx reads as another user.
         folder.chmod(0o755)
         (folder / "site").mkdir()
@@ -150,20 +122,15 @@ def main() -> None:
             config = folder / f"nginx-{ports[0]}.conf"
             listen = " ".join(f"listen 127.0.0.1:{port};" for port in ports)
             config.write_text(NGINX_CONFIG.format(workers=workers, port=ports[0], folder=folder, listen=listen))
-            servers[ports[0]] = stack.enter_context(running(["nginx", "-c", str(config)], folder))
-        proxy = stack.enter_context(running(["haproxy", "-f", str(folder / "haproxy.cfg")], folder))
-        settings = [f"web.listen=127.0.0.1:{WEB}", f"balancer.listen=127.0.0.1:{BALANCER}", "web.enabled=true", "balancer.enabled=true"]
-        options = [option for setting in settings for option in ("--set", f"services.{setting}")]
-        members = f"1=127.0.0.1:{PEER}/127.0.0.1:{HTTP}"
-        places = ["--data", str(folder / "data"), "--http-listen", f"127.0.0.1:{HTTP}", "--peer-listen", f"127.0.0.1:{PEER}"]
-        node = stack.enter_context(running([binary, "server", "--node", "1", "--members", members, *places, *options], folder))
-        wait_for(HTTP, "/readyz")
-        subprocess.run([binary, "web", "publish", str(folder / "site"), "--nodes", f"127.0.0.1:{HTTP}"], check=True)
+            servers[ports[0]] = cluster.start("nginx", "-c", config, stop_signal=signal.SIGTERM).pid
+        proxy = cluster.start("haproxy", "-f", "haproxy.cfg").pid
+        cluster.start_nodes()
+        node = cluster.nodes[1].pid
+        print(cluster.command("web", "publish", str(folder / "site")), end="")
         config = f'{{"routes":[{{"pool":"b"}}],"pools":{{"b":{{"backends":{{"127.0.0.1:{FIRST}":1,"127.0.0.1:{SECOND}":1}}}}}}}}'
-        request = urllib.request.Request(f"http://127.0.0.1:{HTTP}/v1/balancer", config.encode(), method="PUT")
-        urllib.request.urlopen(request, timeout=10).close()
+        fetch("PUT", cluster.url("/v1/balancer"), config.encode())
         for port in (WEB, BALANCER, NGINX, HAPROXY):
-            wait_for(port)
+            retry(lambda: fetch("GET", f"http://127.0.0.1:{port}/small.txt"))
         print("flotilla, peer: ratio (range) | requests a second | p99 in ms | processor time of a request in us")
         for size, (name, _) in FILES.items():
             compare(f"web server, {size}, beside nginx", name, (WEB, node), (NGINX, servers[NGINX]), arguments.rounds, arguments.seconds)

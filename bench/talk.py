@@ -12,16 +12,15 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import os
 import resource
 import statistics
-import tempfile
 import time
-from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
-from redis import FIRST_LISTENER_PORT, REDIS, cpu_seconds, running, start  # bench/redis.py
+from comparison.rounds import median_and_range, medians
+from harness import cpu_seconds
+from redis import REDIS, running  # bench/redis.py
 
 TOPIC, PAYLOAD_BYTES = b"bench", 100
 HEAD = b"*3\r\n$7\r\nmessage\r\n$%d\r\n%s\r\n$%d\r\n" % (len(TOPIC), TOPIC, PAYLOAD_BYTES)
@@ -123,9 +122,9 @@ async def idle(port: int, pid: int, clients: int, seconds: float) -> tuple[float
     """The bytes, and the CPU ms per hour, that a client costs when it idles after one request."""
 
     async def cpu() -> float:
-        before = cpu_seconds([pid])
+        before = cpu_seconds(pid)
         await asyncio.sleep(seconds)
-        return cpu_seconds([pid]) - before
+        return cpu_seconds(pid) - before
 
     before, alone = memory_bytes(pid), await cpu()
     streams = []
@@ -152,30 +151,22 @@ def main() -> None:
     arguments = parser.parse_args()
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
-        folder = Path(name)
-        nodes = start(stack, arguments.flotilla, folder)
-        redis = ["redis-server", "--port", str(REDIS), "--bind", "127.0.0.1", "--save", "", "--maxclients", "10000"]
-        peer = stack.enter_context(running([*redis, "--dir", str(folder)], folder / "redis.log"))
-        time.sleep(1)
+    with running(arguments.flotilla, None, "--maxclients", "10000") as (cluster, redis):
         print(f"{'subscribers':16}{'flotilla, Redis a second':>28}{'ratio':>24}{'p99 ms':>16}")
         for subscribers in (1, 10, 100):
             messages = max(arguments.deliveries // subscribers, AHEAD_MAX)
             pairs = []
             for _ in range(arguments.rounds):
-                ours = asyncio.run(fan_out(FIRST_LISTENER_PORT, subscribers, messages))
+                ours = asyncio.run(fan_out(cluster.port_of("redis"), subscribers, messages))
                 pairs.append((ours, asyncio.run(fan_out(REDIS, subscribers, messages))))
-            ratios = sorted(ours.per_second / theirs.per_second for ours, theirs in pairs)
-            ours, theirs = (
-                [statistics.median(values) for values in zip(*side, strict=True)] for side in zip(*pairs, strict=True)
-            )
+            ratios = [ours.per_second / theirs.per_second for ours, theirs in pairs]
+            ours, theirs = map(medians, zip(*pairs))
             print(
-                f"{subscribers:<16}{ours[0]:>16,.0f}, {theirs[0]:>10,.0f}"
-                f"{statistics.median(ratios):>10.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})"
+                f"{subscribers:<16}{ours[0]:>16,.0f}, {theirs[0]:>10,.0f}{median_and_range(ratios, 10)}"
                 f"{ours[1]:>8.2f}, {theirs[1]:.2f}",
                 flush=True,
             )
-        for title, port, pid in (("flotilla", FIRST_LISTENER_PORT, nodes[0]), ("Redis", REDIS, peer)):
+        for title, port, pid in (("flotilla", cluster.port_of("redis"), cluster.nodes[1].pid), ("Redis", REDIS, redis.pid)):
             bytes_used, cpu_ms = asyncio.run(idle(port, pid, arguments.clients, arguments.seconds))
             print(f"{arguments.clients} silent clients of {title}: {bytes_used:,.0f} bytes each, {cpu_ms:.1f} ms an hour each")
 

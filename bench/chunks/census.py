@@ -17,11 +17,8 @@ import random
 import shutil
 import signal
 import struct
-import subprocess
 import sys
 import time
-import urllib.error
-import urllib.request
 import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -29,37 +26,30 @@ from typing import Any
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
-from comparison.cluster import HTTP, MIB, NODES, Cluster, new_cluster
-from comparison.rounds import absolute_path, clean_up_on_sigterm
+import harness
+from comparison.cluster import MIB, Cluster
+from comparison.rounds import absolute_path, timed
 
 # How long the nodes are watched while idle, and after a restart.
 WATCH_S = 20
 WAIT_MAX_S = 1800
 
 
-def request(cluster: Cluster, node: int, path: str, body: bytes | None = None) -> tuple[int, str]:
-    """The status and the body; status 0 if the node does not answer. With a body it is a PUT."""
-    url = f"http://127.0.0.1:{cluster.options.port + HTTP + node}{path}"
+def request(cluster: Cluster, node: int, path: str) -> tuple[int, str]:
+    """The status and the body; status 0 if the node does not answer."""
     try:
-        with urllib.request.urlopen(urllib.request.Request(url, body, method="PUT" if body else "GET"), timeout=30) as response:
-            return response.status, response.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
+        status, body = harness.request("GET", cluster.url(path, node), timeout_s=30)
     except OSError as error:
         return 0, str(error)
+    return status, body.decode()
 
 
 def seconds_until(what: str, condition: Callable[[], bool]) -> float:
-    began = time.monotonic()
-    while not condition():
-        if time.monotonic() - began > WAIT_MAX_S:
-            sys.exit(f"waited in vain until {what}")
-        time.sleep(0.1)
-    return time.monotonic() - began
+    return timed(lambda: harness.wait_for(what, condition, WAIT_MAX_S, interval_s=0.1))
 
 
 def last_census(cluster: Cluster) -> dict[str, Any]:
-    status, body = request(cluster, 0, "/v1/services/data")
+    status, body = request(cluster, 1, "/v1/services/data")
     return dict(json.loads(body)["chunks"]) if status == 200 else {"by_copies": [0] * 4, "ended_ms": None}
 
 
@@ -79,16 +69,15 @@ def import_records(cluster: Cluster) -> None:
         key = f"blob/{{{blob[3]}}}/{blob.hex()}".encode()
         return json.dumps({"key": base64.b64encode(key).decode(), "value": base64.b64encode(b"\x01\x01").decode(), "b64": True}) + "\n"
 
-    file, node = cluster.folder / "records.jsonl", f"127.0.0.1:{cluster.options.port + HTTP}"
+    file = cluster.folder / "records.jsonl"
     with file.open("w") as records:
         records.writelines(map(line, blob_ids(cluster.options.chunks)))
-    command = [cluster.options.binary, "kv", "import", str(file), "--space", "flotilla-chunks", "--nodes", node]
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+    cluster.command("kv", "import", str(file), "--space", "flotilla-chunks")
 
 
 def write_chunks(cluster: Cluster) -> None:
     """The format is in storage/files/chunks/src/format.rs. Without their checkpoints, the nodes check everything, as on new disks."""
-    folders = [cluster.folder / f"n{node}" / "chunks" for node in range(NODES)]
+    folders = [cluster.data_folder(node) / "chunks" for node in cluster.ids]
     space = next(folders[0].glob("??/*.0")).read_bytes()[32:40]
     for blob in blob_ids(cluster.options.chunks):
         header = b"flchunk\x01" + blob + struct.pack("<II", 0, 1) + space + struct.pack("<I", zlib.crc32(b"x")) + bytes(4 * 63)
@@ -98,17 +87,6 @@ def write_chunks(cluster: Cluster) -> None:
             os.link(first, other)
     for folder in folders:
         (folder / "state" / "checkpoint").unlink()
-
-
-def stop(cluster: Cluster, node: int, how: signal.Signals) -> None:
-    cluster.processes[node].send_signal(how)
-    cluster.processes[node].wait()
-
-
-def start_again(cluster: Cluster, node: int) -> None:
-    cluster.start(*cluster.commands[node])
-    cluster.commands.pop()
-    cluster.pids[node], cluster.processes[node] = cluster.pids.pop(), cluster.processes.pop()
 
 
 def watch(cluster: Cluster) -> tuple[float, bool]:
@@ -126,18 +104,16 @@ def describe_watch(cluster: Cluster) -> str:
 def measure(cluster: Cluster) -> None:
     count = cluster.options.chunks + 1
     cluster.start_flotilla({})
-    status, body = request(cluster, 0, "/v1/files/bench/first", bytes(10_000))
-    if status // 100 != 2:
-        sys.exit(f"no file was stored: {body}")
+    harness.fetch("PUT", cluster.url("/v1/files/bench/first"), bytes(10_000))
     wait_for_rest(cluster)
     import_records(cluster)
-    for node in range(NODES):
-        stop(cluster, node, signal.SIGTERM)
+    for process in cluster.processes:
+        process.stop(signal.SIGTERM)
     write_chunks(cluster)
     cluster.restart()
-    seconds_until("the keys are loaded", lambda: "chunks are" in request(cluster, 0, "/readyz")[1])
+    seconds_until("the keys are loaded", lambda: "chunks are" in request(cluster, 1, "/readyz")[1])
     loaded, cpu_s = max(cluster.memory_bytes("VmHWM")), cluster.cpu_seconds()
-    ready_s = seconds_until("all are ready", lambda: all(request(cluster, node, "/readyz")[0] == 200 for node in range(NODES)))
+    ready_s = seconds_until("all are ready", cluster.is_ready)
     print(f"first check of all slots, on all nodes at once: {ready_s:.1f} s", flush=True)
     seconds_until("all chunks are counted", lambda: last_census(cluster)["by_copies"] == [0, 0, 0, count])
     peak = max(cluster.memory_bytes("VmHWM"))
@@ -146,16 +122,16 @@ def measure(cluster: Cluster) -> None:
     wait_for_rest(cluster)
     print(f"idle: {describe_watch(cluster)}", flush=True)
     for how in (signal.SIGTERM, signal.SIGKILL):
-        stop(cluster, 2, how)
-        start_again(cluster, 2)
-        ready_s = seconds_until("it is ready", lambda: request(cluster, 2, "/readyz")[0] == 200)
+        cluster.nodes[3].stop(how)
+        cluster.nodes[3].restart()
+        ready_s = seconds_until("it is ready", lambda: request(cluster, 3, "/readyz")[0] == 200)
         print(f"restart after {how.name}: ready in {ready_s:.1f} s; then {describe_watch(cluster)}", flush=True)
-    stop(cluster, 2, signal.SIGTERM)
-    shutil.rmtree(cluster.folder / "n2" / "chunks")
-    start_again(cluster, 2)
-    seconds_until("it counts", lambda: "chunks are" in request(cluster, 2, "/readyz")[1])
-    counted_s = seconds_until("it has counted", lambda: "being copied" in request(cluster, 2, "/readyz")[1])
-    print(f"empty disk: counted in {counted_s:.1f} s: {json.loads(request(cluster, 2, '/readyz')[1])['detail']}")
+    cluster.nodes[3].stop(signal.SIGTERM)
+    shutil.rmtree(cluster.data_folder(3) / "chunks")
+    cluster.nodes[3].restart()
+    seconds_until("it counts", lambda: "chunks are" in request(cluster, 3, "/readyz")[1])
+    counted_s = seconds_until("it has counted", lambda: "being copied" in request(cluster, 3, "/readyz")[1])
+    print(f"empty disk: counted in {counted_s:.1f} s: {json.loads(request(cluster, 3, '/readyz')[1])['detail']}")
 
 
 def main() -> None:
@@ -168,8 +144,7 @@ def main() -> None:
     options = parser.parse_args()
     # The nodes' own logs and metrics would add chunks.
     options.set += ["services.logs.enabled=false", "services.metrics.enabled=false"]
-    clean_up_on_sigterm()
-    with new_cluster(options) as cluster:
+    with Cluster(options) as cluster:
         measure(cluster)
 
 

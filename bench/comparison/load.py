@@ -8,28 +8,39 @@ import socket
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from typing import TypeVar
+
+from harness import TIMEOUT_S
 
 # Bodies are slices of this. It is random, because SeaweedFS compresses what it can.
 DATA = memoryview(os.urandom(16 << 20))
-TIMEOUT_S = 120
+
+T = TypeVar("T")
+SomeClient = TypeVar("SomeClient", bound="Client")
 
 
-class Connection:
-    """One keep-alive connection to a port on loopback. Any status but 2xx raises OSError."""
+class Client:
+    """A connection to a port on loopback. Every error that the server reports raises OSError."""
 
-    def __init__(self, port: int) -> None:
-        self.port = port
-        self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
+    def __init__(self, port: int, timeout_s: float = TIMEOUT_S) -> None:
+        self.socket = socket.create_connection(("127.0.0.1", port), timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.reader = self.socket.makefile("rb")
-        self.buffer = memoryview(bytearray(1 << 20))
 
-    def __enter__(self) -> Connection:
+    def __enter__(self: SomeClient) -> SomeClient:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.reader.close()
         self.socket.close()
+
+
+class Connection(Client):
+    """One keep-alive HTTP connection. Any status but 2xx raises OSError."""
+
+    def __init__(self, port: int) -> None:
+        super().__init__(port)
+        self.port, self.buffer = port, memoryview(bytearray(1 << 20))
 
     def put(self, path: str, size: int) -> None:
         self.send("PUT", path, size)
@@ -90,6 +101,11 @@ class Connection:
         self.reader.readline()
 
 
+def in_parallel(clients: int, client: Callable[[int], T]) -> list[T]:
+    with ThreadPoolExecutor(clients) as pool:
+        return list(pool.map(client, range(clients)))
+
+
 def generate(port: int, connections: int, request: Callable[[Connection, int], None], seconds: float, count: int) -> tuple[int, float]:
     """Makes requests numbered from 0, without gaps, until `seconds` or `count` is reached. Returns their number and the time taken."""
     numbers, start = itertools.count(), time.monotonic()
@@ -102,5 +118,4 @@ def generate(port: int, connections: int, request: Callable[[Connection, int], N
                 done += 1
         return done
 
-    with ThreadPoolExecutor(connections) as pool:
-        return sum(pool.map(work, range(connections))), time.monotonic() - start
+    return sum(in_parallel(connections, work)), time.monotonic() - start

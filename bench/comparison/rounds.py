@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import argparse
-import signal
 import statistics
 import sys
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
-from .cluster import Options
+from .cluster import Cluster, Options
 
 Readings = dict[str, float]
 
@@ -42,9 +41,30 @@ class Comparison:
         print(" | ".join(["measure", "rounds", *self.systems, "ratio within a round (range)"]))
         for name, sides in self.results.items():
             row = [name, str(max(map(len, sides))), *(f"{statistics.median(values):,.2f}" if values else "-" for values in sides)]
-            if ratios := sorted(ours / theirs for values in sides[1:] for ours, theirs in zip(sides[0], values) if theirs):
-                row.append(f"{statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
+            if ratios := [ours / theirs for values in sides[1:] for ours, theirs in zip(sides[0], values) if theirs]:
+                row.append(median_and_range(ratios))
             print(" | ".join(row))
+
+
+def medians(rows: Iterable[Sequence[float]]) -> list[float]:
+    """The median of each column."""
+    return [statistics.median(column) for column in zip(*rows, strict=True)]
+
+
+def median_and_range(ratios: list[float], width: int = 1) -> str:
+    return f"{statistics.median(ratios):{width}.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def measure_rate(cluster: Cluster, name: str, unit: str, load: Callable[[], float]) -> Readings:
+    """`load` returns how many units it has moved."""
+    start, client_s, servers_s = time.monotonic(), time.process_time(), cluster.cpu_seconds()
+    units = load()
+    elapsed_s = time.monotonic() - start
+    return {
+        f"{name}, {unit}/s": units / elapsed_s,
+        f"{name}, cores used by the client": (time.process_time() - client_s) / elapsed_s,
+        f"{name}, cores used by the servers": (cluster.cpu_seconds() - servers_s) / elapsed_s,
+    }
 
 
 def timed(action: Callable[[], object]) -> float:
@@ -68,8 +88,3 @@ def argument_parser(description: str | None) -> argparse.ArgumentParser:
     parser.add_argument("--data", type=Path, help="a folder on the disk to measure; default the temporary folder")
     parser.add_argument("--port", type=int, default=8800, help="the first of 40 ports")
     return parser
-
-
-def clean_up_on_sigterm() -> None:
-    """Makes SIGTERM stop the servers and delete their data."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))

@@ -33,9 +33,9 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
-from comparison.cluster import CLIENT, HTTP, MIB, NODES, Cluster, Options, new_cluster
+from comparison.cluster import CLIENT, HTTP, MIB, NODES, Cluster, Options
 from comparison.load import Connection, generate
-from comparison.rounds import Comparison, Readings, absolute_path, argument_parser, clean_up_on_sigterm, timed
+from comparison.rounds import Comparison, Readings, absolute_path, argument_parser, timed
 
 # SeaweedFS's offsets from --port.
 MASTER, FILER, VOLUME, GRPC = 9, 10, 11, 20
@@ -81,7 +81,7 @@ def start_seaweedfs(cluster: Cluster) -> None:
 
 @contextmanager
 def running(start: Callable[[Cluster], None], options: Options) -> Iterator[Cluster]:
-    with new_cluster(options) as cluster:
+    with Cluster(options) as cluster:
         start(cluster)
         create_bucket(cluster)
         yield cluster
@@ -117,9 +117,9 @@ def measure_large(cluster: Cluster) -> Readings:
     dd = ["dd", "if=/dev/zero", "of=dd", "bs=1M", f"count={mib}", "conv=fsync", "status=none"]
     dd_s = timed(lambda: subprocess.run(dd, cwd=cluster.folder, check=True))
     (cluster.folder / "dd").unlink()
-    for pid in cluster.pids:
+    for process in cluster.processes:
         # Resets the peak to the current size.
-        Path(f"/proc/{pid}/clear_refs").write_text("5")
+        Path(f"/proc/{process.pid}/clear_refs").write_text("5")
     before = cluster.memory_bytes("VmRSS")
     with Connection(cluster.port) as connection:
         put_s = timed(lambda: connection.put("/bench/large", mib * MIB))
@@ -222,7 +222,6 @@ def main() -> None:
     parser.add_argument("--objects", type=int, help="measure only the memory per object, with this many")
     parser.add_argument("--object-bytes", type=int, default=1, help="for --objects; up to 4096 they are stored in memory")
     options = parser.parse_args()
-    clean_up_on_sigterm()
     (measure_object_memory if options.objects else compare)(options)
 
 

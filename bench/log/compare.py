@@ -19,23 +19,21 @@ connected to its leader. Reads come from the page cache. The parts:
 from __future__ import annotations
 
 import math
-import os
 import signal
-import statistics
 import sys
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
-from comparison.cluster import HTTP, MIB, NODES, Cluster, Options, new_cluster
-from comparison.load import Connection
-from comparison.rounds import Comparison, Readings, absolute_path, argument_parser, clean_up_on_sigterm, timed
+from comparison.cluster import HTTP, MIB, NODES, Cluster, Options, disk_bytes
+from comparison.load import Connection, in_parallel
+from comparison.rounds import Comparison, Readings, absolute_path, argument_parser, measure_rate, medians, timed
 from flotilla_log import S3, FlotillaLog, record_batch
+from harness import retry
 from jetstream import JetStream
 from system import RECORD_BYTES, TIMEOUT_S, System
 
@@ -48,9 +46,9 @@ STEP_MIB = 128
 
 def prepare_topic(system: System, topic: str, partitions: int) -> None:
     """Returns when each partition has stored one record."""
-    system.cluster.wait_until(lambda: system.create_topic(topic, partitions))
+    retry(lambda: system.create_topic(topic, partitions))
     for partition in range(partitions):
-        system.cluster.wait_until(partial(produce, system, topic, partition, 1, math.inf, 1))
+        retry(partial(produce, system, topic, partition, 1, math.inf, 1))
 
 
 def produce(system: System, topic: str, partition: int, batch_records: int, seconds: float, batches_max: float = math.inf) -> int:
@@ -67,40 +65,28 @@ def produce(system: System, topic: str, partition: int, batch_records: int, seco
     return sent * batch_records
 
 
-def on_each_partition(cluster: Cluster, client: Callable[[int], int]) -> list[int]:
-    with ThreadPoolExecutor(cluster.options.partitions) as pool:
-        return list(pool.map(client, range(cluster.options.partitions)))
-
-
-def measure_rate(cluster: Cluster, name: str, client: Callable[[int], int]) -> tuple[list[int], Readings]:
-    """Returns each partition's number of records, and the readings."""
-    start, client_s, servers_s = time.monotonic(), time.process_time(), cluster.cpu_seconds()
-    records = on_each_partition(cluster, client)
-    elapsed_s = time.monotonic() - start
-    return records, {
-        f"{name}, MiB/s": sum(records) * RECORD_BYTES / MIB / elapsed_s,
-        f"{name}, cores used by the client": (time.process_time() - client_s) / elapsed_s,
-        f"{name}, cores used by the servers": (cluster.cpu_seconds() - servers_s) / elapsed_s,
-    }
-
-
 def measure_throughput(system: System) -> Readings:
-    cluster, options = system.cluster, system.cluster.options
+    options = system.cluster.options
+    # The number of records in each partition of a topic.
+    records: dict[str, list[int]] = {}
 
-    def measure_batches(topic: str, size: int) -> tuple[list[int], Readings]:
+    def measure(name: str, topic: str, client: Callable[[int], int]) -> Readings:
+        def load() -> float:
+            records[topic] = in_parallel(options.partitions, client)
+            return sum(records[topic]) * RECORD_BYTES / MIB
+
+        return measure_rate(system.cluster, name, "MiB", load)
+
+    def measure_batches(topic: str, size: int) -> Readings:
         prepare_topic(system, topic, options.partitions)
-        return measure_rate(
-            cluster, f"produce in batches of {size}", lambda partition: produce(system, topic, partition, size, options.seconds)
-        )
+        return measure(f"produce in batches of {size}", topic, lambda partition: produce(system, topic, partition, size, options.seconds))
 
     def consume(partition: int) -> int:
-        system.consume(system.leader("large", partition), "large", partition, records[partition])
-        return records[partition]
+        system.consume(system.leader("large", partition), "large", partition, records["large"][partition])
+        return records["large"][partition]
 
-    records, large = measure_batches("large", LARGE_BATCH)
-    _, consumed = measure_rate(cluster, "consume", consume)
-    _, small = measure_batches("small", SMALL_BATCH)
-    return large | small | consumed
+    large, consumed = measure_batches("large", LARGE_BATCH), measure("consume", "large", consume)
+    return large | measure_batches("small", SMALL_BATCH) | consumed
 
 
 def measure_chunks(system: System) -> Readings:
@@ -133,7 +119,7 @@ def measure_latency(system: System) -> Readings:
             for request, times in zip(requests, samples):
                 cpu_s = time.thread_time()
                 times.append((timed(request) * 1e3, (time.thread_time() - cpu_s) * 1e3))
-    (produce_ms, produce_cpu_ms), *puts = ([statistics.median(column) for column in zip(*times)] for times in samples)
+    (produce_ms, produce_cpu_ms), *puts = map(medians, samples)
     readings = {"single produce, median ms": produce_ms, "single produce, client's processor ms": produce_cpu_ms}
     if puts:
         put_ms, put_cpu_ms = min(puts)
@@ -162,7 +148,7 @@ def measure_failover(system: System) -> Readings:
                 acks.append(time.monotonic())
 
     produce_until(node, lambda: len(acks) >= 20)
-    os.kill(system.cluster.pids[node], signal.SIGKILL)
+    system.cluster.processes[node].send_signal(signal.SIGKILL)
     del acks[:-1]
     while len(acks) < 2 or time.monotonic() < acks[1] + 1:
         if time.monotonic() > acks[0] + TIMEOUT_S:
@@ -192,7 +178,7 @@ def compare(options: Options) -> None:
         record_batch(size)
     for number, side in comparison.turns():
         if parts := [part for part in PARTS if part in options.parts and (number == 0 or part != "syncs")]:
-            with new_cluster(options) as cluster:
+            with Cluster(options) as cluster:
                 system: System = JetStream(cluster) if side else FlotillaLog(cluster)
                 readings: Readings = {}
                 for part in parts:
@@ -202,38 +188,29 @@ def compare(options: Options) -> None:
     comparison.print_medians()
 
 
-def disk_mib(cluster: Cluster) -> float:
-    blocks = 0
-    for folder, _, names in os.walk(cluster.folder):
-        for name in names:
-            with suppress(FileNotFoundError):
-                blocks += os.stat(os.path.join(folder, name)).st_blocks
-    return blocks * 512 / MIB
-
-
 def wait_for_disk(cluster: Cluster) -> float:
     """Nodes delete released chunks only after a delay, so a fast producer must wait for them. Returns the disk use before the wait."""
-    first_mib = used_mib = disk_mib(cluster)
+    first_mib = used_mib = disk_bytes(cluster.folder) / MIB
     deadline = time.monotonic() + 2 * TIMEOUT_S
     while used_mib + 2 * NODES * STEP_MIB > cluster.options.disk_mib:
         if time.monotonic() > deadline:
             sys.exit(f"retention frees no space: the nodes use {used_mib:,.0f} MiB")
         time.sleep(0.2)
-        used_mib = disk_mib(cluster)
+        used_mib = disk_bytes(cluster.folder) / MIB
     return first_mib
 
 
 def measure_memory(options: Options) -> None:
     total_mib = options.gib * 1024
     batches = math.ceil(min(STEP_MIB, total_mib / 10) * MIB / RECORD_BYTES / LARGE_BATCH / options.partitions)
-    with new_cluster(options) as cluster:
+    with Cluster(options) as cluster:
         log = FlotillaLog(cluster)
-        cluster.wait_until(lambda: log.create_topic("memory", options.partitions, options.retention_mib * MIB // options.partitions))
+        retry(lambda: log.create_topic("memory", options.partitions, options.retention_mib * MIB // options.partitions))
         print("MiB produced | seconds | MiB on disk at most | each node's resident MiB | and its peak")
         start, produced_mib, disk_mib_max = time.monotonic(), 0.0, 0.0
         for tenth in range(11):
             while produced_mib < total_mib * tenth / 10:
-                records = on_each_partition(cluster, lambda partition: produce(log, "memory", partition, LARGE_BATCH, math.inf, batches))
+                records = in_parallel(options.partitions, lambda partition: produce(log, "memory", partition, LARGE_BATCH, math.inf, batches))
                 produced_mib += sum(records) * RECORD_BYTES / MIB
                 disk_mib_max = max(disk_mib_max, wait_for_disk(cluster))
             sizes = (", ".join(f"{size / MIB:,.0f}" for size in cluster.memory_bytes(field)) for field in ("VmRSS", "VmHWM"))
@@ -250,7 +227,6 @@ def main() -> None:
     parser.add_argument("--retention-mib", type=int, default=256, help="of the memory part's whole topic")
     parser.add_argument("--disk-mib", type=int, default=8192, help="the memory part slows down to keep all nodes' data below this")
     options = parser.parse_args()
-    clean_up_on_sigterm()
     if set(options.parts) & set(PARTS):
         compare(options)
     if "memory" in options.parts:

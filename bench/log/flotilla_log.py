@@ -7,7 +7,8 @@ import struct
 import time
 
 from comparison.cluster import CLIENT, Cluster
-from system import FETCH_RECORDS, PAYLOAD, RECORD_BYTES, TIMEOUT_S, Client
+from comparison.load import Client
+from system import FETCH_RECORDS, PAYLOAD, RECORD_BYTES, TIMEOUT_S
 
 # The offset of the S3 ports from --port.
 S3 = 9

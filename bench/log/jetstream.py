@@ -6,7 +6,8 @@ import json
 from typing import Any
 
 from comparison.cluster import NODES, PEER, Cluster
-from system import FETCH_RECORDS, PAYLOAD, TIMEOUT_S, Client
+from comparison.load import Client
+from system import FETCH_RECORDS, PAYLOAD, TIMEOUT_S
 
 # The API leaves some requests unanswered during an election.
 API_TIMEOUT_S = 5

@@ -1,4 +1,4 @@
-"""What compare.py needs from a log, and the socket that both clients use.
+"""What compare.py needs from a log.
 
 The clients encode a batch once and send it repeatedly, and only count what they receive. A stock client would take a large share of two
 cores from the servers.
@@ -7,8 +7,7 @@ cores from the servers.
 from __future__ import annotations
 
 import os
-import socket
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from comparison.cluster import Cluster
 
@@ -17,24 +16,6 @@ PAYLOAD = os.urandom(RECORD_BYTES)
 # A consumer asks for this many records, or their size, at a time.
 FETCH_RECORDS = 4096
 TIMEOUT_S = 60.0
-
-SomeClient = TypeVar("SomeClient", bound="Client")
-
-
-class Client:
-    """A connection to a port on loopback. Every error that the server reports raises OSError."""
-
-    def __init__(self, port: int, timeout_s: float) -> None:
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout_s)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.reader = self.socket.makefile("rb")
-
-    def __enter__(self: SomeClient) -> SomeClient:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.reader.close()
-        self.socket.close()
 
 
 class Producer(Protocol):

@@ -34,7 +34,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1]))
 
-from comparison.rounds import Comparison, argument_parser, clean_up_on_sigterm
+from comparison.rounds import Comparison, argument_parser
 from logs_part import LogsPart
 from metrics_part import MetricsPart
 
@@ -62,7 +62,6 @@ def main() -> None:
     parser.add_argument("--victoria-metrics", default="victoria-metrics")
     options = parser.parse_args()
     options.set = SETTINGS + options.set
-    clean_up_on_sigterm()
     deadline = time.monotonic() + options.budget
     for done, name in enumerate(options.parts):
         options.budget = (deadline - time.monotonic()) / (len(options.parts) - done)

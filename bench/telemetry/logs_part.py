@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from functools import partial
 
-from comparison.cluster import Cluster, Options, new_cluster
-from comparison.rounds import Readings
+from comparison.cluster import Cluster, Options
+from comparison.load import in_parallel
+from comparison.rounds import Readings, measure_rate
+from harness import wait_for
 from lines import COMMON_WORD, RARE_LINES, RARE_WORD, checksum, generate_lines
 from log_stores import FlotillaLogs, LogStore, Rsyslog, RsyslogBatching
-from measurement import in_parallel, measure_query, measure_rate, require, send_stream, wait_for
+from measurement import POLL_S, measure_query, require, send_stream
 from relp import RelpSender
 
 LAST_LINES = 100
@@ -32,18 +34,18 @@ class LogsPart:
         def start(cluster: Cluster) -> LogStore:
             return Rsyslog(cluster, RsyslogBatching.LARGE) if is_peer else FlotillaLogs(cluster)
 
-        with new_cluster(self.options) as cluster:
+        with Cluster(self.options) as cluster:
             store = start(cluster)
             readings = self.measure_plain(store, PLAIN, self.streams)
             readings |= store.sizes(self.options.lines) | self.measure_searches(store)
-        with new_cluster(self.options) as cluster:
+        with Cluster(self.options) as cluster:
             readings |= self.measure_relp(start(cluster), RELP)
         if not is_peer:
             return readings | {f"{name}, lines/s": readings[f"{same}, lines/s"] for name, same in ((UNTUNED, PLAIN), (DURABLE, RELP))}
-        with new_cluster(self.options) as cluster:
+        with Cluster(self.options) as cluster:
             starts = [stream[: stream.index(b"\n", len(stream) // 10) + 1] for stream in self.streams]
             readings |= self.measure_plain(Rsyslog(cluster, RsyslogBatching.DEFAULT), UNTUNED, starts)
-        with new_cluster(self.options) as cluster:
+        with Cluster(self.options) as cluster:
             return readings | self.measure_relp(Rsyslog(cluster, RsyslogBatching.NONE), DURABLE)
 
     def measure_plain(self, store: LogStore, name: str, streams: list[bytes]) -> Readings:
@@ -51,7 +53,8 @@ class LogsPart:
 
         def send() -> int:
             in_parallel(len(streams), lambda sender: send_stream(store.port(sender, False), streams[sender]))
-            wait_for("all lines are readable", partial(store.has_received, lines, [sender.last_word for sender in self.senders]))
+            last_words = [sender.last_word for sender in self.senders]
+            wait_for("all lines are readable", partial(store.has_received, lines, last_words), interval_s=POLL_S)
             return lines
 
         return measure_rate(store.cluster, name, "lines", send)
@@ -78,7 +81,7 @@ class LogsPart:
 
         def send_traced() -> None:
             send(self.traced_senders)
-            wait_for("all lines are readable", partial(store.has_received, len(sent), []))
+            wait_for("all lines are readable", partial(store.has_received, len(sent), []), interval_s=POLL_S)
 
         syncs = store.cluster.count_syncs(send_traced)
         readings = {f"{name}, syncs per 1,000 lines": 1000 * syncs / len(sent)}

@@ -6,9 +6,11 @@ import math
 import time
 from functools import partial
 
-from comparison.cluster import Options, new_cluster
-from comparison.rounds import Readings
-from measurement import in_parallel, measure_query, measure_rate, require, send_stream, wait_for
+from comparison.cluster import Cluster, Options
+from comparison.load import in_parallel
+from comparison.rounds import Readings, measure_rate
+from harness import wait_for
+from measurement import POLL_S, measure_query, require, send_stream
 from metric_stores import FlotillaMetrics, MetricStore, VictoriaMetrics
 from samples import COUNTER, COUNTERS_PER_HOST, INTERVAL_MS, Series, generate_host, graphite_lines, remote_write_requests
 
@@ -42,11 +44,11 @@ class MetricsPart:
 
     def measure(self, is_peer: bool) -> Readings:
         start = VictoriaMetrics if is_peer else FlotillaMetrics
-        with new_cluster(self.options) as cluster:
+        with Cluster(self.options) as cluster:
             store = start(cluster)
             readings = measure_rate(cluster, "Graphite", "samples", partial(self.send_graphite, store))
             self.check_stored(store, self.graphite_series)
-        with new_cluster(self.options) as cluster:
+        with Cluster(self.options) as cluster:
             store = start(cluster)
             readings |= measure_rate(cluster, "remote write", "samples", partial(self.send_remote_write, store))
             readings |= store.sizes(count_samples(self.series)) | self.measure_queries(store)
@@ -108,5 +110,5 @@ def wait_until_queryable(store: MetricStore, by_sender: list[list[Series]]) -> i
         return store.query_value(f"count_over_time({series.selector()}[1s])", series.time_ms(len(series.values) - 1)) == 1
 
     for own in by_sender:
-        wait_for("the last sample is queryable", partial(is_queryable, own[-1]))
+        wait_for("the last sample is queryable", partial(is_queryable, own[-1]), interval_s=POLL_S)
     return count_samples(by_sender)

@@ -6,7 +6,7 @@ import itertools
 import socket
 import time
 
-from comparison.load import TIMEOUT_S
+from harness import TIMEOUT_S
 
 WINDOW = 128
 OFFER = b"relp_version=0\nrelp_software=bench\ncommands=syslog"

@@ -4,28 +4,15 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from comparison.cluster import MIB, NODES, Cluster
+from comparison.cluster import MIB, NODES, Cluster, disk_bytes, files_below
 from comparison.rounds import Readings
 
 QUIET_S = 3
 # flotilla seals its journal after minutes, or when it has this many entries. So many tiny appends move all earlier data into chunk files.
 APPENDS_PER_SEAL = 900
-
-
-def files_below(folder: Path) -> Iterable[str]:
-    return (os.path.join(parent, name) for parent, _, names in os.walk(folder) for name in names)
-
-
-def disk_bytes(folder: Path) -> int:
-    blocks = 0
-    for path in files_below(folder):
-        with suppress(FileNotFoundError):
-            blocks += os.stat(path).st_blocks
-    return blocks * 512
 
 
 def settled_bytes(folders: list[Path]) -> int:
@@ -52,7 +39,7 @@ def single_copy_sizes(folder: Path, item: str, items: int) -> Readings:
 
 def flotilla_sizes(cluster: Cluster, item: str, items: int) -> Readings:
     """The Raft log and the key/value store are listed apart, because they do not grow with the retained data."""
-    nodes = [cluster.folder / f"n{node}" for node in range(NODES)]
+    nodes = [cluster.data_folder(node) for node in cluster.ids]
     chunks = settled_bytes([node / "chunks" for node in nodes])
     return {
         f"bytes per {item}, one replica": chunks / NODES / items,

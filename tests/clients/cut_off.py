@@ -16,14 +16,12 @@ import itertools
 import json
 import multiprocessing
 import os
-import shutil
 import socket
 import subprocess
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import boto3
@@ -31,9 +29,8 @@ import confluent_kafka
 import consul
 import redis
 import requests
+from harness import TIMEOUT_S, Cluster, installed, wait_for
 from websockets.sync.client import connect
-
-from kafka_cluster import TIMEOUT_S, wait_for
 
 NODES = {1: "127.0.0.11", 2: "127.0.0.12", 3: "127.0.0.13"}
 VICTIM, HEALTHY, BALANCER, NAME = NODES[1], NODES[2], "127.0.0.10", "flotilla.test"
@@ -45,7 +42,6 @@ CALLER = slice(37, 45)
 STEP_INTERVAL_S = 0.1
 # By then the node has sent its clients away, so a later step was served by another.
 SETTLE_S = 4
-SEARCH_PATH = f"{os.environ['PATH']}:/usr/sbin"
 
 # A client yields after each acknowledged step. After an error it is started again, as an application would do.
 Client = Callable[[], Iterator[object]]
@@ -92,13 +88,14 @@ def resolve_name_to_all_nodes() -> None:
     socket.getaddrinfo = resolve_all
 
 
-def node_command(binary: Path, folder: Path, node: int) -> list:
-    members = ",".join(f"{n}={address}:{PEER}/{address}:{HTTP}" for n, address in NODES.items())
-    settings = [f"peer_listen={NODES[node]}:{HIDDEN_PEER}", f"peer_advertise={NODES[node]}:{PEER}", f"http_listen={NODES[node]}:{HTTP}"]
-    settings += [f"node={node}", f"data={folder}/n{node}", f"members={members}", "worker_threads=2", f"http.allowed_hosts={NAME}"]
-    for service, port in PORTS.items():
-        settings += [f"services.{service}.enabled=true", f"services.{service}.listen={NODES[node]}:{port}"]
-    return [binary, "server", "--log", "error", *(word for setting in settings for word in ("--set", setting))]
+class RelayedCluster(Cluster):
+    """Each node has an address of its own, and its peers reach it through the relay."""
+
+    def address(self, listener: str, node: int = 1) -> str:
+        return f"{NODES[node]}:{self.ports[listener]}"
+
+    def node_settings(self, node: int) -> dict[str, object]:
+        return super().node_settings(node) | {"peer_listen": f"{NODES[node]}:{HIDDEN_PEER}", "peer_advertise": self.address("peer", node)}
 
 
 def haproxy_command(folder: Path) -> list:
@@ -109,7 +106,7 @@ def haproxy_command(folder: Path) -> list:
         config += f"listen port{port}\n bind {BALANCER}:{port}\n"
         config += "".join(f" server n{node} {address}:{port}\n" for node, address in NODES.items())
     (folder / "haproxy.cfg").write_text(f"global\n maxconn 200\n{config}")
-    return [shutil.which("haproxy", path=SEARCH_PATH), "-q", "-db", "-f", folder / "haproxy.cfg"]
+    return [installed("haproxy"), "-q", "-db", "-f", folder / "haproxy.cfg"]
 
 
 def rsyslog_command(folder: Path) -> list:
@@ -117,19 +114,13 @@ def rsyslog_command(folder: Path) -> list:
         module(load="imuxsock" SysSock.Use="off") module(load="omrelp") input(type="imuxsock" socket="{folder}/log.sock")
         action(type="omrelp" target="{BALANCER}" port="{PORTS['syslog']}" windowSize="4096" action.resumeRetryCount="-1"
             action.resumeInterval="1" queue.type="LinkedList")""")
-    return [shutil.which("rsyslogd", path=SEARCH_PATH), "-n", "-f", folder / "rsyslog.conf", "-i", folder / "rsyslog.pid"]
+    return [installed("rsyslogd"), "-n", "-f", folder / "rsyslog.conf", "-i", folder / "rsyslog.pid"]
 
 
 def call(method: str, address: str, path: str, **options) -> requests.Response:
     response = requests.request(method, f"http://{address}:{HTTP}{path}", timeout=TIMEOUT_S, **options)
     response.raise_for_status()
     return response
-
-
-def is_ready(address: str) -> bool:
-    with suppress(requests.RequestException):
-        return call("GET", address, "/readyz").ok
-    return False
 
 
 def changes() -> Iterator[object]:
@@ -332,33 +323,23 @@ def main() -> None:
     options = parser.parse_args()
     os.environ["no_proxy"] = "*"
     resolve_name_to_all_nodes()
-    with ExitStack() as cleanup:
-        folder, is_cut = Path(cleanup.enter_context(tempfile.TemporaryDirectory())), multiprocessing.RawValue("b")
-
-        def start(command: list, **streams) -> subprocess.Popen:
-            process = cleanup.enter_context(subprocess.Popen(command, **{"stdout": subprocess.DEVNULL, **streams}))
-            cleanup.callback(process.kill)
-            return process
-
+    with RelayedCluster(options.binary, {"http": HTTP, "peer": PEER, **PORTS}) as cluster:
+        folder, is_cut = cluster.folder, multiprocessing.RawValue("b")
         relay = multiprocessing.Process(target=relay_peers, args=(is_cut,))
         relay.start()
-        cleanup.callback(relay.kill)
-        nodes = [start(node_command(options.binary, folder, node)) for node in NODES]
-        has_exited_node = lambda: any(node.poll() is not None for node in nodes)
-        wait_for("the nodes", lambda: has_exited_node() or all(map(is_ready, NODES.values())))
-        assert not has_exited_node(), "a node did not start"
-        lead = [options.binary, "group", "lead", "g1", "n1", "--nodes", f"{VICTIM}:{HTTP}"]
-        wait_for("n1 to lead", lambda: subprocess.run(lead, capture_output=True).returncode == 0)
+        cluster.cleanup.callback(relay.kill)
+        cluster.start_test_nodes([f"http.allowed_hosts={NAME}"])
+        wait_for("n1 to lead", lambda: cluster.try_command("group", "lead", "g1", "n1").returncode == 0)
         call("POST", VICTIM, "/v1/topics", json={"name": "orders", "partitions": 2})
         for topic in ("kept", "echo"):
             call("PUT", VICTIM, f"/v1/pubsub/settings/{topic}", json={"count_max": 1_000})
-        start(haproxy_command(folder))
-        start(rsyslog_command(folder), stderr=subprocess.DEVNULL)
+        cluster.start(*haproxy_command(folder))
+        cluster.start(*rsyslog_command(folder))
         progress = start_clients(folder)
         if options.jars:
-            java = ["java", "-XX:TieredStopAtLevel=1", "-Dslf4j.internal.verbosity=ERROR", "-cp", f"{options.jars}/*"]
-            java += [Path(__file__).with_name("CutOffClients.java"), BROKERS, "orders"]
-            progress.follow_java(start(java, stdout=subprocess.PIPE, text=True).stdout)
+            java = ["java", "-XX:TieredStopAtLevel=1", "-Dslf4j.internal.verbosity=ERROR", "-cp", f"{options.jars.resolve()}/*"]
+            java += [Path(__file__).resolve().with_name("CutOffClients.java"), BROKERS, "orders"]
+            progress.follow_java(cluster.start(*java, stdout=subprocess.PIPE, stderr=None, text=True).popen.stdout)
         else:
             print("cut-off: Java's Kafka clients are skipped: they need a JDK and --jars")
         progress.wait_for_steps(time.monotonic(), TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""Fifty users chat and twenty subscribers follow a durable topic while nodes are killed, paused and partitioned. No client sees a gap,
+"""Users chat and subscribers follow a durable topic while nodes are killed, paused and partitioned. No client sees a gap,
 a duplicate or a different order.
 
 python faults.py FLOTILLA
@@ -16,74 +16,51 @@ import shutil
 import signal
 import subprocess
 import sys
-import tempfile
-from pathlib import Path
+from functools import partial
+from http.client import HTTPException
 
 import websockets
+from harness import Cluster, is_ok, request
 
-HTTP, PEERS, CHAT, TOPICS = 8640, 8645, 8650, 8655
-NODES = 3
-PEOPLE, EACH = 50, 8
-SUBSCRIBERS, PUBLISHED = 20, 300
+PORTS = {"http": 8640, "peer": 8645, "chat": 8650, "pubsub": 8655}
+# The short form has fewer clients. Each sends as much, so the load still lasts through all faults.
+PEOPLE, SUBSCRIBERS = (50, 20) if "FLOTILLA_FULL_ROUNDS" in os.environ else (15, 6)
+EACH, PUBLISHED = 8, 300
 # Only ends a hung test: a busy machine is several times slower than an idle one.
 TIMEOUT_S = 600
 
-binary = sys.argv[1]
-RETRYABLE_ERRORS = (OSError, EOFError, asyncio.TimeoutError, websockets.WebSocketException, json.JSONDecodeError)
+cluster: Cluster
+RETRYABLE_ERRORS = (OSError, EOFError, HTTPException, asyncio.TimeoutError, websockets.WebSocketException, json.JSONDecodeError)
 
 
-class Cluster:
-    """Three nodes and their fault injection."""
+async def inject_faults() -> None:
+    """Kills, pauses or partitions each node in turn."""
+    await asyncio.sleep(2)
+    cluster.nodes[1].stop()
+    await asyncio.sleep(3)
+    cluster.nodes[1].restart()
+    await asyncio.sleep(4)
+    cluster.nodes[2].send_signal(signal.SIGSTOP)
+    await asyncio.sleep(3)
+    cluster.nodes[2].send_signal(signal.SIGCONT)
+    await asyncio.sleep(4)
+    if os.geteuid() == 0 and shutil.which("iptables"):
+        try:
+            cut(3, "-A")
+            await asyncio.sleep(4)
+        finally:
+            cut(3, "-D")
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
-        self.nodes: list[subprocess.Popen[bytes]] = [self.start(n) for n in range(NODES)]
 
-    def start(self, n: int) -> subprocess.Popen[bytes]:
-        members = ",".join(f"{n + 1}=127.0.0.1:{PEERS + n}/127.0.0.1:{HTTP + n}" for n in range(NODES))
-        settings = [f"services.chat.listen=127.0.0.1:{CHAT + n}", f"services.pubsub.listen=127.0.0.1:{TOPICS + n}"]
-        settings += ["services.chat.enabled=true", "services.pubsub.enabled=true", "worker_threads=2"]
-        command = [binary, "server", "--node", str(n + 1), "--data", str(self.folder / f"n{n}"), "--members", members]
-        command += ["--peer-listen", f"127.0.0.1:{PEERS + n}", "--http-listen", f"127.0.0.1:{HTTP + n}", "--log", "warn"]
-        for setting in settings:
-            command += ["--set", setting]
-        with (self.folder / f"n{n}.log").open("ab") as log:
-            return subprocess.Popen(command, stdout=log, stderr=log)
-
-    async def inject_faults(self) -> None:
-        """Kills, pauses or partitions each node in turn."""
-        await asyncio.sleep(2)
-        self.nodes[0].kill()
-        self.nodes[0].wait()
-        await asyncio.sleep(3)
-        self.nodes[0] = self.start(0)
-        await asyncio.sleep(4)
-        self.nodes[1].send_signal(signal.SIGSTOP)
-        await asyncio.sleep(3)
-        self.nodes[1].send_signal(signal.SIGCONT)
-        await asyncio.sleep(4)
-        if os.geteuid() == 0 and shutil.which("iptables"):
-            try:
-                self.cut(2, "-A")
-                await asyncio.sleep(4)
-            finally:
-                self.cut(2, "-D")
-
-    @staticmethod
-    def cut(n: int, action: str) -> None:
-        """Blocks or unblocks traffic to and from a node's peer port."""
-        for side in ("--dport", "--sport"):
-            rule = ["INPUT", "-i", "lo", "-p", "tcp", side, str(PEERS + n), "-j", "DROP"]
-            subprocess.run(["iptables", action, *rule], check=True)
-
-    def end(self) -> None:
-        for node in self.nodes:
-            node.kill()
-            node.wait()
+def cut(node: int, action: str) -> None:
+    """Blocks or unblocks traffic to and from a node's peer port."""
+    for side in ("--dport", "--sport"):
+        rule = ["INPUT", "-i", "lo", "-p", "tcp", side, str(cluster.port_of("peer", node)), "-j", "DROP"]
+        subprocess.run(["iptables", action, *rule], check=True)
 
 
 def any_node(but: int | None = None) -> int:
-    return random.choice([n for n in range(NODES) if n != but])
+    return random.choice([node for node in cluster.ids if node != but])
 
 
 async def person(name: str) -> list[str]:
@@ -95,7 +72,7 @@ async def person(name: str) -> list[str]:
         node = any_node(node)
         try:
             async with websockets.connect(
-                f"ws://127.0.0.1:{HTTP + node}/v1/chat/socket", proxy=None, open_timeout=3, ping_interval=2, ping_timeout=3
+                f"ws://{cluster.address('http', node)}/v1/chat/socket", proxy=None, open_timeout=3, ping_interval=2, ping_timeout=3
             ) as socket:
                 await socket.send(json.dumps({"do": "hello", "nick": name, "secret": secret}))
                 if "welcome" not in json.loads(await asyncio.wait_for(socket.recv(), 5)):
@@ -134,7 +111,7 @@ async def subscriber() -> list[str]:
         node = any_node(node)
         try:
             async with websockets.connect(
-                f"ws://127.0.0.1:{HTTP + node}/v1/pubsub/socket", proxy=None, open_timeout=3, ping_interval=2, ping_timeout=3
+                f"ws://{cluster.address('http', node)}/v1/pubsub/socket", proxy=None, open_timeout=3, ping_interval=2, ping_timeout=3
             ) as socket:
                 await socket.send(json.dumps({"sub": "storm.log", "from": len(seen) + 1}))
                 while len(seen) < PUBLISHED:
@@ -152,7 +129,8 @@ async def publish() -> None:
     for n in range(PUBLISHED):
         while True:
             try:
-                status = await post(any_node(), f"/v1/pubsub/topics/storm.log?stamp=m{n}", f"message {n}")
+                url, body = cluster.url(f"/v1/pubsub/topics/storm.log?stamp=m{n}", any_node()), f"message {n}".encode()
+                status, _ = await asyncio.to_thread(request, "POST", url, body, {"content-type": "text/plain"}, timeout_s=8)
                 if status == 200:
                     break
             except RETRYABLE_ERRORS:
@@ -161,55 +139,17 @@ async def publish() -> None:
         await asyncio.sleep(0.05)
 
 
-async def post(node: int, path: str, body: str, method: str = "POST", kind: str = "text/plain") -> int:
-    """Returns the response's status."""
-    reader, writer = await asyncio.wait_for(asyncio.open_connection("127.0.0.1", HTTP + node), 3)
-    try:
-        writer.write(
-            f"{method} {path} HTTP/1.1\r\nhost: 127.0.0.1:{HTTP + node}\r\ncontent-type: {kind}\r\n"
-            f"content-length: {len(body)}\r\nconnection: close\r\n\r\n{body}".encode()
-        )
-        return int((await asyncio.wait_for(reader.readline(), 8)).split()[1])
-    except (IndexError, ValueError) as error:
-        raise EOFError from error
-    finally:
-        writer.close()
-
-
-async def get(node: int, path: str) -> str:
-    """Returns the raw response."""
-    reader, writer = await asyncio.open_connection("127.0.0.1", HTTP + node)
-    try:
-        writer.write(f"GET {path} HTTP/1.1\r\nhost: 127.0.0.1\r\nconnection: close\r\n\r\n".encode())
-        return (await asyncio.wait_for(reader.read(), 8)).decode()
-    finally:
-        writer.close()
+def make_topic_durable() -> None:
+    path = "/v1/pubsub/settings/storm.log"
+    put = partial(request, "PUT", cluster.url(path), b"{}", {"content-type": "application/json"})
+    cluster.wait_until("the topic is durable", lambda: put()[0] == 204)
+    # Settings reach the nodes at different times.
+    cluster.wait_until("all nodes know it", lambda: all(is_ok(cluster.url(path, node)) for node in cluster.ids))
 
 
 async def main() -> None:
-    with tempfile.TemporaryDirectory() as name:
-        cluster = Cluster(Path(name))
-        try:
-            while True:
-                assert all(node.poll() is None for node in cluster.nodes), (Path(name) / "n0.log").read_text()
-                try:
-                    # Two nodes can serve the write before the third listens.
-                    for n in range(NODES):
-                        await get(n, "/healthz")
-                    setting = post(0, "/v1/pubsub/settings/storm.log", "{}", "PUT", "application/json")
-                    if await setting == 204:
-                        break
-                except RETRYABLE_ERRORS:
-                    pass
-                await asyncio.sleep(0.3)
-            for n in range(NODES):
-                # Settings reach the nodes at different times.
-                while "200 OK" not in await get(n, "/v1/pubsub/settings/storm.log"):
-                    await asyncio.sleep(0.1)
-            clients = [person(f"p{n}") for n in range(PEOPLE)] + [subscriber() for _ in range(SUBSCRIBERS)]
-            done = await asyncio.wait_for(asyncio.gather(cluster.inject_faults(), publish(), *clients), TIMEOUT_S)
-        finally:
-            cluster.end()
+    clients = [person(f"p{n}") for n in range(PEOPLE)] + [subscriber() for _ in range(SUBSCRIBERS)]
+    done = await asyncio.wait_for(asyncio.gather(inject_faults(), publish(), *clients), TIMEOUT_S)
     people, subscribers = done[2 : 2 + PEOPLE], done[2 + PEOPLE :]
     assert len(set(people[0])) == PEOPLE * EACH, "something was said twice"
     assert all(each == people[0] for each in people), "people have seen different things"
@@ -217,4 +157,7 @@ async def main() -> None:
     print(f"storm: {PEOPLE} people have seen the same {len(people[0])} messages, {SUBSCRIBERS} subscribers all {PUBLISHED}")
 
 
-asyncio.run(main())
+with Cluster(sys.argv[1], PORTS) as cluster:
+    cluster.start_test_nodes()
+    make_topic_durable()
+    asyncio.run(main())

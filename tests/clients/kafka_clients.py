@@ -25,9 +25,10 @@ import confluent_kafka
 import kafka
 import kafka_groups
 from confluent_kafka.admin import AdminClient
+from harness import TIMEOUT_S, wait_for
 from kafka.protocol.consumer import FetchRequest
 from kafka.record import MemoryRecords
-from kafka_cluster import TIMEOUT_S, Cluster, running_cluster, wait_for
+from kafka_cluster import Cluster, running_cluster
 
 # In the order of their numbers in a batch.
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
@@ -220,7 +221,7 @@ def killed_coordinator(cluster: Cluster) -> None:
         return admin.describe_consumer_groups([topic])[topic].result(TIMEOUT_S)
 
     before, events = describe(), [list(member.events) for member in members]
-    cluster.send_signal(before.coordinator.id, signal.SIGKILL)
+    cluster.nodes[before.coordinator.id].send_signal(signal.SIGKILL)
     producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True, "log_level": 2})
     for partition in range(2):
         producer.produce(topic, b"after", partition=partition)

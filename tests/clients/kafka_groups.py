@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
+from harness import TIMEOUT_S, wait_for
 from kafka.protocol.admin import DeleteGroupsRequest, DescribeGroupsRequest, ListGroupsRequest
 from kafka.protocol.consumer import (
     HeartbeatRequest,
@@ -23,7 +24,7 @@ from kafka.protocol.consumer import (
 from kafka.protocol.metadata import FindCoordinatorRequest
 from kafka.protocol.parser import KafkaProtocol
 from kafka.protocol.sasl import SaslAuthenticateRequest, SaslHandshakeRequest
-from kafka_cluster import NODES, TIMEOUT_S, Cluster, wait_for
+from kafka_cluster import Cluster
 
 UNKNOWN_PARTITION, METADATA_TOO_LARGE, ILLEGAL_GENERATION, INVALID_GROUP_ID, UNKNOWN_MEMBER_ID = 3, 12, 22, 24, 25
 INVALID_SESSION_TIMEOUT, TOPIC_FORBIDDEN, GROUP_FORBIDDEN, NON_EMPTY_GROUP, GROUP_NOT_FOUND = 26, 29, 30, 68, 69
@@ -39,7 +40,7 @@ class Connection:
 
     def __init__(self, cluster: Cluster, node: int, token: str | None = None) -> None:
         self.node, self.protocol = node, KafkaProtocol(client_id="groups")
-        self.socket = socket.create_connection(("127.0.0.1", cluster.kafka_port(node)), TIMEOUT_S)
+        self.socket = socket.create_connection(("127.0.0.1", cluster.port_of("kafka", node)), TIMEOUT_S)
         if token:
             self.call(SaslHandshakeRequest[1](mechanism="PLAIN"))
             assert self.call(SaslAuthenticateRequest[1](auth_bytes=f"\0any\0{token}".encode())).error_code == 0
@@ -71,7 +72,7 @@ class Member:
 
     def __init__(self, cluster: Cluster, group: str, topic: str, version: int = 8, token: str | None = None) -> None:
         self.cluster, self.group, self.topic, self.version, self.token = cluster, group, topic, version, token
-        self.id, self.generation, self.nodes = "", -1, set(NODES)
+        self.id, self.generation, self.nodes = "", -1, set(cluster.ids)
         self.connection = wait_for("a coordinator", self.connect)
 
     def connect(self) -> Connection | None:
@@ -152,7 +153,7 @@ class Member:
 
     def is_listed(self) -> bool:
         request = self.request(ListGroupsRequest, 0, 4, states_filter=[])
-        lists = [Connection(self.cluster, node, self.token).call(request).groups for node in NODES]
+        lists = [Connection(self.cluster, node, self.token).call(request).groups for node in self.cluster.ids]
         return any(group.group_id == self.group for groups in lists for group in groups)
 
     def delete(self) -> int:
@@ -224,7 +225,7 @@ def paused_coordinator(cluster: Cluster) -> None:
     member, session_s = Member(cluster, "paused", cluster.create_topic("paused")), 6
     member.join_alone(session_s * 1000)
     old, stale_commit, generation = member.connection, member.commit_request({0: 1}), member.generation
-    cluster.send_signal(old.node, signal.SIGSTOP)
+    cluster.nodes[old.node].send_signal(signal.SIGSTOP)
     try:
         session_end = time.monotonic() + session_s
         old.send(stale_commit)
@@ -235,7 +236,7 @@ def paused_coordinator(cluster: Cluster) -> None:
         assert (member.generation, member.commit({0: 2})) == (generation + 1, {0})
         time.sleep(max(0, session_end - time.monotonic()))
     finally:
-        cluster.send_signal(old.node, signal.SIGCONT)
+        cluster.nodes[old.node].send_signal(signal.SIGCONT)
     with suppress(ConnectionError):
         assert first_error(old.receive()) in {ILLEGAL_GENERATION} | FIND_COORDINATOR_AGAIN
     assert first_error(Connection(cluster, old.node).call(stale_commit)) in {ILLEGAL_GENERATION} | FIND_COORDINATOR_AGAIN

@@ -48,11 +48,10 @@ def main() -> int:
     settings = ["services.kafka.default_partitions=4", "services.kafka.group_min_session_timeout_ms=1000"]
     with running_cluster(arguments.binary, arguments.port, *settings) as cluster:
         environment = cluster.client_environment() | {
-            "KAFKA_URI": f"kafka://127.0.0.1:{cluster.kafka_port(1)}",
+            "KAFKA_URI": f"kafka://{cluster.address('kafka')}",
             "KAFKA_VERSION": KAFKA_VERSION,
             "KAFKA_ROOT": str(cluster.folder),
             "PYTHONPATH": str(Path(__file__).resolve().parent),
-            "PYTHONDONTWRITEBYTECODE": "1",
         }
         command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "--timeout=120", "-W", "ignore", "--show-capture=no"]
         command += ["-o", "addopts=", "-o", "log_level=WARNING", "-p", "no:cacheprovider", "-p", "kafka_suite", *pytest_options, *FILES]

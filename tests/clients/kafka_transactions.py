@@ -15,7 +15,6 @@ import socket
 import struct
 import time
 import urllib.parse
-import urllib.request
 import warnings
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -24,7 +23,8 @@ from typing import Any
 
 import kafka
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, KafkaError, KafkaException, Producer, TopicPartition, admin
-from kafka_cluster import TIMEOUT_S, Cluster, running_cluster, wait_for
+from harness import TIMEOUT_S, fetch, wait_for
+from kafka_cluster import Cluster, running_cluster
 
 PARTITIONS_MAX = 500
 
@@ -235,17 +235,17 @@ def check_late_commit() -> None:
     def send(connection: socket.socket, key: int, body: bytes) -> None:
         connection.sendall(struct.pack(">ihhih", 10 + len(body), key, 0, 0, -1) + body)
 
-    with socket.create_connection(("127.0.0.1", cluster.kafka_port(node)), TIMEOUT_S) as connection:
+    with socket.create_connection(("127.0.0.1", cluster.port_of("kafka", node)), TIMEOUT_S) as connection:
         send(connection, 18, b"")  # ApiVersions
         (length,) = struct.unpack(">i", connection.recv(4, socket.MSG_WAITALL))
         while length:
             length -= len(connection.recv(length))
-        cluster.processes[node].send_signal(signal.SIGSTOP)
+        cluster.nodes[node].send_signal(signal.SIGSTOP)
         time.sleep(0.1)
         send(connection, 26, struct.pack(">h4sqh?", 4, b"late", transaction.producer_id, transaction.producer_epoch, True))  # EndTxn
         # A node notices pauses of more than a second.
         time.sleep(1.5)
-        cluster.processes[node].send_signal(signal.SIGCONT)
+        cluster.nodes[node].send_signal(signal.SIGCONT)
         assert connection.recv(1) == b""
     producer.abort_transaction(TIMEOUT_S)
 
@@ -257,11 +257,8 @@ def check_dead_coordinator() -> None:
         return send(node, "/v1/spaces/flotilla-log/kv/" + urllib.parse.quote(f"head/{{decided/0}}/{topic_id:016x}"), value)
 
     def send(node: int, path: str, value: bytes | None = None) -> bytes:
-        url = f"http://127.0.0.1:{cluster.port + node}{path}"
-        headers = {"Authorization": "Bearer " + (cluster.folder / "admin").read_text().strip()}
-        request = urllib.request.Request(url, value, headers, method="PUT" if value else "GET")
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=TIMEOUT_S) as response:
-            return response.read()
+        headers = {"Authorization": "Bearer " + cluster.token_file.read_text().strip()}
+        return fetch("PUT" if value else "GET", cluster.url(path, node), value, headers)
 
     producer = start_producer("decided")
     begin(producer, cluster.create_topic("decided"), "committed")
@@ -272,7 +269,7 @@ def check_dead_coordinator() -> None:
     producer.commit_transaction(TIMEOUT_S)
     transaction = describe("decided")
     assert transaction.state == "PrepareCommit", transaction
-    cluster.processes[transaction.coordinator_id].kill()
+    cluster.nodes[transaction.coordinator_id].stop()
     head(transaction.coordinator_id % 3 + 1, intact)
     wait_for("the marker", lambda: read_committed("decided") == ["committed"])
 

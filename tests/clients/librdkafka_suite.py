@@ -102,7 +102,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=Path)
     parser.add_argument("tests", nargs="*", default=[""])
-    parser.add_argument("--port", type=int, default=8880, help="the first of 30 ports")
+    parser.add_argument("--port", type=int, default=8890, help="the first of 30 ports")
     parser.add_argument("--jobs", type=int, default=5, help="how many tests run at once")
     parser.add_argument("--logs", type=Path, default=HERE / "../../target/clients/librdkafka", help="where the tests' output goes")
     arguments = parser.parse_intermixed_args()

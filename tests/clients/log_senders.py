@@ -21,14 +21,13 @@ from contextlib import contextmanager, suppress
 from logging.handlers import SysLogHandler
 from pathlib import Path
 
+from harness import TIMEOUT_S, Sandbox, installed, wait_for
 from rfc5424logging import Rfc5424SysLogHandler
 
 BINARY, PORT = sys.argv[1], int(sys.argv[2])
 SYSLOG = ("127.0.0.1", PORT + 141)
 NODES = f"127.0.0.1:{PORT + 2},127.0.0.1:{PORT + 3}"
-# Only ends a hung test.
-TIMEOUT_S = 60
-SEARCH_PATH = f"{os.environ['PATH']}:/usr/sbin:/usr/lib/systemd"
+SEARCH_PATH = f"{os.environ['PATH']}:/usr/lib/systemd"
 LOG4J_JARS = [Path(f"/usr/share/java/log4j-{part}.jar") for part in ("api", "core")]
 
 # Keeps this run's lines apart from those of an earlier one.
@@ -37,13 +36,6 @@ RUN = f"r{os.getpid()}"
 
 def run(*command: object, stdin: bytes = b"") -> str:
     return subprocess.run(list(map(str, command)), input=stdin, stdout=subprocess.PIPE, check=True, timeout=TIMEOUT_S).stdout.decode()
-
-
-def wait_for(what: Callable[[], object], is_done: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not is_done():
-        assert time.monotonic() < deadline, f"timed out: {what()}"
-        time.sleep(0.05)
 
 
 def stored(*arguments: str) -> list[str]:
@@ -55,7 +47,7 @@ def expect(name: str, lines: list[str], is_program: bool = True, may_repeat: boo
     """Waits until the program or word `name` has exactly these lines."""
     arguments = ("--program", name) if is_program else (name,)
     view = dict.fromkeys if may_repeat else list
-    wait_for(lambda: f"{name} has {stored(*arguments)}", lambda: list(view(stored(*arguments))) == lines)
+    wait_for(lambda: f"the lines of {name}, which has {stored(*arguments)}", lambda: list(view(stored(*arguments))) == lines)
 
 
 def check_logger(_folder: Path) -> None:
@@ -128,14 +120,11 @@ def rsyslog(folder: Path, actions: str) -> Iterator[Callable[[str, str], None]]:
     (folder / "rsyslog.conf").write_text(f"""global(workDirectory="{folder}" maxMessageSize="400k")
         module(load="imuxsock" SysSock.Use="off") module(load="omrelp") input(type="imuxsock" socket="{path}")
         {actions}""")
-    command = [shutil.which("rsyslogd", path=SEARCH_PATH), "-n", "-f", folder / "rsyslog.conf", "-i", folder / "rsyslog.pid"]
-    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as daemon, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as local:
-        try:
-            wait_for(lambda: "rsyslogd does not listen", path.exists)
-            local.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)
-            yield lambda program, text: local.sendto(f"<12>{program}: {text}".encode(), str(path))
-        finally:
-            daemon.kill()
+    with Sandbox() as sandbox, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as local:
+        sandbox.start(installed("rsyslogd"), "-n", "-f", folder / "rsyslog.conf", "-i", folder / "rsyslog.pid")
+        sandbox.wait_until("rsyslogd listens", path.exists)
+        local.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)
+        yield lambda program, text: local.sendto(f"<12>{program}: {text}".encode(), str(path))
 
 
 def forward(program: str, module: str, options: str = "", port: int = SYSLOG[1]) -> str:

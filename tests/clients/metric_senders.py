@@ -12,11 +12,8 @@ import argparse
 import logging
 import math
 import secrets
-import shutil
-import socket
 import subprocess
 import sys
-import tempfile
 import time
 import traceback
 from collections.abc import Callable, Iterator
@@ -30,10 +27,9 @@ import logging_loki
 import prometheus_client
 import requests
 import statsd
+from harness import TIMEOUT_S, Sandbox, free_port, installed, wait_for
 
 GRAPHITE_PORTS_ABOVE, STATSD_PORTS_ABOVE = 150, 160
-# Only ends a hung test: a busy machine is several times slower than an idle one.
-TIMEOUT_S = 90
 NODE_SENDERS = Path(__file__).with_suffix(".cjs")
 
 
@@ -43,7 +39,7 @@ class Context:
 
     binary: Path
     dev_port: int
-    folder: Path
+    sandbox: Sandbox
     name: str
 
     def url(self, path: str, node: int = 1) -> str:
@@ -66,14 +62,15 @@ class Context:
 
     def expect(self, query: str, *expected: float) -> None:
         """Waits until the query's series have these values, in any order."""
-        deadline = time.monotonic() + TIMEOUT_S
-        while True:
-            result = self.request("GET", "/v1/metrics/api/v1/query", 2, params={"query": query}).json()["data"]["result"]
-            values = sorted(float(series["value"][1]) for series in result)
-            if len(values) == len(expected) and all(map(math.isclose, values, sorted(expected))):
-                return
-            assert time.monotonic() < deadline, f"{query} gives {result} instead of {expected}"
-            time.sleep(0.25)
+
+        def result() -> list[dict]:
+            return self.request("GET", "/v1/metrics/api/v1/query", 2, params={"query": query}).json()["data"]["result"]
+
+        def has_values() -> bool:
+            values = sorted(float(series["value"][1]) for series in result())
+            return len(values) == len(expected) and all(map(math.isclose, values, sorted(expected)))
+
+        wait_for(lambda: f"{expected} from {query}, which gives {result()}", has_values, interval_s=0.25)
 
     def expect_line(self, program: str, word: str, ending: str) -> None:
         """`flotilla logs` prints one line, whose end starts with `ending`."""
@@ -83,25 +80,6 @@ class Context:
 
     def run_node_sender(self, *words: object) -> None:
         subprocess.run(["node", NODE_SENDERS, *map(str, words)], check=True, timeout=TIMEOUT_S)
-
-    @contextmanager
-    def daemon(self, *command: str) -> Iterator[None]:
-        """Runs a program in the check's folder, and shows its output if the check fails."""
-        output = self.folder / "output"
-        with output.open("wb") as file, subprocess.Popen(command, cwd=self.folder, env={}, stdout=file, stderr=file) as process:
-            try:
-                yield
-            except AssertionError:
-                print(output.read_text()[-3000:], file=sys.stderr)
-                raise
-            finally:
-                process.kill()
-
-
-def installed(program: str) -> str:
-    path = shutil.which(program) or shutil.which(program, path="/usr/sbin")
-    assert path, f"{program} is not installed"
-    return path
 
 
 @contextmanager
@@ -133,20 +111,19 @@ def expect_exported(context: Context) -> None:
 
 def check_prometheus(context: Context) -> None:
     """Prometheus forwards what it scrapes, and its stale markers end the series of a target that is gone."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        listen = f"--web.listen-address=127.0.0.1:{free.getsockname()[1]}"
+    listen = f"--web.listen-address=127.0.0.1:{free_port()}"
     with ExitStack() as target:
-        (context.folder / "prometheus.yml").write_text(f"""
+        (context.sandbox.folder / "prometheus.yml").write_text(f"""
             global: {{scrape_interval: 1s}}
             scrape_configs: [{{job_name: {context.name}, static_configs: [{{targets: ["{target.enter_context(exporter())}"]}}]}}]
             remote_write:
               - url: {context.url("/v1/metrics/api/v1/write")}
                 queue_config: {{batch_send_deadline: 200ms}}
         """)
-        with context.daemon(installed("prometheus"), "--config.file=prometheus.yml", "--storage.tsdb.path=data", listen):
-            expect_exported(context)
-            target.close()
-            context.expect(f'{{job="{context.name}",__name__=~"up|shop_.*"}}', 0)
+        context.sandbox.start(installed("prometheus"), "--config.file=prometheus.yml", "--storage.tsdb.path=data", listen, env={})
+        expect_exported(context)
+        target.close()
+        context.expect(f'{{job="{context.name}",__name__=~"up|shop_.*"}}', 0)
 
 
 def check_scrape(context: Context) -> None:
@@ -161,16 +138,16 @@ def check_scrape(context: Context) -> None:
 
 
 def check_collectd(context: Context) -> None:
-    (context.folder / "table").write_text("21.5\n")
-    (context.folder / "collectd.conf").write_text(f"""
+    (context.sandbox.folder / "table").write_text("21.5\n")
+    (context.sandbox.folder / "collectd.conf").write_text(f"""
         Hostname "{context.name}"
-        BaseDir "{context.folder}"
+        BaseDir "{context.sandbox.folder}"
         Interval 1
         LoadPlugin table
         LoadPlugin load
         LoadPlugin write_graphite
         <Plugin table>
-            <Table "{context.folder}/table">
+            <Table "{context.sandbox.folder}/table">
                 Instance "room"
                 Separator " "
                 <Result>
@@ -187,9 +164,9 @@ def check_collectd(context: Context) -> None:
         </Plugin>
     """)
     # It sends when a buffer of 1,428 bytes is full, which the load figures speed up.
-    with context.daemon(installed("collectd"), "-f", "-C", "collectd.conf"):
-        context.expect(f'{{"{context.name}.table-room.temperature"}}', 21.5)
-        context.expect(f'count({{__name__=~"{context.name}.load.load.*"}})', 3)
+    context.sandbox.start(installed("collectd"), "-f", "-C", "collectd.conf", env={})
+    context.expect(f'{{"{context.name}.table-room.temperature"}}', 21.5)
+    context.expect(f'count({{__name__=~"{context.name}.load.load.*"}})', 3)
 
 
 def check_graphyte(context: Context) -> None:
@@ -262,12 +239,12 @@ def main() -> None:
 
     def passes(name: str) -> bool:
         start = time.monotonic()
-        with tempfile.TemporaryDirectory() as folder:
-            try:
-                CHECKS[name](Context(options.binary, options.dev_port, Path(folder), f"{name}_{secrets.token_hex(4)}"))
-            except Exception:
-                print(f"FAILED {name}\n{traceback.format_exc()}", flush=True)
-                return False
+        try:
+            with Sandbox() as sandbox:
+                CHECKS[name](Context(options.binary, options.dev_port, sandbox, f"{name}_{secrets.token_hex(4)}"))
+        except Exception:
+            print(f"FAILED {name}\n{traceback.format_exc()}", flush=True)
+            return False
         print(f"ok {name} ({time.monotonic() - start:.1f} s)", flush=True)
         return True
 

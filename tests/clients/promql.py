@@ -12,23 +12,18 @@ from __future__ import annotations
 import json
 import math
 import random
-import socket
 import struct
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Any
-from urllib.error import HTTPError, URLError
 from urllib.parse import urlencode
-from urllib.request import ProxyHandler, Request, build_opener
 
-# Only ends a hung test: a busy machine is several times slower than an idle one.
-TIMEOUT_S = 90
+from harness import TIMEOUT_S, Sandbox, fetch, free_port, is_ok, request
+
 INTERVAL_S, SAMPLES = 15, 160
 # Samples lie between whole seconds, and queries run at whole seconds that are no multiple of a subquery's step.
 START = int(time.time()) // 600 * 600 - 3000
@@ -37,7 +32,7 @@ INSTANTS = (START + 607, START + 1511, END + 101)
 STALE = struct.pack("<Q", 0x7FF0000000000002)
 # In the name of every series, so that the test can run again on the same cluster.
 PREFIX = f"t{time.time_ns():x}_"
-OPENER = build_opener(ProxyHandler({}))
+GRAFANA_HEADERS = {"User-Agent": "Grafana/12.0.0", "X-Grafana-Org-Id": "1"}
 
 Labels = dict[str, str]
 Values = list[float | bytes | None]
@@ -238,20 +233,10 @@ def remote_write_body() -> bytes:
     return varint(len(message)) + b"\xfc" + struct.pack("<I", len(message) - 1) + message
 
 
-def send(request: Request) -> tuple[int, bytes]:
-    try:
-        with OPENER.open(request, timeout=TIMEOUT_S) as response:
-            return response.status, response.read()
-    except HTTPError as error:
-        return error.code, error.read()
-
-
 def call(url: str, method: str, path: str, parameters: dict[str, Any]) -> tuple[int, Any]:
     form, url = urlencode(parameters, doseq=True), f"{url}/api/v1/{path}"
-    request = Request(url, form.encode()) if method == "POST" else Request(f"{url}?{form}")
-    request.add_header("User-Agent", "Grafana/12.0.0")
-    request.add_header("X-Grafana-Org-Id", "1")
-    status, body = send(request)
+    url, content = (url, form.encode()) if method == "POST" else (f"{url}?{form}", None)
+    status, body = request(method, url, content, GRAFANA_HEADERS)
     return status, json.loads(body)
 
 
@@ -264,27 +249,13 @@ def data(url: str, method: str, path: str, parameters: dict[str, Any]) -> Any:
 @contextmanager
 def prometheus() -> Iterator[str]:
     """Runs a Prometheus that scrapes nothing, and gives its URL."""
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        address = f"127.0.0.1:{probe.getsockname()[1]}"
-    with tempfile.TemporaryDirectory() as folder:
-        Path(folder, "config.yml").write_text("global: {evaluation_interval: 1m}\n")
-        command = ["prometheus", f"--config.file={folder}/config.yml", f"--storage.tsdb.path={folder}/data", "--log.level=error"]
-        with subprocess.Popen([*command, f"--web.listen-address={address}", "--web.enable-remote-write-receiver"]) as process:
-            try:
-                deadline = time.monotonic() + TIMEOUT_S
-                while not is_ready(f"http://{address}/-/ready"):
-                    assert process.poll() is None and time.monotonic() < deadline, "Prometheus did not start"
-                    time.sleep(0.05)
-                yield f"http://{address}"
-            finally:
-                process.kill()
-
-
-def is_ready(url: str) -> bool:
-    try:
-        return send(Request(url))[0] == 200
-    except URLError:
-        return False
+    address = f"127.0.0.1:{free_port()}"
+    with Sandbox() as sandbox:
+        (sandbox.folder / "config.yml").write_text("global: {evaluation_interval: 1m}\n")
+        command = ["prometheus", "--config.file=config.yml", "--storage.tsdb.path=data", "--log.level=error"]
+        sandbox.start(*command, f"--web.listen-address={address}", "--web.enable-remote-write-receiver")
+        sandbox.wait_until("Prometheus is ready", lambda: is_ok(f"http://{address}/-/ready"))
+        yield f"http://{address}"
 
 
 def difference(ours: Any, theirs: Any) -> str | None:
@@ -390,7 +361,7 @@ def check_prometheus_3(url: str) -> None:
     """UTF-8 names and `limit`, which Prometheus 2 lacks, and that the newest sample is visible at once."""
     name = f"{PREFIX}.http.requests"
     lines = "".join(f'{{"{name}", "status.code"="{code}"}} 7\n' for code in (200, 404))
-    assert send(Request(f"{url}/import", lines.encode(), {"Content-Type": "text/plain"}))[0] < 300
+    fetch("POST", f"{url}/import", lines.encode(), {"Content-Type": "text/plain"})
     assert data(url, "GET", "label/U__status_2e_code/values", {"match[]": f'{{"{name}"}}'}) == ["200", "404"]
     status, body = call(url, "POST", "query", {"query": name, "limit": 1})
     assert (status, len(body["data"]["result"]), len(body["warnings"])) == (200, 1, 1), body
@@ -410,8 +381,7 @@ def main(flotilla: str) -> None:
     with prometheus() as reference:
         headers = {"Content-Type": "application/x-protobuf", "Content-Encoding": "snappy"}
         for url in (flotilla, reference):
-            status, body = send(Request(f"{url}/api/v1/write", remote_write_body(), headers))
-            assert status < 300, f"{url} refuses the samples: {status} {body!r}"
+            fetch("POST", f"{url}/api/v1/write", remote_write_body(), headers)
         compare(flotilla, reference)
         check_promtool(flotilla, reference)
     check_grafana(flotilla)

@@ -9,11 +9,10 @@ import shlex
 import socket
 import subprocess
 import sys
-import tempfile
-import time
 from pathlib import Path
 
-TIMEOUT_S = 120
+from harness import TIMEOUT_S, Sandbox
+
 END = "end of the line"
 
 
@@ -75,20 +74,15 @@ def differences(ours, theirs, protocol, lines):
             yield f"RESP{protocol}: {line}\n  flotilla: {got}\n  Redis:    {expected}"
 
 
-def main(port, redis_server, folder):
+def main(port, redis_server):
     text = Path(__file__).with_name("replies.txt").read_text(encoding="utf-8")
     lines = [line for line in text.splitlines() if line and not line.startswith("#")]
-    path = f"{folder}/redis.sock"
-    server = subprocess.Popen([redis_server, "--port", "0", "--unixsocket", path, "--dir", folder], stdout=subprocess.DEVNULL)
-    try:
-        while socket.socket(socket.AF_UNIX).connect_ex(path) != 0:
-            assert server.poll() is None, "redis-server has ended"
-            time.sleep(0.05)
+    with Sandbox() as sandbox:
+        path = f"{sandbox.folder}/redis.sock"
+        sandbox.start(redis_server, "--port", "0", "--unixsocket", path, "--dir", sandbox.folder, cwd=None)
+        sandbox.wait_until("redis-server listens", lambda: socket.socket(socket.AF_UNIX).connect_ex(path) == 0)
         ours, theirs = Connection(socket.AF_INET, ("127.0.0.1", port)), Connection(socket.AF_UNIX, path)
         found = [each for protocol in [2, 3] for each in differences(ours, theirs, protocol, lines)]
-    finally:
-        server.kill()
-        server.wait()
     _, [(_, names)] = ours.call("COMMAND LIST")
     commands = [command.split() for line in lines for command in line.split(" ; ")]
     # QUIT would end the connection, and FLUSHALL the other tests.
@@ -101,7 +95,6 @@ def main(port, redis_server, folder):
 
 version = subprocess.check_output([sys.argv[2], "--version"], text=True)
 if " v=7.0." in version:
-    with tempfile.TemporaryDirectory() as temporary:
-        main(int(sys.argv[1]), sys.argv[2], temporary)
+    main(int(sys.argv[1]), sys.argv[2])
 else:
     print(f"redis: skipped the comparison of replies, which needs Redis 7.0 and not {version.strip()}")

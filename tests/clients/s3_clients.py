@@ -17,25 +17,24 @@ import os
 import socket
 import subprocess
 import sys
-import tempfile
-import time
 import traceback
 import urllib.parse
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 from unittest import mock
 
 import boto3
+import harness
 import minio
 import urllib3
 from botocore.config import Config
 from botocore.exceptions import ClientError
+from harness import S3Key, retry
 
-NODES = 3
 REGION = "us-east-1"
 # Only ends a hung test.
 TIMEOUT_S = 300
@@ -45,36 +44,21 @@ ODD_NAMES = ["a b+c", "100%25 & more=?#", "grüße/日本語", "~!$'()*,;:@[]{}|
 WEB = urllib3.PoolManager(retries=False, timeout=TIMEOUT_S)
 
 
-class Key(NamedTuple):
-    id: str
-    secret: str
-
-
-class Cluster:
+class Cluster(harness.Cluster):
     """Three nodes, a tree of files to upload, and a key that may write everything."""
 
-    def __init__(self, binary: str, port: int, folder: Path, stack: ExitStack) -> None:
-        self.binary, self.folder, self.tree = binary, folder, folder / "tree"
-        http_ports, peer_ports, s3_ports = ([port + offset + n for n in range(NODES)] for offset in (0, 10, 20))
-        self.addresses = [f"127.0.0.1:{s3_port}" for s3_port in s3_ports]
-        self.url = f"http://{self.addresses[0]}"
-        # Clients must find neither the user's configuration nor a cloud's metadata service.
-        environment = {"PATH": os.environ["PATH"], "NODE_PATH": os.environ.get("NODE_PATH", ""), "HOME": str(folder), "LANG": "C.UTF-8"}
+    def __init__(self, binary: str, port: int) -> None:
+        super().__init__(binary, {"http": port, "peer": port + 10, "s3": port + 20})
+        self.tree, self.endpoint = self.folder / "tree", f"http://{self.address('s3')}"
+
+    def set_up(self) -> None:
+        # Some clients run in this process.
+        environment = self.client_environment()
         os.environ.clear()
-        os.environ.update(environment, AWS_EC2_METADATA_DISABLED="true", AWS_DEFAULT_REGION=REGION)
-        self.run(binary, "cert", "certs", "n=127.0.0.1")
-        self.run(binary, "token", "first", "--to", "first-token")
-        members = ",".join(f"{n + 1}=127.0.0.1:{peer_ports[n]}/127.0.0.1:{http_ports[n]}" for n in range(NODES))
-        for n in range(NODES):
-            settings = ["tls.mode=accept", "tls.authority=certs/authority.pem", "tls.certificate=certs/n.pem", "tls.key=certs/n-key.pem"]
-            settings += ["access.tokens=required", "access.first_token_file=first-token", "worker_threads=2"]
-            settings += ["services.s3.enabled=true", f"services.s3.listen={self.addresses[n]}"]
-            command = [binary, "server", "--node", str(n + 1), "--data", f"n{n}", "--members", members, "--log", "error"]
-            command += ["--peer-listen", f"127.0.0.1:{peer_ports[n]}", "--http-listen", f"127.0.0.1:{http_ports[n]}"]
-            node = stack.enter_context(subprocess.Popen(command + [f"--set={setting}" for setting in settings], cwd=folder))
-            stack.callback(node.kill)
-        self.admin_flags = ["--nodes", f"127.0.0.1:{http_ports[0]}", "--token-file", "first-token"]
-        eventually(lambda: self.admin("token", "list"))
+        os.environ.update(environment, LANG="C.UTF-8", AWS_DEFAULT_REGION=REGION)
+        self.run(self.binary, "cert", "certs", "n=127.0.0.1")
+        tls = ["tls.mode=accept", "tls.authority=certs/authority.pem", "tls.certificate=certs/n.pem", "tls.key=certs/n-key.pem"]
+        self.start_test_nodes(tls, tokens="required")
         self.key = self.issue_key("create", "everything", "--role", "write")
         for name, data in {"empty": b"", "large": LARGE, "medium": LARGE[:200_000], **{name: name.encode() for name in ODD_NAMES}}.items():
             (self.tree / name).parent.mkdir(parents=True, exist_ok=True)
@@ -88,22 +72,18 @@ class Cluster:
     def run_with_key(self, *command: str, **environment: str) -> str:
         return self.run(*command, AWS_ACCESS_KEY_ID=self.key.id, AWS_SECRET_ACCESS_KEY=self.key.secret, **environment)
 
-    def admin(self, *arguments: str) -> str:
-        return self.run(self.binary, *arguments, *self.admin_flags)
-
-    def issue_key(self, *arguments: str) -> Key:
+    def issue_key(self, *arguments: str) -> S3Key:
         """Runs `flotilla token create` or `rotate`, and waits until all nodes accept the key."""
-        printed = dict(line.split("=") for line in self.admin("token", *arguments, "--s3").splitlines())
-        key = Key(printed["AWS_ACCESS_KEY_ID"], printed["AWS_SECRET_ACCESS_KEY"])
-        for address in self.addresses:
-            eventually(self.boto(key, f"http://{address}").list_buckets)
+        key = self.s3_key(*arguments)
+        for address in self.addresses("s3"):
+            retry(self.boto(key, f"http://{address}").list_buckets, Exception)
         return key
 
-    def boto(self, key: Key | None = None, url: str | None = None, **config: Any) -> Any:
+    def boto(self, key: S3Key | None = None, url: str | None = None, **config: Any) -> Any:
         key = key or self.key
         session = boto3.Session(key.id, key.secret, region_name=REGION)
         authority = str(self.folder / "certs/authority.pem")
-        return session.client("s3", endpoint_url=url or self.url, verify=authority, config=Config(**config))
+        return session.client("s3", endpoint_url=url or self.endpoint, verify=authority, config=Config(**config))
 
     def assert_same_tree(self, copy: str) -> None:
         def names(root: Path) -> list[str]:
@@ -111,18 +91,6 @@ class Cluster:
 
         assert names(self.folder / copy) == names(self.tree), names(self.folder / copy)
         assert filecmp.cmpfiles(self.tree, self.folder / copy, names(self.tree), shallow=False)[1:] == ([], [])
-
-
-def eventually(attempt: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S / 5
-    while True:
-        try:
-            attempt()
-            return
-        except Exception:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.1)
 
 
 @contextmanager
@@ -142,7 +110,7 @@ def assert_serves(url: str, data: bytes) -> None:
 
 def check_boto3(cluster: Cluster) -> None:
     """Over TLS, boto3 sends unsigned chunks with a checksum in a trailer."""
-    plain, secure = cluster.boto(), cluster.boto(url=f"https://{cluster.addresses[1]}")
+    plain, secure = cluster.boto(), cluster.boto(url=f"https://{cluster.address('s3', 2)}")
     plain.create_bucket(Bucket="boto")
     for writer, reader in (plain, secure), (secure, plain):
         for algorithm in "CRC32", "SHA1", "SHA256":
@@ -173,7 +141,7 @@ def check_presigned(cluster: Cluster) -> None:
             assert WEB.request("GET", url).status == 403
             assert_serves(client.generate_presigned_url("get_object", target | {"ResponseContentDisposition": 'a; b="c d"'}), b"data")
         url = client.generate_presigned_url("get_object", target, ExpiresIn=1)
-        eventually(lambda: WEB.request("GET", url).data.index(b"Request has expired"))
+        retry(lambda: WEB.request("GET", url).data.index(b"Request has expired"), Exception)
         form = client.generate_presigned_post(bucket, "in/${filename}", Conditions=[["content-length-range", 1, 4]])
         for changes, data, status in ({}, b"form", 204), ({}, b"too long", 400), ({"key": "out"}, b"form", 403):
             response = WEB.request("POST", form["url"], fields=form["fields"] | changes | {"file": ("name", data)})
@@ -186,7 +154,7 @@ def check_rights(cluster: Cluster) -> None:
     for bucket in "rights", "rights-2":
         owner.create_bucket(Bucket=bucket)
         owner.put_object(Bucket=bucket, Key="private", Body=b"secret")
-    assert WEB.request("GET", f"{cluster.url}/rights/private").status == 403
+    assert WEB.request("GET", f"{cluster.endpoint}/rights/private").status == 403
     reader = cluster.boto(cluster.issue_key("create", "reader", "--role", "read"))
     assert reader.get_object(Bucket="rights", Key="private")["Body"].read() == b"secret"
     tenant = cluster.boto(cluster.issue_key("create", "tenant", "--role", "write", "--service", "s3", "--keys", "files/rights/mine/"))
@@ -207,9 +175,8 @@ def check_rights(cluster: Cluster) -> None:
         with refused("AccessDenied"):
             operation(**{"Bucket": "rights"} | arguments)
     with refused("SignatureDoesNotMatch"):
-        cluster.boto(Key(cluster.key.id, "0" * 64)).list_buckets()
-    scan = [cluster.binary, "kv", "scan", "--space", "flotilla-signing", *cluster.admin_flags]
-    assert b"closed to all callers" in subprocess.run(scan, cwd=cluster.folder, capture_output=True).stderr
+        cluster.boto(S3Key(cluster.key.id, "0" * 64)).list_buckets()
+    assert "closed to all callers" in cluster.try_command("kv", "scan", "--space", "flotilla-signing").stderr
 
 
 def check_rotation(cluster: Cluster) -> None:
@@ -223,7 +190,7 @@ def check_rotation(cluster: Cluster) -> None:
         upload.sendall(f"PUT {url.path}?{url.query} HTTP/1.1\r\n{headers}\r\n".encode())
         assert upload.recv(1024).startswith(b"HTTP/1.1 100")
         upload.sendall(b"half")
-        cluster.admin("token", "revoke", "rotated")
+        cluster.command("token", "revoke", "rotated")
         response = http.client.HTTPResponse(upload)
         response.begin()
         assert response.status == 403, response.read()
@@ -246,7 +213,7 @@ def check_clock(cluster: Cluster) -> None:
 
 def check_aws(cluster: Cluster) -> None:
     def aws(*arguments: str, **environment: str) -> str:
-        return cluster.run_with_key("aws", "--endpoint-url", cluster.url, "s3", *arguments, **environment)
+        return cluster.run_with_key("aws", "--endpoint-url", cluster.endpoint, "s3", *arguments, **environment)
 
     aws("mb", "s3://aws")
     aws("sync", "tree", "s3://aws")
@@ -264,7 +231,7 @@ def check_aws(cluster: Cluster) -> None:
 
 def check_s3cmd(cluster: Cluster) -> None:
     def s3cmd(*arguments: str) -> str:
-        address = cluster.addresses[1]
+        address = cluster.address("s3", 2)
         return cluster.run_with_key("s3cmd", "--no-ssl", f"--host={address}", f"--host-bucket={address}", f"--region={REGION}", *arguments)
 
     s3cmd("mb", "s3://s3cmd")
@@ -278,7 +245,7 @@ def check_s3cmd(cluster: Cluster) -> None:
 
 def check_rclone(cluster: Cluster) -> None:
     def rclone(*arguments: str) -> str:
-        remote = {"TYPE": "s3", "PROVIDER": "Other", "ENDPOINT": f"http://{cluster.addresses[2]}", "REGION": REGION}
+        remote = {"TYPE": "s3", "PROVIDER": "Other", "ENDPOINT": f"http://{cluster.address('s3', 3)}", "REGION": REGION}
         remote |= {"ACCESS_KEY_ID": cluster.key.id, "SECRET_ACCESS_KEY": cluster.key.secret}
         return cluster.run("rclone", "--retries=1", *arguments, **{f"RCLONE_CONFIG_S_{name}": value for name, value in remote.items()})
 
@@ -294,12 +261,12 @@ def check_rclone(cluster: Cluster) -> None:
 def check_restic(cluster: Cluster) -> None:
     """Without TLS, restic signs each chunk of a body."""
     for arguments in "init", "backup tree", "check --read-data", "restore latest --target restic-copy", "forget --prune latest":
-        cluster.run_with_key("restic", "--repo", f"s3:{cluster.url}/restic", *arguments.split(), RESTIC_PASSWORD="test")
+        cluster.run_with_key("restic", "--repo", f"s3:{cluster.endpoint}/restic", *arguments.split(), RESTIC_PASSWORD="test")
     cluster.assert_same_tree("restic-copy/tree")
 
 
 def check_minio_python(cluster: Cluster) -> None:
-    client = minio.Minio(cluster.addresses[1], access_key=cluster.key.id, secret_key=cluster.key.secret, secure=False, region=REGION)
+    client = minio.Minio(cluster.address("s3", 2), access_key=cluster.key.id, secret_key=cluster.key.secret, secure=False, region=REGION)
     client.make_bucket("minio-python")
     for name in ["large", "empty", *ODD_NAMES]:
         client.fput_object("minio-python", name, str(cluster.tree / name))
@@ -311,12 +278,12 @@ def check_minio_python(cluster: Cluster) -> None:
 
 def check_minio_node(cluster: Cluster) -> None:
     script = str(Path(__file__).resolve().with_name("s3_minio.cjs"))
-    cluster.run_with_key("node", script, cluster.addresses[2], json.dumps(["large", "empty", *ODD_NAMES]))
+    cluster.run_with_key("node", script, cluster.address("s3", 3), json.dumps(["large", "empty", *ODD_NAMES]))
 
 
 def check_mc(cluster: Cluster) -> None:
     def mc(*arguments: str) -> str:
-        alias = f"http://{cluster.key.id}:{cluster.key.secret}@{cluster.addresses[0]}"
+        alias = f"http://{cluster.key.id}:{cluster.key.secret}@{cluster.address('s3', 1)}"
         return cluster.run("mc", "--json", *arguments, MC_HOST_s=alias, MC_REGION=REGION)
 
     mc("mb", "s/minio-mc")
@@ -346,8 +313,8 @@ def main() -> int:
     parser.add_argument("--port", type=int, default=8700, help="the first of 23 ports")
     parser.add_argument("checks", nargs="*", default=default, help=f"mc, {', '.join(default)}")
     options = parser.parse_intermixed_args()
-    with ExitStack() as stack:
-        cluster = Cluster(options.binary, options.port, Path(stack.enter_context(tempfile.TemporaryDirectory())), stack)
+    with Cluster(options.binary, options.port) as cluster:
+        cluster.set_up()
         results = [passes(name, cluster) for name in options.checks if name == "clock"]
         with ThreadPoolExecutor(4) as pool:
             results += pool.map(lambda name: passes(name, cluster), [name for name in options.checks if name != "clock"])

@@ -17,8 +17,8 @@ import sys
 from pathlib import Path
 
 import pytest
+from harness import Cluster, is_listening
 from left_out import expect_failures, leave_out
-from s3_cluster import Cluster, running_cluster
 
 COMMIT = "8f0ae7b404a3a2fcf7038bf1e6bf29544fe9b6a3"
 HERE = Path(__file__).resolve().parent
@@ -54,13 +54,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def write_configuration(cluster: Cluster) -> Path:
     """Writes the suite's configuration. It demands a section for each of its users, also those of tests that do not run."""
     configuration = configparser.RawConfigParser()
-    configuration["DEFAULT"] = {"host": "127.0.0.1", "port": str(cluster.s3_port), "is_secure": "False"}
+    configuration["DEFAULT"] = {"host": "127.0.0.1", "port": str(cluster.port_of("s3")), "is_secure": "False"}
     configuration["fixtures"] = {"bucket prefix": "suite-{random}-"}
     for section in ("s3 main", "s3 alt", "s3 tenant", "iam", "iam root", "iam alt root"):
-        key = cluster.create_key(section.replace(" ", "-"), "--role", "write", "--service", "s3")
+        key = cluster.s3_key("create", section.replace(" ", "-"), "--role", "write", "--service", "s3")
         configuration[section] = {
-            "access_key": key.access_key,
-            "secret_key": key.secret_key,
+            "access_key": key.id,
+            "secret_key": key.secret,
             "user_id": OWNER,
             "display_name": OWNER,
             "email": "nobody@example.com",
@@ -83,8 +83,12 @@ def main() -> int:
     if not checkout:
         print(f"s3-tests: skipped; set S3_TESTS to a checkout of https://github.com/ceph/s3-tests at {COMMIT}")
         return 0
-    with running_cluster(arguments.binary, arguments.port, arguments.nodes) as cluster:
+    ports = {"http": arguments.port, "peer": arguments.port + 10, "s3": arguments.port + 20}
+    with Cluster(arguments.binary, ports, arguments.nodes) as cluster:
+        cluster.start_test_nodes(tokens="required")
+        cluster.wait_until("the S3 port is open", lambda: is_listening(ports["s3"]))
         environment = cluster.client_environment() | {"S3TEST_CONF": str(write_configuration(cluster)), "PYTHONPATH": str(HERE)}
+        environment |= {"AWS_ENDPOINT_URL": f"http://{cluster.address('s3')}", "AWS_DEFAULT_REGION": "us-east-1"}
         command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "--timeout=300", "-W", "ignore"]
         command += ["-p", "no:cacheprovider", "-p", "s3_suite", *pytest_options, *FILES]
         return subprocess.run(command, cwd=checkout, env=environment, check=False).returncode

@@ -11,6 +11,7 @@ import threading
 import time
 
 import redis
+from harness import wait_for
 
 port = int(sys.argv[1])
 
@@ -53,9 +54,7 @@ def idle_consumers_are_idle() -> None:
     other.xgroup_create("log", "group", id="$")
     waiting = threading.Thread(target=lambda: one.xreadgroup("group", "one", {"log": ">"}, block=0), daemon=True)
     waiting.start()
-    deadline = time.monotonic() + 60
-    while not other.xinfo_consumers("log", "group") and time.monotonic() < deadline:
-        time.sleep(0.05)
+    wait_for("the consumer", lambda: other.xinfo_consumers("log", "group"))
     time.sleep(2.5)
     (consumer,) = other.xinfo_consumers("log", "group")
     assert consumer["idle"] >= 1_000, consumer

@@ -10,7 +10,8 @@ import threading
 import time
 
 import celery
-from support import TIMEOUT_S, wait_for, worker
+from harness import TIMEOUT_S, wait_for
+from support import worker
 
 urls = [f"redis://default:x@127.0.0.1:{port}/1" for port in sys.argv[1:]]
 os.environ["REDIS_URL"] = urls[0]

@@ -7,7 +7,7 @@ import time
 
 import redis
 from celery import Celery, Task
-from support import TIMEOUT_S
+from harness import TIMEOUT_S
 
 URL = os.environ["REDIS_URL"]
 app = Celery("celery_tasks", broker=URL, backend=URL)

@@ -11,7 +11,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
-from support import TIMEOUT_S
+from harness import TIMEOUT_S
 
 ACQUIRE = """
 local lock, lease_ms, owner = KEYS[1], ARGV[1], ARGV[2]

@@ -11,7 +11,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
-from support import TIMEOUT_S, wait_for
+from harness import TIMEOUT_S, wait_for
 
 TAKE = """
 redis.replicate_commands()

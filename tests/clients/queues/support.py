@@ -1,4 +1,4 @@
-"""What the Python tests of job queues share: waiting for conditions, and worker processes."""
+"""What the Python tests of job queues share: worker processes."""
 
 from __future__ import annotations
 
@@ -6,20 +6,9 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-
-# Only ends a test that hangs.
-TIMEOUT_S = 120
-
-
-def wait_for(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.1)
 
 
 @contextmanager

@@ -1,0 +1,107 @@
+"""flotilla's nodes on loopback, each a process."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from .network import is_ok
+from .processes import Process, Sandbox
+
+
+class S3Key(NamedTuple):
+    """The credentials with which an S3 client signs."""
+
+    id: str
+    secret: str
+
+
+class Cluster(Sandbox):
+    """Nodes with ids from 1 up.
+
+    `ports` has the first node's port for "http", for "peer" and for each service to enable. The other nodes use the
+    ports above those.
+    """
+
+    def __init__(
+        self, binary: str | Path, ports: dict[str, int], size: int = 3, parent: str | Path | None = None
+    ) -> None:
+        super().__init__(parent)
+        self.binary, self.ports, self.ids = str(Path(binary).resolve()), ports, range(1, size + 1)
+        self.nodes: dict[int, Process] = {}
+        self.token_file = self.folder / "first-token"
+
+    def port_of(self, listener: str, node: int = 1) -> int:
+        return self.ports[listener] + node - 1
+
+    def address(self, listener: str, node: int = 1) -> str:
+        return f"127.0.0.1:{self.port_of(listener, node)}"
+
+    def addresses(self, listener: str) -> list[str]:
+        return [self.address(listener, node) for node in self.ids]
+
+    def url(self, path: str, node: int = 1) -> str:
+        return f"http://{self.address('http', node)}{path}"
+
+    def data_folder(self, node: int) -> Path:
+        return self.folder / f"n{node}"
+
+    def node_settings(self, node: int) -> dict[str, object]:
+        settings: dict[str, object] = {
+            "node": node,
+            "data": self.data_folder(node),
+            "members": ",".join(f"{n}={self.address('peer', n)}/{self.address('http', n)}" for n in self.ids),
+            "peer_listen": self.address("peer", node),
+            "http_listen": self.address("http", node),
+        }
+        for service in sorted(self.ports.keys() - {"http", "peer"}):
+            settings[f"services.{service}.enabled"] = "true"
+            settings[f"services.{service}.listen"] = self.address(service, node)
+        return settings
+
+    def start_nodes(self, settings: Sequence[str] = (), tokens: str | None = None, **options: Any) -> None:
+        """Returns once all nodes are ready. `tokens` is "optional" or "required", and the options are Popen's."""
+        if tokens:
+            subprocess.run([self.binary, "token", "first", "--to", self.token_file], capture_output=True, check=True)
+            settings = [f"access.tokens={tokens}", f"access.first_token_file={self.token_file}", *settings]
+        for node in self.ids:
+            own = [f"{name}={value}" for name, value in self.node_settings(node).items()]
+            flags = [f"--set={setting}" for setting in (*own, *settings)]
+            self.nodes[node] = self.start(self.binary, "server", *flags, **options)
+        self.wait_until("the nodes are ready", self.is_ready)
+
+    def start_test_nodes(self, settings: Sequence[str] = (), tokens: str | None = None) -> None:
+        """The nodes use few threads, because tests share a machine, and print their errors among the test's output."""
+        self.start_nodes(["worker_threads=2", "log=error", *settings], tokens, stderr=None)
+
+    def start_dev(self, **options: Any) -> None:
+        """Starts all nodes in one `flotilla dev`, which chooses all ports but those for HTTP."""
+        flags = [f"--nodes={len(self.ids)}", f"--port={self.ports['http'] - 1}", "--log=warn"]
+        self.start(self.binary, "dev", *flags, **options)
+        self.wait_until("the nodes are ready", self.is_ready)
+
+    def is_ready(self) -> bool:
+        if not all(is_ok(self.url("/readyz", node)) for node in self.ids):
+            return False
+        return not self.token_file.exists() or self.try_command("token", "list").returncode == 0
+
+    def try_command(self, *words: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command of flotilla against the first node, with the first token if there is one."""
+        flags = ["--nodes", self.address("http")]
+        if self.token_file.exists():
+            flags += ["--token-file", str(self.token_file)]
+        return subprocess.run([self.binary, *words, *flags], capture_output=True, text=True, check=False)
+
+    def command(self, *words: str) -> str:
+        """The output of a command that must succeed."""
+        done = self.try_command(*words)
+        if done.returncode != 0:
+            raise AssertionError(f"flotilla {' '.join(words)} failed: {done.stdout}{done.stderr}")
+        return done.stdout
+
+    def s3_key(self, *words: str) -> S3Key:
+        """Runs `flotilla token create` or `rotate`."""
+        printed = dict(line.split("=", 1) for line in self.command("token", *words, "--s3").splitlines())
+        return S3Key(printed["AWS_ACCESS_KEY_ID"], printed["AWS_SECRET_ACCESS_KEY"])

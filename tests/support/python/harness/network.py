@@ -1,0 +1,53 @@
+"""Ports on loopback, and single HTTP requests."""
+
+from __future__ import annotations
+
+import socket
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, Request, build_opener
+
+from .wait import TIMEOUT_S
+
+# It ignores the proxies that the environment names.
+OPENER = build_opener(ProxyHandler({}))
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return int(probe.getsockname()[1])
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def request(
+    method: str,
+    url: str,
+    body: bytes | None = None,
+    headers: dict[str, str] | None = None,
+    timeout_s: float = TIMEOUT_S,
+) -> tuple[int, bytes]:
+    """Returns the response's status and body. Raises OSError if there is no response."""
+    try:
+        with OPENER.open(Request(url, body, headers or {}, method=method), timeout=timeout_s) as response:
+            return response.status, response.read()
+    except HTTPError as error:
+        return error.code, error.read()
+
+
+def fetch(method: str, url: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> bytes:
+    """Returns the response's body. Raises OSError unless the status is 2xx."""
+    status, content = request(method, url, body, headers)
+    if status // 100 != 2:
+        raise OSError(f"{method} {url} answered {status}: {content!r}")
+    return content
+
+
+def is_ok(url: str) -> bool:
+    """Whether a GET succeeds."""
+    try:
+        return request("GET", url)[0] == 200
+    except OSError:
+        return False
