@@ -35,6 +35,6 @@ pub use scratch::Scratch;
 pub use secured::{SecuredCluster, require_tokens};
 pub use server::{TcpServer, listen, serve_http};
 pub use shell::Shell;
-pub use wait::{in_time, until};
+pub use wait::{in_time, until, until_some};
 pub use websocket::WebSocket;
 pub use word_list::WordList;

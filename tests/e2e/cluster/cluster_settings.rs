@@ -1,8 +1,8 @@
 //! Retention as a setting of the cluster.
 
-use crate::support::{ClusterExt, NodeExt, RunExt, ShapeExt, until};
+use crate::support::{ClusterExt, NodeExt, RunExt, ShapeExt, until, until_some};
 use serde_json::Value;
-use tests::{Cluster, Node, Shape, eventually, run};
+use tests::{Cluster, Node, Shape, run};
 
 const HOUR_DAYS: &str = "services.metrics.hour_days";
 
@@ -13,7 +13,7 @@ fn shape(nodes: u16, settings: &[&str]) -> Shape {
 
 /// The Unix time in seconds. By default metrics are kept for 3,650 days.
 async fn days_ago(node: &Node, days: u64) -> u64 {
-    let status = eventually("the node answers", || node.get_json("/v1/status")).await;
+    let status = until_some("the node answers", || node.get_json("/v1/status")).await;
     status["clock_ms"].as_u64().expect("a time") / 1_000 - days * 86_400
 }
 
@@ -28,11 +28,11 @@ async fn import_rainfall(node: &Node, time_s: u64) {
 
 async fn has_rainfall(node: &Node, time_s: u64) -> bool {
     let path = format!("/v1/metrics/api/v1/query?query=last_over_time(rainfall[1d])&time={}", time_s + 3_600);
-    eventually("the query is answered", || node.get_json(&path)).await.pointer("/data/result/0").is_some()
+    until_some("the query is answered", || node.get_json(&path)).await.pointer("/data/result/0").is_some()
 }
 
 async fn value_of(node: &Node, name: &str) -> Value {
-    let list = eventually("the settings are listed", || node.get_json("/v1/services/settings")).await;
+    let list = until_some("the settings are listed", || node.get_json("/v1/services/settings")).await;
     let settings = list["settings"].as_array().expect("a list");
     settings.iter().find(|setting| setting["name"] == name).expect("it is cluster-wide")["value"].clone()
 }
@@ -43,7 +43,7 @@ async fn doctor(cluster: &Cluster) -> String {
 
 async fn await_log_line(cluster: &Cluster, text: &str) -> String {
     let find = |node: &Node| node.log().lines().find(|line| line.contains(text)).map(str::to_owned);
-    eventually(text, async || cluster.nodes().iter().find_map(find)).await
+    until_some(text, async || cluster.nodes().iter().find_map(find)).await
 }
 
 /// Whichever node deletes, it goes by the longest value of all members, also of one that is down or has never reported.
@@ -116,7 +116,7 @@ async fn a_restore_brings_the_longer_retention() {
     source.flotilla(0, &["setting", "set", "services.logs.retention_days", "7"]).await;
     let report = "/v1/spaces/flotilla-settings/kv?prefix=%7Bsettings%7D/node/";
     let has_report = async || source.nodes()[0].get_json(report).await?.pointer("/keys/0").map(drop);
-    eventually("the node's report is stored", has_report).await;
+    until_some("the node's report is stored", has_report).await;
     let backup = source.path("backup");
     source.flotilla(0, &["backup", &backup]).await;
 
@@ -147,7 +147,7 @@ async fn a_full_cluster_takes_a_lower_retention() {
         keys.to_string().contains(text).then_some(())
     };
     cluster.api(1).call("POST /v1/logs", "hello").await;
-    eventually("the settings are stored", || has_stored(&cluster.nodes()[0], "cluster/services.logs")).await;
+    until_some("the settings are stored", || has_stored(&cluster.nodes()[0], "cluster/services.logs")).await;
 
     let node = cluster.node(1);
     node.kill().await;
@@ -157,8 +157,8 @@ async fn a_full_cluster_takes_a_lower_retention() {
     let node = &cluster.nodes()[0];
     let refuses =
         async || Some(node.api().try_send("PUT /v1/kv/new", "data").await?).filter(|put| put.status == 507);
-    eventually("the node refuses new data", refuses).await;
-    eventually("its report is replaced", || has_stored(node, "4321")).await;
+    until_some("the node refuses new data", refuses).await;
+    until_some("its report is replaced", || has_stored(node, "4321")).await;
     cluster.flotilla(0, &["setting", "set", "services.logs.retention_bytes", "1"]).await;
     await_log_line(&cluster, "retention has deleted the oldest log lines").await;
 }

@@ -1,10 +1,10 @@
 //! The cluster's clock on real nodes, under wrong wall clocks, restarts, restores and callers who disturb its lease.
 
-use crate::support::{ClusterExt, RunExt, until};
+use crate::support::{ClusterExt, RunExt, until, until_some};
 use client::{ClusterTime, LeaseId};
 use serde_json::Value;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tests::{Cluster, Shape, WallClock, eventually};
+use tests::{Cluster, Shape, WallClock};
 use tokio::time::Instant;
 
 const HOUR_MS: i64 = 3_600_000;
@@ -23,7 +23,7 @@ async fn skewed(offsets_ms: &[i64]) -> (Cluster, Vec<WallClock>) {
 
 async fn time_at(cluster: &Cluster, id: usize) -> ClusterTime {
     let answer =
-        eventually("the node tells the time", || cluster.nodes()[id - 1].get_json("/v1/services/time"));
+        until_some("the node tells the time", || cluster.nodes()[id - 1].get_json("/v1/services/time"));
     serde_json::from_value(answer.await).expect("a cluster time")
 }
 
@@ -44,7 +44,7 @@ fn assert_near(ms: u64, expected_ms: u64) {
 async fn a_wrong_clock_is_outvoted_and_reported() {
     let (mut cluster, clocks) = skewed(&[0, 12 * HOUR_MS, 0]).await;
     assert_near(time_at(&cluster, 2).await.earliest_ms(), true_ms());
-    let status = eventually("status names the node", || async {
+    let status = until_some("status names the node", || async {
         Some(cluster.cli().run("status").await.text()).filter(|status| status.contains("n2: clock is 43"))
     });
     let status = status.await;
@@ -116,7 +116,7 @@ async fn cluster_time_is_continuous() {
     let other = new.client().await;
     other.lease_near("clock", Duration::from_secs(3_600)).await.unwrap();
     new.flotilla(0, &["restore", &backup]).await;
-    let restored = eventually("the restored clock is read", || async {
+    let restored = until_some("the restored clock is read", || async {
         Some(time_at(&new, 1).await).filter(|time| time.earliest_ms().abs_diff(expected_ms()) < SLACK_MS)
     });
     assert_near(restored.await.agreed_unix_ms(), true_ms());

@@ -1,9 +1,9 @@
 //! Nodes that join, are drained, removed, die and return, as real processes, while a client appends.
 
-use crate::support::{Cli, ClusterExt, Load, NodeExt, RunExt, until};
+use crate::support::{Cli, ClusterExt, Load, NodeExt, RunExt, until, until_some};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tests::{Cluster, Node, Shape, eventually, rounds, run};
+use tests::{Cluster, Node, Shape, rounds, run};
 
 /// How long until a silent node counts as dead, in milliseconds, in tests that wait for that.
 const DEAD_AFTER_MS: u64 = 5_000;
@@ -64,7 +64,7 @@ async fn map(node: &Node) -> Option<Value> {
 /// Waits until every group, the controller's own among them, has exactly its wanted voters: three of them,
 /// and none of `without`.
 async fn settled(node: &Node, without: &[u64]) -> Value {
-    eventually("every group has its three voters", || async {
+    until_some("every group has its three voters", || async {
         let map = map(node).await?;
         let own = map.get("controller").filter(|own| own.is_object())?;
         for group in map["groups"].as_array()?.iter().chain([own]) {
@@ -107,7 +107,7 @@ async fn a_node_joins_and_leaves() {
         let held = groups.iter().filter(|group| ids(&group["voters"]).is_some_and(|ids| ids.contains(&node)));
         assert_eq!(held.count(), 3, "12 replicas on 4 nodes: {map}");
     }
-    eventually("every node leads one of the four groups", || async {
+    until_some("every node leads one of the four groups", || async {
         (leaders(&cluster).await? == [1; 4]).then_some(())
     })
     .await;
@@ -141,7 +141,7 @@ async fn a_dead_node_is_replaced() {
     let is_up = |map: &Value| {
         map["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["state"] == "up"))
     };
-    eventually("it lives again", || async {
+    until_some("it lives again", || async {
         map(&cluster.nodes()[0]).await.filter(|map| is_up(map)).map(drop)
     })
     .await;

@@ -1,11 +1,11 @@
 //! The memory and disk that a node frees after a shard has moved away.
 
-use crate::support::{ClusterExt, ShapeExt};
+use crate::support::{ClusterExt, ShapeExt, until_some};
 use client::{Client, Operation, WritePrecondition};
 use reqwest::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tests::{Cluster, Shape, TEST_TIMEOUT, eventually};
+use tests::{Cluster, Shape, TEST_TIMEOUT};
 use tokio::time::Instant;
 
 /// What the shard holds: 64 MiB. A batch of it fits a client's window.
@@ -47,7 +47,7 @@ async fn fill(client: &Client, keys: impl Iterator<Item = String>) {
 
 /// The nodes that hold a group's replicas.
 async fn replicas(cluster: &Cluster, group: u64) -> Vec<u64> {
-    eventually("a node tells the map", async || {
+    until_some("a node tells the map", async || {
         let map = cluster.map().await?;
         let view = map["groups"].as_array()?.iter().find(|view| view["id"] == group)?;
         view["replicas"].as_array()?.iter().map(Value::as_u64).collect()
@@ -68,7 +68,7 @@ struct Source<'c> {
 impl Source<'_> {
     /// A value from each node's status.
     async fn told<T>(&self, what: &str, read: impl Fn(&Value) -> Option<T>) -> BTreeMap<u64, T> {
-        eventually(what, async || {
+        until_some(what, async || {
             let mut told = BTreeMap::new();
             for node in self.cluster.nodes().iter().filter(|node| self.nodes.contains(&node.id())) {
                 told.insert(node.id(), read(&node.get_json("/v1/status").await?)?);

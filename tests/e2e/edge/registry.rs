@@ -1,7 +1,7 @@
 //! The registry on real nodes: instances register, send heartbeats, and leave with or without deregistering.
 
 use super::consul_client;
-use crate::support::{ChildExt, ClusterExt, in_time, one_node, start_with_service, until};
+use crate::support::{ChildExt, ClusterExt, in_time, one_node, start_with_service, until, until_some};
 use client::Client;
 use serde_json::{Value, json};
 use service_registry::{
@@ -11,7 +11,7 @@ use service_registry::{
 use service_work::{WorkClient, Worker, WorkerConfig};
 use std::process::Stdio;
 use std::time::Duration;
-use tests::{Cluster, Shape, eventually};
+use tests::{Cluster, Shape};
 use tokio::net::TcpListener;
 use tokio::process::Child;
 
@@ -152,7 +152,7 @@ async fn the_cluster_makes_checks() {
         assert!(registry.check(subject, "port", &check, finding, Default::default()).await.expect("taken"));
     }
     let all_are = async |health: HealthStatus| {
-        eventually("all programs are found to be so", || async {
+        until_some("all programs are found to be so", || async {
             let found = registry.programs("api").await.ok()?;
             let is_so = found.iter().all(|program| program.health == health);
             (found.len() == PROGRAMS && is_so).then_some(())
@@ -242,7 +242,7 @@ async fn a_restart_replaces_a_killed_run(cluster: &Cluster, registry: &Registry)
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let run_as = async |tag: &str| {
         let run = run_cat(cluster, &listener, &["--service", "shop", "--ttl", "10m", "--tag", tag]);
-        eventually("the tag is registered", || async {
+        until_some("the tag is registered", || async {
             registry.instances("shop").await.ok()?.pop().filter(|found| found.registration.tags.contains(tag))
         })
         .await;
@@ -258,7 +258,7 @@ async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &
     let run = || run_cat(cluster, &listener, &["--service", &service, "--ttl", ttl]);
     let mut first = run();
     let registered =
-        eventually("it is registered", || async { registry.instances(&service).await.ok()?.pop() }).await;
+        until_some("it is registered", || async { registry.instances(&service).await.ok()?.pop() }).await;
     let mut second = run();
     let mut log = second.stderr_lines();
     log.line_with("another process has registered").await;
@@ -269,10 +269,10 @@ async fn a_second_run_leaves_the_first_registered(cluster: &Cluster, registry: &
 }
 
 async fn a_worker_outlives_its_namesake(cluster: &Cluster, client: &Client) {
-    eventually("the space exists", || cluster.nodes()[0].get_json("/v1/work")).await;
+    until_some("the space exists", || cluster.nodes()[0].get_json("/v1/work")).await;
     let config = WorkerConfig { name: "twin".to_owned(), slots: 1, folder: std::env::temp_dir() };
     let is_listed = || {
-        eventually("the worker is listed", || async { WorkClient::new(client).workers().await.ok()?.pop() })
+        until_some("the worker is listed", || async { WorkClient::new(client).workers().await.ok()?.pop() })
     };
     let scenario = async {
         is_listed().await;

@@ -1,8 +1,8 @@
 //! Services on real nodes: the sample, as its page explains it, and what becomes of it when nodes die.
 
-use crate::support::{ClusterExt, DevCluster, RunExt, Shell, exchange, in_time, one_node};
+use crate::support::{ClusterExt, DevCluster, RunExt, Shell, exchange, in_time, one_node, until_some};
 use serde_json::Value;
-use tests::{Cluster, Shape, eventually};
+use tests::{Cluster, Shape};
 
 const PAGE: &str = include_str!("../../../docs/services.md");
 const SAMPLE: &str = include_str!("../../../services/sample/src/lib.rs");
@@ -51,9 +51,9 @@ async fn a_task_outlives_its_node() {
     cluster.kill_all().await;
     let ports = cluster.enable("sample");
     cluster.start_all().await;
-    let holder = eventually("the task runs", || runner(&cluster)).await;
+    let holder = until_some("the task runs", || runner(&cluster)).await;
     cluster.node(holder).kill().await;
-    let next = eventually("another node runs the task", || async {
+    let next = until_some("another node runs the task", || async {
         runner(&cluster).await.filter(|node| *node != holder)
     });
     let address = ports.address(u16::try_from(next.await - 1).expect("a small id"));

@@ -8,18 +8,14 @@ impl Site {
     /// One node and one worker, which has registered.
     async fn with_worker() -> (Self, Child) {
         let site = Self::start(one_node()).await;
-        let worker = site.spawn("exec flotilla worker --slots 4 --folder .");
+        let worker = site.shell().spawn("exec flotilla worker --slots 4 --folder .");
         site.await_workers(1).await;
         (site, worker)
     }
 
-    fn spawn(&self, script: &str) -> Child {
-        self.shell().with_variable("LC_ALL", "C").spawn(script)
-    }
-
     /// Asserts a script's exit code, and that its stderr contains all of `notes`. Returns its stdout.
     async fn expect(&self, script: &str, code: i32, notes: &[&str]) -> String {
-        self.shell().with_variable("LC_ALL", "C").run(script).await.expect(code, notes).text()
+        self.shell().run(script).await.expect(code, notes).text()
     }
 
     async fn until_prints(&self, script: &str, text: &str) {
@@ -65,8 +61,9 @@ async fn mapreduce_jobs_are_honest() {
 
     site.until_prints("flotilla mapreduce show slow", "slow, failed: timed out").await;
 
-    let waiting =
-        site.spawn("exec flotilla mapreduce run --map 'sleep 1000' --name endless -i pairs -o endless");
+    let waiting = site
+        .shell()
+        .spawn("exec flotilla mapreduce run --map 'sleep 1000' --name endless -i pairs -o endless");
     site.until_prints("flotilla mapreduce show endless", "map/00000/1").await;
     worker.signal("TERM");
     worker.wait().await.expect("it ends");
@@ -99,7 +96,7 @@ async fn stream_batches_are_honest() {
         "skipped 1 record: the last line has no line end",
         "skipped 1 value in aggregates: the record has no tip",
     ];
-    let waiting = site.spawn("exec flotilla stream run remote --batch");
+    let waiting = site.shell().spawn("exec flotilla stream run remote --batch");
     let (results, ..) = tokio::join!(
         site.expect("flotilla stream run sales --batch", 0, &notes),
         site.expect("flotilla stream run typo --batch", 1, &["not found", "sale.csv"]),

@@ -1,8 +1,8 @@
 //! `flotilla lock`, `elect` and `run` never leave their child behind, whichever signal they get and whatever the child does.
 
-use crate::support::{ChildExt, Scratch, is_running, kill, one_node, until};
+use crate::support::{ChildExt, Scratch, is_running, kill, one_node, until, until_some};
 use std::process::Stdio;
-use tests::{Cluster, binary, eventually};
+use tests::{Cluster, binary};
 use tokio::process::{Child, Command};
 
 /// Each command with its own arguments. Nothing needs to listen at the port.
@@ -41,7 +41,7 @@ impl Wrapper {
     /// The line that the script writes to the file `name`.
     async fn line_in(&self, name: &str) -> String {
         let what = format!("the script has written {name}");
-        eventually(&what, async || Some(self.folder.read(name).strip_suffix('\n')?.to_owned())).await
+        until_some(&what, async || Some(self.folder.read(name).strip_suffix('\n')?.to_owned())).await
     }
 }
 

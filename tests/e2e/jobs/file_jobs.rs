@@ -2,10 +2,10 @@
 
 mod topics;
 
-use crate::support::{Api, ChildExt, NodeExt, Reply, Scratch, SecuredCluster, Shell, until};
+use crate::support::{Api, ChildExt, NodeExt, Reply, Scratch, SecuredCluster, Shell, until, until_some};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tests::{Dice, Shape, eventually};
+use tests::{Dice, Shape};
 use tokio::process::Child;
 use topics::TopicJobs;
 
@@ -21,6 +21,7 @@ impl Fixture {
     fn shell(&self, token: &str) -> Shell {
         Shell::new(self.folder.root(), &self.secured.cluster.seeds().join(","))
             .with_variable("FLOTILLA_TOKEN", token)
+            .with_variable("LC_ALL", "C")
     }
 
     fn spawn_worker(&self) -> Child {
@@ -226,7 +227,7 @@ async fn check_stream(fixture: &mut Fixture, topics: &TopicJobs, mut worker: Chi
         topics.produce_sales(number * 100..(number + 1) * 100).await;
     };
     let await_results = async |fixture: &Fixture, count: u64| {
-        let totals = eventually("all results are written", async || {
+        let totals = until_some("all results are written", async || {
             let files = fixture.read_folder("totals").await;
             let total = |line| serde_json::from_str::<Value>(line).expect("JSON")["total"].as_u64();
             let mut totals: Vec<u64> =

@@ -1,11 +1,11 @@
 //! MapReduce on real nodes and workers: the output is complete and correct across crashes.
 
 use crate::jobs::site::Site;
-use crate::support::{ChildExt, RunExt, until};
+use crate::support::{ChildExt, RunExt, until, until_some};
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
-use tests::{Dice, Shape, eventually};
+use tests::{Dice, Shape};
 use tokio::process::Child;
 use tokio::time::{Instant, sleep};
 
@@ -73,7 +73,7 @@ async fn words_are_counted_whoever_dies() {
         workers[at].kill().await.expect("it can be killed");
         workers[at] = site.worker(&(deaths + 1).to_string(), 1);
         if deaths == 2 {
-            let node = eventually("somebody drives the job", || site.coordinator()).await;
+            let node = until_some("somebody drives the job", || site.coordinator()).await;
             site.cluster.node(node).kill().await;
             site.cluster.node(node).start();
         }

@@ -1,7 +1,9 @@
 //! Schedules on real nodes: each due run happens once, whichever nodes crash at that moment.
 
 use crate::jobs::site::Site;
-use crate::support::{Api, ClusterExt, NodeExt, Payload as _, Reply, RunExt, one_node, output, until};
+use crate::support::{
+    Api, ClusterExt, NodeExt, Payload as _, Reply, RunExt, one_node, output, until, until_some,
+};
 use client::Range;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -12,7 +14,7 @@ mod commands;
 
 /// Asks any node that answers.
 async fn ask(cluster: &Cluster, method: &str, path: &str, body: Value) -> Value {
-    eventually(&format!("{method} {path} is answered"), || async {
+    until_some(&format!("{method} {path} is answered"), || async {
         for node in cluster.seeds() {
             let request = Api::new(&node).request(&format!("{method} /v1/schedule/{path}"));
             let reply = Reply::try_fetch(body.clone().attach(request).timeout(Duration::from_secs(5))).await;
@@ -124,7 +126,7 @@ async fn nothing_is_left_of_a_removed_schedule() {
         left
     };
     begin("echo said", "allow", RUNS).await;
-    eventually("the runs have ended", || async {
+    until_some("the runs have ended", || async {
         let ended = ask(cluster, "GET", "gone/runs", Value::Null).await;
         (ended.as_array()?.len() == RUNS).then_some(())
     })
@@ -189,7 +191,7 @@ async fn jobs_are_done_at_their_time() {
     folder.write("text", "to be or\nnot to be\n");
     let job = json!({"map": "words", "reduce": "count", "input": ["text"], "output": "counts", "folder": folder.root()});
     ask(cluster, "PUT", "words", json!({"when": {"every_ms": 1000}, "do": {"mapreduce": job}})).await;
-    let ended = eventually("two runs have ended well", || async {
+    let ended = until_some("two runs have ended well", || async {
         let ended = ask(cluster, "GET", "words/runs", Value::Null).await;
         let ended = ended.as_array()?.iter().filter(|run| run["outcome"] != "skipped").cloned();
         Some(ended.collect::<Vec<_>>()).filter(|ended| ended.len() > 1)
@@ -225,7 +227,7 @@ fn probing(cluster: &Cluster, when: Value, keep: u32) -> Value {
 async fn runs_on_time(cluster: &Cluster, name: &str, start_ms: i64, offset_ms: i64) {
     let latest = || async { ask(cluster, "GET", &format!("{name}/runs"), Value::Null).await[0].clone() };
     let before = latest().await;
-    eventually(&format!("{name} runs with the clock {offset_ms} ms ahead"), || async {
+    until_some(&format!("{name} runs with the clock {offset_ms} ms ahead"), || async {
         let run = latest().await;
         let is_on_time = (run["at_ms"].as_i64()? - start_ms - offset_ms).abs() < DAY_MS / 24;
         (run != before && run["outcome"] == "done" && is_on_time).then_some(())
@@ -291,7 +293,7 @@ async fn waiting_runs_share_a_watch() {
         ask(cluster, "PUT", &format!("s{number}"), schedule.clone()).await;
         ask(cluster, "POST", &format!("s{number}/runs"), Value::Null).await;
     }
-    eventually("all runs wait for a worker", || async {
+    until_some("all runs wait for a worker", || async {
         let queued = client.space("work").scan(Range::prefix("queue/")).collect(usize::MAX).await.ok()?;
         (queued.len() == RUNS).then_some(())
     })

@@ -1,8 +1,8 @@
 //! A cluster, and a folder for its workers and for the input and output of their jobs.
 
-use crate::support::{Cli, ClusterExt, Scratch, Shell};
+use crate::support::{Cli, ClusterExt, Scratch, Shell, until_some};
 use std::process::Stdio;
-use tests::{Cluster, Shape, eventually};
+use tests::{Cluster, Shape};
 use tokio::process::{Child, Command};
 
 pub struct Site {
@@ -21,7 +21,7 @@ impl Site {
     }
 
     pub fn shell(&self) -> Shell {
-        Shell::new(self.folder.root(), &self.cluster.seeds().join(","))
+        Shell::new(self.folder.root(), &self.cluster.seeds().join(",")).with_variable("LC_ALL", "C")
     }
 
     pub fn worker_command(&self, name: &str, slots: usize) -> Command {
@@ -35,7 +35,7 @@ impl Site {
     }
 
     pub async fn await_workers(&self, count: usize) {
-        eventually("the workers have registered", async || {
+        until_some("the workers have registered", async || {
             let known = self.cluster.nodes()[0].get_json("/v1/work").await?;
             (known["workers"].as_array()?.len() >= count).then_some(())
         })

@@ -1,12 +1,12 @@
 //! Stream jobs on real nodes and workers: their results equal a batch's, across crashes.
 
 use crate::jobs::site::Site;
-use crate::support::{ChildExt, Cli, ClusterExt, Scratch, ShapeExt, in_time, one_node, until};
+use crate::support::{ChildExt, Cli, ClusterExt, Scratch, ShapeExt, in_time, one_node, until, until_some};
 use client::Client;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tests::{Dice, Shape, eventually, rounds};
+use tests::{Dice, Shape, rounds};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -187,12 +187,12 @@ async fn streams_equal_batches_whoever_dies() {
     let only = |found: BTreeMap<String, Value>| -> BTreeMap<String, Value> {
         found.into_iter().filter(|(_, result)| is_over(result)).collect()
     };
-    let keys = eventually("the keys are written", || async {
+    let keys = until_some("the keys are written", || async {
         Some(written(&client).await).filter(|found| all_of(found))
     });
     assert_eq!(only(keys.await), over);
     let file =
-        eventually("the file is written", || async { Some(lines(folder)).filter(|found| all_of(found)) });
+        until_some("the file is written", || async { Some(lines(folder)).filter(|found| all_of(found)) });
     assert_eq!(only(file.await), over);
     let mut subscription = client.subscribe("sales").from(1);
     let mut received = BTreeMap::new();
@@ -310,6 +310,6 @@ async fn a_paused_worker_makes_no_record_late() {
     publish().await;
     worker.signal("CONT");
     let result =
-        eventually("the window completes", || async { shown(stream, "idle").await.into_values().next() });
+        until_some("the window completes", || async { shown(stream, "idle").await.into_values().next() });
     assert_eq!(result.await["orders"], published + 1, "{}", show().await);
 }

@@ -3,12 +3,12 @@
 mod commands;
 
 use crate::jobs::site::Site;
-use crate::support::{Api, ChildExt, ClusterExt, ShapeExt, one_node, until};
+use crate::support::{Api, ChildExt, ClusterExt, ShapeExt, one_node, until, until_some};
 use client::Error;
 use serde_json::{Value, json};
 use service_work::{TaskSpec, TaskState, WorkClient, WriteFence};
 use std::path::Path;
-use tests::{Cluster, Shape, WallClock, eventually, run};
+use tests::{Cluster, Shape, WallClock, run};
 
 fn three_nodes() -> Shape {
     Shape::default().with_fast_elections()
@@ -32,7 +32,7 @@ impl Site {
 
     /// Waits until the task is in `state`, and returns it.
     async fn at(&self, job: &str, name: &str, state: &str) -> Value {
-        eventually(&format!("{name} is {state}"), || async {
+        until_some(&format!("{name} is {state}"), || async {
             self.get(&format!("{job}/tasks/{name}")).await.filter(|task| task["state"] == state)
         })
         .await
@@ -152,7 +152,7 @@ async fn programs_are_logged_retried_and_stopped() {
         std::fs::remove_file(&left).expect("it was written");
     }
     site.post("a/tasks/fails/again").await;
-    let again = eventually("it has failed again", || async {
+    let again = until_some("it has failed again", || async {
         site.get("a/tasks/fails").await.filter(|task| task["attempt"] == 4 && task["state"] == "failed")
     });
     again.await;
@@ -220,7 +220,7 @@ async fn a_workers_pause_is_no_timeout() {
     // The program is the worker's child: it pauses the worker, and ends directly after waking it.
     let script = "kill -STOP $PPID; sleep 1.6; kill -CONT $PPID; sleep 0.1";
     site.hand_in("a", "only", script, json!({"time_max_ms": 1500, "attempts_max": 1})).await;
-    let task = eventually("the task is over", || async {
+    let task = until_some("the task is over", || async {
         site.get("a/tasks/only").await.filter(|task| !task["until_ms"].is_null())
     })
     .await;

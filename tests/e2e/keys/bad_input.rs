@@ -1,7 +1,7 @@
 //! Operator mistakes: each fails at once with the right exit code and a message that says what to do, and leaves nothing
 //! behind.
 
-use crate::support::one_node;
+use crate::support::{RunExt, one_node};
 use std::net::TcpListener;
 use std::path::Path;
 use tests::{Cluster, Node, Ports, Run, run};
@@ -18,11 +18,8 @@ fn config(directory: &Path, text: &str) -> String {
 }
 
 #[track_caller]
-fn assert_refused(run: &Run, code: i32, reasons: &[&str]) {
-    assert_eq!(run.code(), Some(code), "{}", run.stderr);
-    for reason in reasons {
-        assert!(run.stderr.contains(reason), "should say \"{reason}\": {}", run.stderr);
-    }
+fn assert_refused(run: Run, code: i32, reasons: &[&str]) {
+    let run = run.expect(code, reasons);
     assert!(!run.stderr.contains("panicked"), "{}", run.stderr);
     assert!(run.stdout.is_empty(), "complaints belong on stderr");
 }
@@ -40,7 +37,7 @@ async fn wrong_command_lines() {
         (&["--log", "raftstore=loud", "status"], "log filter"),
         (&["kv", "get"], "<KEY>"),
     ] {
-        assert_refused(&run(args).await, 2, &[reason]);
+        assert_refused(run(args).await, 2, &[reason]);
     }
 }
 
@@ -51,7 +48,7 @@ async fn wrong_configurations() {
     let data = directory.path().join("data");
     let data_flag = data.to_str().expect("an ASCII path");
     assert_refused(
-        &server(&["--config", "/nonexistent/node.toml"]).await,
+        server(&["--config", "/nonexistent/node.toml"]).await,
         2,
         &["/nonexistent/node.toml", "No such file"],
     );
@@ -65,10 +62,10 @@ async fn wrong_configurations() {
         ("[limits]\nvalue_bytes_max = 1_000_000_000", &["limits.batch_bytes_max"]),
     ] {
         let file = config(directory.path(), text);
-        assert_refused(&server(&["--config", &file, "--data", data_flag]).await, 2, reasons);
+        assert_refused(server(&["--config", &file, "--data", data_flag]).await, 2, reasons);
     }
     let refused = server(&["--set", "raft.heartbeat_interval_ms=fast", "--data", data_flag]).await;
-    assert_refused(&refused, 2, &["raft.heartbeat_interval_ms must be a whole number"]);
+    assert_refused(refused, 2, &["raft.heartbeat_interval_ms must be a whole number"]);
     assert!(!data.exists(), "a refused configuration leaves the disk alone");
 }
 
@@ -83,8 +80,8 @@ async fn taken_ports() {
         let (peer, http) = (ports.address(0), ports.address(1));
         let args = ["--peer-listen", &peer, "--http-listen", &http, "--data", data.to_str().expect("ASCII")];
         let refused = server(&args).await;
-        assert_refused(&refused, 1, &["choose another address"]);
         assert_eq!(refused.stderr.matches(&ports.address(taken)).count(), 1, "{}", refused.stderr);
+        assert_refused(refused, 1, &["choose another address"]);
         assert!(!data.exists(), "nothing was made");
     }
 }
@@ -99,7 +96,7 @@ async fn dev_with_a_taken_port() {
     let scratch = tempfile::tempdir().expect("a directory");
     let data = scratch.path().join("data");
     let refused = run(["dev", "--port", &base.to_string(), "--data", data.to_str().expect("ASCII")]).await;
-    assert_refused(&refused, 1, &[&ports.address(3), "--port", "n3"]);
+    assert_refused(refused, 1, &[&ports.address(3), "--port", "n3"]);
     for free in [1, 2] {
         TcpListener::bind(ports.address(free)).expect("the other ports are free");
     }
@@ -117,7 +114,7 @@ async fn another_nodes_data_directory_is_rejected() {
     let listen = ["--peer-listen", &peer, "--http-listen", &http, "--data", data.to_str().expect("ASCII")];
     let other_node = [&listen[..], &["--node", "2"]].concat();
     assert_refused(
-        &server(&other_node).await,
+        server(&other_node).await,
         3,
         &[
             r#"data directory belongs to n1 of cluster "flotilla", not to n2 of cluster "flotilla""#,
@@ -126,7 +123,7 @@ async fn another_nodes_data_directory_is_rejected() {
     );
     let other_cluster = [&listen[..], &["--set", "cluster=elsewhere"]].concat();
     assert_refused(
-        &server(&other_cluster).await,
+        server(&other_cluster).await,
         3,
         &[r#"data directory belongs to n1 of cluster "flotilla", not to n1 of cluster "elsewhere""#],
     );
@@ -141,7 +138,7 @@ async fn data_in_use() {
     let ports = Ports::take(2);
     let (peer, http) = (ports.address(0), ports.address(1));
     let args = ["--peer-listen", &peer, "--http-listen", &http, "--data", data.to_str().expect("ASCII")];
-    assert_refused(&server(&args).await, 1, &[data.to_str().expect("ASCII")]);
+    assert_refused(server(&args).await, 1, &[data.to_str().expect("ASCII")]);
     cluster.node(1).ready().await;
 }
 

@@ -1,8 +1,8 @@
 //! The commands that query a cluster, against real processes: their output for a healthy, degraded or unreachable cluster.
 
-use crate::support::{Cli, ClusterExt, NodeExt, RunExt, flotilla, one_node, output, until};
+use crate::support::{Cli, ClusterExt, NodeExt, RunExt, flotilla, one_node, output, until, until_some};
 use std::process::Stdio;
-use tests::{Cluster, Node, Ports, Shape, binary, eventually, run};
+use tests::{Cluster, Node, Ports, Shape, binary, run};
 use tokio::process::Command;
 
 /// `status` shows a group whose leader has stepped down for lack of a quorum, and its dead followers as unreachable,
@@ -18,7 +18,7 @@ async fn status_without_a_quorum() {
     for follower in &followers {
         cluster.node(*follower).kill().await;
     }
-    let lost = eventually("the lost quorum is shown", || async {
+    let lost = until_some("the lost quorum is shown", || async {
         let status = cli.run("status").await;
         // The controller's group, which may have had another leader, is shown as lost at a moment of its own.
         let is_shown =

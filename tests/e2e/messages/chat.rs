@@ -1,8 +1,7 @@
 //! The chat on real nodes: who holds a name, and what reaches a terminal.
 
-use crate::support::{Connection, Messaging, WebSocket};
+use crate::support::{Connection, Messaging, WebSocket, until_some};
 use serde_json::json;
-use tests::eventually;
 
 /// Enters the lobby by the line protocol; `None` if the name is refused.
 async fn try_enter(nodes: &Messaging, node: u16, nick: &str) -> Option<Connection> {
@@ -13,7 +12,7 @@ async fn try_enter(nodes: &Messaging, node: u16, nick: &str) -> Option<Connectio
 }
 
 async fn enter(nodes: &Messaging, node: u16, nick: &str) -> Connection {
-    eventually("the name is free", || try_enter(nodes, node, nick)).await
+    until_some("the name is free", || try_enter(nodes, node, nick)).await
 }
 
 /// A resumed node acts on no stale state. A user whose name was taken meanwhile cannot post under it, is disconnected and
@@ -42,7 +41,7 @@ async fn a_resumed_node_reads_again() {
             try_enter(&nodes, node, "ann").await.is_none() && try_enter(&nodes, node, "bob").await.is_none()
         );
     }
-    eventually("both are listed", async || {
+    until_some("both are listed", async || {
         let mut carl = try_enter(&nodes, 2, "carl").await?;
         carl.send("/who").await;
         carl.line_with("lobby:").await.starts_with("lobby: ann bob").then_some(())

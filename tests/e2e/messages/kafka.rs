@@ -4,10 +4,10 @@ use crate::support::kafka::{
     EncodedFields, RawClient, batch, fetch_request, fetch_result, produce_request, produce_result,
     skip_to_partition_error,
 };
-use crate::support::{ClusterExt, SecuredCluster, ShapeExt};
+use crate::support::{ClusterExt, SecuredCluster, ShapeExt, until_some};
 use bytes::Buf;
 use serde_json::json;
-use tests::{Ports, Shape, eventually};
+use tests::{Ports, Shape};
 use tokio::net::TcpStream;
 
 /// Kafka's error codes.
@@ -44,11 +44,11 @@ impl KafkaTestCluster {
         let expected = Vec::from_iter((1..=3).map(|id| (i32::from(id), brokers.ports.address(id - 1))));
         // A new cluster accepts topics once it has reached its format level.
         for id in 1..=3 {
-            eventually("the port is open", async || {
+            until_some("the port is open", async || {
                 TcpStream::connect(brokers.ports.address(id - 1)).await.ok()
             })
             .await;
-            eventually("the broker knows the others, and creates a topic", async || {
+            until_some("the broker knows the others, and creates a topic", async || {
                 let metadata = brokers.client(id).await.try_metadata(&["first"]).await?;
                 (metadata.brokers == expected && metadata.leaders.len() == 2).then_some(())
             })
@@ -263,7 +263,7 @@ async fn a_killed_broker_leads_nothing(brokers: &mut KafkaTestCluster) {
     let killed = brokers.client(1).await.metadata(&["ordered"]).await.leaders[0];
     brokers.secured.cluster.node(killed as u64).kill().await;
     let survivor = killed as u16 % 3 + 1;
-    eventually("the partitions have live leaders", async || {
+    until_some("the partitions have live leaders", async || {
         let metadata = brokers.client(survivor).await.try_metadata(&["ordered"]).await?;
         let is_live = |id: &i32| *id != killed && metadata.brokers.iter().any(|(listed, _)| listed == id);
         metadata.leaders.iter().all(is_live).then_some(())

@@ -1,8 +1,7 @@
 //! Publish and subscribe share their persistent topics with the partitioned log.
 
-use crate::support::{ClusterExt, Messaging, one_node, require_tokens, until};
+use crate::support::{ClusterExt, Messaging, one_node, require_tokens, until, until_some};
 use serde_json::{Value, json};
-use tests::eventually;
 
 /// Each interface sees the other's topics and records, and each kind of topic follows its own rules.
 #[tokio::test(flavor = "multi_thread")]
@@ -31,7 +30,7 @@ async fn own_topics_are_logs(nodes: &Messaging) {
     assert_eq!(publisher.ask("PUB bills ccc").await, "OK #3");
     let until_kept = async |wanted: Value| {
         let kept = async || Some(nodes.cluster.nodes()[0].get_json("/v1/pubsub").await?["kept"][0].take());
-        eventually("retention has run", async || (kept().await? == wanted).then_some(())).await;
+        until_some("retention has run", async || (kept().await? == wanted).then_some(())).await;
     };
     until_kept(json!({"topic": "bills", "messages": 2, "bytes": 205})).await;
     assert_eq!(nodes.api().call("GET /v1/topics/bills/lines", "").await.text(), "bb\nccc\n");

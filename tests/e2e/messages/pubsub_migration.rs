@@ -1,6 +1,8 @@
 //! Persistent topics move from Redis streams to the log when an upgrade is finished.
 
-use crate::support::{Api, Cli, ClusterExt, Connection, Messaging, NodeExt, Reply, in_time, until};
+use crate::support::{
+    Api, Cli, ClusterExt, Connection, Messaging, NodeExt, Reply, in_time, until, until_some,
+};
 use client::{Client, Range, Record, Subscription, WatchTarget};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
@@ -8,7 +10,7 @@ use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use tests::{Dice, Shape, eventually, rounds};
+use tests::{Dice, Shape, rounds};
 use tokio::time::sleep;
 
 /// Three nodes at format level 2, as the release of commit 26b70b8 left them. The topic `held` has the messages `m1` to `m6`, the first
@@ -23,7 +25,7 @@ const LONG_MESSAGES: usize = 300;
 
 /// Publishes with a stamp until a node confirms it, and returns the message's number.
 async fn publish_once(address: &str, topic: &str, text: &str) -> u64 {
-    eventually("a message is published", async || {
+    until_some("a message is published", async || {
         let line = format!("POST /v1/pubsub/topics/{topic}?stamp={text}");
         let published = Api::new(address).try_send(&line, text).await.filter(Reply::is_success)?.json();
         Some(published["number"].as_u64().expect("the topic is persistent"))
@@ -54,7 +56,7 @@ async fn expect_lines(peer: &mut Connection, subscription: &str, lines: &[&str])
 /// Finishes the upgrade, kills the migrating node in the middle of its work, and waits until all topics are in the log.
 async fn upgrade_with_a_crash(nodes: &mut Messaging, space: &Client) {
     let mut steps = space.watch(WatchTarget::prefix("streams/{busy}/")).await.expect("a watch");
-    let claim = eventually("a node maintains topics", async || space.get("tasks/trim").await.ok()?).await;
+    let claim = until_some("a node maintains topics", async || space.get("tasks/trim").await.ok()?).await;
     let victim =
         (1..=3).find(|id| claim.bytes.starts_with(format!("n{id}").as_bytes())).expect("a node's name");
     nodes.cluster.flotilla(0, "upgrade finish").await;
@@ -72,7 +74,7 @@ async fn upgrade_with_a_crash(nodes: &mut Messaging, space: &Client) {
     nodes.cluster.node(victim).start_and_wait().await;
     for topic in ["busy", "long", "held", "trimmed", "emptied"] {
         let path = format!("/v1/topics/{topic}");
-        eventually("the topic is in the log", async || {
+        until_some("the topic is in the log", async || {
             nodes.cluster.nodes()[0].get_json(&path).await?.get("partitions").cloned()
         })
         .await;
@@ -85,7 +87,7 @@ async fn restore_a_migrated_stream(nodes: &Messaging, space: &Client, keys: &[Re
     let cli = Cli::new(node.http());
     let head = keys.iter().find(|record| record.key.ends_with(b"log:{held}")).expect("the stream's head");
     let is_deleted = async || space.get(&head.key).await.ok()?.is_none().then_some(());
-    eventually("the migrated stream is deleted", is_deleted).await;
+    until_some("the migrated stream is deleted", is_deleted).await;
     api.call("DELETE /v1/topics/held", "").await;
     cli.expect(0, "space add flotilla-restore").await;
     for part in keys.chunks(keys.len().div_ceil(2)) {
@@ -96,7 +98,7 @@ async fn restore_a_migrated_stream(nodes: &Messaging, space: &Client, keys: &[Re
     }
     api.send("PUT /v1/pubsub/settings/new", json!({})).await.expect(503);
     cli.expect(0, "space remove flotilla-restore --yes").await;
-    eventually("the topic is in the log again", async || {
+    until_some("the topic is in the log again", async || {
         node.get_json("/v1/topics/held").await?.get("partitions").cloned()
     })
     .await;

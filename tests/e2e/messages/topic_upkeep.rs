@@ -4,7 +4,9 @@
 use crate::support::kafka::{
     EncodedFields, RawClient, batch, fetch_request, fetch_result, skip_to_partition_error, take_string,
 };
-use crate::support::{ClusterExt, NodeExt, RedisConnection, Reply, WebSocket, chunks_of, one_node, until};
+use crate::support::{
+    ClusterExt, NodeExt, RedisConnection, Reply, WebSocket, chunks_of, one_node, until, until_some,
+};
 use bytes::Buf;
 use client::log::{Record, SPACE};
 use client::{Code, Error, Range};
@@ -12,7 +14,7 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
-use tests::{Cluster, eventually};
+use tests::Cluster;
 use tokio::net::TcpStream;
 
 /// Kafka's error codes.
@@ -41,7 +43,7 @@ impl Broker {
 
     /// A Kafka client that has created `topic`, or found it.
     async fn kafka(&self, topic: &str) -> RawClient {
-        eventually("the broker leads the topic", async || {
+        until_some("the broker leads the topic", async || {
             TcpStream::connect(&self.kafka).await.ok()?;
             let mut client = RawClient::connect(&self.kafka).await;
             (client.try_metadata(&[topic]).await?.leaders == [1]).then_some(client)
@@ -104,7 +106,7 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     node.kill().await;
     node.set("memory_bytes_max=4194304");
     node.start();
-    eventually("the node refuses new data", async || {
+    until_some("the node refuses new data", async || {
         (broker.cluster.api(1).try_send("PUT /v1/kv/new", "data").await?.status == 507).then_some(())
     })
     .await;
@@ -205,14 +207,14 @@ async fn consumers_report_a_lost_chunk() {
     broker.call("PUT /v1/mapreduce/jobs/copy", &job.to_string()).await;
     let mut worker = broker.cluster.cli().in_folder(broker.cluster.directory()).command("worker");
     let _worker = worker.stderr(Stdio::null()).spawn().expect("a worker");
-    let failed = eventually("the job has failed", async || {
+    let failed = until_some("the job has failed", async || {
         Some(broker.call("GET /v1/mapreduce/jobs/copy", "").await.json())
             .filter(|job| job["state"] == "failed")
     });
     assert!(failed.await["why"].to_string().contains("offsets 1 to 1"));
 
     broker.cluster.api(1).call("PUT /v1/pubsub/settings/orders", json!({"bytes_max": 1})).await;
-    eventually("pub/sub's retention has passed the lost chunk", async || {
+    until_some("pub/sub's retention has passed the lost chunk", async || {
         (client.describe_topic("orders").await.ok()?.partitions[0].start_offset == 3).then_some(())
     })
     .await;
@@ -259,7 +261,7 @@ async fn kafka_alone_maintains_its_topics() {
     for _ in 0..3 {
         assert_eq!(kafka.produce("orders", &batch(&[0; 100_000], 1, 1)).await.0, 0);
     }
-    eventually("the records have left the keys", async || {
+    until_some("the records have left the keys", async || {
         let keys = log.scan(Range::prefix("data/")).collect(usize::MAX).await.ok()?;
         keys.iter().all(|key| key.value.len() < 1_000).then_some(())
     })

@@ -1,7 +1,7 @@
 //! `docs/backup.md` on a cluster with TLS and tokens.
 
-use crate::support::{RunExt, Shell, one_node};
-use tests::{Cluster, eventually};
+use crate::support::{RunExt, Shell, one_node, until_some};
+use tests::Cluster;
 
 const PAGE: &str = include_str!("../../../docs/backup.md");
 
@@ -38,7 +38,7 @@ async fn the_backup_page_is_true_with_tls_and_tokens() {
         node.set(&format!("{setting}={}", directory.join(file).display()));
     }
     node.start();
-    eventually("the first token is known", async || as_admin("flotilla token list").await.ok()).await;
+    until_some("the first token is known", async || as_admin("flotilla token list").await.ok()).await;
 
     let mut worker = None;
     for block in blocks() {

@@ -1,7 +1,7 @@
 //! Observability: metrics with their dashboards and alerts, the health commands, the slow request log, and service manager
 //! notifications.
 
-use crate::support::{Api, ClusterExt, Connection, NodeExt, one_node, start_with_service, until};
+use crate::support::{Api, ClusterExt, Connection, NodeExt, one_node, start_with_service, until, until_some};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixDatagram;
@@ -91,7 +91,7 @@ async fn status_doctor_and_console_agree() {
         if let Some(node) = killed {
             cluster.node(node).kill().await;
         }
-        eventually(&format!("all three agree on \"{console_says}\""), || async move {
+        until_some(&format!("all three agree on \"{console_says}\""), || async move {
             let status = run(["status", "--nodes", first]).await;
             let doctor = run(["doctor", "--nodes", first]).await;
             let page =
@@ -231,7 +231,7 @@ async fn slow_requests_are_named() {
     tokio::time::sleep(Duration::from_millis(60)).await;
     wire.write(b"b").await;
     assert_eq!(wire.status().await, 201);
-    let line = eventually("the log names it", async || {
+    let line = until_some("the log names it", async || {
         node.log()
             .lines()
             .find(|line| line.contains("request was slow") && line.contains(ID))

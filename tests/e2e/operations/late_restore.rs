@@ -1,9 +1,9 @@
 //! A backup that is a year old: everything keeps the time that it had left.
 
-use crate::support::{ClusterExt, NodeExt, Payload, RedisConnection, Reply, one_node, until};
+use crate::support::{ClusterExt, NodeExt, Payload, RedisConnection, Reply, one_node, until, until_some};
 use client::Range;
 use serde_json::{Value, json};
-use tests::{Cluster, eventually};
+use tests::Cluster;
 
 const DAY_MS: i64 = 86_400_000;
 const AGE_MS: i64 = 365 * DAY_MS;
@@ -36,7 +36,7 @@ impl Site {
     }
 
     async fn json(&self, path: &str) -> Value {
-        eventually(path, || self.cluster.nodes()[0].get_json(path)).await
+        until_some(path, || self.cluster.nodes()[0].get_json(path)).await
     }
 
     async fn redis(&self, command: &str) -> String {
@@ -53,7 +53,7 @@ impl Site {
         self.send("POST /v1/logs?program=shop", format!("{name}\n")).await;
         self.send("POST /v1/metrics/import", format!("{name} 1\n")).await;
         let client = self.cluster.client().await;
-        eventually("both are sealed", async || {
+        until_some("both are sealed", async || {
             let keys =
                 client.space("flotilla-telemetry").scan(Range::default()).collect(usize::MAX).await.ok()?;
             let count =
@@ -103,7 +103,7 @@ impl Site {
             self.produce(round, 1).await;
             for topic in [round.to_owned(), format!("{round}-news")] {
                 let is_empty = async || (self.record_count(&topic).await? == 0).then_some(());
-                eventually("retention has run", is_empty).await;
+                until_some("retention has run", is_empty).await;
             }
         }
         for topic in ["orders", "orders-news"] {
@@ -162,7 +162,7 @@ async fn a_year_in_a_backup_ages_nothing() {
         existing.cluster.start_all().await;
         let is_expired =
             async || (existing.has_recorded("stale", stale_ms).await == [false; 2]).then_some(());
-        tokio::join!(existing.assert_restored(&upload), eventually("what was due has expired", is_expired));
+        tokio::join!(existing.assert_restored(&upload), until_some("what was due has expired", is_expired));
         assert_eq!(existing.has_recorded("fresh", fresh_ms).await, [true; 2]);
     };
     tokio::join!(into_new, into_existing);

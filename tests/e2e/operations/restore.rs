@@ -312,8 +312,7 @@ async fn the_last_answer_may_be_lost() {
     let backup = old.path("backup");
     old.flotilla(0, &["backup", &backup]).await;
     let node = losing_removals(new.seeds().remove(0)).await;
-    let restored = run(["restore", &backup, "--nodes", &node]).await;
-    assert_eq!(restored.code(), Some(0), "{}", restored.stderr);
+    let restored = Cli::new(&node).expect(0, &["restore", &backup]).await;
     assert!(restored.stdout.starts_with(b"1 keys as of "));
     let ending = Arc::new(Barrier::new(2));
     let node = waiting(&new.seeds()[0], "DELETE /v1/spaces/", &ending).await;
@@ -354,9 +353,8 @@ async fn backups_are_not_mixed() {
             ending.wait().await;
             (early.await.expect("it ends"), late)
         };
-        assert_eq!(early.code(), Some(0), "{}", early.stderr);
-        assert_eq!(late.code(), Some(1), "{}", late.stderr);
-        assert!(late.stderr.contains(reason), "{}", late.stderr);
+        early.expect(0, &[]);
+        late.expect(1, &[reason]);
         let client = new.client().await;
         assert!(client.get(&first).await.expect("read").is_some());
         assert!(client.get(&second).await.expect("read").is_none());

@@ -1,10 +1,10 @@
 //! Rolling upgrades and rollbacks.
 
-use crate::support::{ClusterExt, NodeExt, RunExt};
+use crate::support::{ClusterExt, NodeExt, RunExt, until_some};
 use reqwest::header::{ETAG, IF_MATCH};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use tests::{Cluster, Dice, Program, Shape, eventually, http, run};
+use tests::{Cluster, Dice, Program, Shape, http, run};
 
 /// Three nodes' data directories as the first released build left them.
 const NODES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/v1/nodes.tar.gz");
@@ -33,7 +33,7 @@ async fn what_is_new_waits_for_the_end_of_an_upgrade() {
     assert!(services["parts"].as_array().expect("parts").iter().all(|part| part["state"] != "running"));
     let output = cluster.flotilla(0, "upgrade finish").await.all_text();
     assert!(output.starts_with("the upgrade is finished"), "{output}");
-    eventually("every node has heard of it, and services begin", async || {
+    until_some("every node has heard of it, and services begin", async || {
         let services = cluster.nodes()[1].get_json("/v1/services").await?;
         services["parts"].as_array()?.iter().any(|part| part["state"] == "running").then_some(())
     })
@@ -77,7 +77,7 @@ impl Writer {
         for (key, (value, _)) in &self.known {
             for node in cluster.nodes() {
                 let url = format!("http://{}/v1/kv/{key}?consistency=stale", node.http());
-                eventually(&format!("n{} holds what was written to {key}", node.id()), async || {
+                until_some(&format!("n{} holds what was written to {key}", node.id()), async || {
                     (http().get(&url).send().await.ok()?.text().await.ok()? == *value).then_some(())
                 })
                 .await;

@@ -1,6 +1,6 @@
 //! TLS: enabling it on a running cluster, and connecting to such a cluster.
 
-use crate::support::{Cli, ClusterExt, Connection, Load, NodeExt, TcpServer, one_node, until};
+use crate::support::{Cli, ClusterExt, Connection, Load, NodeExt, RunExt, TcpServer, one_node, until};
 use client::{Client, Config, Credentials, Error};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,7 @@ async fn certify(folder: &Path) {
 
 /// The same for nodes by those names.
 async fn certify_as(folder: &Path, names: &str) {
-    let made = run(["cert", &folder.display().to_string(), &format!("node={names}")]).await;
-    assert_eq!(made.code(), Some(0), "{}", made.stderr);
+    run(["cert", &folder.display().to_string(), &format!("node={names}")]).await.expect(0, &[]);
 }
 
 /// Writes a configuration file with the TLS mode `mode`.
@@ -132,10 +131,9 @@ async fn programs_behind_the_balancer_do_not_notice() {
     let folder = tempfile::tempdir().expect("a directory");
     certify(folder.path()).await;
     let file = Some(configure(folder.path(), "accept"));
-    let ports = Ports::take(2);
-    let listen = format!("services.balancer.listen=http={},tcp1={}", ports.address(0), ports.address(1));
-    let settings = vec!["services.balancer.enabled=true".to_owned(), listen];
-    let cluster = Cluster::start(Shape { file, settings, ..one_node() }).await;
+    let (ports, mut cluster) = (Ports::take(2), Cluster::prepare(&Shape { file, ..one_node() }));
+    cluster.node(1).enable_at("balancer", &format!("http={},tcp1={}", ports.address(0), ports.address(1)));
+    cluster.start_all().await;
     let (web, mail) = (program(b"").await, program(b"220 hello\r\n").await);
     let config = json!({
         "routes": [{"pool": "web"}],

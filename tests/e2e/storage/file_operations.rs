@@ -1,6 +1,8 @@
 //! Files as an operator meets them: damaged disks, nodes that come and go, a full disk, backups.
 
-use crate::support::{ClusterExt, MIB, ShapeExt, assert_file, chunks_of, content, put_file, until};
+use crate::support::{
+    ClusterExt, MIB, ShapeExt, assert_file, chunks_of, content, put_file, until, until_some,
+};
 use client::Client;
 use client::log::{Record, Topic};
 use serde_json::Value;
@@ -17,7 +19,7 @@ async fn start(nodes: u16, setting: &str) -> Cluster {
 /// Waits until each of `nodes` reports `count` chunks and has as many on its disk.
 async fn await_chunks(cluster: &Cluster, nodes: &[u64], count: usize) {
     for node in cluster.nodes().iter().filter(|node| nodes.contains(&node.id())) {
-        eventually(&format!("n{} has {count} chunks", node.id()), async || {
+        until_some(&format!("n{} has {count} chunks", node.id()), async || {
             let status = node.get_json("/v1/services/chunks/local").await?;
             (status["chunks"] == count && chunks_of(cluster, node.id()).len() == count).then_some(())
         })

@@ -59,7 +59,7 @@ impl Api {
 
     pub async fn send_with(&self, line: &str, headers: &[(&str, &str)], body: impl Payload) -> Reply {
         let add = |request: RequestBuilder, (name, value): &(&str, &str)| request.header(*name, *value);
-        Reply::fetch(body.attach(headers.iter().fold(self.request(line), add))).await
+        Reply::fetch(body.attach(headers.iter().fold(self.request(line).timeout(TEST_TIMEOUT), add))).await
     }
 
     pub async fn get(&self, path: &str) -> Reply {

@@ -51,7 +51,7 @@ impl Shell {
 
     /// The output of a script that must succeed, in every command of every pipeline.
     pub async fn text(&self, script: &str) -> String {
-        let run = self.run(&format!("set -o pipefail; export LC_ALL=C; {script}")).await;
+        let run = self.run(&format!("set -o pipefail; {script}")).await;
         assert!(run.status.success(), "{script}: {}", run.stderr);
         String::from_utf8_lossy(&run.stdout).into_owned()
     }

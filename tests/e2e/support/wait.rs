@@ -1,26 +1,32 @@
 //! Waiting, for a condition or for work that must not hang.
 
+use futures_util::FutureExt;
 use std::time::Duration;
 use tests::{TEST_TIMEOUT, eventually};
 use tokio::time::{Instant, sleep, timeout};
 
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
-/// Polls until `condition` holds. A poll may cost a process, so polls get rarer the longer the wait lasts; use
-/// [`eventually`] to catch a state that passes.
-pub async fn until<F: Future<Output = bool>>(what: &str, mut condition: impl FnMut() -> F) {
+/// Polls `look` until it returns a value. A poll costs a request or a process, so polls get rarer the longer the wait
+/// lasts; use [`eventually`] to catch a state that passes.
+pub async fn until_some<T, F: Future<Output = Option<T>>>(what: &str, mut look: impl FnMut() -> F) -> T {
     let start = Instant::now();
     eventually(what, || {
-        let poll = condition();
+        let poll = look();
         async move {
-            if poll.await {
-                return Some(());
+            let found = poll.await;
+            if found.is_none() {
+                sleep(BACKOFF_MAX.min(start.elapsed() / 4)).await;
             }
-            sleep(BACKOFF_MAX.min(start.elapsed() / 4)).await;
-            None
+            found
         }
     })
-    .await;
+    .await
+}
+
+/// [`until_some`] for a condition.
+pub async fn until<F: Future<Output = bool>>(what: &str, mut condition: impl FnMut() -> F) {
+    until_some(what, || condition().map(|holds| holds.then_some(()))).await;
 }
 
 /// The result of `work`, which must end within [`TEST_TIMEOUT`].

@@ -1,10 +1,10 @@
 //! Alert rules and `flotilla metrics` on three nodes that require tokens, with a webhook receiver of the test's own.
 
-use crate::support::{Reply, RunExt, SecuredCluster, TcpServer, until};
+use crate::support::{Reply, RunExt, SecuredCluster, TcpServer, until, until_some};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use tests::{Shape, eventually};
+use tests::Shape;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
@@ -38,7 +38,7 @@ async fn alerts_survive_their_evaluator() {
     readers_see_no_secret(&cluster).await;
 
     // With one group, its leader evaluates the rules.
-    let killed = eventually("the group has a leader", async || {
+    let killed = until_some("the group has a leader", async || {
         cluster.nodes.admin_json(1, "GET /v1/cluster", "").await["groups"][0]["leader"].as_u64()
     })
     .await;
@@ -109,7 +109,7 @@ async fn readers_see_no_secret(cluster: &AlertCluster) {
 }
 
 async fn the_webhook_catches_up(cluster: &AlertCluster) {
-    let accepted = eventually("the webhook has both notifications", async || {
+    let accepted = until_some("the webhook has both notifications", async || {
         let mut accepted = cluster.receiver.accepted.lock().expect("a lock").clone();
         accepted.dedup();
         (accepted.len() >= 2).then_some(accepted)
@@ -126,7 +126,7 @@ async fn a_silent_series_fires_until_it_returns(cluster: &AlertCluster) {
     cluster.command("alert add silent beat --absent-for 2s --interval 1s --topic beats", 0).await;
     let expected = ["firing ", "resolved ", "firing a", "resolved a"];
     for (index, event) in expected.into_iter().enumerate() {
-        let events = eventually(event, async || {
+        let events = until_some(event, async || {
             if event.starts_with("resolved") {
                 cluster.import("beat{host=\"a\"} 1").await;
             }
@@ -227,7 +227,7 @@ impl AlertCluster {
     }
 
     async fn until_topic_has(&self, topic: &str, expected: &[&str]) {
-        let events = eventually(&format!("{topic} has {expected:?}"), async || {
+        let events = until_some(&format!("{topic} has {expected:?}"), async || {
             Some(self.events(topic).await).filter(|events| events.len() >= expected.len())
         })
         .await;
@@ -235,7 +235,7 @@ impl AlertCluster {
     }
 
     async fn until_problem(&self, rule: &str, text: &str) {
-        eventually(&format!("{rule} has the problem {text}"), async || {
+        until_some(&format!("{rule} has the problem {text}"), async || {
             let is_it =
                 |problem: &Value| problem["rule"] == rule && problem["error"].to_string().contains(text);
             self.get("/alerts").await["problems"].as_array()?.iter().any(is_it).then_some(())

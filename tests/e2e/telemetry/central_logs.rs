@@ -1,9 +1,9 @@
 //! Central logs through HTTP, Loki's push API, the console and `flotilla logs`, on three nodes that require tokens.
 
-use crate::support::{ChildExt, NodeExt, Payload as _, Reply, SecuredCluster, ShapeExt, until};
+use crate::support::{ChildExt, NodeExt, Payload as _, Reply, SecuredCluster, ShapeExt, until, until_some};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tests::{Shape, eventually};
+use tests::Shape;
 
 /// Lines that one node has acknowledged are found through every interface of the others, once and as text.
 #[tokio::test(flavor = "multi_thread")]
@@ -120,7 +120,7 @@ async fn a_flood_spares_other_senders(nodes: &SecuredCluster) {
 }
 
 async fn nodes_store_their_own_log(nodes: &SecuredCluster) {
-    eventually("every node's own lines are stored", async || {
+    until_some("every node's own lines are stored", async || {
         let page = nodes.admin_json(1, "GET /v1/logs?program=flotilla", "").await;
         let lines = page["lines"].as_array()?;
         let unique =

@@ -1,13 +1,13 @@
 //! Every way into the metrics store, on one cluster that requires tokens: Graphite, StatsD, remote write, import, scraping and
 //! the nodes' own metrics.
 
-use crate::support::{ClusterExt, Connection, Reply, SecuredCluster, ShapeExt, TcpServer, until};
+use crate::support::{ClusterExt, Connection, Reply, SecuredCluster, ShapeExt, TcpServer, until, until_some};
 use reqwest::Url;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
-use tests::{Ports, Shape, eventually};
+use tests::{Ports, Shape};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::sleep;
@@ -96,7 +96,7 @@ async fn bad_sources_affect_no_other(cluster: &mut IngestionCluster) {
     let urls = [format!("http://{}", cluster.start_source().await.address)];
     cluster.put_target("good", json!({"urls": urls, "labels": {"dc": "x"}, "bearer_token": "s3cret"})).await;
     for (path, error) in BAD_SOURCES {
-        eventually(&format!("{path} is down with {error}"), async || {
+        until_some(&format!("{path} is down with {error}"), async || {
             let endpoint = cluster.endpoints(2).await.into_iter().find(|(url, _)| url.ends_with(path))?.1;
             (endpoint["health"] == "down" && endpoint["last_error"].as_str()?.contains(error)).then_some(())
         })
@@ -193,7 +193,7 @@ impl IngestionCluster {
     }
 
     async fn value(&self, query: &str) -> Option<f64> {
-        eventually(query, async || self.try_value(query).await).await
+        until_some(query, async || self.try_value(query).await).await
     }
 
     async fn await_value(&self, query: &str, expected: Option<f64>) {
@@ -207,7 +207,7 @@ impl IngestionCluster {
     }
 
     async fn await_drops(&self, sender: &str, expected: Value) {
-        eventually(&format!("{sender} has the drops {expected}"), async || {
+        until_some(&format!("{sender} has the drops {expected}"), async || {
             let listed = self.get_json(1, "/v1/metrics/senders").await?;
             let report = listed["senders"].as_array()?.iter().find(|report| report["sender"] == sender)?;
             expected

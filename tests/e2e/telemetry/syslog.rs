@@ -1,8 +1,8 @@
 //! The syslog listener and `flotilla send-logs` on real nodes. `tests/clients/log_senders.py` runs the stock senders.
 
-use crate::support::{ChildExt, Cli, ClusterExt, Connection, NodeExt, start_with_service};
+use crate::support::{ChildExt, Cli, ClusterExt, Connection, NodeExt, start_with_service, until_some};
 use std::process::Stdio;
-use tests::{Shape, eventually};
+use tests::Shape;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
@@ -18,7 +18,7 @@ async fn lines_of(node: &str, program: &str) -> Vec<String> {
 }
 
 async fn wait_for_lines(node: &str, program: &str, count: usize) -> Vec<String> {
-    eventually(program, async || Some(lines_of(node, program).await).filter(|lines| lines.len() >= count))
+    until_some(program, async || Some(lines_of(node, program).await).filter(|lines| lines.len() >= count))
         .await
 }
 

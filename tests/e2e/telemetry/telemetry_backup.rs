@@ -1,10 +1,10 @@
 //! Logs and metrics in backups.
 
-use crate::support::{Api, ClusterExt, one_node};
+use crate::support::{Api, ClusterExt, one_node, until_some};
 use client::Range;
 use futures_util::{StreamExt, stream};
 use serde_json::Value;
-use tests::{Cluster, Shape, eventually};
+use tests::{Cluster, Shape};
 
 /// A seal takes 900 entries, so some of these appends are in a segment and some in the journal.
 const APPENDS: usize = 1_000;
@@ -41,11 +41,11 @@ async fn assert_orders(cluster: &Cluster, count: usize) {
 }
 
 async fn await_own_records(cluster: &Cluster) {
-    eventually("the cluster has its own metrics", async || {
+    until_some("the cluster has its own metrics", async || {
         query(cluster, r#"count({job="flotilla"})"#).await
     })
     .await;
-    eventually("the cluster has its own log", async || lines_of(cluster, "flotilla").await.pop()).await;
+    until_some("the cluster has its own log", async || lines_of(cluster, "flotilla").await.pop()).await;
 }
 
 /// A cluster that has recorded only itself counts as empty, and gets sealed and unsealed data. No restore repeats a line.
@@ -54,7 +54,7 @@ async fn logs_and_metrics_are_merged_into_a_new_cluster_once() {
     let (source, target) = tokio::join!(start(), start());
     let (from, to) = (source.api(1), target.api(1));
     stream::iter(0..APPENDS).for_each(|number| append(&from, number)).await;
-    eventually("both stores have a segment", async || {
+    until_some("both stores have a segment", async || {
         let status = source.nodes()[0].get_json("/v1/services/chunks/local").await?;
         (status["chunks"].as_u64()? >= 2).then_some(())
     })

@@ -1,13 +1,12 @@
 //! The same jobs on topics of the partitioned log.
 
 use super::Fixture;
-use crate::support::{Scratch, SecuredCluster, one_node, until};
+use crate::support::{Scratch, SecuredCluster, one_node, until, until_some};
 use client::Client;
 use client::log::{Record, SPACE, Topic};
 use serde_json::{Value, json};
 use std::ops::Range;
 use std::time::Duration;
-use tests::eventually;
 
 /// The admin's client for topics.
 pub(super) struct TopicJobs(Client);
@@ -68,7 +67,7 @@ impl TopicJobs {
         self.produce_words(&self.create("replaced", 1).await, 0..5).await;
         fixture.call("PATCH /v1/topics/expiring", r#"{"config": {"retention.ms": "1"}}"#).await;
         self.produce_words(&expiring, 0..1).await;
-        eventually("retention has removed the input", async || {
+        until_some("retention has removed the input", async || {
             (self.0.describe_topic("expiring").await.ok()?.partitions[0].start_offset >= 5).then_some(())
         })
         .await;
@@ -77,7 +76,7 @@ impl TopicJobs {
     /// A job reads the offsets of its submission, reports what is gone, and appends its output once.
     pub(super) async fn check_map_reduce(&self, fixture: &Fixture) {
         let ended = async |name: &str| {
-            eventually("the job has ended", async || {
+            until_some("the job has ended", async || {
                 let status = fixture.call(&format!("GET /v1/mapreduce/jobs/{name}"), "").await;
                 serde_json::from_str::<Value>(&status).ok().filter(|status| status["state"] != "running")
             })
@@ -118,7 +117,7 @@ impl TopicJobs {
 
     /// Each of the first `count` sales has one result, under its key.
     pub(super) async fn await_totals(&self, count: u64) {
-        let written = eventually("all results are in the topic", async || {
+        let written = until_some("all results are in the topic", async || {
             self.read_all("totals").await.filter(|all| all.len() as u64 >= count)
         });
         let result =
@@ -141,7 +140,7 @@ impl TopicJobs {
             Some(vec![format!("all {}", json!({"n": count, "revision": 1}))])
         );
         fixture.call("DELETE /v1/topics/sales", "").await;
-        let failed = eventually("the stream has failed", async || {
+        let failed = until_some("the stream has failed", async || {
             let status: Value =
                 serde_json::from_str(&fixture.call("GET /v1/stream/jobs/logged", "").await).ok()?;
             (status["state"] == "failed").then_some(status)

@@ -2,11 +2,11 @@
 
 use super::ask;
 use crate::jobs::site::Site;
-use crate::support::{ClusterExt, RunExt, one_node, until};
+use crate::support::{ClusterExt, RunExt, one_node, until, until_some};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
-use tests::{Cluster, Run, eventually, http};
+use tests::{Cluster, Run};
 use tokio::process::Child;
 
 /// A node, and a directory in which commands are typed.
@@ -209,9 +209,9 @@ async fn statuses_are_honest() {
     let _worker = user.start_worker();
     user.run_once("stuck", "--time-limit 200ms -- sleep 100", "timed out").await;
     let pid: u32 =
-        eventually("the program starts", || async { user.site.folder.read("pid").trim().parse().ok() }).await;
+        until_some("the program starts", || async { user.site.folder.read("pid").trim().parse().ok() }).await;
     user.check("remove slow", 0, &["was running on", "is cancelled"]).await;
-    eventually("the program ends", || async {
+    until_some("the program ends", || async {
         (!std::fs::exists(format!("/proc/{pid}")).ok()?).then_some(())
     })
     .await;
@@ -222,17 +222,17 @@ async fn statuses_are_honest() {
 async fn concurrent_changes_keep_chains_whole() {
     let cluster = Cluster::start(one_node()).await;
     let schedule = |when: Value| json!({"when": when, "do": {"message": {"topic": "t"}}});
-    let url = |name: &str| format!("http://{}/v1/schedule/{name}", cluster.seeds()[0]);
-    let follow =
-        |name: &str, after: &str| http().put(url(name)).body(schedule(json!({"after": after})).to_string());
+    let api = cluster.api(1).below("/v1/schedule/");
+    let follow = |name: &str, after: &str| (format!("PUT {name}"), schedule(json!({"after": after})));
+    let send = async |(line, body): (String, Value)| api.send(&line, body).await.status;
     for round in 0..6 {
         let [a, b] = ["a", "b"].map(|name| format!("{name}{round}"));
         for name in [&a, &b] {
             ask(&cluster, "PUT", name, schedule(json!({"cron": "@yearly"}))).await;
         }
-        let rival = if round % 2 == 0 { follow(&b, &a) } else { http().delete(url(&b)) };
-        let (first, second) = tokio::join!(follow(&a, &b).send(), rival.send());
-        let mut statuses = [first, second].map(|answer| answer.expect("answered").status().as_u16());
+        let rival = if round % 2 == 0 { follow(&b, &a) } else { (format!("DELETE {b}"), Value::Null) };
+        let (first, second) = tokio::join!(send(follow(&a, &b)), send(rival));
+        let mut statuses = [first, second];
         statuses.sort_unstable();
         assert_eq!(statuses, [204, 400], "round {round}");
     }

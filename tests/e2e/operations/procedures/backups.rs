@@ -4,12 +4,12 @@ use super::installation::{Credentials, Installation};
 use super::kinds::{self, USER_SPACE};
 use super::ledger::Ledger;
 use super::nodes;
-use crate::support::{one_node, until};
+use crate::support::{one_node, until, until_some};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use tempfile::TempDir;
-use tests::{Shape, eventually};
+use tests::Shape;
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -103,7 +103,7 @@ async fn restore_with_credentials(target: &mut Installation, backup: &Backup) {
 
 /// Waits until the time of day is right, and retention has then removed a record that was due.
 async fn await_retention(target: &Installation) {
-    eventually("the cluster knows the time of day", async || {
+    until_some("the cluster knows the time of day", async || {
         let time = target.get_json("/v1/services/time").await;
         let now_ms = time["latest_ms"].as_i64()? + time["wall_offset_ms"].as_i64()?;
         ((now_ms - target.now_ms()).abs() < DAY_MS).then_some(())

@@ -3,8 +3,9 @@
 use super::installation::{Installation, send_until};
 use super::ledger::Ledger;
 use super::nodes;
+use crate::support::until_some;
 use std::fs;
-use tests::{SmallDisks, eventually};
+use tests::SmallDisks;
 
 /// The limit of the nodes that run out of memory.
 pub const MEMORY_BYTES: usize = 256 << 20;
@@ -48,7 +49,7 @@ pub async fn run_out_of_memory(installation: &mut Installation, ledger: &mut Led
 
 /// Waits until every node refuses new data, for a reason that contains `why`.
 async fn await_refusal(installation: &Installation, why: &str) {
-    eventually(&format!("every node says that few {why}"), async || {
+    until_some(&format!("every node says that few {why}"), async || {
         for _ in installation.node_ids() {
             installation.get_json("/v1/status").await["refuses_data"]
                 .to_string()

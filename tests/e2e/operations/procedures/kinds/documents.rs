@@ -2,9 +2,9 @@
 
 use super::kind::{Items, Kind};
 use crate::operations::procedures::installation::{Installation, send_until};
+use crate::support::until_some;
 use futures_util::future::LocalBoxFuture;
 use serde_json::{Value, json};
-use tests::eventually;
 
 pub const SCHEDULES: Documents = Documents {
     names: &["schedules"],
@@ -94,7 +94,7 @@ impl Kind for Documents {
         Box::pin(async move {
             let (name, mark) = (self.name(round), (self.mark)(round));
             // Not all of these requests are safe to repeat, so the document decides.
-            eventually(&format!("{} has stored {name}", self.write), async || {
+            until_some(&format!("{} has stored {name}", self.write), async || {
                 let request =
                     to.request(&self.write.replace("NAME", &name)).header("content-type", "application/json");
                 request.body((self.body)(&name, &mark).to_string()).send().await.ok()?;

@@ -2,9 +2,8 @@
 
 use super::kind::{Items, Kind, content};
 use crate::operations::procedures::installation::Installation;
-use crate::support::RedisConnection;
+use crate::support::{RedisConnection, until_some};
 use futures_util::future::LocalBoxFuture;
-use tests::eventually;
 
 const TTL_SECONDS: u64 = 20 * 86_400;
 
@@ -46,7 +45,7 @@ impl Kind for Databases {
 
 /// The reply to a command, which is repeated after an error.
 async fn call(at: &Installation, command: &str) -> String {
-    eventually(&format!("Redis answers {command}"), async || {
+    until_some(&format!("Redis answers {command}"), async || {
         let mut redis = RedisConnection::open(at.next_address_of("redis")).await;
         redis.send(&format!("AUTH {}\r\n{command}", at.credentials.token)).await;
         redis.try_reply().await.filter(|reply| reply == "+OK")?;
