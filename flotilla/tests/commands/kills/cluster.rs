@@ -78,7 +78,9 @@ pub(crate) async fn start(gates: &Path) -> Cluster {
     let directory = gates.to_str().expect("the system's temporary directory is text");
     let program =
         Program { environment: vec![(gates::VARIABLE.to_owned(), directory.to_owned())], ..flotilla() };
-    Cluster::start(Shape { groups: 3, program, ..Shape::default() }.with_fast_elections()).await
+    let shape = Shape { groups: 3, program, ..Shape::default() };
+    // Fast elections shorten a long run, but their heartbeats cost CPU all the time.
+    Cluster::start(rounds(shape.clone().with_fast_elections(), shape)).await
 }
 
 impl MovingShard {
