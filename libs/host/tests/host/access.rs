@@ -1,7 +1,7 @@
 //! A service rejects callers without a token that covers it.
 
 use crate::network::Network;
-use crate::rig::{Node, eventually};
+use crate::rig::{Node, connect_and_send, listening, read_to_end};
 use access::{Authenticator, Grant, Role, SECRET_BYTES, StoredSecret, Token, TokenMode, TokenRecord};
 use axum::Router;
 use axum::body::{Body, to_bytes};
@@ -15,6 +15,7 @@ use service_host::{
 };
 use std::convert::Infallible;
 use std::sync::Arc;
+use test_support::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tower_service::Service;
@@ -55,8 +56,7 @@ async fn echo(_host: Host, mut connection: Connection) -> Result<(), Failure> {
 }
 
 async fn node(make_listener: fn() -> Listener, access: NodeAccessConfig) -> Node {
-    let mut settings = Settings::listening("127.0.0.1:0");
-    settings.is_enabled = true;
+    let settings = listening("127.0.0.1:0", |_| {});
     let routes = || {
         Routes::new()
             .get("/", Right::Read, "read")
@@ -70,25 +70,17 @@ async fn node(make_listener: fn() -> Listener, access: NodeAccessConfig) -> Node
     node
 }
 
-async fn address(node: &Node) -> String {
-    eventually("the door is open", || Some(node.part("door")).filter(|part| part.state == "running")?.listen)
-        .await
-}
-
 async fn send_and_read(address: &str, text: &str) -> String {
-    let mut stream = TcpStream::connect(address).await.expect("the door takes connections");
-    stream.write_all(text.as_bytes()).await.expect("done");
+    let mut stream = connect_and_send(address, text.as_bytes()).await;
     stream.shutdown().await.expect("done");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.expect("a gentle end");
-    answer
+    read_to_end(stream).await
 }
 
 /// At a line-based listener, the first line must carry the token.
 #[tokio::test]
 async fn lines_begin_with_a_token() {
     let node = node(|| Listener::tcp("door", Right::Write, echo), access(&[])).await;
-    let address = address(&node).await;
+    let address = node.address("door").await;
     let input_for = |name| format!("auth {}\nhello\n", token(name).reveal());
     assert_eq!(send_and_read(&address, &input_for("good")).await, "<hello>");
     for (text, code) in [
@@ -108,8 +100,7 @@ async fn lines_begin_with_a_token() {
 #[tokio::test]
 async fn long_auth_lines_are_rejected_early() {
     let node = node(|| Listener::tcp("door", Right::Write, echo), access(&[])).await;
-    let mut stream = TcpStream::connect(address(&node).await).await.expect("the door takes connections");
-    stream.write_all(&[b'a'; 2_000]).await.expect("done");
+    let mut stream = connect_and_send(&node.address("door").await, &[b'a'; 2_000]).await;
     let mut answer = [0; 14];
     stream.read_exact(&mut answer).await.expect("an answer");
     assert_eq!(&answer, b"unauthorized: ");
@@ -120,8 +111,8 @@ async fn long_auth_lines_are_rejected_early() {
 async fn a_revoked_token_ends_its_connections() {
     let access = access(&[]);
     let node = node(|| Listener::tcp("door", Right::Write, echo), access.clone()).await;
-    let mut stream = TcpStream::connect(address(&node).await).await.expect("done");
-    stream.write_all(format!("auth {}\none\n", token("good").reveal()).as_bytes()).await.expect("done");
+    let input = format!("auth {}\none\n", token("good").reveal());
+    let mut stream = connect_and_send(&node.address("door").await, input.as_bytes()).await;
     let mut answer = [0; 5];
     stream.read_exact(&mut answer).await.expect("done");
     access.authenticator.learn(records(&["other"]), 0);
@@ -133,11 +124,10 @@ async fn a_revoked_token_ends_its_connections() {
 async fn listeners_without_auth_stay_closed() {
     let make_listener = || Listener::tcp("door", Right::Write, echo).for_the_public();
     let closed = node(make_listener, access(&["chat"])).await;
-    let failure = || closed.part("door").last_failure;
-    let why = eventually("it says why", failure).await;
+    let why = eventually("it says why", async || closed.part("door").last_failure).await;
     assert!(why.contains("access.public"), "{why}");
     let open = node(make_listener, access(&["madeup"])).await;
-    assert_eq!(send_and_read(&address(&open).await, "hello\n").await, "<hello>");
+    assert_eq!(send_and_read(&open.address("door").await, "hello\n").await, "<hello>");
 }
 
 /// An HTTP listener accepts a token in every supported form.
@@ -145,7 +135,7 @@ async fn listeners_without_auth_stay_closed() {
 async fn http_listeners_require_a_token() {
     let make_listener = || Listener::http("door", Right::Write, Router::new().route("/", get("in")));
     let node = node(make_listener, access(&[])).await;
-    let address = address(&node).await;
+    let address = node.address("door").await;
     let (good, other) = (token("good").reveal(), token("other").reveal());
     let ask = async |target: &str, header: &str| {
         let text = format!("GET {target} HTTP/1.1\r\nhost: a\r\nconnection: close\r\n{header}\r\n");
@@ -167,7 +157,7 @@ async fn refused_requests_close_the_connection() {
     let refused = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     let admitted = format!("GET /?token={} HTTP/1.1\r\nhost: a\r\n\r\n", token("good").reveal());
     let responses =
-        send_and_read(&address(&node).await, &format!("{admitted}{admitted}{refused}{admitted}")).await;
+        send_and_read(&node.address("door").await, &format!("{admitted}{admitted}{refused}{admitted}")).await;
     let statuses: Vec<&str> = responses.split("HTTP/1.1 ").skip(1).map(|response| &response[..3]).collect();
     assert_eq!(statuses, ["200", "200", "401"]);
 }
@@ -202,7 +192,7 @@ async fn read_until(stream: &mut TcpStream, end: &str) -> String {
 async fn revocation_ends_http_requests() {
     let access = access(&[]);
     let node = node(streaming_listener, access.clone()).await;
-    let address = address(&node).await;
+    let address = node.address("door").await;
     // Several times: a race between the revocation and the body would be lost half of the time.
     for _ in 0..8 {
         access.authenticator.learn(records(&NAMES), 0);
@@ -220,12 +210,11 @@ async fn revocation_ends_http_requests() {
 /// One token's waiting requests leave connections of an HTTP listener for other tokens.
 #[tokio::test]
 async fn one_token_cannot_fill_a_listener() {
-    let mut settings = Settings { is_enabled: true, ..Settings::listening("127.0.0.1:0") };
-    settings.doors.as_mut().expect("it listens").connections_max = 16;
+    let settings = listening("127.0.0.1:0", |bounds| bounds.connections_max = 16);
     let parts = |_: &Host| Parts::new().listener(streaming_listener());
     let node = Node::with_access(&Network::calm(), 1, settings, access(&[]), parts).await;
     node.services.start().await;
-    let (address, mut requests) = (address(&node).await, Vec::new());
+    let (address, mut requests) = (node.address("door").await, Vec::new());
     for name in ["good"; 15].into_iter().chain(["reader"]) {
         requests.push(begin(&address, "PUT", name).await);
     }
@@ -299,11 +288,10 @@ async fn self_authenticating_listeners_leave_the_decision_to_the_handler() {
         let routes = ListenerRoutes::new("").route("PUT /", count, "Counts bytes");
         Parts::new().listener(Listener::self_authenticating_http("door", Right::Write, routes))
     };
-    let mut settings = Settings { is_enabled: true, ..Settings::listening("127.0.0.1:0") };
-    settings.doors.as_mut().expect("it listens").message_timeout_ms = 2_000;
+    let settings = listening("127.0.0.1:0", |bounds| bounds.message_timeout_ms = 2_000);
     let node = Node::with_access(&Network::calm(), 1, settings, access(&[]), parts).await;
     node.services.start().await;
-    let address = address(&node).await;
+    let address = node.address("door").await;
     let head = |query: &str, length: usize| {
         format!("PUT /{query} HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n")
     };
@@ -313,7 +301,6 @@ async fn self_authenticating_listeners_leave_the_decision_to_the_handler() {
         let responses = send_and_read(&address, &requests).await;
         assert!(responses.contains("[3145728]") && responses.ends_with(why), "{responses}");
     }
-    let mut stream = TcpStream::connect(&address).await.expect("the door takes connections");
-    stream.write_all(head(&good, 1).as_bytes()).await.expect("done");
+    let mut stream = connect_and_send(&address, head(&good, 1).as_bytes()).await;
     assert!(read_until(&mut stream, "]").await.ends_with("[stalled]"));
 }

@@ -1,13 +1,11 @@
 //! The cluster clock of a node whose cluster's replicated time the test moves.
 
 use crate::network::Network;
-use crate::rig::StubService;
-use client::{Client, Config, Http, Request, Response, Transport, TransportError};
+use crate::rig::{StubService, context};
+use client::{Request, Response, Transport, TransportError};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::json;
-use service_host::{
-    Host, HostEnvironment, LogTail, NodeAccessConfig, NodeContext, NodeId, Parts, Service, Services, Settings,
-};
+use service_host::{Host, HostEnvironment, NodeAccessConfig, Parts, Service, Services, Settings};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -90,13 +88,7 @@ impl Transport for FakeCluster {
 async fn start() -> (Arc<FakeCluster>, Host, Services) {
     let cluster =
         Arc::new(FakeCluster { keys: Network::calm(), started: Instant::now(), state: Mutex::default() });
-    let config = Config { seed: Some(1), seeds: vec!["n1:1".into()], ..Config::default() };
-    let http = Http::new(&config).expect("the system has HTTP");
-    let client =
-        Client::builder().config(config).transport(cluster.clone()).connect().await.expect("a calm network");
-    let (node, founder, log) = (NodeId(1), client.clone(), Arc::new(LogTail::new(1)));
-    let (access, tls) = (NodeAccessConfig::default(), Arc::default());
-    let context = NodeContext { node, founder, client, log, playground: None, http, access, tls };
+    let context = context(1, cluster.clone(), NodeAccessConfig::default()).await;
     let host = Arc::new(OnceLock::new());
     let (seen, wall) = (host.clone(), cluster.clone());
     let service: Box<dyn Service> = Box::new(StubService(move |host: &Host| {

@@ -1,9 +1,10 @@
 //! Listeners, on real local sockets.
 
 use crate::network::Network;
-use crate::rig::{Node, eventually};
-use service_host::{Connection, Failure, Host, Listener, ListenerSettings, Parts, Right, Settings};
+use crate::rig::{Node, connect_and_send, listening, read_to_end};
+use service_host::{Connection, Failure, Host, Listener, ListenerSettings, Parts, Right};
 use std::time::Duration;
+use test_support::eventually;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
@@ -18,28 +19,12 @@ async fn echo(_host: Host, mut connection: Connection) -> Result<(), Failure> {
 }
 
 async fn node(bounds: impl FnOnce(&mut ListenerSettings)) -> (Node, String) {
-    let mut settings = Settings::listening("127.0.0.1:0");
-    settings.is_enabled = true;
-    bounds(settings.doors.as_mut().expect("it listens"));
+    let settings = listening("127.0.0.1:0", bounds);
     let parts = |_: &Host| Parts::new().listener(Listener::tcp("lines", Right::Write, echo));
     let node = Node::new(&Network::calm(), 1, settings, parts).await;
     node.services.start().await;
-    let listens = || Some(node.part("lines")).filter(|part| part.state == "running")?.listen;
-    let address = eventually("the door is open", listens).await;
+    let address = node.address("lines").await;
     (node, address)
-}
-
-/// Everything that comes until the end.
-async fn read_to_end(mut stream: TcpStream) -> String {
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.expect("a gentle end");
-    text
-}
-
-async fn connect_and_send(address: &str, text: &[u8]) -> TcpStream {
-    let mut stream = TcpStream::connect(address).await.expect("the door takes connections");
-    stream.write_all(text).await.expect("done");
-    stream
 }
 
 /// Lines arrive whole however they are split, and the last response arrives even while the client keeps sending.
@@ -84,12 +69,12 @@ async fn connections_fail_independently() {
 async fn connections_are_limited() {
     let (node, address) = node(|bounds| bounds.connections_max = 1).await;
     let first = connect_and_send(&address, b"").await;
-    eventually("it has its place", || (node.part("lines").connections == 1).then_some(())).await;
+    eventually("it has its place", async || (node.part("lines").connections == 1).then_some(())).await;
     let mut second = TcpStream::connect(&address).await.expect("done");
     assert_eq!(second.read(&mut [0]).await.expect("done"), 0);
     assert_eq!(node.part("lines").refused, 1);
     drop(first);
-    eventually("its place is free", || (node.part("lines").connections == 0).then_some(())).await;
+    eventually("its place is free", async || (node.part("lines").connections == 0).then_some(())).await;
 }
 
 /// At shutdown the service can still write to its clients.
@@ -107,9 +92,7 @@ async fn a_stop_is_gentle() {
 /// A reply goes to the datagram's source, and an oversized datagram is dropped.
 #[tokio::test]
 async fn datagrams_are_answered() {
-    let mut settings = Settings::listening("beats=127.0.0.1:0");
-    settings.is_enabled = true;
-    settings.doors.as_mut().expect("it listens").message_bytes_max = 4;
+    let settings = listening("beats=127.0.0.1:0", |bounds| bounds.message_bytes_max = 4);
     let parts = |_: &Host| {
         let beats = Listener::udp("beats", Right::Write, async |_, datagram| {
             datagram.reply(&datagram.bytes.repeat(2)).await?;
@@ -119,8 +102,7 @@ async fn datagrams_are_answered() {
     };
     let node = Node::new(&Network::calm(), 1, settings, parts).await;
     node.services.start().await;
-    let listens = || Some(node.part("beats")).filter(|part| part.state == "running")?.listen;
-    let address = eventually("the door is open", listens).await;
+    let address = node.address("beats").await;
     let socket = UdpSocket::bind("127.0.0.1:0").await.expect("done");
     for datagram in [&b"12345"[..], b"1234"] {
         socket.send_to(datagram, &address).await.expect("done");

@@ -5,12 +5,14 @@ use axum::Router;
 use client::{Client, Config, Http, Request, Response, Transport, TransportError};
 use futures_util::future::BoxFuture;
 use service_host::{
-    Host, LogTail, NodeAccessConfig, NodeContext, NodeId, PartStatus, Parts, Service, Services, Settings,
+    Host, ListenerSettings, LogTail, NodeAccessConfig, NodeContext, NodeId, PartStatus, Parts, Service,
+    Services, Settings,
 };
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use test_support::eventually;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 /// A service whose parts the test defines.
 pub struct StubService<F>(pub F);
@@ -47,6 +49,36 @@ impl Transport for Link {
     }
 }
 
+/// What node `id` gives its services, with `transport` as its way to the cluster.
+pub async fn context(id: u64, transport: Arc<dyn Transport>, access: NodeAccessConfig) -> NodeContext {
+    let config = Config { seed: Some(id), seeds: vec!["n1:1".into()], ..Config::default() };
+    let http = Http::new(&config).expect("the system has HTTP");
+    let client = Client::builder().config(config).transport(transport).connect().await;
+    let client = client.expect("a calm network answers");
+    let (node, founder, log, tls) = (NodeId(id), client.clone(), Arc::new(LogTail::new(1)), Arc::default());
+    NodeContext { node, founder, client, log, playground: None, http, access, tls }
+}
+
+/// The settings of an enabled service that listens at `listen`, within `bounds`.
+pub fn listening(listen: &str, bounds: impl FnOnce(&mut ListenerSettings)) -> Settings {
+    let mut settings = Settings { is_enabled: true, ..Settings::listening(listen) };
+    bounds(settings.doors.as_mut().expect("it listens"));
+    settings
+}
+
+pub async fn connect_and_send(address: &str, bytes: &[u8]) -> TcpStream {
+    let mut stream = TcpStream::connect(address).await.expect("the door takes connections");
+    stream.write_all(bytes).await.expect("done");
+    stream
+}
+
+/// Everything that comes until the end.
+pub async fn read_to_end(mut stream: TcpStream) -> String {
+    let mut text = String::new();
+    stream.read_to_string(&mut text).await.expect("a gentle end");
+    text
+}
+
 /// A node of `network` that runs one service.
 pub struct Node {
     pub services: Services,
@@ -73,34 +105,22 @@ impl Node {
         parts: impl Fn(&Host) -> Parts + Send + Sync + 'static,
     ) -> Self {
         let link = Arc::new(Link { network: network.clone(), is_cut: AtomicBool::new(false) });
-        let config = Config { seed: Some(id), seeds: vec!["n1:1".into()], ..Config::default() };
-        let http = Http::new(&config).expect("the system has HTTP");
-        let client = Client::builder().config(config).transport(link.clone()).connect().await;
-        let client = client.expect("a calm network answers");
-        let log = Arc::new(LogTail::new(1));
-        let (node, founder, playground) = (NodeId(id), client.clone(), None);
-        let tls = Arc::default();
-        let context = NodeContext { node, founder, client, log, playground, http, access, tls };
+        let context = context(id, link.clone(), access).await;
         let service: Box<dyn Service> = Box::new(StubService(parts));
         let (services, router) = Services::assemble(context, [(service, settings)]);
         Self { services, router, link }
+    }
+
+    /// The address of the listener called `name`, once it runs.
+    pub async fn address(&self, name: &str) -> String {
+        eventually("the door is open", async || {
+            Some(self.part(name)).filter(|part| part.state == "running")?.listen
+        })
+        .await
     }
 
     /// The status of the part called `name`.
     pub fn part(&self, name: &str) -> PartStatus {
         self.services.parts().into_iter().find(|part| part.name == name).expect("a part of the service")
     }
-}
-
-/// Polls `look` until it returns a value.
-pub async fn eventually<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let looking = async {
-        loop {
-            match look() {
-                Some(seen) => return seen,
-                None => sleep(Duration::from_millis(5)).await,
-            }
-        }
-    };
-    timeout(Duration::from_secs(60), looking).await.unwrap_or_else(|_| panic!("never came: {what}"))
 }

@@ -1,11 +1,12 @@
 //! Tasks: where they run, how often at once, and what becomes of them when they fail.
 
 use crate::network::Network;
-use crate::rig::{Node, eventually};
+use crate::rig::Node;
 use service_host::{Host, NodeId, Parts, Settings, Task};
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use test_support::eventually;
 use tokio::time::{Instant, sleep};
 
 /// The nodes on which a task runs, and the most that there were at once.
@@ -61,11 +62,11 @@ async fn one_node_at_a_time() {
         nodes.push((NodeId(id), node));
     }
     for _ in 0..3 {
-        let first = eventually("the task runs", || census.only()).await;
+        let first = eventually("the task runs", async || census.only()).await;
         let cut = &nodes.iter().find(|(id, _)| *id == first).expect("one of the nodes").1.link;
         cut.cut(true);
         let next =
-            eventually("another node takes over", || census.only().filter(|node| *node != first)).await;
+            eventually("another node takes over", async || census.only().filter(|node| *node != first)).await;
         cut.cut(false);
         sleep(Duration::from_secs(30)).await;
         assert_eq!(census.only(), Some(next), "it stays where it is");
@@ -74,7 +75,7 @@ async fn one_node_at_a_time() {
     let at = nodes.iter().position(|(id, _)| *id == holder).expect("one of the nodes");
     let began = Instant::now();
     nodes.swap_remove(at).1.services.stop(Duration::from_secs(5)).await;
-    eventually("it was handed on", || census.only()).await;
+    eventually("it was handed on", async || census.only()).await;
     assert!(
         began.elapsed() < Duration::from_secs(4),
         "without waiting for anything to run out: {:?}",
@@ -99,7 +100,7 @@ async fn task_failures_are_isolated() {
     };
     let node = Node::new(&Network::calm(), 1, Settings::default(), parts).await;
     node.services.start().await;
-    eventually("it has failed five times", || (node.part("bad").failures == 5).then_some(())).await;
+    eventually("it has failed five times", async || (node.part("bad").failures == 5).then_some(())).await;
     let starts = seen.lock().expect("no test panics here").clone();
     let pauses: Vec<u128> = starts.windows(2).map(|pair| (pair[1] - pair[0]).as_millis() / 100).collect();
     assert_eq!(pauses, [1, 2, 4, 8]);
@@ -163,7 +164,7 @@ async fn tasks_start_anew_after_a_pause() {
     let node = Node::new(&network, 1, Settings::default(), parts).await;
     node.services.start().await;
     let take = async |count: usize| {
-        let taken = || {
+        let taken = async || {
             Some(events.lock().unwrap())
                 .filter(|events| events.len() >= count)
                 .map(|mut events| events.split_off(0))
