@@ -1,20 +1,12 @@
 //! Agreement: what is committed, by whom, at what cost, and what becomes of entries that were not.
 
 use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, Settings, without_effect};
-use crate::power::host_name;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
-use raftstore::{ProposalStageDurations, ProposeError, RaftConfig};
+use raftstore::{ProposalStageDurations, ProposeError};
 use std::cell::Cell;
 use tokio::time::{Instant, sleep, timeout};
-
-/// One command per entry and many entries in flight, as the tests of divergent logs require.
-fn one_by_one(nodes: u64, seed: u64) -> Settings {
-    let settings = Settings::new(nodes, seed);
-    let raft = RaftConfig { entry_commands_max: 1, entries_in_flight_max: 64, ..settings.raft.clone() };
-    Settings { raft, ..settings }
-}
 
 /// Commands get consecutive ordinals, and every replica applies each at its ordinal.
 #[tokio::test(start_paused = true)]
@@ -35,8 +27,7 @@ async fn rpc_bytes() {
     cluster.write_all().await;
     let total = || {
         let pairs = [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)];
-        let bytes =
-            |(from, to): (u64, u64)| cluster.rack.network.counters(&host_name(from), &host_name(to)).bytes;
+        let bytes = |(from, to): (u64, u64)| cluster.rack.sent(from, to).bytes;
         pairs.into_iter().map(bytes).sum::<u64>()
     };
     let before = total();
@@ -57,10 +48,8 @@ async fn rpc_bytes() {
 /// The group makes progress without one follower; without both, nothing commits.
 #[tokio::test(start_paused = true)]
 async fn follower_failure() {
-    let cluster = Cluster::start(Settings::new(3, 12)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
-    let followers: Vec<u64> = cluster.nodes().into_iter().filter(|&node| node != leader).collect();
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 12)).await;
+    let followers = cluster.others(leader);
     cluster.isolate(followers[0]);
     cluster.write_all().await;
     sleep(2 * SECOND).await;
@@ -75,9 +64,7 @@ async fn follower_failure() {
 /// A second leader takes over from the first; when it is lost too, nothing commits, on any node.
 #[tokio::test(start_paused = true)]
 async fn leader_failure() {
-    let cluster = Cluster::start(Settings::new(3, 13)).await;
-    cluster.write_all().await;
-    let first = cluster.leader().await;
+    let (cluster, first) = Cluster::with_leader(Settings::new(3, 13)).await;
     cluster.isolate(first);
     cluster.write_all().await;
     let second = cluster.leader().await;
@@ -100,9 +87,7 @@ async fn no_commit(cluster: &Cluster, node: u64) {
 /// A partitioned follower catches up when it reconnects, and continues with the others.
 #[tokio::test(start_paused = true)]
 async fn fail_agree() {
-    let cluster = Cluster::start(Settings::new(3, 14)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 14)).await;
     let follower = leader % 3 + 1;
     cluster.isolate(follower);
     for pause in [0, 1, 0, 1] {
@@ -120,9 +105,7 @@ async fn fail_agree() {
 /// With three of five nodes gone nothing commits; when they return the group resumes, with a single order of commands.
 #[tokio::test(start_paused = true)]
 async fn fail_no_agree() {
-    let cluster = Cluster::start(Settings::new(5, 15)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(Settings::new(5, 15)).await;
     let gone: Vec<u64> = cluster.nodes().into_iter().filter(|&node| node != leader).take(3).collect();
     gone.iter().for_each(|&node| cluster.isolate(node));
     no_commit(&cluster, leader).await;
@@ -149,9 +132,7 @@ async fn concurrent_starts() {
 /// success or a definite failure.
 #[tokio::test(start_paused = true)]
 async fn rejoin() {
-    let cluster = Cluster::start(one_by_one(3, 17)).await;
-    cluster.write_all().await;
-    let first = cluster.leader().await;
+    let (cluster, first) = Cluster::with_leader(Settings::new(3, 17).without_batching()).await;
     cluster.isolate(first);
     let lost: Vec<Bytes> = (0..3).map(|_| cluster.fresh("lost")).collect();
     let stranded: Vec<_> =
@@ -176,17 +157,12 @@ async fn rejoin() {
 /// together within the time that an agreement may take.
 #[tokio::test(start_paused = true)]
 async fn backup() {
-    let cluster = Cluster::start(one_by_one(5, 18)).await;
+    let cluster = Cluster::start(Settings::new(5, 18).without_batching()).await;
     cluster.write_all().await;
     let mut stranded = Vec::new();
     let mut strand = |node: u64| {
         let run = (0..50).map(|_| tokio::spawn(cluster.propose(node, cluster.fresh("stranded"))));
         stranded.extend(run);
-    };
-    let fifty = async || {
-        for _ in 0..50 {
-            cluster.write().await;
-        }
     };
 
     let first = cluster.leader().await;
@@ -195,7 +171,7 @@ async fn backup() {
     strand(first);
     sleep(500 * MS).await;
     let second = cluster.leader().await;
-    fifty().await;
+    cluster.write_many(50).await;
 
     // Of the three that agreed, the leader and one more lose the third; the first two come back to it.
     let third = cluster.nodes().into_iter().find(|node| ![first, companion, second].contains(node)).unwrap();
@@ -207,7 +183,7 @@ async fn backup() {
         cluster.nodes().into_iter().find(|node| ![first, companion, second, third].contains(node)).unwrap();
     cluster.split(&[second, partner]);
     cluster.leader().await;
-    fifty().await;
+    cluster.write_many(50).await;
 
     cluster.heal();
     cluster.write_all().await;
@@ -258,9 +234,7 @@ async fn count() {
 /// log afterwards.
 #[tokio::test(start_paused = true)]
 async fn refusals_have_no_effect() {
-    let cluster = Cluster::start(Settings::new(3, 20)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 20)).await;
     let follower = leader % 3 + 1;
     let result = cluster.propose(follower, cluster.fresh("follower")).await;
     assert!(without_effect(&result), "{result:?}");
@@ -277,11 +251,9 @@ async fn refusals_have_no_effect() {
 /// whose proposer waits.
 #[tokio::test(start_paused = true)]
 async fn what_nobody_waits_for_is_not_proposed() {
-    let mut settings = one_by_one(3, 33);
+    let mut settings = Settings::new(3, 33).without_batching();
     settings.raft.entries_in_flight_max = 1;
-    let cluster = Cluster::start(settings).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(settings).await;
     cluster.isolate(leader);
     let [first, left, last] = ["first", "left", "last"].map(|writer| cluster.fresh(writer));
     let first = tokio::spawn(cluster.propose(leader, first));
@@ -337,9 +309,7 @@ async fn what_has_no_room_to_wait_is_refused() {
     settings.raft.entries_in_flight_max = 1;
     settings.raft.entry_commands_max = 8;
     settings.raft.proposals_waiting_max = 4;
-    let cluster = Cluster::start(settings).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(settings).await;
     cluster.isolate(leader);
     let [first, waiting] = ["first", "waiting"].map(|writer| cluster.fresh(writer));
     let first = tokio::spawn(cluster.propose(leader, first));

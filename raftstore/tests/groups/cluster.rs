@@ -6,7 +6,7 @@ use crate::truth::{Told, Truth, recorded};
 use bytes::Bytes;
 use proto::{GroupId, NodeId};
 use raftstore::{
-    FatalNodeError, Group, GroupStatus, Host, HostConfig, Member, ProposeError, RaftConfig,
+    FatalNodeError, Group, GroupStatus, Host, HostConfig, Machine, Member, ProposeError, RaftConfig,
     RaftMemberAddresses, RaftRole, ReadError, SimulatedClock, SimulatedDisk, StorageConfig, TransportConfig,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ pub const AGREEMENT: Duration = Duration::from_secs(10);
 /// The tasks of a node without power end within this time: longer than any simulated sync takes.
 const BURIAL: Duration = Duration::from_secs(120);
 
-/// The interval at which a condition is polled.
+/// The interval at which a condition is polled. Tests catch states that last a round trip, which `test_support` would miss.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// The one group of most tests.
@@ -50,7 +50,7 @@ impl Settings {
         Self {
             nodes,
             groups: vec![G],
-            seed: crate::seed_of(seed),
+            seed: test_support::seed_of(seed),
             raft: RaftConfig::default(),
             storage: StorageConfig::default(),
             transport: TransportConfig::default(),
@@ -63,6 +63,12 @@ impl Settings {
         self.raft.log_bytes_kept = 0;
         self.storage.segment_bytes = 2_000;
         self.storage.slack_bytes = 4_000;
+        self
+    }
+
+    /// One command per entry, and many entries in flight.
+    pub fn without_batching(mut self) -> Self {
+        (self.raft.entry_commands_max, self.raft.entries_in_flight_max) = (1, 64);
         self
     }
 }
@@ -79,7 +85,7 @@ pub struct Cluster {
     pub rack: Arc<Rack>,
     pub settings: Settings,
     pub truths: BTreeMap<GroupId, Arc<Truth>>,
-    members: BTreeMap<NodeId, RaftMemberAddresses>,
+    pub members: BTreeMap<NodeId, RaftMemberAddresses>,
     /// Nodes that form nothing, and whose groups are those of others.
     newcomers: BTreeSet<u64>,
     running: BTreeMap<u64, Node>,
@@ -105,6 +111,23 @@ pub async fn eventually<T>(what: &str, within: Duration, mut condition: impl FnM
     }
 }
 
+/// [`eventually`] for a condition that gives no value.
+pub async fn wait_until(what: &str, within: Duration, mut condition: impl FnMut() -> bool) {
+    eventually(what, within, || condition().then_some(())).await;
+}
+
+/// Opens a group of which `host` is the only member, and waits until it leads.
+pub async fn open_alone<M: Machine>(
+    host: &Host,
+    id: GroupId,
+    machine: impl Fn() -> M + Send + Sync + 'static,
+) -> Group<M> {
+    let group = host.open_group(id, machine).await.unwrap();
+    group.bootstrap(&[(host.node(), address_of(host.node().0))].into()).await.unwrap();
+    group.wait_for_leader(ELECTION).await.unwrap();
+    group
+}
+
 impl Cluster {
     /// Starts nodes `1..=settings.nodes` and lets them form; does not wait for a leader.
     pub async fn start(settings: Settings) -> Self {
@@ -115,7 +138,15 @@ impl Cluster {
         cluster
     }
 
-    /// The same, with no node started yet.
+    /// Starts the nodes, and waits until all have applied a first command; returns the leader, too.
+    pub async fn with_leader(settings: Settings) -> (Self, u64) {
+        let cluster = Self::start(settings).await;
+        cluster.write_all().await;
+        let leader = cluster.leader().await;
+        (cluster, leader)
+    }
+
+    /// A cluster with no node started yet.
     pub fn prepare(settings: Settings) -> Self {
         raftstore::seed(settings.seed);
         let members: BTreeMap<NodeId, RaftMemberAddresses> =
@@ -136,6 +167,11 @@ impl Cluster {
     /// The first members.
     pub fn nodes(&self) -> Vec<u64> {
         (1..=self.settings.nodes).collect()
+    }
+
+    /// The first members but one.
+    pub fn others(&self, node: u64) -> Vec<u64> {
+        self.nodes().into_iter().filter(|other| *other != node).collect()
     }
 
     /// Nodes that run.
@@ -172,8 +208,7 @@ impl Cluster {
         let host = Host::start(config, disk, network, Arc::new(clock)).await?;
         let mut groups = BTreeMap::new();
         for (&id, truth) in &self.truths {
-            let truth = truth.clone();
-            let machine = move || Journal::new(truth.clone());
+            let machine = Journal::factory(truth);
             let opened = match self.newcomers.contains(&node) {
                 false => host.open_group(id, machine).await,
                 true => host.open_learner(id, machine).await,
@@ -216,9 +251,9 @@ impl Cluster {
 
     /// A node that dropped its replica of the only group opens another.
     pub async fn open_learner(&mut self, node: u64) {
-        let (group, truth) = (self.settings.groups[0], self.truth().clone());
+        let (group, machine) = (self.settings.groups[0], Journal::factory(self.truth()));
         let running = self.running.get_mut(&node).expect("a node that opens a replica runs");
-        let opened = running.host.open_learner(group, move || Journal::new(truth.clone())).await;
+        let opened = running.host.open_learner(group, machine).await;
         running.groups.insert(group, opened.unwrap());
     }
 
@@ -247,6 +282,15 @@ impl Cluster {
     /// How many commands a node's machine holds.
     pub fn len(&self, node: u64) -> u64 {
         self.group(node).read_stale(Journal::len)
+    }
+
+    /// The terms of the nodes that run.
+    pub fn terms(&self) -> BTreeSet<u64> {
+        self.up().into_iter().map(|node| self.status(node).term).collect()
+    }
+
+    pub fn snapshots_sent(&self, node: u64) -> u64 {
+        self.node(node).host.transport_stats().sent.snapshots
     }
 
     // Power and cables.
@@ -448,11 +492,18 @@ impl Cluster {
         ordinal
     }
 
+    /// Commits so many new commands, one after the other.
+    pub async fn write_many(&self, count: u64) {
+        for _ in 0..count {
+            self.write().await;
+        }
+    }
+
     /// Waits until these nodes have applied at least the given number of commands.
     pub async fn applied(&self, nodes: &[u64], count: u64, within: Duration) {
         for &node in nodes {
             let what = format!("n{node} applies {count} commands");
-            eventually(&what, within, || (self.len(node) >= count).then_some(())).await;
+            wait_until(&what, within, || self.len(node) >= count).await;
         }
     }
 
@@ -463,9 +514,9 @@ impl Cluster {
         let same = || {
             let digests: BTreeSet<u64> =
                 self.up().iter().map(|&node| self.group(node).read_stale(Journal::digest)).collect();
-            (digests.len() == 1).then_some(())
+            digests.len() == 1
         };
-        eventually("all replicas hold the same", AGREEMENT, same).await;
+        wait_until("all replicas hold the same", AGREEMENT, same).await;
         self.check();
     }
 

@@ -3,15 +3,13 @@
 
 use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually};
 use crate::membership::{Change, make, settled, welcome};
-use crate::power::Death;
-use crate::rounds;
+use crate::power::{Death, lost_or_done};
 use proto::NodeId;
-use raftstore::{
-    Disk, FatalNodeError, InterruptedOperationOutcome, RaftMemberAddresses, SimulatedDisk, random, reset_disk,
-};
+use raftstore::{Disk, FatalNodeError, RaftMemberAddresses, SimulatedDisk, random, reset_disk};
 use rand::RngExt;
 use std::sync::Arc;
 use std::time::Duration;
+use test_support::rounds;
 use tokio::time::{sleep, timeout};
 
 /// After this time, a node has persisted what it learned about its peers' disks.
@@ -49,6 +47,15 @@ async fn doubts_within(cluster: &Cluster, node: u64, what: &str, within: Duratio
     eventually(&format!("n{node} doubts its disk: {what}"), within, doubt).await;
 }
 
+/// Replaces two voters by n4 and n5, one after the other.
+async fn replace_by_newcomers(cluster: &mut Cluster, voters: &[u64]) {
+    for (&old, new) in voters.iter().zip([4, 5]) {
+        cluster.boot(new).await.unwrap();
+        welcome(cluster, new).await;
+        make(cluster, Change::Remove(old)).await;
+    }
+}
+
 /// In a cluster of three whose third member was partitioned when the last write was acknowledged, a follower's disk rollback
 /// is detected in every startup order, before the follower could help elect the third member without that write. Once wiped,
 /// it rejoins as a learner and is promoted like any other.
@@ -58,9 +65,7 @@ async fn an_older_copy_does_not_vote() {
     let all =
         [Copied::Stopped, Copied::Running].into_iter().flat_map(|copied| orders.map(|order| (copied, order)));
     for (seed, (copied, order)) in (2500..).zip(all) {
-        let mut cluster = Cluster::start(Settings::new(3, seed)).await;
-        cluster.write_all().await;
-        let leader = cluster.leader().await;
+        let (mut cluster, leader) = Cluster::with_leader(Settings::new(3, seed)).await;
         let (old, behind) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         let copy = match copied {
             Copied::Running => cluster.rack.disk(old).duplicate().crash(seed),
@@ -100,7 +105,7 @@ async fn an_older_copy_does_not_vote() {
         cluster.kill(leader);
         cluster.connect(behind);
         sleep(2 * ELECTION).await;
-        assert_eq!(cluster.leaders(), [], "{copied:?}, {order:?}");
+        assert_eq!(cluster.leaders(), [0; 0], "{copied:?}, {order:?}");
         cluster.boot(leader).await.unwrap();
         cluster.leader_of_members(&[leader, behind]).await;
 
@@ -124,9 +129,7 @@ async fn an_older_copy_does_not_vote() {
 /// A leader's disk rollback is detected too: its followers remember the writes for which it counted itself in the quorum.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_is_put_back_is_known() {
-    let mut cluster = Cluster::start(Settings::new(3, 2520)).await;
-    cluster.write_all().await;
-    let old = cluster.leader().await;
+    let (mut cluster, old) = Cluster::with_leader(Settings::new(3, 2520)).await;
     let (with, behind) = (old % 3 + 1, (old + 1) % 3 + 1);
     let copy = cluster.rack.disk(old).duplicate().crash(1);
     cluster.isolate(behind);
@@ -160,12 +163,7 @@ async fn a_crash_is_no_older_copy() {
             }
             cluster.kill(node);
             if round % 2 == 0 {
-                let effect = if round % 4 == 0 {
-                    InterruptedOperationOutcome::Lost
-                } else {
-                    InterruptedOperationOutcome::Done
-                };
-                cluster.rack.arm(round / 2, effect, &[node], &[node], seed);
+                cluster.rack.arm(round / 2, lost_or_done(round / 2), &[node], &[node], seed);
                 let started = cluster.boot(node).await;
                 sleep(SECOND).await;
                 cluster.rack.disarm();
@@ -196,11 +194,7 @@ async fn later_voters_vouch_for_a_disk() {
     let off = cluster.leader().await % 3 + 1;
     cluster.stop(off).await;
     let gone: Vec<u64> = cluster.up();
-    for (&old, new) in gone.iter().zip([4, 5]) {
-        cluster.boot(new).await.unwrap();
-        welcome(&cluster, new).await;
-        make(&cluster, Change::Remove(old)).await;
-    }
+    replace_by_newcomers(&mut cluster, &gone).await;
     settled(&cluster, &[off, 4, 5], &[]).await;
     gone.iter().for_each(|&old| cluster.kill(old));
     let ordinal = cluster.write().await;
@@ -225,11 +219,7 @@ async fn later_voters_know_an_older_copy() {
     let old = cluster.leader().await % 3 + 1;
     let copy = cluster.rack.disk(old).duplicate().crash(1);
     let gone: Vec<u64> = cluster.up().into_iter().filter(|node| *node != old).collect();
-    for (&former, new) in gone.iter().zip([4, 5]) {
-        cluster.boot(new).await.unwrap();
-        welcome(&cluster, new).await;
-        make(&cluster, Change::Remove(former)).await;
-    }
+    replace_by_newcomers(&mut cluster, &gone).await;
     settled(&cluster, &[old, 4, 5], &[]).await;
     sleep(2 * SECOND).await;
     gone.iter().for_each(|&former| cluster.kill(former));
@@ -300,9 +290,7 @@ async fn a_copy_from_when_the_node_was_alone_is_known() {
 /// written meanwhile.
 #[tokio::test(start_paused = true)]
 async fn a_witness_that_has_forgotten_is_told_again() {
-    let mut cluster = Cluster::start(Settings::new(3, 2590)).await;
-    cluster.write_all().await;
-    let old = cluster.leader().await;
+    let (mut cluster, old) = Cluster::with_leader(Settings::new(3, 2590)).await;
     let (witness, off) = (old % 3 + 1, (old + 1) % 3 + 1);
     sleep(REMEMBERED).await;
     let copy = cluster.rack.disk(old).duplicate().crash(1);

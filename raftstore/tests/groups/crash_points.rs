@@ -1,10 +1,10 @@
 //! The power goes at every sync there is, once at each: of the whole cluster at once, and of each node alone.
 
 use crate::cluster::{Cluster, MS, SECOND, Settings};
-use crate::rounds;
+use crate::power::lost_or_done;
 use proto::NodeId;
-use raftstore::InterruptedOperationOutcome;
 use std::time::Duration;
+use test_support::rounds;
 use tokio::time::{sleep, timeout};
 
 /// The timeout for one step of the script, so that nothing waits for a dead node.
@@ -24,14 +24,15 @@ async fn script(cluster: &Cluster, over: impl Fn() -> bool) {
         hand_over(cluster).await;
         write(cluster, 3, &over).await;
     };
-    let ends = async {
-        while !over() {
-            sleep(MS).await;
-        }
-    };
     tokio::select! {
         () = steps => {}
-        () = ends => {}
+        () = poll_until(&over) => {}
+    }
+}
+
+async fn poll_until(condition: impl Fn() -> bool) {
+    while !condition() {
+        sleep(MS).await;
     }
 }
 
@@ -83,9 +84,7 @@ async fn all_lose_power_at_every_sync() {
     let points = points(&all).await;
     assert!(points > 50, "the script passes {points} sync points");
     for at in 0..points {
-        let both = [InterruptedOperationOutcome::Lost, InterruptedOperationOutcome::Done];
-        let effects = rounds(2, 1) as usize;
-        for effect in both.into_iter().cycle().skip(at as usize % 2).take(effects) {
+        for effect in (at..at + rounds(2, 1)).map(lost_or_done) {
             let mut cluster = Cluster::prepare(settings(60));
             cluster.rack.arm(at, effect, &all, &all, at);
             boot_what_boots(&mut cluster).await;
@@ -96,13 +95,7 @@ async fn all_lose_power_at_every_sync() {
             if at % 4 == 3 {
                 cluster.rack.arm(at / 4 % 12, effect, &all, &all, at + 1);
                 boot_what_boots(&mut cluster).await;
-                timeout(SECOND, async {
-                    while !cluster.rack.blown() {
-                        sleep(MS).await;
-                    }
-                })
-                .await
-                .ok();
+                timeout(SECOND, poll_until(|| cluster.rack.blown())).await.ok();
                 cluster.kill_all();
                 cluster.rack.disarm();
             }
@@ -122,25 +115,19 @@ async fn boot_what_boots(cluster: &mut Cluster) {
     }
 }
 
-/// One node loses power at each of its syncs in turn while the others keep running; it restarts and loses nothing.
+/// One node loses power at each of its syncs in turn while the others keep running; it restarts and loses nothing. By
+/// default that is n1, which both leads and follows in the script; in full, each node.
 #[tokio::test(start_paused = true)]
 async fn one_loses_power_at_every_sync_of_its_own() {
-    for node in [1, 2, 3] {
+    for node in 1..=rounds(3, 1) {
         let points = points(&[node]).await;
         assert!(points > 15, "n{node} passes {points} sync points");
         for at in 0..points {
-            let effect = if at % 2 == 0 {
-                InterruptedOperationOutcome::Lost
-            } else {
-                InterruptedOperationOutcome::Done
-            };
             let mut cluster = Cluster::prepare(settings(60));
-            cluster.rack.arm(at, effect, &[node], &[node], at / 2);
+            cluster.rack.arm(at, lost_or_done(at), &[node], &[node], at / 2);
             boot_what_boots(&mut cluster).await;
-            let mut rest = Box::pin(script(&cluster, || false));
             // The others go through the script with or without it, once the cluster has formed.
-            timeout(20 * SECOND, &mut rest).await.ok();
-            drop(rest);
+            timeout(20 * SECOND, script(&cluster, || false)).await.ok();
             assert!(cluster.rack.blown(), "n{node} passes its sync point {at}");
             cluster.lay_out(node);
             cluster.rack.disarm();

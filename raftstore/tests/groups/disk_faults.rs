@@ -60,9 +60,7 @@ async fn a_full_disk_stops_the_node() {
 /// progress even though the node is not shut down.
 #[tokio::test(start_paused = true)]
 async fn a_failed_leader_is_replaced_while_its_process_lives() {
-    let cluster = Cluster::start(Settings::new(3, 85)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 85)).await;
     cluster.rack.disk(leader).fail_sync(0, DiskFault::Failed);
     let result = timeout(Duration::from_secs(2), cluster.propose(leader, cluster.fresh("d"))).await;
     cluster.node(leader).failure(ELECTION).await.expect("a node whose disk fails stops");

@@ -1,14 +1,14 @@
 //! Opening and dropping groups while their node keeps running.
 
-use crate::cluster::{AGREEMENT, Cluster, ELECTION, G, MS, SECOND, Settings, address_of, eventually};
+use crate::cluster::{
+    AGREEMENT, Cluster, ELECTION, G, MS, SECOND, Settings, address_of, open_alone, wait_until,
+};
 use crate::journal::Journal;
 use crate::membership::Change;
 use crate::truth::Truth;
 use futures_util::FutureExt;
 use proto::{GroupId, NodeId};
-use raftstore::{
-    Disk, DiskFault, FatalNodeError, Group, Host, InterruptedOperationOutcome, Member, MemberError, RaftRole,
-};
+use raftstore::{DiskFault, FatalNodeError, Group, Host, InterruptedOperationOutcome, MemberError, RaftRole};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex};
@@ -18,23 +18,12 @@ use tokio::time::{sleep, timeout};
 const EXTRA: GroupId = GroupId(7);
 
 async fn open(host: &Host, group: GroupId) -> Result<Group<Journal>, FatalNodeError> {
-    let truth = Arc::new(Truth::default());
-    host.open_group(group, move || Journal::new(truth.clone())).await
+    host.open_group(group, Journal::factory(&Arc::default())).await
 }
 
 /// Opens [`EXTRA`] on a node and makes the node its only member.
 async fn found(host: &Host) -> Group<Journal> {
-    let group = open(host, EXTRA).await.unwrap();
-    let members = BTreeMap::from([(host.node(), address_of(host.node().0))]);
-    group.bootstrap(&members).await.unwrap();
-    group.wait_for_leader(ELECTION).await.unwrap();
-    group
-}
-
-fn parts(cluster: &Cluster, node: u64, group: GroupId) -> Vec<String> {
-    let mut tables = cluster.rack.disk(node).tables().unwrap();
-    tables.retain(|table| table.starts_with(&format!("snap-{group}-")));
-    tables
+    open_alone(host, EXTRA, Journal::factory(&Arc::default())).await
 }
 
 /// A group that is dropped while its snapshot is being made stays dropped: neither the manifest nor a table
@@ -45,11 +34,11 @@ async fn a_snapshot_under_way_does_not_bring_a_dropped_group_back() {
     cluster.leader().await;
     let host = cluster.node(1).host.clone();
     let group = found(&host).await;
+    let parts = || cluster.rack.tables(1, &format!("snap-{EXTRA}-"));
     // Each step of the snapshot takes a while: its part, the part's end, the manifest.
     cluster.rack.disk(1).set_sync_delay(SECOND);
     group.propose(format!("writer/{}", "x".repeat(1_000)).into()).await.unwrap();
-    let begun = || (!parts(&cluster, 1, EXTRA).is_empty()).then_some(());
-    eventually("a snapshot is begun", 30 * SECOND, begun).await;
+    wait_until("a snapshot is begun", 30 * SECOND, || !parts().is_empty()).await;
     assert_eq!(group.status().snapshot_index, None);
     host.drop_group(EXTRA).await.unwrap();
     cluster.rack.disk(1).set_sync_delay(MS);
@@ -57,7 +46,7 @@ async fn a_snapshot_under_way_does_not_bring_a_dropped_group_back() {
     cluster.write().await;
     cluster.write().await;
     assert_eq!(host.stored_groups(), [G]);
-    assert_eq!(parts(&cluster, 1, EXTRA), Vec::<String>::new());
+    assert_eq!(parts(), BTreeSet::new());
 
     drop((group, host));
     cluster.restart(1).await;
@@ -80,8 +69,7 @@ async fn a_dropped_group_may_be_opened_again() {
         for number in 0..20 * life {
             group.propose(format!("writer{life}/{number}").into()).await.unwrap();
         }
-        let made = || group.status().snapshot_index.is_some().then_some(());
-        eventually("a snapshot is made", AGREEMENT, made).await;
+        wait_until("a snapshot is made", AGREEMENT, || group.status().snapshot_index.is_some()).await;
         if life < 3 {
             host.drop_group(EXTRA).await.unwrap();
             assert_eq!(host.stored_groups(), [G]);
@@ -100,9 +88,7 @@ async fn a_dropped_group_may_be_opened_again() {
 /// A member that was removed, dropped its replica and is taken in again catches up from nothing.
 #[tokio::test(start_paused = true)]
 async fn a_removed_member_may_come_back() {
-    let cluster = Cluster::start(Settings::new(3, 162)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 162)).await;
     let away = leader % 3 + 1;
     let members = |without: Option<u64>| -> BTreeSet<NodeId> {
         let nodes = cluster.nodes().into_iter().filter(|&node| Some(node) != without);
@@ -113,14 +99,11 @@ async fn a_removed_member_may_come_back() {
     host.drop_group(G).await.unwrap();
     assert_eq!(host.stored_groups(), []);
     let count = cluster.write().await + 1;
-    let truth = cluster.truth().clone();
-    let again = host.open_learner(G, move || Journal::new(truth.clone())).await.unwrap();
+    let again = host.open_learner(G, Journal::factory(cluster.truth())).await.unwrap();
     assert_eq!(again.read_stale(Journal::len), 0);
-    let member = Member { address: address_of(away), incarnation: host.incarnation() };
-    cluster.group(leader).add_learner(NodeId(away), &member, AGREEMENT).await.unwrap();
+    cluster.group(leader).add_learner(NodeId(away), &cluster.member(away), AGREEMENT).await.unwrap();
     cluster.group(leader).change_voters(&members(None), AGREEMENT).await.unwrap();
-    let caught_up = || (again.read_stale(Journal::len) >= count).then_some(());
-    eventually("the new replica catches up", AGREEMENT, caught_up).await;
+    wait_until("the new replica catches up", AGREEMENT, || again.read_stale(Journal::len) >= count).await;
     assert!(again.status().voters.contains(&NodeId(away)));
     cluster.check();
     drop(again);
@@ -200,9 +183,7 @@ async fn a_group_is_dropped_by_one_at_a_time() {
 /// keeps running, and the drop may be repeated.
 #[tokio::test(start_paused = true)]
 async fn a_drop_given_up_half_way_harms_nobody() {
-    let cluster = Cluster::start(Settings::new(3, 165)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 165)).await;
     let (next, stuck) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     // Its core holds on until its vote for the next leader is durable.
     cluster.rack.disk(stuck).set_sync_delay(20 * SECOND);
@@ -210,8 +191,7 @@ async fn a_drop_given_up_half_way_harms_nobody() {
     let host = cluster.node(stuck).host.clone();
     assert!(timeout(SECOND, host.drop_group(G)).await.is_err());
     assert_ne!(cluster.status(stuck).role, RaftRole::Stopped);
-    let stopped = || (cluster.status(stuck).role == RaftRole::Stopped).then_some(());
-    eventually("the replica stops", 60 * SECOND, stopped).await;
+    wait_until("the replica stops", 60 * SECOND, || cluster.status(stuck).role == RaftRole::Stopped).await;
     let failure = cluster.node(stuck).failure(ELECTION).await;
     assert!(failure.is_none(), "the node fails: {failure:?}");
     host.drop_group(G).await.unwrap();
@@ -227,9 +207,7 @@ async fn a_drop_given_up_half_way_harms_nobody() {
 async fn a_dropped_replica_is_counted_before_it_is_forgotten() {
     let mut forgotten = 0;
     for at in 0..3 {
-        let mut cluster = Cluster::start(Settings::new(3, 166 + at)).await;
-        cluster.write_all().await;
-        let leader = cluster.leader().await;
+        let (mut cluster, leader) = Cluster::with_leader(Settings::new(3, 166 + at)).await;
         let dropping = leader % 3 + 1;
         let host = cluster.node(dropping).host.clone();
         cluster.rack.disk(dropping).fail_next_cell_write("lives", DiskFault::Full);

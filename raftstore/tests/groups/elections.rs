@@ -1,7 +1,6 @@
 //! Elections: one leader a term, a new one when it is lost, none without a quorum.
 
 use crate::cluster::{Cluster, ELECTION, SECOND, Settings};
-use crate::rounds;
 use rand::seq::IteratorRandom;
 use tokio::time::sleep;
 
@@ -67,7 +66,7 @@ async fn re_election() {
 async fn many_elections() {
     let cluster = Cluster::start(Settings::new(7, 3)).await;
     cluster.leader().await;
-    for _ in 0..rounds(9, 9) {
+    for _ in 0..9 {
         let cut = cluster.nodes().into_iter().sample(&mut raftstore::random(), 3);
         cut.iter().for_each(|&node| cluster.isolate(node));
         cluster.leader().await;

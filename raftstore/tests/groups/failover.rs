@@ -1,7 +1,7 @@
 //! Failover: a leader whose process has crashed is replaced at once, and no other leader is replaced before its lease ends.
 
 use crate::cluster::{Cluster, G, MS, SECOND, Settings};
-use crate::membership::{Change, make};
+use crate::membership::boot_learner;
 use crate::power::{Death, host_name};
 use proto::{GroupId, NodeId};
 use raftstore::{LinkConfig, RaftRole};
@@ -28,24 +28,9 @@ async fn started(settings: Settings) -> (Cluster, u64) {
 /// Three voters and n4 as a learner, and their leader.
 async fn started_with_learner(seed: u64) -> (Cluster, u64) {
     let (mut cluster, leader) = started(Settings::new(3, seed)).await;
-    cluster.boot(4).await.unwrap();
-    make(&cluster, Change::Add(4, cluster.member(4))).await;
+    boot_learner(&mut cluster, 4).await;
     cluster.write_all().await;
     (cluster, leader)
-}
-
-fn followers(cluster: &Cluster, leader: u64) -> Vec<u64> {
-    cluster.nodes().into_iter().filter(|node| *node != leader).collect()
-}
-
-fn terms(cluster: &Cluster) -> BTreeSet<u64> {
-    cluster.up().into_iter().map(|node| cluster.status(node).term).collect()
-}
-
-/// Breaks the connections between two nodes, and refuses new ones from the first.
-fn reject(cluster: &Cluster, from: u64, to: u64) {
-    cluster.rack.network.reject(&host_name(from), &host_name(to));
-    cluster.rack.network.reset(&host_name(from), &host_name(to));
 }
 
 /// Crashes the leader; returns its successor, which must have been elected at once and in the next term.
@@ -53,7 +38,7 @@ async fn crash_and_replace(cluster: &mut Cluster, leader: u64) -> u64 {
     let term = cluster.status(leader).term;
     cluster.kill_by(leader, Death::Abrupt);
     sleep(AT_ONCE).await;
-    assert_eq!(terms(cluster), [term + 1].into());
+    assert_eq!(cluster.terms(), [term + 1].into());
     let [successor] = cluster.leaders()[..] else { panic!("leaders: {:?}", cluster.leaders()) };
     cluster.propose(successor, cluster.fresh("w")).await.unwrap();
     successor
@@ -71,7 +56,7 @@ async fn a_crashed_leader_is_replaced_at_once() {
             cluster.settle().await;
             // An idle group's timers are suspended by then.
             sleep(10 * SECOND).await;
-            assert_eq!(terms(&cluster), [term].into());
+            assert_eq!(cluster.terms(), [term].into());
             leader = successor;
         }
         cluster.end().await;
@@ -83,7 +68,7 @@ async fn a_crashed_leader_is_replaced_at_once() {
 async fn the_longest_log_wins() {
     for order in [[0, 1], [1, 0]] {
         let (mut cluster, leader) = started(Settings::new(3, 210)).await;
-        let [ahead, behind] = order.map(|index| followers(&cluster, leader)[index]);
+        let [ahead, behind] = order.map(|index| cluster.others(leader)[index]);
         cluster.rack.cut_one_way(leader, behind);
         cluster.write().await;
         cluster.heal();
@@ -128,8 +113,7 @@ async fn many_groups_fail_over_together() {
 async fn a_silent_member_delays_only_its_groups() {
     let other = GroupId(2);
     let (mut cluster, leader) = started(Settings { groups: vec![G, other], ..Settings::new(3, 235) }).await;
-    cluster.boot(4).await.unwrap();
-    make(&cluster, Change::Add(4, cluster.member(4))).await;
+    boot_learner(&mut cluster, 4).await;
     cluster.kill_by(4, Death::Silent);
     cluster.write_in(other).await;
     let former = cluster.leader_of(other).await;
@@ -148,7 +132,7 @@ async fn a_silent_member_delays_only_its_groups() {
 async fn an_obsolete_address_is_not_probed() {
     let (mut cluster, leader) = started(Settings::new(3, 236)).await;
     cluster.rack.network.power_off("obsolete");
-    for follower in followers(&cluster, leader) {
+    for follower in cluster.others(leader) {
         cluster.node(follower).host.locate(NodeId(leader), "obsolete:1");
     }
     crash_and_replace(&mut cluster, leader).await;
@@ -158,10 +142,10 @@ async fn an_obsolete_address_is_not_probed() {
 #[tokio::test(start_paused = true)]
 async fn a_silent_leader_keeps_its_lease() {
     let (mut cluster, leader) = started(Settings::new(3, 240)).await;
-    let before = terms(&cluster);
+    let before = cluster.terms();
     cluster.kill_by(leader, Death::Silent);
     sleep(WITHIN_LEASE).await;
-    assert_eq!(terms(&cluster), before);
+    assert_eq!(cluster.terms(), before);
     cluster.settle().await;
 }
 
@@ -169,23 +153,23 @@ async fn a_silent_leader_keeps_its_lease() {
 #[tokio::test(start_paused = true)]
 async fn one_view_deposes_no_leader() {
     let (cluster, leader) = started(Settings::new(3, 250)).await;
-    let (before, follower) = (terms(&cluster), followers(&cluster, leader)[0]);
-    reject(&cluster, follower, leader);
-    reject(&cluster, leader, follower);
+    let (before, follower) = (cluster.terms(), cluster.others(leader)[0]);
+    cluster.rack.reject(follower, leader);
+    cluster.rack.reject(leader, follower);
     sleep(5 * SECOND).await;
-    assert_eq!(terms(&cluster), before);
+    assert_eq!(cluster.terms(), before);
 }
 
 /// A leader that refuses all new connections stays as long as one of its own is open.
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_connects_is_alive() {
     let (cluster, leader) = started(Settings::new(3, 260)).await;
-    let before = terms(&cluster);
-    let followers = followers(&cluster, leader);
-    reject(&cluster, followers[0], leader);
+    let before = cluster.terms();
+    let followers = cluster.others(leader);
+    cluster.rack.reject(followers[0], leader);
     cluster.rack.network.reject(&host_name(followers[1]), &host_name(leader));
     sleep(5 * SECOND).await;
-    assert_eq!(terms(&cluster), before);
+    assert_eq!(cluster.terms(), before);
 }
 
 /// While a follower or a learner still hears from the leader and takes itself for current, a quorum behind a firewall waits
@@ -195,14 +179,14 @@ async fn a_member_in_contact_keeps_the_lease() {
     for has_learner in [true, false] {
         let (cluster, leader) =
             if has_learner { started_with_learner(270).await } else { started(Settings::new(5, 270)).await };
-        let before = terms(&cluster);
-        let quorum = followers(&cluster, leader).split_off(usize::from(!has_learner));
+        let before = cluster.terms();
+        let quorum = cluster.others(leader).split_off(usize::from(!has_learner));
         for &follower in &quorum {
-            reject(&cluster, follower, leader);
-            reject(&cluster, leader, follower);
+            cluster.rack.reject(follower, leader);
+            cluster.rack.reject(leader, follower);
         }
         sleep(WITHIN_LEASE).await;
-        assert_eq!(terms(&cluster), before);
+        assert_eq!(cluster.terms(), before);
         cluster.end().await;
     }
 }
@@ -216,9 +200,9 @@ async fn a_quick_restart_is_harmless() {
         sleep(down_ms * MS).await;
         cluster.boot(leader).await.unwrap();
         cluster.settle().await;
-        let elected = terms(&cluster);
+        let elected = cluster.terms();
         sleep(2 * SECOND).await;
-        assert_eq!(terms(&cluster), elected, "after {down_ms} ms");
+        assert_eq!(cluster.terms(), elected, "after {down_ms} ms");
         leader = cluster.leader().await;
     }
 }

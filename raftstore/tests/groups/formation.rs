@@ -1,6 +1,7 @@
 //! Cluster bootstrap, and the nodes that it rejects.
 
 use crate::cluster::{Cluster, ELECTION, G, SECOND, Settings};
+use crate::journal::Journal;
 use crate::power::Death;
 use proto::NodeId;
 use raftstore::{FatalNodeError, HostConfig, SimulatedDisk};
@@ -17,9 +18,7 @@ async fn a_wiped_disk_does_not_vote() {
 }
 
 async fn one_is_wiped(leader: u64, wiped: u64, down: u64) {
-    let mut cluster = Cluster::start(Settings::new(3, 90)).await;
-    cluster.write_all().await;
-    let first = cluster.leader().await;
+    let (mut cluster, first) = Cluster::with_leader(Settings::new(3, 90)).await;
     cluster.group(first).hand_over(Some(NodeId(leader)), SECOND).await.unwrap();
     cluster.leader().await;
     cluster.kill(wiped);
@@ -33,7 +32,7 @@ async fn one_is_wiped(leader: u64, wiped: u64, down: u64) {
     assert!(matches!(fatal, FatalNodeError::Amnesia { node, .. } if node == NodeId(wiped)), "{fatal}");
     // Its process may linger.
     sleep(2 * ELECTION).await;
-    assert_eq!(cluster.leaders(), []);
+    assert_eq!(cluster.leaders(), [0; 0]);
     assert_eq!(cluster.truth().len(), 2);
     cluster.kill(wiped);
     cluster.boot(down).await.unwrap();
@@ -49,7 +48,7 @@ async fn the_first_start_needs_all_and_later_ones_a_quorum() {
     cluster.boot(1).await.unwrap();
     cluster.boot(2).await.unwrap();
     sleep(2 * ELECTION).await;
-    assert_eq!(cluster.leaders(), []);
+    assert_eq!(cluster.leaders(), [0; 0]);
     cluster.boot(3).await.unwrap();
     cluster.leader().await;
     cluster.write_all().await;
@@ -93,7 +92,7 @@ async fn a_member_may_lose_its_disk_before_the_cluster_has_formed() {
     cluster.rack.replace_disk(2, SimulatedDisk::new());
     cluster.boot(3).await.unwrap();
     sleep(2 * ELECTION).await;
-    assert_eq!(cluster.leaders(), []);
+    assert_eq!(cluster.leaders(), [0; 0]);
     cluster.boot(2).await.unwrap();
     cluster.leader().await;
     cluster.settle().await;
@@ -108,7 +107,7 @@ async fn another_clusters_node_is_turned_away() {
     let stranger = HostConfig { cluster: "another".into(), ..cluster.config(3) };
     cluster.boot_as(3, stranger.clone()).await.unwrap();
     sleep(2 * ELECTION).await;
-    assert_eq!(cluster.leaders(), []);
+    assert_eq!(cluster.leaders(), [0; 0]);
     cluster.kill(3);
     cluster.rack.replace_disk(3, SimulatedDisk::new());
     cluster.boot(3).await.unwrap();
@@ -130,8 +129,7 @@ async fn another_clusters_node_is_turned_away() {
 async fn a_group_runs_once_on_a_node() {
     let cluster = Cluster::start(Settings::new(3, 94)).await;
     cluster.leader().await;
-    let truth = cluster.truth().clone();
-    let again = cluster.node(1).host.open_group(G, move || crate::journal::Journal::new(truth.clone())).await;
+    let again = cluster.node(1).host.open_group(G, Journal::factory(cluster.truth())).await;
     let fatal = again.err().expect("the group runs already");
     assert!(matches!(fatal, FatalNodeError::Group { group, .. } if group == G), "{fatal}");
     cluster.settle().await;

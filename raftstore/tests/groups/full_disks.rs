@@ -1,13 +1,16 @@
 //! Full disks: the node keeps working as far as it can, its group continues without it if necessary, and everything recovers
 //! once space is free.
 
-use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually};
+use crate::cluster::{
+    AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, eventually, open_alone, wait_until,
+};
 use crate::shrinking::{Ballast, LADEN};
 use bytes::Bytes;
 use proto::NodeId;
 use raftstore::{DiskFault, DiskSpaceMeasurement, Group, ProposeError};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use test_support::rounds;
 use tokio::time::{Instant, sleep, timeout};
 
 const MIB: u64 = 1 << 20;
@@ -26,9 +29,9 @@ async fn small(seed: u64) -> (Cluster, u64) {
 }
 
 async fn small_with(settings: Settings) -> (Cluster, u64) {
-    let cluster = Cluster::prepare(settings);
+    let mut cluster = Cluster::prepare(settings);
     cluster.nodes().into_iter().for_each(|node| cluster.rack.disk(node).set_capacity(DISK_BYTES));
-    let mut cluster = cluster;
+
     cluster.boot_all().await;
     cluster.write_all().await;
     let leader = cluster.leader().await;
@@ -105,11 +108,10 @@ impl Laden {
         // Purging frees space in small steps.
         (settings.storage.segment_bytes, settings.storage.slack_bytes) = (MIB, MIB);
         let (cluster, _) = small_with(settings).await;
-        let members = cluster.nodes().into_iter().map(|node| (NodeId(node), address_of(node))).collect();
         let mut groups = BTreeMap::new();
         for node in cluster.nodes() {
             let group = cluster.node(node).host.open_group(LADEN, Ballast::default).await.unwrap();
-            group.bootstrap(&members).await.unwrap();
+            group.bootstrap(&cluster.members).await.unwrap();
             groups.insert(node, group);
         }
         let agreed = || {
@@ -122,7 +124,7 @@ impl Laden {
         let DiskSpaceMeasurement { space, needed, .. } = laden.room();
         laden.cluster.rack.disk(laden.full).fill(space.room() - needed - 8 * MIB);
         for _ in 0..200 {
-            laden.put().await;
+            laden.put(1).await;
             if laden.refuses() {
                 return laden;
             }
@@ -130,9 +132,17 @@ impl Laden {
         panic!("the follower's disk is not full: {:?}", laden.room());
     }
 
-    async fn put(&self) {
-        self.groups[&self.leader].propose(Bytes::from(vec![b'x'; 64 << 10])).await.unwrap();
-        sleep(100 * MS).await;
+    /// Commits so many values of 64 KiB, ten a second.
+    async fn put(&self, values: u64) {
+        for _ in 0..values {
+            self.groups[&self.leader].propose(Bytes::from(vec![b'x'; 64 << 10])).await.unwrap();
+            sleep(100 * MS).await;
+        }
+    }
+
+    async fn end(self) {
+        drop(self.groups);
+        self.cluster.end().await;
     }
 
     fn room(&self) -> DiskSpaceMeasurement {
@@ -155,17 +165,14 @@ impl Laden {
 #[tokio::test(start_paused = true)]
 async fn a_full_follower_takes_the_delete_that_makes_room() {
     let laden = Laden::new(720).await;
-    for _ in 0..4 {
-        laden.put().await;
-    }
+    laden.put(4).await;
     assert!(laden.refuses());
     laden.groups[&laden.leader].propose(Bytes::from_static(b"drop")).await.unwrap();
-    eventually("it has all entries", AGREEMENT, || laden.has_caught_up().then_some(())).await;
-    eventually("it has room again", 6 * AGREEMENT, || (!laden.refuses()).then_some(())).await;
+    wait_until("it has all entries", AGREEMENT, || laden.has_caught_up()).await;
+    wait_until("it has room again", 6 * AGREEMENT, || !laden.refuses()).await;
     assert!(laden.cluster.node(laden.full).failure(SECOND).await.is_none());
     laden.cluster.settle().await;
-    drop(laden.groups);
-    laden.cluster.end().await;
+    laden.end().await;
 }
 
 /// Unlimited new data uses at most half of such a follower's reserve: the follower then waits, keeps running, and catches up
@@ -173,52 +180,43 @@ async fn a_full_follower_takes_the_delete_that_makes_room() {
 #[tokio::test(start_paused = true)]
 async fn new_data_does_not_use_up_a_followers_reserve() {
     let laden = Laden::new(721).await;
-    for _ in 0..150 {
-        laden.put().await;
-    }
+    laden.put(150).await;
     let room = laden.room();
     assert!(!laden.has_caught_up(), "{room:?}");
     assert!(room.space.room() + MIB / 2 >= room.needed - RESERVE_BYTES / 2, "{room:?}");
     assert!(laden.cluster.node(laden.full).failure(SECOND).await.is_none());
     give_back(&laden.cluster, &[laden.full]);
-    eventually("it has all entries", 6 * AGREEMENT, || laden.has_caught_up().then_some(())).await;
+    wait_until("it has all entries", 6 * AGREEMENT, || laden.has_caught_up()).await;
     laden.cluster.settle().await;
-    drop(laden.groups);
-    laden.cluster.end().await;
+    laden.end().await;
 }
 
 /// A follower reaches the delete behind more puts than its reserve can bear, by a snapshot of what is left.
 #[tokio::test(start_paused = true)]
 async fn a_full_follower_skips_the_puts_that_its_reserve_cannot_bear() {
     let laden = Laden::new(726).await;
-    for _ in 0..150 {
-        laden.put().await;
-    }
+    laden.put(150).await;
     // The leader has room, and so no reason of its own to make a snapshot.
     laden.cluster.rack.disk(laden.leader).set_capacity(16 * DISK_BYTES);
     sleep(3 * AGREEMENT).await;
     assert!(!laden.has_caught_up(), "{:?}", laden.room());
     laden.groups[&laden.leader].propose(Bytes::from_static(b"drop")).await.unwrap();
-    eventually("it has all entries", 2 * AGREEMENT, || laden.has_caught_up().then_some(())).await;
-    eventually("it has room again", 6 * AGREEMENT, || (!laden.refuses()).then_some(())).await;
+    wait_until("it has all entries", 2 * AGREEMENT, || laden.has_caught_up()).await;
+    wait_until("it has room again", 6 * AGREEMENT, || !laden.refuses()).await;
     laden.cluster.settle().await;
-    drop(laden.groups);
-    laden.cluster.end().await;
+    laden.end().await;
 }
 
 /// When a second follower's disk fills up, the first does not take the backlog that it has no room for.
 #[tokio::test(start_paused = true)]
 async fn a_majority_of_full_disks_forces_no_backlog_on_a_follower() {
     let laden = Laden::new(727).await;
-    for _ in 0..200 {
-        laden.put().await;
-    }
+    laden.put(200).await;
     fill(&laden.cluster, &[6 - laden.leader - laden.full]).await;
     sleep(3 * AGREEMENT).await;
     assert!(!laden.has_caught_up(), "{:?}", laden.room());
     assert!(laden.cluster.node(laden.full).failure(SECOND).await.is_none());
-    drop(laden.groups);
-    laden.cluster.end().await;
+    laden.end().await;
 }
 
 /// A follower that has waited for room for minutes in one group still agrees in another that needs it.
@@ -230,17 +228,14 @@ async fn a_group_without_room_does_not_keep_another_from_its_follower() {
         let to = Some(NodeId(laden.leader));
         laden.cluster.group(other).hand_over(to, 2 * SECOND).await.unwrap();
     }
-    for _ in 0..150 {
-        laden.put().await;
-    }
+    laden.put(150).await;
     sleep(180 * SECOND).await;
     assert!(!laden.has_caught_up(), "{:?}", laden.room());
     let third = 6 - laden.leader - laden.full;
     laden.groups.remove(&third);
     laden.cluster.kill(third);
     laden.cluster.write_all().await;
-    drop(laden.groups);
-    laden.cluster.end().await;
+    laden.end().await;
 }
 
 /// A follower without room that its group needed for a moment does not take all new data from then on.
@@ -249,9 +244,7 @@ async fn a_moment_of_need_does_not_use_up_a_followers_reserve() {
     let laden = Laden::new(724).await;
     let third = 6 - laden.leader - laden.full;
     laden.cluster.isolate(third);
-    for _ in 0..4 {
-        laden.put().await;
-    }
+    laden.put(4).await;
     laden.cluster.connect(third);
     for _ in 0..150 {
         laden.groups[&laden.leader].propose(Bytes::from(vec![b'x'; 64 << 10])).await.unwrap();
@@ -259,8 +252,7 @@ async fn a_moment_of_need_does_not_use_up_a_followers_reserve() {
     let room = laden.room();
     assert!(room.space.room() + MIB / 2 >= room.needed - RESERVE_BYTES / 2, "{room:?}");
     assert!(laden.cluster.node(laden.full).failure(SECOND).await.is_none());
-    drop(laden.groups);
-    laden.cluster.end().await;
+    laden.end().await;
 }
 
 /// A snapshot that found no room is made once the data that is left by then fits: it gives room back itself.
@@ -274,14 +266,12 @@ async fn a_snapshot_that_waits_for_room_shrinks_with_its_data() {
     cluster.boot_all().await;
     cluster.leader().await;
     let host = cluster.node(1).host.clone();
-    let group = host.open_group(LADEN, Ballast::default).await.unwrap();
-    group.bootstrap(&BTreeMap::from([(NodeId(1), address_of(1))])).await.unwrap();
-    group.wait_for_leader(ELECTION).await.unwrap();
+    let group = open_alone(&host, LADEN, Ballast::default).await;
     // The data comes right after the room was measured, and another program takes that room before it is
     // again.
     disk.fill(MIB);
     let is_measured = || host.disk_room().is_some_and(|room| room.space.room() <= 4 * DISK_BYTES - MIB);
-    eventually("the room is measured", 3 * SECOND, || is_measured().then_some(())).await;
+    wait_until("the room is measured", 3 * SECOND, is_measured).await;
     for _ in 0..24 {
         group.propose(Bytes::from(vec![b'x'; MIB as usize])).await.unwrap();
     }
@@ -290,7 +280,7 @@ async fn a_snapshot_that_waits_for_room_shrinks_with_its_data() {
     assert_eq!(group.status().snapshot_index, None);
     group.propose(Bytes::from_static(b"drop")).await.unwrap();
     let is_short = || group.status().snapshot_index.is_some() && group.status().log_bytes < MIB;
-    eventually("the log is short again", AGREEMENT, || is_short().then_some(())).await;
+    wait_until("the log is short again", AGREEMENT, is_short).await;
     assert!(cluster.node(1).failure(SECOND).await.is_none());
     drop((group, host));
     cluster.end().await;
@@ -328,17 +318,11 @@ async fn without_room_on_most_disks_new_data_is_refused() {
             "{refused:?}"
         );
         assert_eq!(cluster.status(leader).last_index, last, "nothing entered the log");
-        for _ in 0..50 {
-            cluster.write().await;
-        }
+        cluster.write_many(50).await;
         assert_eq!(cluster.read(leader).await.unwrap(), cluster.truth().len());
         give_back(&cluster, &full);
-        let again = async || {
-            let leader = cluster.leader().await;
-            put(&cluster, leader, 1).await
-        };
         sleep(KNOWN).await;
-        again().await.unwrap();
+        put(&cluster, cluster.leader().await, 1).await.unwrap();
         cluster.settle().await;
         cluster.end().await;
     }
@@ -388,7 +372,7 @@ async fn a_write_that_finds_no_room_ends_the_node_until_it_is_started_again() {
 /// it has all acknowledged data.
 #[tokio::test(start_paused = true)]
 async fn any_call_may_find_no_room() {
-    for call in 0..crate::rounds(400, 60) {
+    for call in 0..rounds(400, 60) {
         for at_sync in [true, false] {
             let mut cluster = Cluster::start(Settings::new(1, 305 + call).with_snapshots()).await;
             cluster.write().await;

@@ -1,11 +1,12 @@
 //! A follower that copies its machine while its leader sends it a snapshot: the copy gives way, and the disk never
 //! holds both.
 
-use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, eventually};
+use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, wait_until};
 use crate::flow_control::{Peaks, RECORDS, settings, write};
-use crate::rounds;
-use raftstore::{Disk, InterruptedOperationOutcome};
+use crate::power::lost_or_done;
+use raftstore::Disk;
 use std::collections::BTreeMap;
+use test_support::rounds;
 use tokio::time::sleep;
 
 /// The pace of the slow follower's copies while no writer waits for them: a minute for each.
@@ -37,8 +38,7 @@ async fn half_way_through_a_copy(seed: u64) -> (Cluster, u64, u64, u64) {
         // Time for a mebibyte to gather, which is when the first of it is written.
         sleep(20 * SECOND).await;
     }
-    let half = || (tables_begun(&cluster, slow) >= 4).then_some(());
-    eventually("half of the copy is on disk", 60 * SECOND, half).await;
+    wait_until("half of the copy is on disk", 60 * SECOND, || tables_begun(&cluster, slow) >= 4).await;
     (cluster, leader, slow, next)
 }
 
@@ -54,22 +54,18 @@ fn tables_begun(cluster: &Cluster, node: u64) -> usize {
     if parts.len() < 2 { 0 } else { parts.pop_last().map_or(0, |(_, count)| count) }
 }
 
-fn snapshots_sent(cluster: &Cluster, node: u64) -> u64 {
-    cluster.node(node).host.transport_stats().sent.snapshots
-}
-
 /// A local copy's data is removed before the leader's snapshot arrives, and no copy starts until that snapshot is installed:
 /// the disk stays within its bound, and the machine is never replaced during a copy.
 #[tokio::test(start_paused = true)]
 async fn a_copy_gives_way_to_the_leaders_snapshot() {
     let (cluster, leader, slow, next) = half_way_through_a_copy(183).await;
-    let sent = snapshots_sent(&cluster, leader);
+    let sent = cluster.snapshots_sent(leader);
     // Slow the writes down, because the compactor checks the log at most five times a second.
     cluster.nodes().into_iter().for_each(|node| cluster.rack.disk(node).set_sync_delay(20 * MS));
     let peaks = Peaks::follow(&cluster);
     write(&cluster, leader, next..next + LEFT_BEHIND).await;
     cluster.applied(&[slow], next + LEFT_BEHIND, 30 * AGREEMENT).await;
-    assert!(snapshots_sent(&cluster, leader) > sent, "n{slow} was sent a snapshot");
+    assert!(cluster.snapshots_sent(leader) > sent, "n{slow} was sent a snapshot");
     peaks.check();
     drop(peaks);
     cluster.settle().await;
@@ -84,14 +80,12 @@ async fn a_follower_may_crash_at_every_sync_of_giving_way() {
     let mut at = 0;
     loop {
         let (mut cluster, leader, slow, next) = half_way_through_a_copy(184).await;
-        let sent = snapshots_sent(&cluster, leader);
-        let effect =
-            if at % 2 == 0 { InterruptedOperationOutcome::Lost } else { InterruptedOperationOutcome::Done };
-        cluster.rack.arm(at, effect, &[slow], &[slow], at / 2);
+        let sent = cluster.snapshots_sent(leader);
+        cluster.rack.arm(at, lost_or_done(at), &[slow], &[slow], at / 2);
         write(&cluster, leader, next..next + LEFT_BEHIND).await;
         let written = next + LEFT_BEHIND;
-        let ended = || (cluster.rack.blown() || cluster.len(slow) >= written).then_some(());
-        eventually("its power goes, or it has caught up", 30 * AGREEMENT, ended).await;
+        let ended = || cluster.rack.blown() || cluster.len(slow) >= written;
+        wait_until("its power goes, or it has caught up", 30 * AGREEMENT, ended).await;
         let blown = cluster.rack.blown();
         if blown {
             cluster.lay_out(slow);
@@ -99,13 +93,13 @@ async fn a_follower_may_crash_at_every_sync_of_giving_way() {
             cluster.boot(slow).await.unwrap();
             cluster.applied(&[slow], written, 6 * AGREEMENT).await;
         } else {
-            assert!(snapshots_sent(&cluster, leader) > sent, "n{slow} was sent a snapshot");
+            assert!(cluster.snapshots_sent(leader) > sent, "n{slow} was sent a snapshot");
             assert!(at > 20, "there are no more than {at} syncs");
             cluster.rack.disarm();
         }
         cluster.settle().await;
-        let alone = || (tables_begun(&cluster, slow) == 0).then_some(());
-        eventually("one snapshot is left on its disk", 30 * AGREEMENT, alone).await;
+        wait_until("one snapshot is left on its disk", 30 * AGREEMENT, || tables_begun(&cluster, slow) == 0)
+            .await;
         cluster.end().await;
         if !blown {
             return;

@@ -1,13 +1,13 @@
 //! Pitfalls of openraft and pipelined replication, one test each.
 
-use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, eventually};
+use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, eventually, wait_until};
 use crate::journal::Journal;
 use crate::persistence::unreliable;
-use crate::power::host_name;
+use crate::power::delay;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use proto::NodeId;
-use raftstore::{LinkConfig, RaftConfig, RaftRole, TransportConfig, random};
+use raftstore::{LinkConfig, RaftRole, TransportConfig, random};
 use rand::RngExt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -15,9 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// A leader that restarts does not take up its old leadership: the next leader was elected in a later term.
 #[tokio::test(start_paused = true)]
 async fn a_restarted_leader_is_not_a_leader() {
-    let mut cluster = Cluster::start(Settings::new(3, 50)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::with_leader(Settings::new(3, 50)).await;
     let term = cluster.status(leader).term;
     cluster.kill_all();
     cluster.boot_all().await;
@@ -77,9 +75,7 @@ async fn commit_marks_survive() {
 async fn stale_reads_do_not_go_back_across_a_restart() {
     let mut forgotten = 0;
     for seed in 0..10 {
-        let mut cluster = Cluster::start(Settings::new(3, 520 + seed)).await;
-        cluster.write_all().await;
-        let leader = cluster.leader().await;
+        let (mut cluster, leader) = Cluster::with_leader(Settings::new(3, 520 + seed)).await;
         let slow = leader % 3 + 1;
         cluster.rack.disk(slow).set_sync_delay(Duration::from_millis(400));
         for _ in 0..5 {
@@ -111,9 +107,7 @@ async fn stale_reads_do_not_go_back_across_a_restart() {
 /// is the same when it comes back, on every node.
 #[tokio::test(start_paused = true)]
 async fn a_returning_node_does_not_raise_the_term() {
-    let cluster = Cluster::start(Settings::new(3, 53)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 53)).await;
     let term = cluster.status(leader).term;
     let away = leader % 3 + 1;
     cluster.isolate(away);
@@ -131,9 +125,7 @@ async fn a_returning_node_does_not_raise_the_term() {
 /// A node that receives nothing from the leader, but can send to all nodes, does not depose the leader.
 #[tokio::test(start_paused = true)]
 async fn a_deaf_node_deposes_nobody() {
-    let cluster = Cluster::start(Settings::new(3, 54)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 54)).await;
     let term = cluster.status(leader).term;
     let deaf = leader % 3 + 1;
     cluster.rack.cut_one_way(leader, deaf);
@@ -149,9 +141,7 @@ async fn a_deaf_node_deposes_nobody() {
 #[tokio::test(start_paused = true)]
 async fn a_replaced_leader_answers_no_read() {
     for away_ms in [0, 300, 700, 1_500, 10_000] {
-        let cluster = Cluster::start(Settings::new(3, 55 + away_ms)).await;
-        cluster.write_all().await;
-        let old = cluster.leader().await;
+        let (cluster, old) = Cluster::with_leader(Settings::new(3, 55 + away_ms)).await;
         cluster.isolate(old);
         let lonely = tokio::spawn({
             let group = cluster.group(old).clone();
@@ -172,8 +162,8 @@ async fn a_replaced_leader_answers_no_read() {
         assert!(back.is_err() || back == Ok(written), "{back:?} after {written}");
         let lonely = timeout(AGREEMENT, lonely).await.unwrap().unwrap();
         assert!(lonely.is_err() || lonely == Ok(written), "began before the cut, ended after it: {lonely:?}");
-        eventually("a follower's read is answered", AGREEMENT, || {
-            (cluster.status(old).leader.is_some() && cluster.len(old) >= written).then_some(())
+        wait_until("a follower's read is answered", AGREEMENT, || {
+            cluster.status(old).leader.is_some() && cluster.len(old) >= written
         })
         .await;
         assert_eq!(read(old).await, Ok(written));
@@ -186,9 +176,7 @@ async fn a_replaced_leader_answers_no_read() {
 /// lag.
 #[tokio::test(start_paused = true)]
 async fn a_follower_of_a_replaced_leader_knows_its_lag() {
-    let cluster = Cluster::start(Settings::new(5, 62)).await;
-    cluster.write_all().await;
-    let old = cluster.leader().await;
+    let (cluster, old) = Cluster::with_leader(Settings::new(5, 62)).await;
     let beside = old % 5 + 1;
     cluster.split(&[old, beside]);
     let count = cluster.write().await + 1;
@@ -198,7 +186,7 @@ async fn a_follower_of_a_replaced_leader_knows_its_lag() {
     assert!(status.lag > Some(9 * SECOND), "{status:?}");
     cluster.heal();
     let is_fresh = || cluster.group(beside).lag().is_some_and(|lag| lag < SECOND);
-    eventually("it is fresh again", AGREEMENT, || is_fresh().then_some(())).await;
+    wait_until("it is fresh again", AGREEMENT, is_fresh).await;
     assert!(cluster.len(beside) >= count);
     cluster.settle().await;
     cluster.end().await;
@@ -226,11 +214,8 @@ async fn an_old_answer_confirms_no_read() {
     cluster.group(first).hand_over(Some(NodeId(old)), ELECTION).await.unwrap();
     sleep(SECOND).await;
     let began = Instant::now();
-    let set_delay = |from: u64, to: u64, delay: Duration| {
-        let link = LinkConfig { delay_min: delay, delay_max: delay, ..LinkConfig::default() };
-        cluster.rack.network.set_link(&host_name(from), &host_name(to), link);
-    };
-    let others: Vec<u64> = cluster.nodes().into_iter().filter(|&node| node != old).collect();
+    let set_delay = |from, to, one_way| cluster.rack.set_link(from, to, delay(one_way));
+    let others = cluster.others(old);
     // Both followers get the entry at once. The first one's reply commits it at the old leader, which notifies the second;
     // the second's reply to the entry arrives after that.
     set_delay(others[0], old, 5 * SECOND);
@@ -322,12 +307,10 @@ async fn a_stalled_follower_holds_a_window_and_no_more() {
         append_bytes: 64 << 10,
         ..settings.transport.clone()
     };
-    let mut cluster = Cluster::start(Settings { transport, ..settings }).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::with_leader(Settings { transport, ..settings }).await;
     let stalled = leader % 3 + 1;
     cluster.rack.disk(stalled).set_sync_delay(60 * SECOND);
-    let link = || cluster.rack.network.counters(&host_name(leader), &host_name(stalled)).bytes;
+    let link = || cluster.rack.sent(leader, stalled).bytes;
     let (before, began) = (link(), Instant::now());
     let mut written = 0;
     for number in 0..40 {
@@ -351,13 +334,8 @@ async fn a_stalled_follower_holds_a_window_and_no_more() {
 /// take one round trip each.
 #[tokio::test(start_paused = true)]
 async fn replication_is_pipelined() {
-    let settings = Settings::new(3, 58);
-    let raft = RaftConfig { entry_commands_max: 1, entries_in_flight_max: 64, ..settings.raft.clone() };
-    let cluster = Cluster::start(Settings { raft, ..settings }).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
-    let link = LinkConfig { delay_min: 20 * MS, delay_max: 20 * MS, ..LinkConfig::default() };
-    cluster.rack.network.set_default_link(link);
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 58).without_batching()).await;
+    cluster.rack.network.set_default_link(delay(20 * MS));
     sleep(SECOND).await;
     let (began, count) = (Instant::now(), 60);
     let mut proposals = Vec::new();

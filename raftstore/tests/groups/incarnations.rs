@@ -1,7 +1,7 @@
 //! Replicas that were lost, with their node's disk or by being dropped, and those that come after them: no replica
 //! votes or acknowledges in the name of one that is gone.
 
-use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually};
+use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, address_of, wait_until};
 use crate::journal::Journal;
 use crate::membership::{Change, make, settled, welcome};
 use crate::power::Death;
@@ -12,6 +12,7 @@ use raftstore::{FatalNodeError, Group, Member, MemberError, RaftRole, SimulatedD
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use test_support::rounds;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How a replica is lost.
@@ -40,10 +41,8 @@ async fn lose(cluster: &mut Cluster, node: u64, loss: Loss) {
 
 /// A cluster of three that `leader` leads, and the other two, in the order of their ids.
 async fn led(seed: u64) -> (Cluster, u64, u64, u64) {
-    let cluster = Cluster::start(Settings::new(3, seed)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
-    let others: Vec<u64> = (1..=3).filter(|&node| node != leader).collect();
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, seed)).await;
+    let others = cluster.others(leader);
     (cluster, leader, others[0], others[1])
 }
 
@@ -63,12 +62,12 @@ async fn a_lost_replica_does_not_vote() {
         let before = pre_votes_sent();
         sleep(3 * ELECTION).await;
         assert!(pre_votes_sent() > before, "it asks for votes");
-        assert_eq!(cluster.leaders(), []);
+        assert_eq!(cluster.leaders(), [0; 0]);
         assert_eq!(cluster.len(lost), 0);
         // Even a candidate that skips the pre-vote gets no vote: its restart starts the vote requests again.
         cluster.restart(behind).await;
         sleep(2 * ELECTION).await;
-        assert_eq!(cluster.leaders(), []);
+        assert_eq!(cluster.leaders(), [0; 0]);
 
         cluster.boot(leader).await.unwrap();
         cluster.leader_of_members(&[leader, behind]).await;
@@ -121,9 +120,7 @@ async fn a_successor_does_not_take_its_predecessors_vote() {
         let mut settings = Settings::new(3, 2420 + seed);
         settings.transport.append_bytes = 4 << 10;
         settings.transport.stream_window_bytes = 8 << 10;
-        let mut cluster = Cluster::start(settings).await;
-        cluster.write_all().await;
-        let leader = cluster.leader().await;
+        let (mut cluster, leader) = Cluster::with_leader(settings).await;
         let (lost, left) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         // `left` knows of no change of members at all, and of hardly anything else. It is replaced by n4.
         cluster.isolate(left);
@@ -138,16 +135,14 @@ async fn a_successor_does_not_take_its_predecessors_vote() {
         // Then the other one loses its replica, and is out.
         cluster.kill(lost);
         make(&cluster, Change::Remove(lost)).await;
-        for _ in 0..10 {
-            cluster.write().await;
-        }
+        cluster.write_many(10).await;
         cluster.boot(lost).await.unwrap();
         lose(&mut cluster, lost, loss).await;
         cluster.rack.disk(lost).set_sync_delay(30 * MS);
         make(&cluster, Change::Add(lost, cluster.member(lost))).await;
         // In the midst of the catching up it finds itself alone with `left`.
-        let on_the_way = || (cluster.len(lost) > 3 && cluster.len(lost) < count).then_some(());
-        eventually("it is on its way", AGREEMENT, on_the_way).await;
+        wait_until("it is on its way", AGREEMENT, || cluster.len(lost) > 3 && cluster.len(lost) < count)
+            .await;
         for member in [leader, 4] {
             cluster.rack.cut(lost, member);
             cluster.rack.cut(left, member);
@@ -176,7 +171,7 @@ async fn a_successor_does_not_take_its_predecessors_vote() {
 /// voice of the one that it was: whatever was acknowledged stays.
 #[tokio::test(start_paused = true)]
 async fn nodes_are_wiped_under_fire() {
-    for seed in 0..crate::rounds(20, 3) {
+    for seed in 0..rounds(20, 3) {
         let mut cluster = Cluster::start(Settings::new(3, 2430 + seed)).await;
         cluster.write_all().await;
         cluster.rack.network.set_default_link(crate::persistence::unreliable());
@@ -248,9 +243,7 @@ async fn found(
     truth: &Arc<Truth>,
     members: &BTreeMap<NodeId, Member>,
 ) -> Result<Group<Journal>, FatalNodeError> {
-    let truth = truth.clone();
-    let host = &cluster.node(node).host;
-    let group = host.open_group(EXTRA, move || Journal::new(truth.clone())).await?;
+    let group = cluster.node(node).host.open_group(EXTRA, Journal::factory(truth)).await?;
     group.bootstrap_pinned(members).await?;
     Ok(group)
 }
@@ -337,10 +330,7 @@ async fn a_wiped_first_member_is_refused() {
         assert!(ordinal >= before, "{ordinal} of {before}");
         let host = cluster.node(2).host.clone();
         host.drop_group(EXTRA).await.unwrap();
-        let learner = {
-            let truth = truth.clone();
-            host.open_learner(EXTRA, move || Journal::new(truth.clone())).await.unwrap()
-        };
+        let learner = host.open_learner(EXTRA, Journal::factory(&truth)).await.unwrap();
         for change in [Change::Remove(2), Change::Add(2, cluster.member(2)), Change::Promote(2)] {
             let mut made = false;
             while !made {
@@ -350,8 +340,7 @@ async fn a_wiped_first_member_is_refused() {
                 sleep(10 * MS).await;
             }
         }
-        let whole = || (learner.read_stale(Journal::len) > ordinal).then_some(());
-        eventually("the new one has it all", AGREEMENT, whole).await;
+        wait_until("the new one has it all", AGREEMENT, || learner.read_stale(Journal::len) > ordinal).await;
         truth.check();
         drop((others, learner, host));
         cluster.end().await;

@@ -72,6 +72,12 @@ impl Journal {
         }
     }
 
+    /// What makes a replica's machines.
+    pub fn factory(truth: &Arc<Truth>) -> impl Fn() -> Self + use<> {
+        let truth = truth.clone();
+        move || Self::new(truth.clone())
+    }
+
     /// How many commands were applied.
     pub fn len(&self) -> u64 {
         self.head.count

@@ -1,11 +1,10 @@
 //! Followers that missed what the log no longer holds: they catch up by snapshot, whatever happens meanwhile.
 
-use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, Settings, eventually};
-use crate::power::host_name;
+use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, Settings, wait_until};
+use crate::power::{delay, host_name, lost_or_done};
 use crate::snapshots::write_until_purged;
 use bytes::Bytes;
-use raftstore::{Disk, InterruptedOperationOutcome, LinkConfig};
-use std::collections::BTreeSet;
+use raftstore::LinkConfig;
 use tokio::time::sleep;
 
 /// The number of writers in [`grow`]; every snapshot has a record with each writer's name.
@@ -31,9 +30,7 @@ async fn with_a_laggard(seed: u64, name_bytes: usize) -> (Cluster, u64, u64) {
     settings.storage.slack_bytes = 200_000;
     settings.storage.snapshot_part_bytes = 50_000;
     settings.transport.snapshot_window_bytes = 32 << 10;
-    let mut cluster = Cluster::start(settings).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::with_leader(settings).await;
     let laggard = leader % 3 + 1;
     let missed = cluster.status(laggard).last_index;
     cluster.kill(laggard);
@@ -55,32 +52,26 @@ async fn write_until_grown(cluster: &Cluster, nodes: &[u64], missed: Option<u64>
     write_until_purged(cluster, nodes, missed).await;
 }
 
-fn snapshots_sent(cluster: &Cluster, node: u64) -> u64 {
-    cluster.node(node).host.transport_stats().sent.snapshots
-}
-
 /// A slow transfer is overtaken: while it lasts the leader writes, makes further snapshots and purges. Its disk does not
 /// keep what it began to send; the follower takes a later snapshot in and catches up with the rest.
 #[tokio::test(start_paused = true)]
 async fn further_snapshots_do_not_disturb_a_transfer() {
     let (mut cluster, leader, laggard) = with_a_laggard(70, NAME_BYTES).await;
-    let slow =
-        LinkConfig { delay_min: MS, delay_max: MS, bytes_per_second: Some(50_000), ..LinkConfig::default() };
-    cluster.rack.network.set_link(&host_name(leader), &host_name(laggard), slow);
+    cluster.rack.set_link(leader, laggard, LinkConfig { bytes_per_second: Some(50_000), ..delay(MS) });
     cluster.boot(laggard).await.unwrap();
-    eventually("a transfer begins", AGREEMENT, || (snapshots_sent(&cluster, leader) > 0).then_some(())).await;
+    wait_until("a transfer begins", AGREEMENT, || cluster.snapshots_sent(leader) > 0).await;
     let (first, purged) = {
         let status = cluster.status(leader);
         (status.snapshot_index, status.purged_index)
     };
-    let sent = snapshot_tables(&cluster, leader);
+    let sent = cluster.rack.tables(leader, "snap-");
     for _ in 0..4 {
         grow(&cluster, NAME_BYTES).await;
         sleep(500 * MS).await;
     }
     assert!(cluster.status(leader).snapshot_index > first, "further snapshots were made");
     assert!(cluster.status(laggard).applied_index < first, "the transfer was still under way");
-    assert!(snapshot_tables(&cluster, leader).is_disjoint(&sent), "what is sent by now is a later one");
+    assert!(cluster.rack.tables(leader, "snap-").is_disjoint(&sent), "what is sent by now is a later one");
     let written = cluster.truth().len();
     cluster.applied(&[laggard], written, 6 * AGREEMENT).await;
     assert!(cluster.status(leader).purged_index >= purged);
@@ -95,23 +86,13 @@ async fn a_transfer_that_is_cut_is_made_again() {
     const LONG: usize = 25 * NAME_BYTES;
     for silent in [false, true] {
         let (mut cluster, leader, laggard) = with_a_laggard(71, LONG).await;
-        let slow = LinkConfig {
-            delay_min: MS,
-            delay_max: MS,
-            bytes_per_second: Some(1_000_000),
-            ..LinkConfig::default()
-        };
-        cluster.rack.network.set_link(&host_name(leader), &host_name(laggard), slow);
-        let bytes = || cluster_bytes(&cluster, leader, laggard);
-        let before = bytes();
+        cluster.rack.set_link(leader, laggard, LinkConfig { bytes_per_second: Some(1_000_000), ..delay(MS) });
+        let before = cluster.rack.sent(leader, laggard).bytes;
         cluster.boot(laggard).await.unwrap();
-        let bytes = || cluster_bytes(&cluster, leader, laggard);
-        eventually("half of it is sent", AGREEMENT, || {
-            (bytes() - before > WRITERS * LONG as u64 / 2).then_some(())
-        })
-        .await;
+        let bytes = || cluster.rack.sent(leader, laggard).bytes;
+        wait_until("half of it is sent", AGREEMENT, || bytes() - before > WRITERS * LONG as u64 / 2).await;
         assert_eq!(cluster.status(laggard).snapshot_index, None);
-        let half = snapshot_tables(&cluster, laggard);
+        let half = cluster.rack.tables(laggard, "snap-");
         assert!(!half.is_empty(), "half of it is on disk");
         if silent {
             cluster.isolate(laggard);
@@ -123,19 +104,10 @@ async fn a_transfer_that_is_cut_is_made_again() {
         cluster.applied(&[laggard], cluster.truth().len(), 3 * AGREEMENT).await;
         assert!(cluster.status(laggard).snapshot_index.is_some());
         cluster.settle().await;
-        let removed = || snapshot_tables(&cluster, laggard).is_disjoint(&half).then_some(());
-        eventually("the half is removed", AGREEMENT, removed).await;
+        let removed = || cluster.rack.tables(laggard, "snap-").is_disjoint(&half);
+        wait_until("the half is removed", AGREEMENT, removed).await;
         cluster.end().await;
     }
-}
-
-fn snapshot_tables(cluster: &Cluster, node: u64) -> BTreeSet<String> {
-    let tables = cluster.rack.disk(node).tables().unwrap();
-    tables.into_iter().filter(|table| table.starts_with("snap-")).collect()
-}
-
-fn cluster_bytes(cluster: &Cluster, from: u64, to: u64) -> u64 {
-    cluster.rack.network.counters(&host_name(from), &host_name(to)).bytes
 }
 
 /// The follower's power goes at every sync of the installation, whichever: it comes back, is sent the snapshot again
@@ -145,14 +117,12 @@ async fn a_follower_may_crash_at_every_sync_of_an_installation() {
     let (mut cluster, _, laggard) = with_a_laggard(72, NAME_BYTES).await;
     for at in 0.. {
         let written = cluster.truth().len();
-        let effect =
-            if at % 2 == 0 { InterruptedOperationOutcome::Lost } else { InterruptedOperationOutcome::Done };
-        cluster.rack.arm(at, effect, &[laggard], &[laggard], at);
+        cluster.rack.arm(at, lost_or_done(at), &[laggard], &[laggard], at);
         let booted = cluster.boot(laggard).await;
         assert!(booted.is_ok() || cluster.rack.blown());
         let caught_up = || cluster.up().contains(&laggard) && cluster.len(laggard) >= written;
-        let ended = || (cluster.rack.blown() || caught_up()).then_some(());
-        eventually("its power goes, or it has caught up", 3 * AGREEMENT, ended).await;
+        let ended = || cluster.rack.blown() || caught_up();
+        wait_until("its power goes, or it has caught up", 3 * AGREEMENT, ended).await;
         if !cluster.rack.blown() {
             assert!(at >= 4, "an installation has no more than {at} sync points");
             break;
@@ -185,13 +155,9 @@ async fn a_follower_that_cannot_keep_up_does_not_hold_the_log() {
     settings.transport.stream_window_bytes = 16 << 10;
     settings.transport.append_bytes = 8 << 10;
     let due = settings.raft.snapshot_log_bytes_min;
-    let cluster = Cluster::start(settings).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(settings).await;
     let slow = leader % 3 + 1;
-    let link =
-        LinkConfig { delay_min: MS, delay_max: MS, bytes_per_second: Some(20_000), ..LinkConfig::default() };
-    cluster.rack.network.set_link(&host_name(leader), &host_name(slow), link);
+    cluster.rack.set_link(leader, slow, LinkConfig { bytes_per_second: Some(20_000), ..delay(MS) });
     // The link carries ten commands a second, of fifty.
     for number in 0..2_000 {
         let command = Bytes::from(format!("w/{number}/{}", "x".repeat(COMMAND_BYTES as usize)));
@@ -200,8 +166,8 @@ async fn a_follower_that_cannot_keep_up_does_not_hold_the_log() {
         let log_bytes = cluster.status(leader).log_bytes;
         assert!(log_bytes < 6 * due, "{log_bytes} bytes of log after {number} commands");
     }
-    assert!(snapshots_sent(&cluster, leader) > 1, "the slow follower is sent snapshots");
-    cluster.rack.network.set_link(&host_name(leader), &host_name(slow), LinkConfig::default());
+    assert!(cluster.snapshots_sent(leader) > 1, "the slow follower is sent snapshots");
+    cluster.rack.set_link(leader, slow, LinkConfig::default());
     cluster.settle().await;
     cluster.end().await;
 }

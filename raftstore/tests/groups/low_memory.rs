@@ -1,8 +1,7 @@
 //! Followers with little memory: they never hold more than their limit, take what does not grow them, and reach the deletes
 //! behind any number of puts.
 
-use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually};
-use crate::power::host_name;
+use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, eventually, wait_until};
 use bytes::{Buf, Bytes};
 use proto::{GroupId, NodeId};
 use raftstore::{
@@ -154,10 +153,8 @@ impl Bench {
         for node in bench.cluster.nodes() {
             bench.open(node).await;
         }
-        let members =
-            bench.cluster.nodes().into_iter().map(|node| (NodeId(node), address_of(node))).collect();
         for group in bench.groups.values() {
-            group.bootstrap(&members).await.unwrap();
+            group.bootstrap(&bench.cluster.members).await.unwrap();
         }
         for group in [FIRST, SECOND_GROUP] {
             bench.lead(LEADER, group).await;
@@ -212,7 +209,7 @@ impl Bench {
             sleep(SECOND).await;
             leader.hand_over(Some(NodeId(node)), 2 * SECOND).await.unwrap();
         }
-        eventually("it leads", ELECTION, || self.groups[&(node, id)].leads().then_some(())).await;
+        wait_until("it leads", ELECTION, || self.groups[&(node, id)].leads()).await;
         sleep(SECOND).await;
     }
 
@@ -243,7 +240,7 @@ impl Bench {
     }
 
     async fn catches_up(&self, id: GroupId) {
-        eventually("the small node catches up", 2 * AGREEMENT, || self.has_caught_up(id).then_some(())).await;
+        wait_until("the small node catches up", 2 * AGREEMENT, || self.has_caught_up(id)).await;
     }
 
     fn loads(&self) -> u64 {
@@ -457,8 +454,7 @@ async fn an_unapplied_tail_does_not_shut_out_a_new_leader() {
         bench.cluster.isolate(if leader == 1 { 2 } else { 1 });
         let small = &bench.groups[&(SMALL, FIRST)];
         let committed = *bench.groups[&(leader, FIRST)].applied().borrow();
-        let follows = || (*small.applied().borrow() >= committed).then_some(());
-        eventually("the small node follows", 2 * AGREEMENT, follows).await;
+        wait_until("the small node follows", 2 * AGREEMENT, || *small.applied().borrow() >= committed).await;
         assert_eq!(small.try_read_stale(|heap| heap.bytes), Some(kept_bytes));
         sleep(ELECTION).await;
         bench.delete_all(FIRST).await;
@@ -482,8 +478,7 @@ async fn a_snapshot_of_unknown_size_counts_with_its_overhead() {
         bench.outrun_small_node().await;
         let loads = bench.loads();
         bench.cluster.connect(SMALL);
-        bench.cluster.rack.network.reject(&host_name(SMALL), &host_name(LEADER));
-        bench.cluster.rack.network.reset(&host_name(SMALL), &host_name(LEADER));
+        bench.cluster.rack.reject(SMALL, LEADER);
         sleep(60 * SECOND).await;
         assert_eq!((bench.has_caught_up(FIRST), bench.loads() > loads), (fits, fits));
         bench.end().await;

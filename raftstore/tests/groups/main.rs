@@ -3,7 +3,7 @@
 //! Each test runs its nodes on one thread under tokio's paused clock: a minute of elections and crashes takes a fraction of
 //! a second and is reproducible from its seed. Every replica runs a [`journal::Journal`], which reports each command that it
 //! applies or loads to its group's [`truth::Truth`]: any test fails if two replicas hold different commands at the same
-//! ordinal. The replies to clients are recorded there too, and [`cluster::LocalCluster::check`] compares them with the
+//! ordinal. The replies to clients are recorded there too, and [`cluster::Cluster::check`] compares them with the
 //! applied commands.
 //!
 //! Rows of the scorecard that take long run a few rounds by default; `FLOTILLA_FULL_ROUNDS=1` runs them all.
@@ -41,14 +41,3 @@ mod snapshots;
 mod stopping;
 mod tail_cache;
 mod truth;
-
-/// The rounds that a row asks for, or `few` in the default run.
-fn rounds(full: u64, few: u64) -> u64 {
-    if std::env::var_os("FLOTILLA_FULL_ROUNDS").is_some() { full } else { few }
-}
-
-/// The seed that a test asks for, moved by the environment's offset.
-fn seed_of(seed: u64) -> u64 {
-    let offset = std::env::var("FLOTILLA_SEED_OFFSET").map(|offset| offset.parse::<u64>());
-    offset.map_or(seed, |offset| seed + 1_000 * offset.expect("FLOTILLA_SEED_OFFSET is a number"))
-}

@@ -1,7 +1,6 @@
 //! Many groups on the same nodes: they share connections, heartbeats and syncs.
 
 use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, eventually};
-use crate::power::host_name;
 use futures_util::future::join_all;
 use proto::GroupId;
 use raftstore::RaftRole;
@@ -40,8 +39,7 @@ async fn idle_groups_cost_their_heartbeats_and_no_more() {
     cluster.nodes().into_iter().for_each(|node| cluster.node(node).host.keep_groups_awake());
     sleep(2 * SECOND).await;
     let pairs = [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)];
-    let writes =
-        |(from, to): (u64, u64)| cluster.rack.network.counters(&host_name(from), &host_name(to)).writes;
+    let writes = |(from, to): (u64, u64)| cluster.rack.sent(from, to).writes;
     let heartbeats = || -> u64 {
         cluster
             .nodes()

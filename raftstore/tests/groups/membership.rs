@@ -1,10 +1,11 @@
 //! Members that come and go: how they are added, given a vote and removed, and what does not happen meanwhile.
 
-use crate::cluster::{AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually};
+use crate::cluster::{
+    AGREEMENT, Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually, wait_until,
+};
 use crate::journal::Journal;
 use crate::persistence::unreliable;
 use crate::power::{Death, host_name};
-use crate::rounds;
 use crate::snapshots::write_until_purged;
 use futures_util::future::join_all;
 use proto::{GroupId, NodeId};
@@ -15,6 +16,7 @@ use rand::RngExt;
 use rand::seq::IteratorRandom;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use test_support::rounds;
 use tokio::time::{Instant, sleep, timeout};
 
 /// A change as the driver of a group asks for it.
@@ -50,6 +52,12 @@ pub async fn make(cluster: &Cluster, change: Change) {
     }
 }
 
+/// Starts a node, and makes it a member without a vote.
+pub async fn boot_learner(cluster: &mut Cluster, node: u64) {
+    cluster.boot(node).await.unwrap();
+    make(cluster, Change::Add(node, cluster.member(node))).await;
+}
+
 /// Makes a node that runs a member with a vote.
 pub async fn welcome(cluster: &Cluster, node: u64) {
     make(cluster, Change::Add(node, cluster.member(node))).await;
@@ -70,6 +78,15 @@ pub async fn settled(cluster: &Cluster, voters: &[u64], learners: &[u64]) -> Gro
     eventually(&format!("voters {voters:?}, learners {learners:?}"), AGREEMENT, as_wanted).await
 }
 
+/// Waits until no change is left half made; returns the leader's voters.
+async fn voters_after_change(cluster: &Cluster) -> Vec<NodeId> {
+    let ended = || {
+        let status = cluster.status(*cluster.leaders().first()?);
+        (status.settled && !status.joint).then_some(status.voters)
+    };
+    eventually("nothing is left half", AGREEMENT, ended).await
+}
+
 /// A learner catches up by log or by snapshot without a vote, and gets one when promoted. Repeating a completed change is
 /// not an error, even on a new leader.
 #[tokio::test(start_paused = true)]
@@ -78,14 +95,11 @@ async fn a_learner_catches_up_and_gets_a_vote() {
         let settings = Settings::new(3, 200);
         let mut cluster =
             Cluster::start(if by_snapshot { settings.with_snapshots() } else { settings }).await;
-        for _ in 0..50 {
-            cluster.write().await;
-        }
+        cluster.write_many(50).await;
         if by_snapshot {
             write_until_purged(&cluster, &[1, 2, 3], Some(20)).await;
         }
-        cluster.boot(4).await.unwrap();
-        make(&cluster, Change::Add(4, cluster.member(4))).await;
+        boot_learner(&mut cluster, 4).await;
         let status = settled(&cluster, &[1, 2, 3], &[4]).await;
         assert_eq!(status.incarnations[&NodeId(4)], cluster.node(4).host.incarnation());
         assert_eq!(status.members[&NodeId(4)], address_of(4));
@@ -112,7 +126,7 @@ async fn a_learner_catches_up_and_gets_a_vote() {
         cluster.write_all().await;
         cluster.kill(leader);
         sleep(ELECTION).await;
-        assert_eq!(cluster.leaders(), []);
+        assert_eq!(cluster.leaders(), [0; 0]);
         cluster.boot(1).await.unwrap();
         cluster.boot(leader).await.unwrap();
         cluster.leader().await;
@@ -124,9 +138,7 @@ async fn a_learner_catches_up_and_gets_a_vote() {
 /// A change that cannot be made is refused by name, and nothing happens.
 #[tokio::test(start_paused = true)]
 async fn refusals_have_names() {
-    let mut cluster = Cluster::start(Settings::new(3, 201)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::with_leader(Settings::new(3, 201)).await;
     let follower = leader % 3 + 1;
     let at = cluster.status(leader).membership_index;
     let ask = async |node: u64, change: Change| change.ask(cluster.group(node).clone(), SECOND).await;
@@ -169,8 +181,7 @@ async fn refusals_have_names() {
 #[tokio::test(start_paused = true)]
 async fn a_learner_that_lags_gets_no_vote() {
     let mut cluster = Cluster::start(Settings::new(3, 202)).await;
-    cluster.boot(4).await.unwrap();
-    make(&cluster, Change::Add(4, cluster.member(4))).await;
+    boot_learner(&mut cluster, 4).await;
     let count = cluster.write().await + 1;
     cluster.applied(&[4], count, AGREEMENT).await;
     cluster.isolate(4);
@@ -221,9 +232,7 @@ async fn changes_are_made_one_at_a_time() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_is_removed() {
     for seed in 0..3 {
-        let mut cluster = Cluster::start(Settings::new(3, 2040 + seed)).await;
-        cluster.write_all().await;
-        let leader = cluster.leader().await;
+        let (mut cluster, leader) = Cluster::with_leader(Settings::new(3, 2040 + seed)).await;
         let result = Change::Remove(leader).ask(cluster.group(leader).clone(), 5 * SECOND).await;
         let Err(MemberError::NotLeader { leader: Some(NodeId(next)), .. }) = result else {
             panic!("it names its successor: {result:?}")
@@ -244,12 +253,10 @@ async fn a_leader_is_removed() {
 /// A leader asked to remove itself transfers leadership to an up-to-date voter, not to one that is far behind.
 #[tokio::test(start_paused = true)]
 async fn a_removed_leader_is_followed_by_the_fullest() {
-    let cluster = Cluster::start(Settings::new(3, 212)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 212)).await;
     let behind = if leader == 1 { 2 } else { 1 };
     let slow = LinkConfig { bytes_per_second: Some(100_000), ..LinkConfig::default() };
-    cluster.rack.network.set_link(&host_name(leader), &host_name(behind), slow);
+    cluster.rack.set_link(leader, behind, slow);
     for number in 0..20 {
         let command = format!("{number}/{}", "x".repeat(50_000));
         cluster.propose(leader, command.into()).await.unwrap();
@@ -258,7 +265,7 @@ async fn a_removed_leader_is_followed_by_the_fullest() {
     let fullest = Some(NodeId(6 - leader - behind));
     assert!(matches!(result, Err(MemberError::NotLeader { leader, .. }) if leader == fullest), "{result:?}");
     make(&cluster, Change::Remove(leader)).await;
-    cluster.rack.network.set_link(&host_name(leader), &host_name(behind), LinkConfig::default());
+    cluster.rack.set_link(leader, behind, LinkConfig::default());
     welcome(&cluster, leader).await;
     cluster.settle().await;
     cluster.end().await;
@@ -269,11 +276,10 @@ async fn a_removed_leader_is_followed_by_the_fullest() {
 async fn the_only_voter_is_replaced() {
     let mut cluster = Cluster::start(Settings::new(1, 205)).await;
     cluster.write().await;
-    cluster.boot(2).await.unwrap();
-    make(&cluster, Change::Add(2, cluster.member(2))).await;
+    boot_learner(&mut cluster, 2).await;
     let alone: BTreeSet<NodeId> = [NodeId(2)].into();
     cluster.group(1).change_voters(&alone, AGREEMENT).await.unwrap();
-    eventually("the new one leads", ELECTION, || (cluster.leaders() == [2]).then_some(())).await;
+    wait_until("the new one leads", ELECTION, || cluster.leaders() == [2]).await;
     settled(&cluster, &[2], &[]).await;
     cluster.kill(1);
     cluster.settle().await;
@@ -284,9 +290,7 @@ async fn the_only_voter_is_replaced() {
 #[tokio::test(start_paused = true)]
 async fn a_removed_replica_disturbs_nobody() {
     for seed in 0..3 {
-        let mut cluster = Cluster::start(Settings::new(4, 2060 + seed)).await;
-        cluster.write_all().await;
-        let leader = cluster.leader().await;
+        let (mut cluster, leader) = Cluster::with_leader(Settings::new(4, 2060 + seed)).await;
         let out = leader % 4 + 1;
         make(&cluster, Change::Remove(out)).await;
         let term = cluster.status(leader).term;
@@ -312,14 +316,10 @@ async fn a_removed_replica_disturbs_nobody() {
 /// A removed member that rejoins without having dropped its replica reuses it.
 #[tokio::test(start_paused = true)]
 async fn a_removed_replica_that_was_kept_goes_on() {
-    let cluster = Cluster::start(Settings::new(3, 207)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (cluster, leader) = Cluster::with_leader(Settings::new(3, 207)).await;
     let away = leader % 3 + 1;
     make(&cluster, Change::Remove(away)).await;
-    for _ in 0..5 {
-        cluster.write().await;
-    }
+    cluster.write_many(5).await;
     welcome(&cluster, away).await;
     settled(&cluster, &[1, 2, 3], &[]).await;
     cluster.settle().await;
@@ -332,8 +332,7 @@ async fn a_joint_configuration_survives_a_crash_of_all() {
     for seed in 0..6 {
         let mut cluster = Cluster::start(Settings::new(3, 2080 + seed)).await;
         cluster.write_all().await;
-        cluster.boot(4).await.unwrap();
-        make(&cluster, Change::Add(4, cluster.member(4))).await;
+        boot_learner(&mut cluster, 4).await;
         let leader = cluster.leaders()[0];
         let link = LinkConfig { delay_min: 5 * MS, delay_max: 10 * MS, ..LinkConfig::default() };
         cluster.rack.network.set_default_link(link);
@@ -342,8 +341,8 @@ async fn a_joint_configuration_survives_a_crash_of_all() {
             let (group, swap) = (cluster.group(leader).clone(), swap.clone());
             tokio::spawn(async move { group.change_voters(&swap, AGREEMENT).await })
         };
-        let joint = || (1..=4).any(|node| cluster.status(node).joint).then_some(());
-        eventually("the change is half-way", AGREEMENT, joint).await;
+        wait_until("the change is half-way", AGREEMENT, || (1..=4).any(|node| cluster.status(node).joint))
+            .await;
         sleep(Duration::from_millis(random().random_range(0..12))).await;
         met += u64::from((1..=4).filter(|&node| cluster.status(node).joint).count() >= 3);
         cluster.kill_all();
@@ -352,11 +351,7 @@ async fn a_joint_configuration_survives_a_crash_of_all() {
         }
         let result = timeout(AGREEMENT, change).await.unwrap().unwrap();
         assert!(matches!(result, Ok(()) | Err(MemberError::Unknown { .. })), "{result:?}");
-        let ended = || {
-            let status = cluster.status(*cluster.leaders().first()?);
-            (status.settled && !status.joint).then_some(status.voters)
-        };
-        let voters = eventually("nothing is left half", AGREEMENT, ended).await;
+        let voters = voters_after_change(&cluster).await;
         let swapped: Vec<NodeId> = swap.iter().copied().collect();
         assert!(voters == ids(&[1, 2, 3]) || voters == swapped, "{voters:?}");
         assert!(result.is_err() || voters == swapped, "what was said to be made is made");
@@ -375,8 +370,7 @@ async fn a_change_without_a_quorum_is_never_half_made() {
     for (seed, wait_ms) in [0, 100, 400, 700, 3_000].into_iter().enumerate() {
         let mut cluster = Cluster::start(Settings::new(3, 2090 + seed as u64)).await;
         cluster.write_all().await;
-        cluster.boot(4).await.unwrap();
-        make(&cluster, Change::Add(4, cluster.member(4))).await;
+        boot_learner(&mut cluster, 4).await;
         let count = cluster.write().await + 1;
         cluster.applied(&[4], count, AGREEMENT).await;
         let leader = cluster.leaders()[0];
@@ -392,11 +386,7 @@ async fn a_change_without_a_quorum_is_never_half_made() {
         assert!(unknown || refused, "{error}");
         cluster.boot(one).await.unwrap();
         cluster.boot(other).await.unwrap();
-        let ended = || {
-            let status = cluster.status(*cluster.leaders().first()?);
-            (status.settled && !status.joint).then_some(status.voters)
-        };
-        let voters = eventually("nothing is left half", AGREEMENT, ended).await;
+        let voters = voters_after_change(&cluster).await;
         assert!(voters == ids(&[1, 2, 3]) || unknown && voters == ids(&[1, 2, 3, 4]), "{error}: {voters:?}");
         cluster.settle().await;
         cluster.end().await;
@@ -425,8 +415,7 @@ async fn a_learner_may_crash_while_it_catches_up() {
             ..LinkConfig::default()
         };
         cluster.rack.network.set_default_link(slow);
-        cluster.boot(4).await.unwrap();
-        make(&cluster, Change::Add(4, cluster.member(4))).await;
+        boot_learner(&mut cluster, 4).await;
         for _ in 0..6 {
             sleep(Duration::from_millis(random().random_range(200..1_200))).await;
             cluster.restart(4).await;
@@ -442,9 +431,7 @@ async fn a_learner_may_crash_while_it_catches_up() {
 /// A member that moved to another address is reachable once the new address is set.
 #[tokio::test(start_paused = true)]
 async fn a_member_moves() {
-    let mut cluster = Cluster::start(Settings::new(3, 211)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::with_leader(Settings::new(3, 211)).await;
     let mover = leader % 3 + 1;
     cluster.kill(mover);
     let moved = RaftMemberAddresses { peer: format!("{}:7", host_name(mover)), http: String::new() };
@@ -590,11 +577,7 @@ async fn changes_race_with_changes_of_leader() {
             cluster.write().await;
             cluster.check_leaders();
         }
-        let ended = || {
-            let status = cluster.status(*cluster.leaders().first()?);
-            (status.settled && !status.joint).then_some(())
-        };
-        eventually("nothing is left half", AGREEMENT, ended).await;
+        voters_after_change(&cluster).await;
         let members = cluster.member_nodes();
         (1..=6).filter(|node| !members.contains(node)).for_each(|node| cluster.kill(node));
         cluster.settle().await;

@@ -1,10 +1,9 @@
 //! Machines that panic: their group fails, with the reason, and the node with it.
 
-use crate::cluster::{Cluster, ELECTION, SECOND, Settings, address_of};
+use crate::cluster::{Cluster, ELECTION, SECOND, Settings, open_alone};
 use bytes::Bytes;
-use proto::{GroupId, NodeId};
-use raftstore::{ApplyContext, FatalNodeError, Group, LoadError, Machine, MachineCopyId, SnapshotChunk};
-use std::collections::BTreeMap;
+use proto::GroupId;
+use raftstore::{ApplyContext, FatalNodeError, LoadError, Machine, MachineCopyId, SnapshotChunk};
 use tokio::time::timeout;
 
 const FRAGILE: GroupId = GroupId(7);
@@ -53,13 +52,6 @@ impl Machine for Fragile {
     }
 }
 
-async fn found(cluster: &Cluster, breaks: Breaks) -> Group<Fragile> {
-    let group = cluster.node(1).host.open_group(FRAGILE, move || Fragile { breaks }).await.unwrap();
-    group.bootstrap(&BTreeMap::from([(NodeId(1), address_of(1))])).await.unwrap();
-    group.wait_for_leader(ELECTION).await.unwrap();
-    group
-}
-
 /// A machine's panic, while applying a command or while being copied for a snapshot, fails its group and the node with the
 /// panic's message; nothing that waits for the group hangs afterwards.
 #[tokio::test(start_paused = true)]
@@ -72,7 +64,7 @@ async fn a_panic_of_a_machine_fails_the_node() {
     for (breaks, reason) in places {
         let cluster = Cluster::start(Settings::new(1, 170).with_snapshots()).await;
         cluster.leader().await;
-        let group = found(&cluster, breaks).await;
+        let group = open_alone(&cluster.node(1).host, FRAGILE, move || Fragile { breaks }).await;
         for _ in 0..10 {
             let command = Bytes::from(vec![b'x'; 100]);
             timeout(SECOND, group.propose(command)).await.expect("a proposal is answered").ok();

@@ -1,16 +1,12 @@
 //! Leaders that half work, and what their successors must not assume.
 
-use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually};
-use crate::membership::{Change, make};
-use crate::power::{Death, host_name};
-use crate::rounds;
-use raftstore::{LinkConfig, Machine, RaftRole};
+use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, address_of, eventually, wait_until};
+use crate::membership::boot_learner;
+use crate::power::{Death, delay};
+use raftstore::{Machine, RaftRole};
 use std::time::Duration;
+use test_support::rounds;
 use tokio::time::{Instant, sleep, timeout};
-
-fn delay(one_way: Duration) -> LinkConfig {
-    LinkConfig { delay_min: one_way, ..LinkConfig::default() }
-}
 
 /// Waits until one of `nodes` commits a command.
 async fn write_at_any(cluster: &Cluster, nodes: &[u64]) {
@@ -32,13 +28,13 @@ async fn a_leader_without_timely_replies_steps_down() {
         let leader = cluster.leader().await;
         cluster.write_all().await;
         sleep(300 * MS).await;
-        let others: Vec<u64> = cluster.nodes().into_iter().filter(|node| *node != leader).collect();
+        let others = cluster.others(leader);
         for &other in &others {
-            cluster.rack.network.set_link(&host_name(other), &host_name(leader), delay(delay_ms * MS));
+            cluster.rack.set_link(other, leader, delay(delay_ms * MS));
         }
         let began = Instant::now();
-        let has_stepped_down = || (cluster.status(leader).role != RaftRole::Leader).then_some(());
-        eventually("the leader steps down", 2_500 * MS, has_stepped_down).await;
+        wait_until("the leader steps down", 2_500 * MS, || cluster.status(leader).role != RaftRole::Leader)
+            .await;
         assert!((SECOND..3 * SECOND).contains(&cluster.group(leader).lag().unwrap()));
         timeout(4 * SECOND - began.elapsed(), write_at_any(&cluster, &others)).await.unwrap();
         cluster.check();
@@ -102,7 +98,7 @@ async fn skipped_probes_confirm_no_leader() {
         (Instant::now(), cluster.up().into_iter().find(|node| *node != leader).unwrap());
     // The first probe is under way, and its reply will come.
     sleep(100 * MS).await;
-    cluster.rack.network.set_link(&host_name(leader), &host_name(follower), delay(60 * SECOND));
+    cluster.rack.set_link(leader, follower, delay(60 * SECOND));
     sleep(800 * MS).await;
     let lag = cluster.group(leader).lag().unwrap();
     assert!(lag + 100 * MS >= elected_at.elapsed(), "a lag of {lag:?}");
@@ -128,12 +124,11 @@ async fn reads_overlap_on_slow_links() {
 async fn a_sole_voter_has_no_expired_lease() {
     for delay_ms in [600, 650, 700, 750] {
         let mut cluster = Cluster::start(Settings::new(3, 1)).await;
-        cluster.boot(4).await.unwrap();
-        make(&cluster, Change::Add(4, cluster.member(4))).await;
+        boot_learner(&mut cluster, 4).await;
         let leader = cluster.leader().await;
         cluster.write().await;
         for voter in (1..=3).filter(|voter| *voter != leader) {
-            cluster.rack.network.set_link(&host_name(voter), &host_name(leader), delay(delay_ms * MS));
+            cluster.rack.set_link(voter, leader, delay(delay_ms * MS));
         }
         cluster.group(leader).change_voters(&[proto::NodeId(leader)].into(), ELECTION).await.unwrap();
         let count = cluster.write().await + 1;
@@ -150,7 +145,7 @@ async fn a_lost_peer_adds_no_allowance() {
     let (host, address) = (cluster.node(1).host.clone(), address_of(3).peer);
     // A refusal of the unknown service measures the round trip too.
     let probe = || host.probe((proto::NodeId(3), &address), 200, bytes::Bytes::new(), 2 * SECOND);
-    cluster.rack.network.set_link(&host_name(1), &host_name(3), delay(400 * MS));
+    cluster.rack.set_link(1, 3, delay(400 * MS));
     for _ in 0..2 {
         probe().await.unwrap_err();
     }
@@ -183,7 +178,7 @@ async fn a_new_leader_applies_before_it_stamps() {
     cluster.kill_by(restarted, Death::Silent);
     // Its successor hears from a quorum long before its own disk lets it commit.
     cluster.rack.disk(first).set_sync_delay(150 * MS);
-    eventually("the longest log leads", ELECTION, || cluster.group(first).leads().then_some(())).await;
+    wait_until("the longest log leads", ELECTION, || cluster.group(first).leads()).await;
     write_at_any(&cluster, &[first]).await;
     let passed_ms = cluster.group(first).read_stale(Machine::time_ms) - granted_ms;
     assert!(u128::from(passed_ms) <= granted_at.elapsed().as_millis() + 20, "{passed_ms} ms have passed");

@@ -1,11 +1,11 @@
 //! Persistence: whatever crashes and however often, acknowledged commands stay where they were acknowledged.
 
 use crate::cluster::{AGREEMENT, Cluster, MS, SECOND, Settings};
-use crate::rounds;
 use raftstore::{LinkConfig, random};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use std::time::Duration;
+use test_support::rounds;
 use tokio::time::{sleep, timeout};
 
 /// Each message takes up to 26 ms, and one write in ten breaks its connection and loses the data in flight. That is harsher
@@ -74,9 +74,7 @@ async fn persist_2() {
 /// A leader and a follower that are cut off together crash, and one comes back alone with the third node.
 #[tokio::test(start_paused = true)]
 async fn persist_3() {
-    let mut cluster = Cluster::start(Settings::new(3, 32)).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::with_leader(Settings::new(3, 32)).await;
     let (second, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.isolate(third);
     cluster.write_all().await;
@@ -97,15 +95,7 @@ async fn figure8() {
     let mut cluster = Cluster::start(Settings::new(5, 33)).await;
     cluster.write_all().await;
     for _ in 0..rounds(1_000, 300) {
-        let leaders = cluster.leaders();
-        for &node in &leaders {
-            tokio::spawn(cluster.propose(node, cluster.fresh("f")));
-        }
-        let pause = match random().random_range(0..10) {
-            0 => random().random_range(0..1_000),
-            _ => random().random_range(0..13),
-        };
-        sleep(Duration::from_millis(pause)).await;
+        let leaders = propose_and_pause(&cluster).await;
         if let Some(&leader) = leaders.first()
             && random().random_bool(0.5)
         {
@@ -118,6 +108,17 @@ async fn figure8() {
     cluster.boot_all().await;
     cluster.settle().await;
     assert!(cluster.truth().acknowledged() > 2);
+}
+
+/// Proposes a command to every leader, and waits, mostly too briefly for its replication. Returns those leaders.
+async fn propose_and_pause(cluster: &Cluster) -> Vec<u64> {
+    let leaders = cluster.leaders();
+    for &node in &leaders {
+        tokio::spawn(cluster.propose(node, cluster.fresh("f")));
+    }
+    let pause_ms_max = if random().random_range(0..10) == 0 { 1_000 } else { 13 };
+    sleep(Duration::from_millis(random().random_range(0..pause_ms_max))).await;
+    leaders
 }
 
 /// Starts one of the nodes that are down.
@@ -135,7 +136,7 @@ async fn unreliable_agree() {
     let cluster = Cluster::start(Settings::new(5, 34)).await;
     cluster.leader().await;
     cluster.rack.network.set_default_link(unreliable());
-    for _ in 0..rounds(49, 49) {
+    for _ in 0..49 {
         let writes = (0..4).map(|_| cluster.write());
         futures_util::future::join_all(writes).await;
         cluster.write().await;
@@ -158,15 +159,7 @@ async fn figure8_unreliable() {
         if round == full / 5 {
             cluster.rack.network.set_default_link(long_delays());
         }
-        let leaders = cluster.leaders();
-        for &node in &leaders {
-            tokio::spawn(cluster.propose(node, cluster.fresh("f")));
-        }
-        let pause = match random().random_range(0..10) {
-            0 => random().random_range(0..1_000),
-            _ => random().random_range(0..13),
-        };
-        sleep(Duration::from_millis(pause)).await;
+        let leaders = propose_and_pause(&cluster).await;
         if let Some(&leader) = leaders.first()
             && random().random_bool(0.5)
             && !isolated.contains(&leader)
@@ -209,13 +202,10 @@ pub async fn churn(settings: Settings, link: LinkConfig) {
         }
         if random().random_bool(0.5) {
             let node = random().random_range(1..=5);
-            match cluster.up().contains(&node) {
-                true => cluster.connect(node),
-                false => {
-                    cluster.boot(node).await.unwrap();
-                    cluster.connect(node);
-                }
+            if !cluster.up().contains(&node) {
+                cluster.boot(node).await.unwrap();
             }
+            cluster.connect(node);
         }
         if random().random_bool(0.2)
             && let Some(node) = cluster.up().into_iter().choose(&mut random())

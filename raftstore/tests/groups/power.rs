@@ -7,18 +7,29 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use raftstore::{
-    Disk, DiskError, DiskSpace, ExpectedSyncFrequency, InterruptedOperationOutcome, Listener, Network,
-    NumberKeyedTable, SimulatedDisk, SimulatedNetwork, Stream,
+    Disk, DiskError, DiskSpace, ExpectedSyncFrequency, InterruptedOperationOutcome, LinkConfig, LinkCounters,
+    Listener, Network, NumberKeyedTable, SimulatedDisk, SimulatedNetwork, Stream,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 /// The name of a node's host on the simulated network.
 pub fn host_name(node: u64) -> String {
     format!("h{node}")
+}
+
+/// A link on which every message takes `one_way`.
+pub fn delay(one_way: Duration) -> LinkConfig {
+    LinkConfig { delay_min: one_way, delay_max: one_way, ..LinkConfig::default() }
+}
+
+/// What becomes of the interrupted sync in round `at` of a test: it is lost and done by turns.
+pub fn lost_or_done(at: u64) -> InterruptedOperationOutcome {
+    if at.is_multiple_of(2) { InterruptedOperationOutcome::Lost } else { InterruptedOperationOutcome::Done }
 }
 
 /// How a node dies.
@@ -62,6 +73,12 @@ pub struct Rack {
     state: Mutex<State>,
     /// Sync points passed since the last [`arm`](Self::arm), of the nodes that count.
     points: AtomicU64,
+}
+
+impl fmt::Debug for Rack {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the rack")
+    }
 }
 
 impl Rack {
@@ -113,6 +130,27 @@ impl Rack {
             Death::Abrupt => self.network.crash_process(&own),
             Death::Silent => self.network.power_off(&own),
         }
+    }
+
+    /// The tables on a node's disk whose names begin with `prefix`.
+    pub fn tables(&self, node: u64, prefix: &str) -> BTreeSet<String> {
+        self.disk(node).tables().unwrap().into_iter().filter(|table| table.starts_with(prefix)).collect()
+    }
+
+    /// Sets one direction of a link.
+    pub fn set_link(&self, from: u64, to: u64, link: LinkConfig) {
+        self.network.set_link(&host_name(from), &host_name(to), link);
+    }
+
+    /// What one node has sent to another.
+    pub fn sent(&self, from: u64, to: u64) -> LinkCounters {
+        self.network.counters(&host_name(from), &host_name(to))
+    }
+
+    /// Breaks the connections between two nodes, and refuses new ones from the first.
+    pub fn reject(&self, from: u64, to: u64) {
+        self.network.reject(&host_name(from), &host_name(to));
+        self.network.reset(&host_name(from), &host_name(to));
     }
 
     /// Lets bytes vanish between two nodes, both ways.
@@ -235,16 +273,11 @@ impl Rack {
 }
 
 /// A disk whose every sync may be the last.
+#[derive(Debug)]
 struct PoweredDisk {
     rack: Arc<Rack>,
     node: u64,
     disk: SimulatedDisk,
-}
-
-impl fmt::Debug for PoweredDisk {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "disk of n{}", self.node)
-    }
 }
 
 impl PoweredDisk {
@@ -323,16 +356,11 @@ impl Disk for PoweredDisk {
     }
 }
 
+#[derive(Debug)]
 struct PoweredTable {
     rack: Arc<Rack>,
     node: u64,
     table: Arc<dyn NumberKeyedTable>,
-}
-
-impl fmt::Debug for PoweredTable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} of n{}", self.table, self.node)
-    }
 }
 
 impl NumberKeyedTable for PoweredTable {
@@ -360,15 +388,10 @@ impl NumberKeyedTable for PoweredTable {
 
 /// A host's network until its plug is pulled: then no connection is made or taken any more. Those that stand are
 /// cut by [`Rack::pull`].
+#[derive(Debug)]
 struct PluggedNetwork {
     network: Arc<dyn Network>,
     pulled: Arc<AtomicBool>,
-}
-
-impl fmt::Debug for PluggedNetwork {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", self.network)
-    }
 }
 
 fn without_power() -> io::Error {

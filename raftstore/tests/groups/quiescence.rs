@@ -1,12 +1,11 @@
 //! Quiescence: idle groups share their node's heartbeats, and behave towards callers and faults as if they were awake.
 
-use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, eventually};
+use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, eventually, wait_until};
 use crate::journal::Journal;
-use crate::membership::{Change, make};
+use crate::membership::boot_learner;
 use crate::power::Death;
 use proto::{GroupId, NodeId};
 use raftstore::{LinkConfig, RaftRole, TransportStats};
-use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -42,10 +41,6 @@ async fn heartbeats_within(cluster: &Cluster, time: Duration) -> u64 {
 async fn assert_falls_asleep(cluster: &Cluster) {
     sleep(DOZE).await;
     assert_eq!(heartbeats_within(cluster, SECOND).await, 0, "every group sleeps");
-}
-
-fn terms(cluster: &Cluster) -> BTreeSet<u64> {
-    cluster.up().into_iter().map(|node| cluster.status(node).term).collect()
 }
 
 /// 500 idle groups cost two messages per pair of nodes and interval, and report their members as heard and fresh.
@@ -109,9 +104,9 @@ async fn a_silent_leader_is_replaced_on_time() {
             _ => others.iter().for_each(|other| cluster.rack.cut_one_way(leader, *other)),
         }
         let cut_at = Instant::now();
-        let campaigns = || (total(&cluster, |stats| stats.sent.votes), terms(&cluster));
+        let campaigns = || (total(&cluster, |stats| stats.sent.votes), cluster.terms());
         let before = campaigns();
-        eventually("an election", ELECTION, || (campaigns() != before).then_some(())).await;
+        wait_until("an election", ELECTION, || campaigns() != before).await;
         let took = cut_at.elapsed();
         assert!((1_000 * MS..1_600 * MS).contains(&took), "seed {seed}: an election after {took:?}");
         let successor = || others.into_iter().find(|node| cluster.status(*node).role == RaftRole::Leader);
@@ -127,7 +122,7 @@ async fn a_silent_leader_is_replaced_on_time() {
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_loses_contact_deposes_nobody() {
     let (cluster, leader) = asleep(Settings::new(3, 330)).await;
-    let (before, lost, other) = (terms(&cluster), leader % 3 + 1, (leader + 1) % 3 + 1);
+    let (before, lost, other) = (cluster.terms(), leader % 3 + 1, (leader + 1) % 3 + 1);
     for (from, to) in [(leader, lost), (lost, leader)] {
         cluster.rack.cut_one_way(from, to);
         sleep(SECOND).await;
@@ -136,7 +131,7 @@ async fn a_follower_that_loses_contact_deposes_nobody() {
         cluster.heal();
         sleep(2 * SECOND).await;
         assert_falls_asleep(&cluster).await;
-        assert_eq!(terms(&cluster), before);
+        assert_eq!(cluster.terms(), before);
     }
 }
 
@@ -156,7 +151,7 @@ async fn a_minority_knows_its_lag() {
 #[tokio::test(start_paused = true)]
 async fn a_restarted_follower_wakes_its_group() {
     let (mut cluster, leader) = asleep(Settings::new(3, 332)).await;
-    let (before, follower) = (terms(&cluster), leader % 3 + 1);
+    let (before, follower) = (cluster.terms(), leader % 3 + 1);
     for downtime in [Duration::ZERO, 10 * SECOND] {
         cluster.kill_by(follower, Death::Abrupt);
         sleep(downtime).await;
@@ -164,7 +159,7 @@ async fn a_restarted_follower_wakes_its_group() {
         assert!(heartbeats_within(&cluster, SECOND).await >= 2, "only a Raft heartbeat starts a lease");
         assert_falls_asleep(&cluster).await;
         assert!(cluster.status(follower).recovered && cluster.group(follower).lag() < Some(2 * HEARTBEAT));
-        assert_eq!(terms(&cluster), before);
+        assert_eq!(cluster.terms(), before);
     }
 }
 
@@ -204,8 +199,7 @@ async fn a_stalled_disk_keeps_its_group_awake() {
 #[tokio::test(start_paused = true)]
 async fn members_change_in_a_sleeping_group() {
     let (mut cluster, leader) = asleep(Settings::new(3, 336)).await;
-    cluster.boot(4).await.unwrap();
-    make(&cluster, Change::Add(4, cluster.member(4))).await;
+    boot_learner(&mut cluster, 4).await;
     assert_falls_asleep(&cluster).await;
     assert!(cluster.group(4).lag().is_some_and(|lag| lag < 2 * HEARTBEAT));
     cluster.group(leader).promote(NodeId(4), SECOND).await.unwrap();
@@ -220,7 +214,7 @@ async fn leadership_moves_in_a_sleeping_group() {
         let (term, successor) = (cluster.status(leader).term, leader % 3 + 1);
         cluster.group(leader).hand_over(Some(NodeId(successor)), SECOND).await.unwrap();
         assert_falls_asleep(&cluster).await;
-        assert_eq!(terms(&cluster), [term + 1].into());
+        assert_eq!(cluster.terms(), [term + 1].into());
         leader = successor;
     }
     let successor = leader % 3 + 1;

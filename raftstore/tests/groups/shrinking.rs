@@ -1,9 +1,9 @@
 //! A machine that loses most of what it held, as when a shard moves away: its disk shrinks with it, though hardly
 //! anything is written.
 
-use crate::cluster::{AGREEMENT, Cluster, ELECTION, Settings, address_of, eventually};
+use crate::cluster::{AGREEMENT, Cluster, Settings, open_alone, wait_until};
 use bytes::Bytes;
-use proto::{GroupId, NodeId};
+use proto::GroupId;
 use raftstore::{ApplyContext, Disk, LoadError, Machine, MachineCopyId, SnapshotChunk};
 use std::collections::BTreeMap;
 
@@ -73,22 +73,19 @@ async fn a_disk_shrinks_with_its_data() {
     settings.storage.slack_bytes = 10_000;
     let cluster = Cluster::start(settings).await;
     cluster.leader().await;
-    let group = cluster.node(1).host.open_group(LADEN, Ballast::default).await.unwrap();
-    group.bootstrap(&BTreeMap::from([(NodeId(1), address_of(1))])).await.unwrap();
-    group.wait_for_leader(ELECTION).await.unwrap();
+    let group = open_alone(&cluster.node(1).host, LADEN, Ballast::default).await;
     for _ in 0..COMMANDS {
         group.propose(Bytes::from(vec![b'x'; COMMAND_BYTES])).await.unwrap();
     }
-    let large = || (group.status().snapshot_bytes >= 100_000).then_some(());
-    eventually("a snapshot of most that is there", AGREEMENT, large).await;
+    wait_until("a snapshot of most that is there", AGREEMENT, || group.status().snapshot_bytes >= 100_000)
+        .await;
     let disk = cluster.rack.disk(1);
     assert!(disk.bytes().unwrap() > 100_000);
 
     group.propose(Bytes::from_static(b"drop")).await.unwrap();
-    let small = || (group.status().snapshot_bytes < 1_000).then_some(());
-    eventually("a snapshot of the little that is left", AGREEMENT, small).await;
-    let freed = || (disk.bytes().unwrap() < 80_000).then_some(());
-    eventually("the disk has its space back", AGREEMENT, freed).await;
+    let small = || group.status().snapshot_bytes < 1_000;
+    wait_until("a snapshot of the little that is left", AGREEMENT, small).await;
+    wait_until("the disk has its space back", AGREEMENT, || disk.bytes().unwrap() < 80_000).await;
     drop(group);
     cluster.end().await;
 }

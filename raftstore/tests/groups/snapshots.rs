@@ -1,10 +1,10 @@
 //! Snapshots, one about every ten entries: the log stays bounded, and a follower that missed entries that are
 //! gone is sent the snapshot.
 
-use crate::cluster::{AGREEMENT, Cluster, MS, Settings, eventually};
+use crate::cluster::{AGREEMENT, Cluster, MS, Settings, wait_until};
 use crate::persistence::unreliable;
-use crate::rounds;
 use raftstore::LinkConfig;
+use test_support::rounds;
 use tokio::time::{Instant, sleep};
 
 /// The most bytes of log that may remain once everything has come to rest.
@@ -12,8 +12,8 @@ const LOG_BYTES_MAX: u64 = 4_000;
 
 async fn logs_are_bounded(cluster: &Cluster) {
     for node in cluster.up() {
-        let bounded = || (cluster.status(node).log_bytes <= LOG_BYTES_MAX).then_some(());
-        eventually(&format!("the log of n{node} is short"), AGREEMENT, bounded).await;
+        let bounded = || cluster.status(node).log_bytes <= LOG_BYTES_MAX;
+        wait_until(&format!("the log of n{node} is short"), AGREEMENT, bounded).await;
     }
 }
 
@@ -23,7 +23,7 @@ async fn snapshot_basic() {
     let cluster = Cluster::start(Settings::new(3, 40).with_snapshots()).await;
     cluster.leader().await;
     for _ in 0..5 {
-        write_some(&cluster, 50).await;
+        cluster.write_many(50).await;
         logs_are_bounded(&cluster).await;
     }
     for node in cluster.nodes() {
@@ -32,12 +32,6 @@ async fn snapshot_basic() {
         assert!(status.purged_index >= Some(100), "{status:?}");
     }
     cluster.settle().await;
-}
-
-async fn write_some(cluster: &Cluster, count: u64) {
-    for _ in 0..count {
-        cluster.write().await;
-    }
 }
 
 /// Writes until the logs of `nodes` no longer reach back to `index`.
@@ -63,8 +57,8 @@ async fn install(mut cluster: Cluster, crash: bool, iterations: u64) {
         } else {
             cluster.isolate(victim);
         }
-        write_some(&cluster, 31).await;
-        let up: Vec<u64> = cluster.nodes().into_iter().filter(|&node| node != victim).collect();
+        cluster.write_many(31).await;
+        let up = cluster.others(victim);
         if victim == leader {
             cluster.leader().await;
         } else {
@@ -73,9 +67,7 @@ async fn install(mut cluster: Cluster, crash: bool, iterations: u64) {
         cluster.applied(&up, cluster.truth().len(), AGREEMENT).await;
         write_until_purged(&cluster, &up, missed).await;
         let count = cluster.truth().len();
-        let sent = |cluster: &Cluster| -> u64 {
-            up.iter().map(|&node| cluster.node(node).host.transport_stats().sent.snapshots).sum()
-        };
+        let sent = |cluster: &Cluster| -> u64 { up.iter().map(|&node| cluster.snapshots_sent(node)).sum() };
         let before = sent(&cluster);
         if crash {
             cluster.boot(victim).await.unwrap();
@@ -128,7 +120,7 @@ async fn snapshot_all_crash() {
     let mut cluster = Cluster::start(Settings::new(3, 45).with_snapshots()).await;
     cluster.write_all().await;
     for _ in 0..5 {
-        write_some(&cluster, 15).await;
+        cluster.write_many(15).await;
         let last = cluster.write_all().await;
         cluster.kill_all();
         cluster.boot_all().await;
@@ -142,7 +134,7 @@ async fn snapshot_all_crash() {
 #[tokio::test(start_paused = true)]
 async fn snapshot_init() {
     let mut cluster = Cluster::start(Settings::new(3, 46).with_snapshots()).await;
-    write_some(&cluster, 31).await;
+    cluster.write_many(31).await;
     cluster.write_all().await;
     for _ in 0..2 {
         let before = cluster.truth().len();

@@ -1,8 +1,9 @@
 //! Stopping as an operator does: leaderships go first, and nothing stays behind.
 
-use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, eventually};
+use crate::cluster::{Cluster, ELECTION, MS, SECOND, Settings, wait_until};
+use crate::power::delay;
 use proto::NodeId;
-use raftstore::{LinkConfig, MemberError, RaftRole};
+use raftstore::{MemberError, RaftRole};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
@@ -13,11 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 async fn a_writer_hardly_notices_a_rolling_restart() {
     let mut cluster = Cluster::start(Settings::new(3, 110)).await;
     cluster.write_all().await;
-    cluster.rack.network.set_default_link(LinkConfig {
-        delay_min: MS,
-        delay_max: MS,
-        ..LinkConfig::default()
-    });
+    cluster.rack.network.set_default_link(delay(MS));
     sleep(SECOND).await;
     for node in [1, 2, 3] {
         let writer = {
@@ -67,9 +64,7 @@ async fn nothing_stays_behind() {
     lone.stop(1).await;
     no_tasks().await;
     let mut cluster = Cluster::start(Settings::new(3, 111).with_snapshots()).await;
-    for _ in 0..50 {
-        cluster.write().await;
-    }
+    cluster.write_many(50).await;
     let leader = cluster.leader().await;
     let proposals: Vec<_> =
         (0..20).map(|_| tokio::spawn(cluster.propose(leader, cluster.fresh("last")))).collect();
@@ -88,7 +83,7 @@ async fn nothing_stays_behind() {
 
 async fn no_tasks() {
     let tasks = || Handle::current().metrics().num_alive_tasks();
-    eventually("no task is left", 2 * SECOND, || (tasks() == 0).then_some(())).await;
+    wait_until("no task is left", 2 * SECOND, || tasks() == 0).await;
 }
 
 /// Leadership goes where it is sent, stays where it is sent to its holder, and to no member without a vote.
@@ -166,9 +161,7 @@ async fn a_successor_that_dies_does_not_lead() {
 async fn a_clean_stop_loses_nothing() {
     let mut cluster = Cluster::start(Settings::new(3, 112)).await;
     for _ in 0..3 {
-        for _ in 0..10 {
-            cluster.write().await;
-        }
+        cluster.write_many(10).await;
         for node in cluster.nodes() {
             cluster.stop(node).await;
         }

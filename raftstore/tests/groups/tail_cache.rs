@@ -1,6 +1,6 @@
 //! The log entries in memory: they stay while somebody needs them, and no longer.
 
-use crate::cluster::{AGREEMENT, Cluster, Settings, eventually};
+use crate::cluster::{AGREEMENT, Cluster, Settings, wait_until};
 
 const TAIL_BYTES_MAX: u64 = 1 << 20;
 
@@ -9,9 +9,7 @@ const TAIL_BYTES_MAX: u64 = 1 << 20;
 async fn entries_stay_in_memory_only_while_needed() {
     let mut settings = Settings::new(3, 90);
     settings.storage.tail_bytes_max = TAIL_BYTES_MAX as usize;
-    let mut cluster = Cluster::start(settings).await;
-    cluster.write_all().await;
-    let leader = cluster.leader().await;
+    let (mut cluster, leader) = Cluster::with_leader(settings).await;
     let (laggard, follower) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     cluster.kill(laggard);
     for _ in 0..50 {
@@ -19,13 +17,12 @@ async fn entries_stay_in_memory_only_while_needed() {
     }
     let is_freed =
         |cluster: &Cluster, node| cluster.node(node).host.storage_stats().tail_bytes <= TAIL_BYTES_MAX / 32;
-    eventually("the follower frees its entries", AGREEMENT, || is_freed(&cluster, follower).then_some(()))
-        .await;
+    wait_until("the follower frees its entries", AGREEMENT, || is_freed(&cluster, follower)).await;
     assert!(cluster.node(leader).host.storage_stats().tail_bytes > 500_000);
     cluster.boot(laggard).await.unwrap();
     cluster.write_all().await;
-    let all_freed = || (1..=3).all(|node| is_freed(&cluster, node)).then_some(());
-    eventually("all free their entries", 3 * AGREEMENT, all_freed).await;
+    wait_until("all free their entries", 3 * AGREEMENT, || (1..=3).all(|node| is_freed(&cluster, node)))
+        .await;
     assert_eq!(cluster.node(leader).host.storage_stats().disk_reads, 0);
     cluster.settle().await;
 }
