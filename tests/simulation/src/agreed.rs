@@ -3,12 +3,10 @@
 
 use crate::clients::{Workload, key};
 use crate::fleet::Fleet;
-use crate::plan::{SHARDS, Stream, seed_of};
+use crate::plan::{SHARDS, Stream};
 use crate::report::Check;
 use agreements::{Bank, Ground, Holders, Lists, Numbers, Promise, ReadYourWrites, Watchers};
 use client::{Client, Error};
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,7 +94,7 @@ impl Agreed {
             }
         };
         for (number, client) in (0..).zip(others) {
-            let rng = StdRng::seed_from_u64(seed_of(seed, Stream::Agreed, number));
+            let rng = Stream::Agreed.rng(seed, number);
             match &at_work {
                 _ if number + 1 == Self::OTHERS => {
                     callers.spawn(read_your_writes.clone().work(number, client, rng, PAUSE_MAX));

@@ -1,15 +1,16 @@
 //! The clients. Each is a session of the client crate with several calls in flight (single operations, batches and scans,
 //! alternately slow and in bursts) on a few shared keys.
 
-use crate::fleet::{Fleet, http_address};
+use crate::fleet::Fleet;
 use crate::http::Http;
+use crate::node::http_address;
 use crate::plan::{Stream, seed_of};
 use crate::report::Check;
 use checker::{Answer, Item, Operation, Recorder, Ticket};
 use client::{Client, Config, Error, Range, Reply, Version, WritePrecondition};
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{RngExt, SeedableRng};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -137,11 +138,7 @@ impl Workload {
 
     /// Makes sequential calls until stopped.
     pub async fn call_on(self: Arc<Self>, client: Connected, number: u64, caller: u64) {
-        let mut rng = StdRng::seed_from_u64(seed_of(
-            self.fleet.plan.seed,
-            Stream::Clients,
-            (number << 16) + 1 + caller,
-        ));
+        let mut rng = Stream::Clients.rng(self.fleet.plan.seed, (number << 16) + 1 + caller);
         let keys = self.fleet.plan.keys;
         let mut process = self.process();
         // The version of each key that this caller saw last.

@@ -3,11 +3,11 @@
 
 use crate::fleet::Fleet;
 use crate::operator::Operator;
-use crate::plan::{Stream, seed_of};
+use crate::plan::Stream;
 use hyper::Method;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -42,7 +42,7 @@ pub struct Comings {
 impl Comings {
     /// The comings and goings of the fleet's seed.
     pub fn new(fleet: &Arc<Fleet>, operator: &Operator) -> Self {
-        let rng = StdRng::seed_from_u64(seed_of(fleet.plan.seed, Stream::Comings, 1));
+        let rng = Stream::Comings.rng(fleet.plan.seed, 1);
         Self { fleet: fleet.clone(), operator: operator.clone(), rng }
     }
 
@@ -70,8 +70,7 @@ impl Comings {
 
     /// Drains and removes a node; where that takes too long, it stays.
     async fn remove(&mut self, node: u64, until: Instant) {
-        let drain = format!("/v1/cluster/nodes/{node}/drain");
-        while self.any(Method::POST, &drain).await != Some(200) {
+        while self.operator.act_on(node, "drain", &mut self.rng).await != Some(200) {
             if Instant::now() >= until {
                 return self.keep(node).await;
             }
@@ -90,10 +89,9 @@ impl Comings {
 
     /// Has a node stay, unless it turns out that it was removed. No faults happen any more, or soon.
     async fn keep(&mut self, node: u64) {
-        let undrain = format!("/v1/cluster/nodes/{node}/undrain");
         let certainly = async {
             loop {
-                match self.any(Method::POST, &undrain).await {
+                match self.operator.act_on(node, "undrain", &mut self.rng).await {
                     // Even if it was never drained. No removal still in flight can take effect: each is fenced to an earlier
                     // epoch.
                     Some(200) => return Membership::Member,
@@ -122,11 +120,5 @@ impl Comings {
         let epoch = self.operator.map(target).await?["epoch"].as_u64()?;
         let path = format!("/v1/cluster/nodes/{node}");
         Some(self.operator.ask_at(target, Method::DELETE, &path, epoch).await?.0)
-    }
-
-    /// Asks any node that runs; the status.
-    async fn any(&mut self, method: Method, path: &str) -> Option<u16> {
-        let node = *self.fleet.up().choose(&mut self.rng)?;
-        Some(self.operator.ask(node, method, path, String::new()).await?.0)
     }
 }

@@ -1,14 +1,15 @@
 //! Injects faults, in sequence and concurrently, until stopped; each fault then heals itself.
 
-use crate::fleet::{Fleet, host};
+use crate::fleet::Fleet;
 use crate::http::{Mishaps, SharedMishaps};
 use crate::lock;
+use crate::node::host;
 use crate::partial_faults::PartialFault;
-use crate::plan::{Stream, seed_of};
+use crate::plan::Stream;
 use raftstore::{DiskFault, InterruptedOperationOutcome, LinkConfig};
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -96,7 +97,7 @@ pub struct Faults {
 impl Faults {
     /// The faults of the fleet's seed.
     pub fn new(fleet: &Arc<Fleet>, mishaps: &SharedMishaps) -> Self {
-        let rng = StdRng::seed_from_u64(seed_of(fleet.plan.seed, Stream::Faults, 0));
+        let rng = Stream::Faults.rng(fleet.plan.seed, 0);
         Self { fleet: fleet.clone(), mishaps: mishaps.clone(), rng }
     }
 

@@ -4,15 +4,15 @@
 use crate::clock::SkewedClock;
 use crate::disk::{Refused, TracedDisk};
 use crate::lock;
-use crate::plan::{Plan, SHARDS};
+use crate::node::{self, empty_disk, host};
+use crate::plan::{Plan, Stream, seed_of};
 use crate::report::{Check, Tally, Violations};
 use crate::trace::Trace;
 use crate::wire::{Detail, Plug, Wire};
 use futures_util::FutureExt;
 use kvserver::moves::watch::TestReplicaInspector;
-use kvserver::{JoinConfig, Node, NodeConfig, NodeDependencies, ServiceHttpHooks, StartError};
-use proto::NodeId;
-use raftstore::{Disk, GroupStatus, RaftMemberAddresses, SimulatedDisk, SimulatedNetwork};
+use kvserver::{Node, NodeConfig, StartError};
+use raftstore::{Disk, GroupStatus, SimulatedDisk, SimulatedNetwork};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -33,20 +33,6 @@ const DISMISSAL_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long a newcomer goes on asking to be let in, and the pause before it asks again.
 const LETTING_IN_TIME_MAX: Duration = Duration::from_secs(240);
 const LETTING_IN_PACE: Duration = Duration::from_secs(1);
-
-/// A node's host.
-pub fn host(node: u64) -> String {
-    format!("10.0.0.{node}")
-}
-
-/// Where a node serves clients.
-pub fn http_address(node: u64) -> String {
-    format!("{}:7101", host(node))
-}
-
-pub(crate) fn peer_address(node: u64) -> String {
-    format!("{}:7201", host(node))
-}
 
 /// A node that runs.
 struct Running {
@@ -112,8 +98,7 @@ impl Fleet {
         let network = SimulatedNetwork::new();
         network.set_default_link(plan.link);
         let slot = |node: u64| {
-            let disk = SimulatedDisk::new();
-            disk.set_sync_delay(plan.sync_delay);
+            let disk = empty_disk(plan.sync_delay);
             let number = usize::try_from(node - 1).unwrap_or(usize::MAX);
             let (offset_ms, rate_ppm) = plan.clocks.get(number).copied().unwrap_or_default();
             let clock = SkewedClock::new(offset_ms, rate_ppm);
@@ -145,6 +130,10 @@ impl Fleet {
         slots.iter().filter(|(_, slot)| wanted(&slot.presence)).map(|(node, _)| *node).collect()
     }
 
+    fn update(&self, node: u64, change: impl FnOnce(&mut Slot)) {
+        change(lock(&self.slots).get_mut(&node).expect("every node has a slot"));
+    }
+
     /// The node that joins, where one does.
     pub fn newcomer(&self) -> Option<u64> {
         self.plan.newcomer.then_some(self.plan.nodes + 1)
@@ -162,7 +151,7 @@ impl Fleet {
 
     /// How many are being started or buried.
     pub fn busy(&self) -> usize {
-        lock(&self.slots).values().filter(|slot| matches!(slot.presence, Presence::Busy)).count()
+        self.that_are(|presence| matches!(presence, Presence::Busy)).len()
     }
 
     /// Those that never come back.
@@ -192,32 +181,7 @@ impl Fleet {
 
     /// Notes that a fault was armed on a node's disk.
     pub fn doom(&self, node: u64) {
-        if let Some(slot) = lock(&self.slots).get_mut(&node) {
-            slot.doomed = true;
-        }
-    }
-
-    fn config(&self, node: u64) -> NodeConfig {
-        let plan = &self.plan;
-        let address = |node| RaftMemberAddresses { peer: peer_address(node), http: http_address(node) };
-        let first = 1..=plan.nodes;
-        let (members, join) = match first.contains(&node) {
-            true => (first.map(|node| (NodeId(node), address(node))).collect(), None),
-            false => {
-                let join = JoinConfig { seeds: first.map(peer_address).collect(), address: address(node) };
-                (BTreeMap::new(), Some(join))
-            }
-        };
-        NodeConfig {
-            peer_listen: peer_address(node),
-            http_listen: http_address(node),
-            join,
-            groups: plan.groups,
-            shards: SHARDS,
-            raft: plan.raft.clone(),
-            storage: plan.storage.clone(),
-            ..NodeConfig::founder("simulation", NodeId(node), members)
-        }
+        self.update(node, |slot| slot.doomed = true);
     }
 
     /// Starts a node that is down; what it says where it does not start. A node that refuses its disk stays
@@ -242,15 +206,13 @@ impl Fleet {
         let clients = Wire::new(network, &format!("n{node}/http"), &plug, &self.trace, Detail::Length);
         let lies = self.plan.lying_disks;
         let traced = TracedDisk::new(disk, node, &self.trace, &refused, lies, &plug);
-        let parts = NodeDependencies {
-            disk: Some(Arc::new(traced)),
-            network: Arc::new(peers),
-            clients: Arc::new(clients),
-            clock: Arc::new(clock),
-            ..NodeDependencies::default()
+        let parts = node::dependencies(traced, Arc::new(peers), Arc::new(clients), clock);
+        let config = NodeConfig {
+            raft: self.plan.raft.clone(),
+            storage: self.plan.storage.clone(),
+            ..node::config(node, self.plan.nodes, self.plan.groups)
         };
-        let hooks = ServiceHttpHooks::new(|_| Vec::new()).with_cut_off_detection();
-        let started = Node::start_with_services(self.config(node), parts, hooks).await;
+        let started = node::start_store(config, parts).await;
         let (presence, result) = match started {
             Ok(node) => {
                 if !self.plan.is_full() {
@@ -263,9 +225,7 @@ impl Fleet {
         };
         let outcome = result.as_ref().map_err(StartError::to_string);
         self.trace.note(format_args!("n{node} starts: {outcome:?}"));
-        if let Some(slot) = lock(&self.slots).get_mut(&node) {
-            slot.presence = presence;
-        }
+        self.update(node, |slot| slot.presence = presence);
         result
     }
 
@@ -275,10 +235,10 @@ impl Fleet {
     pub async fn start_flipped(&self, node: u64, seed: u64) {
         let whole = self.disk(node);
         let Some(flipped) = self.flipped(node, &whole, seed) else { return self.start_or_lose(node).await };
-        self.set_disk(node, flipped, true);
+        self.update(node, |slot| (slot.disk, slot.flipped) = (flipped, true));
         if self.start(node).await.is_err() {
             self.tally.count("flip refused");
-            self.set_disk(node, whole, false);
+            self.update(node, |slot| (slot.disk, slot.flipped) = (whole, false));
             self.start_or_lose(node).await;
         }
     }
@@ -304,9 +264,7 @@ impl Fleet {
     /// Gives a node that is down another disk, with nothing on it; says whether it did. One node in a run,
     /// and none where another's disk may be lost to a flip: a majority must remain that has not forgotten.
     pub fn wipe(&self, node: u64) -> bool {
-        let disk = SimulatedDisk::new();
-        disk.set_sync_delay(self.plan.sync_delay);
-        self.exchange_disk(node, disk, false)
+        self.exchange_disk(node, empty_disk(self.plan.sync_delay), false)
     }
 
     /// Gives a node that is down an older copy of its disk; says whether it did, under the conditions of
@@ -345,12 +303,6 @@ impl Fleet {
         (!follows.is_empty()).then_some(flipped)
     }
 
-    fn set_disk(&self, node: u64, disk: SimulatedDisk, flipped: bool) {
-        if let Some(slot) = lock(&self.slots).get_mut(&node) {
-            (slot.disk, slot.flipped) = (disk, flipped);
-        }
-    }
-
     /// Starts a node that is down, again where a fault of its disk hits it meanwhile, and where a newcomer
     /// finds no node that lets it in. One that does not start though nothing is wrong with its disk is a
     /// violation.
@@ -378,9 +330,7 @@ impl Fleet {
 
     /// Has a newcomer join.
     pub async fn let_in(&self, node: u64) {
-        if let Some(slot) = lock(&self.slots).get_mut(&node) {
-            slot.presence = Presence::Down;
-        }
+        self.update(node, |slot| slot.presence = Presence::Down);
         self.start_or_lose(node).await;
     }
 
@@ -391,9 +341,7 @@ impl Fleet {
 
     /// Notes that a node may find itself removed from here on, or may not.
     pub fn expect_leaving(&self, node: u64, leaving: bool) {
-        if let Some(slot) = lock(&self.slots).get_mut(&node) {
-            slot.leaving = leaving;
-        }
+        self.update(node, |slot| slot.leaving = leaving);
     }
 
     /// Sees to it that a node that was removed is gone: it ends by itself where it hears of it in time, and
@@ -401,15 +349,10 @@ impl Fleet {
     pub async fn dismiss(&self, node: u64, hearing: Duration) {
         let until = Instant::now() + hearing;
         loop {
-            {
-                let mut slots = lock(&self.slots);
-                let slot = slots.get_mut(&node).expect("every node has a slot");
-                // One whose disk is damaged is lost, and does not come back either.
-                let has_ended = matches!(slot.presence, Presence::Down | Presence::Lost);
-                if has_ended {
-                    slot.presence = Presence::Away;
-                    break;
-                }
+            // One whose disk is damaged is lost, and does not come back either.
+            if matches!(lock(&self.slots)[&node].presence, Presence::Down | Presence::Lost) {
+                self.update(node, |slot| slot.presence = Presence::Away);
+                break;
             }
             if Instant::now() >= until + DISMISSAL_TIME_MAX {
                 return self.violations.add(Check::Stop, format!("n{node} was removed, and does not go"));
@@ -449,9 +392,7 @@ impl Fleet {
         // Its log cannot be closed any more.
         drop(running.node.shutdown(BURIAL).await);
         self.trace.note(format_args!("n{node} is buried"));
-        if let Some(slot) = lock(&self.slots).get_mut(&node) {
-            slot.presence = Presence::Down;
-        }
+        self.update(node, |slot| slot.presence = Presence::Down);
     }
 
     /// Ends nodes that say that they must stop, and starts them again later. One that has no reason to is a
@@ -464,8 +405,7 @@ impl Fleet {
                 let Some(reason) = self.must_stop(node) else { continue };
                 number += 1;
                 self.trace.note(format_args!("n{node} must stop: {reason}"));
-                let (fleet, seed) =
-                    (self.clone(), crate::plan::seed_of(self.plan.seed, crate::plan::Stream::Plan, number));
+                let (fleet, seed) = (self.clone(), seed_of(self.plan.seed, Stream::Plan, number));
                 tokio::spawn(async move {
                     fleet.crash(node, seed, false).await;
                     sleep(Duration::from_millis(500)).await;

@@ -54,6 +54,7 @@ pub mod faults;
 pub mod fleet;
 pub mod http;
 pub mod mutants;
+pub mod node;
 pub mod node_returns;
 pub mod operator;
 pub mod partial_faults;

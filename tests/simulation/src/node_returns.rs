@@ -3,11 +3,10 @@
 
 use crate::fleet::Fleet;
 use crate::operator::Operator;
-use crate::plan::{Stream, seed_of};
-use hyper::Method;
+use crate::plan::Stream;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -31,7 +30,7 @@ pub struct NodeReturns {
 impl NodeReturns {
     /// Those of the fleet's seed.
     pub fn new(fleet: &Arc<Fleet>, operator: &Operator) -> Self {
-        let rng = StdRng::seed_from_u64(seed_of(fleet.plan.seed, Stream::Returns, 0));
+        let rng = Stream::Returns.rng(fleet.plan.seed, 0);
         Self { fleet: fleet.clone(), operator: operator.clone(), rng }
     }
 
@@ -73,22 +72,15 @@ impl NodeReturns {
     /// Drains a node, and takes it back after so long, whichever of its replicas have gone by then.
     async fn drained(&mut self, node: u64, away: Duration, sync_delay: Duration) {
         self.fleet.disk(node).set_sync_delay(sync_delay);
-        if self.ask(node, "drain").await != Some(200) {
+        if self.operator.act_on(node, "drain", &mut self.rng).await != Some(200) {
             return;
         }
         self.fleet.tally.count("drained for a while");
         sleep(away).await;
         // 404 where it was removed meanwhile.
-        while !matches!(self.ask(node, "undrain").await, Some(200 | 404)) {
+        while !matches!(self.operator.act_on(node, "undrain", &mut self.rng).await, Some(200 | 404)) {
             sleep(PACE).await;
         }
         sleep(away).await;
-    }
-
-    /// Asks any node that runs; the status.
-    async fn ask(&mut self, node: u64, word: &str) -> Option<u16> {
-        let target = *self.fleet.up().choose(&mut self.rng)?;
-        let path = format!("/v1/cluster/nodes/{node}/{word}");
-        Some(self.operator.ask(target, Method::POST, &path, String::new()).await?.0)
     }
 }

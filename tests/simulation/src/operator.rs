@@ -1,16 +1,18 @@
 //! The operator: moves shards, adds and removes groups, pauses and resumes, through whichever node listens.
 
 use crate::clients::key;
-use crate::fleet::{Fleet, http_address};
+use crate::fleet::Fleet;
 use crate::http::Http;
-use crate::plan::{SHARDS, Stream, seed_of};
+use crate::node::http_address;
+use crate::plan::{SHARDS, Stream};
 use bytes::Bytes;
 use hyper::Method;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use simulated_http::Message;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -20,6 +22,33 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most data groups at a time.
 const GROUPS_MAX: usize = 5;
+
+/// A group as the map has it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupMembers {
+    /// 0 for the controller's.
+    pub id: u64,
+    /// The nodes that it should be on.
+    pub replicas: BTreeSet<u64>,
+    /// Its members with a vote.
+    pub voters: BTreeSet<u64>,
+    /// Its other members.
+    pub learners: BTreeSet<u64>,
+}
+
+impl GroupMembers {
+    /// From a group in the body of `/v1/cluster/map`.
+    pub fn of(group: &Value) -> Self {
+        let nodes = |of: &str| group[of].as_array().into_iter().flatten().filter_map(Value::as_u64).collect();
+        let id = group["id"].as_u64().unwrap_or_default();
+        Self { id, replicas: nodes("replicas"), voters: nodes("voters"), learners: nodes("learners") }
+    }
+
+    /// Whether it has the voters that it should have, and no other members.
+    pub fn is_whole(&self) -> bool {
+        self.replicas == self.voters && self.learners.is_empty()
+    }
+}
 
 /// See the module.
 #[derive(Clone)]
@@ -38,6 +67,12 @@ impl Operator {
     pub async fn ask(&self, node: u64, method: Method, path: &str, body: String) -> Option<(u16, Bytes)> {
         let kind = ("content-type", "application/json".to_owned());
         self.exchange(node, method, path, vec![kind], body).await
+    }
+
+    /// Posts an action on `node`, such as `drain`, to any node that runs; the status.
+    pub async fn act_on(&self, node: u64, action: &str, rng: &mut StdRng) -> Option<u16> {
+        let (via, path) = (*self.fleet.up().choose(rng)?, format!("/v1/cluster/nodes/{node}/{action}"));
+        Some(self.ask(via, Method::POST, &path, String::new()).await?.0)
     }
 
     /// Asks a node for a change that is made only while the map is at `epoch`.
@@ -82,7 +117,7 @@ impl Operator {
 
     /// Makes changes for so long.
     pub async fn run(self, time: Duration) {
-        let mut rng = StdRng::seed_from_u64(seed_of(self.fleet.plan.seed, Stream::Operator, 0));
+        let mut rng = Stream::Operator.rng(self.fleet.plan.seed, 0);
         let until = Instant::now() + time;
         while Instant::now() < until {
             sleep(Duration::from_millis(rng.random_range(300..4_000))).await;

@@ -1,17 +1,18 @@
 //! Links that half work, and the promise that holds beside them: whenever a majority of a group can talk to each other, writes
 //! through those nodes resume within five seconds.
 
-use crate::fleet::{Fleet, host};
+use crate::fleet::Fleet;
+use crate::node::{block_connections, host};
 use crate::operator::Operator;
-use crate::plan::{Plan, SHARDS, Stream, seed_of};
+use crate::plan::{Plan, SHARDS, Stream};
 use crate::report::Check;
 use futures_util::future::join_all;
 use hyper::Method;
 use proto::shard_of;
 use raftstore::{LinkConfig, RaftConfig};
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -136,12 +137,7 @@ impl PartialFault {
             Defect::OneWayConnect { inbound, is_silent } => {
                 for (node, other) in &pairs {
                     let (from, to) = if inbound { (other, node) } else { (node, other) };
-                    if is_silent {
-                        network.drop_connections(from, to);
-                    } else {
-                        network.reject(from, to);
-                        network.reset(from, to);
-                    }
+                    block_connections(network, from, to, is_silent);
                 }
             }
             Defect::Cut => both_ways.iter().for_each(|(from, to)| fleet.cut(from, to)),
@@ -186,7 +182,7 @@ pub async fn write_beside_partial_fault(fleet: &Fleet, operator: &Operator) {
     let Some(keys) = map.and_then(|(_, body)| key_of_each_group(&body)) else {
         return fleet.violations.add(Check::Rest, "a cluster at rest does not list its shards");
     };
-    let mut rng = StdRng::seed_from_u64(seed_of(fleet.plan.seed, Stream::PartialFault, 0));
+    let mut rng = Stream::PartialFault.rng(fleet.plan.seed, 0);
     let fault = PartialFault::draw(&mut rng, &nodes, &fleet.plan.raft);
     fleet.tally.count("timed partial fault");
     fleet.trace.note(format_args!("writes are timed beside {fault:?}"));

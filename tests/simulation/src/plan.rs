@@ -42,6 +42,13 @@ pub enum Stream {
     PartialFault,
 }
 
+impl Stream {
+    /// The random numbers of this stream's part `number`, in the run of `seed`.
+    pub fn rng(self, seed: u64, number: u64) -> StdRng {
+        StdRng::seed_from_u64(seed_of(seed, self, number))
+    }
+}
+
 /// A part's own seed.
 pub fn seed_of(seed: u64, stream: Stream, number: u64) -> u64 {
     let mut mixed = seed ^ ((stream as u64) << 32 | number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -113,7 +120,7 @@ impl Plan {
 
     /// The plan of a seed.
     pub fn new(seed: u64, time: Duration) -> Self {
-        let mut rng = StdRng::seed_from_u64(seed_of(seed, Stream::Plan, 0));
+        let mut rng = Stream::Plan.rng(seed, 0);
         let nodes = if rng.random_bool(0.25) { 5 } else { 3 };
         let heartbeat_interval_ms = rng.random_range(60..=200);
         let election_timeout_ms_min = heartbeat_interval_ms * 5 / 2;
@@ -158,7 +165,7 @@ impl Plan {
             seed,
             time,
             nodes,
-            newcomer: StdRng::seed_from_u64(seed_of(seed, Stream::Comings, 0)).random_bool(0.5),
+            newcomer: Stream::Comings.rng(seed, 0).random_bool(0.5),
             groups: rng.random_range(2..=3),
             clients: rng.random_range(2..=5),
             calls: rng.random_range(1..=3),
@@ -173,8 +180,7 @@ impl Plan {
             lying_disks: false,
             dead_after_ms,
             // It comes back only once the disk that it was counts as dead.
-            puts_back: dead_after_ms.is_some()
-                && StdRng::seed_from_u64(seed_of(seed, Stream::Backup, 0)).random_bool(0.5),
+            puts_back: dead_after_ms.is_some() && Stream::Backup.rng(seed, 0).random_bool(0.5),
             mutation: None,
             clocks,
         }

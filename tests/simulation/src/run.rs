@@ -8,7 +8,7 @@ use crate::faults::Faults;
 use crate::fleet::{Fleet, agreed_host, client_host, operator_host, walker_host, watcher_host};
 use crate::http::{Http, Mishaps, SharedMishaps};
 use crate::node_returns::NodeReturns;
-use crate::operator::Operator;
+use crate::operator::{GroupMembers, Operator};
 use crate::partial_faults::write_beside_partial_fault;
 use crate::plan::{Plan, Stream, seed_of};
 use crate::replay::TimelineRecorder;
@@ -21,8 +21,7 @@ use crate::wire::{Detail, Plug, Wire};
 use checker::register::State;
 use checker::{Core, End, History, Limits, Verdict, check};
 use hyper::Method;
-use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -89,8 +88,7 @@ async fn simulate(plan: Plan, prints: bool, recorder: Option<TimelineRecorder>) 
     trace.note(format_args!("{plan:?}"));
     let fleet = Fleet::new(plan, &trace);
     let workload = Workload::new(&fleet);
-    let lived = live(&fleet, &workload, time, recorder);
-    lived.await;
+    live(&fleet, &workload, time, recorder).await;
     if !fleet.violations.any() {
         match check(&workload.history(), &Limits::default()) {
             Verdict::Linearizable => {}
@@ -321,14 +319,6 @@ async fn ready(fleet: &Fleet, operator: &Operator, within: Duration) -> Result<(
     }
 }
 
-/// Whether a group has the voters that it should have, and no other members.
-fn is_whole(group: &Value) -> bool {
-    let nodes = |of: &str| -> BTreeSet<u64> {
-        group[of].as_array().into_iter().flatten().filter_map(Value::as_u64).collect()
-    };
-    nodes("voters") == nodes("replicas") && nodes("learners").is_empty()
-}
-
 /// Waits until nothing is left to do: all nodes ready, no shard moves pending, all groups whole, all replicas even.
 async fn rest(fleet: &Fleet, operator: &Operator, sentinel: &Sentinel) -> Result<(), String> {
     let until = Instant::now() + REST_TIME_MAX;
@@ -353,7 +343,7 @@ async fn rest(fleet: &Fleet, operator: &Operator, sentinel: &Sentinel) -> Result
                     }
                     let mut groups =
                         map["groups"].as_array().into_iter().flatten().chain([&map["controller"]]);
-                    if let Some(group) = groups.find(|group| !is_whole(group)) {
+                    if let Some(group) = groups.find(|group| !GroupMembers::of(group).is_whole()) {
                         unrest = Some(format!("a group has not the voters that it should have: {group}"));
                     }
                 }

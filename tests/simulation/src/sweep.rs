@@ -29,6 +29,13 @@ pub fn child(program: &Path, seed: u64) -> Command {
     command
 }
 
+/// A process that runs `seed` for so many simulated seconds, and prints its report as JSON.
+pub fn seed_command(program: &Path, seed: u64, seconds: u64) -> Command {
+    let mut command = child(program, seed);
+    command.args(["--seed", &seed.to_string(), "--seconds", &seconds.to_string(), "--json"]);
+    command
+}
+
 /// What to run.
 #[derive(Clone, Copy, Debug)]
 pub struct Sweep {
@@ -116,9 +123,7 @@ pub fn one(program: &Path, seed: u64, seconds: u64, mutation: Option<Mutation>) 
 }
 
 fn one_with(program: &Path, seed: u64, seconds: u64, arguments: &[&str]) -> io::Result<Report> {
-    let mut command = child(program, seed);
-    command.args(["--seed", &seed.to_string(), "--seconds", &seconds.to_string(), "--json"]).args(arguments);
-    let output = command.stdin(Stdio::null()).output()?;
+    let output = seed_command(program, seed, seconds).args(arguments).stdin(Stdio::null()).output()?;
     Ok(serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
         let stderr = String::from_utf8_lossy(&output.stderr);
         let what = format!("the run ended without a verdict, {}: {stderr}", output.status);

@@ -2,11 +2,10 @@
 
 use crate::fleet::Fleet;
 use crate::operator::Operator;
-use crate::plan::{Stream, seed_of};
+use crate::plan::Stream;
 use hyper::Method;
-use rand::rngs::StdRng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +14,7 @@ const GROUP_MAX: u64 = 3;
 
 /// Requests transfers for `time`, through any node and to any node.
 pub async fn run(fleet: &Fleet, operator: &Operator, time: Duration) {
-    let mut rng = StdRng::seed_from_u64(seed_of(fleet.plan.seed, Stream::Transfers, 0));
+    let mut rng = Stream::Transfers.rng(fleet.plan.seed, 0);
     let until = Instant::now() + time;
     loop {
         let pause = Duration::from_millis(rng.random_range(300..4_000));

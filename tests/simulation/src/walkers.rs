@@ -2,16 +2,17 @@
 //! session, so that they see what a node shows to any passer-by.
 
 use crate::clients::{Told, Workload, key};
-use crate::fleet::{Fleet, http_address};
+use crate::fleet::Fleet;
 use crate::http::Http;
-use crate::plan::{Stream, seed_of};
+use crate::node::http_address;
+use crate::plan::Stream;
 use bytes::Bytes;
 use checker::{Answer, Operation};
 use client::TransportError;
 use hyper::Method;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 use simulated_http::{Message, Reply};
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -38,7 +39,7 @@ pub struct Walker {
 impl Walker {
     /// The walker of that number.
     pub fn new(fleet: &Arc<Fleet>, workload: &Arc<Workload>, http: Http, number: u64) -> Self {
-        let rng = StdRng::seed_from_u64(seed_of(fleet.plan.seed, Stream::Walkers, number));
+        let rng = Stream::Walkers.rng(fleet.plan.seed, number);
         Self { fleet: fleet.clone(), workload: workload.clone(), http, rng }
     }
 

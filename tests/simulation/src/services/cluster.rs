@@ -7,19 +7,20 @@ use super::node::{self, Hardware};
 use super::site;
 use super::sockets::{DatagramNetwork, socket_address};
 use super::worker::{self, Executions};
-use crate::fleet::{client_host, host, http_address, peer_address};
+use crate::fleet::client_host;
 use crate::lock;
-use crate::plan::{SHARDS, Stream, seed_of};
+use crate::node::{config, empty_disk, host, http_address};
+use crate::plan::Stream;
 use crate::report::{Check, Tally, Violations};
 use crate::trace::Trace;
 use client::{Client, Config};
 use futures_util::future::BoxFuture;
 use kvserver::NodeConfig;
 use proto::NodeId;
-use raftstore::{LinkConfig, Network, RaftMemberAddresses, SimulatedDisk, SimulatedNetwork};
+use raftstore::{LinkConfig, Network, SimulatedNetwork};
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use service_host::{Failure, PartStatus, Services};
 use service_model::{Fault, Port, Workload};
@@ -67,7 +68,7 @@ impl SimulatedCluster {
         pause_kinds: Vec<PauseKind>,
         records: Records,
     ) -> Result<Self, Failure> {
-        let mut rng = StdRng::seed_from_u64(seed_of(seed, Stream::Faults, 0));
+        let mut rng = Stream::Faults.rng(seed, 0);
         let (links, datagrams) = (SimulatedNetwork::new(), DatagramNetwork::default());
         let delay_max = Duration::from_micros(rng.random_range(100..=5_000));
         links.set_default_link(LinkConfig { delay_min: delay_max / 4, delay_max, ..LinkConfig::default() });
@@ -75,12 +76,10 @@ impl SimulatedCluster {
         records.trace.note(format_args!("{groups} groups, links delay up to {delay_max:?}"));
         let mut starting = Vec::new();
         for (id, machine) in (1..).zip(machines) {
-            let disk = SimulatedDisk::new();
-            disk.set_sync_delay(Duration::from_micros(rng.random_range(0..=3_000)));
+            let disk = empty_disk(Duration::from_micros(rng.random_range(0..=3_000)));
             let network = HostNetwork::attach(&links, &host(id), &records.trace);
             let hardware = Hardware { machine, disk, network, datagrams: datagrams.clone() };
-            let services =
-                spawn_node(node_config(id, node_count, groups), hardware.clone(), &records.violations);
+            let services = spawn_node(config(id, node_count, groups), hardware.clone(), &records.violations);
             starting.push((id, hardware, services));
         }
         let network = HostNetwork::attach(&links, &client_host(1), &records.trace);
@@ -190,12 +189,6 @@ fn address(node: usize, port: Port) -> io::Result<String> {
             io::Error::new(io::ErrorKind::NotFound, format!("service has no door: {service}"))
         }),
     }
-}
-
-fn node_config(id: u64, node_count: u64, groups: u32) -> NodeConfig {
-    let member = |id| (NodeId(id), RaftMemberAddresses { peer: peer_address(id), http: http_address(id) });
-    let founder = NodeConfig::founder("simulation", NodeId(id), (1..=node_count).map(member).collect());
-    NodeConfig { groups, shards: SHARDS, ..founder }
 }
 
 /// Runs a node on its machine; the receiver gets its services once they run. No fault here is a reason for it to stop.

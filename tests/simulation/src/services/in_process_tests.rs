@@ -1,12 +1,12 @@
 //! What the clients of a node's services send by HTTP, and what they do not.
 
 use super::in_process::InProcessTransport;
-use crate::fleet::{host, http_address, peer_address};
+use crate::node::{self, host, http_address};
 use client::{Client, Code, Config, Error, Request, Response, Transport, TransportError, WatchTarget};
 use futures_util::future::BoxFuture;
 use kvserver::{Node, NodeConfig, NodeDependencies};
 use proto::{FormatLevel, NodeId};
-use raftstore::{RaftMemberAddresses, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use raftstore::{SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use simulated_http::Http;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -60,20 +60,15 @@ async fn start_cluster() -> (Vec<ServiceNode>, SimulatedNetwork) {
 }
 
 async fn start_node(id: u64, peers: &SimulatedNetwork, clients: &SimulatedNetwork) -> ServiceNode {
-    let members = (1..=3)
-        .map(|id| (NodeId(id), RaftMemberAddresses { peer: peer_address(id), http: http_address(id) }));
-    let config = NodeConfig { shards: 4, ..NodeConfig::founder("test", NodeId(id), members.collect()) };
+    let config = NodeConfig { shards: 4, ..node::config(id, 3, 1) };
     let (sender, service) = oneshot::channel();
+    let clock = SimulatedClock::starting_at(1_000_000_000_000);
     let parts = NodeDependencies {
-        disk: Some(Arc::new(SimulatedDisk::new())),
-        network: peers.host(&host(id)),
-        clients: clients.host(&host(id)),
-        clock: Arc::new(SimulatedClock::starting_at(1_000_000_000_000)),
         mount: Some(Box::new(move |service| {
             assert!(sender.send(service).is_ok(), "the test waits for the node");
             Default::default()
         })),
-        ..NodeDependencies::default()
+        ..node::dependencies(SimulatedDisk::new(), peers.host(&host(id)), clients.host(&host(id)), clock)
     };
     let node = Node::start_from(config, parts).await.expect("the node starts");
     let service = service.await.expect("the node has mounted its services");

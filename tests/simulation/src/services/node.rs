@@ -4,8 +4,8 @@ use super::catalog;
 use super::in_process::InProcessTransport;
 use super::machine::Machine;
 use super::sockets::{DatagramNetwork, SimulatedSockets};
-use crate::fleet::host;
-use kvserver::{Node, NodeConfig, NodeDependencies, ServiceHttpHooks};
+use crate::node::{dependencies, host};
+use kvserver::{Node, NodeConfig, ServiceHttpHooks};
 use proto::{FormatLevel, PROGRAM_HEADER};
 use raftstore::{Network, SimulatedDisk, WallClockSource};
 use service_host::{Failure, Guard, HostEnvironment, LogTail, NodeAccessConfig, NodeContext, Services};
@@ -30,13 +30,7 @@ pub(super) struct Hardware {
 /// Starts a node, and its services once it is ready. Called on the node's machine.
 pub(super) async fn start(config: NodeConfig, hardware: Hardware) -> Result<(Node, Services), Failure> {
     let (hooks, services) = mount(&config, &hardware)?;
-    let parts = NodeDependencies {
-        disk: Some(Arc::new(hardware.disk)),
-        network: hardware.network.clone(),
-        clients: hardware.network,
-        clock: Arc::new(hardware.machine),
-        ..NodeDependencies::default()
-    };
+    let parts = dependencies(hardware.disk, hardware.network.clone(), hardware.network, hardware.machine);
     let node = Node::start_with_services(config, parts, hooks).await?;
     let services = services.await?;
     node.ready(READY_TIMEOUT).await?;

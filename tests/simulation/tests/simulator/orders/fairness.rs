@@ -1,6 +1,6 @@
 //! What transactions rely on all the time can still be written, and still ends.
 
-use crate::cluster::{Cluster, ClusterShape};
+use super::cluster::{Cluster, ClusterShape};
 use client::{Code, Error, Transaction, WritePrecondition};
 use std::time::Duration;
 use tokio::task::JoinSet;

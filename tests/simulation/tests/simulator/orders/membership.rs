@@ -1,9 +1,11 @@
 //! A node that is given a replica of a group again while it still drops the one that it had.
 
-use crate::cluster::{Cluster, ClusterShape, GroupMembers, TEST_TIMEOUT};
+use super::cluster::{Cluster, ClusterShape};
 use hyper::Method;
+use simulation::operator::GroupMembers;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use test_support::{TEST_TIMEOUT, rounds};
 use tokio::time::sleep;
 
 const NODES: [u64; 4] = [1, 2, 3, 4];
@@ -14,8 +16,7 @@ const DROPS: &str = "lives";
 /// Three nodes and a spare one.
 async fn cluster(shape: ClusterShape) -> Cluster {
     let mut cluster = Cluster::start(shape).await;
-    cluster.start_node(4).await;
-    cluster.ready(4).await;
+    cluster.start_ready(4).await;
     assert_eq!(cluster.lacking(TEST_TIMEOUT, GroupMembers::is_whole).await, []);
     cluster
 }
@@ -27,7 +28,7 @@ async fn a_node_that_comes_back_at_once_votes_again() {
     let cluster = cluster(ClusterShape { shards: 4, ..ClusterShape::default() }).await;
     // That of the node that leaves and comes back.
     cluster.disk(3).set_sync_delay(Duration::from_millis(500));
-    for round in 1..=20 {
+    for round in (1..=20).step_by(rounds(1, 3)) {
         let replicas = cluster.groups().await[0].replicas.clone();
         let leaver = *replicas.iter().max().unwrap();
         let spare = NODES.into_iter().find(|node| !replicas.contains(node)).unwrap();
@@ -80,7 +81,7 @@ async fn all_groups_are_whole_again() {
     cluster.ask(Method::PUT, "/v1/cluster/nodes", r#"{"dead_after_ms":5000}"#).await;
     cluster.disk(3).set_sync_delay(SYNC_TIME);
     cluster.disk(3).delay_cell_writes(DROPS, 2 * SYNC_TIME);
-    for round in 1..=12 {
+    for round in (1..=12).step_by(rounds(1, 4)) {
         cluster.stop_node(3).await;
         let has_left = |group: &GroupMembers| !group.replicas.contains(&3) && !group.voters.contains(&3);
         assert_eq!(cluster.lacking(10 * TEST_TIMEOUT, has_left).await, []);

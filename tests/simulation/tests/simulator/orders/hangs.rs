@@ -1,11 +1,12 @@
 //! One of three nodes freezes, or its disk stalls: no waiting client is delayed by more than three seconds.
 
-use crate::cluster::{Cluster, ClusterShape, TEST_TIMEOUT};
+use super::cluster::{Cluster, ClusterShape};
 use client::{Client, WatchTarget};
 use futures_util::future::join_all;
 use hyper::Method;
 use kvserver::NodeConfig;
 use std::time::Duration;
+use test_support::TEST_TIMEOUT;
 use tokio::time::{Instant, sleep};
 
 const DELAY_MAX: Duration = Duration::from_secs(3);

@@ -1,8 +1,6 @@
 //! Rare orders of events, played one by one on the simulator's network, disk and clock: what a run of random faults meets once in
 //! thousands of seeds.
 
-#![expect(clippy::unwrap_used, reason = "in a test, a panic is the answer")]
-
 mod batches;
 mod cluster;
 mod fairness;
@@ -28,7 +26,11 @@ fn guarantees_left_out_are_noticed() {
         (Mutation::CountOnDroppedReplicas, "membership::a_voter_is_there"),
     ] {
         let mut program = Command::new(std::env::current_exe().unwrap());
-        let ended = program.args(["--exact", test]).env(MUTATION, mutation.name()).output().unwrap();
+        let ended = program
+            .args(["--exact", &format!("orders::{test}")])
+            .env(MUTATION, mutation.name())
+            .output()
+            .unwrap();
         let stdout = String::from_utf8_lossy(&ended.stdout);
         assert!(stdout.contains("1 failed"), "{test} passes with {mutation}: {stdout}");
     }

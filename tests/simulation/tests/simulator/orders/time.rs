@@ -1,6 +1,6 @@
 //! Keys that expire while nodes are restarted.
 
-use crate::cluster::{Cluster, ClusterShape};
+use super::cluster::{Cluster, ClusterShape};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

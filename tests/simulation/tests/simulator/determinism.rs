@@ -1,33 +1,39 @@
 //! The program itself: whether a run is repeated by its seed, and whether it would notice.
 
-mod child;
-mod services;
+use crate::child::run;
+use simulation::report::Report;
+use std::collections::BTreeSet;
+use test_support::rounds;
 
-use child::run;
+/// Runs a seed for six simulated seconds; what happens in the run must be what may.
+fn passing_run(seed: u64) -> Report {
+    let report = run(seed, 6, &[]);
+    assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
+    assert!(report.answered > 0, "seed {seed}: {report:?}");
+    report
+}
 
 /// Two runs of one seed are the same to the last event, faults and all, though one of them logs, and runs of two
-/// seeds are not; and what happens in them is what may.
+/// seeds are not. Each seed has other faults; the short form repeats one, and leaves seed 1 to the test of timelines.
 #[test]
 fn a_seed_repeats_its_run() {
     const LOGS: &str = "warn,raftstore=debug,kvserver=debug,shardctrler=debug";
-    let mut hashes = Vec::new();
-    for seed in 1..=5 {
-        let (first, second) = (run(seed, 6, &[]), run(seed, 6, &["--log", LOGS]));
-        assert_eq!(first, second, "seed {seed}");
-        assert!(first.violations.is_empty(), "seed {seed}: {:?}", first.violations);
-        assert!(first.answered > 0, "seed {seed}: {first:?}");
-        hashes.push(first.trace_hash);
+    let (seeds, repeated) = rounds((1..=5, 1..=5), (2..=5, 4..=4));
+    let mut hashes = BTreeSet::new();
+    for seed in seeds {
+        let first = passing_run(seed);
+        if repeated.contains(&seed) {
+            assert_eq!(first, run(seed, 6, &["--log", LOGS]), "seed {seed}");
+        }
+        assert!(hashes.insert(first.trace_hash), "seed {seed} has the trace of another");
     }
-    hashes.sort();
-    hashes.dedup();
-    assert_eq!(hashes.len(), 5);
 }
 
 /// Recording a timeline leaves the run as it is, and the timeline has a leader with a log.
 #[test]
 fn a_timeline_does_not_change_its_run() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    assert_eq!(run(1, 6, &[]), run(1, 6, &["--timeline", file.path().to_str().unwrap()]));
+    assert_eq!(passing_run(1), run(1, 6, &["--timeline", file.path().to_str().unwrap()]));
     let timeline: lab_timeline::Timeline = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
     let mut lanes = timeline.steps.iter().flat_map(|step| &step.lanes);
     assert!(lanes.any(|lane| lane.role == "leader" && !lane.cells.is_empty()));
@@ -53,6 +59,6 @@ fn nodes_come_and_go() {
 /// so.
 #[test]
 fn lost_writes_are_noticed() {
-    let seen = (1..=20).any(|seed| !run(seed, 10, &["--lying-disks"]).violations.is_empty());
+    let seen = (1..=20).any(|seed| !run(seed, rounds(10, 6), &["--lying-disks"]).violations.is_empty());
     assert!(seen, "20 seeds on disks that forget, and nothing was noticed");
 }

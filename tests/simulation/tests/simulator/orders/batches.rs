@@ -1,6 +1,6 @@
 //! Transactions and lease renewals that one client issues at the same time, and that therefore share requests and log entries.
 
-use crate::cluster::{Cluster, ClusterShape};
+use super::cluster::{Cluster, ClusterShape};
 use agreements::{Bank, Ground, Lists, Promise};
 use client::{Client, Code, Error, Request, Response, Transport, TransportError, Version, WritePrecondition};
 use futures_util::future::{BoxFuture, join_all};

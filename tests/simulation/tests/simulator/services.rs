@@ -1,32 +1,22 @@
 //! All services under wrong clocks and pauses.
 
-use crate::child::run;
+use crate::child::{command, run};
 use simulation::report::{Check, Report};
 use simulation::services::SEALED;
-use simulation::sweep::child;
 use std::io::{BufRead, BufReader};
-use std::path::Path;
 use std::process::{Child, Stdio};
 
 /// A seed with one data group, which takes the least time, and with an early pause.
 const SHORT_SEED: u64 = 7;
 
 /// The shortest duration that the model accepts, in seconds.
-const SHORT_SECONDS: &str = "24";
+const SHORT_SECONDS: u64 = 24;
 
 /// Starts the short run, which prints its trace and then its verdict.
 fn start_short_run() -> Child {
-    child(Path::new(env!("CARGO_BIN_EXE_simulation")), SHORT_SEED)
+    command(SHORT_SEED, SHORT_SECONDS)
         .env(SEALED, "1")
-        .args([
-            "--services",
-            "--trace",
-            "--json",
-            "--seed",
-            &SHORT_SEED.to_string(),
-            "--seconds",
-            SHORT_SECONDS,
-        ])
+        .args(["--services", "--trace"])
         .stdout(Stdio::piped())
         .spawn()
         .expect("the program can be started")

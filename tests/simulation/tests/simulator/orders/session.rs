@@ -1,12 +1,13 @@
 //! A client that follows what it has written: any replica answers its reads that has all of that.
 
-use crate::cluster::{Cluster, ClusterShape};
+use super::cluster::{Cluster, ClusterShape};
 use std::time::Duration;
+use test_support::rounds;
 
 /// A client sees what its transactions have written, also after another write of the same shard.
 #[tokio::test(start_paused = true)]
 async fn a_client_sees_its_transactions() {
-    const ROUNDS: u32 = 300;
+    let count = rounds(300, 80);
     let delays = (Duration::from_micros(200), Duration::from_millis(5));
     let shape =
         ClusterShape { groups: 2, delays, sync_delay: Duration::from_millis(2), ..ClusterShape::default() };
@@ -15,7 +16,7 @@ async fn a_client_sees_its_transactions() {
     let (first, last) = (cluster.name_in(false), cluster.name_in(true));
     let (mine, yours, note) = (format!("{first}mine"), format!("{last}yours"), format!("{first}note"));
     let mut missed = Vec::new();
-    for round in 1..=ROUNDS {
+    for round in 1..=count {
         let round = round.to_string();
         client.transaction().put(&mine, &round).put(&yours, &round).commit().await.unwrap();
         client.put(&note, &round).await.unwrap();
@@ -24,5 +25,5 @@ async fn a_client_sees_its_transactions() {
             missed.push((round, seen));
         }
     }
-    assert!(missed.is_empty(), "{} of {ROUNDS} transactions were not seen: {:?}", missed.len(), &missed[0]);
+    assert!(missed.is_empty(), "{} of {count} transactions were not seen: {:?}", missed.len(), &missed[0]);
 }

@@ -1,53 +1,33 @@
 //! Leadership moves on request and away from a slow node, and a new node gets work.
 
-use crate::cluster::{Cluster, ClusterShape, GroupMembers, TEST_TIMEOUT};
+use super::cluster::{Cluster, ClusterShape};
 use futures_util::future::join_all;
 use hyper::Method;
 use raftstore::LinkConfig;
-use serde_json::Value;
+use simulation::operator::GroupMembers;
 use std::cell::Cell;
 use std::time::Duration;
+use test_support::TEST_TIMEOUT;
 use tokio::time::{Instant, sleep};
 
 const SLOW: Duration = Duration::from_millis(80);
 
-/// Request bodies, by node.
-const NODE_BODIES: [&str; 5] = ["", r#"{"node":1}"#, r#"{"node":2}"#, r#"{"node":3}"#, r#"{"node":4}"#];
-
-async fn lead(cluster: &Cluster, group: u64, node: u64) -> (u16, Value) {
-    cluster.ask(Method::POST, &format!("/v1/cluster/groups/{group}/lead"), NODE_BODIES[node as usize]).await
-}
-
-/// The leader and term of g1, as n1 knows them.
-async fn leader(cluster: &Cluster) -> (Option<u64>, u64) {
-    let (_, view) = cluster.ask(Method::GET, "/v1/cluster", "").await;
-    (view["groups"][0]["leader"].as_u64(), view["groups"][0]["term"].as_u64().unwrap())
-}
-
-/// A cluster whose g1 is led by n1, which the map prefers.
-async fn settled_cluster() -> Cluster {
-    let cluster = Cluster::start(ClusterShape { shards: 4, ..ClusterShape::default() }).await;
-    sleep(Duration::from_secs(8)).await;
-    assert_eq!(leader(&cluster).await.0, Some(1));
-    cluster
-}
-
 /// Writes twice a second for `seconds`; g1's leader afterwards, and the number of elections.
 async fn write_for(cluster: &Cluster, seconds: u64) -> (Option<u64>, u64) {
-    let (client, (_, first_term)) = (cluster.connect(1).await, leader(cluster).await);
+    let (client, (_, first_term)) = (cluster.connect(1).await, cluster.leader(1).await);
     let until = Instant::now() + Duration::from_secs(seconds);
     while Instant::now() < until {
         client.put("k", "v").await.unwrap();
         sleep(Duration::from_millis(500)).await;
     }
-    let (leader, term) = leader(cluster).await;
+    let (leader, term) = cluster.leader(1).await;
     (leader, term - first_term)
 }
 
 /// A leader with a slow disk steps down once, stays a follower while it is slow, and leads again after it recovers.
 #[tokio::test(start_paused = true)]
 async fn a_leader_with_a_slow_disk_steps_down() {
-    let cluster = settled_cluster().await;
+    let cluster = Cluster::settled().await;
     cluster.disk(1).set_sync_delay(SLOW);
     let (successor, elections) = write_for(&cluster, 20).await;
     assert!(matches!(successor, Some(2 | 3)) && elections == 1, "{successor:?} after {elections} elections");
@@ -59,10 +39,10 @@ async fn a_leader_with_a_slow_disk_steps_down() {
 /// An idle leader behind a slow link steps down, and does not get its group back at once when the link recovers.
 #[tokio::test(start_paused = true)]
 async fn a_leader_behind_a_slow_link_steps_down() {
-    let cluster = settled_cluster().await;
+    let cluster = Cluster::settled().await;
     cluster.set_links(1, LinkConfig { delay_min: SLOW, ..LinkConfig::default() });
     sleep(Duration::from_secs(20)).await;
-    let successor = leader(&cluster).await.0;
+    let successor = cluster.leader(1).await.0;
     assert!(matches!(successor, Some(2 | 3)), "{successor:?}");
     cluster.set_links(1, LinkConfig::default());
     assert_eq!(write_for(&cluster, 30).await, (successor, 0));
@@ -71,7 +51,7 @@ async fn a_leader_behind_a_slow_link_steps_down() {
 /// A leader stays if all disks are equally slow, and if the only faster voter is down.
 #[tokio::test(start_paused = true)]
 async fn a_leader_without_a_better_voter_stays() {
-    let mut cluster = settled_cluster().await;
+    let mut cluster = Cluster::settled().await;
     (1..=3).for_each(|node| cluster.disk(node).set_sync_delay(SLOW));
     assert_eq!(write_for(&cluster, 25).await, (Some(1), 0));
     cluster.disk(3).set_sync_delay(Duration::ZERO);
@@ -83,27 +63,27 @@ async fn a_leader_without_a_better_voter_stays() {
 /// Balancing leaves an operator's leader in place, and a node that cannot lead is refused with the reason.
 #[tokio::test(start_paused = true)]
 async fn a_transfer_lasts_or_is_refused() {
-    let mut cluster = settled_cluster().await;
+    let mut cluster = Cluster::settled().await;
     for group in [0, 1, 1] {
-        let (status, answer) = lead(&cluster, group, 2).await;
+        let (status, answer) = cluster.lead(group, 2).await;
         assert_eq!((status, answer["leader"].as_u64()), (200, Some(2)), "{answer}");
     }
     assert_eq!(write_for(&cluster, 15).await, (Some(2), 0));
     let is_refused = async |cluster: &Cluster, group, node, expected: u16, reason: &str| {
-        let (status, answer) = lead(cluster, group, node).await;
+        let (status, answer) = cluster.lead(group, node).await;
         assert_eq!((status, answer["outcome"].as_str()), (expected, Some("none")), "{answer}");
         assert!(answer["detail"].as_str().unwrap().contains(reason), "{answer}");
-        assert_eq!(leader(cluster).await.0, Some(2));
+        assert_eq!(cluster.leader(1).await.0, Some(2));
     };
     is_refused(&cluster, 9, 1, 404, "g9").await;
     is_refused(&cluster, 1, 4, 404, "n4").await;
-    cluster.start_node(4).await;
-    cluster.ready(4).await;
+    cluster.start_ready(4).await;
     is_refused(&cluster, 1, 4, 409, "n4 is not a voter of g1; its voters are n1, n2, n3").await;
     cluster.set_links(3, LinkConfig { bytes_per_second: Some(50_000), ..LinkConfig::default() });
     for _ in 0..20 {
-        let value = std::str::from_utf8(&[b'x'; 10_000]).unwrap();
-        assert!(cluster.exchange(2, Method::PUT, "/v1/kv/large", value).await.status.is_success());
+        assert!(
+            cluster.exchange(2, Method::PUT, "/v1/kv/large", &"x".repeat(10_000)).await.status.is_success()
+        );
     }
     is_refused(&cluster, 1, 3, 409, "n3 lags behind").await;
     cluster.set_links(3, LinkConfig::default());
@@ -123,7 +103,7 @@ async fn reads_stay_linearizable_across_transfers() {
     client.append("log", "x").await.unwrap();
     let transfers = async {
         for round in 0..18 {
-            let (status, answer) = lead(&cluster, 1, round % 3 + 1).await;
+            let (status, answer) = cluster.lead(1, round % 3 + 1).await;
             assert_eq!(status, 200, "{answer}");
             sleep(Duration::from_millis(round * 7)).await;
         }
@@ -169,7 +149,7 @@ async fn data_groups_after(cluster: &Cluster, seconds: u64) -> Vec<GroupMembers>
 /// Two new nodes add one group between them, but only once moves are no longer paused.
 #[tokio::test(start_paused = true)]
 async fn new_nodes_get_a_group() {
-    let mut cluster = settled_cluster().await;
+    let mut cluster = Cluster::settled().await;
     cluster.ask(Method::PUT, "/v1/cluster/moves", r#"{"paused":true}"#).await;
     for node in [4, 5] {
         cluster.start_node(node).await;

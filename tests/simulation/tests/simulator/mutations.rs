@@ -3,9 +3,7 @@
 
 #![expect(clippy::print_stdout, reason = "which seed it was, and what noticed")]
 
-mod child;
-
-use child::run;
+use crate::child::run;
 use raftstore::mutation::Mutation;
 use simulation::report::Check;
 use std::collections::BTreeSet;
@@ -140,7 +138,7 @@ fn old_answers_are_noticed() {
 /// The reference names every mutation, as caught.
 #[test]
 fn every_mutation_is_caught_in_the_reference() {
-    let page = include_str!("../../README.md");
+    let page = include_str!("../../../README.md");
     for mutation in Mutation::ALL {
         let row = page.lines().find(|line| line.starts_with(&format!("| `{mutation}` | ")));
         let row = row.unwrap_or_else(|| panic!("{mutation} is missing: run the simulator with --page"));

@@ -1,30 +1,17 @@
 //! Links that half work: a healthy majority serves within five seconds, and a cluster whose links are all slow does its work.
 
-use crate::cluster::{Cluster, ClusterShape, GroupMembers, TEST_TIMEOUT};
+use super::cluster::{Cluster, ClusterShape};
 use futures_util::future::join_all;
 use hyper::Method;
 use kvserver::service::{BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
 use proto::{GroupId, NodeId, ShardCopyId};
 use raftstore::LinkConfig;
+use simulation::operator::GroupMembers;
 use std::time::Duration;
+use test_support::{TEST_TIMEOUT, rounds};
 use tokio::time::{Instant, sleep, timeout};
 
 const OUTAGE_MAX: Duration = Duration::from_secs(5);
-
-/// A cluster whose g1 is led by n1, and sleeps.
-async fn settled_cluster() -> Cluster {
-    let cluster = Cluster::start(ClusterShape { shards: 4, ..ClusterShape::default() }).await;
-    sleep(Duration::from_secs(8)).await;
-    assert_eq!(leader(&cluster, 1).await.0, Some(1));
-    cluster
-}
-
-/// The leader and term of g1, as `node` knows them.
-async fn leader(cluster: &Cluster, node: u64) -> (Option<u64>, u64) {
-    let view: serde_json::Value =
-        serde_json::from_slice(&cluster.exchange(node, Method::GET, "/v1/cluster", "").await.body).unwrap();
-    (view["groups"][0]["leader"].as_u64(), view["groups"][0]["term"].as_u64().unwrap())
-}
 
 fn round_trip(ms: u64) -> LinkConfig {
     LinkConfig { delay_min: Duration::from_millis(ms / 2), ..LinkConfig::default() }
@@ -53,20 +40,18 @@ async fn assert_serving(cluster: &Cluster, nodes: &[u64], seconds: u64, what: &s
 
 /// Adds n4, which gets no replica of g1.
 async fn add_forwarding_node(cluster: &mut Cluster) {
-    cluster.start_node(4).await;
-    cluster.ready(4).await;
+    cluster.start_ready(4).await;
     cluster.tell(4, "drain").await;
     sleep(Duration::from_secs(20)).await;
     assert!(cluster.groups().await.iter().all(|group| !group.voters.contains(&4)));
     assert_serving(cluster, &[4], 0, "n4 has joined").await;
-    assert_eq!(leader(cluster, 1).await.0, Some(1));
+    assert_eq!(cluster.leader(1).await.0, Some(1));
 }
 
 async fn five_nodes_with_two_groups() -> Cluster {
     let mut cluster = Cluster::start(ClusterShape { groups: 2, ..ClusterShape::default() }).await;
     for node in [4, 5] {
-        cluster.start_node(node).await;
-        cluster.ready(node).await;
+        cluster.start_ready(node).await;
     }
     sleep(Duration::from_secs(60)).await;
     cluster
@@ -74,8 +59,7 @@ async fn five_nodes_with_two_groups() -> Cluster {
 
 async fn lead_both_groups(cluster: &Cluster, node: u64) {
     for group in [1, 2] {
-        let (path, body) = (format!("/v1/cluster/groups/{group}/lead"), format!(r#"{{"node":{node}}}"#));
-        assert_eq!(cluster.ask(Method::POST, &path, body.leak()).await.0, 200);
+        assert_eq!(cluster.lead(group, node).await.0, 200);
     }
 }
 
@@ -111,10 +95,10 @@ async fn unready_reason(cluster: &Cluster, node: u64) -> Option<String> {
 #[tokio::test(start_paused = true)]
 async fn a_slow_leader_stops_nobody() {
     for ms in [220, 500, 700, 900, 1_150, 1_500, 2_300, 2_700, 6_000] {
-        let cluster = settled_cluster().await;
+        let cluster = Cluster::settled().await;
         cluster.set_links(1, round_trip(ms));
         assert_serving(&cluster, &[2, 3], 20, &format!("{ms} ms")).await;
-        assert!(ms <= 700 || leader(&cluster, 1).await.0 != Some(1), "n1 leads at {ms} ms");
+        assert!(ms <= 700 || cluster.leader(1).await.0 != Some(1), "n1 leads at {ms} ms");
         cluster.stop().await;
     }
 }
@@ -123,12 +107,12 @@ async fn a_slow_leader_stops_nobody() {
 #[tokio::test(start_paused = true)]
 async fn a_group_is_taken_from_a_slow_leader() {
     for (ms, after_ms) in [(300, 3_000), (1_000, 0), (1_000, 1_300), (5_000, 0)] {
-        let cluster = settled_cluster().await;
+        let cluster = Cluster::settled().await;
         cluster.set_links(1, round_trip(ms));
         sleep(Duration::from_millis(after_ms)).await;
         let reply = cluster.exchange(3, Method::POST, "/v1/cluster/groups/1/lead", r#"{"node":3}"#).await;
         assert!(reply.status.is_success(), "{ms} ms, after {after_ms} ms: {:?}", reply.body);
-        assert_eq!(leader(&cluster, 3).await.0, Some(3));
+        assert_eq!(cluster.leader(3).await.0, Some(3));
         cluster.stop().await;
     }
 }
@@ -137,7 +121,7 @@ async fn a_group_is_taken_from_a_slow_leader() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_be_called_gives_way() {
     for is_silent in [false, true] {
-        let cluster = settled_cluster().await;
+        let cluster = Cluster::settled().await;
         [2, 3].into_iter().for_each(|node| cluster.block_connections(node, 1, is_silent));
         assert_serving(&cluster, &[2, 3], 30, "n1 accepts no connection").await;
         assert_serving(&cluster, &[1], 2, "n1 hears no leader").await;
@@ -155,17 +139,17 @@ async fn a_leader_that_cannot_be_called_gives_way() {
 /// not ready.
 #[tokio::test(start_paused = true)]
 async fn a_third_node_relays() {
-    let cluster = settled_cluster().await;
-    let before = leader(&cluster, 1).await;
+    let cluster = Cluster::settled().await;
+    let before = cluster.leader(1).await;
     cluster.block_connections(2, 1, true);
     assert_serving(&cluster, &[1, 2, 3], 20, "n2 cannot call n1").await;
     assert_eq!(unready_reason(&cluster, 2).await, None);
     cluster.block_connections(1, 2, true);
     assert_serving(&cluster, &[1, 2, 3], 20, "n1 and n2 are cut").await;
-    assert_eq!(leader(&cluster, 1).await, before);
+    assert_eq!(cluster.leader(1).await, before);
     cluster.stop().await;
 
-    let cluster = settled_cluster().await;
+    let cluster = Cluster::settled().await;
     [1, 3].into_iter().for_each(|node| cluster.block_connections(2, node, false));
     sleep(OUTAGE_MAX).await;
     let reason = unready_reason(&cluster, 2).await.unwrap_or_default();
@@ -179,31 +163,31 @@ async fn a_congested_leader_gives_way() {
     // Stepping down takes one term, and electing a follower that lacks the last entry another.
     const TERMS_PER_CHANGE: u64 = 2;
     let (large, narrow) = (large_value(), narrow_link());
-    for pause_ms in [0, 110, 220, 330, 440] {
-        let cluster = settled_cluster().await;
-        let (_, term) = leader(&cluster, 1).await;
+    for pause_ms in (0..=440).step_by(rounds(110, 220)) {
+        let cluster = Cluster::settled().await;
+        let (_, term) = cluster.leader(1).await;
         sleep(Duration::from_millis(pause_ms)).await;
         cluster.set_links(1, narrow);
         tokio::join!(
             cluster.exchange(1, Method::PUT, "/v1/kv/large", large),
             assert_serving(&cluster, &[2, 3], 20, "n1 is narrow")
         );
-        assert!(leader(&cluster, 2).await.1 <= term + TERMS_PER_CHANGE, "after {pause_ms} ms");
+        assert!(cluster.leader(2).await.1 <= term + TERMS_PER_CHANGE, "after {pause_ms} ms");
         cluster.stop().await;
     }
 
-    let cluster = settled_cluster().await;
-    let (_, term) = leader(&cluster, 1).await;
+    let cluster = Cluster::settled().await;
+    let (_, term) = cluster.leader(1).await;
     (1..=3).for_each(|node| cluster.set_links(node, narrow));
     let mut status = 0;
     for _ in 0..2 {
-        let node = leader(&cluster, 2).await.0.unwrap();
+        let node = cluster.leader(2).await.0.unwrap();
         status =
             cluster.exchange(node, Method::PUT, "/v1/kv/large?timeout=30000", large).await.status.as_u16();
         sleep(Duration::from_secs(10)).await;
     }
     assert_eq!(status / 100, 2);
-    assert!(leader(&cluster, 1).await.1 <= term + TERMS_PER_CHANGE);
+    assert!(cluster.leader(1).await.1 <= term + TERMS_PER_CHANGE);
 }
 
 /// A large request or reply on the leader's narrow link holds up neither itself nor those behind it, although the leader's entries
@@ -213,10 +197,10 @@ async fn a_leader_behind_congested_calls_gives_way() {
     let large = large_value();
     for node in [2, 4] {
         for (method, body) in [(Method::PUT, large), (Method::GET, "")] {
-            let mut cluster = settled_cluster().await;
+            let mut cluster = Cluster::settled().await;
             add_forwarding_node(&mut cluster).await;
             cluster.exchange(1, Method::PUT, "/v1/kv/large", large).await;
-            let (_, term) = leader(&cluster, 1).await;
+            let (_, term) = cluster.leader(1).await;
             cluster.set_links(1, narrow_link());
             let what = format!("a large {method} at n{node}");
             let (reply, ()) = tokio::join!(
@@ -224,7 +208,7 @@ async fn a_leader_behind_congested_calls_gives_way() {
                 assert_serving(&cluster, &[2, 3, 4], 20, &what)
             );
             assert!(reply.expect(&what).status.is_success(), "{what}");
-            assert_eq!(leader(&cluster, 2).await.1, term + 1, "{what}");
+            assert_eq!(cluster.leader(2).await.1, term + 1, "{what}");
             cluster.stop().await;
         }
     }
@@ -262,34 +246,34 @@ async fn a_congested_leader_gives_way_in_the_groups_that_can_move() {
 /// A node whose own link is the narrow one does not blame the leader.
 #[tokio::test(start_paused = true)]
 async fn a_congested_follower_moves_no_leader() {
-    let cluster = settled_cluster().await;
-    let before = leader(&cluster, 1).await;
+    let cluster = Cluster::settled().await;
+    let before = cluster.leader(1).await;
     cluster.set_links(2, narrow_link());
     let (reply, ()) = tokio::join!(
         cluster.exchange(2, Method::PUT, "/v1/kv/large?timeout=30000", large_value()),
         assert_serving(&cluster, &[1, 3], 20, "n2 is narrow")
     );
     assert!(reply.status.is_success());
-    assert_eq!(leader(&cluster, 1).await, before);
+    assert_eq!(cluster.leader(1).await, before);
 }
 
 /// Neither does one that overloads a link which is as wide as the others.
 #[tokio::test(start_paused = true)]
 async fn an_overloaded_link_moves_no_leader() {
-    let (cluster, large) = (settled_cluster().await, large_value());
+    let (cluster, large) = (Cluster::settled().await, large_value());
     cluster.exchange(1, Method::PUT, "/v1/kv/large", large).await;
-    let before = leader(&cluster, 1).await;
+    let before = cluster.leader(1).await;
     cluster.set_links(2, LinkConfig { bytes_per_second: Some(4_000_000), ..LinkConfig::default() });
     let replies = join_all((0..30).map(|_| cluster.exchange(2, Method::GET, "/v1/kv/large", ""))).await;
     assert!(replies.iter().all(|reply| reply.status.is_success()));
     sleep(OUTAGE_MAX).await;
-    assert_eq!(leader(&cluster, 1).await, before);
+    assert_eq!(cluster.leader(1).await, before);
 }
 
 /// A leader whose disk stalls answers pings, and never learns of its successor. A node without a replica finds that one.
 #[tokio::test(start_paused = true)]
 async fn a_node_without_a_replica_leaves_a_replaced_leader() {
-    let mut cluster = settled_cluster().await;
+    let mut cluster = Cluster::settled().await;
     add_forwarding_node(&mut cluster).await;
     cluster.disk(1).set_sync_delay(Duration::from_secs(30));
     for node in [2, 3] {
@@ -312,7 +296,7 @@ async fn a_silent_decider_gets_no_commit() {
     lead_both_groups(&cluster, survivor).await;
     let (client, first, last) = (cluster.connect(1).await, cluster.name_in(false), cluster.name_in(true));
     let puts = serde_json::json!({"then": [{"op": "put", "key": first, "value": "a"}, {"op": "put", "key": last, "value": "b"}]});
-    let puts = &*puts.to_string().leak();
+    let puts = &puts.to_string();
     let commit = || cluster.exchange(survivor, Method::POST, "/v1/txn?timeout=3000", puts);
     assert_eq!(commit().await.status, 200);
     sleep(Duration::from_millis(100)).await;
@@ -334,7 +318,7 @@ async fn a_cluster_of_slow_links_works() {
     })
     .await;
     sleep(Duration::from_secs(30)).await;
-    let (before, client) = (leader(&cluster, 1).await, cluster.connect(1).await);
+    let (before, client) = (cluster.leader(1).await, cluster.connect(1).await);
     let (first, last) = (cluster.name_in(false), cluster.name_in(true));
     let mut watch = client.watch(client::WatchTarget::key(&first)).await.unwrap();
     for round in 0..10 {
@@ -347,10 +331,9 @@ async fn a_cluster_of_slow_links_works() {
         sleep(Duration::from_millis(370 * round)).await;
     }
     assert_serving(&cluster, &[1, 2, 3], 10, "all links are slow").await;
-    assert_eq!(leader(&cluster, 1).await, before);
+    assert_eq!(cluster.leader(1).await, before);
     cluster.restart_node(2).await;
-    cluster.start_node(4).await;
-    cluster.ready(4).await;
+    cluster.start_ready(4).await;
     cluster.tell(3, "drain").await;
     let is_replaced = |group: &GroupMembers| group.is_whole() && !group.voters.contains(&3);
     assert_eq!(cluster.lacking(2 * TEST_TIMEOUT, is_replaced).await, []);
@@ -359,7 +342,7 @@ async fn a_cluster_of_slow_links_works() {
 /// A backup's pause outlasts its last read, although each request is forwarded and waits for a quorum.
 #[tokio::test(start_paused = true)]
 async fn a_backup_pauses_writes_on_slow_links() {
-    let cluster = settled_cluster().await;
+    let cluster = Cluster::settled().await;
     (1..=3).for_each(|node| cluster.set_links(node, round_trip(550)));
     sleep(Duration::from_secs(10)).await;
     let send = |node, ask| send_backup_request(&cluster, 2, (node, 1), ask);
@@ -418,7 +401,7 @@ async fn a_locking_reader_gives_way_to_a_backup() {
 /// A leader that no quorum confirms does not vouch for its pause: a successor may have taken writes.
 #[tokio::test(start_paused = true)]
 async fn a_pause_counts_only_if_its_leader_is_confirmed() {
-    let cluster = settled_cluster().await;
+    let cluster = Cluster::settled().await;
     let send = |ask| send_backup_request(&cluster, 1, (1, 1), ask);
     assert_eq!(send(BackupOperation::Hold { hold: 1, time_ms: 100 }).await, ReplicaBackupReply::Held);
     cluster.freeze(1);
@@ -428,7 +411,7 @@ async fn a_pause_counts_only_if_its_leader_is_confirmed() {
 /// Writes resume in time although the backup that paused them is gone, whenever they arrive.
 #[tokio::test(start_paused = true)]
 async fn an_abandoned_pause_ends_in_time_on_slow_links() {
-    let cluster = settled_cluster().await;
+    let cluster = Cluster::settled().await;
     (1..=3).for_each(|node| cluster.set_links(node, round_trip(500)));
     sleep(Duration::from_secs(10)).await;
     let pause = async {
@@ -446,14 +429,14 @@ async fn an_abandoned_pause_ends_in_time_on_slow_links() {
 /// On slow links the survivors of a leader do not split their votes.
 #[tokio::test(start_paused = true)]
 async fn slow_links_elect_in_time() {
-    for pause_ms in [0, 70, 140, 210, 280, 350] {
-        let cluster = settled_cluster().await;
+    for pause_ms in (0..=350).step_by(rounds(70, 140)) {
+        let cluster = Cluster::settled().await;
         (1..=3).for_each(|node| cluster.set_links(node, round_trip(500)));
         sleep(Duration::from_millis(5_000 + pause_ms)).await;
-        let (_, term) = leader(&cluster, 2).await;
+        let (_, term) = cluster.leader(2).await;
         cluster.freeze(1);
         assert_serving(&cluster, &[2, 3], 5, "n1 is cut off").await;
-        assert_eq!(leader(&cluster, 2).await.1, term + 1);
+        assert_eq!(cluster.leader(2).await.1, term + 1);
         cluster.stop().await;
     }
 }
@@ -461,7 +444,7 @@ async fn slow_links_elect_in_time() {
 /// A follower whose messages were held up does not take them for current.
 #[tokio::test(start_paused = true)]
 async fn late_heartbeats_make_no_data_fresh() {
-    let cluster = settled_cluster().await;
+    let cluster = Cluster::settled().await;
     cluster.set_links(3, round_trip(1_900));
     let began = Instant::now();
     let mut old_reads = 0;
@@ -476,9 +459,7 @@ async fn late_heartbeats_make_no_data_fresh() {
             assert!(lag_ms + 50 >= age_ms, "round {round}: a lag of {lag_ms} ms for data of {age_ms} ms");
             old_reads += 1;
         }
-        cluster
-            .exchange(1, Method::PUT, "/v1/kv/written", began.elapsed().as_millis().to_string().leak())
-            .await;
+        cluster.exchange(1, Method::PUT, "/v1/kv/written", &began.elapsed().as_millis().to_string()).await;
     }
     assert!(old_reads > 0);
 }
@@ -486,7 +467,7 @@ async fn late_heartbeats_make_no_data_fresh() {
 /// The lag of a stale read includes the time that the leader's report was under way.
 #[tokio::test(start_paused = true)]
 async fn the_lag_includes_the_way_from_the_leader() {
-    let cluster = settled_cluster().await;
+    let cluster = Cluster::settled().await;
     cluster.exchange(1, Method::PUT, "/v1/kv/k", "v").await;
     cluster.set_links(3, round_trip(400));
     sleep(Duration::from_secs(5)).await;

@@ -3,51 +3,24 @@
 use bytes::Bytes;
 use client::{Client, Config, Transport};
 use hyper::Method;
-use kvserver::{JoinConfig, Node, NodeConfig, NodeDependencies, ServiceHttpHooks};
-use proto::{NodeId, ShardId, shard_of};
+use kvserver::{Node, NodeConfig};
+use proto::{ShardId, shard_of};
 use raftstore::mutation::Mutation;
-use raftstore::{LinkConfig, RaftMemberAddresses, SimulatedClock, SimulatedDisk, SimulatedNetwork};
+use raftstore::{LinkConfig, SimulatedClock, SimulatedDisk, SimulatedNetwork};
 use serde_json::Value;
 use simulated_http::{Http, Message, Reply};
-use std::collections::{BTreeMap, BTreeSet};
+use simulation::node::{self, empty_disk, host, http_address};
+use simulation::operator::GroupMembers;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use test_support::TEST_TIMEOUT;
 use tokio::time::{Instant, sleep};
-
-/// What is long enough for what must happen.
-pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Names the guarantee that the cluster lacks, in the environment.
 pub const MUTATION: &str = "FLOTILLA_MUTATION";
 
 const FOUNDERS: [u64; 3] = [1, 2, 3];
-
-/// A group as the map has it: the replicas that it should have, its voters, and its other members.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct GroupMembers {
-    pub id: u64,
-    pub replicas: BTreeSet<u64>,
-    pub voters: BTreeSet<u64>,
-    pub learners: BTreeSet<u64>,
-}
-
-impl GroupMembers {
-    fn of(group: &Value) -> Self {
-        let nodes = |of: &str| {
-            group[of].as_array().into_iter().flatten().map(|node| node.as_u64().unwrap()).collect()
-        };
-        Self {
-            id: group["id"].as_u64().unwrap_or_default(),
-            replicas: nodes("replicas"),
-            voters: nodes("voters"),
-            learners: nodes("learners"),
-        }
-    }
-
-    pub fn is_whole(&self) -> bool {
-        self.replicas == self.voters && self.learners.is_empty()
-    }
-}
 
 /// How large the cluster is.
 #[derive(Clone, Copy)]
@@ -87,10 +60,6 @@ pub struct Cluster {
     operator: Http,
 }
 
-fn address(node: u64) -> RaftMemberAddresses {
-    RaftMemberAddresses { peer: format!("10.0.0.{node}:7201"), http: format!("10.0.0.{node}:7101") }
-}
-
 impl Cluster {
     /// Three nodes that are ready.
     pub async fn start(shape: ClusterShape) -> Self {
@@ -107,12 +76,12 @@ impl Cluster {
             for (from, to) in
                 (1..=4).flat_map(|from| (1..=4).map(move |to| (from, to))).filter(|(from, to)| from != to)
             {
-                network.set_link(&format!("10.0.0.{from}"), &format!("10.0.0.{to}"), link);
+                network.set_link(&host(from), &host(to), link);
             }
         }
         let operator = Http::new(network.host("10.0.1.1"));
         let clock = SimulatedClock::starting_at(1_000_000);
-        let disks = FOUNDERS.map(|node| (node, disk(shape.sync_delay))).into();
+        let disks = FOUNDERS.map(|node| (node, empty_disk(shape.sync_delay))).into();
         let mut cluster = Self { shape, network, clock, disks, nodes: BTreeMap::new(), operator };
         // They wait for each other.
         let starting = FOUNDERS.map(|node| (node, tokio::spawn(cluster.starting(node))));
@@ -125,44 +94,34 @@ impl Cluster {
         cluster
     }
 
+    /// A cluster whose g1 is led by n1, which the map prefers, and sleeps.
+    pub async fn settled() -> Self {
+        let cluster = Self::start(ClusterShape { shards: 4, ..ClusterShape::default() }).await;
+        sleep(Duration::from_secs(8)).await;
+        assert_eq!(cluster.leader(1).await.0, Some(1));
+        cluster
+    }
+
     fn starting(&self, node: u64) -> impl Future<Output = Node> + use<> {
-        let is_founder = FOUNDERS.contains(&node);
-        let members = FOUNDERS.into_iter().filter(|_| is_founder).map(|node| (NodeId(node), address(node)));
-        let seeds = FOUNDERS.map(|node| address(node).peer).to_vec();
-        let join = (!is_founder).then(|| JoinConfig { seeds, address: address(node) });
-        let RaftMemberAddresses { peer, http } = address(node);
-        let mut config = NodeConfig {
-            peer_listen: peer,
-            http_listen: http,
-            groups: self.shape.groups,
-            shards: self.shape.shards,
-            join,
-            ..NodeConfig::founder("orders", NodeId(node), members.collect())
-        };
+        let mut config = node::config(node, FOUNDERS.len() as u64, self.shape.groups);
+        config.shards = self.shape.shards;
         (self.shape.configure)(&mut config);
-        let (host, disk) =
-            (self.network.host(&format!("10.0.0.{node}")), Arc::new(self.disks[&node].clone()));
-        let clock = Arc::new(self.clock);
-        let parts = NodeDependencies {
-            disk: Some(disk),
-            network: host.clone(),
-            clients: host,
-            clock,
-            ..NodeDependencies::default()
-        };
-        let hooks = ServiceHttpHooks::new(|_| Vec::new()).with_cut_off_detection();
-        async move { Node::start_with_services(config, parts, hooks).await.unwrap() }
+        let network = self.network.host(&host(node));
+        let parts = node::dependencies(self.disks[&node].clone(), network.clone(), network, self.clock);
+        async move { node::start_store(config, parts).await.unwrap() }
     }
 
     /// Starts a node, on the disk that it had before.
     pub async fn start_node(&mut self, node: u64) {
         let sync_delay = self.shape.sync_delay;
-        self.disks.entry(node).or_insert_with(|| disk(sync_delay));
+        self.disks.entry(node).or_insert_with(|| empty_disk(sync_delay));
         let started = self.starting(node).await;
         self.nodes.insert(node, started);
     }
 
-    pub async fn ready(&self, node: u64) {
+    /// Starts a node, and waits until it is ready.
+    pub async fn start_ready(&mut self, node: u64) {
+        self.start_node(node).await;
         self.nodes[&node].ready(TEST_TIMEOUT).await.unwrap();
     }
 
@@ -180,8 +139,7 @@ impl Cluster {
 
     pub async fn restart_node(&mut self, node: u64) {
         self.stop_node(node).await;
-        self.start_node(node).await;
-        self.ready(node).await;
+        self.start_ready(node).await;
     }
 
     pub fn disk(&self, node: u64) -> &SimulatedDisk {
@@ -195,7 +153,7 @@ impl Cluster {
     /// Sets the links between a node and its peers, in both directions.
     pub fn set_links(&self, node: u64, link: LinkConfig) {
         for peer in self.nodes.keys().filter(|peer| **peer != node) {
-            let (here, there) = (format!("10.0.0.{node}"), format!("10.0.0.{peer}"));
+            let (here, there) = (host(node), host(*peer));
             self.network.set_link(&here, &there, link);
             self.network.set_link(&there, &here, link);
         }
@@ -203,20 +161,14 @@ impl Cluster {
 
     /// Breaks the connections that one node makes to another; if `is_silent`, by dropping their packets.
     pub fn block_connections(&self, from: u64, to: u64, is_silent: bool) {
-        let (from, to) = (format!("10.0.0.{from}"), format!("10.0.0.{to}"));
-        if is_silent {
-            self.network.drop_connections(&from, &to);
-        } else {
-            self.network.reject(&from, &to);
-            self.network.reset(&from, &to);
-        }
+        node::block_connections(&self.network, &host(from), &host(to), is_silent);
     }
 
     /// Cuts a node off from its peers and from all clients, to which it then looks frozen.
     pub fn freeze(&self, node: u64) {
-        let peers = self.nodes.keys().filter(|peer| **peer != node).map(|peer| format!("10.0.0.{peer}"));
+        let peers = self.nodes.keys().filter(|peer| **peer != node).map(|peer| host(*peer));
         for other in peers.chain((0..=u8::MAX).map(|client| format!("10.0.2.{client}"))) {
-            self.network.partition(&[&format!("10.0.0.{node}")], &[&other]);
+            self.network.partition(&[&host(node)], &[&other]);
         }
     }
 
@@ -230,7 +182,7 @@ impl Cluster {
     }
 
     pub async fn connect_through(&self, number: u64, transport: Arc<dyn Transport>) -> Client {
-        let seeds = self.nodes.keys().map(|node| address(*node).http).collect();
+        let seeds = self.nodes.keys().map(|node| http_address(*node)).collect();
         let config = Config { seeds, seed: Some(number), ..Config::default() };
         Client::builder().config(config).transport(transport).connect().await.unwrap()
     }
@@ -244,14 +196,19 @@ impl Cluster {
     }
 
     /// Asks the first node; the status and the answer.
-    pub async fn ask(&self, method: Method, path: &str, body: &'static str) -> (u16, Value) {
-        let reply = self.exchange(1, method, path, body).await;
+    pub async fn ask(&self, method: Method, path: &str, body: &str) -> (u16, Value) {
+        self.ask_node(1, method, path, body).await
+    }
+
+    /// The same of any node.
+    pub async fn ask_node(&self, node: u64, method: Method, path: &str, body: &str) -> (u16, Value) {
+        let reply = self.exchange(node, method, path, body).await;
         (reply.status.as_u16(), serde_json::from_slice(&reply.body).unwrap_or_default())
     }
 
     /// One request to one node.
-    pub async fn exchange(&self, node: u64, method: Method, path: &str, body: &'static str) -> Reply {
-        self.exchange_bytes(node, method, path, "application/json", body.into()).await
+    pub async fn exchange(&self, node: u64, method: Method, path: &str, body: &str) -> Reply {
+        self.exchange_bytes(node, method, path, "application/json", body.to_owned().into()).await
     }
 
     /// The same with any body.
@@ -264,13 +221,25 @@ impl Cluster {
         body: Bytes,
     ) -> Reply {
         let message = Message {
-            address: address(node).http,
+            address: http_address(node),
             method,
             path: path.to_owned(),
             headers: vec![("content-type", content_type.to_owned())],
             body,
         };
         self.operator.exchange(&message).await.unwrap()
+    }
+
+    /// The leader and term of g1, as `node` knows them.
+    pub async fn leader(&self, node: u64) -> (Option<u64>, u64) {
+        let (_, view) = self.ask_node(node, Method::GET, "/v1/cluster", "").await;
+        (view["groups"][0]["leader"].as_u64(), view["groups"][0]["term"].as_u64().unwrap())
+    }
+
+    /// Asks that `node` lead `group`.
+    pub async fn lead(&self, group: u64, node: u64) -> (u16, Value) {
+        self.ask(Method::POST, &format!("/v1/cluster/groups/{group}/lead"), &format!(r#"{{"node":{node}}}"#))
+            .await
     }
 
     /// Has a node drained, or taken back.
@@ -302,10 +271,4 @@ impl Cluster {
             sleep(Duration::from_millis(50)).await;
         }
     }
-}
-
-fn disk(sync_delay: Duration) -> SimulatedDisk {
-    let disk = SimulatedDisk::new();
-    disk.set_sync_delay(sync_delay);
-    disk
 }

@@ -1,0 +1,9 @@
+//! The simulator's own program, and scripted orders of events on its network, disk and clock.
+
+#![expect(clippy::unwrap_used, reason = "in a test, a panic is the answer")]
+
+mod child;
+mod determinism;
+mod mutations;
+mod orders;
+mod services;
