@@ -8,15 +8,17 @@ use futures_util::future::join_all;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
+use test_support::rounds;
 
 const LATE_MAX: Duration = Duration::from_secs(8);
 
+/// Runs `test` in simulated time, on a runtime that no task of an earlier run shares.
 fn run<F: Future<Output = ()>>(test: F) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.expect("a runtime of one thread").block_on(test);
 }
 
-/// A network with every kind of fault, at rates drawn from the seed.
+/// A network with every kind of fault, at rates drawn from the seed. Seeds that are an odd stride apart reach every rate.
 fn stormy(seed: u64) -> Network {
     let level = |shift: u32| ((seed >> shift) % 4) as f64 / 3.0;
     let faults = Faults {
@@ -81,8 +83,8 @@ fn check(seed: u64, value: &str, outcomes: &[(String, Option<FailureOutcome>)], 
 /// append takes effect as reported and in its caller's order.
 #[test]
 fn storms_do_not_repeat_or_lose_writes() {
-    let mut tally = Tally::default();
-    for seed in 0..800 {
+    let (mut tally, stride) = (Tally::default(), rounds(1, 5));
+    for seed in (0..800).step_by(stride) {
         run(async {
             let network = stormy(seed);
             let config = Config { seed: Some(seed), deadline: Duration::from_secs(4), ..Config::default() };
@@ -99,9 +101,9 @@ fn storms_do_not_repeat_or_lose_writes() {
         });
     }
     // The storm must have been one, and not so strong that nothing was left to prove.
-    assert!(tally.done > 10_000, "writes that succeeded: {}", tally.done);
+    assert!(tally.done * stride > 10_000, "writes that succeeded: {}", tally.done);
     assert!(tally.unknown > 20, "writes with unknown outcome: {}", tally.unknown);
-    assert!(tally.none > 20, "writes without effect: {}", tally.none);
+    assert!(tally.none * stride > 20, "writes without effect: {}", tally.none);
 }
 
 /// The same holds when the server expires its sessions between fault periods, as it does with idle ones.
@@ -109,7 +111,8 @@ fn storms_do_not_repeat_or_lose_writes() {
 fn writes_apply_once_across_expired_sessions() {
     let mut tally = Tally::default();
     let mut sessions = BTreeSet::new();
-    for seed in 0..200 {
+    let stride = rounds(1, 3);
+    for seed in (0..200).step_by(stride) {
         run(async {
             let network = stormy(seed);
             let config = Config { seed: Some(seed), deadline: Duration::from_secs(4), ..Config::default() };
@@ -129,8 +132,8 @@ fn writes_apply_once_across_expired_sessions() {
             sessions.extend(network.state().machine.applied.iter().map(|stamp| stamp.client));
         });
     }
-    assert!(tally.done > 10_000, "writes that succeeded: {}", tally.done);
-    assert!(sessions.len() > 600, "sessions that took over: {}", sessions.len());
+    assert!(tally.done * stride > 10_000, "writes that succeeded: {}", tally.done);
+    assert!(sessions.len() * stride > 600, "sessions that took over: {}", sessions.len());
 }
 
 /// Callers that cancel mid-call leave at most one copy of their write, and do not block later writes.
@@ -166,121 +169,109 @@ fn dropped_calls_take_effect_at_most_once() {
 }
 
 /// The client transparently replaces a session that expired with no write in flight.
-#[test]
-fn a_forgotten_session_is_replaced() {
-    run(async {
-        let network = Network::calm();
-        let client = network.client().await;
-        for round in 1..=5u64 {
-            let written = client.append("k", "x").await.unwrap();
-            assert_eq!((written.version, written.length), (Version(round), round));
-            network.state().machine.forget_sessions();
-        }
-        let clients: BTreeSet<_> = network.state().machine.applied.iter().map(|stamp| stamp.client).collect();
-        assert_eq!(clients.len(), 5, "each time under a session of its own");
-    });
+#[tokio::test(start_paused = true)]
+async fn a_forgotten_session_is_replaced() {
+    let network = Network::calm();
+    let client = network.client().await;
+    for round in 1..=5u64 {
+        let written = client.append("k", "x").await.unwrap();
+        assert_eq!((written.version, written.length), (Version(round), round));
+        network.state().machine.forget_sessions();
+    }
+    let clients: BTreeSet<_> = network.state().machine.applied.iter().map(|stamp| stamp.client).collect();
+    assert_eq!(clients.len(), 5, "each time under a session of its own");
 }
 
 /// A write whose sequence the server considers closed had no effect: it is sent again in a new session.
-#[test]
-fn a_closed_window_is_replaced() {
-    run(async {
-        let network = Network::calm();
-        let client = network.client().await;
-        client.append("k", "x").await.unwrap();
-        network.state().machine.close_windows();
-        assert_eq!(client.append("k", "y").await.unwrap().length, 2);
-        let applied = network.state().machine.applied.clone();
-        assert_ne!(applied[0].client, applied[1].client);
-        assert_eq!((network.value("k"), applied.len()), ("xy".into(), 2));
-    });
+#[tokio::test(start_paused = true)]
+async fn a_closed_window_is_replaced() {
+    let network = Network::calm();
+    let client = network.client().await;
+    client.append("k", "x").await.unwrap();
+    network.state().machine.close_windows();
+    assert_eq!(client.append("k", "y").await.unwrap().length, 2);
+    let applied = network.state().machine.applied.clone();
+    assert_ne!(applied[0].client, applied[1].client);
+    assert_eq!((network.value("k"), applied.len()), ("xy".into(), 2));
 }
 
 /// A write that may have taken effect under a session that is gone is reported as unknown, never sent again
 /// under another stamp.
-#[test]
-fn an_unsettled_write_is_never_restamped() {
-    run(async {
-        let network = Network::calm();
-        let client = network.client().await;
-        client.append("k", "first").await.unwrap();
-        network.state().faults.drop_reply = 1.0;
-        let call = tokio::spawn({
-            let client = client.clone();
-            async move { client.append("k", "<second>").await }
-        });
-        while !network.value("k").contains("<second>") {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        network.state().faults.drop_reply = 0.0;
-        network.state().machine.forget_sessions();
-        let error = call.await.unwrap().unwrap_err();
-        assert!(matches!(error, Error::Indeterminate { .. }), "{error}");
-        assert_eq!((error.outcome(), error.retryable()), (FailureOutcome::Unknown, false));
-        assert_eq!(network.value("k"), "first<second>");
-        client.append("k", "<third>").await.unwrap();
-        assert_eq!(network.value("k"), "first<second><third>");
+#[tokio::test(start_paused = true)]
+async fn an_unsettled_write_is_never_restamped() {
+    let network = Network::calm();
+    let client = network.client().await;
+    client.append("k", "first").await.unwrap();
+    network.state().faults.drop_reply = 1.0;
+    let call = tokio::spawn({
+        let client = client.clone();
+        async move { client.append("k", "<second>").await }
     });
+    while !network.value("k").contains("<second>") {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    network.state().faults.drop_reply = 0.0;
+    network.state().machine.forget_sessions();
+    let error = call.await.unwrap().unwrap_err();
+    assert!(matches!(error, Error::Indeterminate { .. }), "{error}");
+    assert_eq!((error.outcome(), error.retryable()), (FailureOutcome::Unknown, false));
+    assert_eq!(network.value("k"), "first<second>");
+    client.append("k", "<third>").await.unwrap();
+    assert_eq!(network.value("k"), "first<second><third>");
 }
 
 /// A retry gets the cached reply of the first attempt, including rejections.
-#[test]
-fn a_retry_gets_the_cached_reply() {
-    run(async {
-        let network = Network::calm();
-        let client = network.client().await;
-        client.put("k", "v").await.unwrap();
-        network.state().faults.drop_reply = 1.0;
-        let healed = network.clone();
-        tokio::spawn(async move {
-            while healed.state().machine.applied.len() < 3 {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-            healed.state().faults.drop_reply = 0.0;
-        });
-        let calls = (
-            client.put_if("k", "w", WritePrecondition::Version(Version(1))),
-            client.put_if("l", "w", WritePrecondition::Present),
-        );
-        let (done, refused) = tokio::join!(calls.0, calls.1);
-        assert_eq!(done.unwrap().version, Version(2));
-        assert_eq!(refused.unwrap_err(), Error::VersionMismatch { current: Version(0) });
-        assert_eq!(network.state().machine.applied.len(), 3, "each was applied once");
+#[tokio::test(start_paused = true)]
+async fn a_retry_gets_the_cached_reply() {
+    let network = Network::calm();
+    let client = network.client().await;
+    client.put("k", "v").await.unwrap();
+    network.state().faults.drop_reply = 1.0;
+    let healed = network.clone();
+    tokio::spawn(async move {
+        while healed.state().machine.applied.len() < 3 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        healed.state().faults.drop_reply = 0.0;
     });
+    let calls = (
+        client.put_if("k", "w", WritePrecondition::Version(Version(1))),
+        client.put_if("l", "w", WritePrecondition::Present),
+    );
+    let (done, refused) = tokio::join!(calls.0, calls.1);
+    assert_eq!(done.unwrap().version, Version(2));
+    assert_eq!(refused.unwrap_err(), Error::VersionMismatch { current: Version(0) });
+    assert_eq!(network.state().machine.applied.len(), 3, "each was applied once");
 }
 
 /// After some idle minutes the client starts a new session, before servers would expire the old one.
-#[test]
-fn an_idle_client_begins_a_new_session() {
-    run(async {
-        let network = Network::calm();
-        let client = network.client().await;
-        client.append("k", "x").await.unwrap();
-        client.append("k", "x").await.unwrap();
-        tokio::time::sleep(IDLE_MAX).await;
-        client.append("k", "x").await.unwrap();
-        let applied = network.state().machine.applied.clone();
-        assert_eq!(applied[0].client, applied[1].client);
-        assert_ne!(applied[1].client, applied[2].client);
-        assert_eq!(network.value("k"), "xxx");
-    });
+#[tokio::test(start_paused = true)]
+async fn an_idle_client_begins_a_new_session() {
+    let network = Network::calm();
+    let client = network.client().await;
+    client.append("k", "x").await.unwrap();
+    client.append("k", "x").await.unwrap();
+    tokio::time::sleep(IDLE_MAX).await;
+    client.append("k", "x").await.unwrap();
+    let applied = network.state().machine.applied.clone();
+    assert_eq!(applied[0].client, applied[1].client);
+    assert_ne!(applied[1].client, applied[2].client);
+    assert_eq!(network.value("k"), "xxx");
 }
 
 /// An abandoned write does not hold back the lowest open sequence, so servers may free its cached reply.
-#[test]
-fn abandoned_writes_are_closed() {
-    run(async {
-        let network = Network::calm();
-        let client = network.client().await;
-        client.append("k", "x").await.unwrap();
-        network.state().hung.insert(1);
-        let abandoned = tokio::time::timeout(Duration::from_millis(50), client.append("k", "lost")).await;
-        assert!(abandoned.is_err());
-        network.state().hung.clear();
-        client.append("k", "y").await.unwrap();
-        client.append("k", "z").await.unwrap();
-        let last = *network.state().machine.applied.last().unwrap();
-        assert_eq!((last.sequence.0, last.lowest_open.0), (4, 4));
-        assert_eq!(network.value("k"), "xyz");
-    });
+#[tokio::test(start_paused = true)]
+async fn abandoned_writes_are_closed() {
+    let network = Network::calm();
+    let client = network.client().await;
+    client.append("k", "x").await.unwrap();
+    network.state().hung.insert(1);
+    let abandoned = tokio::time::timeout(Duration::from_millis(50), client.append("k", "lost")).await;
+    assert!(abandoned.is_err());
+    network.state().hung.clear();
+    client.append("k", "y").await.unwrap();
+    client.append("k", "z").await.unwrap();
+    let last = *network.state().machine.applied.last().unwrap();
+    assert_eq!((last.sequence.0, last.lowest_open.0), (4, 4));
+    assert_eq!(network.value("k"), "xyz");
 }

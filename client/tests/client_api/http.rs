@@ -13,10 +13,13 @@ use proto::{BatchReply, BatchRequest, Operation, Reply, Revision, Version};
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-async fn view(port: u16) -> String {
+/// The view of a cluster whose nodes listen on `ports`.
+fn view(ports: &[u16]) -> String {
+    let nodes = (1..).zip(ports).map(|(id, port)| format!(r#"{{"id":{id},"http":"127.0.0.1:{port}"}}"#));
     format!(
-        r#"{{"cluster":"stub","shards":8,"nodes":[{{"id":1,"http":"127.0.0.1:{port}"}}],
-            "groups":[{{"id":1,"leader":1,"term":1,"replicas":[1]}}],"shard_groups":[[0,7,1]]}}"#
+        r#"{{"cluster":"stub","shards":8,"nodes":[{}],"groups":[{{"id":1,"leader":1,"term":1,"replicas":[1]}}],
+            "shard_groups":[[0,7,1]]}}"#,
+        nodes.collect::<Vec<_>>().join(",")
     )
 }
 
@@ -45,7 +48,7 @@ async fn batch(headers: HeaderMap, body: Bytes) -> impl IntoResponse {
 async fn serve() -> (u16, tokio::task::JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
     let port = listener.local_addr().expect("a bound socket has an address").port();
-    let router = Router::new().route("/v1/cluster", get(move || view(port))).route("/v1/batch", post(batch));
+    let router = Router::new().route("/v1/cluster", get(view(&[port]))).route("/v1/batch", post(batch));
     let server =
         tokio::spawn(async move { axum::serve(listener, router).await.expect("serves until it is aborted") });
     (port, server)
@@ -80,18 +83,11 @@ async fn refusing(nodes: &[(u16, &'static str, &'static str)]) -> Client {
     }
     let ports: Vec<u16> =
         listeners.iter().map(|listener| listener.local_addr().expect("it is bound").port()).collect();
-    let named = (1..).zip(&ports).map(|(id, port)| format!(r#"{{"id":{id},"http":"127.0.0.1:{port}"}}"#));
-    let view = format!(
-        r#"{{"cluster":"stub","shards":8,"nodes":[{}],"groups":[{{"id":1,"leader":1,"term":1,"replicas":[1]}}],
-            "shard_groups":[[0,7,1]]}}"#,
-        named.collect::<Vec<_>>().join(",")
-    );
     for (listener, &(status, code, detail)) in listeners.into_iter().zip(nodes) {
         let problem =
             format!(r#"{{"code":"{code}","detail":"{detail}","retryable":false,"outcome":"none"}}"#);
         let refuse = move || async move { (StatusCode::from_u16(status).expect("a status"), problem) };
-        let view = view.clone();
-        let router = Router::new().route("/v1/cluster", get(move || async move { view }));
+        let router = Router::new().route("/v1/cluster", get(view(&ports)));
         tokio::spawn(axum::serve(listener, router.route("/v1/leases", post(refuse))).into_future());
     }
     Client::connect(ports.iter().map(|port| format!("127.0.0.1:{port}"))).await.expect("they are there")

@@ -10,6 +10,7 @@ mod isolation;
 mod looks;
 mod routing;
 mod scans;
+mod sync_futures;
 mod traces;
 
 use test_support::fake_cluster::{machine, network};
