@@ -96,6 +96,11 @@ async fn error_of(
     let path =
         example_path(&route.pattern.replace("{status}", "passing").replace("/lab/{name}", "/lab/clocks"));
     let line = format!("{} {path}{query}", route.method);
-    let reply = node.api(1).send_with(&line, &[("content-type", "application/json")], body).await;
-    matches!(reply.status, 400 | 422).then(|| reply.text())
+    let request = node.api(1).request(&line).header("content-type", "application/json").body(body);
+    // Other responses may be endless streams.
+    let response = request.send().await.expect(&line);
+    match response.status().as_u16() {
+        400 | 422 => Some(response.text().await.expect("a whole response")),
+        _ => None,
+    }
 }
