@@ -8,12 +8,9 @@ mod clock;
 mod cluster_copy;
 mod collection_hold;
 mod damage;
-mod entry;
 mod error;
 mod files;
 mod group;
-#[cfg(test)]
-mod hostile;
 mod inventory;
 mod kinds;
 mod listing;
@@ -39,9 +36,11 @@ use cluster_copy::{BackupClusterMetadata, ClusterCopier};
 use collection_hold::CollectionHold;
 use common::throttle::ByteThrottle;
 use damage::BackupDamage;
-pub(crate) use entry::{BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue};
 pub(crate) use group::random_u64;
 pub(crate) use inventory::BackupInventory;
+pub(crate) use key_files::backup_entry::{
+    BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue,
+};
 pub(crate) use kinds::{
     check_features, find_space_id, is_bulk_space, names_blobs, new_restore_plans, spaces_naming_blobs,
 };

@@ -4,7 +4,6 @@
 
 mod delete;
 mod export;
-mod format;
 mod import;
 mod lease;
 pub(crate) mod progress;

@@ -1,7 +1,6 @@
 //! Mounts the [catalog](service_catalog)'s services in a node.
 
 mod chunk_storage;
-mod in_process;
 
 pub(crate) use chunk_storage::ChunkStorageCell;
 pub(crate) use service_catalog::all_services;

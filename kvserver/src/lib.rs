@@ -24,6 +24,8 @@ mod config;
 mod cut_off;
 mod encoded;
 mod error;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 pub mod http;
 mod in_process;
 mod json_integer;

@@ -117,6 +117,8 @@ mod disk;
 mod error;
 mod failover;
 mod failure;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod group;
 mod host;
 mod locks;

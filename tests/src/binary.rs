@@ -111,14 +111,7 @@ mod tests {
         assert!(!is_fresh(), "there is none");
         set("target/debug/flotilla", 20);
         assert!(is_fresh());
-        let others = [
-            "tests/src/lib.rs",
-            "kvserver/src/machine/tests.rs",
-            "README.md",
-            "tests/fuzz/corpus/commands/0a",
-            "tests/fuzz/targets/commands.rs",
-            "target/debug/x.rs",
-        ];
+        let others = ["tests/src/lib.rs", "kvserver/src/machine/tests.rs", "README.md", "target/debug/x.rs"];
         for other in others {
             set(other, 30);
             assert!(is_fresh(), "{other}");

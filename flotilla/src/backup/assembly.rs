@@ -1,9 +1,6 @@
 //! Turns the group copies into sorted backup entries with expiries; for an incremental backup, only the changes.
 
 use super::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
-use super::entry::{
-    BackupEntryOrTombstone, BackupKeyExpiry, Encodable, EntrySortKey, KeyOrSequenceKind, KeyOrSequenceValue,
-};
 use super::group::KeyExpiryCause;
 use super::inventory::BackupInventory;
 use super::kinds::{find_space_id, is_bulk_space};
@@ -12,6 +9,9 @@ use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use super::merge_chain;
 use super::parts::{BackupPartReader, BackupPartWriter, PartChecksum};
 use super::spool::SpoolRunReader;
+use key_files::backup_entry::{
+    BackupEntryOrTombstone, BackupKeyExpiry, Encodable, EntrySortKey, KeyOrSequenceKind, KeyOrSequenceValue,
+};
 use proto::{GroupKnownSpaces, LeaseId, SpaceId, SpaceLookupStatus};
 use service_cli::Failure;
 use service_host::chunks;

@@ -1,9 +1,9 @@
 //! Names the files, records and time ranges that a backup holds without all of their chunks.
 
-use super::entry::KeyOrSequenceValue;
 use super::inventory::for_each_key;
 use super::kinds::blob_owners;
 use super::merge::SortedEntrySource;
+use key_files::backup_entry::KeyOrSequenceValue;
 use kvserver::service::SpaceJson;
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;

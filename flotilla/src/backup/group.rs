@@ -1,11 +1,11 @@
 //! Fetches a group's copy from one replica in chunks and spools the records to disk by type.
 
 use super::catch_up::ChunkedCopy;
-use super::entry::{EntrySortKey, KeyOrSequenceKind};
 use super::error::BackupCopyError;
 use super::spool::EntrySpool;
 use bytes::Bytes;
 use client::Client;
+use key_files::backup_entry::{EntrySortKey, KeyOrSequenceKind};
 use kvserver::machine::{BackupRecord, KeyExpiry, backup_records};
 use kvserver::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
 use proto::{GroupId, GroupKnownSpaces, LeaseId, NodeId, ShardCopyId, ShardId, ShardState};

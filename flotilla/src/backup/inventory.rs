@@ -3,9 +3,9 @@
 //! Owners decide which blobs a backup has, not the records in the chunk space: a record may have outlived its owner, and the other
 //! way round. Memory grows by some 100 bytes for each blob.
 
-use super::entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use super::kinds::blob_owners;
 use super::merge::SortedEntrySource;
+use key_files::backup_entry::{BackupEntryOrTombstone, KeyOrSequenceValue};
 use kvserver::SEALED_SIGNING_KEY;
 use kvserver::service::SpaceJson;
 use service_cli::Failure;

@@ -1,6 +1,6 @@
 //! Merges sorted runs of entries; for a key in several runs, the latest run wins.
 
-use super::entry::{BackupEntryOrTombstone, EntrySortKey};
+use key_files::backup_entry::{BackupEntryOrTombstone, EntrySortKey};
 use service_cli::Failure;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;

@@ -6,12 +6,12 @@
 //!
 //! Sort keys must be strictly increasing: merging relies on it.
 
-use super::entry::{BackupEntryOrTombstone, EntrySortKey, KeyOrSequenceValue};
 use super::merge::SortedEntrySource;
 use common::hex;
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
+use key_files::backup_entry::{BackupEntryOrTombstone, EntrySortKey, KeyOrSequenceValue};
 use service_cli::Failure;
 use sha2::{Digest, Sha256};
 use std::fs::File;

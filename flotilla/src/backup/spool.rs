@@ -2,8 +2,8 @@
 //!
 //! The file is unlinked, so it disappears however the process exits.
 
-use super::entry::{BackupEntryOrTombstone, Encodable, EntrySortKey};
 use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
+use key_files::backup_entry::{BackupEntryOrTombstone, Encodable, EntrySortKey};
 use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::fs::File;

@@ -1,13 +1,11 @@
 //! `flotilla kv export`: writes keys and values to a file that appears only when it is complete, or to stdout.
 
-pub(super) mod render;
 mod target;
 
-use super::format::{self, KvFileFormat};
 use super::progress::progress_bar;
 use clap::Args;
 use client::{Client, Range, Record};
-use render::ExportFormatter;
+use key_files::{ExportFormatter, KvFileFormat};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::OutputFormat;

@@ -4,32 +4,14 @@
 //! key wins**: a line waits for the reply to an earlier line with its key, so each key is written in file order while other
 //! keys proceed.
 
-mod ahead;
-mod columns;
-mod fault;
-#[cfg(test)]
-mod hostile;
-mod lines;
-mod options;
 mod outcome;
 mod puts;
-mod records;
-mod rows;
-#[cfg(test)]
-mod samples;
-mod table;
-mod text;
 
-#[cfg(test)]
-use super::export::render;
-use super::format;
 use super::progress::progress_bar;
 use clap::Args;
 use client::Client;
-use fault::ImportReadError;
-use options::ImportParseOptions;
+use key_files::{ImportParseOptions, ImportReadError, ImportRecordReader, ImportRecordResult};
 use puts::PutPipeline;
-use records::{ImportRecordReader, ImportRecordResult};
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
@@ -174,7 +156,7 @@ mod tests {
     /// The sizes of the chunks sent for `reader`, and the last record's error.
     fn chunks(
         reader: impl Read + Send + 'static,
-        format: format::KvFileFormat,
+        format: key_files::KvFileFormat,
     ) -> (Vec<usize>, Option<ImportReadError>) {
         let (sender, mut receiver) = mpsc::channel(CHUNKS_AHEAD);
         let reading = ImportParseOptions { format: Some(format), ..ImportParseOptions::default() };
@@ -200,13 +182,13 @@ mod tests {
     /// Lines read before an error are sent, and lines before a pause are sent without delay.
     #[test]
     fn read_errors_and_pauses_drop_nothing() {
-        for format in [format::KvFileFormat::Lines, format::KvFileFormat::Tsv] {
+        for format in [key_files::KvFileFormat::Lines, key_files::KvFileFormat::Tsv] {
             let (chunks, end) = chunks(FailingReader(vec!["a\t1\nb\t2\n", "c\t3\n", "d\t4\ne"]), format);
             // The reader sends the error instead of the truncated line.
             assert_eq!(chunks, [2, 1, 2], "{format:?}");
             assert_eq!(end, Some(ImportReadError::File("reading stopped: pulled out".into())));
         }
-        assert_eq!(chunks(&b"a\n\nb"[..], format::KvFileFormat::Lines), (vec![3], None));
+        assert_eq!(chunks(&b"a\n\nb"[..], key_files::KvFileFormat::Lines), (vec![3], None));
     }
 
     /// A file rejected in its first lines sends only the error; after that, earlier records are sent too.
@@ -214,7 +196,7 @@ mod tests {
     fn refused_files_are_not_begun() {
         let refused = |lines: usize| {
             let file = "a\t1\n".repeat(lines) + "b\t\"2\"\n";
-            let (chunks, end) = chunks(io::Cursor::new(file), format::KvFileFormat::Tsv);
+            let (chunks, end) = chunks(io::Cursor::new(file), key_files::KvFileFormat::Tsv);
             assert!(matches!(end, Some(ImportReadError::File(_))), "{end:?}");
             chunks
         };

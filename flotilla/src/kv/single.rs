@@ -1,8 +1,8 @@
 //! The single-key commands, and `scan`.
 
-use super::format::KeyValueLineJson;
 use clap::Args;
 use client::{Client, Deleted, LeaseId, Range, Record, Transaction, Version, WritePrecondition, Written};
+use key_files::KeyValueLineJson;
 use serde_json::{Value as Json, json};
 use service_cli::Failure;
 use service_cli::arguments::parse_duration;

@@ -1,10 +1,10 @@
 //! `flotilla kv txn`: runs a transaction given in the HTTP API's JSON.
 
-use super::format::KeyValueLineJson;
 use super::single::{ValueSourceArgs, record_json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::{Client, LeaseId, Revision, Transaction, Version, WritePrecondition};
+use key_files::KeyValueLineJson;
 use serde::Deserialize;
 use serde_json::json;
 use service_cli::Failure;

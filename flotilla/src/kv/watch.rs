@@ -1,8 +1,8 @@
 //! `flotilla kv watch`: prints a line per change until stopped.
 
 use super::argument_bytes;
-use super::format::KeyValueLineJson;
 use client::{Change, ChangeKind, Client, WatchTarget};
+use key_files::KeyValueLineJson;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, escape_field, write_bytes, write_line};

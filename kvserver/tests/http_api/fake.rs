@@ -1,9 +1,9 @@
 //! An in-memory node: the key/value rules without consensus, and a record of the calls that it received.
 
-use crate::controller_rig::{born, spec};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
+use kvserver::fuzzing::controller::{born, spec};
 use kvserver::service::{
     Answer, BatchResults, BatchWithDeadline, ClusterRoutingView, EncodedBatchReply, LeaderTransferError,
     LeaseRequest, LeaseTtlStatus, MetricKind, MetricsText, NodeApi, NodeStatus, Operation, QualifiedKey,

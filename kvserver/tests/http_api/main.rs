@@ -10,8 +10,6 @@ mod batches;
 mod browsers;
 mod conditions;
 mod contract;
-#[path = "../controller_rig/mod.rs"]
-mod controller_rig;
 mod cost;
 mod fake;
 mod faults;

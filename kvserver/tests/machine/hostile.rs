@@ -1,16 +1,11 @@
 //! Hostile bytes: the state machine answers any command, or stops at bytes that no current build wrote; and it loads or
 //! rejects any snapshot chunk.
 
-#[path = "../hostile/agreements.rs"]
-mod agreements;
-#[path = "../hostile/later_build.rs"]
-mod later_build;
-
 use crate::rig::{owning, with_spaces, write, write_in};
-use agreements::agreements;
 use damage::damaged;
+use kvserver::fuzzing::agreements::agreements;
+use kvserver::fuzzing::later_build::is_of_a_later_build;
 use kvserver::machine::KvMachine;
-use later_build::is_of_a_later_build;
 use proptest::prelude::*;
 use proto::{
     AfterChunkAction, ClientSessionId, Command, Epoch, GroupId, MoveCommand, MoveStep, Operation,

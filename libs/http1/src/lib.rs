@@ -20,6 +20,8 @@ mod body;
 mod buffered_stream;
 mod compat;
 mod cookies;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod head;
 mod head_writer;
 mod headers;

@@ -1,9 +1,7 @@
 //! Property tests with corrupted messages.
 
-#[path = "hostile/messages.rs"]
-mod messages;
-
 use proptest::prelude::*;
+use service_http1::fuzzing;
 
 const REQUEST: &[u8] = b"POST /a?b HTTP/1.1\r\nHost: a:80\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n5;x=y\r\nhello\r\n0\r\nt: u\r\n\r\n";
 const RESPONSE: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello";
@@ -26,6 +24,6 @@ proptest! {
                 _ => bytes.insert(at, bytes[at]),
             }
         }
-        messages::read(&bytes);
+        fuzzing::read(&bytes);
     }
 }

@@ -22,6 +22,8 @@ mod compat;
 mod controller;
 mod empty_body;
 mod error;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod headers;
 mod ids;
 mod lease;

@@ -24,6 +24,8 @@ mod dispatch;
 mod error_code;
 mod fetch;
 mod find_coordinator;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod group;
 mod list_offsets;
 mod liveness;

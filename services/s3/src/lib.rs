@@ -48,6 +48,8 @@ mod write;
 mod xml;
 
 use dispatch::{Endpoint, handle};
+#[cfg(feature = "fuzzing")]
+pub use payload::fuzzing;
 use service_host::{CustomSetting, Host, Listener, ListenerRoutes, Parts, Right, Service, Settings};
 use service_objects::Objects;
 use std::sync::Arc;

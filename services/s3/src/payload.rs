@@ -4,6 +4,8 @@
 //! `None`. The pieces are slices of the connection's buffers.
 
 mod aws_chunked;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 #[cfg(test)]
 mod tests;
 

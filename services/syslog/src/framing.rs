@@ -11,7 +11,6 @@
 //! stream is split, and never needs much more than one message in the buffer.
 
 #[cfg(test)]
-#[path = "framing/tests.rs"] // The fuzz target includes this file by its path.
 mod tests;
 
 use crate::header::{has_dated_header, split_number, split_priority};

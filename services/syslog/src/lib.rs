@@ -15,6 +15,8 @@
 
 mod decoder;
 mod framing;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod header;
 mod message;
 #[cfg(test)]

@@ -10,7 +10,6 @@
 //! rsyslog's memory until it has a further one.
 
 #[cfg(test)]
-#[path = "relp/tests.rs"] // The fuzz target includes this file by its path.
 mod tests;
 
 use crate::header::split_number;

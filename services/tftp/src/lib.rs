@@ -16,6 +16,8 @@
 mod download;
 mod error;
 mod file_name;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 #[cfg(test)]
 mod lossy_network;
 mod netascii;

@@ -1,31 +1,88 @@
-//! Makes a check of arbitrary bytes a program: a fuzzer with the feature `libfuzzer`, and otherwise one that replays inputs.
+//! The fuzz targets. Each crate keeps the checks of its own parsers in a module `fuzzing`, behind the feature of that name.
 
-use std::io::{self, Write};
+mod batch;
 
-/// Defines the `main` of a fuzz target, given a function that panics if its input shows a fault.
-#[macro_export]
-macro_rules! target {
-    ($check:expr) => {
-        const CHECK: fn(&[u8]) = $check;
+use key_files::fuzzing::{backup, import};
+use kvserver::fuzzing::{http, machine};
+use raftstore::fuzzing::{disk, wire};
 
-        #[cfg(feature = "libfuzzer")]
-        libfuzzer_sys::fuzz_target!(|input: &[u8]| CHECK(input));
-
-        #[cfg(not(feature = "libfuzzer"))]
-        fn main() -> std::io::Result<()> {
-            $crate::replay(CHECK)
-        }
-    };
+/// A check of arbitrary bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Target {
+    /// Its folder in the corpus.
+    pub name: &'static str,
+    check: fn(&[u8]),
+    /// The inputs that a search begins with.
+    pub samples: fn() -> Vec<Vec<u8>>,
 }
 
-/// Checks the files on the command line, and prints each name beforehand.
-///
-/// # Errors
-/// If one cannot be read.
-pub fn replay(check: fn(&[u8])) -> io::Result<()> {
-    for file in std::env::args_os().skip(1) {
-        writeln!(io::stdout(), "{}", file.display())?;
-        check(&std::fs::read(file)?);
+/// All of them.
+pub const TARGETS: [Target; 15] = [
+    Target { name: "backup", check: backup::read_entries, samples: backup::sample_entries },
+    Target { name: "batch", check: batch::check, samples: batch::samples },
+    Target {
+        name: "chunk",
+        check: chunks::fuzzing::check,
+        samples: || {
+            vec![[&b"flchunk\x010123456789abcdef\x02\0\0\0\x04\0\0\0"[..], &[0; 268], b"data"].concat()]
+        },
+    },
+    Target { name: "commands", check: machine::apply, samples: machine::commands },
+    Target {
+        name: "disk",
+        check: |input| drop(disk::start(input)),
+        // A byte replaced and sealed again, a value cut short, one that goes on.
+        samples: || vec![vec![0, 0x82, 9, 0, 1], vec![7, 0, 40, 0, 0], vec![5, 0x81, 0, 0, 9]],
+    },
+    Target { name: "http", check: |input| drop(http::ask(input)), samples: http::samples },
+    Target { name: "http1", check: service_http1::fuzzing::read, samples: http::samples },
+    Target { name: "import", check: import::check_round_trip, samples: import::sample_files },
+    Target {
+        name: "kafka",
+        check: service_kafka::fuzzing::check,
+        samples: || (0..3).map(|version| [&[version][..], &[1; 40]].concat()).chain([vec![0; 40]]).collect(),
+    },
+    Target { name: "messages", check: proto::fuzzing::read, samples: proto::fuzzing::samples },
+    Target { name: "pieces", check: machine::load, samples: machine::pieces },
+    Target {
+        name: "s3",
+        check: service_s3::fuzzing::check,
+        samples: || {
+            let chunks =
+                "4\r\n1234\r\n5;chunk-signature=ab\r\n56789\r\n0\r\nx-amz-checksum-crc32:y/Q5Jg==\r\n\r\n";
+            let xml = "<?xml version=\"1.0\"?><Delete><Object><Key>a&amp;&#xA;<![CDATA[<]]></Key></Object></Delete>";
+            vec![chunks.into(), xml.into()]
+        },
+    },
+    Target {
+        name: "syslog",
+        check: service_syslog::fuzzing::check,
+        samples: || ["5 <13>a", "<13>a\0", "<13>Dec 26 19:30:00 a\n", "1 syslog 1 a\n"].map(Vec::from).into(),
+    },
+    Target {
+        name: "tftp",
+        check: service_tftp::fuzzing::check,
+        samples: || vec![b"\0\x01boot\0octet\0tsize\x000\0".to_vec(), b"\0\x03\0\x01data".to_vec()],
+    },
+    Target { name: "wire", check: |input| drop(wire::talk(input)), samples: wire::samples },
+];
+
+impl Target {
+    /// The target called `name`.
+    ///
+    /// # Panics
+    /// If there is none.
+    pub const fn named(name: &str) -> Self {
+        let mut index = 0;
+        while !TARGETS[index].name.eq_ignore_ascii_case(name) {
+            index += 1;
+            assert!(index < TARGETS.len(), "there is no such fuzz target");
+        }
+        TARGETS[index]
     }
-    Ok(())
+
+    /// Panics if the input shows a fault, even in a task whose runtime catches the panic.
+    pub fn check(&self, input: &[u8]) {
+        test_support::panics::none_in(|| (self.check)(input));
+    }
 }

@@ -13,8 +13,6 @@
 
 mod catalog;
 mod cluster;
-#[path = "../../../flotilla/src/services/in_process.rs"]
-mod in_process;
 #[cfg(test)]
 mod in_process_tests;
 mod machine;

@@ -235,13 +235,13 @@ fn only_the_simulator_enables_mutations() {
     );
 }
 
-/// Only tests enable failpoints or replica inspection: no default feature includes them, and only crates below `tests/` and
+/// Only tests enable failpoints, fuzzing or replica inspection: no default feature includes them, and only crates below `tests/` and
 /// dev-dependencies request them.
 #[test]
 fn failpoints_are_for_tests_alone() {
     let asks = |feature: &Value| {
         let name = feature.as_str().and_then(|feature| feature.rsplit('/').next());
-        matches!(name, Some("failpoints" | "watch"))
+        matches!(name, Some("failpoints" | "fuzzing" | "watch"))
     };
     let some = |features: &Value| features.as_array().is_some_and(|features| features.iter().any(asks));
     for package in packages() {
@@ -275,6 +275,15 @@ fn files(folder: &Path, ending: &str) -> Vec<PathBuf> {
         false => vec![path],
     };
     paths.flat_map(inside).filter(|path| path.to_string_lossy().ends_with(ending)).collect()
+}
+
+/// No crate compiles another's source: what two need belongs in a library.
+#[test]
+fn no_module_is_included_by_path() {
+    for file in files(&Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), ".rs") {
+        let leaves_its_folder = |line: &str| line.starts_with("#[path") && line.contains("../");
+        assert!(!read(&file).lines().any(leaves_its_folder), "{}", file.display());
+    }
 }
 
 /// The link anchor of a heading.

@@ -1,12 +1,10 @@
 //! Keeps an import's puts in flight and tracks its progress.
 
-use super::fault::ImportReadError;
 use super::outcome::{ImportOutcome, ImportStopReason};
-use super::records::ImportRecordResult;
-use super::table::Pair;
 use client::{Client, Error, Written};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use key_files::{ImportReadError, ImportRecordResult, Pair};
 use service_cli::signals::ShutdownSignalReceiver;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;

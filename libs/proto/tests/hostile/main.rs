@@ -1,12 +1,10 @@
 //! Hostile bytes: a reader of messages from disk or wire returns a message or an error, and no length inside
 //! takes more memory than the message's own bytes pay for.
 
-mod messages;
-
 use damage::damaged;
 use memory::Bound;
-use messages::{read, samples};
 use proptest::prelude::*;
+use proto::fuzzing::{read, samples};
 use proto::{
     BatchReply, BatchRequest, ControllerReply, ControllerResult, Epoch, GroupId, Item, Operation,
     OperationResult, Record, Reply, Revision, ShardId, ShardSet, Version, decode, encode,

@@ -52,6 +52,8 @@ mod config;
 mod disk;
 mod fetch;
 mod format;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 mod handle;
 mod holders;
 mod losses;

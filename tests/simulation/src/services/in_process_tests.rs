@@ -1,9 +1,9 @@
 //! What the clients of a node's services send by HTTP, and what they do not.
 
-use super::in_process::InProcessTransport;
 use crate::node::{self, host, http_address};
 use client::{Client, Code, Config, Error, Request, Response, Transport, TransportError, WatchTarget};
 use futures_util::future::BoxFuture;
+use in_process::InProcessTransport;
 use kvserver::{Node, NodeConfig, NodeDependencies};
 use proto::{FormatLevel, NodeId};
 use raftstore::{SimulatedClock, SimulatedDisk, SimulatedNetwork};

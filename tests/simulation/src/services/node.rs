@@ -1,10 +1,10 @@
 //! A node with all services on a simulated machine, assembled as `flotilla server` does it.
 
 use super::catalog;
-use super::in_process::InProcessTransport;
 use super::machine::Machine;
 use super::sockets::{DatagramNetwork, SimulatedSockets};
 use crate::node::{dependencies, host};
+use in_process::InProcessTransport;
 use kvserver::{Node, NodeConfig, ServiceHttpHooks};
 use proto::{FormatLevel, PROGRAM_HEADER};
 use raftstore::{Network, SimulatedDisk, WallClockSource};

@@ -1,0 +1,7 @@
+//! Drives the front end and the state machine with arbitrary bytes. A task's panic does not reach the caller, who must watch for it.
+
+pub mod agreements;
+pub mod controller;
+pub mod http;
+pub mod later_build;
+pub mod machine;
