@@ -42,6 +42,9 @@ const BATCH_CHANGES_MAX: usize = 4_096;
 /// After this many consecutive conflicts a batch reserves its keys. An isolated unit does so after the first.
 const BATCH_CONFLICTS_BEFORE_RESERVING: u32 = 16;
 
+/// So does a batch whose attempts have taken this long: on a slow link it would lose every race against a node that is nearer.
+const CONFLICT_TIME_BEFORE_RESERVING: Duration = Duration::from_millis(250);
+
 /// Up to this many heads are all reserved; beyond that, only those that have changed.
 const RESERVE_ALL_HEADS_MAX: usize = 64;
 
@@ -286,7 +289,8 @@ impl WriteLaneExecutor {
         if attempts.conflicts >= conflicts_min && attempts.begun.elapsed() > CONFLICT_TIMEOUT {
             return Ok(BatchAttemptOutcome::Contended);
         }
-        if is_isolated || attempts.conflicts >= BATCH_CONFLICTS_BEFORE_RESERVING {
+        let is_slow = attempts.begun.elapsed() >= CONFLICT_TIME_BEFORE_RESERVING;
+        if is_isolated || is_slow || attempts.conflicts >= BATCH_CONFLICTS_BEFORE_RESERVING {
             let heads = &tried.effects.heads;
             let contended = match heads.len() {
                 ..=RESERVE_ALL_HEADS_MAX => heads.iter().cloned().collect(),

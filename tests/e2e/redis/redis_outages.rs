@@ -1,11 +1,11 @@
-//! The Redis port while one group has no quorum.
+//! The Redis port while one group has no quorum, or links are slow.
 
 use crate::redis::redis_transactions::{key_in_group, topology};
-use crate::support::{RedisConnection, start_redis};
+use crate::support::{ClusterExt, RedisConnection, start_redis};
 use client::{Client, TopologyGroup};
 use futures_util::future::join_all;
 use std::time::Duration;
-use tests::Shape;
+use tests::{Cluster, ProxiedPeerNetwork, Shape};
 use tokio::time::{sleep, timeout};
 
 /// While clients try the keys of a group without a quorum, which also keeps the cluster time, commands on other keys succeed
@@ -85,4 +85,28 @@ async fn a_group_without_a_quorum_fails_only_its_own_keys() {
     assert_eq!(pipeline.reply().await, ":1");
     assert!(pipeline.reply().await.starts_with("-CLUSTERDOWN"));
     assert_eq!(pipeline.reply().await, ":2");
+}
+
+/// On slow links, a consumer at a follower gets its turn within a few commits of a producer at the leader that never pauses.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_distant_writer_is_not_starved() {
+    const PUSHES_MAX: u32 = 24;
+    let mut cluster = Cluster::prepare(&Shape::default());
+    let (network, ports) = (ProxiedPeerNetwork::interpose(&mut cluster).await, cluster.enable("redis"));
+    cluster.start_all().await;
+    let leader = cluster.leaders().await[&1] as u16;
+    let mut producer = RedisConnection::open(&ports.address(leader - 1)).await;
+    let mut consumer = RedisConnection::open(&ports.address(leader % 3)).await;
+    producer.call_until("SET warm up", "+OK").await;
+    assert_eq!(consumer.call("RPUSH jobs first").await, ":1");
+    network.slow_down(Duration::from_millis(300));
+    let produce = async {
+        for _ in 0..PUSHES_MAX {
+            producer.integer("RPUSH jobs later").await;
+        }
+    };
+    tokio::select! {
+        popped = consumer.call("BLPOP jobs 0") => assert_eq!(popped, "jobs first"),
+        () = produce => panic!("the consumer still waits after {PUSHES_MAX} pushes"),
+    }
 }
