@@ -1,5 +1,5 @@
 //! The simulator detects disabled guarantees: a subset of the mutations that tests/README.md describes.
-//! `tests/tests/architecture.rs` checks that only this program disables one.
+//! `tests/tests/repository/architecture.rs` checks that only this program disables one.
 
 #![expect(clippy::print_stdout, reason = "which seed it was, and what noticed")]
 
