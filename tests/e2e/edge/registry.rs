@@ -121,13 +121,14 @@ async fn dig_finds_programs() {
     };
     registry.register("web", "b", &tagged).await.expect("registered");
     let dig = async |question: &str| consul_client::dig(&ports.address(0), question).await;
+    // The zone follows the registry through a watch.
+    until("both are listed", async || dig("+short _web._tcp.service.consul SRV").await.len() == 2).await;
     assert_eq!(dig("+short Web.service.CONSUL").await, ["127.0.0.1"]);
     assert_eq!(dig("+short +tcp web.service.consul AAAA").await, ["::1"]);
     assert_eq!(
         dig("+short v2.web.service.consul SRV").await,
         ["1 1 8082 00000000000000000000000000000001.addr.consul."]
     );
-    assert_eq!(dig("+short _web._tcp.service.consul SRV").await.len(), 2);
     assert_eq!(dig("+short 7f000001.addr.consul").await, ["127.0.0.1"]);
     for (question, status) in
         [("web.service.consul MX", "NOERROR"), ("no.service.consul", "NXDOMAIN"), ("example.com", "REFUSED")]

@@ -101,7 +101,7 @@ async fn a_removed_space_leaves_no_chunks() {
     assert_eq!((of_topic.len(), chunks_of(&cluster, 1).len()), (1, 2));
     for space in ["flotilla-chunks", "flotilla-clock"] {
         let refusal = format!("the space {space} cannot be removed: it ");
-        cluster.cli().run(&["space", "remove", space, "--yes"]).await.expect(1, &[&refusal]);
+        cluster.cli().run(&["space", "remove", space, "--yes"]).await.expect(2, &[&refusal]);
     }
     cluster.flotilla(0, &["space", "add", "flotilla-restore"]).await;
     assert!(cluster.cli().text("status").await.contains("a restore is unfinished"));
