@@ -28,10 +28,11 @@ use evaluation::{BatchEvaluator, EvaluationOutcome, UncommittedBatch};
 use proto::GroupId;
 use std::borrow::Cow;
 use std::collections::{BTreeSet, VecDeque};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::yield_now;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The backoff step after a conflict, multiplied by a random number up to the conflict count.
 const CONFLICT_BACKOFF: Duration = Duration::from_micros(300);
@@ -209,7 +210,11 @@ impl WriteLaneExecutor {
                     units.drain(..count).for_each(|unit| unit.fail_all_commands(cluster_error_reply(&error)))
                 }
             }
-            self.reservations.release_heads().await;
+            let mut return_later_units = || {
+                units.drain(..).for_each(|unit| unit.return_to_caller(None));
+                on_stall();
+            };
+            reporting_stall(self.reservations.release_heads(), &mut return_later_units).await;
             attempts = RetryState::new();
         }
     }
@@ -255,7 +260,7 @@ impl WriteLaneExecutor {
             BatchCommitter { context, store: &store, tried: &tried, units, recomputes, yields, read_timeout };
         Ok(match committer.commit_batch(&ahead, on_stall).await? {
             CommitOutcome::Applied => BatchAttemptOutcome::Committed(tried),
-            CommitOutcome::Conflict => self.resolve_conflict(&store, &tried, attempts).await?,
+            CommitOutcome::Conflict => self.resolve_conflict(&store, &tried, attempts, on_stall).await?,
             CommitOutcome::Abandoned => BatchAttemptOutcome::Again,
             CommitOutcome::Outdated => {
                 attempts.recomputes += 1;
@@ -276,6 +281,7 @@ impl WriteLaneExecutor {
         store: &RedisStore,
         tried: &UncommittedBatch,
         attempts: &mut RetryState,
+        on_stall: &mut (dyn FnMut() + Send),
     ) -> Result<BatchAttemptOutcome, Error> {
         let guarded =
             if self.reservations.is_empty() { tried.reservation_checked_heads() } else { Vec::new() };
@@ -296,9 +302,33 @@ impl WriteLaneExecutor {
                 ..=RESERVE_ALL_HEADS_MAX => heads.iter().cloned().collect(),
                 _ => store.find_changed_heads(heads, &tried.cache).await?,
             };
-            self.reservations.try_reserve_heads(contended).await;
+            reporting_stall(self.reservations.try_reserve_heads(contended), on_stall).await;
         }
         sleep(CONFLICT_BACKOFF * rand::random_range(0..=attempts.conflicts)).await;
         Ok(BatchAttemptOutcome::Again)
+    }
+}
+
+/// Awaits a write of reservations, and calls `on_stall` if it takes so long that later units must not wait for it.
+async fn reporting_stall(write: impl Future<Output = ()>, on_stall: &mut (dyn FnMut() + Send)) {
+    let mut write = pin!(write);
+    if timeout(STALL_TIME, &mut write).await.is_err() {
+        on_stall();
+        write.await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A slow write of reservations frees the lane after the stall time, and is not cancelled.
+    #[tokio::test(start_paused = true)]
+    async fn slow_reservations_free_the_lane() {
+        let (begun, mut stalls) = (Instant::now(), Vec::new());
+        for time in [STALL_TIME / 2, 5 * STALL_TIME] {
+            reporting_stall(sleep(time), &mut || stalls.push(begun.elapsed())).await;
+        }
+        assert_eq!((stalls, begun.elapsed()), (vec![3 * STALL_TIME / 2], 11 * STALL_TIME / 2));
     }
 }
