@@ -1,8 +1,10 @@
 //! Groups and shards as operators change them, with the binary's own commands, while the cluster is used.
 
-use crate::support::{ChildExt, Cli, ClusterExt, RunExt, WordList};
+use crate::support::{Cli, ClusterExt, RunExt, WordList};
 use serde_json::Value;
+use std::cell::Cell;
 use tests::{Cluster, Shape, owner_and_target, rounds};
+use tokio::sync::Notify;
 
 /// A cluster with so many groups, and its command line.
 async fn start(groups: u32) -> (Cluster, Cli) {
@@ -177,17 +179,21 @@ async fn groups_stay_and_are_weighed() {
 async fn words_are_imported_while_groups_come_and_go() {
     let words = WordList::new(25_000);
     let (cluster, cli) = start(2).await;
-    let import = tokio::spawn(words.start_import(&cluster).finish());
-    let mut count = 0;
-    while count < rounds(2, 1) || !import.is_finished() {
-        let added = cli.json("group add").await["groups"][0].to_string();
-        settle(&cli).await;
-        cli.json(&["group", "remove", &added]).await;
-        settle(&cli).await;
-        count += 1;
-    }
-    println!("{count} groups came and went");
-    import.await.expect("the import's task ends").expect(0, &[]);
+    let (is_imported, is_leaving) = (Cell::new(false), Notify::new());
+    let import = async {
+        words.import(cluster.cli(), 30, is_leaving.notified()).await;
+        is_imported.set(true);
+    };
+    let churn = async {
+        for _ in (0..).take_while(|count| *count < rounds(2, 1) || !is_imported.get()) {
+            let added = cli.json("group add").await["groups"][0].to_string();
+            settle(&cli).await;
+            cli.json(&["group", "remove", &added]).await;
+            is_leaving.notify_one();
+            settle(&cli).await;
+        }
+    };
+    tokio::join!(import, churn);
     words.assert_exported(&cluster).await;
 }
 

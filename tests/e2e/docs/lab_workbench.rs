@@ -23,7 +23,9 @@ fn workbench(folder: &Path, flags: &str, fault: &str) -> Command {
 async fn verdicts_are_printed() {
     let folder = tempfile::tempdir().unwrap();
     let run = async |flags, fault| {
-        let ran = output(&mut workbench(folder.path(), flags, fault)).await;
+        let mut command = workbench(folder.path(), flags, fault);
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let ran = child.finish_within(5 * tests::TEST_TIMEOUT).await;
         (ran.code().unwrap(), ran.text())
     };
     let (code, text) = run("echo --seed 7 --request-timeout 60", "crash").await;

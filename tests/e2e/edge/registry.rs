@@ -111,7 +111,7 @@ async fn a_program_is_found_while_it_runs() {
 /// dig finds instances by service, tag and port, over UDP and TCP, and gets a negative answer for unknown names.
 #[tokio::test(flavor = "multi_thread")]
 async fn dig_finds_programs() {
-    let (cluster, ports) = start_with_service(Shape::default().with_fast_elections(), "dns").await;
+    let (mut cluster, ports) = start_with_service(Shape::default().with_fast_elections(), "dns").await;
     let registry = Registry::new(cluster.client().await.space(SPACE));
     registry.register("web", "a", &at(8081, Duration::from_secs(60))).await.expect("registered");
     let tagged = Registration {
@@ -121,8 +121,12 @@ async fn dig_finds_programs() {
     };
     registry.register("web", "b", &tagged).await.expect("registered");
     let dig = async |question: &str| consul_client::dig(&ports.address(0), question).await;
-    // The zone follows the registry through a watch.
-    until("both are listed", async || dig("+short _web._tcp.service.consul SRV").await.len() == 2).await;
+    let has_both = async || dig("+short _web._tcp.service.consul SRV").await.len() == 2;
+    until("the zone follows the registry", has_both).await;
+    // A node that starts must know them from its first answer on.
+    cluster.node(1).kill().await;
+    cluster.start_all().await;
+    assert!(has_both().await);
     assert_eq!(dig("+short Web.service.CONSUL").await, ["127.0.0.1"]);
     assert_eq!(dig("+short +tcp web.service.consul AAAA").await, ["::1"]);
     assert_eq!(

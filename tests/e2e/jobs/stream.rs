@@ -10,11 +10,10 @@ use tests::{Dice, Shape, rounds};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// The seconds of event time that have orders, and how many of them are sent concurrently.
+/// The seconds of event time that have orders.
 const SECONDS: u64 = 400;
-const SECONDS_AT_ONCE: u64 = 7;
 
-/// The least time that sending them takes.
+/// The least time that a batch of orders takes in the short form, which has fewer and must last as many kills.
 const PACE: Duration = Duration::from_millis(250);
 
 /// How much out of order they are written, in seconds.
@@ -121,7 +120,7 @@ async fn streams_equal_batches_whoever_dies() {
     let per_second = rounds(3, 1);
     let orders = orders(dice, per_second);
     let write = async {
-        for some in orders.chunks((SECONDS_AT_ONCE * per_second) as usize) {
+        for some in orders.chunks(rounds(20, 7)) {
             let text: String = some.iter().map(|order| format!("{order}\n")).collect();
             let mut file = std::fs::OpenOptions::new().append(true).open(&log).expect("it is there");
             std::io::Write::write_all(&mut file, text.as_bytes()).expect("it can be written");
@@ -134,7 +133,7 @@ async fn streams_equal_batches_whoever_dies() {
                     client.publish("orders", &order, Some(&key)).await.expect("published");
                 });
             }
-            tokio::join!(writes.join_all(), sleep(PACE));
+            tokio::join!(writes.join_all(), sleep(rounds(Duration::ZERO, PACE)));
         }
     };
     let worker = |number: u64| site.worker(&format!("w{number}"), 6);

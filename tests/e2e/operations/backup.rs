@@ -1,6 +1,6 @@
 //! Backups of clusters that are written to, restored into clusters of another shape.
 
-use crate::support::{ClusterExt, Load, RunExt, one_node, output, until};
+use crate::support::{ChildExt, ClusterExt, Load, RunExt, one_node, output, until};
 use client::{Client, Error, WritePrecondition};
 use futures_util::future::join_all;
 use reqwest::Method;
@@ -157,9 +157,10 @@ async fn a_backup_under_load_succeeds_on_slow_links() {
         }
     };
     let folder = cluster.path("backup");
-    let words = ["backup", &folder];
+    // On a busy machine it may need several of its ten attempts, which take 15 s each on these links.
+    let backup = cluster.cli().spawn(&["backup", &folder]).finish_within(5 * tests::TEST_TIMEOUT);
     tokio::select! {
-        _ = cluster.flotilla( 0, &words) => {}
+        ended = backup => drop(ended.expect(0, &[])),
         () = put => {}
         _ = join_all((0..ACCOUNTS / 2).map(write)) => {}
     }

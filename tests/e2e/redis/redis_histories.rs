@@ -71,6 +71,7 @@ impl RedisWorkload {
     /// Alternates between `SET`s and `GET`s, and between single commands and pipelines. Each command counts as a process.
     async fn record_history(&self, node: u16) {
         for turn in (0_usize..).take_while(|_| !self.is_over.get()) {
+            sleep(Duration::from_millis(rounds(0, 30))).await;
             let Some(connection) = self.connect(node).await else { continue };
             let (is_write, count) = (turn % 2 == 0, if turn % 4 < 2 { PIPELINE } else { 1 });
             let (mut commands, mut tickets) = (Vec::new(), Vec::new());
@@ -129,7 +130,6 @@ impl RedisWorkload {
     }
 
     async fn connect(&self, node: u16) -> Option<BufReader<TcpStream>> {
-        sleep(Duration::from_millis(rounds(0, 30))).await;
         let stream = TcpStream::connect(self.ports.address(node)).await.ok();
         if stream.is_none() {
             sleep(Duration::from_millis(20)).await;

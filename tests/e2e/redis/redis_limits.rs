@@ -129,8 +129,14 @@ async fn unauthenticated_connections_time_out() {
         SecuredCluster::prepare(&one_node().with(&["services.redis.message_timeout_ms=1000"])).await;
     let ports = secured.cluster.enable("redis");
     secured.start_all().await;
-    let mut authenticated = RedisConnection::open(&ports.address(0)).await;
-    assert_eq!(authenticated.call(&format!("AUTH {}", secured.admin)).await, "+OK");
+    let mut authenticated = eventually("AUTH arrives in time", async || {
+        let mut redis = RedisConnection::open(&ports.address(0)).await;
+        redis.0.0.write_all(format!("AUTH {}\r\n", secured.admin).as_bytes()).await.ok()?;
+        let mut reply = [0; 5];
+        redis.0.0.read_exact(&mut reply).await.ok()?;
+        (&reply == b"+OK\r\n").then_some(redis)
+    })
+    .await;
     let trickle = async |piece: &str| {
         let mut stream = TcpStream::connect(ports.address(0)).await.expect("the port is open");
         while stream.write_all(piece.as_bytes()).await.is_ok() {

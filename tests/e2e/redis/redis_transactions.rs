@@ -37,14 +37,15 @@ pub(crate) fn key_in_group(cluster: &ClusterTopology, group: u64) -> String {
 async fn transactions_across_groups_are_strictly_serializable() {
     let (mut cluster, ports) = start_redis(Shape { groups: 3, ..Shape::default() }).await;
     let history = History::new(&cluster, ports).await;
-    let operations = rounds(600, 210);
+    let (operations, target) = (rounds(600, 210), Cell::new(usize::MAX));
     let kill = async {
         until("operations succeed", async || history.operations.borrow().len() > operations * 2 / 3).await;
         cluster.node(3).kill().await;
+        target.set(history.operations.borrow().len() + operations / 3);
     };
     let work = async |client| {
         let mut redis = history.connect(client).await;
-        while history.operations.borrow().len() < operations || history.watched_commits.get() < 10 {
+        while history.operations.borrow().len() < target.get() || history.watched_commits.get() < 10 {
             let (key, other) = (draw(KEYS), draw(KEYS - 1));
             let other = (key + 1 + other) % KEYS;
             match draw(10) {

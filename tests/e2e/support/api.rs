@@ -78,10 +78,15 @@ impl Api {
         reply
     }
 
-    /// Repeats an idempotent request until it succeeds, as it may not during an election. A client error is final.
+    /// Repeats an idempotent request until it succeeds, as it may not during an election. A client error is final, and the
+    /// node must respond.
     pub async fn retry(&self, line: &str, body: impl Payload + Clone) -> Reply {
         eventually(line, async || {
-            let reply = self.try_send(line, body.clone()).await?;
+            let reply = match Reply::try_fetch(body.clone().attach(self.request(line))).await {
+                Ok(reply) => reply,
+                Err(error) if error.is_body() || error.is_decode() => return None,
+                Err(error) => panic!("{line}: {error:?}"),
+            };
             assert!(!(400..500).contains(&reply.status), "{line}: {} {}", reply.status, reply.text());
             Some(reply).filter(Reply::is_success)
         })

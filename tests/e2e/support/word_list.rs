@@ -1,8 +1,9 @@
 //! A word list that goes into a cluster and comes out again.
 
-use super::{ClusterExt, Scratch};
-use tests::{Cluster, rounds};
-use tokio::process::Child;
+use super::{ChildExt, Cli, ClusterExt, RunExt, Scratch};
+use std::process::Stdio;
+use tests::{Cluster, TEST_TIMEOUT, rounds};
+use tokio::io::AsyncWriteExt;
 
 /// The list that Debian's package `wamerican` installs: about a hundred thousand lines, no two alike.
 const WORDS: &str = "/usr/share/dict/words";
@@ -22,8 +23,21 @@ impl WordList {
         Self { folder, lines: words.len() }
     }
 
-    pub fn start_import(&self, cluster: &Cluster) -> Child {
-        cluster.cli().spawn(&format!("kv --timeout 60s import --format lines {}", self.folder.path("words")))
+    /// Imports the list. Its last `held_back_percent` are sent only once `gate` has ended, so the import outlasts that.
+    pub async fn import(&self, cli: Cli, held_back_percent: usize, gate: impl Future<Output = ()>) {
+        let mut command = cli.command("kv --timeout 60s import --format lines -");
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut import = command.spawn().expect("the binary starts");
+        let (mut input, words) = (import.stdin.take().expect("a pipe"), self.folder.read("words"));
+        let feed = async move {
+            let words: &[u8] = words.as_ref();
+            let (head, tail) = words.split_at(words.len() / 100 * (100 - held_back_percent));
+            tokio::join!(input.write_all(head), gate).0?;
+            input.write_all(tail).await
+        };
+        let (fed, ended) = tokio::join!(feed, import.finish_within(10 * TEST_TIMEOUT));
+        ended.expect(0, &[]);
+        fed.expect("the import reads all its input");
     }
 
     /// An export gives the same file again, byte for byte.
