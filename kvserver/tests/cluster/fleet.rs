@@ -152,6 +152,7 @@ impl Fleet {
     pub(crate) fn crash(&self, node: u64) {
         let (dead, network) = (self.take(node), self.network.clone());
         network.power_off(&host(node));
+        network.crash_process(&host(node));
         let mut state = self.lock();
         state.crashes += 1;
         let survived =
