@@ -1,7 +1,7 @@
 //! `flotilla lab test` as a command: what it prints, how it exits, and that no node outlives it. The workbench's own tests
 //! cover the workloads and faults.
 
-use crate::support::{ChildExt, RunExt, flotilla, is_running, output, until};
+use crate::support::{ChildExt, RunExt, flotilla, is_running, until};
 use serde_json::Value;
 use std::path::Path;
 use std::process::Stdio;
