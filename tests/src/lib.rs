@@ -40,7 +40,7 @@ pub use operator::{ShardView, owner_and_target};
 pub use poll::poll;
 pub use ports::Ports;
 pub use process::{Process, WITHOUT_OWN_TELEMETRY};
-pub use program::{Program, Run, run};
+pub use program::{Program, Run, command_without_settings, run};
 pub use shim::{ClockSkew, DiskFault, Shim, WallClock};
 pub use small_disks::SmallDisks;
 pub use test_support::{Dice, TEST_TIMEOUT, eventually, eventually_within, printed_seed, rounds};

@@ -24,7 +24,7 @@ impl Program {
         Self { path: Some(path.into()), ..Self::default() }
     }
 
-    /// A command without arguments. It inherits no `FLOTILLA_` variable, which could change what it does.
+    /// A command without arguments, and without the settings in the test's environment.
     pub fn command(&self) -> Command {
         let mut words: Vec<OsString> = self.wrapper.iter().map(OsString::from).collect();
         if let Some(files) = self.files_max {
@@ -35,15 +35,19 @@ impl Program {
         words.push("env".into());
         words.extend(self.environment.iter().map(|(name, value)| format!("{name}={value}").into()));
         words.push(self.path.as_deref().unwrap_or_else(|| binary()).into());
-        let mut command = Command::new(&words[0]);
+        let mut command = command_without_settings(&words[0]);
         command.args(&words[1..]);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("FLOTILLA_") {
-                command.env_remove(name);
-            }
-        }
         command
     }
+}
+
+/// A command that inherits no `FLOTILLA_` variable, which could change what it does.
+pub fn command_without_settings(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("FLOTILLA_")) {
+        command.env_remove(name);
+    }
+    command
 }
 
 /// A command that has ended.

@@ -4,15 +4,12 @@ use super::{RunExt, output};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use tests::{Run, binary};
+use tests::{Run, binary, command_without_settings};
 use tokio::process::{Child, Command};
 
 /// The binary, without input and without the settings in the test's environment. Dropping its process kills it.
 pub fn flotilla() -> Command {
-    let mut command = Command::new(binary());
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("FLOTILLA_")) {
-        command.env_remove(name);
-    }
+    let mut command = Command::from(command_without_settings(binary()));
     command.stdin(Stdio::null()).kill_on_drop(true);
     command
 }
