@@ -48,17 +48,23 @@ pub async fn run<S>(
 async fn measure(args: &CoordinationArgs, gated: &GatedClient) -> Result<()> {
     compare_latencies(args, gated).await?;
     let callers = 0..args.callers;
-    measure_throughput(args, gated, "transactions of two keys", callers.clone().map(Caller::Transact))
-        .await?;
+    measure_throughput(
+        args,
+        gated,
+        "transactions of two keys",
+        callers.clone().map(CallerWorkload::Transact),
+    )
+    .await?;
     measure_throughput(
         args,
         gated,
         "numbers, each caller's own sequence",
-        callers.clone().map(Caller::Number),
+        callers.clone().map(CallerWorkload::Number),
     )
     .await?;
     let leases = try_join_all(callers.map(|_| gated.client.lease(TTL))).await?;
-    measure_throughput(args, gated, "leases kept alive", leases.into_iter().map(Caller::KeepAlive)).await
+    measure_throughput(args, gated, "leases kept alive", leases.into_iter().map(CallerWorkload::KeepAlive))
+        .await
 }
 
 /// Two keys in one shard or in different shards. The two pairs share no key, because a cross-shard transaction keeps its
@@ -109,13 +115,13 @@ async fn compare_latencies(
 }
 
 /// What one caller repeats. Those with an index have keys of their own.
-enum Caller {
+enum CallerWorkload {
     Transact(u32),
     Number(u32),
     KeepAlive(Lease),
 }
 
-impl Caller {
+impl CallerWorkload {
     /// Executes the caller's operation number `count`.
     async fn execute(&mut self, client: &Client, count: u64) -> Result<()> {
         match self {
@@ -140,7 +146,7 @@ async fn measure_throughput(
     args: &CoordinationArgs,
     gated: &GatedClient,
     what: &str,
-    callers: impl Iterator<Item = Caller>,
+    callers: impl Iterator<Item = CallerWorkload>,
 ) -> Result<()> {
     let until = Instant::now() + Duration::from_secs(args.seconds);
     let mut tasks = JoinSet::new();
@@ -153,7 +159,7 @@ async fn measure_throughput(
                 caller.execute(&client, count).await?;
                 count += 1;
             }
-            if let Caller::KeepAlive(lease) = caller {
+            if let CallerWorkload::KeepAlive(lease) = caller {
                 lease.revoke().await?;
             }
             Ok(count)

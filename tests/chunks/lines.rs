@@ -1,6 +1,6 @@
 //! The log store on three nodes: one order, deduplication, following and retention, under races, crashes and lost replies.
 
-use crate::nodes::{Engine, NODES, Nodes};
+use crate::nodes::{Engine, EngineNodes, NODES};
 use crate::{SimulatedCluster, run, seeds};
 use chunks::Chunks;
 use client::Client;
@@ -24,7 +24,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 type LinePredicate<'a> = &'a dyn Fn(&Line) -> bool;
 
-type LineNodes = Nodes<(SegmentStore, LineStore)>;
+type LineNodes = EngineNodes<(SegmentStore, LineStore)>;
 
 impl Engine for (SegmentStore, LineStore) {
     type Config = LineStoreConfig;

@@ -23,7 +23,7 @@ pub trait Engine: Clone {
     fn spawn_maintenance(self) -> AbortHandle;
 }
 
-pub struct Nodes<E: Engine> {
+pub struct EngineNodes<E: Engine> {
     pub cluster: SimulatedCluster,
     config: RefCell<E::Config>,
     engines: RefCell<BTreeMap<u64, E>>,
@@ -32,7 +32,7 @@ pub struct Nodes<E: Engine> {
     pub is_stopping: Cell<bool>,
 }
 
-impl<E: Engine> Nodes<E> {
+impl<E: Engine> EngineNodes<E> {
     /// The nodes run no maintenance until they are told to.
     pub fn on(cluster: SimulatedCluster, config: E::Config) -> Self {
         cluster.delay_reads();

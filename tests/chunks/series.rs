@@ -1,6 +1,6 @@
 //! Samples under crashes, lost replies and competing maintainers: however they are sealed, merged and rolled up, each counts once.
 
-use crate::nodes::{Engine, NODES, Nodes};
+use crate::nodes::{Engine, EngineNodes, NODES};
 use crate::{SimulatedCluster, Victims, run, seeds};
 use chunks::Chunks;
 use client::Client;
@@ -43,13 +43,13 @@ impl Engine for SeriesStore {
 
 /// Nodes that all run maintenance.
 struct SeriesNodes {
-    nodes: Nodes<SeriesStore>,
+    nodes: EngineNodes<SeriesStore>,
     /// What has been acknowledged, by series and time.
     expected: BTreeMap<(Labels, i64), f64>,
 }
 
 impl Deref for SeriesNodes {
-    type Target = Nodes<SeriesStore>;
+    type Target = EngineNodes<SeriesStore>;
 
     fn deref(&self) -> &Self::Target {
         &self.nodes
@@ -65,7 +65,7 @@ impl SeriesNodes {
         // If the deletion of a blob's record takes effect after its error, only a sweep finds the chunks.
         let chunks =
             chunks::Config { grace_ms: 20_000, sweep_interval_ms: 600_000, ..chunks::Config::default() };
-        let nodes = Nodes::on(SimulatedCluster::with_config(seed, 3, chunks), config);
+        let nodes = EngineNodes::on(SimulatedCluster::with_config(seed, 3, chunks), config);
         NODES.into_iter().for_each(|node| nodes.start_maintenance(node));
         Self { nodes, expected: BTreeMap::new() }
     }

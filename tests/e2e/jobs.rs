@@ -3,8 +3,8 @@
 mod batch_jobs;
 mod child_processes;
 mod file_jobs;
+mod job_cluster;
 mod mapreduce;
 mod schedule;
-mod site;
 mod stream;
 mod work;

@@ -23,15 +23,15 @@ type Tokens = BTreeMap<String, Vec<String>>;
 /// See the module.
 #[derive(Debug)]
 pub struct Appenders {
-    progress: Vec<Arc<Progress>>,
+    progress: Vec<Arc<AppendCounts>>,
     history: Recorder,
     /// `None` ends the clients.
-    round: watch::Sender<Option<Round>>,
+    round: watch::Sender<Option<AppendRound>>,
     tasks: JoinSet<Tokens>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Round {
+struct AppendRound {
     /// Keys belong to a round, so that none grows for ever.
     number: usize,
     /// After each append.
@@ -40,7 +40,7 @@ struct Round {
 
 /// How many appends one client has begun and had acknowledged; at most one is in flight.
 #[derive(Debug, Default)]
-struct Progress {
+struct AppendCounts {
     begun: AtomicUsize,
     acknowledged: AtomicUsize,
 }
@@ -48,7 +48,7 @@ struct Progress {
 impl Appenders {
     /// Starts `count` clients in round 0, without pauses. With `reads`, each also reads the key of every fourth append.
     pub async fn start(cluster: &Cluster, count: u64, key: KeyChoice, reads: bool) -> Self {
-        let round = watch::Sender::new(Some(Round::default()));
+        let round = watch::Sender::new(Some(AppendRound::default()));
         let mut appenders =
             Self { progress: Vec::new(), history: Recorder::new(), round, tasks: JoinSet::new() };
         for process in 0..count {
@@ -57,7 +57,7 @@ impl Appenders {
                 client: cluster.connect().await,
                 history: appenders.history.clone(),
             };
-            let progress = Arc::<Progress>::default();
+            let progress = Arc::<AppendCounts>::default();
             appenders.tasks.spawn(client.work(key, reads, appenders.round.subscribe(), progress.clone()));
             appenders.progress.push(progress);
         }
@@ -66,12 +66,12 @@ impl Appenders {
 
     /// Has the clients use the keys of round `number`, and `pause` after each append. A pause that is under way ends.
     pub fn begin_round(&self, number: usize, pause: Duration) {
-        self.round.send_replace(Some(Round { number, pause }));
+        self.round.send_replace(Some(AppendRound { number, pause }));
     }
 
     /// For each client, the number of the append that is in flight.
     pub fn in_flight(&self) -> Vec<Option<usize>> {
-        let of = |progress: &Arc<Progress>| {
+        let of = |progress: &Arc<AppendCounts>| {
             let acknowledged = progress.acknowledged.load(Ordering::SeqCst);
             Some(progress.begun.load(Ordering::SeqCst)).filter(|begun| *begun > acknowledged)
         };
@@ -136,8 +136,8 @@ impl RecordedClient {
         self,
         choose_key: KeyChoice,
         reads: bool,
-        mut rounds: watch::Receiver<Option<Round>>,
-        progress: Arc<Progress>,
+        mut rounds: watch::Receiver<Option<AppendRound>>,
+        progress: Arc<AppendCounts>,
     ) -> Tokens {
         let mut tokens = Tokens::new();
         loop {

@@ -57,14 +57,14 @@ impl RoundSample {
 
 /// The figures that are compared, each over all rounds.
 #[derive(Debug, Serialize)]
-struct Spreads {
+struct MedianRanges {
     ops_per_s: Option<MedianRange>,
     p50_ms: Option<MedianRange>,
     p99_ms: Option<MedianRange>,
     cpu_us_per_op: Option<MedianRange>,
 }
 
-impl Spreads {
+impl MedianRanges {
     /// Calls `summarize` with the accessor of each figure.
     fn new(summarize: impl Fn(fn(&RoundSample) -> f64) -> Option<MedianRange>) -> Self {
         Self {
@@ -84,7 +84,7 @@ pub(super) struct SystemRow {
     in_flight: u32,
     server: &'static str,
     #[serde(flatten)]
-    spreads: Spreads,
+    spreads: MedianRanges,
     disk_bytes_per_byte: Option<f64>,
     rounds: Vec<RoundSample>,
 }
@@ -97,7 +97,7 @@ impl SystemRow {
         server: &'static str,
         rounds: Vec<RoundSample>,
     ) -> Option<Self> {
-        let spreads = Spreads::new(|figure| MedianRange::from_values(rounds.iter().map(figure)));
+        let spreads = MedianRanges::new(|figure| MedianRange::from_values(rounds.iter().map(figure)));
         let disk_bytes_per_byte = median(rounds.iter().filter_map(|sample| sample.disk_bytes_per_byte));
         (!rounds.is_empty()).then_some(Self {
             workload,
@@ -119,14 +119,14 @@ pub(super) struct RatioRow {
     /// The two systems.
     of: String,
     #[serde(flatten)]
-    spreads: Spreads,
+    spreads: MedianRanges,
 }
 
 /// Compares each row of flotilla, which is the first system, with the other systems' rows that follow it.
 pub(super) fn ratios(rows: &[SystemRow]) -> Vec<RatioRow> {
     let ratio = |ours: &SystemRow, theirs: &SystemRow| {
         let pairs = || ours.rounds.iter().zip(&theirs.rounds);
-        let spreads = Spreads::new(|figure| {
+        let spreads = MedianRanges::new(|figure| {
             MedianRange::from_ratios(pairs().map(|(ours, theirs)| (figure(ours), figure(theirs))))
         });
         let of = format!("{}/{}", ours.server, theirs.server);
@@ -138,7 +138,7 @@ pub(super) fn ratios(rows: &[SystemRow]) -> Vec<RatioRow> {
 
 /// Throughput and p99 against what is in flight: a pair of plots for each workload, with a line for each system.
 pub(super) fn build_plots(rows: &[SystemRow]) -> Vec<Plot> {
-    let plot = |workload: &str, title: &str, figure: fn(&Spreads) -> Option<MedianRange>| {
+    let plot = |workload: &str, title: &str, figure: fn(&MedianRanges) -> Option<MedianRange>| {
         let mut lines: Vec<PlotLine> = Vec::new();
         for row in rows.iter().filter(|row| row.workload == workload) {
             let Some(MedianRange { median, min, max }) = figure(&row.spreads) else { continue };

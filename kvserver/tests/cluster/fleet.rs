@@ -23,7 +23,7 @@ where
 }
 
 #[derive(Default)]
-struct State {
+struct FleetState {
     disks: BTreeMap<u64, SimulatedDisk>,
     running: BTreeMap<u64, (Arc<Node>, NodeHttpClient)>,
     /// The tasks that dispose of crashed nodes.
@@ -38,7 +38,7 @@ pub(crate) struct Fleet {
     pub(crate) network: SimulatedNetwork,
     /// The wall clock of all nodes.
     pub(crate) clock: Arc<dyn WallClockSource>,
-    state: Mutex<State>,
+    state: Mutex<FleetState>,
 }
 
 impl Fleet {
@@ -59,7 +59,7 @@ impl Fleet {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, FleetState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

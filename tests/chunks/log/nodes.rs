@@ -1,7 +1,7 @@
 //! Three simulated nodes with a log each.
 
 use crate::SimulatedCluster;
-use crate::nodes::{Engine, NODES, Nodes};
+use crate::nodes::{Engine, EngineNodes, NODES};
 use chunks::Chunks;
 use client::Client;
 use proto::NodeId;
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 /// How long a client waits for a node, which may be dead.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) type LogNodes = Nodes<Log>;
+pub(super) type LogNodes = EngineNodes<Log>;
 
 impl Engine for Log {
     type Config = ();

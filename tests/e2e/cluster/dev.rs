@@ -1,6 +1,6 @@
 //! The first thing that people run: a cluster in one process.
 
-use crate::support::{Api, ChildExt, DevCluster, Reply, RunExt, Scratch, until};
+use crate::support::{Api, ChildExt, DevCluster, Reply, RunExt, ScratchDir, until};
 use std::process::Stdio;
 use tests::{Ports, binary, eventually, run};
 use tokio::process::Command;
@@ -36,7 +36,7 @@ async fn a_cluster_in_one_process() {
 /// Tokens can be tried: every node requires one, and the services work with it.
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_turn_tokens_on() {
-    let folder = Scratch::new();
+    let folder = ScratchDir::new();
     let file = folder.path("first-token");
     run(["token", "first", "--to", &file]).await.expect(0, &[]);
     let settings = ["--set", "access.tokens=required", "--set", &format!("access.first_token_file={file}")];
@@ -84,7 +84,7 @@ async fn a_node_alone_stops_in_silence() {
 /// A cluster restarted on a kept directory has its data.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_kept_directory_survives_a_restart() {
-    let folder = Scratch::new();
+    let folder = ScratchDir::new();
     let data = &folder.path("kept");
     let mut dev = DevCluster::start(&["--data", data]).await;
     assert!(dev.first_line.contains(data) && dev.first_line.contains("kept"), "{}", dev.first_line);
@@ -103,7 +103,7 @@ async fn a_kept_directory_survives_a_restart() {
 /// A node whose data is replaced by an older copy starts afresh, and the cluster keeps serving.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_copy_begins_anew() {
-    let (ports, folder) = (Ports::take(Ports::DEV_CLUSTER), Scratch::new());
+    let (ports, folder) = (Ports::take(Ports::DEV_CLUSTER), ScratchDir::new());
     let [data, node, copy] = ["kept", "kept/n3", "older"].map(|name| folder.path(name));
     let start_and_put = async |key: &str| {
         let dev = DevCluster::start_at(ports, &["--data", &data]).await;

@@ -1,6 +1,6 @@
 //! Nodes that join, are drained, removed, die and return, as real processes, while a client appends.
 
-use crate::support::{Cli, ClusterExt, Load, NodeExt, RunExt, until, until_some};
+use crate::support::{BackgroundLoad, Cli, ClusterExt, NodeExt, RunExt, until, until_some};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tests::{Cluster, Node, Shape, rounds, run};
@@ -13,13 +13,18 @@ fn shape(groups: u32) -> Shape {
 }
 
 /// A client that appends numbers to one key, each once; it knows only the nodes that it is given.
-struct Writer(Load);
+struct Writer(BackgroundLoad);
 
 impl Writer {
     async fn start(cluster: &Cluster) -> Self {
-        Self(Load::start(cluster.patient_client().await, 1, rounds(0, 40), |client, _, number| async move {
-            client.append("log", format!("{number},")).await.expect("a majority lives on");
-        }))
+        Self(BackgroundLoad::start(
+            cluster.patient_client().await,
+            1,
+            rounds(0, 40),
+            |client, _, number| async move {
+                client.append("log", format!("{number},")).await.expect("a majority lives on");
+            },
+        ))
     }
 
     /// Waits until further appends are acknowledged.

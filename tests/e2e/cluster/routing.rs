@@ -1,7 +1,7 @@
 //! The Rust client on a real cluster whose shards move and whose nodes join: straight to the leaders, by its
 //! own map.
 
-use crate::support::{Cli, ClusterExt, Load, RunExt, until};
+use crate::support::{BackgroundLoad, Cli, ClusterExt, RunExt, until};
 use client::{
     BATCH_CONTENT_TYPE, Client, EPOCH_HEADER, FORWARDED_HEADER, Operation, Request, Response, Transport,
     TransportError,
@@ -123,10 +123,11 @@ async fn the_client_follows_the_map() {
     }
     settle(&cluster, &client, &counting).await;
     // Each writer appends to every fourth key in turn.
-    let writers = Load::start(client.clone(), 4, rounds(0, 20), |client, writer, step| async move {
-        let (number, round) = ((writer + 4 * step) % KEYS, 4 * step / KEYS);
-        client.append(key(number), format!("{round},")).await.expect("calls do not notice moves");
-    });
+    let writers =
+        BackgroundLoad::start(client.clone(), 4, rounds(0, 20), |client, writer, step| async move {
+            let (number, round) = ((writer + 4 * step) % KEYS, 4 * step / KEYS);
+            client.append(key(number), format!("{round},")).await.expect("calls do not notice moves");
+        });
     cluster.flotilla(0, "group add").await;
     cluster.flotilla(0, "shard wait --for 50s").await;
     cluster.flotilla(0, "group remove 1").await;

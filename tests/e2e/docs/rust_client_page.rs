@@ -1,6 +1,6 @@
 //! `docs/rust-client.md` as a reader uses it: its examples are compiled outside the checkout and run against real nodes.
 
-use crate::support::{ChildExt, ClusterExt, NodeExt, Scratch, in_time, one_node, until};
+use crate::support::{ChildExt, ClusterExt, NodeExt, ScratchDir, in_time, one_node, until};
 use client::{Client, Code, Error, Range};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -31,11 +31,11 @@ async fn output(command: &mut Command) -> String {
 }
 
 /// A crate in a temporary folder, with the page's dependencies.
-struct OutsideCrate(Scratch);
+struct OutsideCrate(ScratchDir);
 
 impl OutsideCrate {
     fn new(default_features: bool) -> Self {
-        let outside = Self(Scratch::new());
+        let outside = Self(ScratchDir::new());
         let git = r#"git = "https://git.example.com/flotilla""#;
         let dependencies = blocks("toml")[0]
             .replace(git, &format!(r#"path = "{ROOT}/client", default-features = {default_features}"#));

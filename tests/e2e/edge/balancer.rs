@@ -1,7 +1,8 @@
 //! The load balancer on real nodes, under continuous requests while upstreams start, stop and crash.
 
 use crate::support::{
-    Api, ClusterExt, Connection, Load, NodeExt, RunExt, SecuredCluster, ShapeExt, TcpServer, one_node, until,
+    Api, BackgroundLoad, ClusterExt, Connection, NodeExt, RunExt, SecuredCluster, ShapeExt, TcpServer,
+    one_node, until,
 };
 use serde_json::{Value, json};
 use service_registry::{Registration, Registry, SPACE};
@@ -75,7 +76,7 @@ async fn no_request_is_lost() {
     assert_eq!(configure(&cluster, config).await, (200, json!({"revision": 1})));
     let front = Api::new(&ports.address(1));
     until("the balancer knows its programs", async || front.get("/").await.is_success()).await;
-    let callers = Load::start(front.clone(), 4, 0, |front, _, _| async move {
+    let callers = BackgroundLoad::start(front.clone(), 4, 0, |front, _, _| async move {
         front.get("/").await.expect(200);
     });
     let some_more = || callers.await_progress(rounds(200, 50));

@@ -1,6 +1,6 @@
 //! Consul's routes on real nodes: cases that the client libraries' own tests in `tests/clients` do not cover.
 
-use crate::edge::consul_client::Consul;
+use crate::edge::consul_client::ConsulClient;
 use crate::support::{ClusterExt, start_with_service, until};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -12,7 +12,7 @@ use tests::{Cluster, Shape, eventually};
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_go_with_their_sessions() {
     let (_cluster, ports) = start_with_service(Shape::default().with_fast_elections(), "consul").await;
-    let [one, two] = [0, 1].map(|index| Consul::new(&ports.address(index)));
+    let [one, two] = [0, 1].map(|index| ConsulClient::new(&ports.address(index)));
     one.register(json!({"name": "job", "check": {"ttl": "1h", "status": "passing"}})).await;
     let id = two.session(json!({"checks": ["service:job"], "lockdelay": "0s"})).await;
     assert_eq!(one.put(&format!("kv/leader?acquire={id}"), json!("me")).await, true);
@@ -26,12 +26,12 @@ async fn locks_go_with_their_sessions() {
 /// One node with the Consul endpoint.
 struct Agent {
     cluster: Cluster,
-    consul: Consul,
+    consul: ConsulClient,
 }
 
 impl Agent {
     async fn start() -> Self {
-        let (cluster, consul) = Consul::start().await;
+        let (cluster, consul) = ConsulClient::start().await;
         // The first use of the registry's own routes creates its space.
         eventually("the registry answers", || cluster.nodes()[0].get_json("/v1/registry")).await;
         Self { cluster, consul }

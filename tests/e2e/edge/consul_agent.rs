@@ -1,6 +1,6 @@
 //! Consul's agent, catalog and health routes with callers on several machines, for which loopback addresses stand.
 
-use crate::edge::consul_client::Consul;
+use crate::edge::consul_client::ConsulClient;
 use crate::support::{ClusterExt, listen, until};
 use serde_json::{Map, Value, json};
 use service_registry::{Check, CheckResult, CheckSubject, Registration, Registry, SPACE};
@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use tests::{Cluster, eventually};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-impl Consul {
+impl ConsulClient {
     /// The sorted addresses of the instances that pass.
     async fn passing(&self, service: &str) -> Vec<String> {
         let entries = self.get(&format!("health/service/{service}?passing")).await;
@@ -22,9 +22,9 @@ impl Consul {
 /// The agent keeps the entries of its callers apart, keeps state across registrations, and accepts Consul's IDs and fields.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_agent_behaves_as_consuls_agents_do() {
-    let (cluster, local) = Consul::start().await;
+    let (cluster, local) = ConsulClient::start().await;
     let [two, three] =
-        [2, 3].map(|number| Consul(local.0.clone().with_source(Ipv4Addr::new(127, 0, 0, number))));
+        [2, 3].map(|number| ConsulClient(local.0.clone().with_source(Ipv4Addr::new(127, 0, 0, number))));
     node_checks_affect_only_their_machine(&cluster, &two, &three).await;
     machines_may_use_the_same_id(&two, &three).await;
     equal_ids_remove_no_entry_of_the_registry(&cluster, &two).await;
@@ -35,7 +35,7 @@ async fn the_agent_behaves_as_consuls_agents_do() {
     thresholds_delay_a_change_of_status(&local).await;
 }
 
-async fn node_checks_affect_only_their_machine(cluster: &Cluster, two: &Consul, three: &Consul) {
+async fn node_checks_affect_only_their_machine(cluster: &Cluster, two: &ConsulClient, three: &ConsulClient) {
     for machine in [two, three] {
         machine.put("agent/check/register", json!({"Name": "disk", "TTL": "1h", "Status": "passing"})).await;
     }
@@ -64,7 +64,7 @@ async fn node_checks_affect_only_their_machine(cluster: &Cluster, two: &Consul, 
     assert_eq!(two.passing("shop").await.len(), 3);
 }
 
-async fn machines_may_use_the_same_id(two: &Consul, three: &Consul) {
+async fn machines_may_use_the_same_id(two: &ConsulClient, three: &ConsulClient) {
     for machine in [two, three, two, three] {
         machine.register(json!({"Name": "web", "Port": 80, "Check": {"TTL": "1h"}})).await;
     }
@@ -80,7 +80,7 @@ async fn machines_may_use_the_same_id(two: &Consul, three: &Consul) {
     assert_eq!(two.passing("web").await, ["127.0.0.2"]);
 }
 
-async fn equal_ids_remove_no_entry_of_the_registry(cluster: &Cluster, two: &Consul) {
+async fn equal_ids_remove_no_entry_of_the_registry(cluster: &Cluster, two: &ConsulClient) {
     let client = cluster.client().await;
     let registry = Registry::new(client.space(SPACE));
     let registration: Registration =
@@ -106,7 +106,7 @@ async fn equal_ids_remove_no_entry_of_the_registry(cluster: &Cluster, two: &Cons
     assert_eq!(two.get("health/checks/plain").await[0]["CheckID"], "alive");
 }
 
-async fn registering_again_keeps_the_status(local: &Consul) {
+async fn registering_again_keeps_the_status(local: &ConsulClient) {
     let service = |check: Value| json!({"Name": "api", "Check": check});
     local.register(service(json!({"TTL": "1h", "Status": "passing"}))).await;
     for status in ["passing", "critical"] {
@@ -122,7 +122,7 @@ async fn registering_again_keeps_the_status(local: &Consul) {
     assert_eq!((&checks[0]["CheckID"], &checks[0]["Status"]), (&json!("service:api"), &json!("passing")));
 }
 
-async fn any_id_is_accepted(local: &Consul) {
+async fn any_id_is_accepted(local: &ConsulClient) {
     let long = "x".repeat(1_300);
     for (name, path) in [("a/b: ü", "a/b:%20%C3%BC"), ("{a}/b", "%7Ba%7D%2Fb"), (&long, &long)] {
         local.register(json!({"Name": name, "Address": "[fd00::1]", "Check": {"TTL": "1h"}})).await;
@@ -135,7 +135,7 @@ async fn any_id_is_accepted(local: &Consul) {
     eventually("case does not matter", || async { local.passing("API").await.pop() }).await;
 }
 
-async fn catalog_checks_are_stored_and_not_run(local: &Consul) {
+async fn catalog_checks_are_stored_and_not_run(local: &ConsulClient) {
     let register = async |node: &str, address: &str, status: &str| {
         let check = json!({"Name": "up", "Status": status, "Definition": {"TCP": "127.0.0.1:1"}});
         let body = json!({"Node": node, "Address": address, "Service": {"Service": "db"}, "Check": check});
@@ -149,7 +149,7 @@ async fn catalog_checks_are_stored_and_not_run(local: &Consul) {
     assert_eq!(local.get("catalog/service/db?near=rack/2").await[0]["Address"], "10.0.1.2");
 }
 
-async fn refused_requests_write_nothing(local: &Consul) {
+async fn refused_requests_write_nothing(local: &ConsulClient) {
     for (path, body, word) in [
         ("agent/service/register", json!({"Name": "bad", "Prot": 80}), "Prot"),
         ("agent/service/register", json!({"Name": "bad", "Check": {"TCP": "no-port"}}), "tcp"),
@@ -168,7 +168,7 @@ async fn refused_requests_write_nothing(local: &Consul) {
 }
 
 /// The test answers each probe itself, so the result of one is stored by the time the next arrives.
-async fn thresholds_delay_a_change_of_status(local: &Consul) {
+async fn thresholds_delay_a_change_of_status(local: &ConsulClient) {
     let (listener, address) = listen().await;
     let check = json!({
         "HTTP": format!("http://{address}/"), "Interval": "1s",

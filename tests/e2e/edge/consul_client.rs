@@ -6,9 +6,9 @@ use tests::Cluster;
 use tokio::process::Command;
 
 /// Paths are relative to `/v1/`.
-pub struct Consul(pub Api);
+pub struct ConsulClient(pub Api);
 
-impl Consul {
+impl ConsulClient {
     pub fn new(address: &str) -> Self {
         Self(Api::new(address).below("/v1/"))
     }

@@ -1,6 +1,6 @@
 //! What is registered through Consul's HTTP paths, as `dig` finds it.
 
-use crate::edge::consul_client::{Consul, dig};
+use crate::edge::consul_client::{ConsulClient, dig};
 use crate::support::{NodeExt, one_node, until};
 use serde_json::json;
 use tests::Cluster;
@@ -10,7 +10,7 @@ use tests::Cluster;
 #[tokio::test(flavor = "multi_thread")]
 async fn dns_answers_as_consul_does() {
     let mut cluster = Cluster::prepare(&one_node());
-    let (consul, dns) = (Consul::new(&cluster.node(1).enable("consul")), cluster.node(1).enable("dns"));
+    let (consul, dns) = (ConsulClient::new(&cluster.node(1).enable("consul")), cluster.node(1).enable("dns"));
     cluster.start_all().await;
     let (weights, warning) = (json!({"Passing": 7, "Warning": 3}), json!({"TTL": "1h", "Status": "warning"}));
     let many =

@@ -1,6 +1,6 @@
 //! Consul's sessions, locks, transactions and common parameters on a real node.
 
-use crate::edge::consul_client::Consul;
+use crate::edge::consul_client::ConsulClient;
 use crate::support::{ClusterExt, until};
 use client::LeaseId;
 use futures_util::future::join_all;
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-impl Consul {
+impl ConsulClient {
     async fn acquire(&self, key: &str, session: &str) -> bool {
         self.put(&format!("kv/{key}?acquire={session}"), json!(1)).await == true
     }
@@ -25,7 +25,7 @@ impl Consul {
 /// ends with a service check or with its node.
 #[tokio::test(flavor = "multi_thread")]
 async fn sessions_follow_consul() {
-    let (cluster, consul) = Consul::start().await;
+    let (cluster, consul) = ConsulClient::start().await;
     let waiter = consul.session(json!({"TTL": "1h"})).await;
     let keys = cluster.client().await.space("consul");
     let stored = keys.get(format!("{{consul}}/sessions/{waiter}")).await.expect("read").expect("stored");
@@ -73,7 +73,7 @@ async fn sessions_follow_consul() {
 /// refused by name.
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_are_atomic_and_no_parameter_is_dropped() {
-    let (_cluster, consul) = Consul::start().await;
+    let (_cluster, consul) = ConsulClient::start().await;
     assert_eq!(consul.get("kv/?keys").await, json!([]));
     let session = consul.session(json!({})).await;
     let set = |key: &str| json!({"Verb": "set", "Key": key, "Value": "eA=="});

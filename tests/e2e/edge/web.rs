@@ -1,6 +1,6 @@
 //! Sites on real nodes: atomic publishing and rollback.
 
-use crate::support::{Api, ClusterExt, NodeExt, RunExt, Scratch, one_node, start_with_service, until};
+use crate::support::{Api, ClusterExt, NodeExt, RunExt, ScratchDir, one_node, start_with_service, until};
 use std::fs;
 use std::time::{Duration, UNIX_EPOCH};
 use tests::{Cluster, Shape};
@@ -10,7 +10,7 @@ use tests::{Cluster, Shape};
 #[tokio::test(flavor = "multi_thread")]
 async fn a_site_is_published_as_a_whole() {
     let (cluster, ports) = start_with_service(Shape::default().with_fast_elections(), "web").await;
-    let (site, web) = (Scratch::new(), cluster.cli().subcommand("web"));
+    let (site, web) = (ScratchDir::new(), cluster.cli().subcommand("web"));
     let publish = format!("publish {} --host 127.0.0.1", site.path(""));
     let shows =
         async |node: u16, path: &str| Api::new(&ports.address(node - 1)).get(path).await.status_and_text();
@@ -43,7 +43,8 @@ async fn a_site_is_published_as_a_whole() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_publishers_clock_cannot_pin_a_version() {
     let (cluster, ports) = start_with_service(one_node(), "web").await;
-    let (site, web, front) = (Scratch::new(), cluster.cli().subcommand("web"), Api::new(&ports.address(0)));
+    let (site, web, front) =
+        (ScratchDir::new(), cluster.cli().subcommand("web"), Api::new(&ports.address(0)));
     let get = async |headers: &[(&str, &str)]| front.send_with("GET /", headers, "").await;
     let publish = async |text: &str, mtime: u64| {
         site.write("index.html", text);
@@ -90,7 +91,7 @@ async fn proxy_rules_reach_what_the_operator_allows() {
     let (web, api) = (cluster.node(1).enable("web"), cluster.seeds().remove(0));
     cluster.node(1).set(&format!("services.web.proxy_allow={web}"));
     cluster.start_all().await;
-    let site = Scratch::new();
+    let site = ScratchDir::new();
     let rules = format!(
         "/via/* http://{web}/:splat 200\n/api/* http://{api}/:splat 200\n/loop http://{web}/loop 200\n"
     );

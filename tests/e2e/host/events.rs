@@ -1,11 +1,11 @@
 //! Streams of events and WebSockets, as proxies and browsers use them.
 
-use crate::support::{Messaging, in_time};
+use crate::support::{MessagingCluster, in_time};
 use reqwest::Response;
 use serde_json::json;
 use tests::eventually;
 
-async fn open(nodes: &Messaging, path: &str, last_event_id: &str) -> Response {
+async fn open(nodes: &MessagingCluster, path: &str, last_event_id: &str) -> Response {
     let line = format!("GET {path}");
     eventually(&format!("{path} is served"), async || {
         let response = nodes.api().request(&line).header("last-event-id", last_event_id).send().await.ok()?;
@@ -29,7 +29,7 @@ async fn ids(stream: &mut Response, count: usize) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_source_resumes() {
     const EVENTS: &str = "/v1/pubsub/events?topic=bills";
-    let nodes = Messaging::start(1).await;
+    let nodes = MessagingCluster::start(1).await;
     nodes.keep("bills", json!({})).await;
     let mut publisher = nodes.pubsub(1).await;
     let mut publish = async || assert!(publisher.ask("PUB bills a").await.starts_with("OK"));
@@ -48,7 +48,7 @@ async fn an_event_source_resumes() {
 /// Every stream tells nginx not to buffer it. When the node shuts down, WebSockets close with 1001 in whichever state they are.
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_are_unbuffered_and_sockets_close_in_order() {
-    let mut nodes = Messaging::start(1).await;
+    let mut nodes = MessagingCluster::start(1).await;
     for path in ["/v1/watch?prefix=a", "/v1/pubsub/events?topic=a", "/console/live?at=/"] {
         let stream = open(&nodes, path, "").await;
         assert_eq!(stream.headers()["content-type"], "text/event-stream", "{path}");

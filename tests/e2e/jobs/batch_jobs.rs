@@ -1,10 +1,10 @@
 //! MapReduce jobs and stream batches as users type them: Hadoop's options, input in any encoding, and honest status.
 
-use crate::jobs::site::Site;
+use crate::jobs::job_cluster::JobCluster;
 use crate::support::{ChildExt, RunExt, one_node, until};
 use tokio::process::Child;
 
-impl Site {
+impl JobCluster {
     /// One node and one worker, which has registered.
     async fn with_worker() -> (Self, Child) {
         let site = Self::start(one_node()).await;
@@ -31,7 +31,7 @@ fn utf16(text: &str) -> Vec<u8> {
 /// skipped, that they timed out, and that they wait for a worker.
 #[tokio::test(flavor = "multi_thread")]
 async fn mapreduce_jobs_are_honest() {
-    let (site, mut worker) = Site::with_worker().await;
+    let (site, mut worker) = JobCluster::with_worker().await;
     site.folder.write("pairs", "a,9\nb,1\na,100\n");
     site.folder.write("src/mapper.sh", "sed \"s/\\$/,$my_tag/\"\n");
     site.folder.write("windows.sh", "#!/bin/sh\r\ncat\r\n");
@@ -76,7 +76,7 @@ async fn mapreduce_jobs_are_honest() {
 /// waits for a worker, and stops on Ctrl-C.
 #[tokio::test(flavor = "multi_thread")]
 async fn stream_batches_are_honest() {
-    let (site, _worker) = Site::with_worker().await;
+    let (site, _worker) = JobCluster::with_worker().await;
     site.folder.write("sales.csv", utf16("\u{feff}who;amount\r\nAda;12,50\r\nAda;3\r\nAda\r\nAda;4"));
     let describe = |name: &str, file: &str, more: &str| {
         let source =

@@ -1,6 +1,6 @@
 //! `flotilla lock`, `elect` and `run` never leave their child behind, whichever signal they get and whatever the child does.
 
-use crate::support::{ChildExt, Scratch, is_running, kill, one_node, until, until_some};
+use crate::support::{ChildExt, ScratchDir, is_running, kill, one_node, until, until_some};
 use std::process::Stdio;
 use tests::{Cluster, binary};
 use tokio::process::{Child, Command};
@@ -14,7 +14,7 @@ const FORWARDED: [&str; 9] = ["USR1", "USR2", "QUIT", "ALRM", "ABRT", "TSTP", "T
 /// A command that runs a shell script in a folder of its own.
 struct Wrapper {
     process: Child,
-    folder: Scratch,
+    folder: ScratchDir,
 }
 
 impl Wrapper {
@@ -24,7 +24,7 @@ impl Wrapper {
 
     /// The command replaces a shell that has run `prelude`. That shell ignores no signal, however the tests were started.
     fn start_after(prelude: &str, cluster: &Cluster, command: &str, script: &str) -> Self {
-        let folder = Scratch::new();
+        let folder = ScratchDir::new();
         let process = Command::new("env")
             .args(["--default-signal", "sh", "-c", &format!("{prelude} exec \"$@\""), "sh"])
             .arg(binary())

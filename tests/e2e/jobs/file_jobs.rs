@@ -2,7 +2,7 @@
 
 mod topics;
 
-use crate::support::{Api, ChildExt, NodeExt, Reply, Scratch, SecuredCluster, Shell, until, until_some};
+use crate::support::{Api, ChildExt, NodeExt, Reply, ScratchDir, SecuredCluster, Shell, until, until_some};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tests::{Dice, Shape};
@@ -12,7 +12,7 @@ use topics::TopicJobs;
 /// Three nodes that require tokens, and a folder for commands.
 struct Fixture {
     secured: SecuredCluster,
-    folder: Scratch,
+    folder: ScratchDir,
     /// Where node 1 serves sites.
     web: String,
 }
@@ -80,7 +80,7 @@ async fn jobs_and_sites_use_files() {
     let web = secured.cluster.node(1).enable("web");
     secured.cluster.node(1).set("access.public=web");
     secured.start_all().await;
-    let mut fixture = Fixture { secured, folder: Scratch::new(), web };
+    let mut fixture = Fixture { secured, folder: ScratchDir::new(), web };
 
     // Without a worker, the job waits until its input has been overwritten.
     fixture.put("changing", "old\n").await;

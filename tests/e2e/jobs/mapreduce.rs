@@ -1,6 +1,6 @@
 //! MapReduce on real nodes and workers: the output is complete and correct across crashes.
 
-use crate::jobs::site::Site;
+use crate::jobs::job_cluster::JobCluster;
 use crate::support::{ChildExt, RunExt, until, until_some};
 use serde_json::Value;
 use std::path::Path;
@@ -15,7 +15,7 @@ const PACE: Duration = Duration::from_secs(3);
 /// Longer than any job here takes, also where others use the machine.
 const JOB_TIME: Duration = Duration::from_secs(240);
 
-impl Site {
+impl JobCluster {
     fn job(&self, words: &[&str]) -> Child {
         self.cli("mapreduce").spawn(&[&["run"], words].concat()[..])
     }
@@ -58,7 +58,7 @@ fn write_text(path: &Path, bytes: usize, dice: &mut Dice) {
 #[tokio::test(flavor = "multi_thread")]
 async fn words_are_counted_whoever_dies() {
     let mut dice = Dice::roll("words_are_counted_whoever_dies");
-    let mut site = Site::start(Shape::default().with_fast_elections()).await;
+    let mut site = JobCluster::start(Shape::default().with_fast_elections()).await;
     write_text(&site.folder.join("text"), 24 << 20, &mut dice);
     let mut workers = [site.worker("0", 1), site.worker("1", 1)];
     site.await_workers(2).await;
@@ -92,7 +92,7 @@ async fn words_are_counted_whoever_dies() {
 /// job leaves nothing behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_are_rejected_and_cancelled() {
-    let site = Site::start(Shape::default().with_fast_elections()).await;
+    let site = JobCluster::start(Shape::default().with_fast_elections()).await;
     site.folder.write("text", "one\ntwo\n");
     let why = async |words: &[&str]| site.job(words).finish_within(JOB_TIME).await.expect(1, &[]).stderr;
     let text = ["--input", "text", "--output", "out"];
@@ -119,7 +119,7 @@ async fn jobs_are_rejected_and_cancelled() {
 /// A job that is cancelled while its output files get their final names withdraws those already named, and nothing else.
 #[tokio::test(flavor = "multi_thread")]
 async fn output_is_named_whole_or_not_at_all() {
-    let site = Site::start(Shape::default().with_fast_elections()).await;
+    let site = JobCluster::start(Shape::default().with_fast_elections()).await;
     let path = |name: &str| site.folder.join(name);
     site.folder.write("text", "one\ntwo\n");
     let _worker = site.worker("one", 1);

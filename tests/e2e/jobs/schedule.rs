@@ -1,6 +1,6 @@
 //! Schedules on real nodes: each due run happens once, whichever nodes crash at that moment.
 
-use crate::jobs::site::Site;
+use crate::jobs::job_cluster::JobCluster;
 use crate::support::{
     Api, ClusterExt, NodeExt, Payload as _, Reply, RunExt, one_node, output, until, until_some,
 };
@@ -36,7 +36,7 @@ fn begun(file: &Path) -> Vec<String> {
 /// While leaders crash in turn, a program that is due every second runs exactly once for each second.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_due_time_runs_once_across_leader_crashes() {
-    let site = Site::start(Shape::default().with_fast_elections()).await;
+    let site = JobCluster::start(Shape::default().with_fast_elections()).await;
     let (file, _worker) = (site.folder.join("begun"), site.worker("one", 4));
     let mut cluster = site.cluster;
     let script = format!("echo $FLOTILLA_JOB >>{}", file.display());
@@ -72,8 +72,8 @@ async fn each_due_time_runs_once_across_leader_crashes() {
 /// A run that replaces another starts only after that one has ended completely, however long it takes.
 #[tokio::test(flavor = "multi_thread")]
 async fn replaced_runs_end_first() {
-    let site = Site::start(Shape::default()).await;
-    let (_worker, Site { cluster, folder }) = (site.worker("one", 4), &site);
+    let site = JobCluster::start(Shape::default()).await;
+    let (_worker, JobCluster { cluster, folder }) = (site.worker("one", 4), &site);
     let [known, both] = ["known", "both"].map(|name| folder.join(name));
     // Each looks for those before it that live, and has to be killed.
     let script = format!(
@@ -105,7 +105,7 @@ async fn nothing_is_left_of_a_removed_schedule() {
     const RUNS: usize = 40;
     /// What workers and the schedule itself take beside its runs comes to less than two requests for each.
     const REQUESTS_MAX: u64 = 9 * RUNS as u64;
-    let site = Site::start(one_node()).await;
+    let site = JobCluster::start(one_node()).await;
     let (_worker, cluster) = (site.worker("one", 4), &site.cluster);
     let client = cluster.client().await;
     let begin = async |script: &str, overlap: &str, runs: usize| {
@@ -186,8 +186,8 @@ async fn schedules_ignore_the_callers_clock() {
 /// A MapReduce job is done at its time, and the output of each run is in a folder of its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn jobs_are_done_at_their_time() {
-    let site = Site::start(Shape::default()).await;
-    let (_worker, Site { cluster, folder }) = (site.worker("one", 4), &site);
+    let site = JobCluster::start(Shape::default()).await;
+    let (_worker, JobCluster { cluster, folder }) = (site.worker("one", 4), &site);
     folder.write("text", "to be or\nnot to be\n");
     let job = json!({"map": "words", "reduce": "count", "input": ["text"], "output": "counts", "folder": folder.root()});
     ask(cluster, "PUT", "words", json!({"when": {"every_ms": 1000}, "do": {"mapreduce": job}})).await;
@@ -284,7 +284,7 @@ async fn intervals_ignore_steps_of_a_running_clock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_runs_share_a_watch() {
     const RUNS: usize = 30;
-    let site = Site::start(one_node()).await;
+    let site = JobCluster::start(one_node()).await;
     let cluster = &site.cluster;
     let client = cluster.client().await;
     let program = json!({"program": {"command": ["true"]}});

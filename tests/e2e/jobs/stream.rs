@@ -1,7 +1,7 @@
 //! Stream jobs on real nodes and workers: their results equal a batch's, across crashes.
 
-use crate::jobs::site::Site;
-use crate::support::{ChildExt, Cli, ClusterExt, Scratch, ShapeExt, in_time, one_node, until, until_some};
+use crate::jobs::job_cluster::JobCluster;
+use crate::support::{ChildExt, Cli, ClusterExt, ScratchDir, ShapeExt, in_time, one_node, until, until_some};
 use client::Client;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -82,7 +82,7 @@ async fn written(client: &Client) -> BTreeMap<String, Value> {
 }
 
 /// Each result that went to a file, which must be there once.
-fn lines(folder: &Scratch) -> BTreeMap<String, Value> {
+fn lines(folder: &ScratchDir) -> BTreeMap<String, Value> {
     let mut results = BTreeMap::new();
     for part in 0..2 {
         for line in folder.read(&format!("sales.jsonl.{part}")).lines() {
@@ -98,7 +98,7 @@ fn lines(folder: &Scratch) -> BTreeMap<String, Value> {
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_equal_batches_whoever_dies() {
     let dice = &mut Dice::roll("streams_equal_batches_whoever_dies");
-    let site = Site::start(Shape::default().with_fast_elections().with(&PUBSUB)).await;
+    let site = JobCluster::start(Shape::default().with_fast_elections().with(&PUBSUB)).await;
     let (stream, client, folder) = (&site.cli("stream"), site.cluster.client().await, &site.folder);
 
     for topic in ["orders", "sales"] {
@@ -212,7 +212,7 @@ fn rfc3339(seconds: u64) -> String {
 /// Only the latest runs of a batch are remembered, however often it starts; result keys read like the groups' names.
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_are_begun_anew() {
-    let site = Site::start(one_node()).await;
+    let site = JobCluster::start(one_node()).await;
     let (stream, client) = (&site.cli("stream"), site.cluster.client().await);
     let _worker = site.worker("w0", 6);
     let job = r#"
@@ -239,7 +239,7 @@ async fn batches_are_begun_anew() {
 /// afterwards the file has each result once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_has_one_writer() {
-    let site = Site::start(one_node()).await;
+    let site = JobCluster::start(one_node()).await;
     let (stream, client) = (&site.cli("stream"), site.cluster.client().await);
     let _workers = ["w0", "w1"].map(|name| site.worker(name, 6));
     let description = r#"
@@ -278,7 +278,7 @@ async fn a_file_has_one_writer() {
 /// completes their window.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_worker_makes_no_record_late() {
-    let site = Site::start(one_node().with(&PUBSUB)).await;
+    let site = JobCluster::start(one_node().with(&PUBSUB)).await;
     let (stream, client, api) = (&site.cli("stream"), site.cluster.client().await, site.cluster.api(1));
     api.send("PUT /v1/pubsub/settings/orders", json!({})).await.expect(204);
     let job = r#"

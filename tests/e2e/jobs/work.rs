@@ -2,7 +2,7 @@
 
 mod commands;
 
-use crate::jobs::site::Site;
+use crate::jobs::job_cluster::JobCluster;
 use crate::support::{Api, ChildExt, ClusterExt, ShapeExt, one_node, until, until_some};
 use client::Error;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ fn three_nodes() -> Shape {
     Shape::default().with_fast_elections()
 }
 
-impl Site {
+impl JobCluster {
     fn jobs(&self) -> Api {
         self.cluster.api(1).below("/v1/work/jobs/")
     }
@@ -58,7 +58,7 @@ fn lines(path: &Path) -> usize {
 /// no effect.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_workers_task_is_done_once() {
-    let site = Site::start(three_nodes()).await;
+    let site = JobCluster::start(three_nodes()).await;
     for (job, word) in [("killed", "KILL"), ("asleep", "STOP")] {
         let (began, go) = (site.folder.join(&format!("{job}-began")), site.folder.join(&format!("{job}-go")));
         let (began_at, go_at) = (began.display(), go.display());
@@ -91,7 +91,7 @@ async fn a_lost_workers_task_is_done_once() {
 /// would accept end it at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_worker_waits_for_its_cluster() {
-    let mut site = Site::start(three_nodes()).await;
+    let mut site = JobCluster::start(three_nodes()).await;
     site.cluster.kill_all().await;
     let stderr_log = site.folder.join("said");
     let mut early =
@@ -116,7 +116,7 @@ async fn a_worker_waits_for_its_cluster() {
 /// timeout or cancellation ends a program with all its children. Files are delivered where needed, and a task can be rerun.
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_are_logged_retried_and_stopped() {
-    let site = Site::start(three_nodes()).await;
+    let site = JobCluster::start(three_nodes()).await;
     let worker = site.worker("one", 2);
     let sent =
         site.cluster.api(2).send("POST /v1/work/files/words/list.txt", "three\nwords\nhere\n").await.json();
@@ -167,7 +167,7 @@ async fn programs_are_logged_retried_and_stopped() {
 /// with that reason.
 #[tokio::test(flavor = "multi_thread")]
 async fn small_value_limits_split_logs_and_fail_long_results() {
-    let site = Site::start(three_nodes().with(&["limits.value_bytes_max=65536"])).await;
+    let site = JobCluster::start(three_nodes().with(&["limits.value_bytes_max=65536"])).await;
     let _worker = site.worker("one", 2);
     site.hand_in("a", "talks", "seq -f '%0100.0f' 1 9999", json!({})).await;
     site.at("a", "talks", "done").await;
@@ -184,7 +184,7 @@ async fn small_value_limits_split_logs_and_fail_long_results() {
 /// A program cannot see its worker's token, and gets the one that the worker's operator lends it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workers_token_is_its_own() {
-    let site = Site::start(three_nodes()).await;
+    let site = JobCluster::start(three_nodes()).await;
     let mut command = site.worker_command("lender", 2);
     command.args(["--env", "FLOTILLA_TOKEN_FILE=/programs/token"]);
     let _worker =
@@ -198,7 +198,7 @@ async fn a_workers_token_is_its_own() {
 /// The times of a task and of its log are the cluster's, although its worker's clock is a day ahead.
 #[tokio::test(flavor = "multi_thread")]
 async fn task_times_ignore_the_workers_clock() {
-    let site = Site::start(three_nodes()).await;
+    let site = JobCluster::start(three_nodes()).await;
     let clock = WallClock::new(site.cluster.directory(), "worker");
     clock.set(86_400_000);
     let _worker =
@@ -215,7 +215,7 @@ async fn task_times_ignore_the_workers_clock() {
 /// A worker that is paused past a task's time limit does not report its pause as the program's timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workers_pause_is_no_timeout() {
-    let site = Site::start(three_nodes()).await;
+    let site = JobCluster::start(three_nodes()).await;
     let _worker = site.worker("paused", 2);
     // The program is the worker's child: it pauses the worker, and ends directly after waking it.
     let script = "kill -STOP $PPID; sleep 1.6; kill -CONT $PPID; sleep 0.1";
@@ -263,7 +263,7 @@ async fn old_decisions_have_no_effect() {
 /// The service's word command runs a program with its file, and returns the output; that of a failed program is in the error.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_word_command_returns_output() {
-    let site = Site::start(one_node()).await;
+    let site = JobCluster::start(one_node()).await;
     let _worker = site.worker("w", 2);
     std::fs::write(site.folder.join("input"), "sent\n").expect("the file is written");
     let client = site.cluster.client().await;

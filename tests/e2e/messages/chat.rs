@@ -1,17 +1,17 @@
 //! The chat on real nodes: who holds a name, and what reaches a terminal.
 
-use crate::support::{Connection, Messaging, WebSocket, until_some};
+use crate::support::{Connection, MessagingCluster, WebSocket, until_some};
 use serde_json::json;
 
 /// Enters the lobby by the line protocol; `None` if the name is refused.
-async fn try_enter(nodes: &Messaging, node: u16, nick: &str) -> Option<Connection> {
+async fn try_enter(nodes: &MessagingCluster, node: u16, nick: &str) -> Option<Connection> {
     let mut peer = nodes.chat(node).await;
     assert_eq!(peer.line().await, "Who are you?");
     peer.send(nick).await;
     peer.try_line().await?.starts_with("You are in lobby").then_some(peer)
 }
 
-async fn enter(nodes: &Messaging, node: u16, nick: &str) -> Connection {
+async fn enter(nodes: &MessagingCluster, node: u16, nick: &str) -> Connection {
     until_some("the name is free", || try_enter(nodes, node, nick)).await
 }
 
@@ -19,7 +19,7 @@ async fn enter(nodes: &Messaging, node: u16, nick: &str) -> Connection {
 /// does not release it; a user whose name is still free continues; and a topic that became persistent is treated so at once.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resumed_node_reads_again() {
-    let mut nodes = Messaging::start(3).await;
+    let mut nodes = MessagingCluster::start(3).await;
     let (mut old_ann, mut bob) = (enter(&nodes, 3, "ann").await, enter(&nodes, 3, "bob").await);
     let mut publisher = nodes.pubsub(3).await;
     assert_eq!(publisher.ask("PUB bills live").await, "OK 0");
@@ -52,7 +52,7 @@ async fn a_resumed_node_reads_again() {
 /// One person may be connected at two nodes and speak at both, and the name is free once both connections have ended.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_follows_its_owner() {
-    let nodes = Messaging::start(2).await;
+    let nodes = MessagingCluster::start(2).await;
     let mut sockets = Vec::new();
     for node in [1, 2] {
         let mut socket = nodes.socket(node, "/v1/chat/socket").await;
@@ -77,7 +77,7 @@ async fn a_name_follows_its_owner() {
 /// No message, topic or command reaches a terminal with its control characters, and WebSockets get the exact text.
 #[tokio::test(flavor = "multi_thread")]
 async fn terminals_get_no_control_characters() {
-    let nodes = Messaging::start(1).await;
+    let nodes = MessagingCluster::start(1).await;
     let mut tom = enter(&nodes, 1, "tom").await;
     let mut eve = nodes.socket(1, "/v1/chat/socket").await;
     let text = "a\x1b[2K\u{9b}\x7f\nb";
@@ -96,7 +96,7 @@ async fn terminals_get_no_control_characters() {
 /// A read mark that arrives late does not undo a later one, and none lies beyond the room's last message.
 #[tokio::test(flavor = "multi_thread")]
 async fn read_marks_only_advance() {
-    let nodes = Messaging::start(1).await;
+    let nodes = MessagingCluster::start(1).await;
     let mut author = nodes.socket(1, "/v1/chat/socket").await;
     author.send_json(json!({"do": "hello", "nick": "bob"})).await;
     author.send_json(json!({"do": "join", "room": "lobby"})).await;

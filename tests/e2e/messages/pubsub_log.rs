@@ -1,18 +1,18 @@
 //! Publish and subscribe share their persistent topics with the partitioned log.
 
-use crate::support::{ClusterExt, Messaging, one_node, require_tokens, until, until_some};
+use crate::support::{ClusterExt, MessagingCluster, one_node, require_tokens, until, until_some};
 use serde_json::{Value, json};
 
 /// Each interface sees the other's topics and records, and each kind of topic follows its own rules.
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_are_shared_with_the_log() {
-    let nodes = Messaging::start(1).await;
+    let nodes = MessagingCluster::start(1).await;
     own_topics_are_logs(&nodes).await;
     logs_are_persistent_topics(&nodes).await;
     partitions_have_their_own_numbers(&nodes).await;
 }
 
-async fn own_topics_are_logs(nodes: &Messaging) {
+async fn own_topics_are_logs(nodes: &MessagingCluster) {
     nodes.keep("bills", json!({})).await;
     let mut subscriber = nodes.subscribe(1, "bills").await;
     nodes.api().call("POST /v1/topics/bills/records", "a").await;
@@ -43,7 +43,7 @@ async fn own_topics_are_logs(nodes: &Messaging) {
     assert_eq!(subscriber.line().await, "MSG bills #1 d");
 }
 
-async fn logs_are_persistent_topics(nodes: &Messaging) {
+async fn logs_are_persistent_topics(nodes: &MessagingCluster) {
     let mut early = nodes.subscribe(1, "log.a").await;
     nodes.keep("log.*", json!({"count_max": 0})).await;
     // The setting of a deleted topic stays, and must spare its successor too.
@@ -64,7 +64,7 @@ async fn logs_are_persistent_topics(nodes: &Messaging) {
     assert_eq!(nodes.api().call("GET /v1/topics/log.again/lines", "").await.text(), "kept\n");
 }
 
-async fn partitions_have_their_own_numbers(nodes: &Messaging) {
+async fn partitions_have_their_own_numbers(nodes: &MessagingCluster) {
     nodes.api().call("POST /v1/topics", json!({"name": "wide"})).await;
     let (mut all, mut named) = (nodes.subscribe(1, "wide").await, nodes.subscribe(1, "wide AS a").await);
     nodes.api().call("PATCH /v1/topics/wide", json!({"partitions": 3})).await;
@@ -92,7 +92,7 @@ async fn partitions_have_their_own_numbers(nodes: &Messaging) {
 /// A token's topic scopes limit it on persistent topics, in every operation and before they exist, but not on live ones.
 #[tokio::test(flavor = "multi_thread")]
 async fn topic_scopes_apply() {
-    let mut nodes = Messaging::prepare(&one_node().with_fast_elections());
+    let mut nodes = MessagingCluster::prepare(&one_node().with_fast_elections());
     let admin = nodes.api().with_token(&require_tokens(&mut nodes.cluster).await).below("/v1/");
     nodes.cluster.start_all().await;
     let cli = nodes.cluster.cli().with_token_file(&nodes.cluster.path("first-token"));

@@ -1,7 +1,7 @@
 //! Persistent topics move from Redis streams to the log when an upgrade is finished.
 
 use crate::support::{
-    Api, Cli, ClusterExt, Connection, Messaging, NodeExt, Reply, in_time, until, until_some,
+    Api, Cli, ClusterExt, Connection, MessagingCluster, NodeExt, Reply, in_time, until, until_some,
 };
 use client::{Client, Range, Record, Subscription, WatchTarget};
 use futures_util::future::join_all;
@@ -54,7 +54,7 @@ async fn expect_lines(peer: &mut Connection, subscription: &str, lines: &[&str])
 }
 
 /// Finishes the upgrade, kills the migrating node in the middle of its work, and waits until all topics are in the log.
-async fn upgrade_with_a_crash(nodes: &mut Messaging, space: &Client) {
+async fn upgrade_with_a_crash(nodes: &mut MessagingCluster, space: &Client) {
     let mut steps = space.watch(WatchTarget::prefix("streams/{busy}/")).await.expect("a watch");
     let claim = until_some("a node maintains topics", async || space.get("tasks/trim").await.ok()?).await;
     let victim =
@@ -82,7 +82,7 @@ async fn upgrade_with_a_crash(nodes: &mut Messaging, space: &Client) {
 }
 
 /// Deletes the topic `held`, and writes the `keys` of its stream back as a restore does. The stream moves again, but only afterwards.
-async fn restore_a_migrated_stream(nodes: &Messaging, space: &Client, keys: &[Record]) {
+async fn restore_a_migrated_stream(nodes: &MessagingCluster, space: &Client, keys: &[Record]) {
     let (api, node) = (nodes.api(), &nodes.cluster.nodes()[0]);
     let cli = Cli::new(node.http());
     let head = keys.iter().find(|record| record.key.ends_with(b"log:{held}")).expect("the stream's head");
@@ -110,7 +110,7 @@ async fn restore_a_migrated_stream(nodes: &Messaging, space: &Client, keys: &[Re
 /// the migrating node dies.
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_move_to_the_log() {
-    let mut nodes = Messaging::prepare(&Shape::default().with_fast_elections());
+    let mut nodes = MessagingCluster::prepare(&Shape::default().with_fast_elections());
     nodes.cluster.unpack(NODES.as_ref());
     nodes.cluster.start_all().await;
     let addresses = nodes.cluster.seeds();
@@ -209,7 +209,7 @@ async fn streams_move_to_the_log() {
 /// A restored stream whose topic has moved to the log waits behind that topic, which goes on. It moves once the topic is deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_stream_waits_behind_its_topic() {
-    let mut nodes = Messaging::prepare(&Shape::default().with_fast_elections());
+    let mut nodes = MessagingCluster::prepare(&Shape::default().with_fast_elections());
     nodes.cluster.unpack(NODES.as_ref());
     nodes.cluster.start_all().await;
     let (cluster, backup) = (&nodes.cluster, nodes.cluster.path("backup"));

@@ -1,6 +1,8 @@
 //! Publish and subscribe on real nodes: consumer groups, acknowledgements, retention and permissions.
 
-use crate::support::{ClusterExt, Connection, Messaging, RunExt, in_time, one_node, require_tokens, until};
+use crate::support::{
+    ClusterExt, Connection, MessagingCluster, RunExt, in_time, one_node, require_tokens, until,
+};
 use client::MessageOrLoss;
 use serde_json::json;
 use std::ops::RangeInclusive;
@@ -36,7 +38,7 @@ async fn next_delivery(peer: &mut Connection) -> String {
 /// brings one more. A member that returns under its name gets what it held.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_share_a_backlog() {
-    let nodes = Messaging::start(1).await;
+    let nodes = MessagingCluster::start(1).await;
     nodes.keep("jobs", json!({})).await;
     let mut publisher = nodes.pubsub(1).await;
     publish(&mut publisher, "jobs", 1..=30).await;
@@ -74,7 +76,7 @@ async fn members_share_a_backlog() {
 /// A named subscriber's position never moves back, and never beyond the last message.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_acknowledgements_undo_nothing() {
-    let nodes = Messaging::start(1).await;
+    let nodes = MessagingCluster::start(1).await;
     nodes.keep("bills", json!({})).await;
     let mut publisher = nodes.pubsub(1).await;
     publish(&mut publisher, "bills", 1..=12).await;
@@ -96,7 +98,7 @@ async fn late_acknowledgements_undo_nothing() {
 /// A group learns once how many messages retention removed, pending or never delivered, even if no message is left.
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_learn_of_removed_messages() {
-    let nodes = Messaging::start(1).await;
+    let nodes = MessagingCluster::start(1).await;
     nodes.keep("*", json!({})).await;
     let mut publisher = nodes.pubsub(1).await;
     for topic in ["bills", "mail"] {
@@ -129,7 +131,7 @@ async fn groups_learn_of_removed_messages() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "waits for the acknowledgement timeout of 30 s"]
 async fn unacknowledged_messages_move_on() {
-    let nodes = Messaging::start(1).await;
+    let nodes = MessagingCluster::start(1).await;
     nodes.keep("jobs", json!({})).await;
     publish(&mut nodes.pubsub(1).await, "jobs", 1..=3).await;
     let mut hanging = nodes.subscribe(1, "jobs GROUP g FROM 1").await;
@@ -143,7 +145,7 @@ async fn unacknowledged_messages_move_on() {
 /// A token that only reads may subscribe, but may neither join a group, by any route, nor acknowledge.
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_take_no_work() {
-    let mut nodes = Messaging::prepare(&one_node().with_fast_elections());
+    let mut nodes = MessagingCluster::prepare(&one_node().with_fast_elections());
     require_tokens(&mut nodes.cluster).await;
     nodes.cluster.start_all().await;
     let cli = nodes.cluster.cli().with_token_file(&nodes.cluster.path("first-token"));
@@ -176,7 +178,7 @@ async fn readers_take_no_work() {
 /// One node's wrong clock neither shortens nor extends retention, nor does it show in the chat's timestamps.
 #[tokio::test(flavor = "multi_thread")]
 async fn one_wrong_clock_changes_nothing() {
-    let mut nodes = Messaging::prepare(&Shape::default());
+    let mut nodes = MessagingCluster::prepare(&Shape::default());
     let clock = nodes.cluster.shift_clock(2, -2 * HOUR_MS);
     nodes.cluster.start_all().await;
     nodes.keep("hour", json!({"age_ms_max": HOUR_MS})).await;
@@ -208,7 +210,7 @@ async fn one_wrong_clock_changes_nothing() {
 #[ignore = "takes much CPU in a debug build"]
 async fn thousands_of_topics_share_one_watch() {
     const TOPICS: usize = 2_500;
-    let nodes = Messaging::start(1).await;
+    let nodes = MessagingCluster::start(1).await;
     nodes.keep("t.*", json!({})).await;
     let mut subscriber = nodes.pubsub(1).await;
     for topic in 0..TOPICS {
@@ -228,7 +230,7 @@ async fn thousands_of_topics_share_one_watch() {
 /// No text of a publisher or of a command reaches a line client with its control characters.
 #[tokio::test(flavor = "multi_thread")]
 async fn lines_have_no_control_characters() {
-    let nodes = Messaging::start(1).await;
+    let nodes = MessagingCluster::start(1).await;
     let mut subscriber = nodes.subscribe(1, "t").await;
     nodes.api().call("POST /v1/pubsub/topics/t?reply=a%0AMSG", "\x1b[2K\u{9b}\x7f\\").await;
     assert_eq!(subscriber.line().await, r"MSG t (a\nMSG) \x1b[2K\xc2\x9b\x7f\\");
@@ -246,7 +248,7 @@ async fn lines_have_no_control_characters() {
 /// still read the setting. Each listed topic can be looked up.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_acknowledgement_timeout_is_a_setting() {
-    let nodes = Messaging::start(1).await;
+    let nodes = MessagingCluster::start(1).await;
     let pubsub = async |args: &[&str]| nodes.cluster.cli().subcommand("pubsub").run(args).await;
     nodes.keep("jobs.*", json!({"count_max": 9, "ack_timeout_ms": 3_600_000})).await;
     assert!(pubsub(&[]).await.stdout.starts_with(b"setting jobs.*"), "a topic without messages is listed");

@@ -1,6 +1,6 @@
 //! Backups of clusters that are written to, restored into clusters of another shape.
 
-use crate::support::{ChildExt, ClusterExt, Load, RunExt, one_node, output, until};
+use crate::support::{BackgroundLoad, ChildExt, ClusterExt, RunExt, one_node, output, until};
 use client::{Client, Error, WritePrecondition};
 use futures_util::future::join_all;
 use reqwest::Method;
@@ -90,7 +90,7 @@ async fn move_shards(cluster: &Cluster) {
 async fn backups_under_load_are_consistent() {
     let cluster = Cluster::start(Shape { groups: GROUPS, ..Shape::default() }).await;
     let client = open_accounts(&cluster).await;
-    let tellers = Load::start(client, TELLERS, rounds(0, 40), tell);
+    let tellers = BackgroundLoad::start(client, TELLERS, rounds(0, 40), tell);
     let names = ["whole", "second", "third"].map(|name| cluster.path(name));
     let backups = async {
         for (name, before) in names.iter().zip([None, Some(&names[0]), Some(&names[1])]) {

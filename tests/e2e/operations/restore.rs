@@ -2,7 +2,7 @@
 
 use crate::support::s3::S3Key;
 use crate::support::{
-    Api, ChildExt, Cli, ClusterExt, NodeExt, RunExt, Scratch, SecuredCluster, ShapeExt, in_time, listen,
+    Api, ChildExt, Cli, ClusterExt, NodeExt, RunExt, ScratchDir, SecuredCluster, ShapeExt, in_time, listen,
     one_node, until,
 };
 use client::{Client, Range, WritePrecondition};
@@ -44,7 +44,7 @@ async fn await_s3_answer(s3: &str, key: &S3Key, text: &str) {
 /// nothing, and a cluster's own signing key is never replaced. Without it, backup, restore and the S3 port say what is needed.
 #[tokio::test(flavor = "multi_thread")]
 async fn s3_keys_are_restored_with_the_recovery_key() {
-    let folder = Scratch::new();
+    let folder = ScratchDir::new();
     let [plain, backup, recovery, wrong, again] =
         ["plain", "backup", "recovery", "wrong", "again"].map(|name| folder.path(name));
     let ((old, _), (new, new_s3), (late, late_s3)) =

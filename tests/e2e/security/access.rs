@@ -1,7 +1,7 @@
 //! Access tokens, from a cluster's first token to the audit log.
 
 use crate::support::{
-    Api, ClusterExt, NodeExt, RunExt, Scratch, SecuredCluster, ShapeExt, Shell, exchange, one_node, until,
+    Api, ClusterExt, NodeExt, RunExt, ScratchDir, SecuredCluster, ShapeExt, Shell, exchange, one_node, until,
 };
 use serde_json::json;
 use std::time::Duration;
@@ -162,7 +162,7 @@ async fn the_security_page_is_true() {
     let blocks = page.split("```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("```\n")?.0));
     let blocks: Vec<&str> = blocks.collect();
     let [first, then] = blocks[..] else { panic!("the page has two blocks of commands: {blocks:?}") };
-    let (ports, folder) = (Ports::take(2), Scratch::new());
+    let (ports, folder) = (Ports::take(2), ScratchDir::new());
     let shell = Shell::new(folder.root(), &ports.address(1));
     let ports_of_its_own =
         format!(" --peer-listen {} --http-listen {}\n", ports.address(0), ports.address(1));

@@ -26,7 +26,7 @@ const UNRELATED_SERVICE: &str = "chat";
 const DNS_QUERY: &[u8] = b"\0\x13\0\x01\0\0\0\x01\0\0\0\0\0\0\x01a\0\0\x01\0\x01";
 
 /// One node that runs every service and requires tokens.
-struct Matrix {
+struct AllServicesNode {
     node: SecuredCluster,
     /// By the tokens' names.
     tokens: BTreeMap<String, String>,
@@ -37,7 +37,7 @@ struct Matrix {
 /// Every route, page and listener has a decision in the table, and the node decides that way for every caller.
 #[tokio::test(flavor = "multi_thread")]
 async fn every_endpoint_follows_the_permission_table() {
-    let (matrix, cases) = (Matrix::start().await, cases());
+    let (matrix, cases) = (AllServicesNode::start().await, cases());
     let served = matrix.served_endpoints().await;
     let decided: BTreeSet<Endpoint> = cases.iter().map(|case| case.endpoint.clone()).collect();
     let undecided: Vec<_> = served.difference(&decided).collect();
@@ -61,7 +61,7 @@ async fn every_endpoint_follows_the_permission_table() {
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
-impl Matrix {
+impl AllServicesNode {
     async fn start() -> Self {
         let (node, services) = SecuredCluster::start_every_service().await;
         Self { tokens: create_tokens(&node, &services).await, doors: node.listeners().await, node }

@@ -1,6 +1,8 @@
 //! TLS: enabling it on a running cluster, and connecting to such a cluster.
 
-use crate::support::{Cli, ClusterExt, Connection, Load, NodeExt, RunExt, TcpServer, one_node, until};
+use crate::support::{
+    BackgroundLoad, Cli, ClusterExt, Connection, NodeExt, RunExt, TcpServer, one_node, until,
+};
 use client::{Client, Config, Credentials, Error};
 use serde_json::json;
 use std::path::{Path, PathBuf};
@@ -32,8 +34,8 @@ fn configure(folder: &Path, mode: &str) -> PathBuf {
 }
 
 /// Writes continuously until stopped.
-fn write(client: Client, name: &'static str) -> Load {
-    Load::start((client, name), 1, rounds(0, 30), |(client, name), _, number| async move {
+fn write(client: Client, name: &'static str) -> BackgroundLoad {
+    BackgroundLoad::start((client, name), 1, rounds(0, 30), |(client, name), _, number| async move {
         client.put(format!("{name}/{number}"), "v").await.expect("nobody notices the change");
     })
 }
@@ -44,7 +46,7 @@ async fn connect(cluster: &Cluster, credentials: Credentials) -> Result<Client, 
 }
 
 /// Has all nodes read the file again, one after the other, and waits until `writer` has written through it all.
-async fn change(cluster: &Cluster, folder: &Path, mode: &str, writer: &Load) {
+async fn change(cluster: &Cluster, folder: &Path, mode: &str, writer: &BackgroundLoad) {
     configure(folder, mode);
     for node in cluster.nodes() {
         node.signal("HUP");

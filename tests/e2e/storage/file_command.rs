@@ -1,6 +1,6 @@
 //! `flotilla file` against one cluster: folders, resumption, hostile keys, transfers and a dead node.
 
-use crate::support::{Api, ChildExt, Cli, MIB, RunExt, Scratch, listen, output, until};
+use crate::support::{Api, ChildExt, Cli, MIB, RunExt, ScratchDir, listen, output, until};
 use serde_json::Value;
 use std::ffi::OsStr;
 use std::fs;
@@ -23,7 +23,7 @@ const HOLD_AFTER_BYTES: usize = 17 * MIB;
 #[tokio::test(flavor = "multi_thread")]
 async fn files_are_stored_fetched_and_sent() {
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
-    let user = User { nodes: cluster.seeds(), home: Scratch::new() };
+    let user = User { nodes: cluster.seeds(), home: ScratchDir::new() };
     let large = Dice::roll("file_command").bytes(LARGE_BYTES);
     user.home.write("large", &large);
     a_folder_makes_the_round_trip(&user).await;
@@ -149,7 +149,7 @@ async fn a_transfer_is_received_once_complete(user: &User, large: &[u8]) {
 /// Runs `flotilla file` in a folder of its own. Arguments are separated by spaces.
 struct User {
     nodes: Vec<String>,
-    home: Scratch,
+    home: ScratchDir,
 }
 
 impl User {

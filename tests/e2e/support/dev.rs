@@ -1,7 +1,7 @@
 //! A running `flotilla dev`.
 
 use super::shell::search_path;
-use super::{Api, ChildExt, Cli, OutputLines, Scratch, flotilla};
+use super::{Api, ChildExt, Cli, OutputLines, ScratchDir, flotilla};
 use std::process::Stdio;
 use tests::Ports;
 use tokio::process::Child;
@@ -12,7 +12,7 @@ pub struct DevCluster {
     /// From the base port on.
     pub ports: Ports,
     /// Holds its temporary files, and the file `log`.
-    pub folder: Scratch,
+    pub folder: ScratchDir,
     /// The line that says that it is ready, and those after it.
     pub first_line: String,
     pub output: OutputLines,
@@ -24,7 +24,7 @@ impl DevCluster {
     }
 
     pub async fn start_at(ports: Ports, arguments: &[&str]) -> Self {
-        let (folder, mut command) = (Scratch::new(), flotilla());
+        let (folder, mut command) = (ScratchDir::new(), flotilla());
         command.args(["dev", "--port", &ports.port(0).to_string()]).args(arguments);
         command.env("TMPDIR", folder.root()).env("PATH", search_path());
         let mut child =

@@ -7,13 +7,13 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-pub struct Load {
+pub struct BackgroundLoad {
     completed: Arc<AtomicUsize>,
     is_stopped: Arc<AtomicBool>,
     clients: Vec<JoinHandle<usize>>,
 }
 
-impl Load {
+impl BackgroundLoad {
     /// Each of `clients` repeats `step`, which gets `context`, the client's number and the step's, both from 0.
     pub fn start<C, F>(context: C, clients: usize, pause_ms: u64, step: fn(C, usize, usize) -> F) -> Self
     where

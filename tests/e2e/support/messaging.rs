@@ -4,13 +4,13 @@ use super::{Api, ClusterExt, Connection, WebSocket, until};
 use serde_json::Value;
 use tests::{Cluster, Ports, Shape};
 
-pub struct Messaging {
+pub struct MessagingCluster {
     pub cluster: Cluster,
     pubsub: Ports,
     chat: Ports,
 }
 
-impl Messaging {
+impl MessagingCluster {
     /// The cluster, not started yet.
     pub fn prepare(shape: &Shape) -> Self {
         let mut cluster = Cluster::prepare(shape);

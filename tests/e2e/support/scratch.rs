@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 /// Dropping it removes the folder.
-pub struct Scratch(TempDir);
+pub struct ScratchDir(TempDir);
 
-impl Scratch {
+impl ScratchDir {
     pub fn new() -> Self {
         Self(tempfile::tempdir().expect("a temporary directory"))
     }

@@ -1,6 +1,6 @@
 //! A word list that goes into a cluster and comes out again.
 
-use super::{ChildExt, Cli, ClusterExt, RunExt, Scratch};
+use super::{ChildExt, Cli, ClusterExt, RunExt, ScratchDir};
 use std::process::Stdio;
 use tests::{Cluster, TEST_TIMEOUT, rounds};
 use tokio::io::AsyncWriteExt;
@@ -9,7 +9,7 @@ use tokio::io::AsyncWriteExt;
 const WORDS: &str = "/usr/share/dict/words";
 
 pub struct WordList {
-    folder: Scratch,
+    folder: ScratchDir,
     pub lines: usize,
 }
 
@@ -18,7 +18,7 @@ impl WordList {
     pub fn new(few: usize) -> Self {
         let all = std::fs::read_to_string(WORDS).expect("a word list (Debian: apt-get install wamerican)");
         let words = Vec::from_iter(all.split_inclusive('\n').take(rounds(usize::MAX, few)));
-        let folder = Scratch::new();
+        let folder = ScratchDir::new();
         folder.write("words", words.concat());
         Self { folder, lines: words.len() }
     }

@@ -1,7 +1,7 @@
 //! The same jobs on topics of the partitioned log.
 
 use super::Fixture;
-use crate::support::{Scratch, SecuredCluster, one_node, until, until_some};
+use crate::support::{ScratchDir, SecuredCluster, one_node, until, until_some};
 use client::Client;
 use client::log::{Record, SPACE, Topic};
 use serde_json::{Value, json};
@@ -156,7 +156,7 @@ impl TopicJobs {
 async fn tasks_do_not_repeat_the_reads_of_their_job() {
     const PADDING_BYTES: u64 = 900_000;
     let secured = SecuredCluster::start(one_node().with_fast_elections()).await;
-    let fixture = Fixture { secured, folder: Scratch::new(), web: String::new() };
+    let fixture = Fixture { secured, folder: ScratchDir::new(), web: String::new() };
     let topics = TopicJobs::connect(&fixture).await;
     topics.produce_words(&topics.create("words", 1).await, 0..1_200).await;
     topics.create("sorted", 1).await;

@@ -1,7 +1,7 @@
 //! The `schedule` commands as a user types them, on one node.
 
 use super::ask;
-use crate::jobs::site::Site;
+use crate::jobs::job_cluster::JobCluster;
 use crate::support::{ClusterExt, RunExt, one_node, until, until_some};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
@@ -11,12 +11,12 @@ use tokio::process::Child;
 
 /// A node, and a directory in which commands are typed.
 struct User {
-    site: Site,
+    site: JobCluster,
 }
 
 impl User {
     async fn start() -> Self {
-        Self { site: Site::start(one_node()).await }
+        Self { site: JobCluster::start(one_node()).await }
     }
 
     /// A worker with a folder of its own.

@@ -1,8 +1,8 @@
 //! `flotilla work` as a user runs it: exact output, honest status, lookups and signals.
 
 use super::three_nodes;
-use crate::jobs::site::Site;
-use crate::support::{ChildExt, ClusterExt, Scratch, one_node, until};
+use crate::jobs::job_cluster::JobCluster;
+use crate::support::{ChildExt, ClusterExt, ScratchDir, one_node, until};
 use serde_json::json;
 use std::os::unix::fs::PermissionsExt;
 use tokio::process::Child;
@@ -10,12 +10,12 @@ use tokio::process::Child;
 /// A `flotilla work` that is running, with its output in files.
 struct RunningCommand {
     child: Child,
-    output: Scratch,
+    output: ScratchDir,
 }
 
-impl Site {
+impl JobCluster {
     fn attach(&self, words: &[&str]) -> RunningCommand {
-        let (output, mut command) = (Scratch::new(), self.cli("work").command(words));
+        let (output, mut command) = (ScratchDir::new(), self.cli("work").command(words));
         let child = command.stdout(output.create("out")).stderr(output.create("err")).spawn();
         RunningCommand { child: child.expect("the binary starts"), output }
     }
@@ -35,7 +35,7 @@ impl RunningCommand {
 /// `work run`, `work log` and the HTTP route give each stream's exact bytes, also of a program that fails, and count what the limit cut.
 #[tokio::test(flavor = "multi_thread")]
 async fn output_is_exact_or_counted() {
-    let site = Site::start(one_node()).await;
+    let site = JobCluster::start(one_node()).await;
     let _worker = site.worker("one", 2);
     let numbers = |last: u32| (1..=last).map(|number| format!("{number}\n")).collect::<String>();
     let script = r"seq 100000; printf 'M\374ller\r\n\0%050000d' 7; printf 'no end' >&2; exit 3";
@@ -63,7 +63,7 @@ async fn output_is_exact_or_counted() {
 /// process that keeps the output open is reported.
 #[tokio::test(flavor = "multi_thread")]
 async fn output_of_children_is_awaited() {
-    let site = Site::start(one_node()).await;
+    let site = JobCluster::start(one_node()).await;
     let _worker = site.worker("one", 2);
     let script = site.folder.join("plain.sh");
     std::fs::write(&script, "sleep 100 & echo \"started $1\"\n").expect("writable");
@@ -79,7 +79,7 @@ async fn output_of_children_is_awaited() {
 /// output so far and says that the end may be missing.
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_outlast_failures() {
-    let mut site = Site::start(three_nodes()).await;
+    let mut site = JobCluster::start(three_nodes()).await;
     let mut worker = site.worker("one", 2);
     let go = site.folder.join("go");
     let script = format!(
@@ -117,7 +117,7 @@ async fn followers_outlast_failures() {
 #[tokio::test(flavor = "multi_thread")]
 async fn status_names_the_reason() {
     const NO_WORKER: &str = "waiting for a worker: none is running";
-    let site = Site::start(one_node()).await;
+    let site = JobCluster::start(one_node()).await;
     let mut waiting = site.attach(&["run", "a", "--", "true"]);
     waiting.wait_for(NO_WORKER).await;
     let tasks = site.cli("work").text("a").await;

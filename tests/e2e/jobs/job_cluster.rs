@@ -1,18 +1,18 @@
 //! A cluster, and a folder for its workers and for the input and output of their jobs.
 
-use crate::support::{Cli, ClusterExt, Scratch, Shell, until_some};
+use crate::support::{Cli, ClusterExt, ScratchDir, Shell, until_some};
 use std::process::Stdio;
 use tests::{Cluster, Shape};
 use tokio::process::{Child, Command};
 
-pub struct Site {
+pub struct JobCluster {
     pub cluster: Cluster,
-    pub folder: Scratch,
+    pub folder: ScratchDir,
 }
 
-impl Site {
+impl JobCluster {
     pub async fn start(shape: Shape) -> Self {
-        Self { cluster: Cluster::start(shape).await, folder: Scratch::new() }
+        Self { cluster: Cluster::start(shape).await, folder: ScratchDir::new() }
     }
 
     /// Commands that begin with `subcommand` and run in the folder.
