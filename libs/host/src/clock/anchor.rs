@@ -5,7 +5,8 @@
 
 use super::estimate::ClusterClockSample;
 use crate::restore_plan::RestoreTarget;
-use client::{Client, Consistency, Error, LeaseId, LeaseTimeLeft, Value, WritePrecondition};
+use client::any_node::{AnyNode, FailureKind, RetryPolicy};
+use client::{Client, Consistency, Error, LeaseId, Value, WritePrecondition};
 use proto::LEASE_TTL_MS_MAX;
 use serde::{Deserialize, Serialize};
 use service_recipes::missing_space_as_empty;
@@ -121,26 +122,21 @@ impl AnchorStore {
         anchor: ClockLeaseAnchorRecord,
         addresses: &[String],
     ) -> Result<Option<ClusterClockSample>, Error> {
-        let reader = self.reader.with_deadline(LOOKUP_TIMEOUT)?;
-        let mut last = "no node is known".to_owned();
-        for address in addresses {
+        let reader = &self.reader.with_deadline(LOOKUP_TIMEOUT)?;
+        let nodes = AnyNode::new(addresses.to_vec());
+        let lookup = nodes.request(RetryPolicy::ONE_ROUND, |address| async move {
             let sent = Instant::now();
-            match reader.lease_ttl(address, LeaseId(anchor.lease)).await {
-                Ok(Some(LeaseTimeLeft { ttl_ms, left_ms, .. })) if ttl_ms == anchor.ttl_ms && left_ms > 0 => {
-                    let time_ms = anchor.end_ms.saturating_sub(left_ms);
-                    return Ok(Some(ClusterClockSample::from_round_trip(
-                        sent,
-                        Instant::now(),
-                        time_ms,
-                        anchor.wall_offset_ms,
-                    )));
-                }
-                Ok(_) => return Ok(None),
-                Err(why) => last = format!("{address}: {why}"),
-            }
-        }
-        let attempts = u32::try_from(addresses.len()).unwrap_or(u32::MAX);
-        Err(Error::Unavailable { attempts, last: format!("the cluster time cannot be read: {last}") })
+            let lease = reader.lease_ttl(address, LeaseId(anchor.lease)).await;
+            lease.map(|lease| (sent, lease)).map_err(|why| FailureKind::Unavailable.because(why.to_string()))
+        });
+        let (sent, lease) = lookup.await.map_err(|round| Error::Unavailable {
+            attempts: round.attempts,
+            last: format!("the cluster time cannot be read: {round}"),
+        })?;
+        Ok(lease.filter(|lease| lease.ttl_ms == anchor.ttl_ms && lease.left_ms > 0).map(|lease| {
+            let time_ms = anchor.end_ms.saturating_sub(lease.left_ms);
+            ClusterClockSample::from_round_trip(sent, Instant::now(), time_ms, anchor.wall_offset_ms)
+        }))
     }
 
     /// Anchors the clock to a new lease, continuing from `reading`. Of several concurrent callers, one succeeds and gets true.
