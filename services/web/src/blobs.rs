@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use client::{Client, Consistency, Error};
+use common::hex;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashMap};
 
@@ -23,7 +23,7 @@ pub(crate) const BLOBS: &str = "blobs/";
 
 /// The content hash, in hexadecimal.
 pub(crate) fn hex_digest(hasher: Sha256) -> String {
-    to_hex(&hasher.finalize())
+    hex::encode(&hasher.finalize())
 }
 
 /// A chunk's key.

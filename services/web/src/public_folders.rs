@@ -11,12 +11,14 @@ use crate::warnings::BoundedWarnings;
 use access::PermissionTarget;
 use axum::extract::State;
 use axum::{Extension, Json};
+use client::files::FileUrl;
 use client::{Client, Error, LeaseId};
+use common::hex;
 use reqwest::Method;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Caller, Failure, Host, JsonBody, Problem, Right, send_change};
-use service_recipes::{FileUrl, missing_space_as_empty, scan_prefix, to_hex};
+use service_recipes::{missing_space_as_empty, scan_prefix};
 use sha2::{Digest, Sha256};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -41,7 +43,7 @@ pub(crate) struct PublicFolderResponse {
 
 /// The hash keeps the key short however long the folder's name is.
 fn public_folder_key(folder: &str) -> String {
-    format!("{PUBLIC_FOLDERS}{}", to_hex(&Sha256::digest(folder)))
+    format!("{PUBLIC_FOLDERS}{}", hex::encode(&Sha256::digest(folder)))
 }
 
 /// `POST /v1/web/folders`.
