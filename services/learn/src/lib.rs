@@ -1,5 +1,5 @@
-//! The console's page `/learn`. The lab embeds and renders the pages; this service exists because a service has only one
-//! place in the console, and the lab's is `/lab`.
+//! The console's page `/learn`. The lab embeds and renders the pages; this service lets the settings turn them on and
+//! off apart from `/lab`.
 
 use service_host::{Host, Parts, Service};
 
