@@ -7,7 +7,7 @@ use crate::error::Failure;
 use crate::host::Host;
 use crate::listener::{Listener, ListenerRouteDoc};
 use crate::methods::method_filter;
-use crate::metrics::{LongPoll, OperationName};
+use crate::metrics::OperationName;
 use crate::request_authorizer::RequestAuthorizer;
 use crate::request_quota::RequestQuota;
 use crate::routes::BODY_BYTES_MAX;
@@ -188,7 +188,7 @@ async fn serve_http_connection(
 fn record_response(host: &Host, response: &Response, began: Instant) {
     let marks = response.extensions();
     let operation = marks.get().map_or("other", |OperationName(name)| name);
-    let latency = marks.get::<LongPoll>().is_none().then(|| began.elapsed());
+    let latency = marks.get::<http_routes::LongPoll>().is_none().then(|| began.elapsed());
     host.operation_metrics(operation).record_status(response.status().as_u16(), latency);
 }
 

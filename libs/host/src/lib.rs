@@ -114,13 +114,14 @@ pub use host::{ConsolePage, ConsolePageRequest, Host, NodeContext, ServiceConsol
 pub use http::{HttpPeer, ListenerRoutes};
 pub use http_client::external_http_client;
 pub use http_routes::{
-    BodyContentDoc, DocumentedInput, DocumentedOutput, ParameterDoc, Problem, ResponseBodyDoc, ResponseDoc,
-    ResponseHeaderDoc, RouteDoc, SIGN_IN, ServiceRoute, into_router, relative_url, with_relative_urls,
+    BodyContentDoc, DocumentedInput, DocumentedOutput, LongPoll, ParameterDoc, Problem, ResponseBodyDoc,
+    ResponseDoc, ResponseHeaderDoc, RouteDoc, SIGN_IN, ServiceRoute, into_router, relative_url,
+    with_relative_urls,
 };
 pub use listener::{Datagram, Listener};
 pub use log_tail::{LogLine, LogTail, UnrecordedLogLines};
 pub use maud::Markup;
-pub use metrics::{LongPoll, OperationMetrics, OperationName};
+pub use metrics::{BatchCounts, OperationMetrics, OperationName};
 pub use pause::{PausedError, WallClock};
 pub use playground::{Action, NodeState, Playground, PlaygroundNode};
 pub use prometheus_client;

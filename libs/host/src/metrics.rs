@@ -35,16 +35,25 @@ struct OperationSeries {
 impl OperationMetrics {
     /// Counts an answered request. `latency` is `None` for a long poll, whose duration says nothing about the node.
     pub fn record(&self, is_error: bool, latency: Option<Duration>) {
-        self.0.requests.inc();
-        if is_error {
-            self.0.errors.inc();
+        self.record_batch(BatchCounts { requests: 1, errors: is_error.into() }, latency);
+    }
+
+    /// Counts requests that were handled together, such as the lines of one read. They share one sample of latency, because each
+    /// sample takes a lock. An empty batch adds none.
+    pub fn record_batch(&self, counts: BatchCounts, latency: Option<Duration>) {
+        if counts.requests == 0 {
+            return;
+        }
+        self.0.requests.inc_by(counts.requests);
+        if counts.errors > 0 {
+            self.0.errors.inc_by(counts.errors);
         }
         if let Some(latency) = latency {
             self.0.latency.observe(latency.as_secs_f64());
         }
     }
 
-    /// The same for an HTTP response. 404 is no error: it is how clients learn that a key or file is absent.
+    /// Counts an HTTP response. 404 is no error: it is how clients learn that a key or file is absent.
     pub fn record_status(&self, status: u16, latency: Option<Duration>) {
         self.record(status >= 400 && status != 404, latency);
     }
@@ -62,13 +71,26 @@ impl Default for OperationMetrics {
     }
 }
 
+/// The requests of one [batch](OperationMetrics::record_batch).
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BatchCounts {
+    /// All requests, including the errors.
+    pub requests: u64,
+    /// Those that failed or were refused.
+    pub errors: u64,
+}
+
+impl BatchCounts {
+    /// Counts one request by its result.
+    pub fn count<T, E>(&mut self, result: &Result<T, E>) {
+        self.requests += 1;
+        self.errors += u64::from(result.is_err());
+    }
+}
+
 /// A response extension: an HTTP listener counts the request as this operation, not as its route.
 #[derive(Clone, Debug)]
 pub struct OperationName(pub String);
-
-/// A response extension: an HTTP listener records no latency for the request.
-#[derive(Clone, Copy, Debug)]
-pub struct LongPoll;
 
 /// The metrics of all services of one node.
 pub(crate) struct NodeMetrics {
@@ -132,13 +154,16 @@ impl NodeMetrics {
 mod tests {
     use super::*;
 
-    /// Requests count by service and operation, a long poll has no latency, and the number of series is bounded.
+    /// Requests count by service and operation, a long poll has no latency, a batch has one, and the number of series is bounded.
     #[test]
     fn the_page_shows_operations_and_registered_metrics() {
         let metrics = NodeMetrics::default();
         metrics.register("chat", "bans", "Bans", Counter::<u64>::default());
         metrics.operation("s3", "Get").record_status(404, Some(Duration::from_millis(2)));
         metrics.operation("s3", "Get").record_status(503, None);
+        for counts in [BatchCounts { requests: 5, errors: 2 }, BatchCounts::default()] {
+            metrics.operation("statsd", "line").record_batch(counts, Some(Duration::ZERO));
+        }
         (0..OPERATIONS_MAX + 7)
             .for_each(|number| metrics.operation("chat", &number.to_string()).record(false, None));
         let mut page = String::new();
@@ -149,6 +174,9 @@ mod tests {
             r#"flotilla_service_errors_total{service="s3",operation="Get"} 1"#,
             r#"flotilla_service_request_seconds_count{service="s3",operation="Get"} 1"#,
             r#"flotilla_service_requests_total{service="chat",operation="other"} 7"#,
+            r#"flotilla_service_requests_total{service="statsd",operation="line"} 5"#,
+            r#"flotilla_service_errors_total{service="statsd",operation="line"} 2"#,
+            r#"flotilla_service_request_seconds_count{service="statsd",operation="line"} 1"#,
         ] {
             assert!(page.lines().any(|shown| shown == line), "{line}");
         }

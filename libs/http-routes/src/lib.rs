@@ -31,4 +31,4 @@ pub use permission::{RoutePermission, SIGN_IN, sign_in_redirect};
 pub use problem::{Problem, VERSION, format_etag};
 pub use relative_url::{relative_url, with_relative_urls};
 pub use signature::{DocumentedHandler, DocumentedInput, DocumentedOutput, ResponseBodyDoc};
-pub use table::{PathRoutes, Route, RouteLookupResult, RouteTable};
+pub use table::{LongPoll, PathRoutes, Route, RouteLookupResult, RouteTable};

@@ -27,6 +27,11 @@ pub struct Route<H> {
     pub handler: H,
 }
 
+/// A response extension: this request waited for an event, so its duration is no latency. For a route that is not always a
+/// [long poll](Route::is_long_poll).
+#[derive(Clone, Copy, Debug)]
+pub struct LongPoll;
+
 impl<H> Route<H> {
     /// An undocumented route.
     pub fn new(methods: &[Method], path: impl Into<String>, permission: RoutePermission, handler: H) -> Self {
