@@ -21,7 +21,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use service_host::Right::{Read, Write};
-use service_host::{BodyContentDoc, Caller, Host, Problem, Routes};
+use service_host::{BodyContentDoc, Caller, Host, LongPoll, Problem, Routes};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -169,10 +169,8 @@ async fn publish(
                 "a request with wait takes no reply, stamp or keep: leave them out",
             ));
         }
-        return Ok(topics
-            .request_reply(&caller, &topic, payload, Duration::from_millis(wait))
-            .await?
-            .into_response());
+        let reply = topics.request_reply(&caller, &topic, payload, Duration::from_millis(wait)).await;
+        return Ok((Extension(LongPoll), reply).into_response());
     }
     let stays = query.keep.is_some_and(|keep| keep != "false");
     let request = PublishRequest {
