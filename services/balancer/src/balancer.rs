@@ -5,7 +5,7 @@ use crate::limit::RetryBudget;
 use crate::store::{ActiveConfig, CONFIG};
 use crate::table::RoutingTable;
 use client::Error;
-use service_host::{Failure, Host};
+use service_host::{Failure, Host, OperationMetrics};
 use service_recipes::Mirror;
 use service_registry::{HealthProber, RegistryCache};
 use std::collections::BTreeMap;
@@ -31,6 +31,7 @@ pub(crate) struct BalancerState {
     /// Counts of the balancer's own responses, by status.
     count_rejection: Mutex<BTreeMap<u16, u64>>,
     pub(crate) connections: AtomicU64,
+    pub(crate) http_metrics: OperationMetrics,
 }
 
 impl BalancerState {
@@ -43,6 +44,7 @@ impl BalancerState {
             budget: RetryBudget::default(),
             count_rejection: Mutex::default(),
             connections: AtomicU64::new(0),
+            http_metrics: host.operation_metrics("http"),
         })
     }
 

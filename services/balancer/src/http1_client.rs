@@ -4,6 +4,7 @@ use crate::backend::Http1Connection;
 use crate::balancer::BalancerState;
 use crate::client_info::ClientInfo;
 use crate::forward::{ForwardOutcome, forward, send_rejection};
+use crate::measured_responder::MeasuredResponder;
 use crate::routed_request::RoutedRequest;
 use service_host::Connection;
 use service_http1::proxy::{ClientCapabilities, Http1BodyReader, Http1Responder};
@@ -22,9 +23,11 @@ pub(crate) async fn serve_connection(
 ) -> io::Result<()> {
     let (reader, writer) = split(connection);
     let mut reader = BufferedStream::new(reader);
-    let mut responder = Http1Responder::new(writer, ClientCapabilities::default());
+    let responder = Http1Responder::new(writer, ClientCapabilities::default());
+    let mut responder = MeasuredResponder::new(responder, &balancer.http_metrics);
     let (mut timer, mut since) = (pin!(sleep(Duration::ZERO)), None);
     let (status, why, is_head) = loop {
+        responder.restart_timer();
         let mut headers = empty_header_slots();
         let (request, end) = match Request::read_as_proxy(reader.arrived(), &mut headers) {
             Ok(Some(read)) => read,
@@ -38,22 +41,22 @@ pub(crate) async fn serve_connection(
             Ok(plan) => plan,
             Err(refusal) => break (refusal.status, refusal.why.to_owned(), request.method == "HEAD"),
         };
-        (responder.client, since) = ((&request).into(), None);
+        (responder.inner.client, since) = ((&request).into(), None);
         reader.take(end);
         let mut source = Http1BodyReader::new(&mut reader, plan.request.framing);
         match forward(balancer, &plan, &mut source, &mut responder, timer.as_mut()).await? {
             ForwardOutcome::Answered(_) => {}
             ForwardOutcome::Upgraded(backend, _work) => {
-                return tunnel(reader, responder.into_stream(), backend).await;
+                return tunnel(reader, responder.inner.into_stream(), backend).await;
             }
             ForwardOutcome::Refused(status, why) => break (status, why, plan.request.is_head),
         }
-        if !(responder.keeps_alive && source.discard_rest().await) {
+        if !(responder.inner.keeps_alive && source.discard_rest().await) {
             return Ok(());
         }
     };
     // Close the connection: the unread rest of a rejected request is indistinguishable from the next request.
-    responder.client = ClientCapabilities::default();
+    responder.inner.client = ClientCapabilities::default();
     send_rejection(balancer, &mut responder, (status, &why), is_head).await
 }
 

@@ -7,6 +7,7 @@ use crate::client_info::ClientInfo;
 use crate::forward::{ForwardOutcome, forward, send_rejection};
 use crate::http2_body::{Http2BodySink, Http2BodySource};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
+use crate::measured_responder::MeasuredResponder;
 use crate::routed_request::RoutedRequest;
 use axum::http::{Method, Request, Response, request};
 use bytes::Bytes;
@@ -86,10 +87,11 @@ async fn serve_stream(
     request: Request<RecvStream>,
     stream: SendResponse<Bytes>,
 ) {
-    let mut responder = Http2Responder { stream, head: None, body: None };
+    let responder = Http2Responder { stream, head: None, body: None };
+    let mut responder = MeasuredResponder::new(responder, &balancer.http_metrics);
     if let Err(error) = handle_request(&balancer, &caller, request, &mut responder).await {
         tracing::debug!(%error, "an HTTP/2 request was aborted");
-        responder.stream.send_reset(Reason::INTERNAL_ERROR);
+        responder.inner.stream.send_reset(Reason::INTERNAL_ERROR);
     }
 }
 
@@ -97,7 +99,7 @@ async fn handle_request(
     balancer: &BalancerState,
     caller: &ClientInfo,
     request: Request<RecvStream>,
-    responder: &mut Http2Responder,
+    responder: &mut impl Responder,
 ) -> io::Result<()> {
     let (head, mut stream) = request.into_parts();
     let to_head = head.method == Method::HEAD;

@@ -30,6 +30,7 @@ mod http2_client;
 mod http2_head;
 mod http2_pool;
 mod limit;
+mod measured_responder;
 mod page;
 mod proxy_protocol;
 mod routed_request;

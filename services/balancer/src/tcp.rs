@@ -1,11 +1,14 @@
 //! Forwards TCP connections to backends.
 
+use crate::backend::InflightGuard;
 use crate::balancer::BalancerState;
 use crate::client_info::ClientInfo;
 use crate::failure_kind::BackendFailureKind;
 use service_host::{Connection, Failure};
 use std::io;
+use std::net::SocketAddr;
 use tokio::io::copy_bidirectional;
+use tokio::net::TcpStream;
 
 /// Forwards a connection at `port` to a backend of its pool.
 pub(crate) async fn proxy_connection(
@@ -14,24 +17,36 @@ pub(crate) async fn proxy_connection(
     mut connection: Connection,
 ) -> Result<(), Failure> {
     balancer.count_connection();
+    let connecting = connect_to_backend(balancer, port, connection.peer(), connection.local()?);
+    let (mut backend, _work) = balancer.host.measured(port, connecting).await?;
+    match copy_bidirectional(&mut connection, &mut backend).await {
+        Ok(_) => Ok(()),
+        // A reset is a normal way for a connection to end.
+        Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Tries the backends of the pool at `port` until one accepts.
+async fn connect_to_backend(
+    balancer: &BalancerState,
+    port: &str,
+    peer: SocketAddr,
+    local: SocketAddr,
+) -> Result<(TcpStream, InflightGuard), Failure> {
     let table = balancer.routing_table();
     let Some(pool) = table.ports.get(port) else {
         return Err(format!("no pool is configured for {port}").into());
     };
-    let caller = ClientInfo::new(connection.peer(), connection.local()?, &table.trusts);
+    let caller = ClientInfo::new(peer, local, &table.trusts);
     let mut tried = Vec::new();
     loop {
-        let (member, _work) = pool.choose_backend(caller.key, &tried)?;
+        let (member, work) = pool.choose_backend(caller.key, &tried)?;
         let backend = &pool.members[member].backend;
         match backend.connect(&pool.config, (caller.peer, caller.local)).await {
-            Ok(mut program) => {
+            Ok(stream) => {
                 backend.record_success();
-                return match copy_bidirectional(&mut connection, &mut program).await {
-                    Ok(_) => Ok(()),
-                    // A reset is a normal way for a connection to end.
-                    Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(()),
-                    Err(error) => Err(error.into()),
-                };
+                return Ok((stream, work));
             }
             // The node's own shortage says nothing about the backend.
             Err(error) if error.kind() == io::ErrorKind::QuotaExceeded => return Err(error.into()),

@@ -48,7 +48,7 @@ impl Service for GraphiteService {
         let store_datagrams = with_state(&(queue.clone(), inbox.clone()), |(queue, inbox), _| {
             receiver::store_datagrams(queue, inbox)
         });
-        let serve = move |_, connection| receiver::serve_connection(queue.clone(), connection);
+        let serve = move |host, connection| receiver::serve_connection(host, queue.clone(), connection);
         Parts::new()
             // Nothing is acknowledged, so a sender would lose samples with its connection.
             .listener(Listener::tcp("tcp", Right::Write, serve).serve_while_cut_off())

@@ -1,25 +1,32 @@
 //! Turns the lines of connections and datagrams into batches for the store.
 
 use crate::line::parse_line;
-use service_host::{Connection, Failure};
+use service_host::{BatchCounts, Connection, Failure, Host};
 use service_segments::SenderCounters;
 use service_series::SampleBatch;
 use service_series::intake::{DatagramInbox, LineBlock, LineReader, QueuedBatch, SampleQueue};
+use tokio::time::Instant;
 
 /// Reads a connection to its end. Lines are collected while the previous batch is being stored, so a slow sender's sample is
 /// visible at once and a fast sender's batches are large. Full batches do not wait for each other, only for room in the queue.
-pub(crate) async fn serve_connection(queue: SampleQueue, connection: Connection) -> Result<(), Failure> {
-    let mut reader = LineReader::new(connection);
+pub(crate) async fn serve_connection(
+    host: Host,
+    queue: SampleQueue,
+    connection: Connection,
+) -> Result<(), Failure> {
+    let (mut reader, metrics) = (LineReader::new(connection), host.operation_metrics("line"));
     let (mut batch, mut now_ms) = (SampleBatch::new(), 0);
     let mut in_flight: Option<QueuedBatch> = None;
     let ended = loop {
+        let mut received = None;
         tokio::select! {
             biased;
             Some(_) = async { Some(in_flight.as_mut()?.await) } => in_flight = None,
             block = reader.next_block(queue.senders()) => match block {
                 Ok(Some(block)) => {
+                    let began = Instant::now();
                     now_ms = queue.wait_for_time().await;
-                    add_lines(&mut batch, block, now_ms, queue.senders());
+                    received = Some((add_lines(&mut batch, block, now_ms, queue.senders()), began));
                     // Reads of a busy connection never wait, and Raft runs on the same threads.
                     tokio::task::yield_now().await;
                 }
@@ -30,6 +37,10 @@ pub(crate) async fn serve_connection(queue: SampleQueue, connection: Connection)
         if batch.is_full() || (in_flight.is_none() && !batch.is_empty()) {
             let batch = std::mem::replace(&mut batch, SampleBatch::new());
             in_flight = Some(queue.push(reader.sender(), now_ms, batch).await);
+        }
+        // After the push, so that the latency includes the wait for room in the queue.
+        if let Some((counts, began)) = received {
+            metrics.record_batch(counts, Some(began.elapsed()));
         }
     };
     if !batch.is_empty() {
@@ -58,11 +69,18 @@ pub(crate) async fn store_datagrams(queue: SampleQueue, inbox: DatagramInbox) ->
     Ok(())
 }
 
-fn add_lines(batch: &mut SampleBatch, block: LineBlock<'_>, now_ms: u64, senders: &SenderCounters) {
-    let mut labels = Vec::new();
+fn add_lines(
+    batch: &mut SampleBatch,
+    block: LineBlock<'_>,
+    now_ms: u64,
+    senders: &SenderCounters,
+) -> BatchCounts {
+    let (mut labels, mut counts) = (Vec::new(), BatchCounts::default());
     block.parse_lines(senders, |line| {
-        let sample = parse_line(line, now_ms as i64, &mut labels)?;
-        batch.push_pairs(&mut labels, sample);
+        let sample = parse_line(line, now_ms as i64, &mut labels);
+        counts.count(&sample);
+        batch.push_pairs(&mut labels, sample?);
         Ok(())
     });
+    counts
 }

@@ -6,8 +6,9 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use client::{Client, Error, Version};
 use futures_util::{Stream, stream};
 use maud::html;
+use service_host::prometheus_client::metrics::counter::Counter;
 use service_host::{Command, Connection, ConsolePage, ConsolePageRequest, Failure, Host, Listener, Markup};
-use service_host::{Parts, Problem, Right, Routes, Service, Settings, Task};
+use service_host::{Parts, Problem, Right, Routes, Service, Settings, Task, with_state};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::sleep;
@@ -46,7 +47,9 @@ impl Service for Sample {
         Some(Command::new("Show the notice board, or pin a notice", run_command).hidden())
     }
 
-    fn parts(&self, _host: &Host) -> Parts {
+    fn parts(&self, host: &Host) -> Parts {
+        let trimmed: Counter = Counter::default();
+        host.register_metric("trimmed_notices", "Old notices that this node deleted", trimmed.clone());
         let routes = Routes::new()
             .route("GET /", Right::Read, get_board, "listNotices", "Read the board")
             .route("POST /", Right::Write, post_notice, "addNotice", "Pin a one-line notice")
@@ -55,7 +58,7 @@ impl Service for Sample {
         Parts::new()
             .routes(routes)
             .listener(Listener::tcp("lines", Right::Write, serve_connection))
-            .task(Task::on_one_node("trim", trim_board))
+            .task(Task::on_one_node("trim", with_state(&trimmed, trim_board)))
             .page(ConsolePage::new("Notices", render_page))
     }
 }
@@ -106,10 +109,8 @@ async fn stream_board(State(host): State<Host>) -> Sse<impl Stream<Item = Result
 async fn serve_connection(host: Host, mut connection: Connection) -> Result<(), Failure> {
     connection.write_all(read_board(&host.space()).await?.0.as_bytes()).await?;
     while let Some(line) = connection.line().await? {
-        let answer = match add_notice(&host.space(), &line).await {
-            Ok(()) => "ok\n".to_owned(),
-            Err(problem) => format!("{problem}\n"),
-        };
+        let added = host.measured("line", add_notice(&host.space(), &line)).await;
+        let answer = added.map_or_else(|problem| format!("{problem}\n"), |()| "ok\n".to_owned());
         connection.write_all(answer.as_bytes()).await?;
     }
     Ok(())
@@ -125,15 +126,15 @@ async fn run_command(client: Client, words: Vec<String>) -> Result<String, Failu
 }
 
 /// Deletes old notices. Runs on one node at a time.
-async fn trim_board(host: Host) -> Result<(), Failure> {
+async fn trim_board(trimmed: Counter, host: Host) -> Result<(), Failure> {
     loop {
         let (text, version) = read_board(&host.space()).await?;
         let notices: Vec<&str> = text.lines().collect();
         if let Some(old) = notices.len().checked_sub(NOTICES_MAX).filter(|old| *old > 0) {
-            let kept = notices[old..].join("\n") + "\n";
-            match host.space().compare_and_set(KEY, version, kept).await {
+            match host.space().compare_and_set(KEY, version, notices[old..].join("\n") + "\n").await {
+                Ok(_) => _ = trimmed.inc_by(old as u64),
                 // A notice was added meanwhile; the next round handles it.
-                Ok(_) | Err(Error::VersionMismatch { .. }) => {}
+                Err(Error::VersionMismatch { .. }) => {}
                 Err(error) => return Err(error.into()),
             }
         }

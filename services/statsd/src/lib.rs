@@ -97,7 +97,7 @@ impl Service for StatsdService {
         let flush_interval = Duration::from_millis(number(FLUSH_INTERVAL_MS).into());
         let receiver = StatsdReceiver::new(host, aggregator, inbox.clone(), flush_interval);
         let flush = Task::on_every_node("flush", with_state(&receiver, StatsdReceiver::run));
-        let serve = move |_, connection| receiver.clone().serve_connection(connection);
+        let serve = move |host, connection| receiver.clone().serve_connection(host, connection);
         Parts::new()
             .listener(inbox.listener())
             // Nothing is acknowledged, so a sender would lose samples with its connection.

@@ -2,7 +2,7 @@
 
 use crate::aggregator::{Aggregator, FlushInterval};
 use crate::line::StatsdLine;
-use service_host::{Connection, Failure, Host};
+use service_host::{BatchCounts, Connection, Failure, Host};
 use service_segments::run_blocking;
 use service_series::SampleBatch;
 use service_series::intake::{DatagramInbox, LineBlock, LineReader, SampleQueue};
@@ -37,10 +37,12 @@ impl StatsdReceiver {
         }
     }
 
-    pub(crate) async fn serve_connection(self, connection: Connection) -> Result<(), Failure> {
-        let mut reader = LineReader::new(connection);
+    pub(crate) async fn serve_connection(self, host: Host, connection: Connection) -> Result<(), Failure> {
+        let (mut reader, metrics) = (LineReader::new(connection), host.operation_metrics("line"));
         while let Some(block) = reader.next_block(self.queue.senders()).await? {
-            self.add_lines(block).await;
+            let began = Instant::now();
+            let counts = self.add_lines(block).await;
+            metrics.record_batch(counts, Some(began.elapsed()));
         }
         Ok(())
     }
@@ -63,16 +65,19 @@ impl StatsdReceiver {
         }
     }
 
-    async fn add_lines(&self, block: LineBlock<'_>) {
+    async fn add_lines(&self, block: LineBlock<'_>) -> BatchCounts {
+        let mut counts = BatchCounts::default();
         {
             let (mut aggregator, mut line) = (self.aggregator.lock().await, StatsdLine::default());
             block.parse_lines(self.queue.senders(), |text| {
-                line.parse(text)?;
-                aggregator.add_line(block.sender, &line)
+                let added = line.parse(text).and_then(|()| aggregator.add_line(block.sender, &line));
+                counts.count(&added);
+                added
             });
         }
         // Reads of a busy connection never wait, and Raft runs on the same threads.
         tokio::task::yield_now().await;
+        counts
     }
 
     async fn flush_until_stopping(&self, host: &Host, began: &mut Instant) -> Result<(), Failure> {

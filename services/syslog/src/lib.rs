@@ -33,7 +33,7 @@ use service_cli::CliCommand;
 use service_host::{Connection, Failure, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
 use service_lines::{LINE_BYTES_MAX, LineStore};
 use service_segments::sender_name;
-use session::TcpSession;
+use session::{SessionMetrics, TcpSession};
 use std::sync::Arc;
 use udp::{DatagramQueue, count_kernel_drops};
 
@@ -102,7 +102,9 @@ async fn serve_connection(host: Host, mut connection: Connection) -> Result<(), 
     let (store, sender) =
         (LineStore::of(&host), sender_name(&connection.caller(), Some(connection.peer().ip())));
     let message_bytes_max = connection.message_bytes_max().min(LINE_BYTES_MAX);
-    TcpSession::new(connection, &store, &sender, message_bytes_max)
+    let metrics =
+        SessionMetrics { plain: host.operation_metrics("line"), relp: host.operation_metrics("relp") };
+    TcpSession::new(connection, &store, &sender, message_bytes_max, metrics)
         .serve(host.stopping(), host.cut_off())
         .await
 }

@@ -12,7 +12,7 @@ use crate::relp::SERVER_CLOSE;
 use crate::sink::LineSink;
 use futures_util::FutureExt;
 use futures_util::future::{Fuse, FusedFuture};
-use service_host::Failure;
+use service_host::{BatchCounts, Failure, OperationMetrics};
 use std::pin::pin;
 use std::time::Duration;
 use std::{io, mem};
@@ -32,6 +32,13 @@ const RELP_RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long lines are still read at shutdown. The host allows 500 ms, which must also cover storing them.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
+/// The counters of both protocols, since only a connection's first bytes tell which it speaks.
+#[derive(Default)]
+pub(crate) struct SessionMetrics {
+    pub(crate) plain: OperationMetrics,
+    pub(crate) relp: OperationMetrics,
+}
+
 pub(crate) struct TcpSession<'a, S, K: LineSink> {
     stream: S,
     sink: &'a K,
@@ -45,10 +52,17 @@ pub(crate) struct TcpSession<'a, S, K: LineSink> {
     inflight_lines: usize,
     /// Set at shutdown: when to stop reading.
     drain_deadline: Option<Instant>,
+    metrics: SessionMetrics,
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
-    pub(crate) fn new(stream: S, sink: &'a K, sender: &'a str, message_bytes_max: usize) -> Self {
+    pub(crate) fn new(
+        stream: S,
+        sink: &'a K,
+        sender: &'a str,
+        message_bytes_max: usize,
+        metrics: SessionMetrics,
+    ) -> Self {
         Self {
             stream,
             sink,
@@ -60,6 +74,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
             pending: DecodedLines::default(),
             inflight_lines: 0,
             drain_deadline: None,
+            metrics,
         }
     }
 
@@ -86,12 +101,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
     ) -> Result<(), Failure> {
         let (sink, sender, mut cut_off) = (self.sink, self.sender, pin!(cut_off));
         let (mut stopping, mut inflight) = (pin!(stopping.fuse()), pin!(Fuse::terminated()));
+        let mut inflight_since = Instant::now();
         loop {
-            let on_drop = |reason| sink.count_dropped(sender, reason, 1);
-            self.decoder.decode(&mut self.input, self.state, &mut self.pending, on_drop);
+            self.decode_input();
             if inflight.is_terminated() && !self.pending.is_empty() {
-                self.inflight_lines = self.pending.batch.len();
-                let deadline = self.decoder.is_relp().then(|| Instant::now() + RELP_RETRY_TIMEOUT);
+                (self.inflight_lines, inflight_since) = (self.pending.batch.len(), Instant::now());
+                let deadline = self.decoder.is_relp().then(|| inflight_since + RELP_RETRY_TIMEOUT);
                 inflight.set(store(sink, sender, mem::take(&mut self.pending), deadline).fuse());
                 continue;
             }
@@ -103,13 +118,23 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
                 biased;
                 () = &mut cut_off, if self.decoder.is_relp() => return Err("the node is cut off".into()),
                 responses = &mut inflight, if !inflight.is_terminated() => {
-                    self.inflight_lines = 0;
+                    let lines = mem::take(&mut self.inflight_lines);
+                    self.record_lines(lines, responses.is_err(), Some(inflight_since.elapsed()));
                     self.send(&responses?).await?;
                 }
                 () = &mut stopping, if !stopping.is_terminated() => self.begin_shutdown().await,
                 () = self.read(), if !has_ended && !self.pending.is_full() => {}
             }
         }
+    }
+
+    fn decode_input(&mut self) {
+        let mut dropped = 0;
+        self.decoder.decode(&mut self.input, self.state, &mut self.pending, |reason| {
+            self.sink.count_dropped(self.sender, reason, 1);
+            dropped += 1;
+        });
+        self.record_lines(dropped, true, None);
     }
 
     /// Waits for input, its end, or a pause. Cancel-safe.
@@ -163,10 +188,19 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
     }
 }
 
+impl<S, K: LineSink> TcpSession<'_, S, K> {
+    fn record_lines(&self, lines: usize, is_error: bool, latency: Option<Duration>) {
+        let metrics = if self.decoder.is_relp() { &self.metrics.relp } else { &self.metrics.plain };
+        let requests = lines as u64;
+        metrics.record_batch(BatchCounts { requests, errors: if is_error { requests } else { 0 } }, latency);
+    }
+}
+
 impl<S, K: LineSink> Drop for TcpSession<'_, S, K> {
     /// The host aborts a session that cannot finish at shutdown. Only a RELP client still has its lines then.
     fn drop(&mut self) {
         let lines = self.inflight_lines + self.pending.batch.len();
+        self.record_lines(lines, true, None);
         if lines > 0 && !self.decoder.is_relp() {
             self.sink.count_dropped(self.sender, "shutdown", lines as u64);
         }

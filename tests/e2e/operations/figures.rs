@@ -2,7 +2,7 @@
 //! notifications.
 
 use crate::support::{Api, ClusterExt, Connection, NodeExt, one_node, start_with_service, until, until_some};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -163,7 +163,7 @@ async fn top_shows_the_load() {
 /// A request that waits for changes is counted, but has no latency and is not logged as slow.
 #[tokio::test(flavor = "multi_thread")]
 async fn waiting_requests_are_not_slow() {
-    let cluster = Cluster::start(one_node()).await;
+    let (cluster, _) = start_with_service(one_node(), "pubsub").await;
     let node = &cluster.nodes()[0];
     for route in ["/v1/watch", "/v1/spaces/{space}/watch"] {
         node.api().page(&(route.replace("{space}", "default") + "?key=k&wait=1500")).await;
@@ -171,6 +171,12 @@ async fn waiting_requests_are_not_slow() {
         assert!(page.contains(&format!(r#"requests_total{{route="{route}",method="GET",status="200"}} 1"#)));
         assert!(page.contains(&format!(r#"request_seconds_count{{route="{route}"}} 0"#)));
     }
+    // Of two publishes at one route, only the one that awaits no reply has a latency.
+    node.api().send("POST /v1/pubsub/topics/t", "x").await.expect(200);
+    node.api().send("POST /v1/pubsub/topics/t?wait=10", "x").await.expect(404);
+    let (page, route) = (node.api().page("/metrics").await, "/v1/pubsub/topics/{topic}");
+    assert!(page.contains(&format!(r#"requests_total{{route="{route}",method="POST",status="404"}} 1"#)));
+    assert!(page.contains(&format!(r#"request_seconds_count{{route="{route}"}} 1"#)));
     assert!(!node.log().contains("request was slow"), "{}", node.log_end());
 }
 
@@ -178,14 +184,36 @@ async fn waiting_requests_are_not_slow() {
 #[tokio::test(flavor = "multi_thread")]
 async fn endpoints_count_their_operations() {
     let mut cluster = Cluster::prepare(&one_node());
-    let addresses = ["redis", "kafka", "s3", "consul", "web"].map(|service| cluster.node(1).enable(service));
+    let services = ["redis", "kafka", "s3", "consul", "web", "syslog", "graphite", "statsd", "sample"];
+    let addresses = services.map(|service| cluster.node(1).enable(service));
+    let [front, tcp1, tcp2] = std::array::from_fn(|_| Ports::take(1).address(0));
+    cluster.node(1).enable_at("balancer", &format!("http={front},tcp1={tcp1},tcp2={tcp2}"));
     cluster.start_all().await;
+    // The node's own API is the backend; `tcp2` has no pool.
+    let (api, backend) = (cluster.api(1), cluster.nodes()[0].http());
+    let pools = json!({"api": {"backends": {backend: 1}}});
+    let config = json!({"routes": [{"pool": "api"}], "pools": pools, "ports": {"tcp1": "api"}});
+    api.send("PUT /v1/balancer", config).await.expect(200);
+    until("the balancer has a pool", async || api.get("/v1/balancer/status").await.json()["revision"] == 1)
+        .await;
+    for address in [&front, &tcp1] {
+        Api::new(address).get("/healthz").await.expect(200);
+    }
     let redis = b"SET a b\r\nINCR a\r\nGET a\r\nGET a\r\nBLPOP list 0.01\r\nPING\r\nMADEUP\r\n";
     // ApiVersions, in version 0 and in a version that does not exist.
     let kafka = [0, 99].map(|version| [0, 0, 0, 10, 0, 18, 0, version, 0, 0, 0, 1, 0, 0]).concat();
-    let mut connections = Vec::new();
-    for (port, requests) in [(0, &redis[..]), (1, &kafka)] {
-        let mut connection = Connection::open(&addresses[port]).await;
+    let mut connections = vec![Connection::open(&tcp2).await];
+    for (address, requests) in [
+        (&addresses[0], &redis[..]),
+        (&addresses[1], &kafka),
+        (&addresses[5], b"<13>shop: one\n"),
+        (&addresses[5], b"1 open 14 relp_version=0\n2 syslog 3 one\n3 syslog 3 two\nno frame\n"),
+        (&addresses[6], b"a 1 -1\nb 2 -1\nno-value\n"),
+        (&addresses[7], b"a:1|c\nb:2|c\nc:x|c\n"),
+        (&addresses[8], b"a notice\nwith\ta tab\n"),
+        (&front, b"GET / HTTP/1.1\r\nno header\r\n\r\n"),
+    ] {
+        let mut connection = Connection::open(address).await;
         connection.write(requests).await;
         connections.push(connection);
     }
@@ -205,14 +233,24 @@ async fn endpoints_count_their_operations() {
         ("s3", "GetObject", [1, 1, 1]),
         ("consul", "GET /v1/kv/{*key}", [2, 0, 1]),
         ("web", "request", [1, 0, 1]),
+        ("balancer", "http", [2, 1, 2]),
+        ("balancer", "tcp1", [1, 0, 1]),
+        ("balancer", "tcp2", [1, 1, 1]),
+        ("sample", "line", [2, 1, 2]),
+        // The lines of one write are one batch.
+        ("syslog", "line", [1, 0, 1]),
+        ("syslog", "relp", [3, 1, 1]),
+        ("graphite", "line", [3, 1, 1]),
+        ("statsd", "line", [3, 1, 1]),
     ] {
         for (name, count) in ["requests_total", "errors_total", "request_seconds_count"].iter().zip(counts) {
             let line = format!(
                 "flotilla_service_{name}{{service=\"{service}\",operation=\"{operation}\"}} {count}\n"
             );
-            until(&line, async || cluster.api(1).page("/v1/services/metrics").await.contains(&line)).await;
+            until(&line, async || api.page("/v1/services/metrics").await.contains(&line)).await;
         }
     }
+    assert!(api.page("/v1/services/metrics").await.contains("flotilla_sample_trimmed_notices_total 0\n"));
 }
 
 /// A slow request is named in the log by its id, with the stage that took the time.

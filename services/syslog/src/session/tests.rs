@@ -15,7 +15,8 @@ const SECOND: Duration = Duration::from_secs(1);
 async fn run<T>(sink: &TestSink, lifetime: Duration, client: impl AsyncFnOnce(DuplexStream) -> T) -> T {
     let (near, far) = duplex(BUSY_READ_BYTES);
     tokio::join!(
-        TcpSession::new(far, sink, "peer", LINE_BYTES_MAX).serve(sleep(lifetime), pending()),
+        TcpSession::new(far, sink, "peer", LINE_BYTES_MAX, SessionMetrics::default())
+            .serve(sleep(lifetime), pending()),
         client(near)
     )
     .1
@@ -122,7 +123,12 @@ async fn an_abort_is_counted() {
     let (sink, (mut near, far)) = (TestSink::default(), duplex(100));
     sink.script(|script| script.failures = usize::MAX);
     near.write_all(b"a\nb\n").await.unwrap();
-    timeout(SECOND, TcpSession::new(far, &sink, "peer", 100).serve(pending(), pending())).await.unwrap_err();
+    timeout(
+        SECOND,
+        TcpSession::new(far, &sink, "peer", 100, SessionMetrics::default()).serve(pending(), pending()),
+    )
+    .await
+    .unwrap_err();
     assert_eq!(sink.drops(), [("peer shutdown".to_owned(), 2)]);
 }
 
