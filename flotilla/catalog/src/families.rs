@@ -3,7 +3,7 @@
 
 use proto::{Code, Error};
 use service_host::chunks::Blob;
-use service_host::{DataKind, DataSpace, Host, Parts, Service, Settings};
+use service_host::{DataKind, DataSpace, Host, Parts, RestorePlan, Service, Settings};
 
 /// The services of one Cargo feature.
 #[derive(Clone, Copy)]
@@ -13,6 +13,10 @@ struct Family {
     /// The space whose keys own its blobs.
     blob_space: Option<&'static str>,
     other_spaces: &'static [&'static str],
+    /// Whether the other spaces are useless without `blob_space`.
+    are_spaces_attached: bool,
+    /// The space that has siblings called `NAME.1`, `NAME.2` and so on.
+    numbered_space: Option<&'static str>,
 }
 
 macro_rules! family {
@@ -22,6 +26,8 @@ macro_rules! family {
             is_built: cfg!(feature = $feature),
             blob_space: $blob_space,
             other_spaces: &$other_spaces,
+            are_spaces_attached: false,
+            numbered_space: None,
         }
     };
 }
@@ -31,14 +37,20 @@ const FAMILIES: [Family; 7] = [
     family!("files", Some("flotilla-files"), ["web"]),
     family!("jobs", None, ["work", "mapreduce", "schedule", "stream"]),
     family!("lab", None, ["sample"]),
-    family!("messaging", None, ["bus", "redis", "pubsub", "chat"]),
+    Family {
+        numbered_space: Some("redis"),
+        ..family!("messaging", None, ["bus", "redis", "pubsub", "chat"])
+    },
     family!("telemetry", Some("flotilla-telemetry"), ["flotilla-metrics"]),
-    family!("topics", Some("flotilla-log"), ["flotilla-kafka", "flotilla-topics"]),
+    Family {
+        are_spaces_attached: true,
+        ..family!("topics", Some("flotilla-log"), ["flotilla-kafka", "flotilla-topics"])
+    },
 ];
 
 /// The feature that this build lacks to interpret the keys of `space`.
 pub fn missing_feature(space: &str) -> Option<&'static str> {
-    missing().find(|family| family.spaces().iter().any(|own| own.name == space)).map(|family| family.feature)
+    missing().find(|family| family.covers(space)).map(|family| family.feature)
 }
 
 /// A service without parts that declares the missing families' data; `None` in a full build.
@@ -50,6 +62,20 @@ fn missing() -> impl Iterator<Item = Family> {
     FAMILIES.into_iter().filter(|family| !family.is_built)
 }
 
+impl RestorePlan for Family {
+    fn covers(&self, space: &str) -> bool {
+        let is_numbered =
+            |(name, number): (&str, &str)| self.numbered_space == Some(name) && number.parse::<u16>().is_ok();
+        self.blob_space == Some(space)
+            || self.other_spaces.contains(&space)
+            || space.split_once('.').is_some_and(is_numbered)
+    }
+
+    fn attached_spaces(&self, space: &str) -> &'static [&'static str] {
+        if self.are_spaces_attached && self.blob_space == Some(space) { self.other_spaces } else { &[] }
+    }
+}
+
 impl DataKind for Family {
     fn name(&self) -> &'static str {
         self.feature
@@ -59,6 +85,11 @@ impl DataKind for Family {
         let with_blobs = self.blob_space.map(|name| DataSpace::new(name).naming_blobs());
         let all = with_blobs.into_iter().chain(self.other_spaces.iter().copied().map(DataSpace::new));
         all.map(|space| space.required("it belongs to a service that this node was built without")).collect()
+    }
+
+    /// A restore refuses the family's spaces, so the plan only says which of them `--without-files` leaves out.
+    fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
+        self.are_spaces_attached.then(|| Box::new(*self) as _)
     }
 
     /// Stops lists of damage and the search for ownerless blobs, and makes a backup copy every blob.
@@ -101,6 +132,7 @@ impl Service for StandIn {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::collections::BTreeSet;
 
     /// The table has every space that a service declares or reserves, and knows which of them name blobs.
     #[test]
@@ -111,6 +143,33 @@ mod tests {
             let declared = service.data_kinds().into_iter().flat_map(|kind| kind.spaces());
             for space in declared.chain(service.has_node_keys().then(|| DataSpace::new(service.name()))) {
                 assert!(listed.contains(&(space.name, space.names_blobs)), "{space:?}");
+            }
+        }
+    }
+
+    /// A stand-in covers the same numbered spaces as the real plans, and attaches the same spaces.
+    #[test]
+    fn stand_ins_agree_with_the_real_plans() {
+        let services = crate::all_services();
+        let kinds = service_host::all_data_kinds(&services);
+        let mut plans = Vec::from_iter(kinds.iter().filter_map(|kind| kind.restore_plan()));
+        plans.extend(services.iter().filter_map(|service| service.restore_plan()));
+        for family in FAMILIES.iter().filter(|family| family.is_built) {
+            for DataSpace { name, .. } in family.spaces() {
+                assert!(family.covers(name), "{name}");
+                let attached = |plans: &[Box<dyn RestorePlan>]| {
+                    BTreeSet::from_iter(plans.iter().flat_map(|plan| plan.attached_spaces(name)))
+                };
+                assert_eq!(attached(family.restore_plan().as_slice()), attached(&plans), "{name}");
+                for space in
+                    [".1", ".65535", ".65536", ".", ".x", "1"].map(|suffix| format!("{name}{suffix}"))
+                {
+                    assert_eq!(
+                        family.covers(&space),
+                        plans.iter().any(|plan| plan.covers(&space)),
+                        "{space}"
+                    );
+                }
             }
         }
     }
