@@ -1,7 +1,8 @@
 //! The services that the binary and the simulator run.
 //!
 //! To add one, create its folder in `services/`, with a crate that exports `pub fn service() -> impl Service`, depend on it here,
-//! and add it to a family's feature, to [`all_services`] and to the family's spaces in `families.rs`.
+//! and add it to a family's feature, to [`all_services`] and to the family's spaces in `families.rs`. If it listens, also add it
+//! to [`PORT_ORDER`].
 
 // A dependency that the list lacks would be built and never run.
 #![warn(unused_crate_dependencies)]
@@ -12,7 +13,14 @@ pub use families::missing_feature;
 
 use service_host::Service;
 
-/// Every service, in start order. A new one goes last, so that the others keep their ports in `flotilla dev`.
+/// The service of each listen address in a full build. `flotilla dev` assigns ports in this order in every build, so a new one
+/// goes last.
+pub const PORT_ORDER: &[&str] = &[
+    "sample", "dns", "consul", "balancer", "web", "members", "redis", "pubsub", "chat", "s3", "tftp",
+    "kafka", "syslog", "graphite", "statsd",
+];
+
+/// Every service, in start order.
 pub fn all_services() -> Vec<Box<dyn Service>> {
     let mut services: Vec<Box<dyn Service>> = vec![
         Box::new(service_console::service()),

@@ -3,6 +3,7 @@
 use crate::config::ServicesConfig;
 use crate::services::all_services;
 use clap::builder::PossibleValuesParser;
+use service_catalog::PORT_ORDER;
 use std::collections::BTreeSet;
 
 /// Peers listen this far above the HTTP ports.
@@ -17,24 +18,28 @@ pub(super) fn service_name_parser() -> PossibleValuesParser {
 }
 
 /// The services of the node that serves HTTP on `http_port`: those in `only` and their dependencies, or all if `only` is
-/// empty. A service has the same port whichever others run.
+/// empty. A service has the same port whichever others run or are built.
 pub(crate) fn dev_services_config(http_port: u16, only: &[String]) -> ServicesConfig {
     let selected = with_dependencies(only);
     let mut services = ServicesConfig::default();
-    let mut offsets =
-        (0..u16::MAX).step_by(PORT_BLOCK).filter(|offset| ![0, PEER_PORTS_ABOVE].contains(offset));
-    // Assign ports in list order, so that appending a service changes no other service's port.
     for service in all_services() {
         let settings = services.0.get_mut(service.name()).expect("every service has settings");
         settings.is_enabled = only.is_empty() || selected.contains(service.name());
         let Some(listeners) = &mut settings.doors else { continue };
-        let addresses = listeners.addresses().zip(&mut offsets).map(|((listener, _), offset)| {
-            let prefix = listener.map(|listener| format!("{listener}=")).unwrap_or_default();
-            format!("{prefix}127.0.0.1:{}", http_port.saturating_add(offset))
-        });
+        let addresses =
+            listeners.addresses().zip(port_offsets(service.name())).map(|((listener, _), offset)| {
+                let prefix = listener.map(|listener| format!("{listener}=")).unwrap_or_default();
+                format!("{prefix}127.0.0.1:{}", http_port.saturating_add(offset))
+            });
         listeners.listen = addresses.collect::<Vec<_>>().join(",");
     }
     services
+}
+
+/// How far above the HTTP port each address of `service` is.
+fn port_offsets(service: &str) -> impl Iterator<Item = u16> {
+    let offsets = (0..u16::MAX).step_by(PORT_BLOCK).filter(|offset| ![0, PEER_PORTS_ABOVE].contains(offset));
+    offsets.zip(PORT_ORDER).filter(move |(_, name)| **name == service).map(|(offset, _)| offset)
 }
 
 /// `names` and the services that they require, directly or through others.
@@ -88,6 +93,19 @@ mod tests {
                 "{}",
                 service.name()
             );
+        }
+    }
+
+    /// Every address has a port that follows from the service's name alone.
+    #[test]
+    fn ports_do_not_depend_on_the_build() {
+        assert_eq!(
+            Vec::from_iter(["redis", "s3", "statsd"].into_iter().flat_map(port_offsets)),
+            [70, 110, 160]
+        );
+        for service in all_services() {
+            let addresses = service.settings().doors.map_or(0, |listeners| listeners.addresses().count());
+            assert_eq!(port_offsets(service.name()).count(), addresses, "{} in PORT_ORDER", service.name());
         }
     }
 }
