@@ -2,6 +2,7 @@
 
 use crate::skipped::SkipReasonCounts;
 use common::glob::{self, is_absent};
+use rustix::io::Errno;
 use service_work::AttemptError;
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -52,6 +53,7 @@ pub(super) async fn list_matching_files(
             Ok(about) if about.is_dir() => skip("a folder, not a file"),
             Ok(_) => skip("not a regular file"),
             Err(error) if is_absent(&error) => skip("not found"),
+            Err(error) if is_unresolvable(&error) => skip(&error.to_string()),
             Err(error) => return Err(AttemptError::Again(format!("{}: {error}", path.display()))),
         }
     }
@@ -79,12 +81,17 @@ async fn expand_glob(pattern: &str, skipped: &mut SkipReasonCounts) -> Result<Ve
     }
     for (folder, error) in found.unreadable {
         // Its files would count as gone, and be read from their start once the error passes.
-        if error.kind() != io::ErrorKind::PermissionDenied {
+        if error.kind() != io::ErrorKind::PermissionDenied && !is_unresolvable(&error) {
             return Err(file_error(folder)(error));
         }
         skipped.add(&format!("unreadable folder: {}: {error}", folder.display()));
     }
     Ok(found.paths)
+}
+
+/// Whether the path has a loop of links or is too long, which no retry changes.
+fn is_unresolvable(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::LOOP | Errno::NAMETOOLONG))
 }
 
 #[cfg(test)]
@@ -103,6 +110,21 @@ mod tests {
             let found =
                 list_matching_files(&[path(pattern)], &mut SkipReasonCounts::default()).await.unwrap();
             assert_eq!(Vec::from_iter(found.into_iter().map(|file| file.path)), files, "{pattern}");
+        }
+    }
+
+    /// A link to itself is reported, as a folder or as a file, and the other files are found.
+    #[tokio::test]
+    async fn a_looping_link_is_skipped() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| format!("{}/{name}", root.path().display());
+        std::fs::create_dir(path("a")).unwrap();
+        std::fs::write(path("a/1.log"), "line\n").unwrap();
+        std::os::unix::fs::symlink("loop.log", path("loop.log")).unwrap();
+        for pattern in ["*/*.log", "*/1.log", "**/*.log"] {
+            let mut skipped = SkipReasonCounts::default();
+            let found = list_matching_files(&[path(pattern)], &mut skipped).await.unwrap();
+            assert_eq!((found.len(), skipped.total()), (1, 1), "{pattern}");
         }
     }
 }
