@@ -1,10 +1,10 @@
 //! Expands file patterns as a shell does: `*`, `?` and `[a-z]` within a name, `**` for folders at any depth. Braces and
-//! backslashes are ordinary characters, and so are the brackets of a name such as `a[1]` where that exists.
+//! backslashes are ordinary characters. Brackets also match themselves; where a name such as `a[1]` exists, only themselves.
 
 use globset::GlobBuilder;
 use regex::bytes::Regex;
 use std::ffi::OsStr;
-use std::fs;
+use std::fs::{self, FileType};
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ pub struct GlobMatches {
     pub paths: Vec<PathBuf>,
     /// Passed over because of their first character.
     pub hidden: Vec<PathBuf>,
-    /// The folders that could not be listed.
+    /// The folders that could not be listed, and entries of unknown type.
     pub unreadable: Vec<(PathBuf, io::Error)>,
 }
 
@@ -47,9 +47,13 @@ pub fn expand(pattern: &Path, hidden_prefixes: &[u8]) -> Result<GlobMatches, Str
     let mut parts = parts.filter(|part| !part.is_empty()).map(OsStr::from_bytes).peekable();
     while let Some(part) = parts.next() {
         if part == "**" {
-            paths = walk.with_subfolders(paths)?;
+            while parts.next_if_eq(&part).is_some() {}
+            let name = parts.next_if(|next| has_wildcard(next));
+            let name = name.map(|name| NamePattern::new(name, parts.peek().is_none())).transpose()?;
+            paths = walk.search_trees(paths, name.as_ref())?;
         } else if has_wildcard(part) {
-            paths = walk.matching_entries(&paths, part, parts.peek().is_none())?;
+            let name = NamePattern::new(part, parts.peek().is_none())?;
+            paths = paths.iter().flat_map(|folder| walk.search_folder(folder, None, &name)).collect();
         } else {
             paths.iter_mut().for_each(|path| path.push(part));
             paths.retain(|path| !fs::symlink_metadata(path).is_err_and(|error| is_absent(&error)));
@@ -65,68 +69,78 @@ struct GlobWalk<'a> {
     found: GlobMatches,
 }
 
+/// The type is that of a link itself, not of its target.
+type FolderEntry = (PathBuf, FileType);
+
 impl GlobWalk<'_> {
-    fn with_subfolders(&mut self, mut pending: Vec<PathBuf>) -> Result<Vec<PathBuf>, String> {
-        let mut folders = Vec::new();
+    /// The matches of `name` in and below the `pending` folders; without a name, all those folders.
+    fn search_trees(
+        &mut self,
+        mut pending: Vec<PathBuf>,
+        name: Option<&NamePattern<'_>>,
+    ) -> Result<Vec<PathBuf>, String> {
+        let (mut matches, mut visited) = (Vec::new(), 0);
         while let Some(folder) = pending.pop() {
-            if folders.len() >= FOLDERS_MAX {
+            visited += 1;
+            if visited > FOLDERS_MAX {
                 return Err(format!("more than {FOLDERS_MAX} folders: {}", folder.display()));
             }
-            for entry in
-                self.entries(&folder).into_iter().filter(|entry| entry.is_dir() && !entry.is_symlink())
-            {
-                if self.is_hidden(&entry) { self.found.hidden.push(entry) } else { pending.push(entry) }
+            let entries = self.entries(&folder);
+            for (path, _) in entries.iter().filter(|(_, kind)| kind.is_dir()).cloned() {
+                if self.is_hidden(&path) { self.found.hidden.push(path) } else { pending.push(path) }
             }
-            folders.push(folder);
-        }
-        Ok(folders)
-    }
-
-    fn matching_entries(
-        &mut self,
-        folders: &[PathBuf],
-        part: &OsStr,
-        is_last: bool,
-    ) -> Result<Vec<PathBuf>, String> {
-        let matcher = name_matcher(part);
-        let may_be_literal = !part.as_bytes().iter().any(|byte| b"*?".contains(byte));
-        let mut matches = Vec::new();
-        for folder in folders {
-            if may_be_literal && folder.join(part).exists() {
-                matches.push(folder.join(part));
-                continue;
-            }
-            let matcher = match &matcher {
-                Ok(matcher) => matcher,
-                Err(_) if may_be_literal => continue,
-                Err(why) => return Err(format!("invalid file pattern {}: {why}", part.display())),
-            };
-            for entry in self.entries(folder) {
-                let name = name_of(&entry);
-                if !matcher.is_match(String::from_utf8_lossy(name).as_bytes()) {
-                    continue;
-                }
-                if name.first() == part.as_bytes().first() || !self.is_hidden(&entry) {
-                    matches.push(entry);
-                } else if is_last || entry.is_dir() {
-                    self.found.hidden.push(entry);
-                }
+            match name {
+                Some(name) => matches.extend(self.search_folder(&folder, Some(entries), name)),
+                None => matches.push(folder),
             }
         }
         Ok(matches)
     }
 
+    /// Lists `folder` only if the caller has not, and `name` needs it.
+    fn search_folder(
+        &mut self,
+        folder: &Path,
+        listed: Option<Vec<FolderEntry>>,
+        name: &NamePattern<'_>,
+    ) -> Vec<PathBuf> {
+        let text = name.text.as_bytes();
+        if !text.iter().any(|byte| b"*?".contains(byte)) && folder.join(name.text).exists() {
+            return vec![folder.join(name.text)];
+        }
+        let entries = listed.unwrap_or_else(|| self.entries(folder));
+        let mut matches = Vec::new();
+        for (path, kind) in entries.into_iter().filter(|(path, _)| name.is_match(name_of(path))) {
+            if name_of(&path).first() == text.first() || !self.is_hidden(&path) {
+                matches.push(path);
+            } else if name.is_last || kind.is_dir() || kind.is_symlink() {
+                self.found.hidden.push(path);
+            }
+        }
+        matches
+    }
+
     /// Sorted; empty if `folder` is none.
-    fn entries(&mut self, folder: &Path) -> Vec<PathBuf> {
+    fn entries(&mut self, folder: &Path) -> Vec<FolderEntry> {
+        let mut entries = Vec::new();
         // A relative pattern begins with the empty path.
-        let listed = fs::read_dir(Path::new(".").join(folder))
-            .and_then(|entries| entries.map(|entry| Ok(folder.join(entry?.file_name()))).collect());
-        let mut entries = listed.unwrap_or_else(|error| {
-            self.found.unreadable.extend((!is_absent(&error)).then(|| (folder.to_owned(), error)));
-            Vec::new()
-        });
-        entries.sort_unstable();
+        let listed = fs::read_dir(Path::new(".").join(folder));
+        for entry in self.or_report(folder, listed).into_iter().flatten() {
+            let Some(entry) = self.or_report(folder, entry) else { break };
+            let path = folder.join(entry.file_name());
+            entries.extend(self.or_report(&path, entry.file_type()).map(|kind| (path, kind)));
+        }
+        entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
         entries
+    }
+
+    /// Records an error as unreadable, unless there is nothing at `path`.
+    fn or_report<T>(&mut self, path: &Path, result: io::Result<T>) -> Option<T> {
+        result
+            .map_err(|error| {
+                self.found.unreadable.extend((!is_absent(&error)).then(|| (path.to_owned(), error)))
+            })
+            .ok()
     }
 
     fn is_hidden(&self, path: &Path) -> bool {
@@ -138,10 +152,34 @@ fn name_of(path: &Path) -> &[u8] {
     path.file_name().unwrap_or_default().as_bytes()
 }
 
+/// One part of a pattern, with wildcards.
+struct NamePattern<'a> {
+    text: &'a OsStr,
+    is_last: bool,
+    /// Takes brackets as ordinary characters. Stored stream jobs rely on this reading.
+    without_classes: Regex,
+    /// `None` without brackets, or if they form no valid class, as in `[2026-01]`.
+    with_classes: Option<Regex>,
+}
+
+impl<'a> NamePattern<'a> {
+    fn new(text: &'a OsStr, is_last: bool) -> Result<Self, String> {
+        let escaped = text.to_string_lossy().replace('\\', r"\\").replace('{', r"\{").replace('}', r"\}");
+        let without_classes = to_regex(&escaped.replace('[', r"\["))
+            .map_err(|why| format!("invalid file pattern {}: {why}", text.display()))?;
+        let with_classes = if escaped.contains('[') { to_regex(&escaped).ok() } else { None };
+        Ok(Self { text, is_last, without_classes, with_classes })
+    }
+
+    fn is_match(&self, name: &[u8]) -> bool {
+        let name = String::from_utf8_lossy(name);
+        self.with_classes.iter().chain([&self.without_classes]).any(|regex| regex.is_match(name.as_bytes()))
+    }
+}
+
 /// Matches names in UTF-8.
-fn name_matcher(part: &OsStr) -> Result<Regex, String> {
-    let escaped = part.to_string_lossy().replace('\\', r"\\").replace('{', r"\{").replace('}', r"\}");
-    let glob = GlobBuilder::new(&escaped)
+fn to_regex(escaped: &str) -> Result<Regex, String> {
+    let glob = GlobBuilder::new(escaped)
         .literal_separator(true)
         .backslash_escape(true)
         .allow_unclosed_class(true)
@@ -166,6 +204,9 @@ mod tests {
             ("??", "ü", false),
             ("[a-c]x", "bx", true),
             ("[!a-c]x", "bx", false),
+            ("app[1]-*.log", "app[1]-a.log", true),
+            ("app[1]-*.log", "app1-a.log", true),
+            ("app[1]-*.log", "app[2]-a.log", false),
             ("[]]", "]", true),
             ("[a-", "[a-", true),
             ("*.log", "x.log.1", false),
@@ -176,7 +217,7 @@ mod tests {
             (r"{a,b}\*", r"{a,b}\c", true),
         ] {
             assert_eq!(
-                name_matcher(pattern.as_ref()).unwrap().is_match(name.as_bytes()),
+                NamePattern::new(pattern.as_ref(), true).unwrap().is_match(name.as_bytes()),
                 wanted,
                 "{pattern} {name}"
             );
@@ -210,6 +251,10 @@ mod tests {
             ("a/b[1]/*", &["a/b[1]/3.log"]),
             ("[2026-01]/*", &["[2026-01]/7"]),
             ("[2026-02]/*", &[]),
+            ("[2026-01]*/7", &["[2026-01]/7"]),
+            ("[z-a]*", &[]),
+            ("**/b[1]*/*", &["a/b1/6", "a/b[1]/3.log"]),
+            ("**/x.txt", &["a/x.txt"]),
             ("a/b[[]*/3.log", &["a/b[1]/3.log"]),
             ("*/.*", &["a/.4.log"]),
             ("*/x.txt", &["a/x.txt"]),
@@ -217,6 +262,22 @@ mod tests {
             let found = find(pattern).unwrap();
             assert_eq!((found.paths, found.unreadable.len()), (paths(wanted), 0), "{pattern}");
         }
-        assert!(find("[z-a]*").unwrap_err().starts_with("invalid file pattern [z-a]*"));
+    }
+
+    /// `**` reports a folder that it cannot examine, once. Unlike permissions, an overlong path also stops root.
+    #[test]
+    fn an_unreadable_folder_is_reported_once() {
+        let root = tempfile::tempdir().unwrap();
+        let half = PathBuf::from_iter(vec!["x".repeat(200); 12]);
+        let [outer, inner] = ["a", "b"].map(|name| root.path().join(name));
+        for top in [&outer, &inner] {
+            fs::create_dir_all(top.join(&half)).unwrap();
+        }
+        fs::rename(inner, outer.join(half).join("b")).unwrap();
+        let found = expand(&root.path().join("**/*.log"), b".").unwrap();
+        assert_eq!(
+            Vec::from_iter(found.unreadable.iter().map(|(_, error)| error.kind())),
+            [ErrorKind::InvalidFilename]
+        );
     }
 }
