@@ -4,6 +4,7 @@ use super::api::unreadable_answer;
 use axum::http::StatusCode;
 use clap::Args;
 use client::Client;
+use client::any_node::{AnyNode, FailureKind, RetryPolicy};
 use serde::Deserialize;
 use serde_json::Value;
 use service_cli::arguments::{parse_duration, to_millis};
@@ -100,33 +101,30 @@ async fn post_form(client: &Client, nodes: &NodesFlag, path: &str, form: String)
     let credentials = client.credentials();
     let http = credentials.http().connect_timeout(CONNECT_TIMEOUT).timeout(QUERY_TIMEOUT).build();
     let http = http.map_err(Failure::from_error)?;
-    let mut addresses = nodes.seed_addresses()?;
+    let seeds = nodes.seed_addresses()?;
     let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
-    addresses.extend(others.filter(|address| !addresses.contains(address)).collect::<Vec<_>>());
-    let mut last = String::new();
-    for address in addresses {
-        let request = http.post(credentials.url(&address, path)).body(form.clone());
+    let nodes = AnyNode::new(seeds.into_iter().chain(others));
+    let served = nodes.request(RetryPolicy::ONE_ROUND, |address| {
+        let request = http.post(credentials.url(address, path)).body(form.clone());
         let request = request.header("content-type", "application/x-www-form-urlencoded");
-        let sent = async {
-            let response = request.send().await?;
-            Ok::<_, reqwest::Error>((response.status(), response.bytes().await?))
-        };
-        match sent.await {
-            Ok((status, body)) if status.is_success() => {
-                return serde_json::from_slice(&body).map_err(unreadable_answer);
+        async move {
+            let unanswered = |error: reqwest::Error| FailureKind::Unavailable.because(root_cause(&error));
+            let response = request.send().await.map_err(unanswered)?;
+            let (status, body) = (response.status(), response.bytes().await.map_err(unanswered)?);
+            if status.is_success() {
+                return Ok(serde_json::from_slice(&body).map_err(unreadable_answer));
             }
-            Ok((status, body)) => {
-                let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
-                let why = answer["error"].as_str().or(answer["detail"].as_str());
-                last = why.map_or_else(|| format!("{address} answered {status}"), str::to_owned);
-                if ![StatusCode::NOT_FOUND, StatusCode::SERVICE_UNAVAILABLE].contains(&status) {
-                    break;
-                }
+            let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+            let why = answer["error"].as_str().or(answer["detail"].as_str());
+            let why = why.map_or_else(|| format!("{address} answered {status}"), str::to_owned);
+            match status {
+                StatusCode::NOT_FOUND => Err(FailureKind::Refused.because(why)),
+                StatusCode::SERVICE_UNAVAILABLE => Err(FailureKind::Unavailable.because(why)),
+                _ => Ok(Err(Failure::from_error(why))),
             }
-            Err(error) => last = format!("{address} did not answer: {}", root_cause(&error)),
         }
-    }
-    Err(Failure::from_error(last))
+    });
+    served.await.map_err(Failure::from_error)?
 }
 
 /// A row per value, without a header, for `grep` and `awk`.
