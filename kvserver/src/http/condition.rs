@@ -5,6 +5,7 @@
 //! understood is refused. It must never be dropped, because the caller believes that it protects a write.
 
 use http_routes::Problem;
+use http_routes::conditions::split_etags;
 use hyper::HeaderMap;
 use hyper::header::{
     CONTENT_RANGE, HeaderName, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_UNMODIFIED_SINCE,
@@ -163,30 +164,16 @@ impl<'a> EntityTagList<'a> {
             if line.trim() == "*" {
                 any = true;
             } else {
-                parse_tag_list(line, &mut tags).ok_or_else(|| refused(line))?;
+                for tag in split_etags(line) {
+                    let text = tag.unquoted().ok_or_else(|| refused(line))?;
+                    tags.push(EntityTag { weak: tag.is_weak, text });
+                }
             }
         }
         match (any, tags.is_empty()) {
             (true, true) => Ok(Some(Self::Any)),
             (false, false) => Ok(Some(Self::Listed(tags))),
             _ => Err(Problem::bad_request(format!("{name} must be either * or entity tags, at least one"))),
-        }
-    }
-}
-
-/// Appends a list's tags to `tags`; `None` if it is malformed.
-fn parse_tag_list<'a>(mut list: &'a str, tags: &mut Vec<EntityTag<'a>>) -> Option<()> {
-    loop {
-        list = list.trim_start_matches([' ', '\t', ',']);
-        if list.is_empty() {
-            return Some(());
-        }
-        let weak = list.strip_prefix("W/");
-        let (text, rest) = weak.unwrap_or(list).strip_prefix('"')?.split_once('"')?;
-        tags.push(EntityTag { weak: weak.is_some(), text });
-        list = rest.trim_start_matches([' ', '\t']);
-        if !list.is_empty() && !list.starts_with(',') {
-            return None;
         }
     }
 }

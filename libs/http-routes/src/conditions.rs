@@ -50,6 +50,38 @@ pub enum ReadPlan {
     RangeNotSatisfiable,
 }
 
+/// One element of a list of entity tags.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListedTag<'a> {
+    /// Whether it starts with `W/`. Only `If-None-Match` accepts such a tag.
+    pub is_weak: bool,
+    /// The rest as it was sent, with any quotes.
+    pub opaque: &'a str,
+}
+
+impl<'a> ListedTag<'a> {
+    /// `*`
+    pub const ANY: Self = Self { is_weak: false, opaque: "*" };
+
+    /// The text between the quotes; `None` if the tag is malformed.
+    pub fn unquoted(self) -> Option<&'a str> {
+        self.opaque.strip_prefix('"')?.strip_suffix('"').filter(|text| !text.contains('"'))
+    }
+}
+
+/// The elements of `If-Match` or `If-None-Match` that are not empty. The caller decides what a malformed one means.
+pub fn split_etags(list: &str) -> impl Iterator<Item = ListedTag<'_>> {
+    let mut is_quoted = false;
+    let elements = list.split(move |letter: char| {
+        is_quoted ^= letter == '"';
+        letter == ',' && !is_quoted
+    });
+    elements.map(str::trim).filter(|element| !element.is_empty()).map(|element| {
+        let weak = element.strip_prefix("W/");
+        ListedTag { is_weak: weak.is_some(), opaque: weak.unwrap_or(element) }
+    })
+}
+
 /// Evaluates the conditions in the order of section 13.2.2, then the range.
 pub fn plan_read(headers: &impl HeaderLines, file: &dyn Validators, size: u64) -> ReadPlan {
     if !is_expected_version(headers, Some(file)) {
@@ -131,13 +163,12 @@ fn first_line<'a>(headers: &'a impl HeaderLines, name: &'static str) -> Option<&
 fn lists_etag(headers: &impl HeaderLines, name: &'static str, file: Option<&dyn Validators>) -> Option<bool> {
     first_line(headers, name)?;
     let lines = headers.values(name).filter_map(|line| str::from_utf8(line).ok());
-    let mut tags = lines.flat_map(|line| line.split(',')).map(str::trim);
-    Some(file.is_some_and(|file| {
-        tags.any(|tag| {
-            let strong = tag.strip_prefix("W/").filter(|_| name == "if-none-match").unwrap_or(tag);
-            tag == "*" || file.has_etag_in_any_coding(strong)
-        })
-    }))
+    let mut tags = lines.flat_map(split_etags).filter(|tag| !tag.is_weak || name == "if-none-match");
+    Some(
+        file.is_some_and(|file| {
+            tags.any(|tag| tag == ListedTag::ANY || file.has_etag_in_any_coding(tag.opaque))
+        }),
+    )
 }
 
 /// Returns the bytes of the file that `header` selects. A server may ignore any `Range`; this one ignores what is not a
@@ -238,5 +269,15 @@ mod tests {
                 prop_assert!(range.start < range.end && range.end <= size);
             }
         }
+    }
+
+    /// A comma within quotes is part of its tag.
+    #[test]
+    fn lists_split_outside_quotes() {
+        let tags = split_etags(r#", "a,*,b" ,W/"c",, d, "e" "f""#).map(|tag| (tag.is_weak, tag.unquoted()));
+        assert_eq!(
+            Vec::from_iter(tags),
+            [(false, Some("a,*,b")), (true, Some("c")), (false, None), (false, None)]
+        );
     }
 }

@@ -4,6 +4,7 @@
 
 use crate::{ATTRIBUTE_BYTES_MAX, Error};
 use bincode::{Decode, Encode};
+use http_routes::conditions::split_etags;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -108,8 +109,8 @@ impl Condition {
 
     /// The condition of a request with these values of `If-Match` and `If-None-Match`.
     pub fn from_headers(if_match: Option<&str>, if_none_match: Option<&str>) -> Self {
-        let (if_match, if_none_match) = (if_match.map(ETagMatch::parse), if_none_match.map(ETagMatch::parse));
-        Self { if_match, if_none_match, version: None }
+        let if_none_match = if_none_match.map(|header| ETagMatch::parse_list(header, true));
+        Self { if_match: if_match.map(ETagMatch::parse), if_none_match, version: None }
     }
 
     /// The object must not have been overwritten or deleted since it was read as `info`.
@@ -136,10 +137,15 @@ impl Condition {
 impl ETagMatch {
     /// Reads a header's value. Quotes are optional, as in S3; a weak tag matches nothing.
     pub fn parse(header: &str) -> Self {
-        match header.trim() {
-            "*" => Self::Any,
-            tags => Self::OneOf(tags.split(',').map(|tag| tag.trim().trim_matches('"').to_owned()).collect()),
+        Self::parse_list(header, false)
+    }
+
+    fn parse_list(header: &str, accepts_weak: bool) -> Self {
+        if header.trim() == "*" {
+            return Self::Any;
         }
+        let tags = split_etags(header).filter(|tag| accepts_weak || !tag.is_weak);
+        Self::OneOf(tags.map(|tag| tag.opaque.trim_matches('"').to_owned()).collect())
     }
 
     /// Whether an object with `etag` matches.
@@ -148,5 +154,20 @@ impl ETagMatch {
             Self::Any => true,
             Self::OneOf(tags) => tags.contains(&etag.to_string()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A weak tag counts in `If-None-Match`, but not in `If-Match`.
+    #[test]
+    fn only_if_none_match_accepts_weak_tags() {
+        let etag = ETag { md5: [7; 16], parts: 0 };
+        let header = format!("\"x\", W/\"{etag}\"");
+        let condition = Condition::from_headers(Some(&header), Some(&header));
+        assert!(!condition.if_match.unwrap().matches(etag));
+        assert!(condition.if_none_match.unwrap().matches(etag));
     }
 }
