@@ -4,6 +4,7 @@ use super::link::LinkTarget;
 use crate::terminal::line::{PLAIN, plain_text, span, words, wrap};
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use std::mem::take;
+use unicode_width::UnicodeWidthStr;
 
 pub(super) fn render_text(markdown: &str, width: usize) -> String {
     let wrapped = |prefix: &str, text: String| match text.trim() {
@@ -34,7 +35,7 @@ pub(super) fn render_text(markdown: &str, width: usize) -> String {
             }
             Event::End(TagEnd::TableHead | TagEnd::TableRow) => prefix.clear(),
             Event::End(TagEnd::Heading(_)) => {
-                let rule = "-".repeat(block.chars().count().min(width));
+                let rule = "-".repeat(block.width().min(width));
                 page += &format!("{}{rule}\n", wrapped("", take(&mut block)));
             }
             Event::End(TagEnd::Paragraph) => page += &(wrapped(&take(&mut prefix), take(&mut block)) + "\n"),

@@ -1,6 +1,7 @@
 //! Lines of styled text. A style is one of our own control sequences, and all text is escaped when it becomes a [`Span`].
 
 use service_cli::escape::escape_line;
+use unicode_width::UnicodeWidthStr;
 
 /// A control sequence that selects a look.
 pub(crate) type Style = &'static str;
@@ -42,7 +43,7 @@ pub(crate) fn text_width() -> usize {
 }
 
 pub(super) fn width_of(line: &[Span]) -> usize {
-    line.iter().map(|span| span.text.chars().count()).sum()
+    line.iter().map(|span| span.text.width()).sum()
 }
 
 /// Appends spaces until `line` is `width` wide.
@@ -66,15 +67,13 @@ pub(crate) fn wrap(prefix: Line, pieces: Vec<Span>, width: usize) -> Vec<Line> {
     let indent = if used > width / 2 { 2 } else { used };
     let (mut lines, mut line) = (Vec::new(), prefix);
     for piece in pieces {
-        let letters = Vec::from_iter(piece.text.chars());
-        for part in letters.chunks(width.saturating_sub(indent).max(1)) {
-            let text = String::from_iter(part);
-            if used > indent && used + text.trim_end().chars().count() > width {
+        for text in split_to_width(&piece.text, width.saturating_sub(indent)) {
+            if used > indent && used + text.trim_end().width() > width {
                 lines.push(std::mem::replace(&mut line, pad(Vec::new(), indent)));
                 used = indent;
             }
-            used += part.len();
-            line.push(Span { style: piece.style, text });
+            used += text.width();
+            line.push(Span { style: piece.style, text: text.to_owned() });
         }
     }
     lines.push(line);
@@ -84,4 +83,28 @@ pub(crate) fn wrap(prefix: Line, pieces: Vec<Span>, width: usize) -> Vec<Line> {
 pub(crate) fn plain_text(lines: &[Line]) -> String {
     let text = |line: &Line| String::from_iter(line.iter().map(|span| span.text.as_str()));
     lines.iter().map(|line| text(line).trim_end().to_owned() + "\n").collect()
+}
+
+/// Parts of at most `width` columns, but of at least one character.
+fn split_to_width(mut text: &str, width: usize) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let mut ends = text.char_indices().map(|(at, letter)| at + letter.len_utf8());
+        let first = ends.next()?;
+        let end = ends.take_while(|end| text[..*end].width() <= width).last().unwrap_or(first);
+        let (part, rest) = text.split_at(end);
+        text = rest;
+        Some(part)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A wide character takes two columns, and a combining one none.
+    #[test]
+    fn lines_are_measured_in_columns() {
+        assert_eq!(plain_text(&paragraph(PLAIN, "日本語の本", 5)), "日本\n語の\n本\n");
+        assert_eq!(width_of(&[span(PLAIN, "日e\u{301}")]), 3);
+    }
 }
