@@ -14,7 +14,6 @@ mod send;
 
 pub(crate) use send::AttemptTimeouts;
 
-use crate::batching::yield_while_queue_grows;
 use crate::fault::{AttemptFailure, AttemptFailureCause};
 use crate::health::{FailureDetector, NodeHealth};
 use crate::isolation::{IsolatedScopes, OperationScope, STALL_TIME};
@@ -28,6 +27,7 @@ use crate::transport::{LocalTransport, Transport};
 use crate::{Config, Error};
 use bytes::Bytes;
 use common::backoff::Backoff;
+use common::batching::yield_while_queue_grows;
 use proto::request::{self, EncodedBatchReply, Request};
 use proto::{
     BatchReply, BatchRequest, Code, Consistency, FailureOutcome, Item, Limits, OperationResult, SessionStamp,

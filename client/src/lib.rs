@@ -92,7 +92,6 @@
 //! - Hundreds of nodes: choosing among them is linear.
 
 pub mod any_node;
-mod batching;
 mod builder;
 mod call;
 mod client;

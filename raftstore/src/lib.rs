@@ -107,7 +107,6 @@
 //! node can decide for them.
 
 mod amnesia;
-mod batching;
 mod capacity;
 mod codec;
 mod compat;

@@ -6,13 +6,13 @@
 //!
 //! Transactions have no session. This module must never send one again unless a reply proves that it had no effect.
 
-use crate::batching::yield_while_queue_grows;
 use crate::fault::AttemptFailure;
 use crate::lane::{AttemptTimeouts, NodeSendQueue};
 use crate::sync::lock_ignoring_poison;
 use crate::transport::Response;
 use crate::wire::{self, EncodedHttpRequest};
 use bytes::Bytes;
+use common::batching::yield_while_queue_grows;
 use proto::request::{ClusterTopology, KeyAction, KeyCondition, Reply, Request, Transaction};
 use proto::{
     Code, FailureOutcome, GroupId, KeyExpiry, TRANSACTION_BATCH_MAX, TransactionBatch, TransactionBatchReply,

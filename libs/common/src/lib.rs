@@ -4,6 +4,8 @@
 //! stay repeatable. Modules with large dependencies are features.
 
 pub mod backoff;
+#[cfg(feature = "runtime")]
+pub mod batching;
 #[cfg(feature = "decompression")]
 pub mod decompression;
 pub mod error;

@@ -28,6 +28,7 @@ use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::runtime::timer_grid::sleep_aligned;
 use budget::DiskWriteBudget;
+use common::units::format_bytes;
 use plan::{DiskSpacePlan, SnapshotSpaceNeeds, free_bytes_min, reserve_bytes, snapshot_disk_bytes};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -357,7 +358,7 @@ impl DiskReserve {
         let (had_low_bytes, had_low_inodes) =
             std::mem::replace(&mut keeping.warned, (plan.is_low, low_inodes.is_some()));
         if plan.is_low != had_low_bytes {
-            let (left, needed) = (format_mebibytes(space.room()), format_mebibytes(room.needed));
+            let (left, needed) = (format_bytes(space.room()), format_bytes(room.needed));
             match plan.is_low {
                 true => {
                     tracing::warn!(room = %left, %needed, "disk is filling up{}", self.directory_suffix())
@@ -385,7 +386,7 @@ impl DiskReserve {
             let (at, left, needed) = (self.directory_suffix(), short.describe(), short.needed);
             return format!("disk is full{at}: {left}, and {needed} are needed to go on");
         }
-        let (left, needed) = (format_space_left(room.space), format_mebibytes(room.needed));
+        let (left, needed) = (format_space_left(room.space), format_bytes(room.needed));
         format!("disk is full{}: {left}, and {needed} are needed to go on", self.directory_suffix())
     }
 
@@ -496,7 +497,7 @@ impl DiskReserve {
             if let Some(DiskSpaceMeasurement { space, .. }) = *self.watch_headroom.borrow() {
                 let taken = keeping.lent.values().sum::<u64>().saturating_add(self.log_headroom_bytes(space));
                 if space.room() < bytes.saturating_add(taken) {
-                    let why = format!("it takes {}, {}", format_mebibytes(bytes), format_space_left(space));
+                    let why = format!("it takes {}, {}", format_bytes(bytes), format_space_left(space));
                     return Err(StorageError::NoRoom(why));
                 }
             }
@@ -561,11 +562,5 @@ impl fmt::Debug for SnapshotSpaceGuard {
 }
 
 fn format_space_left(space: DiskSpace) -> String {
-    format!("{} are left of {}", format_mebibytes(space.room()), format_mebibytes(space.total))
-}
-
-fn format_mebibytes(bytes: u64) -> String {
-    const KIB: u64 = 1 << 10;
-    let tenths = bytes / KIB * 10 / KIB;
-    format!("{}.{} MiB", tenths / 10, tenths % 10)
+    format!("{} are left of {}", format_bytes(space.room()), format_bytes(space.total))
 }

@@ -4,7 +4,6 @@
 //! Owns the queue of a group's proposals. Relies on openraft calling back for every entry
 //! it took, or dropping the callback. Must never answer a proposal that may be in the log with "no effect".
 
-use crate::batching::yield_while_queue_grows;
 use crate::capacity::flow_control::LogFlowControl;
 use crate::config::RaftConfig;
 use crate::consensus::commands::{self, COMMAND_OVERHEAD};
@@ -15,6 +14,7 @@ use crate::types::{
     CommittedLeaderId, EntryReplies, LogEntryPayload, ProposalCallback, ServerMetricsReceiver, TypeConfig,
 };
 use bytes::Bytes;
+use common::batching::yield_while_queue_grows;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt};
 use openraft::ServerState;

@@ -3,8 +3,8 @@
 
 use super::frame::FrameKind;
 use super::stats::{LaneCounters, add_to_counter};
-use crate::batching::YIELDS_MAX;
 use bytes::{Buf, Bytes, BytesMut};
+use common::batching::YIELDS_MAX;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::sync::Arc;

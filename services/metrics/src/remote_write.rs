@@ -144,8 +144,7 @@ mod tests {
     const METADATA: &str = "0c2c1a0a080112066f7264657273";
 
     fn message(hex: &str) -> Vec<u8> {
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-        decompress_snappy(&(0..hex.len()).step_by(2).map(byte).collect::<Vec<u8>>()).unwrap()
+        decompress_snappy(&common::hex::decode(hex).unwrap()).unwrap()
     }
 
     fn field(number: u8, parts: &[&[u8]]) -> Vec<u8> {

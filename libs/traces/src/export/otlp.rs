@@ -104,7 +104,7 @@ mod tests {
             to_key_value("service.name", "kv".into())
         );
         let span = &of_resource.scope_spans[0].spans[0];
-        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let hex = common::hex::encode;
         assert_eq!(hex(&span.trace_id), "0af7651916cd43dd8448eb211c80319c");
         assert_eq!(
             (hex(&span.span_id), hex(&span.parent_span_id)),

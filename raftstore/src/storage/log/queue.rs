@@ -10,11 +10,11 @@
 use super::index::LogEntryRun;
 use super::record::{LogWriteOperation, OPERATION_OVERHEAD, entry_bytes};
 use super::state::GroupStorage;
-use crate::batching::yield_while_queue_grows;
 use crate::error::StorageError;
 use crate::locks::lock_mutex;
 use crate::storage::snapshot_tables::SnapshotHandle;
 use crate::types::TypeConfig;
+use common::batching::yield_while_queue_grows;
 use openraft::storage::IOFlushed;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
