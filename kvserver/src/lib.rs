@@ -42,6 +42,8 @@ mod routing;
 pub mod service;
 mod stages;
 mod startup;
+#[cfg(test)]
+mod test_map;
 mod tokens;
 mod transactions;
 mod watching;

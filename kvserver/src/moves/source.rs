@@ -335,43 +335,15 @@ async fn resolve_frozen_in_group(replica: Arc<Replica>, map: &ClusterMap) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{ClusterSettings, MoveCancellationState, ShardMap, ShardRangeAssignment};
-
-    fn map(epoch: u64, owner: u64, moving: Option<u64>) -> ClusterMap {
-        let (first, owner) = (ShardId(0), GroupId(owner));
-        let runs = vec![ShardRangeAssignment { first, count: 4, owner, target: GroupId(2) }];
-        let moving = moving.map(|id| MoveView {
-            shard: ShardId(3),
-            from: GroupId(1),
-            to: GroupId(2),
-            id: Epoch(id),
-            state: MoveCancellationState::Running,
-        });
-        ClusterMap {
-            shard_map: ShardMap { epoch: Epoch(epoch), shards: 4, runs },
-            settings: ClusterSettings {
-                moves_paused: false,
-                copy_bytes_per_second: None,
-                moves_max: 4,
-                replicas: 3,
-                dead_after_ms: 1,
-            },
-            nodes: vec![],
-            groups: vec![],
-            moves: moving.into_iter().collect(),
-            setbacks: vec![],
-            groups_at_birth: 1,
-        }
-    }
+    use crate::test_map::{SHARD, map};
 
     /// A frozen shard is dropped once it is elsewhere, thaws once the move is aborted, and stays while the move runs or the
     /// map is older than it.
     #[test]
     fn maps_say_how_moves_end() {
         let state = ShardState::Frozen { to: GroupId(2), epoch: Epoch(7), since: Epoch(1) };
-        let step = |map: ClusterMap| {
-            final_source_step(&map, GroupId(1), ShardId(3), state).map(|command| command.step)
-        };
+        let step =
+            |map: ClusterMap| final_source_step(&map, GroupId(1), SHARD, state).map(|command| command.step);
         assert_eq!(step(map(6, 1, None)), None);
         assert_eq!(step(map(6, 2, None)), None);
         assert_eq!(step(map(8, 1, Some(7))), None);
@@ -379,6 +351,6 @@ mod tests {
         assert_eq!(step(map(9, 1, Some(8))), Some(MoveStep::Thaw));
         assert_eq!(step(map(8, 2, None)), Some(MoveStep::Drop));
         let serving = ShardState::Serving { epoch: Epoch(1), fence: Epoch(1) };
-        assert_eq!(final_source_step(&map(8, 2, None), GroupId(1), ShardId(3), serving), None);
+        assert_eq!(final_source_step(&map(8, 2, None), GroupId(1), SHARD, serving), None);
     }
 }

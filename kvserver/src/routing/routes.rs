@@ -244,34 +244,8 @@ fn is_hint_newer_than_map(map: &ClusterMap, shard: ShardId, epoch: Epoch) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{
-        ClusterSettings, GroupState, GroupView, Incarnation, MoveCancellationState, MoveView, ShardMap,
-        ShardRangeAssignment,
-    };
-
-    const SHARD: ShardId = ShardId(1);
-
-    fn map(epoch: u64, owner: u64, moving: Option<u64>) -> ClusterMap {
-        let owner = GroupId(owner);
-        let (from, to, state) = (GroupId(1), GroupId(2), MoveCancellationState::Running);
-        let moving = moving.map(|id| MoveView { shard: SHARD, from, to, id: Epoch(id), state });
-        let runs = vec![ShardRangeAssignment { first: ShardId(0), count: 2, owner, target: owner }];
-        ClusterMap {
-            shard_map: ShardMap { epoch: Epoch(epoch), shards: 2, runs },
-            settings: ClusterSettings {
-                moves_paused: false,
-                copy_bytes_per_second: None,
-                moves_max: 4,
-                replicas: 3,
-                dead_after_ms: 1,
-            },
-            nodes: vec![],
-            groups: vec![],
-            moves: moving.into_iter().collect(),
-            setbacks: vec![],
-            groups_at_birth: 1,
-        }
-    }
+    use crate::test_map::{SHARD, map};
+    use proto::{GroupState, GroupView, Incarnation};
 
     fn wrong(to: Option<u64>, epoch: u64) -> Code {
         Code::WrongGroup { shard: SHARD, to: to.map(GroupId), epoch: Epoch(epoch) }

@@ -8,11 +8,16 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use reqwest::Method;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// How long a node may take over one request, so that the clerk asks another soon where it is cut off.
 const ATTEMPT_MS: u64 = 1_000;
+
+/// A clerk's pause between requests: it leaves the machine time for everything else.
+const REQUEST_PAUSE: Duration = Duration::from_millis(10);
 
 /// The delay before a retry.
 const PACE: Duration = Duration::from_millis(20);
@@ -162,5 +167,36 @@ impl Clerk {
         }
         let answer = http_client.try_ask(method, &path, headers.as_slice(), body).await.ok();
         answer.filter(|_| !(unreliable && self.dice.random_ratio(1, LOSS)))
+    }
+}
+
+/// Clerks that run until the test stops them.
+pub(crate) struct Clerks {
+    stop: Arc<AtomicBool>,
+    tasks: JoinSet<()>,
+}
+
+impl Clerks {
+    /// Each with random requests for `keys`, which it shares with the others.
+    pub(crate) fn begin(clerks: impl Iterator<Item = Clerk>, keys: &[String]) -> Self {
+        let (stop, mut tasks) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
+        for mut clerk in clerks {
+            let (stop, keys) = (stop.clone(), keys.to_vec());
+            tasks.spawn(async move {
+                while !stop.load(Ordering::Relaxed) {
+                    clerk.anything(&keys).await;
+                    sleep(REQUEST_PAUSE).await;
+                }
+            });
+        }
+        Self { stop, tasks }
+    }
+
+    /// Waits until each has the answer to its last request.
+    pub(crate) async fn end(mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        while let Some(ended) = self.tasks.join_next().await {
+            ended.unwrap();
+        }
     }
 }

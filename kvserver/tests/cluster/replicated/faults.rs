@@ -2,19 +2,14 @@
 
 use super::cluster::{Cluster, examine, one_group};
 use super::milliseconds;
+use crate::clerk::Clerks;
 use crate::fleet::eventually;
 use raftstore::GroupStatus;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use test_support::rounds;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
-
-/// A clerk's pause between requests: it leaves the machine time for everything else.
-const PACE: Duration = Duration::from_millis(10);
 
 /// By how much longer things stay as they are at most, between two faults.
 const STEP_MS_MORE_MAX: u64 = 200;
@@ -36,37 +31,6 @@ pub(crate) struct Faults {
     pub(crate) snapshots: bool,
 }
 
-/// Clerks that run until the test stops them.
-struct Clerks {
-    stop: Arc<AtomicBool>,
-    tasks: JoinSet<()>,
-}
-
-impl Clerks {
-    /// Each with random requests for `keys`, which it shares with the others.
-    fn begin(cluster: &Cluster, count: u64, keys: &[String]) -> Self {
-        let (stop, mut tasks) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
-        for _ in 0..count {
-            let (stop, mut clerk, keys) = (stop.clone(), cluster.clerk(), keys.to_vec());
-            tasks.spawn(async move {
-                while !stop.load(Ordering::Relaxed) {
-                    clerk.anything(&keys).await;
-                    sleep(PACE).await;
-                }
-            });
-        }
-        Self { stop, tasks }
-    }
-
-    /// Waits until each has the answer to its last request.
-    async fn end(mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        while let Some(ended) = self.tasks.join_next().await {
-            ended.unwrap();
-        }
-    }
-}
-
 /// A row's own kind of run: so many clerks that share as many keys, and so many nodes, through three rounds
 /// of about five seconds; one of about two by default. Restarts strike nodes one at a time during a round,
 /// and all at its end. Where logs are cut short, a round lasts until every replica has cut its own since the
@@ -82,7 +46,7 @@ pub(crate) async fn survive(clerks: u64, nodes: u64, faults: Faults, seed: u64) 
         }
         let keys: Vec<String> = (0..clerks).map(|number| format!("k{number}")).collect();
         let mut dice = StdRng::seed_from_u64(cluster.settings.seed);
-        let at_work = Clerks::begin(cluster, clerks, &keys);
+        let at_work = Clerks::begin((0..clerks).map(|_| cluster.clerk()), &keys);
         for _ in 0..rounds(3, 1) {
             round(cluster, faults, &mut dice).await;
         }

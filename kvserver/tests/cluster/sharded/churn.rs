@@ -4,47 +4,19 @@ use super::cluster::{Cluster, five_nodes};
 use super::map::Operator;
 use super::seconds;
 use super::serving::{append_all, keys, write_all};
+use crate::clerk::Clerks;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use test_support::rounds;
-use tokio::task::JoinSet;
 
 /// How many groups there are at least and at most while they come and go.
 const GROUPS: std::ops::RangeInclusive<usize> = 1..=5;
 
-/// Clerks that run until the test stops them.
-pub(crate) struct Clerks {
-    stop: Arc<AtomicBool>,
-    tasks: JoinSet<()>,
-}
-
-impl Clerks {
-    /// Each with random requests for keys that it shares with the others, at a pace that leaves the machine time for
-    /// everything else.
-    pub(crate) fn begin(cluster: &Arc<Cluster>, count: u64) -> Self {
-        let (stop, mut tasks) = (Arc::new(AtomicBool::new(false)), JoinSet::new());
-        for _ in 0..count {
-            let (stop, mut clerk, keys) = (stop.clone(), cluster.clerk(), keys());
-            tasks.spawn(async move {
-                while !stop.load(Ordering::Relaxed) {
-                    clerk.anything(&keys).await;
-                    tokio::time::sleep(Duration::from_millis(10)).await;
-                }
-            });
-        }
-        Self { stop, tasks }
-    }
-
-    /// Waits until each has the answer to its last request.
-    pub(crate) async fn end(mut self) {
-        self.stop.store(true, Ordering::Relaxed);
-        while let Some(ended) = self.tasks.join_next().await {
-            ended.unwrap();
-        }
-    }
+/// Starts clerks that share all keys.
+pub(crate) fn start_clerks(cluster: &Cluster, count: u64) -> Clerks {
+    Clerks::begin((0..count).map(|_| cluster.clerk()), &keys())
 }
 
 /// One operator who lets random groups join and leave.
@@ -84,7 +56,7 @@ impl Churn {
 async fn concurrent_1() {
     let cluster = Cluster::start(five_nodes(1, 20)).await;
     write_all(&mut cluster.clerk(), &keys()).await;
-    let (clerks, mut churn) = (Clerks::begin(&cluster, 5), Churn::new(&cluster));
+    let (clerks, mut churn) = (start_clerks(&cluster, 5), Churn::new(&cluster));
     for _ in 0..rounds(100, 8) {
         churn.change().await;
         let node = churn.node();
@@ -100,7 +72,7 @@ async fn concurrent_1() {
 async fn concurrent_2() {
     let cluster = Cluster::start(five_nodes(1, 21)).await;
     write_all(&mut cluster.clerk(), &keys()).await;
-    let (clerks, mut churn) = (Clerks::begin(&cluster, 5), Churn::new(&cluster));
+    let (clerks, mut churn) = (start_clerks(&cluster, 5), Churn::new(&cluster));
     for _ in 0..rounds(10, 2) {
         churn.change().await;
         churn.change().await;
@@ -118,7 +90,7 @@ async fn concurrent_2() {
 async fn concurrent_3() {
     let cluster = Cluster::start(five_nodes(1, 22)).await;
     write_all(&mut cluster.clerk(), &keys()).await;
-    let (clerks, mut churn) = (Clerks::begin(&cluster, 5), Churn::new(&cluster));
+    let (clerks, mut churn) = (start_clerks(&cluster, 5), Churn::new(&cluster));
     let until = tokio::time::Instant::now() + seconds(12, 4);
     let mut changes = 0;
     while tokio::time::Instant::now() < until && changes < 300 {
@@ -133,7 +105,7 @@ async fn concurrent_3() {
 
 /// Clerks at work for twenty seconds on the same keys, while groups come and go.
 async fn concurrent_clerks(cluster: Arc<Cluster>, count: u64) {
-    let (clerks, mut churn) = (Clerks::begin(&cluster, count), Churn::new(&cluster));
+    let (clerks, mut churn) = (start_clerks(&cluster, count), Churn::new(&cluster));
     let until = tokio::time::Instant::now() + seconds(20, 3);
     while tokio::time::Instant::now() < until {
         churn.change().await;

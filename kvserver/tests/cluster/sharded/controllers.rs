@@ -5,7 +5,7 @@
 //! counts, and operators decide by the epoch of a map that they read: cutting off the leader makes a superseded
 //! controller, a second operator makes a rival one.
 
-use super::churn::Clerks;
+use super::churn::start_clerks;
 use super::cluster::{Cluster, five_nodes};
 use super::map::{Map, Operator, ask};
 use super::serving::{append_all, keys, write_all};
@@ -86,7 +86,7 @@ async fn rival(cluster: Arc<Cluster>, number: u64) -> Vec<(u64, Outcome)> {
 async fn concurrent_controllers(cluster: Arc<Cluster>) {
     let (keys, mut clerk) = (keys(), cluster.clerk());
     write_all(&mut clerk, &keys).await;
-    let clerks = Clerks::begin(&cluster, 2);
+    let clerks = start_clerks(&cluster, 2);
     let mut rivals = JoinSet::new();
     (0..RIVALS).for_each(|number| drop(rivals.spawn(rival(cluster.clone(), number))));
     let mut outcomes: Vec<(u64, Outcome)> = rivals.join_all().await.into_iter().flatten().collect();

@@ -1,7 +1,7 @@
 //! The controller's leader is cut off again and again while groups come and go: each successor takes up what its
 //! predecessor left, and each predecessor that returns follows.
 
-use super::churn::{Churn, Clerks};
+use super::churn::{Churn, start_clerks};
 use super::cluster::{Cluster, five_nodes};
 use super::map::Map;
 use super::serving::{append_all, keys, write_all};
@@ -14,7 +14,7 @@ const CLERKS: u64 = 5;
 /// lets the old leader come back in the midst of that one.
 async fn partition_recovery(cluster: Arc<Cluster>, rounds: u64, clerks: u64) {
     write_all(&mut cluster.clerk(), &keys()).await;
-    let (clerks, mut churn) = (Clerks::begin(&cluster, clerks), Churn::new(&cluster));
+    let (clerks, mut churn) = (start_clerks(&cluster, clerks), Churn::new(&cluster));
     for _ in 0..rounds {
         let leader = cluster.controller().await;
         churn.change().await;

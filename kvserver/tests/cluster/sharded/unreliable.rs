@@ -1,6 +1,6 @@
 //! Groups that come and go while messages are late and lost, between nodes as well as on the way to clerks.
 
-use super::churn::{Churn, Clerks};
+use super::churn::{Churn, start_clerks};
 use super::cluster::{Cluster, five_nodes};
 use super::serving::{append_all, keys, write_all};
 use test_support::rounds;
@@ -52,7 +52,7 @@ async fn unreliable_2() {
 async fn unreliable_3() {
     let cluster = Cluster::start(five_nodes(1, 32)).await;
     cluster.make_unreliable();
-    let (clerks, mut churn) = (Clerks::begin(&cluster, 5), Churn::new(&cluster));
+    let (clerks, mut churn) = (start_clerks(&cluster, 5), Churn::new(&cluster));
     for _ in 0..rounds(30, 5) {
         churn.change().await;
     }
