@@ -2,6 +2,13 @@
 
 #![doc(hidden)]
 
+use crate::service::Transaction;
+use bytes::Bytes;
+use proto::request::{self, KeyAction};
+use proto::{Code, Error};
+use std::time::Duration;
+use tokio::time::Instant;
+
 #[deprecated = "use `NodeApi`"]
 pub use crate::NodeApi as Service;
 #[deprecated = "use `NodeStopReason`"]
@@ -17,6 +24,33 @@ pub type Parts = crate::NodeDependencies;
 pub type Guard = crate::OriginChecker;
 #[deprecated = "use `RouterFactory`"]
 pub type Mount = crate::RouterFactory;
+
+#[doc(hidden)]
+impl Transaction {
+    #[deprecated = "use `proto::request::Transaction::decode`"]
+    pub fn read(message: &Bytes, time_ms_max: u64) -> Result<Self, Error> {
+        let (transaction, time_ms, request_id) = request::Transaction::decode(message)?;
+        if transaction.reliance.is_some() {
+            return Err(Error::new(Code::BadRequest, "this type holds no conditions on ranges or sequences"));
+        }
+        let time = Duration::from_millis(u64::from(time_ms).min(time_ms_max));
+        Ok(Self::from_request(transaction, Instant::now() + time, request_id))
+    }
+}
+
+#[doc(hidden)]
+impl<S> Transaction<S> {
+    #[deprecated = "use `proto::request::Transaction::qualified_keys`"]
+    pub fn spaces(&self) -> impl Iterator<Item = &S> {
+        let actions = self.then.iter().chain(&self.otherwise).map(KeyAction::qualified_key);
+        self.conditions.iter().map(|(key, _)| key).chain(actions).map(|key| &key.space)
+    }
+
+    #[deprecated = "use `map_space` of its keys and actions"]
+    pub fn within<T>(self, space: impl Fn(S) -> T) -> Transaction<T> {
+        self.map_spaces(&space)
+    }
+}
 
 pub(crate) mod http_names {
     #[deprecated = "use `DrainOutcome`"]

@@ -13,9 +13,8 @@ use super::{BatchWithDeadline, NodeApi, Transaction, WatchOptions, wait_for_chan
 use crate::request::ReadAfterWriteBarrier;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use proto::request::{self, KeyAction, Operation, Reply, Request, SessionlessBatch, WatchRequest};
+use proto::request::{self, Operation, Reply, Request, SessionlessBatch, WatchRequest};
 use proto::{Code, Consistency, DEFAULT_SPACE, Error, SpaceId, WriteToken};
-use std::time::Duration;
 use tokio::time::Instant;
 
 /// Declares the methods within the trait.
@@ -338,31 +337,4 @@ async fn has_writes(node: &(impl NodeApi + ?Sized), writes: &[WriteToken]) -> bo
         }
     }
     true
-}
-
-#[doc(hidden)]
-impl Transaction {
-    #[deprecated = "use `proto::request::Transaction::decode`"]
-    pub fn read(message: &Bytes, time_ms_max: u64) -> Result<Self, Error> {
-        let (transaction, time_ms, request_id) = request::Transaction::decode(message)?;
-        if transaction.reliance.is_some() {
-            return Err(Error::new(Code::BadRequest, "this type holds no conditions on ranges or sequences"));
-        }
-        let time = Duration::from_millis(u64::from(time_ms).min(time_ms_max));
-        Ok(Self::from_request(transaction, Instant::now() + time, request_id))
-    }
-}
-
-#[doc(hidden)]
-impl<S> Transaction<S> {
-    #[deprecated = "use `proto::request::Transaction::qualified_keys`"]
-    pub fn spaces(&self) -> impl Iterator<Item = &S> {
-        let actions = self.then.iter().chain(&self.otherwise).map(KeyAction::qualified_key);
-        self.conditions.iter().map(|(key, _)| key).chain(actions).map(|key| &key.space)
-    }
-
-    #[deprecated = "use `map_space` of its keys and actions"]
-    pub fn within<T>(self, space: impl Fn(S) -> T) -> Transaction<T> {
-        self.map_spaces(&space)
-    }
 }

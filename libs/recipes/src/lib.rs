@@ -6,13 +6,11 @@
 //! | [`Counter`] | every addition counts once |
 //! | [`stable_hash`] | all processes choose the same owner for a key, until that owner leaves |
 //! | [`Mirror`] | a slightly stale copy of keys in memory, with change notifications |
-//! | [`get_from_any_node`] | a request succeeds as long as one node responds |
 //! | [`now_ms`] | nothing: it reads this machine's clock |
 //!
 //! [`Lock`], [`RwLock`], [`Semaphore`], [`Election`], [`Barrier`] and [`Queue`] are re-exported from [`client::recipes`].
 //! [`commands`] brings locks and elections to the command line.
 
-mod any_node;
 mod clock;
 mod command;
 mod compat;
@@ -23,15 +21,12 @@ mod mirror;
 mod records;
 mod singleton;
 
-pub use any_node::get_from_any_node;
-pub use client::files::FileUrl;
 pub use client::recipes::{
     Barrier, ClaimedItem, Election, Held, HeldClaimInfo, HolderInfo, Lock, Queue, RwLock, Semaphore,
     TTL_DEFAULT, claims, default_holder_name,
 };
 pub use clock::now_ms;
 pub use command::commands;
-pub use common::hex::encode as to_hex;
 pub use counter::Counter;
 pub use hash::stable_hash;
 pub use journal::MirrorCursor;

@@ -2,7 +2,7 @@
 
 use crate::media_type;
 use crate::request::{BodyReader, header_text, stated_digest};
-use crate::wire::{CONTENT_DIGEST, FileInfo, REPR_DIGEST, digest_header, to_hex};
+use crate::wire::{CONTENT_DIGEST, FileInfo, REPR_DIGEST, digest_header};
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::header::{
@@ -12,6 +12,7 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, NoContent, Response};
 use axum::{Extension, Json};
+use common::hex;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http_routes::conditions::{
     ReadPlan, Validators, http_date, is_conditional_write, permits_write, plan_read,
@@ -43,7 +44,13 @@ pub(crate) fn authorized_path(caller: &Caller, needs: Right, path: &str) -> Resu
 /// Describes the file at `path`.
 pub(crate) fn file_info(path: String, info: &ObjectInfo) -> FileInfo {
     let FileValidators { etag, modified_ms } = validators(info);
-    FileInfo { path, size: info.size, etag, sha256: info.sha256.map(|digest| to_hex(&digest)), modified_ms }
+    FileInfo {
+        path,
+        size: info.size,
+        etag,
+        sha256: info.sha256.map(|digest| hex::encode(&digest)),
+        modified_ms,
+    }
 }
 
 /// The attributes of a new file, whose writer may have stated a content type.

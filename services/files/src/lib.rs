@@ -19,6 +19,7 @@
 
 mod bucket;
 mod command;
+mod compat;
 mod expiry;
 mod file;
 mod media_type;

@@ -2,12 +2,13 @@
 
 use crate::file::{attributes, authorized_path, file_info, write_condition};
 use crate::request::{BodyReader, stated_digest};
-use crate::wire::{self, CONTENT_DIGEST, FileInfo, PartInfo, PartQuery, UploadInfo, sha256_from_hex, to_hex};
+use crate::wire::{self, CONTENT_DIGEST, FileInfo, PartInfo, PartQuery, UploadInfo, sha256_from_hex};
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::HeaderMap;
 use axum::response::NoContent;
 use axum::{Extension, Json};
+use common::hex;
 use http_routes::conditions::is_conditional_write;
 use service_host::{Caller, Host, JsonBody, Problem, Right};
 use service_objects::{Condition, Error, NewUpload, ObjectInfo, Objects, Upload, UploadKind};
@@ -148,7 +149,7 @@ async fn describe(objects: &Objects, upload: Upload) -> Result<Json<UploadInfo>,
         id: public_id(&upload),
         path: upload.path.to_string(),
         size: upload.size.unwrap_or_default(),
-        sha256: upload.sha256.map(|digest| to_hex(&digest)),
+        sha256: upload.sha256.map(|digest| hex::encode(&digest)),
         expires_ms: upload.expires_ms,
         completed,
         parts: parts.iter().map(|part| part_info(part.offset, part.size, part.sha256)).collect(),
@@ -156,5 +157,5 @@ async fn describe(objects: &Objects, upload: Upload) -> Result<Json<UploadInfo>,
 }
 
 fn part_info(offset: u64, length: u64, sha256: Option<wire::Sha256Digest>) -> PartInfo {
-    PartInfo { offset, length, sha256: sha256.map(|digest| to_hex(&digest)).unwrap_or_default() }
+    PartInfo { offset, length, sha256: sha256.map(|digest| hex::encode(&digest)).unwrap_or_default() }
 }

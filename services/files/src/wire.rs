@@ -12,15 +12,15 @@
 //!
 //! In JSON, a SHA-256 is 64 hex digits. In the headers [`REPR_DIGEST`] and [`CONTENT_DIGEST`] it has the form of RFC 9530.
 
-use common::hex;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-
-pub use service_recipes::to_hex;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use common::hex;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+#[doc(hidden)]
+pub use crate::compat::*;
 
 /// The path of the bucket list, and the prefix of all other paths.
 pub const ROOT_URL: &str = "/v1/files";

@@ -1,9 +1,9 @@
 //! The specification of a job, in JSON and Rust.
 
 use crate::json_bytes::path;
+use client::files::FileUrl;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_recipes::FileUrl;
 use service_work::{TopicUrl, UploadedFile};
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -5,9 +5,10 @@ use crate::input::OffsetRangeSplit;
 use crate::job::Job;
 use crate::record::{JobState, PinnedFile};
 use crate::store::JobStore;
+use client::files::FileUrl;
 use client::{Client, Error};
 use service_host::{Caller, Right};
-use service_recipes::{FileUrl, bad_request};
+use service_recipes::bad_request;
 use service_work::{FileClient, TopicUrl, check_file_access};
 use std::collections::BTreeMap;
 

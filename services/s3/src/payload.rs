@@ -20,10 +20,10 @@ use axum::http::request::Parts;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use common::hex;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use md5::Md5;
-use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
 use std::error::Error as _;
 use std::io;
@@ -204,7 +204,7 @@ impl Payload {
         if self.expected_bytes.is_some_and(|expected| self.received_bytes < expected) {
             return Err(S3Error::new(ErrorCode::IncompleteBody, "the body is shorter than announced"));
         }
-        if self.sha256.take().is_some_and(|(claimed, sha256)| claimed != to_hex(&sha256.finalize())) {
+        if self.sha256.take().is_some_and(|(claimed, sha256)| claimed != hex::encode(&sha256.finalize())) {
             return Err(S3Error::new(
                 ErrorCode::XAmzContentSHA256Mismatch,
                 "the body does not match x-amz-content-sha256",

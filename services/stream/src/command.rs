@@ -10,13 +10,13 @@ use crate::jobs::{
 use crate::plan::StreamJobPlan;
 use clap::{Args, Subcommand};
 use client::Client;
+use client::files::FileUrl;
 use serde_json::{Map, Value, json};
 use service_cli::arguments::{parent_folder, parse_duration};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, NodesFlag, escape};
-use service_recipes::FileUrl;
 use service_work::command::report_skipped;
 use service_work::{TextEncoding, UploadedFile, WorkClient};
 use std::path::{Path, PathBuf};

@@ -8,8 +8,8 @@ use crate::machine::{CommitLimits, ReducedRecord, WindowingRules};
 use crate::run::{MapStageOutput, ParsedRecord};
 use crate::steps::{BuiltinMapStep, RecordFilter};
 use crate::window::WindowKind;
+use client::files::FileUrl;
 use regex_lite::Regex;
-use service_recipes::FileUrl;
 use service_work::TopicUrl;
 use std::sync::Arc;
 

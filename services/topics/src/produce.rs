@@ -8,6 +8,7 @@ use axum::http::HeaderMap;
 use axum::{Extension, Json};
 use bytes::Bytes;
 use client::log::{Record, partition_for_key};
+use common::hex;
 use futures_util::future::join_all;
 use proto::request::IdempotencyKey;
 use proto::{Code, FailureOutcome};
@@ -15,7 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Caller, Host, JsonBody, Problem, Right};
 use service_partitions::{Log, Partition, RecordBatch, Topic};
-use service_recipes::{stable_hash, to_hex};
+use service_recipes::stable_hash;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -230,7 +231,7 @@ fn digest_request(key: &[u8], records: &[Record]) -> String {
             add(value.as_deref());
         }
     }
-    to_hex(&digest.finalize()[..16])
+    hex::encode(&digest.finalize()[..16])
 }
 
 #[cfg(test)]

@@ -13,8 +13,9 @@ use crate::key_layout;
 use crate::task::{TaskSpec, UploadedFile};
 use bytes::Bytes;
 use client::{Client, ClusterTime, Error, Operation, Range, Reply, Value, WritePrecondition, Written};
+use common::hex;
 use serde::{Deserialize, Serialize};
-use service_recipes::{bad_request, from_json, to_hex, to_json};
+use service_recipes::{bad_request, from_json, to_json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 
@@ -75,7 +76,7 @@ pub(crate) fn reference_key(digest: &str, of: &str) -> String {
 }
 
 fn sha256_hex(bytes: &[u8]) -> String {
-    to_hex(&Sha256::digest(bytes))
+    hex::encode(&Sha256::digest(bytes))
 }
 
 /// Uploads a file, unless the cluster already has it.

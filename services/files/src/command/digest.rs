@@ -1,6 +1,7 @@
 //! Checksums of files, and the ranges into which files are cut.
 
-use crate::wire::{self, FileInfo};
+use crate::wire::FileInfo;
+use common::hex;
 use md5::Md5;
 use sha2::{Digest, Sha256};
 use std::fs::File;
@@ -57,10 +58,10 @@ impl Verifier {
     pub(super) fn finish(self) -> Option<bool> {
         match self {
             Self::Sha256 { hasher, expected } => {
-                Some(wire::to_hex(&hasher.finalize()).eq_ignore_ascii_case(&expected))
+                Some(hex::encode(&hasher.finalize()).eq_ignore_ascii_case(&expected))
             }
             Self::Md5 { hasher, expected } => {
-                Some(wire::to_hex(&hasher.finalize()).eq_ignore_ascii_case(&expected))
+                Some(hex::encode(&hasher.finalize()).eq_ignore_ascii_case(&expected))
             }
             Self::Unavailable => None,
         }

@@ -9,7 +9,8 @@
 //! damage or a change of this layout, the ranges concerned are fetched again.
 
 use super::digest::{Verifier, read_in_pieces};
-use crate::wire::{self, FileInfo, Sha256Digest};
+use crate::wire::{FileInfo, Sha256Digest};
+use common::hex;
 use rustix::fs::{
     AtFlags, Mode, OFlags, RenameFlags, fstat, openat, renameat, renameat_with, statat, unlinkat,
 };
@@ -48,10 +49,8 @@ impl PartialFile {
     /// Opens or creates the partial file for `final_name` in `folder`.
     pub(super) fn open(folder: File, final_name: &OsStr, remote: FileInfo) -> io::Result<Self> {
         // A digest, because the final name may already be as long as a name can be.
-        let name = format!(
-            "{NAME_PREFIX}{}{NAME_SUFFIX}",
-            wire::to_hex(&Sha256::digest(final_name.as_bytes())[..8])
-        );
+        let name =
+            format!("{NAME_PREFIX}{}{NAME_SUFFIX}", hex::encode(&Sha256::digest(final_name.as_bytes())[..8]));
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let file = File::from(openat(&folder, &name, flags, Mode::from_raw_mode(0o666))?);
         let busy = || io::Error::other("another command is fetching the same file");

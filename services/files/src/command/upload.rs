@@ -12,6 +12,7 @@ use super::report::CopiedFile;
 use super::sources::{SourceFile, find_sources};
 use super::{CommandContext, run_blocking};
 use crate::wire::{self, NewUpload, Sha256Digest, UploadInfo};
+use common::hex;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::StatusCode;
 use service_cli::Failure;
@@ -118,7 +119,7 @@ async fn upload_file(
         context.report.move_bytes(file.size());
         ("stored", file.size())
     };
-    let (path, sha256) = (remote.to_string(), Some(wire::to_hex(&file.sha256)));
+    let (path, sha256) = (remote.to_string(), Some(hex::encode(&file.sha256)));
     Ok(CopiedFile {
         status,
         path,
@@ -131,7 +132,7 @@ async fn upload_file(
 }
 
 async fn is_stored(context: &CommandContext, file: &HashedFile, remote: &RemotePath) -> Result<bool, Error> {
-    Ok(context.api.stat(remote).await?.and_then(|stored| stored.sha256) == Some(wire::to_hex(&file.sha256)))
+    Ok(context.api.stat(remote).await?.and_then(|stored| stored.sha256) == Some(hex::encode(&file.sha256)))
 }
 
 /// Returns how many bytes had to be sent.
@@ -150,7 +151,7 @@ async fn upload_in_parts(
     let stored: HashSet<_> =
         upload.parts.iter().map(|part| (part.offset, part.length, part.sha256.clone())).collect();
     let is_missing =
-        |part: &&HashedPart| !stored.contains(&(part.range.start, part.length(), wire::to_hex(&part.sha256)));
+        |part: &&HashedPart| !stored.contains(&(part.range.start, part.length(), hex::encode(&part.sha256)));
     let missing: Vec<&HashedPart> = file.parts.iter().filter(is_missing).collect();
     let missing_bytes = missing.iter().map(|part| part.length()).sum();
     context.report.skip_bytes(file.size() - missing_bytes);
@@ -180,7 +181,7 @@ async fn open_upload(
     remote: &RemotePath,
     force: bool,
 ) -> Result<UploadInfo, Error> {
-    let sha256 = wire::to_hex(&file.sha256);
+    let sha256 = hex::encode(&file.sha256);
     // The node scopes the name to the path. By that name, a forced upload would find the one that stored the damaged file.
     let name = (!force).then(|| format!("put-{}-{sha256}", file.size()));
     let request = NewUpload { path: remote.to_string(), size: file.size(), sha256: Some(sha256), name };

@@ -11,8 +11,8 @@ use crate::input::{
 use crate::job::{Job, Map, Reduce};
 use crate::json_bytes::JsonBytes;
 use crate::record::{JobPlan, JobRecord, JobState, PhaseTaskResult, PinnedFile};
+use client::files::FileUrl;
 use client::{Code, Range};
-use service_recipes::FileUrl;
 use service_work::TopicUrl;
 use std::fs;
 use std::path::PathBuf;

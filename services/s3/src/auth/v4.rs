@@ -11,9 +11,9 @@ use crate::error::{ErrorCode, S3Error};
 use crate::query::{Query, url_decode, url_encode};
 use axum::http::HeaderName;
 use axum::http::request::Parts;
+use common::hex;
 use hmac::{Hmac, KeyInit, Mac};
 use jiff::Timestamp;
-use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use subtle::ConstantTimeEq;
@@ -167,7 +167,7 @@ impl SignatureFields<'_> {
         let (access_key_id, scope) = parse_credential(self.credential, self.time, self.malformed)?;
         self.check_signed_headers(head)?;
         let canonical_request = self.canonical_request(head, query)?;
-        let string_to_sign = scope.string_to_sign("", &to_hex(&Sha256::digest(&canonical_request)));
+        let string_to_sign = scope.string_to_sign("", &hex::encode(&Sha256::digest(&canonical_request)));
         let proof = Proof { scope, canonical_request, string_to_sign, signature: self.signature.to_owned() };
         Ok(UnverifiedSignature { access_key_id, validity, proof: super::Proof::V4(proof) })
     }
@@ -260,12 +260,12 @@ impl Proof {
 impl ChunkSignatureVerifier {
     /// Verifies the next chunk, given the SHA-256 of its data.
     pub(crate) fn verify_chunk(&mut self, sha256: &[u8], signature: &str) -> Result<(), S3Error> {
-        self.verify("-PAYLOAD", &format!("{EMPTY_SHA256}\n{}", to_hex(sha256)), signature)
+        self.verify("-PAYLOAD", &format!("{EMPTY_SHA256}\n{}", hex::encode(sha256)), signature)
     }
 
     /// Verifies the trailers after the last chunk, given as lines of the form `name:value\n`.
     pub(crate) fn verify_trailers(&mut self, trailers: &str, signature: &str) -> Result<(), S3Error> {
-        self.verify("-TRAILER", &to_hex(&Sha256::digest(trailers)), signature)
+        self.verify("-TRAILER", &hex::encode(&Sha256::digest(trailers)), signature)
     }
 
     fn verify(&mut self, kind: &str, hashes: &str, signature: &str) -> Result<(), S3Error> {
@@ -284,7 +284,7 @@ impl ChunkSignatureVerifier {
 
 /// Compares in constant time.
 fn is_signature(signature: &str, signing_key: &[u8], string_to_sign: &str) -> bool {
-    to_hex(&hmac_sha256(signing_key, string_to_sign)).as_bytes().ct_eq(signature.as_bytes()).into()
+    hex::encode(&hmac_sha256(signing_key, string_to_sign)).as_bytes().ct_eq(signature.as_bytes()).into()
 }
 
 fn hmac_sha256(key: &[u8], message: &str) -> [u8; 32] {

@@ -14,6 +14,7 @@ use crate::schedule::{MissedRunPolicy, OverlapPolicy, RunTarget, Schedule};
 use crate::store::SchedulerClient;
 use clap::Args;
 use client::{Client, Code, Error};
+use common::hex;
 use jiff::tz::TimeZone;
 use service_cli::Failure;
 use service_cli::terminal::{format_lines, print_note, print_text};
@@ -262,7 +263,7 @@ impl CrontabImportArgs {
 fn name_stem(job: &CronJob, worker: Option<&str>) -> String {
     let identity =
         [job.user.as_deref().unwrap_or_default(), worker.unwrap_or_default(), &job.command].join("\n");
-    let hash = service_recipes::to_hex(&Sha256::digest(identity)[..HASH_DIGITS / 2]);
+    let hash = hex::encode(&Sha256::digest(identity)[..HASH_DIGITS / 2]);
     // In `test -x A && A` and `cd A && B` the last command is the most descriptive.
     let last = job.command.rsplit("&&").next().unwrap_or_default();
     let is_program = |word: &&str| {

@@ -114,7 +114,7 @@ pub(super) async fn load_mapreduce_job(
     for input in &job.input {
         let is_path = !input.starts_with("job:")
             && !input.starts_with("space:")
-            && !input.starts_with(service_recipes::FileUrl::SCHEME)
+            && !input.starts_with(client::files::FileUrl::SCHEME)
             && !input.starts_with(service_work::TopicUrl::SCHEME)
             && !input.contains(['*', '?', '[', '{']);
         if is_path && !job.folder.join(input).exists() {

@@ -5,7 +5,6 @@ use crate::position::{PositionUpdate, TopicPosition};
 use client::{Client, Message, Subscription};
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use service_recipes::get_from_any_node;
 use service_work::AttemptError;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -39,7 +38,7 @@ struct TopicMessageCount {
 }
 
 async fn list_topics(client: &Client) -> Result<TopicListResponse, AttemptError> {
-    let answer = get_from_any_node(client, "/v1/pubsub").await;
+    let answer = client.get_from_any_node("/v1/pubsub").await;
     let answer = answer.map_err(|error| AttemptError::Again(format!("cannot list topics: {error}")))?;
     serde_json::from_slice(&answer).map_err(|error| AttemptError::Again(error.to_string()))
 }

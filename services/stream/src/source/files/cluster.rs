@@ -11,7 +11,7 @@ use crate::position::{
 use crate::skipped::{SkipReasonCounts, format_count_with_noun};
 use crate::source::{READ_BYTES_MAX, SourceItem, SourceReadResult};
 use bytes::Bytes;
-use service_recipes::FileUrl;
+use client::files::FileUrl;
 use service_work::{AttemptError, FileClient, FileVersion, TextEncoding};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
