@@ -135,7 +135,7 @@ impl WriteLaneExecutor {
         loop {
             units.retain(|unit| !unit.is_abandoned());
             if units.is_empty() {
-                self.reservations.release_heads().await;
+                reporting_stall(self.reservations.release_heads(), on_stall).await;
                 return handed_back;
             }
             let principal = units[0].principal.clone();
