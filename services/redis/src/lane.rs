@@ -132,6 +132,7 @@ impl WriteLaneExecutor {
         on_stall: &mut (dyn FnMut() + Send),
     ) -> Vec<(AtomicWriteRequest, DeferralReason)> {
         let (mut count, mut attempts, mut handed_back) = (units.len(), RetryState::new(), Vec::new());
+        let mut renewed_at = attempts.begun;
         loop {
             units.retain(|unit| !unit.is_abandoned());
             if units.is_empty() {
@@ -151,7 +152,7 @@ impl WriteLaneExecutor {
             let outcome = tokio::select! {
                 biased;
                 outcome = AuditPrincipal::run_as_principal(principal, attempt) => outcome,
-                never = reservations.keep_alive() => match never {},
+                never = reservations.keep_alive(&mut renewed_at) => match never {},
             };
             units.append(&mut later);
             match outcome {
@@ -283,6 +284,7 @@ impl WriteLaneExecutor {
         attempts: &mut RetryState,
         on_stall: &mut (dyn FnMut() + Send),
     ) -> Result<BatchAttemptOutcome, Error> {
+        self.reservations.forget_lost_heads(store).await?;
         let guarded =
             if self.reservations.is_empty() { tried.reservation_checked_heads() } else { Vec::new() };
         let waiting = tried.units_changing(&find_reserved_heads(store, &guarded).await?);

@@ -10,7 +10,7 @@ use client::{Error, Transaction, WritePrecondition};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
 /// How long a reservation outlasts a node that hangs, and how often its holder renews it.
 const TTL: Duration = Duration::from_millis(1_500);
@@ -45,11 +45,22 @@ pub(crate) async fn find_reserved_heads(
     store: &RedisStore,
     heads: &[StoreKey],
 ) -> Result<BTreeSet<StoreKey>, Error> {
+    find_heads_by_holder(store, heads, |_| true).await
+}
+
+/// Those of `heads` that have a reservation whose holder passes `is_match`.
+async fn find_heads_by_holder(
+    store: &RedisStore,
+    heads: &[StoreKey],
+    is_match: impl Fn(&[u8]) -> bool,
+) -> Result<BTreeSet<StoreKey>, Error> {
     let readings = store
         .fetch_reads(heads.iter().map(|head| ReadRequest::Key((head.0, reservation_key(head)))).collect())
         .await?;
     let found = readings.into_iter().filter_map(|reading| match reading {
-        ReadResult::Key((db, key), Some(_)) => Some((db, key[PREFIX.len()..].to_vec())),
+        ReadResult::Key((db, key), Some(holder)) if is_match(&holder.bytes) => {
+            Some((db, key[PREFIX.len()..].to_vec()))
+        }
         _ => None,
     });
     Ok(found.collect())
@@ -77,13 +88,23 @@ impl HeldKeyReservations {
         }
     }
 
-    /// Renews the reservations for as long as the future is polled.
-    pub(crate) async fn keep_alive(&self) -> Infallible {
+    /// Forgets the reservations that have expired, so that the lane reserves their heads again or waits for their new holder.
+    ///
+    /// # Errors
+    /// Those of reading from `store`.
+    pub(crate) async fn forget_lost_heads(&mut self, store: &RedisStore) -> Result<(), Error> {
+        let heads = Vec::from_iter(self.heads.iter().cloned());
+        self.heads = find_heads_by_holder(store, &heads, |holder| holder == self.holder).await?;
+        Ok(())
+    }
+
+    /// Renews the reservations for as long as the future is polled. `renewed_at` carries the schedule from one call to the next.
+    pub(crate) async fn keep_alive(&self, renewed_at: &mut Instant) -> Infallible {
         let renew = |transaction: Transaction, key: &[u8]| {
             transaction.when_value(key, self.holder).put_for(key, self.holder, TTL)
         };
         while !self.is_empty() {
-            sleep(RENEW_INTERVAL).await;
+            wait_for_renewal(renewed_at).await;
             self.commit_per_reservation(&self.heads, renew).await;
         }
         std::future::pending().await
@@ -118,5 +139,30 @@ impl HeldKeyReservations {
                 false
             }
         }
+    }
+}
+
+/// Waits until a renewal is due. The interval counts from the start of the last one, so a slow link does not add to it.
+async fn wait_for_renewal(renewed_at: &mut Instant) {
+    sleep_until(*renewed_at + RENEW_INTERVAL).await;
+    *renewed_at = Instant::now();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::{sleep, timeout};
+
+    /// Neither an attempt that ends before a renewal is due nor a slow renewal postpones the next one.
+    #[tokio::test(start_paused = true)]
+    async fn renewals_keep_their_schedule() {
+        let begun = Instant::now();
+        let mut renewed_at = begun;
+        assert!(timeout(RENEW_INTERVAL / 2, wait_for_renewal(&mut renewed_at)).await.is_err());
+        wait_for_renewal(&mut renewed_at).await;
+        assert_eq!(begun.elapsed(), RENEW_INTERVAL);
+        sleep(RENEW_INTERVAL / 2).await;
+        wait_for_renewal(&mut renewed_at).await;
+        assert_eq!(begun.elapsed(), 2 * RENEW_INTERVAL);
     }
 }

@@ -110,3 +110,34 @@ async fn a_distant_writer_is_not_starved() {
         () = produce => panic!("the consumer still waits after {PUSHES_MAX} pushes"),
     }
 }
+
+/// A writer that loses its reservation while it still conflicts reserves the key again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_reservation_is_taken_again() {
+    const RESERVATION: &str = "lane/reserved/acc910{user:7}";
+    let mut cluster = Cluster::prepare(&Shape::default());
+    let (network, ports) = (ProxiedPeerNetwork::interpose(&mut cluster).await, cluster.enable("redis"));
+    cluster.start_all().await;
+    let leader = cluster.leaders().await[&1] as u16;
+    let mut near = RedisConnection::open(&ports.address(leader - 1)).await;
+    let mut distant = RedisConnection::open(&ports.address(leader % 3)).await;
+    near.call_until("SET user:7 0", "+OK").await;
+    let store = Client::connect(cluster.seeds()).await.expect("a client").space("redis");
+    network.slow_down(Duration::from_millis(200));
+    // A plain `SET` ignores reservations, so the conflicts go on.
+    let overwrite = async { while near.call("SET user:7 0").await == "+OK" {} };
+    let increment = async { while distant.call("INCR user:7").await.starts_with(':') {} };
+    let lose_twice = async {
+        for _ in 0..2 {
+            while store.get(RESERVATION).await.expect("the node answers").is_none() {
+                sleep(Duration::from_millis(20)).await;
+            }
+            assert!(matches!(store.delete(RESERVATION).await, Ok(_) | Err(client::Error::NotFound)));
+        }
+    };
+    tokio::select! {
+        () = lose_twice => {}
+        () = overwrite => panic!("a SET has failed"),
+        () = increment => panic!("the writer has given up without reserving the key again"),
+    }
+}
