@@ -25,7 +25,7 @@ use crate::watch_condition::WatchConditions;
 use crate::{channels, dispatch, keyspace, pipeline};
 use bytes::Bytes;
 use client::{AuditPrincipal, Error};
-use service_host::ConnectionAuth;
+use service_host::{ConnectionAuth, OperationMetrics};
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
@@ -59,6 +59,8 @@ pub(crate) struct RedisSession {
     pub(crate) subscriptions: Option<ChannelSubscriptions>,
     /// Set when the client disconnects while its commands run. Those that are not committed by then are dropped.
     pub(crate) has_departed: Arc<AtomicBool>,
+    /// The name and metrics of the last command. Looking them up takes a lock that the whole node shares.
+    last_operation: Option<(&'static str, OperationMetrics)>,
 }
 
 /// Commands of a transaction that apply atomically if the watched keys are unchanged, each with its index in the
@@ -95,6 +97,7 @@ impl RedisSession {
             batch_commands: FIRST_BATCH_COMMANDS,
             subscriptions: None,
             has_departed: Arc::default(),
+            last_operation: None,
         }
     }
 
@@ -183,7 +186,7 @@ impl RedisSession {
     ) -> Option<ConnectionNextStep> {
         let (name, start, began) = (operation_name(&command[0]), out.len(), Instant::now());
         let record =
-            |session: &Self, out: &[u8]| session.record_reply(name, &out[start..], Some(began.elapsed()));
+            |session: &mut Self, out: &[u8]| session.record_reply(name, &out[start..], Some(began.elapsed()));
         let command = match self.resolve_script(command).await {
             Ok(command) => command,
             Err(refusal) => {
@@ -231,35 +234,34 @@ impl RedisSession {
         let (mut batch, before) = (self.collect_batch(first, commands), out.len());
         let (name, host) = (batch[0].spec.name, &self.caller.node.host);
         let (names, began) = (Vec::from_iter(batch.iter().map(|command| command.spec.name)), Instant::now());
-        let (mut written, mut latency) = (0, None);
-        let mut write_reply = |name, reply: &Reply, out: &mut Vec<u8>| {
-            let start = out.len();
-            self.write_reply(reply, out);
-            self.record_reply(name, &out[start..], Some(*latency.get_or_insert_with(|| began.elapsed())));
-        };
-        if batch[0].is_read_only() {
-            for reply in host.traced(name, pin!(pipeline::execute_read_batch(self.engine(), &batch))).await {
-                write_reply(names[written], &reply, out);
-                written += 1;
-                if out.len() - before >= FLUSH_BYTES {
-                    break;
-                }
-            }
-            // The other reads run again once the client has taken these replies, so theirs are not held meanwhile.
-            batch.drain(written..).rev().for_each(|validated| commands.push_front(validated.words));
+        let is_read_only = batch[0].is_read_only();
+        let replies = if is_read_only {
+            host.traced(name, pin!(pipeline::execute_read_batch(self.engine(), &batch))).await
         } else {
-            for reply in host.traced(name, pin!(self.execute_writes(batch))).await {
-                write_reply(names[written], &reply, out);
-                written += 1;
+            host.traced(name, pin!(self.execute_writes(std::mem::take(&mut batch)))).await
+        };
+        let (mut written, latency) = (0, began.elapsed());
+        for reply in replies {
+            let start = out.len();
+            self.write_reply(&reply, out);
+            self.record_reply(names[written], &out[start..], Some(latency));
+            written += 1;
+            if is_read_only && out.len() - before >= FLUSH_BYTES {
+                break;
             }
         }
+        // The other reads run again once the client has taken these replies, so theirs are not held meanwhile.
+        batch.into_iter().skip(written).rev().for_each(|validated| commands.push_front(validated.words));
         let fitting = written * FLUSH_BYTES / (out.len() - before).max(1);
         self.batch_commands = fitting.min(2 * self.batch_commands).clamp(1, BATCH_COMMANDS_MAX);
     }
 
     /// Counts a command by its encoded reply. Each command of a batch has the batch's latency.
-    pub(crate) fn record_reply(&self, name: &str, reply: &[u8], latency: Option<Duration>) {
-        self.caller.node.host.operation_metrics(name).record(reply.starts_with(b"-"), latency);
+    pub(crate) fn record_reply(&mut self, name: &'static str, reply: &[u8], latency: Option<Duration>) {
+        self.last_operation.take_if(|(last, _)| *last != name);
+        let (_, metrics) =
+            self.last_operation.get_or_insert_with(|| (name, self.caller.node.host.operation_metrics(name)));
+        metrics.record(reply.starts_with(b"-"), latency);
     }
 
     fn write_reply(&self, reply: &Reply, out: &mut Vec<u8>) {
