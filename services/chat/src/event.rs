@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::Serialize;
-use service_redis::Reply;
+use service_keyspace::Reply;
 
 /// A room event, as clients receive it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

@@ -1,7 +1,6 @@
 //! Validates the names of users and rooms, and derives users' identities.
 
 use service_host::Problem;
-use service_recipes::to_hex;
 use sha2::{Digest, Sha256};
 
 /// The maximum length of a name, in characters.
@@ -36,7 +35,7 @@ pub(crate) fn validate_name(what: &str, name: &str) -> Result<(), Problem> {
 /// Derives a user's public identity from their secret.
 pub(crate) fn derive_identity(secret: &str) -> String {
     let digest = Sha256::digest(secret.as_bytes());
-    to_hex(&digest[..12])
+    common::hex::encode(&digest[..12])
 }
 
 /// The name of two users' private room, the same in either order.

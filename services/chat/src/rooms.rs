@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use service_bus::Bus;
 use service_host::{Host, Problem};
-use service_redis::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};
+use service_keyspace::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 

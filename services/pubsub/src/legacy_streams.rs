@@ -28,7 +28,7 @@ use layout::{
 };
 pub(crate) use restored::RestoredStreams;
 use service_host::{Host, Problem};
-use service_redis::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};
+use service_keyspace::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};
 use std::sync::Arc;
 
 /// A topic with `count_max` is also trimmed by the publisher of every message whose number is a multiple of this.

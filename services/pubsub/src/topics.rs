@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use service_bus::{Bus, Message, QueueLimits, SubscriberEvent, TopicFilter};
 use service_host::{Caller, Host, Problem, Right};
-use service_redis::{InProcessRedisClient, Reply, reply_to_problem};
+use service_keyspace::{InProcessRedisClient, Reply, reply_to_problem};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

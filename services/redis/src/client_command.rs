@@ -5,9 +5,6 @@
 
 use crate::clients::{ClientRegistry, ConnectedClient};
 use crate::context::ConnectionContext;
-use crate::error::{CommandError, CommandResult, reject_command, syntax_error, unknown_subcommand_error};
-use crate::reply::Reply;
-use crate::request::{is_keyword, parse_integer};
 use axum::Json;
 use axum::extract::State;
 use bytes::Bytes;
@@ -17,6 +14,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::Write;
 use service_host::{Failure, Host, JsonBody, Routes};
+use service_keyspace::{
+    CommandError, CommandResult, Reply, is_keyword, parse_integer, reject_command, syntax_error,
+    unknown_subcommand_error,
+};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 

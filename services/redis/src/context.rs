@@ -4,6 +4,7 @@ use crate::clients::RegistrationGuard;
 use crate::node::RedisNodeState;
 use client::AuditPrincipal;
 use service_host::ConnectionAuth;
+use service_keyspace::{Reply, ValidatedCommand, execute_blocking};
 use std::sync::Arc;
 
 /// A connection's credentials, database and protocol version.
@@ -25,6 +26,12 @@ impl ConnectionContext {
         work: F,
     ) -> impl Future<Output = F::Output> + use<F> {
         AuditPrincipal::run_as_principal(self.audit_principal(), work)
+    }
+
+    /// Executes a blocking command, and shows the client as blocked while it waits.
+    pub(crate) async fn execute_blocking(&self, command: ValidatedCommand, timeout_ms: u64) -> Reply {
+        let set_blocked = |is_blocked| self.registered.client.lock_attributes().is_blocked = is_blocked;
+        execute_blocking(&self.node.engine, command, timeout_ms, || self.audit_principal(), set_blocked).await
     }
 
     /// The principal for the audit log; `None` if the node audits no space.

@@ -3,21 +3,16 @@
 //! A client that half-closes right after its commands may still read, as `nc` does, or may not need replies. Redis executes
 //! such commands, so only a later close counts.
 
-use crate::reply::Reply;
-use crate::request::{CommandParser, is_keyword};
+use crate::request::CommandParser;
 use bytes::Bytes;
 use service_host::Connection;
-use std::borrow::Cow;
+use service_keyspace::is_keyword;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::time::Instant;
-
-/// The reply to a command that is dropped, and to all that follow it: none may take effect without those before it.
-pub(crate) const NOT_EXECUTED: Reply =
-    Reply::Error(Cow::Borrowed("ERR not executed, because the connection's input has ended"));
 
 /// A close within this time after the commands counts as a half-close.
 const HALF_CLOSE_TIME: Duration = Duration::from_millis(50);

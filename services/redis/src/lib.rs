@@ -2,82 +2,25 @@
 //! serves all keys.
 //!
 //! ```text
-//!   connection ──▶ request ──▶ session ──▶ engine ──▶ commands (strings, lists, …) ──▶ view ──▶ store: the cluster's keys
+//!   connection ──▶ request ──▶ session ──┬──▶ service_keyspace: data types, commands and scripts
+//!                                        └──▶ service_bus: channels
 //! ```
-//! Commands are plain functions of a view: they see the data that was read and record their changes. The engine fetches what
-//! they need and commits the changes.
 
-mod bitfield;
-mod blocking;
-mod change_feed;
-mod channels;
 mod client_command;
 mod clients;
-mod collections;
-mod command_table;
 mod compat;
-mod consumer_groups;
 mod context;
-#[cfg(test)]
-mod cost_tests;
-mod deadline;
 mod disconnect;
-mod dispatch;
-mod engine;
-mod error;
-mod footprint;
-mod gc_marker;
-mod hashes;
-mod head;
-mod key_layout;
-mod keys;
-mod keyspace;
-mod lane;
-mod lane_router;
-mod lane_tasks;
 mod listener;
-mod lists;
-mod member_key;
-mod memory;
 mod multi;
 mod node;
-mod outage;
-mod pipeline;
-mod placeholder;
-mod read_cache;
-mod reply;
 mod request;
-mod reservation;
-mod restore;
-mod sample;
-mod scan;
-mod script;
-mod script_context;
-mod script_host;
-mod script_keys;
-mod scripts;
+mod script_endpoint;
 mod server_commands;
 mod session;
-mod sets;
-mod size;
-mod sort;
-mod sorted_sets;
-mod store;
-mod streams;
-mod strings;
 mod subscriptions;
-mod sweep;
-mod unit;
-mod view;
-mod waiters;
-mod watch;
-mod watch_condition;
-mod zset_layout;
-mod zset_ranges;
 
-pub use collections::{InProcessRedisClient, KeyWatcher, build_command, reply_to_problem};
-pub use reply::Reply;
-pub use restore::redis_key_of_head;
+pub use service_keyspace::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};
 pub use service_recipes::now_ms;
 
 use maud::html;
@@ -86,6 +29,7 @@ use service_host::{
     ConsolePage, ConsolePageRequest, Failure, Host, Listener, ListenerSettings, Markup, Parts, RestorePlan,
     Right, Service, Settings,
 };
+use service_keyspace::{DATABASES, RedisRestorePlan, sweep_task};
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -127,12 +71,12 @@ impl Service for RedisService {
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::new(restore::RedisRestorePlan { name: self.name() }))
+        Some(Box::new(RedisRestorePlan { name: self.name() }))
     }
 
     fn parts(&self, host: &Host) -> Parts {
         let node = Arc::new(RedisNodeState::new(host));
-        server_commands::register_script_commands(&node);
+        script_endpoint::register(&node);
         let writes = node.engine.writer_task();
         let listener = Listener::tcp("redis", Right::Write, move |_, connection| {
             listener::serve_connection(node.clone(), connection)
@@ -142,7 +86,7 @@ impl Service for RedisService {
             .routes(client_command::peer_query_routes().serve_while_cut_off())
             .listener(listener)
             .task(writes)
-            .task(sweep::sweep_task(keys::DATABASES))
+            .task(sweep_task(DATABASES))
             .page(ConsolePage::new("Redis", render_console_page))
     }
 }

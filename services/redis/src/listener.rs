@@ -1,12 +1,12 @@
 //! The Redis listener: reads commands and writes their replies in order.
 
 use crate::clients::ConnectedClient;
+use crate::disconnect;
 use crate::node::RedisNodeState;
-use crate::reply::Reply;
 use crate::request::{CommandParser, RespProtocolError};
 use crate::session::{ConnectionNextStep, FLUSH_BYTES, RedisSession};
-use crate::{blocking, disconnect};
 use service_host::{Connection, Failure};
+use service_keyspace::Reply;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ pub(crate) async fn serve_connection(
                     flush_replies(&mut connection, &client, &mut out).await?;
                     let name = blocking_command.spec.name;
                     let reply = tokio::select! {
-                        reply = Box::pin(blocking::execute_blocking(&session.caller, blocking_command, ms)) => reply,
+                        reply = Box::pin(session.caller.execute_blocking(blocking_command, ms)) => reply,
                         // A client that has disconnected must not consume an item.
                         gone = wait_for_disconnect(&mut connection, &mut reader) => return gone.map_err(Failure::from),
                         () = client.kill.notified() => return Ok(()),

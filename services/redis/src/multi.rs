@@ -1,8 +1,7 @@
 //! A connection's queued commands between `MULTI` and `EXEC`, which are bounded.
 
-use crate::reply::Reply;
-use crate::request::is_keyword;
 use bytes::Bytes;
+use service_keyspace::{Reply, is_keyword};
 use std::collections::HashSet;
 
 /// The maximum count and total bytes of commands between `MULTI` and `EXEC`. Each argument counts [`ARGUMENT_BYTES`] more.

@@ -1,13 +1,9 @@
 //! The state that all connections of a node share.
 
 use crate::clients::ClientRegistry;
-use crate::engine::CommandEngine;
-use crate::keys::DATABASES;
-use crate::scripts::ScriptCache;
-use crate::store::RedisStore;
-use crate::waiters::KeyWakeupHub;
 use service_bus::Bus;
 use service_host::Host;
+use service_keyspace::{CommandEngine, DATABASES, ScriptCache};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -16,7 +12,6 @@ use tokio::time::Instant;
 pub(crate) struct RedisNodeState {
     pub(crate) host: Host,
     pub(crate) engine: Arc<CommandEngine>,
-    pub(crate) waiting: KeyWakeupHub,
     pub(crate) scripts: ScriptCache,
     pub(crate) clients: Arc<ClientRegistry>,
     /// Channels are topics on the node's bus.
@@ -26,11 +21,9 @@ pub(crate) struct RedisNodeState {
 
 impl RedisNodeState {
     pub(crate) fn new(host: &Host) -> Self {
-        let store = RedisStore::new(host, DATABASES);
         Self {
             host: host.clone(),
-            waiting: KeyWakeupHub::new(host, &store),
-            engine: Arc::new(CommandEngine::new(store)),
+            engine: Arc::new(CommandEngine::new(host, DATABASES)),
             scripts: ScriptCache::default(),
             clients: host.shared(),
             bus: Bus::of(host),

@@ -2,7 +2,6 @@
 //!
 //! Commands are parsed incrementally, so that the cost of a long one is linear in its size.
 
-use crate::error::CommandError;
 use bytes::{Buf, Bytes, BytesMut};
 
 /// The most arguments of a command, including its name.
@@ -205,25 +204,6 @@ fn split_inline_words(line: &[u8]) -> Option<Vec<Bytes>> {
     }
 }
 
-/// Parses an integer argument, which must be in canonical form.
-pub(crate) fn parse_integer(text: &[u8]) -> Result<i64, CommandError> {
-    let number = parse_i64(text).filter(|number| number.to_string().as_bytes() == text);
-    number.ok_or(CommandError::Rejected("ERR value is not an integer or out of range".into()))
-}
-
-/// Parses a floating-point argument, which may be infinity.
-pub(crate) fn parse_float(text: &[u8]) -> Result<f64, CommandError> {
-    let number = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
-    number
-        .filter(|number| !number.is_nan())
-        .ok_or(CommandError::Rejected("ERR value is not a valid float".into()))
-}
-
-/// Whether an argument equals a keyword, ignoring case.
-pub(crate) fn is_keyword(argument: &[u8], word: &str) -> bool {
-    argument.eq_ignore_ascii_case(word.as_bytes())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -296,21 +276,6 @@ mod tests {
         let most = [of_length(UNAUTHENTICATED_BYTES_MAX - 4).as_bytes(), &long[4..], b"\r\n"].concat();
         assert_eq!(parse(&most, false), Ok(Some(2)));
         assert_eq!(parse(b"*10\r\n", false), Ok(None));
-    }
-
-    #[test]
-    fn integers_must_be_canonical() {
-        assert_eq!(parse_integer(b"-12").ok(), Some(-12));
-        assert!(
-            [&b"+1"[..], b"01", b" 1", b"1.0", b"", b"99999999999999999999"]
-                .iter()
-                .all(|text| parse_integer(text).is_err())
-        );
-        assert_eq!(
-            (parse_float(b"-1.5e3").ok(), parse_float(b"+inf").ok()),
-            (Some(-1500.0), Some(f64::INFINITY))
-        );
-        assert!(parse_float(b"nan").is_err() && parse_float(b" 1").is_err());
     }
 
     proptest! {

@@ -1,26 +1,17 @@
 //! Server and connection commands, such as `HELLO`, `AUTH`, `INFO`, `CONFIG` and `COMMAND`.
 
 use crate::client_command::{self, set_name};
-use crate::command_table::{COMMANDS, CommandEffect, CommandSpec, find_command, matches_arity};
 use crate::context::ConnectionContext;
-use crate::error::{
-    CommandError, CommandResult, invalid_subcommand_error, reject_command, syntax_error,
-    unknown_subcommand_error,
-};
-use crate::keys::DATABASES;
 use crate::node::RedisNodeState;
-use crate::reply::Reply;
-use crate::request::{is_keyword, parse_integer};
-use crate::scan::check_pattern;
-use crate::script::REDIS_VERSION as VERSION;
-use crate::script_host::SharedScriptState;
-use crate::store::error_text;
 use crate::subscriptions;
 use bytes::Bytes;
-use futures_util::FutureExt;
 use service_bus::matches;
+use service_keyspace::{
+    COMMANDS, CommandEffect, CommandError, CommandResult, CommandSpec, DATABASES, REDIS_VERSION as VERSION,
+    Reply, check_pattern, count_keys, error_text, find_command, invalid_subcommand_error, is_keyword,
+    matches_arity, parse_integer, reject_command, syntax_error, unknown_subcommand_error,
+};
 use std::fmt::Write;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 const DEFAULT_USER: &[u8] = b"default";
@@ -198,24 +189,6 @@ pub(crate) async fn execute_node_command(
         ("lolwut", _) => Ok(Reply::Text(format!("flotilla, for callers of Redis ver. {VERSION}\n"))),
         _ => return None,
     })
-}
-
-/// Lets the node's scripts call the commands of [`execute_node_command`].
-pub(crate) fn register_script_commands(node: &Arc<RedisNodeState>) {
-    let answer = async |node: Option<Arc<RedisNodeState>>, command: Vec<Bytes>| {
-        let Some(node) = node else { return Reply::Error("CLUSTERDOWN this node is about to stop".into()) };
-        match execute_node_command(&node, &String::from_utf8_lossy(&command[0]).to_lowercase(), &command)
-            .await
-        {
-            Some(Ok(reply)) => reply,
-            Some(Err(CommandError::Rejected(why))) => Reply::Error(why),
-            Some(Err(CommandError::MissingData)) | None => wrong_arity_error(&command[0]),
-        }
-    };
-    // A weak reference avoids a cycle: the node holds the host, which holds this closure.
-    let weak = Arc::downgrade(node);
-    SharedScriptState::for_host(&node.host)
-        .set_node_commands(Arc::new(move |command| answer(weak.upgrade(), command).boxed()));
 }
 
 /// The cluster's wall time, in ms.
@@ -442,8 +415,8 @@ async fn info(node: &RedisNodeState, sections: &[Bytes]) -> String {
     // Counting keys takes linear time, so it needs an explicit `keyspace` or `everything`.
     if sections.iter().any(|wanted| is_keyword(wanted, "keyspace") || is_keyword(wanted, "everything")) {
         let mut lines = Vec::new();
-        for (db, keys) in (0..DATABASES).zip(&node.engine.store.maintenance_clients(&node.host)) {
-            if let Ok(keys @ 1..) = crate::keyspace::count_keys(keys).await {
+        for (db, keys) in (0..DATABASES).zip(&node.engine.maintenance_clients(&node.host)) {
+            if let Ok(keys @ 1..) = count_keys(keys).await {
                 lines.push((format!("db{db}"), format!("keys={keys},expires=0,avg_ttl=0")));
             }
         }

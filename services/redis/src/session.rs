@@ -1,31 +1,22 @@
 //! One connection's session: dispatches its commands, and handles pipelines, transactions and subscriptions.
 
 use crate::clients::RegistrationGuard;
-use crate::command_table::{CommandEffect, CommandSpec, find_command, matches_arity};
 use crate::context::ConnectionContext;
-use crate::disconnect::NOT_EXECUTED;
-use crate::engine::CommandEngine;
-use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
-use crate::key_layout::encode_head_key;
-use crate::keys::parse_db_index;
 use crate::multi::MultiCommandQueue;
 use crate::node::RedisNodeState;
-use crate::pipeline::PipelineBatchTally;
-use crate::read_cache::StoreKey;
-use crate::reply::{REPLY_BYTES_MAX, Reply};
-use crate::request::is_keyword;
-use crate::scan::{ScanRequest, check_pattern};
-use crate::scripts::{NO_SCRIPT, is_evalsha};
 use crate::server_commands;
-use crate::store::cluster_error_reply;
 use crate::subscriptions::{ChannelSubscriptions, is_subscription_command, publish};
-use crate::unit::{AtomicCommandBatch, ValidatedCommand};
-use crate::watch::WatchedKeys;
-use crate::watch_condition::WatchConditions;
-use crate::{channels, dispatch, keyspace, pipeline};
 use bytes::Bytes;
 use client::{AuditPrincipal, Error};
 use service_host::{ConnectionAuth, OperationMetrics};
+use service_keyspace::{
+    AtomicCommandBatch, CommandEffect, CommandEngine, CommandError, CommandResult, CommandSpec, NO_SCRIPT,
+    NOT_EXECUTED, PipelineBatchTally, REPLY_BYTES_MAX, Reply, ScanRequest, ValidatedCommand, WatchConditions,
+    WatchedKeys, blocking_timeout_ms, channel_access_error, check_keys, check_pattern, cluster_error_reply,
+    count_keys, execute_read_batch, execute_write_batch, find_command, find_matching_keys,
+    find_publish_command, is_evalsha, is_keyspace_command, is_keyword, matches_arity, parse_db_index,
+    random_key, reject_command, remove_all_keys, scan_page, syntax_error,
+};
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
@@ -236,7 +227,7 @@ impl RedisSession {
         let (names, began) = (Vec::from_iter(batch.iter().map(|command| command.spec.name)), Instant::now());
         let is_read_only = batch[0].is_read_only();
         let replies = if is_read_only {
-            host.traced(name, pin!(pipeline::execute_read_batch(self.engine(), &batch))).await
+            host.traced(name, pin!(execute_read_batch(self.engine(), &batch))).await
         } else {
             host.traced(name, pin!(self.execute_writes(std::mem::take(&mut batch)))).await
         };
@@ -273,7 +264,7 @@ impl RedisSession {
 
     /// Replaces a script's SHA-1 with its source, and stores a script that the command supplies.
     async fn resolve_script(&mut self, mut command: Vec<Bytes>) -> Result<Vec<Bytes>, Reply> {
-        match self.caller.node.scripts.resolve_script(&self.engine().store, &mut command).await {
+        match self.caller.node.scripts.resolve_script(self.engine(), &mut command).await {
             // `EXEC` looks for an unknown script again: the transaction may load it.
             Ok(is_known) if is_known || self.queued.is_some() => Ok(command),
             Ok(_) => Err(Reply::Error(NO_SCRIPT.into())),
@@ -323,7 +314,7 @@ impl RedisSession {
 
     /// Executes `SUBSCRIBE` or a related command, which has a reply for each name.
     async fn change_subscriptions(&mut self, command: &str, names: &[Bytes]) -> Vec<Reply> {
-        if let Some(refusal) = channels::channel_access_error(command, names) {
+        if let Some(refusal) = channel_access_error(command, names) {
             return vec![refusal];
         }
         let bus = &self.caller.node.bus;
@@ -366,7 +357,7 @@ impl RedisSession {
     }
 
     async fn execute_writes(&self, commands: Vec<ValidatedCommand>) -> Vec<Reply> {
-        let writes = pin!(pipeline::execute_write_batch(self.engine(), commands, &self.has_departed));
+        let writes = pin!(execute_write_batch(self.engine(), commands, &self.has_departed));
         self.caller.with_audit_principal(writes).await
     }
 
@@ -430,12 +421,12 @@ impl RedisSession {
                 .map_or(Reply::NoArray, |_| refusal);
         }
         let db = self.caller.db;
-        let is_one_step = !queued.iter().any(|command| keyspace::is_keyspace_command(&command[0]));
+        let is_one_step = !queued.iter().any(|command| is_keyspace_command(&command[0]));
         let has_departed = is_one_step.then(|| self.has_departed.clone());
         let mut row = ExecCommandBatch { watched, commands: Vec::new(), has_departed };
         let (mut replies, mut rest) = (Vec::new(), Vec::new());
         for (at, command) in queued.into_iter().enumerate() {
-            if let Some(entry) = dispatch::find_publish_command(&command) {
+            if let Some(entry) = find_publish_command(&command) {
                 row.commands.push((at, ValidatedCommand { db: self.caller.db, spec: entry, words: command }));
                 continue;
             }
@@ -450,7 +441,7 @@ impl RedisSession {
                 Err(Ok(command)) if is_keyword(&command[0], "script") && is_keyword(&command[1], "load") => {
                     replies.push((at, self.execute_session_command(command).await));
                 }
-                Err(Ok(command)) if keyspace::is_keyspace_command(&command[0]) => {
+                Err(Ok(command)) if is_keyspace_command(&command[0]) => {
                     if !self.execute_transaction_batch(&mut row, &mut replies).await {
                         self.switch_database(db);
                         return Reply::NoArray;
@@ -503,8 +494,7 @@ impl RedisSession {
     }
 
     async fn watch(&mut self, keys: &[Bytes]) -> CommandResult {
-        let heads: Vec<StoreKey> = keys.iter().map(|key| (self.caller.db, encode_head_key(key))).collect();
-        let watching = self.watched.watch(&self.caller.node.engine.store, heads);
+        let watching = self.watched.watch(&self.caller.node.engine, self.caller.db, keys);
         Ok(AuditPrincipal::run_as_principal(self.caller.audit_principal(), watching).await)
     }
 
@@ -520,7 +510,7 @@ impl RedisSession {
     async fn try_execute_session_command(&mut self, command: &[Bytes]) -> CommandResult {
         let name = String::from_utf8_lossy(&command[0]).to_lowercase();
         let arguments = &command[1..];
-        let all_keys = self.engine().store.database_client(self.caller.db).clone();
+        let all_keys = self.engine().database_client(self.caller.db).clone();
         let to_reply =
             |walked: Result<Reply, Error>| Ok(walked.unwrap_or_else(|error| cluster_error_reply(&error)));
         match (name.as_str(), arguments) {
@@ -556,7 +546,7 @@ impl RedisSession {
                 Ok(<[Reply; 1]>::try_from(replies).map_or_else(Reply::Array, |[reply]| reply))
             }
             ("publish" | "spublish", [channel, payload]) => {
-                let refusal = channels::channel_access_error(&name, std::slice::from_ref(channel));
+                let refusal = channel_access_error(&name, std::slice::from_ref(channel));
                 Ok(refusal.unwrap_or_else(|| publish(&self.caller, name == "spublish", channel, payload)))
             }
             ("script", [subcommand, rest @ ..]) => {
@@ -564,23 +554,23 @@ impl RedisSession {
             }
             ("keys", [pattern]) => {
                 check_pattern(pattern)?;
-                let keys = keyspace::find_matching_keys(&all_keys, pattern).await;
+                let keys = find_matching_keys(&all_keys, pattern).await;
                 to_reply(keys.map(|keys| Reply::bulk_array(keys.into_iter().map(Bytes::from))))
             }
-            ("scan", [_, ..]) => to_reply(
-                keyspace::scan_page(&all_keys, &ScanRequest::parse_scan_arguments(arguments, &[])?).await,
-            ),
-            ("dbsize", []) => to_reply(keyspace::count_keys(&all_keys).await.map(Reply::integer_from_count)),
-            ("randomkey", []) => to_reply(keyspace::random_key(&all_keys).await),
+            ("scan", [_, ..]) => {
+                to_reply(scan_page(&all_keys, &ScanRequest::parse_scan_arguments(arguments, &[])?).await)
+            }
+            ("dbsize", []) => to_reply(count_keys(&all_keys).await.map(Reply::integer_from_count)),
+            ("randomkey", []) => to_reply(random_key(&all_keys).await),
             ("flushdb" | "flushall", [mode]) if !is_keyword(mode, "SYNC") && !is_keyword(mode, "ASYNC") => {
                 syntax_error()
             }
             ("flushdb", []) | ("flushdb", [_]) => {
-                to_reply(keyspace::remove_all_keys(&all_keys).await.map(|()| Reply::OK))
+                to_reply(remove_all_keys(&all_keys).await.map(|()| Reply::OK))
             }
             ("flushall", []) | ("flushall", [_]) => {
-                for db in self.engine().store.maintenance_clients(&self.caller.node.host) {
-                    match keyspace::remove_all_keys(&db).await {
+                for db in self.engine().maintenance_clients(&self.caller.node.host) {
+                    match remove_all_keys(&db).await {
                         Ok(()) => {}
                         // The database has not been used yet.
                         Err(Error::Rejected { code: client::Code::UnknownSpace, .. }) => {}
@@ -616,30 +606,8 @@ fn validation_error(entry: &CommandSpec, command: &[Bytes]) -> Option<Reply> {
     if !matches_arity(entry.arity, command.len()) {
         return Some(server_commands::wrong_arity_error(&command[0]));
     }
-    match dispatch::check_keys(entry, &command[1..]) {
+    match check_keys(entry, &command[1..]) {
         Err(CommandError::Rejected(why)) => Some(Reply::Error(why)),
         _ => None,
-    }
-}
-
-/// A command's blocking timeout in ms, 0 for none; `None` if it does not block.
-fn blocking_timeout_ms(command: &ValidatedCommand) -> Result<Option<u64>, CommandError> {
-    let arguments = command.arguments();
-    let seconds = match command.spec.name {
-        "xread" | "xreadgroup" => {
-            return Ok(crate::streams::XReadRequest::parse_xread_arguments(arguments)?.block_ms);
-        }
-        "blmpop" | "bzmpop" => arguments.first(),
-        _ => arguments.last(),
-    };
-    let seconds = seconds.and_then(|seconds| std::str::from_utf8(seconds).ok()?.parse::<f64>().ok());
-    match seconds {
-        Some(seconds) if seconds < 0.0 => reject_command("ERR timeout is negative"),
-        Some(seconds) if seconds.is_finite() && seconds < 1e15 => {
-            // Round up, because 0 means no timeout.
-            let ms = (seconds * 1_000.0).ceil();
-            Ok(Some(ms as u64))
-        }
-        _ => reject_command("ERR timeout is not a float or out of range"),
     }
 }

@@ -1,16 +1,15 @@
 //! `SUBSCRIBE` and related commands: a connection's channel subscriptions.
 
-use crate::channels::{SHARDED, sharded_topic};
 use crate::context::ConnectionContext;
-use crate::error::{CommandResult, invalid_subcommand_error, reject_command};
-use crate::reply::{Reply, encode_pushes};
-use crate::request::is_keyword;
-use crate::scan::check_pattern;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use service_bus::{
     Bus, Message, OverflowPolicy, QueueLimits, QueuedMessage, Subscriber, TopicFilter, is_internal_topic,
     matches,
+};
+use service_keyspace::{
+    CommandResult, Reply, SHARDED, check_pattern, encode_pushes, invalid_subcommand_error, is_keyword,
+    reject_command, sharded_topic,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -197,7 +196,7 @@ pub(crate) fn pubsub_command(bus: &Bus, arguments: &[Bytes]) -> CommandResult {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::channels::channel_access_error;
+    use service_keyspace::channel_access_error;
 
     /// Messages still queued when a client unsubscribes arrive before the confirmation, never after it.
     #[tokio::test]

@@ -47,7 +47,6 @@ const SERVICE_USERS: &[(&str, &[&str])] = &[
     ("service-bus", &["service-chat", "service-pubsub", "service-redis"]),
     ("service-lab", &["service-learn"]),
     ("service-mapreduce", &["service-scheduler"]),
-    ("service-redis", &["service-chat", "service-pubsub"]),
     ("service-registry", &["service-balancer", "service-consul", "service-dns", "service-metrics"]),
     ("service-work", &["service-mapreduce", "service-scheduler", "service-stream"]),
 ];

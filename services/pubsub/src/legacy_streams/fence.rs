@@ -10,7 +10,7 @@ use bytes::Bytes;
 use client::WritePrecondition;
 use parking_lot::Mutex;
 use service_host::Problem;
-use service_redis::Reply;
+use service_keyspace::Reply;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 

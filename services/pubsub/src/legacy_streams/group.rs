@@ -13,7 +13,7 @@ use crate::consumer::{GroupConsumer, GroupFetch};
 use crate::window::{FetchPlan, PendingMessage};
 use bytes::Bytes;
 use service_host::Problem;
-use service_redis::{Reply, build_command, reply_to_problem};
+use service_keyspace::{Reply, build_command, reply_to_problem};
 use std::time::Duration;
 
 /// The stream keeps a record of each member that it has seen. Beyond this many, a member that joins removes unused ones.

@@ -4,7 +4,7 @@
 use crate::message::{TopicLogBounds, TopicLogEntry, parse_integer};
 use bytes::Bytes;
 use service_host::Problem;
-use service_redis::{InProcessRedisClient, Reply, build_command, reply_to_problem};
+use service_keyspace::{InProcessRedisClient, Reply, build_command, reply_to_problem};
 
 /// The key of a topic's stream.
 pub(super) fn log_key(topic: &str) -> String {

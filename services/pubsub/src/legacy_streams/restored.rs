@@ -3,7 +3,7 @@
 
 use super::layout::parse_log_key;
 use super::progress::{MigrationProgress, MigrationStage, parse_progress_key};
-use service_redis::redis_key_of_head;
+use service_keyspace::redis_key_of_head;
 use std::collections::BTreeSet;
 
 /// The streams of a backup.

@@ -12,7 +12,7 @@ use crate::retention::{OldestEntriesSnapshot, PublishTimeCheckpoint, time_for_ag
 use crate::setting::TopicRetentionSetting;
 use crate::setting_cache::EPOCH_KEY;
 use service_host::Problem;
-use service_redis::{Reply, build_command, reply_to_problem};
+use service_keyspace::{Reply, build_command, reply_to_problem};
 
 /// The most messages that one write removes. It exceeds the number of messages between two trims by publishers.
 const BATCH_MAX: usize = 128;

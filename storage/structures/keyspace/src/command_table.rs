@@ -1,0 +1,292 @@
+//! The table of data commands: their names, arities, keys and handlers.
+
+use crate::error::CommandResult;
+use crate::view::TxnView;
+use crate::{
+    bitfield, consumer_groups, hashes, keys, lists, memory, script, sets, sort, sorted_sets, streams,
+    strings, zset_ranges,
+};
+use bytes::Bytes;
+
+/// Executes a command, given its arguments without its name.
+pub(crate) type CommandHandler = fn(&mut TxnView<'_>, &[Bytes]) -> CommandResult;
+
+/// Whether a command reads, writes or blocks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommandEffect {
+    /// It changes nothing.
+    Reads,
+    /// It may change keys.
+    Writes,
+    /// It writes, and blocks while there is no data.
+    Blocks,
+}
+
+/// A command's name, signature and handler.
+#[derive(Debug)]
+pub struct CommandSpec {
+    /// In lower case.
+    pub name: &'static str,
+    /// The number of words including the name; if negative, the minimum number.
+    pub arity: i32,
+    /// Whether it reads, writes or blocks.
+    pub effect: CommandEffect,
+    /// The positions of the keys, where the name is 0: the first, the last (negative counts from the end), and the step.
+    pub keys: (i32, i32, i32),
+    pub(crate) run: CommandHandler,
+}
+
+const fn command_spec(
+    name: &'static str,
+    arity: i32,
+    effect: CommandEffect,
+    keys: (i32, i32, i32),
+    run: CommandHandler,
+) -> CommandSpec {
+    CommandSpec { name, arity, effect, keys, run }
+}
+
+const ONE: (i32, i32, i32) = (1, 1, 1);
+const TWO: (i32, i32, i32) = (1, 2, 1);
+const ALL: (i32, i32, i32) = (1, -1, 1);
+const BUT_LAST: (i32, i32, i32) = (1, -2, 1);
+/// The keys' positions depend on the arguments.
+const MOVABLE: (i32, i32, i32) = (0, 0, 0);
+
+use CommandEffect::{Blocks, Reads, Writes};
+
+/// Sorted by name.
+pub static COMMANDS: &[CommandSpec] = &[
+    command_spec("append", 3, Writes, ONE, strings::append),
+    command_spec("bitcount", -2, Reads, ONE, strings::bitcount),
+    command_spec("bitfield", -2, Writes, ONE, bitfield::bitfield),
+    command_spec("bitfield_ro", -2, Reads, ONE, bitfield::bitfield_ro),
+    command_spec("bitop", -4, Writes, (2, -1, 1), strings::bitop),
+    command_spec("bitpos", -3, Reads, ONE, strings::bitpos),
+    command_spec("blmove", 6, Blocks, TWO, lists::lmove),
+    command_spec("blmpop", -5, Blocks, MOVABLE, lists::blmpop),
+    command_spec("blpop", -3, Blocks, BUT_LAST, lists::blpop),
+    command_spec("brpop", -3, Blocks, BUT_LAST, lists::brpop),
+    command_spec("brpoplpush", 4, Blocks, TWO, lists::rpoplpush),
+    command_spec("bzmpop", -5, Blocks, MOVABLE, sorted_sets::bzmpop),
+    command_spec("bzpopmax", -3, Blocks, BUT_LAST, sorted_sets::bzpopmax),
+    command_spec("bzpopmin", -3, Blocks, BUT_LAST, sorted_sets::bzpopmin),
+    command_spec("copy", -3, Writes, TWO, keys::copy),
+    command_spec("decr", 2, Writes, ONE, strings::decr),
+    command_spec("decrby", 3, Writes, ONE, strings::decrby),
+    command_spec("del", -2, Writes, ALL, keys::del),
+    command_spec("eval", -3, Writes, MOVABLE, script::eval),
+    command_spec("eval_ro", -3, Writes, MOVABLE, script::eval_ro),
+    command_spec("exists", -2, Reads, ALL, keys::exists),
+    command_spec("expire", -3, Writes, ONE, keys::expire),
+    command_spec("expireat", -3, Writes, ONE, keys::expireat),
+    command_spec("expiretime", 2, Reads, ONE, keys::expiretime),
+    command_spec("get", 2, Reads, ONE, strings::get),
+    command_spec("getbit", 3, Reads, ONE, strings::getbit),
+    command_spec("getdel", 2, Writes, ONE, strings::getdel),
+    command_spec("getex", -2, Writes, ONE, strings::getex),
+    command_spec("getrange", 4, Reads, ONE, strings::getrange),
+    command_spec("getset", 3, Writes, ONE, strings::getset),
+    command_spec("hdel", -3, Writes, ONE, hashes::hdel),
+    command_spec("hexists", 3, Reads, ONE, hashes::hexists),
+    command_spec("hget", 3, Reads, ONE, hashes::hget),
+    command_spec("hgetall", 2, Reads, ONE, hashes::hgetall),
+    command_spec("hincrby", 4, Writes, ONE, hashes::hincrby),
+    command_spec("hincrbyfloat", 4, Writes, ONE, hashes::hincrbyfloat),
+    command_spec("hkeys", 2, Reads, ONE, hashes::hkeys),
+    command_spec("hlen", 2, Reads, ONE, hashes::hlen),
+    command_spec("hmget", -3, Reads, ONE, hashes::hmget),
+    command_spec("hmset", -4, Writes, ONE, hashes::hmset),
+    command_spec("hrandfield", -2, Reads, ONE, hashes::hrandfield),
+    command_spec("hscan", -3, Reads, ONE, hashes::hscan),
+    command_spec("hset", -4, Writes, ONE, hashes::hset),
+    command_spec("hsetnx", 4, Writes, ONE, hashes::hsetnx),
+    command_spec("hstrlen", 3, Reads, ONE, hashes::hstrlen),
+    command_spec("hvals", 2, Reads, ONE, hashes::hvals),
+    command_spec("incr", 2, Writes, ONE, strings::incr),
+    command_spec("incrby", 3, Writes, ONE, strings::incrby),
+    command_spec("incrbyfloat", 3, Writes, ONE, strings::incrbyfloat),
+    command_spec("lindex", 3, Reads, ONE, lists::lindex),
+    command_spec("linsert", 5, Writes, ONE, lists::linsert),
+    command_spec("llen", 2, Reads, ONE, lists::llen),
+    command_spec("lmove", 5, Writes, TWO, lists::lmove),
+    command_spec("lmpop", -4, Writes, MOVABLE, lists::lmpop),
+    command_spec("lpop", -2, Writes, ONE, lists::lpop),
+    command_spec("lpos", -3, Reads, ONE, lists::lpos),
+    command_spec("lpush", -3, Writes, ONE, lists::lpush),
+    command_spec("lpushx", -3, Writes, ONE, lists::lpushx),
+    command_spec("lrange", 4, Reads, ONE, lists::lrange),
+    command_spec("lrem", 4, Writes, ONE, lists::lrem),
+    command_spec("lset", 4, Writes, ONE, lists::lset),
+    command_spec("ltrim", 4, Writes, ONE, lists::ltrim),
+    command_spec("memory", -2, Reads, (2, 2, 1), memory::memory),
+    command_spec("mget", -2, Reads, ALL, strings::mget),
+    command_spec("move", 3, Writes, ONE, keys::move_command),
+    command_spec("mset", -3, Writes, (1, -1, 2), strings::mset),
+    command_spec("msetnx", -3, Writes, (1, -1, 2), strings::msetnx),
+    command_spec("object", -2, Reads, (2, 2, 1), keys::object),
+    command_spec("persist", 2, Writes, ONE, keys::persist),
+    command_spec("pexpire", -3, Writes, ONE, keys::pexpire),
+    command_spec("pexpireat", -3, Writes, ONE, keys::pexpireat),
+    command_spec("pexpiretime", 2, Reads, ONE, keys::pexpiretime),
+    command_spec("psetex", 4, Writes, ONE, strings::psetex),
+    command_spec("pttl", 2, Reads, ONE, keys::pttl),
+    command_spec("rename", 3, Writes, TWO, keys::rename),
+    command_spec("renamenx", 3, Writes, TWO, keys::renamenx),
+    command_spec("rpop", -2, Writes, ONE, lists::rpop),
+    command_spec("rpoplpush", 3, Writes, TWO, lists::rpoplpush),
+    command_spec("rpush", -3, Writes, ONE, lists::rpush),
+    command_spec("rpushx", -3, Writes, ONE, lists::rpushx),
+    command_spec("sadd", -3, Writes, ONE, sets::sadd),
+    command_spec("scard", 2, Reads, ONE, sets::scard),
+    command_spec("sdiff", -2, Reads, ALL, sets::sdiff),
+    command_spec("sdiffstore", -3, Writes, ALL, sets::sdiffstore),
+    command_spec("set", -3, Writes, ONE, strings::set),
+    command_spec("setbit", 4, Writes, ONE, strings::setbit),
+    command_spec("setex", 4, Writes, ONE, strings::setex),
+    command_spec("setnx", 3, Writes, ONE, strings::setnx),
+    command_spec("setrange", 4, Writes, ONE, strings::setrange),
+    command_spec("sinter", -2, Reads, ALL, sets::sinter),
+    command_spec("sintercard", -3, Reads, MOVABLE, sets::sintercard),
+    command_spec("sinterstore", -3, Writes, ALL, sets::sinterstore),
+    command_spec("sismember", 3, Reads, ONE, sets::sismember),
+    command_spec("smembers", 2, Reads, ONE, sets::smembers),
+    command_spec("smismember", -3, Reads, ONE, sets::smismember),
+    command_spec("smove", 4, Writes, TWO, sets::smove),
+    command_spec("sort", -2, Writes, ONE, sort::sort),
+    command_spec("sort_ro", -2, Reads, ONE, sort::sort_ro),
+    command_spec("spop", -2, Writes, ONE, sets::spop),
+    command_spec("srandmember", -2, Reads, ONE, sets::srandmember),
+    command_spec("srem", -3, Writes, ONE, sets::srem),
+    command_spec("sscan", -3, Reads, ONE, sets::sscan),
+    command_spec("strlen", 2, Reads, ONE, strings::strlen),
+    command_spec("substr", 4, Reads, ONE, strings::getrange),
+    command_spec("sunion", -2, Reads, ALL, sets::sunion),
+    command_spec("sunionstore", -3, Writes, ALL, sets::sunionstore),
+    command_spec("touch", -2, Reads, ALL, keys::exists),
+    command_spec("ttl", 2, Reads, ONE, keys::ttl),
+    command_spec("type", 2, Reads, ONE, keys::type_command),
+    command_spec("unlink", -2, Writes, ALL, keys::del),
+    command_spec("xack", -4, Writes, ONE, consumer_groups::xack),
+    command_spec("xadd", -5, Writes, ONE, streams::xadd),
+    command_spec("xautoclaim", -6, Writes, ONE, consumer_groups::xautoclaim),
+    command_spec("xclaim", -6, Writes, ONE, consumer_groups::xclaim),
+    command_spec("xdel", -3, Writes, ONE, streams::xdel),
+    command_spec("xgroup", -2, Writes, (2, 2, 1), consumer_groups::xgroup),
+    command_spec("xinfo", -2, Reads, (2, 2, 1), consumer_groups::xinfo),
+    command_spec("xlen", 2, Reads, ONE, streams::xlen),
+    command_spec("xpending", -3, Reads, ONE, consumer_groups::xpending),
+    command_spec("xrange", -4, Reads, ONE, streams::xrange),
+    command_spec("xread", -4, Blocks, MOVABLE, streams::xread),
+    command_spec("xreadgroup", -7, Blocks, MOVABLE, consumer_groups::xreadgroup),
+    command_spec("xrevrange", -4, Reads, ONE, streams::xrevrange),
+    command_spec("xsetid", -3, Writes, ONE, streams::xsetid),
+    command_spec("xtrim", -4, Writes, ONE, streams::xtrim),
+    command_spec("zadd", -4, Writes, ONE, sorted_sets::zadd),
+    command_spec("zcard", 2, Reads, ONE, sorted_sets::zcard),
+    command_spec("zcount", 4, Reads, ONE, zset_ranges::zcount),
+    command_spec("zdiff", -3, Reads, MOVABLE, sorted_sets::zdiff),
+    command_spec("zdiffstore", -4, Writes, ONE, sorted_sets::zdiffstore),
+    command_spec("zincrby", 4, Writes, ONE, sorted_sets::zincrby),
+    command_spec("zinter", -3, Reads, MOVABLE, sorted_sets::zinter),
+    command_spec("zintercard", -3, Reads, MOVABLE, sorted_sets::zintercard),
+    command_spec("zinterstore", -4, Writes, ONE, sorted_sets::zinterstore),
+    command_spec("zlexcount", 4, Reads, ONE, zset_ranges::zlexcount),
+    command_spec("zmpop", -4, Writes, MOVABLE, sorted_sets::zmpop),
+    command_spec("zmscore", -3, Reads, ONE, sorted_sets::zmscore),
+    command_spec("zpopmax", -2, Writes, ONE, sorted_sets::zpopmax),
+    command_spec("zpopmin", -2, Writes, ONE, sorted_sets::zpopmin),
+    command_spec("zrandmember", -2, Reads, ONE, sorted_sets::zrandmember),
+    command_spec("zrange", -4, Reads, ONE, zset_ranges::zrange),
+    command_spec("zrangebylex", -4, Reads, ONE, zset_ranges::zrangebylex),
+    command_spec("zrangebyscore", -4, Reads, ONE, zset_ranges::zrangebyscore),
+    command_spec("zrangestore", -5, Writes, TWO, zset_ranges::zrangestore),
+    command_spec("zrank", -3, Reads, ONE, sorted_sets::zrank),
+    command_spec("zrem", -3, Writes, ONE, sorted_sets::zrem),
+    command_spec("zremrangebylex", 4, Writes, ONE, zset_ranges::zremrangebylex),
+    command_spec("zremrangebyrank", 4, Writes, ONE, zset_ranges::zremrangebyrank),
+    command_spec("zremrangebyscore", 4, Writes, ONE, zset_ranges::zremrangebyscore),
+    command_spec("zrevrange", -4, Reads, ONE, zset_ranges::zrevrange),
+    command_spec("zrevrangebylex", -4, Reads, ONE, zset_ranges::zrevrangebylex),
+    command_spec("zrevrangebyscore", -4, Reads, ONE, zset_ranges::zrevrangebyscore),
+    command_spec("zrevrank", -3, Reads, ONE, sorted_sets::zrevrank),
+    command_spec("zscan", -3, Reads, ONE, sorted_sets::zscan),
+    command_spec("zscore", 3, Reads, ONE, sorted_sets::zscore),
+    command_spec("zunion", -3, Reads, MOVABLE, sorted_sets::zunion),
+    command_spec("zunionstore", -4, Writes, ONE, sorted_sets::zunionstore),
+];
+
+/// Looks up a command by name, ignoring case.
+pub fn find_command(name: &[u8]) -> Option<&'static CommandSpec> {
+    let found =
+        COMMANDS.binary_search_by(|entry| entry.name.bytes().cmp(name.iter().map(u8::to_ascii_lowercase)));
+    found.ok().map(|at| &COMMANDS[at])
+}
+
+/// Whether an arity accepts this many words, including the name.
+pub fn matches_arity(arity: i32, count: usize) -> bool {
+    let count = i32::try_from(count).unwrap_or(i32::MAX);
+    if arity < 0 { count >= -arity } else { count == arity }
+}
+
+impl CommandSpec {
+    /// Selects the keys from a command's arguments, which exclude its name.
+    pub fn key_arguments<'a>(&self, arguments: &'a [Bytes]) -> Vec<&'a Bytes> {
+        let (first, last, step) = self.keys;
+        if step > 0 {
+            let count = arguments.len();
+            let last = if last < 0 { count as i64 + 1 + i64::from(last) } else { i64::from(last) };
+            let places = (i64::from(first)..=last).step_by(step.unsigned_abs() as usize);
+            return places.filter_map(|at| arguments.get(usize::try_from(at - 1).ok()?)).collect();
+        }
+        // The number of keys precedes them, except in stream reads.
+        let numbered = |from: usize| {
+            let count =
+                arguments.get(from).and_then(|count| std::str::from_utf8(count).ok()?.parse::<usize>().ok());
+            arguments.iter().skip(from + 1).take(count.unwrap_or_default()).collect()
+        };
+        match self.name {
+            "xread" | "xreadgroup" => {
+                let from = arguments.iter().position(|argument| argument.eq_ignore_ascii_case(b"streams"));
+                let streams = from.map_or(&[][..], |from| &arguments[from + 1..]);
+                streams[..streams.len() / 2].iter().collect()
+            }
+            "blmpop" | "bzmpop" | "eval" | "eval_ro" => numbered(1),
+            _ => numbered(0),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_are_found() {
+        assert!(COMMANDS.is_sorted_by_key(|entry| entry.name));
+        assert_eq!(find_command(b"GeTSet").map(|entry| entry.name), Some("getset"));
+        assert!(
+            find_command(b"no").is_none()
+                && matches_arity(-3, 4)
+                && !matches_arity(-3, 2)
+                && !matches_arity(2, 3)
+        );
+        let keys = |line: &str| {
+            let words: Vec<Bytes> =
+                line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+            let keys = find_command(&words[0]).unwrap().key_arguments(&words[1..]).into_iter();
+            keys.map(|key| String::from_utf8_lossy(key).into_owned()).collect::<Vec<_>>().join(" ")
+        };
+        for (line, wanted) in [
+            ("get a", "a"),
+            ("mset a 1 b 2", "a b"),
+            ("blpop a b 0", "a b"),
+            ("zunion 2 a b weights 1 2", "a b"),
+            ("blmpop 0 1 a left", "a"),
+            ("xread count 1 streams a b 0 0", "a b"),
+            ("zunion x", ""),
+        ] {
+            assert_eq!(keys(line), wanted, "{line}");
+        }
+    }
+}

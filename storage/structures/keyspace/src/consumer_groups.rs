@@ -1,0 +1,698 @@
+//! Consumer groups of streams: tracks each delivered entry and its consumer until it is acknowledged.
+//!
+//! Each group, consumer and pending entry is a separate record in the stream, so an operation costs only the records that it
+//! touches.
+
+use crate::arguments::{is_keyword, parse_integer};
+use crate::error::{CommandError, CommandResult, invalid_subcommand_error, reject_command, syntax_error};
+use crate::head::CollectionType;
+use crate::lists::parse_count;
+use crate::read_cache::prefix_end;
+use crate::reply::Reply;
+use crate::streams::{ENTRIES, StreamId, XReadRequest, entry_reply, parse_id_bound, read_entries};
+use crate::view::{CollectionHandle, ScanDirection, TxnView};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The stream's sections for groups, consumers and pending entries.
+const GROUPS: u8 = b'g';
+const CONSUMERS: u8 = b'c';
+const PENDING: u8 = b'p';
+
+/// The maximum length of a group's or consumer's name, in bytes.
+const NAME_BYTES_MAX: usize = 900;
+
+/// A consumer group's position in its stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ConsumerGroupPosition {
+    last: StreamId,
+    /// How many entries it has read, if known.
+    read: Option<u64>,
+}
+
+/// An entry that a consumer has not acknowledged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct PendingEntry {
+    /// When it was last delivered, in ms since 1970, and how often.
+    delivered_ms: u64,
+    deliveries: u64,
+    consumer: Bytes,
+}
+
+/// When a consumer last read, and when it last received an entry; 0 for never.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct ConsumerTimestamps {
+    seen_ms: u64,
+    active_ms: u64,
+}
+
+fn encode_u64s<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
+    numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
+}
+
+fn decode_u64_at(bytes: &[u8], at: usize) -> u64 {
+    bytes.get(8 * at..).and_then(<[u8]>::first_chunk::<8>).map_or(0, |number| u64::from_be_bytes(*number))
+}
+
+impl ConsumerGroupPosition {
+    fn decode_group_position(bytes: &[u8]) -> Self {
+        let read = decode_u64_at(bytes, 2);
+        Self {
+            last: StreamId(decode_u64_at(bytes, 0), decode_u64_at(bytes, 1)),
+            read: (read != u64::MAX).then_some(read),
+        }
+    }
+
+    fn encode_group_position(self) -> Vec<u8> {
+        encode_u64s([self.last.0, self.last.1, self.read.unwrap_or(u64::MAX)])
+    }
+}
+
+impl PendingEntry {
+    fn decode_pending_entry(bytes: &Bytes) -> Self {
+        let consumer = bytes.slice(bytes.len().min(16)..);
+        Self { delivered_ms: decode_u64_at(bytes, 0), deliveries: decode_u64_at(bytes, 1), consumer }
+    }
+
+    fn encode_pending_entry(&self) -> Vec<u8> {
+        [&encode_u64s([self.delivered_ms, self.deliveries])[..], &self.consumer].concat()
+    }
+}
+
+/// A record's name: the group's length-prefixed name, followed by `rest`.
+fn group_item_key(group: &[u8], rest: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(group.len()).unwrap_or(u16::MAX);
+    [&length.to_be_bytes(), group, rest].concat()
+}
+
+fn check_name_length(name: &Bytes) -> Result<&Bytes, CommandError> {
+    match name.len() {
+        ..=NAME_BYTES_MAX => Ok(name),
+        length => reject_command(format!("ERR a name is {length} bytes long, limit is {NAME_BYTES_MAX}")),
+    }
+}
+
+fn load_group(
+    view: &mut TxnView<'_>,
+    stream: &CollectionHandle,
+    name: &[u8],
+) -> Result<Option<ConsumerGroupPosition>, CommandError> {
+    Ok(view
+        .read_item(stream, GROUPS, name)?
+        .map(|bytes| ConsumerGroupPosition::decode_group_position(&bytes)))
+}
+
+fn put_group(view: &mut TxnView<'_>, stream: &CollectionHandle, name: &[u8], group: ConsumerGroupPosition) {
+    view.put_item(stream, GROUPS, name, group.encode_group_position());
+}
+
+/// Opens a stream and one of its groups for writing.
+fn open_stream_group(
+    view: &mut TxnView<'_>,
+    key: &Bytes,
+    name: &Bytes,
+    behind: &str,
+) -> Result<(CollectionHandle, ConsumerGroupPosition), CommandError> {
+    let stream = view.open_for_write(key, CollectionType::Stream)?;
+    let group = stream
+        .as_ref()
+        .map(|stream| load_group(view, stream, check_name_length(name)?))
+        .transpose()?
+        .flatten();
+    match (stream, group) {
+        (Some(stream), Some(group)) => Ok((stream, group)),
+        _ => {
+            let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
+            reject_command(format!("NOGROUP No such key '{key}' or consumer group '{name}'{behind}"))
+        }
+    }
+}
+
+/// All ids.
+const ALL: (StreamId, StreamId) = (StreamId(0, 0), StreamId::LAST);
+
+/// Reads at most `count` pending entries of a group within a range of ids.
+fn load_pending(
+    view: &mut TxnView<'_>,
+    stream: &CollectionHandle,
+    name: &[u8],
+    (from, to): (StreamId, StreamId),
+    count: usize,
+) -> Result<Vec<(StreamId, PendingEntry)>, CommandError> {
+    let (start, end) =
+        (group_item_key(name, &from.to_key()), group_item_key(name, &[&to.to_key()[..], &[0]].concat()));
+    let found =
+        view.items_in_range(stream, PENDING, (&start, Some(&end)), count, ScanDirection::Ascending)?;
+    let prefix_bytes = group_item_key(name, &[]).len();
+    Ok(found
+        .iter()
+        .map(|(place, bytes)| {
+            (StreamId::from_key(&place[prefix_bytes..]), PendingEntry::decode_pending_entry(bytes))
+        })
+        .collect())
+}
+
+/// Reads the first `count` pending entries that match a predicate, and stops once it has them.
+fn load_pending_matching(
+    view: &mut TxnView<'_>,
+    (stream, name): (&CollectionHandle, &[u8]),
+    ids: (StreamId, StreamId),
+    count: usize,
+    is_wanted: impl Fn(&PendingEntry) -> bool,
+) -> Result<Vec<(StreamId, PendingEntry)>, CommandError> {
+    let mut most = count;
+    loop {
+        let mut found = load_pending(view, stream, name, ids, most)?;
+        let is_all = found.len() < most;
+        found.retain(|(_, pending)| is_wanted(pending));
+        if is_all || found.len() >= count {
+            found.truncate(count);
+            return Ok(found);
+        }
+        most = most.saturating_mul(4);
+    }
+}
+
+/// The consumers of a group.
+fn load_consumers(
+    view: &mut TxnView<'_>,
+    stream: &CollectionHandle,
+    name: &[u8],
+) -> Result<BTreeMap<Bytes, ConsumerTimestamps>, CommandError> {
+    let prefix = group_item_key(name, &[]);
+    let end = prefix_end(&prefix);
+    let own = view
+        .items_in_range(stream, CONSUMERS, (&prefix, Some(&end)), usize::MAX, ScanDirection::Ascending)?
+        .into_iter();
+    let read = |bytes: &Bytes| ConsumerTimestamps {
+        seen_ms: decode_u64_at(bytes, 0),
+        active_ms: decode_u64_at(bytes, 1),
+    };
+    Ok(own.map(|(place, bytes)| (Bytes::copy_from_slice(&place[prefix.len()..]), read(&bytes))).collect())
+}
+
+/// The minimum interval between updates of a consumer's seen time by empty reads, in ms. Without it, blocked readers would
+/// wake themselves and others endlessly.
+const SEEN_MS: u64 = 1_000;
+
+/// Updates a consumer's timestamps; returns whether anything must be saved.
+fn touch_consumer(
+    view: &mut TxnView<'_>,
+    stream: &CollectionHandle,
+    group: &[u8],
+    consumer: &Bytes,
+    is_given: bool,
+) -> Result<bool, CommandError> {
+    let place = group_item_key(group, check_name_length(consumer)?);
+    let before = view.read_item(stream, CONSUMERS, &place)?;
+    let seen_ms = before.as_ref().map_or(0, |bytes| decode_u64_at(bytes, 0));
+    if !is_given && !view.time().has_passed(seen_ms.saturating_add(SEEN_MS)) {
+        return Ok(false);
+    }
+    let active_ms = if is_given {
+        view.time().latest_ms()
+    } else {
+        before.as_ref().map_or(0, |bytes| decode_u64_at(bytes, 1))
+    };
+    view.put_item(stream, CONSUMERS, &place, encode_u64s([view.time().latest_ms(), active_ms]));
+    Ok(true)
+}
+
+pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let [word, key, name, rest @ ..] = arguments else {
+        return reject_command("ERR wrong number of arguments for 'xgroup' command");
+    };
+    let (begins, rest) = match rest {
+        [id, make, rest @ ..] if is_keyword(make, "MKSTREAM") => {
+            (true, [std::slice::from_ref(id), rest].concat())
+        }
+        rest => (false, rest.to_vec()),
+    };
+    let read = match rest.as_slice() {
+        [_, word, read] if is_keyword(word, "ENTRIESREAD") => {
+            Some(parse_integer(read)?).filter(|read| *read >= 0).map(i64::unsigned_abs)
+        }
+        _ => None,
+    };
+    let stream = match (view.open_for_write(key, CollectionType::Stream)?, begins) {
+        (Some(stream), _) => stream,
+        (None, true) if is_keyword(word, "CREATE") => view.create_collection(key, CollectionType::Stream),
+        (None, _) => {
+            return reject_command(
+                "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
+                 MKSTREAM option to create an empty stream automatically.",
+            );
+        }
+    };
+    let found = load_group(view, &stream, check_name_length(name)?)?;
+    let at = |id: &Bytes| if &**id == b"$" { Ok(stream.last_id()) } else { StreamId::parse_stream_id(id, 0) };
+    let answer = match (found, rest.as_slice()) {
+        (Some(_), [_, ..]) if is_keyword(word, "CREATE") => {
+            return reject_command("BUSYGROUP Consumer Group name already exists");
+        }
+        (None, [id, ..]) if is_keyword(word, "CREATE") => {
+            put_group(view, &stream, name, ConsumerGroupPosition { last: at(id)?, read });
+            Reply::OK
+        }
+        (None, []) if is_keyword(word, "DESTROY") => return Ok(Reply::Integer(0)),
+        (None, _) => {
+            let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
+            return reject_command(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"));
+        }
+        (Some(_), [id, ..]) if is_keyword(word, "SETID") => {
+            put_group(view, &stream, name, ConsumerGroupPosition { last: at(id)?, read });
+            Reply::OK
+        }
+        (Some(_), []) if is_keyword(word, "DESTROY") => {
+            for (id, _) in load_pending(view, &stream, name, ALL, usize::MAX)? {
+                view.remove_item(&stream, PENDING, &group_item_key(name, &id.to_key()));
+            }
+            for consumer in load_consumers(view, &stream, name)?.into_keys() {
+                view.remove_item(&stream, CONSUMERS, &group_item_key(name, &consumer));
+            }
+            view.remove_item(&stream, GROUPS, name);
+            Reply::Integer(1)
+        }
+        (Some(_), [consumer]) if is_keyword(word, "CREATECONSUMER") => {
+            let place = group_item_key(name, check_name_length(consumer)?);
+            let is_new = view.read_item(&stream, CONSUMERS, &place)?.is_none();
+            if is_new {
+                view.put_item(&stream, CONSUMERS, &place, encode_u64s([view.time().latest_ms(), 0]));
+            }
+            Reply::Integer(is_new.into())
+        }
+        (Some(_), [consumer]) if is_keyword(word, "DELCONSUMER") => {
+            let all = load_pending(view, &stream, name, ALL, usize::MAX)?;
+            let own: Vec<StreamId> =
+                all.iter().filter(|(_, pending)| pending.consumer == *consumer).map(|(id, _)| *id).collect();
+            own.iter().for_each(|id| view.remove_item(&stream, PENDING, &group_item_key(name, &id.to_key())));
+            view.remove_item(&stream, CONSUMERS, &group_item_key(name, consumer));
+            Reply::integer_from_count(own.len())
+        }
+        _ => return invalid_subcommand_error("XGROUP", word),
+    };
+    view.save_head(&stream);
+    Ok(answer)
+}
+
+pub(crate) fn xreadgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    read_group(view, arguments, false)
+}
+
+/// `XREADGROUP` for a blocked client that was woken. Its first attempt recorded the consumer, so a spurious wake-up writes
+/// nothing.
+pub(crate) fn retry_xreadgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    read_group(view, arguments, true)
+}
+
+fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> CommandResult {
+    let read = XReadRequest::parse_xread_arguments(arguments)?;
+    let Some((name, consumer)) = &read.group else {
+        return reject_command("ERR Missing GROUP option for XREADGROUP");
+    };
+    let most = read.count.unwrap_or(usize::MAX);
+    let mut streams = Vec::new();
+    for (key, after) in &read.streams {
+        let (stream, mut group) = open_stream_group(view, key, name, " in XREADGROUP with GROUP option")?;
+        let mut given = Vec::new();
+        if &**after == b">" {
+            let from = group.last.next();
+            let new = match from {
+                Some(from) => {
+                    read_entries(view, &stream, (from, StreamId::LAST), most, ScanDirection::Ascending)?
+                }
+                None => Vec::new(),
+            };
+            if is_retry && new.is_empty() {
+                continue;
+            }
+            let is_changed = touch_consumer(view, &stream, name, consumer, !new.is_empty())?;
+            if let Some((last, _)) = new.last() {
+                group.read = group.read.map(|read| read + new.len() as u64).or_else(|| {
+                    let is_first =
+                        group.last == StreamId::default() && stream.meta.count == stream.meta.extra[2];
+                    is_first.then_some(new.len() as u64)
+                });
+                group.last = StreamId::from_key(last);
+                put_group(view, &stream, name, group);
+            }
+            for (place, bytes) in new {
+                if !read.no_ack {
+                    view.starts_duration = true;
+                    let pending = PendingEntry {
+                        delivered_ms: view.time().latest_ms(),
+                        deliveries: 1,
+                        consumer: consumer.clone(),
+                    };
+                    view.put_item(
+                        &stream,
+                        PENDING,
+                        &group_item_key(name, &place),
+                        pending.encode_pending_entry(),
+                    );
+                }
+                given.push(entry_reply(&place, bytes));
+            }
+            if is_changed {
+                view.save_head(&stream);
+            }
+            if given.is_empty() {
+                continue;
+            }
+        } else {
+            // The consumer's own unacknowledged entries.
+            let Some(from) = StreamId::parse_stream_id(after, 0)?.next() else { continue };
+            if touch_consumer(view, &stream, name, consumer, false)? {
+                view.save_head(&stream);
+            }
+            let is_own = |pending: &PendingEntry| pending.consumer == *consumer;
+            let own = load_pending_matching(view, (&stream, name), (from, StreamId::LAST), most, is_own)?;
+            view.prefetch_items(&stream, ENTRIES, own.iter().map(|(id, _)| id.to_key()))?;
+            for (id, _) in own {
+                given.push(match view.read_item(&stream, ENTRIES, &id.to_key())? {
+                    Some(bytes) => entry_reply(&id.to_key(), bytes),
+                    None => Reply::Array(vec![id.to_reply(), Reply::NoArray]),
+                });
+            }
+        }
+        streams.push((Reply::Bulk(key.clone()), Reply::Array(given)));
+    }
+    Ok(if streams.is_empty() { Reply::NoArray } else { Reply::Named(streams) })
+}
+
+pub(crate) fn xack(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let name = &arguments[1];
+    let ids =
+        arguments[2..].iter().map(|id| StreamId::parse_stream_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
+    let Some(stream) = view.open_for_write(&arguments[0], CollectionType::Stream)? else {
+        return Ok(Reply::Integer(0));
+    };
+    view.prefetch_items(&stream, PENDING, ids.iter().map(|id| group_item_key(name, &id.to_key())))?;
+    let mut count = 0;
+    for id in ids {
+        let place = group_item_key(name, &id.to_key());
+        if view.read_item(&stream, PENDING, &place)?.is_some() {
+            view.remove_item(&stream, PENDING, &place);
+            count += 1;
+        }
+    }
+    if count > 0 {
+        view.save_head(&stream);
+    }
+    Ok(Reply::integer_from_count(count))
+}
+
+pub(crate) fn xpending(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (stream, _) = open_stream_group(view, &arguments[0], &arguments[1], "")?;
+    let name = &arguments[1];
+    if arguments.len() == 2 {
+        let all = load_pending(view, &stream, name, ALL, usize::MAX)?;
+        let (Some((first, _)), Some((last, _))) = (all.first(), all.last()) else {
+            return Ok(Reply::Array(vec![Reply::Integer(0), Reply::Nothing, Reply::Nothing, Reply::NoArray]));
+        };
+        let mut counts = BTreeMap::<&Bytes, usize>::new();
+        all.iter().for_each(|(_, pending)| *counts.entry(&pending.consumer).or_default() += 1);
+        let counts = counts.into_iter().map(|(consumer, count)| {
+            Reply::Array(vec![Reply::Bulk(consumer.clone()), Reply::bulk_from_text(count.to_string())])
+        });
+        return Ok(Reply::Array(vec![
+            Reply::integer_from_count(all.len()),
+            first.to_reply(),
+            last.to_reply(),
+            Reply::Array(counts.collect()),
+        ]));
+    }
+    let (idle_ms, rest) = match &arguments[2..] {
+        [word, idle, rest @ ..] if is_keyword(word, "IDLE") => (parse_count(idle)? as u64, rest),
+        rest => (0, rest),
+    };
+    let (from, to, count, consumer) = match rest {
+        [from, to, count] => (from, to, count, None),
+        [from, to, count, consumer] => (from, to, count, Some(consumer)),
+        _ => return syntax_error(),
+    };
+    let (from, to) = (parse_id_bound(from, true)?, parse_id_bound(to, false)?);
+    let count = usize::try_from(parse_integer(count)?).unwrap_or_default();
+    let now = view.time().earliest_ms();
+    let wanted = load_pending_matching(view, (&stream, name), (from, to), count, |pending| {
+        let is_own = consumer.is_none_or(|consumer| pending.consumer == *consumer);
+        is_own && now.saturating_sub(pending.delivered_ms) >= idle_ms
+    })?;
+    let entries = wanted.into_iter().map(|(id, PendingEntry { delivered_ms, deliveries, consumer })| {
+        let idle = integer_reply(now.saturating_sub(delivered_ms));
+        Reply::Array(vec![id.to_reply(), Reply::Bulk(consumer), idle, integer_reply(deliveries)])
+    });
+    Ok(Reply::Array(entries.collect()))
+}
+
+/// Assigns an entry to another consumer. If the entry was deleted from the stream, drops it from the pending entries and
+/// returns `None`.
+fn claim_entry(
+    view: &mut TxnView<'_>,
+    (stream, name): (&CollectionHandle, &[u8]),
+    id: StreamId,
+    claimed: PendingEntry,
+) -> Result<Option<Bytes>, CommandError> {
+    view.starts_duration = true;
+    let place = group_item_key(name, &id.to_key());
+    let found = view.read_item(stream, ENTRIES, &id.to_key())?;
+    match found {
+        Some(_) => view.put_item(stream, PENDING, &place, claimed.encode_pending_entry()),
+        None => view.remove_item(stream, PENDING, &place),
+    }
+    Ok(found)
+}
+
+pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (name, consumer) = (&arguments[1], &arguments[2]);
+    let idle = parse_integer(&arguments[3])
+        .or_else(|_| reject_command("ERR Invalid min-idle-time argument for XCLAIM"))?;
+    let idle_ms = u64::try_from(idle).unwrap_or_default();
+    let (stream, mut group) = open_stream_group(view, &arguments[0], name, "")?;
+    let count =
+        arguments[4..].iter().take_while(|argument| StreamId::parse_stream_id(argument, 0).is_ok()).count();
+    let (ids, mut options) = arguments[4..].split_at(count);
+    let (mut delivered_ms, mut deliveries, mut forces, mut ids_alone) =
+        (view.time().latest_ms(), None, false, false);
+    loop {
+        options = match options {
+            [] => break,
+            [word, idle, rest @ ..] if is_keyword(word, "IDLE") => {
+                delivered_ms = view.time().earliest_ms().saturating_sub(parse_count(idle)? as u64);
+                rest
+            }
+            [word, time, rest @ ..] if is_keyword(word, "TIME") => {
+                delivered_ms = view.time().to_cluster_ms(parse_count(time)? as u64);
+                rest
+            }
+            [word, count, rest @ ..] if is_keyword(word, "RETRYCOUNT") => {
+                deliveries = Some(parse_count(count)? as u64);
+                rest
+            }
+            [word, id, rest @ ..] if is_keyword(word, "LASTID") => {
+                group.last = group.last.max(StreamId::parse_stream_id(id, 0)?);
+                put_group(view, &stream, name, group);
+                rest
+            }
+            [word, rest @ ..] if is_keyword(word, "FORCE") => {
+                forces = true;
+                rest
+            }
+            [word, rest @ ..] if is_keyword(word, "JUSTID") => {
+                ids_alone = true;
+                rest
+            }
+            [other, ..] => {
+                let other = String::from_utf8_lossy(other);
+                return reject_command(format!("ERR Unrecognized XCLAIM option '{other}'"));
+            }
+        };
+    }
+    let ids = ids.iter().map(|id| StreamId::parse_stream_id(id, 0)).collect::<Result<Vec<_>, _>>()?;
+    let entries = view.prefetch_items(&stream, ENTRIES, ids.iter().map(|id| id.to_key()));
+    view.prefetch_items(&stream, PENDING, ids.iter().map(|id| group_item_key(name, &id.to_key())))
+        .and(entries)?;
+    touch_consumer(view, &stream, name, consumer, true)?;
+    let mut replies = Vec::new();
+    for id in ids {
+        let before = view.read_item(&stream, PENDING, &group_item_key(name, &id.to_key()))?;
+        let before = before.map(|bytes| PendingEntry::decode_pending_entry(&bytes));
+        let is_idle = |pending: &PendingEntry| {
+            view.time().earliest_ms().saturating_sub(pending.delivered_ms) >= idle_ms
+        };
+        if before.as_ref().map_or(!forces, |before| !is_idle(before)) {
+            continue;
+        }
+        let known = before.map_or(0, |before| before.deliveries);
+        let deliveries = deliveries.unwrap_or(if ids_alone { known } else { known + 1 });
+        let claimed = PendingEntry { delivered_ms, deliveries, consumer: consumer.clone() };
+        if let Some(bytes) = claim_entry(view, (&stream, name), id, claimed)? {
+            replies.push(if ids_alone { id.to_reply() } else { entry_reply(&id.to_key(), bytes) });
+        }
+    }
+    view.save_head(&stream);
+    Ok(Reply::Array(replies))
+}
+
+pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (name, consumer) = (&arguments[1], &arguments[2]);
+    let idle = parse_integer(&arguments[3])
+        .or_else(|_| reject_command("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
+    let idle_ms = u64::try_from(idle).unwrap_or_default();
+    let from = parse_id_bound(&arguments[4], true)?;
+    let (mut count, mut ids_alone, mut options) = (100, false, &arguments[5..]);
+    loop {
+        options = match options {
+            [] => break,
+            [word, most, rest @ ..] if is_keyword(word, "COUNT") => {
+                count = parse_count(most)?;
+                if count == 0 {
+                    return reject_command("ERR COUNT must be > 0");
+                }
+                rest
+            }
+            [word, rest @ ..] if is_keyword(word, "JUSTID") => {
+                ids_alone = true;
+                rest
+            }
+            _ => return syntax_error(),
+        };
+    }
+    let (stream, _) = open_stream_group(view, &arguments[0], name, "")?;
+    let (mut replies, mut gone) = (Vec::new(), Vec::new());
+    let all = load_pending(
+        view,
+        &stream,
+        name,
+        (from, StreamId::LAST),
+        count.saturating_mul(10).saturating_add(1),
+    )?;
+    let now_ms = view.time().earliest_ms();
+    let is_idle = |pending: &PendingEntry| now_ms.saturating_sub(pending.delivered_ms) >= idle_ms;
+    let claimed = all.iter().filter(|(_, pending)| is_idle(pending)).take(count);
+    view.prefetch_items(&stream, ENTRIES, claimed.map(|(id, _)| id.to_key()))?;
+    let (mut next, mut looked_at) = (StreamId::default(), 0);
+    for (id, before) in all {
+        if replies.len() + gone.len() >= count || looked_at >= count.saturating_mul(10) {
+            next = id;
+            break;
+        }
+        looked_at += 1;
+        if !is_idle(&before) {
+            continue;
+        }
+        let deliveries = before.deliveries + u64::from(!ids_alone);
+        let claimed =
+            PendingEntry { delivered_ms: view.time().latest_ms(), deliveries, consumer: consumer.clone() };
+        match claim_entry(view, (&stream, name), id, claimed)? {
+            Some(bytes) => {
+                replies.push(if ids_alone { id.to_reply() } else { entry_reply(&id.to_key(), bytes) })
+            }
+            None => gone.push(id.to_reply()),
+        }
+    }
+    if touch_consumer(view, &stream, name, consumer, !replies.is_empty())? || !gone.is_empty() {
+        view.save_head(&stream);
+    }
+    Ok(Reply::Array(vec![next.to_reply(), Reply::Array(replies), Reply::Array(gone)]))
+}
+
+fn integer_reply(ms: u64) -> Reply {
+    Reply::Integer(i64::try_from(ms).unwrap_or(i64::MAX))
+}
+
+pub(crate) fn xinfo(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let [what, key, rest @ ..] = arguments else {
+        return reject_command("ERR wrong number of arguments for 'xinfo' command");
+    };
+    let Some(stream) = view.open_collection(key, CollectionType::Stream)? else {
+        return reject_command("ERR no such key");
+    };
+    match rest {
+        [] if is_keyword(what, "STREAM") => xinfo_stream(view, &stream),
+        [full, ..] if is_keyword(what, "STREAM") && is_keyword(full, "FULL") => xinfo_stream(view, &stream),
+        [] if is_keyword(what, "GROUPS") => xinfo_groups(view, &stream),
+        [name] if is_keyword(what, "CONSUMERS") => {
+            if load_group(view, &stream, name)?.is_none() {
+                let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
+                return reject_command(format!(
+                    "NOGROUP No such consumer group '{name}' for key name '{key}'"
+                ));
+            }
+            let all = load_pending(view, &stream, name, ALL, usize::MAX)?;
+            let now = view.time().earliest_ms();
+            let rows = load_consumers(view, &stream, name)?.into_iter().map(|(consumer, known)| {
+                let own = all.iter().filter(|(_, pending)| pending.consumer == consumer).count();
+                Reply::Map(vec![
+                    (Reply::bulk_from_text("name"), Reply::Bulk(consumer)),
+                    (Reply::bulk_from_text("pending"), Reply::integer_from_count(own)),
+                    (Reply::bulk_from_text("idle"), integer_reply(now.saturating_sub(known.seen_ms))),
+                    (
+                        Reply::bulk_from_text("inactive"),
+                        if known.active_ms == 0 {
+                            Reply::Integer(-1)
+                        } else {
+                            integer_reply(now.saturating_sub(known.active_ms))
+                        },
+                    ),
+                ])
+            });
+            Ok(Reply::Array(rows.collect()))
+        }
+        _ => syntax_error(),
+    }
+}
+
+fn xinfo_stream(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandResult {
+    let first = view.first_items(stream, ENTRIES, &[], 1)?.into_iter().next();
+    let last = view.last_items(stream, ENTRIES, None, 1)?.into_iter().next();
+    let groups = view.first_items(stream, GROUPS, &[], usize::MAX)?.len();
+    let entry_or_nil = |found: Option<(Vec<u8>, Bytes)>| {
+        found.map_or(Reply::Nothing, |(place, bytes)| entry_reply(&place, bytes))
+    };
+    let first_id = first.as_ref().map_or_else(StreamId::default, |(place, _)| StreamId::from_key(place));
+    Ok(Reply::Map(vec![
+        (Reply::bulk_from_text("length"), Reply::integer_from_count(stream.item_count())),
+        (Reply::bulk_from_text("radix-tree-keys"), Reply::Integer(1)),
+        (Reply::bulk_from_text("radix-tree-nodes"), Reply::Integer(2)),
+        (Reply::bulk_from_text("last-generated-id"), stream.last_id().to_reply()),
+        (Reply::bulk_from_text("max-deleted-entry-id"), stream.max_deleted_id().to_reply()),
+        (Reply::bulk_from_text("entries-added"), integer_reply(stream.meta.extra[2])),
+        (Reply::bulk_from_text("recorded-first-entry-id"), first_id.to_reply()),
+        (Reply::bulk_from_text("groups"), Reply::integer_from_count(groups)),
+        (Reply::bulk_from_text("first-entry"), entry_or_nil(first)),
+        (Reply::bulk_from_text("last-entry"), entry_or_nil(last)),
+    ]))
+}
+
+fn xinfo_groups(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandResult {
+    let mut rows = Vec::new();
+    for (name, bytes) in view.first_items(stream, GROUPS, &[], usize::MAX)? {
+        let group = ConsumerGroupPosition::decode_group_position(&bytes);
+        let consumers = load_consumers(view, stream, &name)?.len();
+        let pending = load_pending(view, stream, &name, ALL, usize::MAX)?.len();
+        // Without the group's read count, the lag is still known at either end of the stream.
+        let count = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+        let lag = match group.read {
+            Some(read) => Some(count(stream.meta.extra[2]) - count(read)),
+            None if group.last >= stream.last_id() => Some(0),
+            None => {
+                let first = view
+                    .first_items(stream, ENTRIES, &[], 1)?
+                    .first()
+                    .map(|(place, _)| StreamId::from_key(place));
+                first.filter(|first| group.last < *first).map(|_| count(stream.meta.count))
+            }
+        };
+        let lag = lag.map_or(Reply::Nothing, Reply::Integer);
+        rows.push(Reply::Map(vec![
+            (Reply::bulk_from_text("name"), Reply::Bulk(name.into())),
+            (Reply::bulk_from_text("consumers"), Reply::integer_from_count(consumers)),
+            (Reply::bulk_from_text("pending"), Reply::integer_from_count(pending)),
+            (Reply::bulk_from_text("last-delivered-id"), group.last.to_reply()),
+            (Reply::bulk_from_text("entries-read"), group.read.map_or(Reply::Nothing, integer_reply)),
+            (Reply::bulk_from_text("lag"), lag),
+        ]));
+    }
+    Ok(Reply::Array(rows))
+}

@@ -1,0 +1,186 @@
+//! The commands that a script can call: those of the [table](crate::command_table), and those that a session otherwise answers itself.
+
+use crate::arguments::{is_keyword, parse_integer};
+use crate::channels::{self, sharded_topic};
+use crate::command_table::CommandEffect::{Reads, Writes};
+use crate::command_table::{self, CommandEffect, CommandHandler, CommandSpec, matches_arity};
+use crate::error::{CommandError, CommandResult, reject_command};
+use crate::keys::parse_db_index;
+use crate::reply::Reply;
+use crate::script_context::MissingScriptInput;
+use crate::view::TxnView;
+use crate::{script, script_keys, streams};
+use bytes::Bytes;
+
+/// The maximum length of a key, in bytes.
+const KEY_BYTES_MAX: usize = 1_000;
+
+/// Compiles its argument for `SCRIPT LOAD`. As a command of the lane it is scheduled and limited like a script.
+pub(crate) static COMPILE: CommandSpec =
+    keyless_command_spec("script", 2, Writes, script::check_script_compiles);
+
+/// The commands that have a separate implementation within a transaction. Publishing counts as a write, as in Redis.
+static TRANSACTIONAL: [CommandSpec; 12] = [
+    keyless_command_spec("dbsize", 1, Reads, script_keys::dbsize),
+    keyless_command_spec("echo", 2, Reads, ping),
+    keyless_command_spec("flushall", -1, Writes, script_keys::flushall),
+    keyless_command_spec("flushdb", -1, Writes, script_keys::flushdb),
+    keyless_command_spec("keys", 2, Reads, script_keys::keys),
+    keyless_command_spec("ping", -1, Reads, ping),
+    keyless_command_spec("publish", 3, Writes, publish),
+    keyless_command_spec("randomkey", 1, Reads, script_keys::randomkey),
+    keyless_command_spec("scan", -2, Reads, script_keys::scan),
+    keyless_command_spec("select", 2, Reads, select_in_script),
+    keyless_command_spec("spublish", 3, Writes, spublish),
+    keyless_command_spec("time", 1, Reads, time),
+];
+
+/// The commands about the node, with their arities. The lane fetches their replies.
+const NODE_COMMANDS: [(&str, i32); 6] =
+    [("command", -1), ("info", -1), ("lastsave", 1), ("lolwut", -1), ("pubsub", -2), ("slowlog", -2)];
+
+/// The commands that Redis flags as `noscript`. Blocking commands are allowed and do not block, as in Redis 7.2 and later.
+const FORBIDDEN: &str = "acl auth bgrewriteaof bgsave client config debug discard eval eval_ro evalsha evalsha_ro exec failover \
+    fcall fcall_ro function hello latency module monitor multi psubscribe psync punsubscribe quit replconf replicaof reset role \
+    save script shutdown slaveof ssubscribe subscribe sunsubscribe sync unsubscribe unwatch wait watch";
+
+const fn keyless_command_spec(
+    name: &'static str,
+    arity: i32,
+    effect: CommandEffect,
+    run: CommandHandler,
+) -> CommandSpec {
+    CommandSpec { name, arity, effect, keys: (0, 0, 0), run }
+}
+
+/// Executes a script's command: its name, then its arguments.
+pub(crate) fn call_from_script(view: &mut TxnView<'_>, words: &[Bytes]) -> CommandResult {
+    let (name, arguments) = (&words[0], &words[1..]);
+    if let Some(entry) = find_transactional_command(name) {
+        check_arity(entry.arity, words)?;
+        check_write_allowed(view, entry)?;
+        return (entry.run)(view, arguments);
+    }
+    if let Some(entry) = command_table::find_command(name).filter(|entry| !entry.name.starts_with("eval")) {
+        check_arity(entry.arity, words)?;
+        check_write_allowed(view, entry)?;
+        check_keys(entry, arguments)?;
+        if entry.name.starts_with("xread")
+            && streams::XReadRequest::parse_xread_arguments(arguments)?.block_ms.is_some()
+        {
+            let name = String::from_utf8_lossy(name);
+            return reject_command(format!(
+                "ERR {name} command is not allowed with BLOCK option from scripts"
+            ));
+        }
+        (entry.run)(view, arguments)
+    } else if let Some(arity) = node_command_arity(name) {
+        check_arity(arity, words)?;
+        request_node_reply(view, words)
+    } else if is_forbidden_in_script(name) {
+        reject_command("ERR This Redis command is not allowed from script")
+    } else {
+        reject_command("ERR Unknown Redis command called from script")
+    }
+}
+
+/// Whether a client may execute a command; `None` for an unknown one. Tokens have no rights for single commands or keys.
+pub(crate) fn check_permission(words: &[Bytes]) -> Option<bool> {
+    let (name, arguments) = words.split_first()?;
+    let is_known = command_table::find_command(name).or_else(|| find_transactional_command(name)).is_some()
+        || node_command_arity(name).is_some()
+        || is_forbidden_in_script(name);
+    let channels = if is_keyword(name, "publish") { &arguments[..arguments.len().min(1)] } else { &[] };
+    is_known.then(|| channels::channel_access_error("publish", channels).is_none())
+}
+
+/// The entry by which `EXEC` makes `PUBLISH` or `SPUBLISH` a part of its transaction.
+pub fn find_publish_command(words: &[Bytes]) -> Option<&'static CommandSpec> {
+    find_transactional_command(&words[0])
+        .filter(|entry| entry.name.ends_with("publish") && matches_arity(entry.arity, words.len()))
+}
+
+/// Rejects a command with a key that is too long.
+pub fn check_keys(entry: &CommandSpec, arguments: &[Bytes]) -> Result<(), CommandError> {
+    if arguments.iter().all(|argument| argument.len() <= KEY_BYTES_MAX) {
+        return Ok(());
+    }
+    match entry.key_arguments(arguments).into_iter().map(Bytes::len).max().unwrap_or_default() {
+        ..=KEY_BYTES_MAX => Ok(()),
+        longest => reject_command(format!("ERR a key is {longest} bytes long, limit is {KEY_BYTES_MAX}")),
+    }
+}
+
+fn find_transactional_command(name: &[u8]) -> Option<&'static CommandSpec> {
+    TRANSACTIONAL.iter().find(|entry| is_keyword(name, entry.name))
+}
+
+fn node_command_arity(name: &[u8]) -> Option<i32> {
+    NODE_COMMANDS.into_iter().find_map(|(known, arity)| is_keyword(name, known).then_some(arity))
+}
+
+fn is_forbidden_in_script(name: &[u8]) -> bool {
+    FORBIDDEN.split(' ').any(|forbidden| is_keyword(name, forbidden))
+}
+
+fn check_arity(arity: i32, words: &[Bytes]) -> Result<(), CommandError> {
+    match matches_arity(arity, words.len()) {
+        true => Ok(()),
+        false => reject_command("ERR Wrong number of args calling Redis command from script"),
+    }
+}
+
+fn check_write_allowed(view: &TxnView<'_>, entry: &CommandSpec) -> Result<(), CommandError> {
+    let is_write = entry.name != "xread" && entry.effect != Reads;
+    match is_write && view.script.is_read_only {
+        true => reject_command("ERR Write commands are not allowed from read-only scripts."),
+        false => Ok(()),
+    }
+}
+
+fn request_node_reply(view: &mut TxnView<'_>, words: &[Bytes]) -> CommandResult {
+    if let Some(reply) = view.script.inputs.node_replies.get(words) {
+        return Ok(Reply::clone(reply));
+    }
+    view.script.queries.insert(MissingScriptInput::Node(words.to_vec()));
+    Err(CommandError::MissingData)
+}
+
+fn ping(_: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    match arguments {
+        [] => Ok(Reply::Simple("PONG".into())),
+        [text] => Ok(Reply::Bulk(text.clone())),
+        _ => reject_command("ERR wrong number of arguments for 'ping' command"),
+    }
+}
+
+/// Selects a database until the script ends.
+fn select_in_script(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    parse_integer(&arguments[0])?;
+    view.db = parse_db_index(&arguments[0])?;
+    Ok(Reply::OK)
+}
+
+fn time(view: &mut TxnView<'_>, _: &[Bytes]) -> CommandResult {
+    // The script may store a deadline, so the lane must check for a pause before it commits.
+    view.starts_duration = true;
+    view.note_clock_use();
+    let time_us = view.script.next_time_us();
+    Ok(Reply::bulk_array([time_us / 1_000_000, time_us % 1_000_000].map(|part| part.to_string().into())))
+}
+
+fn publish(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let refusal = channels::channel_access_error("publish", &arguments[..1]);
+    Ok(refusal.unwrap_or_else(|| {
+        Reply::integer_from_count(view.script.buffer_publish(arguments[0].clone(), arguments[1].clone()))
+    }))
+}
+
+fn spublish(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let refusal = channels::channel_access_error("spublish", &arguments[..1]);
+    Ok(refusal.unwrap_or_else(|| {
+        Reply::integer_from_count(
+            view.script.buffer_publish(sharded_topic(&arguments[0]), arguments[1].clone()),
+        )
+    }))
+}

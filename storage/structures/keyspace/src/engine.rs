@@ -1,0 +1,350 @@
+//! Executes commands: reads run concurrently, and writes run in order.
+//!
+//! ```text
+//!   connections ── commands ──▶ the lane of their groups ──▶ all that wait: read what they need, execute them in memory,
+//!                                                            and commit what changed, as one transaction
+//! ```
+//! Commands that arrive during a commit form the lane's next batch, even if they all change one key, and a connection's
+//! commands take effect in order. Lanes do not wait for each other: a transaction is conditional on the heads that its
+//! commands read, and the commands run again after a conflict.
+//!
+//! Reads and a single plain `SET` bypass the lanes. Pipelined `SET`s need one: separate writes could take effect out of order.
+
+use crate::error::NOT_EXECUTED;
+use crate::footprint::Footprint;
+use crate::head::{KeyHeadRecord, StringOrCollection};
+use crate::key_layout::encode_head_key;
+use crate::lane::LaneContext;
+use crate::lane_router::{LaneRouter, NewLane};
+use crate::lane_tasks::run_lanes;
+use crate::outage::{OutageDetector, UNAVAILABLE_TIMEOUT};
+use crate::placeholder::Placeholder;
+use crate::read_cache::{ReadCache, ReadRequest};
+use crate::reply::Reply;
+use crate::size::KEYS_MAX;
+use crate::store::{RedisStore, cluster_error_reply, unanswered_error};
+use crate::unit::{
+    AtomicCommandBatch, AtomicWriteRequest, BATCHED_SCRIPT_TIME_MAX, LaneOutcome, UnitReplies,
+    ValidatedCommand, execute_command,
+};
+use crate::view::{TxnView, ViewChangesAndReads};
+use crate::waiters::KeyWakeupHub;
+use crate::watch_condition::WatchConditions;
+use bytes::Bytes;
+use client::{AuditPrincipal, Client, ClusterTime, Error, Value};
+use futures_util::future::join_all;
+use service_host::{Host, Task, with_state};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
+
+/// How often a read starts because its keys change or expire, before it makes their writers wait.
+const READ_ATTEMPTS_MAX: usize = 3;
+
+/// How often a unit's batch may stall although the unit's own probes succeed. Its read timeout doubles each time.
+const STALLS_MAX: u32 = 5;
+
+/// Executes a node's commands against the store.
+#[derive(Debug)]
+pub struct CommandEngine {
+    pub(crate) store: RedisStore,
+    pub(crate) waiting: KeyWakeupHub,
+    router: LaneRouter,
+    new_lanes: Mutex<mpsc::UnboundedReceiver<NewLane>>,
+    outage: Arc<OutageDetector>,
+}
+
+/// How many items of a collection are read with its head; many commands then need no further read.
+fn read_ahead_count(name: &str) -> usize {
+    match name {
+        "hgetall" | "hkeys" | "hvals" | "smembers" | "lrange" | "zrange" | "zrevrange" | "zrangebyscore"
+        | "xrange" | "hscan" | "sscan" | "zscan" | "sort_ro" => 1_000,
+        "get" | "strlen" | "getrange" | "getbit" | "bitcount" | "mget" | "exists" | "touch" | "type"
+        | "ttl" | "pttl" => 0,
+        _ => 24,
+    }
+}
+
+/// Whether a key of the store is the head of a key that expires. Only the keys of items have a zero byte.
+fn has_deadline((key, value): (&[u8], &Value)) -> bool {
+    !key.contains(&0)
+        && Placeholder::decode(&value.bytes).is_none()
+        && KeyHeadRecord::decode(&value.bytes).is_some_and(|head| head.expires_at_ms != 0)
+}
+
+fn head_key_of_get(get: &ValidatedCommand) -> Vec<u8> {
+    encode_head_key(&get.arguments()[0])
+}
+
+/// The reply to a `GET` that found this head; `None` if the head has expired by `time`, which is later than the read.
+fn evaluate_get(get: &ValidatedCommand, head: Value, time: ClusterTime) -> Option<Reply> {
+    let mut known = ReadCache::default();
+    known.insert_key((get.db, head_key_of_get(get)), Some(head));
+    let mut view = TxnView::new(&known, time);
+    execute_command(&mut view, get).filter(|_| view.into_effects().expired.is_empty())
+}
+
+impl CommandEngine {
+    /// Opens this many databases, in spaces named after the host's service.
+    pub fn new(host: &Host, databases: u16) -> Self {
+        let store = RedisStore::new(host, databases);
+        let (sender, new_lanes) = mpsc::unbounded_channel();
+        Self {
+            waiting: KeyWakeupHub::new(host, &store),
+            store,
+            router: LaneRouter::new(sender),
+            new_lanes: Mutex::new(new_lanes),
+            outage: Arc::default(),
+        }
+    }
+
+    /// The client of a database's space.
+    pub fn database_client(&self, db: u16) -> &Client {
+        self.store.database_client(db)
+    }
+
+    /// A client for each database, which does not create the space of an unused one.
+    pub fn maintenance_clients(&self, host: &Host) -> Vec<Client> {
+        self.store.maintenance_clients(host)
+    }
+
+    /// The task that executes writes. It survives pauses because its callers wait for the outcome of a transaction in
+    /// flight; the lane itself discards what it computed before a pause.
+    pub fn writer_task(self: &Arc<Self>) -> Task {
+        let run = with_state(self, async |engine, host| {
+            let context = LaneContext::new(host, engine.store.clone(), engine.outage.clone());
+            run_lanes(Arc::new(context), &engine.router, &mut *engine.new_lanes.lock().await).await
+        });
+        Task::on_every_node("writes", run).survive_pauses()
+    }
+
+    /// Executes commands atomically and returns their replies.
+    pub async fn execute_writes(
+        &self,
+        requests: Vec<ValidatedCommand>,
+        watched: WatchConditions,
+    ) -> UnitReplies {
+        self.execute_writes_unless_disconnected(None, AtomicCommandBatch::new(requests, watched)).await
+    }
+
+    /// Executes commands atomically, unless `has_departed` is set before the commit.
+    pub async fn execute_writes_unless_disconnected(
+        &self,
+        has_departed: Option<Arc<AtomicBool>>,
+        commands: AtomicCommandBatch,
+    ) -> UnitReplies {
+        let count = commands.requests.len();
+        let replies = self.try_execute_writes(has_departed, commands).await;
+        replies.unwrap_or_else(|error| Some(vec![cluster_error_reply(&error); count]))
+    }
+
+    /// Like [`execute_writes_unless_disconnected`](Self::execute_writes_unless_disconnected).
+    ///
+    /// # Errors
+    /// If a part of the cluster that one of the commands needs is unavailable. None of them has taken effect.
+    pub(crate) async fn try_execute_writes(
+        &self,
+        has_departed: Option<Arc<AtomicBool>>,
+        mut commands: AtomicCommandBatch,
+    ) -> Result<UnitReplies, Error> {
+        let (count, mut stalls) = (commands.requests.len(), 0);
+        let principal = AuditPrincipal::current()
+            .filter(|caller| self.store.space_names().any(|space| caller.is_audited_in(space)));
+        loop {
+            if self.outage.is_suspected() {
+                Box::pin(self.probe_unit(&mut commands)).await?;
+            }
+            let route = self.router.route(&self.store.cluster(), &mut commands);
+            let (reply_sender, outcome) = oneshot::channel();
+            let (departed, principal) = (has_departed.clone(), principal.clone());
+            route
+                .enqueue(AtomicWriteRequest { commands, reply_sender, has_departed: departed, principal })
+                .await;
+            let outcome = outcome.await;
+            drop(route);
+            let stall;
+            (commands, stall) = match outcome {
+                Ok(LaneOutcome::Returned(returned)) => *returned,
+                Ok(LaneOutcome::Answered(replies, not_before)) => {
+                    if let Some(not_before) = not_before {
+                        sleep_until(not_before).await;
+                    }
+                    return Ok(replies);
+                }
+                Err(_) => {
+                    let reply = match has_departed.is_some_and(|flag| flag.load(Ordering::Relaxed)) {
+                        true => NOT_EXECUTED,
+                        false => Reply::Error("CLUSTERDOWN this node is about to stop".into()),
+                    };
+                    return Ok(Some(vec![reply; count]));
+                }
+            };
+            if stall.is_some() {
+                stalls += 1;
+                commands.read_timeout = (2 * commands.read_timeout).min(UNAVAILABLE_TIMEOUT);
+            }
+            if stalls > STALLS_MAX || commands.is_overdue() {
+                return Err(stall.unwrap_or_else(unanswered_error));
+            }
+            commands.script_time_left = BATCHED_SCRIPT_TIME_MAX;
+        }
+    }
+
+    /// Waits until everything that a unit is known to need has answered, and adapts the unit to a slow cluster.
+    async fn probe_unit(&self, unit: &mut AtomicCommandBatch) -> Result<(), Error> {
+        unit.add_named_keys_to_footprint();
+        let limit = UNAVAILABLE_TIMEOUT.saturating_sub(unit.arrived_at.elapsed()).max(unit.read_timeout);
+        let began = Instant::now();
+        self.outage.probe(&self.store, &unit.footprint, limit).await?;
+        unit.read_timeout = (3 * began.elapsed()).min(UNAVAILABLE_TIMEOUT).max(unit.read_timeout);
+        unit.probed.extend(unit.footprint.dependencies(&self.store.cluster()));
+        Ok(())
+    }
+
+    /// Whether the keys that a command names can be read within `limit`.
+    pub(crate) async fn are_keys_available(&self, command: &ValidatedCommand, limit: Duration) -> bool {
+        let footprint = Footprint { heads: command.named_heads().collect(), ..Footprint::default() };
+        self.outage.probe(&self.store, &footprint, limit).await.is_ok()
+    }
+
+    /// Sets a key to a string, replacing any value.
+    pub(crate) async fn set_string(&self, db: u16, key: &[u8], text: &Bytes) -> Reply {
+        let head = KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text.clone()) };
+        match self.store.database_client(db).put(encode_head_key(key), head.encode()).await {
+            Ok(_) => Reply::OK,
+            Err(error) => cluster_error_reply(&error),
+        }
+    }
+
+    /// Executes `GET`s in one database. They are by far the most frequent commands, and need a single read each.
+    pub(crate) async fn execute_gets(&self, db: u16, gets: &[ValidatedCommand]) -> Vec<Reply> {
+        let keys = self.store.database_client(db);
+        let heads = keys.get_many(gets.iter().map(head_key_of_get)).await;
+        let (mut replies, mut time) = (Vec::with_capacity(gets.len()), None);
+        let mut expired = Vec::new();
+        for (get, head) in gets.iter().zip(heads) {
+            replies.push(match head {
+                Err(error) => cluster_error_reply(&error),
+                Ok(None) => Reply::Nothing,
+                Ok(Some(found)) => match KeyHeadRecord::decode(&found.bytes) {
+                    Some(KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text) }) => {
+                        Reply::Bulk(text)
+                    }
+                    _ if Placeholder::decode(&found.bytes).is_some() => Reply::Nothing,
+                    _ => {
+                        let time = match &mut time {
+                            Some(time) => time,
+                            None => time.insert(Box::pin(keys.time()).await),
+                        };
+                        match time {
+                            Ok(time) => evaluate_get(get, found, *time).unwrap_or_else(|| {
+                                expired.push(replies.len());
+                                Reply::Nothing
+                            }),
+                            Err(error) => cluster_error_reply(error),
+                        }
+                    }
+                },
+            });
+        }
+        if !expired.is_empty() {
+            let mut reads = Vec::new();
+            for &index in &expired {
+                reads.push(Box::pin(self.try_execute_read(&gets[index])));
+            }
+            for (index, reply) in expired.into_iter().zip(join_all(reads).await) {
+                replies[index] = reply.unwrap_or_else(|error| cluster_error_reply(&error));
+            }
+        }
+        replies
+    }
+
+    /// Executes a read-only command.
+    pub(crate) async fn execute_read(&self, command: &ValidatedCommand) -> Reply {
+        if command.spec.name == "get" {
+            return self.execute_gets(command.db, std::slice::from_ref(command)).await.remove(0);
+        }
+        match self.try_execute_read(command).await {
+            Ok(reply) => reply,
+            Err(error) => cluster_error_reply(&error),
+        }
+    }
+
+    async fn try_execute_read(&self, command: &ValidatedCommand) -> Result<Reply, Error> {
+        // Read once: later attempts judge deadlines by a time from before their reads, and meet no further expiries.
+        let mut time = match command.spec.name {
+            "xpending" | "xinfo" => Some(self.store.database_client(command.db).time().await?),
+            _ => None,
+        };
+        let mut may_remove = true;
+        for _ in 0..READ_ATTEMPTS_MAX {
+            let mut known = self.read_ahead(command).await?;
+            let (reply, ViewChangesAndReads { heads, expired, .. }) =
+                self.execute_read_only(command, &mut known, &mut time).await?;
+            if may_remove && !expired.is_empty() {
+                match self.store.remove_expired(&expired, &known).await {
+                    // In a read-only space, nothing renews a key.
+                    Err(Error::Rejected { .. }) => may_remove = false,
+                    removed => removed?,
+                }
+            } else if self.store.is_snapshot(&heads, &known, heads.len() > 1).await? {
+                return Ok(reply);
+            }
+        }
+        let replies = self.execute_writes(vec![command.clone()], Vec::new()).await;
+        Ok(replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing))
+    }
+
+    /// Reads the heads of a command's keys: with their first items, or atomically if the command needs nothing else.
+    async fn read_ahead(&self, command: &ValidatedCommand) -> Result<ReadCache, Error> {
+        // A plain `SET` bypasses the lanes and reservations, so only the store can hold off constant writers of strings.
+        if matches!(
+            (command.spec.name, command.arguments().len()),
+            ("mget" | "exists" | "touch", 2..=KEYS_MAX)
+        ) {
+            match self.store.read_heads_atomically(&command.named_heads().collect()).await {
+                Err(error @ Error::Rejected { .. }) => {
+                    tracing::debug!(%error, "cannot read keys in one transaction; reading them one by one")
+                }
+                read => return read,
+            }
+        }
+        let (mut known, count) = (ReadCache::default(), read_ahead_count(command.spec.name));
+        if count > 0 {
+            let need = |key: &Bytes| {
+                let place = encode_head_key(key);
+                ReadRequest::After { db: command.db, prefix: place.clone(), from: place, count }
+            };
+            let needs = command.spec.key_arguments(command.arguments()).into_iter().map(need).collect();
+            self.store.fill_cache(needs, &mut known).await?;
+        }
+        Ok(known)
+    }
+
+    /// Executes a read-only command, fetching what it needs. Returns the reply and what it depends on.
+    async fn execute_read_only(
+        &self,
+        command: &ValidatedCommand,
+        known: &mut ReadCache,
+        time: &mut Option<ClusterTime>,
+    ) -> Result<(Reply, ViewChangesAndReads), Error> {
+        let luck = rand::random();
+        loop {
+            // Keys without a deadline stay readable while the cluster time is unavailable.
+            if time.is_none() && known.found_entries().any(has_deadline) {
+                *time = Some(self.store.database_client(command.db).time().await?);
+            }
+            let (reply, effects) = {
+                let mut view = TxnView::new(known, time.unwrap_or(ClusterTime::from_exact_ms(0)));
+                view.random_seed = luck;
+                (execute_command(&mut view, command), view.into_effects())
+            };
+            match reply {
+                Some(reply) => return Ok((reply, effects)),
+                None => self.store.fill_cache(effects.needs, known).await?,
+            }
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! Commands that apply to keys of any type.
+
+use crate::arguments::{is_keyword, parse_integer};
+use crate::deadline;
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error, unknown_subcommand_error};
+use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
+use crate::reply::Reply;
+use crate::view::TxnView;
+use bytes::Bytes;
+use client::ClusterTime;
+
+/// The number of databases; Redis' default.
+pub const DATABASES: u16 = 16;
+
+pub(crate) fn del(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let heads: Vec<_> = arguments.iter().map(|key| view.read_head(key)).collect();
+    heads.into_iter().try_for_each(|head| head.map(drop))?;
+    let mut count = 0;
+    for key in arguments {
+        count += usize::from(view.remove_key(key)?);
+    }
+    Ok(Reply::integer_from_count(count))
+}
+
+pub(crate) fn exists(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let heads: Vec<_> = arguments.iter().map(|key| view.read_head(key)).collect();
+    let found = heads.into_iter().collect::<Result<Vec<_>, _>>()?;
+    Ok(Reply::integer_from_count(found.iter().flatten().count()))
+}
+
+pub(crate) fn type_command(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::Simple(view.read_head(&arguments[0])?.map_or("none", |head| type_name(&head)).into()))
+}
+
+/// The Redis type name of a key's value.
+pub(crate) fn type_name(head: &KeyHeadRecord) -> &'static str {
+    match &head.value {
+        StringOrCollection::Text(_) => "string",
+        StringOrCollection::Collection(many) => many.kind.redis_type_name(),
+    }
+}
+
+fn set_expiry(
+    view: &mut TxnView<'_>,
+    arguments: &[Bytes],
+    (unit, is_span): (i64, bool),
+    command: &str,
+) -> CommandResult {
+    view.starts_duration |= is_span;
+    let until = parse_integer(&arguments[1])?
+        .checked_mul(unit)
+        .and_then(|ms| deadline::deadline_from_client_time(view.time(), ms, is_span));
+    let Some(until) = until else {
+        return reject_command(format!("ERR invalid expire time in '{command}' command"));
+    };
+    let (mut new, mut old, mut later, mut sooner) = (false, false, false, false);
+    for option in &arguments[2..] {
+        match () {
+            () if is_keyword(option, "NX") => new = true,
+            () if is_keyword(option, "XX") => old = true,
+            () if is_keyword(option, "GT") => later = true,
+            () if is_keyword(option, "LT") => sooner = true,
+            () => {
+                return reject_command(format!("ERR Unsupported option {}", String::from_utf8_lossy(option)));
+            }
+        }
+    }
+    if new && (old || later || sooner) {
+        return reject_command("ERR NX and XX, GT or LT options at the same time are not compatible");
+    }
+    if later && sooner {
+        return reject_command("ERR GT and LT options at the same time are not compatible");
+    }
+    let Some(head) = view.read_head(&arguments[0])? else { return Ok(Reply::Integer(0)) };
+    let before = if head.expires_at_ms == 0 { u64::MAX } else { head.expires_at_ms };
+    let is_refused = (new && head.expires_at_ms != 0)
+        || (old && head.expires_at_ms == 0)
+        || (later && until <= before)
+        || (sooner && until >= before);
+    if is_refused {
+        return Ok(Reply::Integer(0));
+    }
+    match view.time().has_passed(until) {
+        true => drop(view.remove_key(&arguments[0])?),
+        false => view.set_expiry(&arguments[0], head, until),
+    }
+    Ok(Reply::Integer(1))
+}
+
+pub(crate) fn expire(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    set_expiry(view, arguments, (1_000, true), "expire")
+}
+
+pub(crate) fn pexpire(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    set_expiry(view, arguments, (1, true), "pexpire")
+}
+
+pub(crate) fn expireat(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    set_expiry(view, arguments, (1_000, false), "expireat")
+}
+
+pub(crate) fn pexpireat(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    set_expiry(view, arguments, (1, false), "pexpireat")
+}
+
+/// Replies with a key's expiry as the closure converts it: -2 if the key is missing, -1 if it has no expiry.
+fn expiry_reply(
+    view: &mut TxnView<'_>,
+    arguments: &[Bytes],
+    convert: impl Fn(u64, ClusterTime) -> u64,
+) -> CommandResult {
+    Ok(Reply::Integer(match view.read_head(&arguments[0])? {
+        None => -2,
+        Some(KeyHeadRecord { expires_at_ms: 0, .. }) => -1,
+        Some(KeyHeadRecord { expires_at_ms: until, .. }) => {
+            i64::try_from(convert(until, view.time())).unwrap_or(i64::MAX)
+        }
+    }))
+}
+
+pub(crate) fn ttl(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    expiry_reply(view, arguments, |until, time| (deadline::remaining_ms(time, until) + 500) / 1_000)
+}
+
+pub(crate) fn pttl(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    expiry_reply(view, arguments, |until, time| deadline::remaining_ms(time, until))
+}
+
+pub(crate) fn expiretime(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    expiry_reply(view, arguments, |until, time| (time.to_wall_ms(until) + 500) / 1_000)
+}
+
+pub(crate) fn pexpiretime(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    expiry_reply(view, arguments, |until, time| time.to_wall_ms(until))
+}
+
+pub(crate) fn persist(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    match view.read_head(&arguments[0])?.filter(|head| head.expires_at_ms != 0) {
+        Some(head) => {
+            view.set_expiry(&arguments[0], head, 0);
+            Ok(Reply::Integer(1))
+        }
+        None => Ok(Reply::Integer(0)),
+    }
+}
+
+fn rename_key(view: &mut TxnView<'_>, from: &[u8], to: &[u8]) -> Result<(), CommandError> {
+    let Some(head) = view.read_head(from)? else { return reject_command("ERR no such key") };
+    if from != to {
+        view.remove_key(to)?;
+        view.copy_key(from, head, (view.db, to))?;
+        view.remove_key(from)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn rename(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    rename_key(view, &arguments[0], &arguments[1])?;
+    Ok(Reply::OK)
+}
+
+pub(crate) fn renamenx(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    if view.read_head(&arguments[0])?.is_some() && view.read_head(&arguments[1])?.is_some() {
+        return Ok(Reply::Integer(0));
+    }
+    rename_key(view, &arguments[0], &arguments[1])?;
+    Ok(Reply::Integer(1))
+}
+
+/// Parses a database number.
+pub fn parse_db_index(argument: &[u8]) -> Result<u16, CommandError> {
+    let database = parse_integer(argument).or_else(|_| reject_command("ERR invalid DB index"))?;
+    match u16::try_from(database) {
+        Ok(database) if database < DATABASES => Ok(database),
+        _ => reject_command("ERR DB index is out of range"),
+    }
+}
+
+/// Copies a key unless the destination exists and may not be replaced; returns whether it copied.
+fn copy_key(
+    view: &mut TxnView<'_>,
+    from: &[u8],
+    (db, to): (u16, &[u8]),
+    replaces: bool,
+) -> Result<bool, CommandError> {
+    if db == view.db && from == to {
+        return reject_command("ERR source and destination objects are the same");
+    }
+    let own = std::mem::replace(&mut view.db, db);
+    let there = view.read_head(to);
+    view.db = own;
+    let Some(head) = view.read_head(from)? else { return Ok(false) };
+    if there?.is_some() {
+        if !replaces {
+            return Ok(false);
+        }
+        view.db = db;
+        let removed = view.remove_key(to);
+        view.db = own;
+        removed?;
+    }
+    view.copy_key(from, head, (db, to))?;
+    Ok(true)
+}
+
+pub(crate) fn copy(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (mut db, mut replaces, mut options) = (view.db, false, arguments[2..].iter());
+    while let Some(option) = options.next() {
+        match () {
+            () if is_keyword(option, "REPLACE") => replaces = true,
+            () if is_keyword(option, "DB") => match options.next() {
+                Some(number) => db = parse_db_index(number)?,
+                None => return syntax_error(),
+            },
+            () => return syntax_error(),
+        }
+    }
+    Ok(Reply::Integer(copy_key(view, &arguments[0], (db, &arguments[1]), replaces)?.into()))
+}
+
+pub(crate) fn move_command(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (key, db) = (&arguments[0], parse_db_index(&arguments[1])?);
+    let has_moved = copy_key(view, key, (db, key), false)?;
+    if has_moved {
+        view.remove_key(key)?;
+    }
+    Ok(Reply::Integer(has_moved.into()))
+}
+
+/// `OBJECT`, which administration tools use to inspect keys.
+pub(crate) fn object(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let [word, key] = arguments else { return syntax_error() };
+    let head = view.read_head(key)?;
+    match () {
+        () if is_keyword(word, "ENCODING") => {
+            Ok(head.map_or(Reply::Nothing, |head| Reply::bulk_from_text(object_encoding(&head))))
+        }
+        () if is_keyword(word, "REFCOUNT") => Ok(head.map_or(Reply::Nothing, |_| Reply::Integer(1))),
+        () if is_keyword(word, "IDLETIME") => Ok(head.map_or(Reply::Nothing, |_| Reply::Integer(0))),
+        () if is_keyword(word, "FREQ") => reject_command(
+            "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when \
+             switching between policies at runtime LRU and LFU data will take some time to adjust.",
+        ),
+        () => unknown_subcommand_error("OBJECT", word),
+    }
+}
+
+/// The encoding that Redis would use; some clients read it to distinguish small values from large ones.
+fn object_encoding(head: &KeyHeadRecord) -> &'static str {
+    match &head.value {
+        StringOrCollection::Text(text) if parse_integer(text).is_ok() => "int",
+        StringOrCollection::Text(text) if text.len() <= 44 => "embstr",
+        StringOrCollection::Text(_) => "raw",
+        StringOrCollection::Collection(many) => match (many.kind, many.count) {
+            (CollectionType::List, ..=128)
+            | (CollectionType::Hash | CollectionType::Set | CollectionType::Sorted, ..=128) => "listpack",
+            (CollectionType::List, _) => "quicklist",
+            (CollectionType::Hash | CollectionType::Set, _) => "hashtable",
+            (CollectionType::Sorted, _) => "skiplist",
+            (CollectionType::Stream, _) => "stream",
+        },
+    }
+}

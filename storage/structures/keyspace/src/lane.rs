@@ -1,0 +1,336 @@
+//! Turns queued commands into transactions, one at a time.
+//!
+//! A lane [evaluates](evaluation) units against what it has read, and [commits](commit) their changes on condition that the
+//! heads are unchanged. After a conflict with another lane it retries, and eventually [reserves](crate::reservation) the
+//! keys.
+//!
+//! A lane never waits long for the store, because one unit's keys must not hold up the others. It returns the units to their
+//! callers, which [probe](crate::outage).
+
+mod clock;
+mod commit;
+mod context;
+mod evaluation;
+mod stamp;
+
+pub(crate) use context::LaneContext;
+
+use crate::outage::STALL_TIME;
+use crate::read_cache::{ReadCache, StoreKey};
+use crate::reply::Reply;
+use crate::reservation::{HeldKeyReservations, find_reserved_heads};
+use crate::size::{CommitSizeVerdict, TAG_BYTES_MAX, TOO_LARGE, total_bytes};
+use crate::store::{RedisStore, cluster_error_reply};
+use crate::unit::AtomicWriteRequest;
+use client::{AuditPrincipal, Error};
+use commit::{BatchCommitter, CommitOutcome};
+use evaluation::{BatchEvaluator, EvaluationOutcome, UncommittedBatch};
+use proto::GroupId;
+use std::borrow::Cow;
+use std::collections::{BTreeSet, VecDeque};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout};
+
+/// The backoff step after a conflict, multiplied by a random number up to the conflict count.
+const CONFLICT_BACKOFF: Duration = Duration::from_micros(300);
+
+/// The most changes of a batch of several units.
+const BATCH_CHANGES_MAX: usize = 4_096;
+
+/// After this many consecutive conflicts a batch reserves its keys. An isolated unit does so after the first.
+const BATCH_CONFLICTS_BEFORE_RESERVING: u32 = 16;
+
+/// So does a batch whose attempts have taken this long: on a slow link it would lose every race against a node that is nearer.
+const CONFLICT_TIME_BEFORE_RESERVING: Duration = Duration::from_millis(250);
+
+/// Up to this many heads are all reserved; beyond that, only those that have changed.
+const RESERVE_ALL_HEADS_MAX: usize = 64;
+
+/// A unit fails once it has had this many conflicts, in a batch or isolated, and exceeded the timeout below.
+const BATCH_CONFLICTS_MIN: u32 = 2 * BATCH_CONFLICTS_BEFORE_RESERVING;
+const ISOLATED_CONFLICTS_MIN: u32 = 4;
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(10);
+
+const CONTENDED: Reply = Reply::Error(Cow::Borrowed("TRYAGAIN other clients change these keys all the time"));
+
+/// How units are evaluated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LaneExecutionMode {
+    /// Together, on the runtime's thread. A unit that would hold up the others is handed back.
+    Batched,
+    /// One unit on a blocking thread, so that the node keeps running. Scripts that run out of time fail.
+    Isolated,
+}
+
+/// Why a lane returns a unit unexecuted. None of it has taken effect.
+#[derive(Debug)]
+pub(crate) enum DeferralReason {
+    /// The unit reads or changes many keys, or its scripts are slow. Holds the reads made for it so far.
+    Slow(ReadCache),
+    /// Another lane has reserved this head, which the unit changes.
+    Reserved(StoreKey),
+}
+
+/// Evaluates and commits batches of writes, one at a time.
+pub(crate) struct WriteLaneExecutor {
+    context: Arc<LaneContext>,
+    schedule: LaneExecutionMode,
+    /// The group to which its transactions are confined, if any.
+    only_group: Option<GroupId>,
+    reservations: HeldKeyReservations,
+}
+
+/// The state carried between attempts at the same units.
+struct RetryState {
+    begun: Instant,
+    conflicts: u32,
+    recomputes: u32,
+    /// The collections to rewrite, because their changes exceed one transaction.
+    rewrites: BTreeSet<StoreKey>,
+}
+
+/// The result of one attempt.
+enum BatchAttemptOutcome {
+    Committed(Box<UncommittedBatch>),
+    /// The units at these indexes, in ascending order, change heads that another lane has reserved.
+    Reserved(Vec<(usize, StoreKey)>),
+    /// The units have had too many conflicts.
+    Contended,
+    /// The units at these indexes, in ascending order, need a probe or another lane.
+    Misplaced(Vec<usize>),
+    Again,
+    /// The unit at this index does not belong in a batch.
+    Slow(usize, ReadCache),
+    /// The units exceed one transaction.
+    TooLarge,
+}
+
+impl RetryState {
+    fn new() -> Self {
+        Self { begun: Instant::now(), conflicts: 0, recomputes: 0, rewrites: BTreeSet::new() }
+    }
+}
+
+impl WriteLaneExecutor {
+    pub(crate) fn new(
+        context: Arc<LaneContext>,
+        schedule: LaneExecutionMode,
+        only_group: Option<GroupId>,
+    ) -> Self {
+        Self { reservations: HeldKeyReservations::new(context.store.clone()), context, schedule, only_group }
+    }
+
+    /// Executes units, batching as many as fit into one transaction, and returns those that it did not execute. `known` was
+    /// read after all of them arrived. It calls `on_stall` if a commit takes so long that later units must not wait for it.
+    pub(crate) async fn execute_units(
+        &mut self,
+        units: &mut VecDeque<AtomicWriteRequest>,
+        mut known: ReadCache,
+        on_stall: &mut (dyn FnMut() + Send),
+    ) -> Vec<(AtomicWriteRequest, DeferralReason)> {
+        let (mut count, mut attempts, mut handed_back) = (units.len(), RetryState::new(), Vec::new());
+        let mut renewed_at = attempts.begun;
+        loop {
+            units.retain(|unit| !unit.is_abandoned());
+            if units.is_empty() {
+                reporting_stall(self.reservations.release_heads(), on_stall).await;
+                return handed_back;
+            }
+            let principal = units[0].principal.clone();
+            count = units.iter().take(count.max(1)).take_while(|unit| unit.principal == principal).count();
+            let mut later = units.split_off(count);
+            let mut return_later_units = || {
+                later.drain(..).for_each(|unit| unit.return_to_caller(None));
+                on_stall();
+            };
+            let (reservations, known) = (self.reservations.clone(), std::mem::take(&mut known));
+            let attempt =
+                self.attempt_batch(units.make_contiguous(), known, &mut attempts, &mut return_later_units);
+            let outcome = tokio::select! {
+                biased;
+                outcome = AuditPrincipal::run_as_principal(principal, attempt) => outcome,
+                never = reservations.keep_alive(&mut renewed_at) => match never {},
+            };
+            units.append(&mut later);
+            match outcome {
+                Ok(BatchAttemptOutcome::Committed(tried)) => {
+                    self.complete_batch(*tried, units.drain(..count))
+                }
+                Ok(BatchAttemptOutcome::Again) => continue,
+                Ok(BatchAttemptOutcome::Reserved(waiting)) => {
+                    // Each removal moves the later units forward.
+                    for (removed, (index, head)) in waiting.into_iter().enumerate() {
+                        match units.remove(index - removed) {
+                            Some(unit) if unit.commands.is_overdue() => unit.fail_all_commands(CONTENDED),
+                            unit => {
+                                handed_back.extend(unit.map(|unit| (unit, DeferralReason::Reserved(head))))
+                            }
+                        }
+                    }
+                    continue;
+                }
+                Ok(BatchAttemptOutcome::Misplaced(indexes)) => {
+                    let misplaced = indexes.into_iter().rev().filter_map(|index| units.remove(index));
+                    misplaced.for_each(|unit| unit.return_to_caller(None));
+                    continue;
+                }
+                Ok(BatchAttemptOutcome::Slow(index, known)) => {
+                    let known = if count == 1 { known } else { ReadCache::default() };
+                    handed_back.extend(units.remove(index).map(|unit| (unit, DeferralReason::Slow(known))));
+                    if !units.is_empty() {
+                        yield_now().await;
+                    }
+                }
+                // One unit may be the cause, and must not fail the others.
+                Ok(BatchAttemptOutcome::TooLarge | BatchAttemptOutcome::Contended)
+                | Err(Error::Rejected { .. })
+                    if count > 1 =>
+                {
+                    count /= 2;
+                    continue;
+                }
+                Ok(BatchAttemptOutcome::TooLarge) => {
+                    units.drain(..count).for_each(|unit| unit.fail_all_commands(TOO_LARGE))
+                }
+                Ok(BatchAttemptOutcome::Contended) => {
+                    units.drain(..count).for_each(|unit| unit.fail_all_commands(CONTENDED))
+                }
+                Err(error @ Error::Unavailable { .. }) => {
+                    self.context.outage.record_stall();
+                    units.drain(..count).for_each(|unit| unit.return_to_caller(Some(error.clone())));
+                    units.drain(..).for_each(|unit| unit.return_to_caller(None));
+                    // Releasing the reservations may stall, too.
+                    if !self.reservations.is_empty() {
+                        on_stall();
+                    }
+                }
+                Err(error) => {
+                    units.drain(..count).for_each(|unit| unit.fail_all_commands(cluster_error_reply(&error)))
+                }
+            }
+            let mut return_later_units = || {
+                units.drain(..).for_each(|unit| unit.return_to_caller(None));
+                on_stall();
+            };
+            reporting_stall(self.reservations.release_heads(), &mut return_later_units).await;
+            attempts = RetryState::new();
+        }
+    }
+
+    async fn attempt_batch(
+        &mut self,
+        units: &mut [AtomicWriteRequest],
+        known: ReadCache,
+        attempts: &mut RetryState,
+        on_stall: &mut (dyn FnMut() + Send),
+    ) -> Result<BatchAttemptOutcome, Error> {
+        let read_timeout = units.iter().map(|unit| unit.commands.read_timeout).max().unwrap_or(STALL_TIME);
+        let store = self.context.store.with_read_timeout(read_timeout);
+        let (context, schedule, only_group) = (&*self.context, self.schedule, self.only_group);
+        let evaluator = BatchEvaluator { context, store: &store, schedule, only_group, read_timeout };
+        let tried = match evaluator.evaluate_batch(units, known, &attempts.rewrites).await? {
+            EvaluationOutcome::Evaluated(tried) => tried,
+            EvaluationOutcome::Slow(index, known) => return Ok(BatchAttemptOutcome::Slow(index, known)),
+            EvaluationOutcome::Misplaced(indexes) => return Ok(BatchAttemptOutcome::Misplaced(indexes)),
+        };
+        let viewed = &tried.effects;
+        if units.len() > 1
+            && (viewed.changes.len() > BATCH_CHANGES_MAX || total_bytes(viewed) > TAG_BYTES_MAX)
+        {
+            return Ok(BatchAttemptOutcome::TooLarge);
+        }
+        let ahead = match CommitSizeVerdict::for_effects(viewed) {
+            CommitSizeVerdict::Commit { ahead } => ahead,
+            CommitSizeVerdict::Rewrite(_) if self.schedule == LaneExecutionMode::Batched => {
+                return Ok(BatchAttemptOutcome::Slow(0, ReadCache::default()));
+            }
+            CommitSizeVerdict::Rewrite(heads) if !heads.is_subset(&attempts.rewrites) => {
+                attempts.rewrites.extend(heads);
+                return Ok(BatchAttemptOutcome::Again);
+            }
+            CommitSizeVerdict::Rewrite(_) | CommitSizeVerdict::TooLarge => {
+                return Ok(BatchAttemptOutcome::TooLarge);
+            }
+        };
+        let yields = self.reservations.is_empty();
+        let recomputes = attempts.recomputes;
+        let committer =
+            BatchCommitter { context, store: &store, tried: &tried, units, recomputes, yields, read_timeout };
+        Ok(match committer.commit_batch(&ahead, on_stall).await? {
+            CommitOutcome::Applied => BatchAttemptOutcome::Committed(tried),
+            CommitOutcome::Conflict => self.resolve_conflict(&store, &tried, attempts, on_stall).await?,
+            CommitOutcome::Abandoned => BatchAttemptOutcome::Again,
+            CommitOutcome::Outdated => {
+                attempts.recomputes += 1;
+                BatchAttemptOutcome::Again
+            }
+        })
+    }
+
+    fn complete_batch(&self, tried: UncommittedBatch, units: impl Iterator<Item = AtomicWriteRequest>) {
+        let not_before = tried.commit_wait_end();
+        self.context.scripts.flush_output(tried.effects.script);
+        units.zip(tried.replies).for_each(|(unit, unit_replies)| unit.send_replies(unit_replies, not_before));
+    }
+
+    /// Prepares the next attempt.
+    async fn resolve_conflict(
+        &mut self,
+        store: &RedisStore,
+        tried: &UncommittedBatch,
+        attempts: &mut RetryState,
+        on_stall: &mut (dyn FnMut() + Send),
+    ) -> Result<BatchAttemptOutcome, Error> {
+        self.reservations.forget_lost_heads(store).await?;
+        let guarded =
+            if self.reservations.is_empty() { tried.reservation_checked_heads() } else { Vec::new() };
+        let waiting = tried.units_changing(&find_reserved_heads(store, &guarded).await?);
+        if !waiting.is_empty() {
+            return Ok(BatchAttemptOutcome::Reserved(waiting));
+        }
+        attempts.conflicts += 1;
+        let is_isolated = self.schedule == LaneExecutionMode::Isolated;
+        let conflicts_min = if is_isolated { ISOLATED_CONFLICTS_MIN } else { BATCH_CONFLICTS_MIN };
+        if attempts.conflicts >= conflicts_min && attempts.begun.elapsed() > CONFLICT_TIMEOUT {
+            return Ok(BatchAttemptOutcome::Contended);
+        }
+        let is_slow = attempts.begun.elapsed() >= CONFLICT_TIME_BEFORE_RESERVING;
+        if is_isolated || is_slow || attempts.conflicts >= BATCH_CONFLICTS_BEFORE_RESERVING {
+            let heads = &tried.effects.heads;
+            let contended = match heads.len() {
+                ..=RESERVE_ALL_HEADS_MAX => heads.iter().cloned().collect(),
+                _ => store.find_changed_heads(heads, &tried.cache).await?,
+            };
+            reporting_stall(self.reservations.try_reserve_heads(contended), on_stall).await;
+        }
+        sleep(CONFLICT_BACKOFF * rand::random_range(0..=attempts.conflicts)).await;
+        Ok(BatchAttemptOutcome::Again)
+    }
+}
+
+/// Awaits a write of reservations, and calls `on_stall` if it takes so long that later units must not wait for it.
+async fn reporting_stall(write: impl Future<Output = ()>, on_stall: &mut (dyn FnMut() + Send)) {
+    let mut write = pin!(write);
+    if timeout(STALL_TIME, &mut write).await.is_err() {
+        on_stall();
+        write.await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A slow write of reservations frees the lane after the stall time, and is not cancelled.
+    #[tokio::test(start_paused = true)]
+    async fn slow_reservations_free_the_lane() {
+        let (begun, mut stalls) = (Instant::now(), Vec::new());
+        for time in [STALL_TIME / 2, 5 * STALL_TIME] {
+            reporting_stall(sleep(time), &mut || stalls.push(begun.elapsed())).await;
+        }
+        assert_eq!((stalls, begun.elapsed()), (vec![3 * STALL_TIME / 2], 11 * STALL_TIME / 2));
+    }
+}

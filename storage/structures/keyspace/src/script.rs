@@ -1,0 +1,141 @@
+//! Lua scripts: `EVAL` and `EVAL_RO`, with the globals, conversions and error texts of Redis 7.
+//!
+//! A script sees the data as any command does. When it needs data that was not read yet, its run is discarded and restarts
+//! after the read. So a run has no effect outside of the [`TxnView`]: messages and log lines wait there for the commit, and the
+//! time and the random numbers are the same in every run.
+//!
+//! A script must not crash the node or run without end. The [`meter`] bounds Lua code and the libraries, `sandbox.lua` and
+//! [`pattern`] bound Lua's C functions, and [`values`] bounds what leaves Lua. A script that exceeds a limit changes nothing; one that
+//! fails otherwise keeps what it has done, as in Redis.
+
+mod api;
+mod bit;
+mod failure;
+mod json;
+mod meter;
+mod msgpack;
+mod native;
+mod number;
+mod pattern;
+mod random;
+mod sandbox;
+mod shebang;
+mod structs;
+mod values;
+
+pub use api::REDIS_VERSION;
+pub(crate) use api::sha1_hex;
+
+use crate::arguments::parse_integer;
+use crate::error::{CommandError, CommandResult, reject_command};
+use crate::reply::Reply;
+use crate::script_context::MESSAGE_BYTES_MAX;
+use crate::view::TxnView;
+use api::RedisCallBridge;
+use bytes::Bytes;
+use meter::{AbortReason, ScriptMeter};
+use mlua::Function;
+use std::rc::Rc;
+use std::time::Duration;
+use values::{BoundedLuaValueReader, RespVersion, replies_to_lua_array};
+
+/// The arguments of `EVAL`.
+struct EvalArguments<'a> {
+    script: &'a [u8],
+    /// The script without its shebang.
+    code: &'a [u8],
+    keys: &'a [Bytes],
+    arguments: &'a [Bytes],
+}
+
+pub(crate) fn eval(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    evaluate_script(view, arguments, false)
+}
+
+pub(crate) fn eval_ro(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    evaluate_script(view, arguments, true)
+}
+
+/// Fails unless the only argument is a script that compiles.
+pub(crate) fn check_script_compiles(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let source = shebang::strip_shebang(&arguments[0])?;
+    run_metered(view, |_, meter| {
+        sandbox::load_script(&sandbox::new_lua_state()?, meter, source.code).map(|_| Reply::OK)
+    })
+}
+
+fn evaluate_script(view: &mut TxnView<'_>, words: &[Bytes], is_read_only: bool) -> CommandResult {
+    let Ok(key_count) = usize::try_from(parse_integer(&words[1])?) else {
+        return reject_command("ERR Number of keys can't be negative");
+    };
+    let Some((keys, arguments)) = words[2..].split_at_checked(key_count) else {
+        return reject_command("ERR Number of keys can't be greater than number of args");
+    };
+    let source = shebang::strip_shebang(&words[0])?;
+    if is_read_only && source.declares_writes == Some(true) {
+        return reject_command("ERR Can not execute a script with write flag using *_ro command.");
+    }
+    let (db, mark) = (view.db, view.script.output_savepoint());
+    view.script.is_read_only = is_read_only || source.declares_writes == Some(false);
+    let invocation = EvalArguments { script: &words[0], code: source.code, keys, arguments };
+    let done = run_metered(view, |view, meter| run_script(view, meter, &invocation));
+    view.db = db;
+    if view.script.message_bytes() > MESSAGE_BYTES_MAX {
+        // The messages may be those of other units, so the script gets a transaction of its own.
+        view.script_time_left = Duration::ZERO;
+    }
+    done.inspect_err(|_| view.script.roll_back(mark))
+}
+
+/// Runs `body` within the time that scripts have left. Any error of it undoes the script.
+fn run_metered(
+    view: &mut TxnView<'_>,
+    body: impl FnOnce(&mut TxnView<'_>, &Rc<ScriptMeter>) -> mlua::Result<Reply>,
+) -> CommandResult {
+    let meter = ScriptMeter::new(view.script_time_left);
+    view.script.deadline = Some(meter.deadline());
+    // A transaction's earlier scripts may have used up the time.
+    let result = meter.charge_steps(0).and_then(|()| body(view, &meter));
+    (view.script_time_left, view.script.deadline) = (meter.time_left(), None);
+    match (meter.abort_reason(), result) {
+        (Some(AbortReason::MissingData), _) => Err(CommandError::MissingData),
+        (Some(AbortReason::Limit(why)), _) => reject_command(why),
+        (None, Ok(reply)) => Ok(reply),
+        (None, Err(error)) => reject_command(failure::error_reply_text(&error)),
+    }
+}
+
+fn run_script(
+    view: &mut TxnView<'_>,
+    meter: &Rc<ScriptMeter>,
+    invocation: &EvalArguments<'_>,
+) -> mlua::Result<Reply> {
+    let lua = sandbox::new_lua_state()?;
+    let globals = lua.globals();
+    for (name, values) in [("KEYS", invocation.keys), ("ARGV", invocation.arguments)] {
+        globals.set(
+            name,
+            replies_to_lua_array(&lua, values.iter().cloned().map(Reply::Bulk), RespVersion::Resp2)?,
+        )?;
+    }
+    random::install_random(&lua, meter, view.random_seed)?;
+    view.random_seed = view.random_seed.wrapping_mul(0x9e37_79b1).wrapping_add(1);
+    // Lua's original `xpcall`, which calls its handler before the stack unwinds.
+    let xpcall: Function = globals.get("xpcall")?;
+    let bridge = RedisCallBridge::new(view, meter);
+    lua.scope(|scope| {
+        globals.set("redis", bridge.create_redis_table(&lua, scope)?)?;
+        let script = sandbox::load_script(&lua, meter, invocation.code)?;
+        let result = failure::call_script(&lua, &xpcall, script)?;
+        lua.remove_global_hook();
+        match result {
+            Ok(value) => BoundedLuaValueReader::new(meter).read_reply(value, bridge.resp_version(), 0),
+            Err(failure) if failure.is_out_of_memory() => Err(meter.abort_script(AbortReason::OUT_OF_MEMORY)),
+            // Without this check, every run that stops for missing data would hash the script.
+            Err(failure) => meter.charge_steps(0).map(|()| failure.into_reply(&sha1_hex(invocation.script))),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,209 @@
+//! The script cache and `SCRIPT`. Scripts are stored as keys in the cluster, so a script loaded at one node is known to all.
+//!
+//! A node uses its copy of a script for [`LEASE`] after it last saw the key. `SCRIPT FLUSH` removes the keys and waits that long.
+//! While the key does not answer, a node keeps using its copy: the script's own keys may be in other groups.
+
+use crate::arguments::is_keyword;
+use crate::dispatch::COMPILE;
+use crate::engine::CommandEngine;
+use crate::outage::STALL_TIME;
+use crate::reply::Reply;
+use crate::script::sha1_hex;
+use crate::store::{RedisStore, cluster_error_reply, within};
+use crate::unit::ValidatedCommand;
+use bytes::Bytes;
+use client::{Error, Range};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The error for an unknown SHA-1.
+pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
+/// The prefix of a script's key in database 0, followed by its SHA-1.
+const PREFIX: &str = "lua/";
+
+const LEASE: Duration = Duration::from_millis(200);
+
+/// How long a node uses its copy without asking again after the key did not answer.
+const OUTAGE_LEASE: Duration = Duration::from_secs(5);
+
+/// A node clears its cached scripts when they exceed either limit.
+const COPIES_MAX: usize = 1_000;
+const COPIED_BYTES_MAX: usize = 64 << 20;
+
+const HELP: [&str; 5] = [
+    "SCRIPT <subcommand> [<argument> ...]. Subcommands are:",
+    "EXISTS <sha1> [<sha1> ...]: which of the scripts the cluster has.",
+    "FLUSH [ASYNC|SYNC]: removes all scripts from the cluster.",
+    "KILL: does nothing, because a script ends at its time limit.",
+    "LOAD <script>: compiles a script and stores it for all nodes.",
+];
+
+/// A node's cache of the cluster's scripts.
+#[derive(Debug, Default)]
+pub struct ScriptCache(Mutex<ScriptCacheEntries>);
+
+#[derive(Debug, Default)]
+struct ScriptCacheEntries {
+    /// The cached scripts, each with its lease's expiry.
+    by_sha: HashMap<String, (Bytes, Instant)>,
+    bytes: usize,
+}
+
+impl ScriptCache {
+    /// Turns `EVALSHA` into `EVAL`, and stores the script of an `EVAL`. False where no script has the SHA-1.
+    pub async fn resolve_script(&self, engine: &CommandEngine, command: &mut [Bytes]) -> Result<bool, Error> {
+        let store = &engine.store;
+        let [name, script, _, ..] = command else { return Ok(true) };
+        if is_keyword(name, "eval") || is_keyword(name, "eval_ro") {
+            let sha = sha1_hex(script);
+            if self.fetch_unless_leased(store, &sha, Some(script)).await?.is_none() {
+                self.store_script(store, script).await?;
+            }
+        } else if is_evalsha(name) {
+            let Some(found) = self.get_or_fetch_script(store, script).await? else { return Ok(false) };
+            *name = Bytes::from_static(if is_keyword(name, "evalsha") { b"eval" } else { b"eval_ro" });
+            *script = found;
+        }
+        Ok(true)
+    }
+
+    /// Executes a subcommand of `SCRIPT`.
+    pub async fn execute_subcommand(
+        &self,
+        engine: &CommandEngine,
+        subcommand: &[u8],
+        arguments: &[Bytes],
+    ) -> Reply {
+        let (name, store) =
+            (String::from_utf8_lossy(&subcommand[..subcommand.len().min(128)]), &engine.store);
+        let refusal = |why: String| Ok(Reply::Error(why.into()));
+        let reply = match (name.to_lowercase().as_str(), arguments) {
+            ("load", [script]) => self.load_script(engine, script).await,
+            ("exists", [_, ..]) => self.script_exists(store, arguments).await,
+            ("flush", []) => script_flush(store).await,
+            ("flush", [mode]) if is_keyword(mode, "SYNC") || is_keyword(mode, "ASYNC") => {
+                script_flush(store).await
+            }
+            ("flush", _) => refusal("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
+            ("kill", []) => refusal("NOTBUSY No scripts in execution right now.".into()),
+            ("debug", [mode]) if is_keyword(mode, "NO") => Ok(Reply::OK),
+            ("debug", [_]) => refusal("ERR flotilla has no script debugger".into()),
+            ("help", []) => Ok(Reply::Array(HELP.map(|line| Reply::Simple(line.into())).into())),
+            (known @ ("load" | "exists" | "kill" | "debug" | "help"), _) => {
+                refusal(format!("ERR wrong number of arguments for 'script|{known}' command"))
+            }
+            _ => refusal(format!("ERR unknown subcommand '{name}'. Try SCRIPT HELP.")),
+        };
+        reply.unwrap_or_else(|error| cluster_error_reply(&error))
+    }
+
+    async fn load_script(&self, engine: &CommandEngine, script: &Bytes) -> Result<Reply, Error> {
+        let compile = ValidatedCommand {
+            db: 0,
+            spec: &COMPILE,
+            words: vec![Bytes::from_static(b"script"), script.clone()],
+        };
+        match engine.execute_writes(vec![compile], Vec::new()).await.and_then(|mut replies| replies.pop()) {
+            Some(error @ Reply::Error(_)) => Ok(error),
+            _ => self.store_script(&engine.store, script).await.map(Reply::bulk_from_text),
+        }
+    }
+
+    async fn script_exists(&self, store: &RedisStore, shas: &[Bytes]) -> Result<Reply, Error> {
+        let mut replies = Vec::new();
+        for sha in shas {
+            replies.push(Reply::Integer(self.get_or_fetch_script(store, sha).await?.is_some().into()));
+        }
+        Ok(Reply::Array(replies))
+    }
+
+    /// Stores a script unless the cluster has it, and returns its SHA-1.
+    async fn store_script(&self, store: &RedisStore, script: &[u8]) -> Result<String, Error> {
+        let sha = sha1_hex(script);
+        let (keys, key, lease_end) =
+            (store.database_client(0), format!("{PREFIX}{sha}"), Instant::now() + LEASE);
+        if keys.get(&key).await?.is_none() {
+            keys.put(key, script).await?;
+        }
+        self.0.lock().cache_script_copy(sha.clone(), script, lease_end);
+        Ok(sha)
+    }
+
+    async fn get_or_fetch_script(&self, store: &RedisStore, sha: &[u8]) -> Result<Option<Bytes>, Error> {
+        if sha.len() != 40 || !sha.iter().all(u8::is_ascii_hexdigit) {
+            return Ok(None);
+        }
+        self.fetch_unless_leased(store, &String::from_utf8_lossy(sha).to_lowercase(), None).await
+    }
+
+    /// A script, unless the cluster lacks it. `supplied` is its source if the client has sent that.
+    async fn fetch_unless_leased(
+        &self,
+        store: &RedisStore,
+        sha: &str,
+        supplied: Option<&Bytes>,
+    ) -> Result<Option<Bytes>, Error> {
+        let (now, copy) = (Instant::now(), self.0.lock().by_sha.get(sha).cloned());
+        let copy = match copy {
+            Some((script, lease_end)) if now < lease_end => return Ok(Some(script)),
+            copy => copy.map(|(script, _)| script).or_else(|| supplied.cloned()),
+        };
+        let read = store.database_client(0).get(format!("{PREFIX}{sha}"));
+        let found = if copy.is_some() { within(STALL_TIME, read).await } else { read.await };
+        let (script, lease_end) = match (found, copy) {
+            (Ok(Some(found)), _) => (found.bytes, now + LEASE),
+            (Ok(None), _) => {
+                self.0.lock().forget_script_copy(sha);
+                return Ok(None);
+            }
+            (Err(Error::Unavailable { .. }), Some(copy)) => (copy, Instant::now() + OUTAGE_LEASE),
+            (Err(error), _) => return Err(error),
+        };
+        Ok(Some(self.0.lock().cache_script_copy(sha.to_owned(), &script, lease_end)))
+    }
+}
+
+impl ScriptCacheEntries {
+    fn forget_script_copy(&mut self, sha: &str) {
+        self.bytes -= self.by_sha.remove(sha).map_or(0, |(copy, _)| copy.len());
+    }
+
+    /// Returns the copy. The original may be a slice that would keep a larger buffer alive.
+    fn cache_script_copy(&mut self, sha: String, script: &[u8], lease_end: Instant) -> Bytes {
+        if let Some((copy, end)) = self.by_sha.get_mut(&sha) {
+            *end = lease_end.max(*end);
+            return copy.clone();
+        }
+        if self.by_sha.len() >= COPIES_MAX || self.bytes + script.len() > COPIED_BYTES_MAX {
+            *self = Self::default();
+        }
+        let copy = Bytes::copy_from_slice(script);
+        self.bytes += copy.len();
+        self.by_sha.insert(sha, (copy.clone(), lease_end));
+        copy
+    }
+}
+
+/// Whether a command names its script by the SHA-1.
+pub fn is_evalsha(name: &[u8]) -> bool {
+    is_keyword(name, "evalsha") || is_keyword(name, "evalsha_ro")
+}
+
+async fn script_flush(store: &RedisStore) -> Result<Reply, Error> {
+    let keys = store.database_client(0);
+    let mut scan = keys.scan(Range::prefix(PREFIX));
+    while let Some(page) = scan.next_page().await? {
+        if !page.records.is_empty() {
+            page.records
+                .iter()
+                .fold(keys.transaction(), |removal, record| removal.delete(&record.key))
+                .commit()
+                .await?;
+        }
+    }
+    sleep(LEASE).await;
+    Ok(Reply::OK)
+}

@@ -1,0 +1,182 @@
+//! `SORT`: sorts the items of a list or set, optionally by the values of other keys.
+
+use crate::arguments::{is_keyword, parse_float, parse_integer};
+use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject_command, syntax_error};
+use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
+use crate::lists;
+use crate::member_key::{NAMES, decode_member_name, encode_member_key};
+use crate::reply::Reply;
+use crate::view::TxnView;
+use crate::zset_ranges::{ZRangeQuery, read_range};
+use bytes::Bytes;
+
+/// Reads items in the collection's own order or its reverse, by offset and count.
+fn read_items(
+    view: &mut TxnView<'_>,
+    key: &Bytes,
+    is_backwards: bool,
+    part: (usize, usize),
+) -> Result<Vec<Bytes>, CommandError> {
+    let kind = match view.read_head(key)? {
+        None => return Ok(Vec::new()),
+        Some(KeyHeadRecord { value: StringOrCollection::Collection(many), .. }) => many.kind,
+        Some(_) => return reject_command(WRONG_TYPE),
+    };
+    match kind {
+        CollectionType::List => lists::read_list_slice(view, key, is_backwards, part),
+        CollectionType::Set => {
+            let set = view.open_collection(key, CollectionType::Set)?;
+            let names = set
+                .map(|set| view.first_items(&set, NAMES, &[], part.0.saturating_add(part.1)))
+                .transpose()?;
+            Ok(names
+                .unwrap_or_default()
+                .iter()
+                .skip(part.0)
+                .map(|(place, _)| decode_member_name(place))
+                .collect())
+        }
+        CollectionType::Sorted => {
+            let members = read_range(view, key, &ZRangeQuery::from_end(is_backwards, part))?;
+            Ok(members.into_iter().map(|(name, _)| name).collect())
+        }
+        CollectionType::Hash | CollectionType::Stream => reject_command(WRONG_TYPE),
+    }
+}
+
+/// Reads the value at the key that a pattern forms from an item: `weight_*`, or `object_*->field`.
+fn lookup_by_pattern(
+    view: &mut TxnView<'_>,
+    pattern: &[u8],
+    item: &Bytes,
+) -> Result<Option<Bytes>, CommandError> {
+    if pattern == b"#" {
+        return Ok(Some(item.clone()));
+    }
+    let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
+    let behind = &pattern[star + 1..];
+    let arrow = behind.windows(2).position(|two| two == b"->").filter(|at| at + 2 < behind.len());
+    let key = [&pattern[..star], item, &behind[..arrow.unwrap_or(behind.len())]].concat();
+    let head = view.read_head(&key)?;
+    match (arrow, head.map(|head| head.value)) {
+        (None, Some(StringOrCollection::Text(text))) => Ok(Some(text)),
+        (Some(arrow), Some(StringOrCollection::Collection(many))) if many.kind == CollectionType::Hash => {
+            let hash = view.open_collection(&key, CollectionType::Hash)?;
+            hash.map_or(Ok(None), |hash| {
+                view.read_item(&hash, NAMES, &encode_member_key(&behind[arrow + 2..])?)
+            })
+        }
+        _ => Ok(None),
+    }
+}
+
+pub(crate) fn sort(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    execute_sort(view, arguments, true)
+}
+
+pub(crate) fn sort_ro(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    execute_sort(view, arguments, false)
+}
+
+fn execute_sort(view: &mut TxnView<'_>, arguments: &[Bytes], allows_store: bool) -> CommandResult {
+    let (mut by, mut get, mut into) = (None, Vec::new(), None);
+    let (mut is_backwards, mut is_text, mut part) = (false, false, (0, usize::MAX));
+    let mut rest = &arguments[1..];
+    loop {
+        rest = match rest {
+            [] => break,
+            [word, rest @ ..] if is_keyword(word, "ASC") => {
+                is_backwards = false;
+                rest
+            }
+            [word, rest @ ..] if is_keyword(word, "DESC") => {
+                is_backwards = true;
+                rest
+            }
+            [word, rest @ ..] if is_keyword(word, "ALPHA") => {
+                is_text = true;
+                rest
+            }
+            [word, skipped, most, rest @ ..] if is_keyword(word, "LIMIT") => {
+                let skipped = usize::try_from(parse_integer(skipped)?).unwrap_or_default();
+                part = (skipped, usize::try_from(parse_integer(most)?).unwrap_or(usize::MAX));
+                rest
+            }
+            [word, pattern, rest @ ..] if is_keyword(word, "BY") => {
+                by = Some(pattern);
+                rest
+            }
+            [word, pattern, rest @ ..] if is_keyword(word, "GET") => {
+                get.push(pattern);
+                rest
+            }
+            [word, key, rest @ ..] if allows_store && is_keyword(word, "STORE") => {
+                into = Some(key);
+                rest
+            }
+            _ => return syntax_error(),
+        }
+    }
+    // A pattern without a star disables sorting.
+    let mut is_sorted = by.is_none_or(|pattern| pattern.contains(&b'*'));
+    // A set has no order of its own, so Redis sorts it anyway for a script and for `STORE`.
+    if !is_sorted
+        && (view.script.is_running() || into.is_some())
+        && matches!(view.open_collection(&arguments[0], CollectionType::Set), Ok(Some(_)))
+    {
+        (is_sorted, is_text, by) = (true, true, None);
+    }
+    let items = match is_sorted {
+        true => read_items(view, &arguments[0], false, (0, usize::MAX))?,
+        false => {
+            read_items(view, &arguments[0], is_backwards, std::mem::replace(&mut part, (0, usize::MAX)))?
+        }
+    };
+    let weights: Vec<Result<Option<Bytes>, CommandError>> = items
+        .iter()
+        .map(|item| match by {
+            None => Ok(Some(item.clone())),
+            Some(pattern) => lookup_by_pattern(view, pattern, item),
+        })
+        .collect();
+    let weights = weights.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let mut sorted: Vec<(Bytes, Option<Bytes>)> = items.into_iter().zip(weights).collect();
+    if is_sorted {
+        if is_text {
+            sorted.sort_by(|(one, first), (other, second)| first.cmp(second).then_with(|| one.cmp(other)));
+        } else {
+            let number =
+                |weight: &Option<Bytes>| weight.as_ref().map_or(Ok(0.0), |weight| parse_float(weight));
+            let numbers = sorted.iter().map(|(item, weight)| Ok((number(weight)?, item.clone())));
+            let numbers: Result<Vec<(f64, Bytes)>, CommandError> = numbers.collect();
+            let mut numbers = numbers
+                .or_else(|_| reject_command("ERR One or more scores can't be converted into double"))?;
+            numbers.sort_by(|(one, first), (other, second)| {
+                one.total_cmp(other).then_with(|| first.cmp(second))
+            });
+            sorted = numbers.into_iter().map(|(_, item)| (item, None)).collect();
+        }
+        if is_backwards {
+            sorted.reverse();
+        }
+    }
+    let part: Vec<Bytes> = sorted.into_iter().skip(part.0).take(part.1).map(|(item, _)| item).collect();
+    let values: Vec<Result<Option<Bytes>, CommandError>> = match get.is_empty() {
+        true => part.into_iter().map(|item| Ok(Some(item))).collect(),
+        false => part
+            .iter()
+            .flat_map(|item| get.iter().map(move |pattern| (pattern, item)))
+            .map(|(pattern, item)| lookup_by_pattern(view, pattern, item))
+            .collect(),
+    };
+    let values = values.into_iter().collect::<Result<Vec<_>, _>>()?;
+    match into {
+        Some(key) => Ok(Reply::integer_from_count(lists::replace_list(
+            view,
+            key,
+            values.into_iter().map(Option::unwrap_or_default),
+            0,
+        )?)),
+        None => Ok(Reply::Array(values.into_iter().map(Reply::bulk_or_null).collect())),
+    }
+}

@@ -1,0 +1,399 @@
+//! Sorted set commands.
+
+use crate::arguments::{is_keyword, parse_float};
+use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
+use crate::hashes::random_members;
+use crate::head::CollectionType;
+use crate::lists::{parse_count, parse_positive_count, split_numkeys};
+use crate::reply::Reply;
+use crate::scan::ScanRequest;
+use crate::sets::{self, SetOperation, parse_limit};
+use crate::view::{CollectionHandle, ScanDirection, TxnView};
+use crate::zset_layout::{
+    SCORES, ScoredMember, decode_score, decode_score_key, encode_score_key, put_member, read_score,
+    remove_scored_members, remove_zset_members, replace_sorted_set, reply_with_scores,
+};
+use crate::zset_ranges::{ZRangeQuery, read_range};
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+pub(crate) fn zadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (mut only_new, mut only_old, mut only_more, mut only_less) = (false, false, false, false);
+    let (mut counts_changes, mut adds) = (false, false);
+    let mut from = 1;
+    while let Some(option) = arguments.get(from) {
+        match () {
+            () if is_keyword(option, "NX") => only_new = true,
+            () if is_keyword(option, "XX") => only_old = true,
+            () if is_keyword(option, "GT") => only_more = true,
+            () if is_keyword(option, "LT") => only_less = true,
+            () if is_keyword(option, "CH") => counts_changes = true,
+            () if is_keyword(option, "INCR") => adds = true,
+            () => break,
+        }
+        from += 1;
+    }
+    let (pairs, []) = arguments[from..].as_chunks::<2>() else { return syntax_error() };
+    if pairs.is_empty() {
+        return syntax_error();
+    }
+    if only_new && only_old {
+        return reject_command("ERR XX and NX options at the same time are not compatible");
+    }
+    if (only_new && (only_more || only_less)) || (only_more && only_less) {
+        return reject_command("ERR GT, LT, and/or NX options at the same time are not compatible");
+    }
+    if adds && pairs.len() > 1 {
+        return reject_command("ERR INCR option supports a single increment-element pair");
+    }
+    let pairs = pairs.iter().map(|[score, name]| Ok((parse_float(score)?, name)));
+    let pairs = pairs.collect::<Result<Vec<_>, CommandError>>()?;
+    let mut set = match only_old {
+        true => match view.open_for_write(&arguments[0], CollectionType::Sorted)? {
+            Some(set) => set,
+            None => return Ok(if adds { Reply::Nothing } else { Reply::Integer(0) }),
+        },
+        false => view.open_or_create(&arguments[0], CollectionType::Sorted)?,
+    };
+    // Collect first, so that all missing records are fetched at once.
+    let read: Vec<_> = pairs.iter().map(|(_, name)| read_score(view, &set, name)).collect();
+    read.into_iter().try_for_each(|score| score.map(drop))?;
+    let (mut new, mut changed, mut last) = (0, 0, None);
+    for (given, name) in pairs {
+        let before = read_score(view, &set, name)?;
+        let after = match before {
+            Some(before) if adds => before + given,
+            _ => given,
+        };
+        if after.is_nan() {
+            return reject_command("ERR resulting score is not a number (NaN)");
+        }
+        let is_wanted = match before {
+            None => !only_old,
+            Some(before) => !(only_new || (only_more && after <= before) || (only_less && after >= before)),
+        };
+        last = is_wanted.then_some(after);
+        if is_wanted && before != Some(after) {
+            put_member(view, &mut set, name, before, after)?;
+            new += usize::from(before.is_none());
+            changed += 1;
+        }
+    }
+    if changed > 0 {
+        view.save_head(&set);
+    }
+    Ok(match adds {
+        true => last.map_or(Reply::Nothing, Reply::Double),
+        false => Reply::integer_from_count(if counts_changes { changed } else { new }),
+    })
+}
+
+pub(crate) fn zincrby(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    zadd(view, &[arguments[0].clone(), "INCR".into(), arguments[1].clone(), arguments[2].clone()])
+}
+
+pub(crate) fn zrem(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    match view.open_for_write(&arguments[0], CollectionType::Sorted)? {
+        Some(set) => remove_zset_members(view, set, &arguments[1..]),
+        None => Ok(Reply::Integer(0)),
+    }
+}
+
+pub(crate) fn zcard(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::integer_from_count(
+        view.open_collection(&arguments[0], CollectionType::Sorted)?.map_or(0, |set| set.item_count()),
+    ))
+}
+
+fn lookup_scores(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Result<Vec<Reply>, CommandError> {
+    let set = view.open_collection(&arguments[0], CollectionType::Sorted)?;
+    let found: Vec<Result<Option<f64>, CommandError>> = arguments[1..]
+        .iter()
+        .map(|name| set.as_ref().map_or(Ok(None), |set| read_score(view, set, name)))
+        .collect();
+    found.into_iter().map(|found| Ok(found?.map_or(Reply::Nothing, Reply::Double))).collect()
+}
+
+pub(crate) fn zscore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(lookup_scores(view, arguments)?.remove(0))
+}
+
+pub(crate) fn zmscore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::Array(lookup_scores(view, arguments)?))
+}
+
+fn rank_reply(view: &mut TxnView<'_>, arguments: &[Bytes], is_backwards: bool) -> CommandResult {
+    let has_score = match &arguments[2..] {
+        [] => false,
+        [with] if is_keyword(with, "WITHSCORE") => true,
+        _ => return syntax_error(),
+    };
+    let nothing = if has_score { Reply::NoArray } else { Reply::Nothing };
+    let Some(set) = view.open_collection(&arguments[0], CollectionType::Sorted)? else { return Ok(nothing) };
+    let Some(score) = read_score(view, &set, &arguments[1])? else { return Ok(nothing) };
+    let before = count_before(view, &set, &encode_score_key(score, &arguments[1]))?;
+    let rank = if is_backwards { set.item_count().saturating_sub(before + 1) } else { before };
+    Ok(match has_score {
+        true => Reply::Array(vec![Reply::integer_from_count(rank), Reply::Double(score)]),
+        false => Reply::integer_from_count(rank),
+    })
+}
+
+/// Counts the members before `place`. It reads towards both ends until it reaches the nearer one.
+fn count_before(view: &mut TxnView<'_>, set: &CollectionHandle, place: &[u8]) -> Result<usize, CommandError> {
+    let mut most = 64;
+    loop {
+        let before = view.items_in_range(set, SCORES, (&[], Some(place)), most, ScanDirection::Descending);
+        let behind = view.items_in_range(set, SCORES, (place, None), most, ScanDirection::Ascending);
+        match (before?.len(), behind?.len()) {
+            (before, _) if before < most => return Ok(before),
+            (_, behind) if behind < most => return Ok(set.item_count().saturating_sub(behind)),
+            _ => most *= 4,
+        }
+    }
+}
+
+pub(crate) fn zrank(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    rank_reply(view, arguments, false)
+}
+
+pub(crate) fn zrevrank(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    rank_reply(view, arguments, true)
+}
+
+fn pop_members(
+    view: &mut TxnView<'_>,
+    key: &[u8],
+    is_last: bool,
+    count: usize,
+) -> Result<Vec<ScoredMember>, CommandError> {
+    let Some(set) = view.open_for_write(key, CollectionType::Sorted)? else { return Ok(Vec::new()) };
+    let count = count.min(set.item_count());
+    let found = match is_last {
+        true => view.last_items(&set, SCORES, None, count)?,
+        false => view.first_items(&set, SCORES, &[], count)?,
+    };
+    let found: Vec<ScoredMember> = found.iter().map(|(place, _)| decode_score_key(place)).collect();
+    remove_scored_members(view, set, &found)?;
+    Ok(found)
+}
+
+fn pop_min_or_max(view: &mut TxnView<'_>, arguments: &[Bytes], is_last: bool) -> CommandResult {
+    let count = match &arguments[1..] {
+        [] => None,
+        [count] => Some(parse_count(count)?),
+        _ => return syntax_error(),
+    };
+    let found = pop_members(view, &arguments[0], is_last, count.unwrap_or(1))?;
+    Ok(match count {
+        Some(_) => reply_with_scores(found),
+        None => Reply::Array(
+            found.into_iter().flat_map(|(name, score)| [Reply::Bulk(name), Reply::Double(score)]).collect(),
+        ),
+    })
+}
+
+pub(crate) fn zpopmin(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    pop_min_or_max(view, arguments, false)
+}
+
+pub(crate) fn zpopmax(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    pop_min_or_max(view, arguments, true)
+}
+
+fn pop_first_nonempty(view: &mut TxnView<'_>, keys: &[Bytes], is_last: bool) -> CommandResult {
+    for key in keys {
+        if let Some((name, score)) = pop_members(view, key, is_last, 1)?.into_iter().next() {
+            return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Bulk(name), Reply::Double(score)]));
+        }
+    }
+    Ok(Reply::NoArray)
+}
+
+pub(crate) fn bzpopmin(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    pop_first_nonempty(view, &arguments[..arguments.len() - 1], false)
+}
+
+pub(crate) fn bzpopmax(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    pop_first_nonempty(view, &arguments[..arguments.len() - 1], true)
+}
+
+pub(crate) fn zmpop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (keys, options) = split_numkeys(arguments)?;
+    let (end, count) = match options {
+        [end] => (end, 1),
+        [end, word, count] if is_keyword(word, "COUNT") => (end, parse_positive_count(count)?),
+        _ => return syntax_error(),
+    };
+    let is_last = match () {
+        () if is_keyword(end, "MIN") => false,
+        () if is_keyword(end, "MAX") => true,
+        () => return syntax_error(),
+    };
+    for key in keys {
+        let found = pop_members(view, key, is_last, count)?;
+        if !found.is_empty() {
+            let pair = |(name, score)| Reply::Array(vec![Reply::Bulk(name), Reply::Double(score)]);
+            return Ok(Reply::Array(vec![
+                Reply::Bulk(key.clone()),
+                Reply::Array(found.into_iter().map(pair).collect()),
+            ]));
+        }
+    }
+    Ok(Reply::NoArray)
+}
+
+pub(crate) fn bzmpop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    zmpop(view, &arguments[1..])
+}
+
+pub(crate) fn zrandmember(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    random_members(view, arguments, CollectionType::Sorted, "WITHSCORES", |score| {
+        Reply::Double(decode_score(&score))
+    })
+}
+
+pub(crate) fn zscan(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let scan = ScanRequest::parse_scan_arguments(&arguments[1..], &[])?;
+    let set = view.open_collection(&arguments[0], CollectionType::Sorted)?;
+    scan.scan_collection(view, set.as_ref(), |name, score, into| {
+        into.extend([
+            Reply::Bulk(name),
+            Reply::bulk_from_text(crate::reply::format_double(decode_score(&score))),
+        ]);
+    })
+}
+
+/// How a member's scores in several sets are aggregated.
+#[derive(Clone, Copy)]
+enum ScoreAggregate {
+    Sum,
+    Min,
+    Max,
+}
+
+/// The members of a set or a sorted set; those of a set have the score 1.
+fn read_scored_members(view: &mut TxnView<'_>, key: &[u8]) -> Result<Vec<ScoredMember>, CommandError> {
+    match view.open_collection(key, CollectionType::Sorted) {
+        Err(CommandError::Rejected(_)) => {
+            Ok(sets::read_all_members(view, key)?.into_iter().map(|name| (name, 1.0)).collect())
+        }
+        Err(stop) => Err(stop),
+        Ok(None) => Ok(Vec::new()),
+        Ok(Some(_)) => read_range(view, key, &ZRangeQuery::ALL),
+    }
+}
+
+fn combine_sets(
+    view: &mut TxnView<'_>,
+    arguments: &[Bytes],
+    of: SetOperation,
+) -> Result<(Vec<ScoredMember>, bool), CommandError> {
+    let (keys, mut options) = split_numkeys(arguments)?;
+    let (mut weights, mut sum, mut has_scores) = (vec![1.0; keys.len()], ScoreAggregate::Sum, false);
+    loop {
+        match options {
+            [] => break,
+            [word, rest @ ..]
+                if is_keyword(word, "WEIGHTS") && of != SetOperation::Diff && rest.len() >= keys.len() =>
+            {
+                let read = rest[..keys.len()].iter().map(|weight| parse_float(weight));
+                weights = read
+                    .collect::<Result<_, _>>()
+                    .or_else(|_| reject_command("ERR weight value is not a float"))?;
+                options = &rest[keys.len()..];
+            }
+            [word, how, rest @ ..] if is_keyword(word, "AGGREGATE") && of != SetOperation::Diff => {
+                sum = match () {
+                    () if is_keyword(how, "SUM") => ScoreAggregate::Sum,
+                    () if is_keyword(how, "MIN") => ScoreAggregate::Min,
+                    () if is_keyword(how, "MAX") => ScoreAggregate::Max,
+                    () => return syntax_error(),
+                };
+                options = rest;
+            }
+            [word, rest @ ..] if is_keyword(word, "WITHSCORES") => {
+                has_scores = true;
+                options = rest;
+            }
+            _ => return syntax_error(),
+        }
+    }
+    let sets: Vec<_> = keys.iter().map(|key| read_scored_members(view, key)).collect();
+    let sets = sets.into_iter().collect::<Result<Vec<_>, _>>()?;
+    // The sum of opposite infinities, and zero times infinity, count as zero.
+    let number = |score: f64| if score.is_nan() { 0.0 } else { score };
+    let mut all = BTreeMap::<Bytes, (f64, usize)>::new();
+    for (at, (set, weight)) in sets.into_iter().zip(weights).enumerate() {
+        for (name, score) in set {
+            let score = number(score * weight);
+            match all.get_mut(&name) {
+                Some((_, seen)) if of == SetOperation::Diff => *seen += 1,
+                None if of == SetOperation::Diff && at > 0 => {}
+                Some((before, seen)) => {
+                    *before = match sum {
+                        ScoreAggregate::Sum => number(*before + score),
+                        ScoreAggregate::Min => before.min(score),
+                        ScoreAggregate::Max => before.max(score),
+                    };
+                    *seen += 1;
+                }
+                None => drop(all.insert(name, (score, 1))),
+            }
+        }
+    }
+    let is_in = |seen: usize| match of {
+        SetOperation::Inter => seen == keys.len(),
+        SetOperation::Union => true,
+        SetOperation::Diff => seen == 1,
+    };
+    let all = all.into_iter().filter(|(_, (_, seen))| is_in(*seen));
+    let mut all: Vec<ScoredMember> = all.map(|(name, (score, _))| (name, score)).collect();
+    all.sort_by(|(_, one), (_, other)| one.total_cmp(other));
+    Ok((all, has_scores))
+}
+
+fn combine_and_reply(view: &mut TxnView<'_>, arguments: &[Bytes], of: SetOperation) -> CommandResult {
+    let (all, has_scores) = combine_sets(view, arguments, of)?;
+    Ok(if has_scores {
+        reply_with_scores(all)
+    } else {
+        Reply::bulk_array(all.into_iter().map(|(name, _)| name))
+    })
+}
+
+fn combine_and_store(view: &mut TxnView<'_>, arguments: &[Bytes], of: SetOperation) -> CommandResult {
+    let (all, _) = combine_sets(view, &arguments[1..], of)?;
+    replace_sorted_set(view, &arguments[0], all)
+}
+
+pub(crate) fn zinter(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_reply(view, arguments, SetOperation::Inter)
+}
+
+pub(crate) fn zunion(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_reply(view, arguments, SetOperation::Union)
+}
+
+pub(crate) fn zdiff(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_reply(view, arguments, SetOperation::Diff)
+}
+
+pub(crate) fn zinterstore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_store(view, arguments, SetOperation::Inter)
+}
+
+pub(crate) fn zunionstore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_store(view, arguments, SetOperation::Union)
+}
+
+pub(crate) fn zdiffstore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    combine_and_store(view, arguments, SetOperation::Diff)
+}
+
+pub(crate) fn zintercard(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (keys, options) = split_numkeys(arguments)?;
+    let limit = parse_limit(options)?;
+    let (all, _) = combine_sets(view, &arguments[..=keys.len()], SetOperation::Inter)?;
+    Ok(Reply::integer_from_count(all.len().min(limit)))
+}

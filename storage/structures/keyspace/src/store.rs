@@ -1,0 +1,342 @@
+//! The engine's access to the cluster's keys, with a space for each database.
+
+use crate::footprint::group_of_key;
+use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
+use crate::reply::Reply;
+use crate::view::PendingWrite;
+use client::{
+    Client, ClusterTime, ClusterTopology, Code, Error, PAGE_BYTES, PAGE_RECORDS, Range, Record, Transaction,
+    Value,
+};
+use futures_util::future::{join_all, try_join_all};
+use service_host::Host;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The longest TTL given to the store, in ms; the [sweep](crate::run_sweep) removes keys that expire later.
+const TTL_MS_MAX: u64 = 300 * 24 * 3_600 * 1_000;
+
+/// The most reads of one command in flight. All services of a node share the client's request slots.
+const CONCURRENT_READS_MAX: usize = 1_024;
+
+/// The page size in bytes if more than [`PAGE_RECORDS`] records are needed.
+const LARGE_PAGE_BYTES: u32 = 1 << 20;
+
+/// A client for each database. Clones are cheap and share their state.
+#[derive(Clone, Debug)]
+pub(crate) struct RedisStore {
+    databases: Arc<[(String, Client)]>,
+    /// How long one round of reads may take, if less than the client allows.
+    read_timeout: Option<Duration>,
+}
+
+impl RedisStore {
+    /// Opens this many databases, in spaces named after the service.
+    pub(crate) fn new(host: &Host, databases: u16) -> Self {
+        let space = |db: u16| match db {
+            0 => host.name().to_owned(),
+            _ => format!("{}.{db}", host.name()),
+        };
+        let database = |db| (space(db), host.space().space(space(db)));
+        Self { databases: (0..databases).map(database).collect(), read_timeout: None }
+    }
+
+    /// The same store, whose reads fail as unavailable after `limit`.
+    pub(crate) fn with_read_timeout(&self, limit: Duration) -> Self {
+        Self { databases: self.databases.clone(), read_timeout: Some(limit) }
+    }
+
+    /// Awaits a round of reads.
+    pub(crate) async fn within_read_timeout<T>(
+        &self,
+        reads: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        match self.read_timeout {
+            Some(limit) => within(limit, reads).await,
+            None => reads.await,
+        }
+    }
+
+    /// The groups and their shards, as far as this node knows.
+    pub(crate) fn cluster(&self) -> Arc<ClusterTopology> {
+        self.database_client(0).cached_cluster()
+    }
+
+    /// Clients for maintenance, which do not create the space of an unused database.
+    pub(crate) fn maintenance_clients(&self, host: &Host) -> Vec<Client> {
+        let limited = self.read_timeout.and_then(|limit| host.client().with_deadline(limit).ok());
+        self.databases.iter().map(|(name, _)| limited.as_ref().unwrap_or(host.client()).space(name)).collect()
+    }
+
+    /// The spaces' names, in the order of their databases.
+    pub(crate) fn space_names(&self) -> impl Iterator<Item = &str> {
+        self.databases.iter().map(|(name, _)| name.as_str())
+    }
+
+    pub(crate) fn database_client(&self, db: u16) -> &Client {
+        &self.databases[usize::from(db)].1
+    }
+
+    /// Fetches all requested reads concurrently into the cache.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn fill_cache(
+        &self,
+        needs: BTreeSet<ReadRequest>,
+        known: &mut ReadCache,
+    ) -> Result<(), Error> {
+        known.insert_results(self.fetch_reads(needs).await?);
+        Ok(())
+    }
+
+    /// Fetches the results that [`fill_cache`](Self::fill_cache) caches.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn fetch_reads(&self, needs: BTreeSet<ReadRequest>) -> Result<Vec<ReadResult>, Error> {
+        let (mut readings, mut needs) = (Vec::with_capacity(needs.len()), needs.into_iter());
+        while needs.len() > 0 {
+            let mut reads = Vec::new();
+            for need in needs.by_ref().take(CONCURRENT_READS_MAX) {
+                reads.push(self.fetch_one(need));
+            }
+            readings.extend(self.within_read_timeout(try_join_all(reads)).await?);
+        }
+        Ok(readings)
+    }
+
+    /// A range of up to [`PAGE_RECORDS`] is read as one consistent page, which may end early if values are large: most of
+    /// such a range is speculative read-ahead, and a command that needs more reads again.
+    async fn fetch_one(&self, need: ReadRequest) -> Result<ReadResult, Error> {
+        let limit = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let mut records = Vec::new();
+        let is_cut = match &need {
+            ReadRequest::Key(at) => {
+                return Ok(ReadResult::Key(at.clone(), self.database_client(at.0).get(&at.1).await?));
+            }
+            ReadRequest::After { db, prefix, from, count } => {
+                let is_long = limit(*count) > PAGE_RECORDS;
+                let page_bytes = if is_long { LARGE_PAGE_BYTES } else { PAGE_BYTES };
+                let mut range = Range { start: from.clone().into(), page_bytes, ..Range::prefix(prefix) };
+                loop {
+                    range.page_records = limit(*count - records.len());
+                    let Some(page) = self.database_client(*db).scan(range.clone()).next_page().await? else {
+                        break false;
+                    };
+                    append_page(&mut records, page.records);
+                    range.after = page.cursor;
+                    if !is_long || records.len() >= *count || range.after.is_none() {
+                        break range.after.is_some();
+                    }
+                }
+            }
+            ReadRequest::Before { db, prefix, before, count } => {
+                let mut cursor = before.clone();
+                loop {
+                    let left = limit(*count - records.len());
+                    let page = self.database_client(*db).last(prefix, cursor.as_deref(), left).await?;
+                    append_page(&mut records, page.records);
+                    cursor = page.cursor.map(|cursor| cursor.to_vec());
+                    if limit(*count) <= PAGE_RECORDS || records.len() >= *count || cursor.is_none() {
+                        break cursor.is_some();
+                    }
+                }
+            }
+        };
+        Ok(ReadResult::Range(need, records, is_cut))
+    }
+
+    /// Waits until heads can be read: first one of each group, so that a group that is down holds few requests.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn probe_heads(&self, heads: &BTreeSet<StoreKey>) -> Result<(), Error> {
+        let cluster = self.cluster();
+        let by_group: BTreeMap<_, _> = heads.iter().map(|at| (group_of_key(&cluster, &at.1), at)).collect();
+        self.fetch_reads(by_group.values().map(|at| ReadRequest::Key((*at).clone())).collect()).await?;
+        if heads.len() > by_group.len() {
+            self.fetch_reads(
+                heads.iter().take(CONCURRENT_READS_MAX).cloned().map(ReadRequest::Key).collect(),
+            )
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the reads of these heads and their items were all true at one moment. Unless `is_joint`, each head may have
+    /// its own moment.
+    ///
+    /// A head that exists is unchanged if a second read finds the same revision. An absent one may have existed in between,
+    /// so the absent ones are read atomically, between the two reads of the others.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn is_snapshot(
+        &self,
+        heads: &BTreeSet<StoreKey>,
+        known: &ReadCache,
+        is_joint: bool,
+    ) -> Result<bool, Error> {
+        // A single read is consistent by itself.
+        if known.read_count <= 1 {
+            return Ok(true);
+        }
+        let (present, absent): (BTreeSet<_>, BTreeSet<_>) =
+            heads.iter().cloned().partition(|at| known.cached_value(at).flatten().is_some());
+        if is_joint && !absent.is_empty() {
+            match self.read_heads_atomically(&absent).await {
+                Ok(again) if again.found_entries().next().is_none() => {}
+                Ok(_) | Err(Error::Rejected { code: Code::BatchTooLarge, .. }) => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(self.find_changed_heads(&present, known).await?.is_empty())
+    }
+
+    /// Deletes expired heads, each unless it has changed since it was read.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn remove_expired(
+        &self,
+        heads: &BTreeSet<StoreKey>,
+        known: &ReadCache,
+    ) -> Result<(), Error> {
+        for heads in Vec::from_iter(heads).chunks(CONCURRENT_READS_MAX) {
+            let mut removals = Vec::new();
+            for at in heads {
+                let unchanged = Value::unchanged(known.cached_value(at).flatten());
+                removals.push(self.database_client(at.0).delete_if(&at.1, unchanged));
+            }
+            for removal in join_all(removals).await {
+                match removal {
+                    Ok(_) | Err(Error::VersionMismatch { .. } | Error::NotFound) => {}
+                    Err(error) => return Err(without_effect(error)),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The heads that have changed since they were read.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn find_changed_heads(
+        &self,
+        heads: &BTreeSet<StoreKey>,
+        known: &ReadCache,
+    ) -> Result<Vec<StoreKey>, Error> {
+        let readings = self.fetch_reads(heads.iter().cloned().map(ReadRequest::Key).collect()).await?;
+        let changed = readings.into_iter().filter_map(|reading| match reading {
+            ReadResult::Key(at, now)
+                if Value::unchanged(now.as_ref()) != Value::unchanged(known.cached_value(&at).flatten()) =>
+            {
+                Some(at)
+            }
+            _ => None,
+        });
+        Ok(changed.collect())
+    }
+
+    /// Reads heads atomically. The store locks them for that if they change constantly.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub(crate) async fn read_heads_atomically(&self, heads: &BTreeSet<StoreKey>) -> Result<ReadCache, Error> {
+        let mut db = heads.first().map_or(0, |at| at.0);
+        let mut transaction = self.database_client(db).transaction();
+        for at in heads {
+            transaction = self.switch_database(transaction, &mut db, at.0).get(&at.1);
+        }
+        let mut known = ReadCache::default();
+        for (at, found) in heads.iter().zip(self.within_read_timeout(transaction.commit()).await?.results) {
+            known.insert_key(at.clone(), found);
+        }
+        known.read_count = 1;
+        Ok(known)
+    }
+
+    /// Adds a change to a transaction. `db` tracks the transaction's current database, and becomes that of the change.
+    pub(crate) fn add_change(
+        &self,
+        transaction: Transaction,
+        db: &mut u16,
+        (at, change): (&StoreKey, &PendingWrite),
+        time: ClusterTime,
+    ) -> Transaction {
+        let transaction = self.switch_database(transaction, db, at.0);
+        match (&change.value, change.expires_at_ms) {
+            (None, _) => transaction.delete(&at.1),
+            (Some(value), 0) => transaction.put(&at.1, value),
+            // The store's TTL starts at the commit, so it removes the key no sooner than the head's expiry.
+            (Some(value), until) => match until.saturating_sub(time.earliest_ms()) + 1 {
+                left @ ..=TTL_MS_MAX => transaction.put_for(&at.1, value, Duration::from_millis(left)),
+                _ => transaction.put(&at.1, value),
+            },
+        }
+    }
+
+    /// Switches a transaction to another database.
+    pub(crate) fn switch_database(&self, transaction: Transaction, db: &mut u16, to: u16) -> Transaction {
+        if *db == to {
+            return transaction;
+        }
+        *db = to;
+        transaction.space(&self.databases[usize::from(to)].0)
+    }
+}
+
+/// Awaits work that has no effect on the caller's data.
+///
+/// # Errors
+/// [`Error::Unavailable`] after `limit`, and those of `work`.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    timeout(limit, work).await.unwrap_or_else(|_| Err(unanswered_error()))
+}
+
+/// The error of a command that had no effect because the store did not answer.
+pub(crate) fn unanswered_error() -> Error {
+    let last =
+        "a group that this command needs has not answered in time; `flotilla doctor` shows which".to_owned();
+    Error::Unavailable { attempts: 1, last }
+}
+
+/// The error for a caller whose data is the same whether or not the failed write took effect.
+pub(crate) fn without_effect(error: Error) -> Error {
+    match error {
+        Error::Indeterminate { attempts, last } => Error::Unavailable { attempts, last },
+        other => other,
+    }
+}
+
+/// Adds a page to the records so far, without copying the first one.
+fn append_page(records: &mut Vec<Record>, mut page: Vec<Record>) {
+    if records.is_empty() {
+        *records = page;
+    } else {
+        records.append(&mut page);
+    }
+}
+
+/// The error reply for a failed request to the cluster.
+pub fn cluster_error_reply(error: &Error) -> Reply {
+    Reply::Error(error_text(error))
+}
+
+/// The text of [`cluster_error_reply`].
+pub fn error_text(error: &Error) -> Cow<'static, str> {
+    match error {
+        Error::Rejected { code: Code::InsufficientStorage, message } => format!("OOM {message}").into(),
+        Error::Rejected { message, .. } => format!("ERR {message}").into(),
+        Error::Indeterminate { .. } => format!("UNCERTAIN this may have taken effect: {error}").into(),
+        error => format!("CLUSTERDOWN {error}").into(),
+    }
+}

@@ -1,0 +1,232 @@
+//! Garbage collection of collections' leftover items. One node at a time runs it in the background.
+//!
+//! Removing a key deletes its head, which makes its items unreachable. A marker records that they must be removed, and when.
+//! A string that replaces a collection leaves no marker, so that it need not read the previous value; a periodic scan of all
+//! keys finds such leftovers.
+//!
+//! When many items are popped from the left of a list, they stay in the store at first, with a marker. A push may reuse
+//! their keys, so the sweep deletes each on condition that it is unchanged since before the sweep read the head.
+//!
+//! The sweep may be paused anywhere and resume with stale information, and so may a writer. So it removes items only once
+//! their collection can never become visible again. It deletes an expired head first, on condition that the head is
+//! unchanged, which makes a late `PERSIST` or `EXPIRE` fail. And it claims a marker first, which makes the late commit of a
+//! [written-ahead](crate::lane) collection fail.
+
+use crate::gc_marker::{MARKERS, decode_marker};
+use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
+use crate::key_layout::decode_head_key;
+use crate::placeholder::Placeholder;
+use crate::read_cache::prefix_end;
+use crate::store::RedisStore;
+use bytes::Bytes;
+use client::{Client, ClusterTime, Code, Error, PAGE_RECORDS, Range, Record, Value, WritePrecondition};
+use service_host::{Failure, Host, Task};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
+
+/// The intervals of the check for markers, and of the full scan for leftovers without one.
+const MARKER_POLL_INTERVAL: Duration = Duration::from_secs(5);
+const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(3_600);
+
+/// The delay between two pages of a full scan.
+const PAGE_DELAY: Duration = Duration::from_millis(50);
+
+/// Data younger than this, in ms, may belong to a transaction in flight and is left alone.
+const GARBAGE_AGE_MS_MIN: u64 = 7_200_000;
+
+/// The most keys deleted in one transaction.
+const DELETE_BATCH_KEYS: usize = 500;
+
+/// The most markers claimed in one transaction.
+const CLAIMED_MARKERS_MAX: usize = 64;
+
+/// The task that sweeps this many databases. It restarts after a pause.
+pub fn sweep_task(databases: u16) -> Task {
+    // Outside the task, so that restarts do not postpone the full scan forever.
+    let last_round = Arc::new(Mutex::new(Instant::now()));
+    Task::on_one_node("sweep", move |host| {
+        let last_round = last_round.clone();
+        async move { run_sweep(host, databases, &mut *last_round.lock().await).await }
+    })
+}
+
+async fn run_sweep(host: Host, databases: u16, last_round: &mut Instant) -> Result<(), Failure> {
+    let databases = RedisStore::new(&host, databases).maintenance_clients(&host);
+    loop {
+        // Read before the markers, so that a full scan removes nothing whose marker was not claimed.
+        let round_time =
+            if last_round.elapsed() > FULL_SCAN_INTERVAL { Some(host.cluster_time().await?) } else { None };
+        for keys in &databases {
+            let is_complete = match process_due_markers(keys).await {
+                // The database has not been used yet.
+                Err(Error::Rejected { code: Code::UnknownSpace, .. }) => continue,
+                done => done?,
+            };
+            if let Some(time) = round_time.filter(|_| is_complete) {
+                scan_for_orphans(keys, time).await?;
+            }
+        }
+        if round_time.is_some() {
+            *last_round = Instant::now();
+        }
+        sleep(MARKER_POLL_INTERVAL).await;
+    }
+}
+
+/// Processes the markers that are due. Returns false if one changed meanwhile, leaving some for the next pass.
+async fn process_due_markers(keys: &Client) -> Result<bool, Error> {
+    let mut markers = keys.scan(Range::prefix(MARKERS));
+    while let Some(page) = markers.next_page().await? {
+        let markers: Vec<_> =
+            page.records.iter().filter_map(|record| Some((record, decode_marker(record)?))).collect();
+        if markers.is_empty() {
+            continue;
+        }
+        let time = keys.time().await?;
+        let due = markers.iter().take_while(|(_, (due_ms, ..))| time.has_passed(*due_ms)).count();
+        for chunk in markers[..due].chunks(CLAIMED_MARKERS_MAX) {
+            let claim = chunk.iter().fold(keys.transaction(), |claim, (record, _)| {
+                claim.when(&record.key, unchanged_precondition(record)).put(&record.key, &record.value)
+            });
+            if !claim.commit().await?.held {
+                return Ok(false);
+            }
+            for (_, (_, place, id)) in chunk {
+                remove_dead_items(keys, place, *id, time).await?;
+            }
+            delete_keys(keys, &chunk.iter().map(|(record, _)| record.key.clone()).collect::<Vec<_>>())
+                .await?;
+        }
+        if due < markers.len() {
+            break;
+        }
+    }
+    Ok(true)
+}
+
+fn unchanged_precondition(record: &Record) -> WritePrecondition {
+    WritePrecondition::Exactly { version: record.version, revision: record.revision }
+}
+
+/// Removes a collection's items, or only the popped ones if it is still live at its key.
+async fn remove_dead_items(keys: &Client, place: &[u8], id: u64, time: ClusterTime) -> Result<(), Error> {
+    let is_own =
+        |head: &KeyHeadRecord| matches!(&head.value, StringOrCollection::Collection(many) if many.id == id);
+    while let Some(value) = keys.get(place).await?
+        && let Some(head) = KeyHeadRecord::decode(&value.bytes).filter(is_own)
+    {
+        if head.is_live(time) {
+            return match list_start(&head, id) {
+                Some(start) => remove_popped(keys, place, id, start).await,
+                None => Ok(()),
+            };
+        }
+        let removal = keys.transaction().when(place, Value::unchanged(Some(&value))).delete(place);
+        if removal.commit().await?.held {
+            break;
+        }
+    }
+    remove_items(keys, place, id).await
+}
+
+/// The key of the list's first item, if this is the head of the list `id`.
+fn list_start(head: &KeyHeadRecord, id: u64) -> Option<Vec<u8>> {
+    match &head.value {
+        StringOrCollection::Collection(many) if many.id == id && many.kind == CollectionType::List => {
+            Some(many.first_item_key())
+        }
+        _ => None,
+    }
+}
+
+/// Removes the popped items of a list that lie before `until`. Later pops have markers of their own.
+async fn remove_popped(keys: &Client, place: &[u8], id: u64, mut until: Vec<u8>) -> Result<(), Error> {
+    let base = [place, &[0], &id.to_be_bytes()].concat();
+    loop {
+        let end = [&base[..], &until].concat();
+        let mut records = keys.last(&base, Some(&end), PAGE_RECORDS).await?.records;
+        if records.is_empty() {
+            return Ok(());
+        }
+        let head = keys.get(place).await?.and_then(|value| KeyHeadRecord::decode(&value.bytes));
+        let Some(start) = head.and_then(|head| list_start(&head, id)) else { return Ok(()) };
+        until = until.min(start);
+        records.retain(|record| record.key[base.len()..] < until[..]);
+        if records.is_empty() {
+            continue;
+        }
+        let removal = records.iter().fold(keys.transaction(), |removal, record| {
+            removal.when(&record.key, unchanged_precondition(record)).delete(&record.key)
+        });
+        // After a conflict with a push, the next page shows what is left.
+        removal.commit().await?;
+    }
+}
+
+async fn remove_items(keys: &Client, place: &[u8], id: u64) -> Result<(), Error> {
+    let range = Range::prefix([place, &[0], &id.to_be_bytes()].concat());
+    let mut items = keys.scan(range);
+    while let Some(page) = items.next_page().await? {
+        let names: Vec<Bytes> = page.records.into_iter().map(|record| record.key).collect();
+        for names in names.chunks(DELETE_BATCH_KEYS) {
+            delete_keys(keys, names).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn delete_keys(keys: &Client, names: &[Bytes]) -> Result<(), Error> {
+    let removal = names.iter().fold(keys.transaction(), |removal, name| removal.delete(name));
+    removal.commit().await.map(drop)
+}
+
+/// Scans all keys for leftovers that have no marker.
+async fn scan_for_orphans(keys: &Client, time: ClusterTime) -> Result<(), Error> {
+    let mut from = Vec::new();
+    loop {
+        let mut pages = keys.scan(Range { start: from.clone().into(), ..Range::default() });
+        let Some(page) = pages.next_page().await? else { return Ok(()) };
+        let mut next = page.cursor.map(|last| [&last[..], &[0]].concat());
+        for record in page.records {
+            if record.key.starts_with(MARKERS.as_bytes()) {
+                return Ok(());
+            }
+            if record.key.as_ref() < from.as_slice() {
+                continue;
+            }
+            let Some(end) = record.key.iter().position(|byte| *byte == 0) else {
+                let head = KeyHeadRecord::decode(&record.value).filter(|head| {
+                    head.expires_at_ms != 0
+                        && Placeholder::decode(&record.value).is_none()
+                        && time.has_passed(head.expires_at_ms.saturating_add(GARBAGE_AGE_MS_MIN))
+                });
+                if let (Some(_), Some(_)) = (head, decode_head_key(&record.key)) {
+                    // A key whose expiry was beyond the store's longest TTL.
+                    let removal = keys
+                        .transaction()
+                        .when(&record.key, unchanged_precondition(&record))
+                        .delete(&record.key);
+                    removal.commit().await?;
+                }
+                continue;
+            };
+            let (place, Some(id)) = (&record.key[..end], record.key[end + 1..].first_chunk::<8>()) else {
+                continue;
+            };
+            let id = u64::from_be_bytes(*id);
+            if time.has_passed(((u64::MAX - id) >> 20) + GARBAGE_AGE_MS_MIN) {
+                remove_dead_items(keys, place, id, time).await?;
+            }
+            // Checking a collection's first item is enough.
+            from = prefix_end(&[place, &[0], &id.to_be_bytes()].concat());
+            next = next.map(|next| next.max(from.clone()));
+        }
+        match next {
+            Some(next) => from = next,
+            None => return Ok(()),
+        }
+        sleep(PAGE_DELAY).await;
+    }
+}

@@ -1,0 +1,180 @@
+//! A unit: one caller's commands that the engine executes atomically.
+
+use crate::command_table::{CommandEffect, CommandSpec, find_command};
+use crate::dispatch;
+use crate::error::CommandError;
+use crate::footprint::{Dependency, Footprint};
+use crate::key_layout::encode_head_key;
+use crate::outage::STALL_TIME;
+use crate::read_cache::StoreKey;
+use crate::reply::Reply;
+use crate::strings::TEXT_BYTES_MAX;
+use crate::view::TxnView;
+use crate::watch_condition::WatchConditions;
+use bytes::Bytes;
+use client::{AuditPrincipal, Error};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+/// How long a unit's scripts may run in a batch with other units, all reruns together.
+pub(crate) const BATCHED_SCRIPT_TIME_MAX: Duration = Duration::from_millis(25);
+
+/// A unit that is this old is not tried again, whatever has held it up.
+const UNIT_AGE_MAX: Duration = Duration::from_secs(60);
+
+/// The name of the internal command that runs a blocking command, given as its arguments, for a client that is already blocked.
+pub(crate) const RESUME_NAME: &str = "resume";
+
+/// A validated command and its database.
+#[derive(Clone, Debug)]
+pub struct ValidatedCommand {
+    /// The database that it runs in.
+    pub db: u16,
+    /// Its entry in the command table.
+    pub spec: &'static CommandSpec,
+    /// The command as received, name first.
+    pub words: Vec<Bytes>,
+}
+
+/// Commands that take effect together.
+#[derive(Clone)]
+pub struct AtomicCommandBatch {
+    pub(crate) requests: Arc<[ValidatedCommand]>,
+    /// Heads that must be unchanged; otherwise nothing is executed.
+    pub(crate) watched: WatchConditions,
+    pub(crate) script_time_left: Duration,
+    pub(crate) footprint: Footprint,
+    /// What has answered its caller's [probes](crate::outage).
+    pub(crate) probed: BTreeSet<Dependency>,
+    /// How long its lane waits for a read.
+    pub(crate) read_timeout: Duration,
+    pub(crate) arrived_at: Instant,
+}
+
+/// Commands that execute atomically, with the channel for their replies.
+pub(crate) struct AtomicWriteRequest {
+    pub(crate) commands: AtomicCommandBatch,
+    pub(crate) reply_sender: oneshot::Sender<LaneOutcome>,
+    /// Set when the client closes its connection.
+    pub(crate) has_departed: Option<Arc<AtomicBool>>,
+    /// Its caller, if a database is audited. Units of different principals never share a transaction.
+    pub(crate) principal: Option<AuditPrincipal>,
+}
+
+/// What a lane has done with a unit.
+pub(crate) enum LaneOutcome {
+    /// The replies, and the end of their [commit wait](crate::deadline::commit_wait_duration) if they have one.
+    Answered(UnitReplies, Option<Instant>),
+    /// The unit had no effect, and needs a probe or another lane. An error says what has not answered its batch.
+    Returned(Box<(AtomicCommandBatch, Option<Error>)>),
+}
+
+/// A reply to each command; `None` if a watched key has changed.
+pub(crate) type UnitReplies = Option<Vec<Reply>>;
+
+impl AtomicCommandBatch {
+    /// A unit that executes `requests` if the `watched` conditions hold.
+    pub fn new(requests: Vec<ValidatedCommand>, watched: WatchConditions) -> Self {
+        Self {
+            requests: requests.into(),
+            watched,
+            script_time_left: BATCHED_SCRIPT_TIME_MAX,
+            footprint: Footprint::default(),
+            probed: BTreeSet::new(),
+            read_timeout: STALL_TIME,
+            arrived_at: Instant::now(),
+        }
+    }
+
+    pub(crate) fn has_script(&self) -> bool {
+        self.requests.iter().any(|request| matches!(request.spec.name, "eval" | "eval_ro" | "script"))
+    }
+
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.arrived_at.elapsed() > UNIT_AGE_MAX
+    }
+
+    pub(crate) fn add_named_keys_to_footprint(&mut self) {
+        let named = self.requests.iter().flat_map(ValidatedCommand::named_heads);
+        self.footprint.heads.extend(named.chain(self.watched.iter().map(|(at, _)| at.clone())));
+    }
+}
+
+impl AtomicWriteRequest {
+    /// Whether the caller no longer waits: its client has disconnected, or its task was dropped after a pause.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.reply_sender.is_closed()
+            || self.has_departed.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn send_replies(self, replies: UnitReplies, not_before: Option<Instant>) {
+        // The caller may have stopped waiting.
+        drop(self.reply_sender.send(LaneOutcome::Answered(replies, not_before)));
+    }
+
+    /// See [`LaneOutcome::Returned`].
+    pub(crate) fn return_to_caller(self, stall: Option<Error>) {
+        // The caller may have stopped waiting.
+        drop(self.reply_sender.send(LaneOutcome::Returned(Box::new((self.commands, stall)))));
+    }
+
+    /// Answers each command with `error`.
+    pub(crate) fn fail_all_commands(self, error: Reply) {
+        let replies = vec![error; self.commands.requests.len()];
+        self.send_replies(Some(replies), None);
+    }
+}
+
+/// Executes a command; `None` if data must be read first.
+pub(crate) fn execute_command(view: &mut TxnView<'_>, command: &ValidatedCommand) -> Option<Reply> {
+    view.begin_command(command.db);
+    view.commands = dispatch::call_from_script;
+    view.script.check_permission = Some(dispatch::check_permission);
+    match (command.spec.run)(view, command.arguments()) {
+        Ok(reply) => {
+            // Some read-only commands share code with writes; the lane must not commit the changes that this code makes.
+            if command.is_read_only() {
+                view.roll_back();
+            }
+            Some(reply)
+        }
+        Err(stop) => {
+            view.roll_back();
+            match stop {
+                CommandError::MissingData => None,
+                CommandError::Rejected(why) => Some(Reply::Error(why)),
+            }
+        }
+    }
+}
+
+impl ValidatedCommand {
+    /// The words after the command's name.
+    pub(crate) fn arguments(&self) -> &[Bytes] {
+        &self.words[1..]
+    }
+
+    /// The heads of the keys among its arguments.
+    pub(crate) fn named_heads(&self) -> impl Iterator<Item = StoreKey> {
+        let resumed = (self.spec.name == RESUME_NAME).then(|| find_command(&self.words[1])).flatten();
+        let keys = match resumed {
+            Some(spec) => spec.key_arguments(&self.words[2..]),
+            None => self.spec.key_arguments(self.arguments()),
+        };
+        keys.into_iter().map(|key| (self.db, encode_head_key(key)))
+    }
+
+    /// Whether this is a valid `SET` without options, which does not depend on the key's value.
+    pub(crate) fn is_plain_set(&self) -> bool {
+        matches!((self.spec.name, self.arguments()), ("set", [_, text]) if text.len() <= TEXT_BYTES_MAX)
+    }
+
+    /// Whether the command is read-only.
+    pub fn is_read_only(&self) -> bool {
+        self.spec.effect == CommandEffect::Reads
+    }
+}
