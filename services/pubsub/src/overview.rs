@@ -5,7 +5,6 @@ use client::Client;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Failure;
-use service_recipes::get_from_any_node;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -29,7 +28,7 @@ pub(crate) struct TopicSummary {
 
 impl TopicsOverview {
     pub(crate) async fn fetch(client: &Client) -> Result<Self, Failure> {
-        Ok(serde_json::from_slice(&get_from_any_node(client, "/v1/pubsub").await?)?)
+        Ok(serde_json::from_slice(&client.get_from_any_node("/v1/pubsub").await?)?)
     }
 
     /// The setting that applies to a topic, with its name.
