@@ -3,6 +3,7 @@
 mod architecture;
 mod bounds;
 mod rows;
+mod rustc_wrapper;
 
 use std::path::Path;
 
