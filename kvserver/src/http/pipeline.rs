@@ -15,7 +15,8 @@ use crate::http::response_body::{HandlerOutput, ResponseBody};
 use crate::http::{target, traced};
 use crate::stages::RequestStageTimings;
 use access::{AuditGuard, PermissionTarget, redact_secrets};
-use http_routes::{Problem, RoutePermission, sign_in_redirect};
+use futures_util::future::BoxFuture;
+use http_routes::{LongPoll, Problem, RoutePermission, sign_in_redirect};
 use hyper::header::{CACHE_CONTROL, CONNECTION, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::{Method, StatusCode};
 use proto::{Code, DEFAULT_SPACE, Error, FailureOutcome};
@@ -29,16 +30,19 @@ const LOGGED_PATH_BYTES_MAX: usize = 200;
 pub(crate) trait HandlerFn<'a, T>:
     Fn(RequestContext<'a>) -> Self::Future + Copy + Send + Sync + 'static
 {
-    type Future: Future<Output = Result<T, Problem>> + Send;
+    type Future: Future<Output = Result<T, Problem>> + Send + 'a;
 }
 
 impl<'a, T, F, Fut> HandlerFn<'a, T> for F
 where
     F: Fn(RequestContext<'a>) -> Fut + Copy + Send + Sync + 'static,
-    Fut: Future<Output = Result<T, Problem>> + Send,
+    Fut: Future<Output = Result<T, Problem>> + Send + 'a,
 {
     type Future = Fut;
 }
+
+/// A [`HandlerFn`] without its type, so that the pipeline is compiled once and not for each of some fifty routes.
+type DynHandler<T> = dyn for<'a> Fn(RequestContext<'a>) -> BoxFuture<'a, Result<T, Problem>> + Send + Sync;
 
 /// The limit on requests in flight that a request counts against.
 #[derive(Clone, Copy, Debug)]
@@ -49,16 +53,21 @@ pub(crate) enum InflightLimitKind {
     Services,
 }
 
-/// Takes a request through all steps. It is generic so that the handler's future needs no box of its own.
-pub(crate) async fn run_request_middleware<F, T>(
+/// Takes a request through all steps.
+pub(crate) fn run_request_middleware<F: for<'a> HandlerFn<'a, T>, T: HandlerOutput>(
     routed: RoutedRequest,
     limit: InflightLimitKind,
     handler: F,
-) -> HyperResult
-where
-    F: for<'a> HandlerFn<'a, T>,
-    T: HandlerOutput,
-{
+) -> BoxFuture<'static, HyperResult> {
+    // A function has no size, so its box allocates nothing.
+    Box::pin(run_steps::<T>(routed, limit, Box::new(move |context| Box::pin(handler(context)))))
+}
+
+async fn run_steps<T: HandlerOutput>(
+    routed: RoutedRequest,
+    limit: InflightLimitKind,
+    handler: Box<DynHandler<T>>,
+) -> HyperResult {
     let RoutedRequest { connection, request, lookup } = routed;
     let (server, activity, began) = (&*connection.server, &connection.activity, Instant::now());
     let (head, incoming) = request.into_parts();
@@ -67,13 +76,14 @@ where
     let span = tracing::debug_span!("request", %id, method = %head.method, route);
     let responding = async {
         let context = RequestContext::new(&connection, lookup, &head, id, &mut body);
-        log_and_build_response(admit_and_handle(context, limit, handler).await, id)
+        log_and_build_response(admit_and_handle(context, limit, &*handler).await, id)
     };
     let traced = traced::begin_span(&server.tracer, &head, id, began);
     let (mut response, mut stages) =
         RequestStageTimings::collect_stage_timings(traced, responding.instrument(span)).await;
     let took = began.elapsed();
-    server.traffic.record_response(lookup.path, &head.method, response.status(), took);
+    let latency = response.extensions().get::<LongPoll>().is_none().then_some(took);
+    server.traffic.record_response(lookup.path, &head.method, response.status(), latency);
     if let Some(unsaid) = server.slow_log.should_log(stages.busy_time(took)) {
         let (status, took_ms) = (response.status().as_u16(), took.as_millis());
         // Redact before truncating, which could leave too little of a secret to recognise.
@@ -102,15 +112,11 @@ where
     Ok(response)
 }
 
-async fn admit_and_handle<F, T>(
+async fn admit_and_handle<T: HandlerOutput>(
     mut context: RequestContext<'_>,
     limit: InflightLimitKind,
-    handler: F,
-) -> Result<hyper::Response<ResponseBody>, Problem>
-where
-    F: for<'a> HandlerFn<'a, T>,
-    T: HandlerOutput,
-{
+    handler: &DynHandler<T>,
+) -> Result<hyper::Response<ResponseBody>, Problem> {
     let (server, head, connection) = (context.server, context.head, context.connection);
     server.guard.check_host_and_origin(head).await?;
     let permission = connection.routes.required_permission(context.lookup);
@@ -146,14 +152,10 @@ where
 }
 
 /// Runs the handler and writes an entry in the audit log, even if this future is dropped.
-async fn handle_audited<F, T>(
+async fn handle_audited<T: HandlerOutput>(
     context: RequestContext<'_>,
-    handler: F,
-) -> Result<hyper::Response<ResponseBody>, Problem>
-where
-    F: for<'a> HandlerFn<'a, T>,
-    T: HandlerOutput,
-{
+    handler: &DynHandler<T>,
+) -> Result<hyper::Response<ResponseBody>, Problem> {
     let what = format!("{} {}", context.head.method, context.head.uri.path());
     let witness = AuditGuard::new(&context.server.authenticator, &context.caller, what);
     let (activity, is_service) = (&context.connection.activity, context.is_for_service());

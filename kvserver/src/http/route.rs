@@ -18,15 +18,11 @@ pub(crate) const DELETE: &[Method] = &[Method::DELETE];
 
 /// Runs `function` within the limit on requests in flight.
 pub(crate) fn limited_handler<F: for<'a> HandlerFn<'a, T>, T: HandlerOutput>(function: F) -> Handler {
-    Arc::new(move |routed| {
-        Box::pin(pipeline::run_request_middleware(routed, InflightLimitKind::Node, function))
-    })
+    Arc::new(move |routed| pipeline::run_request_middleware(routed, InflightLimitKind::Node, function))
 }
 
 /// Runs `function` however many requests are in flight: an overloaded node must still show its state, and streams have a limit
 /// of their own.
 pub(crate) fn unlimited_handler<F: for<'a> HandlerFn<'a, T>, T: HandlerOutput>(function: F) -> Handler {
-    Arc::new(move |routed| {
-        Box::pin(pipeline::run_request_middleware(routed, InflightLimitKind::None, function))
-    })
+    Arc::new(move |routed| pipeline::run_request_middleware(routed, InflightLimitKind::None, function))
 }

@@ -42,11 +42,7 @@ fn handler_from_router(router: Router, is_long_running: bool) -> Handler {
         if is_long_running {
             routed.request.extensions_mut().insert(LongRunningMarker);
         }
-        Box::pin(pipeline::run_request_middleware(
-            routed,
-            InflightLimitKind::Services,
-            handle_service_request,
-        ))
+        pipeline::run_request_middleware(routed, InflightLimitKind::Services, handle_service_request)
     })
 }
 

@@ -68,15 +68,13 @@ impl PathCounters {
         }
     }
 
-    fn record_response(&self, method: &Method, status: StatusCode, took: Duration) {
+    fn record_response(&self, method: &Method, status: StatusCode, took: Option<Duration>) {
         let is_long_poll = self.long_polls.contains(method);
         let method = METHODS.iter().position(|name| *name == method.as_str()).unwrap_or(METHODS.len() - 1);
         let status = STATUSES.iter().position(|code| *code == status.as_u16()).unwrap_or(STATUSES.len() - 1);
         self.requests[method][status].fetch_add(1, Ordering::Relaxed);
         self.is_used.store(true, Ordering::Relaxed);
-        if is_long_poll {
-            return;
-        }
+        let Some(took) = took.filter(|_| !is_long_poll) else { return };
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = BUCKETS_US.iter().position(|bound| took_us <= *bound).unwrap_or(BUCKETS_US.len());
         self.latencies.counts[bucket].fetch_add(1, Ordering::Relaxed);
@@ -144,13 +142,13 @@ impl HttpMetrics {
         &self.path_counters(path).label
     }
 
-    /// Counts a request that was answered.
+    /// Counts a request that was answered. `took` is `None` if the response is marked as a long poll.
     pub(crate) fn record_response(
         &self,
         path: Option<usize>,
         method: &Method,
         status: StatusCode,
-        took: Duration,
+        took: Option<Duration>,
     ) {
         self.path_counters(path).record_response(method, status, took);
     }
@@ -263,12 +261,12 @@ mod tests {
     #[test]
     fn a_request_is_counted() {
         let traffic = traffic();
-        traffic.record_response(Some(0), &Method::PUT, StatusCode::CREATED, Duration::from_micros(700));
+        traffic.record_response(Some(0), &Method::PUT, StatusCode::CREATED, Some(Duration::from_micros(700)));
         traffic.record_response(
             Some(0),
             &Method::PATCH,
             StatusCode::METHOD_NOT_ALLOWED,
-            Duration::from_secs(100),
+            Some(Duration::from_secs(100)),
         );
         let mut page = MetricsText::default();
         let held = CapacityUsageGauges { requests: 3, body_bytes: 9, answer_bytes: 70_000, streams: 2 };
@@ -296,7 +294,7 @@ mod tests {
     #[test]
     fn unused_service_paths_are_hidden() {
         let traffic = traffic();
-        traffic.record_response(Some(1), &Method::GET, StatusCode::OK, Duration::ZERO);
+        traffic.record_response(Some(1), &Method::GET, StatusCode::OK, Some(Duration::ZERO));
         let mut shown = Vec::new();
         traffic.for_each_path(|path, _| shown.push(path.to_owned()));
         assert_eq!(shown, ["/v1/kv/{key}", "/v1/a/{room}", UNKNOWN]);
