@@ -29,6 +29,11 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest,cargo-deny
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - run: go install github.com/rhysd/actionlint/cmd/actionlint@v1.7.7
       - run: apt-get update && apt-get install --yes python3-venv
       - run: git config --global --add safe.directory "$PWD"
       - run: .ci/run
