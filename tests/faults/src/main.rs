@@ -129,7 +129,7 @@ fn check_services(plan: &Plan, binary: &Path, folder: &Path, keep: bool) -> Resu
     } else {
         kept(folder);
     }
-    Ok(ExitCode::from(u8::from(!report.passed())))
+    Ok(ExitCode::from(if report.is_inconclusive() { 2 } else { u8::from(!report.passed()) }))
 }
 
 /// Drives a run to its report; `None` if a signal ends it first.
