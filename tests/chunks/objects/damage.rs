@@ -74,7 +74,9 @@ fn only_an_unchanged_file_is_given_up() {
 /// Giving up a part ends its upload, unless the part was sent again. If completion is faster, the object keeps all its blobs.
 #[test]
 fn an_upload_never_completes_without_a_part() {
-    for_seeds(seeds(12, 6), async |cluster| {
+    let outcomes = std::cell::RefCell::new(std::collections::BTreeSet::new());
+    // The race has its rarer outcome first with seed 27.
+    for_seeds(seeds(12, 6).chain([27]), async |cluster| {
         let (objects, other) = (cluster.objects(1), cluster.objects(2));
         let upload = create(&objects, "a", UploadKind::Numbered).await;
         put_part(&objects, &upload, 1, b"old").await.unwrap();
@@ -93,6 +95,7 @@ fn an_upload_never_completes_without_a_part() {
             super::within(cluster, 60, other.give_up(&damaged))
         );
         given_up.unwrap();
+        outcomes.borrow_mut().insert(completed.is_ok());
         assert_eq!(other.is_part_of_object(&damaged).await, Ok(completed.is_ok()));
         let expected = completed.inspect_err(|error| assert_eq!(*error, Error::NoSuchUpload)).ok();
         assert_eq!(read_after_collection(cluster, "a").await, expected.map(|_| "abcdef".into()));
@@ -102,4 +105,5 @@ fn an_upload_never_completes_without_a_part() {
         other.give_up(&owners(cluster).await.remove(0).1).await.unwrap();
         assert_eq!(objects.complete(&abandoned, None, &Condition::NONE).await, Err(Error::NoSuchUpload));
     });
+    assert_eq!(outcomes.borrow().len(), 2, "each side wins the race with some seed");
 }

@@ -163,11 +163,13 @@ impl Reply {
         (self.status, self.text())
     }
 
-    /// An empty body is `null`.
+    /// The body of a 204 is `null`.
     #[track_caller]
     pub fn json(&self) -> Value {
-        let body = if self.body.is_empty() { &b"null"[..] } else { &self.body };
-        serde_json::from_slice(body).unwrap_or_else(|error| panic!("{error}: {:.500}", self.text()))
+        if self.status == 204 {
+            return Value::Null;
+        }
+        serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {:.500}", self.text()))
     }
 
     /// On a page of metrics, the values of the samples that begin with `prefix` and contain `label`.

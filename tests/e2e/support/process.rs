@@ -17,8 +17,7 @@ pub async fn output(command: &mut Command) -> Run {
 
 /// Sends the signal called `name`, as in `TERM`.
 pub fn kill(name: &str, pid: &str) {
-    let sent = std::process::Command::new("kill").args(["-s", name, pid]).status();
-    assert!(sent.expect("kill can be started").success(), "SIG{name} to {pid}");
+    tests::run_tool(&["kill", "-s", name, pid]).expect("the signal is sent");
 }
 
 /// A zombie counts as gone: a container's first process may never reap it.
