@@ -9,9 +9,11 @@ pub mod batching;
 #[cfg(feature = "decompression")]
 pub mod decompression;
 pub mod error;
+pub mod escape;
 #[cfg(feature = "glob")]
 pub mod glob;
 pub mod hex;
+pub mod pattern;
 #[cfg(feature = "runtime")]
 pub mod resolver;
 #[cfg(feature = "runtime")]

@@ -11,24 +11,22 @@
 
 mod bus;
 mod compat;
-mod escape;
 mod feed;
 mod link;
 mod message;
-mod pattern;
 mod queue;
 mod routes;
 mod subscriber;
 mod topic_filter;
 
 pub use bus::Bus;
-pub use escape::escape_controls;
+pub use common::escape::escape_controls;
+pub use common::pattern::matches;
 pub use message::Message;
-pub use pattern::matches;
 pub use queue::{OverflowPolicy, QueueLimits, QueuedMessage, SharedQueueByteBudget, SubscriberEvent};
-pub use service_host::{close_for_shutdown, close_websocket};
+pub use service_host::{close_for_shutdown, close_websocket, is_private_topic};
 pub use subscriber::Subscriber;
-pub use topic_filter::{TopicFilter, is_internal_topic, is_private_topic};
+pub use topic_filter::{TopicFilter, is_internal_topic};
 
 use service_host::{Host, Parts, Service, Task};
 

@@ -1,23 +1,16 @@
 //! Topic filters, and the topics reserved for services.
 
 use crate::message::{TaggedPartReader, encode_part};
-use crate::pattern::matches;
 use bytes::Bytes;
-
-/// The prefix of the chat's topics for private notifications and typing indicators.
-const CHAT: &[u8] = b"_chat.";
+use common::pattern::matches;
+use service_host::CHAT_TOPIC_PREFIX;
 
 /// Prefixes of internal topics: the chat's, reply inboxes, and the channels of Redis' `SSUBSCRIBE`.
-const INTERNAL_PREFIXES: [&[u8]; 3] = [CHAT, b"_inbox.", b"\0sharded\0"];
+const INTERNAL_PREFIXES: [&[u8]; 3] = [CHAT_TOPIC_PREFIX, b"_inbox.", b"\0sharded\0"];
 
 /// Whether a topic is internal to a service. A pattern matches such a topic only if it has the same prefix.
 pub fn is_internal_topic(topic: &[u8]) -> bool {
     INTERNAL_PREFIXES.iter().any(|own| topic.starts_with(own))
-}
-
-/// Whether a topic or pattern is private to a service: listeners must not let clients publish or subscribe to it.
-pub fn is_private_topic(name: &[u8]) -> bool {
-    name.starts_with(CHAT)
 }
 
 /// Selects the topics of a subscription. Topics are arbitrary bytes.
@@ -87,6 +80,7 @@ fn matches_words(pattern: &[u8], topic: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use service_host::is_private_topic;
 
     #[test]
     fn word_patterns_match_by_word() {

@@ -4,6 +4,7 @@ use crate::error::CommandError;
 use crate::reply::Reply;
 use crate::scan::check_pattern;
 use bytes::Bytes;
+use service_host::is_private_topic;
 
 /// The longest channel name, in bytes: each is matched against all patterns.
 const CHANNEL_BYTES_MAX: usize = 4_096;
@@ -32,9 +33,4 @@ pub fn channel_access_error(name: &str, channels: &[Bytes]) -> Option<Reply> {
     let is_refused = matches!(name, "subscribe" | "psubscribe" | "publish")
         && channels.iter().any(|channel| is_private_topic(channel));
     is_refused.then(|| Reply::Error(REFUSED.into()))
-}
-
-/// Whether the bus reserves a topic for the chat.
-fn is_private_topic(name: &[u8]) -> bool {
-    name.starts_with(b"_chat.")
 }

@@ -108,7 +108,7 @@ pub async fn find_matching_keys(client: &Client, pattern: &[u8]) -> Result<Vec<V
         for (key, ..) in keys {
             // A page of matches can take seconds.
             consume_budget().await;
-            if crate::pattern::matches(pattern, &key) {
+            if common::pattern::matches(pattern, &key) {
                 found.push(key);
             }
         }

@@ -6,10 +6,10 @@
 use crate::arguments::{is_keyword, parse_integer};
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::member_key::{NAMES, decode_member_name};
-use crate::pattern::matches;
 use crate::reply::Reply;
 use crate::view::{CollectionHandle, ScanDirection, TxnView};
 use bytes::Bytes;
+use common::pattern::matches;
 
 /// The longest glob pattern, in bytes. A match takes time in proportion to the pattern's length times the name's.
 const PATTERN_BYTES_MAX: usize = 1_024;

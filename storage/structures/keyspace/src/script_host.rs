@@ -1,10 +1,10 @@
 //! The lane's support for scripts: it supplies their [inputs](FixedScriptInputs), and sends their messages after the commit.
 
-use crate::escape::escape_controls;
 use crate::keyspace;
 use crate::script_context::{FixedScriptInputs, MissingScriptInput, ScriptContext, ScriptEndpoint};
 use crate::store::RedisStore;
 use client::{ClusterTime, Error};
+use common::escape::escape_controls;
 use parking_lot::Mutex;
 use service_host::Host;
 use service_recipes::bad_request;

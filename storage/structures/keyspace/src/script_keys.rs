@@ -7,12 +7,12 @@ use crate::arguments::is_keyword;
 use crate::error::{CommandError, CommandResult, syntax_error};
 use crate::key_layout::{ORDER_BITS, decode_head_key, format_hash_prefix, parse_hash_prefix};
 use crate::keys::{DATABASES, type_name};
-use crate::pattern::matches;
 use crate::reply::Reply;
 use crate::scan::{ScanRequest, check_pattern};
 use crate::script_context::{FetchedKeyListing, MissingScriptInput};
 use crate::view::TxnView;
 use bytes::Bytes;
+use common::pattern::matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
