@@ -87,6 +87,13 @@ fn committed_entries_of_another_term_are_refused() {
     assert!(matches!(&outcome, Outcome::Refuses(why) if why.contains("in the log")), "{outcome:?}");
 }
 
+/// A last entry of a later term than the vote, under a checksum that fits, is refused.
+#[test]
+fn entries_beyond_the_vote_are_refused() {
+    let outcome = bounded(&[0x88, 0xb7, 0x99, 0xb5, 0xb7, 0xb7, 0xb7, 0xb7, 0xff, 0x01], disk::start);
+    assert!(matches!(&outcome, Outcome::Refuses(why) if why.contains("the vote of")), "{outcome:?}");
+}
+
 /// A length that nothing follows costs no more than any other frame, on any lane once it was greeted and
 /// before any greeting: neither one that is within the lane's bound nor one beyond it.
 #[test]

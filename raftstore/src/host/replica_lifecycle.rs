@@ -95,6 +95,7 @@ impl Host {
         let shared = SharedStateMachine::new(id, fresh, time);
         let snapshots = self.storage.snapshot_store(id);
         let mut log = self.storage.group_log(id);
+        log.check_last_term().map_err(failed)?;
         let covered = snapshots.current_snapshot().and_then(|snapshot| snapshot.meta.last_log_id);
         log.purge_replaced_by_snapshot(covered).await.map_err(|error| failed(error.to_string()))?;
         let log_bytes = {

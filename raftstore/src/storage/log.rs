@@ -125,6 +125,19 @@ impl GroupLog {
         }
     }
 
+    /// Fails if the last entry is of a later term than the vote. A replica saves a leader's vote before it takes its entries, so
+    /// such a log is corrupt; as a leader, the replica would append earlier terms after a later one.
+    pub(crate) fn check_last_term(&self) -> Result<(), String> {
+        let view = &self.group.lock_state().view;
+        let last_entry = view.last.filter(|_| view.last != view.purged);
+        let Some((vote, last)) = view.vote.zip(last_entry) else { return Ok(()) };
+        let (voted, term, index) = (vote.leader_id.term, last.committed_leader_id().term, last.index());
+        if term > voted {
+            return Err(format!("its log is corrupt: entry {index} is of term {term}, the vote of {voted}"));
+        }
+        Ok(())
+    }
+
     /// See [`crate::storage::NodeStorage::erase_group`].
     pub(crate) async fn erase_group(&self) -> Result<(), StorageError> {
         let (tx, rx) = oneshot::channel();
