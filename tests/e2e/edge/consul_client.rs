@@ -25,7 +25,7 @@ impl ConsulClient {
     }
 
     pub async fn put(&self, path: &str, body: Value) -> Value {
-        self.try_put(path, body).await.expect(200).json()
+        self.try_put(path, body).await.expect(200).json_or_null()
     }
 
     pub async fn get(&self, path: &str) -> Value {

@@ -35,7 +35,7 @@ fn value(key: &str, length: usize) -> Vec<u8> {
 
 async fn ask(cluster: &Cluster, method: Method, key: &str, body: &[u8]) -> Option<(u16, Value)> {
     let reply = cluster.api(1).try_send(&format!("{method} /v1/kv/{key}?timeout=8000"), body).await?;
-    Some((reply.status, if reply.body.is_empty() { Value::Null } else { reply.json() }))
+    Some((reply.status, reply.json_or_null()))
 }
 
 impl Known {

@@ -172,6 +172,12 @@ impl Reply {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {:.500}", self.text()))
     }
 
+    /// For routes that may answer 200 with an empty body.
+    #[track_caller]
+    pub fn json_or_null(&self) -> Value {
+        if self.body.is_empty() { Value::Null } else { self.json() }
+    }
+
     /// On a page of metrics, the values of the samples that begin with `prefix` and contain `label`.
     pub fn samples(&self, prefix: &str, label: &str) -> impl Iterator<Item = u64> {
         let lines = str::from_utf8(&self.body).expect("text").lines();
