@@ -91,6 +91,7 @@ pub(crate) fn create_service_hooks(
             .with_tracer(tracer)
             .with_guard(guard)
             .with_cut_off_signal(service.cut_off_signal())
+            .with_request_memory(service.request_memory())
             .with_clock_skew(clock_skew)
             .with_chunk_storage(chunks)
             .with_custom_settings(custom_settings);

@@ -2,6 +2,7 @@
 
 pub(crate) mod chunk_storage;
 pub(crate) mod quorum_reader;
+mod request_memory;
 pub(crate) mod stored_data;
 pub(crate) mod summary;
 pub(crate) mod survey;
@@ -9,6 +10,7 @@ pub(crate) mod survey;
 use cluster_health::NodeHttpFetcher;
 use kvserver::service::SpacesJson;
 use quorum_reader::QuorumReader;
+use request_memory::RequestMemoryStatus;
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::print_text;
@@ -67,6 +69,9 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         clock_skew_ms,
         low_inodes: metrics().filter_map(|(node, page)| Some((node, page.describe_low_inodes()?))).collect(),
         cut_off_nodes: metrics().filter(|(_, page)| page.is_cut_off()).map(|(node, _)| node).collect(),
+        request_memory: metrics()
+            .filter_map(|(node, page)| Some((node, RequestMemoryStatus::from_metrics(page)?)))
+            .collect(),
         released_blobs: chunk_storage::fetch_released(&quorum.reader, first, &chunk_storage).await,
         chunk_storage,
         stored_data,

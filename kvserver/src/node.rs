@@ -43,7 +43,7 @@ use crate::transactions::InternalShardClient;
 use crate::transactions::driver::RecoveryAndExpiryDriver;
 use crate::watching;
 use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, WATCH_SERVICE};
-use access::{Authenticator, Token, TokenMode};
+use access::{Authenticator, RequestMemory, Token, TokenMode};
 use bytes::Bytes;
 use chunk_lane::CHUNK_SERVICE;
 pub use chunk_lane::ChunkLane;
@@ -280,15 +280,15 @@ impl Node {
     ) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
             if let Some(disk) = parts.disk.clone() {
-                return Self::start_on_disk(config, disk, parts, hooks).await;
+                return Self::start_on_disk(config, disk, RequestMemory::default(), parts, hooks).await;
             }
             // With its own data directory, the node also enforces its memory limit.
             let memory = MemoryMonitor::for_process(config.memory_bytes_max);
             let disk = Arc::new(SledDisk::open(&config.data).map_err(FatalNodeError::from)?);
-            let mut node =
-                Self::start_on_disk(memory.cap_config_to_limit(config), disk, parts, hooks).await?;
+            let (config, requests) = (memory.cap_config_to_limit(config), memory.request_budget());
+            let mut node = Self::start_on_disk(config, disk, requests.clone(), parts, hooks).await?;
             let (intake, replicas) = (node.router.host.intake().clone(), node.router.replicas.clone());
-            node.tasks.spawn(memory.run(intake, replicas));
+            node.tasks.spawn(memory.run(intake, replicas, requests));
             Ok(node)
         })
     }
@@ -296,6 +296,7 @@ impl Node {
     async fn start_on_disk(
         config: NodeConfig,
         disk: Arc<dyn Disk>,
+        request_memory: RequestMemory,
         parts: NodeDependencies,
         hooks: ServiceHttpHooks,
     ) -> Result<Self, StartError> {
@@ -315,7 +316,7 @@ impl Node {
         let (born, known) = load_cluster_state(&config, &host_config, &disk, &network, &clock).await?;
         let recalled = StartupClusterInfo { shape: born, known, is_renewed, vouched };
         let host = Host::start(host_config, disk.clone(), network, clock).await?;
-        match Self::assemble_node(&config, recalled, &host, &disk, parts, hooks).await {
+        match Self::assemble_node(&config, recalled, &host, &disk, request_memory, parts, hooks).await {
             Ok(node) => Ok(node),
             Err(error) => {
                 if let Err(also) = host.shutdown().await {
@@ -331,6 +332,7 @@ impl Node {
         recalled: StartupClusterInfo,
         host: &Arc<Host>,
         disk: &Arc<dyn Disk>,
+        request_memory: RequestMemory,
         parts: NodeDependencies,
         hooks: ServiceHttpHooks,
     ) -> Result<Self, StartError> {
@@ -411,6 +413,7 @@ impl Node {
         let voter_readiness = Arc::new(voter_readiness);
         let frontend = Arc::new(NodeService {
             is_renewed,
+            request_memory,
             more_metrics: metrics,
             readiness_hook: hooks.readiness,
             removal_hook: hooks.removal,

@@ -161,6 +161,11 @@ pub trait NodeApi: Send + Sync + 'static {
         tokio::sync::watch::channel(false).1
     }
 
+    /// The node's memory for requests in progress, which its services share. By default, a new budget without a memory limit.
+    fn request_memory(&self) -> access::RequestMemory {
+        access::RequestMemory::default()
+    }
+
     /// Whether the data that `node` holds outside its replicas is safe without it.
     ///
     /// # Errors

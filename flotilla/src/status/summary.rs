@@ -1,6 +1,7 @@
 //! Prints a cluster's health for `flotilla status`, as tables or JSON. `top` and `doctor` share its words for groups.
 
 use super::chunk_storage::{self, ChunkStorageByNode};
+use super::request_memory::{self, RequestMemoryStatus};
 use super::stored_data;
 use super::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::status::{MoveStatus, NodeStatus, Role};
@@ -39,6 +40,9 @@ pub(super) struct ClusterStatusSummary {
     /// The nodes that reach no group's leader.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) cut_off_nodes: Vec<u64>,
+    /// By node; empty if all nodes run an earlier release.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) request_memory: BTreeMap<u64, RequestMemoryStatus>,
     /// The nodes that are up and hold no data.
     pub(super) idle_nodes: Vec<u64>,
     /// Empty unless the cluster stores chunks.
@@ -80,6 +84,7 @@ impl ClusterStatusSummary {
             text += &format!("\n{}", chunk_storage::to_text(&self.chunk_storage, self.released_blobs));
         }
         text += &stored_data::to_text(&self.stored_data);
+        text += &request_memory::to_text(&self.request_memory);
         if !self.moves.is_empty() {
             let header = ["MOVE", "FROM", "TO", "PHASE", "COPIED", "LEFT", "RATE", "TIME"];
             text += &format!("\n{}", format_table(&header, self.moves.iter().map(move_row)));

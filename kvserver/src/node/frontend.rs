@@ -21,6 +21,7 @@ use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::transactions::InternalShardClient;
 use crate::transactions::coordinator::TransactionCoordinator;
 use crate::watching::dispatcher::WatchDispatcher;
+use access::RequestMemory;
 use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{Reply, Request};
 use proto::{
@@ -81,6 +82,7 @@ pub(crate) struct NodeService {
     pub(super) voter_readiness: Arc<VoterRecoveryReadinessGate>,
     pub(super) stamps: SessionStampAllocator,
     pub(super) coordinator: TransactionCoordinator,
+    pub(super) request_memory: RequestMemory,
     pub(super) cluster: String,
     pub(super) members: BTreeMap<NodeId, RaftMemberAddresses>,
     /// The maximum timeout of a batch, whatever timeout it requests.
@@ -115,6 +117,7 @@ impl NodeService {
             moves: Arc::default(),
             voter_readiness,
             stamps: SessionStampAllocator::default(),
+            request_memory: RequestMemory::default(),
             cluster: config.cluster.clone(),
             members: config.members.clone(),
             batch_time_max: http_time_max.saturating_sub(BATCH_GRACE).max(http_time_max / 2),
@@ -351,6 +354,10 @@ impl NodeApi for NodeService {
         self.is_cut_off.subscribe()
     }
 
+    fn request_memory(&self) -> RequestMemory {
+        self.request_memory.clone()
+    }
+
     fn check_node_removable(&self, node: NodeId, deadline: Instant) -> BoxFuture<'_, Result<(), String>> {
         Box::pin(async move {
             let Some((space, check)) = &self.removal_hook else { return Ok(()) };
@@ -377,6 +384,7 @@ impl NodeApi for NodeService {
         let help = "The time of day by the node's clock, in seconds since 1970.";
         into.single("flotilla_clock_seconds", MetricKind::Gauge, help, clock);
         process::write_metrics(into);
+        super::memory::write_request_metrics(&self.request_memory, into);
         telemetry::write_node_metrics(&self.router, self.controller.group(), into);
         monitor::write_latency_metrics(&self.leadership, into);
         let watchers = self.hub.watcher_count();

@@ -6,17 +6,23 @@
 
 mod cgroup;
 mod pressure;
+mod requests;
+
+pub(super) use requests::write_request_metrics;
 
 use crate::config::NodeConfig;
 use crate::http;
 use crate::replica::LocalReplicas;
+use access::RequestMemory;
 use cgroup::Cgroup;
 use pressure::{MemoryHeadroom, MemoryLimitUsage, MemoryPressureTracker};
 use raftstore::{ScarceResourceKind, WriteAdmissionGate, sleep_aligned};
+use requests::RequestUsageEstimator;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, mem};
+use tokio::time::Instant;
 
 /// Each queue and cache may use the memory limit divided by this.
 const SHARES: u64 = 32;
@@ -75,6 +81,11 @@ impl MemoryMonitor {
         self.read_limits().map(|bound| (bound.limit, bound.what)).min()
     }
 
+    /// A new budget for requests that fits the limit.
+    pub(crate) fn request_budget(&self) -> RequestMemory {
+        RequestMemory::for_limit(self.smallest_limit().map_or(u64::MAX, |(limit, _)| limit))
+    }
+
     /// Caps each queue and cache in `config` at a share of the limit, leaving the rest for data, but never below the largest
     /// item that must fit.
     pub(crate) fn cap_config_to_limit(&self, mut config: NodeConfig) -> NodeConfig {
@@ -97,8 +108,14 @@ impl MemoryMonitor {
         config
     }
 
-    /// Polls memory, pauses or resumes the intake of new data, and tells followers how much they may take.
-    pub(crate) async fn run(self, intake: Arc<WriteAdmissionGate>, replicas: Arc<LocalReplicas>) {
+    /// Polls memory, pauses or resumes the intake of new data, and tells followers and requests how much they may take.
+    pub(crate) async fn run(
+        self,
+        intake: Arc<WriteAdmissionGate>,
+        replicas: Arc<LocalReplicas>,
+        requests: RequestMemory,
+    ) {
+        let mut estimator = RequestUsageEstimator::default();
         let measured = replicas.clone();
         let looking = Arc::new(move || (self.least_headroom_limit(), measured.data_memory_bytes()));
         let (mut stand, mut room) = (MemoryPressureTracker::default(), MemoryHeadroom::default());
@@ -113,11 +130,15 @@ impl MemoryMonitor {
                 continue;
             };
             intake.set_free_memory(bound.free_bytes());
+            let reserved = requests.take_peak_bytes() as u64;
+            stand.request_bytes =
+                estimator.update(Instant::now(), bound.taken.saturating_sub(data), reserved);
             // Snapshots in transfer count as if they were loaded; raftstore deducts them from what is spare itself.
             let promised = intake.promised_memory();
             let (bound, data) =
                 (MemoryLimitUsage { taken: bound.taken + promised, ..bound }, data + promised);
             let before = mem::replace(&mut room, stand.update_headroom(&bound, data, is_recovering));
+            requests.fit_into(stand.usable_bytes(&bound, data));
             // A replica that catches up must not take the memory of one that is still on disk.
             intake.set_spare_memory(if are_opened {
                 stand.follower_spare_bytes(&bound, data) + promised

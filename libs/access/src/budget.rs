@@ -2,79 +2,61 @@
 //!
 //! - A request that can do with less gets a fraction of what is free, so each further holder gets less, and room is left.
 //! - Requests that find no room wait in a fair queue: each connection advances by the same number of units, so a small request
-//!   passes large ones and none starves.
+//!   passes large ones and none starves. A request that grows passes all others, which may be waiting for it to end.
 //! - Only closing its connection takes memory back from a client. When a request finds no room, the budget therefore evicts
 //!   holders whose client has stalled, and slow ones that hold more than twice their share. While there is room it evicts nobody.
 //!
 //! It must never evict a holder that waits for the node rather than for its client.
+//!
+//! `ledger` decides, this file waits, and `memory` makes the node's [`RequestMemory`] of both.
 
+mod error;
 mod holder;
+mod ledger;
+mod memory;
 #[cfg(test)]
 mod tests;
 
+pub use error::MemoryError;
 pub use holder::{BudgetHolder, TransferPace};
+pub use ledger::{AccountUsage, MemoryClass};
+pub use memory::{MemoryAccount, RequestMemory};
 
 use crate::exhaustion_log::ExhaustionLog;
-use holder::ClientPace;
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use ledger::{AccountId, Claim, Ledger, QueuePosition, Turn};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
-/// Beyond its minimum, a request gets at most this fraction of the free units.
-const FREE_DIVISOR: usize = 16;
-
-/// Evicted holders may still hold this fraction of the capacity when [`FairBudget::try_reserve`] gives their units away.
-const OVERDRAFT_DIVISOR: usize = 8;
-
-/// How often the first waiter looks for a holder to evict.
+/// How often the first waiter of an account looks for a holder to evict.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a request waits for memory: long enough to evict stalled holders, and shorter than most clients' timeouts.
+const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// A named number of units, such as bytes or requests, that connections reserve before they use them.
 #[derive(Debug)]
 pub struct FairBudget {
-    capacity: usize,
-    state: Mutex<BudgetState>,
+    /// The most that one reservation can ever hold.
+    units_max: usize,
+    ledger: Mutex<Ledger>,
     shortages: ExhaustionLog,
     evictions: ExhaustionLog,
 }
 
-/// Units of a [`FairBudget`], which return when it is dropped.
+/// Units of a [`FairBudget`] or bytes of a [`MemoryAccount`], which return when it is dropped.
 #[derive(Debug)]
 #[must_use = "dropping it releases the units"]
 pub struct Reservation {
     budget: Arc<FairBudget>,
-    holder_id: u64,
+    account: AccountId,
+    holder: BudgetHolder,
     units: usize,
-}
-
-#[derive(Debug, Default)]
-struct BudgetState {
-    /// The sum over `holders`.
-    held: usize,
-    /// By id, with their units; none has 0.
-    holders: BTreeMap<u64, (BudgetHolder, usize)>,
-    waiters: BTreeMap<QueuePosition, Waiter>,
-    /// How many units each waiter would have got so far if all were served at once, at equal rates.
-    virtual_time: u128,
-    arrivals: u64,
-}
-
-/// The virtual time at which a request would be complete, and its arrival.
-type QueuePosition = (u128, u64);
-
-#[derive(Debug)]
-struct Waiter {
-    holder_id: u64,
-    units: usize,
-    wake: Arc<Notify>,
 }
 
 /// A place in the queue, which is given up when it is dropped.
-struct WaiterGuard<'a>(&'a FairBudget, QueuePosition);
+struct WaiterGuard<'a>(&'a FairBudget, AccountId, QueuePosition);
 
 /// Data that holds a reservation.
 struct ReservedData<T> {
@@ -85,28 +67,19 @@ struct ReservedData<T> {
 impl FairBudget {
     /// `name` appears in the log when the budget is exhausted.
     pub fn new(name: &'static str, capacity: usize) -> Arc<Self> {
-        let [shortages, evictions] = [(); 2].map(|()| ExhaustionLog::new(name, capacity));
-        Arc::new(Self { capacity, state: Mutex::default(), shortages, evictions })
+        Self::with_ledger(name, Ledger::with_one_account(name, capacity))
     }
 
     /// How many units are reserved.
     pub fn held_units(&self) -> usize {
-        self.lock_state().held
+        self.lock_ledger().held()
     }
 
-    /// Reserves `units` without waiting; `None` if not even evictions make room, or others wait. The units of an evicted holder
-    /// are given away while its connection is still closing.
+    /// Reserves `units` without waiting; `None` if not even evictions make room, or others come first. The units of an evicted
+    /// holder are given away while its connection is still closing.
     pub fn try_reserve(self: &Arc<Self>, holder: &BudgetHolder, units: usize) -> Option<Reservation> {
-        let mut state = self.lock_state();
-        let may_overdraw = state.held <= self.capacity.saturating_add(self.capacity / OVERDRAFT_DIVISOR);
-        let is_granted = state.waiters.is_empty()
-            && (units <= self.free_units(&state) || (may_overdraw && self.make_room(&state, holder, units)));
-        if !is_granted {
-            drop(state);
-            self.shortages.warn("requests are refused");
-            return None;
-        }
-        Some(self.grant(&mut state, holder, units))
+        let mut reservation = self.empty(AccountId::FIRST, holder);
+        reservation.try_grow(units).is_ok().then_some(reservation)
     }
 
     /// Waits for the least of `units`, or for the whole capacity if that is less, and reserves more if there is plenty. Dropping
@@ -116,113 +89,32 @@ impl FairBudget {
         holder: &BudgetHolder,
         units: RangeInclusive<usize>,
     ) -> Reservation {
-        let least = (*units.start()).min(self.capacity);
-        let (waiter, wake) = {
-            let mut state = self.lock_state();
-            let free = self.free_units(&state);
-            if state.waiters.is_empty() && least <= free && state.is_within_share(holder.id(), least, free) {
-                return self.grant(&mut state, holder, (free / FREE_DIVISOR).min(*units.end()).max(least));
-            }
-            let (position, wake) = state.enqueue(holder.id(), least);
-            (WaiterGuard(self, position), wake)
-        };
-        loop {
-            let is_first = {
-                let mut state = self.lock_state();
-                let free = self.free_units(&state);
-                let is_first = state.first_waiter(free).is_some_and(|(position, _)| *position == waiter.1);
-                if is_first && least <= free {
-                    state.virtual_time += (least / state.waiters.len()).max(1) as u128;
-                    return self.grant(&mut state, holder, least);
-                }
-                if is_first {
-                    self.make_room(&state, holder, least);
-                }
-                is_first
-            };
-            if is_first {
-                self.shortages.warn("requests wait");
-                // A release and the time both lead to another look.
-                drop(timeout(EVICTION_INTERVAL, wake.notified()).await);
-            } else {
-                wake.notified().await;
-            }
-        }
+        let (mut reservation, least) =
+            (self.empty(AccountId::FIRST, holder), self.units_max.min(*units.start()));
+        reservation.add_when_free(least, least..=*units.end()).await;
+        reservation
     }
 
-    fn grant(self: &Arc<Self>, state: &mut BudgetState, holder: &BudgetHolder, units: usize) -> Reservation {
-        if units > 0 {
-            state.held += units;
-            state.holders.entry(holder.id()).or_insert_with(|| (holder.clone(), 0)).1 += units;
-        }
-        Reservation { budget: Arc::clone(self), holder_id: holder.id(), units }
+    fn with_ledger(name: &'static str, ledger: Ledger) -> Arc<Self> {
+        let [shortages, evictions] = [(); 2].map(|()| ExhaustionLog::new(name, ledger.capacity()));
+        Arc::new(Self { units_max: ledger.class_max(), ledger: Mutex::new(ledger), shortages, evictions })
     }
 
-    /// Whether `units` are free once the evicted holders have closed. It evicts more, the worst first, only if that achieves it.
-    fn make_room(&self, state: &BudgetState, asker: &BudgetHolder, units: usize) -> bool {
-        let equal_share = self.capacity / (state.holders.len() + state.waiters.len()).max(1);
-        let share = equal_share.max(state.units_of(asker.id()).saturating_add(units));
-        let (now, mut kept, mut candidates) = (Instant::now(), 0_usize, Vec::new());
-        for (holder, held) in state.holders.values().filter(|(holder, _)| !holder.is_evicted()) {
-            kept += held;
-            let pace = if holder.id() == asker.id() { ClientPace::Prompt } else { holder.pace(now) };
-            if pace == ClientPace::Stalled || (pace == ClientPace::Slow && held / 2 > share) {
-                candidates.push((pace, *held, holder));
-            }
-        }
-        let mut missing = kept.saturating_add(units).saturating_sub(self.capacity);
-        if missing > candidates.iter().map(|(_, held, _)| held).sum() {
-            return false;
-        }
-        candidates.sort_by_key(|(pace, held, _)| Reverse((*pace, *held)));
-        for (_, held, holder) in candidates {
-            if missing == 0 {
-                break;
-            }
-            missing = missing.saturating_sub(held);
-            holder.evict();
+    fn empty(self: &Arc<Self>, account: AccountId, holder: &BudgetHolder) -> Reservation {
+        Reservation { budget: Arc::clone(self), account, holder: holder.clone(), units: 0 }
+    }
+
+    /// Whether `claim` fits once the evicted holders have closed. It evicts more only if that achieves it.
+    fn make_room(&self, ledger: &mut Ledger, claim: Claim) -> bool {
+        let evicted = ledger.evict_for(claim);
+        if evicted.is_some_and(|count| count > 0) {
             self.evictions.warn("closing the connections of clients that read or send slowly");
         }
-        true
+        evicted.is_some()
     }
 
-    fn free_units(&self, state: &BudgetState) -> usize {
-        self.capacity.saturating_sub(state.held)
-    }
-
-    fn wake_first_waiter(&self, state: &BudgetState) {
-        if let Some((_, waiter)) = state.first_waiter(self.free_units(state)) {
-            waiter.wake.notify_one();
-        }
-    }
-
-    fn lock_state(&self) -> MutexGuard<'_, BudgetState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl BudgetState {
-    fn units_of(&self, holder_id: u64) -> usize {
-        self.holders.get(&holder_id).map_or(0, |(_, units)| *units)
-    }
-
-    /// A holder adds to what it has only while as much stays free, so that pipelines leave room for single requests.
-    fn is_within_share(&self, holder_id: u64, units: usize, free: usize) -> bool {
-        let held = self.units_of(holder_id);
-        held == 0 || held + units <= free
-    }
-
-    fn enqueue(&mut self, holder_id: u64, units: usize) -> (QueuePosition, Arc<Notify>) {
-        self.arrivals += 1;
-        let position = (self.virtual_time + (self.units_of(holder_id) + units) as u128, self.arrivals);
-        let wake = Arc::new(Notify::new());
-        self.waiters.insert(position, Waiter { holder_id, units, wake: wake.clone() });
-        (position, wake)
-    }
-
-    /// The waiter that is served next. One that waits for its own reservations to end blocks nobody.
-    fn first_waiter(&self, free: usize) -> Option<(&QueuePosition, &Waiter)> {
-        self.waiters.iter().find(|(_, waiter)| self.is_within_share(waiter.holder_id, waiter.units, free))
+    fn lock_ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -232,49 +124,149 @@ impl Reservation {
         self.units
     }
 
-    /// Moves `units`, or all if it has fewer, to a reservation of their own.
-    pub fn split(&mut self, units: usize) -> Self {
-        let units = units.min(self.units);
-        self.units -= units;
-        Self { budget: Arc::clone(&self.budget), holder_id: self.holder_id, units }
+    /// Adds `more` units, and waits up to 3 s for them. Unless it is empty, it passes the queue.
+    ///
+    /// # Errors
+    /// [`MemoryError`]; it keeps what it had.
+    pub async fn grow(&mut self, more: usize) -> Result<(), MemoryError> {
+        self.add_in_time(more..=more).await
     }
 
-    /// Takes over the units of `other`.
+    /// As [`grow`](Self::grow), without waiting.
+    ///
+    /// # Errors
+    /// [`MemoryError`]; it keeps what it had.
+    pub fn try_grow(&mut self, more: usize) -> Result<(), MemoryError> {
+        if more == 0 {
+            return Ok(());
+        }
+        let (claim, mut ledger) = (self.claim(more), self.budget.lock_ledger());
+        let is_granted = ledger.would_be_first(claim)
+            && (ledger.fits(claim) || (ledger.may_overdraw() && self.budget.make_room(&mut ledger, claim)));
+        if !is_granted {
+            drop(ledger);
+            return Err(self.refuse(more));
+        }
+        ledger.grant(self.account, &self.holder, more);
+        self.units += more;
+        Ok(())
+    }
+
+    /// Releases what it holds beyond `units`.
+    pub fn shrink_to(&mut self, units: usize) {
+        if units < self.units {
+            self.budget.lock_ledger().release(self.account, &self.holder, self.units - units);
+            self.units = units;
+        }
+    }
+
+    /// Moves `units`, or all if it has fewer, to a reservation of their own.
+    pub fn split(&mut self, units: usize) -> Self {
+        let mut part = self.budget.empty(self.account, &self.holder);
+        part.units = units.min(self.units);
+        self.units -= part.units;
+        part
+    }
+
+    /// Takes over the units of `other`, also from another account or holder.
     ///
     /// # Panics
-    /// If that is of another budget or holder.
+    /// If that is of another budget.
     pub fn merge(&mut self, mut other: Self) {
-        let is_alike = Arc::ptr_eq(&self.budget, &other.budget) && self.holder_id == other.holder_id;
-        assert!(is_alike, "only reservations of one holder in one budget are merged");
-        self.units += std::mem::take(&mut other.units);
+        assert!(Arc::ptr_eq(&self.budget, &other.budget), "only reservations of one budget are merged");
+        let units = std::mem::take(&mut other.units);
+        if units > 0 && (self.account, self.holder.id()) != (other.account, other.holder.id()) {
+            let mut ledger = self.budget.lock_ledger();
+            ledger.release(other.account, &other.holder, units);
+            ledger.grant(self.account, &self.holder, units);
+        }
+        self.units += units;
     }
 
     /// An owner for `Bytes::from_owner`, which holds the units until the last part of `data` is dropped.
     pub fn attach_to(self, data: impl AsRef<[u8]> + Send + 'static) -> impl AsRef<[u8]> + Send + 'static {
         ReservedData { data, _reservation: self }
     }
+
+    async fn add_in_time(&mut self, units: RangeInclusive<usize>) -> Result<(), MemoryError> {
+        let least = *units.start();
+        if self.add_at_once(least, &units) {
+            return Ok(());
+        }
+        let may_fit = self.budget.lock_ledger().may_fit(self.claim(least), self.units);
+        // Boxed, so that the futures of requests that never wait stay small.
+        if may_fit && Box::pin(timeout(WAIT_MAX, self.add_when_free(least, units))).await.is_ok() {
+            return Ok(());
+        }
+        Err(self.refuse(least))
+    }
+
+    /// Adds the least of `units`, or more if there is plenty, provided that `needed` are free and nobody comes first.
+    fn add_at_once(&mut self, needed: usize, units: &RangeInclusive<usize>) -> bool {
+        let (claim, mut ledger) = (self.claim(needed), self.budget.lock_ledger());
+        let Some(offer) = ledger.offer(claim) else { return *units.start() == 0 };
+        let more = offer.min(*units.end()).max(*units.start());
+        ledger.grant(self.account, &self.holder, more);
+        self.units += more;
+        true
+    }
+
+    async fn add_when_free(&mut self, needed: usize, units: RangeInclusive<usize>) {
+        if self.add_at_once(needed, &units) {
+            return;
+        }
+        let (claim, budget) = (self.claim(needed), &*self.budget);
+        let (position, wake) = budget.lock_ledger().enqueue(claim, self.units);
+        let _waiter = WaiterGuard(budget, self.account, position);
+        let mut next_eviction = Instant::now();
+        loop {
+            let turn = {
+                let mut ledger = budget.lock_ledger();
+                let turn = ledger.take_turn(claim, position);
+                match turn {
+                    Turn::Served => ledger.grant(self.account, &self.holder, *units.start()),
+                    // Every release wakes this waiter, and the search visits all holders.
+                    Turn::FirstOfAccount if Instant::now() >= next_eviction => {
+                        budget.make_room(&mut ledger, claim);
+                        next_eviction = Instant::now() + EVICTION_INTERVAL;
+                    }
+                    Turn::FirstOfAccount | Turn::Later => {}
+                }
+                turn
+            };
+            match turn {
+                Turn::Served => break,
+                Turn::FirstOfAccount => {
+                    budget.shortages.warn("requests wait");
+                    // A release and the time both lead to another look.
+                    drop(timeout_at(next_eviction, wake.notified()).await);
+                }
+                Turn::Later => wake.notified().await,
+            }
+        }
+        self.units += units.start();
+    }
+
+    fn claim(&self, units: usize) -> Claim {
+        Claim { account: self.account, holder_id: self.holder.id(), units, is_growth: self.units > 0 }
+    }
+
+    fn refuse(&self, more: usize) -> MemoryError {
+        let account = self.budget.lock_ledger().count_refusal(self.account);
+        self.budget.shortages.warn("requests are refused");
+        MemoryError { account, bytes: self.units.saturating_add(more), bytes_max: self.budget.units_max }
+    }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        if self.units == 0 {
-            return;
-        }
-        let mut state = self.budget.lock_state();
-        state.held -= self.units;
-        match state.holders.get_mut(&self.holder_id) {
-            Some((_, held)) if *held > self.units => *held -= self.units,
-            _ => drop(state.holders.remove(&self.holder_id)),
-        }
-        self.budget.wake_first_waiter(&state);
+        self.shrink_to(0);
     }
 }
 
 impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.lock_state();
-        state.waiters.remove(&self.1);
-        self.0.wake_first_waiter(&state);
+        self.0.lock_ledger().dequeue(self.1, self.2);
     }
 }
 

@@ -1,5 +1,5 @@
 //! Authentication and authorisation, for HTTP and for every other protocol, and the fair sharing of a node among callers
-//! ([`FairBudget`], [`StreamQuota`]).
+//! ([`RequestMemory`], [`FairBudget`], [`StreamQuota`]).
 //!
 //! # Vocabulary
 //! A **token** has a public name and a secret. The cluster stores a **record** of each token: its **grant** and a digest of
@@ -37,12 +37,16 @@ mod resource_scope;
 mod s3_key;
 mod token;
 mod token_role;
+mod topic_scope;
 mod topics;
 
 pub use audit_guard::{AuditGuard, UNANSWERED};
 pub use audited_spaces::AuditedSpaces;
 pub use authenticator::{AdminAuditEvent, Authenticator, TokenMode};
-pub use budget::{BudgetHolder, FairBudget, Reservation, TransferPace};
+pub use budget::{
+    AccountUsage, BudgetHolder, FairBudget, MemoryAccount, MemoryClass, MemoryError, RequestMemory,
+    Reservation, TransferPace,
+};
 pub use caller::{Caller, PermissionTarget, TokenHolder};
 pub use exhaustion_log::ExhaustionLog;
 pub use forbidden_message::display_key;
@@ -55,6 +59,7 @@ pub use resource_scope::ResourceScope;
 pub use s3_key::{S3Key, SIGNING_KEY_NAME, SIGNING_SPACE, SigningKey};
 pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
 pub use token_role::AssignableTokenRole;
+pub use topic_scope::TopicScope;
 
 #[doc(hidden)]
 pub use compat::*;

@@ -6,6 +6,7 @@ use crate::guard::Guard;
 use crate::pause::WallClock;
 use crate::settings::CustomSetting;
 use crate::sockets::{Sockets, SystemSockets};
+use access::RequestMemory;
 use client::Transport;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,6 +25,7 @@ pub struct HostEnvironment {
     pub(crate) wall_clock: WallClock,
     pub(crate) clock_skew: SharedClockSkew,
     pub(crate) cut_off: CutOffSignal,
+    pub(crate) memory: RequestMemory,
     pub(crate) sockets: Arc<dyn Sockets>,
     /// `None` for the HTTP client of the node's context.
     pub(crate) transport: Option<Arc<dyn Transport>>,
@@ -68,6 +70,12 @@ impl HostEnvironment {
         Self { cut_off: CutOffSignal(is_cut_off), ..self }
     }
 
+    /// Services reserve from `memory`, which they share with the node.
+    #[must_use]
+    pub fn with_request_memory(self, memory: RequestMemory) -> Self {
+        Self { memory, ..self }
+    }
+
     /// Listeners use `sockets` in place of the operating system's.
     #[must_use]
     pub fn with_sockets(self, sockets: Arc<dyn Sockets>) -> Self {
@@ -97,6 +105,7 @@ impl Default for HostEnvironment {
             wall_clock: Arc::new(service_recipes::now_ms),
             clock_skew: SharedClockSkew::default(),
             cut_off: CutOffSignal::default(),
+            memory: RequestMemory::default(),
             sockets: Arc::new(SystemSockets),
             transport: None,
             chunk_storage: None,

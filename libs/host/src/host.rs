@@ -99,6 +99,11 @@ impl Host {
         self.node.context.founder.space(self.name())
     }
 
+    /// The node's memory for requests in progress. Reserve from it before you allocate for a client.
+    pub fn memory(&self) -> &access::RequestMemory {
+        &self.node.environment.memory
+    }
+
     /// Bulk storage on the nodes' disks.
     ///
     /// # Errors

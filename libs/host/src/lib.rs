@@ -89,9 +89,10 @@ mod timeout_body;
 mod unread_input;
 mod websocket_close;
 
+pub use access::TopicScope;
 pub use access::{
-    BudgetHolder, COOKIE, Caller, FairBudget, Reservation, StreamQuota, StreamQuotaKey, TransferPace,
-    is_protected_space,
+    BudgetHolder, COOKIE, Caller, FairBudget, MemoryAccount, MemoryClass, MemoryError, RequestMemory,
+    Reservation, StreamQuota, StreamQuotaKey, TransferPace, is_protected_space,
 };
 pub use adapter::JsonBody;
 pub use aligned_sleep::sleep_aligned;

@@ -55,6 +55,8 @@ pub(super) enum MemoryHeadroom {
 /// Tracks a node's memory pressure.
 #[derive(Debug, Default)]
 pub(super) struct MemoryPressureTracker {
+    /// The part of the usage that requests will give back. It counts as free, so that readers do not stop writers.
+    pub(super) request_bytes: u64,
     room: MemoryHeadroom,
     /// The non-data usage when new data was first rejected; cleared once the kernel also reports plenty of free memory.
     overhead_bytes: Option<u64>,
@@ -82,7 +84,8 @@ impl MemoryPressureTracker {
             self.began_in_recovery = is_recovering;
         }
         if self.room == MemoryHeadroom::None && !is_recovering {
-            self.overhead_bytes = self.overhead_bytes.or(Some(bound.taken.saturating_sub(data)));
+            self.overhead_bytes =
+                self.overhead_bytes.or(Some(bound.taken.saturating_sub(data + self.request_bytes)));
         } else if left >= 2 * reserve {
             self.overhead_bytes = None;
         }
@@ -97,11 +100,11 @@ impl MemoryPressureTracker {
         usable.min(bound.free_bytes().saturating_sub(reserve / 2))
     }
 
-    /// The free memory, and what the allocator has kept of deleted keys.
-    fn usable_bytes(&self, bound: &MemoryLimitUsage, data: u64) -> u64 {
+    /// The free memory, what requests use, and what the allocator has kept of deleted keys.
+    pub(super) fn usable_bytes(&self, bound: &MemoryLimitUsage, data: u64) -> u64 {
         let reusable =
             self.overhead_bytes.map_or(0, |beside| bound.taken.saturating_sub(beside.saturating_add(data)));
-        bound.free_bytes().saturating_add(reusable)
+        bound.free_bytes().saturating_add(reusable.max(self.request_bytes))
     }
 }
 
@@ -129,6 +132,17 @@ mod tests {
                 room,
                 "{taken} MiB, {data} of them data"
             );
+        }
+    }
+
+    /// The memory of requests does not make a node reject new data, unless it is about to be killed.
+    #[test]
+    fn readers_do_not_stop_writers() {
+        for (taken, room) in [(235, MemoryHeadroom::Scarce), (245, MemoryHeadroom::None)] {
+            let mut tracker =
+                MemoryPressureTracker { request_bytes: (taken - 180) << 20, ..Default::default() };
+            let bound = MemoryLimitUsage { what: "test", limit: 256 << 20, taken: taken << 20 };
+            assert_eq!(tracker.update_headroom(&bound, 130 << 20, false), room);
         }
     }
 

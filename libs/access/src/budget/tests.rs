@@ -15,7 +15,7 @@ fn spawn_reader(budget: &Arc<FairBudget>, units: RangeInclusive<usize>, rate: us
     tokio::spawn(async move {
         let read = async {
             let (response, mut sent) = (budget.reserve(&holder, units).await, 0);
-            assert!(budget.held_units() <= budget.capacity);
+            assert!(budget.held_units() <= budget.units_max);
             while sent < response.units() {
                 let write = sleep(SECOND / 10).map(|()| Ok(rate / 10));
                 sent += holder.download().measure(write).await.unwrap();
@@ -64,7 +64,7 @@ async fn a_saturated_link_evicts_nobody() {
     for reader in Vec::from_iter((0..50).map(|_| spawn_reader(&budget, MIB..=MIB, 200 << 10))) {
         assert!(!reader.await.unwrap());
     }
-    assert_eq!((budget.held_units(), budget.lock_state().holders.len()), (0, 0));
+    assert_eq!((budget.held_units(), budget.lock_ledger().holdings().count()), (0, 0));
 }
 
 /// A small request passes a queue of large ones, and a stream of small ones does not starve a large one.

@@ -1,0 +1,180 @@
+//! The node's one budget for the memory of requests in progress. Services reserve from it before they allocate.
+
+use super::ledger::{AccountId, Ledger};
+use super::{AccountUsage, BudgetHolder, FairBudget, MemoryClass, MemoryError, Reservation, WAIT_MAX};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use tokio::time::timeout;
+
+/// Requests may take this fraction of the node's memory limit.
+const LIMIT_DIVISOR: usize = 3;
+
+/// The largest request of each protocol must fit, however small the node is.
+const CAPACITY_MIN: usize = 64 << 20;
+
+/// No more is needed to keep the CPUs and the network busy.
+const CAPACITY_MAX: usize = u32::MAX as usize;
+
+/// What is left when data has filled the node: reads and deletes must continue.
+const SHRUNK_CAPACITY_MIN: usize = 32 << 20;
+
+/// Each cache may take this fraction of the node's memory limit.
+const CACHE_DIVISOR: usize = 64;
+
+/// The memory that all requests of a node share. Clones are the same budget. The default is that of a node without a limit.
+#[derive(Clone, Debug)]
+pub struct RequestMemory {
+    budget: Arc<FairBudget>,
+    capacity_max: usize,
+    cache_bytes_max: usize,
+}
+
+/// One holder's access to [`RequestMemory`] for one purpose.
+#[derive(Clone, Debug)]
+pub struct MemoryAccount {
+    budget: Arc<FairBudget>,
+    id: AccountId,
+    /// `None` makes each reservation a holder of its own.
+    holder: Option<BudgetHolder>,
+}
+
+impl Default for RequestMemory {
+    fn default() -> Self {
+        Self::for_limit(u64::MAX)
+    }
+}
+
+impl RequestMemory {
+    /// The budget of a node that may use `limit_bytes` in all.
+    pub fn for_limit(limit_bytes: u64) -> Self {
+        let limit = usize::try_from(limit_bytes).unwrap_or(usize::MAX);
+        let capacity = (limit / LIMIT_DIVISOR).clamp(CAPACITY_MIN, CAPACITY_MAX);
+        Self { cache_bytes_max: limit / CACHE_DIVISOR, ..Self::with_capacity(capacity) }
+    }
+
+    /// A budget of exactly `bytes`, of which one class may take three quarters.
+    pub fn with_capacity(bytes: usize) -> Self {
+        Self {
+            budget: FairBudget::with_ledger("request memory", Ledger::with_classes(bytes)),
+            capacity_max: bytes,
+            cache_bytes_max: bytes / CACHE_DIVISOR * LIMIT_DIVISOR,
+        }
+    }
+
+    /// The account called `name` in `status` and the metrics, such as `kafka responses`.
+    pub fn account(&self, name: &'static str, class: MemoryClass) -> MemoryAccount {
+        let id = self.budget.lock_ledger().open_account(name, class);
+        MemoryAccount { budget: self.budget.clone(), id, holder: None }
+    }
+
+    /// The size of a cache or a background buffer that would take `bytes_max` on a large node. It is not part of the budget.
+    pub fn cache_bytes(&self, bytes_max: usize) -> usize {
+        bytes_max.min(self.cache_bytes_max)
+    }
+
+    /// The present size of the budget, in bytes.
+    pub fn capacity(&self) -> usize {
+        self.budget.lock_ledger().capacity()
+    }
+
+    /// How many bytes are reserved.
+    pub fn held_bytes(&self) -> usize {
+        self.budget.held_units()
+    }
+
+    /// All accounts, by name.
+    pub fn usage(&self) -> Vec<AccountUsage> {
+        let mut by_name = BTreeMap::<_, AccountUsage>::new();
+        for account in self.budget.lock_ledger().usage() {
+            let sum = by_name.entry(account.name).or_default();
+            sum.name = account.name;
+            sum.held += account.held;
+            sum.waiting += account.waiting;
+            sum.refusals += account.refusals;
+            sum.evictions += account.evictions;
+        }
+        by_name.into_values().collect()
+    }
+
+    /// Resizes the budget for a node that would have `free_bytes` left without its requests. A quarter of that stays unused,
+    /// because reservations are estimates.
+    pub fn fit_into(&self, free_bytes: u64) {
+        let usable = usize::try_from(free_bytes - free_bytes / 4).unwrap_or(usize::MAX);
+        self.budget.lock_ledger().set_capacity(usable.max(SHRUNK_CAPACITY_MIN).min(self.capacity_max));
+    }
+
+    /// The most that was reserved since the last call, without [`MemoryClass::Keys`], which is about to become data.
+    pub fn take_peak_bytes(&self) -> usize {
+        let mut ledger = self.budget.lock_ledger();
+        ledger.take_peak(MemoryClass::Read) + ledger.take_peak(MemoryClass::Write)
+    }
+}
+
+impl MemoryAccount {
+    /// The same account for a client's connection, which is closed if it stalls while others need its memory.
+    #[must_use]
+    pub fn with_holder(&self, holder: &BudgetHolder) -> Self {
+        Self { budget: self.budget.clone(), id: self.id, holder: Some(holder.clone()) }
+    }
+
+    /// The most that one reservation can get on an idle node.
+    pub fn bytes_max(&self) -> usize {
+        self.budget.units_max
+    }
+
+    /// How many bytes all holders have reserved in this account.
+    pub fn held_bytes(&self) -> usize {
+        self.budget.lock_ledger().usage_of(self.id).held
+    }
+
+    /// A reservation of nothing, to [grow](Reservation::grow).
+    pub fn empty(&self) -> Reservation {
+        let holder = self.holder.clone().unwrap_or_default();
+        Reservation { budget: self.budget.clone(), account: self.id, holder, units: 0 }
+    }
+
+    /// Reserves `bytes` without waiting.
+    ///
+    /// # Errors
+    /// If not even evictions make room, or others come first.
+    pub fn try_reserve(&self, bytes: usize) -> Result<Reservation, MemoryError> {
+        let mut reservation = self.empty();
+        reservation.try_grow(bytes).map(|()| reservation)
+    }
+
+    /// Reserves `bytes`, and waits up to 3 s for them in the fair queue. If memory is short, the holder's earlier reservations in
+    /// this account must end first; a request that needs both [grows](Reservation::grow) instead.
+    ///
+    /// # Errors
+    /// If there is no room by then; at once if waiting cannot help.
+    pub async fn reserve(&self, bytes: usize) -> Result<Reservation, MemoryError> {
+        self.reserve_range(bytes..=bytes).await
+    }
+
+    /// As [`reserve`](Self::reserve) for the least of `bytes`, and takes more if there is plenty.
+    ///
+    /// # Errors
+    /// As [`reserve`](Self::reserve).
+    pub async fn reserve_range(&self, bytes: RangeInclusive<usize>) -> Result<Reservation, MemoryError> {
+        let mut reservation = self.empty();
+        reservation.add_in_time(bytes).await.map(|()| reservation)
+    }
+
+    /// As [`reserve_range`](Self::reserve_range) for work that cannot be refused, such as a response that has begun. It gets at
+    /// most [`bytes_max`](Self::bytes_max). The caller must hold no other reservation that only ends after this one.
+    pub async fn reserve_without_deadline(&self, bytes: RangeInclusive<usize>) -> Reservation {
+        let (mut reservation, least) = (self.empty(), self.bytes_max().min(*bytes.start()));
+        loop {
+            // It overdraws rather than wait for a class that is never empty, or for memory that only this work would free.
+            let needed = least.min(self.budget.lock_ledger().class_max() / 4 * 3);
+            // It queues anew from time to time, so that it does not block smaller requests for as long as it waits.
+            if timeout(WAIT_MAX / 2, reservation.add_when_free(needed, least..=*bytes.end())).await.is_ok() {
+                return reservation;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,121 @@
+//! Classes, accounts and deadlines, on a paused clock. A budget of 800 gives each class 100 to 600.
+
+use super::MemoryClass::{Keys, Read, Write};
+use super::*;
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const MIB: usize = 1 << 20;
+
+fn stalled_holder() -> BudgetHolder {
+    let holder = BudgetHolder::default();
+    holder.download().record_blocked();
+    holder
+}
+
+/// Writers are served at once while readers hold all they can and more of them wait.
+#[tokio::test(start_paused = true)]
+async fn readers_leave_room_for_writers() {
+    let memory = RequestMemory::with_capacity(800);
+    let _held = memory.account("queries", Read).try_reserve(600).unwrap();
+    let downloads = memory.account("downloads", Read);
+    let mut waiting = pin!(downloads.reserve(1));
+    assert!((&mut waiting).now_or_never().is_none());
+    let _writes = [Write, Keys].map(|class| memory.account("bodies", class).try_reserve(100).unwrap());
+    let usage = Vec::from_iter(memory.usage().into_iter().map(|it| (it.name, it.held, it.waiting)));
+    assert_eq!(usage, [("bodies", 200, 0), ("downloads", 0, 1), ("queries", 600, 0)]);
+}
+
+/// A request waits briefly and may then be retried; one that can never fit is refused at once and for good.
+#[tokio::test(start_paused = true)]
+async fn refusals_say_whether_to_retry() {
+    let memory = RequestMemory::with_capacity(800);
+    let (account, began) = (memory.account("queries", Read), Instant::now());
+    let _held = account.try_reserve(400).unwrap();
+    assert!(!account.reserve(601).await.unwrap_err().is_retryable());
+    assert!(!account.try_reserve(usize::MAX).unwrap_err().is_retryable());
+    assert!(account.reserve(201).await.unwrap_err().is_retryable());
+    assert_eq!((began.elapsed(), memory.usage()[0].refusals, memory.usage()[0].waiting), (WAIT_MAX, 3, 0));
+}
+
+/// However many clients one service has, another is served at once.
+#[tokio::test(start_paused = true)]
+async fn one_account_leaves_room_for_others() {
+    let memory = RequestMemory::with_capacity(800);
+    let downloads = memory.account("downloads", Read);
+    let mut crowd = pin!(join_all((0..30).map(|_| downloads.reserve(30))));
+    assert!((&mut crowd).now_or_never().is_none());
+    assert!(memory.account("queries", Read).reserve(150).now_or_never().unwrap().is_ok());
+}
+
+/// A stalled client makes room in its own account, in another one and in another class.
+#[tokio::test(start_paused = true)]
+async fn stalled_holders_are_evicted_for_any_account() {
+    for (name, class, bytes) in [("downloads", Read, 1), ("queries", Read, 300), ("uploads", Write, 300)] {
+        let (memory, holder) = (RequestMemory::with_capacity(800), stalled_holder());
+        let held = memory.account("downloads", Read).with_holder(&holder).try_reserve(500).unwrap();
+        tokio::spawn(async move { holder.evicted().map(|()| drop(held)).await });
+        assert!(memory.account(name, class).reserve(bytes).await.is_ok(), "{name}");
+        assert_eq!(memory.usage()[0].evictions, 1);
+    }
+}
+
+/// Of two requests that each need the other's memory to go on, one is refused at once and the other finishes.
+#[tokio::test(start_paused = true)]
+async fn growing_requests_do_not_deadlock() {
+    let (account, began) = (RequestMemory::with_capacity(800).account("queries", Read), Instant::now());
+    let halves = [(); 2].map(|()| account.try_reserve(300).unwrap());
+    let grown = join_all(halves.map(|mut half| async move { half.grow(200).await.is_ok() })).await;
+    assert_eq!((grown, began.elapsed(), account.held_bytes()), (vec![true, false], Duration::ZERO, 0));
+}
+
+/// Work without a deadline outlasts a long shortage, lets small requests pass meanwhile, and needs no empty budget.
+#[tokio::test(start_paused = true)]
+async fn background_work_waits_without_blocking() {
+    let memory = RequestMemory::with_capacity(800);
+    let (pushes, merges) = (memory.account("pushes", Write), memory.account("merges", Write));
+    let mut held = pushes.try_reserve(300).unwrap();
+    let merge = tokio::spawn(async move { merges.reserve_without_deadline(9_000..=9_000).await.units() });
+    for _ in 0..100 {
+        sleep(Duration::from_millis(10)).await;
+        drop(pushes.reserve(100).await.unwrap());
+    }
+    assert!(!merge.is_finished());
+    held.shrink_to(10);
+    assert_eq!(merge.await.unwrap(), 600);
+}
+
+/// As data fills the node, the budget shrinks, takes memory back from stalled clients, and still serves writes of keys.
+#[tokio::test(start_paused = true)]
+async fn the_budget_follows_the_free_memory() {
+    let (memory, holder) = (RequestMemory::for_limit(768 << 20), stalled_holder());
+    let account = memory.account("queries", Read);
+    assert_eq!(
+        (memory.capacity(), account.bytes_max(), memory.cache_bytes(64 * MIB)),
+        (256 * MIB, 192 * MIB, 12 * MIB)
+    );
+    let held = account.with_holder(&holder).try_reserve(192 * MIB).unwrap();
+    sleep(WAIT_MAX).await;
+    memory.fit_into(u64::MAX);
+    assert!(memory.capacity() == 256 * MIB && !holder.is_evicted());
+    memory.fit_into(0);
+    assert!(memory.capacity() == 32 * MIB && holder.is_evicted());
+    assert!(memory.account("bodies", Keys).try_reserve(4 * MIB).is_ok());
+    drop(held);
+    assert_eq!([memory.take_peak_bytes(), memory.take_peak_bytes()], [192 * MIB, 0]);
+}
+
+/// A reservation changes its account without a moment in which another request could take its memory.
+#[test]
+fn merging_moves_bytes_between_accounts() {
+    let memory = RequestMemory::with_capacity(800);
+    let (queries, responses) = (memory.account("queries", Read), memory.account("responses", Read));
+    let mut response = responses.empty();
+    response.merge(queries.try_reserve(600).unwrap());
+    assert_eq!((queries.held_bytes(), responses.held_bytes()), (0, 600));
+    drop(response);
+    assert_eq!(memory.held_bytes(), 0);
+}
