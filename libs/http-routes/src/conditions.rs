@@ -52,14 +52,14 @@ pub enum ReadPlan {
 
 /// One element of a list of entity tags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ListedTag<'a> {
+pub struct EntityTag<'a> {
     /// Whether it starts with `W/`. Only `If-None-Match` accepts such a tag.
     pub is_weak: bool,
     /// The rest as it was sent, with any quotes.
     pub opaque: &'a str,
 }
 
-impl<'a> ListedTag<'a> {
+impl<'a> EntityTag<'a> {
     /// `*`
     pub const ANY: Self = Self { is_weak: false, opaque: "*" };
 
@@ -70,7 +70,7 @@ impl<'a> ListedTag<'a> {
 }
 
 /// The elements of `If-Match` or `If-None-Match` that are not empty. The caller decides what a malformed one means.
-pub fn split_etags(list: &str) -> impl Iterator<Item = ListedTag<'_>> {
+pub fn split_etags(list: &str) -> impl Iterator<Item = EntityTag<'_>> {
     let mut is_quoted = false;
     let elements = list.split(move |letter: char| {
         is_quoted ^= letter == '"';
@@ -78,7 +78,7 @@ pub fn split_etags(list: &str) -> impl Iterator<Item = ListedTag<'_>> {
     });
     elements.map(str::trim).filter(|element| !element.is_empty()).map(|element| {
         let weak = element.strip_prefix("W/");
-        ListedTag { is_weak: weak.is_some(), opaque: weak.unwrap_or(element) }
+        EntityTag { is_weak: weak.is_some(), opaque: weak.unwrap_or(element) }
     })
 }
 
@@ -166,7 +166,7 @@ fn lists_etag(headers: &impl HeaderLines, name: &'static str, file: Option<&dyn 
     let mut tags = lines.flat_map(split_etags).filter(|tag| !tag.is_weak || name == "if-none-match");
     Some(
         file.is_some_and(|file| {
-            tags.any(|tag| tag == ListedTag::ANY || file.has_etag_in_any_coding(tag.opaque))
+            tags.any(|tag| tag == EntityTag::ANY || file.has_etag_in_any_coding(tag.opaque))
         }),
     )
 }
