@@ -23,11 +23,23 @@ impl Client {
         &self,
         keys: impl IntoIterator<Item = impl Into<Bytes>>,
     ) -> Vec<Result<Option<Value>, Error>> {
-        let keys: Arc<[Bytes]> = keys.into_iter().map(Into::into).collect();
+        self.get_keys(keys.into_iter().map(Into::into).collect(), true).await
+    }
+
+    /// As [`get_many`](Self::get_many), for a caller that bounds its memory: a key that a node's first reply does not answer, as
+    /// after large values, fails with [`proto::Code::BatchTooLarge`] and must be read separately.
+    pub async fn get_many_bounded(
+        &self,
+        keys: impl IntoIterator<Item = impl Into<Bytes>>,
+    ) -> Vec<Result<Option<Value>, Error>> {
+        self.get_keys(keys.into_iter().map(Into::into).collect(), false).await
+    }
+
+    async fn get_keys(&self, keys: Arc<[Bytes]>, reads_rest: bool) -> Vec<GetResult> {
         if self.fits_one_call(&keys) {
-            return self.get_in_one_call(keys).await;
+            return self.get_in_one_call(keys, reads_rest).await;
         }
-        Box::pin(self.get_by_group(&keys)).await
+        Box::pin(self.get_by_group(&keys, reads_rest)).await
     }
 
     /// A read-your-writes client has a write token for each shard, so each of its keys needs a call.
@@ -49,7 +61,7 @@ impl Client {
             && (cluster.groups.len() == 1 || others.iter().all(|key| group_of_key(&cluster, key) == group))
     }
 
-    async fn get_by_group(&self, keys: &[Bytes]) -> Vec<GetResult> {
+    async fn get_by_group(&self, keys: &[Bytes], reads_rest: bool) -> Vec<GetResult> {
         let (cluster, mut by_group) =
             (self.core.directory.cached_topology(), BTreeMap::<_, Vec<usize>>::new());
         for (index, key) in keys.iter().enumerate() {
@@ -57,7 +69,9 @@ impl Client {
         }
         let mut calls = Vec::new();
         for indexes in by_group.values().flat_map(|indexes| indexes.chunks(self.call_keys_max())) {
-            calls.push(self.get_in_one_call(indexes.iter().map(|&index| keys[index].clone()).collect()));
+            calls.push(
+                self.get_in_one_call(indexes.iter().map(|&index| keys[index].clone()).collect(), reads_rest),
+            );
         }
         let replies = join_all(calls).await;
         let mut results = vec![Ok(None); keys.len()];
@@ -67,7 +81,7 @@ impl Client {
         results
     }
 
-    async fn get_in_one_call(&self, keys: Arc<[Bytes]>) -> Vec<GetResult> {
+    async fn get_in_one_call(&self, keys: Arc<[Bytes]>, reads_rest: bool) -> Vec<GetResult> {
         let (gets, deadline) =
             (Operation(AnyBatchOperation::Gets(keys.clone())), self.options.deadline_from_now());
         let values = match self.core.call_with_retries(gets, &self.options).await {
@@ -80,6 +94,11 @@ impl Client {
             Err(Error::Rejected { .. }) if keys.len() > 1 => vec![None; keys.len()],
             Err(error) => return vec![Err(error); keys.len()],
         };
+        if !reads_rest {
+            let message = "the node's reply has no room for this key";
+            let unread = || Error::Rejected { code: proto::Code::BatchTooLarge, message: message.to_owned() };
+            return values.into_iter().map(|value| value.ok_or_else(unread)).collect();
+        }
         let mut reads = Vec::with_capacity(keys.len());
         for (key, value) in keys.iter().zip(values) {
             reads.push(self.get_unless_read(key, value, deadline));
