@@ -1,18 +1,20 @@
 //! A record batch: how it is accepted from a producer, built, read and rewritten by compaction.
 
-use crate::compression::{Compression, DECOMPRESSED_BYTES_MAX};
+mod decoded;
+mod expansion;
+
+pub use decoded::{DecodedBatch, RecordView};
+pub use expansion::ExpansionLimit;
+
+use crate::compression::Compression;
 use crate::error::BatchError;
 use crate::header::{
     self, BatchHeader, CODEC, CONTROL, DELETE_HORIZON, HEADER_BYTES, LENGTH_AT, LOG_APPEND_TIME, MAGIC_AT,
     TRANSACTIONAL,
 };
-use crate::record::{self, EncodedRecord, Record, RecordSummary};
+use crate::record::{self, Record, RecordSummary};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::ops::RangeInclusive;
-
-/// The most records in a producer's batch, and the most headers. Decoded, each takes many times the few
-/// bytes that it needs in a batch.
-const ITEMS_MAX: usize = 1 << 20;
 
 /// An idempotent or transactional producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -59,30 +61,7 @@ impl RecordBatch {
     /// Some clients leave the header's maximum timestamp unset. Retention and the search by time rely on it,
     /// so this corrects it, as Kafka does.
     pub fn validated(&self, requires_keys: bool) -> Result<(Self, RangeInclusive<i64>), BatchError> {
-        let (mut count, mut header_count) = (0, 0);
-        let (mut earliest, mut latest) = (i64::MAX, i64::MIN);
-        self.walk(&self.body()?, |record| {
-            if record.offset_delta as usize != count {
-                return Err(BatchError::invalid(format!("record {count} has the wrong offset delta")));
-            }
-            if requires_keys && record.key.is_none() {
-                return Err(BatchError::invalid(format!("a compacted topic needs a key in record {count}")));
-            }
-            count += 1;
-            header_count += record.header_count;
-            if count.max(header_count) > ITEMS_MAX {
-                return Err(BatchError::TooLarge(format!("it has over {ITEMS_MAX} records or headers")));
-            }
-            let timestamp_ms = self.timestamp_of(&record);
-            (earliest, latest) = (earliest.min(timestamp_ms), latest.max(timestamp_ms));
-            Ok(())
-        })?;
-        let batch = if latest == self.header.max_timestamp_ms {
-            self.clone()
-        } else {
-            self.with_header(BatchHeader { max_timestamp_ms: latest, ..self.header })
-        };
-        Ok((batch, earliest..=latest))
+        self.decode()?.validated(requires_keys)
     }
 
     /// The batches that lie back to back in `stored`, without copying them or checking their CRCs. The
@@ -165,7 +144,7 @@ impl RecordBatch {
 
     /// A copy whose records are compressed with `compression`.
     pub fn with_compression(&self, compression: Compression) -> Result<Self, BatchError> {
-        Ok(Self::from_records(self.header, self.body()?.into(), compression))
+        Ok(Self::from_records(self.header, self.decode()?.body.into(), compression))
     }
 
     /// The whole batch.
@@ -243,24 +222,23 @@ impl RecordBatch {
         self.header.has(DELETE_HORIZON).then_some(self.header.base_timestamp_ms)
     }
 
+    /// Decompresses the records, in no more than [`ExpansionLimit::memory_bytes`].
+    ///
+    /// # Errors
+    /// [`BatchError::TooLarge`] if they exceed `limit`; see [`ExpansionLimit::raise_after`].
+    pub fn decode_within(&self, limit: ExpansionLimit) -> Result<DecodedBatch, BatchError> {
+        let body = self.compression()?.decompress(self.bytes.slice(HEADER_BYTES..), limit.bytes())?;
+        Ok(DecodedBatch::new(self.clone(), body))
+    }
+
     /// The records with their offsets.
     pub fn records(&self) -> Result<Vec<(u64, Record)>, BatchError> {
-        let body = self.body()?;
-        let mut records = Vec::new();
-        self.walk(&body, |record| {
-            records
-                .push((self.summary_of(&record).offset, record.decode(&body, self.timestamp_of(&record))?));
-            Ok(())
-        })?;
-        Ok(records)
+        self.decode()?.records_from(0).map(|record| record?.to_record()).collect()
     }
 
     /// Visits the records in order, without allocating for each.
-    pub fn for_each_summary(&self, mut visit: impl FnMut(RecordSummary<'_>)) -> Result<(), BatchError> {
-        self.walk(&self.body()?, |record| {
-            visit(self.summary_of(&record));
-            Ok(())
-        })
+    pub fn for_each_summary(&self, visit: impl FnMut(RecordSummary<'_>)) -> Result<(), BatchError> {
+        self.decode()?.for_each_summary(visit)
     }
 
     /// The batch with only the records that `keep` selects, or `None` if it selects none. Offsets,
@@ -270,39 +248,9 @@ impl RecordBatch {
     pub fn retain(
         &self,
         delete_horizon_ms: Option<i64>,
-        mut keep: impl FnMut(RecordSummary<'_>) -> bool,
+        keep: impl FnMut(RecordSummary<'_>) -> bool,
     ) -> Result<Option<Self>, BatchError> {
-        let body = self.body()?;
-        let mut kept = Vec::new();
-        self.walk(&body, |record| {
-            if keep(self.summary_of(&record)) {
-                kept.push(record);
-            }
-            Ok(())
-        })?;
-        let Some(max_timestamp_ms) = kept.iter().map(|record| self.timestamp_of(record)).max() else {
-            return Ok(None);
-        };
-        let has_tombstone = kept.iter().any(|record| record.value.is_none());
-        let new_horizon_ms =
-            delete_horizon_ms.filter(|_| has_tombstone && self.delete_horizon_ms().is_none());
-        if kept.len() == self.record_count() && new_horizon_ms.is_none() {
-            return Ok(Some(self.clone()));
-        }
-        let mut header = BatchHeader { record_count: kept.len() as i32, max_timestamp_ms, ..self.header };
-        if let Some(horizon_ms) = new_horizon_ms {
-            header.attributes |= DELETE_HORIZON;
-            header.base_timestamp_ms = horizon_ms;
-        }
-        let mut records = Vec::new();
-        for record in &kept {
-            let timestamp_delta = self.timestamp_of(record).wrapping_sub(header.base_timestamp_ms);
-            record::write_record(timestamp_delta, record.offset_delta, record.fields, &mut records);
-        }
-        // Longer timestamp deltas can push a batch over the limit, and then nobody could read it.
-        let compression =
-            if records.len() > DECOMPRESSED_BYTES_MAX { Compression::None } else { self.compression()? };
-        Ok(Some(Self::from_records(header, records, compression)))
+        self.decode()?.retain(delete_horizon_ms, keep)
     }
 
     fn from_records(mut header: BatchHeader, records: Vec<u8>, compression: Compression) -> Self {
@@ -314,46 +262,13 @@ impl RecordBatch {
         Self { bytes: header.write(&self.bytes[HEADER_BYTES..]), header }
     }
 
-    /// The records, decompressed.
-    fn body(&self) -> Result<Bytes, BatchError> {
-        self.compression()?.decompress(self.bytes.slice(HEADER_BYTES..), DECOMPRESSED_BYTES_MAX)
-    }
-
-    /// Visits the records of `body`. Fails unless they are as many as announced, and their offsets rise
-    /// within the batch's range.
-    fn walk<'a>(
-        &self,
-        mut body: &'a [u8],
-        mut visit: impl FnMut(EncodedRecord<'a>) -> Result<(), BatchError>,
-    ) -> Result<(), BatchError> {
-        let mut previous_delta = -1;
-        for _ in 0..self.header.record_count {
-            if body.is_empty() {
-                return Err(BatchError::invalid("it has fewer records than its header announces"));
+    fn decode(&self) -> Result<DecodedBatch, BatchError> {
+        let mut limit = ExpansionLimit::for_batches([self]);
+        loop {
+            match self.decode_within(limit) {
+                Err(error) => limit = limit.raise_after(error)?,
+                decoded => return decoded,
             }
-            let record = EncodedRecord::read(&mut body)?;
-            if record.offset_delta <= previous_delta || record.offset_delta > self.header.last_offset_delta {
-                return Err(BatchError::invalid("a record's offset delta is out of order"));
-            }
-            previous_delta = record.offset_delta;
-            visit(record)?;
         }
-        if !body.is_empty() {
-            return Err(BatchError::invalid("it has more records than its header announces"));
-        }
-        Ok(())
-    }
-
-    fn timestamp_of(&self, record: &EncodedRecord<'_>) -> i64 {
-        if self.header.has(LOG_APPEND_TIME) {
-            self.header.max_timestamp_ms
-        } else {
-            self.header.base_timestamp_ms.wrapping_add(record.timestamp_delta)
-        }
-    }
-
-    fn summary_of<'a>(&self, record: &EncodedRecord<'a>) -> RecordSummary<'a> {
-        let offset = self.base_offset() + u64::from(record.offset_delta.cast_unsigned());
-        RecordSummary { offset, key: record.key, is_tombstone: record.value.is_none() }
     }
 }

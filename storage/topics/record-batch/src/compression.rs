@@ -5,7 +5,7 @@
 
 use crate::error::BatchError;
 use bytes::{BufMut, Bytes};
-use common::decompression::{DecompressionError, append_snappy_block, read_bounded};
+use common::decompression::{DecompressionError, append_snappy_block};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use ruzstd::encoding::CompressionLevel;
 use std::fmt::Display;
@@ -46,6 +46,19 @@ impl Compression {
         Self::ALL.get(usize::from(number)).copied().ok_or(BatchError::UnsupportedCompression(number))
     }
 
+    /// The most memory that [`decompress`](Self::decompress) takes.
+    pub(crate) fn memory_bytes(self, input: &[u8], bytes_max: usize) -> usize {
+        match (self, input) {
+            (Self::None, _) => 0,
+            (Self::Gzip | Self::Snappy, _) => bytes_max + (64 << 10),
+            // Three blocks, whose size the frame's descriptor gives. Those of the legacy format have 8 MiB.
+            (Self::Lz4, [0x04, _, _, _, _, block, ..]) => bytes_max + (3 << (8 + 2 * ((block >> 4) & 7))),
+            (Self::Lz4, _) => bytes_max + (16 << 20),
+            // The decoder keeps a frame until its end.
+            (Self::Zstd, _) => 2 * bytes_max + (256 << 10),
+        }
+    }
+
     /// Fails rather than produce more than `bytes_max` bytes from compressed input.
     pub(crate) fn decompress(self, input: Bytes, bytes_max: usize) -> Result<Bytes, BatchError> {
         let output = match self {
@@ -77,8 +90,15 @@ impl Compression {
     }
 }
 
+/// Allocates once, because a growing buffer is copied, and pages that are never written cost nothing.
+fn read_preallocated(decoder: impl Read, bytes_max: usize) -> Result<Vec<u8>, DecompressionError> {
+    let mut output = Vec::with_capacity(bytes_max + 1);
+    decoder.take(bytes_max as u64 + 1).read_to_end(&mut output).map_err(undecodable)?;
+    if output.len() > bytes_max { Err(DecompressionError::TooLarge) } else { Ok(output) }
+}
+
 fn decompress_gzip(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, DecompressionError> {
-    let output = read_bounded(flate2::bufread::GzDecoder::new(&mut input), bytes_max)?;
+    let output = read_preallocated(flate2::bufread::GzDecoder::new(&mut input), bytes_max)?;
     if !input.is_empty() {
         return Err(undecodable("bytes follow the gzip member"));
     }
@@ -86,10 +106,10 @@ fn decompress_gzip(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, Decomp
 }
 
 fn decompress_snappy(input: &[u8], bytes_max: usize) -> Result<Vec<u8>, DecompressionError> {
-    let mut output = Vec::new();
     let Some(framed) = input.strip_prefix(XERIAL_MAGIC) else {
-        return append_snappy_block(output, input, bytes_max);
+        return append_snappy_block(Vec::new(), input, bytes_max);
     };
+    let mut output = Vec::with_capacity(bytes_max);
     let truncated = || undecodable("a Snappy block is truncated");
     let mut blocks = framed.get(XERIAL_VERSIONS.len()..).ok_or_else(truncated)?;
     while !blocks.is_empty() {
@@ -108,7 +128,7 @@ fn decompress_lz4(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, Decompr
     const GUARD: [u8; 4] = [0xff; 4];
     let mut guard = &GUARD[..];
     let decoder = lz4_flex::frame::FrameDecoder::new(Read::chain(&mut input, &mut guard));
-    let output = read_bounded(decoder, bytes_max)?;
+    let output = read_preallocated(decoder, bytes_max)?;
     if !input.is_empty() || guard.len() < GUARD.len() {
         return Err(undecodable("the LZ4 frame does not end where the batch does"));
     }
@@ -127,6 +147,7 @@ fn decompress_zstd(mut input: &[u8], bytes_max: usize) -> Result<Vec<u8>, Decomp
         if !decoder.is_finished() || decoder.can_collect() > room {
             return Err(DecompressionError::TooLarge);
         }
+        output.reserve(decoder.can_collect());
         decoder.collect_to_writer(&mut output).map_err(undecodable)?;
         let stated = decoder.get_checksum_from_data();
         if stated.is_some() && stated != decoder.get_calculated_checksum() {

@@ -37,7 +37,7 @@ mod record;
 #[cfg(test)]
 mod tests;
 
-pub use batch::{Producer, RecordBatch};
+pub use batch::{DecodedBatch, ExpansionLimit, Producer, RecordBatch, RecordView};
 pub use compression::{Compression, DECOMPRESSED_BYTES_MAX};
 pub use error::BatchError;
 pub use record::{Record, RecordSummary};

@@ -7,6 +7,9 @@ use crate::error::BatchError;
 use bytes::{BufMut, Bytes};
 use common::varint::{self, unzigzag, zigzag};
 
+/// The most that precedes a record's key.
+pub(crate) const PREFIX_BYTES_MAX: usize = 21;
+
 /// One message of a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
@@ -51,6 +54,7 @@ pub struct RecordSummary<'a> {
 }
 
 /// A record whose structure has been checked, borrowed from its batch.
+#[derive(Debug)]
 pub(crate) struct EncodedRecord<'a> {
     pub timestamp_delta: i64,
     pub offset_delta: i32,
