@@ -17,9 +17,6 @@ use tokio::time::Instant;
 /// How long a node uses a topic's record without reading it again.
 const CACHE_TTL: Duration = Duration::from_secs(1);
 
-/// The cache is emptied when it has this many topics.
-const CACHED_TOPICS_MAX: usize = 100_000;
-
 /// How often a change is tried while others change the same topic.
 const ATTEMPTS_MAX: usize = 32;
 
@@ -32,17 +29,20 @@ struct TopicRecord {
     owner: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_reserved: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_group_index: bool,
 }
 
 pub(crate) fn encode_topic(topic: &Topic) -> String {
-    let Topic { id, partitions, config, owner, is_reserved, .. } = topic.clone();
-    to_json(&TopicRecord { id, partitions, config, owner, is_reserved })
+    let Topic { id, partitions, config, owner, is_reserved, has_group_index, .. } = topic.clone();
+    to_json(&TopicRecord { id, partitions, config, owner, is_reserved, has_group_index })
 }
 
 pub(crate) fn decode_topic(name: &str, value: &[u8]) -> Result<Arc<Topic>, Error> {
-    let TopicRecord { id, partitions, config, owner, is_reserved } = serde_json::from_slice(value)
-        .map_err(|error| Error::unreadable(keys::topic(name).as_bytes(), error))?;
-    Ok(Arc::new(Topic { name: name.to_owned(), id, partitions, config, owner, is_reserved }))
+    let TopicRecord { id, partitions, config, owner, is_reserved, has_group_index } =
+        serde_json::from_slice(value)
+            .map_err(|error| Error::unreadable(keys::topic(name).as_bytes(), error))?;
+    Ok(Arc::new(Topic { name: name.to_owned(), id, partitions, config, owner, is_reserved, has_group_index }))
 }
 
 pub(crate) fn decode_listed_topic(record: &client::Record) -> Result<Arc<Topic>, Error> {
@@ -67,7 +67,7 @@ pub(crate) async fn fresh_topic(store: &LogStore, name: &str) -> Result<Arc<Topi
     let began = Instant::now();
     let (topic, _) = read_topic(store, name).await?;
     let mut cache = store.topic_cache.lock();
-    if cache.len() >= CACHED_TOPICS_MAX {
+    if cache.len() >= store.cache_entries_max() {
         cache.clear();
     }
     cache.insert(name.to_owned(), (began, topic.clone()));
@@ -121,7 +121,8 @@ async fn create_partitions(store: &LogStore, topic: &Arc<Topic>, first: u32) -> 
 pub(crate) async fn create_topic(store: &LogStore, wanted: Topic) -> Result<Arc<Topic>, Error> {
     check_name_length(&wanted.name)?;
     check_partition_count(wanted.partitions)?;
-    let topic = Arc::new(Topic { id: (store.random() >> 11).max(1), ..wanted });
+    let has_group_index = store.has_group_charges()?;
+    let topic = Arc::new(Topic { id: (store.random() >> 11).max(1), has_group_index, ..wanted });
     let name = &topic.name;
     let key = keys::topic(name);
     let transaction = create_partitions(store, &topic, 0).await?.when(&key, WritePrecondition::Absent);

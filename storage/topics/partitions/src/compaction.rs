@@ -15,6 +15,7 @@ use crate::compaction_filter::{CompactionFilter, FilteredBatches};
 use crate::config::TopicConfig;
 use crate::entry::{Entry, LARGE_ENTRY_BYTES};
 use crate::error::Error;
+use crate::read_memory::reserve_for_batches;
 use crate::reader::read_aborts;
 use crate::retention::forget_aborts;
 use crate::sealing::retention_span_ms;
@@ -24,10 +25,12 @@ use crate::store::{BATCH_KEYS, DamagedEntry, LogStore};
 use crate::topic::Partition;
 use chunks::CHUNK_BYTES;
 use client::ClusterTime;
-use record_batch::{BatchError, RecordBatch};
+use record_batch::{BatchError, ExpansionLimit, RecordBatch};
+use service_host::MemoryClass;
 
-/// The keys that one pass indexes, in 25 MiB. The rest of the dirty part is left to the next pass.
-const KEYS_MAX: usize = 800_000;
+/// The size of the index of one pass on a large node. The rest of the dirty part is left to the next pass.
+const INDEX_BYTES_MAX: usize = 25 << 20;
+const INDEX_KEY_BYTES: usize = 32;
 
 /// A consumer that is less than this far behind sees every record. In Kafka, the active segment has that effect.
 const HEAD_AGE_MS: u64 = 60_000;
@@ -53,7 +56,8 @@ pub(crate) async fn compact(store: &LogStore, partition: &Partition, time: Clust
     if state.head.aborts_end_offset > start_offset {
         aborts = read_aborts(store, partition, start_offset..limit).await?;
     }
-    let mut filter = CompactionFilter::new(clean, &aborts, KEYS_MAX, time.earliest_ms().cast_signed());
+    let keys_max = store.memory.cache_bytes(INDEX_BYTES_MAX).div_ceil(INDEX_KEY_BYTES);
+    let mut filter = CompactionFilter::new(clean, &aborts, keys_max, time.earliest_ms().cast_signed());
     partial.inspect(|(damaged, _)| filter.note_damage(damaged.base_offset));
     let mut pass =
         CompactionPass { store, partition, state, pending: PendingSegment::default(), damaged: None };
@@ -130,21 +134,38 @@ async fn find_limit(
     Ok((is_due || is_dirty_enough(dirty_bytes)).then_some(limit))
 }
 
-/// Runs `work`, on another thread if it may take a while.
+/// Runs `work` within the node's memory for requests, on another thread if it may take a while.
 async fn run_filter<T: Send + 'static>(
+    store: &LogStore,
     mut filter: CompactionFilter,
     batches: Vec<RecordBatch>,
-    work: impl FnOnce(&mut CompactionFilter, &[RecordBatch]) -> Result<T, BatchError> + Send + 'static,
+    work: impl Fn(&mut CompactionFilter, &[RecordBatch]) -> Result<T, BatchError> + Copy + Send + 'static,
 ) -> Result<(CompactionFilter, T), Error> {
-    let is_quick = !batches.iter().any(RecordBatch::is_compressed)
-        && size_of_batches(&batches) < BLOCKING_BYTES_MIN as u64;
-    let run = move || work(&mut filter, &batches).map(|result| (filter, result));
-    if is_quick {
+    let stored_bytes = size_of_batches(&batches) as usize;
+    if stored_bytes < BLOCKING_BYTES_MIN && !batches.iter().any(RecordBatch::is_compressed) {
         tokio::task::consume_budget().await;
-        return Ok(run()?);
+        return Ok(work(&mut filter, &batches).map(|result| (filter, result))?);
     }
-    let finished = tokio::task::spawn_blocking(run).await;
-    Ok(finished.map_err(|error| Error::unavailable(format!("a segment was not compacted: {error}")))??)
+    let account = store.memory.account("topics compaction", MemoryClass::Read);
+    filter.expansion = ExpansionLimit::for_batches(&batches);
+    loop {
+        // What is kept is copied, both decompressed and as it is stored.
+        let decoding_bytes = batches.iter().map(|batch| filter.expansion.memory_bytes(batch)).max();
+        let bytes = decoding_bytes.unwrap_or(0) + filter.expansion.bytes() + 3 * stored_bytes;
+        let (memory, batches) = (reserve_for_batches(&account, bytes..=bytes).await?, batches.clone());
+        let running = tokio::task::spawn_blocking(move || {
+            let _memory = memory;
+            (work(&mut filter, &batches), filter)
+        });
+        let result;
+        (result, filter) = running
+            .await
+            .map_err(|error| Error::unavailable(format!("a segment was not compacted: {error}")))?;
+        match result {
+            Ok(result) => return Ok((filter, result)),
+            Err(error) => filter.expansion = filter.expansion.raise_after(error)?,
+        }
+    }
 }
 
 fn size_of_batches<'a>(batches: impl IntoIterator<Item = &'a RecordBatch>) -> u64 {
@@ -188,7 +209,8 @@ impl CompactionPass<'_> {
                 continue;
             };
             (filter, ()) =
-                run_filter(filter, batches, move |filter, batches| filter.index(batches, limit)).await?;
+                run_filter(self.store, filter, batches, move |filter, batches| filter.index(batches, limit))
+                    .await?;
         }
         Ok(filter)
     }
@@ -221,7 +243,7 @@ impl CompactionPass<'_> {
             let horizon_ms = i64::try_from(horizon_ms).unwrap_or(i64::MAX);
             let left;
             (filter, left) =
-                run_filter(filter, batches, move |filter, batches| filter.filter(batches, horizon_ms))
+                run_filter(store, filter, batches, move |filter, batches| filter.filter(batches, horizon_ms))
                     .await?;
             clean_bytes +=
                 size_of_batches(left.batches.iter().filter(|batch| batch.end_offset() <= clean_offset));

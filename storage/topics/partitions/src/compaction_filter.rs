@@ -5,7 +5,7 @@
 
 use crate::state::AbortedTransactionRecord;
 use bytes::{Bytes, BytesMut};
-use record_batch::{BatchError, RecordBatch};
+use record_batch::{BatchError, ExpansionLimit, RecordBatch};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
@@ -27,6 +27,8 @@ pub(crate) struct CompactionFilter {
     pub(crate) next_horizon_ms: Option<i64>,
     /// Where the first entry begins that the pass has left out. It may have older records of later tombstones' keys.
     damaged_offset: u64,
+    /// A step that fails at this limit can be repeated with a higher one.
+    pub(crate) expansion: ExpansionLimit,
 }
 
 /// What is left of an entry's batches.
@@ -55,6 +57,7 @@ impl CompactionFilter {
             expired_ms,
             next_horizon_ms: None,
             damaged_offset: u64::MAX,
+            expansion: ExpansionLimit::default(),
         }
     }
 
@@ -88,7 +91,7 @@ impl CompactionFilter {
                 continue;
             }
             if !batch.is_control() && !self.is_aborted(batch) {
-                batch.for_each_summary(|record| {
+                batch.decode_within(self.expansion)?.for_each_summary(|record| {
                     if let Some(key) = record.key {
                         self.latest_offsets.insert(self.digest(key), record.offset);
                     }
@@ -141,7 +144,8 @@ impl CompactionFilter {
         }
         let has_expired =
             !is_last && batch.delete_horizon_ms().is_some_and(|horizon_ms| horizon_ms <= self.expired_ms);
-        batch.retain((batch.base_offset() < self.damaged_offset).then_some(horizon_ms), |record| {
+        let decoded = batch.decode_within(self.expansion)?;
+        decoded.retain((batch.base_offset() < self.damaged_offset).then_some(horizon_ms), |record| {
             // A record without a key is from before the topic was compacted. Nothing supersedes it.
             let Some(key) = record.key else { return true };
             let is_latest =

@@ -12,6 +12,15 @@ use service_host::{DamagedKey, DataKind, DataSpace, Host, RestorePlan};
 /// The protected space of Kafka's consumer groups and transactions.
 pub const KAFKA_SPACE: &str = "flotilla-kafka";
 
+/// The prefix of the groups' records in [`KAFKA_SPACE`].
+pub const KAFKA_GROUPS: &str = "groups/";
+
+/// A group's key under `prefix` in [`KAFKA_SPACE`], in the shard of its offsets.
+pub fn kafka_group_key(prefix: &str, group: &str) -> String {
+    let offsets = client::log::group_offsets_prefix(group);
+    format!("{prefix}{{{}}}", String::from_utf8_lossy(proto::hashed_part(offsets.as_bytes())))
+}
+
 /// Without their records, nothing would end open transactions, and `read_committed` consumers would wait for ever.
 const KAFKA_REMOVAL_REFUSAL: &str = "it holds the outcome of open Kafka transactions; delete consumer groups with a Kafka \
     client, or remove flotilla-log to delete all topics";

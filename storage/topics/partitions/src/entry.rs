@@ -14,6 +14,9 @@ pub(crate) const LARGE_ENTRY_BYTES: u64 = 512 << 10;
 /// A run of the index ends when it has this size.
 const RUN_BYTES: u32 = 128 << 10;
 
+/// The most that a read of a blob fetches around its range.
+const BLOCK_SLACK_BYTES: usize = 128 << 10;
+
 /// Roughly what a key costs in memory beyond its batches.
 const KEY_OVERHEAD_BYTES: u64 = 256;
 
@@ -103,6 +106,16 @@ impl Entry {
     /// The size of its batches.
     pub(crate) fn bytes(&self) -> u64 {
         self.header.runs.iter().map(|run| u64::from(run.length)).sum()
+    }
+
+    /// The memory that reading adjacent `runs` takes. A blob is read in whole blocks, which are then joined.
+    pub(crate) fn read_memory_bytes(&self, runs: &[IndexedBatchRange]) -> usize {
+        match (self.header.blob, runs.first(), runs.last()) {
+            (Some(_), Some(first), Some(last)) => {
+                2 * (last.position + last.length - first.position) as usize + BLOCK_SLACK_BYTES
+            }
+            _ => self.inline.len() + KEY_OVERHEAD_BYTES as usize,
+        }
     }
 
     /// How much it adds to the work that sealing has to do.

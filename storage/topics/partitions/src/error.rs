@@ -2,7 +2,7 @@
 
 use proto::{Code, IntoError};
 use record_batch::BatchError;
-use service_host::Problem;
+use service_host::{MemoryError, Problem};
 use std::ops::Range;
 
 /// Why an operation on the log failed. It had no effect, unless [`Store`](Self::Store) says otherwise.
@@ -70,6 +70,9 @@ pub enum Error {
     /// The batch does not match the state of its producer's transaction.
     #[error("{0}")]
     NotInTransaction(String),
+    /// The caller's consumer groups take all the memory that they may.
+    #[error("{0}")]
+    GroupQuotaExceeded(String),
     /// A condition that the caller added to the append does not hold.
     #[error("a condition of the append does not hold")]
     ConditionFailed,
@@ -114,6 +117,12 @@ impl From<client::Error> for Error {
     }
 }
 
+impl From<MemoryError> for Error {
+    fn from(error: MemoryError) -> Self {
+        Self::Store(error.into())
+    }
+}
+
 impl From<Error> for proto::Error {
     fn from(error: Error) -> Self {
         let code = match error {
@@ -124,6 +133,7 @@ impl From<Error> for proto::Error {
             }
             Error::Batch(BatchError::TooLarge(_)) => Code::ValueTooLarge,
             Error::DamagedRecords { .. } => Code::Internal,
+            Error::GroupQuotaExceeded(_) => Code::Forbidden,
             _ => Code::BadRequest,
         };
         Self::new(code, error.to_string())

@@ -14,6 +14,8 @@
 //! | `purge/{topics}/<topic id>` | a deleted topic whose data is not gone yet |
 //! | `deleted/{topics}/<name>` | when a topic of this name was last deleted; expires |
 //! | `producer-id/<id>` | a recently issued producer id; expires |
+//! | `group-charges/<topic id>/<a group's prefix of offsets in the topic>` | who pays for those offsets, as JSON; level 4 |
+//! | `group-usage/{topics}/<token>` | the sum of a token's charges; level 4 |
 //!
 //! The tag is `<name>/<partition>`. Numbers that are scanned have 16 hexadecimal digits, so that they sort.
 
@@ -28,6 +30,8 @@ pub(crate) const PURGES: &str = "purge/{topics}/";
 pub(crate) const HEADS: &str = "head/";
 pub(crate) const TAILS: &str = "tail/";
 pub(crate) const DATA: &str = "data/";
+pub(crate) const GROUP_CHARGES: &str = "group-charges/";
+pub(crate) const GROUP_USAGE: &str = "group-usage/{topics}/";
 
 /// What every key of an entry contains after its tag.
 const ENTRY: &str = "/entry/";

@@ -25,7 +25,7 @@
 //! ```
 //!
 //! # What is missing
-//! This crate checks no permissions and knows no consumer groups. Appends to one partition at several nodes take turns; they
+//! Callers check permissions. This crate knows no group's members. Appends to one partition at several nodes take turns; they
 //! are not forwarded to one node.
 
 mod abort_removal;
@@ -33,6 +33,7 @@ mod append_plan;
 mod append_request;
 mod append_watch;
 mod appender;
+mod batch_cache;
 mod catalog;
 mod committer;
 mod compaction;
@@ -42,12 +43,16 @@ mod damage;
 mod data_kind;
 mod entry;
 mod error;
+mod group_index;
+mod group_quota;
 mod keys;
 mod log;
 mod maintenance;
 mod producer;
 mod purge;
+mod read_memory;
 mod reader;
+mod record_reader;
 mod reservation;
 mod restore;
 mod retention;
@@ -60,12 +65,16 @@ mod topic;
 pub use append_request::{AppendOrderingGuard, Appended, PendingAppend};
 pub use append_watch::AppendWatch;
 pub use config::*;
-pub use data_kind::{KAFKA_SPACE, TopicData};
+pub use data_kind::{KAFKA_GROUPS, KAFKA_SPACE, TopicData, kafka_group_key};
 pub use error::Error;
+pub use group_index::{GroupIndex, encode_expiring_offset};
+pub use group_quota::{GroupCharge, GroupQuota};
 pub use keys::{SPACE, TOPICS as TOPIC_KEY_PREFIX};
 pub use log::Log;
 pub use producer::TransactionId;
-pub use reader::{AbortedTransaction, FetchedBatches, Isolation, RecordPage};
+pub use read_memory::reserve_for_batches;
+pub use reader::{AbortedTransaction, FetchedBatches, Isolation};
 pub use record_batch::*;
+pub use record_reader::RecordPage;
 pub use state::PartitionBounds;
 pub use topic::{PARTITIONS_MAX, Partition, TOPIC_NAME_BYTES_MAX, Topic, check_topic_name};

@@ -5,10 +5,13 @@ use crate::append_watch::{AppendWatch, AppendWatchers};
 use crate::appender::PartitionAppenders;
 use crate::config::TopicConfig;
 use crate::error::Error;
+use crate::group_index::GroupIndex;
+use crate::group_quota::GroupQuota;
 use crate::keys::{self, SPACE};
 use crate::maintenance::{self, MaintenanceQueue};
 use crate::producer::{self, PRODUCER_TTL, TransactionId, TransactionRegistration};
-use crate::reader::{self, FetchedBatches, Isolation, RecordPage};
+use crate::reader::{self, FetchedBatches, Isolation};
+use crate::record_reader::{self, RecordPage};
 use crate::state::PartitionBounds;
 use crate::store::LogStore;
 use crate::topic::{Partition, Topic};
@@ -19,7 +22,7 @@ use proto::NodeId;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use record_batch::RecordBatch;
-use service_host::{Host, Task};
+use service_host::{Host, RequestMemory, Task};
 use std::convert::Infallible;
 use std::fmt;
 use std::ops::Range;
@@ -36,23 +39,33 @@ pub struct Log {
     appenders: Arc<PartitionAppenders>,
     watchers: Arc<AppendWatchers>,
     maintenance: Arc<MaintenanceQueue>,
+    groups: Arc<GroupIndex>,
 }
 
 impl Log {
     /// The log that the services of this node share. In a host without a disk, all records stay in keys.
     pub fn of(host: &Host) -> Self {
-        let create = || Self::new(&host.space(), host.client(), host.chunks().ok().cloned());
+        let create = || {
+            let (chunks, memory) = (host.chunks().ok().cloned(), host.memory().clone());
+            Self::with_store(LogStore::new(&host.space(), host.client(), chunks, rand::make_rng(), memory))
+        };
         host.shared::<OnceLock<Self>>().get_or_init(create).clone()
     }
 
     /// Does no I/O. `client` must create a missing space on first use; `reader` must not.
     pub fn new(client: &Client, reader: &Client, chunks: Option<Chunks>) -> Self {
-        Self::with_store(LogStore::new(client, reader, chunks, rand::make_rng()))
+        Self::with_store(LogStore::new(client, reader, chunks, rand::make_rng(), RequestMemory::default()))
     }
 
     /// As [`new`](Self::new), for simulations: `seed` determines ids, so no two processes may share it.
     pub fn with_seed(client: &Client, reader: &Client, chunks: Option<Chunks>, seed: u64) -> Self {
-        Self::with_store(LogStore::new(client, reader, chunks, StdRng::seed_from_u64(seed)))
+        Self::with_store(LogStore::new(
+            client,
+            reader,
+            chunks,
+            StdRng::seed_from_u64(seed),
+            RequestMemory::default(),
+        ))
     }
 
     fn with_store(store: LogStore) -> Self {
@@ -60,7 +73,17 @@ impl Log {
         let watchers = Arc::new(AppendWatchers::new(store.clone()));
         let appenders =
             Arc::new(PartitionAppenders::new(store.clone(), watchers.clone(), maintenance.clone()));
-        Self { store, appenders, watchers, maintenance }
+        Self { groups: Arc::new(GroupIndex::new(store.clone())), store, appenders, watchers, maintenance }
+    }
+
+    /// The consumer groups that have offsets in topics.
+    pub fn groups(&self) -> &GroupIndex {
+        &self.groups
+    }
+
+    /// A quota for the other state of consumer groups, in the protected `space` that holds it. A node keeps one for each space.
+    pub fn group_quota(&self, space: &'static str) -> GroupQuota {
+        GroupQuota::new(self.store.clone(), space)
     }
 
     /// Checks that the cluster can store topics, which it cannot until an upgrade from a release without them is finished.
@@ -302,7 +325,8 @@ impl Log {
         self.store.reader.check_group(partition.routing_key()).is_err()
     }
 
-    /// Reads whole batches from `offset` within `bounds`: one if there is any, and more up to `bytes_max`.
+    /// Reads whole batches from `offset` within `bounds`: one if there is any, and more up to `bytes_max`. The caller has
+    /// reserved twice their size.
     ///
     /// # Errors
     /// [`Error::OffsetOutOfRange`]; [`Error::DamagedRecords`], but only once the records before them have been returned.
@@ -318,7 +342,7 @@ impl Log {
     }
 
     /// Reads committed records from `offset`. A page may be short or empty before the end, but it always advances. Only its first
-    /// record may exceed `bytes_max`.
+    /// record may exceed `bytes_max`. The read reserves its own memory, and gets a retryable error if there is none.
     ///
     /// # Errors
     /// [`Error::OffsetOutOfRange`]; [`Error::DamagedRecords`], but only once the records before them have been returned.
@@ -329,7 +353,19 @@ impl Log {
         records_max: usize,
         bytes_max: usize,
     ) -> Result<RecordPage, Error> {
-        reader::read_records(&self.store, partition, offset, records_max, bytes_max).await
+        record_reader::read_records(&self.store, partition, offset, records_max, bytes_max).await
+    }
+
+    /// Whether a read from `offset` continues within a large batch that this node has decoded. A reader of several partitions
+    /// should finish that batch first, because the node keeps few.
+    pub fn is_within_decoded_batch(
+        &self,
+        partition: &Partition,
+        bounds: PartitionBounds,
+        offset: u64,
+    ) -> bool {
+        let cached = self.store.batch_cache.get(partition, bounds, offset);
+        cached.is_some_and(|cached| cached.decoded.stored().base_offset() < offset)
     }
 
     /// The offset and timestamp of the first record whose timestamp is at least `timestamp_ms`.
@@ -339,7 +375,7 @@ impl Log {
         timestamp_ms: i64,
         isolation: Isolation,
     ) -> Result<Option<(u64, i64)>, Error> {
-        reader::offset_for_time(&self.store, partition, timestamp_ms, isolation).await
+        record_reader::offset_for_time(&self.store, partition, timestamp_ms, isolation).await
     }
 
     /// Deletes the records below the offset `before`, and returns the partition's start.
@@ -390,7 +426,7 @@ impl Log {
     /// Maintains the partitions that `node`, this node, leads or appends to, and purges deleted topics. A second call waits until
     /// the first is dropped.
     pub async fn run_maintenance(&self, node: NodeId) -> Infallible {
-        maintenance::run(&self.store, &self.maintenance, node).await
+        maintenance::run(&self.store, &self.groups, &self.maintenance, node).await
     }
 }
 

@@ -8,6 +8,7 @@ use crate::abort_removal::remove_old_aborts;
 use crate::catalog::{fresh_topic, list_topics};
 use crate::compaction::compact;
 use crate::error::Error;
+use crate::group_index::GroupIndex;
 use crate::keys;
 use crate::purge::purge_deleted_topics;
 use crate::retention::enforce_retention;
@@ -32,8 +33,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after each partition of a sweep, which bounds its load however many there are.
 const SWEEP_PAUSE: Duration = Duration::from_millis(5);
 
-/// The partitions that are sealed at once. Each needs up to two chunks of memory.
-const CONCURRENCY: usize = 4;
+/// The partitions that a large node seals at once, and the memory that each needs.
+const CONCURRENCY_MAX: usize = 4;
+const SEALING_BYTES: usize = 2 * chunks::CHUNK_BYTES;
 
 /// The partitions that this node has appended to since their last maintenance.
 #[derive(Default)]
@@ -78,7 +80,12 @@ pub(crate) async fn maintain(store: &LogStore, partition: &Partition) -> Result<
     remove_old_aborts(store, &partition, &mut state).await
 }
 
-pub(crate) async fn run(store: &LogStore, queue: &MaintenanceQueue, node: NodeId) -> Infallible {
+pub(crate) async fn run(
+    store: &LogStore,
+    groups: &GroupIndex,
+    queue: &MaintenanceQueue,
+    node: NodeId,
+) -> Infallible {
     let _running = queue.running.lock().await;
     let sweep_forever = async {
         loop {
@@ -92,17 +99,17 @@ pub(crate) async fn run(store: &LogStore, queue: &MaintenanceQueue, node: NodeId
         biased;
         never = maintain_appended(store, queue) => never,
         never = sweep_forever => never,
-        never = purge_forever(store, node) => never,
+        never = purge_forever(store, groups, node) => never,
     }
 }
 
 /// Apart from the sweep, because a deleted topic's keys are in all groups.
-async fn purge_forever(store: &LogStore, node: NodeId) -> Infallible {
+async fn purge_forever(store: &LogStore, groups: &GroupIndex, node: NodeId) -> Infallible {
     loop {
         sleep(SWEEP_INTERVAL).await;
         let purge = async {
             match leads(&store.reader.cluster().await?, node, keys::PURGES) {
-                true => purge_deleted_topics(store).await,
+                true => purge_deleted_topics(store, groups).await,
                 false => Ok(()),
             }
         };
@@ -113,6 +120,7 @@ async fn purge_forever(store: &LogStore, node: NodeId) -> Infallible {
 }
 
 async fn maintain_appended(store: &LogStore, queue: &MaintenanceQueue) -> Infallible {
+    let concurrency = (store.memory.cache_bytes(CONCURRENCY_MAX * SEALING_BYTES) / SEALING_BYTES).max(1);
     loop {
         let is_urgent = tokio::select! {
             biased;
@@ -125,14 +133,14 @@ async fn maintain_appended(store: &LogStore, queue: &MaintenanceQueue) -> Infall
             result.inspect_err(|error| report(&partition, error)).is_err()
         };
         let failures: Vec<bool> =
-            stream::iter(appended.into_values()).map(maintain).buffer_unordered(CONCURRENCY).collect().await;
+            stream::iter(appended.into_values()).map(maintain).buffer_unordered(concurrency).collect().await;
         if is_urgent && failures.contains(&true) {
             sleep(APPENDED_INTERVAL).await;
         }
     }
 }
 
-fn leads(topology: &ClusterTopology, node: NodeId, key: &str) -> bool {
+pub(crate) fn leads(topology: &ClusterTopology, node: NodeId, key: &str) -> bool {
     let group = topology.shard_groups[proto::shard_of(key.as_bytes(), topology.shards).0 as usize];
     topology.groups.iter().any(|each| each.id == group && each.leader == Some(node))
 }

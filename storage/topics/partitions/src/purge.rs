@@ -1,15 +1,17 @@
-//! Removes the keys and blobs of deleted topics. Their heads and tails are gone, so nothing else changes their entries.
+//! Removes the keys, blobs and committed offsets of deleted topics. Their heads and tails are gone, so nothing else changes their entries.
 
 use crate::entry::Entry;
 use crate::error::Error;
+use crate::group_index::GroupIndex;
 use crate::keys;
 use crate::store::{BATCH_KEYS, LogStore, decode};
 use client::{Range, Record, WritePrecondition};
 use service_recipes::scan_prefix;
 
-pub(crate) async fn purge_deleted_topics(store: &LogStore) -> Result<(), Error> {
+pub(crate) async fn purge_deleted_topics(store: &LogStore, groups: &GroupIndex) -> Result<(), Error> {
     for purge in scan_prefix(&store.reader, keys::PURGES).await? {
-        let prefix = keys::topic_data(decode(&purge.key, &purge.value)?);
+        let topic_id = decode(&purge.key, &purge.value)?;
+        let prefix = keys::topic_data(topic_id);
         let mut scan = store.client.scan(Range { page_records: BATCH_KEYS as u32, ..Range::prefix(prefix) });
         while let Some(page) = scan.next_page().await? {
             let is_same_partition =
@@ -21,6 +23,7 @@ pub(crate) async fn purge_deleted_topics(store: &LogStore) -> Result<(), Error> 
                 }
             }
         }
+        groups.purge(topic_id).await?;
         store.client.transaction().delete(&purge.key).commit().await?;
     }
     Ok(())

@@ -1,15 +1,16 @@
-//! Reads batches and records by offset and by time.
+//! Reads stored batches by offset.
 
 use crate::entry::{Entry, IndexedBatchRange};
 use crate::error::Error;
 use crate::keys;
+use crate::read_memory::ReadMemory;
 use crate::state::{AbortedTransactionRecord, PartitionBounds};
 use crate::store::{LogStore, concatenate, decode};
 use crate::topic::Partition;
 use bytes::Bytes;
 use client::Range;
 use proto::Code;
-use record_batch::{Record, RecordBatch};
+use record_batch::RecordBatch;
 
 /// How often a page is read while maintenance overtakes the reader.
 const ATTEMPTS_MAX: usize = 4;
@@ -24,7 +25,7 @@ pub enum Isolation {
 }
 
 impl Isolation {
-    fn end_offset(self, bounds: PartitionBounds) -> u64 {
+    pub(crate) fn end_offset(self, bounds: PartitionBounds) -> u64 {
         match self {
             Self::ReadUncommitted => bounds.end_offset,
             Self::ReadCommitted => bounds.stable_offset,
@@ -53,23 +54,11 @@ pub struct AbortedTransaction {
     pub first_offset: u64,
 }
 
-/// Committed records.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct RecordPage {
-    /// The records with their offsets. Markers, aborted records and compaction leave gaps.
-    pub records: Vec<(u64, Record)>,
-    /// Where to continue.
-    pub next_offset: u64,
-    /// The partition's bounds before the read.
-    pub bounds: PartitionBounds,
-}
-
 /// Batches, the offset after them, and the aborted transactions among them.
-struct BatchPage {
-    batches: Vec<RecordBatch>,
-    next_offset: u64,
-    aborts: Vec<AbortedTransactionRecord>,
+pub(crate) struct BatchPage {
+    pub(crate) batches: Vec<RecordBatch>,
+    pub(crate) next_offset: u64,
+    pub(crate) aborts: Vec<AbortedTransactionRecord>,
     /// Whether a batch might be aborted, so that `aborts` had to be read.
     relies_on_aborts: bool,
 }
@@ -85,15 +74,6 @@ pub(crate) fn is_aborted(batch: &RecordBatch, aborts: &[AbortedTransactionRecord
         (abort.first_offset..abort.marker_offset).contains(&batch.base_offset())
     };
     aborts.iter().any(|abort| abort.producer_id == producer.id && covers(abort))
-}
-
-/// Decodes a batch. Decompression may take a while, so it runs on another thread.
-pub(crate) async fn decode_records(batch: RecordBatch) -> Result<Vec<(u64, Record)>, Error> {
-    if !batch.is_compressed() {
-        return Ok(batch.records()?);
-    }
-    let decoded = tokio::task::spawn_blocking(move || batch.records()).await;
-    Ok(decoded.map_err(|error| Error::unavailable(format!("a batch was not decompressed: {error}")))??)
 }
 
 /// The aborted transactions with records between two offsets, which are at most the last stable one.
@@ -124,6 +104,7 @@ async fn read_batches(
     partition: &Partition,
     (mut offset, end_offset): (u64, u64),
     bytes_max: usize,
+    memory: &mut Option<&mut ReadMemory>,
 ) -> Result<Option<(Vec<RecordBatch>, u64)>, Error> {
     let (mut scan, mut batches, mut bytes) = (store.scan_entries(partition, offset), Vec::new(), 0);
     while offset < end_offset {
@@ -145,6 +126,9 @@ async fn read_batches(
             let fits =
                 |run: &IndexedBatchRange| (run.position + run.length - first.position) as usize <= left;
             let mut count = runs.iter().take_while(|run| fits(run)).count().max(1);
+            if let Some(memory) = memory {
+                memory.take(entry.read_memory_bytes(&runs[..count]))?;
+            }
             let mut read = store.read_intact_runs(partition, &entry, &runs[..count]).await?;
             if read.is_none() && count > 1 {
                 count = 1;
@@ -196,16 +180,19 @@ async fn find_end_of_damage(
     Ok(entry.header.end_offset)
 }
 
-async fn read_page(
+/// Without `memory`, the caller has reserved enough.
+pub(crate) async fn read_page(
     store: &LogStore,
     partition: &Partition,
     mut bounds: PartitionBounds,
     offset: u64,
     bytes_max: usize,
     isolation: Isolation,
+    mut memory: Option<&mut ReadMemory>,
 ) -> Result<BatchPage, Error> {
     for _ in 0..ATTEMPTS_MAX {
-        let page = read_page_once(store, partition, bounds, offset, bytes_max, isolation).await?;
+        let page =
+            read_page_once(store, partition, bounds, offset, bytes_max, isolation, &mut memory).await?;
         if !page.relies_on_aborts {
             return Ok(page);
         }
@@ -233,15 +220,16 @@ async fn read_page_once(
     offset: u64,
     bytes_max: usize,
     isolation: Isolation,
+    memory: &mut Option<&mut ReadMemory>,
 ) -> Result<BatchPage, Error> {
     if !(bounds.start_offset..=bounds.end_offset).contains(&offset) {
         return Err(out_of_range(offset, bounds));
     }
     let offsets = (offset, isolation.end_offset(bounds));
-    let read = match read_batches(store, partition, offsets, bytes_max).await {
+    let read = match read_batches(store, partition, offsets, bytes_max, memory).await {
         // Maintenance may have replaced the entry, and its blob may have been collected.
         Err(Error::Store(error)) if error.code == Code::Internal => {
-            read_batches(store, partition, offsets, bytes_max).await?
+            read_batches(store, partition, offsets, bytes_max, memory).await?
         }
         read => read?,
     };
@@ -266,7 +254,7 @@ pub(crate) async fn fetch(
     bytes_max: usize,
     isolation: Isolation,
 ) -> Result<FetchedBatches, Error> {
-    let page = read_page(store, partition, bounds, offset, bytes_max, isolation).await?;
+    let page = read_page(store, partition, bounds, offset, bytes_max, isolation, None).await?;
     let aborted = |abort: &AbortedTransactionRecord| AbortedTransaction {
         producer_id: abort.producer_id,
         first_offset: abort.first_offset,
@@ -276,71 +264,4 @@ pub(crate) async fn fetch(
         next_offset: page.next_offset,
         aborted: page.aborts.iter().map(aborted).collect(),
     })
-}
-
-pub(crate) async fn read_records(
-    store: &LogStore,
-    partition: &Partition,
-    offset: u64,
-    records_max: usize,
-    bytes_max: usize,
-) -> Result<RecordPage, Error> {
-    let bounds = store.state(partition).await?.bounds();
-    // A reader of a few records should not pay for a full page.
-    let stored_bytes_max = bytes_max.min(records_max.saturating_mul(16 << 10));
-    let page =
-        read_page(store, partition, bounds, offset, stored_bytes_max, Isolation::ReadCommitted).await?;
-    let (mut records, mut bytes) = (Vec::new(), 0);
-    for batch in
-        page.batches.into_iter().filter(|batch| !batch.is_control() && !is_aborted(batch, &page.aborts))
-    {
-        let is_compressed = batch.is_compressed();
-        for (at, mut record) in decode_records(batch).await?.into_iter().filter(|(at, _)| *at >= offset) {
-            bytes += record.memory_bytes();
-            if records.len() >= records_max || (bytes > bytes_max && !records.is_empty()) {
-                return Ok(RecordPage { records, next_offset: at, bounds });
-            }
-            if is_compressed {
-                record.detach();
-            }
-            records.push((at, record));
-        }
-    }
-    Ok(RecordPage { records, next_offset: page.next_offset, bounds })
-}
-
-/// The first record whose timestamp is at least `timestamp_ms`, as its offset and timestamp. If that record may be lost, the
-/// result is the start of the damage, so that the reader learns of it.
-pub(crate) async fn offset_for_time(
-    store: &LogStore,
-    partition: &Partition,
-    timestamp_ms: i64,
-    isolation: Isolation,
-) -> Result<Option<(u64, i64)>, Error> {
-    let bounds = store.state(partition).await?.bounds();
-    let offsets = bounds.start_offset..isolation.end_offset(bounds);
-    let mut scan = store.scan_entries(partition, offsets.start);
-    while let Some(entry) = scan.next().await?.filter(|entry| entry.header.base_offset < offsets.end) {
-        for run in
-            entry.header.runs_from(offsets.start).iter().filter(|run| run.max_timestamp_ms >= timestamp_ms)
-        {
-            let Some(batches) = store.read_intact_runs(partition, &entry, &[*run]).await? else {
-                let offset = run.base_offset.max(offsets.start);
-                return Ok(offsets.contains(&offset).then_some((offset, run.max_timestamp_ms)));
-            };
-            for batch in batches
-                .into_iter()
-                .filter(|batch| !batch.is_control() && batch.max_timestamp_ms() >= timestamp_ms)
-            {
-                let records = decode_records(batch).await?.into_iter();
-                let mut times = records.map(|(offset, record)| (offset, record.timestamp_ms));
-                if let Some(found) =
-                    times.find(|(offset, at_ms)| offsets.contains(offset) && *at_ms >= timestamp_ms)
-                {
-                    return Ok(Some(found));
-                }
-            }
-        }
-    }
-    Ok(None)
 }

@@ -17,7 +17,8 @@ pub(crate) async fn reserve_topic(
     owner: &str,
 ) -> Result<Arc<Topic>, Error> {
     let owner = Some(owner.to_owned());
-    let wanted = Topic { name: name.to_owned(), id: 0, partitions: 1, config, owner, is_reserved: true };
+    let wanted =
+        Topic { name: name.to_owned(), partitions: 1, config, owner, is_reserved: true, ..Topic::default() };
     let mut retries = store.client.conflict_retries("reserve a topic");
     loop {
         retries.begin_attempt().await?;

@@ -1,6 +1,7 @@
 //! The order in which topics are restored, and the cluster times in their keys.
 
 use crate::entry::Entry;
+use crate::group_quota::restart_charge;
 use crate::keys::{self, DATA, HEADS, PURGES, SPACE, TOPICS};
 use crate::state::{PartitionHead, PartitionTail};
 use crate::store::decode;
@@ -73,6 +74,8 @@ impl RestorePlan for TopicRestorePlan {
             shift(&mut entry.header.first_appended_ms);
             shift(&mut entry.header.last_appended_ms);
             *value = entry.encode();
+        } else if key.starts_with(keys::GROUP_CHARGES.as_bytes()) {
+            restart_charge(key, value, gap.cluster_ms.end)?;
         } else if key.starts_with(HEADS.as_bytes()) {
             let mut head: PartitionHead = decode(key, value)?;
             shift(&mut head.appended_ms);

@@ -1,5 +1,6 @@
 //! Access to the log's keys and chunks, which all other parts share.
 
+use crate::batch_cache::BatchCache;
 use crate::entry::{Entry, IndexedBatchRange, assign_offsets};
 use crate::error::Error;
 use crate::keys::{self, SPACE};
@@ -16,6 +17,7 @@ use proto::{Code, FormatLevel};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use record_batch::RecordBatch;
+use service_host::{MemoryAccount, MemoryClass, RequestMemory};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +32,9 @@ pub(crate) const BATCH_KEYS: usize = 500;
 /// How often a node warns of damage in one partition.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The hints are dropped when this many partitions have some.
-const HINTED_PARTITIONS_MAX: usize = 100_000;
+/// The size of the cache of topics, and of the hints, on a large node. Each is emptied when it is full.
+const CACHE_BYTES_MAX: usize = 50 << 20;
+const CACHE_ENTRY_BYTES: usize = 512;
 
 /// What a node remembers of a partition so as not to repeat work. Forgetting it is harmless.
 #[derive(Clone, Copy, Debug, Default)]
@@ -71,6 +74,9 @@ pub(crate) struct LogStore {
     /// For reads in a cluster that may have no topics.
     pub(crate) reader: Client,
     pub(crate) chunks: Option<Chunks>,
+    pub(crate) memory: RequestMemory,
+    pub(crate) read_account: MemoryAccount,
+    pub(crate) batch_cache: Arc<BatchCache>,
     /// By name, with the time at which the read began.
     pub(crate) topic_cache: Mutex<HashMap<String, (Instant, Arc<Topic>)>>,
     hints: Mutex<HashMap<PartitionId, PartitionHints>>,
@@ -85,10 +91,32 @@ pub(crate) fn decode<T: Decode<()> + for<'a> bincode::BorrowDecode<'a, ()>>(
 }
 
 impl LogStore {
-    pub(crate) fn new(client: &Client, reader: &Client, chunks: Option<Chunks>, random: StdRng) -> Self {
+    pub(crate) fn new(
+        client: &Client,
+        reader: &Client,
+        chunks: Option<Chunks>,
+        random: StdRng,
+        memory: RequestMemory,
+    ) -> Self {
         let in_space = |client: &Client| client.space(SPACE).with_consistency(Consistency::Linearizable);
         let (client, reader, random) = (in_space(client), in_space(reader), Mutex::new(random));
-        Self { client, reader, chunks, topic_cache: Mutex::default(), hints: Mutex::default(), random }
+        let read_account = memory.account("topics reads", MemoryClass::Read);
+        let batch_cache = BatchCache::new(memory.account("topics decoded batches", MemoryClass::Read));
+        Self {
+            client,
+            reader,
+            chunks,
+            memory,
+            read_account,
+            batch_cache,
+            topic_cache: Mutex::default(),
+            hints: Mutex::default(),
+            random,
+        }
+    }
+
+    pub(crate) fn cache_entries_max(&self) -> usize {
+        self.memory.cache_bytes(CACHE_BYTES_MAX) / CACHE_ENTRY_BYTES
     }
 
     pub(crate) fn hints(&self, partition: &Partition) -> PartitionHints {
@@ -97,7 +125,7 @@ impl LogStore {
 
     pub(crate) fn update_hints(&self, partition: &Partition, update: impl FnOnce(&mut PartitionHints)) {
         let mut hints = self.hints.lock();
-        if hints.len() >= HINTED_PARTITIONS_MAX {
+        if hints.len() >= self.cache_entries_max() {
             hints.clear();
         }
         update(hints.entry(partition.id()).or_default());
@@ -106,6 +134,11 @@ impl LogStore {
     /// A log without chunks is in one process.
     pub(crate) fn format_level(&self) -> Result<FormatLevel, Error> {
         Ok(self.chunks.as_ref().map_or(Ok(FormatLevel::LATEST), Chunks::format_level)?)
+    }
+
+    /// Whether the cluster's format has [charges](crate::GroupCharge).
+    pub(crate) fn has_group_charges(&self) -> Result<bool, Error> {
+        Ok(self.format_level()? >= FormatLevel::CLUSTER_SETTINGS)
     }
 
     pub(crate) fn random(&self) -> u64 {

@@ -2,6 +2,7 @@
 
 use crate::config::TopicConfig;
 use crate::error::Error;
+use service_host::{Caller, Right};
 use std::sync::Arc;
 
 /// The most partitions of one topic. One transaction, which has at most 1,024 writes, creates or deletes the heads and tails of all.
@@ -26,9 +27,24 @@ pub struct Topic {
     pub owner: Option<String>,
     /// Whether only its owner can find it so far.
     pub is_reserved: bool,
+    /// False for a topic of format level 3 whose groups have not been indexed yet.
+    pub(crate) has_group_index: bool,
 }
 
 impl Topic {
+    /// Checks that the caller may append. In a compacted topic a record replaces or deletes another, which needs the full right to
+    /// write.
+    pub fn authorize_append(&self, caller: &Caller) -> Result<(), proto::Error> {
+        caller.may_append_to_topic(&self.name)?;
+        if !caller.is_add_only() || !self.config.compacts() {
+            return Ok(());
+        }
+        caller.may_access_topic(Right::Write, &self.name).map_err(|error| {
+            let why = format!("the topic is compacted, so a record overwrites others: {}", error.message);
+            proto::Error::new(error.code, why)
+        })
+    }
+
     /// Its partitions, in order.
     pub fn all_partitions(self: &Arc<Self>) -> impl Iterator<Item = Partition> + use<> {
         let topic = self.clone();
