@@ -10,12 +10,15 @@ use client::log::undelivered_prefix;
 use proto::FailureOutcome;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Caller, Host, JsonBody, Problem, Right};
+use service_host::{Caller, Host, JsonBody, MemoryClass, Problem, Right};
 use service_partitions::{Error, Log, PARTITIONS_MAX, Topic, TopicConfig, check_topic_name};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const TOPICS_PER_PAGE: usize = 1_000;
+
+/// The memory for reading the longest list of groups.
+const DETAILS_BYTES: usize = 4 << 20;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -136,7 +139,7 @@ pub(crate) async fn create_topic(
     Extension(caller): Extension<Caller>,
     JsonBody(new): JsonBody<NewTopic>,
 ) -> Result<Json<TopicDescription>, Problem> {
-    caller.may_access_topic(Right::Write, &new.name)?;
+    caller.may_create_topic(&new.name)?;
     check_topic_name(&new.name).map_err(to_problem)?;
     let changes = new.config.into_iter().map(|(name, value)| (name, Some(value))).collect();
     let config = change_config(&TopicConfig::default(), &changes).map_err(to_problem)?;
@@ -156,8 +159,11 @@ pub(crate) async fn describe_topic(
     Path(name): Path<String>,
     Query(query): Query<DescribeQuery>,
 ) -> Result<Json<TopicDescription>, Problem> {
-    let topic = open_topic(&Log::of(&host), &caller, Right::Read, &name).await?;
-    describe(&host, &topic, query.groups.unwrap_or(true)).await.map(Json)
+    // A producer needs the partitions, even if it may not read.
+    let has_details = query.groups.unwrap_or(true);
+    if has_details { caller.may_access_topic(Right::Read, &name) } else { caller.may_see_topic(&name) }?;
+    let topic = Log::of(&host).fresh_topic(&name).await.map_err(to_problem)?;
+    describe(&host, &topic, has_details).await.map(Json)
 }
 
 pub(crate) async fn describe(
@@ -171,7 +177,9 @@ pub(crate) async fn describe(
     let bounds = read_topic_bounds(&Log::of(host), topic).await?;
     let mut details = None;
     if has_details {
-        let (groups, has_more_groups) = list_groups(&space, topic, &bounds).await?;
+        let account = host.memory().account("topics descriptions", MemoryClass::Read);
+        let _memory = account.reserve(DETAILS_BYTES).await.map_err(proto::Error::from)?;
+        let (groups, has_more_groups) = list_groups(&Log::of(host), topic, &bounds).await?;
         let undelivered = Range { page_records: 1, ..Range::prefix(undelivered_prefix(&topic.name)) };
         let has_undelivered = !space.scan(undelivered).collect(1).await?.is_empty();
         let defaults = topic.config.describe().into_iter().filter(|setting| !setting.is_overridden);

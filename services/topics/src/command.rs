@@ -6,7 +6,7 @@ mod consume;
 mod produce;
 
 use crate::admin::{TopicChange, TopicDescription, TopicList};
-use api::{change, get_json, topic_path};
+use api::{change, get_json, group_path, topic_path};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
@@ -84,6 +84,14 @@ enum TopicCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Delete consumer groups' offsets in a topic
+    RmGroup {
+        /// The topic's name
+        topic: String,
+        /// The groups' names
+        #[arg(value_name = "GROUP", required = true)]
+        groups: Vec<String>,
+    },
     /// Append a record, or one record per line of standard input
     Produce(produce::ProduceArgs),
     /// Print the values of a topic's records, one per line
@@ -120,6 +128,12 @@ async fn run(TopicArgs { nodes, output, command }: TopicArgs) -> Result<(), Fail
                 )));
             }
             change(client, Method::DELETE, &topic_path(&topic), String::new()).await
+        }
+        TopicCommand::RmGroup { topic, groups } => {
+            for group in groups {
+                change(client, Method::DELETE, &group_path(&topic, &group), String::new()).await?;
+            }
+            Ok(())
         }
         TopicCommand::Produce(args) => produce::produce(client, args, output).await,
         TopicCommand::Consume(args) => consume::consume(client, args, output).await,

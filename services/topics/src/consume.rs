@@ -2,21 +2,22 @@
 //! offsets that follow it, from which any node continues.
 
 use crate::cursor::{DamagedOffsets, TopicCursor, TopicRecordPage};
+use crate::lines::into_line_frames;
 use crate::lookup::{check_topic_id, open_topic};
 use crate::record::StoredRecord;
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json};
+use bytes::Bytes;
 use client::log::ReadStart;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_cli::escape::escape_line;
-use service_host::{Caller, Host, Problem, Right};
+use service_host::{BudgetHolder, Caller, Host, Problem, Reservation, ReservedBody, Right};
 use service_partitions::Log;
 use service_recipes::to_json;
 use std::convert::Infallible;
@@ -86,19 +87,23 @@ pub(crate) struct RecordPage {
     damaged: Vec<DamagedOffsets>,
 }
 
-impl RecordPage {
-    /// `page` is the last that `cursor` has returned.
-    pub(crate) fn new(page: TopicRecordPage, cursor: &TopicCursor) -> Self {
-        let records = page
-            .records
-            .into_iter()
-            .map(|(partition, offset, record)| StoredRecord::new(partition, offset, record));
-        Self { records: records.collect(), next: cursor.position(), lost: page.lost, damaged: page.damaged }
-    }
+/// The JSON of `page`, which is the last that `cursor` has returned, and the reservation for that many `copies` of it.
+pub(crate) fn encode_page(
+    page: TopicRecordPage,
+    cursor: &TopicCursor,
+    copies: usize,
+) -> (String, Reservation) {
+    let TopicRecordPage { records, lost, damaged, mut memory } = page;
+    let records =
+        records.into_iter().map(|(partition, offset, record)| StoredRecord::new(partition, offset, record));
+    let json = to_json(&RecordPage { records: records.collect(), next: cursor.position(), lost, damaged });
+    memory.shrink_to(copies * json.capacity());
+    (json, memory)
+}
 
-    fn to_event(&self) -> Event {
-        Event::default().id(&self.next).data(to_json(self))
-    }
+fn to_event(page: TopicRecordPage, cursor: &TopicCursor) -> (Event, Reservation) {
+    let (json, memory) = encode_page(page, cursor, 1);
+    (Event::default().id(cursor.position()).data(json), memory)
 }
 
 impl FollowQuery {
@@ -106,6 +111,7 @@ impl FollowQuery {
         self,
         host: &Host,
         caller: &Caller,
+        holder: &BudgetHolder,
         name: &str,
     ) -> Result<TopicCursor, Problem> {
         let from = self.from.map_or(Ok(ReadStart::Start), |from| from.parse());
@@ -113,7 +119,7 @@ impl FollowQuery {
         let log = Log::of(host);
         let topic = open_topic(&log, caller, Right::Read, name).await?;
         check_topic_id(&topic, self.topic_id)?;
-        let mut cursor = TopicCursor::open(log, topic, self.partition, &from).await?;
+        let mut cursor = TopicCursor::open(host, holder, topic, self.partition, &from).await?;
         cursor.skips_damaged = self.skip_damaged;
         Ok(cursor)
     }
@@ -122,9 +128,10 @@ impl FollowQuery {
 pub(crate) async fn poll_records(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
+    Extension(holder): Extension<BudgetHolder>,
     Path(name): Path<String>,
     Query(PollQuery { partition, from, topic_id, skip_damaged, limit, wait }): Query<PollQuery>,
-) -> Result<Json<RecordPage>, Problem> {
+) -> Result<Response, Problem> {
     let (limit, wait_ms) = (limit.unwrap_or(PAGE_RECORDS_DEFAULT), wait.unwrap_or(0));
     if !(1..=PAGE_RECORDS_MAX).contains(&limit) {
         return Err(Problem::bad_request(format!("limit must be 1 to {PAGE_RECORDS_MAX}: {limit}")));
@@ -133,8 +140,9 @@ pub(crate) async fn poll_records(
         return Err(Problem::bad_request(format!("wait must be at most {WAIT_MS_MAX} ms: {wait_ms}")));
     }
     let deadline = Instant::now() + Duration::from_millis(wait_ms);
-    let mut cursor =
-        FollowQuery { partition, from, topic_id, skip_damaged }.open_cursor(&host, &caller, &name).await?;
+    let mut cursor = FollowQuery { partition, from, topic_id, skip_damaged }
+        .open_cursor(&host, &caller, &holder, &name)
+        .await?;
     let page = tokio::select! {
         page = cursor.next_page(limit, Some(deadline)) => page?,
         () = host.stopping() => return Err(stopping_problem()),
@@ -145,7 +153,9 @@ pub(crate) async fn poll_records(
             proto::Error::new(proto::Code::Unauthorized, "the token was revoked or has expired").into()
         );
     }
-    Ok(Json(RecordPage::new(page, &cursor)))
+    let (json, memory) = encode_page(page, &cursor, 1);
+    let body = Bytes::from_owner(memory.attach_to(json));
+    Ok((Extension(ReservedBody), [(CONTENT_TYPE, "application/json")], body).into_response())
 }
 
 /// Each value is one line, with its control characters escaped. A failure breaks the connection, so that it cannot pass for
@@ -153,31 +163,30 @@ pub(crate) async fn poll_records(
 pub(crate) async fn stream_lines(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
+    Extension(holder): Extension<BudgetHolder>,
     Path(name): Path<String>,
     Query(LinesQuery { partition, from, follow }): Query<LinesQuery>,
 ) -> Result<Response, Problem> {
     let cursor = FollowQuery { partition, from, topic_id: None, skip_damaged: false }
-        .open_cursor(&host, &caller, &name)
+        .open_cursor(&host, &caller, &holder, &name)
         .await?;
     let lines = stream::try_unfold((host, cursor), move |(host, mut cursor)| async move {
         let page = tokio::select! {
-            page = cursor.next_page(PAGE_RECORDS_DEFAULT, (!follow).then(Instant::now)) => page?,
+            page = cursor.next_streamed_page(PAGE_RECORDS_DEFAULT, (!follow).then(Instant::now)) => page?,
             () = host.stopping() => return Err(stopping_problem()),
         };
-        let lines = page
-            .records
-            .iter()
-            .map(|(_, _, record)| escape_line(record.value.as_deref().unwrap_or_default()) + "\n");
-        Ok((!page.records.is_empty() || page.lost > 0).then(|| (lines.collect::<String>(), (host, cursor))))
+        let has_more = !page.records.is_empty() || page.lost > 0;
+        Ok(has_more.then(|| (stream::iter(into_line_frames(page).map(Ok::<_, Problem>)), (host, cursor))))
     });
     let headers = [(CONTENT_TYPE, "text/plain; charset=utf-8"), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
-    Ok((headers, Body::from_stream(lines)).into_response())
+    Ok((headers, Body::from_stream(lines.try_flatten())).into_response())
 }
 
 /// Each event is a page, and its id is the page's `next`. A failure is the last event, of the type `problem`.
 pub(crate) async fn stream_events(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
+    Extension(holder): Extension<BudgetHolder>,
     Path(name): Path<String>,
     Query(mut query): Query<FollowQuery>,
     headers: HeaderMap,
@@ -185,13 +194,18 @@ pub(crate) async fn stream_events(
     if let Some(id) = headers.get("last-event-id").filter(|id| !id.is_empty()) {
         query.from = Some(String::from_utf8_lossy(id.as_bytes()).into_owned());
     }
-    let cursor = query.open_cursor(&host, &caller, &name).await?;
+    let cursor = query.open_cursor(&host, &caller, &holder, &name).await?;
     // An empty page comes first, so that a client can resume before it has received a record.
-    let first = RecordPage::new(TopicRecordPage::default(), &cursor).to_event();
-    let pages = stream::unfold(Some(cursor), |cursor| async move {
-        let mut cursor = cursor?;
-        Some(match cursor.next_page(PAGE_RECORDS_DEFAULT, None).await {
-            Ok(page) => (RecordPage::new(page, &cursor).to_event(), Some(cursor)),
+    let (first, memory) = to_event(cursor.empty_page(), &cursor);
+    let pages = stream::unfold(Some((cursor, memory)), |state| async move {
+        // The connection asks for an event when it has sent the previous one.
+        let (mut cursor, sent) = state?;
+        drop(sent);
+        Some(match cursor.next_streamed_page(PAGE_RECORDS_DEFAULT, None).await {
+            Ok(page) => {
+                let (event, memory) = to_event(page, &cursor);
+                (event, Some((cursor, memory)))
+            }
             Err(problem) => (Event::default().event("problem").data(problem_to_json(&problem)), None),
         })
     });

@@ -2,18 +2,19 @@
 //! topic as it grows. It moves only when it returns a page, so a dropped call loses nothing.
 
 use crate::lookup::{check_topic_id, read_bounds, to_problem};
+use axum::http::StatusCode;
 use client::log::ReadStart;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use schemars::JsonSchema;
 use serde::Serialize;
-use service_host::Problem;
+use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass, Problem, RequestMemory, Reservation};
 use service_partitions::{AppendWatch, Error, Isolation, Log, Partition, PartitionBounds, Record, Topic};
 use service_recipes::stable_hash;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// A page takes no further partition's records once it has this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
@@ -24,8 +25,16 @@ const CONCURRENT_READS_MAX: usize = 8;
 /// How often a waiting reader checks whether its topic has grown or was deleted.
 const TOPIC_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The pause of a stream whose read was refused.
+const OVERLOAD_PAUSE: Duration = Duration::from_millis(100);
+
 pub(crate) struct TopicCursor {
     log: Log,
+    memory: RequestMemory,
+    /// For pages until their client has them.
+    responses: MemoryAccount,
+    /// At most [`PAGE_BYTES`].
+    pub(crate) page_bytes: usize,
     /// Never empty. If the cursor reads all partitions, they are here by index.
     partitions: Vec<Partition>,
     /// The next offset in each of `partitions`.
@@ -37,13 +46,15 @@ pub(crate) struct TopicCursor {
     watch: Option<AppendWatch>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct TopicRecordPage {
     /// Records with their partitions and offsets.
     pub(crate) records: Vec<(u32, u64, Record)>,
     /// How many offsets retention removed before the cursor reached them.
     pub(crate) lost: u64,
     pub(crate) damaged: Vec<DamagedOffsets>,
+    /// Covers the records and their encoding.
+    pub(crate) memory: Reservation,
 }
 
 /// Offsets that a read has skipped because their chunk is lost.
@@ -62,15 +73,19 @@ struct PartitionRead {
     next_offset: u64,
     lost: u64,
     damaged: Option<DamagedOffsets>,
+    memory: Option<Reservation>,
 }
 
 impl TopicCursor {
     pub(crate) async fn open(
-        log: Log,
+        host: &Host,
+        holder: &BudgetHolder,
         topic: Arc<Topic>,
         partition: Option<u32>,
         from: &ReadStart,
     ) -> Result<Self, Problem> {
+        let (log, memory) = (Log::of(host), host.memory().clone());
+        let responses = memory.account("topics responses", MemoryClass::Read).with_holder(holder);
         let partitions = match partition {
             Some(index) => vec![Partition::new(topic.clone(), index).map_err(to_problem)?],
             None => topic.all_partitions().collect(),
@@ -85,13 +100,41 @@ impl TopicCursor {
         let starts: Vec<_> =
             starts.map(|(partition, bounds)| find_start(&log, partition, bounds, from, reads_all)).collect();
         let offsets = stream::iter(starts).buffered(CONCURRENT_READS_MAX).try_collect().await?;
-        Ok(Self { log, partitions, offsets, reads_all, skips_damaged: false, watch: None })
+        Ok(Self {
+            log,
+            memory,
+            responses,
+            page_bytes: PAGE_BYTES,
+            partitions,
+            offsets,
+            reads_all,
+            skips_damaged: false,
+            watch: None,
+        })
     }
 
     /// The `from` that continues after the last page.
     pub(crate) fn position(&self) -> String {
         let indexes = self.partitions.iter().map(|partition| partition.index);
         ReadStart::Offsets(indexes.zip(self.offsets.iter().copied()).collect::<BTreeMap<_, _>>()).to_string()
+    }
+
+    pub(crate) fn empty_page(&self) -> TopicRecordPage {
+        TopicRecordPage { records: Vec::new(), lost: 0, damaged: Vec::new(), memory: self.responses.empty() }
+    }
+
+    /// As [`next_page`](Self::next_page) for a response that has begun, which waits for as long as the node is overloaded.
+    pub(crate) async fn next_streamed_page(
+        &mut self,
+        records_max: usize,
+        deadline: Option<Instant>,
+    ) -> Result<TopicRecordPage, Problem> {
+        loop {
+            match self.next_page(records_max, deadline).await {
+                Err(problem) if is_overload(&problem) => sleep(OVERLOAD_PAUSE).await,
+                page => return page,
+            }
+        }
     }
 
     /// The next records, or a loss. The page is empty only if neither came before `deadline`; without one it waits for ever.
@@ -107,7 +150,7 @@ impl TopicCursor {
                 }
                 Some(page) => return Ok(page),
                 None if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
-                    return Ok(TopicRecordPage::default());
+                    return Ok(self.empty_page());
                 }
                 None => {}
             }
@@ -143,6 +186,15 @@ impl TopicCursor {
         let progress = self.offsets.iter().fold(0_u64, |sum, offset| sum.wrapping_add(*offset));
         let first = stable_hash(b"", progress) as usize % behind.len();
         behind.rotate_left(first);
+        let is_decoded = |at: &usize| {
+            self.log.is_within_decoded_batch(&self.partitions[*at], bounds[*at], self.offsets[*at])
+        };
+        if let Some(at) = behind.iter().copied().find(is_decoded) {
+            behind = vec![at];
+        } else if self.memory.held_bytes() > self.memory.capacity() / 2 {
+            // One partition's records would keep their memory while the others wait for theirs.
+            behind.truncate(1);
+        }
         self.read_partitions(&behind, records_max).await.map(Some)
     }
 
@@ -152,28 +204,44 @@ impl TopicCursor {
         mut behind: &[usize],
         records_max: usize,
     ) -> Result<TopicRecordPage, Problem> {
-        let (mut page, mut bytes, mut offsets) = (TopicRecordPage::default(), 0, self.offsets.clone());
-        while !behind.is_empty() && page.records.len() < records_max && bytes < PAGE_BYTES {
+        let (mut page, mut bytes, mut offsets) = (self.empty_page(), 0, self.offsets.clone());
+        let mut refusal = None;
+        while refusal.is_none()
+            && !behind.is_empty()
+            && page.records.len() < records_max
+            && bytes < self.page_bytes
+        {
             let room = records_max - page.records.len();
             let (now, later) = behind.split_at(behind.len().min(CONCURRENT_READS_MAX).min(room));
-            let share = (room / now.len(), PAGE_BYTES / now.len());
+            let share = (room / now.len(), self.page_bytes / now.len());
             let read_at = |at: &usize| {
                 read_partition(&self.log, &self.partitions[*at], offsets[*at], share, self.skips_damaged)
             };
             let reads: Vec<_> = now.iter().map(read_at).collect();
-            for (at, read) in now.iter().zip(try_join_all(reads).await?) {
+            for (at, read) in now.iter().zip(join_all(reads).await) {
+                let read = match read {
+                    Err(problem) if is_overload(&problem) => {
+                        refusal = Some(problem);
+                        continue;
+                    }
+                    read => read?,
+                };
                 // A single record may be far larger than its share.
-                if bytes >= PAGE_BYTES {
+                if bytes >= self.page_bytes {
                     break;
                 }
                 bytes += read.records.iter().map(|(_, record)| record.memory_bytes()).sum::<usize>();
                 let index = self.partitions[*at].index;
                 page.records.extend(read.records.into_iter().map(|(offset, record)| (index, offset, record)));
+                read.memory.into_iter().for_each(|memory| page.memory.merge(memory));
                 page.lost += read.lost;
                 page.damaged.extend(read.damaged);
                 offsets[*at] = read.next_offset;
             }
             behind = later;
+        }
+        if let Some(refusal) = refusal.filter(|_| page.records.is_empty()) {
+            return Err(refusal);
         }
         self.offsets = offsets;
         Ok(page)
@@ -194,6 +262,10 @@ impl TopicCursor {
         }
         Ok(())
     }
+}
+
+fn is_overload(problem: &Problem) -> bool {
+    problem.status == StatusCode::TOO_MANY_REQUESTS
 }
 
 async fn find_start(
@@ -238,8 +310,9 @@ async fn read_partition(
     let mut from = offset;
     loop {
         match log.read(partition, from, records_max, bytes_max).await {
-            Ok(page) => {
+            Ok(mut page) => {
                 return Ok(PartitionRead {
+                    memory: page.take_memory(),
                     records: page.records,
                     next_offset: page.next_offset,
                     lost: from - offset,
@@ -254,6 +327,7 @@ async fn read_partition(
                     next_offset: offsets.end,
                     lost: from - offset,
                     damaged,
+                    memory: None,
                 });
             }
             Err(Error::OffsetOutOfRange { start_offset, .. }) if from < start_offset => from = start_offset,

@@ -5,17 +5,18 @@ use crate::lookup::{check_topic_id, open_topic, read_bounds, read_topic_bounds, 
 use axum::extract::{Path, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
-use client::log::{CommittedOffset, OFFSETS_PREFIX, OffsetKey, ReadStart, SPACE, offset_key};
-use client::{Client, Range, Record};
+use client::log::{CommittedOffset, ReadStart, SPACE, offset_key};
+use futures_util::future::try_join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Caller, Host, JsonBody, Problem, Right};
-use service_partitions::{Log, Partition, PartitionBounds, Topic};
-use service_recipes::scan_prefix;
-use std::collections::BTreeMap;
+use service_partitions::{Log, Partition, PartitionBounds, Topic, encode_expiring_offset};
 
 /// A topic's description starts no further group after this many offsets.
 const LISTED_OFFSETS_MAX: usize = 10_000;
+
+/// How many groups of a description are read at once.
+const CONCURRENT_READS_MAX: usize = 8;
 
 const GROUP_BYTES_MAX: usize = 255;
 
@@ -46,36 +47,25 @@ pub(crate) struct OffsetCommit {
     pub(crate) topic_id: Option<u64>,
 }
 
-impl GroupOffsets {
-    fn new(group: String) -> Self {
-        Self { group, lag: 0, offsets: Vec::new() }
-    }
-
-    fn add(&mut self, offset: PartitionOffset) {
-        self.lag += offset.lag;
-        let index = self.offsets.partition_point(|earlier| earlier.partition < offset.partition);
-        self.offsets.insert(index, offset);
-    }
-}
-
 /// The groups with offsets in `topic`, and whether some were left out.
 pub(crate) async fn list_groups(
-    space: &Client,
+    log: &Log,
     topic: &Topic,
     bounds: &[PartitionBounds],
 ) -> Result<(Vec<GroupOffsets>, bool), Problem> {
-    let (mut groups, mut count) = (BTreeMap::new(), 0);
-    let mut scan = space.scan(Range::prefix(OFFSETS_PREFIX));
-    while let Some(page) = scan.next_page().await? {
-        for (group, offset) in page.records.iter().filter_map(|record| decode_offset(record, topic, bounds)) {
-            if count >= LISTED_OFFSETS_MAX && !groups.contains_key(&group) {
-                return Ok((groups.into_values().collect(), true));
+    let names = Vec::from_iter(log.groups().list(topic, LISTED_OFFSETS_MAX + 1).await.map_err(to_problem)?);
+    let (mut groups, mut count) = (Vec::new(), 0);
+    for names in names.chunks(CONCURRENT_READS_MAX) {
+        let reads: Vec<_> = names.iter().map(|name| read_group(log, topic, bounds, name)).collect();
+        for group in try_join_all(reads).await?.into_iter().filter(|group| !group.offsets.is_empty()) {
+            if count >= LISTED_OFFSETS_MAX {
+                return Ok((groups, true));
             }
-            groups.entry(group.clone()).or_insert_with(|| GroupOffsets::new(group)).add(offset);
-            count += 1;
+            count += group.offsets.len();
+            groups.push(group);
         }
     }
-    Ok((groups.into_values().collect(), false))
+    Ok((groups, names.len() > LISTED_OFFSETS_MAX))
 }
 
 pub(crate) async fn get_offsets(
@@ -86,14 +76,8 @@ pub(crate) async fn get_offsets(
     check_group_name(&group)?;
     let log = Log::of(&host);
     let topic = open_topic(&log, &caller, Right::Read, &name).await?;
-    let first_key = offset_key(&group, &name, 0);
-    let records = scan_prefix(&host.client().space(SPACE), first_key.trim_end_matches('0')).await?;
     let bounds = read_topic_bounds(&log, &topic).await?;
-    let mut offsets = GroupOffsets::new(group);
-    for (_, offset) in records.iter().filter_map(|record| decode_offset(record, &topic, &bounds)) {
-        offsets.add(offset);
-    }
-    Ok(Json(offsets))
+    read_group(&log, &topic, &bounds, &group).await.map(Json)
 }
 
 /// Commits all offsets atomically; the last commit wins.
@@ -122,10 +106,33 @@ pub(crate) async fn commit_offsets(
             return Err(Problem::bad_request(why));
         }
         let committed = CommittedOffset::new(topic.id, offset, now_ms);
-        transaction = transaction.put(offset_key(&group, &name, partition), committed.encode());
+        transaction =
+            transaction.put(offset_key(&group, &name, partition), encode_expiring_offset(&committed));
     }
-    transaction.commit().await?;
-    Ok(NoContent)
+    let mut retries = host.client().conflict_retries("commit a group's offsets");
+    loop {
+        retries.begin_attempt().await?;
+        let charge = log.groups().admit(&caller, &topic, &group, 0).await.map_err(to_problem)?;
+        if charge.guard(transaction.clone()).commit().await?.held {
+            return Ok(NoContent);
+        }
+    }
+}
+
+pub(crate) async fn delete_offsets(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path((name, group)): Path<(String, String)>,
+) -> Result<NoContent, Problem> {
+    check_group_name(&group)?;
+    let log = Log::of(&host);
+    let topic = open_topic(&log, &caller, Right::Write, &name).await?;
+    match log.groups().delete(&topic, &group).await.map_err(to_problem)? {
+        true => Ok(NoContent),
+        false => {
+            Err(Problem::not_found(format!("the topic has no offsets of the group {}", group.escape_debug())))
+        }
+    }
 }
 
 fn check_group_name(group: &str) -> Result<(), Problem> {
@@ -137,16 +144,21 @@ fn check_group_name(group: &str) -> Result<(), Problem> {
     }
 }
 
-/// A stored offset with its group, if it counts for `topic`.
-fn decode_offset(
-    record: &Record,
+async fn read_group(
+    log: &Log,
     topic: &Topic,
     bounds: &[PartitionBounds],
-) -> Option<(String, PartitionOffset)> {
-    let OffsetKey { group, partition, .. } =
-        OffsetKey::parse(&record.key).filter(|key| key.topic == topic.name)?;
-    let offset = CommittedOffset::decode(&record.value).ok()?.offset_in(topic.id)?;
-    let bounds = bounds.get(partition as usize)?;
-    let lag = bounds.end_offset.saturating_sub(offset.max(bounds.start_offset));
-    Some((group, PartitionOffset { partition, offset, lag }))
+    group: &str,
+) -> Result<GroupOffsets, Problem> {
+    let with_lag = |(partition, offset): (u32, u64)| {
+        let bounds = bounds.get(partition as usize)?;
+        Some(PartitionOffset {
+            partition,
+            offset,
+            lag: bounds.end_offset.saturating_sub(offset.max(bounds.start_offset)),
+        })
+    };
+    let offsets = log.groups().offsets(topic, group).await.map_err(to_problem)?;
+    let offsets: Vec<_> = offsets.into_iter().filter_map(with_lag).collect();
+    Ok(GroupOffsets { group: group.to_owned(), lag: offsets.iter().map(|offset| offset.lag).sum(), offsets })
 }

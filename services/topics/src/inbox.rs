@@ -31,7 +31,9 @@ const BLOCKED_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// How long the task relies on its view of the shards' leaders.
 const TOPOLOGY_AGE_MAX: Duration = Duration::from_secs(2);
 
+/// The inboxes that a large node delivers at once, and the memory that each needs.
 const CONCURRENT_DELIVERIES_MAX: usize = 32;
+const DELIVERY_BYTES: usize = 1 << 20;
 
 pub(crate) async fn deliver_inboxes(host: Host) -> Result<(), Failure> {
     let space = host.client().space(SPACE);
@@ -65,13 +67,15 @@ impl<'a> InboxWatcher<'a> {
         let mut watch = space.watch(WatchTarget::prefix("")).await?;
         self.scan_for_inboxes(space).await?;
         let (host, mut deliveries) = (self.host, FuturesUnordered::new());
+        let concurrency =
+            (host.memory().cache_bytes(CONCURRENT_DELIVERIES_MAX * DELIVERY_BYTES) / DELIVERY_BYTES).max(1);
         loop {
-            while deliveries.len() < CONCURRENT_DELIVERIES_MAX
+            while deliveries.len() < concurrency
                 && let Some(inbox) = self.schedule.start_due(Instant::now())
             {
                 deliveries.push(async move { (deliver_once(host, space, &inbox).await, inbox) });
             }
-            let due = self.schedule.next_due().filter(|_| deliveries.len() < CONCURRENT_DELIVERIES_MAX);
+            let due = self.schedule.next_due().filter(|_| deliveries.len() < concurrency);
             tokio::select! {
                 batch = watch.next() => {
                     let batch = batch?;

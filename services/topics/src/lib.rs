@@ -13,15 +13,15 @@
 //!
 //! # What is missing
 //! - Readers over HTTP do not share a group's partitions among themselves: each names the partitions that it reads.
-//! - A topic's description finds its groups by scanning the offsets of all topics.
-//! - A deleted topic's offsets stay, although they no longer count.
 
 mod admin;
 mod command;
 mod consume;
 mod cursor;
+mod group_expiry;
 mod groups;
 mod inbox;
+mod lines;
 mod lookup;
 mod page;
 mod produce;
@@ -30,7 +30,7 @@ mod routes;
 mod socket;
 
 use service_cli::CliCommand;
-use service_host::{ConsolePage, DataKind, Host, Parts, Service, Task};
+use service_host::{ConsolePage, CustomSetting, DataKind, Host, Parts, Service, Task};
 use service_partitions::{Log, TopicData};
 
 /// Makes the service for the binary's catalog.
@@ -58,6 +58,10 @@ impl Service for TopicsService {
         command::commands()
     }
 
+    fn custom_settings(&self) -> Vec<CustomSetting> {
+        vec![group_expiry::OFFSETS_RETENTION]
+    }
+
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         vec![Box::new(TopicData::default())]
     }
@@ -67,6 +71,7 @@ impl Service for TopicsService {
             .routes(routes::routes())
             .task(Log::maintenance_task())
             .task(Task::on_every_node("deliver-inboxes", inbox::deliver_inboxes))
+            .task(Task::on_every_node("maintain-groups", group_expiry::maintain_groups))
             .page(ConsolePage::new("Topics", page::render))
     }
 }

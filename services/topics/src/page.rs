@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use service_cli::escape::escape_line;
 use service_cli::terminal::format_bytes;
 use service_host::html::{format_time, render_table, url_encode};
-use service_host::{Caller, ConsolePageRequest, Failure, Host, Problem, Right};
+use service_host::{BudgetHolder, Caller, ConsolePageRequest, Failure, Host, Problem, Right};
 use service_partitions::{Log, Record};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
@@ -77,7 +77,7 @@ async fn render_topic(
         ReadStart::Offset(bounds.end_offset.saturating_sub(RECORDS_PER_PAGE as u64).max(bounds.start_offset));
     let from = query.get("from").filter(|from| !from.is_empty()).map_or(Ok(newest), |from| from.parse());
     let from = from.map_err(Problem::bad_request)?;
-    let mut cursor = TopicCursor::open(log, topic, Some(partition), &from).await?;
+    let mut cursor = TopicCursor::open(host, &BudgetHolder::default(), topic, Some(partition), &from).await?;
     let records = cursor.next_page(RECORDS_PER_PAGE, Some(Instant::now())).await?.records;
     let next = records.last().map(|(_, offset, _)| offset + 1).filter(|next| *next < bounds.end_offset);
     Ok(html! {

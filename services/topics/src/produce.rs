@@ -4,21 +4,23 @@
 use crate::lookup::{check_topic_id, to_problem};
 use crate::record::{NewRecord, RefusedBatch, encode_batch, to_log_record};
 use axum::extract::{Path, Query, State};
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};
 use bytes::Bytes;
 use client::log::{Record, partition_for_key};
 use common::hex;
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use proto::request::IdempotencyKey;
 use proto::{Code, FailureOutcome};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use service_host::{Caller, Host, JsonBody, Problem, Right};
+use serde::{Deserialize, Deserializer, Serialize, de};
+use service_host::{Caller, Host, MemoryClass, Problem, Reservation};
 use service_partitions::{Log, Partition, RecordBatch, Topic};
 use service_recipes::stable_hash;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +29,10 @@ const IDEMPOTENCY_WINDOW: Duration = Duration::from_secs(600);
 
 /// The most records of one request. An empty record takes far more memory, and response, than JSON.
 const RECORDS_MAX: usize = 100_000;
+
+/// How often a body is copied on its way into the log, and what each record or header takes besides.
+const BODY_COPIES: usize = 3;
+const ITEM_BYTES: usize = 400;
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -50,7 +56,29 @@ pub(crate) struct ProduceBatchQuery {
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewRecords {
     /// Records without a key or a partition all go to one partition.
+    #[serde(deserialize_with = "deserialize_records")]
     records: Vec<NewRecord>,
+}
+
+/// Stops at [`RECORDS_MAX`], before the rest takes memory.
+fn deserialize_records<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<NewRecord>, D::Error> {
+    struct RecordsVisitor;
+    impl<'de> de::Visitor<'de> for RecordsVisitor {
+        type Value = Vec<NewRecord>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an array of records")
+        }
+
+        fn visit_seq<A: de::SeqAccess<'de>>(self, mut array: A) -> Result<Self::Value, A::Error> {
+            let records = std::iter::from_fn(|| array.next_element().transpose()).take(RECORDS_MAX + 1);
+            match records.collect::<Result<Vec<_>, _>>()? {
+                records if records.len() <= RECORDS_MAX => Ok(records),
+                _ => Err(de::Error::custom(format!("a request has at most {RECORDS_MAX} records"))),
+            }
+        }
+    }
+    deserializer.deserialize_seq(RecordsVisitor)
 }
 
 /// Where a record was appended.
@@ -74,10 +102,12 @@ pub(crate) async fn produce_record(
     headers: HeaderMap,
     value: Bytes,
 ) -> Result<Json<RecordLocation>, Problem> {
-    caller.may_access_topic(Right::Write, &name)?;
+    caller.may_append_to_topic(&name)?;
+    let memory = reserve(&host, value.len(), 1).await?;
     let mut record = Record::default();
     (record.key, record.value, record.partition) = (query.key.map(Bytes::from), Some(value), query.partition);
-    let mut locations = produce(&host, &name, &ProduceBatchQuery::default(), &headers, vec![record]).await?;
+    let mut locations =
+        produce(&host, &caller, &name, &ProduceBatchQuery::default(), &headers, vec![record], memory).await?;
     Ok(Json(locations.pop().expect("each record has a location")))
 }
 
@@ -87,29 +117,39 @@ pub(crate) async fn produce_batch(
     Path(name): Path<String>,
     Query(query): Query<ProduceBatchQuery>,
     headers: HeaderMap,
-    JsonBody(NewRecords { records }): JsonBody<NewRecords>,
+    body: Bytes,
 ) -> Result<Json<AppendedRecords>, Problem> {
-    caller.may_access_topic(Right::Write, &name)?;
-    if records.len() > RECORDS_MAX {
-        return Err(Problem::bad_request(format!(
-            "a request has at most {RECORDS_MAX} records: {}",
-            records.len()
-        )));
-    }
+    caller.may_append_to_topic(&name)?;
+    // Each record and header has a bracket of its own.
+    let items = body.iter().filter(|byte| matches!(byte, b'{' | b'[')).count().min(RECORDS_MAX);
+    let memory = reserve(&host, body.len(), items).await?;
+    let NewRecords { records } = serde_json::from_slice(&body)
+        .map_err(|error| Problem::bad_request(format!("invalid request body: {error}")))?;
+    drop(body);
     let records = records.into_iter().map(NewRecord::decode).collect::<Result<_, _>>()?;
-    Ok(Json(AppendedRecords { records: produce(&host, &name, &query, &headers, records).await? }))
+    Ok(Json(AppendedRecords {
+        records: produce(&host, &caller, &name, &query, &headers, records, memory).await?,
+    }))
+}
+
+async fn reserve(host: &Host, body_bytes: usize, items: usize) -> Result<Reservation, proto::Error> {
+    let account = host.memory().account("topics appends", MemoryClass::Write);
+    Ok(account.reserve(BODY_COPIES * body_bytes + ITEM_BYTES * items).await?)
 }
 
 async fn produce(
     host: &Host,
+    caller: &Caller,
     name: &str,
     query: &ProduceBatchQuery,
     headers: &HeaderMap,
     records: Vec<Record>,
+    memory: Reservation,
 ) -> Result<Vec<RecordLocation>, Problem> {
     let log = Log::of(host);
     let request_id = idempotency_key(query, headers)?.map(|key| digest_request(key, &records));
     let topic = find_topic(&log, name, query.topic_id, &records).await?;
+    topic.authorize_append(caller)?;
     // A repeated request must reach the partition that remembers it.
     let spin = request_id.as_ref().map_or_else(rand::random, |id| stable_hash(id.as_bytes(), 0) as u32);
     let by_key = |record: &Record| {
@@ -124,9 +164,14 @@ async fn produce(
             Some(id) => log.append_once(&partition, batch, id, IDEMPOTENCY_WINDOW),
             None => log.append(&partition, batch),
         };
-        async move { append.await.map(|appended| (partition.index, appended.base_offset)).map_err(to_problem) }
+        async move { (partition.index, append.await.map(|appended| appended.base_offset).map_err(to_problem)) }
     });
-    let mut next_offsets = merge_results(join_all(appends.collect::<Vec<_>>()).await, request_id.is_some())?;
+    // The log holds the batches until it answers, even if the client has gone.
+    let appending = tokio::spawn(join_all(appends.collect::<Vec<_>>()).map(|results| (results, memory)));
+    let (results, _memory) = appending
+        .await
+        .map_err(|_| Problem::internal("the append was interrupted", FailureOutcome::Unknown))?;
+    let mut next_offsets = merge_results(&results, request_id.is_some())?;
     let locate = |partition| {
         let next = next_offsets.get_mut(&partition).expect("each partition has a result");
         *next += 1;
@@ -179,19 +224,27 @@ fn encode_batches(
     by_partition.into_iter().map(encode).collect()
 }
 
-/// The base offset of each partition, or the first failure with the outcome of the request as a whole.
+/// The base offset of each partition, or the first failure with what became of every partition's records.
 fn merge_results(
-    results: Vec<Result<(u32, u64), Problem>>,
+    results: &[(u32, Result<u64, Problem>)],
     is_idempotent: bool,
 ) -> Result<BTreeMap<u32, u64>, Problem> {
-    let has_no_effect = |result: &Result<_, Problem>| {
-        result.as_ref().is_err_and(|problem| problem.outcome == FailureOutcome::None)
-    };
-    let may_have_effect = !results.iter().all(has_no_effect);
-    results.into_iter().collect::<Result<_, _>>().map_err(|mut problem| {
-        if may_have_effect {
-            problem.outcome = FailureOutcome::Unknown;
-            problem.retryable &= is_idempotent;
+    let offsets = results.iter().map(|(partition, result)| Ok((*partition, result.clone()?)));
+    offsets.collect::<Result<_, _>>().map_err(|mut problem: Problem| {
+        let has_no_effect = |problem: &Problem| problem.outcome == FailureOutcome::None;
+        if results.iter().all(|(_, result)| result.as_ref().is_err_and(has_no_effect)) {
+            return problem;
+        }
+        problem.outcome = FailureOutcome::Unknown;
+        problem.retryable &= is_idempotent;
+        problem.detail.extend(results.iter().map(|(partition, result)| match result {
+            Ok(offset) => format!("; partition {partition}: appended at offset {offset}"),
+            Err(problem) if has_no_effect(problem) => format!("; partition {partition}: not appended"),
+            Err(_) => format!("; partition {partition}: perhaps appended"),
+        }));
+        // Many senders repeat a request after a 429 without reading the body.
+        if !is_idempotent && problem.status == StatusCode::TOO_MANY_REQUESTS {
+            problem.status = StatusCode::INTERNAL_SERVER_ERROR;
         }
         problem
     })
@@ -238,16 +291,19 @@ fn digest_request(key: &[u8], records: &[Record]) -> String {
 mod tests {
     use super::*;
 
-    /// Once any partition may have taken its records, only an idempotent request may be repeated.
+    /// Once any partition may have taken its records, only an idempotent request may be repeated. The error names them.
     #[test]
     fn a_partial_failure_has_an_unknown_outcome() {
-        let failed = || Err(Problem::from(proto::Error::new(Code::Overloaded, "full")));
-        let verdict = |results, is_idempotent| {
-            let problem = merge_results(results, is_idempotent).unwrap_err();
+        let failed = || (0, Err(Problem::from(proto::Error::new(Code::Overloaded, "full"))));
+        let verdict = |results: Vec<_>, is_idempotent| {
+            let problem = merge_results(&results, is_idempotent).unwrap_err();
             (problem.outcome, problem.retryable)
         };
         assert_eq!(verdict(vec![failed(), failed()], false), (FailureOutcome::None, true));
-        assert_eq!(verdict(vec![failed(), Ok((1, 7))], false), (FailureOutcome::Unknown, false));
-        assert_eq!(verdict(vec![failed(), Ok((1, 7))], true), (FailureOutcome::Unknown, true));
+        assert_eq!(verdict(vec![failed(), (1, Ok(7))], false), (FailureOutcome::Unknown, false));
+        assert_eq!(verdict(vec![failed(), (1, Ok(7))], true), (FailureOutcome::Unknown, true));
+        let problem = merge_results(&[failed(), (1, Ok(7))], false).unwrap_err();
+        assert_eq!(problem.detail, "full; partition 0: not appended; partition 1: appended at offset 7");
+        assert_eq!(problem.status, 500);
     }
 }

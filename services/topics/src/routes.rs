@@ -3,7 +3,7 @@
 use crate::{admin, consume, groups, produce, socket};
 use serde_json::json;
 use service_host::Right::{Read, Write};
-use service_host::{BodyContentDoc, ParameterDoc, Routes};
+use service_host::{BodyContentDoc, BodyFormats, ParameterDoc, Routes};
 
 /// The body limit of a request that produces. It holds records of the default size limit several times, also in base64.
 const PRODUCE_BYTES_MAX: usize = 4 << 20;
@@ -24,6 +24,7 @@ pub(crate) fn routes() -> Routes {
     Routes::new()
         .route("GET /", Read, admin::list_topics, "listTopics", "List the topics")
         .route("POST /", Write, admin::create_topic, "createTopic", "Create a topic")
+        .admit_add_only()
         .route(
             "GET /{topic}",
             Read,
@@ -31,6 +32,7 @@ pub(crate) fn routes() -> Routes {
             "describeTopic",
             "Show partitions, settings and lag",
         )
+        .admit_add_only()
         .route(
             "PATCH /{topic}",
             Write,
@@ -40,12 +42,17 @@ pub(crate) fn routes() -> Routes {
         )
         .route("DELETE /{topic}", Write, admin::delete_topic, "deleteTopic", "Delete a topic and its records")
         .route("POST /{topic}/records", Write, produce::produce_record, "produceRecord", "Append a record")
+        .admit_add_only()
+        .body_formats(BodyFormats::ANY)
         .body_bytes_max(PRODUCE_BYTES_MAX)
         .extend_route_doc(|doc| doc.with_parameters(&[IDEMPOTENCY_KEY]))
         .route("POST /{topic}/batch", Write, produce::produce_batch, "produceBatch", "Append several records")
+        .admit_add_only()
+        .json_body::<produce::NewRecords>()
         .body_bytes_max(PRODUCE_BYTES_MAX)
         .extend_route_doc(|doc| doc.with_parameters(&[IDEMPOTENCY_KEY]))
         .route("GET /{topic}/records", Read, consume::poll_records, "readRecords", "Read a page of records")
+        .with_response_doc(BodyContentDoc::json_response_body::<consume::RecordPage>())
         .long_poll()
         .route("GET /{topic}/lines", Read, consume::stream_lines, "readLines", "Read values as lines of text")
         .long_poll()
@@ -69,4 +76,11 @@ pub(crate) fn routes() -> Routes {
         )
         // As in Kafka, a consumer needs no right to write.
         .route("PUT /{topic}/groups/{group}", Read, groups::commit_offsets, "commitOffsets", "Commit offsets")
+        .route(
+            "DELETE /{topic}/groups/{group}",
+            Write,
+            groups::delete_offsets,
+            "deleteOffsets",
+            "Delete a group's offsets",
+        )
 }

@@ -11,6 +11,10 @@ pub(super) fn topic_path(topic: &str) -> String {
     format!("/{}", url_encode(topic))
 }
 
+pub(super) fn group_path(topic: &str, group: &str) -> String {
+    format!("{}/groups/{}", topic_path(topic), url_encode(group))
+}
+
 pub(super) async fn get_json<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
     let answer = client.get_from_any_node(&format!("/v1/topics{path}")).await?;
     serde_json::from_slice(&answer)

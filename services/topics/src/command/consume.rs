@@ -1,6 +1,6 @@
 //! `flotilla topic consume`. With a group, it commits each page after printing it, so a record is printed at least once.
 
-use super::api::{change, get_json, topic_path};
+use super::api::{change, get_json, group_path};
 use crate::groups::{GroupOffsets, OffsetCommit};
 use crate::record::{StoredRecord, to_log_record};
 use axum::http::Method;
@@ -10,14 +10,17 @@ use client::log::{ConsumedRecord, DamagedOffsets, ReadStart};
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, escape_field, write_bytes};
 use service_cli::terminal::print_note;
-use service_host::html::url_encode;
 use service_recipes::to_json;
 use std::time::Duration;
+use tokio::time::Instant;
 
 const PAGE_RECORDS: u64 = 5_000;
 
 /// How long one poll waits with `--follow`.
 const POLL_WAIT: Duration = Duration::from_secs(20);
+
+/// How often a group commits while there is nothing to read, so that it does not expire.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(super) struct ConsumeArgs {
@@ -51,8 +54,7 @@ pub(super) async fn consume(client: &Client, args: ConsumeArgs, output: OutputFo
         return Err(Failure::Usage("--key-separator is for text; JSON always has the key".to_owned()));
     }
     let topic = client.describe_topic(&args.topic).await?;
-    let group_path =
-        args.group.map(|group| format!("{}/groups/{}", topic_path(&topic.name), url_encode(&group)));
+    let group_path = args.group.map(|group| group_path(&topic.name, &group));
     let mut reader = client.read_topic(&topic).from(match &group_path {
         Some(path) => {
             let GroupOffsets { offsets, .. } = get_json(client, path).await?;
@@ -70,6 +72,7 @@ pub(super) async fn consume(client: &Client, args: ConsumeArgs, output: OutputFo
     }
     let (wait, mut left) =
         (if args.follow { POLL_WAIT } else { Duration::ZERO }, args.count.unwrap_or(u64::MAX));
+    let mut renew_at = Instant::now();
     while left > 0 {
         reader = reader.records_max(left.min(PAGE_RECORDS) as u32);
         let page = match reader.next_page(wait).await {
@@ -85,27 +88,26 @@ pub(super) async fn consume(client: &Client, args: ConsumeArgs, output: OutputFo
                 "warning: skipped {offsets} of partition {partition}, which are in a lost chunk"
             ));
         }
-        match (page.records.len(), page.lost, page.damaged.len()) {
-            (0, 0, 0) if args.follow => continue,
-            (0, 0, 0) => break,
-            (count, lost, _) => {
-                left = left.saturating_sub(count as u64);
-                if lost > 0 {
-                    print_note(&format!("warning: retention removed {lost} offsets before they were read"));
-                }
-            }
+        let is_empty = page.records.is_empty() && page.lost == 0 && page.damaged.is_empty();
+        left = if is_empty && !args.follow { 0 } else { left.saturating_sub(page.records.len() as u64) };
+        if page.lost > 0 {
+            print_note(&format!("warning: retention removed {} offsets before they were read", page.lost));
         }
         let lines = page
             .records
             .into_iter()
             .map(|record| format_record(record, args.key_separator.as_deref(), output));
         write_bytes(&lines.collect::<Vec<_>>().concat())?;
-        if let Some(path) = &group_path {
+        if let Some(path) = group_path.as_ref().filter(|_| !is_empty || Instant::now() >= renew_at) {
             let commit = OffsetCommit {
                 next: ReadStart::Offsets(page.next_offsets).to_string(),
                 topic_id: Some(topic.id),
             };
-            change(client, Method::PUT, path, to_json(&commit)).await?;
+            match change(client, Method::PUT, path, to_json(&commit)).await {
+                Err(error) if is_empty => print_note(&format!("warning: the group was not renewed: {error}")),
+                committed => committed?,
+            }
+            renew_at = Instant::now() + RENEWAL_INTERVAL;
         }
     }
     Ok(())

@@ -1,0 +1,206 @@
+//! What limited tokens and untidy input can do to topics, over HTTP, Kafka and the command line.
+
+use crate::support::kafka::{
+    EncodedFields, RawClient, batch, fetch_request, fetch_result, gzip_batch, skip_to_partition_error,
+    take_string,
+};
+use crate::support::{RunExt, SecuredCluster, ShapeExt, one_node, until, until_some};
+use bytes::Buf;
+use client::log::Record;
+use serde_json::json;
+use tokio::net::TcpStream;
+
+const INVALID_COMMIT_OFFSET_SIZE: i16 = 28;
+const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
+const GROUP_AUTHORIZATION_FAILED: i16 = 30;
+const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
+const MEMBER_ID_REQUIRED: i16 = 79;
+const GROUP_MAX_SIZE_REACHED: i16 = 81;
+
+struct Broker {
+    node: SecuredCluster,
+    kafka: String,
+}
+
+impl Broker {
+    /// A new token, and a Kafka client with it.
+    async fn user(&self, name: &str, role: &str) -> (String, RawClient) {
+        let token = self
+            .node
+            .create_token(json!({"name": name, "role": role, "services": ["topics", "kafka"]}))
+            .await;
+        let client = RawClient::authenticate(&self.kafka, &token).await.expect("the token is admitted");
+        (token, client)
+    }
+}
+
+/// One node, whose tokens have quotas of 16 MiB, passes all checks below.
+#[tokio::test(flavor = "multi_thread")]
+async fn topics_hold_against_limited_tokens() {
+    let shape = one_node().with_fast_elections().with(&["memory_bytes_max=536870912"]);
+    let mut node = SecuredCluster::prepare(&shape).await;
+    let kafka = node.cluster.node(1).enable("kafka");
+    node.start_all().await;
+    until_some("the broker leads a topic", async || {
+        TcpStream::connect(&kafka).await.ok()?;
+        let mut client = RawClient::authenticate(&kafka, &node.admin).await.ok()?;
+        (client.try_metadata(&["plain"]).await?.leaders == [1]).then_some(())
+    })
+    .await;
+    let broker = Broker { node, kafka };
+    offsets_are_capped_for_each_token(&broker).await;
+    members_are_capped_for_each_token(&broker).await;
+    add_only_tokens_destroy_nothing(&broker).await;
+    compressed_batches_are_read_in_pages(&broker).await;
+    saved_files_give_the_same_records(&broker.node).await;
+}
+
+/// A token at its quota keeps its groups and hinders no other. Deleting a group gives the quota back.
+async fn offsets_are_capped_for_each_token(broker: &Broker) {
+    let (node, (greedy, mut kafka)) = (&broker.node, broker.user("greedy", "read").await);
+    node.api(1).call("POST /v1/topics", r#"{"name":"wide","partitions":100}"#).await;
+    let mut commit_with_metadata = async |group: &str, bytes: usize| {
+        let fields = EncodedFields::default().string(group).i32(-1).string("").i64(-1).topic("wide", 1);
+        let mut response = kafka.call(8, 2, fields.i32(0).i64(0).string(&"\0".repeat(bytes))).await;
+        skip_to_partition_error(&mut response);
+        response.get_i16()
+    };
+    // Each NUL takes six bytes in each partition. This leaves room for one group without metadata.
+    for group in 0..7 {
+        assert_eq!(commit_with_metadata(&format!("k{group}"), 3_870).await, 0);
+    }
+    assert_eq!(commit_with_metadata("k7", 3_870).await, INVALID_COMMIT_OFFSET_SIZE);
+    let commit = async |token: &str, group: &str| {
+        node.api_as(1, token).send(&format!("PUT /v1/topics/wide/groups/{group}"), r#"{"next":"0:0"}"#).await
+    };
+    let (modest, _) = broker.user("modest", "read").await;
+    for (token, group, status) in
+        [(&greedy, "a", 204), (&greedy, "b", 403), (&greedy, "a", 204), (&modest, "c", 204)]
+    {
+        assert_eq!(commit(token, group).await.status, status, "{group}");
+    }
+    assert!(commit(&greedy, "b").await.text().contains("the consumer groups of the token greedy"));
+    assert_eq!(node.api(1).send("DELETE /v1/topics/wide/groups/b", "").await.status, 404);
+    node.cli().expect(0, "topic rm-group wide a").await;
+    assert_eq!(commit(&greedy, "b").await.status, 204);
+    assert!(kafka.call(42, 0, EncodedFields::default().i32(1).string("k0")).await.ends_with(&[0, 0]));
+    until("Kafka's deletion frees the quota", async || commit(&greedy, "d").await.status == 204).await;
+
+    let client = node.client_as(&node.admin).await;
+    let topic = client.describe_topic("plain").await.expect("a topic");
+    client.transact(async |t| t.commit_offset(&topic, "program", 0, 0).await).await.expect("a commit");
+    until("a program's group is listed", async || {
+        node.admin_json(1, "GET /v1/topics/plain", "").await["details"]["groups"][0]["group"] == "program"
+    })
+    .await;
+}
+
+/// Joins count before their group is stored, and a reader gets no producer id.
+async fn members_are_capped_for_each_token(broker: &Broker) {
+    let join = async |kafka: &mut RawClient, group: &str| {
+        let fields =
+            EncodedFields::default().string(group).i32(600_000).i32(600_000).string("").string("consumer");
+        let mut response =
+            kafka.call(11, 4, fields.i32(1).string("range").bytes(&vec![0; 600_000])).await.split_off(4);
+        let (code, _, [_, _, member]) =
+            (response.get_i16(), response.get_i32(), [(); 3].map(|()| take_string(&mut response)));
+        (code, member)
+    };
+    let (mut greedy, mut other) =
+        (broker.user("joiner", "read").await.1, broker.user("other", "read").await.1);
+    let (_, member) = join(&mut greedy, "j0").await;
+    for group in 1..8 {
+        assert_eq!(join(&mut greedy, &format!("j{group}")).await.0, MEMBER_ID_REQUIRED);
+    }
+    assert_eq!(join(&mut greedy, "j8").await.0, GROUP_MAX_SIZE_REACHED);
+    assert_eq!(join(&mut other, "j9").await.0, MEMBER_ID_REQUIRED);
+    assert_eq!(greedy.call(13, 0, EncodedFields::default().string("j0").string(&member)).await.get_i16(), 0);
+    until("the quota is free", async || join(&mut greedy, "j8").await.0 == MEMBER_ID_REQUIRED).await;
+    assert_eq!(init_producer(&mut greedy).await, CLUSTER_AUTHORIZATION_FAILED);
+}
+
+async fn init_producer(kafka: &mut RawClient) -> i16 {
+    kafka.call(22, 0, EncodedFields::default().i16(-1).i32(1)).await.split_off(4).get_i16()
+}
+
+/// Both roles append and only `append` reads. Neither deletes, trims, configures, or overwrites in a compacted topic.
+async fn add_only_tokens_destroy_nothing(broker: &Broker) {
+    let (node, fields) = (&broker.node, EncodedFields::default);
+    node.api(1).call("POST /v1/topics", r#"{"name":"table","config":{"cleanup.policy":"compact"}}"#).await;
+    for (role, may_read) in [("send", false), ("append", true)] {
+        let (token, mut kafka) = broker.user(role, role).await;
+        let client = node.client_as(&token).await;
+        let topic = client.describe_topic("plain").await.expect("a topic");
+        client.produce(&topic, [Record::new("v")]).await.expect("an append");
+        for (line, body, is_allowed) in [
+            ("GET /v1/topics/plain", "", may_read),
+            ("GET /v1/topics/plain/lines", "", may_read),
+            ("POST /v1/topics/table/records?key=k", "v", false),
+            ("PATCH /v1/topics/plain", r#"{"config":{"retention.ms":"1"}}"#, false),
+            ("DELETE /v1/topics/plain/groups/program", "", false),
+            ("DELETE /v1/topics/plain", "", false),
+        ] {
+            assert_eq!(
+                node.api_as(1, &token).send(line, body).await.status,
+                if is_allowed { 200 } else { 403 },
+                "{role} {line}"
+            );
+        }
+        assert_eq!((kafka.metadata(&[role]).await.topics[0].1, init_producer(&mut kafka).await), (0, 0));
+        assert_eq!(kafka.produce(role, &batch(b"v", 1, 1)).await, (0, 0));
+        assert_eq!(kafka.produce("table", &batch(b"v", 1, 1)).await.0, TOPIC_AUTHORIZATION_FAILED);
+        let fetched = fetch_result(kafka.call(1, 4, fetch_request(role, [0, 1, 1], &[(0, 1)])).await);
+        assert_eq!(fetched, [if may_read { Ok(vec![0]) } else { Err(TOPIC_AUTHORIZATION_FAILED) }]);
+        for (key, request, code) in [
+            (20, fields().i32(1).string(role).i32(1_000), TOPIC_AUTHORIZATION_FAILED),
+            (21, fields().topic(role, 1).i32(0).i64(1).i32(1_000), TOPIC_AUTHORIZATION_FAILED),
+            (42, fields().i32(1).string("program"), GROUP_AUTHORIZATION_FAILED),
+        ] {
+            assert!(kafka.call(key, 0, request).await.ends_with(&code.to_be_bytes()), "{role} {key}");
+        }
+        let alter = fields().i32(1).raw(&[2]).string(role).i32(0).raw(&[0]);
+        assert_eq!(kafka.call(33, 0, alter).await.split_off(8).get_i16(), TOPIC_AUTHORIZATION_FAILED);
+        let heartbeat = kafka.call(12, 0, fields().string("unused").i32(0).string("")).await.get_i16();
+        assert_eq!(heartbeat == GROUP_AUTHORIZATION_FAILED, !may_read);
+    }
+}
+
+/// A batch that expands far beyond the first guess is accepted, found by time, and read completely.
+async fn compressed_batches_are_read_in_pages(broker: &Broker) {
+    let ((_, mut kafka), value) = (broker.user("writer", "write").await, "v".repeat(150));
+    kafka.metadata(&["packed"]).await;
+    assert_eq!(kafka.produce("packed", &gzip_batch(value.as_bytes(), 2_500, 5)).await, (0, 0));
+    let lines = broker.node.api(1).call("GET /v1/topics/packed/lines?from=time:5", "").await.text();
+    assert!(lines == (value + "\n").repeat(2_500));
+}
+
+/// `topic produce` decodes its input unless it is raw, and stops exactly before a wrong line. Undecoded bodies get 415.
+async fn saved_files_give_the_same_records(node: &SecuredCluster) {
+    node.api(1).call("POST /v1/topics", r#"{"name":"saved"}"#).await;
+    let produce = async |flags: &str, input: &[u8]| {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, input).expect("a write");
+        let mut command = node.cli().command(format!("topic produce saved {flags}").as_str());
+        let output = command.stdin(file.reopen().expect("a file")).output().await.expect("the command runs");
+        (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    let text = "\u{feff}a=1\r\n\r\nb=2\r\n";
+    let utf16 = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+    assert!(produce("--key-separator =", &utf16).await.0);
+    let (is_done, errors) = produce("--key-separator =", format!("{text}c\nd=4\n").as_bytes()).await;
+    assert!(
+        !is_done && errors.contains("line 4: the key separator") && errors.contains("first 3 lines"),
+        "{errors}"
+    );
+    assert!(produce("--raw", b"x\r\n\n").await.0);
+    for (route, header) in
+        [("batch", ("content-type", "application/x-protobuf")), ("records", ("content-encoding", "br"))]
+    {
+        assert_eq!(
+            node.api(1).send_with(&format!("POST /v1/topics/saved/{route}"), &[header], "{}").await.status,
+            415
+        );
+    }
+    let printed = node.cli().expect(0, "topic consume saved --key-separator :").await.text();
+    assert_eq!(printed, "a:1\nb:2\na:1\nb:2\n:x\r\n:\n");
+}
