@@ -4,12 +4,13 @@ use crate::nodes::{Engine, EngineNodes, NODES};
 use crate::{SimulatedCluster, Victims, run, seeds};
 use chunks::Chunks;
 use client::Client;
-use proto::NodeId;
-use service_host::DataKind;
+use futures_util::future::try_join_all;
+use proto::{Code, NodeId};
+use service_host::{DataKind, MemoryClass, RequestMemory};
 use service_promql::Query;
 use service_segments::{SPACE, SegmentStore};
 use service_series::{
-    Labels, MatchOp, Matcher, NAME_LABEL, Sample, SampleBatch, Selection, Series, SeriesStore,
+    Labels, MatchOp, Matcher, MemoryMeter, NAME_LABEL, Sample, SampleBatch, Selection, Series, SeriesStore,
     SeriesStoreConfig,
 };
 use std::collections::BTreeMap;
@@ -268,6 +269,51 @@ async fn a_short_graph_within_an_hour_rollup_has_no_gaps() {
         let graph = query.range(&reader, start_ms, start_ms + 9 * 60_000, 60_000).await.unwrap();
         assert_eq!(Vec::from_iter(graph[0].1.iter().map(|sample| sample.value)), [expected; 10], "{text}");
     }
+}
+
+/// A small node seals more samples than fit into its budget. Eight panels over all of them get their answer, also from
+/// entries that its head has no room for.
+#[tokio::test(start_paused = true)]
+async fn queries_follow_the_memory_budget() {
+    const SERIES: usize = 40;
+    const SAMPLES: i64 = 8_000;
+    let (cluster, memory) = (
+        SimulatedCluster::with_config(5, 3, chunks::Config::default()),
+        RequestMemory::with_capacity(6 << 20),
+    );
+    let (client, chunks) = (cluster.client(1), cluster.chunks(1));
+    let segments =
+        SegmentStore::new("metrics", &client, &client, Some(chunks), 5).with_memory(memory.clone());
+    let store = SeriesStore::new(segments.clone());
+    let append = async |numbers: std::ops::Range<usize>| {
+        let mut batch = SampleBatch::new();
+        for number in numbers {
+            let samples = (0..SAMPLES)
+                .map(|at| Sample { time_ms: START_MS - (SAMPLES - at) * 1_000, value: at as f64 });
+            batch.push_series(&mut [(NAME_LABEL, "cpu"), ("core", &number.to_string())], samples);
+        }
+        store.append("test", START_MS as u64, batch).await.unwrap();
+    };
+    let maintenance = store.clone().spawn_maintenance();
+    append(8..SERIES).await;
+    cluster.wait_until("it is sealed", async || segments.snapshot().await.unwrap().entries.is_empty()).await;
+    maintenance.abort();
+    append(0..8).await;
+
+    let (reader, query) =
+        (&store.reader().await.unwrap(), &Query::parse("round(sum(rate(cpu[5m])))").unwrap());
+    let panel = async || {
+        let run = |meter| async move {
+            query.range(&reader.clone().with_meter(&meter), START_MS - 7_200_000, START_MS, 600_000).await
+        };
+        MemoryMeter::run(&memory.account("panels", MemoryClass::Read), run).await
+    };
+    for graph in try_join_all((0..8).map(|_| panel())).await.unwrap() {
+        assert_eq!(Vec::from_iter(graph[0].1.iter().map(|sample| sample.value)), [SERIES as f64; 13]);
+    }
+    assert_eq!(memory.held_bytes(), 0);
+    assert_eq!(reader.label_values("core", &[], 0, START_MS, 100).await.unwrap().len(), SERIES);
+    assert_eq!(reader.select(&Selection::default()).await.unwrap_err().code, Code::BatchTooLarge);
 }
 
 /// A lost block fails the queries that need it. Its neighbours are merged, older days are rolled up, and it expires.

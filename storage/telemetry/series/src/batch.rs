@@ -88,7 +88,7 @@ impl SampleBatch {
     }
 
     /// The memory that a clone of it holds, in bytes.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.keys.len() + self.samples.len() * size_of::<(Range<usize>, Sample)>()
     }
 
@@ -115,14 +115,19 @@ pub(crate) fn check_key(key: &str) -> Result<(), String> {
 
 /// Packs records into payloads.
 pub(crate) struct PayloadEncoder {
-    finished: Vec<Bytes>,
+    finished: Vec<(Bytes, usize)>,
     current: Vec<u8>,
+    current_samples: usize,
 }
 
 impl PayloadEncoder {
     pub(crate) fn for_batch(batch: &SampleBatch) -> Self {
         let bytes = batch.keys.len() + RECORD_BYTES * batch.samples.len();
-        Self { finished: Vec::new(), current: Vec::with_capacity(bytes.min(PAYLOAD_BYTES_MAX)) }
+        Self {
+            finished: Vec::new(),
+            current: Vec::with_capacity(bytes.min(PAYLOAD_BYTES_MAX)),
+            current_samples: 0,
+        }
     }
 
     /// Adds samples of a series whose key has been checked.
@@ -130,19 +135,28 @@ impl PayloadEncoder {
         let mut written_key = key;
         for sample in samples {
             if self.current.len() + written_key.len() + RECORD_BYTES > PAYLOAD_BYTES_MAX {
-                self.finished.push(std::mem::take(&mut self.current).into());
+                self.finish_payload();
                 written_key = key;
             }
             self.current.extend((written_key.len() as u16).to_le_bytes());
             self.current.extend(std::mem::take(&mut written_key).as_bytes());
             self.current.extend(sample.time_ms.to_le_bytes());
             self.current.extend(sample.value.to_le_bytes());
+            self.current_samples += 1;
         }
     }
 
-    pub(crate) fn finish(mut self) -> Vec<Bytes> {
-        self.finished.extend((!self.current.is_empty()).then(|| self.current.into()));
+    /// The payloads, each with the number of its samples.
+    pub(crate) fn finish(mut self) -> Vec<(Bytes, usize)> {
+        if !self.current.is_empty() {
+            self.finish_payload();
+        }
         self.finished
+    }
+
+    fn finish_payload(&mut self) {
+        let payload = std::mem::take(&mut self.current).into_boxed_slice();
+        self.finished.push((payload.into(), std::mem::take(&mut self.current_samples)));
     }
 }
 
@@ -170,7 +184,10 @@ mod tests {
         let mut encoder = PayloadEncoder::for_batch(&SampleBatch::new());
         encoder.push_run("a\0", [Sample { time_ms: 1, value: 2.0 }; 2].into_iter());
         let record = b"\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x40";
-        assert_eq!(encoder.finish(), [[b"\x02\0a\0", &record[..], b"\0\0", &record[..]].concat()]);
+        assert_eq!(
+            encoder.finish(),
+            [(Bytes::from([b"\x02\0a\0", &record[..], b"\0\0", &record[..]].concat()), 2)]
+        );
     }
 
     /// Payloads of one batch may end up in different entries, so each begins with a key.
@@ -182,7 +199,7 @@ mod tests {
         let mut encoder = PayloadEncoder::for_batch(&batch);
         batch.runs().for_each(|(key, samples)| encoder.push_run(key, samples));
         let keys = Vec::from_iter(
-            encoder.finish().iter().map(|payload| take_record(&mut &payload[..]).unwrap().0.to_owned()),
+            encoder.finish().iter().map(|(payload, _)| take_record(&mut &payload[..]).unwrap().0.to_owned()),
         );
         assert_eq!(keys, ["a\0", "a\0"]);
     }

@@ -11,6 +11,7 @@ use crate::column::{decode_rollups, decode_samples};
 use crate::labels::Labels;
 use crate::sample::{DAY_MS, HOUR_MS, MINUTE_MS, Series};
 use bincode::{BorrowDecode, Decode, Encode};
+use bytes::Bytes;
 use proto::{Code, Error};
 use service_segments::{Segment, Snapshot};
 use std::fmt::Display;
@@ -86,10 +87,15 @@ pub(crate) struct StoredGroupIndex<'a> {
 /// A group's index in memory.
 pub(crate) struct GroupIndex {
     pub(crate) series: Vec<Labels>,
-    page_ends: Vec<u64>,
+    pub(crate) memory_bytes: usize,
+    pub(crate) pages: PageTable,
     columns: Vec<ColumnsLocation>,
     hour_columns: Vec<ColumnsLocation>,
 }
+
+/// Where each page of a group ends, counted from the group's start.
+#[derive(Clone)]
+pub(crate) struct PageTable(Arc<[u64]>);
 
 impl BlockSummary {
     pub(crate) fn from_bytes(bytes: &[u8]) -> Result<Self, Error> {
@@ -98,6 +104,16 @@ impl BlockSummary {
 }
 
 impl Resolution {
+    /// Appends the data in `columns` to `series`.
+    pub(crate) fn decode(self, columns: &[u8], series: &mut Series) -> Result<(), Error> {
+        let decoded = match self {
+            Self::Raw => decode_samples(columns, &mut series.samples),
+            Self::Minute => decode_rollups(columns, MINUTE_MS, &mut series.rollups),
+            Self::Hour => decode_rollups(columns, HOUR_MS, &mut series.rollups),
+        };
+        decoded.ok_or_else(damaged_page)
+    }
+
     /// What a block of this resolution holds.
     pub(crate) fn noun(self) -> &'static str {
         match self {
@@ -156,72 +172,79 @@ impl GroupIndex {
             return Err(unreadable("its index contradicts itself"));
         }
         Ok(Self {
+            memory_bytes: keys.iter().map(|key| key.len() + 64).sum(),
             series: keys.into_iter().map(Labels::from_key).collect(),
-            page_ends,
+            pages: PageTable(page_ends.into()),
             columns,
             hour_columns,
         })
     }
 
-    pub(crate) fn memory_bytes(&self) -> usize {
-        self.series.iter().map(|labels| labels.key().len() + 64).sum()
-    }
-
-    fn location(&self, row: usize, resolution: Resolution) -> ColumnsLocation {
+    pub(crate) fn location(&self, row: usize, resolution: Resolution) -> ColumnsLocation {
         *self.hour_columns.get(row).filter(|_| resolution == Resolution::Hour).unwrap_or(&self.columns[row])
-    }
-
-    /// The bytes of the page that holds a series, counted from the group's start.
-    pub(crate) fn page_range(&self, row: usize, resolution: Resolution) -> Range<u64> {
-        let page = self.location(row, resolution).page as usize;
-        page.checked_sub(1).map_or(0, |previous| self.page_ends[previous])..self.page_ends[page]
     }
 }
 
-/// Decodes series of one group, in order.
-pub(crate) struct GroupDecoder {
-    pub(crate) index: Arc<GroupIndex>,
-    /// The block's, or hours of a block of minutes.
-    resolution: Resolution,
-    pages: bytes::Bytes,
+impl PageTable {
+    /// The bytes of a page, counted from the group's start.
+    pub(crate) fn range(&self, page: u32) -> Range<u64> {
+        let page = page as usize;
+        page.checked_sub(1).map_or(0, |previous| self.0[previous])..self.0[page]
+    }
+}
+
+/// Finds columns in adjacent pages of a group, in order.
+pub(crate) struct PageReader {
+    table: PageTable,
+    pages: Bytes,
     /// Where `pages` begins, counted from the group's start.
     pages_start: u64,
     /// The last page that was needed, with its number.
     page: Option<(u32, Vec<u8>)>,
 }
 
+impl PageReader {
+    pub(crate) fn new(table: PageTable, pages: Bytes, pages_start: u64) -> Self {
+        Self { table, pages, pages_start, page: None }
+    }
+
+    pub(crate) fn columns(&mut self, location: ColumnsLocation) -> Result<&[u8], Error> {
+        let page = match self.page.take().filter(|(number, _)| *number == location.page) {
+            Some((_, page)) => page,
+            None => {
+                let Range { start, end } = self.table.range(location.page);
+                let within = |offset: u64| offset.wrapping_sub(self.pages_start) as usize;
+                decompress(self.pages.get(within(start)..within(end)).ok_or_else(damaged_page)?)?
+            }
+        };
+        let (_, page) = self.page.insert((location.page, page));
+        page.get(location.offset as usize..)
+            .and_then(|rest| rest.get(..location.length as usize))
+            .ok_or_else(damaged_page)
+    }
+}
+
+/// Decodes the series of a whole group, in order.
+pub(crate) struct GroupDecoder {
+    pub(crate) index: Arc<GroupIndex>,
+    /// The block's, or hours of a block of minutes.
+    resolution: Resolution,
+    pages: PageReader,
+}
+
 impl GroupDecoder {
-    pub(crate) fn new(
-        index: Arc<GroupIndex>,
-        resolution: Resolution,
-        pages: bytes::Bytes,
-        pages_start: u64,
-    ) -> Self {
-        Self { index, resolution, pages, pages_start, page: None }
+    pub(crate) fn new(index: Arc<GroupIndex>, resolution: Resolution, group: Bytes) -> Self {
+        Self { pages: PageReader::new(index.pages.clone(), group, 0), index, resolution }
     }
 
     /// Appends the data of a row of the index to `series`.
     pub(crate) fn decode(&mut self, row: usize, series: &mut Series) -> Result<(), Error> {
-        let (location, damaged) =
-            (self.index.location(row, self.resolution), || unreadable("a page is damaged"));
-        let page = match self.page.take().filter(|(number, _)| *number == location.page) {
-            Some((_, page)) => page,
-            None => {
-                let Range { start, end } = self.index.page_range(row, self.resolution);
-                let within = |offset: u64| offset.wrapping_sub(self.pages_start) as usize;
-                decompress(self.pages.get(within(start)..within(end)).ok_or_else(damaged)?)?
-            }
-        };
-        let (_, page) = self.page.insert((location.page, page));
-        let columns =
-            page.get(location.offset as usize..).and_then(|rest| rest.get(..location.length as usize));
-        let decoded = columns.and_then(|columns| match self.resolution {
-            Resolution::Raw => decode_samples(columns, &mut series.samples),
-            Resolution::Minute => decode_rollups(columns, MINUTE_MS, &mut series.rollups),
-            Resolution::Hour => decode_rollups(columns, HOUR_MS, &mut series.rollups),
-        });
-        decoded.ok_or_else(damaged)
+        self.resolution.decode(self.pages.columns(self.index.location(row, self.resolution))?, series)
     }
+}
+
+fn damaged_page() -> Error {
+    unreadable("a page is damaged")
 }
 
 fn decompress(frame: &[u8]) -> Result<Vec<u8>, Error> {

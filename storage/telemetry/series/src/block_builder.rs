@@ -11,9 +11,9 @@ use zstd::bulk::Compressor;
 /// A page ends when it has this size before compression. A query for one series decompresses one page.
 const PAGE_BYTES: usize = 64 << 10;
 
-/// A group ends when it has this many series or this much data. A merge holds one group of each block in memory.
+/// A group ends when it has this many series or this many bytes of data and keys. A merge holds one group of each block in memory.
 const GROUP_SERIES: usize = 2_048;
-const GROUP_BYTES: usize = 1 << 20;
+pub(crate) const GROUP_BYTES: usize = 1 << 20;
 
 const COMPRESSION_LEVEL: i32 = 1;
 
@@ -23,6 +23,7 @@ pub(crate) struct BlockBuilder {
     directory: Vec<GroupLocation>,
     /// The series of the current group.
     series: Vec<Labels>,
+    key_bytes: usize,
     pages: PendingPages,
     hour_pages: PendingPages,
     /// Finished bytes that have not been taken.
@@ -69,7 +70,17 @@ impl BlockBuilder {
         };
         let compressor = Compressor::new(COMPRESSION_LEVEL).map_err(compression_failed)?;
         let (directory, series, pages, hour_pages, output) = Default::default();
-        Ok(Self { summary, compressor, directory, series, pages, hour_pages, output, taken_bytes: 0 })
+        Ok(Self {
+            summary,
+            compressor,
+            directory,
+            series,
+            key_bytes: 0,
+            pages,
+            hour_pages,
+            output,
+            taken_bytes: 0,
+        })
     }
 
     /// Adds a normalized series whose labels follow the previous one's. None of its data is coarser than the block.
@@ -97,8 +108,9 @@ impl BlockBuilder {
         if resolution == Resolution::Minute {
             self.hour_pages.push(|page| encode_rollups(&series.roll_up(HOUR_MS), page));
         }
+        self.key_bytes += series.labels.key().len();
         self.series.push(series.labels);
-        if self.series.len() >= GROUP_SERIES || self.pages.bytes >= GROUP_BYTES {
+        if self.series.len() >= GROUP_SERIES || self.pages.bytes + self.key_bytes >= GROUP_BYTES {
             self.finish_group()?;
         }
         Ok(())
@@ -120,6 +132,7 @@ impl BlockBuilder {
 
     fn finish_group(&mut self) -> Result<(), Error> {
         let series = std::mem::take(&mut self.series);
+        self.key_bytes = 0;
         let Some(first) = series.first() else { return Ok(()) };
         let (pages, mut hours) = (std::mem::take(&mut self.pages), std::mem::take(&mut self.hour_pages));
         let (start, mut page_ends) = (self.offset(), Vec::new());
@@ -198,7 +211,7 @@ mod tests {
         let (index, original) = (std::sync::Arc::new(index), series("a", 1));
         for (resolution, width_ms) in [(Resolution::Minute, MINUTE_MS), (Resolution::Hour, HOUR_MS)] {
             let mut decoded = Series::new(index.series[0].clone());
-            GroupDecoder::new(index.clone(), resolution, block.clone(), 0).decode(0, &mut decoded).unwrap();
+            GroupDecoder::new(index.clone(), resolution, block.clone()).decode(0, &mut decoded).unwrap();
             assert_eq!((&decoded.labels, decoded.rollups), (&original.labels, original.roll_up(width_ms)));
         }
     }

@@ -54,6 +54,11 @@ pub(crate) fn decode_rollups(mut bytes: &[u8], width_ms: i64, rollups: &mut Vec<
     ROLLUP_FLOATS.into_iter().try_for_each(|field| decode_floats(&mut bytes, added, field))
 }
 
+/// The number of samples or rollups in the columns; 0 if they are damaged.
+pub(crate) fn count_points(mut bytes: &[u8]) -> usize {
+    varint::read(&mut bytes).filter(|count| *count <= POINTS_MAX).unwrap_or(0) as usize
+}
+
 /// Reads the number of rows, and makes room for them.
 fn grow<'a, T: Clone + Default>(rows: &'a mut Vec<T>, bytes: &mut &[u8]) -> Option<&'a mut [T]> {
     let (start, count) = (rows.len(), varint::read(bytes).filter(|count| *count <= POINTS_MAX)?);

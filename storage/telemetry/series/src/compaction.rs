@@ -5,7 +5,7 @@
 
 use crate::block::{Block, Resolution};
 use crate::config::SeriesStoreConfig;
-use crate::merge::merge;
+use crate::merge::{merge, series_points_max};
 use proto::Error;
 use service_host::chunks::BlobId;
 use service_segments::{SegmentChange, SegmentStore, Snapshot};
@@ -15,9 +15,6 @@ use std::time::Duration;
 /// This many recent raw blocks of similar size are merged.
 const MERGE_BLOCKS_MIN: usize = 6;
 const MERGE_BLOCKS_MAX: usize = 32;
-
-/// The most points of one series that a merge holds in memory.
-const MERGE_SERIES_POINTS_MAX: u64 = 4 << 20;
 
 /// The most blocks that one step deletes.
 const DELETED_BLOCKS_MAX: usize = 500;
@@ -48,6 +45,7 @@ pub(crate) async fn compact(
         now_ms: segments.retention_time_ms().await?,
         unsealed_sequence,
         unreadable,
+        series_points_max: series_points_max(segments),
         snapshot: &snapshot,
     };
     let blocks = Block::list(&snapshot)?;
@@ -91,6 +89,7 @@ struct CompactionPlanner<'s> {
     now_ms: u64,
     unsealed_sequence: u64,
     unreadable: BTreeSet<BlobId>,
+    series_points_max: u64,
 }
 
 impl CompactionPlanner<'_> {
@@ -112,7 +111,7 @@ impl CompactionPlanner<'_> {
 
     fn next_step_of_day<'a>(&self, day: &'a [Block]) -> Option<CompactionStep<'a>> {
         // A rollup must see all copies of a sample at once, so too many raw blocks are merged first.
-        if mergeable_prefix(day).len() == day.len() {
+        if self.mergeable_prefix(day).len() == day.len() {
             self.roll_up_by_age(day).or_else(|| self.merge_raw(day))
         } else {
             self.merge_raw(day).or_else(|| self.roll_up_by_age(day))
@@ -149,7 +148,7 @@ impl CompactionPlanner<'_> {
         raw.split(|block| self.is_unreadable(block)).find_map(|readable| {
             let (candidates, blocks_min) =
                 if is_settled { (readable, 2) } else { (similar_suffix(readable), MERGE_BLOCKS_MIN) };
-            let mut runs = (0..candidates.len()).map(|start| mergeable_prefix(&candidates[start..]));
+            let mut runs = (0..candidates.len()).map(|start| self.mergeable_prefix(&candidates[start..]));
             runs.find(|run| run.len() >= blocks_min).map(|run| CompactionStep::Merge(run, Resolution::Raw))
         })
     }
@@ -163,15 +162,15 @@ impl CompactionPlanner<'_> {
             _ => return None,
         };
         let is_due = day.len() > 1 || day[0].summary.resolution < resolution;
-        (is_due && self.is_settled(day) && !self.has_unreadable(day)).then(|| roll_up(day, resolution))
+        (is_due && self.is_settled(day) && !self.has_unreadable(day)).then(|| self.roll_up(day, resolution))
     }
 
     /// Frees disk space: the oldest day that can lose resolution keeps only its hours; if there is none, the oldest data goes.
     fn shrink<'a>(&self, mut days: impl Iterator<Item = &'a [Block]> + Clone) -> Option<CompactionStep<'a>> {
         let is_fine = |day: &[Block]| day.iter().any(|block| block.summary.resolution < Resolution::Hour);
         if let Some(day) = days.clone().find(|day| is_fine(day) && self.may_roll_up(day)) {
-            let merge_first = self.merge_raw(day).filter(|_| mergeable_prefix(day).len() < day.len());
-            return merge_first.or_else(|| Some(roll_up(day, Resolution::Hour)));
+            let merge_first = self.merge_raw(day).filter(|_| self.mergeable_prefix(day).len() < day.len());
+            return merge_first.or_else(|| Some(self.roll_up(day, Resolution::Hour)));
         }
         // A flood today must not cost years of hour rollups: it gives way first, unless those fill most of the room.
         let all = days.clone().flatten();
@@ -181,17 +180,27 @@ impl CompactionPlanner<'_> {
         let victim = oldest_raw.filter(|_| raw_bytes > self.config.bytes_max / 2);
         victim.or_else(|| days.next().map(|day| &day[..1])).map(CompactionStep::Delete)
     }
-}
 
-fn roll_up(day: &[Block], resolution: Resolution) -> CompactionStep<'_> {
-    let blocks = mergeable_prefix(day);
-    // A series too large for a merge with the day's rollups is rolled up alone first.
-    let is_stuck = blocks.len() == 1 && day.len() > 1 && !blocks[0].is_raw();
-    let blocks = if is_stuck { mergeable_prefix(&day[1..]) } else { blocks };
-    CompactionStep::Merge(
-        blocks,
-        blocks.iter().map(|block| block.summary.resolution).fold(resolution, Resolution::max),
-    )
+    fn roll_up<'a>(&self, day: &'a [Block], resolution: Resolution) -> CompactionStep<'a> {
+        let blocks = self.mergeable_prefix(day);
+        // A series too large for a merge with the day's rollups is rolled up alone first.
+        let is_stuck = blocks.len() == 1 && day.len() > 1 && !blocks[0].is_raw();
+        let blocks = if is_stuck { self.mergeable_prefix(&day[1..]) } else { blocks };
+        CompactionStep::Merge(
+            blocks,
+            blocks.iter().map(|block| block.summary.resolution).fold(resolution, Resolution::max),
+        )
+    }
+
+    /// As many of the first blocks as one merge can take; at least one.
+    fn mergeable_prefix<'a>(&self, blocks: &'a [Block]) -> &'a [Block] {
+        let mut points = 0;
+        let fits = |block: &&Block| {
+            points += block.summary.series_points_max;
+            points <= self.series_points_max
+        };
+        &blocks[..blocks.iter().take(MERGE_BLOCKS_MAX).take_while(fits).count().max(1)]
+    }
 }
 
 /// The newest blocks, back to one that is larger than all later ones together. Each sample is then rewritten a logarithmic number of times.
@@ -204,14 +213,4 @@ fn similar_suffix(blocks: &[Block]) -> &[Block] {
         later_points += blocks[start].summary.points;
     }
     &blocks[start..]
-}
-
-/// As many of the first blocks as one merge can take; at least one.
-fn mergeable_prefix(blocks: &[Block]) -> &[Block] {
-    let mut points = 0;
-    let fits = |block: &&Block| {
-        points += block.summary.series_points_max;
-        points <= MERGE_SERIES_POINTS_MAX
-    };
-    &blocks[..blocks.iter().take(MERGE_BLOCKS_MAX).take_while(fits).count().max(1)]
 }

@@ -37,6 +37,11 @@ impl Labels {
         self.get(NAME_LABEL)
     }
 
+    /// The memory that it and its clones hold, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.0.len() + 3 * size_of::<Self>()
+    }
+
     pub(crate) fn from_key(key: &str) -> Self {
         Self(key.into())
     }

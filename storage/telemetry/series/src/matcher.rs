@@ -1,9 +1,9 @@
 //! Conditions on labels, as in PromQL's selectors.
 
-use crate::labels::{Labels, NAME_LABEL};
-use crate::pattern::compile_pattern;
+use crate::labels::{Labels, NAME_LABEL, key_value};
+use crate::pattern::{SEARCH_CACHE_BYTES, compile_matcher};
 use proto::{Code, Error};
-use regex::Regex;
+use regex_automata::meta::Regex;
 
 /// The most memory of a compiled expression. Dashboards send alternatives of hundreds of hosts.
 const REGEX_BYTES_MAX: usize = 2 << 20;
@@ -43,7 +43,7 @@ impl Matcher {
         let regex = match op {
             MatchOp::Equal | MatchOp::NotEqual => None,
             MatchOp::Matches | MatchOp::NotMatches => {
-                Some(compile_pattern(value, REGEX_BYTES_MAX).map_err(invalid)?)
+                Some(compile_matcher(value, REGEX_BYTES_MAX).map_err(invalid)?)
             }
         };
         Ok(Self { name: name.to_owned(), op, value: value.to_owned(), regex })
@@ -58,6 +58,14 @@ impl Matcher {
     pub fn matches_value(&self, value: &str) -> bool {
         let is_match = self.regex.as_ref().map_or_else(|| value == self.value, |regex| regex.is_match(value));
         is_match == matches!(self.op, MatchOp::Equal | MatchOp::Matches)
+    }
+
+    /// The memory that it holds, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Self>()
+            + self.name.len()
+            + self.value.len()
+            + self.regex.as_ref().map_or(0, Regex::memory_usage)
     }
 
     pub(crate) fn is_regex(&self) -> bool {
@@ -80,8 +88,13 @@ impl Matcher {
     }
 }
 
-pub(crate) fn all_match(matchers: &[Matcher], labels: &Labels) -> bool {
-    matchers.iter().all(|matcher| matcher.matches(labels))
+pub(crate) fn all_match(matchers: &[Matcher], key: &str) -> bool {
+    matchers.iter().all(|matcher| matcher.matches_value(key_value(key, &matcher.name).unwrap_or_default()))
+}
+
+/// The memory that the matchers need while one thread uses them.
+pub(crate) fn search_bytes(matchers: &[Matcher]) -> usize {
+    matchers.iter().filter(|matcher| matcher.is_regex()).count() * SEARCH_CACHE_BYTES
 }
 
 /// What the key of each matching series starts with.

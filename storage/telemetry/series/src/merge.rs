@@ -1,13 +1,21 @@
 //! Merges blocks of one day into one, at the same or a coarser resolution. It holds one group of each block in memory.
 
 use crate::block::{Block, GroupDecoder, GroupIndex, GroupLocation, Resolution, decode_directory};
-use crate::block_builder::BlockBuilder;
+use crate::block_builder::{BlockBuilder, GROUP_BYTES};
 use crate::labels::Labels;
 use crate::sample::Series;
 use proto::Error;
+use service_host::chunks::CHUNK_BYTES;
+use service_host::{MemoryAccount, MemoryClass};
 use service_segments::{SegmentStore, StagedSegment, run_blocking};
 use std::sync::Arc;
 use std::vec;
+
+/// What a point of the current series takes while it is decoded, sorted and encoded.
+const POINT_BYTES: usize = 64;
+
+/// The most points of one series that a merge holds on a large node.
+const SERIES_POINTS_MAX: usize = 4 << 20;
 
 /// How far a merge has read one block.
 struct BlockCursor {
@@ -31,9 +39,28 @@ impl BlockCursor {
         let index =
             bytes.get(location.index_start.wrapping_sub(location.start) as usize..).unwrap_or_default();
         let index = Arc::new(GroupIndex::decode(index)?);
-        self.group = Some((GroupDecoder::new(index, block.summary.resolution, bytes, 0), 0));
+        self.group = Some((GroupDecoder::new(index, block.summary.resolution, bytes), 0));
         Ok(())
     }
+}
+
+/// A merge can wait, so it leaves the writers' memory alone.
+fn account(segments: &SegmentStore) -> MemoryAccount {
+    segments.memory().account("metrics merges", MemoryClass::Read)
+}
+
+/// The most points of one series that a merge may hold at this node.
+pub(crate) fn series_points_max(segments: &SegmentStore) -> u64 {
+    (account(segments).bytes_max() / 2 / POINT_BYTES).min(SERIES_POINTS_MAX) as u64
+}
+
+/// Each block's group, its share of the output and its largest series; and the buffers of the builder and the writer.
+fn merge_bytes(blocks: &[Block]) -> usize {
+    let of_block = |block: &Block| {
+        let group_bytes = GROUP_BYTES + GROUP_BYTES.min(block.segment.blob.length as usize);
+        group_bytes + block.summary.series_points_max as usize * POINT_BYTES
+    };
+    blocks.iter().map(of_block).sum::<usize>() + 2 * GROUP_BYTES + CHUNK_BYTES
 }
 
 /// Writes the merged block. `blocks` is in the order of [`Block::list`], and not empty.
@@ -42,6 +69,8 @@ pub(crate) async fn merge(
     blocks: &[Block],
     resolution: Resolution,
 ) -> Result<StagedSegment, Error> {
+    let bytes = merge_bytes(blocks);
+    let _reservation = account(segments).reserve_without_deadline(bytes..=bytes).await;
     let sequence = blocks.iter().map(|block| block.summary.sequence).max().unwrap_or(0);
     let (mut builder, mut cursors) =
         (BlockBuilder::new(resolution, blocks[0].summary.day, sequence)?, Vec::new());

@@ -4,6 +4,9 @@
 //! code point at a time; afterwards a search keeps the position of each group for each state. So the syntax tree is measured first.
 
 use regex::{Regex, RegexBuilder};
+use regex_automata::meta;
+use regex_automata::nfa::thompson::WhichCaptures;
+use regex_automata::util::syntax;
 use regex_syntax::ast::parse::Parser;
 use regex_syntax::ast::{self, Ast, ClassPerlKind, ClassSetBinaryOp, ClassSetItem, Flag, Flags, Visitor};
 
@@ -20,18 +23,45 @@ const ALL_CODE_POINTS: usize = 0x11_0000;
 /// Some tens of milliseconds, and enough for `(?i)[\p{L}\p{N}_]`.
 const FOLDED_CODE_POINTS_MAX: usize = 5_000_000;
 
+/// What a matcher may cache while it searches.
+pub(crate) const SEARCH_CACHE_BYTES: usize = 512 << 10;
+
 /// Compiles `pattern` to at most `bytes_max`, so that it matches only whole values and `.` also matches a line break.
 ///
 /// # Errors
 /// One line that says why the pattern is invalid or too costly.
 pub fn compile_pattern(pattern: &str, bytes_max: usize) -> Result<Regex, String> {
+    RegexBuilder::new(&check_and_anchor(pattern)?)
+        .dot_matches_new_line(true)
+        .size_limit(bytes_max)
+        .build()
+        .map_err(last_line)
+}
+
+/// As [`compile_pattern`], but the result has no groups and knows its size.
+pub(crate) fn compile_matcher(pattern: &str, bytes_max: usize) -> Result<meta::Regex, String> {
+    let config = meta::Config::new()
+        .which_captures(WhichCaptures::Implicit)
+        .nfa_size_limit(Some(bytes_max))
+        .hybrid_cache_capacity(SEARCH_CACHE_BYTES);
+    let (syntax, anchored) = (syntax::Config::new().dot_matches_new_line(true), check_and_anchor(pattern)?);
+    meta::Builder::new().configure(config).syntax(syntax).build(&anchored).map_err(|error| {
+        match error.syntax_error() {
+            Some(error) => last_line(error),
+            None => format!("it compiles to more than {bytes_max} bytes"),
+        }
+    })
+}
+
+fn check_and_anchor(pattern: &str) -> Result<String, String> {
     // By itself: `a)|(b` would escape the anchors.
     let tree = Parser::new().parse(pattern).map_err(|error| error.kind().to_string())?;
     ast::visit(&tree, PatternCost::default())?;
-    let anchored = format!("^(?:{pattern})$");
-    RegexBuilder::new(&anchored).dot_matches_new_line(true).size_limit(bytes_max).build().map_err(|error| {
-        error.to_string().lines().next_back().unwrap_or_default().trim_start_matches("error: ").to_owned()
-    })
+    Ok(format!("^(?:{pattern})$"))
+}
+
+fn last_line(error: impl ToString) -> String {
+    error.to_string().lines().next_back().unwrap_or_default().trim_start_matches("error: ").to_owned()
 }
 
 /// Upper bounds of the work that a pattern causes.

@@ -1,33 +1,36 @@
-//! Selects series from a snapshot: from its blocks, and from the head that holds its unsealed entries.
+//! A view of a snapshot: its blocks, and the head that holds its unsealed entries. `plan` and `scan` select samples from it, and
+//! `label_search` labels.
+//!
+//! The caches are sized by the node's memory. All else that a query holds is charged to the reader's meter.
 
-use crate::block::{
-    Block, GroupDecoder, GroupIndex, GroupLocation, Resolution, decode_directory, groups_with_prefix,
-};
-use crate::head::UnsealedSeries;
-use crate::labels::Labels;
+mod label_search;
+mod plan;
+mod scan;
+
+pub use scan::ReducedSeries;
+
+use crate::block::{Block, GroupIndex, GroupLocation, decode_directory, groups_with_prefix};
+use crate::head::{UnsealedSeries, head_bytes_max};
 use crate::matcher::{Matcher, all_match, key_prefix};
-use crate::sample::{HOUR_MS, Series};
-use futures_util::future::try_join_all;
+use crate::meter::{MemoryCharge, MemoryMeter};
+use crate::sample::Series;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use parking_lot::{Mutex, RwLock};
-use proto::{Code, Error};
+use proto::Error;
 use service_host::chunks::BlobId;
-use service_segments::{BoundedCache, Segment, SegmentStore, run_blocking};
-use std::collections::{BTreeMap, BTreeSet};
+use service_host::{MemoryClass, RequestMemory};
+use service_segments::{BoundedCache, JournalEntry, Segment, SegmentStore, run_blocking};
 use std::fmt;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
-const DIRECTORY_CACHE_BYTES: usize = 8 << 20;
+/// The directories get an eighth as much.
 const INDEX_CACHE_BYTES: usize = 64 << 20;
 
 /// The directories, and the groups, that one query reads at once.
 const CONCURRENCY: usize = 4;
-
-/// A thread that joins the pieces of series gets at least this many.
-const JOINED_SERIES_MIN: usize = 16;
 
 /// What to select.
 #[derive(Clone, Debug)]
@@ -90,9 +93,9 @@ struct DecodedSegments {
 }
 
 impl ReaderCache {
-    pub(crate) fn new() -> Self {
-        let (directories, indexes) =
-            (BoundedCache::new(DIRECTORY_CACHE_BYTES), BoundedCache::new(INDEX_CACHE_BYTES));
+    pub(crate) fn new(memory: &RequestMemory) -> Self {
+        let index_bytes = memory.cache_bytes(INDEX_CACHE_BYTES);
+        let (directories, indexes) = (BoundedCache::new(index_bytes / 8), BoundedCache::new(index_bytes));
         let (blocks, head, is_head_used) = Default::default();
         Self { directories, indexes, blocks, head, is_head_used }
     }
@@ -121,39 +124,19 @@ pub struct SeriesReader {
     segments: SegmentStore,
     cache: Arc<ReaderCache>,
     blocks: Arc<[Block]>,
-    /// Later readers may add newer entries to it, but never drop one.
-    head: Arc<RwLock<UnsealedSeries>>,
+    entries: Arc<[JournalEntry]>,
+    /// The first of `entries`, or all and newer ones too. Only the cache keeps it alive, so slow queries hold no outdated heads.
+    head: Weak<RwLock<UnsealedSeries>>,
+    meter: MemoryMeter,
 }
 
-/// A selection that is running.
-struct SelectionProgress {
-    selection: Selection,
-    points: AtomicUsize,
-}
-
-impl SelectionProgress {
-    /// Drops what a normalized series has outside the range, and counts the rest.
-    fn trim_and_count(&self, series: &mut Series) -> Result<(), Error> {
-        let Selection { from_ms, to_ms, points_max, .. } = self.selection;
-        let points = series.points();
-        series.samples.truncate(series.samples.partition_point(|sample| sample.time_ms <= to_ms));
-        series.samples.drain(..series.samples.partition_point(|sample| sample.time_ms < from_ms));
-        series
-            .rollups
-            .retain(|rollup| self.selection.rollup_times(rollup.width_ms).contains(&rollup.last_ms));
-        if series.points() < points / 2 {
-            series.samples.shrink_to_fit();
-            series.rollups.shrink_to_fit();
-        }
-        if self.points.fetch_add(series.points(), Ordering::Relaxed) + series.points() > points_max {
-            return Err(too_large(points_max, "samples: shorten its range or select fewer series"));
-        }
-        Ok(())
-    }
-}
-
-fn too_large(limit: usize, what: &str) -> Error {
-    Error::new(Code::BatchTooLarge, format!("the query selects more than {limit} {what}"))
+/// A group whose index has been read.
+struct IndexedGroup {
+    block: Block,
+    /// Its offset in the block.
+    start: u64,
+    index: Arc<GroupIndex>,
+    _charge: MemoryCharge,
 }
 
 impl SeriesReader {
@@ -170,131 +153,54 @@ impl SeriesReader {
             };
             let head =
                 snapshot.entries.first().map(|first| cache.head_from(first.sequence)).unwrap_or_default();
-            head.write().add_entries(&snapshot.entries)?;
-            Ok(Self { segments, cache, blocks, head })
+            head.write().add_entries(&snapshot.entries, head_bytes_max(segments.memory()))?;
+            let meter = MemoryMeter::new(&segments.memory().account("metrics queries", MemoryClass::Read));
+            Ok(Self {
+                segments,
+                cache,
+                blocks,
+                entries: snapshot.entries.into(),
+                head: Arc::downgrade(&head),
+                meter,
+            })
         };
         run_blocking(open).await?
     }
 
-    /// The series that have data in the range, by labels.
-    ///
-    /// # Errors
-    /// [`Code::BatchTooLarge`] beyond the selection's limits.
-    pub async fn select(&self, selection: &Selection) -> Result<Vec<Series>, Error> {
-        let progress =
-            Arc::new(SelectionProgress { selection: selection.clone(), points: AtomicUsize::new(0) });
-        let groups = self.groups(
-            &selection.matchers,
-            selection.from_ms..=selection.to_ms,
-            selection.rollup_times(HOUR_MS),
-        );
-        let read = |(block, group)| self.clone().select_in_group(block, group, progress.clone());
-        let unsealed = stream::once(self.clone().select_in_head(progress.clone()));
-        let mut parts = groups.map_ok(read).try_buffered(CONCURRENCY).chain(unsealed).boxed();
-        let mut found = BTreeMap::<Labels, Vec<Series>>::new();
-        while let Some(part) = parts.try_next().await? {
-            for piece in part.into_iter().filter(|piece| piece.points() > 0) {
-                found.entry(piece.labels.clone()).or_default().push(piece);
-            }
-            if found.len() > selection.series_max {
-                return Err(too_large(selection.series_max, "series: add a label to it"));
-            }
+    /// Charges `meter` from now on. A reader's own meter fails without waiting when the node is short of memory.
+    #[must_use]
+    pub fn with_meter(self, meter: &MemoryMeter) -> Self {
+        Self { meter: meter.clone(), ..self }
+    }
+
+    /// The meter that selections are charged to. A caller that keeps a result while it does more work charges that result itself.
+    pub fn meter(&self) -> &MemoryMeter {
+        &self.meter
+    }
+
+    /// Visits the unsealed series that match, in pieces that are in the order of their appends. A piece may have samples outside
+    /// `times`. Blocks the thread.
+    fn visit_unsealed(
+        &self,
+        matchers: &[Matcher],
+        times: &RangeInclusive<i64>,
+        mut visit: impl FnMut(&Series) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let (prefix, mut entries) = (key_prefix(matchers), &self.entries[..]);
+        let is_match = |key: &str| key.starts_with(&prefix) && all_match(matchers, key);
+        if let Some(head) = self.head.upgrade() {
+            let head = head.read();
+            head.series.iter().filter(|series| is_match(series.labels.key())).try_for_each(&mut visit)?;
+            entries = head.missing_entries(entries);
         }
-        let (share, mut found) =
-            (found.len().div_ceil(CONCURRENCY).max(JOINED_SERIES_MIN), found.into_values());
-        let shares = std::iter::from_fn(|| {
-            Some(Vec::from_iter(found.by_ref().take(share))).filter(|it| !it.is_empty())
-        });
-        let join =
-            |share: Vec<_>| run_blocking(move || Vec::from_iter(share.into_iter().filter_map(join_pieces)));
-        let joining = Vec::from_iter(shares.map(join));
-        Ok(try_join_all(joining).await?.into_iter().flatten().collect())
-    }
-
-    /// The first `limit` matching series that may have data in the range: a sealed one counts for all of its block.
-    pub async fn label_sets(
-        &self,
-        matchers: &[Matcher],
-        from_ms: i64,
-        to_ms: i64,
-        limit: usize,
-    ) -> Result<Vec<Labels>, Error> {
-        let collect = |labels: &Labels, found: &mut BTreeSet<Labels>| found.extend([labels.clone()]);
-        self.collect_from_labels(matchers, from_ms..=to_ms, limit, collect).await
-    }
-
-    /// The first `limit` label names of the series that [`label_sets`](Self::label_sets) finds.
-    pub async fn label_names(
-        &self,
-        matchers: &[Matcher],
-        from_ms: i64,
-        to_ms: i64,
-        limit: usize,
-    ) -> Result<Vec<String>, Error> {
-        let collect =
-            |labels: &Labels, found: &mut _| labels.iter().for_each(|(name, _)| insert_text(found, name));
-        self.collect_from_labels(matchers, from_ms..=to_ms, limit, collect).await
-    }
-
-    /// The first `limit` values of one label of the series that [`label_sets`](Self::label_sets) finds.
-    pub async fn label_values(
-        &self,
-        name: &str,
-        matchers: &[Matcher],
-        from_ms: i64,
-        to_ms: i64,
-        limit: usize,
-    ) -> Result<Vec<String>, Error> {
-        let name: Arc<str> = name.into();
-        let collect = move |labels: &Labels, found: &mut _| {
-            labels.get(&name).into_iter().for_each(|value| insert_text(found, value))
-        };
-        self.collect_from_labels(matchers, from_ms..=to_ms, limit, collect).await
-    }
-
-    async fn collect_from_labels<T: Ord + Send + 'static>(
-        &self,
-        matchers: &[Matcher],
-        times: RangeInclusive<i64>,
-        limit: usize,
-        collect: impl Fn(&Labels, &mut BTreeSet<T>) + Clone + Send + 'static,
-    ) -> Result<Vec<T>, Error> {
-        let groups = self.groups(matchers, times.clone(), times.clone());
-        let matchers: Arc<[Matcher]> = matchers.into();
-        let visit = move |labels: &Labels, found: &mut BTreeSet<T>| {
-            if all_match(&matchers, labels) {
-                collect(labels, found);
-                while found.len() > limit {
-                    found.pop_last();
-                }
-            }
-        };
-        let read = |(block, group)| {
-            let reader = self.clone();
-            async move { reader.read_index(&block, &group).await }
-        };
-        let (mut indexes, mut found) =
-            (groups.map_ok(read).try_buffered(CONCURRENCY).boxed(), BTreeSet::new());
-        while let Some(index) = indexes.try_next().await? {
-            let visit = visit.clone();
-            let scan = move || {
-                index.series.iter().for_each(|labels| visit(labels, &mut found));
-                found
-            };
-            found = run_blocking(scan).await?;
+        for entry in entries {
+            let (mut decoded, mut charge) =
+                (UnsealedSeries::default(), self.meter.charge(2 * entry.payload_bytes)?);
+            decoded.add_entry(entry, is_match, |time_ms| times.contains(&time_ms))?;
+            charge.resize(decoded.memory_bytes)?;
+            decoded.series.iter().try_for_each(&mut visit)?;
         }
-        let head = self.head.clone();
-        let scan = move || {
-            let is_in_range =
-                |series: &&Series| series.samples.iter().any(|sample| times.contains(&sample.time_ms));
-            head.read()
-                .series
-                .iter()
-                .filter(is_in_range)
-                .for_each(|series| visit(&series.labels, &mut found));
-            found.into_iter().collect()
-        };
-        run_blocking(scan).await
+        Ok(())
     }
 
     /// The groups that may hold matching series, in the order of their blocks.
@@ -303,7 +209,7 @@ impl SeriesReader {
         matchers: &[Matcher],
         raw_times: RangeInclusive<i64>,
         rollup_times: RangeInclusive<i64>,
-    ) -> BoxStream<'static, Result<(Block, GroupLocation), Error>> {
+    ) -> BoxStream<'static, Result<IndexedGroup, Error>> {
         let overlaps = |block: &&Block| {
             let times = if block.is_raw() { &raw_times } else { &rollup_times };
             block.summary.first_ms <= *times.end() && *times.start() <= block.summary.last_ms
@@ -320,7 +226,17 @@ impl SeriesReader {
                 ))
             }
         };
-        stream::iter(blocks).map(list).buffered(CONCURRENCY).try_flatten().boxed()
+        let reader = self.clone();
+        let read = move |(block, group): (Block, GroupLocation)| {
+            let reader = reader.clone();
+            async move {
+                let index = reader.read_index(&block, &group).await?;
+                let charge = reader.meter.charge(index.memory_bytes)?;
+                Ok(IndexedGroup { block, start: group.start, index, _charge: charge })
+            }
+        };
+        let groups = stream::iter(blocks).map(list).buffered(CONCURRENCY).try_flatten();
+        groups.map_ok(read).try_buffered(CONCURRENCY).boxed()
     }
 
     async fn read_directory(&self, block: &Block) -> Result<Arc<Vec<GroupLocation>>, Error> {
@@ -342,86 +258,8 @@ impl SeriesReader {
         }
         let frame = self.segments.read(&block.segment, group.index_start..group.end).await?;
         let index = Arc::new(run_blocking(move || GroupIndex::decode(&frame)).await??);
-        self.cache.indexes.insert(key, index.clone(), index.memory_bytes());
+        self.cache.indexes.insert(key, index.clone(), index.memory_bytes);
         Ok(index)
-    }
-
-    async fn select_in_group(
-        self,
-        block: Block,
-        group: GroupLocation,
-        progress: Arc<SelectionProgress>,
-    ) -> Result<Vec<Series>, Error> {
-        let index = self.read_index(&block, &group).await?;
-        let (searched, searching) = (index.clone(), progress.clone());
-        let search = move || matching_rows(&searched.series, &searching.selection.matchers);
-        // Comparisons take less time than a change of threads.
-        let has_regex = progress.selection.matchers.iter().any(Matcher::is_regex);
-        let rows = if has_regex { run_blocking(search).await? } else { search() };
-        let (Some(&first), Some(&last)) = (rows.first(), rows.last()) else { return Ok(Vec::new()) };
-        let resolution = match block.summary.resolution {
-            Resolution::Minute if progress.selection.allows_hours => Resolution::Hour,
-            resolution => resolution,
-        };
-        let (start, end) =
-            (index.page_range(first, resolution).start, index.page_range(last, resolution).end);
-        let pages = self.segments.read(&block.segment, group.start + start..group.start + end).await?;
-        let mut decoder = GroupDecoder::new(index, resolution, pages, start);
-        let decode = move |row: usize| {
-            let mut series = Series::new(decoder.index.series[row].clone());
-            decoder.decode(row, &mut series)?;
-            progress.trim_and_count(&mut series).map(|()| series)
-        };
-        run_blocking(move || rows.into_iter().map(decode).collect()).await?
-    }
-
-    async fn select_in_head(self, progress: Arc<SelectionProgress>) -> Result<Vec<Series>, Error> {
-        let select = move || {
-            let (head, matchers) = (self.head.read(), &progress.selection.matchers);
-            let prefix = key_prefix(matchers);
-            let is_match = |series: &&Series| {
-                series.labels.key().starts_with(&prefix) && all_match(matchers, &series.labels)
-            };
-            let trim = |mut series: Series| {
-                series.normalize();
-                progress.trim_and_count(&mut series).map(|()| series)
-            };
-            head.series.iter().filter(is_match).cloned().map(trim).collect()
-        };
-        run_blocking(select).await?
-    }
-}
-
-fn matching_rows(series: &[Labels], matchers: &[Matcher]) -> Vec<usize> {
-    let prefix = key_prefix(matchers);
-    let rows = series.partition_point(|labels| *labels.key() < *prefix)..series.len();
-    let named = rows.take_while(|row| series[*row].key().starts_with(&prefix));
-    named.filter(|row| all_match(matchers, &series[*row])).collect()
-}
-
-/// Joins the normalized pieces of one series, which are in the order of their appends within each day.
-fn join_pieces(pieces: Vec<Series>) -> Option<Series> {
-    let later_samples = pieces.iter().skip(1).map(|piece| piece.samples.len()).sum();
-    let mut pieces = pieces.into_iter();
-    let mut series = pieces.next()?;
-    series.samples.reserve_exact(later_samples);
-    let mut is_normalized = true;
-    for piece in pieces {
-        let boundary = series.samples.last().zip(piece.samples.first());
-        is_normalized &=
-            piece.rollups.is_empty() && boundary.is_none_or(|(last, next)| last.time_ms < next.time_ms);
-        series.samples.extend(piece.samples);
-        series.rollups.extend(piece.rollups);
-    }
-    if !is_normalized {
-        series.normalize();
-    }
-    Some(series)
-}
-
-fn insert_text(found: &mut BTreeSet<String>, text: &str) {
-    if !found.contains(text) {
-        found.insert(text.to_owned());
     }
 }
 

@@ -66,6 +66,13 @@ impl Series {
         Self { labels, samples: Vec::new(), rollups: Vec::new() }
     }
 
+    /// The memory that it holds, in bytes.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let points =
+            self.samples.capacity() * size_of::<Sample>() + self.rollups.capacity() * size_of::<Rollup>();
+        size_of::<Self>() + self.labels.memory_bytes() + points
+    }
+
     pub(crate) fn points(&self) -> usize {
         self.samples.len() + self.rollups.len()
     }
@@ -96,10 +103,6 @@ impl Series {
             max: value,
             last: value,
         };
-        let mut parts = self.rollups.clone();
-        parts.extend(self.samples.iter().filter(|sample| !sample.is_stale()).map(of_sample));
-        parts.sort_by_key(|part| part.last_ms);
-        let buckets = parts.chunk_by(|a, b| bucket_of(a.last_ms, width_ms) == bucket_of(b.last_ms, width_ms));
         let combine = |parts: &[Rollup]| Rollup {
             width_ms,
             count: parts.iter().map(|part| part.count).sum(),
@@ -108,7 +111,23 @@ impl Series {
             max: parts.iter().fold(f64::NAN, |max, part| max.max(part.max)),
             ..parts[parts.len() - 1]
         };
-        buckets.map(combine).collect()
+        let mut rollups = self.rollups.iter().copied().peekable();
+        let mut samples = self.samples.iter().filter(|sample| !sample.is_stale()).map(of_sample).peekable();
+        let (mut buckets, mut parts) = (Vec::new(), Vec::new());
+        // Bucket by bucket, because a rollup is several times as large as a sample.
+        while let Some(first_ms) =
+            rollups.peek().into_iter().chain(samples.peek()).map(|part| part.last_ms).min()
+        {
+            let bucket = bucket_of(first_ms, width_ms);
+            let is_in_bucket = |part: &Rollup| bucket_of(part.last_ms, width_ms) == bucket;
+            parts.clear();
+            parts.extend(std::iter::from_fn(|| {
+                rollups.next_if(is_in_bucket).or_else(|| samples.next_if(is_in_bucket))
+            }));
+            parts.sort_by_key(|part| part.last_ms);
+            buckets.push(combine(&parts));
+        }
+        buckets
     }
 }
 

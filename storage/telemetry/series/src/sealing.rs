@@ -1,17 +1,20 @@
 //! Turns the oldest journal entries into raw blocks, one for each day that they touch.
+//!
+//! A seal is sized by the node's memory but never waits for the budget, because the pushes that hold the budget wait for the seal.
 
 use crate::block::Resolution;
 use crate::block_builder::BlockBuilder;
-use crate::head::UnsealedSeries;
-use crate::sample::{DAY_MS, Series, bucket_of};
+use crate::head::{UnsealedSeries, head_bytes_max};
+use crate::labels::Labels;
+use crate::sample::{DAY_MS, Sample, Series, bucket_of};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use proto::Error;
-use service_segments::{JournalEntry, SegmentChange, SegmentStore, Snapshot, StagedSegment, run_blocking};
+use service_segments::{SegmentChange, SegmentStore, Snapshot, StagedSegment, run_blocking};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Entries are sealed when they have this many bytes. More would make larger blocks, and cost every node memory.
+/// Entries are sealed when they have this many bytes, or fewer on a small node. More would make larger blocks, and cost every node memory.
 const SEAL_BYTES: usize = 24 << 20;
 
 /// The most that is sealed at once, when sealing is behind.
@@ -22,11 +25,19 @@ const BLOCKS_PER_COMMIT: usize = 20;
 
 /// Seals if the entries are large or older than `age`, and returns whether it did.
 pub(crate) async fn seal(segments: &SegmentStore, age: Duration, snapshot: Snapshot) -> Result<bool, Error> {
-    if snapshot.entries.is_empty() || !snapshot.is_seal_due(SEAL_BYTES, age, segments.now_ms().await?) {
+    let (due_bytes, bytes_max) =
+        (segments.memory().cache_bytes(SEAL_BYTES), head_bytes_max(segments.memory()));
+    if snapshot.entries.is_empty() || !snapshot.is_seal_due(due_bytes, age, segments.now_ms().await?) {
         return Ok(false);
     }
     let entries = snapshot.sealable(SEAL_BYTES_MAX).to_vec();
-    let (sealed_entries, mut blocks) = (entries.len(), run_blocking(move || build_blocks(&entries)).await??);
+    let build = move || {
+        let mut head = UnsealedSeries::default();
+        head.add_entries(&entries, bytes_max)?;
+        let sealed = entries.len() - head.missing_entries(&entries).len();
+        build_blocks(head.series, entries[sealed - 1].sequence).map(|blocks| (sealed, blocks))
+    };
+    let (sealed_entries, mut blocks) = run_blocking(build).await??;
     while blocks.len() > BLOCKS_PER_COMMIT {
         // If the seal then fails, the next one repeats these samples, and a merge removes the copies.
         let added = write_blocks(segments, blocks.split_off(blocks.len() - BLOCKS_PER_COMMIT)).await?;
@@ -47,25 +58,23 @@ async fn write_blocks(
 }
 
 /// The blocks with their summaries.
-fn build_blocks(entries: &[JournalEntry]) -> Result<Vec<(Bytes, Bytes)>, Error> {
-    let mut head = UnsealedSeries::default();
-    head.add_entries(entries)?;
-    head.series.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
-    let mut days = BTreeMap::<i64, Vec<Series>>::new();
-    for mut series in head.series {
-        series.normalize();
-        while let Some(day) = series.samples.last().map(|last| bucket_of(last.time_ms, DAY_MS)) {
-            let samples = match series.samples.partition_point(|sample| sample.time_ms <= day * DAY_MS) {
-                0 => std::mem::take(&mut series.samples),
-                start => series.samples.split_off(start),
-            };
-            days.entry(day).or_default().push(Series { samples, ..Series::new(series.labels.clone()) });
+fn build_blocks(mut all: Vec<Series>, sequence: u64) -> Result<Vec<(Bytes, Bytes)>, Error> {
+    all.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
+    all.iter_mut().for_each(Series::normalize);
+    let mut days = BTreeMap::<i64, Vec<(&Labels, &[Sample])>>::new();
+    for series in &all {
+        let mut rest = &series.samples[..];
+        while let Some(day) = rest.last().map(|last| bucket_of(last.time_ms, DAY_MS)) {
+            let samples;
+            (rest, samples) = rest.split_at(rest.partition_point(|sample| sample.time_ms <= day * DAY_MS));
+            days.entry(day).or_default().push((&series.labels, samples));
         }
     }
-    let sequence = entries.last().map_or(0, |last| last.sequence);
-    let build = |(day, series): (i64, Vec<Series>)| {
+    let build = |(day, series): (i64, Vec<(&Labels, &[Sample])>)| {
         let mut builder = BlockBuilder::new(Resolution::Raw, day, sequence)?;
-        series.into_iter().try_for_each(|series| builder.push(series))?;
+        for (labels, samples) in series {
+            builder.push(Series { samples: samples.to_vec(), ..Series::new(labels.clone()) })?;
+        }
         builder.finish()
     };
     days.into_iter().map(build).collect()

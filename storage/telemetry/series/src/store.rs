@@ -12,7 +12,7 @@ use crate::sealing::seal;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use proto::{Error, NodeId};
+use proto::{Error, FailureOutcome, NodeId};
 use service_host::Host;
 use service_segments::{SegmentData, SegmentStore, SenderCounters, Snapshot};
 use std::convert::Infallible;
@@ -86,7 +86,8 @@ impl SeriesStore {
 
     /// A store with the default limits. Does no I/O.
     pub fn new(segments: SegmentStore) -> Self {
-        let (senders, cache) = (Arc::new(SenderCounters::new(STORE_NAME)), Arc::new(ReaderCache::new()));
+        let (senders, cache) =
+            (Arc::new(SenderCounters::new(STORE_NAME)), Arc::new(ReaderCache::new(segments.memory())));
         Self { segments, config: Arc::default(), limiter: Arc::default(), senders, cache }
     }
 
@@ -116,7 +117,7 @@ impl SeriesStore {
     /// Queues the valid samples of `batch`, behind those of earlier calls, and counts the others as dropped. `now_ms` is the
     /// cluster's time of day. The future completes when they are durable, and dropping it does not cancel.
     ///
-    /// After an error, as from [`SegmentStore::append`], some samples may be stored. Sending them again is harmless.
+    /// An error, as from [`SegmentStore::append_all`], says how many samples are stored. Sending them again is harmless.
     pub fn append(
         &self,
         sender: &str,
@@ -124,7 +125,8 @@ impl SeriesStore {
         batch: SampleBatch,
     ) -> impl Future<Output = Result<AppendReport, Error>> + Send + use<> {
         let (payloads, refusals) = self.admit(sender, now_ms, &batch);
-        let appends = join_all(payloads.into_iter().map(|payload| self.segments.append(payload)));
+        let (payloads, counts): (Vec<_>, Vec<_>) = payloads.into_iter().unzip();
+        let appends = join_all(self.segments.append_all(payloads));
         let refused = refusals.by_reason.iter().map(|(.., samples)| samples).sum();
         for (reason, key, samples) in refusals.by_reason {
             let name = if reason == "series_limit" {
@@ -137,7 +139,7 @@ impl SeriesStore {
         let report = AppendReport { accepted: batch.len() - refused, refused, refusal: refusals.first };
         let (senders, sender) = (self.senders.clone(), sender.to_owned());
         async move {
-            appends.await.into_iter().collect::<Result<(), Error>>()?;
+            combine_results(appends.await.into_iter().zip(counts))?;
             senders.count_accepted(&sender, report.accepted as u64);
             Ok(report)
         }
@@ -148,7 +150,7 @@ impl SeriesStore {
         sender: &'a str,
         now_ms: u64,
         batch: &'a SampleBatch,
-    ) -> (Vec<Bytes>, RefusedSamples<'a>) {
+    ) -> (Vec<(Bytes, usize)>, RefusedSamples<'a>) {
         let (config, mut limiter) = (*self.config.lock(), self.limiter.lock());
         let oldest_ms = u128::from(now_ms).saturating_sub(config.hour_age.as_millis()) as i64;
         let newest_ms = now_ms as i64 + FUTURE_MS_MAX;
@@ -227,8 +229,55 @@ impl SeriesStore {
     }
 }
 
+/// The result of a batch, from those of its payloads with their numbers of samples.
+fn combine_results(results: impl IntoIterator<Item = (Result<(), Error>, usize)>) -> Result<(), Error> {
+    let (mut stored, mut unknown, mut first_error) = (0, 0, None);
+    for (result, samples) in results {
+        match &result {
+            Ok(()) => stored += samples,
+            Err(error) if error.outcome == FailureOutcome::Unknown => unknown += samples,
+            Err(_) => {}
+        }
+        first_error = first_error.or(result.err());
+    }
+    let Some(Error { code, message, .. }) = first_error else { return Ok(()) };
+    Err(match stored + unknown {
+        0 => Error::new(code, format!("{message} (no sample is stored)")),
+        _ => Error::unknown(
+            code,
+            format!(
+                "{message} (the first {stored} valid samples are stored, and perhaps the next {unknown})"
+            ),
+        ),
+    })
+}
+
 impl fmt::Debug for SeriesStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SeriesStore").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::Code;
+
+    /// A batch that fails says how far it got, and claims to have had no effect only if that is so.
+    #[test]
+    fn a_failure_says_what_is_stored() {
+        let (refused, lost) =
+            (Err(Error::new(Code::Overloaded, "full")), Err(Error::unknown(Code::Timeout, "late")));
+        let nothing = Error::new(Code::Overloaded, "full (no sample is stored)");
+        assert_eq!(combine_results([(refused.clone(), 5), (refused.clone(), 3)]), Err(nothing));
+        let part = Error::unknown(
+            Code::Timeout,
+            "late (the first 5 valid samples are stored, and perhaps the next 3)",
+        );
+        assert_eq!(combine_results([(Ok(()), 5), (lost, 3), (refused.clone(), 2)]), Err(part));
+        assert_eq!(
+            combine_results([(Ok(()), 5), (refused, 3)]).unwrap_err().outcome,
+            FailureOutcome::Unknown
+        );
     }
 }

@@ -15,9 +15,9 @@ use tokio::time::sleep;
 /// The name of the listener in the setting `listen`.
 const LISTENER: &str = "udp";
 
-/// The limits of what waits. One sender may fill only a part, so that its flood drops no other's datagrams.
+/// The limits of what waits, on a large node. One sender may fill only a part, so that its flood drops no other's datagrams.
 const BYTES_MAX: usize = 16 << 20;
-const SENDER_BYTES_MAX: usize = 4 << 20;
+const SENDER_SHARES: usize = 4;
 const SENDERS_MAX: usize = 10_000;
 
 /// How long datagrams are collected after the first one.
@@ -32,6 +32,7 @@ pub struct DatagramInbox {
     store: SeriesStore,
     waiting: Arc<Mutex<WaitingLines>>,
     arrived: Arc<Notify>,
+    bytes_max: usize,
 }
 
 #[derive(Default)]
@@ -44,7 +45,13 @@ impl DatagramInbox {
     /// An empty inbox for the service of `host`.
     pub fn new(host: &Host) -> Self {
         let (waiting, arrived) = Default::default();
-        Self { host: host.clone(), store: SeriesStore::of(host), waiting, arrived }
+        Self {
+            host: host.clone(),
+            store: SeriesStore::of(host),
+            waiting,
+            arrived,
+            bytes_max: host.memory().cache_bytes(BYTES_MAX),
+        }
     }
 
     /// The listener that fills this inbox.
@@ -84,7 +91,7 @@ impl DatagramInbox {
     }
 
     fn add_datagram(&self, Datagram { peer, bytes, .. }: &Datagram) {
-        if self.waiting.lock().try_add(peer.ip(), bytes) {
+        if self.waiting.lock().try_add(peer.ip(), bytes, self.bytes_max) {
             self.arrived.notify_one();
         } else {
             LineBlock { sender: &name_of(peer.ip()), bytes }.drop_lines(self.store.senders(), "queue_full");
@@ -93,13 +100,13 @@ impl DatagramInbox {
 }
 
 impl WaitingLines {
-    fn try_add(&mut self, sender: IpAddr, datagram: &[u8]) -> bool {
+    fn try_add(&mut self, sender: IpAddr, datagram: &[u8], bytes_max: usize) -> bool {
         let bytes = datagram.len() + 1;
         let has_room = match self.by_sender.get(&sender) {
-            Some(lines) => lines.len() + bytes <= SENDER_BYTES_MAX,
+            Some(lines) => lines.len() + bytes <= bytes_max / SENDER_SHARES,
             None => self.by_sender.len() < SENDERS_MAX,
         };
-        if !has_room || self.bytes + bytes > BYTES_MAX {
+        if !has_room || self.bytes + bytes > bytes_max {
             return false;
         }
         let lines = self.by_sender.entry(sender).or_default();
@@ -138,9 +145,10 @@ mod tests {
     fn a_flood_leaves_room_for_others() {
         let (mut waiting, datagram) = (WaitingLines::default(), [b'x'; 1_023]);
         let mut flood = |sender: u8| {
-            (0..).take_while(|_| waiting.try_add([10, 0, 0, sender].into(), &datagram)).count() * 1_024
+            (0..).take_while(|_| waiting.try_add([10, 0, 0, sender].into(), &datagram, 16 << 10)).count()
+                * 1_024
         };
         let accepted: Vec<usize> = (1..=5).map(&mut flood).collect();
-        assert_eq!(accepted, [SENDER_BYTES_MAX, SENDER_BYTES_MAX, SENDER_BYTES_MAX, SENDER_BYTES_MAX, 0]);
+        assert_eq!(accepted, [4 << 10, 4 << 10, 4 << 10, 4 << 10, 0]);
     }
 }

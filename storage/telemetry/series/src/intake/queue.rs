@@ -13,8 +13,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// The most memory of the batches that are not stored yet.
-const QUEUE_BYTES_MAX: u32 = 32 << 20;
+/// The most memory of the batches that are not stored yet, on a large node.
+const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 /// Roughly what a batch and its task cost beyond the samples.
 const BATCH_OVERHEAD_BYTES: usize = 2 << 10;
@@ -32,16 +32,19 @@ pub struct SampleQueue {
     clock: Arc<SampleClock>,
     /// A permit for each free byte. Waiters are served in order, so a flood cannot starve another sender.
     free_bytes: Arc<Semaphore>,
+    bytes_max: usize,
 }
 
 impl SampleQueue {
     /// An empty queue, which stops retrying when the service of `host` stops.
     pub fn new(host: &Host) -> Self {
+        let bytes_max = host.memory().cache_bytes(QUEUE_BYTES_MAX);
         Self {
             host: host.clone(),
             store: SeriesStore::of(host),
             clock: Arc::new(SampleClock::new(host)),
-            free_bytes: Arc::new(Semaphore::new(QUEUE_BYTES_MAX as usize)),
+            free_bytes: Arc::new(Semaphore::new(bytes_max)),
+            bytes_max,
         }
     }
 
@@ -71,7 +74,9 @@ impl SampleQueue {
 
     /// Waits for room, and starts to append `batch`.
     pub async fn push(&self, sender: &str, now_ms: u64, batch: SampleBatch) -> QueuedBatch {
-        let room = self.free_bytes.clone().acquire_many_owned(queued_bytes(&batch)).await;
+        // A batch that is larger than the queue takes all of it.
+        let bytes = (batch.memory_bytes() + BATCH_OVERHEAD_BYTES).min(self.bytes_max);
+        let room = self.free_bytes.clone().acquire_many_owned(bytes as u32).await;
         self.start_append(sender, now_ms, batch, room.expect("the semaphore is never closed"))
     }
 
@@ -90,7 +95,7 @@ impl SampleQueue {
 
     /// Waits until every batch has been stored or dropped.
     pub async fn wait_until_empty(&self) {
-        drop(self.free_bytes.acquire_many(QUEUE_BYTES_MAX).await);
+        drop(self.free_bytes.acquire_many(self.bytes_max as u32).await);
     }
 
     fn start_append(
@@ -127,9 +132,4 @@ impl SampleQueue {
             }
         })
     }
-}
-
-/// A batch that is larger than the queue takes all of it.
-fn queued_bytes(batch: &SampleBatch) -> u32 {
-    (batch.memory_bytes() + BATCH_OVERHEAD_BYTES).min(QUEUE_BYTES_MAX as usize) as u32
 }

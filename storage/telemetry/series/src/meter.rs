@@ -1,0 +1,188 @@
+//! Counts the memory of work whose size shows only while it runs, such as a query, against the node's budget.
+//!
+//! The work never waits while it holds memory, because several such holders would wait for each other. If its reservation cannot
+//! grow at once, it fails, frees everything, waits in the queue for a larger one, and starts again.
+
+use parking_lot::Mutex;
+use proto::{Code, Error};
+use service_host::{MemoryAccount, Reservation};
+use std::sync::Arc;
+
+/// The first reservation, and the least by which it grows.
+const STEP_BYTES: usize = 256 << 10;
+
+/// Spares small work several restarts.
+const RETRY_HEADROOM_BYTES: usize = 2 << 20;
+
+/// The most that one piece of work gets, however large the node is.
+const BYTES_MAX: usize = 1 << 30;
+
+/// A reservation that covers the peak of its [charges](MemoryCharge), until they and all clones are dropped.
+#[derive(Clone, Debug)]
+pub struct MemoryMeter(Arc<Mutex<MeterState>>);
+
+/// Bytes of a [`MemoryMeter`] that are in use until it is dropped.
+#[derive(Debug)]
+#[must_use = "dropping it releases the bytes"]
+pub struct MemoryCharge {
+    meter: MemoryMeter,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct MeterState {
+    reservation: Reservation,
+    /// At most the reservation's.
+    used_bytes: usize,
+    bytes_max: usize,
+    /// What the work needed when the node had no more.
+    refused_bytes: Option<usize>,
+}
+
+impl MemoryMeter {
+    /// A meter that has reserved nothing yet.
+    pub fn new(account: &MemoryAccount) -> Self {
+        Self::with_reservation(account, account.empty())
+    }
+
+    fn with_reservation(account: &MemoryAccount, reservation: Reservation) -> Self {
+        let bytes_max = account.bytes_max().min(BYTES_MAX);
+        Self(Arc::new(Mutex::new(MeterState { reservation, used_bytes: 0, bytes_max, refused_bytes: None })))
+    }
+
+    /// Runs `work`, and repeats it with more memory whenever it fails after finding none. A failure must have no effect.
+    ///
+    /// # Errors
+    /// Those of `work`, and [`Code::Overloaded`] if the memory does not become free in time.
+    pub async fn run<T, E: From<Error>, F: Future<Output = Result<T, E>>>(
+        account: &MemoryAccount,
+        work: impl Fn(Self) -> F,
+    ) -> Result<T, E> {
+        let (mut least, mut most) = (STEP_BYTES, STEP_BYTES);
+        loop {
+            let reserved = account.reserve_range(least.min(account.bytes_max())..=most).await;
+            let meter = Self::with_reservation(account, reserved.map_err(Error::from)?);
+            let result = work(meter.clone()).await;
+            let refused_bytes = meter.0.lock().refused_bytes;
+            match refused_bytes {
+                Some(bytes) if result.is_err() => {
+                    (least, most) =
+                        (bytes + bytes / 2 + RETRY_HEADROOM_BYTES, 4 * bytes + RETRY_HEADROOM_BYTES)
+                }
+                _ => return result,
+            }
+        }
+    }
+
+    /// The most that can be charged at once.
+    pub fn bytes_max(&self) -> usize {
+        self.0.lock().bytes_max
+    }
+
+    /// A charge of no bytes.
+    pub fn empty(&self) -> MemoryCharge {
+        MemoryCharge { meter: self.clone(), bytes: 0 }
+    }
+
+    /// Accounts for `bytes` that are about to be allocated.
+    ///
+    /// # Errors
+    /// As [`MemoryCharge::resize`].
+    pub fn charge(&self, bytes: usize) -> Result<MemoryCharge, Error> {
+        let mut charge = self.empty();
+        charge.resize(bytes).map(|()| charge)
+    }
+}
+
+impl MemoryCharge {
+    /// Its size.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Changes its size.
+    ///
+    /// # Errors
+    /// [`Code::BatchTooLarge`] if the node never gives that much to one request, and [`Code::Overloaded`] if it cannot now.
+    pub fn resize(&mut self, bytes: usize) -> Result<(), Error> {
+        let mut state = self.meter.0.lock();
+        let used_bytes = (state.used_bytes - self.bytes).saturating_add(bytes);
+        state.cover(used_bytes)?;
+        (state.used_bytes, self.bytes) = (used_bytes, bytes);
+        Ok(())
+    }
+
+    /// Adds `bytes`.
+    ///
+    /// # Errors
+    /// As [`resize`](Self::resize).
+    pub fn grow(&mut self, bytes: usize) -> Result<(), Error> {
+        self.resize(self.bytes.saturating_add(bytes))
+    }
+
+    /// Releases `bytes`, or all if it has fewer.
+    pub fn shrink(&mut self, bytes: usize) {
+        let bytes = bytes.min(self.bytes);
+        self.meter.0.lock().used_bytes -= bytes;
+        self.bytes -= bytes;
+    }
+
+    /// Takes its bytes out of the meter, for a result that outlives the work.
+    pub fn into_reservation(mut self) -> Reservation {
+        let (bytes, mut state) = (std::mem::take(&mut self.bytes), self.meter.0.lock());
+        state.used_bytes -= bytes;
+        state.reservation.split(bytes)
+    }
+}
+
+impl Drop for MemoryCharge {
+    fn drop(&mut self) {
+        self.shrink(self.bytes);
+    }
+}
+
+impl MeterState {
+    fn cover(&mut self, bytes: usize) -> Result<(), Error> {
+        let reserved = self.reservation.units();
+        if bytes > self.bytes_max {
+            let why = format!(
+                "the request needs more than the {} MiB of memory that this node gives to one: use fewer series or samples",
+                self.bytes_max >> 20
+            );
+            return Err(Error::new(Code::BatchTooLarge, why));
+        }
+        if bytes > reserved {
+            let more = bytes.next_multiple_of(STEP_BYTES).min(self.bytes_max) - reserved;
+            self.reservation.try_grow(more).inspect_err(|error| {
+                self.refused_bytes = self.refused_bytes.max(error.is_retryable().then_some(bytes));
+            })?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::future::try_join_all;
+    use service_host::{MemoryClass, RequestMemory};
+
+    /// Requests that together outgrow the budget all finish, and one that can never fit is refused for good.
+    #[tokio::test(start_paused = true)]
+    async fn growing_requests_do_not_block_each_other() {
+        let memory = RequestMemory::with_capacity(64 << 20);
+        let grow_to = async |mebibytes: usize| {
+            let work = |meter: MemoryMeter| async move {
+                let mut charge = meter.empty();
+                for _ in 0..mebibytes {
+                    charge.grow(1 << 20)?;
+                    tokio::task::yield_now().await;
+                }
+                Ok::<_, Error>(())
+            };
+            MemoryMeter::run(&memory.account("test", MemoryClass::Read), work).await
+        };
+        try_join_all((0..8).map(|_| grow_to(30))).await.unwrap();
+        assert_eq!(grow_to(65).await.unwrap_err().code, Code::BatchTooLarge);
+    }
+}

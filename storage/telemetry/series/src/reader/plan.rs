@@ -1,0 +1,126 @@
+//! The first half of a selection: it finds the matching series, and where each has its columns. It reads indexes, and no pages.
+
+use super::{IndexedGroup, Selection, SeriesReader};
+use crate::block::{ColumnsLocation, PageTable, Resolution};
+use crate::labels::Labels;
+use crate::matcher::{Matcher, all_match, key_prefix, search_bytes};
+use crate::meter::MemoryCharge;
+use crate::sample::{HOUR_MS, Sample, Series};
+use futures_util::TryStreamExt;
+use proto::Error;
+use service_segments::{Segment, run_blocking};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Roughly what a series and a group need in the plan, without their lists.
+const SERIES_BYTES: usize = 128;
+const GROUP_BYTES: usize = 384;
+
+pub(super) struct SelectionPlan {
+    pub(super) selection: Selection,
+    /// In the order of their blocks.
+    pub(super) groups: Vec<PlannedGroup>,
+    pub(super) series: BTreeMap<Labels, PlannedSeries>,
+    pub(super) charge: MemoryCharge,
+}
+
+#[derive(Clone)]
+pub(super) struct PlannedGroup {
+    pub(super) segment: Arc<Segment>,
+    pub(super) start: u64,
+    pub(super) resolution: Resolution,
+    pub(super) pages: PageTable,
+}
+
+#[derive(Default)]
+pub(super) struct PlannedSeries {
+    /// Each with its position in [`SelectionPlan::groups`].
+    pub(super) columns: Vec<(u32, ColumnsLocation)>,
+    /// In the order of their appends.
+    pub(super) unsealed: Vec<Sample>,
+}
+
+impl PlannedSeries {
+    pub(super) fn memory_bytes(&self, labels: &Labels) -> usize {
+        let lists = self.columns.capacity() * size_of::<(u32, ColumnsLocation)>()
+            + self.unsealed.capacity() * size_of::<Sample>();
+        if lists == 0 { 0 } else { lists + SERIES_BYTES + labels.memory_bytes() }
+    }
+}
+
+impl SelectionPlan {
+    pub(super) async fn build(reader: &SeriesReader, selection: &Selection) -> Result<Self, Error> {
+        let (times, charge) =
+            (selection.from_ms..=selection.to_ms, reader.meter.charge(search_bytes(&selection.matchers))?);
+        let mut plan =
+            Self { selection: selection.clone(), groups: Vec::new(), series: BTreeMap::new(), charge };
+        let mut groups = reader.groups(&selection.matchers, times.clone(), selection.rollup_times(HOUR_MS));
+        // Comparisons take less time than a change of threads.
+        let has_regex = selection.matchers.iter().any(Matcher::is_regex);
+        while let Some(group) = groups.try_next().await? {
+            let add = move || plan.add_group(&group).map(|()| plan);
+            plan = if has_regex { run_blocking(add).await? } else { add() }?;
+            tokio::task::coop::consume_budget().await;
+        }
+        let (reader, matchers) = (reader.clone(), std::mem::take(&mut plan.selection.matchers));
+        run_blocking(move || {
+            reader.visit_unsealed(&matchers, &times, |series| plan.add_unsealed(series)).map(|()| plan)
+        })
+        .await?
+    }
+
+    fn add_group(&mut self, IndexedGroup { block, start, index, .. }: &IndexedGroup) -> Result<(), Error> {
+        let rows = matching_rows(&index.series, &self.selection.matchers);
+        if rows.is_empty() {
+            return Ok(());
+        }
+        let resolution = match block.summary.resolution {
+            Resolution::Minute if self.selection.allows_hours => Resolution::Hour,
+            resolution => resolution,
+        };
+        let position = self.groups.len() as u32;
+        self.groups.push(PlannedGroup {
+            segment: block.segment.clone(),
+            start: *start,
+            resolution,
+            pages: index.pages.clone(),
+        });
+        for row in rows {
+            self.extend_series(&index.series[row], |series| {
+                series.columns.push((position, index.location(row, resolution)))
+            })?;
+        }
+        self.charge.grow(GROUP_BYTES)
+    }
+
+    fn add_unsealed(&mut self, piece: &Series) -> Result<(), Error> {
+        let times = self.selection.from_ms..=self.selection.to_ms;
+        let samples = piece.samples.iter().filter(|sample| times.contains(&sample.time_ms));
+        let count = samples.clone().count();
+        if count == 0 {
+            return Ok(());
+        }
+        self.extend_series(&piece.labels, |series| {
+            series.unsealed.reserve(count);
+            series.unsealed.extend(samples);
+        })
+    }
+
+    fn extend_series(
+        &mut self,
+        labels: &Labels,
+        extend: impl FnOnce(&mut PlannedSeries),
+    ) -> Result<(), Error> {
+        let series = self.series.entry(labels.clone()).or_default();
+        let bytes_before = series.memory_bytes(labels);
+        extend(series);
+        self.charge.grow(series.memory_bytes(labels) - bytes_before)
+    }
+}
+
+fn matching_rows(series: &[Labels], matchers: &[Matcher]) -> Vec<usize> {
+    let prefix = key_prefix(matchers);
+    let rows = series.partition_point(|labels| *labels.key() < *prefix)..series.len();
+    let named = rows.take_while(|row| series[*row].key().starts_with(&prefix));
+    named.filter(|row| all_match(matchers, series[*row].key())).collect()
+}
