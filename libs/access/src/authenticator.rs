@@ -5,13 +5,14 @@ use crate::audited_spaces::AuditedSpaces;
 use crate::caller::{Caller, TokenHolder};
 use crate::clock::TokenExpiryClock;
 use crate::grant::{CLUSTER, Grant, Role};
+use crate::reach::{ServiceAdmission, TokenReach};
 use crate::record::TokenRecord;
 use crate::redaction::redact_audit_entry;
 use crate::s3_key::{S3Key, SigningKey, token_name_of};
 use crate::token::Token;
 use proto::{Code, Error};
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use tokio::sync::{Notify, mpsc, watch};
 
 /// The most audit events that can wait to be stored.
@@ -48,6 +49,7 @@ pub struct Authenticator {
     mode: TokenMode,
     /// The service names that a token may be limited to; `None` allows any.
     services: Option<Box<[String]>>,
+    service_admission: OnceLock<Box<dyn ServiceAdmission>>,
     /// This node's own token, which is valid before the other tokens are loaded.
     own: Option<(Token, Arc<TokenHolder>)>,
     /// `None` until the tokens have been loaded.
@@ -109,13 +111,13 @@ impl Authenticator {
     /// Creates the authenticator of a node whose services use the token `own`, which may write all data.
     pub fn new(mode: TokenMode, own: Option<Token>) -> Self {
         let holder = |own: &Token| {
-            let (token, grant) = (own.name().into(), Grant::everything(Role::Write));
-            Arc::new(TokenHolder { token, grant, digest: own.digest() })
+            Arc::new(TokenHolder::new(own.name(), Grant::everything(Role::Write), own.digest()))
         };
         let (deeds, written) = mpsc::channel(AUDIT_QUEUE_LENGTH_MAX);
         Self {
             mode,
             services: None,
+            service_admission: OnceLock::new(),
             own: own.map(|own| (own.clone(), holder(&own))),
             known: RwLock::default(),
             signing_key: RwLock::default(),
@@ -157,6 +159,16 @@ impl Authenticator {
             }
             None => Ok(()),
         }
+    }
+
+    /// Sets the permission checks of this node's services. Only the first call counts.
+    pub fn learn_service_admission(&self, admission: impl ServiceAdmission + 'static) {
+        self.service_admission.get_or_init(|| Box::new(admission));
+    }
+
+    /// What a token with `grant` reaches, where `has_space` says which spaces exist.
+    pub fn token_reach(&self, grant: &Grant, has_space: &dyn Fn(&str) -> bool) -> TokenReach {
+        TokenReach::new(grant, self.service_admission.get().map(|admission| &**admission), has_space)
     }
 
     /// Whether callers need a token.
@@ -264,7 +276,7 @@ impl Authenticator {
         let entry = |(name, record): (String, TokenRecord)| {
             let name: Box<str> = name.into();
             let good = record.secrets.iter();
-            let holder = |digest| TokenHolder { token: name.clone(), grant: record.grant.clone(), digest };
+            let holder = |digest| TokenHolder::new(&name, record.grant.clone(), digest);
             let good = good.map(|secret| TokenHolderWithExpiry {
                 holder: Arc::new(holder(secret.sha256)),
                 until_ms: secret.until_ms,

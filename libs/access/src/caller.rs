@@ -1,9 +1,9 @@
 //! The caller of a request, and its permissions.
 
-use crate::forbidden_message::{describe_token_limits, display_key};
-use crate::grant::{CLUSTER, Grant, Role};
+use crate::forbidden_message::{describe_missing_role, describe_token_limits, display_key};
+use crate::grant::{CLUSTER, Grant};
 use crate::token::Digest;
-use crate::token_role::AssignableTokenRole;
+use crate::token_role::{Action, AssignableTokenRole};
 use crate::{METRICS_SPACE, NODE_PREFIX, SPACE, is_protected_space};
 use proto::{Code, Error, Right};
 use std::sync::Arc;
@@ -25,8 +25,11 @@ pub enum Caller {
 pub struct TokenHolder {
     /// The token's name.
     pub token: Box<str>,
-    /// What the token allows.
+    /// What the token allows, as it is stored.
     pub grant: Grant,
+    /// [`Grant::token_role`] and [`Grant::limits`], decoded once.
+    pub(crate) role: AssignableTokenRole,
+    pub(crate) limits: Grant,
     /// The digest of the secret that the caller presented.
     pub(crate) digest: Digest,
 }
@@ -65,16 +68,45 @@ impl Caller {
         }
     }
 
+    /// Checks that the caller may add data through `service`: as a writer, or with the role `send` or `append`.
+    ///
+    /// # Errors
+    /// As [`may`](Self::may).
+    pub fn may_add_through(&self, service: &str) -> Result<(), Error> {
+        match self {
+            Self::Holder(holder) if holder.role.is_add_only() => {
+                match holder.limits.covers_service(service) {
+                    true => Ok(()),
+                    false => {
+                        Err(holder
+                            .denial(&format!("use the service {service}"), &describe_token_limits(holder)))
+                    }
+                }
+            }
+            _ => self.may(Right::Write, PermissionTarget::Service(service)),
+        }
+    }
+
+    /// Whether the caller has the role `send` or `append`.
+    pub fn is_add_only(&self) -> bool {
+        matches!(self, Self::Holder(holder) if holder.role.is_add_only())
+    }
+
+    /// A caller for trying what `grant` allows. No secret identifies it.
+    pub(crate) fn with_grant(grant: Grant) -> Self {
+        Self::Holder(Arc::new(TokenHolder::new("t", grant, Digest([0; 32]))))
+    }
+
     /// Refuses a caller who may not take a backup.
     ///
     /// # Errors
     /// As [`may`](Self::may).
     pub fn check_may_back_up(&self) -> Result<(), Error> {
         let Self::Holder(holder) = self else { return self.may(Right::Admin, PermissionTarget::Cluster) };
-        match holder.grant.token_role() {
+        match holder.role {
             AssignableTokenRole::Backup => Ok(()),
             AssignableTokenRole::Admin => holder.check_permission(Right::Admin, PermissionTarget::Cluster),
-            role @ (AssignableTokenRole::Read | AssignableTokenRole::Write) => {
+            role => {
                 let token = &holder.token;
                 let why = format!(
                     "the token {token} may not take a backup: that needs the role backup or admin, and it has the role {role}"
@@ -109,6 +141,14 @@ fn missing_token_error() -> Error {
 }
 
 impl TokenHolder {
+    pub(crate) fn new(token: &str, grant: Grant, digest: Digest) -> Self {
+        Self { token: token.into(), role: grant.token_role(), limits: grant.limits(), grant, digest }
+    }
+
+    pub(crate) fn denial(&self, action: &str, reason: &str) -> Error {
+        Error::new(Code::Forbidden, format!("the token {} may not {action}: {reason}", self.token))
+    }
+
     fn is_node(&self) -> bool {
         self.token.starts_with(NODE_PREFIX)
     }
@@ -127,33 +167,33 @@ impl TokenHolder {
     }
 
     fn check_permission(&self, needs: Right, what: PermissionTarget<'_>) -> Result<(), Error> {
-        let Self { token, grant, .. } = self;
-        let required = self.effective_required_right(needs, what);
-        let reason = if required > Right::from(grant.role) {
-            let role = if required == Right::Admin { Role::Admin } else { Role::Write };
-            format!("that needs the role {role}, and it has the role {}", grant.token_role())
+        let required = Action::from(self.effective_required_right(needs, what));
+        let has_role = match what {
+            PermissionTarget::Anything if needs == Right::Read => true,
+            PermissionTarget::Anything | PermissionTarget::Service(_) => self.role.allows(required),
+            _ => self.role.allows(required) && !self.role.is_add_only(),
+        };
+        let reason = if !has_role {
+            describe_missing_role(required.usual_role(), self.role)
         } else if !self.covers_target(what) {
-            describe_token_limits(grant)
+            describe_token_limits(self)
         } else {
             return Ok(());
         };
-        Err(Error::new(
-            Code::Forbidden,
-            format!("the token {token} may not {}: {reason}", describe_action(needs, what)),
-        ))
+        Err(self.denial(&describe_action(needs, what), &reason))
     }
 
     fn covers_target(&self, what: PermissionTarget<'_>) -> bool {
         match what {
             PermissionTarget::Anything => true,
             PermissionTarget::Key(space, key) | PermissionTarget::Keys(space, key) => {
-                self.grant.covers_key_prefix(space, key)
+                self.limits.covers_key_prefix(space, key)
             }
-            PermissionTarget::KeyAnywhere(key) => self.grant.covers_in_any_space(key),
-            PermissionTarget::SomeKeys(space) => self.grant.covers_some_keys(space),
-            PermissionTarget::AllKeys => self.grant.covers_all_keys(),
-            PermissionTarget::Service(name) => self.grant.covers_service(name),
-            PermissionTarget::Cluster => self.grant.covers_service(CLUSTER),
+            PermissionTarget::KeyAnywhere(key) => self.limits.covers_in_any_space(key),
+            PermissionTarget::SomeKeys(space) => self.limits.covers_some_keys(space),
+            PermissionTarget::AllKeys => self.limits.covers_all_keys(),
+            PermissionTarget::Service(name) => self.limits.covers_service(name),
+            PermissionTarget::Cluster => self.limits.covers_service(CLUSTER),
         }
     }
 }
@@ -186,18 +226,8 @@ fn describe_action(needs: Right, what: PermissionTarget<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::token::{SECRET_BYTES, Token};
-
-    fn holder(role: Role, keys: &[&str], services: &[&str]) -> Caller {
-        let digest = Token::new("t", [0; SECRET_BYTES]).digest();
-        let keys = keys.iter().map(|keys| keys.parse().expect("keys")).collect();
-        let services = services.iter().map(|name| (*name).to_owned()).collect();
-        Caller::Holder(Arc::new(TokenHolder {
-            token: "t".into(),
-            grant: Grant { role, keys, services },
-            digest,
-        }))
-    }
+    use crate::resource_scope::holder;
+    use crate::{Role, SECRET_BYTES, Token};
 
     fn refused(caller: &Caller, needs: Right, what: PermissionTarget<'_>) -> Option<Code> {
         caller.may(needs, what).err().map(|error| error.code)
@@ -297,7 +327,7 @@ mod tests {
     fn configuration_is_written_by_admins_and_nodes() {
         let digest = Token::new("node-1", [0; SECRET_BYTES]).digest();
         let grant = Grant::everything(Role::Write);
-        let node = Caller::Holder(Arc::new(TokenHolder { token: "node-1".into(), grant, digest }));
+        let node = Caller::Holder(Arc::new(TokenHolder::new("node-1", grant, digest)));
         for space in ["balancer", "flotilla-clock"] {
             for what in [
                 PermissionTarget::Key(space, b"k"),

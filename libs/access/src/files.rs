@@ -3,13 +3,19 @@
 //! A token with scopes such as `--keys files/photos/2026/` reaches only the files below them. A token without such a scope
 //! reaches all files if it covers all keys or a service for files, and none otherwise.
 
-use crate::caller::{Caller, PermissionTarget};
+use crate::caller::Caller;
 use crate::forbidden_message::display_key;
 use crate::resource_scope::ResourceScope;
+use crate::token_role::Action;
 use proto::{Error, Right};
 
-pub(crate) const FILES: ResourceScope =
-    ResourceScope { name: "files", pattern: "BUCKET/PREFIX", services: &["files", "s3", "tftp"] };
+pub(crate) const FILES: ResourceScope = ResourceScope {
+    name: "files",
+    pattern: "BUCKET/PREFIX",
+    services: &["files", "s3", "tftp"],
+    live_services: &[],
+    space: "flotilla-files",
+};
 
 impl Caller {
     /// Checks that the caller has the right `needs` for a file, or for all files with a prefix. `path` is `bucket/key`;
@@ -18,14 +24,27 @@ impl Caller {
     /// # Errors
     /// As [`may`](Self::may).
     pub fn may_access_file(&self, needs: Right, path: &str) -> Result<(), Error> {
-        self.may(needs, PermissionTarget::Anything)?;
+        self.check_file(needs.into(), path)
+    }
+
+    /// Checks that the caller may create a file or bucket. Unless the caller also [may write it](Self::may_access_file), the
+    /// write must be conditional on its absence.
+    ///
+    /// # Errors
+    /// As [`may`](Self::may).
+    pub fn may_create_file(&self, path: &str) -> Result<(), Error> {
+        self.check_file(Action::Create, path)
+    }
+
+    fn check_file(&self, action: Action, path: &str) -> Result<(), Error> {
         let (bucket, key) = split_path(path);
-        let verb = if needs == Right::Read { "read" } else { "write" };
+        let verb = if action == Action::Read { "read" } else { "write" };
         let covers = |scope: &str| {
             let (scope_bucket, prefix) = split_path(scope);
             scope_bucket == bucket && key.starts_with(prefix)
         };
-        FILES.check(self, covers, || format!("{verb} {}/{}", FILES.name, display_key(path.as_bytes())))
+        FILES
+            .check(self, action, covers, || format!("{verb} {}/{}", FILES.name, display_key(path.as_bytes())))
     }
 
     /// Checks that the caller may read some files of `bucket`, and may therefore know that it exists.
@@ -33,9 +52,9 @@ impl Caller {
     /// # Errors
     /// As [`may`](Self::may).
     pub fn may_see_bucket(&self, bucket: &str) -> Result<(), Error> {
-        self.may(Right::Read, PermissionTarget::Anything)?;
         FILES.check(
             self,
+            Action::Read,
             |scope| split_path(scope).0 == bucket,
             || format!("see the bucket {}", display_key(bucket.as_bytes())),
         )
@@ -50,8 +69,8 @@ fn split_path(path: &str) -> (&str, &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Role;
     use crate::resource_scope::holder;
+    use crate::{PermissionTarget, Role};
     use proto::Code;
 
     /// A token with file scopes reaches only those, whatever services it covers.

@@ -1,6 +1,6 @@
 //! The text of a 403: which token, what it tried, and which right it lacks.
 
-use crate::grant::Grant;
+use crate::caller::TokenHolder;
 use crate::redaction::redact_secrets;
 use crate::token_role::AssignableTokenRole;
 
@@ -24,8 +24,9 @@ pub fn display_key(key: &[u8]) -> String {
 }
 
 /// Why a limited token is refused, with its limits as the options of `flotilla token create`.
-pub(crate) fn describe_token_limits(grant: &Grant) -> String {
-    if grant.token_role() == AssignableTokenRole::Backup {
+pub(crate) fn describe_token_limits(holder: &TokenHolder) -> String {
+    let grant = &holder.limits;
+    if holder.role == AssignableTokenRole::Backup {
         return "it has the role backup, which only takes backups".to_owned();
     }
     let keys = grant.keys.iter().map(|keys| format!("--keys {}", display_key(keys.to_string().as_bytes())));
@@ -33,6 +34,18 @@ pub(crate) fn describe_token_limits(grant: &Grant) -> String {
     let listed: Vec<String> = keys.chain(services).take(LIMITS_MAX).collect();
     let more = if grant.keys.len() + grant.services.len() > LIMITS_MAX { " …" } else { "" };
     format!("it is limited to {}{more}", listed.join(" "))
+}
+
+/// Why a token's role is refused where the role `needed` would do.
+pub(crate) fn describe_missing_role(needed: AssignableTokenRole, role: AssignableTokenRole) -> String {
+    let remark = match role {
+        AssignableTokenRole::Send => ", which only adds log lines, samples and records",
+        AssignableTokenRole::Append => {
+            ", which only reads and adds files and records, and never deletes or overwrites"
+        }
+        _ => "",
+    };
+    format!("that needs the role {needed}, and it has the role {role}{remark}")
 }
 
 #[cfg(test)]

@@ -9,13 +9,13 @@ use std::str::FromStr;
 pub(crate) const CLUSTER: &str = "cluster";
 
 /// Stands for all spaces.
-const ALL: &str = "*";
+pub(crate) const ALL: &str = "*";
 
 /// What stands for topics in a key scope. Such a scope also covers the keys with its prefix in [`TOPIC_KEYS_SPACE`].
 pub(crate) const TOPICS_SCOPE: &str = "topics";
 
 /// The space of the topics' inboxes and committed offsets, which programs write in their own transactions.
-const TOPIC_KEYS_SPACE: &str = "flotilla-topics";
+pub(crate) const TOPIC_KEYS_SPACE: &str = "flotilla-topics";
 
 /// A token's permissions. An unknown field makes the record invalid, because it may be a restriction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,8 +47,8 @@ pub enum Role {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct KeyScope {
-    space: String,
-    prefix: String,
+    pub(crate) space: String,
+    pub(crate) prefix: String,
 }
 
 impl Grant {

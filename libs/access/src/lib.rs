@@ -18,6 +18,7 @@
 //! `kvserver` stores the records and distributes them to the nodes. Each protocol's listener extracts the token from its
 //! requests.
 
+mod add_only;
 mod audit_guard;
 mod audited_spaces;
 mod authenticator;
@@ -31,6 +32,7 @@ mod forbidden_message;
 mod grant;
 mod http_token;
 mod quota;
+mod reach;
 mod record;
 mod redaction;
 mod resource_scope;
@@ -53,6 +55,7 @@ pub use forbidden_message::display_key;
 pub use grant::{Grant, KeyScope, Role};
 pub use http_token::{COOKIE, token_from_headers};
 pub use quota::{StreamPermit, StreamQuota, StreamQuotaKey};
+pub use reach::{ServiceAdmission, TokenReach};
 pub use record::{StoredSecret, TokenRecord, is_last_admin};
 pub use redaction::{redact_audit_entry, redact_secrets};
 pub use resource_scope::ResourceScope;
@@ -92,6 +95,7 @@ const BOOKKEEPING_SPACES: [&str; 2] = ["flotilla-chunks", "flotilla-kafka"];
 pub fn consumer_state_prefixes(space: &str) -> &'static [&'static str] {
     match space {
         "flotilla-kafka" => &["group"],
+        "flotilla-log" => &["group-"],
         "flotilla-topics" => &["@offsets/"],
         "pubsub" => &["groups/", "positions/", "retention/"],
         _ => &[],

@@ -1,9 +1,11 @@
 //! Key scopes that stand for resources other than keys, as `--keys files/photos` does for files.
 
-use crate::caller::Caller;
-use crate::forbidden_message::describe_token_limits;
+use crate::RESOURCE_SCOPES;
+use crate::caller::{Caller, PermissionTarget};
+use crate::forbidden_message::{describe_missing_role, describe_token_limits};
 use crate::grant::{Grant, KeyScope, Role};
-use proto::{Code, Error};
+use crate::token_role::Action;
+use proto::{Error, Right};
 
 /// A kind of resource that key scopes can limit.
 #[derive(Debug)]
@@ -14,6 +16,10 @@ pub struct ResourceScope {
     pub pattern: &'static str,
     /// The services that serve them. A token for one of these reaches all resources, unless it has such a scope.
     pub(crate) services: &'static [&'static str],
+    /// The services that pass on only their live messages. Such a scope limits those too.
+    pub(crate) live_services: &'static [&'static str],
+    /// The space that stores them.
+    pub(crate) space: &'static str,
 }
 
 impl ResourceScope {
@@ -23,25 +29,35 @@ impl ResourceScope {
         !keys.is_empty() && !grant.covers_key_prefix(self.name, b"") && self.is_fully_covered_by(&grant)
     }
 
-    /// Checks that the caller reaches all resources, or has a scope whose prefix `covers` accepts. The caller's role must
-    /// have been checked before.
+    /// The resources that `name` stands for in a key scope.
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        RESOURCE_SCOPES.into_iter().find(|resource| resource.name == name)
+    }
+
+    /// Checks that the caller's role allows `action`, and that the caller reaches all resources or has a scope whose prefix
+    /// `covers` accepts.
     pub(crate) fn check(
         &self,
         caller: &Caller,
+        action: Action,
         covers: impl Fn(&str) -> bool,
-        action: impl FnOnce() -> String,
+        describe_action: impl FnOnce() -> String,
     ) -> Result<(), Error> {
-        let Caller::Holder(holder) = caller else { return Ok(()) };
-        let grant = &holder.grant;
-        if self.is_fully_covered_by(grant) || grant.prefixes_in(self.name).any(covers) {
+        let Caller::Holder(holder) = caller else {
+            return caller.may(Right::Read, PermissionTarget::Anything);
+        };
+        let reason = if !holder.role.allows(action) {
+            describe_missing_role(action.usual_role(), holder.role)
+        } else if self.is_fully_covered_by(&holder.limits) || holder.limits.prefixes_in(self.name).any(covers)
+        {
             return Ok(());
-        }
-        let why =
-            format!("the token {} may not {}: {}", holder.token, action(), describe_token_limits(grant));
-        Err(Error::new(Code::Forbidden, why))
+        } else {
+            describe_token_limits(holder)
+        };
+        Err(holder.denial(&describe_action(), &reason))
     }
 
-    fn is_fully_covered_by(&self, grant: &Grant) -> bool {
+    pub(crate) fn is_fully_covered_by(&self, grant: &Grant) -> bool {
         let has_scope = grant.prefixes_in(self.name).next().is_some();
         grant.covers_key_prefix(self.name, b"")
             || (!has_scope && self.services.iter().any(|service| grant.covers_service(service)))
@@ -51,8 +67,16 @@ impl ResourceScope {
 /// A caller whose token has these limits.
 #[cfg(test)]
 pub(crate) fn holder(role: Role, keys: &[&str], services: &[&str]) -> Caller {
+    Caller::with_grant(Grant { role, ..grant(crate::AssignableTokenRole::Read, keys, services).unwrap() })
+}
+
+/// The grant of a new token with these limits.
+#[cfg(test)]
+pub(crate) fn grant(
+    role: crate::AssignableTokenRole,
+    keys: &[&str],
+    services: &[&str],
+) -> Result<Grant, String> {
     let keys = keys.iter().map(|keys| keys.parse().expect("keys")).collect();
-    let services = services.iter().map(|name| (*name).to_owned()).collect();
-    let (grant, digest) = (Grant { role, keys, services }, crate::token::Token::new("t", [0; 32]).digest());
-    Caller::Holder(std::sync::Arc::new(crate::caller::TokenHolder { token: "t".into(), grant, digest }))
+    Grant::new(role, keys, services.iter().map(|name| (*name).to_owned()).collect())
 }

@@ -5,14 +5,21 @@
 //! that one. Both also cover the inboxes of those topics in the space `flotilla-topics`. A token without such a scope
 //! reaches all topics if it covers all keys or a service for topics, and none otherwise.
 
-use crate::caller::{Caller, PermissionTarget};
+use crate::caller::Caller;
 use crate::forbidden_message::display_key;
 use crate::grant::TOPICS_SCOPE;
 use crate::resource_scope::ResourceScope;
+use crate::token_role::Action;
+use crate::topic_scope::prefix_reaches;
 use proto::{Error, Right};
 
-pub(crate) const TOPICS: ResourceScope =
-    ResourceScope { name: TOPICS_SCOPE, pattern: "PREFIX", services: &["topics", "kafka", "pubsub"] };
+pub(crate) const TOPICS: ResourceScope = ResourceScope {
+    name: TOPICS_SCOPE,
+    pattern: "PREFIX",
+    services: &["topics", "kafka", "pubsub"],
+    live_services: &["redis"],
+    space: "flotilla-log",
+};
 
 impl Caller {
     /// Checks that the caller has the right `needs` for a topic. The empty name means all topics.
@@ -20,15 +27,46 @@ impl Caller {
     /// # Errors
     /// As [`may`](Self::may).
     pub fn may_access_topic(&self, needs: Right, name: &str) -> Result<(), Error> {
-        self.may(needs, PermissionTarget::Anything)?;
-        let verb = match needs {
-            Right::Read => "read",
-            Right::Write => "write to",
-            Right::Admin => "administer",
+        self.check_topic(needs.into(), name)
+    }
+
+    /// Checks that the caller may add records to a topic, and create it with the default settings for that. Where a record
+    /// replaces an older one, the caller needs [`Right::Write`] instead.
+    ///
+    /// # Errors
+    /// As [`may`](Self::may).
+    pub fn may_append_to_topic(&self, name: &str) -> Result<(), Error> {
+        self.check_topic(Action::Append, name)
+    }
+
+    /// Checks that the caller may create a topic with any settings.
+    ///
+    /// # Errors
+    /// As [`may`](Self::may).
+    pub fn may_create_topic(&self, name: &str) -> Result<(), Error> {
+        self.check_topic(Action::Create, name)
+    }
+
+    /// Checks that the caller may read a topic or add to it, and may therefore know its name and partitions.
+    ///
+    /// # Errors
+    /// As [`may`](Self::may).
+    pub fn may_see_topic(&self, name: &str) -> Result<(), Error> {
+        self.check_topic(Action::See, name)
+    }
+
+    fn check_topic(&self, action: Action, name: &str) -> Result<(), Error> {
+        let verb = match action {
+            Action::See => "see",
+            Action::Read => "read",
+            Action::Create => "create",
+            Action::Append | Action::Write => "write to",
+            Action::Administer => "administer",
         };
         TOPICS.check(
             self,
-            |prefix| name.starts_with(prefix) || prefix.strip_suffix('/') == Some(name),
+            action,
+            |prefix| prefix_reaches(prefix, name.as_bytes()),
             || format!("{verb} the topic {}", display_key(name.as_bytes())),
         )
     }
@@ -37,8 +75,8 @@ impl Caller {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Role;
     use crate::resource_scope::holder;
+    use crate::{PermissionTarget, Role};
 
     /// A token with topic scopes reaches only those, whatever services it covers.
     #[test]

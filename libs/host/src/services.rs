@@ -4,6 +4,7 @@ use crate::auth::OWN_NAME;
 use crate::builtin_kinds::builtin_kinds;
 use crate::chunk_routes::chunk_routes;
 use crate::cluster_settings::{DeclaredSettings, keep_report_current, setting_routes};
+use crate::data_kind::DataKind;
 use crate::data_routes::data_routes;
 use crate::environment::HostEnvironment;
 use crate::guard::Guard;
@@ -12,6 +13,7 @@ use crate::listener::Listener;
 use crate::route_table::RouteList;
 use crate::routes::{Routes, disabled_service_routes, rejecting_route};
 use crate::service::{LoadedCheck, Parts, Service};
+use crate::service_permissions::ServicePermissions;
 use crate::settings::{ListenerSettings, Settings};
 use crate::status::{PartStatus, PartStatusTracker, format_metrics};
 use crate::stored_data::StoredData;
@@ -118,6 +120,19 @@ impl Services {
         context: NodeContext,
         services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
     ) -> (Self, Vec<ServiceRoute>) {
+        Self::assemble_with_kinds(environment, context, services, Vec::new())
+    }
+
+    /// As [`assemble_with`](Self::assemble_with), and protects `other_kinds`: the data of services that this build lacks.
+    ///
+    /// # Panics
+    /// As [`assemble`](Self::assemble).
+    pub fn assemble_with_kinds(
+        environment: HostEnvironment,
+        context: NodeContext,
+        services: impl IntoIterator<Item = (Box<dyn Service>, Settings)>,
+        other_kinds: Vec<Box<dyn DataKind>>,
+    ) -> (Self, Vec<ServiceRoute>) {
         let services = Vec::from_iter(services);
         let declared_settings = DeclaredSettings::new(&environment, &services);
         let node = SharedNodeState::new(context, environment);
@@ -125,15 +140,17 @@ impl Services {
         let mut table = vec![rejecting_route("/v1/{*path}".to_owned(), Problem::unknown_path())];
         let (mut list, mut pages) = (RouteList::default(), Vec::new());
         let mut assembled: Vec<MountedService> = Vec::new();
-        let mut loaded_checks = Vec::new();
+        let (mut loaded_checks, mut permissions) = (Vec::new(), ServicePermissions::default());
         let own = Host::new(node.clone(), OWN_NAME, Settings::default(), false);
-        let mut kinds = Vec::from_iter(builtin_kinds().into_iter().map(|kind| (own.clone(), kind)));
+        let mut kinds =
+            Vec::from_iter(builtin_kinds().into_iter().chain(other_kinds).map(|kind| (own.clone(), kind)));
         for (service, settings) in services {
             let (name, is_enabled) = (service.name(), settings.is_enabled);
             let host = Host::new(node.clone(), name, settings, service.reaches_all_keys());
             kinds.extend(service.data_kinds().into_iter().map(|kind| (host.clone(), kind)));
             if !is_enabled {
                 table.extend(disabled_service_routes(name));
+                permissions.add_disabled_service(&host);
                 continue;
             }
             let is_new = name != OWN_NAME && assembled.iter().all(|other| other.host.name() != name);
@@ -144,16 +161,17 @@ impl Services {
             let Parts { routes, site, listeners: service_listeners, tasks, pages: service_pages, is_loaded } =
                 service.parts(&host);
             loaded_checks.extend(is_loaded.map(|is_loaded| (name, is_loaded)));
-            table.extend(
-                routes
-                    .mount_routes(&format!("/v1/{name}"), &host)
-                    .into_iter()
-                    .chain(site.mount_routes("", &host)),
-            );
+            let mut routes = routes.mount_routes(&format!("/v1/{name}"), &host);
+            routes.extend(site.mount_routes("", &host));
+            let of_ports = service_listeners.iter().filter_map(|listener| listener.token_permission(&host));
+            let of_routes = routes.iter().map(|route| route.permission);
+            permissions.add_service(name, of_routes.chain(of_ports), !service_pages.is_empty());
+            table.extend(routes);
             service_listeners.iter().for_each(|listener| list.add_listener(&host, listener));
             pages.extend(service_pages.into_iter().map(|page| page.bind_to_service(&host)));
             assembled.push(MountedService::new(host, service_listeners, tasks));
         }
+        own.authenticator().learn_service_admission(permissions);
         list.pages = pages.iter().map(ServiceConsolePage::service).collect();
         list.pages.dedup();
         node.publish_pages(pages);
@@ -289,6 +307,17 @@ impl MountedService {
     async fn start_service_parts(&mut self) {
         for (part, listener) in std::mem::take(&mut self.listeners) {
             let Some(address) = part.status().listen else { continue };
+            // The settings decide this, so a retry could not help.
+            if listener.is_blocked_by_access(&self.host) {
+                let why = "callers need a token and this protocol cannot carry one: name the service in access.public to allow access without one";
+                let (node, service) = (self.host.node(), self.host.name());
+                // `flotilla dev` runs services that nobody has asked for, and lists their closed ports itself.
+                if self.host.playground().is_none() {
+                    tracing::warn!(%node, service, part = part.status().name, "a port stays closed: {why}");
+                }
+                part.record_failure(why.to_owned());
+                continue;
+            }
             // If this fails, the supervisor retries and reports the error.
             let opened = Mutex::new(listener.open_socket(&self.host, &address).await.ok());
             let host = self.host.clone();

@@ -38,9 +38,27 @@ pub enum RoutePermission {
         /// Whether the service exposes all keys, so that the caller needs the right for those, too.
         reaches_all_keys: bool,
     },
+    /// A right for a service, or the role `send` or `append` for it. The handler lets those roles only add data.
+    ServiceOrAddOnly {
+        /// The service's name.
+        name: &'static str,
+        /// The right that other roles need.
+        right: Right,
+    },
 }
 
 impl RoutePermission {
+    /// The permission that also admits the roles `send` and `append`, if `is_wanted`. A service that exposes all keys never does.
+    #[must_use]
+    pub fn admitting_add_only(self, is_wanted: bool) -> Self {
+        match self {
+            Self::Service { name, right, reaches_all_keys: false } if is_wanted => {
+                Self::ServiceOrAddOnly { name, right }
+            }
+            other => other,
+        }
+    }
+
     /// Checks `caller`. `space` returns the space that the request's path names.
     ///
     /// # Errors
@@ -55,6 +73,8 @@ impl RoutePermission {
                 caller.may(right, PermissionTarget::Service(name))?;
                 if reaches_all_keys { caller.may(right, PermissionTarget::AllKeys) } else { Ok(()) }
             }
+            Self::ServiceOrAddOnly { name, .. } if caller.is_add_only() => caller.may_add_through(name),
+            Self::ServiceOrAddOnly { name, right } => caller.may(right, PermissionTarget::Service(name)),
         }
     }
 
@@ -66,6 +86,9 @@ impl RoutePermission {
             Self::Cluster(right) => (right, "the cluster".to_owned()),
             Self::Service { name, right, reaches_all_keys: false } => (right, format!("the service {name}")),
             Self::Service { name, right, .. } => (right, format!("the service {name} and all keys")),
+            Self::ServiceOrAddOnly { name, right } => {
+                (right, format!("the service {name}, or an add-only role for it"))
+            }
         };
         format!("A token needs the right {} for {target}.", format!("{right:?}").to_lowercase())
     }
@@ -76,7 +99,9 @@ impl RoutePermission {
         let is_for_admins = match self {
             Self::Public | Self::Anything(_) | Self::Keys(_) => false,
             Self::Open { is_audited } => is_audited,
-            Self::Cluster(right) | Self::Service { right, .. } => right == Right::Admin,
+            Self::Cluster(right) | Self::Service { right, .. } | Self::ServiceOrAddOnly { right, .. } => {
+                right == Right::Admin
+            }
         };
         is_for_admins && !method.is_safe()
     }
