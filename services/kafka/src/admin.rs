@@ -1,6 +1,6 @@
 //! The requests of Kafka's admin clients that concern topics, settings and ACLs. Any node answers them.
 //!
-//! A token that may write to a topic may also create, configure, trim and delete it.
+//! A token that may write to a topic may also create, configure, trim and delete it. Of the add-only roles, `append` may create it.
 
 mod acls;
 mod alter_configs;

@@ -7,7 +7,7 @@ use crate::error_code::ErrorCode;
 use client::ClusterTopology;
 use proto::NodeId;
 use service_host::Host;
-use service_partitions::Log;
+use service_partitions::{GroupQuota, Log};
 use service_recipes::stable_hash;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -16,6 +16,7 @@ use tokio::sync::watch;
 pub(crate) struct Broker {
     pub(crate) host: Host,
     pub(crate) log: Log,
+    pub(crate) group_quota: GroupQuota,
     /// `None` until the first view of the cluster has arrived, and while the node is cut off: it then leads and coordinates
     /// nothing.
     view: watch::Sender<Option<Arc<BrokerClusterView>>>,
@@ -48,7 +49,13 @@ pub(crate) fn broker_id(node: NodeId) -> i32 {
 
 impl Broker {
     pub(crate) fn new(host: &Host) -> Self {
-        Self { host: host.clone(), log: Log::of(host), view: watch::Sender::new(None) }
+        let log = Log::of(host);
+        Self {
+            host: host.clone(),
+            group_quota: log.group_quota(crate::SPACE),
+            log,
+            view: watch::Sender::new(None),
+        }
     }
 
     pub(crate) fn id(&self) -> i32 {

@@ -17,11 +17,12 @@ use crate::dispatch::Request;
 use crate::error_code::ErrorCode;
 use crate::produce::ProducePipeline;
 use crate::request::{RequestHeader, decode_request, supported_versions};
+use crate::response_memory::ResponseMemory;
 use crate::sasl::SaslState;
 use framing::{Frame, FrameReader, write_frame};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use service_host::{BudgetHolder, Connection, ConnectionAuth, Failure, TransferPace};
+use service_host::{Connection, ConnectionAuth, Failure, MemoryAccount, MemoryClass, TransferPace};
 use std::future::{pending, ready};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -47,11 +48,13 @@ pub(crate) async fn serve_connection(
     broker.wait_for_settled_view().await;
     let (auth, peer, frame_bytes_max) =
         (connection.pass(), connection.peer(), connection.message_bytes_max());
+    let holder = connection.holder().clone();
+    let response_account =
+        broker.host.memory().account("kafka responses", MemoryClass::Read).with_holder(&holder);
     let (input, output) = tokio::io::split(connection);
     let (frame_sender, frames) = mpsc::channel(READ_AHEAD_MAX);
     let (responses, response_receiver) = mpsc::channel(PIPELINE_DEPTH_MAX);
     let (close_input, input_open) = watch::channel(());
-    let holder = BudgetHolder::default();
     let reader = FrameReader::new(input, (budget, holder.clone()), frame_bytes_max);
     let (sasl, pipeline) = Default::default();
     let pause_count = broker.host.pause_count();
@@ -59,7 +62,7 @@ pub(crate) async fn serve_connection(
         broker,
         auth: auth.clone(),
         peer,
-        holder: holder.clone(),
+        response_account,
         pause_count,
         input_open,
         sasl,
@@ -78,7 +81,6 @@ pub(crate) async fn serve_connection(
     tokio::select! {
         never = read_and_start => never,
         written = write_responses(output, response_receiver, holder.download()) => written,
-        () = holder.evicted() => Err("the client is slow, and others need the memory that it holds".into()),
     }
 }
 
@@ -101,7 +103,8 @@ async fn write_responses(
     pace: &TransferPace,
 ) -> Result<(), Failure> {
     while let Some(response) = responses.recv().await {
-        if let Some(response) = response.await? {
+        if let Some(mut response) = response.await? {
+            let _memory = response.memory.take();
             write_frame(&mut output, response.into_segments(), pace).await?;
         }
     }
@@ -113,7 +116,7 @@ struct ClientSession {
     broker: Arc<Broker>,
     auth: ConnectionAuth,
     peer: SocketAddr,
-    holder: BudgetHolder,
+    response_account: MemoryAccount,
     /// How often the process had been paused when the client connected.
     pause_count: u64,
     input_open: watch::Receiver<()>,
@@ -228,7 +231,7 @@ impl ClientSession {
             caller: self.auth.caller(),
             client_id: header.client_id,
             peer: self.peer,
-            holder: self.holder.clone(),
+            memory: ResponseMemory::new(self.response_account.clone()),
             input_open: self.input_open.clone(),
         }
     }

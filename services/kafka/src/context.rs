@@ -2,10 +2,18 @@
 
 use crate::broker::Broker;
 use crate::error_code::ErrorCode;
-use service_host::{BudgetHolder, Caller, Right};
+use crate::response_memory::ResponseMemory;
+use service_host::{Caller, Right};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
+
+/// What a client does with a topic. A producer needs no right to read or delete.
+#[derive(Clone, Copy)]
+pub(crate) enum ClientRole {
+    Consumer,
+    Producer,
+}
 
 /// The circumstances of one request.
 pub(crate) struct RequestContext {
@@ -16,8 +24,7 @@ pub(crate) struct RequestContext {
     /// The name that the client gives itself; empty if it gives none.
     pub(crate) client_id: String,
     pub(crate) peer: SocketAddr,
-    /// The connection in the node's budgets.
-    pub(crate) holder: BudgetHolder,
+    pub(crate) memory: ResponseMemory,
     /// The connection drops the sender when its input ends.
     pub(crate) input_open: watch::Receiver<()>,
 }
@@ -26,6 +33,16 @@ impl RequestContext {
     /// Checks that the caller has `right` for the topic, whether or not it exists.
     pub(crate) fn authorize_topic(&self, right: Right, topic: &str) -> Result<(), ErrorCode> {
         self.caller.may_access_topic(right, topic).map_err(|_| ErrorCode::TopicAuthorizationFailed)
+    }
+
+    /// Checks that the caller may use the topic as a consumer or as a producer, whether or not it exists.
+    pub(crate) fn authorize_use(&self, role: ClientRole, topic: &str) -> Result<(), ErrorCode> {
+        match role {
+            ClientRole::Consumer => self.authorize_topic(Right::Read, topic),
+            ClientRole::Producer => {
+                self.caller.may_append_to_topic(topic).map_err(|_| ErrorCode::TopicAuthorizationFailed)
+            }
+        }
     }
 
     /// Completes when the client has closed the connection or the node stops. Handlers run to their end even then, so one

@@ -53,6 +53,7 @@ macro_rules! api {
             Request::Serial(Box::new(move |context, mut encoder| {
                 Box::pin(async move {
                     $handler(&context, request).await$($question_mark)?.encode(&mut encoder);
+                    context.memory.attach_to(&mut encoder).await?;
                     Ok(encoder)
                 })
             }))

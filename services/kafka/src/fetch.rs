@@ -5,12 +5,11 @@
 mod reading;
 
 use crate::codec::message;
-use crate::context::RequestContext;
+use crate::context::{ClientRole, RequestContext};
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{PartitionLookup, isolation, wire_offset};
 use bytes::Bytes;
 use reading::{FetchCursor, read_partitions};
-use service_host::Right;
 use service_partitions::{Isolation, Partition};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
@@ -66,7 +65,7 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> Fe
     if !matches!(request.session_epoch, -1 | 0) {
         return FetchResponse { error_code: ErrorCode::FetchSessionIdNotFound, ..Default::default() };
     }
-    let (mut lookup, mut cursors) = (PartitionLookup::new(context, Right::Read), Vec::new());
+    let (mut lookup, mut cursors) = (PartitionLookup::new(context, ClientRole::Consumer), Vec::new());
     let (isolation, mut refusals) = (isolation(request.isolation_level), Vec::new());
     for topic in &request.topics {
         for wanted in &topic.partitions {
@@ -119,13 +118,13 @@ async fn long_poll(
         is_last_round |= cursors.iter().any(FetchCursor::has_failed);
         let size: u64 = cursors.iter().map(FetchCursor::partition_bytes).sum();
         if is_last_round || (size >= awaited_size && cursors.iter().any(FetchCursor::has_more)) {
-            let bytes = read_partitions(context, cursors, max_bytes).await;
+            let (bytes, memory) = read_partitions(context, cursors, max_bytes).await;
             // If a limit held something back, waiting would not add to the response.
             if is_last_round
                 || bytes >= min_bytes
                 || cursors.iter().any(|it| it.has_failed() || it.has_more())
             {
-                return;
+                return context.memory.keep(memory).await;
             }
             awaited_size = size + (min_bytes - bytes) as u64;
             // A request that waits holds none of the node's memory for responses.

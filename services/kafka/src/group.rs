@@ -20,12 +20,13 @@ mod machine;
 mod membership_api;
 mod offset_api;
 mod offsets;
+mod quota;
 mod record;
 mod settings;
 mod store;
 mod subscription;
 
-pub(crate) use access::{admit_transactional_commit, check_group_id};
+pub(crate) use access::{admit_commit, authorize_consumer, check_group_id};
 pub(crate) use admin_api::{delete_groups, describe_groups, list_groups};
 pub(crate) use expiry::expire_forever;
 pub(crate) use machine::ClaimedMemberIdentity;

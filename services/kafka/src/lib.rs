@@ -34,6 +34,7 @@ mod partition_lookup;
 mod pending_offsets;
 mod produce;
 mod request;
+mod response_memory;
 mod restore;
 mod sasl;
 mod settings;
@@ -95,13 +96,13 @@ impl Service for KafkaService {
                 &broker,
                 |broker, _| async move { match transaction::sweep_forever(&broker).await {} },
             );
-        let budget = RequestBudget::default();
+        let budget = RequestBudget::new(host.memory());
         let listener = Listener::tcp(settings::LISTENER, Right::Read, move |_, connection| {
             serve_connection(broker.clone(), budget.clone(), connection)
         });
         Parts::new()
             .routes(liveness::routes())
-            .listener(listener.asking_itself())
+            .listener(listener.asking_itself().admit_add_only())
             .task(monitor.survive_pauses())
             .task(Log::maintenance_task())
             .task(Task::on_every_node("offsets", expiry))

@@ -2,7 +2,7 @@
 
 use crate::broker::{BrokerClusterView, BrokerInfo, broker_id};
 use crate::codec::message;
-use crate::context::RequestContext;
+use crate::context::{ClientRole, RequestContext};
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH};
 use crate::settings::{AUTO_CREATE_TOPICS, BooleanSetting, DEFAULT_PARTITIONS, PartitionCount};
@@ -14,6 +14,9 @@ use std::sync::Arc;
 
 /// How many topics one request creates. The client asks again for the others.
 const CREATIONS_MAX: usize = 100;
+
+/// The memory for describing and encoding one partition. A topic takes twice as much.
+const PARTITION_BYTES: usize = 256;
 
 /// The authorized operations of a request that did not ask for them.
 const NOT_REQUESTED: i32 = i32::MIN;
@@ -90,6 +93,10 @@ pub(crate) async fn metadata(
         None => visible_topics(context).await?,
     };
     context.broker.wait_for_settled_view().await;
+    let entries =
+        topics.iter().map(|(_, topic)| topic.as_ref().map_or(1, |topic| 2 + topic.partitions as usize));
+    let bytes = entries.sum::<usize>() * PARTITION_BYTES;
+    context.memory.reserve(bytes).await?;
     let view = connected_view(context)?;
     let describe = |(name, topic): FoundTopic| match topic {
         Ok(topic) => TopicMetadata {
@@ -152,7 +159,7 @@ fn controller_id(view: &BrokerClusterView) -> i32 {
 
 type FoundTopic = (String, Result<Arc<Topic>, ErrorCode>);
 
-/// The topics that the caller may read, except those whose names only other interfaces allow.
+/// The topics that the caller may see, except those whose names only other interfaces allow.
 async fn visible_topics(context: &RequestContext) -> Result<Vec<FoundTopic>, Error> {
     let mut topics = context.broker.log.list_topics().await?;
     topics.retain(|topic| check_name(context, &topic.name).is_ok());
@@ -173,7 +180,7 @@ async fn named_topics(
             found.iter_mut().filter(|(_, topic)| matches!(topic, Err(ErrorCode::UnknownTopicOrPartition)));
         let mut creations_left = CREATIONS_MAX;
         for (name, topic) in missing {
-            *topic = match context.authorize_topic(Right::Write, name) {
+            *topic = match context.authorize_use(ClientRole::Producer, name) {
                 Err(denied) => Err(denied),
                 Ok(()) if creations_left == 0 => Err(ErrorCode::LeaderNotAvailable),
                 Ok(()) => {
@@ -200,7 +207,7 @@ async fn find_topic(context: &RequestContext, name: String) -> Result<FoundTopic
 }
 
 fn check_name(context: &RequestContext, name: &str) -> Result<(), ErrorCode> {
-    context.authorize_topic(Right::Read, name)?;
+    context.caller.may_see_topic(name).map_err(|_| ErrorCode::TopicAuthorizationFailed)?;
     check_topic_name(name).map_err(|_| ErrorCode::InvalidTopicException)
 }
 
@@ -249,11 +256,13 @@ fn describe_partition(
 }
 
 fn topic_operations(context: &RequestContext, topic: &str) -> i32 {
-    let reading = READ | DESCRIBE | DESCRIBE_CONFIGS;
-    match context.authorize_topic(Right::Write, topic) {
-        Ok(()) => reading | WRITE | CREATE | DELETE | ALTER | ALTER_CONFIGS,
-        Err(_) => reading,
-    }
+    let caller = &context.caller;
+    let granted = |check: Result<(), proto::Error>, operations| check.map_or(0, |()| operations);
+    DESCRIBE
+        | granted(caller.may_access_topic(Right::Read, topic), READ | DESCRIBE_CONFIGS)
+        | granted(caller.may_append_to_topic(topic), WRITE)
+        | granted(caller.may_create_topic(topic), CREATE)
+        | granted(caller.may_access_topic(Right::Write, topic), DELETE | ALTER | ALTER_CONFIGS)
 }
 
 /// No caller may alter the cluster through this protocol.

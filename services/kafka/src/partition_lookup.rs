@@ -1,8 +1,7 @@
 //! The checks that every request for a partition passes: permission, existence and the leader epoch.
 
-use crate::context::RequestContext;
+use crate::context::{ClientRole, RequestContext};
 use crate::error_code::ErrorCode;
-use service_host::Right;
 use service_partitions::{Isolation, Partition, check_topic_name};
 
 /// The epoch of every leader. Kafka's clients use epochs to detect a log that a new leader has truncated. Here only committed
@@ -15,14 +14,14 @@ pub(crate) const CONCURRENT_READS_MAX: usize = 32;
 /// Finds the partitions that one request names.
 pub(crate) struct PartitionLookup<'a> {
     context: &'a RequestContext,
-    right: Right,
+    role: ClientRole,
     /// A failure of the store answers for the rest of the request, since each further one could take a timeout.
     outage: Option<ErrorCode>,
 }
 
 impl<'a> PartitionLookup<'a> {
-    pub(crate) fn new(context: &'a RequestContext, right: Right) -> Self {
-        Self { context, right, outage: None }
+    pub(crate) fn new(context: &'a RequestContext, role: ClientRole) -> Self {
+        Self { context, role, outage: None }
     }
 
     /// `leader_epoch` is the client's; -1 if it knows none.
@@ -32,7 +31,7 @@ impl<'a> PartitionLookup<'a> {
         index: i32,
         leader_epoch: i32,
     ) -> Result<Partition, ErrorCode> {
-        self.context.authorize_topic(self.right, topic)?;
+        self.context.authorize_use(self.role, topic)?;
         let (Ok(()), Ok(index)) = (check_topic_name(topic), u32::try_from(index)) else {
             return Err(ErrorCode::UnknownTopicOrPartition);
         };

@@ -9,13 +9,13 @@
 mod validation;
 
 use crate::codec::message;
-use crate::context::RequestContext;
+use crate::context::{ClientRole, RequestContext};
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{PartitionLookup, wire_offset};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use service_host::{Failure, Right};
+use service_host::Failure;
 use service_partitions::{AppendOrderingGuard, Error, Log, Partition, PendingAppend};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -111,11 +111,11 @@ impl ProducePipeline {
         context: &RequestContext,
         request: &ProduceRequest,
     ) -> Result<Vec<EnqueuedAppend>, Failure> {
-        let (mut lookup, mut batches) = (PartitionLookup::new(context, Right::Write), Vec::new());
+        let (mut lookup, mut batches) = (PartitionLookup::new(context, ClientRole::Producer), Vec::new());
         let is_foreign_transaction = request
             .transactional_id
             .as_ref()
-            .is_some_and(|id| context.authorize_topic(Right::Write, id).is_err());
+            .is_some_and(|id| context.authorize_use(ClientRole::Producer, id).is_err());
         for topic in &request.topics {
             for ProducePartition { index, records } in &topic.partitions {
                 let partition = match request.acks {
@@ -126,7 +126,13 @@ impl ProducePipeline {
                     -1..=1 => lookup.find(&topic.name, *index, -1).await,
                     _ => Err(ErrorCode::InvalidRequiredAcks),
                 };
-                let partition = partition.and_then(|partition| self.admit(&context.broker.log, partition));
+                let partition = partition.and_then(|partition| {
+                    partition
+                        .topic
+                        .authorize_append(&context.caller)
+                        .map_err(|_| ErrorCode::TopicAuthorizationFailed)?;
+                    self.admit(&context.broker.log, partition)
+                });
                 batches.push(partition.map(|partition| (partition, records.clone().unwrap_or_default())));
             }
         }
@@ -138,6 +144,9 @@ impl ProducePipeline {
             has_transactional_id: request.transactional_id.is_some(),
         };
         let validated = validate_batches(&context.broker.host, rules, batches).await?;
+        if validated.iter().any(|valid| valid.as_ref().is_err_and(|rejection| rejection.is_overload)) {
+            self.is_broken.send_replace(true);
+        }
         let log = &context.broker.log;
         let enqueued = validated.into_iter().map(|valid| {
             valid.map(|valid| {
@@ -187,7 +196,7 @@ impl ProducePipeline {
             })
         };
         let outcome = committed.await.unwrap_or_else(
-            |BatchRejection { error_code, error_message, keyless_records }| {
+            |BatchRejection { error_code, error_message, keyless_records, .. }| {
                 let keyless =
                     |batch_index| RecordError { batch_index, error_message: Some("no key".to_owned()) };
                 let record_errors = keyless_records.into_iter().map(keyless).collect();

@@ -13,6 +13,9 @@ use service_partitions::{SettingType, TopicConfig, TopicSetting};
 pub(super) const TOPIC_RESOURCE: i8 = 2;
 pub(super) const BROKER_RESOURCE: i8 = 4;
 
+/// The memory for describing and encoding a topic's settings.
+const SETTINGS_BYTES: usize = 12 << 10;
+
 /// Where a value comes from.
 const TOPIC_SOURCE: i8 = 1;
 const STATIC_BROKER_SOURCE: i8 = 4;
@@ -121,6 +124,7 @@ async fn describe(
     match resource_type {
         TOPIC_RESOURCE => {
             authorize(context, Right::Read, name)?;
+            context.memory.reserve(SETTINGS_BYTES).await.map_err(service_partitions::Error::from)?;
             Ok(describe_topic(&broker.log.fresh_topic(name).await?.config))
         }
         // The empty name asks for the defaults that were set through `AlterConfigs`.

@@ -115,7 +115,8 @@ async fn create(
     validate_only: bool,
 ) -> Result<CreateTopicResult, AdminError> {
     let (broker, name) = (&context.broker, &topic.name);
-    authorize(context, Right::Write, name)?;
+    let allowed = context.caller.may_create_topic(name);
+    allowed.map_err(|error| AdminError::new(ErrorCode::TopicAuthorizationFailed, error.message))?;
     check_topic_name(name)?;
     refuse_assignments(&topic.assignments)?;
     let partitions = match topic.num_partitions {

@@ -3,6 +3,7 @@
 use super::WireField;
 use bytes::{BufMut, Bytes, BytesMut};
 use common::varint;
+use service_host::Reservation;
 
 /// Bytes of this length or more become a segment of their own.
 const SHARED_BYTES_MIN: usize = 4 << 10;
@@ -16,15 +17,28 @@ pub(crate) struct Encoder {
     is_flexible: bool,
     /// Whether the message holds any error code, even of one partition.
     pub(crate) has_error: bool,
+    /// Hold it until the message is written.
+    pub(crate) memory: Option<Reservation>,
 }
 
 impl Encoder {
     pub(crate) fn new(version: i16, is_flexible: bool) -> Self {
-        Self { segments: Vec::new(), tail: BytesMut::new(), version, is_flexible, has_error: false }
+        Self {
+            segments: Vec::new(),
+            tail: BytesMut::new(),
+            version,
+            is_flexible,
+            has_error: false,
+            memory: None,
+        }
     }
 
     pub(crate) fn version(&self) -> i16 {
         self.version
+    }
+
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        self.segments.iter().map(Bytes::len).sum::<usize>() + self.tail.len()
     }
 
     pub(crate) fn into_segments(mut self) -> Vec<Bytes> {

@@ -3,8 +3,9 @@
 //! A frame's body is read only once its memory is reserved. Until then it stays in the socket, and TCP slows the client down.
 
 use bytes::{BufMut, Bytes};
-use futures_util::TryFutureExt;
-use service_host::{BudgetHolder, Failure, FairBudget, Reservation, TransferPace};
+use service_host::{
+    BudgetHolder, Failure, MemoryAccount, MemoryClass, RequestMemory, Reservation, TransferPace,
+};
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +13,23 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
-/// The memory for unanswered requests, of all connections and of one. Both exceed the largest frame that settings allow.
-const NODE_BYTES_MAX: usize = 256 << 20;
+/// The size of one connection's unanswered requests. It exceeds the largest frame that settings allow.
 const CONNECTION_BYTES_MAX: usize = 32 << 20;
 
-/// Each connection may hold one frame of this size outside these budgets, so that producers cannot starve heartbeats. A
+/// Each connection may hold one frame of this size outside the node's budget, so that producers cannot starve heartbeats. A
 /// client that has not authenticated gets no more.
 const SMALL_FRAME_BYTES_MAX: usize = 16 << 10;
 
 /// What a request costs in memory besides its frame.
 const REQUEST_OVERHEAD_BYTES: usize = 1 << 10;
+
+/// The log copies a producer's batches once. Other requests grow more when they are decoded, until the decoder's limits apply.
+const PRODUCE_KEY: [u8; 2] = [0, 0];
+const DECODED_RATIO: usize = 16;
+const DECODED_BYTES_MAX: usize = 32 << 20;
+
+/// How long a client may take to fill what it has reserved.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A response that takes longer closes the connection, even if no other client needs its memory.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,18 +37,18 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// So does a request that makes no progress for this long. A response gets longer: some consumers read only while they poll.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The node's memory for requests, and how long a client may take to fill what it has reserved.
+/// The node's memory for requests. Consumers' requests never take that of producers.
 #[derive(Clone)]
 pub(crate) struct RequestBudget {
-    bytes: Arc<FairBudget>,
-    read_timeout: Duration,
+    produce: MemoryAccount,
+    other: MemoryAccount,
 }
 
-impl Default for RequestBudget {
-    fn default() -> Self {
+impl RequestBudget {
+    pub(crate) fn new(memory: &RequestMemory) -> Self {
         Self {
-            bytes: FairBudget::new("kafka requests", NODE_BYTES_MAX),
-            read_timeout: Duration::from_secs(30),
+            produce: memory.account("kafka produce requests", MemoryClass::Write),
+            other: memory.account("kafka requests", MemoryClass::Read),
         }
     }
 }
@@ -95,11 +103,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 format!("request length is not within 0 to {}: {claimed}", self.frame_bytes_max).into()
             );
         };
-        let memory = self.reserve(length, is_authenticated).await?;
+        let (memory, key) = self.reserve(length, is_authenticated).await?;
         let mut bytes = Vec::with_capacity(length);
+        bytes.extend(key.into_iter().flatten());
         let pace = self.holder.upload();
         pace.restart();
-        timeout(self.node_budget.read_timeout, async {
+        timeout(READ_TIMEOUT, async {
             while let missing @ 1.. = length - bytes.len() {
                 let mut room = (&mut bytes).limit(missing);
                 if timeout(STALL_TIMEOUT, pace.measure(self.input.read_buf(&mut room))).await?? == 0 {
@@ -112,17 +121,18 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(Some(Frame { bytes: bytes.into(), memory }))
     }
 
+    /// Also returns the API's key, if it had to read that.
     async fn reserve(
         &mut self,
         length: usize,
         is_authenticated: impl Fn() -> bool,
-    ) -> Result<FrameMemory, Failure> {
+    ) -> Result<(FrameMemory, Option<[u8; 2]>), Failure> {
         let is_small = length <= SMALL_FRAME_BYTES_MAX;
-        if !is_authenticated() {
+        if !is_authenticated() || length < PRODUCE_KEY.len() {
             // Once the slot is free, the previous frame has been handled, and it may have held the credentials.
             let slot = self.small_frame_slot.clone().acquire_owned().await?;
             if is_small {
-                return Ok((slot, None));
+                return Ok(((slot, None), None));
             }
             if !is_authenticated() {
                 return Err(
@@ -131,15 +141,22 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             }
         }
         let cost = length + REQUEST_OVERHEAD_BYTES;
-        let (connection, node, holder) =
-            (self.connection_budget.clone(), &self.node_budget.bytes, &self.holder);
+        let key = timeout(STALL_TIMEOUT, self.input.read_u16()).await??.to_be_bytes();
+        let (account, bytes) = match key {
+            PRODUCE_KEY => (&self.node_budget.produce, cost + length),
+            _ => (&self.node_budget.other, cost + DECODED_BYTES_MAX.min(DECODED_RATIO * length)),
+        };
+        let (connection, holder) = (self.connection_budget.clone(), &self.holder);
         let budgeted = async {
             let own = connection.acquire_many_owned(u32::try_from(cost)?).await?;
-            Ok((own, Some(node.reserve(holder, cost..=cost).await)))
+            Ok((
+                (own, Some(account.with_holder(holder).reserve_without_deadline(bytes..=bytes).await)),
+                Some(key),
+            ))
         };
         tokio::select! {
             biased;
-            slot = self.small_frame_slot.clone().acquire_owned(), if is_small => Ok((slot?, None)),
+            slot = self.small_frame_slot.clone().acquire_owned(), if is_small => Ok(((slot?, None), Some(key))),
             memory = budgeted => memory,
         }
     }
@@ -158,12 +175,12 @@ pub(super) async fn write_frame(
     let mut unwritten = &mut slices[..];
     let write = async {
         while !unwritten.is_empty() {
-            match pace.measure(output.write_vectored(unwritten)).await? {
+            match output.write_vectored(unwritten).await? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 written => IoSlice::advance_slices(&mut unwritten, written),
             }
         }
-        pace.measure(output.flush().map_ok(|()| 0)).await.map(drop)
+        output.flush().await
     };
     Ok(timeout(WRITE_TIMEOUT, write).await??)
 }
@@ -183,7 +200,7 @@ mod tests {
     /// While other connections hold the node's memory, a large frame waits and a small one does not.
     #[tokio::test]
     async fn only_large_frames_wait_for_memory() {
-        let budget = RequestBudget { bytes: FairBudget::new("test", 150_000), ..RequestBudget::default() };
+        let budget = RequestBudget::new(&RequestMemory::with_capacity(3_200_000));
         let held = reader(&budget, &[100_000]).read_frame(|| true).await.unwrap();
         let mut second = reader(&budget, &[100_000]);
         let mut waiting = Box::pin(second.read_frame(|| true));
@@ -196,7 +213,12 @@ mod tests {
     /// A client without credentials cannot reserve any of the node's memory.
     #[tokio::test]
     async fn large_frames_need_authentication() {
-        assert!(reader(&RequestBudget::default(), &[100_000]).read_frame(|| false).await.is_err());
+        assert!(
+            reader(&RequestBudget::new(&RequestMemory::default()), &[100_000])
+                .read_frame(|| false)
+                .await
+                .is_err()
+        );
     }
 
     /// A frame arrives whole through a socket that takes a few bytes at a time.
@@ -204,7 +226,11 @@ mod tests {
     async fn partial_writes_are_continued() {
         let (mut output, input) = tokio::io::duplex(3);
         let segments = ["abcd", "", "efg", ""].map(Bytes::from).to_vec();
-        let mut reader = FrameReader::new(input, Default::default(), 100);
+        let mut reader = FrameReader::new(
+            input,
+            (RequestBudget::new(&RequestMemory::default()), BudgetHolder::default()),
+            100,
+        );
         let pace = TransferPace::default();
         let (written, read) =
             tokio::join!(write_frame(&mut output, segments, &pace), reader.read_frame(|| true));

@@ -6,18 +6,18 @@
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::CONCURRENT_READS_MAX;
-use bytes::Bytes;
 use futures_util::future::join_all;
-use service_host::FairBudget;
-use service_partitions::{Error, FetchedBatches, Isolation, Log, Partition, PartitionBounds};
+use service_host::Reservation;
+use service_partitions::{
+    Error, FetchedBatches, Isolation, Log, Partition, PartitionBounds, reserve_for_batches,
+};
 use service_recipes::stable_hash;
-use std::sync::Arc;
 
 /// The most that one response reads, whatever the client allows. No batch is larger.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-/// The memory for all of a node's responses, from their reading until they are written.
-const NODE_BYTES_MAX: usize = 256 << 20;
+/// Batches are read in pieces, which are then joined.
+const READ_COPIES: usize = 2;
 
 /// One partition of a Fetch, and what has been read of it.
 pub(super) struct FetchCursor {
@@ -85,35 +85,33 @@ impl FetchCursor {
     }
 }
 
-struct ResponseBudget(Arc<FairBudget>);
-
-impl Default for ResponseBudget {
-    fn default() -> Self {
-        Self(FairBudget::new("kafka responses", NODE_BYTES_MAX))
-    }
-}
-
-/// Reads the cursors that have more, several at a time. Returns the size of what they hold then.
+/// Reads the cursors that have more, several at a time. Returns the size of what they hold then, and its reservation.
 pub(super) async fn read_partitions(
     context: &RequestContext,
     cursors: &mut [FetchCursor],
     max_bytes: usize,
-) -> usize {
-    let broker = &context.broker;
+) -> (usize, Reservation) {
+    let (broker, account) = (&context.broker, &context.memory.account);
     let mut ready: Vec<&mut FetchCursor> = cursors.iter_mut().filter(|cursor| cursor.has_more()).collect();
-    let Some(largest) = ready.iter().map(|cursor| cursor.read_bytes_max()).max() else { return 0 };
+    let Some(largest) = ready.iter().map(|cursor| cursor.read_bytes_max()).max() else {
+        return (0, account.empty());
+    };
     let wanted: usize = ready.iter().map(|cursor| cursor.read_bytes_max()).sum();
     // One reservation for the whole response, so that no two requests wait for each other's.
-    let (budget, most) =
-        (broker.host.shared::<ResponseBudget>(), wanted.min(max_bytes).min(RESPONSE_BYTES_MAX));
-    let mut memory = budget.0.reserve(&context.holder, largest..=most.max(largest)).await;
-    if wanted.min(max_bytes) > memory.units() {
+    let most = wanted.min(max_bytes).min(RESPONSE_BYTES_MAX).max(largest);
+    let Ok(mut memory) = reserve_for_batches(account, READ_COPIES * largest..=READ_COPIES * most).await
+    else {
+        ready.into_iter().for_each(|cursor| cursor.bounds = Err(ErrorCode::NotLeaderOrFollower));
+        return (0, account.empty());
+    };
+    let room = memory.units() / READ_COPIES;
+    if wanted.min(max_bytes) > room {
         // The client does not know of this limit, so it may not rotate. Each step of progress selects another start.
         let progress = ready.iter().fold(0_u64, |sum, cursor| sum.wrapping_add(cursor.offset));
         let start = stable_hash(&[], progress) % ready.len() as u64;
         ready.rotate_left(start as usize);
     }
-    let mut bytes_left = max_bytes.min(memory.units());
+    let mut bytes_left = max_bytes.min(room);
     let (mut ready, mut bytes) = (&mut ready[..], 0);
     while !ready.is_empty() && (bytes == 0 || bytes_left > 0) {
         let count = concurrent_reads(ready.iter().map(|cursor| cursor.read_bytes_max()), bytes_left);
@@ -121,10 +119,9 @@ pub(super) async fn read_partitions(
         let reads = join_all(wave.iter().map(|cursor| cursor.read(&broker.log, bytes_left))).await;
         for (cursor, read) in wave.iter_mut().zip(reads) {
             match read {
-                Ok(mut fetched) => {
+                Ok(fetched) => {
                     let size = fetched.batches.len();
                     if bytes == 0 || size <= cursor.bytes_max.min(bytes_left) {
-                        fetched.batches = Bytes::from_owner(memory.split(size).attach_to(fetched.batches));
                         (cursor.fetched, bytes) = (Some(fetched), bytes + size);
                     }
                     // A batch that was too large counts too, or a request could have every partition read in vain.
@@ -139,7 +136,8 @@ pub(super) async fn read_partitions(
         }
         ready = rest;
     }
-    bytes
+    memory.shrink_to(bytes);
+    (bytes, memory)
 }
 
 /// How many of the reads with these largest sizes fit into `bytes_left` together; at least one.

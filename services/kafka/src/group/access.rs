@@ -2,10 +2,13 @@
 //! to, or did when it last had members, and those committed since. A request needs a token that reads all of them.
 
 use super::coordinator::{LoadedGroup, with_group};
-use super::machine::ClaimedMemberIdentity;
+use super::machine::{ClaimedMemberIdentity, Group};
+use super::quota::{GroupGrowth, to_commit_error};
 use super::store::GroupFence;
+use super::subscription::names_bytes;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
+use access::PermissionTarget;
 use service_host::{Caller, Right};
 use std::collections::BTreeSet;
 
@@ -16,10 +19,23 @@ pub(crate) fn check_group_id(group_id: &str) -> Result<(), ErrorCode> {
     if (1..=GROUP_ID_BYTES_MAX).contains(&group_id.len()) { Ok(()) } else { Err(ErrorCode::InvalidGroupId) }
 }
 
+/// Refuses a token that only sends, even for a group without topics.
+pub(crate) fn authorize_consumer(caller: &Caller) -> Result<(), ErrorCode> {
+    caller
+        .may(Right::Read, PermissionTarget::Service("kafka"))
+        .map_err(|_| ErrorCode::GroupAuthorizationFailed)
+}
+
+/// Refuses a token that never deletes.
+pub(super) fn authorize_deletion(caller: &Caller) -> Result<(), ErrorCode> {
+    if caller.is_add_only() { Err(ErrorCode::GroupAuthorizationFailed) } else { Ok(()) }
+}
+
 pub(super) fn authorize_group<'a>(
     caller: &Caller,
     topics: impl IntoIterator<Item = &'a String>,
 ) -> Result<(), ErrorCode> {
+    authorize_consumer(caller)?;
     let may_read = |topic: &String| caller.may_access_topic(Right::Read, topic).is_ok();
     if topics.into_iter().all(may_read) { Ok(()) } else { Err(ErrorCode::GroupAuthorizationFailed) }
 }
@@ -30,24 +46,60 @@ pub(super) async fn with_authorized_group<T: Send + 'static>(
     group_id: &str,
     work: impl FnOnce(&mut LoadedGroup) -> Result<T, ErrorCode> + Send + 'static,
 ) -> Result<(T, GroupFence), ErrorCode> {
+    with_authorization(context, group_id, None, work).await
+}
+
+/// As [`with_authorized_group`], for work that adds up to `added_bytes` to the group.
+pub(super) async fn with_growing_group<T: Send + 'static>(
+    context: &RequestContext,
+    group_id: &str,
+    added_bytes: impl FnOnce(&Group) -> usize + Send + 'static,
+    work: impl FnOnce(&mut LoadedGroup) -> Result<T, ErrorCode> + Send + 'static,
+) -> Result<(T, GroupFence), ErrorCode> {
+    let caller = context.caller.clone();
+    let added_bytes = move |group: &Group| {
+        authorize_group(&caller, &group.summary().topics).map_or(0, |()| added_bytes(group))
+    };
+    let growth = GroupGrowth { caller: context.caller.clone(), added_bytes: Box::new(added_bytes) };
+    with_authorization(context, group_id, Some(growth), work).await
+}
+
+async fn with_authorization<T: Send + 'static>(
+    context: &RequestContext,
+    group_id: &str,
+    growth: Option<GroupGrowth>,
+    work: impl FnOnce(&mut LoadedGroup) -> Result<T, ErrorCode> + Send + 'static,
+) -> Result<(T, GroupFence), ErrorCode> {
+    authorize_consumer(&context.caller)?;
     check_group_id(group_id)?;
     let caller = context.caller.clone();
     let authorized_work = move |loaded: &mut LoadedGroup| {
         authorize_group(&caller, &loaded.group.summary().topics)?;
         work(loaded)
     };
-    with_group(&context.broker, group_id, authorized_work).await
+    with_group(&context.broker, group_id, growth, authorized_work).await
 }
 
-/// Checks the consumer that a TxnOffsetCommit names, at the group's coordinator. `topics` are those of its offsets, which the
+/// Checks the consumer that a commit names, at the group's coordinator. `topics` are those of its offsets, which the
 /// caller may read. Store the offsets in a transaction that the fence [guards](GroupFence::guard), and check again if it fails.
-pub(crate) async fn admit_transactional_commit(
+pub(crate) async fn admit_commit(
     context: &RequestContext,
     group_id: &str,
     claim: ClaimedMemberIdentity,
     topics: BTreeSet<String>,
+    is_transactional: bool,
 ) -> Result<GroupFence, ErrorCode> {
-    let admit =
-        move |loaded: &mut LoadedGroup| loaded.group.admit_commit(&claim, topics, true, loaded.now_ms);
-    Ok(with_authorized_group(context, group_id, admit).await?.1)
+    // Only a commit from outside adds topics to the group.
+    let added_topics = (claim.generation < 0).then(|| topics.clone());
+    let admit = move |loaded: &mut LoadedGroup| {
+        loaded.group.admit_commit(&claim, topics, is_transactional, loaded.now_ms)
+    };
+    let admitted = match added_topics {
+        Some(topics) => {
+            let added_bytes = move |group: &Group| names_bytes(topics.difference(&group.summary().topics));
+            with_growing_group(context, group_id, added_bytes, admit).await
+        }
+        None => with_authorized_group(context, group_id, admit).await,
+    };
+    admitted.map(|((), fence)| fence).map_err(to_commit_error)
 }

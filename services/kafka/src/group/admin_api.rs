@@ -1,8 +1,9 @@
 //! DescribeGroups, ListGroups and DeleteGroups. A group that has offsets but no record, as a Rust program's does, is empty.
 
-use super::access::{authorize_group, with_authorized_group};
+use super::access::{authorize_deletion, authorize_group, with_authorized_group};
 use super::machine::Group;
 use super::offsets::{OffsetStore, StoredOffset};
+use super::quota::delete_with_charge;
 use super::record::{GroupState, GroupSummary, MemberRecord};
 use super::store::{GroupStore, routing_key, store_failure};
 use crate::codec::message;
@@ -75,8 +76,11 @@ fn distinct(mut group_ids: Vec<String>) -> Vec<String> {
 }
 
 async fn describe_group(context: &RequestContext, group_id: &str) -> Result<DescribedGroup, ErrorCode> {
-    let (mut group, fence) =
-        with_authorized_group(context, group_id, |loaded| Ok(describe(&loaded.group))).await?;
+    let ((mut group, bytes), fence) = with_authorized_group(context, group_id, |loaded| {
+        Ok((describe(&loaded.group), loaded.group.content_bytes()))
+    })
+    .await?;
+    context.memory.reserve(2 * bytes).await.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
     if !fence.is_stored()
         && group.members.is_empty()
         && authorized_offsets(context, group_id).await?.is_empty()
@@ -114,7 +118,7 @@ async fn authorized_offsets(
     context: &RequestContext,
     group_id: &str,
 ) -> Result<Vec<StoredOffset>, ErrorCode> {
-    let offsets = OffsetStore::of(&context.broker.host).read_all(group_id).await.map_err(store_failure)?;
+    let offsets = OffsetStore::of(&context.broker.host).read_all(group_id, &context.memory).await?;
     authorize_group(&context.caller, offsets.iter().map(|offset| &offset.key.topic))?;
     Ok(offsets)
 }
@@ -174,6 +178,7 @@ pub(crate) async fn delete_groups(
 
 /// Deletes the record last, so that offsets which a failure leaves behind still expire.
 async fn delete_group(context: &RequestContext, group_id: &str) -> Result<(), ErrorCode> {
+    authorize_deletion(&context.caller)?;
     let (state, fence) =
         with_authorized_group(context, group_id, |loaded| Ok(loaded.group.summary().state)).await?;
     if state != GroupState::Empty {
@@ -186,7 +191,7 @@ async fn delete_group(context: &RequestContext, group_id: &str) -> Result<(), Er
     }
     let host = &context.broker.host;
     let is_deleted = OffsetStore::of(host).write(&fence, &deletions).await.map_err(store_failure)?
-        && GroupStore::of(host).delete(&fence, group_id).await.map_err(store_failure)?;
+        && delete_with_charge(&context.broker, &fence, group_id).await?;
     // A client has used the group meanwhile; this code makes the caller try again.
     if is_deleted { Ok(()) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
 }

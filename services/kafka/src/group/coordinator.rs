@@ -8,11 +8,13 @@
 use super::machine::{
     Group, GroupEffects, JoinRequest, JoinedGeneration, MemberAssignment, ReplyTicket, SyncRequest,
 };
+use super::quota::{GroupGrowth, charge_failure, charge_for, charge_key, delete_with_charge};
 use super::record::GroupRecord;
 use super::settings::GroupSettings;
 use super::store::{GroupFence, GroupStore, routing_key, store_failure};
 use crate::broker::Broker;
 use crate::error_code::ErrorCode;
+use futures_util::TryFutureExt;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -29,8 +31,13 @@ const QUEUED_REQUESTS_MAX: usize = 4096;
 /// How often a task without requests checks that this node is still the coordinator.
 const IDLE_CHECK_INTERVAL_MS: u64 = 500;
 
-/// A request's work on the group. It returns its reply, which is sent once the round's changes are stored.
-type QueuedRequest = Box<dyn FnOnce(&mut LoadedGroup) -> DeferredReply + Send>;
+struct QueuedRequest {
+    growth: Option<GroupGrowth>,
+    work: GroupWork,
+}
+
+/// A request's work on the group, or its refusal. It returns its reply, which is sent once the round's changes are stored.
+type GroupWork = Box<dyn FnOnce(Result<&mut LoadedGroup, ErrorCode>) -> DeferredReply + Send>;
 type DeferredReply = Box<dyn FnOnce(&GroupFence) + Send>;
 
 type ReplySender<T> = oneshot::Sender<Result<T, ErrorCode>>;
@@ -44,18 +51,19 @@ struct GroupQueues(Mutex<HashMap<String, mpsc::Sender<QueuedRequest>>>);
 pub(super) async fn with_group<T: Send + 'static>(
     broker: &Arc<Broker>,
     group_id: &str,
+    growth: Option<GroupGrowth>,
     work: impl FnOnce(&mut LoadedGroup) -> Result<T, ErrorCode> + Send + 'static,
 ) -> Result<(T, GroupFence), ErrorCode> {
     if !broker.is_coordinator_of(routing_key(group_id).as_bytes()) {
         return Err(ErrorCode::NotCoordinator);
     }
     let (sender, receiver) = oneshot::channel();
-    let request: QueuedRequest = Box::new(move |group| {
-        let result = work(group);
+    let work: GroupWork = Box::new(move |group| {
+        let result = group.and_then(work);
         // The receiver is gone only if the request's connection is.
         Box::new(move |fence| drop(sender.send(result.map(|value| (value, fence.clone())))))
     });
-    enqueue(broker, group_id, request)?;
+    enqueue(broker, group_id, QueuedRequest { growth, work })?;
     receiver.await.unwrap_or(Err(ErrorCode::NotCoordinator))
 }
 
@@ -89,6 +97,8 @@ pub(super) struct LoadedGroup {
     /// The time of this round.
     pub now_ms: u64,
     fence: GroupFence,
+    /// The size that is paid for. A group that an earlier release has stored pays only when it grows.
+    charged_bytes: u64,
     /// Set while the group has members and the stored fencing token is another task's.
     must_claim: bool,
     pause_count: u64,
@@ -160,6 +170,12 @@ impl GroupTask {
             }
             self.run_round(&mut loaded, requests).await?;
             let deadline_ms = loaded.group.next_deadline_ms();
+            if deadline_ms.is_none()
+                && !loaded.fence.is_stored()
+                && std::mem::take(&mut loaded.charged_bytes) > 0
+            {
+                delete_with_charge(&self.broker, &loaded.fence, &self.group_id).await?;
+            }
             if deadline_ms.is_none() && self.try_retire() {
                 return Ok(());
             }
@@ -171,13 +187,21 @@ impl GroupTask {
     }
 
     async fn load(&self) -> Result<LoadedGroup, ErrorCode> {
-        let record = self.store.load(&self.group_id).await.map_err(store_failure)?;
+        let key = charge_key(&self.group_id);
+        let (record, charge) = tokio::try_join!(
+            self.store.load(&self.group_id).map_err(store_failure),
+            self.broker.group_quota.read(&key).map_err(charge_failure),
+        )?;
         let fence = GroupFence::of(&self.group_id, record.as_ref());
         let GroupRecord { summary, members, .. } = record.unwrap_or_default();
         let (pause_count, now_ms) = (self.broker.host.pause_count(), self.now_ms());
+        let must_claim = !members.is_empty();
+        let group = Group::restore(GroupSettings::of(&self.broker.host), summary, members, now_ms);
+        let uncharged_bytes = if fence.is_stored() { charge_for(group.content_bytes()) } else { 0 };
         Ok(LoadedGroup {
-            must_claim: !members.is_empty(),
-            group: Group::restore(GroupSettings::of(&self.broker.host), summary, members, now_ms),
+            must_claim,
+            group,
+            charged_bytes: charge.bytes().unwrap_or(uncharged_bytes),
             now_ms,
             fence,
             pause_count,
@@ -205,11 +229,49 @@ impl GroupTask {
         }
     }
 
+    /// Raises the group's charge to what the requests may add. Those whose token cannot pay are refused.
+    async fn charge_growth(
+        &mut self,
+        loaded: &mut LoadedGroup,
+        requests: Vec<QueuedRequest>,
+    ) -> Result<Vec<(GroupWork, Result<(), ErrorCode>)>, ErrorCode> {
+        let (mut admitted, mut content_bytes) = (Vec::new(), None);
+        for QueuedRequest { growth, work } in requests {
+            let Some(GroupGrowth { caller, added_bytes }) = growth else {
+                admitted.push((work, Ok(())));
+                continue;
+            };
+            let grown =
+                content_bytes.unwrap_or_else(|| loaded.group.content_bytes()) + added_bytes(&loaded.group);
+            let (needed, mut verdict) = (charge_for(grown), Ok(()));
+            if needed > loaded.charged_bytes {
+                let key = charge_key(&self.group_id);
+                verdict = self
+                    .broker
+                    .group_quota
+                    .charge(&key, &caller, needed)
+                    .await
+                    .map(drop)
+                    .map_err(charge_failure);
+            }
+            match verdict {
+                Ok(()) => {
+                    (content_bytes, loaded.charged_bytes) = (Some(grown), loaded.charged_bytes.max(needed))
+                }
+                Err(ErrorCode::GroupMaxSizeReached) => {}
+                Err(code) => return Err(code),
+            }
+            admitted.push((work, verdict));
+        }
+        Ok(admitted)
+    }
+
     async fn run_round(
         &mut self,
         loaded: &mut LoadedGroup,
         requests: Vec<QueuedRequest>,
     ) -> Result<(), ErrorCode> {
+        let requests = self.charge_growth(loaded, requests).await?;
         // The time is read first, so that a pause which it includes is counted below.
         loaded.now_ms = self.now_ms();
         let pause_count = self.broker.host.pause_count();
@@ -217,7 +279,8 @@ impl GroupTask {
             loaded.group.restart_timeouts(self.now_ms());
         }
         let generation = loaded.group.summary().generation;
-        let replies: Vec<_> = requests.into_iter().map(|request| request(loaded)).collect();
+        let replies: Vec<_> =
+            requests.into_iter().map(|(work, verdict)| work(verdict.and(Ok(&mut *loaded)))).collect();
         loaded.group.expire(loaded.now_ms);
         let GroupEffects { must_store, joins, syncs, evicted } = loaded.group.take_effects();
         if std::mem::take(&mut loaded.must_claim) || must_store {

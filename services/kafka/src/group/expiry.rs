@@ -1,15 +1,17 @@
 //! The task that removes unused groups. An offset expires once its group has been empty, and the offset unchanged, for the
-//! retention time. An empty group goes with its last offset. Offsets of a group that no Kafka client has used never expire.
+//! retention time. An empty group goes with its last offset. The service `topics` sees to groups that no Kafka client has used.
 
 use super::coordinator::with_group;
 use super::offsets::{OffsetStore, StoredOffset};
+use super::quota::{charged_groups, delete_with_charge};
 use super::record::GroupRecord;
 use super::settings::{GroupSettings, OFFSETS_RETENTION};
 use super::store::{GroupFence, GroupStore, routing_key, store_failure};
 use crate::broker::Broker;
 use crate::error_code::ErrorCode;
+use crate::response_memory::ResponseMemory;
 use proto::IntoError;
-use service_host::ClusterSettings;
+use service_host::{ClusterSettings, MemoryClass};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +32,7 @@ pub(crate) async fn expire_forever(broker: &Arc<Broker>) -> Infallible {
 }
 
 async fn sweep(broker: &Arc<Broker>) -> Result<(), proto::Error> {
+    let mut unstored = charged_groups(broker).await.map_err(IntoError::into_error)?;
     let mut scan = GroupStore::of(&broker.host).scan();
     while let Some(records) = scan.next_page().await.map_err(IntoError::into_error)? {
         if records.is_empty() {
@@ -38,6 +41,7 @@ async fn sweep(broker: &Arc<Broker>) -> Result<(), proto::Error> {
         let settings = ClusterSettings::for_deletion(&broker.host).await?;
         let retention_ms = settings.value(&OFFSETS_RETENTION).saturating_mul(60_000);
         for record in records {
+            unstored.remove(&record.group_id);
             if broker.is_coordinator_of(routing_key(&record.group_id).as_bytes())
                 && let Err(code) = visit(broker, &record, retention_ms).await
             {
@@ -45,38 +49,45 @@ async fn sweep(broker: &Arc<Broker>) -> Result<(), proto::Error> {
             }
         }
     }
+    // Their coordinator died between the charge and the record. Loading such a group releases its charge.
+    for group in unstored {
+        if let Err(code) = with_group(broker, &group, None, |_| Ok(())).await {
+            tracing::debug!(group, ?code, "this node does not release the charge of a consumer group");
+        }
+    }
     Ok(())
 }
 
 async fn visit(broker: &Arc<Broker>, record: &GroupRecord, retention_ms: u64) -> Result<(), ErrorCode> {
     if record.members.is_empty() {
-        return expire_empty_group(broker, record, retention_ms).await.map_err(store_failure);
+        return expire_empty_group(broker, record, retention_ms).await;
     }
     // If the members died with their coordinator, nothing else loads the group and ends their sessions.
-    with_group(broker, &record.group_id, |_| Ok(())).await.map(drop)
+    with_group(broker, &record.group_id, None, |_| Ok(())).await.map(drop)
 }
 
 async fn expire_empty_group(
     broker: &Broker,
     record: &GroupRecord,
     retention_ms: u64,
-) -> Result<(), client::Error> {
-    let (group, now) = (record.group_id.as_str(), broker.host.cluster_time().await?);
+) -> Result<(), ErrorCode> {
+    let (group, now) = (record.group_id.as_str(), broker.host.cluster_time().await.map_err(store_failure)?);
     if !now.has_passed(record.written_ms + retention_ms.min(SWEEP_INTERVAL_MS_MAX)) {
         return Ok(());
     }
     let store = OffsetStore::of(&broker.host);
-    let offsets = store.read_all(group).await?;
+    let memory = ResponseMemory::new(broker.host.memory().account("kafka expiry", MemoryClass::Read));
+    let offsets = store.read_all(group, &memory).await?;
     let has_expired = |stored: &&StoredOffset| {
         let committed_ms = stored.decode().map_or(0, |offset| now.to_cluster_ms(offset.committed_ms));
         now.has_passed(committed_ms.max(record.written_ms).saturating_add(retention_ms))
     };
     let expired: Vec<_> = offsets.iter().filter(has_expired).map(StoredOffset::to_deletion).collect();
     let fence = GroupFence::of(group, Some(record));
-    if !store.write(&fence, &expired).await? {
+    if !store.write(&fence, &expired).await.map_err(store_failure)? {
         return Ok(());
     }
-    if expired.len() == offsets.len() && GroupStore::of(&broker.host).delete(&fence, group).await? {
+    if expired.len() == offsets.len() && delete_with_charge(broker, &fence, group).await? {
         tracing::info!(group, offsets = expired.len(), "removed an unused consumer group");
     } else if !expired.is_empty() {
         tracing::info!(group, offsets = expired.len(), "retention has deleted offsets of a consumer group");

@@ -20,7 +20,7 @@ pub(super) use join::{JoinRequest, JoinedGeneration};
 
 use super::record::{GROUP_BYTES_MAX, GroupState, GroupSummary, MemberRecord};
 use super::settings::GroupSettings;
-use super::subscription::add_topics;
+use super::subscription::{add_topics, names_bytes};
 use crate::error_code::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -148,6 +148,14 @@ impl Group {
 
     pub(super) fn members(&self) -> impl Iterator<Item = &MemberRecord> {
         self.members.values().map(|member| &member.record)
+    }
+
+    /// About the memory that its members, assignments and topics take.
+    pub(super) fn content_bytes(&self) -> usize {
+        let members = self
+            .members()
+            .map(|member| member.joined_bytes() + member.assignment.len() + size_of::<Member>());
+        members.sum::<usize>() + names_bytes(self.pending_ids.keys().chain(&self.summary.topics))
     }
 
     /// When [`expire`](Self::expire) next has work; `None` if the group holds nothing but its stored form.

@@ -1,9 +1,9 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the requests with which members share out their work.
 
-use super::access::{authorize_group, with_authorized_group};
-use super::machine::{ClaimedMemberIdentity, JoinRequest, JoinedGeneration, SyncRequest};
-use super::record::{MEMBERS_BYTES_MAX, MemberProtocol, MemberRecord};
-use super::subscription::subscribed_topics;
+use super::access::{authorize_group, with_authorized_group, with_growing_group};
+use super::machine::{ClaimedMemberIdentity, Group, JoinRequest, JoinedGeneration, SyncRequest};
+use super::record::{GROUP_BYTES_MAX, MEMBERS_BYTES_MAX, MemberProtocol, MemberRecord};
+use super::subscription::{names_bytes, subscribed_topics};
 use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
@@ -12,6 +12,9 @@ use tokio::sync::oneshot;
 
 /// How much of a client's name goes into its member id.
 const MEMBER_NAME_CHARS_MAX: usize = 100;
+
+/// What a member takes besides the texts that its client chooses.
+const MEMBER_OVERHEAD_BYTES: usize = 512;
 
 message! {
     struct JoinGroupRequest {
@@ -110,8 +113,27 @@ async fn join_generation(
     if join.protocols.iter().map(|protocol| protocol.metadata.len()).sum::<usize>() > MEMBERS_BYTES_MAX {
         return Err(ErrorCode::GroupMaxSizeReached);
     }
-    authorize_group(&context.caller, &subscribed_topics(&join.protocol_type, &join.protocols))?;
-    let (reply, _) = with_authorized_group(context, group_id, |loaded| Ok(loaded.join(join))).await?;
+    let topics = subscribed_topics(&join.protocol_type, &join.protocols);
+    authorize_group(&context.caller, &topics)?;
+    let protocols =
+        join.protocols.iter().map(|each| size_of_val(each) + each.name.len() + each.metadata.len());
+    let names = [&join.client_id, &join.unused_member_id].into_iter().chain(&join.instance_id);
+    let member_bytes =
+        (protocols.sum::<usize>() + names_bytes(names) + MEMBER_OVERHEAD_BYTES).min(GROUP_BYTES_MAX);
+    let (member_id, offered) = (join.member_id.clone(), (join.client_id.clone(), join.protocols.clone()));
+    let added_bytes = move |group: &Group| {
+        let previous = group.members().find(|member| member.id == member_id);
+        match previous
+            .is_some_and(|member| (&member.client_id, &member.protocols) == (&offered.0, &offered.1))
+        {
+            true => 0,
+            false => {
+                member_bytes + names_bytes(topics.difference(&group.summary().topics)).min(GROUP_BYTES_MAX)
+            }
+        }
+    };
+    let (reply, _) =
+        with_growing_group(context, group_id, added_bytes, |loaded| Ok(loaded.join(join))).await?;
     wait_for_reply(context, reply).await
 }
 
@@ -152,10 +174,14 @@ pub(crate) async fn sync_group(context: &RequestContext, request: SyncGroupReque
             .map(|each| (each.member_id, each.assignment.into()))
             .collect(),
     };
-    let assigned = match with_authorized_group(context, &group_id, |loaded| Ok(loaded.sync(sync))).await {
-        Ok((reply, _)) => wait_for_reply(context, reply).await,
-        Err(error_code) => Err(error_code),
-    };
+    let added_bytes = sync.assignments.values().map(Vec::len).sum::<usize>().min(GROUP_BYTES_MAX);
+    let assigned =
+        match with_growing_group(context, &group_id, move |_| added_bytes, |loaded| Ok(loaded.sync(sync)))
+            .await
+        {
+            Ok((reply, _)) => wait_for_reply(context, reply).await,
+            Err(error_code) => Err(error_code),
+        };
     match assigned {
         Ok(assigned) => SyncGroupResponse {
             protocol_type: Some(assigned.protocol_type),

@@ -1,9 +1,12 @@
 //! OffsetCommit, OffsetFetch and OffsetDelete. Each needs the right to read the offsets' topics.
 
-use super::access::{check_group_id, with_authorized_group};
+use super::access::{
+    admit_commit, authorize_consumer, authorize_deletion, check_group_id, with_authorized_group,
+};
 use super::coordinator::LoadedGroup;
 use super::machine::ClaimedMemberIdentity;
 use super::offsets::{OffsetChange, OffsetStore};
+use super::quota::{charge_failure, to_commit_error};
 use super::record::GroupState;
 use super::store::{space_client, store_failure};
 use super::subscription::{ANY_TOPIC, CONSUMER, subscribed_topics};
@@ -13,8 +16,10 @@ use crate::error_code::ErrorCode;
 use crate::pending_offsets::unstable_partitions;
 use client::log::{CommittedOffset, offset_key};
 use service_host::Right;
-use service_partitions::Error;
+use service_partitions::{Error, Topic};
+use service_recipes::to_json;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Kafka's default for `offset.metadata.max.bytes`.
 const METADATA_BYTES_MAX: usize = 4096;
@@ -84,7 +89,7 @@ pub(crate) async fn offset_commit(
         generation: request.generation_id,
     };
     if !accepted.is_empty()
-        && let Err(error_code) = commit(context, &request.group_id, &claim, accepted).await
+        && let Err(error_code) = commit(&mut lookup, &request.group_id, &claim, accepted).await
     {
         let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
         partitions
@@ -95,14 +100,20 @@ pub(crate) async fn offset_commit(
 }
 
 async fn commit(
-    context: &RequestContext,
+    lookup: &mut FreshTopicLookup<'_>,
     group_id: &str,
     claim: &ClaimedMemberIdentity,
     offsets: BTreeMap<(String, u32), CommittedOffset>,
 ) -> Result<(), ErrorCode> {
-    let host = &context.broker.host;
+    let context = lookup.context;
+    let (host, groups) = (&context.broker.host, context.broker.log.groups());
     let committed_ms = host.cluster_time().await.map_err(store_failure)?.agreed_unix_ms();
-    let topics: BTreeSet<_> = offsets.keys().map(|(topic, _)| topic.clone()).collect();
+    // The stored size of the longest metadata in each topic, without its quotes.
+    let mut metadata_bytes = BTreeMap::<String, usize>::new();
+    for ((topic, _), offset) in &offsets {
+        let longest = metadata_bytes.entry(topic.clone()).or_default();
+        *longest = (to_json(&offset.metadata).len() - 2).max(*longest);
+    }
     let put = |((topic, index), offset): ((String, u32), CommittedOffset)| {
         OffsetChange::Put(
             offset_key(group_id, &topic, index),
@@ -111,11 +122,15 @@ async fn commit(
     };
     let changes: Vec<_> = offsets.into_iter().map(put).collect();
     for _ in 0..COMMIT_ATTEMPTS_MAX {
-        let (claim, topics) = (claim.clone(), topics.clone());
-        let admit =
-            move |loaded: &mut LoadedGroup| loaded.group.admit_commit(&claim, topics, false, loaded.now_ms);
-        let ((), fence) = with_authorized_group(context, group_id, admit).await?;
-        if OffsetStore::of(host).write(&fence, &changes).await.map_err(store_failure)? {
+        let topics = metadata_bytes.keys().cloned().collect();
+        let (fence, mut charges) =
+            (admit_commit(context, group_id, claim.clone(), topics, false).await?, BTreeMap::new());
+        for (name, bytes) in &metadata_bytes {
+            let topic = lookup.topic(name).await?;
+            let charge = groups.admit(&context.caller, &topic, group_id, *bytes).await;
+            charges.insert(name.clone(), charge.map_err(charge_failure).map_err(to_commit_error)?);
+        }
+        if OffsetStore::of(host).write_charged(&fence, &charges, &changes).await.map_err(store_failure)? {
             return Ok(());
         }
     }
@@ -126,8 +141,8 @@ async fn commit(
 /// stored or judged with the id of a deleted topic would be lost.
 struct FreshTopicLookup<'a> {
     context: &'a RequestContext,
-    /// Ids and partition counts; `None` for a topic that does not exist.
-    found: BTreeMap<String, Option<(u64, u32)>>,
+    /// `None` for a topic that does not exist.
+    found: BTreeMap<String, Option<Arc<Topic>>>,
     /// A failure of the store answers for the rest of the request, since each further one could take a timeout.
     has_outage: bool,
 }
@@ -139,23 +154,24 @@ impl<'a> FreshTopicLookup<'a> {
 
     /// The topic's id and the partition's index.
     async fn partition(&mut self, topic: &str, index: i32) -> Result<(u64, u32), ErrorCode> {
-        let (topic_id, count) = self.topic(topic).await?;
+        let Topic { id: topic_id, partitions: count, .. } = *self.topic(topic).await?;
         let index = u32::try_from(index).ok().filter(|index| *index < count);
         Ok((topic_id, index.ok_or(ErrorCode::UnknownTopicOrPartition)?))
     }
 
-    /// The topic's id and partition count.
-    async fn topic(&mut self, name: &str) -> Result<(u64, u32), ErrorCode> {
+    async fn topic(&mut self, name: &str) -> Result<Arc<Topic>, ErrorCode> {
         self.context.authorize_topic(Right::Read, name)?;
         if !self.has_outage && !self.found.contains_key(name) {
             match self.context.broker.log.fresh_topic(name).await {
                 Err(Error::Store(_)) => self.has_outage = true,
-                read => drop(
-                    self.found.insert(name.to_owned(), read.ok().map(|topic| (topic.id, topic.partitions))),
-                ),
+                read => drop(self.found.insert(name.to_owned(), read.ok())),
             }
         }
-        self.found.get(name).ok_or(ErrorCode::NotCoordinator)?.ok_or(ErrorCode::UnknownTopicOrPartition)
+        self.found
+            .get(name)
+            .cloned()
+            .ok_or(ErrorCode::NotCoordinator)?
+            .ok_or(ErrorCode::UnknownTopicOrPartition)
     }
 }
 
@@ -190,6 +206,7 @@ async fn fetch(
     request: &OffsetFetchRequest,
 ) -> Result<Vec<TopicOffsets>, ErrorCode> {
     let (host, group_id) = (&context.broker.host, request.group_id.as_str());
+    authorize_consumer(&context.caller)?;
     check_group_id(group_id)?;
     let unstable = match request.require_stable {
         true => unstable_partitions(&space_client(host.client(), crate::SPACE), group_id)
@@ -202,7 +219,7 @@ async fn fetch(
         wanted.entry(topic.name.clone()).or_default().extend(&topic.indexes);
     }
     if request.topics.is_none() {
-        for stored in OffsetStore::of(host).read_all(group_id).await.map_err(store_failure)? {
+        for stored in OffsetStore::of(host).read_all(group_id, &context.memory).await? {
             wanted.entry(stored.key.topic).or_default().insert(stored.key.partition.cast_signed());
         }
     }
@@ -228,7 +245,7 @@ async fn fetch_topic(
     unstable: &BTreeSet<(String, u32)>,
 ) -> Result<TopicOffsets, ErrorCode> {
     let (topic_id, count) = match lookup.topic(&name).await {
-        Ok(found) => found,
+        Ok(topic) => (topic.id, topic.partitions),
         Err(ErrorCode::UnknownTopicOrPartition) => {
             return Ok(without_offsets(name, indexes, ErrorCode::None));
         }
@@ -243,6 +260,9 @@ async fn fetch_topic(
         .read(group_id, &name, &existing)
         .await
         .map_err(store_failure)?;
+    let bytes: usize =
+        offsets.iter().flatten().map(|offset| size_of_val(offset) + 2 * offset.metadata.len()).sum();
+    lookup.context.memory.reserve(bytes).await.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
     let mut offsets: BTreeMap<_, _> = existing.into_iter().zip(offsets).collect();
     let mut topic = without_offsets(name, indexes, ErrorCode::None);
     for partition in &mut topic.partitions {
@@ -274,9 +294,10 @@ async fn delete(
     context: &RequestContext,
     request: OffsetDeleteRequest,
 ) -> Result<Vec<TopicErrors>, ErrorCode> {
+    authorize_deletion(&context.caller)?;
     let (store, group_id) = (OffsetStore::of(&context.broker.host), request.group_id.as_str());
     let (subscribed, fence) = with_authorized_group(context, group_id, current_subscriptions).await?;
-    if !fence.is_stored() && store.read_all(group_id).await.map_err(store_failure)?.is_empty() {
+    if !fence.is_stored() && store.read_all(group_id, &context.memory).await?.is_empty() {
         return Err(ErrorCode::GroupIdNotFound);
     }
     let (mut topics, mut keys) = (Vec::new(), BTreeSet::new());

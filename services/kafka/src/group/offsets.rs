@@ -1,13 +1,16 @@
 //! Committed offsets in the store. They are in the open space of [`client::log`], so Rust programs commit them too, and a group
 //! may have offsets without a record.
 
-use super::store::{GroupFence, space_client};
+use super::store::{GroupFence, space_client, store_failure};
+use crate::error_code::ErrorCode;
+use crate::response_memory::ResponseMemory;
 use client::log::{CommittedOffset, OFFSETS_PREFIX, OffsetKey, SPACE, group_offsets_prefix, offset_key};
 use client::{Bytes, Client, Error, Range, Transaction};
 use futures_util::future::try_join_all;
 use service_host::Host;
-use service_recipes::{missing_space_as_empty, scan_prefix};
-use std::collections::BTreeSet;
+use service_partitions::GroupCharge;
+use service_recipes::missing_space_as_empty;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The most offsets in one request to the store, which allows 1,024 conditions and as many actions.
 const BATCH_OFFSETS_MAX: usize = 1000;
@@ -49,6 +52,11 @@ impl OffsetChange {
             Self::Delete(key) => key.len(),
             Self::DeleteIfUnchanged(key, value) => 2 * key.len() + value.len(),
         }
+    }
+
+    fn committed_topic(&self) -> Option<String> {
+        let Self::Put(key, _) = self else { return None };
+        Some(OffsetKey::parse(key.as_bytes())?.topic)
     }
 
     fn add_to(&self, transaction: Transaction) -> Transaction {
@@ -93,12 +101,26 @@ impl OffsetStore {
     }
 
     /// All offsets of a group, also those of topics that have been deleted.
-    pub(super) async fn read_all(&self, group_id: &str) -> Result<Vec<StoredOffset>, Error> {
-        let records = scan_prefix(&self.reader, &group_offsets_prefix(group_id)).await?;
+    pub(super) async fn read_all(
+        &self,
+        group_id: &str,
+        memory: &ResponseMemory,
+    ) -> Result<Vec<StoredOffset>, ErrorCode> {
         let parse = |record: client::Record| {
             Some(StoredOffset { key: OffsetKey::parse(&record.key)?, value: record.value })
         };
-        Ok(records.into_iter().filter_map(parse).collect())
+        let (mut scan, mut offsets) =
+            (self.reader.scan(Range::prefix(group_offsets_prefix(group_id))), Vec::new());
+        while let Some(page) = missing_space_as_empty(scan.next_page().await).map_err(store_failure)? {
+            let bytes: usize = page
+                .records
+                .iter()
+                .map(|record| size_of::<StoredOffset>() + 2 * record.key.len() + record.value.len())
+                .sum();
+            memory.reserve(bytes).await.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
+            offsets.extend(page.records.into_iter().filter_map(parse));
+        }
+        Ok(offsets)
     }
 
     /// The groups that have an offset for which `is_wanted` holds.
@@ -117,12 +139,26 @@ impl OffsetStore {
     /// Applies changes to distinct keys while `fence` holds. They are atomic if they fit one transaction. Returns false if a
     /// condition failed, in which case earlier transactions have taken effect.
     pub(super) async fn write(&self, fence: &GroupFence, changes: &[OffsetChange]) -> Result<bool, Error> {
+        self.write_charged(fence, &BTreeMap::new(), changes).await
+    }
+
+    /// As [`write`](Self::write), and only while the `charges` of the offsets' topics are unchanged.
+    pub(super) async fn write_charged(
+        &self,
+        fence: &GroupFence,
+        charges: &BTreeMap<String, GroupCharge>,
+        changes: &[OffsetChange],
+    ) -> Result<bool, Error> {
         if !fence.is_stored() {
             // A transaction creates only its client's space. This read creates the one of the fence's condition.
             self.writer.space(crate::SPACE).get(OFFSETS_PREFIX).await?;
         }
         for batch in batches(changes) {
-            let transaction = fence.guard(self.writer.transaction()).space(SPACE);
+            let mut transaction = fence.guard(self.writer.transaction());
+            for topic in BTreeSet::from_iter(batch.iter().filter_map(OffsetChange::committed_topic)) {
+                transaction = charges[&topic].guard(transaction);
+            }
+            let transaction = transaction.space(SPACE);
             let transaction =
                 batch.iter().fold(transaction, |transaction, change| change.add_to(transaction));
             if !transaction.commit().await?.held {

@@ -7,10 +7,10 @@ use crate::SPACE;
 use crate::error_code::ErrorCode;
 use client::{Client, Code, Consistency, Error, Range, Scan, Transaction, WritePrecondition};
 use service_host::Host;
+use service_partitions::{KAFKA_GROUPS as RECORDS, kafka_group_key as key};
 use service_recipes::missing_space_as_empty;
 use std::time::Duration;
 
-const RECORDS: &str = "groups/";
 const FENCES: &str = "group-fences/";
 
 /// Long enough for an election, and short enough for a member to find another coordinator within its session.
@@ -29,11 +29,6 @@ pub(crate) fn restart_retention(key: &[u8], value: &mut Vec<u8>, now_ms: u64) ->
         *value = proto::encode(&GroupRecord { written_ms: now_ms, ..record });
     }
     Ok(())
-}
-
-fn key(prefix: &str, group_id: &str) -> String {
-    let offsets = client::log::group_offsets_prefix(group_id);
-    format!("{prefix}{{{}}}", String::from_utf8_lossy(proto::hashed_part(offsets.as_bytes())))
 }
 
 /// A linearizable client for `space`, with the deadline of all requests for groups.
@@ -110,9 +105,9 @@ impl GroupStore {
         Ok(transaction.put(key(RECORDS, &record.group_id), proto::encode(record)).commit().await?.held)
     }
 
-    /// Deletes the state that `fence` stands for; false if another has replaced it.
-    pub(super) async fn delete(&self, fence: &GroupFence, group_id: &str) -> Result<bool, Error> {
-        Ok(self.transaction(fence).delete(&fence.key).delete(key(RECORDS, group_id)).commit().await?.held)
+    /// A transaction that deletes the state that `fence` stands for.
+    pub(super) fn deletion(&self, fence: &GroupFence, group_id: &str) -> Transaction {
+        self.transaction(fence).delete(&fence.key).delete(key(RECORDS, group_id))
     }
 
     pub(super) fn scan(&self) -> GroupScan {

@@ -33,6 +33,11 @@ pub(super) fn add_topics(topics: &mut BTreeSet<String>, added: impl IntoIterator
     }
 }
 
+/// About the memory that names take in a set.
+pub(super) fn names_bytes<'a>(names: impl IntoIterator<Item = &'a String>) -> usize {
+    names.into_iter().map(|name| name.len() + 2 * size_of::<String>()).sum()
+}
+
 fn parse_topics(metadata: &[u8]) -> Option<Vec<String>> {
     let (count, mut rest) = metadata.get(2..)?.split_first_chunk()?;
     let mut topics = Vec::new();

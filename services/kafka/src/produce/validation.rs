@@ -2,8 +2,12 @@
 
 use crate::error_code::ErrorCode;
 use bytes::Bytes;
-use service_host::{Failure, Host};
-use service_partitions::{BatchError, Compression, Error, Partition, RecordBatch};
+use futures_util::future::select_ok;
+use service_host::{Failure, Host, MemoryClass, Reservation};
+use service_partitions::{
+    BatchError, Compression, DecodedBatch, Error, ExpansionLimit, Partition, RecordBatch, reserve_for_batches,
+};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
@@ -12,7 +16,7 @@ use tokio::task::spawn_blocking;
 /// millions of records.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
-/// How many requests a node checks on blocking threads at once. Each may hold a decompressed batch.
+/// How many requests a node checks on blocking threads at once.
 const THREADS_MAX: usize = 4;
 
 /// The most records that a rejection names.
@@ -27,6 +31,8 @@ pub(super) struct BatchRejection {
     pub(super) error_message: Option<String>,
     /// The positions of the records that a compacted topic refused. Clients tell these apart from the rest of the batch.
     pub(super) keyless_records: Vec<i32>,
+    /// Whether the node lacked memory. The producer sends the batch again, and later ones must not overtake it.
+    pub(super) is_overload: bool,
 }
 
 impl BatchRejection {
@@ -37,7 +43,7 @@ impl BatchRejection {
 
 impl From<ErrorCode> for BatchRejection {
     fn from(error_code: ErrorCode) -> Self {
-        Self { error_code, error_message: None, keyless_records: Vec::new() }
+        Self { error_code, error_message: None, keyless_records: Vec::new(), is_overload: false }
     }
 }
 
@@ -82,23 +88,84 @@ pub(super) async fn validate_batches(
     rules: BatchValidationRules,
     batches: Vec<Result<(Partition, Bytes), ErrorCode>>,
 ) -> Result<Vec<Result<ValidBatch, BatchRejection>>, Failure> {
-    let parsed: Vec<_> = batches.into_iter().map(|batch| parse(rules, batch?)).collect();
+    let parsed: VecDeque<_> = batches.into_iter().map(|batch| parse(rules, batch?)).collect();
     let (mut bytes, mut is_compressed) = (0, false);
     for (_, batch) in parsed.iter().flatten() {
         bytes += batch.as_bytes().len();
         is_compressed |= batch.is_compressed();
     }
     let now_ms = if bytes > 0 { i64::try_from(host.cluster_time().await?.agreed_unix_ms())? } else { 0 };
-    let check_all = move || parsed.into_iter().map(|parsed| check_records(parsed?, now_ms)).collect();
+    let limit = ExpansionLimit::for_batches(parsed.iter().flatten().map(|(_, batch)| batch));
+    let mut validation = RequestValidation { unchecked: parsed, checked: Vec::new(), limit, now_ms };
     if bytes <= INLINE_BYTES_MAX && !is_compressed {
-        return Ok(check_all());
+        validation.advance();
     }
-    let thread = host.shared::<ValidationThreads>().0.clone().acquire_owned().await?;
-    let checking = spawn_blocking(move || {
-        let _thread = thread;
-        check_all()
-    });
-    Ok(checking.await?)
+    while !validation.unchecked.is_empty() {
+        let memory = match reserve(host, validation.memory_bytes()).await {
+            Ok(memory) => memory,
+            Err(error) => return Ok(validation.refuse(&error)),
+        };
+        let thread = host.shared::<ValidationThreads>().0.clone().acquire_owned().await?;
+        let checking = spawn_blocking(move || {
+            let _held = (thread, memory);
+            validation.advance();
+            validation
+        });
+        validation = checking.await?;
+    }
+    Ok(validation.checked)
+}
+
+/// Requests that wait for their validation may fill the writers' memory, so the readers' serves too.
+async fn reserve(host: &Host, bytes: usize) -> Result<Option<Reservation>, Error> {
+    if bytes == 0 {
+        return Ok(None);
+    }
+    let reserve_in = |class| {
+        let account = host.memory().account("kafka validation", class);
+        Box::pin(async move { reserve_for_batches(&account, bytes..=bytes).await })
+    };
+    Ok(Some(select_ok([MemoryClass::Write, MemoryClass::Read].map(reserve_in)).await?.0))
+}
+
+/// The batches of one request, in order: `checked`, then `unchecked`.
+struct RequestValidation {
+    checked: Vec<Result<ValidBatch, BatchRejection>>,
+    unchecked: VecDeque<Result<(Partition, RecordBatch), BatchRejection>>,
+    limit: ExpansionLimit,
+    now_ms: i64,
+}
+
+impl RequestValidation {
+    fn memory_bytes(&self) -> usize {
+        self.unchecked.iter().flatten().map(|(_, batch)| self.limit.memory_bytes(batch)).max().unwrap_or(0)
+    }
+
+    /// Checks batches until one needs a higher limit.
+    fn advance(&mut self) {
+        while let Some(next) = self.unchecked.pop_front() {
+            let result = match next {
+                Ok((partition, batch)) => {
+                    match batch.decode_within(self.limit).map_err(|error| self.limit.raise_after(error)) {
+                        Ok(decoded) => check_records(partition, &decoded, self.now_ms),
+                        Err(Err(error)) => Err(error.into()),
+                        Err(Ok(higher)) => {
+                            self.limit = higher;
+                            return self.unchecked.push_front(Ok((partition, batch)));
+                        }
+                    }
+                }
+                Err(rejection) => Err(rejection),
+            };
+            self.checked.push(result);
+        }
+    }
+
+    fn refuse(mut self, error: &Error) -> Vec<Result<ValidBatch, BatchRejection>> {
+        let refuse = |_| Err(BatchRejection { is_overload: true, ..error.clone().into() });
+        self.checked.extend(self.unchecked.into_iter().map(|parsed| parsed.and_then(refuse)));
+        self.checked
+    }
 }
 
 fn parse(
@@ -122,14 +189,15 @@ fn parse(
 }
 
 fn check_records(
-    (partition, batch): (Partition, RecordBatch),
+    partition: Partition,
+    batch: &DecodedBatch,
     now_ms: i64,
 ) -> Result<ValidBatch, BatchRejection> {
     let config = &partition.topic.config;
     let (batch, timestamps) = batch.validated(config.compacts()).map_err(|error| {
         let names_records = config.compacts() && matches!(error, BatchError::Invalid(_));
         BatchRejection {
-            keyless_records: if names_records { keyless_records(&batch) } else { Vec::new() },
+            keyless_records: if names_records { keyless_records(batch) } else { Vec::new() },
             ..error.into()
         }
     })?;
@@ -152,7 +220,7 @@ fn check_records(
 }
 
 /// None if the batch is malformed as well.
-fn keyless_records(batch: &RecordBatch) -> Vec<i32> {
+fn keyless_records(batch: &DecodedBatch) -> Vec<i32> {
     let (mut positions, mut position) = (Vec::new(), 0);
     let walked = batch.for_each_summary(|record| {
         if record.key.is_none() && positions.len() < NAMED_RECORDS_MAX {

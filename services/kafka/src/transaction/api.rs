@@ -6,8 +6,9 @@
 use super::coordinator::{CoordinatorError, TransactionCoordinator};
 use super::machine::TransactionRejection;
 use crate::codec::message;
-use crate::context::RequestContext;
+use crate::context::{ClientRole, RequestContext};
 use crate::error_code::ErrorCode;
+use access::PermissionTarget;
 use service_host::Right;
 use service_partitions::{Error as LogError, Partition, Producer};
 
@@ -71,6 +72,12 @@ async fn init_producer(
         (id, epoch) => Some(Producer { id, epoch }),
     };
     let Some(id) = &request.transactional_id else {
+        // Each id is recorded for a while.
+        if !context.caller.is_add_only()
+            && context.caller.may(Right::Write, PermissionTarget::Anything).is_err()
+        {
+            return Err(ErrorCode::ClusterAuthorizationFailed);
+        }
         // As in Kafka, a producer that is only idempotent always gets a new id.
         let id = context.broker.log.new_producer_id().await.map_err(|error| {
             tracing::debug!(%error, "no producer id was issued");
@@ -97,7 +104,7 @@ pub(crate) async fn add_partitions_to_txn(
     for TopicIndexes { name, partitions: indexes } in request.topics {
         let mut partitions = Vec::new();
         for (partition_index, partition) in
-            indexes.iter().zip(find_partitions(context, Right::Write, &name, &indexes).await)
+            indexes.iter().zip(find_partitions(context, ClientRole::Producer, &name, &indexes).await)
         {
             is_valid &= partition.is_ok();
             let error_code = partition.map(|partition| found.push(partition)).err().unwrap_or_default();
@@ -145,18 +152,20 @@ pub(super) fn coordinator<'a>(
     if !(1..=TRANSACTIONAL_ID_BYTES_MAX).contains(&id.len()) {
         return Err(ErrorCode::InvalidRequest);
     }
-    context.authorize_topic(Right::Write, id).map_err(|_| ErrorCode::TransactionalIdAuthorizationFailed)?;
+    context
+        .authorize_use(ClientRole::Producer, id)
+        .map_err(|_| ErrorCode::TransactionalIdAuthorizationFailed)?;
     Ok(TransactionCoordinator::new(&context.broker, id))
 }
 
 /// One result for each of `indexes`.
 pub(super) async fn find_partitions(
     context: &RequestContext,
-    right: Right,
+    role: ClientRole,
     name: &str,
     indexes: &[i32],
 ) -> Vec<Result<Partition, ErrorCode>> {
-    let topic = match context.authorize_topic(right, name) {
+    let topic = match context.authorize_use(role, name) {
         // A cached topic may have been replaced, and offsets with its id would then be ignored.
         Ok(()) => context.broker.log.fresh_topic(name).await.map_err(|error| match error {
             LogError::Store(_) => ErrorCode::CoordinatorNotAvailable,

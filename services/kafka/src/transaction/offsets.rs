@@ -7,11 +7,10 @@ use super::api::{
 use super::coordinator::CoordinatorError;
 use super::machine::{PendingOffsets, TransactionRejection};
 use crate::codec::message;
-use crate::context::RequestContext;
+use crate::context::{ClientRole, RequestContext};
 use crate::error_code::ErrorCode;
-use crate::group::{ClaimedMemberIdentity, admit_transactional_commit, check_group_id};
+use crate::group::{ClaimedMemberIdentity, admit_commit, authorize_consumer, check_group_id};
 use client::log::CommittedOffset;
-use service_host::Right;
 use service_partitions::{Partition, Producer};
 
 /// Kafka's default for `offset.metadata.max.bytes`.
@@ -48,6 +47,7 @@ pub(crate) async fn add_offsets_to_txn(
 ) -> ErrorCodeResponse {
     let producer = Producer { id: request.producer_id, epoch: request.producer_epoch };
     let add = async {
+        authorize_consumer(&context.caller)?;
         check_group_id(&request.group_id)?;
         let added =
             coordinator(context, &request.transactional_id)?.add_group(producer, &request.group_id).await;
@@ -64,7 +64,7 @@ pub(crate) async fn txn_offset_commit(
     let (mut response, mut offsets) = (PartitionErrorsResponse::default(), PendingOffsets::new());
     for topic in &request.topics {
         let indexes: Vec<_> = topic.partitions.iter().map(|partition| partition.partition_index).collect();
-        let found = find_partitions(context, Right::Read, &topic.name, &indexes).await;
+        let found = find_partitions(context, ClientRole::Consumer, &topic.name, &indexes).await;
         let mut partitions = Vec::new();
         for (requested, partition) in topic.partitions.iter().zip(found) {
             let added = partition.and_then(|partition| {
@@ -97,7 +97,7 @@ async fn commit(
     };
     for _ in 0..ATTEMPTS_MAX {
         let topics = offsets.keys().cloned().collect();
-        let fence = admit_transactional_commit(context, &request.group_id, claim.clone(), topics).await?;
+        let fence = admit_commit(context, &request.group_id, claim.clone(), topics, true).await?;
         return match coordinator.add_offsets(producer, &request.group_id, offsets, &fence).await {
             Err(CoordinatorError::ConditionFailed) => continue,
             Err(CoordinatorError::Rejected(TransactionRejection::TooLarge)) => {
