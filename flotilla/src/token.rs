@@ -3,12 +3,11 @@
 use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest, EXIT_CODES};
 use crate::atomic_file::{AtomicFile, SECRET};
 use crate::ownership::print_required_owner;
-use access::{
-    AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, RESOURCE_SCOPES, ResourceScope, is_token_name,
-};
+use access::{AssignableTokenRole, Grant, KeyScope, NODE_PREFIX, RESOURCE_SCOPES, TokenReach, is_token_name};
 use clap::Subcommand;
 use kvserver::service::{
-    AuditEntryJson, AuditLogJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson, TokenJson, TokensJson,
+    AuditEntryJson, AuditLogJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson, TokenJson,
+    TokenListJson, TokenReachJson,
 };
 use kvserver::{RecoveryKey, fresh_token};
 use serde_json::json;
@@ -36,7 +35,8 @@ pub(crate) enum TokenCommand {
         /// The token's name: lowercase letters, digits and dashes
         #[arg(value_parser = parse_token_name)]
         name: String,
-        /// The role: read, write, admin, or backup (take backups, change nothing)
+        /// The role: read, write, admin, backup (take backups, change nothing), send (add logs, metrics and records, read
+        /// nothing), or append (read and add files and records, never delete or overwrite)
         #[arg(long, value_name = "ROLE")]
         role: AssignableTokenRole,
         /// Restrict it to these keys: a space, a space and key prefix such as default/users/, or *. files/BUCKET/PREFIX names
@@ -55,7 +55,7 @@ pub(crate) enum TokenCommand {
         #[command(flatten)]
         goal: TokenOutputArgs,
     },
-    /// List the tokens, without their secrets
+    /// List the tokens and what each reaches, without their secrets
     List,
     /// Revoke a token on all nodes
     Revoke {
@@ -131,19 +131,11 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
     let AdminCommandArgs { admin, command } = args;
     match command {
         TokenCommand::Create { name, role, keys, service: services, lasts, s3, goal } => {
-            for ResourceScope { name: resource, pattern, .. } in resources_left_open(&keys, &services) {
-                terminal::print_note(&format!(
-                    "warning: this token reaches all {resource}; to confine it, add --keys {resource}/{pattern}"
-                ));
-            }
             let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
             issue_token(&admin, AdminRequest::new_post("/v1/tokens", new), s3, goal).await
         }
         TokenCommand::List => {
-            admin::request_and_print(&admin, AdminRequest::new_get("/v1/tokens"), |response: &TokensJson| {
-                format_tokens(&response.tokens)
-            })
-            .await
+            admin::request_and_print(&admin, AdminRequest::new_get("/v1/tokens"), format_tokens).await
         }
         TokenCommand::Revoke { name, yes } => {
             let asking = AdminRequest::delete(format!("/v1/tokens/{name}"));
@@ -192,13 +184,10 @@ async fn seal_signing_key(admin: &AdminConnectionArgs, file: &Path) -> Result<()
 
 /// Reads the file of `flotilla token recovery-key`.
 pub(crate) fn read_recovery_key(file: &Path) -> Result<RecoveryKey, Failure> {
-    let text = std::fs::read_to_string(file).map_err(|error| Failure::on_path("read", file, error))?;
+    const FILE_BYTES_MAX: usize = 4 << 10;
+    let text = common::text::read_text_file(file, FILE_BYTES_MAX)
+        .map_err(|error| Failure::on_path("read", file, error))?;
     text.trim().parse().map_err(|why: &str| Failure::on_path("use", file, why))
-}
-
-/// What a token reaches in full through one of its services although its keys seem to confine it.
-fn resources_left_open(keys: &[KeyScope], services: &[String]) -> Vec<ResourceScope> {
-    RESOURCE_SCOPES.into_iter().filter(|resource| resource.is_left_open_by(keys, services)).collect()
 }
 
 /// Requests a new secret and prints or stores it. The file is opened first, so that no secret is created that cannot be
@@ -212,11 +201,14 @@ async fn issue_token(
     // Earlier builds do not know this parameter.
     let asking = if wants_s3_key { asking.with_param("s3", true) } else { asking };
     let Some(file) = goal.to else {
-        return admin::request_and_print(admin, asking, format_credentials).await;
+        let credentials = request_credentials(admin, asking).await?;
+        return admin::print_response(admin, &json!(credentials).to_string(), || {
+            Ok(format_credentials(&credentials))
+        });
     };
     let place =
         AtomicFile::create_replacement(&file, SECRET).map_err(|error| token_write_failure(&file, &error))?;
-    let credentials: IssuedCredentialsJson = admin::get_from_any_node(admin, asking).await?;
+    let credentials = request_credentials(admin, asking).await?;
     let IssuedTokenJson { token, about } = &credentials.issued;
     if let Err(error) = place.append_and_commit(&format!("{token}\n")) {
         // The cluster reveals it only once.
@@ -229,6 +221,18 @@ async fn issue_token(
         None => (json!(about), format!("{} is in {}\n", about.name, file.display())),
     };
     admin::print_response(admin, &json.to_string(), || Ok(text))
+}
+
+/// Sends the request for a secret, and prints the warnings about its token.
+async fn request_credentials(
+    admin: &AdminConnectionArgs,
+    asking: AdminRequest,
+) -> Result<IssuedCredentialsJson, Failure> {
+    let credentials: IssuedCredentialsJson = admin::get_from_any_node(admin, asking).await?;
+    for warning in reach_of(&credentials.issued.about, credentials.reach.as_ref()).warnings {
+        terminal::print_note(&format!("warning: {warning}"));
+    }
+    Ok(credentials)
 }
 
 fn format_credentials(credentials: &IssuedCredentialsJson) -> String {
@@ -254,31 +258,30 @@ pub(crate) async fn run_audit(args: AuditArgs) -> Result<(), Failure> {
         .await
 }
 
-fn format_tokens(tokens: &[TokenJson]) -> String {
-    let rows = tokens.iter().map(|token| {
-        let is_limited = !(token.keys.is_empty() && token.services.is_empty());
-        let named = |names: &[String]| match names {
-            [] if is_limited => "none".to_owned(),
-            [] => "all".to_owned(),
-            names => names.join(" "),
-        };
+fn format_tokens(list: &TokenListJson) -> String {
+    let format_names = |names: Vec<String>| match &names[..] {
+        [] => "none".to_owned(),
+        [only] if only == "*" => "all".to_owned(),
+        _ => names.join(" "),
+    };
+    let rows = list.listed.tokens.iter().map(|token| {
+        let reach = reach_of(token, list.reach.get(&token.name));
+        let [keys, services, files, topics] =
+            [reach.keys, reach.services, reach.files, reach.topics].map(format_names);
         let until = token.until_ms.iter().map(|until| until.map_or("for ever".to_owned(), format_timestamp));
-        let until: Vec<String> = until.collect();
-        let (role, keys, services) = match role_of(token) {
-            AssignableTokenRole::Backup => {
-                (AssignableTokenRole::Backup, "none".to_owned(), "cluster".to_owned())
-            }
-            role => (role, named(&token.keys), named(&token.services)),
-        };
-        vec![token.name.clone(), role.to_string(), keys, services, until.join(", ")]
+        vec![token.name.clone(), reach.role, keys, services, files, topics, Vec::from_iter(until).join(", ")]
     });
-    terminal::format_table(&["TOKEN", "ROLE", "KEYS", "SERVICES", "GOOD UNTIL"], rows)
+    terminal::format_table(&["TOKEN", "ROLE", "KEYS", "SERVICES", "FILES", "TOPICS", "GOOD UNTIL"], rows)
 }
 
-/// The role that a listed token was created with.
-fn role_of(token: &TokenJson) -> AssignableTokenRole {
-    let keys = token.keys.iter().filter_map(|keys| keys.parse().ok()).collect();
-    Grant { role: token.role, keys, services: token.services.clone() }.token_role()
+/// The reach that the node `reported`. A node of an earlier release reports none, so the token's grant alone decides.
+fn reach_of(token: &TokenJson, reported: Option<&TokenReachJson>) -> TokenReachJson {
+    reported.cloned().unwrap_or_else(|| {
+        let keys = token.keys.iter().filter_map(|keys| keys.parse().ok()).collect();
+        let grant = Grant { role: token.role, keys, services: token.services.clone() };
+        let has_space = |name: &str| RESOURCE_SCOPES.iter().all(|resource| resource.name != name);
+        TokenReach::new(&grant, None, &has_space).into()
+    })
 }
 
 fn format_audit_log(deeds: &[AuditEntryJson]) -> String {
@@ -297,24 +300,12 @@ fn format_timestamp(ms: u64) -> String {
 mod tests {
     use super::*;
 
+    /// The list of a node that reports no reach still shows what the grants allow.
     #[test]
-    fn keys_of_other_spaces_do_not_confine_files_or_topics() {
-        for (scope, service, warns) in [
-            ("photos", "s3", true),
-            ("files/photos", "s3", false),
-            ("photos", "web", false),
-            ("files", "kafka", true),
-            ("app", "pubsub", true),
-            ("*", "pubsub", false),
-            ("topics/a", "kafka", false),
-        ] {
-            let keys: [KeyScope; 1] = [scope.parse().unwrap()];
-            assert_eq!(
-                !resources_left_open(&keys, &[service.to_owned()]).is_empty(),
-                warns,
-                "{scope} {service}"
-            );
-        }
-        assert!(resources_left_open(&[], &["files".to_owned()]).is_empty());
+    fn lists_of_earlier_releases_show_the_reach() {
+        let token = json!({"name": "t", "role": "write", "keys": [], "services": ["pubsub"], "created_ms": 0, "until_ms": [null]});
+        let table = format_tokens(&serde_json::from_value(json!({"tokens": [token]})).unwrap());
+        let words = Vec::from_iter(table.split_whitespace()).join(" ");
+        assert!(words.ends_with("t write none pubsub none all for ever"), "{table}");
     }
 }

@@ -109,6 +109,10 @@ impl<'a> CallerScopedService<'a> {
     ) -> Result<BoxFuture<'a, Result<Reply, Error>>, Error> {
         let mut deferred = DeferredPermissionChecks::default();
         request.for_each_permission(|need| self.check_permission(request.space, need, &mut deferred))?;
+        if self.caller.is_add_only() && !matches!(request.operation, Operation::Cluster) {
+            // Even a request that names no key can lock a lease and write to the log.
+            self.caller.may(Right::Read, PermissionTarget::SomeKeys(request.space))?;
+        }
         Ok(match deferred.leases.is_empty() && deferred.writes.is_empty() && !deferred.grants_lease {
             true => self.service.execute_request(request),
             false => Box::pin(self.check_deferred_and_send(deferred, request)),

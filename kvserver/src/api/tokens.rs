@@ -11,13 +11,14 @@ use crate::http::state::HttpServerState;
 use crate::json_integer::deserialize_optional_integer;
 use crate::service::{
     AuditEntryJson, AuditLogJson, CreateTokenRequestJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson,
-    TokenJson, TokensJson,
+    TokenJson, TokenListJson, TokenReachJson, TokensJson,
 };
 use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, RecoveryKey, StoredAuditEntry, TokenStore};
 use access::{
     AssignableTokenRole, Authenticator, Caller, Grant, NODE_PREFIX, S3Key, SigningKey, TokenMode,
     TokenRecord, is_token_name, redact_audit_entry,
 };
+use futures_util::FutureExt;
 use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
@@ -44,7 +45,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(GET, "/v1/tokens", Cluster(Right::Admin), limited_handler(list_tokens)).with_doc(
             RouteDoc::new("listTokens", "List the tokens, without their secrets")
                 .with_parameters(&[TIMEOUT])
-                .with_json_response::<TokensJson>(200, "All of them.")
+                .with_json_response::<TokenListJson>(200, "All of them.")
                 .with_responses(GROUP_ERRORS),
         ),
         Route::new(POST, "/v1/tokens", Cluster(Right::Admin), limited_handler(create_token)).with_doc(
@@ -129,7 +130,7 @@ const LIMIT: ParameterDoc =
         json::integer_schema(1..=AUDIT_ENTRIES_MAX)
     });
 
-/// A [`CreateTokenRequestJson`] as the node reads it: that type has no value for the role `backup`.
+/// A [`CreateTokenRequestJson`] as the node reads it: that type has no value for the roles `backup`, `send` and `append`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CreateTokenRequest {
@@ -155,6 +156,11 @@ fn token_json(name: &str, record: &TokenRecord) -> TokenJson {
     }
 }
 
+fn reach_json(server: &HttpServerState, grant: &Grant) -> TokenReachJson {
+    let has_space = |name: &str| server.service.wait_for_space(name).now_or_never().is_some();
+    server.authenticator.token_reach(grant, &has_space).into()
+}
+
 async fn list_tokens(context: RequestContext<'_>) -> Result<Response, Problem> {
     let (store, deadline) = token_store_and_deadline(&context)?;
     let records = match store.list(deadline).await {
@@ -163,7 +169,8 @@ async fn list_tokens(context: RequestContext<'_>) -> Result<Response, Problem> {
         records => records?,
     };
     let tokens = records.iter().map(|(name, record)| token_json(name, record)).collect();
-    Ok(json::json_response(&TokensJson { tokens }))
+    let reach = records.into_iter().map(|(name, record)| (name, reach_json(context.server, &record.grant)));
+    Ok(json::json_response(&TokenListJson { listed: TokensJson { tokens }, reach: reach.collect() }))
 }
 
 async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Problem> {
@@ -178,7 +185,8 @@ async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Probl
     }
     let keys: Result<_, String> = keys.iter().map(|keys| keys.parse()).collect();
     let grant = keys.and_then(|keys| Grant::new(role, keys, services)).map_err(Problem::bad_request)?;
-    if role != AssignableTokenRole::Backup {
+    // The services of the other roles are fixed.
+    if matches!(role, AssignableTokenRole::Read | AssignableTokenRole::Write) {
         context.server.authenticator.check_services(&grant).map_err(Problem::bad_request)?;
     }
     let lasts = lasts_ms.map(Duration::from_millis);
@@ -283,11 +291,11 @@ pub(super) async fn revoke_node_token(server: &HttpServerState, node: NodeId) {
 
 /// Describes a new token for the audit log, in command-line syntax.
 fn format_grant_flags(name: &str, grant: &Grant, lasts: Option<Duration>) -> String {
-    let role = grant.token_role();
+    let (role, limits) = (grant.token_role(), grant.limits());
     let mut flags = format!(" {name} --role {role}");
     if role != AssignableTokenRole::Backup {
-        grant.keys.iter().for_each(|keys| flags += &format!(" --keys {keys}"));
-        grant.services.iter().for_each(|service| flags += &format!(" --service {service}"));
+        limits.keys.iter().for_each(|keys| flags += &format!(" --keys {keys}"));
+        limits.services.iter().for_each(|service| flags += &format!(" --service {service}"));
     }
     flags + &format_lifetime_flag(lasts)
 }
@@ -357,7 +365,11 @@ async fn new_token_response(
         S3KeyJson { access_key_id, secret_access_key }
     });
     let issued = IssuedTokenJson { token: text, about: token_json(token.name(), &record) };
-    json::json_response(&IssuedCredentialsJson { issued, s3 })
+    json::json_response(&IssuedCredentialsJson {
+        issued,
+        s3,
+        reach: Some(reach_json(context.server, &record.grant)),
+    })
 }
 
 /// Waits until this node sees a token change, so that the caller reads its own write here. The change holds even on timeout.
@@ -382,5 +394,7 @@ mod tests {
             " ci --role write --keys app --keys default/users/ --service chat --lasts 90s"
         );
         assert_eq!(format_grant_flags("root", &Grant::everything(Role::Admin), None), " root --role admin");
+        let sender = Grant::new(AssignableTokenRole::Send, vec![], vec!["logs".to_owned()]).unwrap();
+        assert_eq!(format_grant_flags("web", &sender, None), " web --role send --service logs");
     }
 }

@@ -1,9 +1,10 @@
 //! The JSON of tokens and of the audit log.
 
 use crate::json_integer::deserialize_optional_integer;
-use access::Role;
+use access::{Role, TokenReach};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// A token to create.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -13,8 +14,9 @@ pub struct CreateTokenRequestJson {
     /// Lowercase letters, digits and dashes.
     #[schemars(regex(pattern = "^[a-z0-9-]{1,40}$"))]
     pub name: String,
-    /// What it allows. `backup` takes no keys or services.
-    #[schemars(extend("enum" = ["read", "write", "admin", "backup"]), with = "String")]
+    /// What it allows. `backup` takes no keys or services. `send` only adds log lines, samples and records; `append` reads
+    /// and adds files and records, and never deletes or overwrites.
+    #[schemars(extend("enum" = ["read", "write", "admin", "backup", "send", "append"]), with = "String")]
     pub role: Role,
     /// The keys that it covers: `space`, `space/prefix`, or `*`. Without keys and services, it covers everything.
     #[serde(default)]
@@ -47,6 +49,9 @@ pub struct IssuedCredentialsJson {
     /// The same token for S3 clients.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub s3: Option<S3KeyJson>,
+    /// What it reaches. Earlier releases omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reach: Option<TokenReachJson>,
 }
 
 /// The credentials of an S3 client.
@@ -66,7 +71,8 @@ pub struct S3KeyJson {
 pub struct TokenJson {
     /// Its name.
     pub name: String,
-    /// What it allows. A token of the role `backup` shows as `read`, with the services `cluster` and `role:backup`.
+    /// What it allows. The roles `backup`, `send` and `append` show as `read`, with tags such as `role:backup` among the
+    /// services; the token's `reach` has them decoded.
     #[schemars(with = "String")]
     pub role: Role,
     /// The keys that it covers.
@@ -85,6 +91,44 @@ pub struct TokenJson {
 pub struct TokensJson {
     /// By their names.
     pub tokens: Vec<TokenJson>,
+}
+
+/// All tokens, and what they reach.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Tokens")]
+#[non_exhaustive]
+pub struct TokenListJson {
+    /// The tokens.
+    #[serde(flatten)]
+    pub listed: TokensJson,
+    /// By the tokens' names. Earlier releases omit it.
+    #[serde(default)]
+    pub reach: BTreeMap<String, TokenReachJson>,
+}
+
+/// What a token reaches, by the node's own permission checks. In each list, `*` means all.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "TokenReach")]
+#[non_exhaustive]
+pub struct TokenReachJson {
+    /// The role that it was created with.
+    pub role: String,
+    /// Spaces, each with an optional key prefix.
+    pub keys: Vec<String>,
+    /// Services.
+    pub services: Vec<String>,
+    /// Buckets, each with an optional path prefix.
+    pub files: Vec<String>,
+    /// Prefixes of topic names; one that ends in a slash names a single topic. `(live)` is what pub/sub and Redis publish.
+    pub topics: Vec<String>,
+    /// Where it reaches less or more than its limits suggest.
+    pub warnings: Vec<String>,
+}
+
+impl From<TokenReach> for TokenReachJson {
+    fn from(TokenReach { role, keys, services, files, topics, warnings, .. }: TokenReach) -> Self {
+        Self { role: role.to_string(), keys, services, files, topics, warnings }
+    }
 }
 
 /// The audit log of admin actions.
