@@ -91,13 +91,11 @@ impl Aggregator<'_> {
         (labels, members): (Labels, &[StepSeries]),
         result: impl Fn(&ValueSummary) -> f64,
     ) -> Result<StepSeries, QueryError> {
-        let size = self.steps.saturating_mul(size_of::<ValueSummary>() / size_of::<f64>());
-        self.budget.reserve(size)?;
+        let _charge = self.budget.charge_bytes(self.steps.saturating_mul(size_of::<ValueSummary>()))?;
         let mut summaries = vec![ValueSummary::EMPTY; self.steps];
         for series in members {
             series.present().for_each(|(step, value)| summaries[step].add(value));
         }
-        self.budget.release(size);
         let value_at = |step: usize| (summaries[step].count > 0.0).then(|| result(&summaries[step]));
         StepSeries::from_fn(labels, self.steps, self.budget, value_at)
     }

@@ -1,19 +1,25 @@
 //! Bounds the memory of an evaluation, and stops it when nobody waits for its result.
 
 use crate::error::QueryError;
+use parking_lot::Mutex;
+use service_series::{MemoryCharge, MemoryMeter};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The most values, of 8 bytes each, that an evaluation holds at once. Labels count by their size.
-const VALUES_MAX: usize = 30_000_000;
+/// An evaluation counts in values. Labels count by their size.
+const VALUE_BYTES: usize = size_of::<f64>();
 
 /// Cancels an evaluation when it is dropped: at the query's deadline, or when the caller disconnects.
 #[derive(Default)]
 pub(crate) struct CancelGuard(Arc<AtomicBool>);
 
 impl CancelGuard {
-    pub(crate) fn new_budget(&self) -> EvaluationBudget {
-        EvaluationBudget { is_cancelled: Arc::clone(&self.0), held: AtomicUsize::new(0) }
+    pub(crate) fn new_budget(&self, meter: &MemoryMeter) -> EvaluationBudget {
+        EvaluationBudget {
+            is_cancelled: Arc::clone(&self.0),
+            meter: meter.clone(),
+            held: Mutex::new(meter.empty()),
+        }
     }
 }
 
@@ -26,10 +32,36 @@ impl Drop for CancelGuard {
 /// What one evaluation has used.
 pub(crate) struct EvaluationBudget {
     is_cancelled: Arc<AtomicBool>,
-    held: AtomicUsize,
+    meter: MemoryMeter,
+    held: Mutex<MemoryCharge>,
 }
 
 impl EvaluationBudget {
+    /// A budget of the same query, for values with a lifetime of their own.
+    pub(crate) fn fork(&self) -> Self {
+        Self {
+            is_cancelled: Arc::clone(&self.is_cancelled),
+            meter: self.meter.clone(),
+            held: Mutex::new(self.meter.empty()),
+        }
+    }
+
+    /// Takes over the values of a fork.
+    pub(crate) fn adopt(&self, fork: &Self) -> Result<(), QueryError> {
+        let values = fork.held_values();
+        fork.release(values);
+        self.reserve(values)
+    }
+
+    /// Accounts for working memory, until the result is dropped.
+    pub(crate) fn charge_bytes(&self, bytes: usize) -> Result<MemoryCharge, QueryError> {
+        Ok(self.meter.charge(bytes)?)
+    }
+
+    fn held_values(&self) -> usize {
+        self.held.lock().bytes() / VALUE_BYTES
+    }
+
     /// Cheap enough to call at every step.
     pub(crate) fn check_cancelled(&self) -> Result<(), QueryError> {
         if self.is_cancelled.load(Ordering::Relaxed) { Err(QueryError::Timeout) } else { Ok(()) }
@@ -37,18 +69,13 @@ impl EvaluationBudget {
 
     /// Accounts for `values` more, before they are allocated.
     pub(crate) fn reserve(&self, values: usize) -> Result<(), QueryError> {
-        let values = values.min(VALUES_MAX + 1);
-        if self.held.fetch_add(values, Ordering::Relaxed) + values > VALUES_MAX {
-            return Err(QueryError::Execution(format!(
-                "the query would hold more than {VALUES_MAX} values: select fewer series, or use a larger step"
-            )));
-        }
+        self.held.lock().grow(values.saturating_mul(VALUE_BYTES))?;
         self.check_cancelled()
     }
 
     /// Accounts for an operand's values that are freed before the operation ends.
     pub(crate) fn release(&self, values: usize) {
-        self.held.fetch_sub(values.min(self.held.load(Ordering::Relaxed)), Ordering::Relaxed);
+        self.held.lock().shrink(values * VALUE_BYTES);
     }
 
     /// Runs `compute`, and afterwards accounts only for the `size` of its result: its operands are freed by then.
@@ -57,9 +84,9 @@ impl EvaluationBudget {
         compute: impl FnOnce() -> Result<T, QueryError>,
         size: impl FnOnce(&T) -> usize,
     ) -> Result<T, QueryError> {
-        let before = self.held.load(Ordering::Relaxed);
+        let before = self.held_values();
         let result = compute()?;
-        self.held.store(before, Ordering::Relaxed);
+        self.held.lock().resize(before * VALUE_BYTES)?;
         self.reserve(size(&result))?;
         Ok(result)
     }

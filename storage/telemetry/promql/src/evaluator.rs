@@ -1,6 +1,6 @@
-//! Evaluates an expression over series that were fetched before. It reads no clock and does no I/O.
+//! Evaluates an expression over the rows of its selectors, which were fetched before. It reads no clock and does no I/O.
 //!
-//! Each node of the tree is evaluated once, for all steps together. This file has selectors and operators; `calls` has functions.
+//! Each node of the tree is evaluated once, for all steps together. This file has subqueries and operators; `calls` has functions.
 
 mod calls;
 
@@ -8,13 +8,15 @@ use crate::aggregation::Aggregator;
 use crate::budget::EvaluationBudget;
 use crate::error::QueryError;
 use crate::expression::{Aggregation, BinaryOperation, Expression, ExpressionKind, Selector};
-use crate::fetch::FetchedSeries;
+use crate::fetch::FetchedRows;
 use crate::functions::{Function, ValueType};
 use crate::grid::StepGrid;
 use crate::matching::{VectorJoin, apply_set_operator};
-use crate::operators::BinaryOperator;
-use crate::timeline::{SeriesPoints, Window, WindowCursor};
-use crate::vector::{StepSeries, Vector, drop_names};
+use crate::operators::{BinaryOperator, ValueOperator};
+use crate::parallel::map_in_parallel;
+use crate::reduction::{ReducedRow, Reduction, SeriesReducer};
+use crate::vector::{SAMPLE_SIZE, StepSeries, Vector, drop_names};
+use foldhash::HashMap;
 use service_series::{Labels, Sample, Series};
 use std::cell::RefCell;
 
@@ -22,35 +24,34 @@ use std::cell::RefCell;
 pub type Matrix = Vec<(Labels, Vec<Sample>)>;
 
 pub(crate) struct Evaluator {
-    /// A selector removes its series, so that each is freed once it is evaluated.
-    fetched: RefCell<FetchedSeries>,
-    budget: EvaluationBudget,
+    /// By the id of their selector, which removes them when it is evaluated.
+    fetched: RefCell<HashMap<usize, FetchedRows>>,
+    pub(crate) budget: EvaluationBudget,
 }
 
-/// The series of a range vector, and the end of its window at each step.
-struct RangeVector {
-    series: Vec<Series>,
-    ends: StepGrid,
-    range_ms: i64,
+/// The value of one side of a binary operator.
+enum Operand {
+    Scalar(Vec<f64>),
+    Vector(Vector),
 }
 
-impl RangeVector {
-    fn window(&self, step: usize) -> Window {
-        let end_ms = self.ends.time_ms(step);
-        Window { start_ms: end_ms - self.range_ms, end_ms }
-    }
-
-    fn take_timelines(&mut self) -> impl Iterator<Item = (Labels, SeriesPoints)> + use<> {
-        let convert = |series: Series| {
-            (series.labels, SeriesPoints::without_stale_markers(series.samples, &series.rollups))
-        };
-        std::mem::take(&mut self.series).into_iter().map(convert)
+impl Operand {
+    /// As a [`EvaluationBudget`] counts it.
+    fn size(&self) -> usize {
+        match self {
+            Self::Scalar(values) => values.len(),
+            Self::Vector(vector) => vector.iter().map(StepSeries::size).sum(),
+        }
     }
 }
 
 impl Evaluator {
-    pub(crate) fn new(fetched: FetchedSeries, budget: EvaluationBudget) -> Self {
-        Self { fetched: RefCell::new(fetched), budget }
+    pub(crate) fn new(budget: EvaluationBudget) -> Self {
+        Self { fetched: RefCell::default(), budget }
+    }
+
+    pub(crate) fn add_rows(&mut self, selector: &Selector, rows: FetchedRows) {
+        self.fetched.get_mut().insert(selector.id, rows);
     }
 
     /// The value of a scalar expression at each step.
@@ -70,13 +71,8 @@ impl Evaluator {
 
     /// The samples of a range vector at the grid's only step.
     pub(crate) fn matrix(&self, expression: &Expression, grid: &StepGrid) -> Result<Matrix, QueryError> {
-        let mut range = self.range_vector(expression, grid)?;
-        let window = range.window(0);
-        let in_window = |(labels, timeline): (Labels, SeriesPoints)| {
-            let points = &timeline.points()[WindowCursor::default().advance(timeline.points(), window)];
-            (!points.is_empty()).then(|| (labels, points.to_vec()))
-        };
-        Ok(range.take_timelines().filter_map(in_window).collect())
+        let rows = self.reduce_range(expression, Reduction::Samples, None, grid)?;
+        Ok(rows.into_iter().map(ReducedRow::into_samples).collect())
     }
 
     fn compute_scalar(&self, expression: &Expression, grid: &StepGrid) -> Result<Vec<f64>, QueryError> {
@@ -85,15 +81,10 @@ impl Evaluator {
             ExpressionKind::Negation(operand) => {
                 Ok(self.scalar(operand, grid)?.into_iter().map(|value| -value).collect())
             }
-            ExpressionKind::Binary(binary) => {
-                let BinaryOperator::Value(operator) = binary.operator else {
-                    unreachable!("the parser allows set operators only between vectors")
-                };
-                let (left, right) = (self.scalar(&binary.left, grid)?, self.scalar(&binary.right, grid)?);
-                self.scalar_from_fn(grid, |step| {
-                    operator.apply(left[step], right[step], left[step]).expect("scalars are never filtered")
-                })
-            }
+            ExpressionKind::Chain(first, operations) => match self.chain(first, operations, grid)? {
+                Operand::Scalar(values) => Ok(values),
+                Operand::Vector(_) => unreachable!("operators between scalars give a scalar"),
+            },
             ExpressionKind::Call(function, arguments) => {
                 self.call_scalar_function(*function, arguments, grid)
             }
@@ -116,11 +107,14 @@ impl Evaluator {
                 let values = self.scalar(expression, grid)?;
                 self.single_series(Labels::default(), grid, |step| Some(values[step]))
             }
-            ExpressionKind::Selector(selector) => self.select(selector, grid, |sample| sample.value),
+            ExpressionKind::Selector(selector) => self.select(selector),
             ExpressionKind::Negation(operand) => {
                 self.map(self.vector(operand, grid)?, |_, value| Some(-value))
             }
-            ExpressionKind::Binary(binary) => self.binary_operation(binary, grid),
+            ExpressionKind::Chain(first, operations) => match self.chain(first, operations, grid)? {
+                Operand::Vector(vector) => Ok(vector),
+                Operand::Scalar(_) => unreachable!("an operator with a vector gives a vector"),
+            },
             ExpressionKind::Aggregation(aggregation) => self.aggregate(aggregation, grid),
             ExpressionKind::Call(Function::Window(function), arguments) => {
                 self.call_window_function(*function, arguments, grid)
@@ -158,74 +152,120 @@ impl Evaluator {
         Ok(vector)
     }
 
-    /// Evaluates an instant selector, and takes `part` of each sample that it finds.
-    fn select(
+    fn select(&self, selector: &Selector) -> Result<Vector, QueryError> {
+        Ok(self.take_rows(selector)?.into_iter().map(ReducedRow::into_steps).collect())
+    }
+
+    fn take_rows(&self, selector: &Selector) -> Result<Vec<ReducedRow>, QueryError> {
+        let fetched =
+            self.fetched.borrow_mut().remove(&selector.id).expect("each selector is fetched and used once");
+        self.budget.adopt(&fetched.budget).map(|()| fetched.rows)
+    }
+
+    /// Reduces each series of a range vector. Those of a selector were reduced as they were fetched.
+    fn reduce_range(
         &self,
-        selector: &Selector,
+        range: &Expression,
+        reduction: Reduction,
+        parameter: Option<&Expression>,
         grid: &StepGrid,
-        part: impl Fn(Sample) -> f64,
-    ) -> Result<Vector, QueryError> {
-        let times = grid.shifted(selector.modifiers);
-        let select_one = |series: Series| {
-            let (timeline, mut cursor) =
-                (SeriesPoints::new(series.samples, &series.rollups), WindowCursor::default());
-            let value_at = |step| timeline.point_at(&mut cursor, times.time_ms(step)).map(&part);
-            StepSeries::from_fn(series.labels, grid.steps, &self.budget, value_at)
-        };
-        self.take_fetched(selector).into_iter().map(select_one).collect()
-    }
-
-    fn take_fetched(&self, selector: &Selector) -> Vec<Series> {
-        self.fetched.borrow_mut().remove(&selector.id).unwrap_or_default()
-    }
-
-    fn range_vector(&self, expression: &Expression, grid: &StepGrid) -> Result<RangeVector, QueryError> {
-        let (series, modifiers, range_ms) = match &expression.kind {
-            ExpressionKind::Selector(selector @ Selector { range_ms: Some(range_ms), .. }) => {
-                (self.take_fetched(selector), selector.modifiers, *range_ms)
-            }
-            ExpressionKind::Subquery(subquery) => {
-                let inner_grid = grid.of_subquery(subquery);
-                // Operators keep a flag or an index for each step, even where no series exists.
-                self.budget.reserve(inner_grid.steps)?;
-                let to_series = |series: StepSeries| {
-                    // A sample is twice as large as the value that it replaces.
-                    self.budget.reserve(inner_grid.steps)?;
-                    let samples = series.to_samples(&inner_grid);
-                    Ok(Series { labels: series.labels, samples, rollups: Vec::new() })
-                };
-                let inner = self.vector(&subquery.inner, &inner_grid)?.into_iter();
-                (
-                    inner.map(to_series).collect::<Result<_, QueryError>>()?,
-                    subquery.modifiers,
-                    subquery.range_ms,
-                )
-            }
+    ) -> Result<Vec<ReducedRow>, QueryError> {
+        let subquery = match &range.kind {
+            ExpressionKind::Selector(selector) => return self.take_rows(selector),
+            ExpressionKind::Subquery(subquery) => subquery,
             _ => unreachable!("the parser checked that the expression is a range vector"),
         };
-        Ok(RangeVector { series, ends: grid.shifted(modifiers), range_ms })
+        let parameter = parameter.map(|scalar| self.scalar(scalar, grid)).transpose()?;
+        let (ends, inner_grid, budget) =
+            (grid.shifted(subquery.modifiers), grid.of_subquery(subquery), &self.budget);
+        let reducer = SeriesReducer { reduction, parameter, grid: *grid, ends, range_ms: subquery.range_ms };
+        // Operators keep a flag or an index for each step, even where no series exists.
+        budget.reserve(inner_grid.steps)?;
+        let inner = self.vector(&subquery.inner, &inner_grid)?;
+        let points = inner.len() * inner_grid.steps;
+        let rows = map_in_parallel(inner, points, |series| {
+            let (labels, samples) = series.into_samples(&inner_grid, budget)?;
+            let size = samples.len() * SAMPLE_SIZE;
+            reducer
+                .reduce(Series { labels, samples, rollups: Vec::new() }, budget)
+                .inspect(|_| budget.release(size))
+        });
+        Ok(rows?.into_iter().flatten().collect())
     }
 
-    fn binary_operation(&self, binary: &BinaryOperation, grid: &StepGrid) -> Result<Vector, QueryError> {
-        let BinaryOperation { operator, matching, left, right } = binary;
-        let operator = match *operator {
-            BinaryOperator::Value(operator) => operator,
-            BinaryOperator::Set(operator) => {
-                let operands = (self.vector(left, grid)?, self.vector(right, grid)?);
-                return apply_set_operator(operator, &matching.grouping, operands, &self.budget);
+    fn operand(&self, expression: &Expression, grid: &StepGrid) -> Result<Operand, QueryError> {
+        match expression.value_type {
+            ValueType::Scalar => self.scalar(expression, grid).map(Operand::Scalar),
+            _ => self.vector(expression, grid).map(Operand::Vector),
+        }
+    }
+
+    fn chain(
+        &self,
+        first: &Expression,
+        operations: &[BinaryOperation],
+        grid: &StepGrid,
+    ) -> Result<Operand, QueryError> {
+        let mut left = self.operand(first, grid)?;
+        for operation in operations {
+            let right = self.operand(&operation.right, grid)?;
+            left = self.apply_operator(operation, (left, right), grid)?;
+        }
+        Ok(left)
+    }
+
+    /// Replaces the operands by the result, also in the budget.
+    fn apply_operator(
+        &self,
+        operation: &BinaryOperation,
+        operands: (Operand, Operand),
+        grid: &StepGrid,
+    ) -> Result<Operand, QueryError> {
+        let size = operands.0.size() + operands.1.size();
+        self.budget.release(size);
+        let compute = || {
+            self.budget.reserve(size)?;
+            self.combine(operation, operands, grid)
+        };
+        self.budget.retain_result(compute, Operand::size)
+    }
+
+    fn combine(
+        &self,
+        BinaryOperation { operator, matching, .. }: &BinaryOperation,
+        operands: (Operand, Operand),
+        grid: &StepGrid,
+    ) -> Result<Operand, QueryError> {
+        use BinaryOperator::{Set, Value};
+        let rename = |operator: ValueOperator, vector| {
+            if operator.keeps_name() { Ok(vector) } else { drop_names(vector) }
+        };
+        let mut vector = match (*operator, operands.0, operands.1) {
+            (Set(operator), Operand::Vector(left), Operand::Vector(right)) => {
+                apply_set_operator(operator, &matching.grouping, (left, right), &self.budget)?
+            }
+            (Set(_), ..) => unreachable!("the parser allows set operators only between vectors"),
+            (Value(operator), Operand::Vector(left), Operand::Vector(right)) => {
+                VectorJoin { operator, matching, steps: grid.steps, budget: &self.budget }
+                    .apply(left, right)?
+            }
+            (Value(operator), Operand::Scalar(left), Operand::Vector(right)) => rename(
+                operator,
+                self.map_keeping_names(right, |step, value| operator.apply(left[step], value, value))?,
+            )?,
+            (Value(operator), Operand::Vector(left), Operand::Scalar(right)) => rename(
+                operator,
+                self.map_keeping_names(left, |step, value| operator.apply(value, right[step], value))?,
+            )?,
+            (Value(operator), Operand::Scalar(left), Operand::Scalar(right)) => {
+                let value_at = |step: usize| {
+                    operator.apply(left[step], right[step], left[step]).expect("scalars are never filtered")
+                };
+                return self.scalar_from_fn(grid, value_at).map(Operand::Scalar);
             }
         };
-        let results = if left.value_type == ValueType::Scalar {
-            let (left, right) = (self.scalar(left, grid)?, self.vector(right, grid)?);
-            self.map_keeping_names(right, |step, value| operator.apply(left[step], value, value))?
-        } else if right.value_type == ValueType::Scalar {
-            let (left, right) = (self.vector(left, grid)?, self.scalar(right, grid)?);
-            self.map_keeping_names(left, |step, value| operator.apply(value, right[step], value))?
-        } else {
-            let join = VectorJoin { operator, matching, steps: grid.steps, budget: &self.budget };
-            return join.apply(self.vector(left, grid)?, self.vector(right, grid)?);
-        };
-        if operator.keeps_name() { Ok(results) } else { drop_names(results) }
+        vector.retain(|series| !series.is_empty());
+        Ok(Operand::Vector(vector))
     }
 
     fn aggregate(&self, aggregation: &Aggregation, grid: &StepGrid) -> Result<Vector, QueryError> {

@@ -19,7 +19,8 @@ pub(crate) enum ExpressionKind {
     Selector(Selector),
     Subquery(Box<Subquery>),
     Negation(Box<Expression>),
-    Binary(Box<BinaryOperation>),
+    /// An operand, and the operations that are applied to it in turn. A long chain is thus no deep tree.
+    Chain(Box<Expression>, Vec<BinaryOperation>),
     Aggregation(Aggregation),
     Call(Function, Vec<Expression>),
 }
@@ -32,14 +33,25 @@ impl Expression {
             ExpressionKind::Selector(Selector { range_ms: None, .. }) => ValueType::InstantVector,
             ExpressionKind::Selector(_) | ExpressionKind::Subquery(_) => ValueType::RangeVector,
             ExpressionKind::Negation(operand) => operand.value_type,
-            ExpressionKind::Binary(binary) if binary.left.value_type == ValueType::Scalar => {
-                binary.right.value_type
+            ExpressionKind::Chain(..)
+                if kind.children().iter().all(|operand| operand.value_type == ValueType::Scalar) =>
+            {
+                ValueType::Scalar
             }
-            ExpressionKind::Binary(_) | ExpressionKind::Aggregation(_) => ValueType::InstantVector,
+            ExpressionKind::Chain(..) | ExpressionKind::Aggregation(_) => ValueType::InstantVector,
             ExpressionKind::Call(function, _) => function.result_type(),
         };
         let height = 1 + kind.children().iter().map(|child| child.height).max().unwrap_or(0);
         Self { kind, value_type, height }
+    }
+
+    /// Roughly the memory of the tree, without its strings and label names.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let below: usize = match &self.kind {
+            ExpressionKind::Selector(selector) => selector.matchers.iter().map(Matcher::memory_bytes).sum(),
+            kind => kind.children().into_iter().map(Self::memory_bytes).sum(),
+        };
+        2 * size_of::<BinaryOperation>() + below
     }
 
     /// The text of an expression of type string, which is always a literal.
@@ -57,7 +69,9 @@ impl ExpressionKind {
             Self::Number(_) | Self::String(_) | Self::Selector(_) => Vec::new(),
             Self::Subquery(subquery) => vec![&subquery.inner],
             Self::Negation(operand) => vec![operand],
-            Self::Binary(binary) => vec![&binary.left, &binary.right],
+            Self::Chain(first, operations) => {
+                std::iter::once(&**first).chain(operations.iter().map(|operation| &operation.right)).collect()
+            }
             Self::Aggregation(Aggregation { arguments, .. }) | Self::Call(_, arguments) => {
                 arguments.iter().collect()
             }
@@ -98,11 +112,11 @@ pub(crate) enum AtModifier {
     QueryEnd,
 }
 
+/// An operator with its right operand.
 #[derive(Debug)]
 pub(crate) struct BinaryOperation {
     pub(crate) operator: BinaryOperator,
     pub(crate) matching: VectorMatching,
-    pub(crate) left: Expression,
     pub(crate) right: Expression,
 }
 

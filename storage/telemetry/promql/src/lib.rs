@@ -6,8 +6,8 @@
 //!
 //! ```text
 //!  text ─► lexer ─► parser ─► expression ─► fetch (async) ─► evaluator (pure, on a blocking thread) ─► result
-//!                                                               ├─ timeline, windows: selectors, rollups, rate, *_over_time
-//!                                                               └─ matching, aggregation, histogram, label_functions
+//!                                            │                  └─ matching, aggregation, histogram, label_functions
+//!                                            └─ reduction, timeline, windows: selectors, rate and *_over_time, series by series
 //! ```
 //! Old samples exist only as rollups. `timeline.rs` has the rules by which they stand in for samples, and `fetch.rs` decides
 //! when hours are read in place of minutes.
@@ -25,7 +25,7 @@
 //! # What is missing
 //! - Native histograms and their functions, `info`, `double_exponential_smoothing`, and arithmetic in durations.
 //! - The warnings and hints that Prometheus adds to some results.
-//! - Evaluation of more samples than fit in memory.
+//! - Aggregation while reading: `sum` first holds a value for each series and step of its operand.
 
 mod aggregation;
 mod budget;
@@ -45,6 +45,7 @@ mod operators;
 mod parallel;
 mod parser;
 mod query;
+mod reduction;
 mod statistics;
 #[cfg(test)]
 mod tests;

@@ -42,6 +42,7 @@ fn filter_by_presence(
     for series in other {
         budget.check_cancelled()?;
         let is_present = groups.entry(group_labels(&series.labels, grouping)).or_default();
+        budget.reserve((series.values.len() - is_present.len()) / size_of::<f64>())?;
         is_present.resize(series.values.len(), false);
         series.present().for_each(|(step, _)| is_present[step] = true);
     }
@@ -99,6 +100,8 @@ impl VectorJoin<'_> {
         let key_of = |labels: &Labels| group_labels(labels, &self.matching.grouping);
         let (many_is_present, mut groups) = (presence(&many, self.steps), HashMap::new());
         for (key, members) in group_series(one, self.budget, key_of)? {
+            self.budget
+                .reserve(self.steps / size_of::<f64>() + if members.len() > 1 { self.steps } else { 0 })?;
             let group = MatchGroup::new(&key, members, &many_is_present, side)?;
             groups.insert(key, group);
         }

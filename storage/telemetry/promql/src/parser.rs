@@ -16,6 +16,9 @@ const QUERY_BYTES_MAX: usize = 64 << 10;
 
 const DEPTH_MAX: usize = 128;
 
+/// The most binary operators. Each costs time for each series and step.
+const OPERATORS_MAX: usize = 1_024;
+
 /// The most matchers, label names or arguments in one list. Each of them costs time for each series.
 const LIST_ITEMS_MAX: usize = 128;
 
@@ -24,7 +27,15 @@ pub(crate) fn parse(text: &str) -> Result<Expression, QueryError> {
         if text.len() > QUERY_BYTES_MAX {
             return Err(SyntaxError::new(0, format!("the query is longer than {QUERY_BYTES_MAX} bytes")));
         }
-        let mut parser = Parser { tokens: tokenize(text)?, next: 0, depth: 0, selectors: 0, regexes: 0 };
+        let mut parser = Parser {
+            tokens: tokenize(text)?,
+            next: 0,
+            depth: 0,
+            selectors: 0,
+            regexes: 0,
+            operators: 0,
+            matcher_bytes: 0,
+        };
         let expression = parser.expression(0)?;
         match parser.peek() {
             Token::End => Ok(expression),
@@ -41,6 +52,8 @@ struct Parser<'a> {
     depth: usize,
     selectors: usize,
     regexes: usize,
+    operators: usize,
+    matcher_bytes: usize,
 }
 
 impl<'a> Parser<'a> {
@@ -48,14 +61,23 @@ impl<'a> Parser<'a> {
     fn expression(&mut self, precedence_min: u8) -> Result<Expression, SyntaxError> {
         self.depth += 1;
         self.check_depth(self.depth)?;
-        let mut left = self.operand()?;
+        let first = self.operand()?;
+        let (mut left_type, mut operations) = (first.value_type, Vec::new());
         while let Some((operator, precedence)) = self.peek_operator()
             && precedence >= precedence_min
         {
-            left = self.binary_operation(left, operator, precedence)?;
+            let operation = self.binary_operation(left_type, operator, precedence)?;
+            if left_type == ValueType::Scalar {
+                left_type = operation.right.value_type;
+            }
+            operations.push(operation);
         }
         self.depth -= 1;
-        Ok(left)
+        if operations.is_empty() {
+            Ok(first)
+        } else {
+            self.node(ExpressionKind::Chain(Box::new(first), operations))
+        }
     }
 
     fn peek_operator(&self) -> Option<(BinaryOperator, u8)> {
@@ -68,10 +90,14 @@ impl<'a> Parser<'a> {
 
     fn binary_operation(
         &mut self,
-        left: Expression,
+        left_type: ValueType,
         mut operator: BinaryOperator,
         precedence: u8,
-    ) -> Result<Expression, SyntaxError> {
+    ) -> Result<BinaryOperation, SyntaxError> {
+        self.operators += 1;
+        if self.operators > OPERATORS_MAX {
+            return Err(self.error(format!("the query has more than {OPERATORS_MAX} operators")));
+        }
         let offset = self.offset();
         self.next += 1;
         if self.accept("bool") {
@@ -82,9 +108,9 @@ impl<'a> Parser<'a> {
         }
         let matching = self.vector_matching()?;
         let right = self.expression(POWER_PRECEDENCE.min(precedence + 1))?;
-        let binary = BinaryOperation { operator, matching, left, right };
-        check_binary_operation(&binary).map_err(|why| SyntaxError::new(offset, why))?;
-        self.node(ExpressionKind::Binary(Box::new(binary)))
+        let binary = BinaryOperation { operator, matching, right };
+        check_binary_operation(left_type, &binary).map_err(|why| SyntaxError::new(offset, why))?;
+        Ok(binary)
     }
 
     fn vector_matching(&mut self) -> Result<VectorMatching, SyntaxError> {
@@ -130,7 +156,7 @@ impl<'a> Parser<'a> {
         let (offset, is_negated) = (self.offset(), self.is_next("-"));
         self.next += 1;
         let operand = self.expression(POWER_PRECEDENCE)?;
-        if !is_numeric(&operand) {
+        if !is_numeric(operand.value_type) {
             let why = format!("a sign needs a scalar or an instant vector, got {}", operand.value_type);
             return Err(SyntaxError::new(offset, why));
         }
@@ -290,21 +316,22 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn is_numeric(expression: &Expression) -> bool {
-    matches!(expression.value_type, ValueType::Scalar | ValueType::InstantVector)
+fn is_numeric(value_type: ValueType) -> bool {
+    matches!(value_type, ValueType::Scalar | ValueType::InstantVector)
 }
 
-fn check_binary_operation(binary: &BinaryOperation) -> Result<(), String> {
-    let BinaryOperation { operator, matching, left, right } = binary;
-    if let Some(operand) = [left, right].into_iter().find(|operand| !is_numeric(operand)) {
-        return Err(format!("an operator needs scalars or instant vectors, got {}", operand.value_type));
+fn check_binary_operation(left_type: ValueType, binary: &BinaryOperation) -> Result<(), String> {
+    let BinaryOperation { operator, matching, right } = binary;
+    let operands = [left_type, right.value_type];
+    if let Some(operand) = operands.into_iter().find(|operand| !is_numeric(*operand)) {
+        return Err(format!("an operator needs scalars or instant vectors, got {operand}"));
     }
     if let Grouping::Only(on) = &matching.grouping
         && let Some(name) = matching.included.iter().find(|name| on.contains(name))
     {
         return Err(format!("label {name:?} must not occur in both the on and the group clause"));
     }
-    let scalars = [left, right].iter().filter(|operand| operand.value_type == ValueType::Scalar).count();
+    let scalars = operands.iter().filter(|operand| **operand == ValueType::Scalar).count();
     let why = match operator {
         BinaryOperator::Set(_) if scalars > 0 => "the operators and, or and unless need instant vectors",
         BinaryOperator::Set(_) if matching.cardinality != Cardinality::OneToOne => {

@@ -21,7 +21,7 @@ pub const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most intervals between the start and the end of a range query, as in Prometheus.
 const INTERVALS_MAX: i64 = 11_000;
 
-/// One permit for each query that may run at once. They belong to the process, as do the memory and cores that they protect.
+/// One permit for each query that may run at once. They belong to the process, as do the cores that they protect.
 static QUERY_SLOTS: Semaphore = Semaphore::const_new(4);
 
 /// The same for alert rules, which must not wait for slow dashboards.
@@ -77,7 +77,8 @@ impl Query {
             .then_some(matchers)
     }
 
-    /// Evaluates the query at a Unix time. Dropping the future stops the evaluation.
+    /// Evaluates the query at a Unix time. Dropping the future stops the evaluation. All memory, that of the result too, is
+    /// reserved through the reader's [meter](SeriesReader::meter).
     ///
     /// # Errors
     /// If the time is out of range, the series do not suit the expression, a limit is exceeded, or the store fails.
@@ -108,13 +109,14 @@ impl Query {
     ) -> Result<T, QueryError> {
         let cancel = CancelGuard::default();
         let running = async {
+            let _tree = reader.meter().charge(self.expression.memory_bytes())?;
             let slot = self.slots.acquire().await.expect("the semaphore is never closed");
-            let fetched = fetch(reader, &self.expression, &grid).await?;
-            let (expression, budget) = (Arc::clone(&self.expression), cancel.new_budget());
+            let expression = Arc::clone(&self.expression);
+            let evaluator = fetch(reader, &expression, grid, cancel.new_budget(reader.meter())).await?;
             let work = move || {
                 // A cancelled query keeps its slot until its thread has noticed.
                 let _slot = slot;
-                evaluate(&Evaluator::new(fetched, budget), &expression, &grid)
+                evaluate(&evaluator, &expression, &grid)
             };
             run_blocking(work).await?
         };
@@ -174,7 +176,10 @@ pub(crate) fn evaluate_range(
     grid: &StepGrid,
 ) -> Result<Matrix, QueryError> {
     let vector = evaluator.vector(expression, grid)?.into_iter();
-    Ok(sort_by_labels(vector.map(|series| (series.labels.clone(), series.to_samples(grid))).collect()))
+    vector
+        .map(|series| series.into_samples(grid, &evaluator.budget))
+        .collect::<Result<_, _>>()
+        .map(sort_by_labels)
 }
 
 fn sort_by_labels(mut matrix: Matrix) -> Matrix {

@@ -8,12 +8,14 @@ mod syntax;
 use crate::budget::CancelGuard;
 use crate::evaluator::{Evaluator, Matrix};
 use crate::expression::Expression;
-use crate::fetch::plan_selections;
+use crate::fetch::{FetchedRows, plan_reads};
 use crate::grid::StepGrid;
 use crate::parser::parse;
 use crate::query::{evaluate_instant, evaluate_range, range_grid};
 use crate::{QueryError, QueryResult};
-use service_series::{Labels, Sample, Selection, Series};
+use service_host::{MemoryClass, RequestMemory};
+use service_series::{Labels, MemoryMeter, Sample, Selection, Series};
+use std::sync::Arc;
 
 /// Stands in for the store.
 struct TestStore(Vec<Series>);
@@ -36,13 +38,13 @@ impl TestStore {
 
     fn instant(&self, text: &str, time_ms: i64) -> Result<QueryResult, QueryError> {
         let (expression, grid, cancel) = (parse(text)?, StepGrid::instant(time_ms), CancelGuard::default());
-        evaluate_instant(&self.evaluator(&expression, &grid, &cancel), &expression, &grid)
+        evaluate_instant(&self.evaluator(&expression, &grid, &cancel)?, &expression, &grid)
     }
 
     fn range(&self, text: &str, start_ms: i64, end_ms: i64, step_ms: i64) -> Result<Matrix, QueryError> {
         let (expression, cancel) = (parse(text)?, CancelGuard::default());
         let grid = range_grid(&expression, start_ms, end_ms, step_ms)?;
-        evaluate_range(&self.evaluator(&expression, &grid, &cancel), &expression, &grid)
+        evaluate_range(&self.evaluator(&expression, &grid, &cancel)?, &expression, &grid)
     }
 
     /// The labels and values of a vector or a scalar, in the result's order.
@@ -56,12 +58,24 @@ impl TestStore {
         }
     }
 
-    fn evaluator(&self, expression: &Expression, grid: &StepGrid, cancel: &CancelGuard) -> Evaluator {
-        let selections = plan_selections(expression, grid).into_iter();
-        Evaluator::new(
-            selections.map(|(id, selection)| (id, self.select(&selection))).collect(),
-            cancel.new_budget(),
-        )
+    fn evaluator(
+        &self,
+        expression: &Expression,
+        grid: &StepGrid,
+        cancel: &CancelGuard,
+    ) -> Result<Evaluator, QueryError> {
+        let meter =
+            MemoryMeter::new(&RequestMemory::with_capacity(64 << 20).account("test", MemoryClass::Read));
+        let mut evaluator = Evaluator::new(cancel.new_budget(&meter));
+        for read in plan_reads(expression, grid) {
+            let (reducer, budget) = (read.reducer(&evaluator)?, Arc::new(evaluator.budget.fork()));
+            let found = self.select(&read.selection()).into_iter();
+            let rows = found
+                .filter_map(|series| reducer.reduce(series, &budget).transpose())
+                .collect::<Result<_, _>>()?;
+            evaluator.add_rows(read.selector, FetchedRows { rows, budget });
+        }
+        Ok(evaluator)
     }
 
     /// Gives no more than the store would, so that a selection that is too narrow fails a test.

@@ -69,6 +69,12 @@ pub(crate) struct SeriesPoints {
 }
 
 impl SeriesPoints {
+    /// What [`new`](Self::new) allocates, and what it needs for sorting.
+    pub(crate) fn added_bytes(samples: &[Sample], rollups: &[Rollup]) -> usize {
+        let merged = if rollups.is_empty() { 0 } else { samples.len() + rollups.len() };
+        2 * merged * size_of::<Sample>() + rollups.len() * size_of::<RollupSpan>()
+    }
+
     /// Both lists are ordered by time.
     pub(crate) fn new(samples: Vec<Sample>, rollups: &[Rollup]) -> Self {
         let mut merged: Vec<Sample> = rollups.iter().map(last_sample).collect();

@@ -9,6 +9,9 @@ use foldhash::{HashMap, HashMapExt};
 use service_series::{Labels, NAME_LABEL, STALE_MARKER_BITS, Sample};
 use std::collections::hash_map::Entry;
 
+/// A sample as a [`EvaluationBudget`] counts it.
+pub(crate) const SAMPLE_SIZE: usize = size_of::<Sample>() / size_of::<f64>();
+
 /// An optional value in 8 bytes. The stale marker stands for none: it is a signalling NaN, which no arithmetic produces.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StepValue(u64);
@@ -83,10 +86,18 @@ impl StepSeries {
         self.present().next().is_none()
     }
 
-    pub(crate) fn to_samples(&self, grid: &StepGrid) -> Vec<Sample> {
-        let mut samples = Vec::with_capacity(self.present().count());
+    /// Replaces the values by samples, also in the budget.
+    pub(crate) fn into_samples(
+        self,
+        grid: &StepGrid,
+        budget: &EvaluationBudget,
+    ) -> Result<(Labels, Vec<Sample>), QueryError> {
+        let count = self.present().count();
+        budget.reserve(count * SAMPLE_SIZE)?;
+        let mut samples = Vec::with_capacity(count);
         samples.extend(self.present().map(|(step, value)| Sample { time_ms: grid.time_ms(step), value }));
-        samples
+        budget.release(self.values.len());
+        Ok((self.labels, samples))
     }
 
     /// As a [`EvaluationBudget`] counts it.
@@ -95,9 +106,9 @@ impl StepSeries {
     }
 }
 
-/// As a [`EvaluationBudget`] counts it, including the fixed cost of a series.
+/// As a [`EvaluationBudget`] counts it, with the fixed cost of a series and the copy of its labels by which an operator groups it.
 pub(crate) fn labels_size(labels: &Labels) -> usize {
-    8 + labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() / size_of::<f64>()
+    12 + 2 * labels.memory_bytes() / size_of::<f64>()
 }
 
 pub(crate) fn filter_labels(labels: &Labels, keeps: impl Fn(&str) -> bool) -> Labels {

@@ -19,6 +19,14 @@ pub(crate) struct WindowReducer<'a> {
 }
 
 impl<'a> WindowReducer<'a> {
+    /// Roughly the most that a reducer allocates: a reset or a reordered value for each point.
+    pub(crate) fn working_bytes(function: WindowFunction, timeline: &SeriesPoints) -> usize {
+        match function {
+            WindowFunction::Summary(_) => 0,
+            WindowFunction::Trend(_) | WindowFunction::Samples(_) => size_of_val(timeline.points()),
+        }
+    }
+
     pub(crate) fn new(function: WindowFunction, timeline: &'a SeriesPoints) -> Self {
         let resets = match function {
             WindowFunction::Trend(TrendFunction::Rate | TrendFunction::Increase | TrendFunction::Irate)

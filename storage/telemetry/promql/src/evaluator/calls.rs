@@ -9,11 +9,9 @@ use crate::functions::{Function, SummaryFunction, ValueType, WindowFunction};
 use crate::grid::StepGrid;
 use crate::histogram::histogram_quantile;
 use crate::label_functions::{absent_labels, label_join, label_replace, sort_by_label};
-use crate::parallel::map_in_parallel;
+use crate::reduction::{ReducedRow, Reduction};
 use crate::statistics::compare_nan_last;
-use crate::timeline::SeriesPoints;
 use crate::vector::{StepSeries, Vector, drop_names, presence};
-use crate::windows::WindowReducer;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use service_series::Labels;
@@ -46,9 +44,8 @@ impl Evaluator {
         grid: &StepGrid,
     ) -> Result<Vector, QueryError> {
         let argument = |kind| arguments.iter().find(|argument| argument.value_type == kind);
-        let parameter = argument(ValueType::Scalar).map(|scalar| self.scalar(scalar, grid)).transpose()?;
         let range = argument(ValueType::RangeVector).expect("a window function takes a range vector");
-        let vector = self.reduce_windows(function, range, parameter.as_deref(), grid)?;
+        let vector = self.reduce_windows(function, range, argument(ValueType::Scalar), grid)?;
         match function {
             WindowFunction::Samples(SampleFunction::First | SampleFunction::Last) => Ok(vector),
             _ => drop_names(vector),
@@ -97,9 +94,7 @@ impl Evaluator {
                 Ok(vector)
             }
             Function::Timestamp => match &arguments[0].kind {
-                ExpressionKind::Selector(selector) => {
-                    drop_names(self.select(selector, grid, |sample| ms_to_seconds(sample.time_ms))?)
-                }
+                ExpressionKind::Selector(selector) => drop_names(self.select(selector)?),
                 _ => self.map(vector(0)?, |step, _| time_at(step)),
             },
             Function::Vector => vector(0),
@@ -113,25 +108,11 @@ impl Evaluator {
         &self,
         function: WindowFunction,
         range: &Expression,
-        parameter: Option<&[f64]>,
+        parameter: Option<&Expression>,
         grid: &StepGrid,
     ) -> Result<Vector, QueryError> {
-        let (mut range, budget) = (self.range_vector(range, grid)?, &self.budget);
-        // After `@`, all steps have the same window.
-        let is_constant = range.ends.step_ms == 0 && parameter.is_none();
-        let all = std::mem::take(&mut range.series);
-        let points = all.iter().map(|series| series.samples.len() + series.rollups.len()).sum();
-        map_in_parallel(all, points, |series| {
-            let timeline = SeriesPoints::without_stale_markers(series.samples, &series.rollups);
-            let (mut reducer, mut value) = (WindowReducer::new(function, &timeline), None);
-            StepSeries::from_fn(series.labels, grid.steps, budget, |step| {
-                if step == 0 || !is_constant {
-                    let parameter = parameter.map_or(f64::NAN, |values| values[step]);
-                    value = reducer.reduce(range.window(step), grid.time_ms(step), parameter);
-                }
-                value
-            })
-        })
+        let rows = self.reduce_range(range, Reduction::Window(function), parameter, grid)?;
+        Ok(rows.into_iter().map(ReducedRow::into_steps).collect())
     }
 
     /// 1 at the steps at which `argument`, an instant or a range vector, has no series.

@@ -14,6 +14,7 @@ const SELECTORS_MAX: usize = 256;
 
 /// A short regular expression can compile to megabytes.
 const REGEXES_MAX: usize = 64;
+const MATCHER_BYTES_MAX: usize = 8 << 20;
 
 /// The step of `[1h:]`: Prometheus' default evaluation interval.
 const SUBQUERY_STEP_MS_DEFAULT: i64 = MINUTE_MS;
@@ -61,6 +62,13 @@ impl Parser<'_> {
         self.next += 1;
         let Token::String(value) = self.peek() else { return Err(self.unexpected("a quoted value")) };
         let matcher = new_matcher(&name, operator, value, self.offset())?;
+        self.matcher_bytes += matcher.memory_bytes();
+        if self.matcher_bytes > MATCHER_BYTES_MAX {
+            return Err(self.error(format!(
+                "the query's regular expressions compile to more than {} MiB",
+                MATCHER_BYTES_MAX >> 20
+            )));
+        }
         self.next += 1;
         Ok(matcher)
     }

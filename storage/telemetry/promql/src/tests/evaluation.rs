@@ -145,13 +145,45 @@ fn ambiguous_results_are_errors() {
     }
 }
 
+/// A chain of operators is no nesting, however long it is, and is applied from the left.
+#[test]
+fn long_chains_are_evaluated() {
+    let lines = Vec::from_iter((0..140).map(|number| format!(r#"up{{n="{number}"}} {number}"#)));
+    let store = TestStore::parse(lines.iter().map(String::as_str));
+    let chain =
+        |operator| Vec::from_iter((0..140).map(|number| format!(r#"up{{n="{number}"}}"#))).join(operator);
+    assert_eq!(store.rows(&chain(" or "), 0).len(), 140);
+    assert_rows(
+        "difference",
+        &store.rows(&format!("9 - 2 - {}", chain(" - on () ")), 0),
+        &[("{}", 7.0 - 9730.0)],
+    );
+    assert_rows("longest", &store.rows(&format!("0{}", "+1".repeat(1024)), 0), &[("{}", 1024.0)]);
+}
+
+/// The parameter of a window function may read series itself, before or after the range.
+#[test]
+fn parameters_are_fetched_first() {
+    let store = TestStore::parse(["a{} 0+10x6", "b{} 1"]);
+    for (query, value) in
+        [("quantile_over_time(scalar(b), a[1m])", 60.0), ("predict_linear(a[1m], scalar(b))", 61.0)]
+    {
+        assert_rows(query, &store.rows(query, 60_000), &[("{}", value)]);
+    }
+}
+
 /// A query fails before it allocates too much.
 #[test]
 fn memory_is_bounded() {
     let store = store();
     let doubling = (0..30)
         .fold("load".to_owned(), |inner, _| format!(r#"label_join({inner}, "pod", "", "pod", "pod")"#));
-    for query in ["vector(1)[200y:1ms]", "count_over_time(absent(missing)[1y:1s])", &doubling] {
+    for query in [
+        "vector(1)[200y:1ms]",
+        "count_over_time(absent(missing)[1y:1s])",
+        "quantile_over_time(0.5, vector(1)[160m:1ms])",
+        &doubling,
+    ] {
         assert!(matches!(store.instant(query, 0), Err(QueryError::Execution(_))), "{query}");
     }
     for (query, start_ms, end_ms, step_ms) in [
@@ -169,7 +201,7 @@ fn memory_is_bounded() {
 fn a_cancelled_evaluation_stops() {
     let (expression, grid, cancel) =
         (parse("sum(load)").unwrap(), StepGrid::instant(0), CancelGuard::default());
-    let evaluator = store().evaluator(&expression, &grid, &cancel);
+    let evaluator = store().evaluator(&expression, &grid, &cancel).unwrap();
     drop(cancel);
     assert_eq!(evaluator.vector(&expression, &grid).err(), Some(QueryError::Timeout));
 }

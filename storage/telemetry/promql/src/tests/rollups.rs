@@ -2,7 +2,7 @@
 
 use super::{TestStore, assert_rows, is_close};
 use crate::duration::{DAY_MS, HOUR_MS, MINUTE_MS};
-use crate::fetch::plan_selections;
+use crate::fetch::plan_reads;
 use crate::grid::StepGrid;
 use crate::parser::parse;
 use service_series::{Labels, NAME_LABEL, Rollup, Sample, Series};
@@ -140,6 +140,10 @@ fn hours_are_read_only_where_they_suffice() {
         ("avg_over_time(x[1d])", StepGrid::instant(0), false),
         ("avg_over_time(x[7d])", StepGrid::instant(0), true),
     ] {
-        assert_eq!(plan_selections(&parse(query).unwrap(), &grid)[0].1.allows_hours, expected, "{query}");
+        assert_eq!(
+            plan_reads(&parse(query).unwrap(), &grid)[0].selection().allows_hours,
+            expected,
+            "{query}"
+        );
     }
 }

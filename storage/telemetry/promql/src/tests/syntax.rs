@@ -73,7 +73,7 @@ fn size_is_bounded() {
         ("(", ")", 127),
         ("-", "", 127),
         ("abs(", ")", 127),
-        ("", "+1", 127),
+        ("(", "+1)", 127),
         ("1^", "", 127),
         ("last_over_time(", "[1m:])", 63),
     ] {
@@ -83,6 +83,8 @@ fn size_is_bounded() {
         }
     }
     for (text, expected) in [
+        (format!("0{}", "+1".repeat(1025)), "1024 operators"),
+        (format!("up{{{}}}", r#"a=~"b{30000}","#.repeat(20)), "more than 8 MiB"),
         (" ".repeat(70_000), "longer than"),
         (format!("sum by ({}) (up)", "a,".repeat(129)), "items"),
         (format!("up{{{}}}", r#"a=~"b","#.repeat(65)), "regular expressions"),
