@@ -291,6 +291,22 @@ async fn deleting_makes_room_soon() {
     assert_eq!((refusal().await, cluster.files().len()), (None, 0));
 }
 
+/// Holds are capped. At the cap one can still be renewed, and each that ends or expires makes room.
+#[tokio::test(start_paused = true)]
+async fn holds_are_capped() {
+    let cluster = SimulatedCluster::with_config(1, 1, Config::default());
+    let hold = async |holder: u32, seconds| {
+        cluster.chunks(1).hold_collection(&holder.to_string(), Duration::from_secs(seconds)).await.is_ok()
+    };
+    for holder in 0..64 {
+        assert!(hold(holder, 30).await);
+    }
+    assert!(!hold(64, 30).await && hold(0, 30).await);
+    assert!(hold(0, 0).await && hold(64, 30).await && !hold(65, 30).await);
+    wait(35).await;
+    assert!(hold(65, 30).await);
+}
+
 /// A download keeps all blobs of its file for as long as it lasts, whichever node collects, and no longer.
 #[tokio::test(start_paused = true)]
 async fn a_download_keeps_its_blobs() {

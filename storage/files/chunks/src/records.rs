@@ -34,6 +34,9 @@ const GARBAGE: &str = "garbage/";
 const PLACEMENT: &str = "nodes/placement";
 const HOLDS: &str = "nodes/{hold}/";
 
+/// The most holds, apart from those that begin at the same moment. A backup token creates them, even on a full node.
+const HOLDS_MAX: usize = 64;
+
 /// The deadline for reading blobs' records. It is short, because a group without a quorum must not stop the repair of other blobs.
 const READ_DEADLINE: Duration = Duration::from_secs(3);
 
@@ -325,15 +328,23 @@ impl Records {
 
     /// Whether a hold lasts beyond `now_ms`. Deletes those that do not.
     pub(crate) async fn is_collection_held(&self, now_ms: u64) -> Result<bool, Error> {
-        let mut holds = self.scan(HOLDS);
+        Ok(self.count_holds(now_ms, 1).await? > 0)
+    }
+
+    /// Counts up to `count_max` holds that last beyond `now_ms`, and deletes the others that it passes.
+    async fn count_holds(&self, now_ms: u64, count_max: usize) -> Result<usize, Error> {
+        let (mut holds, mut count) = (self.scan(HOLDS), 0);
         while let Some(page) = holds.next_page().await? {
             for hold in &page.records {
                 if decode::<u64>(&hold.key, &hold.value)? > now_ms || !self.delete_unchanged(hold).await? {
-                    return Ok(true);
+                    count += 1;
+                }
+                if count == count_max {
+                    return Ok(count);
                 }
             }
         }
-        Ok(false)
+        Ok(count)
     }
 
     pub(crate) async fn released(&self) -> Result<ReleasedBlobs, Error> {
@@ -364,8 +375,16 @@ impl Records {
     }
 
     pub(crate) async fn hold_collection(&self, holder: &str, ttl: Duration) -> Result<(), Error> {
-        let deadline_ms = if ttl.is_zero() { 0 } else { self.deadline_ms(ttl).await? };
         let key = format!("{HOLDS}{holder}");
+        if ttl.is_zero() {
+            return self.write_bookkeeping(&key, WritePrecondition::Any, None).await.map(drop);
+        }
+        let is_new = self.client.get(&key).await?.is_none();
+        if is_new && self.count_holds(self.now_ms().await?, HOLDS_MAX).await? == HOLDS_MAX {
+            let message = format!("too many backups hold the chunks of deleted files: {HOLDS_MAX}");
+            return Err(Error::Rejected { code: Code::Overloaded, message });
+        }
+        let deadline_ms = self.deadline_ms(ttl).await?;
         self.write_bookkeeping(&key, WritePrecondition::Any, Some(encode(&deadline_ms))).await.map(drop)
     }
 
