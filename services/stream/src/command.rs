@@ -18,7 +18,7 @@ use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, NodesFlag, escape};
 use service_work::command::report_skipped;
-use service_work::{TextEncoding, UploadedFile, WorkClient};
+use service_work::{UploadedFile, WorkClient};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -127,13 +127,14 @@ pub(crate) async fn run(args: StreamArgs) -> Result<(), Failure> {
     }
 }
 
+/// Far more than any description needs.
+const DESCRIPTION_BYTES_MAX: usize = 16 << 20;
+
 /// Reads a job description, and resolves its paths relative to the file.
 fn read_description(file: &Path) -> Result<StreamJobDescription, Failure> {
     let wrong = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
-    let bytes = std::fs::read(file).map_err(|error| wrong(error.to_string()))?;
-    let encoding = TextEncoding::detect(&bytes);
-    let text = encoding.decode(&bytes).ok().and_then(|text| String::from_utf8(text.into_owned()).ok());
-    let text = text.ok_or_else(|| wrong(format!("the file is not valid {encoding}")))?;
+    let text = common::text::read_text_file(file, DESCRIPTION_BYTES_MAX)
+        .map_err(|error| wrong(error.to_string()))?;
     let mut description = StreamJobDescription::parse(&text).map_err(wrong)?;
     let folder = std::path::absolute(parent_folder(file)).map_err(|error| wrong(error.to_string()))?;
     let whole = |path: &String| match path.starts_with(FileUrl::SCHEME) {

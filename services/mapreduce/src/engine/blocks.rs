@@ -5,7 +5,7 @@
 //! single split. A byte order mark is not part of the first line.
 
 use super::error::Error;
-use super::format::InputFileFormat;
+use super::format::{InputFileFormat, open_text};
 use super::skips::LineSkipBudget;
 use super::source::InputOpener;
 use super::split::InputSplit;
@@ -85,7 +85,7 @@ impl<'s> BlockReader<'s> {
         let file = opener.open(&path, version, at)?;
         let source = if is_whole {
             let read = Arc::new(AtomicU64::new(0));
-            BlockSource::Decoded(format.decoding_reader(CountingReader(file, read.clone())), read)
+            BlockSource::Decoded(Box::new(open_text(CountingReader(file, read.clone()), &path)?), read)
         } else {
             BlockSource::Plain(file)
         };
@@ -315,12 +315,12 @@ mod tests {
             Ok(())
         };
         assert!(matches!(failed(&part), Err(Error::Permanent(why)) if why.contains("log.txt is damaged")));
-        std::fs::write(&path, b"BZh91AY").unwrap();
+        std::fs::write(&path, b"BZh91AY&SY").unwrap();
         assert!(matches!(failed(&part), Err(Error::Permanent(why)) if why.contains("bzip2")));
     }
 
     /// UTF-16 and UTF-32, also inside gzip, and a byte order mark give the lines of the plain file, however the file is split.
-    /// Invalid text fails with its offset.
+    /// Invalid text fails with its line.
     #[test]
     fn encodings_are_decoded() {
         let folder = tempfile::tempdir().unwrap();
@@ -345,7 +345,7 @@ mod tests {
             .unwrap()
             .next()
             .unwrap_err();
-        assert!(matches!(error, Error::Permanent(why) if why.ends_with("invalid UTF-16LE at byte 4")));
+        assert!(matches!(error, Error::Permanent(why) if why.contains("line 1: invalid UTF-16LE")));
     }
 
     /// An overlong line fails with its position, or is skipped if the job allows that.

@@ -2,6 +2,7 @@
 
 use super::InputFile;
 use crate::engine::error::Error;
+use crate::engine::format::open_text;
 use crate::engine::source::InputOpener;
 use std::io::Read;
 
@@ -36,7 +37,7 @@ fn sample_at(opener: &InputOpener, file: &InputFile, at: u64, lines: &mut Vec<Ve
     let mut text = Vec::new();
     if !file.format.is_splittable() {
         // The map task that reads the whole file reports any errors.
-        drop(file.format.decoding_reader(source).take(SAMPLE_BYTES).read_to_end(&mut text));
+        drop(open_text(source, &file.path)?.take(SAMPLE_BYTES).read_to_end(&mut text));
     } else {
         source.take(SAMPLE_BYTES).read_to_end(&mut text).map_err(Error::with_path(&file.path))?;
     }

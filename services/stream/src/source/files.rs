@@ -12,6 +12,7 @@ use super::{READ_BYTES_MAX, SourceItem, SourceReadResult, SourceRecord};
 use crate::position::{FileReadPosition, FileSourcePosition, PositionUpdate};
 use crate::skipped::{SkipReasonCounts, format_count_with_noun};
 use bytes::Bytes;
+use common::text::{describe_binary, is_gzip};
 use listing::{MatchedFile, file_error, list_matching_files};
 use service_work::{AttemptError, TextEncoding};
 use std::collections::BTreeMap;
@@ -20,15 +21,6 @@ use std::time::Duration;
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::time::{Instant, sleep};
-
-/// The magic bytes of compressed formats.
-const COMPRESSIONS: [(&[u8], &str); 5] = [
-    (b"\x1f\x8b\x08", "gzip"),
-    (b"\x28\xb5\x2f\xfd", "zstd"),
-    (b"\xfd7zXZ\0", "xz"),
-    (b"BZh91AY", "bzip2"),
-    (b"PK\x03\x04", "zip"),
-];
 
 /// The maximum line length, in bytes; longer lines are skipped.
 const LINE_BYTES_MAX: usize = 1 << 20;
@@ -60,8 +52,8 @@ struct TailedFile {
     bytes: u64,
     open: Option<File>,
     encoding: TextEncoding,
-    /// Its compression format. Compressed files are skipped.
-    compression: Option<&'static str>,
+    /// Why it is skipped, if it is not text.
+    binary_format: Option<&'static str>,
     /// The bytes of an unterminated line.
     partial_line: Vec<u8>,
     /// How many bytes of an overlong line were discarded.
@@ -244,7 +236,7 @@ impl TailedFile {
             bytes: 0,
             open: None,
             encoding,
-            compression: None,
+            binary_format: None,
             partial_line: begun,
             discarded_bytes: 0,
             is_read: false,
@@ -301,11 +293,10 @@ impl TailedFile {
             file.take(TextEncoding::HEAD_BYTES as u64).read_to_end(&mut head).await.map_err(&failed)?;
             file.seek(SeekFrom::Start(from)).await.map_err(&failed)?;
             self.encoding = TextEncoding::detect(&head);
-            self.compression =
-                COMPRESSIONS.iter().find(|(magic, _)| head.starts_with(magic)).map(|(_, name)| *name);
+            self.binary_format = describe_untailable(&head);
         }
-        if let Some(compression) = self.compression {
-            return self.skip_compressed_file(number, compression, portion);
+        if let Some(format) = self.binary_format {
+            return self.skip_binary_file(number, format, portion);
         }
         let mut piece = Vec::new();
         file.take(wanted).read_to_end(&mut piece).await.map_err(&failed)?;
@@ -321,13 +312,13 @@ impl TailedFile {
     }
 
     /// A compressed file fails a batch. A stream skips it, because log rotation puts compressed copies beside live files.
-    fn skip_compressed_file(
+    fn skip_binary_file(
         &mut self,
         number: u32,
-        compression: &str,
+        format: &str,
         portion: &mut SourceReadResult,
     ) -> Result<(), AttemptError> {
-        let why = format!("file is compressed by {compression}, decompress it first: {}", self.at.path);
+        let why = format!("{format}: {}", self.at.path);
         if self.at.until.is_some() {
             return Err(AttemptError::Never(why));
         }
@@ -395,6 +386,12 @@ fn find_code_unit(bytes: &[u8], unit: &[u8]) -> Option<usize> {
         [unit] => bytes.iter().position(|byte| byte == unit),
         unit => bytes.chunks_exact(unit.len()).position(|other| other == unit),
     }
+}
+
+/// What the file is, if it is not text. Positions are byte offsets, so even gzip cannot be resumed.
+fn describe_untailable(head: &[u8]) -> Option<&'static str> {
+    let description = describe_binary(head).map(|description| description.trim_end_matches(", or use gzip"));
+    description.or(is_gzip(head).then_some("file is compressed by gzip, decompress it first"))
 }
 
 #[cfg(test)]

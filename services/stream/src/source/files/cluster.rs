@@ -4,7 +4,7 @@
 //! content under the same name is a new file. The position has an offset for each file that is being read, and a hash for each
 //! finished file for as long as that file exists.
 
-use super::{COMPRESSIONS, TailedFile};
+use super::{TailedFile, describe_untailable};
 use crate::position::{
     ClusterFilePosition, ClusterSourcePosition, FileReadPosition, PositionUpdate, file_version_hash,
 };
@@ -250,8 +250,8 @@ impl OpenFile {
                 _ => files.read(&self.version, 0..TextEncoding::HEAD_BYTES as u64).await?,
             };
             let Some(head) = head else { return Ok(changed()) };
-            if let Some((_, compression)) = COMPRESSIONS.iter().find(|(magic, _)| head.starts_with(magic)) {
-                return Ok(Err(format!("file is compressed by {compression}, decompress it first: {url}")));
+            if let Some(format) = describe_untailable(&head) {
+                return Ok(Err(format!("{format}: {url}")));
             }
             (self.lines.encoding, self.is_format_known) = (TextEncoding::detect(&head), true);
         }
