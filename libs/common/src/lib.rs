@@ -16,6 +16,8 @@ pub mod hex;
 pub mod pattern;
 #[cfg(feature = "runtime")]
 pub mod resolver;
+#[cfg(feature = "text")]
+pub mod text;
 #[cfg(feature = "runtime")]
 pub mod throttle;
 pub mod units;

@@ -44,7 +44,6 @@ mod claim;
 mod clock;
 pub mod command;
 mod compat;
-mod encoding;
 mod environment;
 mod executor;
 mod fence;
@@ -78,7 +77,7 @@ mod worker;
 
 pub use attempt_context::{AttemptContext, StopCause};
 pub use client::files::{FileClient, FileVersion};
-pub use encoding::{InvalidTextError, TextEncoding};
+pub use common::text::{InvalidTextError, TextEncoding};
 pub use environment::ProgramEnvironment;
 pub use executor::{AttemptError, ExecutorFactory, LOOPBACK, TaskExecutor, is_permanent};
 pub use fence::WriteFence;

@@ -1,6 +1,6 @@
 //! Finds scripts that a worker could not start. The system reports them as "not found", which hides the cause.
 
-use crate::encoding::TextEncoding;
+use common::text::TextEncoding;
 
 /// Why the `#!` line of the script `name` does not work, and how to fix it; `None` if it works or there is none.
 pub fn shebang_problem(name: &str, script: &[u8]) -> Option<String> {

@@ -17,7 +17,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 15] = [
+pub const TARGETS: [Target; 16] = [
     Target { name: "backup", check: backup::read_entries, samples: backup::sample_entries },
     Target { name: "batch", check: batch::check, samples: batch::samples },
     Target {
@@ -59,6 +59,7 @@ pub const TARGETS: [Target; 15] = [
         check: service_syslog::fuzzing::check,
         samples: || ["5 <13>a", "<13>a\0", "<13>Dec 26 19:30:00 a\n", "1 syslog 1 a\n"].map(Vec::from).into(),
     },
+    Target { name: "text", check: common::text::fuzzing::check, samples: common::text::fuzzing::samples },
     Target {
         name: "tftp",
         check: service_tftp::fuzzing::check,

@@ -1,5 +1,4 @@
-//! The encoding of the text that a task reads. Tasks work on bytes in which ASCII stands for itself, so they decode UTF-16 and UTF-32
-//! to UTF-8 first. All other bytes pass unchanged.
+//! Detects UTF-16 and UTF-32, and decodes them to UTF-8. All other bytes pass unchanged.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -43,8 +42,8 @@ impl TextEncoding {
     /// the head must contain a space or a line end, or be mostly ASCII.
     pub fn detect(head: &[u8]) -> Self {
         let head = &head[..head.len().min(Self::HEAD_BYTES)];
-        let has_bom = |encoding: &Self| matches!(encoding.first_char(head), Some(Ok(('\u{feff}', _))));
-        if let Some(encoding) = Self::WIDE.into_iter().find(has_bom) {
+        let has_bom = |encoding: &Self| head.starts_with(encoding.byte_order_mark());
+        if let Some(encoding) = Self::WIDE.into_iter().chain([Self::Bytes]).find(has_bom) {
             return encoding;
         }
         if !head.contains(&0) || is_utf8_with_few_zeros(head) {
@@ -101,6 +100,16 @@ impl TextEncoding {
             offset += length;
         }
         Ok(offset)
+    }
+
+    pub(super) fn byte_order_mark(self) -> &'static [u8] {
+        match self {
+            Self::Bytes => Self::UTF8_BOM,
+            Self::Utf16Le => b"\xff\xfe",
+            Self::Utf16Be => b"\xfe\xff",
+            Self::Utf32Le => b"\xff\xfe\0\0",
+            Self::Utf32Be => b"\0\0\xfe\xff",
+        }
     }
 
     fn first_unit(self, bytes: &[u8]) -> Option<u32> {
@@ -171,17 +180,8 @@ fn is_utf8_with_few_zeros(head: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::text::tests::encode;
     use TextEncoding::{Bytes, Utf16Be, Utf16Le, Utf32Be, Utf32Le};
-
-    fn encode(text: &str, encoding: TextEncoding) -> Vec<u8> {
-        match encoding {
-            Bytes => text.into(),
-            Utf16Le => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-            Utf16Be => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-            Utf32Le => text.chars().flat_map(|character| u32::from(character).to_le_bytes()).collect(),
-            Utf32Be => text.chars().flat_map(|character| u32::from(character).to_be_bytes()).collect(),
-        }
-    }
 
     /// Text in several scripts is detected and decoded in each encoding, with or without a byte order mark, wherever a read cuts it.
     #[test]
