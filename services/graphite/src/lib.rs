@@ -9,6 +9,7 @@
 //! # What is missing
 //! The pickle protocol, which is recognised and refused, and Graphite's render API.
 
+mod collected_batch;
 mod line;
 mod receiver;
 
@@ -48,10 +49,12 @@ impl Service for GraphiteService {
         let store_datagrams = with_state(&(queue.clone(), inbox.clone()), |(queue, inbox), _| {
             receiver::store_datagrams(queue, inbox)
         });
-        let serve = move |host, connection| receiver::serve_connection(host, queue.clone(), connection);
+        let room = collected_batch::BatchRoom::new(host);
+        let serve =
+            move |host, connection| receiver::serve_connection(host, queue.clone(), room.clone(), connection);
         Parts::new()
             // Nothing is acknowledged, so a sender would lose samples with its connection.
-            .listener(Listener::tcp("tcp", Right::Write, serve).serve_while_cut_off())
+            .listener(Listener::tcp("tcp", Right::Write, serve).serve_while_cut_off().admit_add_only())
             .listener(inbox.listener())
             .task(Task::on_every_node("datagrams", store_datagrams).survive_pauses())
             .task(inbox.kernel_drops_task())

@@ -1,5 +1,6 @@
 //! Turns the lines of connections and datagrams into batches for the store.
 
+use crate::collected_batch::{BatchRoom, CollectedBatch};
 use crate::line::parse_line;
 use service_host::{BatchCounts, Connection, Failure, Host};
 use service_segments::SenderCounters;
@@ -12,10 +13,11 @@ use tokio::time::Instant;
 pub(crate) async fn serve_connection(
     host: Host,
     queue: SampleQueue,
+    room: BatchRoom,
     connection: Connection,
 ) -> Result<(), Failure> {
     let (mut reader, metrics) = (LineReader::new(connection), host.operation_metrics("line"));
-    let (mut batch, mut now_ms) = (SampleBatch::new(), 0);
+    let mut collected = CollectedBatch::default();
     let mut in_flight: Option<QueuedBatch> = None;
     let ended = loop {
         let mut received = None;
@@ -25,8 +27,17 @@ pub(crate) async fn serve_connection(
             block = reader.next_block(queue.senders()) => match block {
                 Ok(Some(block)) => {
                     let began = Instant::now();
-                    now_ms = queue.wait_for_time().await;
-                    received = Some((add_lines(&mut batch, block, now_ms, queue.senders()), began));
+                    let more = match room.try_take(block) {
+                        Some(more) => more,
+                        None => {
+                            in_flight = collected.flush(&queue, block.sender).await.or(in_flight);
+                            room.take(block).await
+                        }
+                    };
+                    collected.now_ms = queue.wait_for_time().await;
+                    let counts = add_lines(&mut collected.batch, block, collected.now_ms, queue.senders());
+                    collected.settle_room(more);
+                    received = Some((counts, began));
                     // Reads of a busy connection never wait, and Raft runs on the same threads.
                     tokio::task::yield_now().await;
                 }
@@ -34,20 +45,16 @@ pub(crate) async fn serve_connection(
                 Err(error) => break Err(error.into()),
             },
         }
-        if batch.is_full() || (in_flight.is_none() && !batch.is_empty()) {
-            let batch = std::mem::replace(&mut batch, SampleBatch::new());
-            in_flight = Some(queue.push(reader.sender(), now_ms, batch).await);
+        if collected.batch.is_full() || in_flight.is_none() {
+            in_flight = collected.flush(&queue, reader.sender()).await;
         }
         // After the push, so that the latency includes the wait for room in the queue.
         if let Some((counts, began)) = received {
             metrics.record_batch(counts, Some(began.elapsed()));
         }
     };
-    if !batch.is_empty() {
-        in_flight = Some(queue.push(reader.sender(), now_ms, batch).await);
-    }
     // At shutdown, the node waits a moment for its connections.
-    if let Some(last) = in_flight {
+    if let Some(last) = collected.flush(&queue, reader.sender()).await.or(in_flight) {
         last.await?;
     }
     ended

@@ -9,19 +9,20 @@ mod model;
 pub(crate) use built_in::built_in_dashboard;
 
 use crate::SPACE;
+use crate::listing::RecordListing;
 use crate::slot::BlockingWorkPermit;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::NoContent;
 use built_in::BUILT_IN_NAME;
-use client::{Client, Error, Value};
+use client::{Client, Error, Record, Value};
 use model::{Dashboard, validate_name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
 use service_host::{Host, JsonBody, Problem, Routes};
-use service_recipes::{from_json, missing_space_as_empty, scan_prefix, to_json};
+use service_recipes::{from_json, missing_space_as_empty, to_json};
 use tokio::sync::Semaphore;
 
 const KEY_PREFIX: &str = "dashboards/";
@@ -92,15 +93,16 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
 }
 
 async fn list_dashboards(State(host): State<Host>) -> Result<Json<DashboardList>, Problem> {
-    let records = scan_prefix(&reader(&host), KEY_PREFIX).await?;
-    let stored = records.iter().map(|record| {
+    let mut dashboards =
+        vec![DashboardSummary { name: BUILT_IN_NAME.to_owned(), title: built_in_dashboard().title }];
+    let add = |record: &Record| {
         let name = String::from_utf8_lossy(&record.key[KEY_PREFIX.len()..]).into_owned();
         // An unreadable record is listed too, so that somebody can replace or delete it.
         let title = from_json::<Dashboard>(&record.value).map_or_else(|| name.clone(), |stored| stored.title);
-        DashboardSummary { name, title }
-    });
-    let built_in = DashboardSummary { name: BUILT_IN_NAME.to_owned(), title: built_in_dashboard().title };
-    Ok(Json(DashboardList { dashboards: [built_in].into_iter().chain(stored).collect() }))
+        dashboards.push(DashboardSummary { name, title });
+    };
+    RecordListing::start(&host).await?.visit(KEY_PREFIX, add).await?;
+    Ok(Json(DashboardList { dashboards }))
 }
 
 async fn get_dashboard(
@@ -179,7 +181,9 @@ fn choose_save_action(found: Option<&Value>, json: &[u8], if_revision: Option<u6
 }
 
 async fn check_room(host: &Host) -> Result<(), Problem> {
-    if scan_prefix(&reader(host), KEY_PREFIX).await?.len() < DASHBOARDS_MAX {
+    let mut count = 0;
+    RecordListing::start(host).await?.visit(KEY_PREFIX, |_| count += 1).await?;
+    if count < DASHBOARDS_MAX {
         return Ok(());
     }
     Err(Problem::new(

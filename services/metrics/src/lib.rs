@@ -16,6 +16,7 @@ mod dashboards;
 mod exposition;
 mod graphite_pattern;
 mod graphs;
+mod listing;
 mod maintenance;
 mod overview;
 mod own_metrics;

@@ -19,15 +19,17 @@ use parameters::{END, LIMIT, MATCH, Parameter, Parameters, QUERY, START, STEP, T
 use parameters::{LIMIT_PER_METRIC, METRIC};
 use response::success;
 use serde_json::json;
-use service_host::{BodyContentDoc, BudgetHolder, Host, Right, RouteDoc, Routes};
+use service_host::{BodyContentDoc, BodyFormats, BudgetHolder, Host, MemoryClass, Right, RouteDoc, Routes};
 use service_promql::QueryError;
+use service_series::MemoryMeter;
 use tokio::sync::Semaphore;
 
 /// The version of Prometheus whose API and language this is. Clients choose their requests by it.
 const COMPATIBLE_VERSION: &str = "3.0.0";
 
-/// One permit for each request that may hold a parsed query, or search labels, at once. The others wait.
-static REQUEST_SLOTS: Semaphore = Semaphore::const_new(16);
+/// One permit for each request that may hold a parsed query at once, and for each other request. The rest wait, without memory.
+static QUERY_SLOTS: Semaphore = Semaphore::const_new(4);
+static SEARCH_SLOTS: Semaphore = Semaphore::const_new(4);
 
 #[derive(Clone)]
 enum Endpoint {
@@ -65,6 +67,9 @@ pub(crate) fn add_routes(mut routes: Routes) -> Routes {
                          form: Bytes| posted.respond(host, holder, uri, form);
         routes = routes
             .route(&format!("POST /api/v1/{path}"), Right::Read, post, post_id, summary)
+            .body_formats(
+                BodyFormats::new(&["text/plain"]).with_advice("send the parameters as a URL-encoded form"),
+            )
             .extend_route_doc(|doc| document_errors(doc).with_required_body(BodyContentDoc::FORM))
             .with_response_doc(BodyContentDoc::OBJECT);
         routes = add_get_route(routes, endpoint, path, get_id, summary);
@@ -110,7 +115,10 @@ fn document_get_route(routes: Routes, parameters: &[Parameter]) -> Routes {
 fn document_errors(doc: RouteDoc) -> RouteDoc {
     doc.with_json_response::<ErrorBody>(400, "A parameter is missing or invalid.")
         .with_json_response::<ErrorBody>(422, "The expression cannot be evaluated, or exceeds a limit.")
-        .with_json_response::<ErrorBody>(503, "The request timed out, or the cluster is unavailable.")
+        .with_json_response::<ErrorBody>(
+            503,
+            "The request timed out, the node is short of memory, or the cluster is unavailable.",
+        )
 }
 
 impl Endpoint {
@@ -127,12 +135,18 @@ impl Endpoint {
 
     async fn respond(self, host: Host, holder: BudgetHolder, uri: Uri, form: Bytes) -> Response {
         let responding = async {
-            let parameters = Parameters::parse(uri.query().unwrap_or_default(), &form, self.parameters())?;
+            // A request that waits holds only its body, which the budget counts, and no copy of it.
+            let parse = || Parameters::parse(uri.query().unwrap_or_default(), &form, self.parameters());
+            let timeout = parse()?.timeout()?;
             let in_slot = async {
-                let slot = BlockingWorkPermit::acquire(&REQUEST_SLOTS).await;
-                self.execute(&host, &parameters, &slot, &holder).await
+                let slots =
+                    if matches!(self, Self::Query | Self::QueryRange) { &QUERY_SLOTS } else { &SEARCH_SLOTS };
+                let (slot, parameters) = (BlockingWorkPermit::acquire(slots).await, parse()?);
+                let account =
+                    host.memory().account("metrics queries", MemoryClass::Read).with_holder(&holder);
+                MemoryMeter::run(&account, |meter| self.execute(&host, &parameters, &slot, meter)).await
             };
-            tokio::time::timeout(parameters.timeout()?, in_slot).await.map_err(|_| QueryError::Timeout)?
+            tokio::time::timeout(timeout, in_slot).await.map_err(|_| QueryError::Timeout)?
         };
         responding.await.into_response()
     }
@@ -142,24 +156,24 @@ impl Endpoint {
         host: &Host,
         parameters: &Parameters,
         slot: &BlockingWorkPermit,
-        holder: &BudgetHolder,
+        meter: MemoryMeter,
     ) -> Result<Response, ApiError> {
         match self {
-            Self::Query => queries::instant_query(host, parameters, slot, holder).await,
-            Self::QueryRange => queries::range_query(host, parameters, slot, holder).await,
-            Self::QueryExemplars => queries::exemplar_query(parameters, slot, holder).await,
-            Self::Series => label_search::list_series(host, parameters, slot, holder).await,
-            Self::Labels => label_search::list_label_names(host, parameters, slot, holder).await,
+            Self::Query => queries::instant_query(host, parameters, slot, &meter).await,
+            Self::QueryRange => queries::range_query(host, parameters, slot, &meter).await,
+            Self::QueryExemplars => queries::exemplar_query(parameters, slot, &meter).await,
+            Self::Series => label_search::list_series(host, parameters, slot, &meter).await,
+            Self::Labels => label_search::list_label_names(host, parameters, slot, &meter).await,
             Self::LabelValues(name) => {
-                label_search::list_label_values(host, name, parameters, slot, holder).await
+                label_search::list_label_values(host, name, parameters, slot, &meter).await
             }
-            Self::Metadata => success(holder, &json!({}), false),
-            Self::BuildInfo => build_info(holder),
+            Self::Metadata => success(&meter, &json!({}), false),
+            Self::BuildInfo => build_info(&meter),
         }
     }
 }
 
-fn build_info(holder: &BudgetHolder) -> Result<Response, ApiError> {
+fn build_info(meter: &MemoryMeter) -> Result<Response, ApiError> {
     let info = json!({
         "application": concat!("flotilla ", env!("CARGO_PKG_VERSION")),
         "version": COMPATIBLE_VERSION,
@@ -169,5 +183,5 @@ fn build_info(holder: &BudgetHolder) -> Result<Response, ApiError> {
         "buildDate": "",
         "goVersion": "",
     });
-    success(holder, &info, false)
+    success(meter, &info, false)
 }

@@ -2,34 +2,38 @@
 //!
 //! The status tells a sender what to do: after a 5xx it sends the request again, which is harmless; after a 4xx it must not.
 
-use crate::compression::{decompress_gzip, decompress_snappy};
+use crate::compression::{decode_file, decompress_gzip, decompress_snappy};
 use crate::exposition::{ExpositionFormat, parse_page};
 use crate::pushed_samples::{DECODED_BYTES_MAX, DecodeError, PushedSamples, SAMPLES_MAX};
-use crate::remote_write::decode_write_request;
+use crate::remote_write::{VERSION_ADVICE, decode_write_request};
+use crate::slot::BlockingWorkPermit;
 use axum::extract::{Query, State};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use bytes::Bytes;
+use futures_util::FutureExt;
+use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use service_host::{Caller, Host, Problem, Right, Routes};
-use service_segments::{ClusterSenders, cluster_senders, run_blocking, sender_name};
-use service_series::{Sample, SeriesStore};
+use service_host::{BodyFormats, Caller, Host, MemoryClass, Problem, Right, Routes};
+use service_segments::{ClusterSenders, cluster_senders, sender_name};
+use service_series::{MemoryMeter, Sample, SeriesStore};
 use std::net::IpAddr;
 use tokio::sync::Semaphore;
 
-/// How many requests are decoded at once. Each may expand to many times its size.
-const DECODERS_MAX: usize = 4;
+const TEXT_ADVICE: &str = "send Prometheus' text format or OpenMetrics as the whole body";
+const IMPORT_FORMATS: BodyFormats = BodyFormats::TEXT.with_encodings(&["gzip"]).with_advice(TEXT_ADVICE);
 
-struct DecoderPermits(Semaphore);
+/// General HTTP senders call any body text unless they are told otherwise.
+const REMOTE_WRITE_FORMATS: BodyFormats =
+    BodyFormats::new(&["application/x-protobuf", "application/protobuf", "text/plain"])
+        .with_encodings(&["snappy"])
+        .with_advice(VERSION_ADVICE);
 
-impl Default for DecoderPermits {
-    fn default() -> Self {
-        Self(Semaphore::new(DECODERS_MAX))
-    }
-}
+/// One permit for each request that is decoded at once.
+static DECODER_SLOTS: Semaphore = Semaphore::const_new(4);
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -49,8 +53,14 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
             "Store samples by remote write 1.0",
         )
         .body_bytes_max(DECODED_BYTES_MAX)
+        .body_formats(REMOTE_WRITE_FORMATS)
+        .retry_with_503()
+        .admit_add_only()
         .route("POST /import", Right::Write, import, "import", "Store samples in Prometheus' text format")
         .body_bytes_max(DECODED_BYTES_MAX)
+        .body_formats(IMPORT_FORMATS)
+        .retry_with_503()
+        .admit_add_only()
         .route(
             "GET /senders",
             Right::Read,
@@ -71,14 +81,19 @@ async fn remote_write(
     let content_type = header_text(&headers, CONTENT_TYPE);
     let message = content_type.split(';').find_map(|parameter| parameter.trim().strip_prefix("proto="));
     if message.is_some_and(|message| message.trim_matches('"') != "prometheus.writerequest") {
-        return Err(Problem::unsupported_media_type(
-            "send remote write 1.0, the message prometheus.WriteRequest",
-        ));
+        return Err(Problem::unsupported_media_type(VERSION_ADVICE));
     }
-    if !["", "snappy"].contains(&&*header_text(&headers, CONTENT_ENCODING)) {
-        return Err(Problem::unsupported_media_type("remote write takes the content encoding snappy"));
-    }
-    let decode = move |_| decode_write_request(&decompress_snappy(&body)?);
+    let claims_snappy = header_text(&headers, CONTENT_ENCODING) == "snappy";
+    let decode = move |_, meter: &MemoryMeter| {
+        let mut charge = meter.empty();
+        match decompress_snappy(&body, &mut charge) {
+            // OpenTelemetry's protobuf has the same content type.
+            Err(DecodeError::Malformed(why)) if !claims_snappy => {
+                Err(DecodeError::Unsupported(format!("{why}; {VERSION_ADVICE}")))
+            }
+            message => decode_write_request(&message?, meter),
+        }
+    };
     store_pushed(&host, &sender_name(&caller, peer), decode).await
 }
 
@@ -89,19 +104,18 @@ async fn import(
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<NoContent, Problem> {
-    let format = ExpositionFormat::of_content_type(&header_text(&headers, CONTENT_TYPE));
-    let is_gzip = match &*header_text(&headers, CONTENT_ENCODING) {
-        "" | "identity" => false,
-        "gzip" => true,
-        _ => {
-            return Err(Problem::unsupported_media_type(
-                "send the text plain or with the content encoding gzip",
-            ));
+    let content_type = header_text(&headers, CONTENT_TYPE);
+    let (format, claims_json) =
+        (ExpositionFormat::of_content_type(&content_type), content_type.contains("json"));
+    let is_gzip = header_text(&headers, CONTENT_ENCODING) == "gzip";
+    let decode = move |now_ms, meter: &MemoryMeter| {
+        let mut charge = meter.empty();
+        let decompressed = is_gzip.then(|| decompress_gzip(&body, &mut charge)).transpose()?;
+        let pushed = decode_page(decompressed.as_deref().unwrap_or(&body), format, now_ms, meter)?;
+        match claims_json && pushed.batch.is_empty() && pushed.malformed > 0 {
+            true => Err(DecodeError::Unsupported(format!("this route does not decode JSON: {TEXT_ADVICE}"))),
+            false => Ok(pushed),
         }
-    };
-    let decode = move |now_ms| match is_gzip {
-        true => decode_page(&decompress_gzip(&body)?, format, now_ms),
-        false => decode_page(&body, format, now_ms),
     };
     store_pushed(&host, &sender_name(&caller, peer), decode).await
 }
@@ -116,9 +130,14 @@ async fn list_senders(
     }))
 }
 
-fn decode_page(page: &[u8], format: ExpositionFormat, now_ms: u64) -> Result<PushedSamples, DecodeError> {
-    let mut pushed = PushedSamples::default();
-    for line in parse_page(page, format) {
+fn decode_page(
+    page: &[u8],
+    format: ExpositionFormat,
+    now_ms: u64,
+    meter: &MemoryMeter,
+) -> Result<PushedSamples, DecodeError> {
+    let (mut pushed, mut charge) = (PushedSamples::new(meter), meter.empty());
+    for line in parse_page(&decode_file(page, &mut charge)?, format) {
         match line {
             _ if pushed.batch.len() >= SAMPLES_MAX => return Err(DecodeError::TooLarge),
             Ok(exposed) => {
@@ -126,6 +145,7 @@ fn decode_page(page: &[u8], format: ExpositionFormat, now_ms: u64) -> Result<Pus
                     Sample { time_ms: exposed.time_ms.unwrap_or(now_ms as i64), value: exposed.value };
                 pushed.batch.push_pairs(&mut Vec::from_iter(exposed.label_pairs()), sample);
                 pushed.exemplars += u64::from(exposed.has_exemplar);
+                pushed.update_charge()?;
             }
             Err(line) => pushed.add_malformed(1, || line.to_string()),
         }
@@ -137,23 +157,39 @@ fn decode_page(page: &[u8], format: ExpositionFormat, now_ms: u64) -> Result<Pus
 async fn store_pushed(
     host: &Host,
     sender: &str,
-    decode: impl FnOnce(u64) -> Result<PushedSamples, DecodeError> + Send + 'static,
+    decode: impl FnOnce(u64, &MemoryMeter) -> Result<PushedSamples, DecodeError> + Clone + Send + Sync + 'static,
 ) -> Result<NoContent, Problem> {
-    let (store, decoders) = (SeriesStore::of(host), host.shared::<DecoderPermits>());
+    let (store, account) =
+        (SeriesStore::of(host), host.memory().account("metrics pushes", MemoryClass::Write));
     let now_ms = host.cluster_time().await.map_err(retry_later)?.agreed_unix_ms();
-    let decoder = decoders.0.acquire().await.expect("the semaphore is never closed");
-    let decoded = run_blocking(move || decode(now_ms)).await.map_err(retry_later)?;
+    let attempt = move |meter| {
+        let decode = decode.clone();
+        async move {
+            BlockingWorkPermit::acquire(&DECODER_SLOTS)
+                .await
+                .run_blocking(move || decode(now_ms, &meter))
+                .await?
+        }
+    };
+    let decoded = MemoryMeter::run(&account, attempt).await;
     let pushed = decoded.map_err(|error| {
         let (reason, status) = match error {
-            DecodeError::TooLarge => ("too_long", StatusCode::PAYLOAD_TOO_LARGE),
+            DecodeError::Node(error) if error.code != Code::BatchTooLarge => return retry_later(error),
+            DecodeError::Unsupported(_) => ("unsupported_format", StatusCode::UNSUPPORTED_MEDIA_TYPE),
+            DecodeError::TooLarge | DecodeError::Node(_) => ("too_long", StatusCode::PAYLOAD_TOO_LARGE),
             DecodeError::Malformed(_) => ("malformed", StatusCode::BAD_REQUEST),
         };
         store.senders().count_dropped(sender, reason, 1);
         Problem::new(status, format!("refused a request from {sender}: {error}"))
     })?;
     let appending = store.append(sender, now_ms, pushed.batch);
-    drop(decoder);
-    let report = appending.await.map_err(retry_later)?;
+    // Only the payloads are left.
+    let mut reservation = pushed.charge.into_reservation();
+    reservation.shrink_to(reservation.units() / 2);
+    // They stay in the store's queue if the sender leaves.
+    let appending = tokio::spawn(appending.inspect(move |_| drop(reservation)));
+    let stopped = |_| Err(Error::unknown(Code::Unavailable, "the node is stopping"));
+    let report = appending.await.unwrap_or_else(stopped).map_err(retry_later)?;
     store.senders().count_dropped(sender, "malformed", pushed.malformed as u64);
     store.senders().count_dropped(sender, "exemplar", pushed.exemplars);
     store.senders().count_dropped(sender, "native_histogram", pushed.native_histograms);
@@ -178,4 +214,31 @@ fn header_text(headers: &HeaderMap, name: HeaderName) -> String {
         .get(name)
         .map(|value| String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase())
         .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::pushed_samples::test_meter;
+    use std::io::Write;
+
+    /// A file gives the same samples however it was saved, and an error names the file's own line.
+    #[test]
+    fn files_are_read_as_editors_save_them() {
+        let decode = |file: &[u8]| {
+            let pushed = decode_page(file, ExpositionFormat::Prometheus, 0, &test_meter(64 << 20))?;
+            Ok((Vec::from_iter(pushed.batch.iter()), pushed.first_malformed))
+        };
+        let clean = "# comment\nheat{room=\"Küche\"} 21\n\nbad\n";
+        let (windows, expected) =
+            (format!("\u{feff}{}", clean.replace('\n', "\r\n")), decode(clean.as_bytes()).unwrap());
+        assert!(expected.0.len() == 1 && expected.1.as_ref().unwrap().starts_with("line 4"));
+        let utf16 = Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes));
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        gzip.write_all(&utf16).unwrap();
+        for file in [windows.into_bytes(), utf16, gzip.finish().unwrap()] {
+            assert_eq!(decode(&file).unwrap(), expected);
+        }
+        assert!(matches!(decode(b"PK\x03\x04\x14\0\0\0"), Err(DecodeError::Unsupported(_))));
+    }
 }

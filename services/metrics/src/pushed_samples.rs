@@ -1,14 +1,18 @@
 //! What the body of a request that pushes samples decodes to, and the limits of decoding.
 
-use service_series::SampleBatch;
+use proto::Error;
+use service_series::{MemoryCharge, MemoryMeter, SampleBatch};
 use std::fmt;
 
 /// The limits of one request or scrape, after decompression.
 pub(crate) const DECODED_BYTES_MAX: usize = 16 << 20;
 pub(crate) const SAMPLES_MAX: usize = 200_000;
 
+/// How far the charge of a batch is ahead of it.
+const CHARGE_STEP_BYTES: usize = 64 << 10;
+
 /// The samples of a request, and the number of items that cannot be stored.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct PushedSamples {
     pub(crate) batch: SampleBatch,
     pub(crate) malformed: usize,
@@ -16,9 +20,28 @@ pub(crate) struct PushedSamples {
     pub(crate) first_malformed: Option<String>,
     pub(crate) exemplars: u64,
     pub(crate) native_histograms: u64,
+    /// For the batch, and for the payloads that are made of it.
+    pub(crate) charge: MemoryCharge,
 }
 
 impl PushedSamples {
+    pub(crate) fn new(meter: &MemoryMeter) -> Self {
+        Self {
+            batch: SampleBatch::new(),
+            malformed: 0,
+            first_malformed: None,
+            exemplars: 0,
+            native_histograms: 0,
+            charge: meter.empty(),
+        }
+    }
+
+    /// Call it whenever the batch has grown.
+    pub(crate) fn update_charge(&mut self) -> Result<(), Error> {
+        let bytes = 2 * self.batch.memory_bytes();
+        if bytes > self.charge.bytes() { self.charge.resize(bytes + CHARGE_STEP_BYTES) } else { Ok(()) }
+    }
+
     pub(crate) fn add_malformed(&mut self, samples: usize, describe: impl FnOnce() -> String) {
         self.malformed += samples;
         self.first_malformed.get_or_insert_with(describe);
@@ -30,6 +53,16 @@ impl PushedSamples {
 pub(crate) enum DecodeError {
     TooLarge,
     Malformed(String),
+    /// It has another format.
+    Unsupported(String),
+    /// The node could not decode it, usually for lack of memory.
+    Node(Error),
+}
+
+impl From<Error> for DecodeError {
+    fn from(error: Error) -> Self {
+        Self::Node(error)
+    }
 }
 
 impl fmt::Display for DecodeError {
@@ -38,7 +71,15 @@ impl fmt::Display for DecodeError {
             Self::TooLarge => {
                 write!(f, "the body has more than {} MiB or {SAMPLES_MAX} samples", DECODED_BYTES_MAX >> 20)
             }
-            Self::Malformed(why) => f.write_str(why),
+            Self::Malformed(why) | Self::Unsupported(why) => f.write_str(why),
+            Self::Node(error) => f.write_str(&error.message),
         }
     }
+}
+
+/// A meter that gives three quarters of `capacity`.
+#[cfg(test)]
+pub(crate) fn test_meter(capacity: usize) -> MemoryMeter {
+    use service_host::{MemoryClass, RequestMemory};
+    MemoryMeter::new(&RequestMemory::with_capacity(capacity).account("test", MemoryClass::Write))
 }

@@ -8,10 +8,13 @@
 
 use crate::pushed_samples::{DecodeError, PushedSamples, SAMPLES_MAX};
 use common::varint;
-use service_series::{Labels, Sample};
+use service_series::{Labels, MemoryMeter, Sample};
 
 /// Bounds the work for one series. The store's own limit is lower.
 const LABELS_MAX: usize = 128;
+
+pub(crate) const VERSION_ADVICE: &str =
+    "send remote write 1.0: a prometheus.WriteRequest, compressed with snappy";
 
 /// A field's value, by wire type.
 #[derive(Clone, Copy)]
@@ -23,12 +26,17 @@ enum WireValue<'a> {
 }
 
 /// Decodes a message that has been decompressed.
-pub(crate) fn decode_write_request(mut message: &[u8]) -> Result<PushedSamples, DecodeError> {
-    let (mut pushed, mut labels, mut samples) = (PushedSamples::default(), Vec::new(), Vec::new());
+pub(crate) fn decode_write_request(
+    mut message: &[u8],
+    meter: &MemoryMeter,
+) -> Result<PushedSamples, DecodeError> {
+    let (mut pushed, mut labels, mut samples) = (PushedSamples::new(meter), Vec::new(), Vec::new());
     while let Some(field) = take_field(&mut message)? {
         match field {
             (1, WireValue::Bytes(series)) => decode_series(series, (&mut labels, &mut samples), &mut pushed)?,
             (1, _) => return Err(not_protobuf()),
+            // The symbols and series of version 2, which would otherwise pass as an empty request.
+            (4 | 5, WireValue::Bytes(_)) => return Err(DecodeError::Unsupported(VERSION_ADVICE.to_owned())),
             _ => {}
         }
     }
@@ -70,7 +78,7 @@ fn decode_series<'a>(
             format!("{series:.200}: {why}")
         }),
     }
-    Ok(())
+    Ok(pushed.update_charge()?)
 }
 
 fn decode_label(mut label: &[u8]) -> Result<Option<(&str, &str)>, DecodeError> {
@@ -131,6 +139,7 @@ fn not_protobuf() -> DecodeError {
 mod tests {
     use super::*;
     use crate::compression::decompress_snappy;
+    use crate::pushed_samples::test_meter;
     use proptest::prelude::*;
 
     /// Recorded from Prometheus 2.42: two scrapes, with an exemplar, and a stale marker for a series that the second one lacked.
@@ -144,7 +153,11 @@ mod tests {
     const METADATA: &str = "0c2c1a0a080112066f7264657273";
 
     fn message(hex: &str) -> Vec<u8> {
-        decompress_snappy(&common::hex::decode(hex).unwrap()).unwrap()
+        decompress_snappy(&common::hex::decode(hex).unwrap(), &mut test_meter(1 << 20).empty()).unwrap()
+    }
+
+    fn decode(message: &[u8]) -> Result<PushedSamples, DecodeError> {
+        decode_write_request(message, &test_meter(1 << 20))
     }
 
     fn field(number: u8, parts: &[&[u8]]) -> Vec<u8> {
@@ -155,7 +168,7 @@ mod tests {
     /// What Prometheus sends is decoded bit for bit.
     #[test]
     fn prometheus_is_understood() {
-        let pushed = decode_write_request(&message(SAMPLES)).unwrap();
+        let pushed = decode(&message(SAMPLES)).unwrap();
         let found: Vec<(String, Sample)> =
             pushed.batch.iter().map(|(labels, sample)| (labels.to_string(), sample)).collect();
         let orders = r#"orders_total{instance="127.0.0.1:21391", job="shop", shop="a"}"#;
@@ -164,7 +177,7 @@ mod tests {
         assert_eq!(found[0].1, Sample { time_ms: 1_798_313_418_230, value: 3.0 });
         assert!(found[3].1.is_stale() && found[3].1.time_ms == 1_798_313_419_230);
         assert_eq!((pushed.exemplars, pushed.malformed), (1, 0));
-        assert!(decode_write_request(&message(METADATA)).unwrap().batch.is_empty());
+        assert!(decode(&message(METADATA)).unwrap().batch.is_empty());
     }
 
     /// A bad series is named and counted, as is a native histogram, and the valid series stay.
@@ -178,9 +191,16 @@ mod tests {
             field(1, &[&name, &field(4, &[])]),
             field(1, &[&sample, &name]),
         ];
-        let pushed = decode_write_request(&request.concat()).unwrap();
+        let pushed = decode(&request.concat()).unwrap();
         assert_eq!((pushed.batch.len(), pushed.malformed, pushed.native_histograms), (1, 3, 1));
         assert_eq!(pushed.first_malformed.unwrap(), "a: a label has no name or is not UTF-8");
+    }
+
+    /// Version 2 is refused whatever the headers say, and so are more samples than fit into the memory.
+    #[test]
+    fn what_cannot_be_stored_is_refused() {
+        assert!(matches!(decode(&field(4, &[b"up"])), Err(DecodeError::Unsupported(_))));
+        assert!(matches!(decode(&message(SAMPLES).repeat(2_000)), Err(DecodeError::Node(_))));
     }
 
     proptest! {
@@ -192,8 +212,8 @@ mod tests {
             let mut message = message(SAMPLES);
             let bytes = message.len();
             changes.into_iter().for_each(|(at, byte)| message[at % bytes] = byte);
-            drop(decode_write_request(&message));
-            drop(decode_write_request(&message[..length % bytes]));
+            drop(decode(&message));
+            drop(decode(&message[..length % bytes]));
         }
     }
 }

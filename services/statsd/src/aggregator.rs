@@ -21,6 +21,9 @@ const TYPE_LABEL: &str = "metric_type";
 const KEY_BYTES_MAX: usize = 2 << 10;
 const TAGS_MAX: usize = 60;
 
+/// What a sample takes in a batch beyond the key of its name.
+const SAMPLE_OVERHEAD_BYTES: usize = 48;
+
 /// Separates the parts of a key. No line contains it.
 const SEPARATOR: char = '\n';
 
@@ -39,8 +42,17 @@ pub(crate) struct AggregatorConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AggregatorUsage {
     pub(crate) names: usize,
+    /// As [`name_bytes`] counts them.
+    pub(crate) name_bytes: usize,
     /// Timer values and set members, in one interval.
     pub(crate) values: usize,
+}
+
+impl AggregatorUsage {
+    fn add_name(&mut self, bytes: usize) {
+        self.names += 1;
+        self.name_bytes += bytes;
+    }
 }
 
 /// The interval that a flush ends.
@@ -119,6 +131,7 @@ impl Aggregator {
         let end_ms = interval.end_ms.max(start_ms + 1);
         let seconds = interval.length_ms.max(1) as f64 / 1_000.0;
         self.flushed_ms = end_ms;
+        self.total_usage = AggregatorUsage::default();
         self.sender_usage.clear();
         self.program_names.clear();
         self.names.retain(|key, tracked| {
@@ -138,11 +151,12 @@ impl Aggregator {
                 totals.for_each(|suffix| emit(suffix, Sample { time_ms: start_ms, value: 0.0 }));
             }
             tracked.aggregate.flush(seconds, |suffix, value| emit(suffix, Sample { time_ms: end_ms, value }));
-            self.sender_usage.entry(tracked.owner.clone()).or_default().names += 1;
+            let bytes = name_bytes(key, tracked.metric_type);
+            self.sender_usage.entry(tracked.owner.clone()).or_default().add_name(bytes);
+            self.total_usage.add_name(bytes);
             *self.program_names.entry(program_id(&tracked.owner, key)).or_default() += 1;
             true
         });
-        self.total_usage = AggregatorUsage { names: self.names.len(), values: 0 };
     }
 
     /// Adds `measurement` to the name in `self.key`.
@@ -155,14 +169,20 @@ impl Aggregator {
                 return Err("series_limit");
             }
             None => {
+                let bytes = name_bytes(&self.key, MetricType::of(measurement));
+                if used.name_bytes + bytes > sender_max.name_bytes
+                    || self.total_usage.name_bytes + bytes > total_max.name_bytes
+                {
+                    return Err("no_memory");
+                }
                 let program_names = self.program_names.entry(program_id(sender, &self.key)).or_default();
                 if *program_names >= self.config.program_names_max {
                     return Err("series_limit");
                 }
                 *program_names += 1;
                 let (owner, metric_type) = (Arc::<str>::from(sender), MetricType::of(measurement));
-                self.sender_usage.entry(owner.clone()).or_default().names += 1;
-                self.total_usage.names += 1;
+                self.sender_usage.entry(owner.clone()).or_default().add_name(bytes);
+                self.total_usage.add_name(bytes);
                 let aggregate = MetricAggregate::new(metric_type);
                 let tracked = TrackedName { owner, metric_type, aggregate, is_new: true, idle_ms: None };
                 self.names.entry(self.key.as_str().into()).or_insert(tracked)
@@ -175,12 +195,18 @@ impl Aggregator {
             match self.sender_usage.get_mut(sender) {
                 Some(usage) => usage.values += 1,
                 None => {
-                    self.sender_usage.insert(sender.into(), AggregatorUsage { names: 0, values: 1 });
+                    self.sender_usage
+                        .insert(sender.into(), AggregatorUsage { names: 0, name_bytes: 0, values: 1 });
                 }
             }
         }
         Ok(())
     }
+}
+
+/// Roughly the memory of a name, and of the samples that a flush makes of it.
+fn name_bytes(key: &str, metric_type: MetricType) -> usize {
+    size_of::<TrackedName>() + (1 + metric_type.suffixes().len()) * (key.len() + SAMPLE_OVERHEAD_BYTES)
 }
 
 /// Tells apart the programs of a sender by the first word of their names, as the store's series limit does.

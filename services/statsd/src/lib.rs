@@ -45,9 +45,12 @@ const NAMES_MAX: CustomSetting = CustomSetting::new::<NonZeroU32>(
     "Most names of all senders at this node. Further names are refused.",
 );
 
-/// The most timer values and set members in one interval.
-const SENDER_VALUES_MAX: usize = 500_000;
+/// The most timer values and set members in one interval, on a large node. One sender may have an eighth.
 const VALUES_MAX: usize = 4_000_000;
+const VALUE_BYTES: usize = 16;
+
+/// The most memory of one sender's names and of their flush, on a large node. All senders may have twice as much.
+const SENDER_NAME_BYTES_MAX: usize = 128 << 20;
 
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -83,14 +86,21 @@ impl Service for StatsdService {
 
     fn parts(&self, host: &Host) -> Parts {
         let number = |setting| host.custom_setting::<NonZeroU32>(&setting).get();
+        let values = host.memory().cache_bytes(VALUES_MAX * VALUE_BYTES) / VALUE_BYTES;
+        let name_bytes = host.memory().cache_bytes(SENDER_NAME_BYTES_MAX);
         let config = AggregatorConfig {
             name_expiry_ms: number(NAME_EXPIRY_MS).into(),
             program_names_max: number(SENDER_NAMES_MAX) as usize,
             sender_max: AggregatorUsage {
                 names: 2 * number(SENDER_NAMES_MAX) as usize,
-                values: SENDER_VALUES_MAX,
+                name_bytes,
+                values: values / 8,
             },
-            total_max: AggregatorUsage { names: number(NAMES_MAX) as usize, values: VALUES_MAX },
+            total_max: AggregatorUsage {
+                names: number(NAMES_MAX) as usize,
+                name_bytes: 2 * name_bytes,
+                values,
+            },
         };
         let (aggregator, inbox) =
             (Aggregator::new(config, host.node().0.to_string()), DatagramInbox::new(host));
@@ -101,7 +111,7 @@ impl Service for StatsdService {
         Parts::new()
             .listener(inbox.listener())
             // Nothing is acknowledged, so a sender would lose samples with its connection.
-            .listener(Listener::tcp("tcp", Right::Write, serve).serve_while_cut_off())
+            .listener(Listener::tcp("tcp", Right::Write, serve).serve_while_cut_off().admit_add_only())
             .task(flush.survive_pauses())
             .task(inbox.kernel_drops_task())
     }

@@ -38,6 +38,8 @@ async fn samples_arrive_by_every_protocol() {
     graphite_continues_after_bad_lines(&cluster).await;
     statsd_adds_up_across_nodes(&cluster).await;
     pushes_store_what_is_valid(&cluster).await;
+    other_formats_are_refused(&cluster).await;
+    a_send_token_reads_nothing(&cluster).await;
     bad_sources_affect_no_other(&mut cluster).await;
     registered_instances_come_and_go(&mut cluster).await;
     a_stopping_node_flushes_and_is_replaced(&mut cluster).await;
@@ -85,6 +87,39 @@ async fn pushes_store_what_is_valid(cluster: &IngestionCluster) {
     let (status, why) = cluster.send("POST /v1/metrics/import", "<html>\nimported{a=\"b\"} 7").await;
     assert!(status == 400 && why.contains("from first: line 1"), "{status} {why}");
     cluster.await_value(r#"imported{a="b"}"#, Some(7.0)).await;
+}
+
+async fn other_formats_are_refused(cluster: &IngestionCluster) {
+    for route in ["POST /v1/metrics/import", "POST /v1/metrics/api/v1/write"] {
+        for (content_type, body) in [
+            ("application/x-protobuf", "\n\x04\n\x02\n\0"),
+            ("application/json", r#"{"resourceMetrics":[]}"#),
+            ("multipart/form-data; boundary=b", "--b\r\n\r\nenclosed 1\r\n--b--\r\n"),
+        ] {
+            let reply = cluster
+                .nodes
+                .api(1)
+                .send_with(route, &[("content-type", content_type)], body.as_bytes())
+                .await;
+            assert_eq!(reply.status_and_text().0, 415, "{route} {content_type}");
+        }
+    }
+    assert_eq!(cluster.value("enclosed").await, None);
+}
+
+async fn a_send_token_reads_nothing(cluster: &IngestionCluster) {
+    let token = cluster.nodes.create_token(json!({"name": "agent", "role": "send"})).await;
+    cluster.nodes.await_status(1, &token, "/v1/metrics/api/v1/labels", 403).await;
+    let written = write_request(&[("sent_b", cluster.now_ms().await)]);
+    for (route, body, status) in [
+        ("POST /v1/metrics/import", &b"sent_a 1"[..], 204),
+        ("POST /v1/metrics/api/v1/write", &written, 204),
+        ("DELETE /v1/metrics/dashboards/team", b"", 403),
+    ] {
+        let reply = cluster.nodes.api_as(1, &token).send_with(route, &[], body).await;
+        assert_eq!(reply.status_and_text().0, status, "{route}");
+    }
+    cluster.await_value("sent_a + sent_b", Some(2.0)).await;
 }
 
 async fn bad_sources_affect_no_other(cluster: &mut IngestionCluster) {

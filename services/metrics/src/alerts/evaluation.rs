@@ -8,10 +8,10 @@ use super::rule::{Destination, Rule};
 use crate::slot::BlockingWorkPermit;
 use client::{Client, ClusterTime};
 use parking_lot::Mutex;
-use service_host::{Failure, Host};
-use service_promql::{Query, QueryError, QueryResult};
+use service_host::{Failure, Host, MemoryClass};
+use service_promql::{QUERY_TIMEOUT, Query, QueryError, QueryResult};
 use service_recipes::to_json;
-use service_series::{Labels, SeriesStore};
+use service_series::{Labels, MemoryMeter, SeriesStore};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -28,8 +28,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// A series store that does not answer within this time has an outage.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One permit for each rule whose query may be compiled at once. No request takes them.
-static PARSE_SLOTS: Semaphore = Semaphore::const_new(2);
+/// One permit for each rule whose query may be compiled and run at once. No request takes them.
+static RULE_SLOTS: Semaphore = Semaphore::const_new(4);
 
 /// Since when the series store has answered this node without a break. Before that, samples may be missing through no fault of
 /// their senders.
@@ -93,11 +93,17 @@ fn parse_query(rule: &Rule) -> Result<(Query, bool), QueryError> {
 
 /// The series that a rule's query gives at a time, and whether the query covers `absent_for`.
 async fn run_query(host: &Host, rule: &Rule, unix_ms: u64) -> Result<(Vec<(Labels, f64)>, bool), Failure> {
-    let rule = rule.clone();
-    let (query, covers_absent_for) =
-        BlockingWorkPermit::acquire(&PARSE_SLOTS).await.run_blocking(move || parse_query(&rule)).await??;
-    let reader = SeriesStore::of(host).reader().await?;
-    match query.instant(&reader, unix_ms.cast_signed()).await? {
+    let reader = &SeriesStore::of(host).reader().await?;
+    let acquiring = timeout(QUERY_TIMEOUT, BlockingWorkPermit::acquire(&RULE_SLOTS));
+    let (rule, slot) =
+        (rule.clone(), acquiring.await.map_err(|_| "the queries of other rules take too long")?);
+    let (query, covers_absent_for) = slot.run_blocking(move || parse_query(&rule)).await??;
+    let query = &query;
+    // As a writer: dashboards can neither take the writers' share of the memory nor stand in their queue.
+    let account = host.memory().account("metrics alerts", MemoryClass::Write);
+    let run =
+        |meter| async move { query.instant(&reader.clone().with_meter(&meter), unix_ms.cast_signed()).await };
+    match MemoryMeter::run(&account, run).await? {
         QueryResult::Vector(series) => Ok((series, covers_absent_for)),
         QueryResult::Scalar(value) => Ok((vec![(Labels::from_pairs([]), value)], false)),
         _ => Err("the query gives neither an instant vector nor a scalar".into()),

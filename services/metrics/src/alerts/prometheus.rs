@@ -5,6 +5,7 @@
 use super::message::{NO_TIME, annotations, format_rfc3339};
 use super::report::{ActiveAlert, AlertPhase};
 use super::status::{RuleStatus, read_statuses};
+use crate::listing::RecordListing;
 use axum::Json;
 use axum::extract::{Query, State};
 use schemars::JsonSchema;
@@ -52,7 +53,8 @@ pub(super) async fn list_rules(
     State(host): State<Host>,
     Query(filter): Query<RuleFilter>,
 ) -> Result<Json<Value>, Problem> {
-    let statuses = read_statuses(&host).await?;
+    let mut listing = RecordListing::start(&host).await?;
+    let statuses = read_statuses(&mut listing).await?;
     let mut selected = statuses.iter().filter(|status| filter.selects(&status.name));
     let alerts_max = if filter.exclude_alerts { 0 } else { filter.limit_alerts.unwrap_or(usize::MAX) };
     let page = selected.by_ref().take(filter.group_limit.unwrap_or(usize::MAX));
@@ -64,7 +66,8 @@ pub(super) async fn list_rules(
 }
 
 pub(super) async fn list_alerts(State(host): State<Host>) -> Result<Json<Value>, Problem> {
-    let statuses = read_statuses(&host).await?;
+    let mut listing = RecordListing::start(&host).await?;
+    let statuses = read_statuses(&mut listing).await?;
     let alerts: Vec<_> = statuses.iter().flat_map(|status| &status.alerts).map(alert_json).collect();
     Ok(Json(json!({"status": "success", "data": {"alerts": alerts}})))
 }

@@ -9,6 +9,7 @@ use super::report::{AlertList, RuleProblem};
 use super::rule::{Destination, Rule};
 use super::status::read_statuses;
 use crate::SPACE;
+use crate::listing::RecordListing;
 use axum::extract::{Path, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use service_host::Right::{Admin, Read, Write};
 use service_host::{BodyContentDoc, Caller, Host, JsonBody, Problem, Routes};
 use service_partitions::Log;
-use service_recipes::{from_json, missing_space_as_empty, scan_prefix, to_json};
+use service_recipes::{from_json, missing_space_as_empty, to_json};
 use service_series::SeriesStore;
 use std::time::Duration;
 
@@ -88,7 +89,8 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
 }
 
 async fn list_rules(State(host): State<Host>) -> Result<Json<RuleList>, Problem> {
-    let records = scan_prefix(&existing_space(&host), RULES).await?;
+    let mut listing = RecordListing::start(&host).await?;
+    let records = listing.read(RULES).await?;
     let rules = records.iter().map(|record| NamedRule {
         name: String::from_utf8_lossy(&record.key[RULES.len()..]).into_owned(),
         rule: from_json::<Rule>(&record.value).unwrap_or_default().redacted(),
@@ -98,7 +100,8 @@ async fn list_rules(State(host): State<Host>) -> Result<Json<RuleList>, Problem>
 
 async fn list_alerts(State(host): State<Host>) -> Result<Json<AlertList>, Problem> {
     let mut list = AlertList::default();
-    for status in read_statuses(&host).await? {
+    let mut listing = RecordListing::start(&host).await?;
+    for status in read_statuses(&mut listing).await? {
         list.alerts.extend(status.alerts);
         list.problems.extend(
             status.problems.into_iter().map(|error| RuleProblem { rule: status.name.clone(), error }),
@@ -125,8 +128,12 @@ async fn put_rule(
         return Err(invalid(why));
     }
     SeriesStore::of(&host).check_supported()?;
-    let rules = scan_prefix(&existing_space(&host), RULES).await?;
-    if rules.iter().filter(|other| other.key != key).count() >= RULES_MAX {
+    let mut others = 0;
+    RecordListing::start(&host)
+        .await?
+        .visit(RULES, |record| others += usize::from(record.key != key))
+        .await?;
+    if others >= RULES_MAX {
         return Err(Problem::bad_request(format!(
             "a cluster has at most {RULES_MAX} alert rules; delete one first"
         )));

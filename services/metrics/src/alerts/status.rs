@@ -4,13 +4,17 @@
 use super::machine::{LABELS_BYTES_MAX, RuleState, SERIES_MAX};
 use super::message::AlertText;
 use super::outbox::Outbox;
-use super::records::{OUTBOXES, RULES, STATES, digest, existing_space};
+use super::records::{OUTBOXES, RULES, STATES, digest};
 use super::report::{ActiveAlert, AlertPhase};
 use super::rule::Rule;
-use client::Error;
-use service_host::Host;
-use service_recipes::{from_json, scan_prefix};
+use crate::listing::RecordListing;
+use client::Record;
+use proto::Error;
+use service_recipes::{from_json, to_json};
 use std::collections::BTreeMap;
+
+/// Roughly what the maps of an alert need beyond its text.
+const ALERT_OVERHEAD_BYTES: usize = 1 << 10;
 
 pub(super) struct RuleStatus {
     pub(super) name: String,
@@ -22,24 +26,25 @@ pub(super) struct RuleStatus {
 }
 
 /// All rules, by name.
-pub(super) async fn read_statuses(host: &Host) -> Result<Vec<RuleStatus>, Error> {
-    let space = existing_space(host);
-    let (rules, states, outboxes) = tokio::try_join!(
-        scan_prefix(&space, RULES),
-        scan_prefix(&space, STATES),
-        scan_prefix(&space, OUTBOXES)
-    )?;
+pub(super) async fn read_statuses(listing: &mut RecordListing<'_>) -> Result<Vec<RuleStatus>, Error> {
+    let (rules, states) = (listing.read(RULES).await?, listing.read(STATES).await?);
     let states: BTreeMap<_, _> =
         states.iter().map(|state| (&state.key[STATES.len()..], &state.value)).collect();
     let mut delivery_problems = BTreeMap::<String, Vec<String>>::new();
-    for outbox in outboxes.iter().filter_map(|record| from_json::<Outbox>(&record.value)) {
+    let add_problem = |record: &Record| {
+        let Some(outbox) = from_json::<Outbox>(&record.value) else { return };
         delivery_problems.entry(outbox.rule_name.clone()).or_default().extend(describe_outbox(&outbox));
-    }
+    };
+    listing.visit(OUTBOXES, add_problem).await?;
     let mut statuses = Vec::new();
     for record in &rules {
         let state = states.get(&record.key[RULES.len()..]).and_then(|state| from_json(state));
         let mut status = RuleStatus::new(&record.key, &record.value, state).await;
         status.problems.extend(delivery_problems.remove(&status.name).unwrap_or_default());
+        // Each alert repeats its rule's query, labels and summary.
+        listing
+            .add_bytes(status.alerts.iter().map(|alert| to_json(alert).len() + ALERT_OVERHEAD_BYTES).sum())
+            .await?;
         statuses.push(status);
     }
     Ok(statuses)

@@ -4,6 +4,7 @@ use super::api::{change, get_json, parse_label, unreadable_answer};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
+use common::text::read_text_file;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use service_cli::Failure;
@@ -16,6 +17,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const IF_UNKNOWN: &str = "`flotilla metrics target list` shows whether the change took effect";
+
+const TOKEN_FILE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Subcommand)]
 pub(super) enum TargetCommand {
@@ -97,7 +100,7 @@ pub(super) async fn run(
 
 fn to_definition(args: TargetArgs) -> Result<Value, Failure> {
     let read = |path: PathBuf| {
-        std::fs::read_to_string(&path).map_err(|error| Failure::on_path("read", &path, error))
+        read_text_file(&path, TOKEN_FILE_BYTES_MAX).map_err(|error| Failure::on_path("read", &path, error))
     };
     let bearer_token = args.bearer_token_file.map(read).transpose()?;
     Ok(json!({

@@ -6,13 +6,18 @@ use crate::panel_query::PanelQuery;
 use crate::slot::BlockingWorkPermit;
 use axum::Json;
 use axum::extract::{Query, State};
+use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Host, Problem};
-use service_promql::QueryError;
-use service_series::{Labels, Selection, SeriesReader, SeriesStore};
+use service_host::{Host, MemoryClass, Problem};
+use service_promql::{QUERY_TIMEOUT, QueryError};
+use service_series::{
+    Labels, Matcher, MemoryCharge, MemoryMeter, Selection, Series, SeriesReader, SeriesStore,
+};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 const POINTS_DEFAULT: usize = 300;
 const POINTS_MAX: usize = 2000;
@@ -23,7 +28,7 @@ const LIMIT_MAX: usize = 100;
 const SELECTED_SERIES_MAX: usize = 20_000;
 const SELECTED_POINTS_MAX: usize = 10_000_000;
 
-/// The graphs that a node computes at once, which bounds their memory. Others wait.
+/// The graphs that a node computes at once. Others wait.
 static GRAPH_SLOTS: Semaphore = Semaphore::const_new(4);
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -81,20 +86,31 @@ pub(super) async fn compute_graph(host: &Host, parameters: GraphParams) -> Resul
     let limit = check_count("limit", limit.unwrap_or(LIMIT_DEFAULT), LIMIT_MAX)?;
     let compare_ms = compare_ms.map(|ms| check_duration("compare_ms", ms)).transpose()?;
 
-    let slot = BlockingWorkPermit::acquire(&GRAPH_SLOTS).await;
+    let slot = timeout(QUERY_TIMEOUT, BlockingWorkPermit::acquire(&GRAPH_SLOTS))
+        .await
+        .map_err(|_| QueryError::Timeout)?;
     let reader = SeriesStore::of(host).reader().await?;
     // After the reader was opened, so that the range includes its newest samples.
     let now_ms = host.cluster_time().await?.agreed_unix_ms();
     let window = TimeWindow::from_parameters(range_ms, to_ms.unwrap_or(now_ms))?;
     let step_ms = window.step_ms(points);
     let query = slot.run_blocking(move || PanelQuery::parse(&query, step_ms)).await??;
-    let current = evaluate(&query, &reader, window, step_ms, &slot).await?;
-    let earlier = match compare_ms {
-        Some(offset_ms) => evaluate(&query, &reader, window.earlier_by(offset_ms), step_ms, &slot).await?,
-        None => GraphTraces::new(),
+    let (query, reader, slot) = (&query, &reader, &slot);
+    let compute = |meter: MemoryMeter| async move {
+        let (reader, kept) = (reader.clone().with_meter(&meter), Arc::new(Mutex::new(meter.empty())));
+        let current = evaluate(query, &reader, window, step_ms, slot, kept.clone()).await?;
+        let earlier = match compare_ms {
+            Some(offset_ms) => {
+                evaluate(query, &reader, window.earlier_by(offset_ms), step_ms, slot, kept).await?
+            }
+            None => GraphTraces::new(),
+        };
+        Ok::<_, QueryError>(
+            slot.run_blocking(move || keep_highest(current, earlier, compare_ms.unwrap_or(0), limit)).await?,
+        )
     };
     let (series, series_total) =
-        slot.run_blocking(move || keep_highest(current, earlier, compare_ms.unwrap_or(0), limit)).await?;
+        MemoryMeter::run(&host.memory().account("metrics graphs", MemoryClass::Read), compute).await?;
     Ok(GraphResult { now_ms, from_ms: window.from_ms, to_ms: window.to_ms, step_ms, series, series_total })
 }
 
@@ -105,14 +121,20 @@ fn check_count(name: &str, count: usize, count_max: usize) -> Result<usize, Prob
     }
 }
 
+/// The traces are charged to `kept`.
 async fn evaluate(
     query: &PanelQuery,
     reader: &SeriesReader,
     TimeWindow { from_ms, to_ms }: TimeWindow,
     step_ms: i64,
     slot: &BlockingWorkPermit,
+    kept: Arc<Mutex<MemoryCharge>>,
 ) -> Result<GraphTraces, QueryError> {
-    let traces = match query {
+    let meter = reader.meter().clone();
+    let keep = move |labels: Labels, trace: GraphTrace| {
+        kept.lock().grow(labels.memory_bytes() + trace.memory_bytes()).map(|()| (labels, trace))
+    };
+    match query {
         PanelQuery::Selector(matchers) => {
             let selection = Selection {
                 matchers: matchers.clone(),
@@ -123,23 +145,27 @@ async fn evaluate(
                 series_max: SELECTED_SERIES_MAX,
                 ..Selection::default()
             };
-            let found = reader.select(&selection).await?.into_iter();
-            let traces = found.filter_map(move |series| {
-                Some((series.labels.clone(), GraphTrace::from_stored(&series, step_ms)?))
-            });
-            slot.run_blocking(|| traces.collect()).await
+            let _matchers = meter.charge(matchers.iter().map(Matcher::memory_bytes).sum())?;
+            let to_trace = move |series: Series| {
+                let _charge =
+                    meter.charge(GraphTrace::working_bytes(series.samples.len() + series.rollups.len()))?;
+                GraphTrace::from_stored(&series, step_ms).map(|trace| keep(series.labels, trace)).transpose()
+            };
+            Ok(reader.reduce(&selection, to_trace).await?.results.into_iter().collect())
         }
         PanelQuery::Expression(query) => {
             // The last step is at the very end, so that the newest value shows at once.
             let start_ms = from_ms + (to_ms - from_ms) % step_ms;
-            let found = query.range(reader, start_ms, to_ms, step_ms).await?.into_iter();
-            let traces = found.filter_map(move |(labels, samples)| {
-                Some((labels, GraphTrace::from_evaluated(&samples, step_ms)?))
+            let found = query.range(reader, start_ms, to_ms, step_ms).await?;
+            let mut unconverted =
+                meter.charge(found.iter().map(|(_, samples)| size_of_val(&samples[..])).sum())?;
+            let traces = found.into_iter().filter_map(move |(labels, samples)| {
+                unconverted.shrink(size_of_val(&samples[..]));
+                Some(keep(labels, GraphTrace::from_evaluated(&samples, step_ms)?))
             });
-            slot.run_blocking(|| traces.collect()).await
+            Ok(slot.run_blocking(|| traces.collect::<Result<_, _>>()).await??)
         }
-    };
-    Ok(traces?)
+    }
 }
 
 /// Pairs the traces, and keeps the `limit` series with the highest peaks, those with current values first. Also returns how many

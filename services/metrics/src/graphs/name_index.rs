@@ -84,6 +84,14 @@ impl NameIndex {
         Self { metrics: metrics.into_iter().map(complete).collect(), labels }
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        let metrics = self
+            .metrics
+            .iter()
+            .map(|metric| size_of_val(metric) + 2 * metric.name.len() + size_of_val(&metric.labels[..]));
+        metrics.chain(self.labels.iter().map(|label| size_of_val(label) + 2 * label.lowercase.len())).sum()
+    }
+
     /// Searches for a Graphite pattern, or for words.
     pub(super) fn search(&self, text: &str, limit: usize) -> Matches {
         self.search_pattern(text.trim(), limit).unwrap_or_else(|| self.search_words(text, limit))

@@ -8,9 +8,9 @@ use axum::extract::{Query, State};
 use proto::Error;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Host, Problem};
+use service_host::{Host, MemoryClass, Problem};
 use service_segments::run_blocking;
-use service_series::{NAME_LABEL, SeriesStore};
+use service_series::{MemoryMeter, NAME_LABEL, SeriesStore};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -19,9 +19,18 @@ use tokio::time::Instant;
 const TEXT_BYTES_MAX: usize = 4096;
 const MATCHES_MAX: usize = 30;
 
-/// The series whose labels can be searched, and the names that can.
+/// The series whose labels can be searched, and the names that can, on a large node.
 const SERIES_MAX: usize = 250_000;
 const NAMES_MAX: usize = 1_000_000;
+
+/// A small node indexes one series and two names for each such part of the memory that a request may have.
+const BYTES_PER_SERIES: usize = 2 << 10;
+
+/// Roughly what indexing needs for a series or a name, beyond three copies of its text.
+const ENTRY_BYTES: usize = 192;
+
+/// A larger index is built anew for each search.
+const CACHE_BYTES: usize = 256 << 20;
 
 /// An index is used for this many times as long as it took to build: a small one is always fresh, and a large one takes
 /// a small share of a core.
@@ -56,6 +65,7 @@ struct NameIndexCache(Arc<Mutex<Option<Arc<CachedIndex>>>>);
 
 struct CachedIndex {
     index: NameIndex,
+    memory_bytes: usize,
     is_partial: bool,
     window: TimeWindow,
     expires: Instant,
@@ -75,16 +85,17 @@ pub(super) async fn search_metrics(
     let window = widen(TimeWindow::from_parameters(range_ms, to_ms.unwrap_or(now_ms))?);
     let cache = host.shared::<NameIndexCache>();
     let mut slot = Arc::clone(&cache.0).lock_owned().await;
-    let cached = match slot.take().filter(|cached| cached.window == window && Instant::now() < cached.expires)
-    {
-        Some(cached) => cached,
-        None => Arc::new(build_index(&host, window).await?),
-    };
-    *slot = Some(cached.clone());
+    let account = host.memory().account("metrics graphs", MemoryClass::Read);
+    let (cached, meter) =
+        match slot.take().filter(|cached| cached.window == window && Instant::now() < cached.expires) {
+            Some(cached) => (cached, MemoryMeter::new(&account)),
+            None => MemoryMeter::run(&account, |meter| build_index(&host, window, meter)).await?,
+        };
+    *slot = (cached.memory_bytes <= host.memory().cache_bytes(CACHE_BYTES)).then(|| cached.clone());
     let is_partial = cached.is_partial;
     let search = move || {
         // The thread runs on if the request is dropped.
-        let _slot = slot;
+        let _held = (slot, meter);
         cached.index.search(&text, MATCHES_MAX)
     };
     let (matches, total) = run_blocking(search).await?;
@@ -97,16 +108,28 @@ fn widen(TimeWindow { from_ms, to_ms }: TimeWindow) -> TimeWindow {
     TimeWindow { from_ms: start_of_hour(from_ms - DAY_MS), to_ms: start_of_hour(to_ms + HOUR_MS) }
 }
 
-async fn build_index(host: &Host, window: TimeWindow) -> Result<CachedIndex, Error> {
-    let reader = SeriesStore::of(host).reader().await?;
-    let started = Instant::now();
-    let series = reader.label_sets(&[], window.from_ms, window.to_ms, SERIES_MAX).await?;
-    let is_partial = series.len() == SERIES_MAX;
+/// Also returns `meter`, which covers the index.
+async fn build_index(
+    host: &Host,
+    window: TimeWindow,
+    meter: MemoryMeter,
+) -> Result<(Arc<CachedIndex>, MemoryMeter), Error> {
+    let reader = SeriesStore::of(host).reader().await?.with_meter(&meter);
+    let (started, room) = (Instant::now(), meter.bytes_max() / BYTES_PER_SERIES);
+    let (series_max, names_max) = (SERIES_MAX.min(room), NAMES_MAX.min(2 * room));
+    let series = reader.label_sets(&[], window.from_ms, window.to_ms, series_max).await?;
+    let mut charge =
+        meter.charge(series.iter().map(|labels| 3 * labels.memory_bytes() + ENTRY_BYTES).sum())?;
+    let is_partial = series.len() == series_max;
     let names = match is_partial {
-        true => reader.label_values(NAME_LABEL, &[], window.from_ms, window.to_ms, NAMES_MAX).await?,
+        true => reader.label_values(NAME_LABEL, &[], window.from_ms, window.to_ms, names_max).await?,
         false => Vec::new(),
     };
-    let index = run_blocking(move || NameIndex::new(&series, &names)).await?;
+    charge.grow(names.iter().map(|name| 3 * name.len() + ENTRY_BYTES).sum())?;
+    let (index, _charge) = run_blocking(move || (NameIndex::new(&series, &names), charge)).await?;
     let expires = Instant::now() + (started.elapsed() * LIFETIME_FACTOR).min(LIFETIME_MAX);
-    Ok(CachedIndex { index, is_partial, window, expires })
+    Ok((
+        Arc::new(CachedIndex { memory_bytes: index.memory_bytes(), index, is_partial, window, expires }),
+        meter,
+    ))
 }

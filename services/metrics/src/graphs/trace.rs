@@ -54,6 +54,18 @@ impl GraphTrace {
         Self::from_items(&items, step_ms, |before, after| after.last_ms - before.last_ms > step_ms)
     }
 
+    /// What building the trace of this many points needs: each as a rollup, and as much again for sorting.
+    pub(super) fn working_bytes(points: usize) -> usize {
+        2 * points * size_of::<Rollup>()
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        let of_run = |run: &GraphSegment| {
+            size_of_val(run) + size_of_val(&run.values[..]) * if run.lows.is_some() { 4 } else { 2 }
+        };
+        2 * size_of::<Self>() + self.runs.iter().map(of_run).sum::<usize>()
+    }
+
     pub(super) fn later_by(mut self, offset_ms: i64) -> Self {
         self.runs.iter_mut().flat_map(|run| &mut run.times_ms).for_each(|time_ms| *time_ms += offset_ms);
         self

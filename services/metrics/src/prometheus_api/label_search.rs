@@ -2,17 +2,20 @@
 
 use super::error::ApiError;
 use super::parameters::{MATCH, Parameters};
-use super::response::{LabelsJson, success};
+use super::response::{LabelsJson, json_bytes, success};
 use crate::slot::BlockingWorkPermit;
 use axum::response::Response;
 use proto::Error;
 use serde::Serialize;
-use service_host::{BudgetHolder, Host};
-use service_series::{Matcher, SeriesReader, SeriesStore};
+use service_host::Host;
+use service_series::{Matcher, MemoryMeter, SeriesReader, SeriesStore};
 use std::collections::BTreeSet;
 
 /// A longer list is truncated, with a warning.
 const RESULTS_MAX: usize = 100_000;
+
+/// Roughly what a result needs beyond its text.
+const RESULT_BYTES: usize = 64;
 
 /// One search of the store: for one `match[]`, or for all series.
 struct LabelSearch {
@@ -27,26 +30,26 @@ pub(super) async fn list_series(
     host: &Host,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
-    holder: &BudgetHolder,
+    meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
     parameters.all(MATCH).next().ok_or_else(|| MATCH.missing())?;
     let find = |LabelSearch { reader, matchers, from_ms, to_ms, limit }| async move {
         let found = reader.label_sets(&matchers, from_ms, to_ms, limit).await?;
         Ok(found.into_iter().map(LabelsJson).collect())
     };
-    list_union(host, parameters, slot, holder, find).await
+    list_union(host, parameters, slot, meter, find).await
 }
 
 pub(super) async fn list_label_names(
     host: &Host,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
-    holder: &BudgetHolder,
+    meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
     let find = |LabelSearch { reader, matchers, from_ms, to_ms, limit }| async move {
         reader.label_names(&matchers, from_ms, to_ms, limit).await
     };
-    list_union(host, parameters, slot, holder, find).await
+    list_union(host, parameters, slot, meter, find).await
 }
 
 pub(super) async fn list_label_values(
@@ -54,13 +57,13 @@ pub(super) async fn list_label_values(
     name: &str,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
-    holder: &BudgetHolder,
+    meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
     let name = &unescape_name(name).unwrap_or_else(|| name.to_owned());
     let find = |LabelSearch { reader, matchers, from_ms, to_ms, limit }| async move {
         reader.label_values(name, &matchers, from_ms, to_ms, limit).await
     };
-    list_union(host, parameters, slot, holder, find).await
+    list_union(host, parameters, slot, meter, find).await
 }
 
 /// Responds with the sorted union of what `find` gives for each `match[]`.
@@ -68,7 +71,7 @@ async fn list_union<T, F>(
     host: &Host,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
-    holder: &BudgetHolder,
+    meter: &MemoryMeter,
     find: impl Fn(LabelSearch) -> F,
 ) -> Result<Response, ApiError>
 where
@@ -76,21 +79,26 @@ where
     F: Future<Output = Result<Vec<T>, Error>>,
 {
     let ((from_ms, to_ms), limit) = (parameters.optional_range_ms()?, parameters.limit()?.min(RESULTS_MAX));
-    let reader = SeriesStore::of(host).reader().await?;
+    let reader = SeriesStore::of(host).reader().await?.with_meter(meter);
     let mut selectors: Vec<Option<&str>> = parameters.all(MATCH).map(Some).collect();
     selectors.resize(selectors.len().max(1), None);
-    let (mut union, mut is_truncated) = (BTreeSet::new(), false);
+    let (mut union, mut is_truncated, mut charge) = (BTreeSet::new(), false, meter.empty());
     for selector in selectors {
         let matchers = parse_matchers(selector, slot).await?;
+        let _matchers = meter.charge(matchers.iter().map(Matcher::memory_bytes).sum())?;
         // One more than the limit shows that there are more.
         let search = LabelSearch { reader: reader.clone(), matchers, from_ms, to_ms, limit: limit + 1 };
         union.append(&mut find(search).await?.into_iter().collect());
         while union.len() > limit {
             is_truncated |= union.pop_last().is_some();
         }
+        let bytes;
+        (bytes, union) =
+            slot.run_blocking(move || (json_bytes(&union) + union.len() * RESULT_BYTES, union)).await?;
+        charge.resize(bytes)?;
     }
-    let holder = holder.clone();
-    slot.run_blocking(move || success(&holder, &union, is_truncated)).await?
+    let meter = meter.clone();
+    slot.run_blocking(move || success(&meter, &union, is_truncated)).await?
 }
 
 async fn parse_matchers(selector: Option<&str>, slot: &BlockingWorkPermit) -> Result<Vec<Matcher>, ApiError> {

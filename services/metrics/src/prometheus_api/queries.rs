@@ -6,18 +6,18 @@ use super::response::{instant_response, matrix_response, success};
 use crate::slot::BlockingWorkPermit;
 use axum::response::Response;
 use serde_json::json;
-use service_host::{BudgetHolder, Host};
-use service_series::SeriesStore;
+use service_host::Host;
+use service_series::{MemoryMeter, SeriesStore};
 
 pub(super) async fn instant_query(
     host: &Host,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
-    holder: &BudgetHolder,
+    meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
     let (query, time_ms, limit) =
         (parameters.query(slot).await?, parameters.time_ms(TIME)?, parameters.limit()?);
-    let reader = SeriesStore::of(host).reader().await?;
+    let reader = SeriesStore::of(host).reader().await?.with_meter(meter);
     let time_ms = match time_ms {
         Some(time_ms) => time_ms,
         None => {
@@ -26,30 +26,30 @@ pub(super) async fn instant_query(
             time.to_wall_ms(time.latest_ms()).cast_signed()
         }
     };
-    instant_response(query.instant(&reader, time_ms).await?, time_ms, limit, slot, holder).await
+    instant_response(query.instant(&reader, time_ms).await?, time_ms, limit, slot, meter).await
 }
 
 pub(super) async fn range_query(
     host: &Host,
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
-    holder: &BudgetHolder,
+    meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
     let start_ms = parameters.time_ms(START)?.ok_or_else(|| START.missing())?;
     let end_ms = parameters.time_ms(END)?.ok_or_else(|| END.missing())?;
     let step_ms = parameters.duration_ms(STEP)?.ok_or_else(|| STEP.missing())?;
     let (query, limit) = (parameters.query(slot).await?, parameters.limit()?);
-    let reader = SeriesStore::of(host).reader().await?;
-    matrix_response(query.range(&reader, start_ms, end_ms, step_ms).await?, limit, slot, holder).await
+    let reader = SeriesStore::of(host).reader().await?.with_meter(meter);
+    matrix_response(query.range(&reader, start_ms, end_ms, step_ms).await?, limit, slot, meter).await
 }
 
 /// Exemplars are not stored, so a valid request finds none.
 pub(super) async fn exemplar_query(
     parameters: &Parameters,
     slot: &BlockingWorkPermit,
-    holder: &BudgetHolder,
+    meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
     parameters.optional_range_ms()?;
     parameters.query(slot).await?;
-    success(holder, &json!([]), false)
+    success(meter, &json!([]), false)
 }

@@ -1,31 +1,32 @@
 //! Writes successful responses. A result goes straight into bytes, off the runtime's threads, and a large one is streamed.
+//!
+//! A response takes its memory out of its request's meter, and keeps it until the connection has sent the last byte.
 
-use super::error::{ApiError, ErrorType};
+use super::error::ApiError;
 use crate::slot::BlockingWorkPermit;
+use axum::Extension;
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::{Serialize, Serializer};
-use service_host::{BudgetHolder, FairBudget, Reservation};
+use service_host::{Reservation, ReservedBody};
 use service_promql::{Matrix, QueryResult, write_samples_json};
 use service_segments::run_blocking;
-use service_series::{Labels, Sample};
+use service_series::{Labels, MemoryMeter, Sample};
 use std::collections::VecDeque;
-use std::sync::{Arc, LazyLock};
+use std::io;
+use std::sync::Arc;
 
 /// A piece of a streamed response ends after this many samples, or with the series that takes it past this many bytes.
-const PIECE_SAMPLES: usize = 32 << 10;
-const PIECE_BYTES: usize = 1 << 20;
+const PIECE_SAMPLES: usize = 8 << 10;
+const PIECE_BYTES: usize = 256 << 10;
 
 /// A connection takes the next piece only when little of the previous one is left.
 const BUFFERED_BYTES: usize = 4 * PIECE_BYTES;
 
-/// The bytes that responses hold until they are sent, so that slow readers cannot fill the memory.
-static UNSENT_BYTES: LazyLock<Arc<FairBudget>> =
-    LazyLock::new(|| FairBudget::new("metrics responses", 640 << 20));
-
+const ENVELOPE_BYTES_MAX: usize = 128;
 const ENVELOPE_START: &[u8] = br#"{"status":"success","data":"#;
 
 /// Labels as a JSON object.
@@ -38,7 +39,21 @@ impl Serialize for LabelsJson {
     }
 }
 
-/// A share of [`UNSENT_BYTES`].
+/// Counts what is written to it.
+struct ByteCounter(usize);
+
+impl io::Write for ByteCounter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The memory of a response, which all of its pieces share.
 #[derive(Clone)]
 struct ResponseMemoryPermit {
     _permit: Arc<Reservation>,
@@ -51,12 +66,8 @@ struct ResponseChunk {
 }
 
 impl ResponseMemoryPermit {
-    fn new(holder: &BudgetHolder, bytes: usize) -> Result<Self, ApiError> {
-        let permit = UNSENT_BYTES.try_reserve(holder, bytes).ok_or_else(|| {
-            let message = "too many large results are being sent: retry later, or ask for less".to_owned();
-            ApiError { kind: ErrorType::Unavailable, message }
-        })?;
-        Ok(Self { _permit: Arc::new(permit) })
+    fn new(meter: &MemoryMeter, bytes: usize) -> Result<Self, ApiError> {
+        Ok(Self { _permit: Arc::new(meter.charge(bytes)?.into_reservation()) })
     }
 
     fn attach_to(&self, mut json: Vec<u8>) -> Bytes {
@@ -72,14 +83,22 @@ impl AsRef<[u8]> for ResponseChunk {
 }
 
 pub(super) fn success(
-    holder: &BudgetHolder,
+    meter: &MemoryMeter,
     data: &impl Serialize,
     is_truncated: bool,
 ) -> Result<Response, ApiError> {
-    let mut out = ENVELOPE_START.to_vec();
+    let bytes = json_bytes(data) + ENVELOPE_BYTES_MAX;
+    let (reservation, mut out) = (ResponseMemoryPermit::new(meter, bytes)?, Vec::with_capacity(bytes));
+    out.extend_from_slice(ENVELOPE_START);
     write_json(&mut out, data);
     end_envelope(&mut out, is_truncated);
-    whole_response(holder, out)
+    Ok(json_response(reservation.attach_to(out).into()))
+}
+
+pub(super) fn json_bytes(value: &impl Serialize) -> usize {
+    let mut counter = ByteCounter(0);
+    write_json(&mut counter, value);
+    counter.0
 }
 
 /// The result of an instant query at `time_ms`, with at most `limit` series.
@@ -88,15 +107,15 @@ pub(super) async fn instant_response(
     time_ms: i64,
     limit: usize,
     slot: &BlockingWorkPermit,
-    holder: &BudgetHolder,
+    meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
     let out = match result {
-        QueryResult::Matrix(matrix) => return matrix_response(matrix, limit, slot, holder).await,
+        QueryResult::Matrix(matrix) => return matrix_response(matrix, limit, slot, meter).await,
         QueryResult::Vector(vector) => {
             let series =
                 vector.into_iter().map(move |(labels, value)| (labels, vec![Sample { time_ms, value }]));
-            let holder = holder.clone();
-            let respond = move || SeriesWriter::new(series.collect(), limit, &VECTOR).respond(&holder);
+            let meter = meter.clone();
+            let respond = move || SeriesWriter::new(series.collect(), limit, &VECTOR).respond(&meter);
             return slot.run_blocking(respond).await?;
         }
         QueryResult::Scalar(value) => {
@@ -110,7 +129,7 @@ pub(super) async fn instant_response(
             end_result(out, false)
         }
     };
-    whole_response(holder, out)
+    whole_response(meter, out)
 }
 
 /// The first `limit` series of `matrix`.
@@ -118,14 +137,14 @@ pub(super) async fn matrix_response(
     matrix: Matrix,
     limit: usize,
     slot: &BlockingWorkPermit,
-    holder: &BudgetHolder,
+    meter: &MemoryMeter,
 ) -> Result<Response, ApiError> {
-    let holder = holder.clone();
-    slot.run_blocking(move || SeriesWriter::new(matrix, limit, &MATRIX).respond(&holder)).await?
+    let meter = meter.clone();
+    slot.run_blocking(move || SeriesWriter::new(matrix, limit, &MATRIX).respond(&meter)).await?
 }
 
-fn whole_response(holder: &BudgetHolder, json: Vec<u8>) -> Result<Response, ApiError> {
-    Ok(json_response(ResponseMemoryPermit::new(holder, json.len())?.attach_to(json).into()))
+fn whole_response(meter: &MemoryMeter, json: Vec<u8>) -> Result<Response, ApiError> {
+    Ok(json_response(ResponseMemoryPermit::new(meter, json.len())?.attach_to(json).into()))
 }
 
 /// The name of a type of result, and the text around the samples of each of its series.
@@ -159,13 +178,12 @@ impl SeriesWriter {
     }
 
     /// A result of one piece is sent whole.
-    fn respond(mut self, holder: &BudgetHolder) -> Result<Response, ApiError> {
+    fn respond(mut self, meter: &MemoryMeter) -> Result<Response, ApiError> {
         let first = self.next_piece();
         if self.series.is_empty() {
-            return whole_response(holder, first);
+            return whole_response(meter, first);
         }
-        let reservation =
-            ResponseMemoryPermit::new(holder, first.len() + self.held_bytes() + BUFFERED_BYTES)?;
+        let reservation = ResponseMemoryPermit::new(meter, first.len() + self.held_bytes() + BUFFERED_BYTES)?;
         let first = stream::iter([Ok(reservation.attach_to(first))]);
         let next_piece = |(mut writer, reservation): (Self, ResponseMemoryPermit)| {
             run_blocking(move || {
@@ -179,8 +197,7 @@ impl SeriesWriter {
 
     fn held_bytes(&self) -> usize {
         let bytes_of = |series: &(Labels, Vec<Sample>)| {
-            let labels: usize = series.0.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
-            size_of_val(series) + labels + size_of_val(series.1.as_slice())
+            size_of_val(series) + series.0.memory_bytes() + size_of_val(series.1.as_slice())
         };
         self.series.iter().map(bytes_of).sum()
     }
@@ -241,19 +258,25 @@ fn end_envelope(out: &mut Vec<u8>, is_truncated: bool) {
     out.push(b'}');
 }
 
-fn write_json(out: &mut Vec<u8>, value: &impl Serialize) {
+fn write_json(out: &mut impl io::Write, value: &impl Serialize) {
     serde_json::to_writer(out, value).expect("the value has only strings as keys, and memory cannot fail");
 }
 
 fn json_response(body: Body) -> Response {
-    ([(CONTENT_TYPE, "application/json")], body).into_response()
+    ([(CONTENT_TYPE, "application/json")], Extension(ReservedBody), body).into_response()
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::error::ErrorType;
     use super::*;
     use serde_json::{Value, json};
+    use service_host::{MemoryClass, RequestMemory};
     use tokio::sync::Semaphore;
+
+    fn meter() -> MemoryMeter {
+        MemoryMeter::new(&RequestMemory::with_capacity(800 << 20).account("test", MemoryClass::Read))
+    }
 
     async fn slot() -> BlockingWorkPermit {
         static SLOTS: Semaphore = Semaphore::const_new(16);
@@ -277,10 +300,8 @@ mod tests {
             let series =
                 lengths.iter().map(|length| json!({"metric": {"a\"": "\n"}, "values": values(*length)}));
             let data = json!({"resultType": "matrix", "result": series.collect::<Value>()});
-            let is_right =
-                body_of(matrix_response(matrix, usize::MAX, &slot().await, &BudgetHolder::default()).await)
-                    .await
-                    == json!({"status": "success", "data": data});
+            let is_right = body_of(matrix_response(matrix, usize::MAX, &slot().await, &meter()).await).await
+                == json!({"status": "success", "data": data});
             assert!(is_right, "{lengths:?}");
         }
     }
@@ -288,11 +309,9 @@ mod tests {
     #[tokio::test]
     async fn a_truncated_result_has_a_warning() {
         let vector = ["1", "2"].map(|id| (Labels::from_pairs([("id", id)]), 7.0)).to_vec();
-        let body = body_of(
-            instant_response(QueryResult::Vector(vector), 1500, 1, &slot().await, &BudgetHolder::default())
-                .await,
-        )
-        .await;
+        let body =
+            body_of(instant_response(QueryResult::Vector(vector), 1500, 1, &slot().await, &meter()).await)
+                .await;
         assert_eq!(body["data"]["result"], json!([{"metric": {"id": "1"}, "value": [1.5, "7"]}]));
         assert_eq!(body["warnings"], json!(["results truncated due to limit"]));
     }
@@ -301,20 +320,20 @@ mod tests {
     #[tokio::test]
     async fn unsent_labels_are_bounded() {
         let (labels, slot) = (Labels::from_pairs([("a", "x".repeat(60_000).as_str())]), slot().await);
-        let holder = BudgetHolder::default();
+        let meter = meter();
         let vector = |count| {
             instant_response(
                 QueryResult::Vector(vec![(labels.clone(), 1.0); count]),
                 0,
                 usize::MAX,
                 &slot,
-                &holder,
+                &meter,
             )
         };
         assert_eq!(body_of(vector(40).await).await["data"]["result"].as_array().unwrap().len(), 40);
         let matrix = vec![(labels.clone(), vec![Sample { time_ms: 0, value: 1.0 }]); 3000];
         let _unread =
-            [vector(3000).await.unwrap(), matrix_response(matrix, usize::MAX, &slot, &holder).await.unwrap()];
+            [vector(3000).await.unwrap(), matrix_response(matrix, usize::MAX, &slot, &meter).await.unwrap()];
         let piece = vector(3000).await.unwrap().into_body().into_data_stream().next().await;
         assert!(matches!(vector(3000).await, Err(ApiError { kind: ErrorType::Unavailable, .. })));
         drop(piece);

@@ -135,7 +135,7 @@ impl ScrapeAssignment {
         let context = ScrapeContext {
             host: self.host.clone(),
             queue,
-            fetcher: PageFetcher::new()?,
+            fetcher: PageFetcher::new(self.host.memory())?,
             parsers: Arc::new(Semaphore::new(PARSERS_MAX)),
             is_registered: self.is_registered.clone(),
         };

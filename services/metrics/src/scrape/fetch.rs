@@ -2,36 +2,57 @@
 //! no redirects, so only the address in the definition sees the target's token.
 
 use super::target::ScrapeEndpoint;
+use crate::compression::decompress_gzip;
 use crate::exposition::ExpositionFormat;
 use crate::pushed_samples::{DECODED_BYTES_MAX, DecodeError};
+use bytes::Bytes;
 use reqwest::StatusCode;
 use reqwest::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use reqwest::redirect::Policy;
-use service_host::{Failure, external_http_client, root_cause};
-use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use service_host::{
+    BudgetHolder, Failure, MemoryAccount, MemoryClass, MemoryError, RequestMemory, external_http_client,
+    root_cause,
+};
+use service_series::MemoryCharge;
 use tokio::time::timeout;
 
 /// The plain format comes first: it has no exemplars, which would be dropped.
 const ACCEPTED_FORMATS: &str =
     "text/plain;version=0.0.4,application/openmetrics-text;version=1.0.0;q=0.5,*/*;q=0.1";
 
-/// Every download may have this size. What exceeds it comes from a shared budget, so huge pages cannot starve usual ones.
-const UNBUDGETED_BYTES: usize = 512 << 10;
-const BUDGET_BYTES: usize = 256 << 20;
-
 /// A page as it was received.
+#[derive(Clone)]
 pub(crate) struct FetchedPage {
-    pub(super) body: Vec<u8>,
+    pub(super) body: Bytes,
     pub(super) format: ExpositionFormat,
-    pub(super) is_gzip: bool,
-    /// Its part of the budget.
-    permits: Vec<OwnedSemaphorePermit>,
+    is_gzip: bool,
+}
+
+/// Why a scrape has no page.
+#[derive(Debug)]
+pub(super) enum ScrapeError {
+    /// The endpoint is down.
+    Endpoint(String),
+    /// This node had no memory for it, which says nothing about the endpoint.
+    NoMemory,
+}
+
+impl From<DecodeError> for ScrapeError {
+    fn from(error: DecodeError) -> Self {
+        match error {
+            DecodeError::Node(error) if error.retryable() => Self::NoMemory,
+            error => Self::Endpoint(error.to_string()),
+        }
+    }
 }
 
 impl FetchedPage {
     pub(crate) fn plain(body: Vec<u8>, format: ExpositionFormat) -> Self {
-        Self { body, format, is_gzip: false, permits: Vec::new() }
+        Self { body: body.into(), format, is_gzip: false }
+    }
+
+    pub(super) fn decompress(self, charge: &mut MemoryCharge) -> Result<Self, DecodeError> {
+        Ok(if self.is_gzip { Self::plain(decompress_gzip(&self.body, charge)?, self.format) } else { self })
     }
 }
 
@@ -39,26 +60,42 @@ impl FetchedPage {
 #[derive(Clone)]
 pub(super) struct PageFetcher {
     http: reqwest::Client,
-    /// A permit for each [`UNBUDGETED_BYTES`].
-    budget: Arc<Semaphore>,
+    pub(super) account: MemoryAccount,
 }
 
 impl PageFetcher {
-    pub(super) fn new() -> Result<Self, Failure> {
+    pub(super) fn new(memory: &RequestMemory) -> Result<Self, Failure> {
         // A server may close an idle connection just as the next request arrives, which would look like an outage.
         let http = external_http_client().redirect(Policy::none()).pool_max_idle_per_host(0).build()?;
-        Ok(Self { http, budget: Arc::new(Semaphore::new(BUDGET_BYTES / UNBUDGETED_BYTES)) })
+        Ok(Self { http, account: memory.account("metrics scrapes", MemoryClass::Write) })
     }
 
     /// The page, or why there is none.
-    pub(super) async fn fetch(&self, endpoint: &ScrapeEndpoint) -> Result<FetchedPage, String> {
-        match timeout(endpoint.timeout, self.download(endpoint)).await {
-            Ok(page) => page.map_err(|error| root_cause(&*error)),
-            Err(_) => Err(format!("no complete response within {} ms", endpoint.timeout.as_millis())),
+    pub(super) async fn fetch(&self, endpoint: &ScrapeEndpoint) -> Result<FetchedPage, ScrapeError> {
+        let (holder, mut has_waited) = (BudgetHolder::default(), false);
+        let downloaded = tokio::select! {
+            downloaded = timeout(endpoint.timeout, self.download(endpoint, &holder, &mut has_waited)) => downloaded,
+            () = holder.evicted() => return Err(ScrapeError::NoMemory),
+        };
+        match downloaded {
+            Ok(Ok(page)) => Ok(page),
+            Ok(Err(error)) if error.is::<MemoryError>() => Err(ScrapeError::NoMemory),
+            Ok(Err(error)) => Err(ScrapeError::Endpoint(root_cause(&*error))),
+            Err(_) if has_waited => Err(ScrapeError::NoMemory),
+            Err(_) => Err(ScrapeError::Endpoint(format!(
+                "no complete response within {} ms",
+                endpoint.timeout.as_millis()
+            ))),
         }
     }
 
-    async fn download(&self, endpoint: &ScrapeEndpoint) -> Result<FetchedPage, Failure> {
+    /// Sets `has_waited` if it had to wait for memory, so that a timeout may not be the endpoint's fault.
+    async fn download(
+        &self,
+        endpoint: &ScrapeEndpoint,
+        holder: &BudgetHolder,
+        has_waited: &mut bool,
+    ) -> Result<FetchedPage, Failure> {
         let mut request = self.http.get(endpoint.url.clone());
         request = request.header(ACCEPT, ACCEPTED_FORMATS).header(ACCEPT_ENCODING, "gzip");
         request =
@@ -72,20 +109,28 @@ impl PageFetcher {
         }
         let header =
             |name| response.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let mut page =
-            FetchedPage::plain(Vec::new(), ExpositionFormat::of_content_type(header(CONTENT_TYPE)));
-        page.is_gzip = header(CONTENT_ENCODING).eq_ignore_ascii_case("gzip");
-        while let Some(chunk) = response.chunk().await? {
-            let bytes = page.body.len() + chunk.len();
+        let format = ExpositionFormat::of_content_type(header(CONTENT_TYPE));
+        let is_gzip = header(CONTENT_ENCODING).eq_ignore_ascii_case("gzip");
+        let (mut body, mut reservation) = (Vec::new(), self.account.with_holder(holder).empty());
+        loop {
+            holder.upload().record_blocked();
+            let chunk = response.chunk().await?;
+            holder.upload().record_progress(chunk.as_ref().map_or(0, Bytes::len));
+            let Some(chunk) = chunk else { break };
+            let bytes = body.len() + chunk.len();
             if bytes > DECODED_BYTES_MAX {
                 return Err(DecodeError::TooLarge.to_string().into());
             }
-            while page.permits.len() < bytes / UNBUDGETED_BYTES {
-                let permit = self.budget.clone().try_acquire_owned();
-                page.permits.push(permit.map_err(|_| "this node is downloading too many large pages")?);
+            if bytes > reservation.units() {
+                let more = bytes.next_power_of_two() - reservation.units();
+                if reservation.try_grow(more).is_err() {
+                    *has_waited = true;
+                    reservation.grow(more).await?;
+                }
+                body.reserve_exact(reservation.units() - body.len());
             }
-            page.body.extend_from_slice(&chunk);
+            body.extend_from_slice(&chunk);
         }
-        Ok(page)
+        Ok(FetchedPage { body: Bytes::from_owner(reservation.attach_to(body)), format, is_gzip })
     }
 }

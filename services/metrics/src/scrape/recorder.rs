@@ -1,17 +1,20 @@
 //! Turns one endpoint's pages into samples, by Prometheus' rules: it adds the endpoint's labels, reports on each scrape, and ends
 //! the series that have disappeared. A page is used whole or not at all.
 
-use super::fetch::FetchedPage;
-use crate::compression::decompress_gzip;
+use super::fetch::{FetchedPage, ScrapeError};
 use crate::exposition::{ExposedSample, ExpositionFormat, parse_page, split_off_values};
 use crate::pushed_samples::{DecodeError, SAMPLES_MAX};
+use service_host::MemoryAccount;
 use service_segments::run_blocking;
-use service_series::{Labels, NAME_LABEL, Sample, SampleBatch};
+use service_series::{Labels, MemoryCharge, MemoryMeter, NAME_LABEL, Sample, SampleBatch};
 use std::collections::HashSet;
 use std::time::Duration;
 
 /// The series that describe a scrape.
 const REPORT_NAMES: [&str; 3] = ["up", "scrape_duration_seconds", "scrape_samples_scraped"];
+
+/// Roughly what recording a line needs, beyond three copies of its text and two of the endpoint's labels.
+const LINE_BYTES: usize = 96;
 
 /// Remembers an endpoint's series from one scrape to the next.
 #[derive(Default)]
@@ -49,7 +52,27 @@ impl ScrapeRecorder {
         Self { labels, ..Self::default() }
     }
 
-    /// Records a scrape that began at `time_ms`. Not cancel-safe.
+    /// Decompresses `page`, and reserves the memory for recording it.
+    pub(super) async fn prepare(
+        &self,
+        page: FetchedPage,
+        account: &MemoryAccount,
+    ) -> Result<(FetchedPage, MemoryCharge), ScrapeError> {
+        let line_bytes = LINE_BYTES + 2 * self.labels.memory_bytes();
+        let attempt = |meter: MemoryMeter| {
+            let (page, mut charge) = (page.clone(), meter.empty());
+            let prepare = move || {
+                let page = page.decompress(&mut charge)?;
+                let lines = page.body.iter().filter(|byte| **byte == b'\n').count().min(SAMPLES_MAX);
+                charge.grow(3 * page.body.len() + lines * line_bytes)?;
+                Ok::<_, DecodeError>((page, charge))
+            };
+            async move { run_blocking(prepare).await? }
+        };
+        Ok(MemoryMeter::run(account, attempt).await?)
+    }
+
+    /// Records a scrape that began at `time_ms`, from a page that is not compressed. Not cancel-safe.
     pub(crate) async fn record(
         &mut self,
         time_ms: u64,
@@ -110,8 +133,7 @@ impl ScrapeRecorder {
     }
 
     fn parse(&mut self, page: &FetchedPage) -> Result<ParsedPage, DecodeError> {
-        let decompressed = page.is_gzip.then(|| decompress_gzip(&page.body)).transpose()?;
-        let text = decompressed.as_ref().unwrap_or(&page.body);
+        let text = &page.body;
         let parsed = match self.parse_known_lines(text) {
             Some(parsed) => parsed,
             None => self.parse_new_lines(text, page.format)?,
@@ -184,6 +206,7 @@ impl ScrapeRecorder {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use service_host::{MemoryClass, RequestMemory};
 
     fn describe(batch: &SampleBatch) -> Vec<String> {
         let mut lines = Vec::from_iter(batch.iter().map(|(labels, sample)| {
@@ -248,5 +271,16 @@ mod tests {
         let expected =
             [r#"a{exported_exported_job="x", exported_job="y", job="web"} 1"#, "exported_up 0", "up 1"];
         assert_eq!(scrape(&mut recorder(), "a{job=\"x\",exported_job=\"y\"} 1\nup{b=\"\"} 0\n"), expected);
+    }
+
+    /// A page for which the node has no memory at the moment does not make its endpoint count as down.
+    #[tokio::test(start_paused = true)]
+    async fn a_shortage_is_not_the_endpoints_fault() {
+        let account = RequestMemory::with_capacity(1 << 20).account("test", MemoryClass::Write);
+        let page = FetchedPage::plain("a 1\n".into(), ExpositionFormat::Prometheus);
+        let all = account.try_reserve(account.bytes_max()).unwrap();
+        assert!(matches!(recorder().prepare(page.clone(), &account).await, Err(ScrapeError::NoMemory)));
+        drop(all);
+        assert!(recorder().prepare(page, &account).await.is_ok());
     }
 }

@@ -3,6 +3,7 @@
 use super::status::{EndpointStatus, LocalStatuses};
 use super::target::{ScrapeTarget, TARGETS};
 use crate::SPACE;
+use crate::listing::RecordListing;
 use crate::settings::scrape_interval_ms;
 use axum::Json;
 use axum::extract::{Path, State};
@@ -11,7 +12,7 @@ use futures_util::future::{join_all, try_join_all};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, JsonBody, Problem, Right, Routes};
-use service_recipes::{from_json, missing_space_as_empty, scan_prefix, to_json};
+use service_recipes::{from_json, missing_space_as_empty, to_json};
 use service_registry::Registry;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -85,7 +86,8 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
 }
 
 async fn list_targets(State(host): State<Host>) -> Result<Json<TargetList>, Problem> {
-    let targets = read_targets(&host, TARGETS).await?;
+    let mut listing = RecordListing::start(&host).await?;
+    let targets = read_targets(&mut listing, TARGETS).await?;
     Ok(Json(TargetList { targets: add_statuses(&host, targets).await? }))
 }
 
@@ -93,7 +95,8 @@ async fn get_target(
     State(host): State<Host>,
     Path(name): Path<String>,
 ) -> Result<Json<TargetStatus>, Problem> {
-    let mut targets = read_targets(&host, &target_key(&name)?).await?;
+    let mut listing = RecordListing::start(&host).await?;
+    let mut targets = read_targets(&mut listing, &target_key(&name)?).await?;
     targets.retain(|(found, _)| *found == name);
     add_statuses(&host, targets).await?.pop().map(Json).ok_or_else(|| unknown_target(&name))
 }
@@ -106,8 +109,12 @@ async fn put_target(
     let key = target_key(&name)?;
     target.validate().map_err(Problem::bad_request)?;
     service_series::SeriesStore::of(&host).check_supported()?;
-    let others = scan_prefix(&host.client().space(SPACE), TARGETS).await?;
-    if others.iter().filter(|record| record.key != key.as_bytes()).count() >= TARGETS_MAX {
+    let mut others = 0;
+    RecordListing::start(&host)
+        .await?
+        .visit(TARGETS, |record| others += usize::from(record.key != key))
+        .await?;
+    if others >= TARGETS_MAX {
         return Err(Problem::bad_request(format!("a cluster has at most {TARGETS_MAX} targets")));
     }
     host.space().space(SPACE).put(key, to_json(&target)).await?;
@@ -126,8 +133,11 @@ async fn list_scrapes(State(host): State<Host>) -> Json<EndpointList> {
     Json(EndpointList { endpoints: host.shared::<LocalStatuses>().list() })
 }
 
-async fn read_targets(host: &Host, prefix: &str) -> Result<Vec<(String, ScrapeTarget)>, Problem> {
-    let records = scan_prefix(&host.client().space(SPACE), prefix).await?;
+async fn read_targets(
+    listing: &mut RecordListing<'_>,
+    prefix: &str,
+) -> Result<Vec<(String, ScrapeTarget)>, Problem> {
+    let records = listing.read(prefix).await?;
     Ok(records.iter().filter_map(ScrapeTarget::from_record).collect())
 }
 

@@ -1,12 +1,13 @@
 //! The task that scrapes one endpoint. It holds nothing that another endpoint needs while it waits for its own.
 
-use super::fetch::{FetchedPage, PageFetcher};
+use super::fetch::{FetchedPage, PageFetcher, ScrapeError};
 use super::recorder::ScrapeRecorder;
 use super::schedule::ScrapeSchedule;
 use super::status::{EndpointHealth, EndpointStatus, StatusGuard};
 use super::target::ScrapeEndpoint;
 use service_host::Host;
 use service_recipes::stable_hash;
+use service_series::MemoryCharge;
 use service_series::intake::SampleQueue;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -50,7 +51,7 @@ pub(super) struct EndpointRunner {
 struct ScrapeAttempt {
     time_ms: u64,
     duration: Duration,
-    page: Result<FetchedPage, String>,
+    page: Result<FetchedPage, ScrapeError>,
 }
 
 impl EndpointRunner {
@@ -97,7 +98,20 @@ impl EndpointRunner {
             return Ok(());
         }
         let parser = context.parsers.acquire().await.expect("the semaphore is never closed");
+        let (page, charge) =
+            match async { self.recorder.prepare(page?, &context.fetcher.account).await }.await {
+                Ok((page, charge)) => (Ok(page), Some(charge)),
+                Err(ScrapeError::Endpoint(why)) => (Err(why), None),
+                Err(ScrapeError::NoMemory) => {
+                    self.report_skipped(endpoint, time_ms);
+                    return Ok(());
+                }
+            };
         let scrape = self.recorder.record(time_ms, duration, page).await?;
+        let mut reservation = charge.map(MemoryCharge::into_reservation);
+        if let Some(reservation) = &mut reservation {
+            reservation.shrink_to(2 * scrape.batch.memory_bytes());
+        }
         drop(parser);
         let health = if scrape.error.is_none() { EndpointHealth::Up } else { EndpointHealth::Down };
         context.queue.senders().count_dropped(&self.sender, "exemplar", scrape.exemplars);
@@ -119,5 +133,16 @@ impl EndpointRunner {
             ..EndpointStatus::unknown(endpoint)
         });
         Ok(())
+    }
+
+    /// A skipped scrape stores nothing: `up` 0 would raise false alerts, and stale markers would resolve true ones.
+    fn report_skipped(&self, endpoint: &ScrapeEndpoint, time_ms: u64) {
+        self.context.queue.senders().count_dropped(&self.sender, "no_memory", 1);
+        self.status.publish(EndpointStatus {
+            last_error: Some("the scrape was skipped: this node is short of memory".to_owned()),
+            node: Some(self.context.host.node().0),
+            last_scrape_ms: Some(time_ms),
+            ..EndpointStatus::unknown(endpoint)
+        });
     }
 }

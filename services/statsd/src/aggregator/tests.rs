@@ -6,8 +6,8 @@ use proptest::prelude::*;
 const CONFIG: AggregatorConfig = AggregatorConfig {
     name_expiry_ms: 20_000,
     program_names_max: 10,
-    sender_max: AggregatorUsage { names: 20, values: 1_000 },
-    total_max: AggregatorUsage { names: 30, values: 1_500 },
+    sender_max: AggregatorUsage { names: 20, name_bytes: 50_000, values: 1_000 },
+    total_max: AggregatorUsage { names: 30, name_bytes: 100_000, values: 1_500 },
 };
 
 /// An aggregator that is flushed every 10 s.
@@ -180,6 +180,18 @@ fn programs_of_one_sender_have_their_own_limits() {
     fixture.flush();
     assert_eq!(fixture.send("web1", "shop.orders:1|c\nbuggy.x:1|c"), ["series_limit"]);
     assert_values(&fixture.flush(), &[("shop.orders.count", 1.0)]);
+}
+
+/// Long names fill a sender's memory before its number of names. The rest are counted, and other senders go on.
+#[test]
+fn names_are_bounded_in_bytes() {
+    let mut fixture = AggregatorFixture::new();
+    let names: String = (0..3).map(|name| format!("{name}{}:1|ms\n", "x".repeat(2_000))).collect();
+    for _ in 0..2 {
+        assert_eq!(fixture.send("web1", &names), ["no_memory"]);
+        fixture.flush();
+    }
+    assert!(fixture.send("web2", &names).is_empty());
 }
 
 /// Tags can neither replace the labels of a flush nor each other.
