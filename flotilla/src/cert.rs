@@ -4,6 +4,7 @@ mod host;
 
 use crate::atomic_file::{AtomicFile, OPEN, SECRET};
 use crate::ownership::print_required_owner;
+use common::text::{TextError, read_bytes, read_text_file};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use raftstore::{SystemClock, WallClockSource};
@@ -20,6 +21,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
+
+const PEM_BYTES_MAX: usize = 16 << 20;
 
 /// The name of every generated authority; their keys distinguish them.
 const AUTHORITY: &str = "flotilla";
@@ -105,14 +108,14 @@ fn load_or_create_authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, F
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     set_validity(&mut params, Duration::from_secs(AUTHORITY_YEARS as u64 * 365 * 24 * 3_600));
-    let key = match fs::read_to_string(&key_path) {
+    let key = match read_text_file(&key_path, PEM_BYTES_MAX) {
         Ok(text) => {
             let key = KeyPair::from_pem(&text)
                 .map_err(|error| Failure::Failed(format!("{} is no key: {error}", key_path.display())))?;
             check_key_matches(&path, &key_path, &key)?;
             key
         }
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+        Err(error) if error.is_not_found() => {
             if path.exists() {
                 let why = format!("{} is there without its key {}", path.display(), key_path.display());
                 return Err(Failure::Failed(why));
@@ -131,8 +134,11 @@ fn load_or_create_authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, F
 /// Rejects a key that does not match the authority certificate beside it. That file may be absent, or list several
 /// authorities during a rotation.
 fn check_key_matches(path: &Path, key_path: &Path, key: &KeyPair) -> Result<(), Failure> {
-    let text = match fs::read(path) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+    let text = match fs::File::open(path)
+        .map_err(TextError::from)
+        .and_then(|file| read_bytes(file, PEM_BYTES_MAX))
+    {
+        Err(error) if error.is_not_found() => return Ok(()),
         text => text.map_err(|error| Failure::on_path("read", path, error))?,
     };
     let known = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();

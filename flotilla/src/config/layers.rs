@@ -5,17 +5,16 @@ use super::precedence::{self, SettingLayer};
 use super::schema::{ConfigField, list_settings_with_values, section_of};
 use super::{Config, FoundingMembers, otel_variables};
 use crate::suggestion::closest_match;
+use common::text::{read_text, read_text_file};
 use serde::Deserialize;
 use service_cli::Failure;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 use toml::Value;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 
 /// A file larger than this is not a configuration.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Variables of other commands, which cause no warning.
 const OTHER_VARIABLES: [&str; 4] =
@@ -217,21 +216,24 @@ fn locate_toml_error(error: toml::de::Error) -> LocatedConfigError<'static> {
 }
 
 pub(super) fn read_config_file(path: &Path) -> Result<String, Failure> {
-    let refuse =
-        |why: String| Failure::Usage(format!("cannot read the configuration {}: {why}", path.display()));
-    let opened: std::io::Result<Box<dyn Read>> = match path.as_os_str() == "-" {
-        true => Ok(Box::new(std::io::stdin())),
-        false => File::open(path).map(|file| Box::new(file) as Box<dyn Read>),
+    let text = match path.as_os_str() == "-" {
+        true => read_text(std::io::stdin(), FILE_BYTES_MAX),
+        false => read_text_file(path, FILE_BYTES_MAX),
     };
-    let mut text = String::new();
-    let read = opened.and_then(|opened| opened.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
-    match read.map_err(|error| refuse(error.to_string()))? as u64 {
-        ..=FILE_BYTES_MAX => Ok(text),
-        _ => Err(refuse(format!("it is larger than {FILE_BYTES_MAX} bytes"))),
-    }
+    text.map_err(|why| Failure::Usage(format!("cannot read the configuration {}: {why}", path.display())))
+}
+
+/// Why the setting at `path` does not exist, if it belongs to a service that this build lacks.
+fn missing_service_reason(path: &str) -> Option<String> {
+    let service = path.strip_prefix("services.")?.split('.').next()?;
+    let feature = service_catalog::missing_feature_for_service(service)?;
+    Some(format!("the service {service} needs a flotilla that is built with the Cargo feature {feature}"))
 }
 
 fn unknown_field_message(path: &str, fields: &[ConfigField]) -> String {
+    if let Some(why) = missing_service_reason(path) {
+        return format!("{path} cannot be set: {why}");
+    }
     let name = path.rsplit('.').next().unwrap_or(path);
     let sections = section_paths(fields);
     let near_path =
@@ -263,6 +265,11 @@ fn section_paths(fields: &[ConfigField]) -> BTreeSet<&str> {
 
 /// A warning, not a refusal: container platforms set variables named after services on their own.
 fn unknown_variable_warning(name: &str, fields: &[ConfigField]) -> String {
+    if let Some(why) =
+        missing_service_reason(&name.trim_start_matches("FLOTILLA_").to_lowercase().replace('_', "."))
+    {
+        return format!("environment variable {name} is ignored: {why}");
+    }
     let variables: Vec<String> = fields.iter().map(ConfigField::variable_name).collect();
     match closest_match(name, variables.iter().map(String::as_str)) {
         Some(near) => {

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 
 pub(crate) const ABOUT: &str = "Import keys and values from a file
 
-Files are accepted as editors and spreadsheets save them: with a byte-order mark or without, in UTF-8 or UTF-16, with the
+Files are accepted as editors and spreadsheets save them: with a byte-order mark or without, in UTF-8, UTF-16 or gzip, with the
 line ends of any system, in letters of either case. Anything ambiguous is refused, with its line and the option
 that decides it: nothing is guessed.
 

@@ -5,10 +5,9 @@
 use crate::failure::Failure;
 use crate::invocation::GlobalFlagsAndEnv;
 use client::Credentials;
+use common::text::read_text_file;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
-use std::fs::File;
-use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -22,7 +21,7 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 const QUOTES: [char; 5] = ['"', '\'', '`', '“', '”'];
 
 /// Read limit for a token file.
-const FILE_BYTES_MAX: u64 = 4 << 10;
+const FILE_BYTES_MAX: usize = 4 << 10;
 
 static LOADED: OnceLock<ProcessCredentials> = OnceLock::new();
 
@@ -86,10 +85,8 @@ fn is_fencing_token(text: &str) -> bool {
 /// Reads the token from a file.
 pub fn read_token(file: &Path) -> Result<String, Failure> {
     let refuse = |why: String| Failure::Usage(format!("cannot read the token in {}: {why}", file.display()));
-    let mut text = String::new();
-    let opened = File::open(file).map_err(|error| refuse(format!("{error}{}", permission_hint(file))))?;
-    let read = opened.take(FILE_BYTES_MAX).read_to_string(&mut text);
-    read.map_err(|error| refuse(error.to_string()))?;
+    let text = read_text_file(file, FILE_BYTES_MAX)
+        .map_err(|error| refuse(format!("{error}{}", permission_hint(file))))?;
     match trim_token(&text) {
         Ok("") => Err(refuse(EMPTY.to_owned())),
         Ok(token) => Ok(token.to_owned()),
@@ -143,6 +140,7 @@ mod tests {
             read_token(file.path()).map_err(|error| error.to_string())
         };
         assert_eq!(read("\u{feff}fl_a_01\r\n"), Ok("fl_a_01".to_owned()));
+        assert_eq!(read("f\0l\0_\0a\0\r\0\n\0"), Ok("fl_a".to_owned()));
         for quoted in ["\"fl_a_01\"\n", "'fl_a_01'", "\u{feff}“fl_a_01”"] {
             let why = read(quoted).expect_err(quoted);
             let file = file.path().display().to_string();

@@ -39,12 +39,6 @@ impl<R: Read> LookaheadReader<R> {
         self.peek_buffered()
     }
 
-    /// Skips `bytes` that were already peeked.
-    pub(crate) fn skip_peeked(&mut self, bytes: usize) {
-        assert!(self.read + bytes <= self.seen.len(), "only what was seen is skipped");
-        self.read += bytes;
-    }
-
     fn peek_buffered(&self) -> &[u8] {
         let coming = &self.seen[self.read..];
         &coming[..coming.len().min(BYTES_MAX)]
@@ -87,7 +81,7 @@ mod tests {
         }
         let mut ahead = LookaheadReader::new(Pieces(vec!["ab", "cd", "ef"]));
         assert_eq!(ahead.peek_until(|seen| seen.len() >= 3), b"abcd");
-        ahead.skip_peeked(1);
+        ahead.read_exact(&mut [0]).unwrap();
         assert_eq!(ahead.peek_until(|_| false), b"bcdef");
         let mut read = Vec::new();
         assert_eq!(ahead.read_to_end(&mut read).unwrap_err().to_string(), "pulled out");

@@ -32,21 +32,6 @@ const EXTENSIONS: [(&str, KvFileFormat); 5] = [
 /// The optional UTF-8 prefix, which is not part of the text.
 pub(crate) const BYTE_ORDER_MARK: &str = "\u{feff}";
 
-/// Magic bytes of binary files that users mistake for tables, with advice.
-pub(crate) const BINARY_SIGNATURES: [(&[u8], &str); 8] = [
-    (b"\x1f\x8b", "the file is compressed: unpack it first, as with gunzip"),
-    (b"\x28\xb5\x2f\xfd", "the file is compressed: unpack it first, as with unzstd"),
-    (b"\xfd7zXZ\0", "the file is compressed: unpack it first, as with unxz"),
-    (b"BZh91AY&SY", "the file is compressed: unpack it first, as with bunzip2"),
-    (b"\xd0\xcf\x11\xe0", "the file is an old workbook or document: save its table as CSV first"),
-    (b"%PDF-", "the file is a PDF document, not text"),
-    (b"SQLite format 3\0", "the file is a database of SQLite: export its table as CSV first"),
-    (b"\x89PNG", "the file is an image, not text"),
-];
-
-/// Magic bytes of ZIP archives, which include workbooks.
-pub(crate) const ZIP_SIGNATURE: &[u8] = b"PK\x03\x04";
-
 impl KvFileFormat {
     /// The format that the file's extension implies.
     pub fn from_extension(file: &Path) -> Option<Self> {

@@ -62,6 +62,8 @@ impl ImportRecordReader {
         file: &Path,
         reading: &ImportParseOptions,
     ) -> Result<Self, String> {
+        let is_compressed = file.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("gz"));
+        let file = file.file_stem().filter(|_| is_compressed).map_or(file, Path::new);
         let format = reading.format.or_else(|| KvFileFormat::from_extension(file));
         let mut source = match reading.raw {
             true => open_for_raw_import(source, format)?,

@@ -1,10 +1,8 @@
 //! Formats keys and values as lines that import back unchanged. Data that a format cannot hold is rejected, naming a format
 //! that can.
 
-use crate::format::{
-    BINARY_SIGNATURES, BYTE_ORDER_MARK, KeyValueLineJson, KvFileFormat, ZIP_SIGNATURE, matches_column_name,
-    reads_as_formula,
-};
+use crate::format::{BYTE_ORDER_MARK, KeyValueLineJson, KvFileFormat, matches_column_name, reads_as_formula};
+use common::text::describe_binary;
 
 /// An import looks for a header only within this many lines.
 const NAMES_WITHIN: u64 = 20;
@@ -74,8 +72,7 @@ impl ExportFormatter {
         if self.keys == 0 && key.starts_with(BYTE_ORDER_MARK) {
             return Err("first key begins with a byte-order mark".into());
         }
-        let mut signatures = BINARY_SIGNATURES.iter().map(|(start, _)| *start).chain([ZIP_SIGNATURE]);
-        if self.keys == 0 && signatures.any(|start| key.as_bytes().starts_with(start)) {
+        if self.keys == 0 && describe_binary(key.as_bytes()).is_some() {
             return Err("first key begins like a binary file".into());
         }
         if self.format == KvFileFormat::Lines {

@@ -1,49 +1,28 @@
-//! Decodes a file to UTF-8: byte-order marks, encodings and detection of binary files.
+//! Adds the legacy encodings of `--encoding` to the common text decoder, and advice on when to use it.
 
 use crate::ahead::LookaheadReader;
 use crate::fault::ImportReadError;
-use crate::format::{BINARY_SIGNATURES, ZIP_SIGNATURE};
+use common::text::TextReader;
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, WINDOWS_1252};
 use std::io::{self, ErrorKind, Read};
-
-/// Enough of an archive to see its first file's name.
-const ARCHIVE_BYTES: usize = 100;
 
 /// Text in UTF-8, without a byte-order mark.
 pub(crate) type Text = LookaheadReader<Box<dyn Read + Send>>;
 
-/// Decodes `source` by its byte-order mark, or else as `encoding`. Also returns whether it had a mark.
+/// Decodes `source` by its byte-order mark, or else as `encoding`, or else as it looks. Also returns whether it had a mark.
 pub(crate) fn open_decoded(
     source: Box<dyn Read + Send>,
     encoding: Option<&'static Encoding>,
 ) -> Result<(Text, bool), String> {
-    let mut source = LookaheadReader::new(source);
-    // Do not wait for more input after a short typed line.
-    let head = source.peek_until(|head| head.len() >= 16 || head.contains(&b'\n'));
-    if head.starts_with(ZIP_SIGNATURE) {
-        return Err(describe_archive(source.peek_until(|head| head.len() >= ARCHIVE_BYTES)).into());
-    }
-    if let Some((_, what)) = BINARY_SIGNATURES.iter().find(|(start, _)| head.starts_with(start)) {
-        return Err((*what).into());
-    }
-    let mark = Encoding::for_bom(head);
-    if let Some((_, length)) = mark {
-        source.skip_peeked(length);
-    }
-    let encoding = mark.map(|(encoding, _)| encoding).or(encoding).unwrap_or(UTF_8);
-    let text: Box<dyn Read + Send> =
-        if encoding == UTF_8 { Box::new(source) } else { Box::new(Utf8Transcoder::new(source, encoding)) };
-    Ok((LookaheadReader::new(text), mark.is_some()))
-}
-
-/// Describes the archive that starts with `head`.
-fn describe_archive(head: &[u8]) -> &'static str {
-    let holds = |name: &[u8]| head.windows(name.len()).any(|part| part == name);
-    if holds(b"[Content_Types].xml") || holds(b"opendocument") || holds(b"xl/") {
-        "the file is a workbook (.xlsx, .ods): save its table as CSV first"
-    } else {
-        "the file is a zip archive: unpack it first"
-    }
+    let source =
+        if encoding.is_some() { TextReader::without_guessing(source) } else { TextReader::new(source) };
+    let source = source.map_err(|error| error.to_string())?;
+    let has_mark = source.has_mark();
+    let text: Box<dyn Read + Send> = match encoding.filter(|encoding| !has_mark && *encoding != UTF_8) {
+        Some(encoding) => Box::new(Utf8Transcoder::new(source, encoding)),
+        None => Box::new(source),
+    };
+    Ok((LookaheadReader::new(text), has_mark))
 }
 
 /// A reader that transcodes to UTF-8.
@@ -223,7 +202,7 @@ mod tests {
     fn other_files_are_named() {
         let workbook = [&b"PK\x03\x04\x14\0"[..], &[0; 24], b"[Content_Types].xml", &[0; 99]].concat();
         for (bytes, name) in [
-            (&b"\x1f\x8b\x08\0"[..], "gunzip"),
+            (&b"\x1f\x8b\x08\0"[..], "gzip data is damaged"),
             (&workbook, "workbook"),
             (b"PK\x03\x04 notes.txt", "zip archive"),
             (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "old workbook"),

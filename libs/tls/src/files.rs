@@ -1,9 +1,14 @@
 //! Loads a TLS identity from PEM files.
 
+use common::text::read_bytes;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use std::fs::File;
 use std::path::{Path, PathBuf};
+
+/// Many times a system's bundle of authorities.
+const PEM_BYTES_MAX: usize = 16 << 20;
 
 /// The paths of a node's TLS identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +39,7 @@ impl Error {
 
 /// All certificates in a file, at least one.
 pub(crate) fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let found = CertificateDer::pem_slice_iter(&read_pem(path)?).collect::<Result<Vec<_>, _>>();
     match found {
         Ok(found) if found.is_empty() => Err(Error::new(path, "there is no certificate in it")),
         found => found.map_err(|error| Error::new(path, describe_pem_error(error, "certificate"))),
@@ -42,8 +47,14 @@ pub(crate) fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'stati
 }
 
 pub(crate) fn load_private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
-    PrivateKeyDer::from_pem_file(path)
+    PrivateKeyDer::from_pem_slice(&read_pem(path)?)
         .map_err(|error| Error::new(path, describe_pem_error(error, "private key")))
+}
+
+/// The comments between the sections may have any encoding.
+fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
+    let file = File::open(path).map_err(|error| Error::new(path, error))?;
+    read_bytes(file, PEM_BYTES_MAX).map_err(|error| Error::new(path, error))
 }
 
 /// Describes why no `what` could be read from a file, without quoting its contents.
@@ -54,7 +65,6 @@ fn describe_pem_error(error: pem::Error, what: &str) -> String {
         pem::Error::IllegalSectionStart { .. } => damaged("a -----BEGIN line is incomplete"),
         pem::Error::Base64Decode(_) => damaged("the text between -----BEGIN and -----END is not base64"),
         pem::Error::NoItemsFound => format!("there is no {what} in it"),
-        pem::Error::Io(error) => error.to_string(),
         _ => damaged("it is not valid PEM"),
     }
 }

@@ -4,10 +4,14 @@
 use crate::document::ConfigDocument;
 use crate::store::ConfigRevisionStore;
 use client::Client;
+use common::text::read_text_file;
 use reqwest::Method;
 use service_host::{Failure, send_change};
 
 pub(crate) const ABOUT: &str = "Show and change the load balancer's configuration\n\n`set FILE` replaces it; `back REVISION` restores an earlier one.";
+
+/// Far above what a node accepts.
+const FILE_BYTES_MAX: usize = 16 << 20;
 
 const OUTCOME_UNKNOWN: &str =
     "the change may have taken effect: `flotilla balancer` shows the current configuration";
@@ -18,9 +22,10 @@ pub(crate) async fn run(client: Client, words: Vec<String>) -> Result<String, Fa
     let (revision, what) = match *words {
         [] => return show_config(&client).await,
         ["set", file] => {
-            let json = std::fs::read(file).map_err(|error| format!("cannot read {file}: {error}"))?;
-            ConfigDocument::parse_and_validate(&json)?;
-            (submit_change(&client, Method::PUT, "", json).await?, file)
+            let json = read_text_file(file, FILE_BYTES_MAX)
+                .map_err(|error| format!("cannot read {file}: {error}"))?;
+            ConfigDocument::parse_and_validate(json.as_bytes())?;
+            (submit_change(&client, Method::PUT, "", json.into()).await?, file)
         }
         ["back", revision] => {
             let number: u64 =

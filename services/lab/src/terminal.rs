@@ -18,12 +18,12 @@ use crate::experiment::{DemonstrationRequest, demonstrations, find_demonstration
 use crate::playback::Playback;
 use crate::validation::{TIMELINE_BYTES_MAX, parse_timeline};
 use arguments::ViewArgs;
+use common::text::read_text_file;
 use line::{plain_text, text_width};
 use service_cli::escape::{escape_line, shell_quote};
 use service_cli::terminal::{format_columns, print_data, print_text};
 use service_cli::{Failure, block_on};
-use std::fs::File;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -61,12 +61,10 @@ pub(crate) fn run_demonstration(args: DemonstrationArgs) -> Result<ExitCode, Fai
 }
 
 pub(crate) fn replay(args: &ReplayArgs) -> Result<ExitCode, Failure> {
-    let mut json = Vec::new();
-    let read =
-        File::open(&args.file).and_then(|file| file.take(TIMELINE_BYTES_MAX + 1).read_to_end(&mut json));
-    read.map_err(|error| Failure::on_path("read", &args.file, error))?;
-    let timeline =
-        parse_timeline(&json).map_err(|why| Failure::on_path("replay", &args.file, escape_line(why)))?;
+    let json = read_text_file(&args.file, TIMELINE_BYTES_MAX as usize)
+        .map_err(|error| Failure::on_path("read", &args.file, error))?;
+    let timeline = parse_timeline(json.as_bytes())
+        .map_err(|why| Failure::on_path("replay", &args.file, escape_line(why)))?;
     let origin = format!("flotilla lab replay {}", shell_quote(&args.file.to_string_lossy()));
     show(&Playback::new(vec![Arc::new(timeline)]), &origin, &args.view)
 }

@@ -86,7 +86,6 @@ pub fn sample_files() -> Vec<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::{BINARY_SIGNATURES, ZIP_SIGNATURE};
     use proptest::prelude::*;
     use proptest::sample::select;
     use test_support::damage::damaged;
@@ -121,7 +120,15 @@ mod tests {
     /// No export is taken for a binary file because of its first key.
     #[test]
     fn keys_may_begin_like_binary_files() {
-        for start in BINARY_SIGNATURES.map(|(start, _)| start).into_iter().chain([ZIP_SIGNATURE]) {
+        for start in [
+            &b"\x1f\x8b\x08"[..],
+            b"\x89PNG",
+            b"BZh91AY&SY",
+            b"%PDF-",
+            b"SQLite format 3\0",
+            b"PK\x03\x04",
+            b"LPKSHHRH",
+        ] {
             check_exports(&[([start, b"key"].concat(), b"value".to_vec())]);
         }
     }

@@ -2,9 +2,13 @@
 
 use clap::Args;
 use client::MessageOrLoss;
+use common::text::TextLines;
 use service_cli::output::{escape_field, write_bytes, write_stderr};
 use service_cli::{Failure, NodesFlag};
-use std::io::{BufRead, stdin};
+use std::io::stdin;
+
+/// Far above what a node accepts.
+const LINE_BYTES_MAX: usize = 16 << 20;
 
 /// Publish a message to a topic, or one message per line of standard input.
 #[derive(Debug, Args)]
@@ -46,10 +50,15 @@ pub(super) async fn publish(args: PubArgs) -> Result<(), Failure> {
     if let Some(message) = args.message {
         return Ok(client.publish(&args.topic, message.as_bytes(), None).await.map(drop)?);
     }
-    for line in stdin().lock().lines() {
-        let line =
-            line.map_err(|error| Failure::Failed(format!("cannot read the standard input: {error}")))?;
-        client.publish(&args.topic, line.as_bytes(), None).await?;
+    let failed = |error| {
+        Failure::Failed(format!("cannot read the standard input: {error}; all earlier lines are published"))
+    };
+    let mut lines = TextLines::new(stdin(), LINE_BYTES_MAX).map_err(failed)?;
+    while let Some(line) = lines.next_line().map_err(failed)? {
+        if let Err(error) = client.publish(&args.topic, line.text().map_err(failed)?.as_bytes(), None).await {
+            write_stderr(&format!("stopped at line {}; all earlier lines are published\n", line.number))?;
+            return Err(error.into());
+        }
     }
     Ok(())
 }
@@ -75,6 +84,13 @@ pub(super) async fn subscribe(args: SubArgs) -> Result<(), Failure> {
             MessageOrLoss::Message(message) => message,
             MessageOrLoss::Lost(count) => {
                 write_stderr(&format!("LOST {} {count}\n", args.topic))?;
+                continue;
+            }
+            MessageOrLoss::Interrupted => {
+                write_stderr(&format!(
+                    "INTERRUPTED {}: reconnecting; live messages may be missing\n",
+                    args.topic
+                ))?;
                 continue;
             }
             _ => continue,

@@ -1,43 +1,33 @@
 //! Local input of the `schedule` commands: text files and the working directory.
 
+use common::text::read_bytes;
 use service_cli::Failure;
-use service_work::TextEncoding;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 /// The longest crontab or job description, in bytes.
-const TEXT_BYTES_MAX: u64 = 16 << 20;
+const TEXT_BYTES_MAX: usize = 16 << 20;
 
 /// The text of a file, or of the standard input for `None`.
 pub(super) fn read_text(file: Option<&Path>) -> Result<String, Failure> {
-    let mut bytes = Vec::new();
-    let read = match file {
-        Some(file) => {
-            std::fs::File::open(file).and_then(|file| file.take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes))
-        }
-        None => std::io::stdin().take(TEXT_BYTES_MAX + 1).read_to_end(&mut bytes),
+    let text = match file {
+        Some(file) => std::fs::File::open(file).map_err(|error| error.to_string()).and_then(decode_text),
+        None => decode_text(std::io::stdin()),
     };
-    let text = read.map_err(|error| error.to_string()).and_then(|_| decode_text(&bytes));
     let source = file.map_or_else(|| "the standard input".to_owned(), |file| file.display().to_string());
     text.map_err(|why| Failure::Failed(format!("cannot read {source}: {why}")))
 }
 
-/// Decodes UTF-8, UTF-16 or UTF-32, with or without a byte-order mark.
-fn decode_text(bytes: &[u8]) -> Result<String, String> {
-    if bytes.len() as u64 > TEXT_BYTES_MAX {
-        return Err(format!("it is longer than {TEXT_BYTES_MAX} bytes"));
-    }
-    let decoded = TextEncoding::detect(bytes).decode(bytes);
-    let bytes =
-        decoded.map_err(|invalid| format!("its UTF-16 or UTF-32 is damaged at byte {}", invalid.offset))?;
+fn decode_text(source: impl Read) -> Result<String, String> {
+    let bytes = read_bytes(source, TEXT_BYTES_MAX).map_err(|error| error.to_string())?;
     let (text, has_errors) = (String::from_utf8_lossy(&bytes), str::from_utf8(&bytes).is_err());
     // Old crontabs have harmless Latin-1 names in their comments.
     let is_damaged = |line: &str| line.contains('\u{fffd}') && !line.trim_start().starts_with('#');
     if let Some(index) = text.lines().position(is_damaged).filter(|_| has_errors) {
         return Err(format!("line {} is not UTF-8; save the file in that encoding", index + 1));
     }
-    if text.contains('\0') {
-        return Err("it contains NUL bytes; save it as text in UTF-8".to_owned());
+    if let Some(index) = text.lines().position(|line| line.contains('\0')) {
+        return Err(format!("line {} contains NUL bytes; save it as text in UTF-8", index + 1));
     }
     Ok(text.into_owned())
 }
@@ -68,6 +58,7 @@ mod tests {
     /// All Unicode encodings decode to the same text; invalid bytes outside comments are reported with their line.
     #[test]
     fn encodings_are_decoded_or_named() {
+        let decode_text = |bytes: &[u8]| decode_text(bytes);
         let text = "@daily echo grüß\n";
         for marked in [text.to_owned(), format!("\u{feff}{text}")] {
             let utf16 =
