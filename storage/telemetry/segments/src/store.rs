@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use proto::{Code, Error, IntoError, NodeId};
 use rand::RngExt;
 use rand::rngs::StdRng;
-use service_host::{Host, sleep_aligned};
+use service_host::{Host, RequestMemory, sleep_aligned};
 use std::convert::Infallible;
 use std::fmt;
 use std::ops::Range;
@@ -50,6 +50,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub struct SegmentStore {
     access: Arc<StoreContext>,
+    memory: RequestMemory,
     queue: Arc<AppendQueue>,
     snapshots: Arc<SnapshotReader>,
     retention_clock: Arc<RetentionClock>,
@@ -68,9 +69,11 @@ impl SegmentStore {
         seed: u64,
     ) -> Self {
         let access = Arc::new(StoreContext::new(name, client, reader, chunks, seed));
-        let queue = Arc::new(AppendQueue::new(access.clone()));
+        let memory = RequestMemory::default();
+        let queue = Arc::new(AppendQueue::new(access.clone(), &memory));
         Self {
             access,
+            memory,
             queue,
             snapshots: Arc::default(),
             retention_clock: Arc::default(),
@@ -83,6 +86,18 @@ impl SegmentStore {
     pub fn for_host(host: &Host, name: &'static str) -> Self {
         let seed = rand::make_rng::<StdRng>().random();
         Self::new(name, &host.space(), host.client(), host.chunks().ok().cloned(), seed)
+            .with_memory(host.memory().clone())
+    }
+
+    /// Sizes a new store for a node with this `memory`.
+    #[must_use]
+    pub fn with_memory(self, memory: RequestMemory) -> Self {
+        Self { queue: Arc::new(AppendQueue::new(self.access.clone(), &memory)), memory, ..self }
+    }
+
+    /// The node's memory, from which the store's users reserve what they read and what they queue.
+    pub fn memory(&self) -> &RequestMemory {
+        &self.memory
     }
 
     /// Checks that the cluster can store segments, which it cannot until an upgrade from a release without them is finished.
@@ -106,7 +121,13 @@ impl SegmentStore {
     ///
     /// Failures are retried for 10 s. The result is [`Code::Overloaded`] if the queue is full or sealing has fallen behind.
     pub fn append(&self, payload: Bytes) -> PendingAppend {
-        self.queue.enqueue(payload)
+        self.append_all(vec![payload]).pop().expect("each payload has a result")
+    }
+
+    /// As [`append`](Self::append) for the payloads of one request. The queue takes all of them or none, and each one that is
+    /// stored gives the next another 10 s. If a commit fails nevertheless, no later payload is written.
+    pub fn append_all(&self, payloads: Vec<Bytes>) -> Vec<PendingAppend> {
+        self.queue.enqueue(payloads)
     }
 
     /// All that was acknowledged before this call. It costs one small scan if nothing has changed.

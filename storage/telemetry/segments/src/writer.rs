@@ -12,6 +12,7 @@ use bytes::Bytes;
 use client::{Transaction, WritePrecondition};
 use parking_lot::Mutex;
 use proto::{Code, Error, FailureOutcome, IntoError, Version};
+use service_host::RequestMemory;
 use service_recipes::scan_prefix;
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -21,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-/// The most memory of payloads that wait for their commit.
+/// Bounds the wait for a commit; only a single request may exceed it. The callers reserve the memory of their payloads.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
 /// Roughly what a waiting payload costs beyond its bytes.
@@ -30,6 +31,9 @@ const QUEUED_PAYLOAD_OVERHEAD_BYTES: usize = 256;
 /// A node waits for the maintainer while this much of its entries is unsealed, because entries are in every node's memory.
 const UNSEALED_BYTES_MAX: usize = 64 << 20;
 const UNSEALED_ENTRIES_MAX: usize = 8_192;
+
+/// The bound on a small node. It must exceed the size at which the maintainer seals, whose node may be larger.
+const SMALL_NODE_UNSEALED_BYTES_MAX: usize = 32 << 20;
 
 /// How long after its arrival a payload may still be sent.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,6 +58,8 @@ impl Future for PendingAppend {
 
 struct QueuedPayload {
     payload: Bytes,
+    /// Whether it belongs to the same request as the payload before it.
+    is_continuation: bool,
     deadline: Instant,
     reply: oneshot::Sender<Result<(), Error>>,
 }
@@ -64,6 +70,7 @@ pub(crate) struct AppendQueue {
     state: Mutex<AppendQueueState>,
 }
 
+#[derive(Default)]
 struct AppendQueueState {
     waiting: VecDeque<QueuedPayload>,
     waiting_bytes: usize,
@@ -72,39 +79,20 @@ struct AppendQueueState {
 }
 
 impl AppendQueue {
-    pub(crate) fn new(access: Arc<StoreContext>) -> Self {
-        let idle_writer = Some(JournalWriter::new(access.clone()));
-        Self {
-            access,
-            state: Mutex::new(AppendQueueState { waiting: VecDeque::new(), waiting_bytes: 0, idle_writer }),
-        }
+    pub(crate) fn new(access: Arc<StoreContext>, memory: &RequestMemory) -> Self {
+        let unsealed_bytes_max =
+            SMALL_NODE_UNSEALED_BYTES_MAX.max(4 * memory.cache_bytes(UNSEALED_BYTES_MAX / 4));
+        let idle_writer = Some(JournalWriter::new(access.clone(), unsealed_bytes_max));
+        Self { access, state: Mutex::new(AppendQueueState { idle_writer, ..AppendQueueState::default() }) }
     }
 
-    pub(crate) fn enqueue(self: &Arc<Self>, payload: Bytes) -> PendingAppend {
-        let (reply, result) = oneshot::channel();
+    pub(crate) fn enqueue(self: &Arc<Self>, payloads: Vec<Bytes>) -> Vec<PendingAppend> {
         let mut state = self.state.lock();
-        if let Err(error) = self.check_admission(payload.len(), state.waiting_bytes) {
-            drop(reply.send(Err(error)));
-            return PendingAppend(result);
-        }
-        state.waiting_bytes += payload.len() + QUEUED_PAYLOAD_OVERHEAD_BYTES;
-        state.waiting.push_back(QueuedPayload { payload, deadline: Instant::now() + APPEND_TIMEOUT, reply });
+        let results = state.push_request(self.access.name, payloads);
         if let Some(writer) = state.idle_writer.take() {
             tokio::spawn(self.clone().write_until_empty(writer));
         }
-        PendingAppend(result)
-    }
-
-    fn check_admission(&self, bytes: usize, waiting_bytes: usize) -> Result<(), Error> {
-        if bytes > PAYLOAD_BYTES_MAX {
-            let why = format!("a payload has at most {PAYLOAD_BYTES_MAX} bytes, this one has {bytes}");
-            return Err(Error::new(Code::ValueTooLarge, why));
-        }
-        if waiting_bytes + bytes > QUEUE_BYTES_MAX {
-            let why = format!("{} arrive faster than the cluster stores them", self.access.name);
-            return Err(Error::new(Code::Overloaded, why));
-        }
-        Ok(())
+        results
     }
 
     async fn write_until_empty(self: Arc<Self>, mut writer: JournalWriter) {
@@ -117,10 +105,11 @@ impl AppendQueue {
                 }
                 state.take_group()
             };
-            let deadline = group[group.len() - 1].deadline;
+            let deadline = group[0].deadline.max(group[group.len() - 1].deadline);
             let (payloads, replies): (Vec<_>, Vec<_>) =
                 group.into_iter().map(|queued| (queued.payload, queued.reply)).unzip();
             let result = writer.append(payloads, deadline).await;
+            self.state.lock().continue_request(&result);
             // A caller that has gone needs no reply.
             replies.into_iter().for_each(|reply| drop(reply.send(result.clone())));
         }
@@ -128,16 +117,65 @@ impl AppendQueue {
 }
 
 impl AppendQueueState {
+    fn push_request(&mut self, store: &str, payloads: Vec<Bytes>) -> Vec<PendingAppend> {
+        let (admission, deadline) = (self.check_admission(store, &payloads), Instant::now() + APPEND_TIMEOUT);
+        let push = |(index, payload): (usize, Bytes)| {
+            let (reply, result) = oneshot::channel();
+            if admission.is_ok() {
+                self.waiting_bytes += payload.len() + QUEUED_PAYLOAD_OVERHEAD_BYTES;
+                self.waiting.push_back(QueuedPayload {
+                    payload,
+                    is_continuation: index > 0,
+                    deadline,
+                    reply,
+                });
+            } else {
+                drop(reply.send(admission.clone()));
+            }
+            PendingAppend(result)
+        };
+        payloads.into_iter().enumerate().map(push).collect()
+    }
+
+    fn check_admission(&self, store: &str, payloads: &[Bytes]) -> Result<(), Error> {
+        let lengths = payloads.iter().map(Bytes::len);
+        if let Some(bytes) = lengths.clone().find(|bytes| *bytes > PAYLOAD_BYTES_MAX) {
+            let why = format!("a payload has at most {PAYLOAD_BYTES_MAX} bytes, this one has {bytes}");
+            return Err(Error::new(Code::ValueTooLarge, why));
+        }
+        if !self.waiting.is_empty() && self.waiting_bytes + lengths.sum::<usize>() > QUEUE_BYTES_MAX {
+            return Err(Error::new(
+                Code::Overloaded,
+                format!("{store} arrive faster than the cluster stores them"),
+            ));
+        }
+        Ok(())
+    }
+
     fn take_group(&mut self) -> Vec<QueuedPayload> {
         let (mut group, mut bytes) = (Vec::new(), 0);
-        while let Some(next) =
-            self.waiting.pop_front_if(|next| bytes + next.payload.len() <= PAYLOAD_BYTES_MAX)
-        {
+        while let Some(next) = self.pop_if(|next| bytes + next.payload.len() <= PAYLOAD_BYTES_MAX) {
             bytes += next.payload.len();
-            self.waiting_bytes -= next.payload.len() + QUEUED_PAYLOAD_OVERHEAD_BYTES;
             group.push(next);
         }
         group
+    }
+
+    /// If the last group ended within a request, gives the rest more time or fails it. What a request stores thus has no gap.
+    fn continue_request(&mut self, last_group: &Result<(), Error>) {
+        if let Err(error) = last_group {
+            while let Some(next) = self.pop_if(|next| next.is_continuation) {
+                drop(next.reply.send(Err(Error { outcome: FailureOutcome::None, ..error.clone() })));
+            }
+        } else if let Some(next) = self.waiting.front_mut().filter(|next| next.is_continuation) {
+            next.deadline = Instant::now() + APPEND_TIMEOUT;
+        }
+    }
+
+    fn pop_if(&mut self, condition: impl FnOnce(&mut QueuedPayload) -> bool) -> Option<QueuedPayload> {
+        let next = self.waiting.pop_front_if(condition)?;
+        self.waiting_bytes -= next.payload.len() + QUEUED_PAYLOAD_OVERHEAD_BYTES;
+        Some(next)
     }
 }
 
@@ -149,16 +187,18 @@ struct JournalWriter {
     /// This node's entries that are not known to be sealed, in order: writer, number and bytes.
     unsealed: VecDeque<(WriterId, u64, usize)>,
     unsealed_bytes: usize,
+    unsealed_bytes_max: usize,
 }
 
 impl JournalWriter {
-    fn new(access: Arc<StoreContext>) -> Self {
+    fn new(access: Arc<StoreContext>, unsealed_bytes_max: usize) -> Self {
         Self {
             id: WriterId(access.random()),
             access,
             last_number: 0,
             unsealed: VecDeque::new(),
             unsealed_bytes: 0,
+            unsealed_bytes_max,
         }
     }
 
@@ -266,7 +306,7 @@ impl JournalWriter {
     }
 
     fn is_backlog_full(&self) -> bool {
-        self.unsealed_bytes >= UNSEALED_BYTES_MAX || self.unsealed.len() >= UNSEALED_ENTRIES_MAX
+        self.unsealed_bytes >= self.unsealed_bytes_max || self.unsealed.len() >= UNSEALED_ENTRIES_MAX
     }
 }
 
@@ -282,4 +322,43 @@ fn append_entry(access: &StoreContext, writer: WriterId, head: WriterHead, value
 /// Holds for a key that has been written `count` times.
 pub(crate) fn after_writes(count: u64) -> WritePrecondition {
     if count == 0 { WritePrecondition::Absent } else { WritePrecondition::Version(Version(count)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    fn push(queue: &mut AppendQueueState, payloads: usize) -> Vec<PendingAppend> {
+        queue.push_request("logs", vec![vec![0; PAYLOAD_BYTES_MAX].into(); payloads])
+    }
+
+    fn is_unwritten(append: PendingAppend) -> bool {
+        matches!(append.now_or_never(), Some(Err(Error { outcome: FailureOutcome::None, .. })))
+    }
+
+    /// A request that fits only in part is refused whole, and an empty queue takes one of any size.
+    #[test]
+    fn requests_are_admitted_whole() {
+        let mut queue = AppendQueueState::default();
+        push(&mut queue, 60);
+        assert!(push(&mut queue, 20).into_iter().all(is_unwritten));
+        assert_eq!(queue.waiting.len(), 60);
+        assert!(!push(&mut AppendQueueState::default(), 80).into_iter().any(is_unwritten));
+    }
+
+    /// A request that advances does not time out. After a failure its rest is not written, but the next request is.
+    #[test]
+    fn stored_payloads_have_no_gap() {
+        let mut queue = AppendQueueState::default();
+        let (first, _second) = (push(&mut queue, 4), push(&mut queue, 2));
+        queue.take_group();
+        let now = Instant::now();
+        queue.waiting[0].deadline = now;
+        queue.continue_request(&Ok(()));
+        assert!(queue.take_group()[0].deadline >= now + APPEND_TIMEOUT);
+        queue.continue_request(&Err(Error::unknown(Code::Unavailable, "no quorum")));
+        assert!(first.into_iter().skip(2).all(is_unwritten));
+        assert_eq!(queue.waiting.len(), 2);
+    }
 }
