@@ -41,7 +41,8 @@ pub fn check(history: &History, limits: &Limits) -> Verdict<Failure> {
             part.intervals.iter().map(|it| (it.operation, it.answered.as_ref().map(|(_, reply)| *reply)));
         let register = Register::of(accesses);
         for interval in &mut part.intervals {
-            if interval.answered.is_none() {
+            // Simplifying an append reads all values, and only helps a search that has time left.
+            if interval.answered.is_none() && started.elapsed() < limits.time {
                 interval.operation = register.simplified(interval.operation);
             }
         }

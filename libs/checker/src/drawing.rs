@@ -74,6 +74,8 @@ pub(crate) struct Drawing<'h> {
     key: &'h [u8],
     pub(crate) core: Option<&'h Core<State>>,
     calls: Vec<Call<'h>>,
+    /// For each of `calls`.
+    fits: Vec<OperationFit>,
     /// The calls of the key, by their places in `calls`, and where they are drawn.
     pub(crate) bars: BTreeMap<usize, Bar>,
 }
@@ -109,17 +111,21 @@ impl<'h> Drawing<'h> {
             (place, Bar { process, from: column(call.invoked), to: ends.map(column) })
         };
         let bars = places.iter().map(bar).collect();
-        Self { history, key, core, calls, bars }
+        let mut fits = vec![OperationFit::Other; calls.len()];
+        if let Some(core) = core {
+            core.candidates.iter().for_each(|&place| fits[place] = OperationFit::Candidate);
+            fits[core.stuck] = OperationFit::Stuck;
+            core.prefix
+                .iter()
+                .enumerate()
+                .rev()
+                .for_each(|(order, &place)| fits[place] = OperationFit::Ordered(order + 1));
+        }
+        Self { history, key, core, calls, fits, bars }
     }
 
     pub(crate) fn fit(&self, place: usize) -> OperationFit {
-        let Some(core) = self.core else { return OperationFit::Other };
-        match core.prefix.iter().position(|&other| other == place) {
-            Some(order) => OperationFit::Ordered(order + 1),
-            None if place == core.stuck => OperationFit::Stuck,
-            None if core.candidates.contains(&place) => OperationFit::Candidate,
-            None => OperationFit::Other,
-        }
+        self.fits[place]
     }
 
     /// What the key could hold where the order breaks, first after the order that is drawn.

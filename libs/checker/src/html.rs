@@ -89,22 +89,18 @@ impl Drawing<'_> {
             chart += &format!("<div class=\"break\" style=\"left:{}px\"></div>\n", x(column));
         }
         for (process, bars) in lanes {
-            // The end of each row so far; an open bar leaves no room behind it.
-            let mut rows: Vec<usize> = Vec::new();
+            // The bars of a process follow each other, but an open one leaves no room behind it.
+            let (mut rows, mut next_row) = (0, 0);
             let mut drawn = String::new();
             for (place, bar) in bars {
-                let end = bar.to.unwrap_or(usize::MAX);
-                let row = rows.iter().position(|&taken| taken <= bar.from).unwrap_or_else(|| {
-                    rows.push(0);
-                    rows.len() - 1
-                });
-                rows[row] = end;
+                let row = next_row;
+                (rows, next_row) = (row + 1, row + usize::from(bar.to.is_none()));
                 let (left, right) = (x(bar.from), x(bar.to.unwrap_or(columns)));
                 let style =
                     format!("left:{left}px;top:{}px;width:{}px", 4 + row * ROW_HEIGHT, right - left - 4);
                 drawn += &self.bar(place, bar, &style);
             }
-            let height = rows.len() * ROW_HEIGHT;
+            let height = rows * ROW_HEIGHT;
             chart += &format!(
                 "<div class=\"lane\" style=\"height:{height}px\"><strong>client {process}</strong>\n\
                  {drawn}</div>\n"

@@ -62,6 +62,7 @@ mod search;
 mod shrink;
 mod stopwatch;
 pub mod transactions;
+mod unseen_writes;
 
 pub use check::{Failure, check};
 pub use drawing::{Diagram, DiagramOperation, OperationFit};

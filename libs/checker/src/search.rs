@@ -73,7 +73,7 @@ pub(crate) fn search_until<M: Model>(
     limits: &Limits,
     started: Stopwatch,
 ) -> Verdict<Core<M::State>> {
-    Search::new(model, intervals).run(limits, started)
+    Search::new(model, intervals, || started.elapsed() >= limits.time).run(limits, started)
 }
 
 /// An operation to linearize, by its number among its like, in the order of invocations.
@@ -130,14 +130,19 @@ struct Farthest {
 }
 
 impl<'m, M: Model> Search<'m, M> {
-    fn new(model: &'m M, intervals: &'m [Interval<M::Operation, M::Answer>]) -> Self {
+    fn new(
+        model: &'m M,
+        intervals: &'m [Interval<M::Operation, M::Answer>],
+        is_late: impl Fn() -> bool,
+    ) -> Self {
         let mut order: Vec<usize> = (0..intervals.len()).collect();
         order.sort_by_key(|&place| intervals[place].invoked);
         let (answered, open): (Vec<usize>, Vec<usize>) =
             order.into_iter().partition(|&place| intervals[place].answered.is_some());
         let twin = |number: usize| {
             let same = |&other: &usize| intervals[open[other]].operation == intervals[open[number]].operation;
-            (0..number).rev().find(same)
+            // This is quadratic if the operations differ. A search that is late ends before its first step.
+            if is_late() { None } else { (0..number).rev().find(same) }
         };
         let twins = (0..open.len()).map(twin).collect();
         let spans = answered.iter().map(|&place| {

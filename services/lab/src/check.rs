@@ -3,15 +3,17 @@
 pub(crate) mod text;
 
 use checker::{Diagram, History, Limits, Verdict, html, jsonl};
+use common::text::TextReader;
 use serde::Serialize;
 use service_cli::escape::escape_line;
 use service_cli::terminal::{print_data, print_note, print_text};
 use service_cli::{CliCommand, CommandHelpGroup, Failure};
 use std::fs::File;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Exit code 1 is a verdict, so no error may use it.
 const EXIT_ERROR: u8 = 2;
@@ -36,7 +38,7 @@ struct CheckArgs {
     /// Print the verdict as JSON.
     #[arg(long)]
     json: bool,
-    /// Time limit of the search, and again for shrinking a failure.
+    /// Time limit for searching and for shrinking a failure, together.
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
     /// Memory limit of the search, in MiB.
@@ -78,9 +80,7 @@ pub(crate) fn history_events(history: &History) -> Result<Vec<serde_json::Value>
 fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
     let history = match args.history == Path::new("-") {
         true => read_history(io::stdin().lock()),
-        false => File::open(&args.history)
-            .map_err(|error| error.to_string())
-            .and_then(|file| read_history(BufReader::new(file))),
+        false => File::open(&args.history).map_err(|error| error.to_string()).and_then(read_history),
     };
     let history = history.map_err(|why| Failure::on_path("read", &args.history, escape_line(why)))?;
     let limits =
@@ -105,20 +105,21 @@ fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
     Ok(ExitCode::from(report.linearizable.map_or(3, |is_linearizable| u8::from(!is_linearizable))))
 }
 
-fn read_history(input: impl BufRead) -> Result<History, String> {
-    match jsonl::read(input) {
+fn read_history(input: impl Read) -> Result<History, String> {
+    match jsonl::read(TextReader::new(input).map_err(|error| error.to_string())?) {
         // An empty file is more likely a recorder that failed than a proof.
         Ok(history) if history.entries().is_empty() => {
             Err("it has no events; --help shows their form".to_owned())
         }
         Ok(history) => Ok(history),
-        Err(jsonl::ReadError::Io { source, .. }) => Err(source.to_string()),
+        Err(jsonl::ReadError::Io { line, source }) => Err(format!("line {line}: {source}")),
         Err(error) => Err(error.to_string()),
     }
 }
 
 /// The report, the same as text, and the page of a failure.
 fn judge(history: &History, limits: &Limits) -> Result<(CheckReport, String, Option<String>), Failure> {
+    let began = Instant::now();
     let operations = history.calls().len();
     let report = |linearizable, explanation| CheckReport {
         linearizable,
@@ -141,7 +142,8 @@ fn judge(history: &History, limits: &Limits) -> Result<(CheckReport, String, Opt
             ),
         ),
         Verdict::NotLinearizable(failure) => {
-            let (smallest, failure) = checker::shrink(history, &failure, limits);
+            let rest = Limits { time: limits.time.saturating_sub(began.elapsed()), ..*limits };
+            let (smallest, failure) = checker::shrink(history, &failure, &rest);
             let (diagram, key) =
                 (Diagram::new(&smallest, &failure.key, Some(&failure.core)), escape_line(&failure.key));
             let verdict = format!(
@@ -210,14 +212,16 @@ mod tests {
         assert_eq!(check(windows.trim_end()).unwrap().1, check(STALE_READ).unwrap().1);
         let error = check(windows.replace("\"get\"", "\"read\"")).unwrap_err();
         assert!(error.starts_with("line 9: unknown variant `read`") && !error.contains("line 1"), "{error}");
-        assert!(check(b"\xff\xfe{\0").unwrap_err().contains("UTF-16"));
+        let utf16 = Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes));
+        assert_eq!(check(&utf16).unwrap().1, check(STALE_READ).unwrap().1);
+        assert!(check(&utf16[..utf16.len() - 1]).unwrap_err().contains("UTF-16"));
         assert!(check("\u{feff}\r\n").unwrap_err().contains("no events"));
     }
 
     #[test]
     fn a_long_failure_is_cut_to_the_rows_around_its_fault() {
         let unanswered = |process| {
-            format!(r#"{{"process":{process},"type":"invoke","f":"put","key":"light","value":"blue"}}"#)
+            format!(r#"{{"process":{process},"type":"invoke","f":"append","key":"light","value":"d"}}"#)
                 + "\n"
         };
         let (_, text, _) = check(String::from_iter((10..50).map(unanswered)) + STALE_READ).unwrap();

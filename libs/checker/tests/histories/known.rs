@@ -165,6 +165,36 @@ fn a_shrunk_history_fails_for_the_same_reason() {
     assert!(small.calls().len() <= 4, "{small:?}");
 }
 
+/// One stale read among many writes shrinks to three operations, also if values repeat or answers have versions. Without time,
+/// the history stays as it is.
+#[test]
+fn writes_that_no_read_saw_are_left_out() {
+    for (values, has_versions) in [(1_000, false), (5, false), (1_000, true)] {
+        let (recorder, value) = (checker::Recorder::new(), |number: u64| (number % values).to_string());
+        let read = |number| {
+            recorder
+                .invoke(2, Operation::get("k"))
+                .ok(Answer::value(value(number), has_versions.then_some(number)))
+        };
+        for number in 1..=300 {
+            recorder
+                .invoke(1, Operation::put("k", value(number)))
+                .ok(Answer::written(has_versions.then_some(number)));
+            read(number);
+        }
+        read(297);
+        let (whole, limits) = (recorder.history(), Limits::default());
+        let failure = check(&whole, &limits).failure().cloned().expect("a stale read");
+        let (small, _) = shrink(&whole, &failure, &limits);
+        assert_eq!(small.calls().len(), 3, "{small:?}");
+        assert_eq!(small.calls()[0].operation, &Operation::put("k", value(297)));
+        assert_eq!(
+            shrink(&whole, &failure, &Limits { time: std::time::Duration::ZERO, ..limits }).1,
+            failure
+        );
+    }
+}
+
 /// Keys are judged apart, and the failing one is named; a scan speaks for each of its items, and for nothing
 /// else.
 #[test]
