@@ -5,8 +5,8 @@ use crate::{SimulatedCluster, run, seeds};
 use chunks::Chunks;
 use client::Client;
 use futures_util::future::join_all;
-use proto::{FailureOutcome, NodeId};
-use service_host::DataKind;
+use proto::{Code, FailureOutcome, NodeId};
+use service_host::{BudgetHolder, DataKind, MemoryClass, RequestMemory};
 use service_lines::{
     Direction, Line, LineBatch, LinePage, LineQuery, LineStore, LineStoreConfig, NewLine, STORE_NAME,
     Severity,
@@ -466,4 +466,26 @@ async fn lost_hashes_stop_neither_searches_nor_sealing() {
     nodes.append(1, "numbered", &["b", "c"]).await;
     nodes.open(2);
     assert_eq!(nodes.texts(2).await, ["a", "b", "c"]);
+}
+
+/// On a small node, pages are shorter and hold their memory until their text is sent. Without memory, a search is refused.
+#[test]
+fn searches_stay_within_the_budget() {
+    run(async {
+        let (nodes, memory, all) =
+            (LineNodes::new(1), RequestMemory::with_capacity(24 << 20), LineQuery::default());
+        let store = LineStore::new(nodes.engine(1).0.with_memory(memory.clone()));
+        store.append("test", batch_of("app", &vec!["a"; 10_000])).await.unwrap();
+        let first = store.search(&all, None, Direction::Forward, 10_000).await.unwrap();
+        assert!(first.lines.len() < 10_000 && memory.held_bytes() == first.memory.bytes());
+        let unsent = first.memory.attach_to(vec![0; 100], &BudgetHolder::default());
+        assert_eq!(memory.held_bytes(), 100);
+
+        let search_rest = || store.search(&all, first.cursor, Direction::Forward, 10_000);
+        let others = memory.account("others", MemoryClass::Read).try_reserve(10 << 20).unwrap();
+        assert_eq!(search_rest().await.unwrap_err().code, Code::Overloaded);
+        drop((others, unsent));
+        assert_eq!(first.lines.len() + search_rest().await.unwrap().lines.len(), 10_000);
+        assert_eq!(memory.held_bytes(), 0);
+    });
 }

@@ -35,10 +35,11 @@ impl std::error::Error for LineTooLong {}
 /// Lines to append together, in order.
 ///
 /// A batch that is appended once it [is full](Self::is_full) is stored entirely or not at all. A larger one is stored in
-/// parts, of which only some may succeed.
+/// parts, of which only the first may succeed.
 #[derive(Clone, Debug, Default)]
 pub struct LineBatch {
     earlier: Vec<PayloadWriter>,
+    earlier_memory_bytes: usize,
     current: PayloadWriter,
     lines: usize,
 }
@@ -59,6 +60,8 @@ impl LineBatch {
             return Err(LineTooLong { bytes });
         }
         if self.current.bytes() >= SPLIT_BYTES {
+            self.current.shrink_to_fit();
+            self.earlier_memory_bytes += self.current.memory_bytes();
             self.earlier.push(mem::take(&mut self.current));
         }
         let [host, program] =
@@ -80,6 +83,11 @@ impl LineBatch {
         !self.earlier.is_empty() || self.current.bytes() >= FULL_BYTES
     }
 
+    /// The memory that it has allocated, and at least what its append holds.
+    pub fn memory_bytes(&self) -> usize {
+        self.earlier_memory_bytes + self.current.memory_bytes()
+    }
+
     /// The number of lines.
     pub fn len(&self) -> usize {
         self.lines
@@ -92,19 +100,15 @@ impl LineBatch {
 
     /// The host, program and labels of each source, and its tally. A source may occur several times.
     pub(crate) fn sources(&self) -> impl Iterator<Item = ([&[u8]; 3], &SourceUsage)> {
-        self.writers().flat_map(PayloadWriter::sources)
+        self.earlier.iter().chain([&self.current]).flat_map(PayloadWriter::sources)
     }
 
     /// The journal payloads, each with its number of lines.
-    pub(crate) fn payloads(&self) -> impl Iterator<Item = (Bytes, u64)> {
-        self.writers().map(|writer| {
+    pub(crate) fn into_payloads(self) -> impl Iterator<Item = (Bytes, u64)> {
+        self.earlier.into_iter().chain([self.current]).filter(|writer| writer.bytes() > 0).map(|writer| {
             let mut payload = Vec::new();
             writer.write_to(&mut payload);
             (payload.into(), writer.sources().flat_map(|(_, tally)| tally.lines).map(u64::from).sum())
         })
-    }
-
-    fn writers(&self) -> impl Iterator<Item = &PayloadWriter> {
-        self.earlier.iter().chain([&self.current]).filter(|writer| writer.bytes() > 0)
     }
 }

@@ -18,7 +18,7 @@ use scanner::{JsonField, JsonValueKind, scan_object, unescape};
 use std::ops::Range;
 
 /// A batch refuses longer labels. Beyond this, strings can only be searched as they were written.
-const DECODED_BYTES_MAX: usize = 64 << 10;
+const DECODED_BYTES_MAX: usize = LINE_BYTES_MAX;
 
 /// A parser of JSON lines. Reuse it: it owns the buffers that a parsed line may borrow.
 #[derive(Debug, Default)]
@@ -128,7 +128,10 @@ impl<'a> LoggerFields<'a> {
             if field.name == b"log" && field.kind == JsonValueKind::EscapedString {
                 value.end -= final_line_break_bytes(&raw[value.clone()]);
             }
-            if field.kind == JsonValueKind::EscapedString && hides_words(&raw[value.clone()]) {
+            if field.kind == JsonValueKind::EscapedString
+                && labels.len() < DECODED_BYTES_MAX
+                && hides_words(&raw[value.clone()])
+            {
                 add_label(field.name, &raw[value.clone()], labels);
             }
             fields.has_other_fields |= !fields.add(&field, &raw[value.clone()], value);

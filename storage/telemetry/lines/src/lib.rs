@@ -30,6 +30,7 @@
 //! There are no regular expressions. Filters do not help with excluded words or with a word that has a `*`, so those read every
 //! block in the time range. Case is ignored only for letters that UTF-8 writes in one or two bytes.
 
+mod append;
 mod batch;
 mod block;
 mod builder;
@@ -44,6 +45,7 @@ mod json_line;
 mod line;
 mod maintenance;
 mod matcher;
+mod memory;
 mod payload;
 mod policy;
 mod position;
@@ -59,12 +61,15 @@ mod tests;
 mod visitors;
 mod words;
 
+pub use append::AppendFailure;
 pub use batch::{LineBatch, LineTooLong, NAME_BYTES_MAX};
 pub use config::LineStoreConfig;
 pub use json_line::JsonLine;
 pub use line::{LINE_BYTES_MAX, Line, NewLine, write_escaped};
+pub use memory::PageMemory;
 pub use position::LinePosition;
 pub use query::{Direction, Histogram, LinePage, LineQuery, LineSources, LineUsage};
 pub use rate_limit::RateLimited;
 pub use severity::Severity;
 pub use store::{LineStore, STORE_NAME};
+pub use term::unicode_spellings;

@@ -1,5 +1,7 @@
 //! The maintainer's steps: seal, merge and expire. Each is one conditional commit and returns whether it changed anything, so a
 //! crash or a second maintainer only wastes work.
+//!
+//! The steps are sized to the node, and never wait for its memory for requests: pushes hold that while they wait for a seal.
 
 use crate::builder::{EncodedSegment, SegmentBuilder};
 use crate::catalog::{LineSegment, LogView};
@@ -7,7 +9,7 @@ use crate::config::LineStoreConfig;
 use crate::directory::LineExtent;
 use crate::identity::{IdentityRecords, WINDOW_MS};
 use crate::policy::{expired_segments, expiry_ms, segments_to_merge};
-use crate::reader::{LogReader, split_into_groups};
+use crate::reader::{LogReader, group_entries};
 use proto::Error;
 use service_segments::{SegmentChange, StagedSegment, run_blocking};
 use std::sync::Arc;
@@ -36,13 +38,17 @@ impl MaintenanceStep<'_> {
     pub(crate) async fn seal(&self) -> Result<bool, Error> {
         let (snapshot, segments) = (&self.view.snapshot, &self.reader.segments);
         if snapshot.entries.is_empty()
-            || !snapshot.is_seal_due(SEAL_BYTES, self.config.seal_age, segments.now_ms().await?)
+            || !snapshot.is_seal_due(
+                segments.memory().cache_bytes(SEAL_BYTES),
+                self.config.seal_age,
+                segments.now_ms().await?,
+            )
         {
             return Ok(false);
         }
-        let entries = snapshot.sealable(SEAL_BYTES_MAX);
+        let entries = snapshot.sealable(segments.memory().cache_bytes(SEAL_BYTES_MAX));
         let (mut lines, mut identities) = (SegmentBuilder::default(), IdentityRecords::default());
-        for group in split_into_groups(entries, |entry| entry.payload_bytes) {
+        for group in group_entries(entries) {
             let blocks = self.reader.entries(&self.view, group).await?;
             let push = move || {
                 blocks.iter().for_each(|block| identities.push(block));
@@ -70,8 +76,9 @@ impl MaintenanceStep<'_> {
     /// Replaces small neighbouring segments by one. An unreadable segment parts its neighbours.
     pub(crate) async fn merge(&self) -> Result<bool, Error> {
         let mut readable = self.view.catalog.lines.split(|it| self.reader.segments.is_unreadable(&it.stored));
-        let neighbours =
-            readable.find_map(|run| Some(&run[segments_to_merge(&sized_extents(run), &self.config)?]));
+        let buffer_bytes = self.reader.segments.memory().cache_bytes(usize::MAX) as u64;
+        let neighbours = readable
+            .find_map(|run| Some(&run[segments_to_merge(&sized_extents(run), &self.config, buffer_bytes)?]));
         let Some(neighbours) = neighbours else { return Ok(false) };
         let (mut lines, mut change) = (SegmentBuilder::default(), SegmentChange::default());
         for segment in neighbours {

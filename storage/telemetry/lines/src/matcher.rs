@@ -4,7 +4,7 @@ use crate::block::LineBlock;
 use crate::directory::{BlockIndexEntry, Directory, LineExtent};
 use crate::query::LineQuery;
 use crate::severity::Severity;
-use crate::term::SearchTerm;
+use crate::term::{SearchTerm, TermSpelling, unicode_spellings};
 use crate::words::fold_case;
 use proto::Error;
 use std::ops::Range;
@@ -12,24 +12,24 @@ use std::ops::Range;
 #[derive(Debug)]
 pub(crate) struct LineMatcher {
     pub(crate) time_ms: Range<u64>,
-    host: Option<String>,
-    program: Option<String>,
+    /// The spellings of each pattern.
+    host: Option<Vec<String>>,
+    program: Option<Vec<String>>,
     severity_max: Severity,
     terms: Vec<SearchTerm>,
-    /// A block whose filter lacks one of these has no matching line.
-    pub(crate) keys: Vec<u64>,
+    /// By required term and spelling. A block can match only if its filter has all keys of some spelling of each term.
+    pub(crate) keys: Vec<Vec<Vec<u64>>>,
 }
 
 impl LineMatcher {
     pub(crate) fn new(query: &LineQuery) -> Result<Self, Error> {
-        let (terms, mut keys) = (SearchTerm::parse_all(&query.text)?, Vec::new());
-        terms.iter().filter(|term| !term.is_excluded).for_each(|term| term.add_keys(&mut keys));
-        // An address follows its groups, and is rarer than they are.
-        keys.reverse();
+        let terms = SearchTerm::parse_all(&query.text)?;
+        let required = terms.iter().filter(|term| !term.is_excluded);
+        let keys = required.map(|term| term.spellings.iter().map(TermSpelling::keys).collect()).collect();
         Ok(Self {
             time_ms: query.from_ms.unwrap_or(0)..query.to_ms.unwrap_or(u64::MAX),
-            host: query.host.clone(),
-            program: query.program.clone(),
+            host: query.host.as_deref().map(unicode_spellings),
+            program: query.program.as_deref().map(unicode_spellings),
             severity_max: query.severity_max.unwrap_or(Severity::Debug),
             terms,
             keys,
@@ -83,24 +83,29 @@ impl LineMatcher {
     }
 }
 
-fn matches_name(pattern: Option<&str>, name: &[u8]) -> bool {
-    pattern.is_none_or(|pattern| match pattern.strip_suffix('*') {
+fn matches_name(spellings: Option<&[String]>, name: &[u8]) -> bool {
+    let matches = |pattern: &String| match pattern.strip_suffix('*') {
         Some(prefix) => name.starts_with(prefix.as_bytes()),
         None => name == pattern.as_bytes(),
-    })
+    };
+    spellings.is_none_or(|spellings| spellings.iter().any(matches))
 }
 
 /// Searches the whole block from one occurrence to the next, which is far faster than searching each line.
 fn retain_by_term(term: &SearchTerm, block: &mut LineBlock, folded: &[u8]) {
     let Some(first) = block.lines.first() else { return };
-    let mut next = term.find(folded, first.raw.start);
-    let has_term = |name: &Range<usize>| term.find(&folded[name.clone()], 0).is_some();
+    let mut next =
+        Vec::from_iter(term.spellings.iter().map(|spelling| spelling.find(folded, first.raw.start)));
+    let has_term = |name: &Range<usize>| term.occurs_in(&folded[name.clone()]);
     let sources = Vec::from_iter(block.sources.iter().map(|names| names.iter().any(has_term)));
     block.lines.retain(|line| {
-        if next.is_some_and(|at| at < line.raw.start) {
-            next = term.find(folded, line.raw.start);
+        let mut occurs = sources[line.source];
+        for (spelling, next) in term.spellings.iter().zip(&mut next) {
+            if next.is_some_and(|at| at < line.raw.start) {
+                *next = spelling.find(folded, line.raw.start);
+            }
+            occurs |= next.is_some_and(|at| at + spelling.bytes() <= line.raw.end);
         }
-        let occurs = sources[line.source] || next.is_some_and(|at| at + term.bytes() <= line.raw.end);
         occurs != term.is_excluded
     });
 }

@@ -96,6 +96,24 @@ impl PayloadWriter {
         self.source_section.len() + self.headers.len() + self.text.len()
     }
 
+    /// The memory that it has allocated.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.source_section.capacity()
+            + self.headers.capacity()
+            + self.text.capacity()
+            + self.sources.capacity() * size_of::<SourceUsage>()
+            + self.source_numbers.capacity() * size_of::<(u64, usize)>()
+    }
+
+    /// Frees what only further lines would need.
+    pub(crate) fn shrink_to_fit(&mut self) {
+        [&mut self.source_section, &mut self.headers, &mut self.text]
+            .into_iter()
+            .for_each(Vec::shrink_to_fit);
+        self.sources.shrink_to_fit();
+        self.source_numbers = HashMap::default();
+    }
+
     /// The raw lines, each followed by LF.
     pub(crate) fn text(&self) -> &[u8] {
         &self.text

@@ -40,10 +40,11 @@ pub(crate) fn expired_segments(
 /// The next neighbours to merge.
 ///
 /// None of them is more than half of the result, so a line is rewritten only a few times. The result spans a small part of the
-/// retention, which removes only whole segments.
+/// retention, which removes only whole segments, and fits into `buffer_bytes`.
 pub(crate) fn segments_to_merge(
     segments: &[(LineExtent, u64)],
     config: &LineStoreConfig,
+    buffer_bytes: u64,
 ) -> Option<Range<usize>> {
     let span_ms_max = MERGED_SPAN_MS_MAX.min(retention_ms(config) / 8);
     (0..segments.len()).find_map(|start| {
@@ -54,7 +55,7 @@ pub(crate) fn segments_to_merge(
             if next.bytes >= SMALL_SEGMENT_BYTES
                 || joined.bytes > MERGED_BYTES_MAX
                 || joined.newest_ms - joined.oldest_ms > span_ms_max
-                || stored_bytes > config.retention_bytes / 8
+                || stored_bytes > buffer_bytes.min(config.retention_bytes / 8)
             {
                 break;
             }
@@ -121,7 +122,7 @@ mod tests {
             let (mut segments, mut rewritten, seals) = (Vec::new(), 0, 4_320);
             for seal in 0..seals {
                 segments.push(segment(seal * interval_ms, bytes));
-                while let Some(range) = segments_to_merge(&segments, &LineStoreConfig::default()) {
+                while let Some(range) = segments_to_merge(&segments, &LineStoreConfig::default(), u64::MAX) {
                     let merged =
                         segments[range.clone()].iter().map(|it| it.0).reduce(LineExtent::join).unwrap();
                     assert!(merged.newest_ms - merged.oldest_ms <= MERGED_SPAN_MS_MAX);

@@ -1,6 +1,7 @@
 //! What a reader asks for, and the answers that the store gives.
 
 use crate::line::Line;
+use crate::memory::PageMemory;
 use crate::position::LinePosition;
 use crate::severity::Severity;
 use schemars::JsonSchema;
@@ -43,6 +44,8 @@ pub struct LinePage {
     pub cursor: Option<LinePosition>,
     /// Whether the search has reached the end of the log in its direction.
     pub is_complete: bool,
+    /// Keep it for as long as the lines, or what is made of them.
+    pub memory: PageMemory,
 }
 
 /// The number of matching lines over time.

@@ -17,7 +17,10 @@ const DIRECTORY_CACHE_BYTES: usize = 32 << 20;
 const STRIPE_CACHE_BYTES: usize = 32 << 20;
 
 /// About this much is decoded in one step on a blocking thread.
-const GROUP_BYTES: usize = 2 << 20;
+const BLOCK_GROUP_BYTES: usize = 2 << 20;
+
+/// Less, because the entries of a group are all in memory at once.
+const ENTRY_GROUP_BYTES: usize = 256 << 10;
 
 /// A block as it is stored.
 pub(crate) struct CompressedBlock {
@@ -42,10 +45,10 @@ pub(crate) struct LogReader {
 impl LogReader {
     pub(crate) fn new(segments: SegmentStore) -> Self {
         Self {
-            segments,
             catalog: Mutex::default(),
-            directories: BoundedCache::new(DIRECTORY_CACHE_BYTES),
-            stripes: BoundedCache::new(STRIPE_CACHE_BYTES),
+            directories: BoundedCache::new(segments.memory().cache_bytes(DIRECTORY_CACHE_BYTES)),
+            stripes: BoundedCache::new(segments.memory().cache_bytes(STRIPE_CACHE_BYTES)),
+            segments,
             deduplicator: Deduplicator::default(),
         }
     }
@@ -125,12 +128,20 @@ impl LogReader {
     }
 }
 
+pub(crate) fn group_entries(entries: &[JournalEntry]) -> Vec<&[JournalEntry]> {
+    split_into_groups(entries, ENTRY_GROUP_BYTES, |entry| entry.payload_bytes)
+}
+
+pub(crate) fn group_blocks<'a>(blocks: &'a [&'a BlockIndexEntry]) -> Vec<&'a [&'a BlockIndexEntry]> {
+    split_into_groups(blocks, BLOCK_GROUP_BYTES, |block| block.extent.bytes as usize)
+}
+
 /// Splits `items` into groups that are decoded together.
-pub(crate) fn split_into_groups<T>(items: &[T], bytes_of: impl Fn(&T) -> usize) -> Vec<&[T]> {
+fn split_into_groups<T>(items: &[T], group_bytes: usize, bytes_of: impl Fn(&T) -> usize) -> Vec<&[T]> {
     let mut bytes = 0;
     let ends_group = |item: &T| {
-        bytes = if bytes >= GROUP_BYTES { 0 } else { bytes } + bytes_of(item);
-        bytes >= GROUP_BYTES
+        bytes = if bytes >= group_bytes { 0 } else { bytes } + bytes_of(item);
+        bytes >= group_bytes
     };
     items.split_inclusive(ends_group).collect()
 }

@@ -8,9 +8,10 @@ use crate::catalog::{LineSegment, LogView};
 use crate::directory::{BlockIndexEntry, Directory, LineExtent};
 use crate::filter::stripe_of;
 use crate::matcher::LineMatcher;
+use crate::memory::ScanSlot;
 use crate::position::LinePosition;
 use crate::query::Direction;
-use crate::reader::{LogReader, split_into_groups};
+use crate::reader::{LogReader, group_blocks, group_entries};
 use proto::Error;
 use service_segments::{JournalEntry, run_blocking};
 use std::ops::RangeInclusive;
@@ -57,15 +58,16 @@ pub(crate) struct ScanRequest {
 }
 
 impl ScanRequest {
-    /// Returns the visitor, and the cursor at which the scan stopped unless it reached the end.
+    /// Returns the slot, the visitor, and the cursor at which the scan stopped unless it reached the end.
     pub(crate) async fn run<V: LineVisitor>(
         self,
         reader: &LogReader,
         view: &Arc<LogView>,
+        slot: ScanSlot,
         visitor: V,
-    ) -> Result<(V, Option<LinePosition>), Error> {
+    ) -> Result<(ScanSlot, V, Option<LinePosition>), Error> {
         let (direction, deadline) = (self.direction, Instant::now() + DURATION_MAX);
-        let state = Some(VisitorState { visitor, folded: Vec::new() });
+        let state = Some(VisitorState { slot, visitor, folded: Vec::new() });
         let mut scan = Scan { reader, view, request: Arc::new(self), state, work_bytes: 0, deadline };
         let mut stop = if direction == Direction::Backward { scan.journal().await? } else { None };
         if stop.is_none() {
@@ -74,7 +76,8 @@ impl ScanRequest {
         if stop.is_none() && direction == Direction::Forward {
             stop = scan.journal().await?;
         }
-        Ok((scan.take_state().visitor, stop))
+        let VisitorState { slot, visitor, .. } = scan.take_state();
+        Ok((slot, visitor, stop))
     }
 
     /// Whether anything from `first` to `last` lies beyond the cursor.
@@ -99,6 +102,7 @@ impl ScanRequest {
 
 /// What travels to the blocking thread and back.
 struct VisitorState<V> {
+    slot: ScanSlot,
     visitor: V,
     folded: Vec<u8>,
 }
@@ -122,7 +126,7 @@ impl<V: LineVisitor> Scan<'_, V> {
                 && request.matcher.time_ms.contains(&entry.time_ms)
         };
         let entries = Vec::from_iter(self.view.snapshot.entries.iter().filter(may_match).cloned());
-        for group in request.in_direction(split_into_groups(&entries, |entry| entry.payload_bytes)) {
+        for group in request.in_direction(group_entries(&entries)) {
             let blocks = self.reader.entries(self.view, group).await?;
             let stop = self.visit(blocks, Ok).await?;
             let (first, last) = (group[0].sequence, group[group.len() - 1].sequence);
@@ -163,15 +167,12 @@ impl<V: LineVisitor> Scan<'_, V> {
                 candidates.push(CandidateBlock { entry, lines });
             }
         }
-        for &key in &request.matcher.keys {
-            if !candidates.is_empty() {
-                let stripe = self.reader.stripe(segment, stripe_of(key)).await?;
-                candidates.retain(|block| block.entry.filter.may_contain(&stripe, key));
-            }
+        for spellings in &request.matcher.keys {
+            self.apply_filters(segment, spellings, &mut candidates).await?;
         }
         self.visitor().take_blocks(&directory, &mut candidates);
         let entries = Vec::from_iter(candidates.iter().map(|block| block.entry));
-        for group in request.in_direction(split_into_groups(&entries, |entry| entry.extent.bytes as usize)) {
+        for group in request.in_direction(group_blocks(&entries)) {
             let blocks = self.reader.blocks(segment, group).await?;
             let stop = self.visit(blocks, |block| block.decode()).await?;
             let bytes = group.iter().map(|entry| entry.extent.bytes).sum();
@@ -182,6 +183,29 @@ impl<V: LineVisitor> Scan<'_, V> {
             }
         }
         Ok(None)
+    }
+
+    /// Keeps the blocks whose filters have all keys of one of a term's spellings.
+    async fn apply_filters(
+        &mut self,
+        segment: &LineSegment,
+        spellings: &[Vec<u64>],
+        candidates: &mut Vec<CandidateBlock<'_>>,
+    ) -> Result<(), Error> {
+        let mut is_kept = vec![false; candidates.len()];
+        for keys in spellings {
+            let mut passed = Vec::from_iter(0..candidates.len());
+            for &key in keys {
+                if !passed.is_empty() {
+                    let stripe = self.reader.stripe(segment, stripe_of(key)).await?;
+                    passed.retain(|index| candidates[*index].entry.filter.may_contain(&stripe, key));
+                }
+            }
+            passed.into_iter().for_each(|index| is_kept[index] = true);
+        }
+        let mut is_kept = is_kept.into_iter();
+        candidates.retain(|_| is_kept.next() == Some(true));
+        Ok(())
     }
 
     /// Decodes and matches `blocks`, which are in order, until the visitor has enough.

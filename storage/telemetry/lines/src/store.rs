@@ -1,24 +1,28 @@
 //! The interface of the log store.
 
+use crate::append::AppendFailure;
 use crate::batch::LineBatch;
 use crate::catalog::LogView;
 use crate::config::LineStoreConfig;
 use crate::directory::SegmentSummary;
 use crate::maintenance::MaintenanceStep;
 use crate::matcher::LineMatcher;
+use crate::memory::{PAGE_WEIGHT, PageMemory, SCAN_BYTES, ScanSlot};
 use crate::position::LinePosition;
 use crate::query::{Direction, Histogram, LinePage, LineQuery, LineSources, LineUsage};
 use crate::rate_limit::{RateLimited, RateLimiter};
 use crate::reader::LogReader;
 use crate::scan::{LineVisitor, ScanRequest};
 use crate::visitors::{HistogramCounter, PageCollector, SourceCollector};
+use futures_util::TryFutureExt;
 use parking_lot::Mutex;
-use proto::{Code, Error, FailureOutcome, NodeId};
-use service_host::Host;
+use proto::{Code, Error, NodeId};
+use service_host::{Host, MemoryAccount, MemoryClass};
 use service_segments::{SegmentData, SegmentStore, SenderCounters, Snapshot};
 use std::convert::Infallible;
 use std::fmt;
 use std::future::ready;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -27,10 +31,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// The name of the log's store among those of `service-segments`.
 pub const STORE_NAME: &str = "logs";
 
-/// The scans that run at once on a node. Each uses one thread and about 10 MiB; others wait their turn.
+/// The scans that run at once on a node. Each uses one thread; others wait their turn.
 const SCANS_MAX: usize = 4;
 
-/// A scan that waited much longer might find the segments of its view deleted.
+/// A scan that waits longer takes a new view, because an old one keeps sealed entries in memory.
+const VIEW_AGE_MAX: Duration = Duration::from_millis(500);
+
 const SCAN_QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,8 +44,8 @@ const FOLLOW_LINES_MAX: usize = 10_000;
 
 /// A node's access to the cluster's log lines. Cheap to clone.
 ///
-/// Reads see every line that was acknowledged before they began. They fail as the client does, and with `BadRequest` if a
-/// query's text is too long.
+/// Reads see every line that was acknowledged before they began. They fail as the client does, with `Overloaded` if the
+/// node has no thread or memory for them, and with `BadRequest` if a query's text is too long.
 #[derive(Clone)]
 pub struct LineStore {
     shared: Arc<SharedState>,
@@ -50,7 +56,8 @@ struct SharedState {
     config: Mutex<LineStoreConfig>,
     rate_limiter: Mutex<RateLimiter>,
     senders: SenderCounters,
-    scans: Semaphore,
+    scans: Arc<Semaphore>,
+    scan_memory: MemoryAccount,
 }
 
 impl LineStore {
@@ -64,11 +71,12 @@ impl LineStore {
     /// A store with the default settings. Does no I/O.
     pub fn new(segments: SegmentStore) -> Self {
         let shared = SharedState {
+            scan_memory: segments.memory().account("logs searches", MemoryClass::Read),
             reader: LogReader::new(segments),
             config: Mutex::default(),
             rate_limiter: Mutex::default(),
             senders: SenderCounters::new(STORE_NAME),
-            scans: Semaphore::new(SCANS_MAX),
+            scans: Arc::new(Semaphore::new(SCANS_MAX)),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -112,22 +120,29 @@ impl LineStore {
         sender: &str,
         batch: LineBatch,
     ) -> impl Future<Output = Result<(), Error>> + Send + 'static + use<> {
-        let appends =
-            Vec::from_iter(batch.payloads().map(|(payload, lines)| (self.segments().append(payload), lines)));
+        self.append_with_report(sender, batch).err_into()
+    }
+
+    /// As [`append`](Self::append), but a failure says what became of each line.
+    pub fn append_with_report(
+        &self,
+        sender: &str,
+        batch: LineBatch,
+    ) -> impl Future<Output = Result<(), AppendFailure>> + Send + 'static + use<> {
+        let (payloads, line_counts): (Vec<_>, Vec<_>) = batch.into_payloads().unzip();
+        let appends = self.segments().append_all(payloads);
         let (store, sender) = (self.clone(), sender.to_owned());
         async move {
-            let (mut failure, mut may_be_stored) = (None, false);
-            for (append, lines) in appends {
-                let result = append.await.map(|()| store.senders().count_accepted(&sender, lines));
-                may_be_stored |= !result.as_ref().is_err_and(|error| error.outcome == FailureOutcome::None);
-                failure = failure.or(result.err());
+            let mut results = Vec::new();
+            for (append, lines) in appends.into_iter().zip(line_counts) {
+                results.push((append.await.map(|()| store.senders().count_accepted(&sender, lines)), lines));
             }
-            let outcome = if may_be_stored { FailureOutcome::Unknown } else { FailureOutcome::None };
-            failure.map_or(Ok(()), |error| Err(Error { outcome, ..error }))
+            AppendFailure::check(results)
         }
     }
 
-    /// The matching lines beyond `cursor`, or from the log's start or end: at most `lines_max`, 50,000 and about 4 MiB.
+    /// The matching lines beyond `cursor`, or from the log's start or end: at most `lines_max`, 50,000 and about 4 MiB, and
+    /// fewer while memory is short.
     pub async fn search(
         &self,
         query: &LineQuery,
@@ -168,39 +183,39 @@ impl LineStore {
 
     /// Counts the matching lines in 1 to 1,000 `buckets`. An open time range begins at the oldest line and ends now.
     pub async fn histogram(&self, query: &LineQuery, buckets: usize) -> Result<Histogram, Error> {
-        let (mut matcher, view) = (LineMatcher::new(query)?, self.shared.reader.view().await?);
+        let mut matcher = LineMatcher::new(query)?;
+        // Before the scan, which must not hold its slot while it waits for the cluster.
+        let now_ms = if query.to_ms.is_none() { self.segments().now_ms().await? } else { 0 };
+        let (view, slot) = self.begin_scan(0..=0).await?;
         let sealed = view.catalog.lines.iter().flat_map(|it| [it.extent.oldest_ms, it.extent.newest_ms]);
         let times = sealed.chain(view.snapshot.entries.iter().map(|entry| entry.time_ms));
         let (oldest_ms, newest_ms) = (times.clone().min(), times.max().unwrap_or(0));
-        let to_ms = match query.to_ms {
-            Some(to_ms) => to_ms,
-            None => self.segments().now_ms().await?.max(newest_ms) + 1,
-        };
+        let to_ms = query.to_ms.unwrap_or(now_ms.max(newest_ms) + 1);
         matcher.time_ms = query.from_ms.or(oldest_ms).unwrap_or(to_ms)..to_ms;
         let counter = HistogramCounter::new(&matcher, buckets);
-        let (counter, is_partial) = self.summarize(&view, matcher, counter).await?;
+        let (counter, is_partial) = self.summarize(&view, slot, matcher, counter).await?;
         Ok(Histogram { is_partial, ..counter.histogram })
     }
 
     /// The hosts and programs that have sent lines since `from_ms`, and perhaps some that stopped up to a day earlier.
     pub async fn sources(&self, from_ms: Option<u64>) -> Result<LineSources, Error> {
         let matcher = LineMatcher::new(&LineQuery { from_ms, ..LineQuery::default() })?;
-        let view = self.shared.reader.view().await?;
-        let (collector, is_partial) = self.summarize(&view, matcher, SourceCollector::default()).await?;
+        let (view, slot) = self.begin_scan(0..=0).await?;
+        let (collector, is_partial) =
+            self.summarize(&view, slot, matcher, SourceCollector::default()).await?;
         Ok(collector.finish(is_partial))
     }
 
     /// How much the store holds.
     pub async fn usage(&self) -> Result<LineUsage, Error> {
-        let view = self.shared.reader.view().await?;
+        let (view, mut slot) = self.begin_scan(0..=0).await?;
         let sealed = view.snapshot.segments.iter().map(|segment| segment.blob.length);
         let bytes = sealed.chain(view.snapshot.entries.iter().map(|entry| entry.payload_bytes as u64)).sum();
         let (mut usage, mut cursor) = (LineUsage { bytes, ..LineUsage::default() }, None);
         loop {
             let matcher = LineMatcher::new(&LineQuery::default())?;
-            (usage, cursor) = self
-                .scan(&view, ScanRequest { matcher, cursor, direction: Direction::Forward }, usage)
-                .await?;
+            let request = ScanRequest { matcher, cursor, direction: Direction::Forward };
+            (slot, usage, cursor) = request.run(&self.shared.reader, &view, slot, usage).await?;
             if cursor.is_none() {
                 return Ok(usage);
             }
@@ -249,36 +264,53 @@ impl LineStore {
         request: ScanRequest,
         lines_max: usize,
     ) -> Result<(LinePage, Arc<LogView>), Error> {
-        let view = self.shared.reader.view().await?;
+        let (view, slot) = self.begin_scan(PAGE_WEIGHT).await?;
         let end = request.cursor.max(Some(view.end())).filter(|_| request.direction == Direction::Forward);
-        let (collector, stop) = self.scan(&view, request, PageCollector::new(lines_max)).await?;
-        Ok((LinePage { lines: collector.lines, cursor: stop.or(end), is_complete: stop.is_none() }, view))
+        let collector = PageCollector::new(lines_max, slot.memory.units() - SCAN_BYTES);
+        let (mut slot, collector, stop) = request.run(&self.shared.reader, &view, slot, collector).await?;
+        let memory = PageMemory::new(&self.shared.scan_memory, slot.memory.split(collector.weight));
+        Ok((
+            LinePage { lines: collector.lines, cursor: stop.or(end), is_complete: stop.is_none(), memory },
+            view,
+        ))
     }
 
     /// Scans from the newest line. Also returns whether the scan stopped early.
     async fn summarize<V: LineVisitor>(
         &self,
         view: &Arc<LogView>,
+        slot: ScanSlot,
         matcher: LineMatcher,
         visitor: V,
     ) -> Result<(V, bool), Error> {
         let request = ScanRequest { matcher, cursor: None, direction: Direction::Backward };
-        self.scan(view, request, visitor).await.map(|(visitor, stop)| (visitor, stop.is_some()))
+        let (_, visitor, stop) = request.run(&self.shared.reader, view, slot, visitor).await?;
+        Ok((visitor, stop.is_some()))
     }
 
-    async fn scan<V: LineVisitor>(
+    /// Waits for a thread, and only then for memory, so that waiting scans hold none.
+    async fn begin_scan(
         &self,
-        view: &Arc<LogView>,
-        request: ScanRequest,
-        visitor: V,
-    ) -> Result<(V, Option<LinePosition>), Error> {
-        let Ok(Ok(_permit)) = timeout(SCAN_QUEUE_TIMEOUT, self.shared.scans.acquire()).await else {
-            return Err(Error::new(
-                Code::Overloaded,
-                "too many searches of the log are waiting at this node",
-            ));
-        };
-        request.run(&self.shared.reader, view, visitor).await
+        result_bytes: RangeInclusive<usize>,
+    ) -> Result<(Arc<LogView>, ScanSlot), Error> {
+        let SharedState { reader, scans, scan_memory, .. } = &*self.shared;
+        let mut admission = Box::pin(async {
+            let Ok(Ok(thread)) = timeout(SCAN_QUEUE_TIMEOUT, scans.clone().acquire_owned()).await else {
+                return Err(Error::new(
+                    Code::Overloaded,
+                    "too many searches of the log are waiting at this node",
+                ));
+            };
+            let bytes = SCAN_BYTES + result_bytes.start()..=SCAN_BYTES + result_bytes.end();
+            Ok(ScanSlot { memory: scan_memory.reserve_range(bytes).await?, _thread: thread })
+        });
+        let view = reader.view().await?;
+        if let Ok(slot) = timeout(VIEW_AGE_MAX, &mut admission).await {
+            return Ok((view, slot?));
+        }
+        drop(view);
+        let slot = admission.await?;
+        Ok((reader.view().await?, slot))
     }
 }
 

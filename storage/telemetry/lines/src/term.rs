@@ -1,21 +1,37 @@
 //! The words and phrases of a query's text.
+//!
+//! Lines and filters hold text as it arrived, so a term is searched in both of Unicode's canonical forms.
 
 use crate::words::{fold_case, for_each_key, is_word_byte, is_word_start};
 use memchr::memmem::Finder;
 use proto::{Code, Error};
+use unicode_normalization::UnicodeNormalization;
 
 const TEXT_BYTES_MAX: usize = 1 << 10;
 const TERMS_MAX: usize = 32;
 
+/// The distinct ways to write `text`: composed (NFC), which comes first, as it is, and decomposed (NFD), as macOS names files.
+pub fn unicode_spellings(text: &str) -> Vec<String> {
+    let mut spellings = vec![text.nfc().collect(), text.to_owned(), text.nfd().collect()];
+    spellings.dedup();
+    spellings
+}
+
 /// A word or phrase that a line must contain, or must not.
 #[derive(Debug)]
 pub(crate) struct SearchTerm {
+    /// The term occurs where any of them does.
+    pub(crate) spellings: Vec<TermSpelling>,
+    pub(crate) is_excluded: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct TermSpelling {
     /// For the term in lower case, which is not empty.
     finder: Finder<'static>,
     /// Whether it may begin inside a word.
     is_open_at_start: bool,
     is_open_at_end: bool,
-    pub(crate) is_excluded: bool,
 }
 
 impl SearchTerm {
@@ -28,7 +44,7 @@ impl SearchTerm {
         let (mut terms, mut rest) = (Vec::new(), text.trim_start());
         while !rest.is_empty() {
             let (term, after) = Self::parse_first(rest);
-            terms.extend(Some(term).filter(|term| term.bytes() > 0));
+            terms.extend(Some(term).filter(|term| term.spellings[0].bytes() > 0));
             rest = after.trim_start();
         }
         if terms.len() > TERMS_MAX { Err(refuse(format!("{TERMS_MAX} terms"))) } else { Ok(terms) }
@@ -45,17 +61,30 @@ impl SearchTerm {
             let word = text.split(char::is_whitespace).next().unwrap_or(text);
             text.split_at(word.trim_end_matches('*').len())
         });
-        let mut folded = Vec::new();
-        fold_case(body.as_bytes(), &mut folded);
-        let term = Self {
-            is_open_at_start: is_open_at_start || !folded.first().is_some_and(|byte| is_word_byte(*byte)),
-            is_open_at_end: rest.starts_with('*') || !folded.last().is_some_and(|byte| is_word_byte(*byte)),
-            finder: Finder::new(&folded).into_owned(),
-            is_excluded: excluded.is_some(),
+        let spellings = unicode_spellings(body);
+        let is_word = |byte: Option<&u8>| byte.is_some_and(|byte| is_word_byte(*byte));
+        // A decomposed letter begins with an ASCII one, but needs a word boundary no more than the composed one.
+        let is_open_at_start = is_open_at_start || !is_word(spellings[0].as_bytes().first());
+        let prepare = |spelling: &String| {
+            let mut folded = Vec::new();
+            fold_case(spelling.as_bytes(), &mut folded);
+            TermSpelling {
+                is_open_at_start: is_open_at_start || !is_word(folded.first()),
+                is_open_at_end: rest.starts_with('*') || !is_word(folded.last()),
+                finder: Finder::new(&folded).into_owned(),
+            }
         };
+        let term =
+            Self { spellings: spellings.iter().map(prepare).collect(), is_excluded: excluded.is_some() };
         (term, rest.trim_start_matches('*'))
     }
 
+    pub(crate) fn occurs_in(&self, folded: &[u8]) -> bool {
+        self.spellings.iter().any(|spelling| spelling.find(folded, 0).is_some())
+    }
+}
+
+impl TermSpelling {
     pub(crate) fn bytes(&self) -> usize {
         self.finder.needle().len()
     }
@@ -72,8 +101,8 @@ impl SearchTerm {
         }
     }
 
-    /// Adds keys that every text with this term has. A word at an open end may be part of a longer one, so it gives none.
-    pub(crate) fn add_keys(&self, keys: &mut Vec<u64>) {
+    /// The keys that every text with this spelling has. A word at an open end may be part of a longer one, so it gives none.
+    pub(crate) fn keys(&self) -> Vec<u64> {
         let mut whole = self.finder.needle();
         if self.is_open_at_start {
             whole = &whole[whole.iter().take_while(|byte| is_word_byte(**byte)).count()..];
@@ -82,7 +111,11 @@ impl SearchTerm {
             whole =
                 &whole[..whole.len() - whole.iter().rev().take_while(|byte| is_word_byte(**byte)).count()];
         }
+        let mut keys = Vec::new();
         for_each_key(whole, |key| keys.push(key));
+        // An address follows its groups, and is rarer than they are.
+        keys.reverse();
+        keys
     }
 }
 
@@ -93,10 +126,7 @@ mod tests {
     fn matches(text: &str, line: &[u8]) -> bool {
         let mut folded = Vec::new();
         fold_case(line, &mut folded);
-        SearchTerm::parse_all(text)
-            .unwrap()
-            .iter()
-            .all(|term| term.find(&folded, 0).is_some() != term.is_excluded)
+        SearchTerm::parse_all(text).unwrap().iter().all(|term| term.occurs_in(&folded) != term.is_excluded)
     }
 
     #[test]

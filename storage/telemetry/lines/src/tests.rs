@@ -53,7 +53,8 @@ fn batch_of(lines: &[NewLine<'_>]) -> LineBatch {
 
 /// A journal entry with a payload for every `lines_per_batch` lines.
 fn entry_of(lines: &[NewLine<'_>], lines_per_batch: usize, sequence: u64) -> LineBlock {
-    let payloads = lines.chunks(lines_per_batch).flat_map(|lines| Vec::from_iter(batch_of(lines).payloads()));
+    let payloads =
+        lines.chunks(lines_per_batch).flat_map(|lines| Vec::from_iter(batch_of(lines).into_payloads()));
     let bytes = Vec::from_iter(payloads.map(|(payload, _)| payload)).concat();
     LineBlock::from_payloads(bytes.into(), sequence, 1_000 + sequence).unwrap()
 }
@@ -110,7 +111,9 @@ impl SealedSegment {
         let stripe = |key: u64| self.layout.stripe(stripe_of(key));
         let stripe = |key: u64| &self.bytes[stripe(key).start as usize..stripe(key).end as usize];
         let passes = |block: &&BlockIndexEntry| {
-            matcher.keys.iter().all(|key| block.filter.may_contain(stripe(*key), *key))
+            let has_all =
+                |keys: &Vec<u64>| keys.iter().all(|key| block.filter.may_contain(stripe(*key), *key));
+            matcher.keys.iter().all(|spellings| spellings.iter().any(has_all))
         };
         let candidates = Vec::from_iter(self.directory.blocks.iter().filter(passes));
         for mut block in candidates.iter().map(|block| self.decode(block)) {
@@ -127,7 +130,7 @@ impl SealedSegment {
 
 #[test]
 fn the_stored_payload_stays_readable() {
-    assert_eq!(Vec::from_iter(batch_of(&golden_lines()).payloads()), [(GOLDEN_PAYLOAD.into(), 2)]);
+    assert_eq!(Vec::from_iter(batch_of(&golden_lines()).into_payloads()), [(GOLDEN_PAYLOAD.into(), 2)]);
     assert_eq!(lines_of(&LineBlock::from_payloads(GOLDEN_PAYLOAD.into(), 7, 0).unwrap()), golden_lines());
     let newer = LineBlock::from_payloads([&[2], &GOLDEN_PAYLOAD[1..]].concat().into(), 7, 0).unwrap_err();
     assert!(newer.message.ends_with("format version 2"), "{newer}");
@@ -187,12 +190,12 @@ fn a_batch_of_the_longest_lines_is_split_to_fit_the_journal() {
     let mut batch = batch_of(&[NewLine { labels: "", ..line.clone() }, line.clone(), line.clone()]);
     let refusal = batch.push(&NewLine { raw: &[0; LINE_BYTES_MAX + 1], ..line }).unwrap_err();
     assert_eq!((refusal.bytes, batch.len(), batch.is_full()), (LINE_BYTES_MAX + 1, 3, true));
-    assert_eq!(Vec::from_iter(batch.payloads().map(|(_, lines)| lines)), [2, 1]);
-    for (payload, _) in batch.payloads() {
+    assert_eq!(Vec::from_iter(batch.clone().into_payloads().map(|(_, lines)| lines)), [2, 1]);
+    for (payload, _) in batch.into_payloads() {
         assert!(payload.len() <= PAYLOAD_BYTES_MAX);
         assert_eq!(lines_of(&LineBlock::from_payloads(payload, 1, 0).unwrap())[0].host, &text[..254]);
     }
-    assert_eq!(LineBatch::new().payloads().count(), 0);
+    assert_eq!(LineBatch::new().into_payloads().count(), 0);
 }
 
 fn seal_texts(texts: &[String]) -> SealedSegment {
@@ -359,5 +362,23 @@ proptest! {
         }
         drop(SegmentSummary::from_bytes(&damaged(&from_hex(GOLDEN_SUMMARY))));
         drop(IdentityWindow::default().load(&damaged(&from_hex(&GOLDEN_IDENTITIES[36..])), u64::MAX));
+    }
+}
+
+/// Composed and decomposed text find each other, through filters that know only the stored form.
+#[test]
+fn unicode_spellings_find_each_other() {
+    let texts = [
+        "Caf\u{e9} \u{c9}cole \u{d55c}\u{ae00}",
+        "Cafe\u{301} E\u{301}cole \u{1112}\u{1161}\u{11ab}\u{1100}\u{1173}\u{11af}",
+    ];
+    for stored in texts {
+        let line = NewLine { raw: stored.as_bytes(), ..NewLine::default() };
+        let segment = SealedSegment::build([&entry_of(&[line], 1, 0)]);
+        for word in texts.iter().flat_map(|text| text.split(' ')).chain(["\"\u{e9} \u{e9}cole\""]) {
+            assert_eq!(segment.search(word).1.len(), 1, "{word} in {stored}");
+            assert_eq!(segment.search(&format!("-{word}")).1, []);
+        }
+        assert_eq!(segment.search("caf\u{e8}").1, []);
     }
 }

@@ -4,6 +4,7 @@ use crate::block::LineBlock;
 use crate::directory::{Directory, LineExtent};
 use crate::line::Line;
 use crate::matcher::LineMatcher;
+use crate::memory::line_weight;
 use crate::position::LinePosition;
 use crate::query::{Histogram, LineSources, LineUsage};
 use crate::scan::{CandidateBlock, LineVisitor};
@@ -24,15 +25,24 @@ pub(crate) struct PageCollector {
     pub(crate) lines: Vec<Line>,
     lines_max: usize,
     bytes: usize,
+    /// The sum of [`line_weight`].
+    pub(crate) weight: usize,
+    weight_max: usize,
 }
 
 impl PageCollector {
-    pub(crate) fn new(lines_max: usize) -> Self {
-        Self { lines: Vec::new(), lines_max: lines_max.clamp(1, PAGE_LINES_MAX), bytes: 0 }
+    pub(crate) fn new(lines_max: usize, weight_max: usize) -> Self {
+        Self {
+            lines: Vec::new(),
+            lines_max: lines_max.clamp(1, PAGE_LINES_MAX),
+            bytes: 0,
+            weight: 0,
+            weight_max,
+        }
     }
 
     fn is_full(&self) -> bool {
-        self.lines.len() >= self.lines_max || self.bytes >= PAGE_BYTES
+        self.lines.len() >= self.lines_max || self.bytes >= PAGE_BYTES || self.weight >= self.weight_max
     }
 }
 
@@ -45,6 +55,7 @@ impl LineVisitor for PageCollector {
             let names = || fields.source.map(|name| String::from_utf8_lossy(name).into());
             let [host, program, labels] = sources[record.source].get_or_insert_with(names).clone();
             self.bytes += fields.raw.len() + host.len() + program.len() + labels.len();
+            self.weight += line_weight([fields.raw, host.as_bytes(), program.as_bytes(), labels.as_bytes()]);
             text.extend_from_slice(fields.raw);
             self.lines.push(Line {
                 position: record.position,
@@ -62,7 +73,7 @@ impl LineVisitor for PageCollector {
             }
         }
         // The lines share a copy, since a slice of the block would keep all of it alive.
-        let mut text = Bytes::from(text);
+        let mut text = Bytes::from(text.into_boxed_slice());
         for (line, record) in self.lines[first..].iter_mut().zip(&block.lines) {
             line.raw = text.split_to(record.raw.len());
         }
