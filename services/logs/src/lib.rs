@@ -14,16 +14,19 @@
 //!
 //! # What is missing
 //! - Loki's query API and LogQL. Tenants are not kept apart: `X-Scope-OrgID` only becomes a label.
+//! - OpenTelemetry's OTLP, which shares the path `/v1/logs`. It gets 415.
 //! - A token that may read logs may read all of them.
 
 mod command;
 mod filter;
+mod json_array;
 mod line_format;
 mod loki;
 mod overview;
 mod own_log;
 mod page;
 mod push;
+mod push_body;
 mod push_request;
 mod pushed_lines;
 mod repair;

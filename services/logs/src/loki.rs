@@ -10,7 +10,8 @@ mod protobuf;
 #[cfg(test)]
 mod tests;
 
-use crate::push_request::{PushRefusal, PushRequest, decompress_snappy};
+use crate::push_body::{CONTENT_ENCODINGS, decode_text, decompress};
+use crate::push_request::{PushRefusal, PushRequest};
 use crate::pushed_lines::LineSink;
 use axum::extract::{Query, State};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
@@ -19,7 +20,16 @@ use axum::response::NoContent;
 use entry::EntryCollector;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use service_host::{Host, Problem};
+use service_host::{BodyFormats, Host, Problem};
+
+const FORMATS: BodyFormats = BodyFormats::new(&[
+    "application/json",
+    "*+json",
+    "application/x-protobuf",
+    "application/protobuf",
+    "application/vnd.google.protobuf",
+])
+.with_encodings(CONTENT_ENCODINGS);
 
 /// Refuses every query parameter.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -33,7 +43,7 @@ pub(crate) async fn push_streams(
 ) -> Result<NoContent, PushRefusal> {
     let (headers, default_host) = (request.headers.clone(), request.default_host());
     // As in Loki, a line that is too long is a 400.
-    let stored = request.store(&host, StatusCode::BAD_REQUEST, move |body, lines| {
+    let stored = request.store(&host, FORMATS, StatusCode::BAD_REQUEST, move |body, lines| {
         decode(&headers, body, &default_host, lines)
     });
     stored.await.map(|_| NoContent)
@@ -42,19 +52,19 @@ pub(crate) async fn push_streams(
 /// `body` is free of its content encoding.
 fn decode(
     headers: &HeaderMap,
-    body: &[u8],
+    body: Vec<u8>,
     default_host: &str,
     lines: &mut dyn LineSink,
 ) -> Result<(), Problem> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let mut collector = EntryCollector::new(lines, default_host, header("x-scope-orgid"));
     let content_type = header(CONTENT_TYPE.as_str()).to_ascii_lowercase();
     // `curl -d` calls its body a form.
-    if ["json", "x-www-form-urlencoded"].iter().any(|name| content_type.contains(name)) {
-        json::decode(body, &mut collector)
-    } else if header(CONTENT_ENCODING.as_str()).eq_ignore_ascii_case("snappy") {
-        protobuf::decode(body, &mut collector)
-    } else {
-        protobuf::decode(&decompress_snappy(body)?, &mut collector)
-    }
+    let is_json = ["json", "x-www-form-urlencoded"].iter().any(|name| content_type.contains(name));
+    let body = match is_json {
+        true => decode_text(body, lines)?,
+        false if header(CONTENT_ENCODING.as_str()).eq_ignore_ascii_case("snappy") => body,
+        false => decompress(b"snappy", body, lines)?,
+    };
+    let mut collector = EntryCollector::new(lines, default_host, header("x-scope-orgid"));
+    if is_json { json::decode(&body, &mut collector) } else { protobuf::decode(&body, &mut collector) }
 }

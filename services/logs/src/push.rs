@@ -1,15 +1,26 @@
-//! `POST /v1/logs`: lines of text or JSON, in any mix and whatever the content type says.
+//! `POST /v1/logs`: lines of text or JSON, in any mix, or one JSON array of objects or strings.
 
 use crate::filter::parse_severity;
+use crate::json_array::array_elements;
+use crate::push_body::{CONTENT_ENCODINGS, decode_text};
 use crate::push_request::{PushRefusal, PushRequest};
 use crate::pushed_lines::LineSink;
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use common::text::TextEncoding;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Host, Problem};
-use service_lines::{JsonLine, NewLine};
+use serde_json::value::RawValue;
+use service_host::{BodyFormats, Host, Problem};
+use service_lines::{JsonLine, LINE_BYTES_MAX, NAME_BYTES_MAX, NewLine};
+
+const ADVICE: &str = "send lines of text or JSON, as with curl --data-binary @FILE; OTLP is not supported";
+const FORMATS: BodyFormats = BodyFormats::TEXT.with_encodings(CONTENT_ENCODINGS).with_advice(ADVICE);
+
+/// The type of a part of a stream that `flotilla send-logs` has decoded. Its first line says nothing about a format.
+const DECODED_LINES_TYPE: &str = "text/plain; format=lines";
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -34,35 +45,163 @@ pub(crate) async fn push_lines(
     request: PushRequest,
 ) -> Result<Json<PushReply>, PushRefusal> {
     let severity = query.severity.as_deref().map(parse_severity).transpose().map_err(Problem::bad_request)?;
+    if [&query.host, &query.program].into_iter().flatten().any(|name| name.len() > NAME_BYTES_MAX) {
+        return Err(
+            Problem::bad_request(format!("host and program have at most {NAME_BYTES_MAX} bytes")).into()
+        );
+    }
+    let content_type = request.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let content_type = content_type.unwrap_or_default().to_ascii_lowercase();
     let default_host = query.host.unwrap_or_else(|| request.default_host());
-    let stored = request.store(&host, StatusCode::PAYLOAD_TOO_LARGE, move |body, lines| {
+    let stored = request.store(&host, FORMATS, StatusCode::PAYLOAD_TOO_LARGE, move |body, lines| {
         let (program, severity) = (query.program.as_deref().unwrap_or("http"), severity.unwrap_or_default());
-        split_lines(body, &NewLine { host: &default_host, program, severity, ..NewLine::default() }, lines)
+        parse_body(
+            &content_type,
+            body,
+            &NewLine { host: &default_host, program, severity, ..NewLine::default() },
+            lines,
+        )
     });
     Ok(Json(PushReply { accepted: stored.await? }))
 }
 
+fn parse_body(
+    content_type: &str,
+    body: Vec<u8>,
+    defaults: &NewLine<'_>,
+    lines: &mut impl LineSink,
+) -> Result<(), Problem> {
+    if content_type == DECODED_LINES_TYPE {
+        return split_lines(&body, defaults, lines);
+    }
+    let text = decode_text(body, lines)?;
+    if let Some(what) = describe_other_format(content_type, &text) {
+        return Err(Problem::unsupported_media_type(format!("the body is {what}")));
+    }
+    let is_json = content_type.starts_with("application/json");
+    let is_array = text.trim_ascii_start().starts_with(b"[");
+    let document = match (is_json || is_array).then(|| serde_json::from_slice::<&RawValue>(&text)) {
+        Some(Ok(document)) => document,
+        Some(Err(error)) if is_json && is_array => {
+            return Err(Problem::bad_request(format!("the JSON array is malformed: {error}")));
+        }
+        _ => return split_lines(&text, defaults, lines),
+    };
+    // Without the content type, `[1]` and `["a"]` are more probably what a program printed.
+    let is_record = |value: &RawValue| value.get().starts_with('{');
+    let mut parser = JsonLine::new();
+    match array_elements(document) {
+        Some(mut values) if is_json || values.clone().next().is_some_and(is_record) => {
+            values.try_for_each(|value| push_value(value, &mut parser, defaults, lines))
+        }
+        None if document.get().starts_with('{') => push_value(document, &mut parser, defaults, lines),
+        _ => split_lines(&text, defaults, lines),
+    }
+}
+
+/// Recognises the requests of other protocols, whose records would be stored as one line or as fragments.
+fn describe_other_format(content_type: &str, text: &[u8]) -> Option<String> {
+    const CONTROL_BYTES_MIN: usize = 8;
+    let head = &text[..text.len().min(TextEncoding::HEAD_BYTES)];
+    let begins_with = |json: &str| {
+        head.iter().filter(|byte| !byte.is_ascii_whitespace()).take(json.len()).eq(json.as_bytes())
+    };
+    if [r#"{"resourceLogs":["#, r#"{"resource_logs":["#].into_iter().any(begins_with) {
+        return Some(format!("OpenTelemetry's JSON; {ADVICE}"));
+    }
+    if ["stream", "values", "labels"]
+        .iter()
+        .any(|field| begins_with(&format!(r#"{{"streams":[{{"{field}":"#)))
+    {
+        return Some("a push for Loki; send it to /v1/logs/loki/api/v1/push".to_owned());
+    }
+    // Logs do contain NUL, and the control characters of terminals.
+    let controls = head.iter().filter(|byte| matches!(byte, 0x01..=0x06 | 0x10..=0x1a | 0x1c..=0x1f)).count();
+    let is_binary = !content_type.starts_with("text/") && controls >= CONTROL_BYTES_MIN.max(head.len() / 20);
+    is_binary.then(|| format!("binary, unless its content-type is text/plain; {ADVICE}"))
+}
+
 fn split_lines(body: &[u8], defaults: &NewLine<'_>, lines: &mut impl LineSink) -> Result<(), Problem> {
-    let (mut json, mut start) = (JsonLine::new(), 0);
+    let (mut parser, mut start) = (JsonLine::new(), 0);
     for end in memchr::memchr_iter(b'\n', body).chain([body.len()]) {
         let raw = &body[std::mem::replace(&mut start, end + 1)..end];
-        let raw = raw.strip_suffix(b"\r").unwrap_or(raw);
-        match json.parse(raw) {
-            Some(line) => lines.push(&NewLine {
-                host: if line.host.is_empty() { defaults.host } else { line.host },
-                program: if line.program.is_empty() { defaults.program } else { line.program },
-                ..line
-            })?,
-            None if raw.is_empty() => {}
-            None => lines.push(&NewLine { raw, message: 0..raw.len(), ..defaults.clone() })?,
-        }
+        push_line(raw.strip_suffix(b"\r").unwrap_or(raw), &mut parser, defaults, lines)?;
     }
     Ok(())
+}
+
+/// Adds a string's content, or any other value without its indentation.
+fn push_value(
+    value: &RawValue,
+    parser: &mut JsonLine,
+    defaults: &NewLine<'_>,
+    lines: &mut impl LineSink,
+) -> Result<(), Problem> {
+    let json = value.get();
+    if json.len() > LINE_BYTES_MAX {
+        return push_line(json.as_bytes(), parser, defaults, lines);
+    }
+    let content = json.starts_with('"').then(|| serde_json::from_str::<String>(json).ok()).flatten();
+    let line = content.unwrap_or_else(|| json.lines().map(str::trim_ascii).collect());
+    push_line(line.as_bytes(), parser, defaults, lines)
+}
+
+fn push_line(
+    raw: &[u8],
+    parser: &mut JsonLine,
+    defaults: &NewLine<'_>,
+    lines: &mut impl LineSink,
+) -> Result<(), Problem> {
+    match parser.parse(raw) {
+        Some(line) => lines.push(&NewLine {
+            host: if line.host.is_empty() { defaults.host } else { line.host },
+            program: if line.program.is_empty() { defaults.program } else { line.program },
+            ..line
+        }),
+        None if raw.trim_ascii().is_empty() => Ok(()),
+        None => lines.push(&NewLine { raw, message: 0..raw.len(), ..defaults.clone() }),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::Read;
+
+    fn parse(content_type: &str, body: &[u8]) -> Result<Vec<String>, u16> {
+        let mut lines = Vec::new();
+        let parsed = parse_body(content_type, body.into(), &NewLine::default(), &mut lines);
+        parsed.map(|()| lines).map_err(|problem| problem.status.as_u16())
+    }
+
+    /// A file from Windows, a compressed one and a JSON array give the lines of the clean file.
+    #[test]
+    fn saved_forms_give_the_same_lines() {
+        let windows = "\u{feff}{\"level\":\"error\",\"msg\":\"spät\"}\r\n \r\nplain\r\n";
+        let (utf16, mut gzip) =
+            (Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes)), Vec::new());
+        flate2::read::GzEncoder::new(&utf16[..], flate2::Compression::fast()).read_to_end(&mut gzip).unwrap();
+        let array = "[\n  {\n    \"level\": \"error\",\n    \"msg\": \"spät\"\n  },\n  \"plain\"\n]";
+        for body in [windows.as_bytes(), &utf16, &utf16[2..], &gzip, array.as_bytes()] {
+            assert_eq!(parse("", body).unwrap(), ["@ error []: spät", "@ info []: plain"]);
+        }
+        assert_eq!(parse("", &gzip[..gzip.len() - 1]), Err(400));
+        assert_eq!(parse("application/json", b"[{},"), Err(400));
+        assert_eq!(parse("", b"[1, 2]").unwrap(), ["@ info []: [1, 2]"]);
+        assert_eq!(parse("application/json", b"{\n\"msg\": \"a\"\n}").unwrap(), ["@ info []: a"]);
+    }
+
+    /// Other protocols and binary files get 415, but a line in the middle of a stream may look like anything.
+    #[test]
+    fn other_formats_are_refused() {
+        let protobuf = b"\n\x0c\x12\x05\x10\x11\x1a\x05ERROR".repeat(2);
+        for body in
+            [&b"{ \"resourceLogs\": []}"[..], br#"{"streams":[{"stream":{}}]}"#, b"PK\x03\x04", &protobuf]
+        {
+            assert_eq!(parse("", body), Err(415));
+            assert!(parse(DECODED_LINES_TYPE, body).is_ok());
+        }
+    }
 
     /// Text and JSON mix in one body, broken JSON is kept as text, and the last line needs no line feed.
     #[test]

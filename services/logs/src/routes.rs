@@ -7,9 +7,12 @@ use service_host::{BodyContentDoc, Routes};
 pub(crate) fn routes() -> Routes {
     Routes::new()
         .route("POST /", Write, push::push_lines, "pushLines", "Store lines of text or JSON")
+        .admit_add_only()
         // A push bounds its body itself, so that a refusal names the sender and is counted.
         .body_bytes_max(usize::MAX)
         .route("POST /loki/api/v1/push", Write, loki::push_streams, "pushLoki", "Store lines as Loki does")
+        .admit_add_only()
+        .retry_with_503()
         .body_bytes_max(usize::MAX)
         .route("GET /", Read, search::search_lines, "searchLines", "Read a page of matching lines")
         .route("GET /tail", Read, search::tail_lines, "tailLines", "Wait for new matching lines")

@@ -4,22 +4,26 @@
 
 use crate::filter::{filter_query, format_timestamp};
 use crate::line_format::{FormattedLine, LineFormat};
-use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::extract::{Query, State};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use futures_util::{StreamExt, stream};
 use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Host, Problem};
-use service_lines::{Direction, LinePage, LinePosition, LineQuery, LineStore};
+use service_host::{BudgetHolder, Host, Problem};
+use service_lines::{Direction, LinePage, LinePosition, LineQuery, LineStore, PageMemory};
 use service_segments::run_blocking;
 use std::str::FromStr;
+use std::time::Duration;
+use tokio::time::sleep;
 
 const PAGE_LINES_DEFAULT: usize = 1_000;
 pub(crate) const PAGE_LINES_MAX: usize = 10_000;
+
+const EXPORT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 filter_query! {
     pub(crate) struct SearchQuery {
@@ -65,6 +69,9 @@ pub(crate) struct SearchPage<L> {
     pub(crate) since: Option<String>,
     /// `until` as an absolute time.
     pub(crate) until: Option<String>,
+    /// Held until the page is serialized. The HTTP layer counts the response.
+    #[serde(skip)]
+    _memory: PageMemory,
 }
 
 pub(crate) async fn search_lines(
@@ -112,16 +119,23 @@ pub(crate) async fn tail_lines(
 pub(crate) async fn export_lines(
     State(host): State<Host>,
     Query(request): Query<ExportQuery>,
+    Extension(client): Extension<BudgetHolder>,
 ) -> Result<Response, Problem> {
     let format = parse_parameter(&request.format)?.unwrap_or(LineFormat::Plain);
     let (query, store) = (request.filter().resolve(&host).await?, LineStore::of(&host));
     let end = store.end_position().await?;
-    let export = LineExport { store, query, format, end, cursor: None, is_complete: false };
+    let mut export = LineExport { store, client, query, format, end, cursor: None, is_complete: false };
     // A bad query fails here, while the status can still say so.
-    let (first, export) = export.next_text().await?;
-    let rest = stream::try_unfold(export, async |export| match export.is_complete {
-        true => Ok(None),
-        false => export.next_text().await.map(Some),
+    let first = export.next_text().await?;
+    let rest = stream::try_unfold(export, async |mut export| {
+        while !export.is_complete {
+            match export.next_text().await {
+                // A response that has begun can no longer be refused.
+                Err(error) if error.code == Code::Overloaded => sleep(EXPORT_RETRY_DELAY).await,
+                text => return text.map(|text| Some((text, export))),
+            }
+        }
+        Ok(None)
     });
     let headers = [
         (CONTENT_TYPE, "text/plain; charset=utf-8"),
@@ -150,6 +164,7 @@ pub(crate) fn parse_parameter<T: FromStr<Err = Error>>(text: &Option<String>) ->
 
 struct LineExport {
     store: LineStore,
+    client: BudgetHolder,
     query: LineQuery,
     format: LineFormat,
     end: LinePosition,
@@ -158,18 +173,18 @@ struct LineExport {
 }
 
 impl LineExport {
-    async fn next_text(self) -> Result<(Vec<u8>, Self), Error> {
+    async fn next_text(&mut self) -> Result<Bytes, Error> {
         let mut page =
             self.store.search(&self.query, self.cursor, Direction::Forward, PAGE_LINES_MAX).await?;
         cut_page(&mut page, self.end);
-        let (format, next) =
-            (self.format, Self { cursor: page.cursor, is_complete: page.is_complete, ..self });
-        let text = run_blocking(move || {
+        (self.cursor, self.is_complete) = (page.cursor, page.is_complete);
+        let (format, client) = (self.format, self.client.clone());
+        run_blocking(move || {
             let mut text = Vec::new();
-            page.lines.iter().for_each(|line| format.write_line(line, &mut text));
-            text
-        });
-        Ok((text.await?, next))
+            page.lines.into_iter().for_each(|line| format.write_line(&line, &mut text));
+            page.memory.attach_to(text, &client)
+        })
+        .await
     }
 }
 
@@ -182,11 +197,15 @@ fn cut_page(page: &mut LinePage, end: LinePosition) {
 }
 
 async fn to_reply(
-    LinePage { lines, cursor, is_complete, .. }: LinePage,
+    LinePage { lines, cursor, is_complete, memory, .. }: LinePage,
     query: &LineQuery,
     format: LineFormat,
 ) -> Result<Json<SearchPage<FormattedLine>>, Problem> {
-    let lines = run_blocking(move || lines.iter().map(|line| format.format_line(line)).collect()).await?;
     let [since, until] = [query.from_ms, query.to_ms].map(|time_ms| time_ms.map(format_timestamp));
-    Ok(Json(SearchPage { lines, cursor: cursor.map(|cursor| cursor.to_string()), is_complete, since, until }))
+    let cursor = cursor.map(|cursor| cursor.to_string());
+    let page = run_blocking(move || {
+        let lines = lines.iter().map(|line| format.format_line(line)).collect();
+        SearchPage { lines, cursor, is_complete, since, until, _memory: memory }
+    });
+    Ok(Json(page.await?))
 }

@@ -13,6 +13,7 @@ async fn logs_work_through_every_interface() {
     tokio::join!(
         searches_select_and_page(&nodes),
         text_stays_text(&nodes),
+        bodies_are_decoded_or_refused(&nodes),
         a_long_line_spares_the_others(&nodes),
         a_flood_spares_other_senders(&nodes),
         nodes_store_their_own_log(&nodes),
@@ -79,6 +80,21 @@ async fn text_stays_text(nodes: &SecuredCluster) {
 
     let (_, page) = send(nodes, &nodes.admin, "GET /logs?q=forged", "").await;
     assert!(page.contains("&lt;b&gt;\\x1b[2J\\u{202e}\\n<mark>forged</mark>"), "{page}");
+}
+
+/// The sender's token can do nothing else.
+async fn bodies_are_decoded_or_refused(nodes: &SecuredCluster) {
+    let token = nodes.create_token(json!({"name": "shipper", "role": "send"})).await;
+    let utf16 = Vec::from_iter("\u{feff}cafe\u{301}\r\n".encode_utf16().flat_map(u16::to_le_bytes));
+    for (content_type, status) in
+        [("application/x-protobuf", 415), ("multipart/form-data; boundary=a", 415), ("text/plain", 200)]
+    {
+        let request = nodes.api_as(1, &token).request("POST /v1/logs?program=windows");
+        let reply = Reply::fetch(request.header("content-type", content_type).body(utf16.clone())).await;
+        assert_eq!(reply.status, status, "{reply:?}");
+    }
+    assert_eq!(logs(nodes, &["--program", "windows", "--raw", "caf\u{e9}"]).await, "cafe\u{301}\n");
+    assert_eq!(send(nodes, &token, "GET /v1/logs", "").await.0, 403);
 }
 
 /// The request is then repeated at another node, as after a lost reply.

@@ -3,9 +3,13 @@
 use super::labels::{Label, StreamLabels, append_labels, take_severity};
 use crate::pushed_lines::LineSink;
 use service_host::Problem;
-use service_lines::{NewLine, Severity};
+use service_lines::{LINE_BYTES_MAX, NewLine, Severity};
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
+
+/// An entry in the table of occurrences, while that grows.
+const OCCURRENCE_BYTES: usize = 56;
 
 /// One entry of a stream.
 #[derive(Default)]
@@ -32,7 +36,22 @@ impl<'a> EntryCollector<'a> {
         Self { lines, default_host, tenant, hasher: RandomState::new(), occurrences: HashMap::new() }
     }
 
+    /// Replaces the bytes that are not UTF-8.
+    pub(super) fn decode_lossy<'b>(&mut self, bytes: &'b [u8]) -> Result<Cow<'b, str>, Problem> {
+        if let Ok(text) = str::from_utf8(bytes) {
+            return Ok(text.into());
+        }
+        self.lines.reserve(bytes.len() + 2 * bytes.utf8_chunks().count())?;
+        Ok(String::from_utf8_lossy(bytes))
+    }
+
+    pub(super) fn begin_stream(&mut self, labels: Vec<Label<'_>>) -> Result<StreamLabels, Problem> {
+        self.lines.reserve(oversized_copy_bytes(&labels))?;
+        Ok(StreamLabels::new(labels))
+    }
+
     pub(super) fn add(&mut self, stream: &StreamLabels, mut entry: LokiEntry<'_>) -> Result<(), Problem> {
+        self.lines.reserve(OCCURRENCE_BYTES + oversized_copy_bytes(&entry.metadata))?;
         let severity = take_severity(&mut entry.metadata).or(stream.severity).unwrap_or(Severity::Info);
         if !self.tenant.is_empty() {
             entry.metadata.push(("tenant".into(), self.tenant.to_owned().into()));
@@ -57,4 +76,13 @@ impl<'a> EntryCollector<'a> {
             is_numbered: entry.time_ns.is_some(),
         })
     }
+}
+
+/// The memory for escaping and copying labels that no line has room for. That of ordinary ones is negligible.
+fn oversized_copy_bytes(labels: &[Label<'_>]) -> usize {
+    4 * labels
+        .iter()
+        .map(|(name, value)| name.len() + value.len())
+        .sum::<usize>()
+        .saturating_sub(LINE_BYTES_MAX)
 }

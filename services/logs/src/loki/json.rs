@@ -3,7 +3,8 @@
 //! Streams and entries are parsed one at a time, so that a body of many tiny ones does not grow into a large tree.
 
 use super::entry::{EntryCollector, LokiEntry};
-use super::labels::{Label, StreamLabels, parse_label_set, unparsed_label_set};
+use super::labels::{Label, parse_label_set, unparsed_label_set};
+use crate::json_array::array_elements;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use service_host::Problem;
@@ -17,7 +18,7 @@ type LabelObject<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
 #[derive(Deserialize)]
 struct PushBody<'a> {
     #[serde(borrow)]
-    streams: Vec<&'a RawValue>,
+    streams: &'a RawValue,
 }
 
 #[derive(Deserialize)]
@@ -26,10 +27,10 @@ struct Stream<'a> {
     #[serde(borrow)]
     stream: Option<&'a RawValue>,
     #[serde(borrow)]
-    values: Option<Vec<&'a RawValue>>,
+    values: Option<&'a RawValue>,
     labels: Option<String>,
     #[serde(borrow)]
-    entries: Option<Vec<&'a RawValue>>,
+    entries: Option<&'a RawValue>,
 }
 
 /// An element of `values`: nanoseconds since 1970, the line, and structured metadata.
@@ -53,26 +54,34 @@ struct ObjectFormLogEntry<'a> {
 
 pub(super) fn decode(body: &[u8], collector: &mut EntryCollector<'_>) -> Result<(), Problem> {
     // Go's decoder, and so Loki, accepts bytes that are not UTF-8.
-    let body = String::from_utf8_lossy(body);
-    for stream in parse::<PushBody<'_>>(&body, "the body")?.streams {
+    let body = collector.decode_lossy(body)?;
+    for stream in elements(Some(parse::<PushBody<'_>>(&body, "the body")?.streams), "streams")? {
         let Stream { stream, values, labels, entries } = parse(stream.get(), "a stream")?;
         let mut pairs = to_labels(stream)?;
         pairs.extend(parse_label_set(labels.as_deref().unwrap_or_default()));
-        let stream = StreamLabels::new(pairs);
-        for entry in values.into_iter().flatten() {
+        let stream = collector.begin_stream(pairs)?;
+        for entry in elements(values, "values")? {
             let ArrayFormLogEntry(time, line, metadata) = parse(entry.get(), "an element of values")?;
             let time_ns =
                 to_text(time).parse().map_err(|_| bad_time("nanoseconds since 1970", time.get()))?;
             let (line, metadata) = (to_text(line), to_labels(metadata)?);
             collector.add(&stream, LokiEntry { time_ns: Some(time_ns), line: line.as_bytes(), metadata })?;
         }
-        for entry in entries.into_iter().flatten() {
+        for entry in elements(entries, "entries")? {
             let ObjectFormLogEntry { ts, line } = parse(entry.get(), "an element of entries")?;
             let (time_ns, line) = (ts.as_deref().map(parse_rfc3339).transpose()?, to_text(line));
             collector.add(&stream, LokiEntry { time_ns, line: line.as_bytes(), metadata: Vec::new() })?;
         }
     }
     Ok(())
+}
+
+fn elements<'a>(
+    array: Option<&'a RawValue>,
+    name: &str,
+) -> Result<impl Iterator<Item = &'a RawValue>, Problem> {
+    let wrong = || Problem::bad_request(format!("{name} must be an array in Loki's push API"));
+    Ok(array.map(|array| array_elements(array).ok_or_else(wrong)).transpose()?.into_iter().flatten())
 }
 
 fn parse<'a, T: Deserialize<'a>>(json: &'a str, what: &str) -> Result<T, Problem> {

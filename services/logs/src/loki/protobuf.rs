@@ -11,7 +11,7 @@
 //! line that is not UTF-8. Other fields are internal to Loki, and are skipped.
 
 use super::entry::{EntryCollector, LokiEntry};
-use super::labels::{Label, StreamLabels, parse_label_set};
+use super::labels::{Label, parse_label_set};
 use prost::encoding::{WireType, decode_key, decode_varint};
 use service_host::Problem;
 
@@ -34,7 +34,8 @@ pub(super) fn decode(mut request: &[u8], collector: &mut EntryCollector<'_>) -> 
 }
 
 fn decode_stream(mut stream: &[u8], collector: &mut EntryCollector<'_>) -> Result<(), Problem> {
-    let labels = StreamLabels::new(parse_label_set(&String::from_utf8_lossy(find_bytes(stream, 1)?)));
+    let labels = collector.decode_lossy(find_bytes(stream, 1)?)?;
+    let labels = collector.begin_stream(parse_label_set(&labels))?;
     while let Some(field) = next_field(&mut stream)? {
         if let (2, FieldValue::Bytes(entry)) = field {
             collector.add(&labels, decode_entry(entry)?)?;

@@ -17,7 +17,7 @@ const WINSTON_PROTOBUF: &[u8] = include_bytes!("recorded/winston-loki.snappy");
 fn lines(content_type: &'static str, body: &[u8]) -> Result<Vec<String>, Problem> {
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
     let mut lines = Vec::new();
-    decode(&headers, body, "10.0.0.7", &mut lines).map(|()| lines)
+    decode(&headers, body.to_vec(), "10.0.0.7", &mut lines).map(|()| lines)
 }
 
 fn snappy(bytes: &[u8]) -> Vec<u8> {
@@ -68,7 +68,7 @@ fn protobuf_with_structured_metadata() {
     let stream = [field(2, &entry.concat()), vec![3 << 3, 9], field(1, labels.as_bytes())];
     let headers = HeaderMap::from_iter([("x-scope-orgid".parse().unwrap(), HeaderValue::from_static("a"))]);
     let mut lines = Vec::new();
-    decode(&headers, &snappy(&field(1, &stream.concat())), "10.0.0.7", &mut lines).unwrap();
+    decode(&headers, snappy(&field(1, &stream.concat())), "10.0.0.7", &mut lines).unwrap();
     let labels = "filename=\"/a\tbé\" level=\"loud\" tenant=\"a\" trace_id=\"ab12\"";
     assert_eq!(lines, [format!("varlogs@10.0.0.7 warning [{labels}] at 2000000005 numbered: \u{fffd}")]);
 }
@@ -89,6 +89,7 @@ fn malformed_requests_are_refused() {
         (JSON, r#"{"streams":[{"values":[["1"]]}]}"#, "an element of values"),
         (JSON, r#"{"streams":[{"values":[["now","a"]]}]}"#, "nanoseconds since 1970"),
         (JSON, r#"{"streams":[{"entries":[{"ts":"5","line":"a"}]}]}"#, "RFC 3339"),
+        (JSON, r#"{"streams":[{"values":{}}]}"#, "values must be an array"),
         (PROTOBUF, r#"{"streams":[]}"#, "Snappy"),
     ] {
         let problem = lines(content_type, body.as_bytes()).unwrap_err();
@@ -99,7 +100,8 @@ fn malformed_requests_are_refused() {
 /// No damaged body causes a panic.
 #[test]
 fn damaged_bodies_never_panic() {
-    let (mut random, protobuf) = (StdRng::seed_from_u64(1), decompress_snappy(WINSTON_PROTOBUF).unwrap());
+    let (mut random, protobuf) =
+        (StdRng::seed_from_u64(1), snap::raw::Decoder::new().decompress_vec(WINSTON_PROTOBUF).unwrap());
     for (content_type, original) in [(JSON, PYTHON_V0), (JSON, WINSTON_JSON), (PROTOBUF, &protobuf[..])] {
         for _ in 0..2_000 {
             let mut body = original.to_vec();

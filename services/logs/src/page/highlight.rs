@@ -2,6 +2,7 @@
 
 use crate::line_format::escape_text;
 use maud::{Markup, html};
+use service_lines::unicode_spellings;
 use std::ops::Range;
 
 /// The store refuses a search with more.
@@ -24,12 +25,13 @@ impl Highlighter {
             is_quoted ^= character == '"';
             character.is_whitespace() && !is_quoted
         });
-        let terms = words.filter(|word| !word.starts_with('-')).map(|word| {
+        let words = words.filter(|word| !word.is_empty() && !word.starts_with('-')).take(TERMS_MAX);
+        let terms = words.flat_map(unicode_spellings).map(|word| {
             let word = word.replace('"', "");
             let text = fold_case(word.trim_matches('*'));
             SearchTerm { text, is_open_at_start: word.starts_with('*'), is_open_at_end: word.ends_with('*') }
         });
-        Self(terms.filter(|term| !term.text.is_empty()).take(TERMS_MAX).collect())
+        Self(terms.filter(|term| !term.text.is_empty()).collect())
     }
 
     /// `bytes` as escaped text.

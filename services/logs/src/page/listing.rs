@@ -1,7 +1,7 @@
 //! Finds the lines of one view of the page, and the cursors of the views beside it.
 
 use proto::Error;
-use service_lines::{Direction, Line, LinePage, LinePosition, LineQuery, LineStore};
+use service_lines::{Direction, Line, LinePage, LinePosition, LineQuery, LineStore, PageMemory};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -12,6 +12,9 @@ const CONTEXT_LINES: usize = 25;
 
 /// After this long, a view shows what it has found and lets the reader continue.
 const SEARCH_TIME: Duration = Duration::from_secs(3);
+
+/// A view of very long lines ends early.
+const MEMORY_BYTES_MAX: usize = 4 << 20;
 
 /// Where in the log a view is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +37,7 @@ pub(super) struct LineListing {
     pub(super) live_cursor: Option<LinePosition>,
     /// Whether the search stopped before the end of the log.
     pub(super) is_unfinished: bool,
+    memory: PageMemory,
 }
 
 impl LineListing {
@@ -73,16 +77,23 @@ impl LineListing {
 
     fn from_older(page: LinePage) -> Self {
         let older = page.cursor.filter(|_| !page.is_complete);
-        Self { lines: page.lines, older, is_unfinished: older.is_some(), ..Self::default() }
+        Self {
+            lines: page.lines,
+            older,
+            is_unfinished: older.is_some(),
+            memory: page.memory,
+            ..Self::default()
+        }
     }
 
-    fn with_newer(self, page: LinePage) -> Self {
+    fn with_newer(mut self, page: LinePage) -> Self {
+        self.memory.merge(page.memory);
         let newer = page.cursor.filter(|_| !page.is_complete);
         Self { lines: page.lines.into_iter().rev().chain(self.lines).collect(), newer, ..self }
     }
 }
 
-/// Joins the store's pages until there are `count` lines, or the log or the time ends.
+/// Joins the store's pages until there are `count` lines, or the log, the time or the memory ends.
 async fn collect(
     store: &LineStore,
     query: &LineQuery,
@@ -92,9 +103,14 @@ async fn collect(
 ) -> Result<LinePage, Error> {
     let deadline = Instant::now() + SEARCH_TIME;
     let mut found = store.search(query, cursor, direction, count).await?;
-    while !found.is_complete && found.lines.len() < count && Instant::now() < deadline {
+    while !found.is_complete
+        && found.lines.len() < count
+        && found.memory.bytes() < MEMORY_BYTES_MAX
+        && Instant::now() < deadline
+    {
         let page = store.search(query, found.cursor, direction, count - found.lines.len()).await?;
         found.lines.extend(page.lines);
+        found.memory.merge(page.memory);
         (found.cursor, found.is_complete) = (page.cursor, page.is_complete);
     }
     Ok(found)
