@@ -22,6 +22,10 @@ impl DecodedLines {
         self.batch.is_empty() && self.responses.is_empty()
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.batch.memory_bytes() + self.responses.capacity()
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.batch.is_full() || self.responses.len() >= RESPONSE_BYTES_MAX
     }
@@ -89,6 +93,11 @@ impl StreamDecoder {
                 }
                 Some(Err(reason)) => on_drop(reason),
             }
+        }
+        if let StreamProtocol::Plain(framer) = &mut self.protocol
+            && std::mem::take(&mut framer.has_cut_message)
+        {
+            on_drop("incomplete");
         }
         let consumed = input.len() - rest.len();
         input.drain(..consumed);

@@ -14,6 +14,7 @@
 mod tests;
 
 use crate::header::{has_dated_header, split_number, split_priority};
+use common::text::{TextEncoding, is_gzip};
 use memchr::{memchr, memchr_iter, memchr2_iter, memchr3_iter};
 use std::time::Duration;
 
@@ -46,7 +47,8 @@ pub(crate) enum Frame<'a> {
     TooLong,
     /// The connection speaks RELP. No input has been consumed.
     Relp,
-    /// The connection speaks HTTP or TLS. Any web page can make a browser send HTTP, followed by lines of its choice.
+    /// The connection speaks HTTP or TLS, or [is encoded](is_encoded). Any web page can make a browser send HTTP,
+    /// followed by lines of its choice.
     OtherProtocol,
 }
 
@@ -70,6 +72,8 @@ pub(crate) struct StreamFramer {
     is_skipping: bool,
     /// What remains of a counted message that is too long.
     skipped_bytes_left: usize,
+    /// Set when the connection has ended within a counted message, whose beginning is still returned.
+    pub(crate) has_cut_message: bool,
 }
 
 impl StreamFramer {
@@ -81,6 +85,7 @@ impl StreamFramer {
             second_header: None,
             is_skipping: false,
             skipped_bytes_left: 0,
+            has_cut_message: false,
         }
     }
 
@@ -114,7 +119,7 @@ impl StreamFramer {
     }
 
     fn detect_protocol(&self, input: &[u8]) -> Option<Frame<'static>> {
-        if input.starts_with(b"\x16\x03") {
+        if input.starts_with(b"\x16\x03") || is_gzip(input) {
             return Some(Frame::OtherProtocol);
         }
         if split_priority(input).is_some() || split_count(input).is_some() {
@@ -124,7 +129,7 @@ impl StreamFramer {
         if is_relp_open(first_line) {
             return Some(Frame::Relp);
         }
-        is_http_request(first_line).then_some(Frame::OtherProtocol)
+        (is_http_request(first_line) || is_encoded(first_line)).then_some(Frame::OtherProtocol)
     }
 
     fn detect_framing(&mut self, input: &[u8], state: InputState) -> Option<Framing> {
@@ -203,6 +208,7 @@ impl StreamFramer {
         if rest.len() < length && state != InputState::Closed {
             return None;
         }
+        self.has_cut_message = rest.len() < length;
         let (message, rest) = rest.split_at(length.min(rest.len()));
         *input = rest;
         Some(Frame::Message(trim_terminator(message)))
@@ -244,6 +250,11 @@ impl StreamFramer {
                 .find(|end| input[end - 1] == b'\n' || split_priority(&input[*end..]).is_some()),
         }
     }
+}
+
+/// Whether `head` is gzip, UTF-16 or UTF-32, which only `send-logs` and HTTP decode.
+pub(crate) fn is_encoded(head: &[u8]) -> bool {
+    is_gzip(head) || TextEncoding::detect(head) != TextEncoding::Bytes
 }
 
 /// Removes a final NUL, and a final LF or CR LF.

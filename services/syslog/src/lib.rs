@@ -33,7 +33,7 @@ use service_cli::CliCommand;
 use service_host::{Connection, Failure, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
 use service_lines::{LINE_BYTES_MAX, LineStore};
 use service_segments::sender_name;
-use session::{SessionMetrics, TcpSession};
+use session::{SessionMemory, SessionMetrics, TcpSession};
 use std::sync::Arc;
 use udp::{DatagramQueue, count_kernel_drops};
 
@@ -82,7 +82,7 @@ impl Service for SyslogService {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let (store, queue) = (LineStore::of(host), Arc::new(DatagramQueue::default()));
+        let (store, queue) = (LineStore::of(host), Arc::new(DatagramQueue::new(host.memory())));
         let storing = Task::on_every_node("datagrams", with_state(&queue, store_datagrams));
         let udp = Listener::udp(UDP_LISTENER, Right::Write, move |_, datagram| {
             queue.push(&store, datagram.peer.ip().to_canonical(), &datagram.bytes);
@@ -104,7 +104,8 @@ async fn serve_connection(host: Host, mut connection: Connection) -> Result<(), 
     let message_bytes_max = connection.message_bytes_max().min(LINE_BYTES_MAX);
     let metrics =
         SessionMetrics { plain: host.operation_metrics("line"), relp: host.operation_metrics("relp") };
-    TcpSession::new(connection, &store, &sender, message_bytes_max, metrics)
+    let memory = SessionMemory::new(host.memory(), connection.holder());
+    TcpSession::new(connection, &store, &sender, message_bytes_max, metrics, memory)
         .serve(host.stopping(), host.cut_off())
         .await
 }

@@ -32,11 +32,11 @@ const QUEUED_LINES_MAX: usize = 128;
 
 /// Send standard input or the systemd journal to the cluster's logs.
 ///
-/// Lines may be text or JSON. The command retries at all given nodes until a majority has stored each line. A retry can store a line
+/// Lines may be text or JSON, in UTF-8, UTF-16 or gzip. The command retries at all given nodes until a majority has stored each line. A retry can store a line
 /// twice, unless it is a journal entry or JSON with a field `seq`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit codes: 0 all lines are stored, 1 the nodes refused them or a line was too long, 2 wrong command line."
+    after_help = "Exit codes: 0 all lines are stored, 1 the nodes refused them, a line was too long or the input is damaged, 2 wrong command line."
 )]
 struct SendLogsArgs {
     #[command(flatten)]

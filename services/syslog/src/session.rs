@@ -3,8 +3,11 @@
 //! Only one batch is in flight, so a retry cannot reorder a sender's lines. When the next batch is full the session stops
 //! reading, and TCP slows the sender down. A connection thus holds two batches, one message and one read.
 
+mod memory;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use memory::SessionMemory;
 
 use crate::decoder::{DecodedLines, StreamDecoder};
 use crate::framing::InputState;
@@ -19,7 +22,7 @@ use std::{io, mem};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// The room for a read: little for the many quiet connections, more after a read that used it.
+/// The room for a read: little for the many quiet connections, more for one that has reserved memory.
 const QUIET_READ_BYTES: usize = 4 << 10;
 const BUSY_READ_BYTES: usize = 64 << 10;
 
@@ -46,10 +49,11 @@ pub(crate) struct TcpSession<'a, S, K: LineSink> {
     decoder: StreamDecoder,
     input: Vec<u8>,
     state: InputState,
-    read_bytes: usize,
+    memory: SessionMemory,
     pending: DecodedLines,
     /// The number of lines in the batch that is being stored.
     inflight_lines: usize,
+    inflight_bytes: usize,
     /// Set at shutdown: when to stop reading.
     drain_deadline: Option<Instant>,
     metrics: SessionMetrics,
@@ -62,6 +66,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
         sender: &'a str,
         message_bytes_max: usize,
         metrics: SessionMetrics,
+        memory: SessionMemory,
     ) -> Self {
         Self {
             stream,
@@ -70,9 +75,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
             decoder: StreamDecoder::new(sender, message_bytes_max),
             input: Vec::new(),
             state: InputState::Open,
-            read_bytes: QUIET_READ_BYTES,
+            memory,
             pending: DecodedLines::default(),
             inflight_lines: 0,
+            inflight_bytes: 0,
             drain_deadline: None,
             metrics,
         }
@@ -106,6 +112,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
             self.decode_input();
             if inflight.is_terminated() && !self.pending.is_empty() {
                 (self.inflight_lines, inflight_since) = (self.pending.batch.len(), Instant::now());
+                self.inflight_bytes = self.pending.memory_bytes();
+                self.memory.holder.upload().restart();
                 let deadline = self.decoder.is_relp().then(|| inflight_since + RELP_RETRY_TIMEOUT);
                 inflight.set(store(sink, sender, mem::take(&mut self.pending), deadline).fuse());
                 continue;
@@ -114,16 +122,19 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
             if has_ended && inflight.is_terminated() {
                 return Ok(());
             }
+            let must_flush =
+                self.pending.is_full() || (!inflight.is_terminated() && self.memory.is_turn_over());
             tokio::select! {
                 biased;
                 () = &mut cut_off, if self.decoder.is_relp() => return Err("the node is cut off".into()),
                 responses = &mut inflight, if !inflight.is_terminated() => {
                     let lines = mem::take(&mut self.inflight_lines);
+                    self.inflight_bytes = 0;
                     self.record_lines(lines, responses.is_err(), Some(inflight_since.elapsed()));
                     self.send(&responses?).await?;
                 }
                 () = &mut stopping, if !stopping.is_terminated() => self.begin_shutdown().await,
-                () = self.read(), if !has_ended && !self.pending.is_full() => {}
+                () = self.read(), if !has_ended && !must_flush => {}
             }
         }
     }
@@ -143,16 +154,27 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
             self.state = InputState::Closed;
             return;
         }
+        let decoded_bytes = self.pending.memory_bytes() + self.inflight_bytes;
+        let is_busy = self.memory.cover(self.input.len() + decoded_bytes).await;
         let pause = self.decoder.pause_timeout(&self.input).filter(|_| self.state == InputState::Open);
         let deadline = self.drain_deadline.or(pause.map(|pause| Instant::now() + pause));
-        if self.input.is_empty() {
-            self.input.shrink_to(2 * self.read_bytes);
+        if !is_busy {
+            self.input.shrink_to(self.input.len() + 2 * QUIET_READ_BYTES);
         }
-        self.input.reserve(self.read_bytes);
+        self.input.reserve(if is_busy { BUSY_READ_BYTES } else { QUIET_READ_BYTES });
+        let reading = async {
+            let read = self.stream.read_buf(&mut self.input);
+            // Only a sender that stalls within a long message may be evicted, and no complete line is lost with it.
+            if is_busy && decoded_bytes == 0 {
+                self.memory.holder.upload().measure(read).await
+            } else {
+                read.await
+            }
+        };
         let read = tokio::select! {
             // Input first: after a pause of this process, the timer has expired although the sender was not silent.
             biased;
-            read = self.stream.read_buf(&mut self.input) => read,
+            read = reading => read,
             () = wait_until(deadline) => {
                 self.state = if self.drain_deadline.is_some() { InputState::Closed } else { InputState::Paused };
                 return;
@@ -163,7 +185,6 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
             0
         });
         self.state = if bytes == 0 { InputState::Closed } else { InputState::Open };
-        self.read_bytes = if bytes < QUIET_READ_BYTES { QUIET_READ_BYTES } else { BUSY_READ_BYTES };
     }
 
     /// A RELP client resends what is not read. Any other sender is shown the end of the stream, which makes rsyslog keep its
@@ -181,6 +202,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
 
     async fn send(&mut self, responses: &[u8]) -> io::Result<()> {
         if !responses.is_empty() {
+            self.memory.holder.download().restart();
             self.stream.write_all(responses).await?;
             self.stream.flush().await?;
         }
@@ -203,6 +225,9 @@ impl<S, K: LineSink> Drop for TcpSession<'_, S, K> {
         self.record_lines(lines, true, None);
         if lines > 0 && !self.decoder.is_relp() {
             self.sink.count_dropped(self.sender, "shutdown", lines as u64);
+        }
+        if !self.input.is_empty() && !self.decoder.is_relp() && !self.decoder.is_finished() {
+            self.sink.count_dropped(self.sender, "incomplete", 1);
         }
     }
 }

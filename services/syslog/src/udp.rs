@@ -2,12 +2,14 @@
 //!
 //! UDP cannot slow a sender down, so whatever exceeds a limit is dropped and counted.
 
-use crate::framing::trim_terminator;
+use crate::framing::{is_encoded, trim_terminator};
 use crate::header::split_priority;
 use crate::message::MessageParser;
 use crate::sink::LineSink;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use proto::FailureOutcome;
+use service_host::RequestMemory;
 use service_lines::LineBatch;
 use service_segments::{kernel_udp_drops, run_blocking};
 use std::collections::BTreeMap;
@@ -17,9 +19,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-/// The most memory of waiting lines, and the part of it that one sender may take.
+/// The most memory of waiting lines on a large node, and the fraction of it that one sender may take.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
-const SENDER_BYTES_MAX: usize = 8 << 20;
+const SENDER_DIVISOR: usize = 4;
 
 /// Roughly what a line and a batch cost beyond their text.
 const LINE_OVERHEAD_BYTES: usize = 32;
@@ -30,8 +32,8 @@ const KERNEL_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The kernel does not say whose datagrams it dropped.
 const UNKNOWN_SENDER: &str = "(unknown)";
 
-#[derive(Default)]
 pub(crate) struct DatagramQueue {
+    bytes_max: usize,
     waiting: Mutex<WaitingBatches>,
     arrived: Notify,
 }
@@ -53,12 +55,23 @@ struct SenderBacklog {
 }
 
 impl DatagramQueue {
+    pub(crate) fn new(memory: &RequestMemory) -> Self {
+        Self {
+            bytes_max: memory.cache_bytes(QUEUE_BYTES_MAX),
+            waiting: Mutex::default(),
+            arrived: Notify::new(),
+        }
+    }
+
     /// Queues a datagram: one syslog message, which may hold LF, or else lines of text or JSON.
     pub(crate) fn push(&self, sink: &impl LineSink, peer: IpAddr, datagram: &[u8]) {
         let is_syslog = split_priority(datagram).is_some();
+        if !is_syslog && is_encoded(trim_terminator(datagram)) {
+            return sink.count_dropped(&peer.to_string(), "wrong_protocol", 1);
+        }
         let messages = datagram.split_inclusive(|byte| !is_syslog && *byte == b'\n').map(trim_terminator);
         for message in messages.filter(|message| !message.is_empty()) {
-            let pushed = self.waiting.lock().push(peer, message);
+            let pushed = self.waiting.lock().push(peer, message, self.bytes_max);
             if let Err(reason) = pushed {
                 sink.count_dropped(&peer.to_string(), reason, 1);
             }
@@ -90,8 +103,10 @@ impl DatagramQueue {
             // The store has retried for seconds when an append fails, and newer lines need the room.
             let append = sink.append(&sender, batch);
             appends.push(async move {
-                if append.await.is_err() {
-                    sink.count_dropped(&sender, "unavailable", lines);
+                if let Err(error) = append.await {
+                    let reason =
+                        if error.outcome == FailureOutcome::None { "unavailable" } else { "unconfirmed" };
+                    sink.count_dropped(&sender, reason, lines);
                 }
             });
         }
@@ -101,13 +116,13 @@ impl DatagramQueue {
 
 impl WaitingBatches {
     /// Fails with the reason for dropping the message.
-    fn push(&mut self, peer: IpAddr, message: &[u8]) -> Result<(), &'static str> {
-        if self.bytes >= QUEUE_BYTES_MAX {
+    fn push(&mut self, peer: IpAddr, message: &[u8], bytes_max: usize) -> Result<(), &'static str> {
+        if self.bytes >= bytes_max {
             return Err("queue_full");
         }
         let new_backlog = || SenderBacklog { name: peer.to_string().into(), batch: usize::MAX, bytes: 0 };
         let sender = self.senders.entry(peer).or_insert_with(new_backlog);
-        if sender.bytes >= SENDER_BYTES_MAX {
+        if sender.bytes >= bytes_max / SENDER_DIVISOR {
             return Err("queue_full");
         }
         let line = self.parser.parse(message, &sender.name);
@@ -148,7 +163,7 @@ mod tests {
     /// A syslog datagram is one line, other text is split, and shutdown stores what waits.
     #[tokio::test]
     async fn datagrams_are_batched_by_sender() {
-        let (queue, sink) = (DatagramQueue::default(), TestSink::default());
+        let (queue, sink) = (DatagramQueue::new(&RequestMemory::default()), TestSink::default());
         queue.push(&sink, peer(1), b"<12>two\nlines\0");
         queue.push(&sink, peer(2), b"a\r\n\nb\nc");
         queue.push(&sink, peer(1), b"<12>more");
@@ -159,7 +174,7 @@ mod tests {
     /// A flood fills only its sender's part of the queue, and every line is stored or counted.
     #[tokio::test]
     async fn a_flood_leaves_room_for_others() {
-        let (queue, sink) = (DatagramQueue::default(), TestSink::default());
+        let (queue, sink) = (DatagramQueue::new(&RequestMemory::default()), TestSink::default());
         (0..1_000).for_each(|_| queue.push(&sink, peer(1), &[b'x'; 60_000]));
         queue.push(&sink, peer(2), b"quiet");
         queue.store_waiting(&sink).await;
@@ -171,7 +186,7 @@ mod tests {
     /// Lines that the rate limit or the store refuses are counted.
     #[tokio::test]
     async fn refusals_are_counted() {
-        let (queue, sink) = (DatagramQueue::default(), TestSink::default());
+        let (queue, sink) = (DatagramQueue::new(&RequestMemory::default()), TestSink::default());
         sink.script(|script| (script.rate_refusals, script.failures) = (1, 1));
         (1..=3).for_each(|number| queue.push(&sink, peer(number), b"a\nb"));
         queue.store_waiting(&sink).await;

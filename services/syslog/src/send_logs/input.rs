@@ -1,9 +1,10 @@
-//! Reads lines of bounded length from a blocking stream.
+//! Reads the lines of standard input.
 
+use common::text::{TextError, TextLines};
 use service_cli::Failure;
 use service_cli::terminal::print_note;
 use service_lines::LINE_BYTES_MAX;
-use std::io::{self, BufRead, Read};
+use std::io::Read;
 use tokio::sync::mpsc::Sender;
 
 pub(super) struct InputLine {
@@ -13,58 +14,55 @@ pub(super) struct InputLine {
     pub(super) cursor: Option<String>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum BoundedLine {
-    Complete(Vec<u8>),
-    /// It has been skipped.
-    TooLong,
-}
-
-/// The next line; `None` at the end of the input.
-pub(super) fn read_line(input: &mut impl BufRead, bytes_max: usize) -> io::Result<Option<BoundedLine>> {
-    let mut line = Vec::new();
-    if input.by_ref().take(bytes_max as u64 + 1).read_until(b'\n', &mut line)? == 0 {
-        return Ok(None);
-    }
-    line.pop_if(|byte| *byte == b'\n');
-    if line.len() <= bytes_max {
-        return Ok(Some(BoundedLine::Complete(line)));
-    }
-    input.skip_until(b'\n')?;
-    Ok(Some(BoundedLine::TooLong))
-}
-
 /// Passes the lines of `input` on. A node would refuse a whole batch for one long line, so such lines are left out here.
-pub(super) fn read_text(mut input: impl BufRead, lines: &Sender<InputLine>) -> Result<(), Failure> {
-    let failed = |error| Failure::Failed(format!("cannot read standard input: {error}"));
-    let (mut number, mut skipped) = (0_u64, 0_u64);
-    while let Some(line) = read_line(&mut input, LINE_BYTES_MAX).map_err(failed)? {
-        number += 1;
-        let BoundedLine::Complete(text) = line else {
-            print_note(&format!("skipping a line longer than {LINE_BYTES_MAX} bytes: line {number}"));
-            skipped += 1;
-            continue;
+pub(super) fn read_text(input: impl Read, lines: &Sender<InputLine>) -> Result<(), Failure> {
+    let mut input = TextLines::new(input, LINE_BYTES_MAX).map_err(unreadable)?;
+    let (mut skipped, mut has_warned) = (0, false);
+    while let Some(line) = input.next_line().transpose() {
+        let line = match line {
+            Err(error) if error.is_too_large() => {
+                print_note(&format!("skipping {error}"));
+                skipped += 1;
+                continue;
+            }
+            line => line.map_err(unreadable)?,
         };
-        if lines.blocking_send(InputLine { text, cursor: None }).is_err() {
+        // One odd line must not end a program's log.
+        if !has_warned && let Err(error) = line.text() {
+            print_note(&format!(
+                "such lines are stored unchanged, but a search may miss their words: {error}"
+            ));
+            has_warned = true;
+        }
+        if lines.blocking_send(InputLine { text: line.bytes.to_vec(), cursor: None }).is_err() {
             break;
         }
     }
+    check_none_skipped(skipped)
+}
+
+pub(super) fn check_none_skipped(skipped: u64) -> Result<(), Failure> {
     match skipped {
         0 => Ok(()),
         _ => Err(Failure::Failed(format!("all lines are stored except those that were too long: {skipped}"))),
     }
 }
 
+fn unreadable(error: TextError) -> Failure {
+    let stored = if error.line > Some(1) { "; the lines before it are stored" } else { "" };
+    Failure::Failed(format!("cannot read standard input: {error}{stored}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A line at the limit is kept, a longer one is skipped alone, and the last one needs no LF.
+    /// UTF-16 is decoded up to its damage, which is reported with its line.
     #[test]
-    fn long_lines_are_skipped() {
-        let mut input = &b"abc\nabcd\n\nab"[..];
-        let lines = Vec::from_iter(std::iter::from_fn(|| read_line(&mut input, 3).unwrap()));
-        let complete = |text: &str| BoundedLine::Complete(text.into());
-        assert_eq!(lines, [complete("abc"), BoundedLine::TooLong, complete(""), complete("ab")]);
+    fn lines_before_damage_are_sent() {
+        let (sender, mut lines) = tokio::sync::mpsc::channel(2);
+        let error = read_text(&b"\xff\xfea\0\r\0\n\0b"[..], &sender).unwrap_err().to_string();
+        assert!(error.contains("line 2: invalid UTF-16LE"), "{error}");
+        assert_eq!((lines.try_recv().unwrap().text, lines.len()), (b"a".into(), 0));
     }
 }

@@ -2,14 +2,14 @@
 //!
 //! The store recognises a resent entry by its bytes, but each run of `journalctl` prints the fields in another order.
 
-use super::input::{BoundedLine, InputLine, read_line};
+use super::input::{InputLine, check_none_skipped};
+use common::text::TextLines;
 use serde_json::Value;
 use service_cli::Failure;
 use service_cli::terminal::print_note;
 use service_lines::LINE_BYTES_MAX;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::BufReader;
 use std::process::{Child, Command, Stdio};
 use tokio::sync::mpsc::Sender;
 
@@ -44,15 +44,18 @@ impl JournalReader {
 
     /// Passes the entries on until `journalctl` exits.
     pub(super) fn read_into(mut self, lines: &Sender<InputLine>) -> Result<(), Failure> {
-        let failed = |error| Failure::Failed(format!("cannot read from journalctl: {error}"));
-        let mut output = BufReader::new(self.journalctl.stdout.take().expect("its output is a pipe"));
-        while let Some(line) = read_line(&mut output, ENTRY_BYTES_MAX).map_err(failed)? {
+        let output = self.journalctl.stdout.take().expect("its output is a pipe");
+        let (mut output, mut skipped) = (TextLines::new(output, ENTRY_BYTES_MAX).map_err(failed)?, 0);
+        while let Some(line) = output.next_line().transpose() {
             let entry = match line {
-                BoundedLine::Complete(json) => encode_entry(&json)?,
-                BoundedLine::TooLong => None,
+                Err(error) if error.is_too_large() => None,
+                line => encode_entry(line.map_err(failed)?.bytes)?,
             };
             match entry {
-                None => print_note("skipping a journal entry that is too long"),
+                None => {
+                    print_note("skipping a journal entry that is too long");
+                    skipped += 1;
+                }
                 Some(entry) if entry.cursor == self.stored_cursor => {}
                 Some(entry) => {
                     if lines.blocking_send(entry).is_err() {
@@ -62,10 +65,14 @@ impl JournalReader {
             }
         }
         match self.journalctl.wait().map_err(failed)? {
-            status if status.success() => Ok(()),
+            status if status.success() => check_none_skipped(skipped),
             status => Err(Failure::Failed(format!("journalctl failed: {status}"))),
         }
     }
+}
+
+fn failed(error: impl std::error::Error) -> Failure {
+    Failure::Failed(format!("cannot read from journalctl: {error}"))
 }
 
 /// The entry with its fields sorted, and shortened if necessary; `None` if it is still too long.

@@ -21,6 +21,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node gives up on an append before this.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Tells the node that the lines are decoded, so that it does not take the start of a batch for that of a file.
+const CONTENT_TYPE: &str = "text/plain; format=lines";
+
 pub(super) struct LogPoster {
     http: reqwest::Client,
     nodes: AnyNode,
@@ -68,7 +71,7 @@ impl LogPoster {
     async fn post_once(&self, address: &str, body: Bytes) -> Result<(), NodeFailure> {
         let url = Url::parse_with_params(&process_credentials().url(address, "/v1/logs"), &self.query);
         let url = url.map_err(|error| Refused.because(error.to_string()))?;
-        let request = self.http.post(url).header("content-type", "text/plain").body(body);
+        let request = self.http.post(url).header("content-type", CONTENT_TYPE).body(body);
         let response = match request.send().await {
             Ok(response) => response,
             Err(error) => {

@@ -5,18 +5,30 @@ use crate::recordings::{OMRELP, OPENED, RECORDINGS};
 use crate::test_sink::TestSink;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use service_host::{BudgetHolder, MemoryClass, RequestMemory};
 use service_lines::LINE_BYTES_MAX;
 use std::future::pending;
 use tokio::io::{DuplexStream, duplex};
 
 const SECOND: Duration = Duration::from_secs(1);
 
+fn share_of(memory: &RequestMemory) -> SessionMemory {
+    SessionMemory::new(memory, &BudgetHolder::default())
+}
+
 /// Runs a session that is told to stop after `lifetime`, beside its `client`.
 async fn run<T>(sink: &TestSink, lifetime: Duration, client: impl AsyncFnOnce(DuplexStream) -> T) -> T {
     let (near, far) = duplex(BUSY_READ_BYTES);
     tokio::join!(
-        TcpSession::new(far, sink, "peer", LINE_BYTES_MAX, SessionMetrics::default())
-            .serve(sleep(lifetime), pending()),
+        TcpSession::new(
+            far,
+            sink,
+            "peer",
+            LINE_BYTES_MAX,
+            SessionMetrics::default(),
+            share_of(&RequestMemory::default())
+        )
+        .serve(sleep(lifetime), pending()),
         client(near)
     )
     .1
@@ -125,7 +137,15 @@ async fn an_abort_is_counted() {
     near.write_all(b"a\nb\n").await.unwrap();
     timeout(
         SECOND,
-        TcpSession::new(far, &sink, "peer", 100, SessionMetrics::default()).serve(pending(), pending()),
+        TcpSession::new(
+            far,
+            &sink,
+            "peer",
+            100,
+            SessionMetrics::default(),
+            share_of(&RequestMemory::default()),
+        )
+        .serve(pending(), pending()),
     )
     .await
     .unwrap_err();
@@ -156,4 +176,43 @@ fn damaged_streams_are_safe() {
         decoder.decode(&mut input, InputState::Closed, &mut lines, |_| {});
         assert!(decoder.is_relp() || decoder.is_finished() || input.is_empty(), "round {round}");
     }
+}
+
+/// Without free memory, short lines flow and a long one waits. Nothing is lost, and an idle connection holds nothing.
+#[tokio::test(start_paused = true)]
+async fn long_lines_wait_for_memory() {
+    let (sink, memory) = (TestSink::default(), RequestMemory::with_capacity(4 << 20));
+    let others = memory.account("others", MemoryClass::Write).try_reserve(3 << 20).unwrap();
+    let (mut near, far) = duplex(1 << 20);
+    let session =
+        TcpSession::new(far, &sink, "peer", LINE_BYTES_MAX, SessionMetrics::default(), share_of(&memory));
+    let client = async {
+        let text = format!("{}{}\n", "a short line\n".repeat(5_000), "x".repeat(100_000));
+        near.write_all(text.as_bytes()).await.unwrap();
+        sleep(60 * SECOND).await;
+        assert_eq!(stored(&sink), 5_000);
+        drop(others);
+        sleep(SECOND).await;
+        assert_eq!((stored(&sink), memory.held_bytes()), (5_001, 0));
+        near.shutdown().await.unwrap();
+    };
+    tokio::join!(session.serve(pending(), pending()), client).0.unwrap();
+}
+
+/// UTF-16 and gzip are counted as drops, not stored as garbage.
+#[tokio::test(start_paused = true)]
+async fn encoded_files_are_refused() {
+    let sink = TestSink::default();
+    for bytes in [&b"\xff\xfea\0\n\0"[..], b"a\0b\0\r\0\n\0", b"\x1f\x8b\x08\0"] {
+        exchange(&sink, bytes).await;
+    }
+    assert_eq!((stored(&sink), sink.drops()), (0, vec![("peer wrong_protocol".to_owned(), 3)]));
+}
+
+/// The beginning of a message that is shorter than its count is stored, and the loss of its end is counted.
+#[tokio::test(start_paused = true)]
+async fn cut_messages_are_counted() {
+    let sink = TestSink::default();
+    exchange(&sink, b"5 <13>a9 <13>b").await;
+    assert_eq!((stored(&sink), sink.drops()), (2, vec![("peer incomplete".to_owned(), 1)]));
 }
