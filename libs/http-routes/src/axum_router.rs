@@ -4,7 +4,7 @@
 use crate::permission::{RoutePermission, sign_in_redirect};
 use crate::problem::Problem;
 use crate::table::{Route, RouteTable};
-use access::{AuditGuard, Authenticator, Caller};
+use access::{AuditGuard, Authenticator, BudgetHolder, Caller};
 use axum::Router;
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
@@ -51,6 +51,7 @@ async fn handle_request(
     let Some(route) = table.matched_route(lookup) else {
         return table.no_route_problem(lookup).into_response();
     };
+    head.extensions.get_or_insert_default::<BudgetHolder>();
     let anonymous = || authenticator.identify(None).unwrap_or_default();
     let caller = head.extensions.get_or_insert_with::<Caller, _>(anonymous).clone();
     if let Err(denial) = route.permission.check_caller(&caller, || DEFAULT_SPACE) {

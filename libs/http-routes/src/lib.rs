@@ -10,25 +10,38 @@
 //!   libs/host ─────────Route──┘                 └─▶ /openapi.json
 //! ```
 //!
+//! The node's port and the services' HTTP listeners also treat bodies alike: see [`ClientBody`], [`BodyFormats`],
+//! [`ResponseMemory`] and [`interrupt_body`].
+//!
 //! This crate knows no socket, node or service.
 
 mod axum_router;
+mod body_formats;
+mod client_body;
 pub mod conditions;
 mod doc;
+mod interrupted_body;
 mod openapi;
 mod pattern;
 mod permission;
 mod problem;
+mod read_buffers;
 mod relative_url;
+mod response_memory;
 mod schemas;
 mod signature;
 mod table;
 
 pub use axum_router::{ServiceRoute, into_router, registered_path_patterns, routes_from_router};
+pub use body_formats::{BodyFormats, decode_text_body};
+pub use client_body::{BodyProgress, ClientBody, broken_body_problem, poll_client_frame};
 pub use doc::{BodyContentDoc, ParameterDoc, ResponseDoc, ResponseHeaderDoc, RouteDoc};
+pub use interrupted_body::interrupt_body;
 pub use openapi::generate_openapi;
 pub use permission::{RoutePermission, SIGN_IN, sign_in_redirect};
 pub use problem::{Problem, VERSION, format_etag};
+pub use read_buffers::{ReadBufferPool, ReadBufferShare};
 pub use relative_url::{relative_url, with_relative_urls};
+pub use response_memory::{ReservedBody, ResponseMemory, UNCOUNTED_BYTES_MAX, fit_reservation};
 pub use signature::{DocumentedHandler, DocumentedInput, DocumentedOutput, ResponseBodyDoc};
 pub use table::{LongPoll, PathRoutes, Route, RouteLookupResult, RouteTable};

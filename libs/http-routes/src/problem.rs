@@ -211,7 +211,18 @@ impl Problem {
         Self::from(Error { code: Code::Internal, outcome, message: detail.into() })
     }
 
-    fn with_hint_header(self, name: HeaderName, value: &str) -> Self {
+    /// Turns a 408 or 429 into 503, for clients that drop their data after any 4xx.
+    #[must_use]
+    pub fn retried_with_503(self) -> Self {
+        match self.status {
+            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => {
+                Self { status: StatusCode::SERVICE_UNAVAILABLE, ..self }
+            }
+            _ => self,
+        }
+    }
+
+    pub(crate) fn with_hint_header(self, name: HeaderName, value: &str) -> Self {
         let value = HeaderValue::from_str(value).expect("names and commas are a header value");
         Self { hint: Some(Box::new((name, value))), ..self }
     }

@@ -23,6 +23,8 @@ pub struct Route<H> {
     pub is_long_running: bool,
     /// Whether its requests wait for an event, so that their duration is no latency.
     pub is_long_poll: bool,
+    /// Whether its clients repeat a request only after a 5xx, so that 503 replaces the server's 408 and 429.
+    pub retries_with_503: bool,
     /// Answers the request.
     pub handler: H,
 }
@@ -36,7 +38,16 @@ impl<H> Route<H> {
     /// An undocumented route.
     pub fn new(methods: &[Method], path: impl Into<String>, permission: RoutePermission, handler: H) -> Self {
         let (methods, path) = (methods.to_vec(), path.into());
-        Self { methods, path, permission, doc: None, is_long_running: false, is_long_poll: false, handler }
+        Self {
+            methods,
+            path,
+            permission,
+            doc: None,
+            is_long_running: false,
+            is_long_poll: false,
+            retries_with_503: false,
+            handler,
+        }
     }
 
     /// Documents the route.
@@ -53,8 +64,18 @@ impl<H> Route<H> {
 
     /// Wraps the handler.
     pub fn map_handler<T>(self, wrap: impl FnOnce(H) -> T) -> Route<T> {
-        let Self { methods, path, permission, doc, is_long_running, is_long_poll, handler } = self;
-        Route { methods, path, permission, doc, is_long_running, is_long_poll, handler: wrap(handler) }
+        let Self { methods, path, permission, doc, is_long_running, is_long_poll, retries_with_503, handler } =
+            self;
+        Route {
+            methods,
+            path,
+            permission,
+            doc,
+            is_long_running,
+            is_long_poll,
+            retries_with_503,
+            handler: wrap(handler),
+        }
     }
 
     fn accepts_method(&self, method: &Method) -> bool {

@@ -1,0 +1,209 @@
+//! Counts whole responses in the node's budget until their last byte is sent.
+//!
+//! A response that is already built never waits for memory. If there is none, the response to a read is dropped, the request waits
+//! for that many bytes, and the read runs again. A write cannot run again, so its response competes only with writers.
+
+use access::{BudgetHolder, MemoryAccount, MemoryClass, MemoryError, RequestMemory, Reservation};
+use axum::body::{Body, Bytes, HttpBody};
+use axum::response::Response;
+use futures_util::StreamExt;
+use hyper::body::{Frame, SizeHint};
+use proto::{Error, FailureOutcome};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+/// A buffer of up to this many bytes belongs to its connection, whose number is limited, and is not counted.
+pub const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
+
+/// A response of up to this many bytes may use the writers' memory, so that large readers do not delay small ones.
+const SMALL_BYTES_MAX: usize = 64 << 10;
+
+/// A response extension: the body holds its own memory, so the server does not count it.
+#[derive(Clone, Copy, Debug)]
+pub struct ReservedBody;
+
+/// The accounts of responses that are not sent yet.
+#[derive(Clone, Debug)]
+pub struct ResponseMemory {
+    reads: MemoryAccount,
+    writes: MemoryAccount,
+}
+
+impl ReservedBody {
+    /// Makes a whole response hold `memory` until it is sent. If `memory` cannot be fitted to it, the server counts it.
+    pub fn attach(response: Response, memory: Reservation) -> Response {
+        match uncounted_bytes(&response).map(|bytes| fit_reservation(memory, bytes)) {
+            Some(Ok(memory)) => {
+                let mut response = response.map(|body| Body::new(CountedBody { body, memory }));
+                response.extensions_mut().insert(Self);
+                response
+            }
+            None | Some(Err(_)) => response,
+        }
+    }
+}
+
+impl ResponseMemory {
+    /// The accounts called `name`.
+    pub fn new(memory: &RequestMemory, name: &'static str) -> Self {
+        Self {
+            reads: memory.account(name, MemoryClass::Read),
+            writes: memory.account(name, MemoryClass::Write),
+        }
+    }
+
+    /// How many bytes they hold.
+    pub fn held_bytes(&self) -> usize {
+        self.reads.held_bytes() + self.writes.held_bytes()
+    }
+
+    /// The account for a request that has `outcome` if its response is lost.
+    pub fn account(&self, holder: &BudgetHolder, outcome: FailureOutcome) -> MemoryAccount {
+        if outcome == FailureOutcome::None { &self.reads } else { &self.writes }.with_holder(holder)
+    }
+
+    /// Reserves the `bytes` of a response that is built, out of `reserved` if the request has reserved before.
+    ///
+    /// # Errors
+    /// With `outcome`, if there is no room at once.
+    pub fn try_reserve(
+        &self,
+        holder: &BudgetHolder,
+        reserved: Option<Reservation>,
+        bytes: usize,
+        outcome: FailureOutcome,
+    ) -> Result<Reservation, Error> {
+        let reserved = reserved.unwrap_or_else(|| self.account(holder, outcome).empty());
+        let fitted = match fit_reservation(reserved, bytes) {
+            Err(_) if bytes <= SMALL_BYTES_MAX => self.writes.with_holder(holder).try_reserve(bytes),
+            fitted => fitted,
+        };
+        fitted.map_err(|error| Error { outcome, ..error.into() })
+    }
+
+    /// Counts `response` if it is whole. `repeat` builds it again, for a request that changes nothing.
+    ///
+    /// # Errors
+    /// With `outcome` if there is no room, and those of `repeat`.
+    pub async fn count<E: From<Error>>(
+        &self,
+        holder: &BudgetHolder,
+        response: Response,
+        outcome: FailureOutcome,
+        repeat: Option<impl Future<Output = Result<Response, E>>>,
+    ) -> Result<Response, E> {
+        let Some(bytes) = uncounted_bytes(&response) else { return Ok(response) };
+        let repeat = match self.try_reserve(holder, None, bytes, outcome) {
+            Ok(memory) => return Ok(ReservedBody::attach(response, memory)),
+            Err(error) => repeat.ok_or(error)?,
+        };
+        drop(response);
+        let reserved = self.account(holder, outcome).reserve(bytes).await.map_err(Error::from)?;
+        let response = repeat.await?;
+        let bytes = uncounted_bytes(&response).unwrap_or(0);
+        Ok(ReservedBody::attach(response, self.try_reserve(holder, Some(reserved), bytes, outcome)?))
+    }
+
+    /// Counts each large frame of a stream, which fails when one finds no room.
+    pub fn count_frames(&self, holder: &BudgetHolder, body: Body) -> Body {
+        let (memory, holder) = (self.clone(), holder.clone());
+        Body::from_stream(body.into_data_stream().map(move |data| match data? {
+            data if data.len() <= UNCOUNTED_BYTES_MAX => Ok(data),
+            data => match memory.try_reserve(&holder, None, data.len(), FailureOutcome::None) {
+                Ok(reserved) => Ok(Bytes::from_owner(reserved.attach_to(data))),
+                Err(error) => Err(axum::Error::new(error)),
+            },
+        }))
+    }
+}
+
+/// Corrects an estimate to exactly `bytes`, without waiting.
+///
+/// # Errors
+/// If it was too low, and there is no room.
+pub fn fit_reservation(mut memory: Reservation, bytes: usize) -> Result<Reservation, MemoryError> {
+    memory.shrink_to(bytes);
+    memory.try_grow(bytes - memory.units()).map(|()| memory)
+}
+
+/// The length of a whole response that still needs a reservation.
+fn uncounted_bytes(response: &Response) -> Option<usize> {
+    let bytes = usize::try_from(response.body().size_hint().exact()?).unwrap_or(usize::MAX);
+    (bytes > UNCOUNTED_BYTES_MAX && response.extensions().get::<ReservedBody>().is_none()).then_some(bytes)
+}
+
+/// Passes its memory on to its frames: hyper drops a body as soon as it has queued the last one.
+struct CountedBody {
+    body: Body,
+    memory: Reservation,
+}
+
+impl HttpBody for CountedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let Self { body, memory } = self.get_mut();
+        let attach = |data: Bytes| Bytes::from_owner(memory.split(data.len()).attach_to(data));
+        Pin::new(body).poll_frame(context).map_ok(|frame| frame.map_data(attach))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+    use std::pin::pin;
+
+    const MIB: usize = 1 << 20;
+
+    /// Memory of which readers have taken all that they may.
+    fn exhausted() -> (ResponseMemory, BudgetHolder, Reservation) {
+        let memory = RequestMemory::with_capacity(16 * MIB);
+        let others = memory.account("others", MemoryClass::Read);
+        (
+            ResponseMemory::new(&memory, "test"),
+            BudgetHolder::default(),
+            others.try_reserve(others.bytes_max()).unwrap(),
+        )
+    }
+
+    /// A read that finds no room waits without its response, and the second response is counted for longer than its body lives.
+    #[tokio::test(start_paused = true)]
+    async fn a_read_waits_without_its_response() {
+        let ((memory, holder, others), data) = (exhausted(), Bytes::from(vec![7; MIB]));
+        let build = || Response::new(Body::from(data.clone()));
+        let repeat = Some(async { Ok::<_, Error>(build()) });
+        let mut counting = pin!(memory.count(&holder, build(), FailureOutcome::None, repeat));
+        assert!((&mut counting).now_or_never().is_none() && data.is_unique());
+        drop(others);
+        let frame = counting.await.unwrap().into_body().into_data_stream().next().await;
+        assert_eq!(memory.held_bytes(), MIB);
+        drop(frame);
+        assert_eq!(memory.held_bytes(), 0);
+    }
+
+    /// Large readers leave room for small ones and for writers, a refused write has an unknown outcome, and a stream fails.
+    #[tokio::test(start_paused = true)]
+    async fn readers_exclude_only_large_readers() {
+        let (memory, holder, _others) = exhausted();
+        let refusal = |bytes, outcome| {
+            memory.try_reserve(&holder, None, bytes, outcome).err().map(|error| error.outcome)
+        };
+        assert_eq!(refusal(SMALL_BYTES_MAX, FailureOutcome::None), None);
+        assert_eq!(refusal(MIB, FailureOutcome::Unknown), None);
+        assert_eq!(refusal(4 * MIB, FailureOutcome::Unknown), Some(FailureOutcome::Unknown));
+        assert!(axum::body::to_bytes(memory.count_frames(&holder, vec![7; MIB].into()), MIB).await.is_err());
+    }
+}
