@@ -35,6 +35,9 @@ impl FormatLevel {
     /// Settings that the cluster stores, such as retention, which a node of level 3 would ignore.
     pub const CLUSTER_SETTINGS: Self = Self(4);
 
+    /// Redis keys, members and values that exceed one record of the store.
+    pub const LARGE_REDIS_DATA: Self = Self(4);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::CLUSTER_SETTINGS;
 }

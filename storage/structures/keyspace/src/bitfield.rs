@@ -1,12 +1,16 @@
 //! `BITFIELD` and `BITFIELD_RO`: integers of any width at any bit offset of a string. Sidekiq keeps its histograms in them.
 
 use crate::arguments::{is_keyword, parse_integer};
-use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
+use crate::bitmaps::BIT_OFFSET_MAX;
+use crate::error::{CommandError, CommandResult, collect_all, reject_command, syntax_error};
 use crate::reply::Reply;
-use crate::strings::TEXT_BYTES_MAX;
 use crate::view::TxnView;
 use bytes::Bytes;
+use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
+
+/// The bytes of a string that a command concerns, by offset. Those beyond its end are missing.
+type SelectedBytes = BTreeMap<usize, u8>;
 
 /// An integer within a string, most significant bit first.
 struct BitField {
@@ -34,7 +38,7 @@ pub(crate) fn bitfield(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
 
 pub(crate) fn bitfield_ro(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let operations = parse_operations(&arguments[1..])?;
-    if required_length(&operations).is_some() {
+    if written_offsets(&operations).next().is_some() {
         return reject_command("ERR BITFIELD_RO only supports the GET subcommand");
     }
     execute_operations(view, &arguments[0], &operations)
@@ -45,22 +49,26 @@ fn execute_operations(
     key: &[u8],
     operations: &[(BitField, BitFieldOperation)],
 ) -> CommandResult {
-    let (stored, deadline) = view.read_string(key)?.unwrap_or_default();
-    let (mut text, written) = (stored.to_vec(), required_length(operations));
-    // As in Redis, a write extends the string even if it fails by overflow.
-    text.resize(text.len().max(written.unwrap_or_default()), 0);
+    let (string, mut text) = (view.open_string(key)?.unwrap_or_default(), SelectedBytes::new());
+    collect_all(operations.iter().map(|(field, _)| {
+        view.read_substring(&string, field.offsets()).map(|bytes| text.extend(field.offsets().zip(bytes)))
+    }))?;
     let replies = operations.iter().map(|(field, operation)| field.apply_operation(operation, &mut text));
     let replies = replies.map(|value| value.map_or(Reply::Nothing, Reply::Integer)).collect();
-    if written.is_some() {
-        view.put_string(key, text, deadline);
+    // As in Redis, a write extends the string even if it fails by overflow.
+    let patches: Vec<_> = written_offsets(operations)
+        .map(|at| (at, std::slice::from_ref(text.get(&at).unwrap_or(&0))))
+        .collect();
+    if !patches.is_empty() {
+        view.patch_string(key, string, &patches)?;
     }
     Ok(Reply::Array(replies))
 }
 
-/// The length of string that the writes need; `None` if there are none.
-fn required_length(operations: &[(BitField, BitFieldOperation)]) -> Option<usize> {
+/// The offsets of the bytes that the writes cover.
+fn written_offsets(operations: &[(BitField, BitFieldOperation)]) -> impl Iterator<Item = usize> {
     let writes = operations.iter().filter(|(_, operation)| !matches!(operation, BitFieldOperation::Get));
-    writes.map(|(field, _)| field.bits.end.div_ceil(8)).max()
+    writes.flat_map(|(field, _)| field.offsets())
 }
 
 fn parse_operations(mut arguments: &[Bytes]) -> Result<Vec<(BitField, BitFieldOperation)>, CommandError> {
@@ -117,14 +125,14 @@ impl BitField {
             Some(index) => number(index).and_then(|index| index.checked_mul(width)),
             None => number(offset),
         };
-        match start.filter(|start| *start <= 8 * TEXT_BYTES_MAX - width) {
+        match start.filter(|start| *start <= BIT_OFFSET_MAX) {
             Some(start) => Ok(Self { is_signed, bits: start..start + width }),
             None => reject_command("ERR bit offset is not an integer or out of range"),
         }
     }
 
     /// The operation's reply; `None` for a write that failed by overflow.
-    fn apply_operation(&self, operation: &BitFieldOperation, text: &mut [u8]) -> Option<i64> {
+    fn apply_operation(&self, operation: &BitFieldOperation, text: &mut SelectedBytes) -> Option<i64> {
         let old = self.read(text);
         let reply = match *operation {
             BitFieldOperation::Get => old,
@@ -141,6 +149,10 @@ impl BitField {
             }
         };
         Some(i64::try_from(reply).expect("a field has at most 63 bits beside its sign"))
+    }
+
+    fn offsets(&self) -> Range<usize> {
+        self.bits.start / 8..self.bits.end.div_ceil(8)
     }
 
     fn value_range(&self) -> RangeInclusive<i128> {
@@ -164,14 +176,14 @@ impl BitField {
     }
 
     /// Bits beyond the string's end are zero.
-    fn read(&self, text: &[u8]) -> i128 {
-        let is_set = |bit: usize| text.get(bit / 8).is_some_and(|byte| byte & (0x80 >> (bit % 8)) != 0);
+    fn read(&self, text: &SelectedBytes) -> i128 {
+        let is_set = |bit: usize| text.get(&(bit / 8)).is_some_and(|byte| byte & (0x80 >> (bit % 8)) != 0);
         self.wrap_overflow(self.bits.clone().fold(0, |value, bit| (value << 1) | i128::from(is_set(bit))))
     }
 
-    fn write(&self, text: &mut [u8], value: i128) {
+    fn write(&self, text: &mut SelectedBytes, value: i128) {
         for (place, bit) in self.bits.clone().rev().enumerate() {
-            let (byte, mask) = (&mut text[bit / 8], 0x80 >> (bit % 8));
+            let (byte, mask) = (text.entry(bit / 8).or_default(), 0x80 >> (bit % 8));
             *byte = if (value >> place) & 1 == 1 { *byte | mask } else { *byte & !mask };
         }
     }

@@ -30,8 +30,11 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// How often waiters read their keys while the stream is being opened.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The longest event, in bytes.
+/// The longest event on a large node, in bytes. A longer one restarts the feed, which wakes all waiters.
 const EVENT_BYTES_MAX: usize = 32 << 20;
+
+/// How much of its buffer a feed keeps after a large event.
+const IDLE_BUFFER_BYTES: usize = 64 << 10;
 
 /// The keys that a feed watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +64,7 @@ struct WatchSseReader {
     /// The length of the prefix of `buffer` that contains no end of an event.
     scanned: usize,
     has_begun: bool,
+    event_bytes_max: usize,
 }
 
 #[derive(Deserialize)]
@@ -130,7 +134,9 @@ async fn open_watch_stream(host: &Host, path: &str) -> Result<WatchSseReader, Fa
     let mut last = "the cluster lists no node".to_owned();
     for node in nodes {
         last = match timeout(OPEN_TIMEOUT, transport.listen(&node.http, path)).await {
-            Ok(Ok((200, pieces))) => return Ok(WatchSseReader::new(pieces)),
+            Ok(Ok((200, pieces))) => {
+                return Ok(WatchSseReader::new(pieces, host.memory().cache_bytes(EVENT_BYTES_MAX)));
+            }
             Ok(Ok((404, _))) => return Err("the space does not exist yet".into()),
             Ok(Ok((status, _))) => format!("{} answered with status {status}", node.id),
             Ok(Err(error)) => format!("{}: {error}", node.id),
@@ -141,8 +147,8 @@ async fn open_watch_stream(host: &Host, path: &str) -> Result<WatchSseReader, Fa
 }
 
 impl WatchSseReader {
-    fn new(pieces: BoxStream<'static, Result<Bytes, TransportError>>) -> Self {
-        Self { chunks: pieces, buffer: Vec::new(), scanned: 0, has_begun: false }
+    fn new(pieces: BoxStream<'static, Result<Bytes, TransportError>>, event_bytes_max: usize) -> Self {
+        Self { chunks: pieces, buffer: Vec::new(), scanned: 0, has_begun: false, event_bytes_max }
     }
 
     async fn next_wakeup(&mut self) -> Result<WakeupScope, Failure> {
@@ -163,10 +169,12 @@ impl WatchSseReader {
         loop {
             if let Some(at) = self.buffer[self.scanned..].windows(2).position(|pair| pair == b"\n\n") {
                 let end = std::mem::take(&mut self.scanned) + at + 2;
-                return Ok(String::from_utf8(self.buffer.drain(..end).collect())?);
+                let event = self.buffer.drain(..end).collect();
+                self.buffer.shrink_to(IDLE_BUFFER_BYTES.max(2 * self.buffer.len()));
+                return Ok(String::from_utf8(event)?);
             }
-            if self.buffer.len() > EVENT_BYTES_MAX {
-                return Err(format!("an event is longer than {EVENT_BYTES_MAX} bytes").into());
+            if self.buffer.len() > self.event_bytes_max {
+                return Err(format!("an event is longer than {} bytes", self.event_bytes_max).into());
             }
             self.scanned = self.buffer.len().saturating_sub(1);
             let piece = timeout(SILENCE_TIMEOUT, self.chunks.next()).await?.ok_or("the stream ended")??;
@@ -196,7 +204,8 @@ mod tests {
         );
         for length in [1, 7, text.len()] {
             let pieces = text.as_bytes().chunks(length).map(|piece| Ok(Bytes::from_static(piece)));
-            let mut events = WatchSseReader::new(stream::iter(pieces).chain(stream::pending()).boxed());
+            let mut events =
+                WatchSseReader::new(stream::iter(pieces).chain(stream::pending()).boxed(), EVENT_BYTES_MAX);
             for expected in
                 [WakeupScope::All, WakeupScope::Keys(vec![b"a\n".to_vec(), vec![0xff]]), WakeupScope::All]
             {

@@ -1,13 +1,18 @@
 //! Validates channel names and maps them to bus topics.
 
-use crate::error::CommandError;
+use crate::arguments::is_keyword;
+use crate::error::{CommandError, reject_command};
+use crate::limits::check_length;
 use crate::reply::Reply;
 use crate::scan::check_pattern;
 use bytes::Bytes;
-use service_host::is_private_topic;
+use service_host::{TopicScope, is_private_topic};
 
 /// The longest channel name, in bytes: each is matched against all patterns.
 const CHANNEL_BYTES_MAX: usize = 4_096;
+
+/// The longest message, in bytes: what the bus carries between nodes.
+const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
 /// The bus topic for a channel of `SSUBSCRIBE`.
 pub fn sharded_topic(channel: &[u8]) -> Bytes {
@@ -17,20 +22,34 @@ pub fn sharded_topic(channel: &[u8]) -> Bytes {
 /// The prefix of those topics; no user's topic has it.
 pub const SHARDED: &[u8] = b"\0sharded\0";
 
-/// The error for a channel that is private to another service; Redis sends it for a channel that the user may not access.
+/// Redis' error for a channel that the user may not access.
 const REFUSED: &str = "NOPERM this user has no permissions to access one of the channels used as arguments";
 
-/// The error reply if a client may not subscribe or publish to these channels.
-pub fn channel_access_error(name: &str, channels: &[Bytes]) -> Option<Reply> {
-    let longest = channels.iter().max_by_key(|channel| channel.len())?;
-    if let ("psubscribe", Err(CommandError::Rejected(why))) = (name, check_pattern(longest)) {
-        return Some(Reply::Error(why));
-    }
-    if longest.len() > CHANNEL_BYTES_MAX {
-        let why = format!("ERR a channel name is {} bytes long, limit is {CHANNEL_BYTES_MAX}", longest.len());
-        return Some(Reply::Error(why.into()));
-    }
-    let is_refused = matches!(name, "subscribe" | "psubscribe" | "publish")
-        && channels.iter().any(|channel| is_private_topic(channel));
-    is_refused.then(|| Reply::Error(REFUSED.into()))
+/// The error reply if a client with this scope may not execute the command `name` because of its channels. Any pattern is within
+/// the scope, which filters its messages instead.
+pub fn channel_access_error(scope: &TopicScope, name: &[u8], arguments: &[Bytes]) -> Option<Reply> {
+    check_channel_access(scope, name, arguments).err().map(CommandError::into_reply)
+}
+
+/// As [`channel_access_error`].
+pub(crate) fn check_channel_access(
+    scope: &TopicScope,
+    name: &[u8],
+    arguments: &[Bytes],
+) -> Result<(), CommandError> {
+    let names = ["publish", "spublish", "subscribe", "ssubscribe", "psubscribe"];
+    let Some(name) = names.into_iter().find(|known| is_keyword(name, known)) else { return Ok(()) };
+    let (channels, payloads) =
+        arguments.split_at(arguments.len().min(if name.ends_with("publish") { 1 } else { usize::MAX }));
+    channels.iter().try_for_each(|channel| match name {
+        "psubscribe" => check_pattern(channel),
+        _ => check_length("a channel name", channel.len(), CHANNEL_BYTES_MAX),
+    })?;
+    check_length("a message", payloads.first().map_or(0, Bytes::len), PAYLOAD_BYTES_MAX)?;
+    let is_refused = |channel: &Bytes| match name {
+        "spublish" | "ssubscribe" => !scope.contains(channel),
+        "psubscribe" => is_private_topic(channel),
+        _ => is_private_topic(channel) || !scope.contains(channel),
+    };
+    if channels.iter().any(is_refused) { reject_command(REFUSED) } else { Ok(()) }
 }

@@ -1,5 +1,6 @@
 //! Redis' data types (strings, lists, streams and the rest) for services, each with its own keys in its own space.
 
+use crate::budget::ReplyMemory;
 use crate::command_table::{find_command, matches_arity};
 use crate::engine::CommandEngine;
 use crate::key_layout::encode_head_key;
@@ -9,8 +10,8 @@ use crate::unit::ValidatedCommand;
 use crate::waiters::KeyWaitQueue;
 use crate::watch_condition::WatchCondition;
 use bytes::Bytes;
-use client::WritePrecondition;
-use service_host::{Host, Problem, Task};
+use client::{Code, WritePrecondition};
+use service_host::{BudgetHolder, Host, Problem, Task};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -37,7 +38,16 @@ pub fn build_command(words: &[&[u8]]) -> Vec<Bytes> {
 /// Converts an error or unexpected reply into a problem for the service's callers.
 pub fn reply_to_problem(reply: &Reply) -> Problem {
     match reply {
-        Reply::Error(why) => client::Error::Unavailable { attempts: 1, last: why.to_string() }.into(),
+        Reply::Error(why) => Problem::from(match why.split_once(' ') {
+            Some(("TRYAGAIN", rest)) => {
+                client::Error::Rejected { code: Code::Overloaded, message: rest.to_owned() }
+            }
+            Some(("OOM", rest)) => {
+                client::Error::Rejected { code: Code::InsufficientStorage, message: rest.to_owned() }
+            }
+            Some(("UNCERTAIN", rest)) => client::Error::Indeterminate { attempts: 1, last: rest.to_owned() },
+            _ => client::Error::Unavailable { attempts: 1, last: why.to_string() },
+        }),
         other => Problem::bad_request(format!("unexpected reply: {other:?}")),
     }
 }
@@ -61,12 +71,22 @@ impl InProcessRedisClient {
         [self.engine.writer_task(), sweep::sweep_task(1)]
     }
 
+    /// The memory of one call.
+    fn call_memory(&self) -> ReplyMemory {
+        ReplyMemory::new(&self.engine.memory, &BudgetHolder::default())
+    }
+
     fn parse_command(words: Vec<Bytes>) -> ValidatedCommand {
         let entry = words
             .first()
             .and_then(|name| find_command(name))
             .filter(|entry| matches_arity(entry.arity, words.len()));
-        ValidatedCommand { db: 0, spec: entry.expect("services send only valid commands"), words }
+        ValidatedCommand {
+            db: 0,
+            spec: entry.expect("services send only valid commands"),
+            words,
+            channels: Default::default(),
+        }
     }
 
     /// Executes a Redis command, given as its name and arguments.
@@ -84,9 +104,9 @@ impl InProcessRedisClient {
     pub async fn ask(&self, words: Vec<Bytes>) -> Reply {
         let command = Self::parse_command(words);
         if command.is_read_only() {
-            return self.engine.execute_read(&command).await;
+            return self.call_memory().scope(self.engine.execute_read(&command)).await;
         }
-        let replies = self.engine.execute_writes(vec![command], Vec::new()).await;
+        let replies = self.call_memory().scope(self.engine.execute_writes(vec![command], Vec::new())).await;
         replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing)
     }
 
@@ -96,11 +116,11 @@ impl InProcessRedisClient {
     /// As [`call`](Self::call).
     pub async fn together(&self, commands: Vec<Vec<Bytes>>, unless: Option<&[u8]>) -> Option<Vec<Reply>> {
         let watched = unless.map(|key| ((0, encode_head_key(key)), ABSENT));
-        self.engine
-            .execute_writes(
+        self.call_memory()
+            .scope(self.engine.execute_writes(
                 commands.into_iter().map(Self::parse_command).collect(),
                 watched.into_iter().collect(),
-            )
+            ))
             .await
     }
 
@@ -117,7 +137,11 @@ impl InProcessRedisClient {
     ) -> Option<Vec<Reply>> {
         let mut watched = vec![((0, fence.to_vec()), WatchCondition::Stored(unchanged))];
         watched.extend(unless.map(|key| ((0, encode_head_key(key)), ABSENT)));
-        self.engine.execute_writes(commands.into_iter().map(Self::parse_command).collect(), watched).await
+        self.call_memory()
+            .scope(
+                self.engine.execute_writes(commands.into_iter().map(Self::parse_command).collect(), watched),
+            )
+            .await
     }
 
     /// Lists the keys that match a pattern, in no order.
@@ -125,8 +149,10 @@ impl InProcessRedisClient {
     /// # Errors
     /// Those of the client.
     pub async fn keys(&self, pattern: &[u8]) -> Result<Vec<Bytes>, client::Error> {
-        let found =
-            crate::keyspace::find_matching_keys(self.engine.store.database_client(0), pattern).await?;
+        let found = self
+            .call_memory()
+            .scope(crate::keyspace::find_matching_keys(self.engine.store.database_client(0), pattern))
+            .await?;
         Ok(found.into_iter().map(Bytes::from).collect())
     }
 

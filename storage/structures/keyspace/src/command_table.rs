@@ -3,8 +3,8 @@
 use crate::error::CommandResult;
 use crate::view::TxnView;
 use crate::{
-    bitfield, consumer_groups, hashes, keys, lists, memory, script, sets, sort, sorted_sets, streams,
-    strings, zset_ranges,
+    bitfield, bitmaps, consumer_groups, hashes, keys, lists, memory, script, sets, sort, sorted_sets,
+    streams, strings, zset_ranges,
 };
 use bytes::Bytes;
 
@@ -58,11 +58,11 @@ use CommandEffect::{Blocks, Reads, Writes};
 /// Sorted by name.
 pub static COMMANDS: &[CommandSpec] = &[
     command_spec("append", 3, Writes, ONE, strings::append),
-    command_spec("bitcount", -2, Reads, ONE, strings::bitcount),
+    command_spec("bitcount", -2, Reads, ONE, bitmaps::bitcount),
     command_spec("bitfield", -2, Writes, ONE, bitfield::bitfield),
     command_spec("bitfield_ro", -2, Reads, ONE, bitfield::bitfield_ro),
-    command_spec("bitop", -4, Writes, (2, -1, 1), strings::bitop),
-    command_spec("bitpos", -3, Reads, ONE, strings::bitpos),
+    command_spec("bitop", -4, Writes, (2, -1, 1), bitmaps::bitop),
+    command_spec("bitpos", -3, Reads, ONE, bitmaps::bitpos),
     command_spec("blmove", 6, Blocks, TWO, lists::lmove),
     command_spec("blmpop", -5, Blocks, MOVABLE, lists::blmpop),
     command_spec("blpop", -3, Blocks, BUT_LAST, lists::blpop),
@@ -82,7 +82,7 @@ pub static COMMANDS: &[CommandSpec] = &[
     command_spec("expireat", -3, Writes, ONE, keys::expireat),
     command_spec("expiretime", 2, Reads, ONE, keys::expiretime),
     command_spec("get", 2, Reads, ONE, strings::get),
-    command_spec("getbit", 3, Reads, ONE, strings::getbit),
+    command_spec("getbit", 3, Reads, ONE, bitmaps::getbit),
     command_spec("getdel", 2, Writes, ONE, strings::getdel),
     command_spec("getex", -2, Writes, ONE, strings::getex),
     command_spec("getrange", 4, Reads, ONE, strings::getrange),
@@ -142,7 +142,7 @@ pub static COMMANDS: &[CommandSpec] = &[
     command_spec("sdiff", -2, Reads, ALL, sets::sdiff),
     command_spec("sdiffstore", -3, Writes, ALL, sets::sdiffstore),
     command_spec("set", -3, Writes, ONE, strings::set),
-    command_spec("setbit", 4, Writes, ONE, strings::setbit),
+    command_spec("setbit", 4, Writes, ONE, bitmaps::setbit),
     command_spec("setex", 4, Writes, ONE, strings::setex),
     command_spec("setnx", 3, Writes, ONE, strings::setnx),
     command_spec("setrange", 4, Writes, ONE, strings::setrange),

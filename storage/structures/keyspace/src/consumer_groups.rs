@@ -4,8 +4,11 @@
 //! touches.
 
 use crate::arguments::{is_keyword, parse_integer};
-use crate::error::{CommandError, CommandResult, invalid_subcommand_error, reject_command, syntax_error};
+use crate::error::{
+    CommandError, CommandResult, collect_all, invalid_subcommand_error, reject_command, syntax_error,
+};
 use crate::head::CollectionType;
+use crate::limits::check_length;
 use crate::lists::parse_count;
 use crate::read_cache::prefix_end;
 use crate::reply::Reply;
@@ -86,10 +89,7 @@ fn group_item_key(group: &[u8], rest: &[u8]) -> Vec<u8> {
 }
 
 fn check_name_length(name: &Bytes) -> Result<&Bytes, CommandError> {
-    match name.len() {
-        ..=NAME_BYTES_MAX => Ok(name),
-        length => reject_command(format!("ERR a name is {length} bytes long, limit is {NAME_BYTES_MAX}")),
-    }
+    check_length("a name", name.len(), NAME_BYTES_MAX).map(|()| name)
 }
 
 fn load_group(
@@ -236,7 +236,7 @@ pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
     };
     let stream = match (view.open_for_write(key, CollectionType::Stream)?, begins) {
         (Some(stream), _) => stream,
-        (None, true) if is_keyword(word, "CREATE") => view.create_collection(key, CollectionType::Stream),
+        (None, true) if is_keyword(word, "CREATE") => view.create_collection(key, CollectionType::Stream)?,
         (None, _) => {
             return reject_command(
                 "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
@@ -367,9 +367,10 @@ fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> Co
             }
             let is_own = |pending: &PendingEntry| pending.consumer == *consumer;
             let own = load_pending_matching(view, (&stream, name), (from, StreamId::LAST), most, is_own)?;
-            view.prefetch_items(&stream, ENTRIES, own.iter().map(|(id, _)| id.to_key()))?;
-            for (id, _) in own {
-                given.push(match view.read_item(&stream, ENTRIES, &id.to_key())? {
+            let entries =
+                collect_all(own.iter().map(|(id, _)| view.read_value(&stream, ENTRIES, &id.to_key())))?;
+            for ((id, _), entry) in own.into_iter().zip(entries) {
+                given.push(match entry {
                     Some(bytes) => entry_reply(&id.to_key(), bytes),
                     None => Reply::Array(vec![id.to_reply(), Reply::NoArray]),
                 });
@@ -443,6 +444,19 @@ pub(crate) fn xpending(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
         Reply::Array(vec![id.to_reply(), Reply::Bulk(consumer), idle, integer_reply(deliveries)])
     });
     Ok(Reply::Array(entries.collect()))
+}
+
+/// The reply for a claimed entry: with its fields if its item is given.
+fn claimed_reply(
+    view: &mut TxnView<'_>,
+    stream: &CollectionHandle,
+    id: StreamId,
+    stored: Option<Bytes>,
+) -> CommandResult {
+    match stored {
+        Some(stored) => Ok(entry_reply(&id.to_key(), view.load_value(stream, stored)?)),
+        None => Ok(id.to_reply()),
+    }
 }
 
 /// Assigns an entry to another consumer. If the entry was deleted from the stream, drops it from the pending entries and
@@ -527,11 +541,11 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         let deliveries = deliveries.unwrap_or(if ids_alone { known } else { known + 1 });
         let claimed = PendingEntry { delivered_ms, deliveries, consumer: consumer.clone() };
         if let Some(bytes) = claim_entry(view, (&stream, name), id, claimed)? {
-            replies.push(if ids_alone { id.to_reply() } else { entry_reply(&id.to_key(), bytes) });
+            replies.push(claimed_reply(view, &stream, id, (!ids_alone).then_some(bytes)));
         }
     }
     view.save_head(&stream);
-    Ok(Reply::Array(replies))
+    Ok(Reply::Array(collect_all(replies)?))
 }
 
 pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -585,16 +599,14 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
         let claimed =
             PendingEntry { delivered_ms: view.time().latest_ms(), deliveries, consumer: consumer.clone() };
         match claim_entry(view, (&stream, name), id, claimed)? {
-            Some(bytes) => {
-                replies.push(if ids_alone { id.to_reply() } else { entry_reply(&id.to_key(), bytes) })
-            }
+            Some(bytes) => replies.push(claimed_reply(view, &stream, id, (!ids_alone).then_some(bytes))),
             None => gone.push(id.to_reply()),
         }
     }
     if touch_consumer(view, &stream, name, consumer, !replies.is_empty())? || !gone.is_empty() {
         view.save_head(&stream);
     }
-    Ok(Reply::Array(vec![next.to_reply(), Reply::Array(replies), Reply::Array(gone)]))
+    Ok(Reply::Array(vec![next.to_reply(), Reply::Array(collect_all(replies)?), Reply::Array(gone)]))
 }
 
 fn integer_reply(ms: u64) -> Reply {
@@ -644,8 +656,9 @@ pub(crate) fn xinfo(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
 }
 
 fn xinfo_stream(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandResult {
-    let first = view.first_items(stream, ENTRIES, &[], 1)?.into_iter().next();
-    let last = view.last_items(stream, ENTRIES, None, 1)?.into_iter().next();
+    let mut first = view.first_items(stream, ENTRIES, &[], 1)?.into_iter().next();
+    let mut last = view.last_items(stream, ENTRIES, None, 1)?.into_iter().next();
+    view.load_values(stream, first.iter_mut().chain(&mut last).map(|(_, stored)| stored))?;
     let groups = view.first_items(stream, GROUPS, &[], usize::MAX)?.len();
     let entry_or_nil = |found: Option<(Vec<u8>, Bytes)>| {
         found.map_or(Reply::Nothing, |(place, bytes)| entry_reply(&place, bytes))

@@ -1,121 +1,16 @@
 //! Measures the store operations that commands need, against an in-memory map.
 
-use crate::command_table::find_command;
-use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
+use crate::fake_store::{ExecutionResult, FakeStore, split_command};
 use crate::reply::Reply;
 use crate::size::{CommitSizeVerdict, KEYS_MAX, TOO_LARGE, is_head_key};
-use crate::unit::{ValidatedCommand, execute_command};
-use crate::view::{TxnView, ViewChangesAndReads};
 use bytes::Bytes;
-use client::{ClusterTime, Record, Revision, Value, Version};
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// How many items each collection has.
 const SIZE: usize = 12_000;
 
-#[derive(Clone, Default)]
-struct FakeStore(Arc<BTreeMap<StoreKey, Bytes>>);
-
-#[derive(Clone, Copy, Debug, Default)]
-struct CommandStoreCost {
-    /// How often the unit started.
-    runs: usize,
-    /// How often it waited for the store, and how many records it read.
-    round_trips: usize,
-    records: usize,
-}
-
-struct ExecutionResult {
-    replies: Vec<Reply>,
-    viewed: ViewChangesAndReads,
-    cost: CommandStoreCost,
-}
-
 impl FakeStore {
-    fn serve_reads(&self, needs: BTreeSet<ReadRequest>, cost: &Mutex<CommandStoreCost>) -> Vec<ReadResult> {
-        let (version, revision) = (Version(1), Revision(1));
-        let row = |records: &mut dyn Iterator<Item = (&StoreKey, &Bytes)>, prefix: &[u8], count: usize| {
-            let mut records = records.take_while(|((_, key), _)| key.starts_with(prefix));
-            let page = records.by_ref().take(count);
-            let page = page.map(|((_, key), value)| Record {
-                key: key.clone().into(),
-                value: value.clone(),
-                version,
-                revision,
-            });
-            (page.collect::<Vec<_>>(), records.next().is_some())
-        };
-        let mut cost = cost.lock().expect("no test panics with the lock");
-        cost.round_trips += 1;
-        let read = |need: ReadRequest| {
-            let (records, is_cut) = match &need {
-                ReadRequest::Key(at) => {
-                    cost.records += 1;
-                    let value = self.0.get(at).map(|bytes| Value { bytes: bytes.clone(), version, revision });
-                    return ReadResult::Key(at.clone(), value);
-                }
-                ReadRequest::After { db, prefix, from, count } => {
-                    row(&mut self.0.range((*db, from.clone())..), prefix, *count)
-                }
-                ReadRequest::Before { db, prefix, before, count } => {
-                    let end = (*db, before.clone().expect("views name the end"));
-                    row(&mut self.0.range(..end).rev(), prefix, *count)
-                }
-            };
-            cost.records += records.len();
-            ReadResult::Range(need, records, is_cut)
-        };
-        needs.into_iter().map(read).collect()
-    }
-
-    /// Executes commands as one unit, as an isolated lane does, without committing it.
-    fn execute_without_commit(
-        &self,
-        commands: &[Vec<Bytes>],
-        renews: &BTreeSet<StoreKey>,
-    ) -> ExecutionResult {
-        let (mut known, cost) = (ReadCache::default(), Arc::new(Mutex::new(CommandStoreCost::default())));
-        let (store, counted) = (self.clone(), cost.clone());
-        let read = move |needs| Some(store.serve_reads(needs, &counted));
-        for runs in 1.. {
-            let mut view = TxnView::new_blocking(&mut known, &read, ClusterTime::from_exact_ms(1_000));
-            (view.script_time_left, view.rewrites) = (Duration::from_secs(600), renews.clone());
-            let execute = |words: &Vec<Bytes>| {
-                let entry = find_command(&words[0]).expect("the command exists");
-                execute_command(&mut view, &ValidatedCommand { db: 0, spec: entry, words: words.clone() })
-            };
-            let replies: Vec<_> = commands.iter().map(execute).collect();
-            let viewed = view.into_effects();
-            if viewed.needs.is_empty() {
-                let cost = CommandStoreCost { runs, ..*cost.lock().expect("no test panics with the lock") };
-                return ExecutionResult { replies: replies.into_iter().flatten().collect(), viewed, cost };
-            }
-            known.insert_results(self.serve_reads(viewed.needs, &cost));
-        }
-        unreachable!("there is always another run")
-    }
-
-    fn dry_run(&self, line: &str) -> ExecutionResult {
-        self.execute_without_commit(&[split_command(line)], &BTreeSet::new())
-    }
-
-    fn commit_execution(&mut self, execution: ExecutionResult) -> Reply {
-        let records = Arc::make_mut(&mut self.0);
-        for (at, change) in execution.viewed.changes {
-            match change.value {
-                Some(value) => records.insert(at, value),
-                None => records.remove(&at),
-            };
-        }
-        execution.replies.into_iter().next().expect("each command has a reply")
-    }
-
-    fn run_command_line(&mut self, line: &str) -> Reply {
-        self.commit_execution(self.dry_run(line))
-    }
-
     /// A list, a set, a hash, a sorted set by scores and one by names, and a stream of which half is pending.
     fn with_sample_data() -> Self {
         let mut store = Self::default();
@@ -130,10 +25,6 @@ impl FakeStore {
         store.run_command_line(&format!("xreadgroup group g c count {} streams x >", SIZE / 2));
         store
     }
-}
-
-fn split_command(line: &str) -> Vec<Bytes> {
-    line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 
 fn join_generated_words(count: usize, word: impl Fn(usize) -> String) -> String {

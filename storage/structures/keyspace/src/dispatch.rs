@@ -6,14 +6,13 @@ use crate::command_table::CommandEffect::{Reads, Writes};
 use crate::command_table::{self, CommandEffect, CommandHandler, CommandSpec, matches_arity};
 use crate::error::{CommandError, CommandResult, reject_command};
 use crate::keys::parse_db_index;
+use crate::limits::{KEY_BYTES_MAX, check_length};
 use crate::reply::Reply;
 use crate::script_context::MissingScriptInput;
 use crate::view::TxnView;
 use crate::{script, script_keys, streams};
 use bytes::Bytes;
-
-/// The maximum length of a key, in bytes.
-const KEY_BYTES_MAX: usize = 1_000;
+use service_host::TopicScope;
 
 /// Compiles its argument for `SCRIPT LOAD`. As a command of the lane it is scheduled and limited like a script.
 pub(crate) static COMPILE: CommandSpec =
@@ -85,13 +84,12 @@ pub(crate) fn call_from_script(view: &mut TxnView<'_>, words: &[Bytes]) -> Comma
 }
 
 /// Whether a client may execute a command; `None` for an unknown one. Tokens have no rights for single commands or keys.
-pub(crate) fn check_permission(words: &[Bytes]) -> Option<bool> {
+pub(crate) fn check_permission(scope: &TopicScope, words: &[Bytes]) -> Option<bool> {
     let (name, arguments) = words.split_first()?;
     let is_known = command_table::find_command(name).or_else(|| find_transactional_command(name)).is_some()
         || node_command_arity(name).is_some()
         || is_forbidden_in_script(name);
-    let channels = if is_keyword(name, "publish") { &arguments[..arguments.len().min(1)] } else { &[] };
-    is_known.then(|| channels::channel_access_error("publish", channels).is_none())
+    is_known.then(|| channels::channel_access_error(scope, name, arguments).is_none())
 }
 
 /// The entry by which `EXEC` makes `PUBLISH` or `SPUBLISH` a part of its transaction.
@@ -105,10 +103,10 @@ pub fn check_keys(entry: &CommandSpec, arguments: &[Bytes]) -> Result<(), Comman
     if arguments.iter().all(|argument| argument.len() <= KEY_BYTES_MAX) {
         return Ok(());
     }
-    match entry.key_arguments(arguments).into_iter().map(Bytes::len).max().unwrap_or_default() {
-        ..=KEY_BYTES_MAX => Ok(()),
-        longest => reject_command(format!("ERR a key is {longest} bytes long, limit is {KEY_BYTES_MAX}")),
-    }
+    entry
+        .key_arguments(arguments)
+        .into_iter()
+        .try_for_each(|key| check_length("a key", key.len(), KEY_BYTES_MAX))
 }
 
 fn find_transactional_command(name: &[u8]) -> Option<&'static CommandSpec> {
@@ -139,10 +137,11 @@ fn check_write_allowed(view: &TxnView<'_>, entry: &CommandSpec) -> Result<(), Co
 }
 
 fn request_node_reply(view: &mut TxnView<'_>, words: &[Bytes]) -> CommandResult {
-    if let Some(reply) = view.script.inputs.node_replies.get(words) {
+    let query = (view.script.channels.clone(), words.to_vec());
+    if let Some(reply) = view.script.inputs.node_replies.get(&query) {
         return Ok(Reply::clone(reply));
     }
-    view.script.queries.insert(MissingScriptInput::Node(words.to_vec()));
+    view.script.queries.insert(MissingScriptInput::Node(query.0, query.1));
     Err(CommandError::MissingData)
 }
 
@@ -170,17 +169,18 @@ fn time(view: &mut TxnView<'_>, _: &[Bytes]) -> CommandResult {
 }
 
 fn publish(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let refusal = channels::channel_access_error("publish", &arguments[..1]);
-    Ok(refusal.unwrap_or_else(|| {
-        Reply::integer_from_count(view.script.buffer_publish(arguments[0].clone(), arguments[1].clone()))
-    }))
+    channels::check_channel_access(&view.script.channels, b"publish", arguments)?;
+    buffer_publish(view, arguments[0].clone(), &arguments[1])
 }
 
 fn spublish(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let refusal = channels::channel_access_error("spublish", &arguments[..1]);
-    Ok(refusal.unwrap_or_else(|| {
-        Reply::integer_from_count(
-            view.script.buffer_publish(sharded_topic(&arguments[0]), arguments[1].clone()),
-        )
-    }))
+    channels::check_channel_access(&view.script.channels, b"spublish", arguments)?;
+    buffer_publish(view, sharded_topic(&arguments[0]), &arguments[1])
+}
+
+fn buffer_publish(view: &mut TxnView<'_>, topic: Bytes, payload: &Bytes) -> CommandResult {
+    let before = view.script.message_bytes();
+    let receivers = view.script.buffer_publish(topic, payload.clone());
+    view.effects_memory.add(view.script.message_bytes() - before)?;
+    Ok(Reply::integer_from_count(receivers))
 }

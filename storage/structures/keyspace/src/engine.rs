@@ -10,6 +10,7 @@
 //!
 //! Reads and a single plain `SET` bypass the lanes. Pipelined `SET`s need one: separate writes could take effect out of order.
 
+use crate::budget::{MemoryCharge, MemoryMeter};
 use crate::error::NOT_EXECUTED;
 use crate::footprint::Footprint;
 use crate::head::{KeyHeadRecord, StringOrCollection};
@@ -20,7 +21,7 @@ use crate::lane_tasks::run_lanes;
 use crate::outage::{OutageDetector, UNAVAILABLE_TIMEOUT};
 use crate::placeholder::Placeholder;
 use crate::read_cache::{ReadCache, ReadRequest};
-use crate::reply::Reply;
+use crate::reply::{REPLY_BYTES_MAX, Reply, total_reply_bytes};
 use crate::size::KEYS_MAX;
 use crate::store::{RedisStore, cluster_error_reply, unanswered_error};
 use crate::unit::{
@@ -32,8 +33,8 @@ use crate::waiters::KeyWakeupHub;
 use crate::watch_condition::WatchConditions;
 use bytes::Bytes;
 use client::{AuditPrincipal, Client, ClusterTime, Error, Value};
-use futures_util::future::join_all;
-use service_host::{Host, Task, with_state};
+use futures_util::future::try_join_all;
+use service_host::{Host, RequestMemory, Task, with_state};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -51,6 +52,7 @@ const STALLS_MAX: u32 = 5;
 pub struct CommandEngine {
     pub(crate) store: RedisStore,
     pub(crate) waiting: KeyWakeupHub,
+    pub(crate) memory: RequestMemory,
     router: LaneRouter,
     new_lanes: Mutex<mpsc::UnboundedReceiver<NewLane>>,
     outage: Arc<OutageDetector>,
@@ -61,8 +63,8 @@ fn read_ahead_count(name: &str) -> usize {
     match name {
         "hgetall" | "hkeys" | "hvals" | "smembers" | "lrange" | "zrange" | "zrevrange" | "zrangebyscore"
         | "xrange" | "hscan" | "sscan" | "zscan" | "sort_ro" => 1_000,
-        "get" | "strlen" | "getrange" | "getbit" | "bitcount" | "mget" | "exists" | "touch" | "type"
-        | "ttl" | "pttl" => 0,
+        "get" | "strlen" | "getrange" | "getbit" | "bitcount" | "bitfield_ro" | "mget" | "exists"
+        | "touch" | "type" | "ttl" | "pttl" => 0,
         _ => 24,
     }
 }
@@ -78,7 +80,7 @@ fn head_key_of_get(get: &ValidatedCommand) -> Vec<u8> {
     encode_head_key(&get.arguments()[0])
 }
 
-/// The reply to a `GET` that found this head; `None` if the head has expired by `time`, which is later than the read.
+/// The reply to a `GET` that found this head; `None` if it needs pages, or has expired by `time`, which is later than the read.
 fn evaluate_get(get: &ValidatedCommand, head: Value, time: ClusterTime) -> Option<Reply> {
     let mut known = ReadCache::default();
     known.insert_key((get.db, head_key_of_get(get)), Some(head));
@@ -94,6 +96,7 @@ impl CommandEngine {
         Self {
             waiting: KeyWakeupHub::new(host, &store),
             store,
+            memory: host.memory().clone(),
             router: LaneRouter::new(sender),
             new_lanes: Mutex::new(new_lanes),
             outage: Arc::default(),
@@ -143,8 +146,19 @@ impl CommandEngine {
     /// Like [`execute_writes_unless_disconnected`](Self::execute_writes_unless_disconnected).
     ///
     /// # Errors
-    /// If a part of the cluster that one of the commands needs is unavailable. None of them has taken effect.
+    /// If a part of the cluster that one of the commands needs is unavailable, or memory is short. None of them has taken effect.
     pub(crate) async fn try_execute_writes(
+        &self,
+        has_departed: Option<Arc<AtomicBool>>,
+        commands: AtomicCommandBatch,
+    ) -> Result<UnitReplies, Error> {
+        let meter = commands.meter.clone();
+        let replies = self.execute_in_lane(has_departed, commands).await?;
+        meter.hand_over(|| replies.as_deref().map_or(0, total_reply_bytes));
+        Ok(replies)
+    }
+
+    async fn execute_in_lane(
         &self,
         has_departed: Option<Arc<AtomicBool>>,
         mut commands: AtomicCommandBatch,
@@ -188,6 +202,8 @@ impl CommandEngine {
             if stalls > STALLS_MAX || commands.is_overdue() {
                 return Err(stall.unwrap_or_else(unanswered_error));
             }
+            Box::pin(commands.meter.wait_for_memory()).await?;
+            commands.meter.restart();
             commands.script_time_left = BATCHED_SCRIPT_TIME_MAX;
         }
     }
@@ -219,19 +235,28 @@ impl CommandEngine {
     }
 
     /// Executes `GET`s in one database. They are by far the most frequent commands, and need a single read each.
-    pub(crate) async fn execute_gets(&self, db: u16, gets: &[ValidatedCommand]) -> Vec<Reply> {
-        let keys = self.store.database_client(db);
-        let heads = keys.get_many(gets.iter().map(head_key_of_get)).await;
+    async fn execute_gets(&self, gets: &[ValidatedCommand], memory: &MemoryCharge) -> Vec<Reply> {
+        let keys = self.store.database_client(gets[0].db);
+        let heads = keys.get_many_bounded(gets.iter().map(head_key_of_get)).await;
+        if memory.add(heads.iter().flatten().flatten().map(|head| head.bytes.len()).sum()).is_err() {
+            return Vec::new();
+        }
         let (mut replies, mut time) = (Vec::with_capacity(gets.len()), None);
-        let mut expired = Vec::new();
+        let mut unanswered = Vec::new();
+        let mut read_again = |index| {
+            unanswered.push(index);
+            Reply::Nothing
+        };
         for (get, head) in gets.iter().zip(heads) {
             replies.push(match head {
+                Err(Error::Rejected { .. }) => read_again(replies.len()),
                 Err(error) => cluster_error_reply(&error),
                 Ok(None) => Reply::Nothing,
                 Ok(Some(found)) => match KeyHeadRecord::decode(&found.bytes) {
                     Some(KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text) }) => {
                         Reply::Bulk(text)
                     }
+                    Some(KeyHeadRecord { expires_at_ms: 0, .. }) => read_again(replies.len()),
                     _ if Placeholder::decode(&found.bytes).is_some() => Reply::Nothing,
                     _ => {
                         let time = match &mut time {
@@ -239,23 +264,21 @@ impl CommandEngine {
                             None => time.insert(Box::pin(keys.time()).await),
                         };
                         match time {
-                            Ok(time) => evaluate_get(get, found, *time).unwrap_or_else(|| {
-                                expired.push(replies.len());
-                                Reply::Nothing
-                            }),
+                            Ok(time) => {
+                                evaluate_get(get, found, *time).unwrap_or_else(|| read_again(replies.len()))
+                            }
                             Err(error) => cluster_error_reply(error),
                         }
                     }
                 },
             });
         }
-        if !expired.is_empty() {
-            let mut reads = Vec::new();
-            for &index in &expired {
-                reads.push(Box::pin(self.try_execute_read(&gets[index])));
-            }
-            for (index, reply) in expired.into_iter().zip(join_all(reads).await) {
-                replies[index] = reply.unwrap_or_else(|error| cluster_error_reply(&error));
+        if !unanswered.is_empty() {
+            let commands: Vec<_> = unanswered.iter().map(|index| &gets[*index]).collect();
+            for (index, reply) in
+                unanswered.into_iter().zip(Box::pin(self.read_concurrently(commands, memory)).await)
+            {
+                replies[index] = reply;
             }
         }
         replies
@@ -263,16 +286,53 @@ impl CommandEngine {
 
     /// Executes a read-only command.
     pub(crate) async fn execute_read(&self, command: &ValidatedCommand) -> Reply {
-        if command.spec.name == "get" {
-            return self.execute_gets(command.db, std::slice::from_ref(command)).await.remove(0);
-        }
-        match self.try_execute_read(command).await {
-            Ok(reply) => reply,
-            Err(error) => cluster_error_reply(&error),
+        self.execute_reads(std::slice::from_ref(command)).await.remove(0)
+    }
+
+    /// Executes read-only commands of one database concurrently; only the first if memory is short.
+    pub(crate) async fn execute_reads(&self, mut batch: &[ValidatedCommand]) -> Vec<Reply> {
+        let meter = MemoryMeter::for_read();
+        loop {
+            let replies = match batch.iter().all(|command| command.spec.name == "get") {
+                true => self.execute_gets(batch, &meter.new_charge()).await,
+                false => self.read_concurrently(batch.iter().collect(), &meter.new_charge()).await,
+            };
+            let bytes = total_reply_bytes(&replies);
+            if meter.reserve_replies(bytes).is_ok() {
+                meter.hand_over(|| bytes);
+                return replies;
+            }
+            drop(replies);
+            if batch.len() > 1 {
+                batch = &batch[..1];
+                meter.restart();
+            } else if let Err(error) = Box::pin(meter.wait_for_memory()).await {
+                return vec![cluster_error_reply(&error)];
+            }
         }
     }
 
-    async fn try_execute_read(&self, command: &ValidatedCommand) -> Result<Reply, Error> {
+    /// Adds each reply to `memory`. A shortage cancels all reads, and returns none.
+    async fn read_concurrently(&self, commands: Vec<&ValidatedCommand>, memory: &MemoryCharge) -> Vec<Reply> {
+        let mut reads = Vec::with_capacity(commands.len());
+        for command in commands {
+            reads.push(async move {
+                let reply = self.try_execute_read(command, memory.meter()).await;
+                let reply = reply.unwrap_or_else(|error| cluster_error_reply(&error));
+                match reply.approximate_bytes() {
+                    bytes @ ..=REPLY_BYTES_MAX => memory.add(bytes).map(|()| reply),
+                    _ => Ok(Reply::TOO_LARGE),
+                }
+            });
+        }
+        try_join_all(reads).await.unwrap_or_default()
+    }
+
+    async fn try_execute_read(
+        &self,
+        command: &ValidatedCommand,
+        meter: &MemoryMeter,
+    ) -> Result<Reply, Error> {
         // Read once: later attempts judge deadlines by a time from before their reads, and meet no further expiries.
         let mut time = match command.spec.name {
             "xpending" | "xinfo" => Some(self.store.database_client(command.db).time().await?),
@@ -280,9 +340,10 @@ impl CommandEngine {
         };
         let mut may_remove = true;
         for _ in 0..READ_ATTEMPTS_MAX {
-            let mut known = self.read_ahead(command).await?;
+            let mut known = self.read_ahead(command, meter).await?;
             let (reply, ViewChangesAndReads { heads, expired, .. }) =
                 self.execute_read_only(command, &mut known, &mut time).await?;
+            meter.check()?;
             if may_remove && !expired.is_empty() {
                 match self.store.remove_expired(&expired, &known).await {
                     // In a read-only space, nothing renews a key.
@@ -293,25 +354,30 @@ impl CommandEngine {
                 return Ok(reply);
             }
         }
-        let replies = self.execute_writes(vec![command.clone()], Vec::new()).await;
+        meter.release_unused();
+        let unit = AtomicCommandBatch {
+            meter: MemoryMeter::for_read(),
+            ..AtomicCommandBatch::new(vec![command.clone()], Vec::new())
+        };
+        let replies = self.execute_in_lane(None, unit).await?;
         Ok(replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing))
     }
 
     /// Reads the heads of a command's keys: with their first items, or atomically if the command needs nothing else.
-    async fn read_ahead(&self, command: &ValidatedCommand) -> Result<ReadCache, Error> {
+    async fn read_ahead(&self, command: &ValidatedCommand, meter: &MemoryMeter) -> Result<ReadCache, Error> {
         // A plain `SET` bypasses the lanes and reservations, so only the store can hold off constant writers of strings.
         if matches!(
             (command.spec.name, command.arguments().len()),
             ("mget" | "exists" | "touch", 2..=KEYS_MAX)
         ) {
-            match self.store.read_heads_atomically(&command.named_heads().collect()).await {
-                Err(error @ Error::Rejected { .. }) => {
+            match self.store.read_heads_atomically(&command.named_heads().collect(), meter).await {
+                Err(error @ Error::Rejected { .. }) if meter.check().is_ok() => {
                     tracing::debug!(%error, "cannot read keys in one transaction; reading them one by one")
                 }
                 read => return read,
             }
         }
-        let (mut known, count) = (ReadCache::default(), read_ahead_count(command.spec.name));
+        let (mut known, count) = (ReadCache::new(meter), read_ahead_count(command.spec.name));
         if count > 0 {
             let need = |key: &Bytes| {
                 let place = encode_head_key(key);

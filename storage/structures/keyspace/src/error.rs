@@ -10,6 +10,19 @@ pub enum CommandError {
     MissingData,
     /// The client receives this error.
     Rejected(Cow<'static, str>),
+    /// The client receives this error, and its whole script or transaction is undone. Redis would have executed the command, so a
+    /// program does not expect to be left with the steps before it.
+    LimitExceeded(Cow<'static, str>),
+}
+
+impl CommandError {
+    /// The client's reply.
+    pub fn into_reply(self) -> Reply {
+        match self {
+            Self::Rejected(why) | Self::LimitExceeded(why) => Reply::Error(why),
+            Self::MissingData => Reply::Nothing,
+        }
+    }
 }
 
 /// The result of a command.
@@ -45,4 +58,19 @@ pub fn invalid_subcommand_error(command: &str, subcommand: &[u8]) -> CommandResu
     reject_command(format!(
         "ERR unknown subcommand or wrong number of arguments for '{name}'. Try {command} HELP."
     ))
+}
+
+/// The error for a value whose records do not fit together. A view that has merely read them at different times is discarded.
+pub(crate) fn incomplete_value_error<T>() -> Result<T, CommandError> {
+    reject_command("ERR parts of this value are missing; wait if a restore is running, or delete the key")
+}
+
+/// Collects results without stopping at the first error, so that all missing data is requested at once.
+pub(crate) fn collect_all<T>(
+    results: impl IntoIterator<Item = Result<T, CommandError>>,
+) -> Result<Vec<T>, CommandError> {
+    let mut results = results.into_iter();
+    let collected = results.by_ref().collect();
+    results.for_each(drop);
+    collected
 }

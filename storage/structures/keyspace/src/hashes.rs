@@ -1,9 +1,10 @@
 //! Hash commands.
 
 use crate::arguments::{is_keyword, parse_integer};
-use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
+use crate::error::{CommandError, CommandResult, collect_all, reject_command, syntax_error};
 use crate::head::CollectionType;
-use crate::member_key::{NAMES, decode_member_name, encode_member_key};
+use crate::member_key::{NAMES, encode_member_key, read_members, remove_member, store_name};
+use crate::overflow_ref::value_length;
 use crate::reply::Reply;
 use crate::sample::sample_members;
 use crate::scan::ScanRequest;
@@ -17,23 +18,34 @@ fn get_field(
     name: &[u8],
 ) -> Result<Option<Bytes>, CommandError> {
     match of {
-        Some(of) => view.read_item(of, NAMES, &encode_member_key(name)?),
+        Some(of) => view.read_value(of, NAMES, &encode_member_key(name)),
         None => Ok(None),
     }
+}
+
+/// The length of a field's value, without loading it.
+fn field_length(view: &mut TxnView<'_>, key: &[u8], name: &[u8]) -> Result<Option<usize>, CommandError> {
+    let Some(hash) = view.open_collection(key, CollectionType::Hash)? else { return Ok(None) };
+    Ok(view.read_item(&hash, NAMES, &encode_member_key(name))?.map(|stored| value_length(&stored)))
 }
 
 /// Sets a field's value; returns whether the field is new.
 fn set_field(
     view: &mut TxnView<'_>,
     of: &mut CollectionHandle,
-    name: &[u8],
+    name: &Bytes,
     value: &Bytes,
 ) -> Result<bool, CommandError> {
-    let place = encode_member_key(name)?;
-    let is_new = view.read_item(of, NAMES, &place)?.is_none();
-    of.meta.count += u64::from(is_new);
-    view.put_item(of, NAMES, &place, value.clone());
-    Ok(is_new)
+    let place = encode_member_key(name);
+    let before = view.read_item(of, NAMES, &place)?;
+    match &before {
+        Some(stored) => view.release_value(of, stored),
+        None => store_name(view, of, &place, name)?,
+    }
+    of.meta.count += u64::from(before.is_none());
+    let stored = view.store_value(of, value.clone())?;
+    view.put_item(of, NAMES, &place, stored);
+    Ok(before.is_none())
 }
 
 fn set_fields(view: &mut TxnView<'_>, arguments: &[Bytes], command: &str) -> Result<usize, CommandError> {
@@ -58,8 +70,7 @@ pub(crate) fn hmset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
 }
 
 pub(crate) fn hsetnx(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
-    if get_field(view, hash.as_ref(), &arguments[1])?.is_some() {
+    if field_length(view, &arguments[0], &arguments[1])?.is_some() {
         return Ok(Reply::Integer(0));
     }
     hset(view, arguments)
@@ -82,22 +93,18 @@ pub(crate) fn hmget(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
 }
 
 pub(crate) fn hstrlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
-    Ok(Reply::integer_from_count(
-        get_field(view, hash.as_ref(), &arguments[1])?.map_or(0, |value| value.len()),
-    ))
+    Ok(Reply::integer_from_count(field_length(view, &arguments[0], &arguments[1])?.unwrap_or(0)))
 }
 
 pub(crate) fn hexists(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
-    Ok(Reply::Integer(get_field(view, hash.as_ref(), &arguments[1])?.is_some().into()))
+    Ok(Reply::Integer(field_length(view, &arguments[0], &arguments[1])?.is_some().into()))
 }
 
 pub(crate) fn hdel(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let Some(hash) = view.open_for_write(&arguments[0], CollectionType::Hash)? else {
         return Ok(Reply::Integer(0));
     };
-    remove_members(view, hash, &arguments[1..], |_, _, _, _| {})
+    remove_members(view, hash, &arguments[1..], |view, hash, _, stored| view.release_value(hash, stored))
 }
 
 /// Removes members from a collection, passes each with its value to the closure, and replies with their count.
@@ -107,19 +114,16 @@ pub(crate) fn remove_members(
     names: &[Bytes],
     mut taken: impl FnMut(&mut TxnView<'_>, &CollectionHandle, &Bytes, &Bytes),
 ) -> CommandResult {
-    let places = names.iter().map(|name| encode_member_key(name)).collect::<Result<Vec<_>, _>>()?;
-    let found: Vec<_> = places.iter().map(|place| view.read_item(&of, NAMES, place)).collect();
-    let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
     let mut count = 0;
-    for ((place, name), value) in places.iter().zip(names).zip(found) {
-        let Some(value) = value else { continue };
-        // The command may list it twice.
-        if view.read_item(&of, NAMES, place)?.is_some() {
-            view.remove_item(&of, NAMES, place);
-            taken(view, &of, name, &value);
+    collect_all(names.iter().map(|name| {
+        let place = encode_member_key(name);
+        if let Some(stored) = view.read_item(&of, NAMES, &place)? {
+            remove_member(view, &of, &place)?;
+            taken(view, &of, name, &stored);
             count += 1;
         }
-    }
+        Ok(())
+    }))?;
     if count > 0 {
         // Items that were read after their head has changed can be more; such a view is never committed.
         of.meta.count = of.meta.count.saturating_sub(count as u64);
@@ -136,8 +140,9 @@ pub(crate) fn hlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
 
 fn read_all_fields(view: &mut TxnView<'_>, key: &[u8]) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
     let Some(hash) = view.open_collection(key, CollectionType::Hash)? else { return Ok(Vec::new()) };
-    let all = view.first_items(&hash, NAMES, &[], usize::MAX)?;
-    Ok(all.into_iter().map(|(place, value)| (decode_member_name(&place), value)).collect())
+    let mut all = read_members(view, &hash, usize::MAX)?;
+    view.load_values(&hash, all.iter_mut().map(|(_, stored)| stored))?;
+    Ok(all)
 }
 
 pub(crate) fn hgetall(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -146,7 +151,9 @@ pub(crate) fn hgetall(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
 }
 
 pub(crate) fn hkeys(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::bulk_array(read_all_fields(view, &arguments[0])?.into_iter().map(|(name, _)| name)))
+    let hash = view.open_collection(&arguments[0], CollectionType::Hash)?;
+    let all = hash.map(|hash| read_members(view, &hash, usize::MAX)).transpose()?.unwrap_or_default();
+    Ok(Reply::bulk_array(all.into_iter().map(|(name, _)| name)))
 }
 
 pub(crate) fn hvals(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -205,7 +212,11 @@ pub(crate) fn random_members(
         _ => return syntax_error(),
     };
     let of = view.open_collection(&arguments[0], kind)?;
-    let drawn = of.map(|of| sample_members(view, &of, count.unwrap_or(1))).transpose()?.unwrap_or_default();
+    let mut drawn =
+        of.as_ref().map(|of| sample_members(view, of, count.unwrap_or(1))).transpose()?.unwrap_or_default();
+    if let Some(of) = of.filter(|_| has_values) {
+        view.load_values(&of, drawn.iter_mut().map(|(_, stored)| stored))?;
+    }
     let pair = |(name, value)| (Reply::Bulk(name), value_reply(value));
     Ok(match count {
         None => Reply::bulk_or_null(drawn.into_iter().next().map(|(name, _)| name)),

@@ -2,7 +2,10 @@
 //!
 //! A letter gives the type. If it is upper case, eight bytes follow with the key's expiry in ms of cluster time. Then come a
 //! string's bytes, or eight-byte numbers: the collection's id, its item count, and type-specific fields.
+//!
+//! The head of a long key begins with `k`, four bytes of length and the key, before all that.
 
+use crate::key_layout::{decode_head_key, is_redis_head};
 use bytes::Bytes;
 use client::ClusterTime;
 
@@ -14,15 +17,20 @@ pub(crate) enum CollectionType {
     Set,
     Sorted,
     Stream,
+    /// A string that is stored in pages.
+    PagedString,
 }
 
-const LETTERS: [(CollectionType, u8, &str); 5] = [
+const LETTERS: [(CollectionType, u8, &str); 6] = [
     (CollectionType::Hash, b'h', "hash"),
     (CollectionType::List, b'l', "list"),
     (CollectionType::Set, b'e', "set"),
     (CollectionType::Sorted, b'z', "zset"),
     (CollectionType::Stream, b'x', "stream"),
+    (CollectionType::PagedString, b'p', "string"),
 ];
+
+const LONG_KEY_LETTER: u8 = b'k';
 
 impl CollectionType {
     /// The type's name in Redis.
@@ -59,6 +67,9 @@ pub(crate) struct CollectionMeta {
 /// The section of a list's items.
 pub(crate) const LIST_ITEMS: u8 = b'i';
 
+/// The section of a paged string's pages.
+pub(crate) const STRING_PAGES: u8 = b'b';
+
 impl CollectionMeta {
     /// The section and name at which its contents begin. A list's records before that were popped, and await the sweep.
     pub(crate) fn first_item_key(&self) -> Vec<u8> {
@@ -73,6 +84,13 @@ impl KeyHeadRecord {
     /// Whether the key may not have expired yet.
     pub(crate) fn is_live(&self, time: ClusterTime) -> bool {
         self.expires_at_ms == 0 || !time.has_passed(self.expires_at_ms)
+    }
+
+    pub(crate) fn collection_id(&self) -> Option<u64> {
+        match &self.value {
+            StringOrCollection::Text(_) => None,
+            StringOrCollection::Collection(many) => Some(many.id),
+        }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -101,8 +119,25 @@ impl KeyHeadRecord {
         bytes.into()
     }
 
+    /// Encodes the head of a key that may be [long](crate::key_layout::long_key).
+    pub(crate) fn encode_with_key(&self, long_key: Option<&[u8]>) -> Bytes {
+        match long_key {
+            Some(key) => [&[LONG_KEY_LETTER][..], &(key.len() as u32).to_be_bytes(), key, &self.encode()]
+                .concat()
+                .into(),
+            None => self.encode(),
+        }
+    }
+
     /// Decodes a head; `None` if the bytes are not one.
     pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
+        match split_long_key(bytes) {
+            Some((_, rest)) => Self::decode_without_key(&bytes.slice_ref(rest)),
+            None => Self::decode_without_key(bytes),
+        }
+    }
+
+    fn decode_without_key(bytes: &Bytes) -> Option<Self> {
         let letter = *bytes.first()?;
         let (until, from) = match letter.is_ascii_uppercase() {
             true => (u64::from_be_bytes(bytes.get(1..9)?.try_into().ok()?), 9),
@@ -128,6 +163,18 @@ impl KeyHeadRecord {
     }
 }
 
+/// Splits the head of a long key into that key and the rest; `None` for any other head.
+pub(crate) fn split_long_key(head: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = head.strip_prefix(&[LONG_KEY_LETTER])?.split_first_chunk()?;
+    rest.split_at_checked(u32::from_be_bytes(*length) as usize)
+}
+
+/// The Redis key and the head that a record of the store holds; `None` for any other record.
+pub(crate) fn decode_head_record(place: &[u8], value: &Bytes) -> Option<(Vec<u8>, KeyHeadRecord)> {
+    let long_key = || split_long_key(value).filter(|_| is_redis_head(place)).map(|(key, _)| key.to_vec());
+    Some((decode_head_key(place).or_else(long_key)?, KeyHeadRecord::decode(value)?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -151,7 +198,12 @@ mod tests {
             assert_eq!(&head.encode()[..], bytes);
             assert_eq!(KeyHeadRecord::decode(&Bytes::from_static(bytes)), Some(head));
         }
-        for bad in [&b""[..], b"?abc", b"S123", b"h1234567", b"h12345678"] {
+        let meta = CollectionMeta { kind: CollectionType::PagedString, id: 1, count: 2, extra: vec![3] };
+        let paged = KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Collection(meta) };
+        let bytes = paged.encode_with_key(Some(b"key"));
+        assert_eq!(&bytes[..], b"k\0\0\0\x03keyp\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03");
+        assert_eq!(decode_head_record(b"000000{t}#", &bytes), Some((b"key".to_vec(), paged)));
+        for bad in [&b""[..], b"k\0\0\0\x09s", b"?abc", b"S123", b"h1234567", b"h12345678"] {
             assert_eq!(KeyHeadRecord::decode(&Bytes::from_static(bad)), None);
         }
     }

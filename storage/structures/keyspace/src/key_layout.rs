@@ -4,16 +4,28 @@
 //!   user:7        3f09ac{user:7}                      the head: a string itself, or what kind of collection it is
 //!                 3f09ac{user:7} 0 id section name    what is in the collection, one key each
 //!   {user:7}cart  77d1e2{user:7}:{user:7}cart
+//!   a long key    90c4b7{tag}#prefix digest           its head holds the whole key
 //! ```
 //! The part in braces selects the shard, as in Redis Cluster, so a key and all its items are in one shard. The six digits
 //! before it are a hash of the key, which lets the numeric cursor of `SCAN` address the store's order.
 
+use crate::limits::SHORT_KEY_BYTES_MAX;
 use service_recipes::stable_hash;
+use sha2::{Digest, Sha256};
 
 /// The size of the hash prefix of each key, in bits and in digits.
 pub(crate) const ORDER_BITS: u32 = 24;
 
 const ORDER_DIGITS: usize = 6;
+
+/// How much of a long key its store key shows, and the longest hash tag that it keeps. A longer tag is replaced by its hash.
+const LONG_KEY_PREFIX_BYTES: usize = 32;
+const LONG_KEY_TAG_BYTES_MAX: usize = 256;
+
+/// `key`, if it is too long for a store key.
+pub(crate) fn long_key(key: &[u8]) -> Option<&[u8]> {
+    (key.len() > SHORT_KEY_BYTES_MAX).then_some(key)
+}
 
 /// The hash tag: the part of a key that selects its shard.
 fn hash_tag(key: &[u8]) -> &[u8] {
@@ -56,9 +68,9 @@ fn unescape(bytes: &[u8]) -> Option<Vec<u8>> {
 
 /// The store key of a Redis key's head.
 pub(crate) fn encode_head_key(key: &[u8]) -> Vec<u8> {
-    let tag = hash_tag(key);
+    let (tag, is_long) = (hash_tag(key), long_key(key).is_some());
     let order = stable_hash(key, 0) >> (64 - ORDER_BITS);
-    let mut place = Vec::with_capacity(ORDER_DIGITS + key.len() + 2);
+    let mut place = Vec::with_capacity(ORDER_DIGITS + if is_long { 0 } else { key.len() } + 2);
     // Formatted by hand, because every command passes through here.
     for digit in (0..ORDER_DIGITS).rev() {
         place.push(b"0123456789abcdef"[(order >> (4 * digit)) as usize & 15]);
@@ -67,17 +79,24 @@ pub(crate) fn encode_head_key(key: &[u8]) -> Vec<u8> {
     match tag.is_empty() {
         // The store would ignore empty braces.
         true => place.extend_from_slice(&[1, 4]),
+        false if is_long && tag.len() > LONG_KEY_TAG_BYTES_MAX => {
+            place.extend(format!("{:016x}", stable_hash(tag, 0)).bytes())
+        }
         false => push_escaped(&mut place, tag, true),
     }
     place.push(b'}');
-    if tag.len() != key.len() {
+    if is_long {
+        place.push(b'#');
+        push_escaped(&mut place, &key[..LONG_KEY_PREFIX_BYTES], false);
+        place.extend(common::hex::encode(&Sha256::digest(key)).bytes());
+    } else if tag.len() != key.len() {
         place.push(b':');
         push_escaped(&mut place, key, false);
     }
     place
 }
 
-/// Decodes the Redis key from a head's store key; `None` for a collection's item or a foreign key.
+/// Decodes the Redis key from a head's store key; `None` for a long key, a collection's item or a foreign key.
 pub(crate) fn decode_head_key(place: &[u8]) -> Option<Vec<u8>> {
     let rest = place.get(ORDER_DIGITS..)?.strip_prefix(b"{")?;
     let end = rest.iter().position(|byte| *byte == b'}')?;
@@ -87,6 +106,18 @@ pub(crate) fn decode_head_key(place: &[u8]) -> Option<Vec<u8>> {
         (_, rest) if !rest.contains(&0) => unescape(rest.strip_prefix(b":")?),
         _ => None,
     }
+}
+
+/// Whether a key of the store is the head of a Redis key, long or short.
+pub(crate) fn is_redis_head(place: &[u8]) -> bool {
+    place.get(ORDER_DIGITS) == Some(&b'{') && !place.contains(&0) && parse_hash_prefix(place).is_some()
+}
+
+/// Splits an item's store key into its head's key, its collection's id, and its section and name.
+pub(crate) fn split_item_key(key: &[u8]) -> Option<(&[u8], u64, &[u8])> {
+    let end = key.iter().position(|byte| *byte == 0)?;
+    let (id, rest) = key[end + 1..].split_first_chunk()?;
+    Some((&key[..end], u64::from_be_bytes(*id), rest))
 }
 
 /// The key prefix for a hash value.
@@ -111,6 +142,10 @@ mod tests {
         assert!(text("user:7").ends_with("{user:7}") && text("user:7").len() == 6 + 8);
         assert!(text("{user:7}cart").ends_with("{user:7}:{user:7}cart"));
         assert_eq!(encode_head_key(b"user:7"), b"acc910{user:7}");
+        assert_eq!(text(&"k".repeat(1_000)).len(), 1_008);
+        let digest = "d193107a563f3441799718034b0095d9809631fb551264670ebfa58d90be80fa";
+        assert_eq!(text(&"k".repeat(1_001)), ["a455bc{a455bc66f7769575}#", &"k".repeat(32), digest].concat());
+        assert!(text(&"{tag}".repeat(201))[6..].starts_with("{tag}#{tag}"));
     }
 
     proptest! {

@@ -258,6 +258,7 @@ fn object_encoding(head: &KeyHeadRecord) -> &'static str {
             (CollectionType::Hash | CollectionType::Set, _) => "hashtable",
             (CollectionType::Sorted, _) => "skiplist",
             (CollectionType::Stream, _) => "stream",
+            (CollectionType::PagedString, _) => "raw",
         },
     }
 }

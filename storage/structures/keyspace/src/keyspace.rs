@@ -1,15 +1,18 @@
 //! Commands that iterate over all keys of a database.
 
 use crate::arguments::is_keyword;
-use crate::head::{KeyHeadRecord, StringOrCollection};
-use crate::key_layout::{ORDER_BITS, decode_head_key, format_hash_prefix, parse_hash_prefix};
+use crate::budget::{MemoryCharge, MemoryMeter};
+use crate::gc_marker::decode_marker;
+use crate::head::{KeyHeadRecord, STRING_PAGES, StringOrCollection, decode_head_record};
+use crate::key_layout::{ORDER_BITS, format_hash_prefix, is_redis_head, parse_hash_prefix, split_item_key};
 use crate::keys::type_name;
 use crate::placeholder::Placeholder;
-use crate::read_cache::prefix_end;
+use crate::read_cache::{cached_bytes, prefix_end};
 use crate::reply::Reply;
 use crate::scan::ScanRequest;
 use crate::script_context::FetchedKeyListing;
 use client::{Client, ClusterTime, Code, Error, PAGE_RECORDS, Range, Record};
+use std::collections::BTreeSet;
 use tokio::task::coop::consume_budget;
 
 /// Heads begin with hexadecimal digits; store keys from this byte on are not Redis keys.
@@ -17,6 +20,9 @@ const BEYOND: u8 = b'g';
 
 /// How many records the first page reads beyond the expected number of keys.
 const EXTRA_RECORDS: u32 = 32;
+
+/// The memory of a key in a reply, beside its bytes.
+const LISTED_KEY_OVERHEAD_BYTES: usize = 64;
 
 /// Iterates over keys in store order, skipping collections' items.
 struct KeyIterator<'a> {
@@ -71,9 +77,7 @@ impl<'a> KeyIterator<'a> {
                 Some(end) => prefix_end(&[&record.key[..end], &[0]].concat()),
                 None => [&record.key[..], &[0]].concat(),
             };
-            let (Some(key), Some(head)) =
-                (decode_head_key(&record.key), KeyHeadRecord::decode(&record.value))
-            else {
+            let Some((key, head)) = decode_head_record(&record.key, &record.value) else {
                 continue;
             };
             if let StringOrCollection::Collection(many) = &head.value
@@ -92,7 +96,9 @@ impl<'a> KeyIterator<'a> {
 
 /// The deadline of a record that is the head of a key that expires.
 fn deadline_of(record: &Record) -> Option<u64> {
-    decode_head_key(&record.key).filter(|_| Placeholder::decode(&record.value).is_none())?;
+    if !is_redis_head(&record.key) || Placeholder::decode(&record.value).is_some() {
+        return None;
+    }
     Some(KeyHeadRecord::decode(&record.value)?.expires_at_ms).filter(|deadline_ms| *deadline_ms != 0)
 }
 
@@ -103,17 +109,14 @@ pub fn is_keyspace_command(name: &[u8]) -> bool {
 
 /// The keys of a database that match a glob pattern, in no order.
 pub async fn find_matching_keys(client: &Client, pattern: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
-    let (mut walk, mut found) = (KeyIterator::starting_at(client, Vec::new()), Vec::new());
-    while let Some(keys) = walk.next_page().await? {
-        for (key, ..) in keys {
-            // A page of matches can take seconds.
-            consume_budget().await;
-            if common::pattern::matches(pattern, &key) {
-                found.push(key);
-            }
-        }
-    }
-    Ok(found)
+    let all = ScanRequest {
+        cursor: 0,
+        pattern: Some(pattern.to_vec().into()),
+        count: usize::MAX,
+        kind: None,
+        has_flag: false,
+    };
+    Ok(scan_keys(client, &all).await?.1)
 }
 
 /// Counts the keys of a database, in linear time.
@@ -144,31 +147,63 @@ pub async fn scan_page(client: &Client, scan: &ScanRequest) -> Result<Reply, Err
     if scan.cursor >> ORDER_BITS != 0 {
         return Ok(ScanRequest::page_reply(0, Vec::new()));
     }
+    let (next, found) = scan_keys(client, scan).await?;
+    Ok(ScanRequest::page_reply(next, found.into_iter().map(|key| Reply::Bulk(key.into())).collect()))
+}
+
+/// The next cursor and the keys of a scan, whose memory it leaves reserved for the caller.
+async fn scan_keys(client: &Client, scan: &ScanRequest) -> Result<(u64, Vec<Vec<u8>>), Error> {
+    let meter = MemoryMeter::for_read();
+    loop {
+        match try_scan_keys(client, scan, &meter).await {
+            Ok((next, found)) => {
+                meter.hand_over(|| found.iter().map(|key| key.len() + LISTED_KEY_OVERHEAD_BYTES).sum());
+                return Ok((next, found));
+            }
+            Err(error) if meter.check().is_ok() => return Err(error),
+            Err(_) => meter.wait_for_memory().await?,
+        }
+    }
+}
+
+async fn try_scan_keys(
+    client: &Client,
+    scan: &ScanRequest,
+    meter: &MemoryMeter,
+) -> Result<(u64, Vec<Vec<u8>>), Error> {
     let (mut walk, mut found) = (
         KeyIterator::starting_at(client, format_hash_prefix(scan.cursor)).with_expected_count(scan.count),
         Vec::new(),
     );
-    let (mut seen, mut last) = (0, 0);
+    let (mut seen, mut last, mut bytes) = (0, 0, 0);
     while let Some(keys) = walk.next_page().await? {
         for (key, head, place) in keys {
+            // A page of matches can take seconds.
             consume_budget().await;
             let order = parse_hash_prefix(&place).unwrap_or_default();
             if seen >= scan.count && order != last {
-                return Ok(ScanRequest::page_reply(order, found));
+                return Ok((order, found));
             }
             (seen, last) = (seen + 1, order);
             let is_kind =
                 scan.kind.as_ref().is_none_or(|kind| kind.eq_ignore_ascii_case(type_name(&head).as_bytes()));
             if is_kind && scan.matches_pattern(&key) {
-                found.push(Reply::Bulk(key.into()));
+                bytes += key.len() + LISTED_KEY_OVERHEAD_BYTES;
+                meter.reserve_replies(bytes)?;
+                found.push(key);
             }
         }
     }
-    Ok(ScanRequest::page_reply(0, found))
+    Ok((0, found))
 }
 
 /// Lists `count` keys from a hash on, plus any others with the last one's hash.
-pub(crate) async fn list_keys(client: &Client, from: u64, count: usize) -> Result<FetchedKeyListing, Error> {
+pub(crate) async fn list_keys(
+    client: &Client,
+    from: u64,
+    count: usize,
+    memory: &MemoryCharge,
+) -> Result<FetchedKeyListing, Error> {
     let (mut walk, mut listing, mut last) =
         (KeyIterator::starting_at(client, format_hash_prefix(from)), FetchedKeyListing::default(), None);
     loop {
@@ -178,26 +213,24 @@ pub(crate) async fn list_keys(client: &Client, from: u64, count: usize) -> Resul
             Ok(None) | Err(Error::Rejected { code: Code::UnknownSpace, .. }) => return Ok(listing),
             Err(error) => return Err(error),
         };
-        for (_, head, place) in keys {
+        for (key, head, place) in keys {
             let order = parse_hash_prefix(&place);
             if listing.keys.len() >= count && order != last {
                 return Ok(FetchedKeyListing { next: order, ..listing });
             }
             last = order;
-            listing.keys.insert(place, type_name(&head));
+            memory.add(cached_bytes(&place, None) + key.len())?;
+            listing.keys.insert(place, (key.into(), type_name(&head)));
         }
     }
 }
 
 /// Removes all keys with their items; atomically if they are few. A watched key that is absent stays untouched.
 pub async fn remove_all_keys(client: &Client) -> Result<(), Error> {
-    let is_ours = |record: &&Record| {
-        let is_placeholder = decode_head_key(&record.key).and(Placeholder::decode(&record.value)).is_some();
-        record.key.first().is_some_and(|first| *first < BEYOND || *first == b'x') && !is_placeholder
-    };
+    let mut filter = FlushFilter::default();
     let mut pages = client.scan(Range::default());
     while let Some(page) = pages.next_page().await? {
-        let ours: Vec<&Record> = page.records.iter().filter(is_ours).collect();
+        let ours: Vec<&Record> = page.records.iter().filter(|record| filter.removes(record)).collect();
         if !ours.is_empty() {
             ours.iter()
                 .fold(client.transaction(), |removal, record| removal.delete(&record.key))
@@ -206,4 +239,33 @@ pub async fn remove_all_keys(client: &Client) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// Selects the records that `FLUSHDB` removes, in the order of their keys.
+///
+/// Pages whose head it has not seen may belong to a write in progress, which must not commit without them. It leaves them
+/// and their markers to the sweep.
+#[derive(Default)]
+struct FlushFilter {
+    /// The collection of the last head.
+    removed_id: Option<u64>,
+    spared_ids: BTreeSet<u64>,
+}
+
+impl FlushFilter {
+    fn removes(&mut self, record: &Record) -> bool {
+        match (record.key.first(), split_item_key(&record.key)) {
+            (Some(b'x'), _) => decode_marker(record).is_none_or(|(.., id)| !self.spared_ids.contains(&id)),
+            (None | Some(BEYOND..), _) => false,
+            (_, Some((_, id, [STRING_PAGES, ..]))) if self.removed_id != Some(id) => {
+                self.spared_ids.insert(id);
+                false
+            }
+            (_, Some(_)) => true,
+            (_, None) => {
+                self.removed_id = KeyHeadRecord::decode(&record.value).and_then(|head| head.collection_id());
+                Placeholder::decode(&record.value).is_none()
+            }
+        }
+    }
 }

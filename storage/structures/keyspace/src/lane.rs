@@ -11,6 +11,7 @@ mod clock;
 mod commit;
 mod context;
 mod evaluation;
+mod prewrite;
 mod stamp;
 
 pub(crate) use context::LaneContext;
@@ -19,7 +20,7 @@ use crate::outage::STALL_TIME;
 use crate::read_cache::{ReadCache, StoreKey};
 use crate::reply::Reply;
 use crate::reservation::{HeldKeyReservations, find_reserved_heads};
-use crate::size::{CommitSizeVerdict, TAG_BYTES_MAX, TOO_LARGE, total_bytes};
+use crate::size::{CommitSizeVerdict, TAG_BYTES_MAX, TOO_LARGE, total_bytes, transaction_memory};
 use crate::store::{RedisStore, cluster_error_reply};
 use crate::unit::AtomicWriteRequest;
 use client::{AuditPrincipal, Error};
@@ -189,8 +190,12 @@ impl WriteLaneExecutor {
                 | Err(Error::Rejected { .. })
                     if count > 1 =>
                 {
+                    units.iter().take(count).for_each(|unit| unit.commands.meter.restart());
                     count /= 2;
                     continue;
+                }
+                Err(Error::Rejected { .. }) if units[0].commands.meter.check().is_err() => {
+                    units.drain(..count).for_each(|unit| unit.return_to_caller(None))
                 }
                 Ok(BatchAttemptOutcome::TooLarge) => {
                     units.drain(..count).for_each(|unit| unit.fail_all_commands(TOO_LARGE))
@@ -230,6 +235,7 @@ impl WriteLaneExecutor {
         let read_timeout = units.iter().map(|unit| unit.commands.read_timeout).max().unwrap_or(STALL_TIME);
         let store = self.context.store.with_read_timeout(read_timeout);
         let (context, schedule, only_group) = (&*self.context, self.schedule, self.only_group);
+        let known = if known.read_count == 0 { ReadCache::new(&units[0].commands.meter) } else { known };
         let evaluator = BatchEvaluator { context, store: &store, schedule, only_group, read_timeout };
         let tried = match evaluator.evaluate_batch(units, known, &attempts.rewrites).await? {
             EvaluationOutcome::Evaluated(tried) => tried,
@@ -255,6 +261,7 @@ impl WriteLaneExecutor {
                 return Ok(BatchAttemptOutcome::TooLarge);
             }
         };
+        viewed.memory.add(transaction_memory(viewed, &ahead))?;
         let yields = self.reservations.is_empty();
         let recomputes = attempts.recomputes;
         let committer =

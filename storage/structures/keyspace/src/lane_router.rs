@@ -158,7 +158,12 @@ mod tests {
         let router = LaneRouter::new(mpsc::unbounded_channel().0);
         let route = |line: String| {
             let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
-            let command = ValidatedCommand { db: 0, spec: find_command(&words[0]).unwrap(), words };
+            let command = ValidatedCommand {
+                db: 0,
+                spec: find_command(&words[0]).unwrap(),
+                words,
+                channels: Default::default(),
+            };
             router.route(&cluster, &mut AtomicCommandBatch::new(vec![command], Vec::new()))
         };
         let group_of = |line| route(line).lane.only_group().map(|group| group.0);

@@ -81,13 +81,16 @@ impl SlowUnitQueues {
         }
     }
 
-    fn isolate(&self, mut unit: AtomicWriteRequest, known: ReadCache) {
+    fn isolate(&self, mut unit: AtomicWriteRequest, mut known: ReadCache) {
         let has_script = unit.commands.has_script();
         unit.commands.script_time_left = SCRIPT_TIME_MAX;
         let (queue, what) =
             if has_script { (&self.scripts, "slow scripts") } else { (&self.large, "large commands") };
         // The cached reads include a script's `TIME`, which would go stale in the queue.
-        let known = if has_script { ReadCache::default() } else { known };
+        if has_script {
+            known = ReadCache::default();
+        }
+        unit.commands.meter.release_unused();
         if let Err(refused) = queue.try_send((unit, known)) {
             let why = format!("BUSY too many {what} are waiting on this node");
             refused.into_inner().0.fail_all_commands(Reply::Error(why.into()));

@@ -13,7 +13,9 @@
 
 mod arguments;
 mod bitfield;
+mod bitmaps;
 mod blocking;
+mod budget;
 mod change_feed;
 mod channels;
 mod collections;
@@ -25,6 +27,8 @@ mod deadline;
 mod dispatch;
 mod engine;
 mod error;
+#[cfg(test)]
+mod fake_store;
 mod footprint;
 mod gc_marker;
 mod hashes;
@@ -35,10 +39,14 @@ mod keyspace;
 mod lane;
 mod lane_router;
 mod lane_tasks;
+#[cfg(test)]
+mod large_data_tests;
+mod limits;
 mod lists;
 mod member_key;
 mod memory;
 mod outage;
+mod overflow_ref;
 mod pipeline;
 mod placeholder;
 mod read_cache;
@@ -70,6 +78,7 @@ mod zset_ranges;
 
 pub use arguments::{is_keyword, parse_integer};
 pub use blocking::{blocking_timeout_ms, execute_blocking};
+pub use budget::ReplyMemory;
 pub use channels::{SHARDED, channel_access_error, sharded_topic};
 pub use collections::{InProcessRedisClient, KeyWatcher, build_command, reply_to_problem};
 pub use command_table::{COMMANDS, CommandEffect, CommandSpec, find_command, matches_arity};
@@ -83,6 +92,7 @@ pub use keys::{DATABASES, parse_db_index};
 pub use keyspace::{
     count_keys, find_matching_keys, is_keyspace_command, random_key, remove_all_keys, scan_page,
 };
+pub use limits::VALUE_BYTES_MAX;
 pub use pipeline::{PipelineBatchTally, execute_read_batch, execute_write_batch};
 pub use reply::{REPLY_BYTES_MAX, Reply, encode_pushes};
 pub use restore::{RedisRestorePlan, redis_key_of_head};

@@ -3,10 +3,14 @@
 //! A commit need not delete many items popped from the left: the head records where the list starts, and the sweep deletes
 //! the earlier items. On the right it must delete them, because nodes of earlier builds take the last stored item for the
 //! end of the list.
+//!
+//! Items move within a list as they are stored, so a large element moves as its [reference](crate::overflow_ref). The head of a list that
+//! has held one has a second extra field: only then must a command read the items that it drops, to release their values.
 
 use crate::arguments::{is_keyword, parse_integer};
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::head::{CollectionType, LIST_ITEMS as ITEMS};
+use crate::overflow_ref::{OverflowRef, value_length};
 use crate::reply::Reply;
 use crate::strings::resolve_index_range;
 use crate::view::{CollectionHandle, SWEPT_ITEMS_MIN, TxnView};
@@ -39,7 +43,56 @@ fn list_item_key(list: &CollectionHandle, at: usize) -> [u8; 8] {
     list.meta.extra[0].wrapping_add(at as u64).to_be_bytes()
 }
 
-fn push_item(view: &mut TxnView<'_>, list: &mut CollectionHandle, end: ListEnd, item: &Bytes) {
+fn has_overflow(list: &CollectionHandle) -> bool {
+    list.meta.extra.len() > 1
+}
+
+/// Writes a new element at an index.
+fn put_element(
+    view: &mut TxnView<'_>,
+    list: &mut CollectionHandle,
+    at: usize,
+    element: &Bytes,
+) -> Result<(), CommandError> {
+    let stored = view.store_value(list, element.clone())?;
+    if OverflowRef::decode(&stored).is_some() {
+        list.meta.extra.resize(2, 1);
+    }
+    view.put_item(list, ITEMS, &list_item_key(list, at), stored);
+    Ok(())
+}
+
+/// Releases the values of items that are about to be removed or replaced.
+fn release_elements(
+    view: &mut TxnView<'_>,
+    list: &CollectionHandle,
+    from: usize,
+    count: usize,
+) -> Result<(), CommandError> {
+    if has_overflow(list) {
+        read_items(view, list, from, count)?.iter().for_each(|stored| view.release_value(list, stored));
+    }
+    Ok(())
+}
+
+/// The elements that items hold or refer to.
+fn load_elements(
+    view: &mut TxnView<'_>,
+    list: &CollectionHandle,
+    mut items: Vec<Bytes>,
+) -> Result<Vec<Bytes>, CommandError> {
+    if has_overflow(list) {
+        view.load_values(list, &mut items)?;
+    }
+    Ok(items)
+}
+
+fn push_item(
+    view: &mut TxnView<'_>,
+    list: &mut CollectionHandle,
+    end: ListEnd,
+    item: &Bytes,
+) -> Result<(), CommandError> {
     let at = match end {
         ListEnd::Left => {
             list.meta.extra[0] = list.meta.extra[0].wrapping_sub(1);
@@ -48,17 +101,22 @@ fn push_item(view: &mut TxnView<'_>, list: &mut CollectionHandle, end: ListEnd, 
         ListEnd::Right => list.item_count(),
     };
     list.meta.count += 1;
-    view.put_item(list, ITEMS, &list_item_key(list, at), item.clone());
+    put_element(view, list, at, item)
 }
 
-fn pop_item(
+/// Removes and returns at most `count` elements at an end.
+fn take_from_end(
     view: &mut TxnView<'_>,
     list: &mut CollectionHandle,
     end: ListEnd,
-) -> Result<Option<Bytes>, CommandError> {
-    let item = read_from_end(view, list, end, 0, 1)?.pop();
-    remove_from_end(view, list, end, usize::from(item.is_some()))?;
-    Ok(item)
+    count: usize,
+) -> Result<Vec<Bytes>, CommandError> {
+    let items = read_from_end(view, list, end, 0, count)?;
+    let released = if has_overflow(list) { items.clone() } else { Vec::new() };
+    let taken = load_elements(view, list, items)?;
+    released.iter().for_each(|stored| view.release_value(list, stored));
+    remove_from_end(view, list, end, taken.len())?;
+    Ok(taken)
 }
 
 fn read_items(
@@ -115,7 +173,9 @@ fn remove_from_end(
             (0..removed).for_each(|at| view.remove_item(list, ITEMS, &list_item_key(list, at)));
             list.meta.extra[0] = list.meta.extra[0].wrapping_add(count as u64);
         }
-        ListEnd::Right if count >= SWEPT_ITEMS_MIN && count / REWRITE_FACTOR >= kept => {
+        ListEnd::Right
+            if count >= SWEPT_ITEMS_MIN && count / REWRITE_FACTOR >= kept && !has_overflow(list) =>
+        {
             let items = read_items(view, list, 0, kept)?;
             *list = view.create_replacement(list);
             put_items(view, list, 0, items);
@@ -149,9 +209,12 @@ fn find_item_indexes(
 ) -> Result<Vec<usize>, CommandError> {
     let (mut found, mut seen, most) = (Vec::new(), 0, most.min(list.item_count()));
     while seen < most && found.len() < wanted {
-        let step = if wanted >= most { most } else { seen.max(SEARCH_STEP_MIN).min(most - seen) };
-        let equal =
-            (seen..).zip(read_from_end(view, list, end, seen, step)?).filter(|(_, other)| other == item);
+        let step_min = if has_overflow(list) { 1 } else { SEARCH_STEP_MIN };
+        let step = if wanted >= most { most } else { seen.max(step_min).min(most - seen) };
+        let items = (seen..).zip(read_from_end(view, list, end, seen, step)?);
+        let mut candidates: Vec<_> = items.filter(|(_, stored)| value_length(stored) == item.len()).collect();
+        view.load_values(list, candidates.iter_mut().map(|(_, stored)| stored))?;
+        let equal = candidates.into_iter().filter(|(_, other)| other == item);
         found.extend(equal.map(|(at, _)| if end == ListEnd::Left { at } else { list.item_count() - 1 - at }));
         seen += step;
     }
@@ -167,7 +230,14 @@ pub(crate) fn read_list_slice(
     (skipped, count): (usize, usize),
 ) -> Result<Vec<Bytes>, CommandError> {
     let Some(list) = view.open_collection(key, CollectionType::List)? else { return Ok(Vec::new()) };
-    read_from_end(view, &list, if is_backwards { ListEnd::Right } else { ListEnd::Left }, skipped, count)
+    let items = read_from_end(
+        view,
+        &list,
+        if is_backwards { ListEnd::Right } else { ListEnd::Left },
+        skipped,
+        count,
+    )?;
+    load_elements(view, &list, items)
 }
 
 /// Replaces a key with a list of these items.
@@ -178,8 +248,8 @@ pub(crate) fn replace_list(
     until: u64,
 ) -> Result<usize, CommandError> {
     view.remove_key(key)?;
-    let mut list = view.create_collection(key, CollectionType::List);
-    items.into_iter().for_each(|item| push_item(view, &mut list, ListEnd::Right, &item));
+    let mut list = view.create_collection(key, CollectionType::List)?;
+    items.into_iter().try_for_each(|item| push_item(view, &mut list, ListEnd::Right, &item))?;
     list.expires_at_ms = until;
     view.save_head(&list);
     Ok(list.item_count())
@@ -193,7 +263,7 @@ fn push_elements(view: &mut TxnView<'_>, arguments: &[Bytes], end: ListEnd, begi
             None => return Ok(Reply::Integer(0)),
         },
     };
-    arguments[1..].iter().for_each(|item| push_item(view, &mut list, end, item));
+    arguments[1..].iter().try_for_each(|item| push_item(view, &mut list, end, item))?;
     view.save_head(&list);
     Ok(Reply::integer_from_count(list.item_count()))
 }
@@ -221,9 +291,8 @@ fn pop_items(
     count: usize,
 ) -> Result<Option<Vec<Bytes>>, CommandError> {
     let Some(mut list) = view.open_for_write(key, CollectionType::List)? else { return Ok(None) };
-    let taken = read_from_end(view, &list, end, 0, count)?;
+    let taken = take_from_end(view, &mut list, end, count)?;
     if count > 0 {
-        remove_from_end(view, &mut list, end, taken.len())?;
         view.save_head(&list);
     }
     Ok(Some(taken))
@@ -278,19 +347,20 @@ pub(crate) fn lindex(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         return Ok(Reply::Nothing);
     };
     match parse_index(&list, &arguments[1])? {
-        Some(at) => Ok(Reply::bulk_or_null(view.read_item(&list, ITEMS, &list_item_key(&list, at))?)),
+        Some(at) => Ok(Reply::bulk_or_null(view.read_value(&list, ITEMS, &list_item_key(&list, at))?)),
         None => Ok(Reply::Nothing),
     }
 }
 
 pub(crate) fn lset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let Some(list) = view.open_for_write(&arguments[0], CollectionType::List)? else {
+    let Some(mut list) = view.open_for_write(&arguments[0], CollectionType::List)? else {
         return reject_command("ERR no such key");
     };
     let Some(at) = parse_index(&list, &arguments[1])? else {
         return reject_command("ERR index out of range");
     };
-    view.put_item(&list, ITEMS, &list_item_key(&list, at), arguments[2].clone());
+    release_elements(view, &list, at, 1)?;
+    put_element(view, &mut list, at, &arguments[2])?;
     view.save_head(&list);
     Ok(Reply::OK)
 }
@@ -301,7 +371,10 @@ pub(crate) fn lrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         return Ok(Reply::Array(Vec::new()));
     };
     match resolve_index_range(from, to, list.item_count()) {
-        Some((from, to)) => Ok(Reply::bulk_array(read_items(view, &list, from, to + 1 - from)?)),
+        Some((from, to)) => {
+            let items = read_items(view, &list, from, to + 1 - from)?;
+            load_elements(view, &list, items).map(Reply::bulk_array)
+        }
         None => Ok(Reply::Array(Vec::new())),
     }
 }
@@ -316,6 +389,7 @@ pub(crate) fn ltrim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
         return Ok(Reply::OK);
     };
     let behind = list.item_count() - 1 - to;
+    release_elements(view, &list, 0, from).and(release_elements(view, &list, to + 1, behind))?;
     remove_from_end(view, &mut list, ListEnd::Left, from)?;
     remove_from_end(view, &mut list, ListEnd::Right, behind)?;
     view.save_head(&list);
@@ -333,6 +407,7 @@ pub(crate) fn lrem(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     let mut removed = find_item_indexes(view, &list, end, &arguments[2], (wanted, usize::MAX))?;
     if !removed.is_empty() {
         removed.sort_unstable();
+        removed.iter().try_for_each(|at| release_elements(view, &list, *at, 1))?;
         remove_at_indexes(view, &mut list, &removed)?;
         view.save_head(&list);
     }
@@ -384,7 +459,7 @@ pub(crate) fn linsert(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
         let moving = read_items(view, &list, at, list.item_count() - at)?;
         put_items(view, &list, at + 1, moving);
     }
-    view.put_item(&list, ITEMS, &list_item_key(&list, at), arguments[3].clone());
+    put_element(view, &mut list, at, &arguments[3])?;
     list.meta.count += 1;
     view.save_head(&list);
     Ok(Reply::integer_from_count(list.item_count()))
@@ -446,14 +521,14 @@ fn move_item(
         return Ok(Reply::Nothing);
     };
     if from == to {
-        let Some(item) = pop_item(view, &mut source, taken)? else { return Ok(Reply::Nothing) };
-        push_item(view, &mut source, added, &item);
+        let Some(item) = take_from_end(view, &mut source, taken, 1)?.pop() else { return Ok(Reply::Nothing) };
+        push_item(view, &mut source, added, &item)?;
         view.save_head(&source);
         return Ok(Reply::Bulk(item));
     }
     let mut target = view.open_or_create(to, CollectionType::List)?;
-    let Some(item) = pop_item(view, &mut source, taken)? else { return Ok(Reply::Nothing) };
-    push_item(view, &mut target, added, &item);
+    let Some(item) = take_from_end(view, &mut source, taken, 1)?.pop() else { return Ok(Reply::Nothing) };
+    push_item(view, &mut target, added, &item)?;
     view.save_head(&source);
     view.save_head(&target);
     Ok(Reply::Bulk(item))

@@ -1,10 +1,13 @@
 //! `MEMORY`: estimates the bytes that a key takes in each replica.
 
 use crate::arguments::{is_keyword, parse_integer};
-use crate::error::{CommandError, CommandResult, reject_command, syntax_error, unknown_subcommand_error};
-use crate::head::{CollectionType, KeyHeadRecord, LIST_ITEMS, StringOrCollection};
-use crate::key_layout::encode_head_key;
-use crate::member_key::NAMES;
+use crate::error::{
+    CommandError, CommandResult, collect_all, reject_command, syntax_error, unknown_subcommand_error,
+};
+use crate::head::{CollectionType, KeyHeadRecord, LIST_ITEMS, STRING_PAGES, StringOrCollection};
+use crate::key_layout::{encode_head_key, long_key};
+use crate::member_key::{LONG_NAMES, NAMES, digest_in_key};
+use crate::overflow_ref::value_length;
 use crate::reply::Reply;
 use crate::streams::ENTRIES;
 use crate::view::TxnView;
@@ -62,7 +65,7 @@ fn parse_samples_option(options: &[Bytes]) -> Result<usize, CommandError> {
 fn memory_usage(view: &mut TxnView<'_>, key: &[u8], samples: usize) -> CommandResult {
     let Some(head) = view.read_head(key)? else { return Ok(Reply::Nothing) };
     let key_bytes = encode_head_key(key).len();
-    let head_bytes = RECORD_BYTES + key_bytes + head.encode().len();
+    let head_bytes = RECORD_BYTES + key_bytes + head.encode_with_key(long_key(key)).len();
     let KeyHeadRecord { value: StringOrCollection::Collection(many), .. } = head else {
         return Ok(Reply::integer_from_count(head_bytes));
     };
@@ -72,13 +75,17 @@ fn memory_usage(view: &mut TxnView<'_>, key: &[u8], samples: usize) -> CommandRe
         CollectionType::Hash | CollectionType::Set => (NAMES, 1),
         CollectionType::Sorted => (NAMES, 2),
         CollectionType::Stream => (ENTRIES, 1),
+        CollectionType::PagedString => (STRING_PAGES, 1),
     };
+    let count = if section == STRING_PAGES { many.extra[0] as usize } else { of.item_count() };
     let start = many.first_item_key();
-    let items =
-        view.first_items(&of, section, start.get(1..).unwrap_or_default(), samples.min(of.item_count()))?;
+    let items = view.first_items(&of, section, start.get(1..).unwrap_or_default(), samples.min(count))?;
     let item_bytes = |(name, value): &(Vec<u8>, Bytes)| {
-        records_per_item * (RECORD_BYTES + key_bytes + ITEM_KEY_BYTES + name.len() + value.len())
+        let digest = digest_in_key(name).filter(|_| section == NAMES);
+        let long_name = digest.map(|digest| view.read_item(&of, LONG_NAMES, digest)).transpose()?.flatten();
+        let record_bytes = RECORD_BYTES + key_bytes + ITEM_KEY_BYTES + name.len() + value_length(value);
+        Ok(records_per_item * record_bytes + value_length(&long_name.unwrap_or_default()))
     };
-    let measured: usize = items.iter().map(item_bytes).sum();
-    Ok(Reply::integer_from_count(head_bytes + measured.saturating_mul(of.item_count()) / items.len().max(1)))
+    let measured: usize = collect_all(items.iter().map(item_bytes))?.into_iter().sum();
+    Ok(Reply::integer_from_count(head_bytes + measured.saturating_mul(count) / items.len().max(1)))
 }

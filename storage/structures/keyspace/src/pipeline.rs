@@ -8,7 +8,7 @@ use crate::size::TOO_LARGE;
 use crate::store::cluster_error_reply;
 use crate::unit::{AtomicCommandBatch, ValidatedCommand};
 use bytes::Bytes;
-use client::Error;
+use client::{Code, Error};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -40,24 +40,18 @@ impl PipelineBatchTally {
     }
 }
 
-/// Executes read-only commands of one database concurrently.
+/// Executes read-only commands of one database concurrently. If memory is short it answers only the first, and the caller must
+/// submit the others again.
 pub async fn execute_read_batch(engine: &CommandEngine, batch: &[ValidatedCommand]) -> Vec<Reply> {
-    if batch.iter().all(|command| command.spec.name == "get") {
-        return engine.execute_gets(batch[0].db, batch).await;
+    match batch {
+        [one] if needs_splitting(one) => {
+            vec![
+                Box::pin(execute_in_chunks(one, |part| async move { engine.execute_read(&part).await }))
+                    .await,
+            ]
+        }
+        _ => engine.execute_reads(batch).await,
     }
-    let mut reads = Vec::with_capacity(batch.len());
-    for command in batch {
-        reads.push(execute_read(engine, command));
-    }
-    join_all(reads).await
-}
-
-async fn execute_read(engine: &CommandEngine, command: &ValidatedCommand) -> Reply {
-    if needs_splitting(command) {
-        return Box::pin(execute_in_chunks(command, |part| async move { engine.execute_read(&part).await }))
-            .await;
-    }
-    engine.execute_read(command).await
 }
 
 /// Executes a batch of writes in their order, unless `has_departed` is set first.
@@ -77,10 +71,12 @@ pub async fn execute_write_batch(
             vec![execute_in_chunks(one, write_part).await]
         }
         _ => {
-            let unit = AtomicCommandBatch::new(batch, Vec::new());
+            let unit = AtomicCommandBatch::pipelined(batch);
             let batch = unit.requests.clone();
             let mut replies = match engine.try_execute_writes(Some(has_departed.clone()), unit).await {
                 Ok(replies) => replies.unwrap_or_default(),
+                Err(Error::Rejected { code: Code::BatchTooLarge, .. }) if batch.len() > 1 => vec![TOO_LARGE],
+                Err(error @ Error::Rejected { .. }) => vec![cluster_error_reply(&error); batch.len()],
                 Err(error) => Box::pin(execute_available_writes(engine, &batch, &error, write)).await,
             };
             if batch.len() > 1 && replies.iter().all(|reply| *reply == TOO_LARGE) {
@@ -112,10 +108,8 @@ async fn execute_available_writes<F: Future<Output = Vec<Reply>>>(
     let answers = join_all(probes).await;
     let available: Vec<usize> = (0..batch.len()).filter(|index| answers[*index]).collect();
     if (1..batch.len()).contains(&available.len()) {
-        let unit = AtomicCommandBatch::new(
-            available.iter().map(|index| batch[*index].clone()).collect(),
-            Vec::new(),
-        );
+        let unit =
+            AtomicCommandBatch::pipelined(available.iter().map(|index| batch[*index].clone()).collect());
         for (index, reply) in available.into_iter().zip(write(unit).await) {
             replies[index] = reply;
         }
@@ -136,7 +130,14 @@ async fn execute_in_chunks<F: Future<Output = Reply>>(
     let mut sum = 0;
     for keys in command.arguments().chunks(PART_KEYS_MAX) {
         let words = [&command.words[..1], keys].concat();
-        match execute(ValidatedCommand { db: command.db, spec: command.spec, words }).await {
+        match execute(ValidatedCommand {
+            db: command.db,
+            spec: command.spec,
+            words,
+            channels: command.channels.clone(),
+        })
+        .await
+        {
             Reply::Integer(count) => sum += count,
             Reply::Error(why) if sum > 0 && !command.is_read_only() => {
                 return Reply::Error(format!("{why}; {sum} keys were removed before").into());

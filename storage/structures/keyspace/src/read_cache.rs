@@ -3,10 +3,12 @@
 //! The first read of a key wins: a script that continues after a read has already acted on it, and the commit validates that
 //! read.
 
+use crate::budget::{MemoryCharge, MemoryMeter};
 use crate::script_context::FixedScriptInputs;
 use bytes::Bytes;
 use client::{Record, Value};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A key of the store, with its database.
 pub(crate) type StoreKey = (u16, Vec<u8>);
@@ -51,6 +53,8 @@ pub(crate) struct ReadCache {
     /// The number of reads that filled this cache.
     pub(crate) read_count: usize,
     pub(crate) script_inputs: FixedScriptInputs,
+    /// Counts all of the above. Views of this cache use the same meter.
+    pub(crate) memory: Arc<MemoryCharge>,
 }
 
 /// The first key that no longer starts with `prefix`, which is not all 0xff.
@@ -61,7 +65,18 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
+/// The memory of a cached record.
+pub(crate) fn cached_bytes(key: &[u8], value: Option<&Bytes>) -> usize {
+    const OVERHEAD_BYTES: usize = 160;
+    OVERHEAD_BYTES + key.len() + value.map_or(0, Bytes::len)
+}
+
 impl ReadCache {
+    pub(crate) fn new(meter: &MemoryMeter) -> Self {
+        let (items, pages, ranges, script_inputs) = Default::default();
+        Self { items, pages, ranges, read_count: 0, script_inputs, memory: Arc::new(meter.new_charge()) }
+    }
+
     pub(crate) fn insert_results(&mut self, readings: Vec<ReadResult>) {
         for reading in readings {
             match reading {

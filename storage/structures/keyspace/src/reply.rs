@@ -206,6 +206,11 @@ pub(crate) fn format_double(number: f64) -> String {
     }
 }
 
+/// The sum of [`Reply::approximate_bytes`].
+pub(crate) fn total_reply_bytes(replies: &[Reply]) -> usize {
+    replies.iter().map(Reply::approximate_bytes).sum()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

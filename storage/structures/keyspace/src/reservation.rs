@@ -4,6 +4,7 @@
 //! its absence, so their commands wait. A reservation only decides who goes first: every commit still checks the heads that
 //! it has read, so a reservation that expires, is not written, or is ignored by an older node costs only an attempt.
 
+use crate::budget::MemoryCharge;
 use crate::read_cache::{ReadRequest, ReadResult, StoreKey};
 use crate::store::RedisStore;
 use client::{Error, Transaction, WritePrecondition};
@@ -55,7 +56,10 @@ async fn find_heads_by_holder(
     is_match: impl Fn(&[u8]) -> bool,
 ) -> Result<BTreeSet<StoreKey>, Error> {
     let readings = store
-        .fetch_reads(heads.iter().map(|head| ReadRequest::Key((head.0, reservation_key(head)))).collect())
+        .fetch_reads(
+            heads.iter().map(|head| ReadRequest::Key((head.0, reservation_key(head)))).collect(),
+            &MemoryCharge::default(),
+        )
         .await?;
     let found = readings.into_iter().filter_map(|reading| match reading {
         ReadResult::Key((db, key), Some(holder)) if is_match(&holder.bytes) => {

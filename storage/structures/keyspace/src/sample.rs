@@ -5,8 +5,8 @@
 //! appearing together.
 
 use crate::error::CommandError;
-use crate::member_key::{NAMES, decode_member_name};
-use crate::view::{CollectionHandle, NamedItems, TxnView};
+use crate::member_key::{NAMES, load_names};
+use crate::view::{CollectionHandle, ITEM_OVERHEAD_BYTES, NamedItems, TxnView};
 use bytes::Bytes;
 use service_recipes::stable_hash;
 use std::collections::BTreeMap;
@@ -54,6 +54,7 @@ pub(crate) fn sample_members(
     if count >= 0 {
         return sample_distinct(view, of, wanted.min(of.item_count()), &mut dice);
     }
+    view.command_memory.add(wanted * ITEM_OVERHEAD_BYTES)?;
     // Members repeat as often as if all were loaded: each distinct rank that is drawn maps to one sampled member.
     let mut members_by_rank = BTreeMap::new();
     let draw_member = |_| {
@@ -82,7 +83,8 @@ fn sample_distinct(
         let other = index + dice.next_below(pool.len() - index);
         pool.swap(index, other);
     }
-    Ok(pool.into_iter().take(count).map(|(place, value)| (decode_member_name(&place), value)).collect())
+    pool.truncate(count);
+    load_names(view, of, pool)
 }
 
 /// Reads at least `count` distinct members from random positions.

@@ -5,7 +5,8 @@
 
 use crate::arguments::{is_keyword, parse_integer};
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
-use crate::member_key::{NAMES, decode_member_name};
+use crate::limits::check_length;
+use crate::member_key::{NAMES, load_names};
 use crate::reply::Reply;
 use crate::view::{CollectionHandle, ScanDirection, TxnView};
 use bytes::Bytes;
@@ -16,12 +17,7 @@ const PATTERN_BYTES_MAX: usize = 1_024;
 
 /// Rejects a glob pattern that is too long.
 pub fn check_pattern(pattern: &[u8]) -> Result<(), CommandError> {
-    match pattern.len() {
-        ..=PATTERN_BYTES_MAX => Ok(()),
-        length => {
-            reject_command(format!("ERR a pattern is {length} bytes long, limit is {PATTERN_BYTES_MAX}"))
-        }
-    }
+    check_length("a pattern", pattern.len(), PATTERN_BYTES_MAX)
 }
 
 /// The cursor and options of a scan command.
@@ -100,13 +96,12 @@ impl ScanRequest {
             }
             next = beyond.map_or(0, u64::from);
         }
-        let mut replies = Vec::new();
-        for (place, value) in found {
-            let name = decode_member_name(&place);
-            if self.matches_pattern(&name) {
-                emit(name, value, &mut replies);
-            }
+        let (mut found, mut replies) = (load_names(view, of, found)?, Vec::new());
+        found.retain(|(name, _)| self.matches_pattern(name));
+        if !self.has_flag {
+            view.load_values(of, found.iter_mut().map(|(_, stored)| stored))?;
         }
+        found.into_iter().for_each(|(name, value)| emit(name, value, &mut replies));
         Ok(Self::page_reply(next, replies))
     }
 }

@@ -92,14 +92,14 @@ fn run_metered(
     view: &mut TxnView<'_>,
     body: impl FnOnce(&mut TxnView<'_>, &Rc<ScriptMeter>) -> mlua::Result<Reply>,
 ) -> CommandResult {
-    let meter = ScriptMeter::new(view.script_time_left);
+    let meter = ScriptMeter::new(view.script_time_left, view.effects_memory.meter());
     view.script.deadline = Some(meter.deadline());
     // A transaction's earlier scripts may have used up the time.
     let result = meter.charge_steps(0).and_then(|()| body(view, &meter));
     (view.script_time_left, view.script.deadline) = (meter.time_left(), None);
     match (meter.abort_reason(), result) {
         (Some(AbortReason::MissingData), _) => Err(CommandError::MissingData),
-        (Some(AbortReason::Limit(why)), _) => reject_command(why),
+        (Some(AbortReason::Limit(why)), _) => Err(CommandError::LimitExceeded(why)),
         (None, Ok(reply)) => Ok(reply),
         (None, Err(error)) => reject_command(failure::error_reply_text(&error)),
     }

@@ -3,10 +3,11 @@
 //! A script may run several times before one run commits. Its inputs stay the same for all of these runs; its messages and log lines
 //! wait here, and [`crate::script_host`] sends those of the run that has committed.
 
-use crate::error::{CommandError, reject_command};
+use crate::error::CommandError;
 use crate::reply::Reply;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use service_host::TopicScope;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -23,12 +24,12 @@ pub(crate) const LOG_LINE_BYTES_MAX: usize = 1_024;
 const LOG_LINES_MAX: usize = 1_000;
 
 /// Whether a client may execute a command; `None` for an unknown one.
-type PermissionCheck = fn(&[Bytes]) -> Option<bool>;
+type PermissionCheck = fn(&TopicScope, &[Bytes]) -> Option<bool>;
 
 /// What scripts need from the node's Redis endpoint. Without one, their messages reach nobody and commands about the node fail.
 pub trait ScriptEndpoint: std::fmt::Debug + Send + Sync {
     /// Answers a command about the node, such as `INFO`.
-    fn execute_node_command(&self, command: Vec<Bytes>) -> BoxFuture<'_, Reply>;
+    fn execute_node_command(&self, channels: TopicScope, command: Vec<Bytes>) -> BoxFuture<'_, Reply>;
 
     /// How many subscribers a message to `topic` would reach.
     fn receiver_count(&self, topic: &Bytes) -> usize;
@@ -39,7 +40,7 @@ pub trait ScriptEndpoint: std::fmt::Debug + Send + Sync {
 
 /// A message that waits for the commit.
 #[derive(Debug)]
-pub(crate) struct Message {
+pub(crate) struct PendingPublish {
     pub(crate) topic: Bytes,
     pub(crate) payload: Bytes,
 }
@@ -50,14 +51,14 @@ pub(crate) enum MissingScriptInput {
     /// At least `count` keys of a database, from the [order](crate::key_layout) `from` on.
     Keys { db: u16, from: u64, count: usize },
     /// The reply to a command about the node, such as `INFO`.
-    Node(Vec<Bytes>),
+    Node(TopicScope, Vec<Bytes>),
 }
 
 /// The store's keys from some hash on.
 #[derive(Debug, Default)]
 pub(crate) struct FetchedKeyListing {
-    /// The store key of each head, and its type.
-    pub(crate) keys: BTreeMap<Vec<u8>, &'static str>,
+    /// The store key of each head, with its Redis key and its type.
+    pub(crate) keys: BTreeMap<Vec<u8>, (Bytes, &'static str)>,
     /// The first hash that is not listed; `None` if the listing reaches the end.
     pub(crate) next: Option<u64>,
 }
@@ -71,7 +72,8 @@ pub(crate) struct FixedScriptInputs {
     pub(crate) endpoint: Option<Arc<dyn ScriptEndpoint>>,
     /// By database and first order.
     pub(crate) listings: BTreeMap<(u16, u64), Arc<FetchedKeyListing>>,
-    pub(crate) node_replies: BTreeMap<Vec<Bytes>, Arc<Reply>>,
+    /// By scope and command: the scripts of several clients share an attempt.
+    pub(crate) node_replies: BTreeMap<(TopicScope, Vec<Bytes>), Arc<Reply>>,
 }
 
 /// The inputs and buffered output of scripts, shared by all commands of an evaluation.
@@ -84,9 +86,11 @@ pub(crate) struct ScriptContext {
     /// The running script's deadline; `None` between scripts.
     pub(crate) deadline: Option<Instant>,
     pub(crate) check_permission: Option<PermissionCheck>,
+    /// The channels of the command that is running.
+    pub(crate) channels: TopicScope,
     /// The last result of `TIME`.
     pub(crate) last_time_us: Option<u64>,
-    messages: Vec<Message>,
+    messages: Vec<PendingPublish>,
     message_bytes: usize,
     log_lines: Vec<(Level, Vec<u8>)>,
 }
@@ -111,7 +115,7 @@ impl ScriptContext {
     /// Stops a long command, with an error that aborts the script.
     pub(crate) fn check_deadline(&self) -> Result<(), CommandError> {
         if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
-            reject_command(TOO_SLOW)
+            Err(CommandError::LimitExceeded(TOO_SLOW.into()))
         } else {
             Ok(())
         }
@@ -127,7 +131,7 @@ impl ScriptContext {
     pub(crate) fn buffer_publish(&mut self, topic: Bytes, payload: Bytes) -> usize {
         let receivers = self.inputs.endpoint.as_ref().map_or(0, |endpoint| endpoint.receiver_count(&topic));
         self.message_bytes += topic.len() + payload.len() + MESSAGE_OVERHEAD_BYTES;
-        self.messages.push(Message { topic, payload });
+        self.messages.push(PendingPublish { topic, payload });
         receivers
     }
 
@@ -156,7 +160,7 @@ impl ScriptContext {
     }
 
     /// The messages and the log lines, each in their order.
-    pub(crate) fn into_output(self) -> (Vec<Message>, Vec<(Level, Vec<u8>)>) {
+    pub(crate) fn into_output(self) -> (Vec<PendingPublish>, Vec<(Level, Vec<u8>)>) {
         (self.messages, self.log_lines)
     }
 }

@@ -1,5 +1,6 @@
 //! The lane's support for scripts: it supplies their [inputs](FixedScriptInputs), and sends their messages after the commit.
 
+use crate::budget::MemoryCharge;
 use crate::keyspace;
 use crate::script_context::{FixedScriptInputs, MissingScriptInput, ScriptContext, ScriptEndpoint};
 use crate::store::RedisStore;
@@ -55,12 +56,14 @@ impl SharedScriptState {
         (host, store): (&Host, &RedisStore),
         queries: BTreeSet<MissingScriptInput>,
         inputs: &mut FixedScriptInputs,
+        memory: &MemoryCharge,
     ) -> Result<(), Error> {
         for query in queries {
             match query {
                 MissingScriptInput::Keys { db, from, count } => {
                     let keys = &store.maintenance_clients(host)[usize::from(db)];
-                    let listing = keyspace::list_keys(keys, from, count.min(LISTED_KEYS_MAX + 1)).await?;
+                    let listing =
+                        keyspace::list_keys(keys, from, count.min(LISTED_KEYS_MAX + 1), memory).await?;
                     inputs.listings.insert((db, from), Arc::new(listing));
                     if inputs.listings.values().map(|listing| listing.keys.len()).sum::<usize>()
                         > LISTED_KEYS_MAX
@@ -70,18 +73,18 @@ impl SharedScriptState {
                         )));
                     }
                 }
-                MissingScriptInput::Node(_) if inputs.node_replies.len() >= NODE_REPLIES_MAX => {
+                MissingScriptInput::Node(..) if inputs.node_replies.len() >= NODE_REPLIES_MAX => {
                     let why =
                         format!("this script calls too many server commands, limit is {NODE_REPLIES_MAX}");
                     return Err(bad_request(why));
                 }
-                MissingScriptInput::Node(command) => {
+                MissingScriptInput::Node(channels, command) => {
                     let endpoint = self.endpoint.lock().clone();
                     let endpoint =
                         endpoint.ok_or_else(|| bad_request("the Redis service is not enabled".to_owned()))?;
-                    inputs
-                        .node_replies
-                        .insert(command.clone(), Arc::new(endpoint.execute_node_command(command).await));
+                    let reply = endpoint.execute_node_command(channels.clone(), command.clone()).await;
+                    memory.add(reply.approximate_bytes())?;
+                    inputs.node_replies.insert((channels, command), Arc::new(reply));
                 }
             }
         }

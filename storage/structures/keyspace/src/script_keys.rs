@@ -4,8 +4,8 @@
 //! The commit does not depend on the listing: it may lack a key that another node creates meanwhile.
 
 use crate::arguments::is_keyword;
-use crate::error::{CommandError, CommandResult, syntax_error};
-use crate::key_layout::{ORDER_BITS, decode_head_key, format_hash_prefix, parse_hash_prefix};
+use crate::error::{CommandError, CommandResult, collect_all, syntax_error};
+use crate::key_layout::{ORDER_BITS, format_hash_prefix, is_redis_head, parse_hash_prefix};
 use crate::keys::{DATABASES, type_name};
 use crate::reply::Reply;
 use crate::scan::{ScanRequest, check_pattern};
@@ -25,7 +25,7 @@ const END: &[u8] = b"g";
 /// The keys in a range of hashes.
 struct KeyPage {
     /// Each with its type.
-    keys: Vec<(Vec<u8>, &'static str)>,
+    keys: Vec<(Bytes, &'static str)>,
     /// Where the next page starts.
     next: Option<u64>,
 }
@@ -62,7 +62,7 @@ pub(crate) fn randomkey(view: &mut TxnView<'_>, _: &[Bytes]) -> CommandResult {
             let KeyPage { keys, next } = read_key_page(view, order, 1)?;
             if let Some((key, _)) = keys.into_iter().next() {
                 view.random_seed = view.random_seed.wrapping_mul(0x9e37_79b1).wrapping_add(1);
-                return Ok(Reply::Bulk(key.into()));
+                return Ok(Reply::Bulk(key));
             }
             from = next;
         }
@@ -77,38 +77,30 @@ pub(crate) fn flushdb(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
         _ => return syntax_error(),
     }
     let all = read_key_page(view, 0, usize::MAX)?.keys;
-    try_all_without_stopping(all, |(key, _)| view.remove_key(&key).map(drop))
+    collect_all(all.iter().map(|(key, _)| view.remove_key(key))).map(|_| Reply::OK)
 }
 
 pub(crate) fn flushall(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let selected = view.db;
-    let done = try_all_without_stopping(0..DATABASES, |db| {
+    let done = collect_all((0..DATABASES).map(|db| {
         view.db = db;
-        flushdb(view, arguments).map(drop)
-    });
+        flushdb(view, arguments)
+    }));
     view.db = selected;
-    done
-}
-
-/// Continues after an error, so that all missing data is requested at once.
-fn try_all_without_stopping<T>(
-    items: impl IntoIterator<Item = T>,
-    apply: impl FnMut(T) -> Result<(), CommandError>,
-) -> CommandResult {
-    items.into_iter().map(apply).fold(Ok(()), Result::and).map(|()| Reply::OK)
+    done.map(|_| Reply::OK)
 }
 
 /// The keys that `is_wanted` accepts. A long pattern takes a millisecond for a long key, so this watches the script's time.
 fn filter_keys(
     view: &TxnView<'_>,
-    keys: Vec<(Vec<u8>, &str)>,
+    keys: Vec<(Bytes, &str)>,
     is_wanted: impl Fn(&[u8], &str) -> bool,
 ) -> Result<Vec<Bytes>, CommandError> {
     let mut found = Vec::new();
     for (key, kind) in keys {
         view.script.check_deadline()?;
         if is_wanted(&key, kind) {
-            found.push(key.into());
+            found.push(key);
         }
     }
     Ok(found)
@@ -118,24 +110,25 @@ fn filter_keys(
 fn read_key_page(view: &mut TxnView<'_>, from: u64, count: usize) -> Result<KeyPage, CommandError> {
     let (listing, start) = (require_listing(view, from, count)?, format_hash_prefix(from));
     let (mut listed, mut last_order, mut next) = (BTreeMap::new(), None, listing.next);
-    for (place, kind) in listing.keys.range(start.clone()..) {
+    for (place, entry) in listing.keys.range(start.clone()..) {
         // A cursor cannot point between keys with the same hash.
         if listed.len() >= count && parse_hash_prefix(place) != last_order {
             next = parse_hash_prefix(place);
             break;
         }
         last_order = parse_hash_prefix(place);
-        listed.insert(place.clone(), *kind);
+        listed.insert(place.clone(), entry.clone());
     }
     for place in view.touched_heads(&start, &next.map_or(END.to_vec(), format_hash_prefix)) {
-        let Some(key) = decode_head_key(&place) else { continue };
-        match view.read_head(&key)? {
-            Some(head) => listed.insert(place, type_name(&head)),
+        if !is_redis_head(&place) {
+            continue;
+        }
+        match view.read_key_at(&place)? {
+            Some((key, head)) => listed.insert(place, (key.into(), type_name(&head))),
             None => listed.remove(&place),
         };
     }
-    let keys = listed.into_iter().filter_map(|(place, kind)| Some((decode_head_key(&place)?, kind)));
-    Ok(KeyPage { keys: keys.collect(), next })
+    Ok(KeyPage { keys: listed.into_values().collect(), next })
 }
 
 /// A listing that has `count` keys from the hash `from` on, or all of them.

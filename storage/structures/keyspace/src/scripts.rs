@@ -9,7 +9,7 @@ use crate::engine::CommandEngine;
 use crate::outage::STALL_TIME;
 use crate::reply::Reply;
 use crate::script::sha1_hex;
-use crate::store::{RedisStore, cluster_error_reply, within};
+use crate::store::{cluster_error_reply, within};
 use crate::unit::ValidatedCommand;
 use bytes::Bytes;
 use client::{Error, Range};
@@ -29,7 +29,7 @@ const LEASE: Duration = Duration::from_millis(200);
 /// How long a node uses its copy without asking again after the key did not answer.
 const OUTAGE_LEASE: Duration = Duration::from_secs(5);
 
-/// A node clears its cached scripts when they exceed either limit.
+/// A node clears its cached scripts when they exceed either limit, or the size of a cache on a small node.
 const COPIES_MAX: usize = 1_000;
 const COPIED_BYTES_MAX: usize = 64 << 20;
 
@@ -55,15 +55,14 @@ struct ScriptCacheEntries {
 impl ScriptCache {
     /// Turns `EVALSHA` into `EVAL`, and stores the script of an `EVAL`. False where no script has the SHA-1.
     pub async fn resolve_script(&self, engine: &CommandEngine, command: &mut [Bytes]) -> Result<bool, Error> {
-        let store = &engine.store;
         let [name, script, _, ..] = command else { return Ok(true) };
         if is_keyword(name, "eval") || is_keyword(name, "eval_ro") {
             let sha = sha1_hex(script);
-            if self.fetch_unless_leased(store, &sha, Some(script)).await?.is_none() {
-                self.store_script(store, script).await?;
+            if self.fetch_unless_leased(engine, &sha, Some(script)).await?.is_none() {
+                self.store_script(engine, script).await?;
             }
         } else if is_evalsha(name) {
-            let Some(found) = self.get_or_fetch_script(store, script).await? else { return Ok(false) };
+            let Some(found) = self.get_or_fetch_script(engine, script).await? else { return Ok(false) };
             *name = Bytes::from_static(if is_keyword(name, "evalsha") { b"eval" } else { b"eval_ro" });
             *script = found;
         }
@@ -77,15 +76,14 @@ impl ScriptCache {
         subcommand: &[u8],
         arguments: &[Bytes],
     ) -> Reply {
-        let (name, store) =
-            (String::from_utf8_lossy(&subcommand[..subcommand.len().min(128)]), &engine.store);
+        let name = String::from_utf8_lossy(&subcommand[..subcommand.len().min(128)]);
         let refusal = |why: String| Ok(Reply::Error(why.into()));
         let reply = match (name.to_lowercase().as_str(), arguments) {
             ("load", [script]) => self.load_script(engine, script).await,
-            ("exists", [_, ..]) => self.script_exists(store, arguments).await,
-            ("flush", []) => script_flush(store).await,
+            ("exists", [_, ..]) => self.script_exists(engine, arguments).await,
+            ("flush", []) => script_flush(engine).await,
             ("flush", [mode]) if is_keyword(mode, "SYNC") || is_keyword(mode, "ASYNC") => {
-                script_flush(store).await
+                script_flush(engine).await
             }
             ("flush", _) => refusal("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
             ("kill", []) => refusal("NOTBUSY No scripts in execution right now.".into()),
@@ -104,45 +102,51 @@ impl ScriptCache {
         let compile = ValidatedCommand {
             db: 0,
             spec: &COMPILE,
+            channels: Default::default(),
             words: vec![Bytes::from_static(b"script"), script.clone()],
         };
         match engine.execute_writes(vec![compile], Vec::new()).await.and_then(|mut replies| replies.pop()) {
             Some(error @ Reply::Error(_)) => Ok(error),
-            _ => self.store_script(&engine.store, script).await.map(Reply::bulk_from_text),
+            _ => self.store_script(engine, script).await.map(Reply::bulk_from_text),
         }
     }
 
-    async fn script_exists(&self, store: &RedisStore, shas: &[Bytes]) -> Result<Reply, Error> {
+    async fn script_exists(&self, engine: &CommandEngine, shas: &[Bytes]) -> Result<Reply, Error> {
         let mut replies = Vec::new();
         for sha in shas {
-            replies.push(Reply::Integer(self.get_or_fetch_script(store, sha).await?.is_some().into()));
+            replies.push(Reply::Integer(self.get_or_fetch_script(engine, sha).await?.is_some().into()));
         }
         Ok(Reply::Array(replies))
     }
 
     /// Stores a script unless the cluster has it, and returns its SHA-1.
-    async fn store_script(&self, store: &RedisStore, script: &[u8]) -> Result<String, Error> {
+    async fn store_script(&self, engine: &CommandEngine, script: &[u8]) -> Result<String, Error> {
         let sha = sha1_hex(script);
         let (keys, key, lease_end) =
-            (store.database_client(0), format!("{PREFIX}{sha}"), Instant::now() + LEASE);
+            (engine.database_client(0), format!("{PREFIX}{sha}"), Instant::now() + LEASE);
         if keys.get(&key).await?.is_none() {
             keys.put(key, script).await?;
         }
-        self.0.lock().cache_script_copy(sha.clone(), script, lease_end);
+        self.0.lock().cache_script_copy(
+            engine.memory.cache_bytes(COPIED_BYTES_MAX),
+            sha.clone(),
+            script,
+            lease_end,
+        );
         Ok(sha)
     }
 
-    async fn get_or_fetch_script(&self, store: &RedisStore, sha: &[u8]) -> Result<Option<Bytes>, Error> {
+    async fn get_or_fetch_script(&self, engine: &CommandEngine, sha: &[u8]) -> Result<Option<Bytes>, Error> {
         if sha.len() != 40 || !sha.iter().all(u8::is_ascii_hexdigit) {
             return Ok(None);
         }
-        self.fetch_unless_leased(store, &String::from_utf8_lossy(sha).to_lowercase(), None).await
+        self.fetch_unless_leased(engine, &String::from_utf8_lossy(sha).to_lowercase(), None).await
     }
 
     /// A script, unless the cluster lacks it. `supplied` is its source if the client has sent that.
     async fn fetch_unless_leased(
         &self,
-        store: &RedisStore,
+        engine: &CommandEngine,
         sha: &str,
         supplied: Option<&Bytes>,
     ) -> Result<Option<Bytes>, Error> {
@@ -151,7 +155,7 @@ impl ScriptCache {
             Some((script, lease_end)) if now < lease_end => return Ok(Some(script)),
             copy => copy.map(|(script, _)| script).or_else(|| supplied.cloned()),
         };
-        let read = store.database_client(0).get(format!("{PREFIX}{sha}"));
+        let read = engine.database_client(0).get(format!("{PREFIX}{sha}"));
         let found = if copy.is_some() { within(STALL_TIME, read).await } else { read.await };
         let (script, lease_end) = match (found, copy) {
             (Ok(Some(found)), _) => (found.bytes, now + LEASE),
@@ -162,7 +166,12 @@ impl ScriptCache {
             (Err(Error::Unavailable { .. }), Some(copy)) => (copy, Instant::now() + OUTAGE_LEASE),
             (Err(error), _) => return Err(error),
         };
-        Ok(Some(self.0.lock().cache_script_copy(sha.to_owned(), &script, lease_end)))
+        Ok(Some(self.0.lock().cache_script_copy(
+            engine.memory.cache_bytes(COPIED_BYTES_MAX),
+            sha.to_owned(),
+            &script,
+            lease_end,
+        )))
     }
 }
 
@@ -172,12 +181,18 @@ impl ScriptCacheEntries {
     }
 
     /// Returns the copy. The original may be a slice that would keep a larger buffer alive.
-    fn cache_script_copy(&mut self, sha: String, script: &[u8], lease_end: Instant) -> Bytes {
+    fn cache_script_copy(
+        &mut self,
+        bytes_max: usize,
+        sha: String,
+        script: &[u8],
+        lease_end: Instant,
+    ) -> Bytes {
         if let Some((copy, end)) = self.by_sha.get_mut(&sha) {
             *end = lease_end.max(*end);
             return copy.clone();
         }
-        if self.by_sha.len() >= COPIES_MAX || self.bytes + script.len() > COPIED_BYTES_MAX {
+        if self.by_sha.len() >= COPIES_MAX || self.bytes + script.len() > bytes_max {
             *self = Self::default();
         }
         let copy = Bytes::copy_from_slice(script);
@@ -192,8 +207,8 @@ pub fn is_evalsha(name: &[u8]) -> bool {
     is_keyword(name, "evalsha") || is_keyword(name, "evalsha_ro")
 }
 
-async fn script_flush(store: &RedisStore) -> Result<Reply, Error> {
-    let keys = store.database_client(0);
+async fn script_flush(engine: &CommandEngine) -> Result<Reply, Error> {
+    let keys = engine.database_client(0);
     let mut scan = keys.scan(Range::prefix(PREFIX));
     while let Some(page) = scan.next_page().await? {
         if !page.records.is_empty() {

@@ -5,31 +5,28 @@ use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::hashes::{parse_sample_count, remove_members};
 use crate::head::CollectionType;
 use crate::lists::{parse_count, split_numkeys};
-use crate::member_key::{NAMES, decode_member_name, encode_member_key};
+use crate::member_key::{NAMES, encode_member_key, read_members, store_name};
 use crate::reply::Reply;
 use crate::sample::sample_members;
 use crate::scan::ScanRequest;
 use crate::view::{CollectionHandle, TxnView};
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) fn read_all_members(view: &mut TxnView<'_>, key: &[u8]) -> Result<BTreeSet<Bytes>, CommandError> {
     let Some(set) = view.open_collection(key, CollectionType::Set)? else { return Ok(BTreeSet::new()) };
-    Ok(view
-        .first_items(&set, NAMES, &[], usize::MAX)?
-        .into_iter()
-        .map(|(place, _)| decode_member_name(&place))
-        .collect())
+    Ok(read_members(view, &set, usize::MAX)?.into_iter().map(|(name, _)| name).collect())
 }
 
 /// Adds members to a set; returns how many are new.
 fn add_members(view: &mut TxnView<'_>, key: &[u8], names: &[Bytes]) -> Result<usize, CommandError> {
-    let places = names.iter().map(|name| encode_member_key(name)).collect::<Result<BTreeSet<_>, _>>()?;
+    let places: BTreeMap<_, _> = names.iter().map(|name| (encode_member_key(name), name)).collect();
     let mut set = view.open_or_create(key, CollectionType::Set)?;
-    let found: Vec<_> = places.iter().map(|place| view.read_item(&set, NAMES, place)).collect();
+    let found: Vec<_> = places.keys().map(|place| view.read_item(&set, NAMES, place)).collect();
     let mut new = 0;
-    for (place, found) in places.iter().zip(found) {
+    for ((place, name), found) in places.iter().zip(found) {
         if found?.is_none() {
+            store_name(view, &set, place, name)?;
             view.put_item(&set, NAMES, place, Bytes::new());
             new += 1;
         }
@@ -44,9 +41,11 @@ fn add_members(view: &mut TxnView<'_>, key: &[u8], names: &[Bytes]) -> Result<us
 /// Replaces a key with a set of these members.
 fn replace_set(view: &mut TxnView<'_>, key: &[u8], names: &[Bytes]) -> CommandResult {
     view.remove_key(key)?;
-    let mut set = view.create_collection(key, CollectionType::Set);
+    let mut set = view.create_collection(key, CollectionType::Set)?;
     for name in names {
-        view.put_item(&set, NAMES, &encode_member_key(name)?, Bytes::new());
+        let place = encode_member_key(name);
+        store_name(view, &set, &place, name)?;
+        view.put_item(&set, NAMES, &place, Bytes::new());
     }
     set.meta.count = names.len() as u64;
     view.save_head(&set);
@@ -83,7 +82,7 @@ fn membership_replies(
     let found: Vec<Result<bool, CommandError>> = names
         .iter()
         .map(|name| match &set {
-            Some(set) => Ok(view.read_item(set, NAMES, &encode_member_key(name)?)?.is_some()),
+            Some(set) => Ok(view.read_item(set, NAMES, &encode_member_key(name))?.is_some()),
             None => Ok(false),
         })
         .collect();
@@ -103,7 +102,7 @@ pub(crate) fn smove(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
     let source = view.open_for_write(from, CollectionType::Set)?;
     view.open_collection(to, CollectionType::Set)?;
     let Some(source) = source else { return Ok(Reply::Integer(0)) };
-    if view.read_item(&source, NAMES, &encode_member_key(&name[0])?)?.is_none() {
+    if view.read_item(&source, NAMES, &encode_member_key(&name[0]))?.is_none() {
         return Ok(Reply::Integer(0));
     }
     if from != to {

@@ -1,6 +1,6 @@
 //! The limits on the reads and changes of one atomic step, and the plan for committing its changes.
 
-use crate::error::{CommandError, reject_command};
+use crate::error::CommandError;
 use crate::read_cache::StoreKey;
 use crate::reply::Reply;
 use crate::view::{PendingWrite, ViewChangesAndReads};
@@ -36,13 +36,13 @@ pub(crate) const TOO_LARGE: Reply = Reply::Error(Cow::Borrowed(TOO_LARGE_TEXT));
 
 /// Rejects a command with too many keys before it reads or changes one.
 pub(crate) fn check_key_count(count: usize) -> Result<(), CommandError> {
-    if count > KEYS_MAX { reject_command(TOO_LARGE_TEXT) } else { Ok(()) }
+    if count > KEYS_MAX { Err(CommandError::LimitExceeded(TOO_LARGE_TEXT.into())) } else { Ok(()) }
 }
 
 /// How the changes of a view reach the store.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CommitSizeVerdict {
-    /// By one transaction, after the items of these new collections are written ahead.
+    /// By one transaction, after the records with these prefixes are written ahead: new collections, and the parts of new values.
     Commit {
         ahead: BTreeSet<StoreKey>,
     },
@@ -135,6 +135,13 @@ impl<'a> CommitSize<'a> {
 pub(crate) fn total_bytes(viewed: &ViewChangesAndReads) -> usize {
     let conditions = viewed.heads.iter().map(|(_, key)| key.len() + CONDITION_BYTES);
     viewed.changes.iter().map(change_size).chain(conditions).sum()
+}
+
+/// The memory of a commit's largest transaction, which is held once as operations and once encoded.
+pub(crate) fn transaction_memory(viewed: &ViewChangesAndReads, ahead: &BTreeSet<StoreKey>) -> usize {
+    let last: usize =
+        viewed.changes.iter().filter(|(at, _)| !is_in_collections(ahead, at)).map(change_size).sum();
+    2 * if ahead.is_empty() { last } else { last.max(TAG_BYTES_MAX) }
 }
 
 pub(crate) fn change_size((at, change): (&StoreKey, &PendingWrite)) -> usize {

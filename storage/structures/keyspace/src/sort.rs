@@ -4,9 +4,9 @@ use crate::arguments::{is_keyword, parse_float, parse_integer};
 use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject_command, syntax_error};
 use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::lists;
-use crate::member_key::{NAMES, decode_member_name, encode_member_key};
+use crate::member_key::{NAMES, encode_member_key, read_members};
 use crate::reply::Reply;
-use crate::view::TxnView;
+use crate::view::{ITEM_OVERHEAD_BYTES, TxnView};
 use crate::zset_ranges::{ZRangeQuery, read_range};
 use bytes::Bytes;
 
@@ -26,21 +26,16 @@ fn read_items(
         CollectionType::List => lists::read_list_slice(view, key, is_backwards, part),
         CollectionType::Set => {
             let set = view.open_collection(key, CollectionType::Set)?;
-            let names = set
-                .map(|set| view.first_items(&set, NAMES, &[], part.0.saturating_add(part.1)))
-                .transpose()?;
-            Ok(names
-                .unwrap_or_default()
-                .iter()
-                .skip(part.0)
-                .map(|(place, _)| decode_member_name(place))
-                .collect())
+            let names = set.map(|set| read_members(view, &set, part.0.saturating_add(part.1))).transpose()?;
+            Ok(names.unwrap_or_default().into_iter().skip(part.0).map(|(name, _)| name).collect())
         }
         CollectionType::Sorted => {
             let members = read_range(view, key, &ZRangeQuery::from_end(is_backwards, part))?;
             Ok(members.into_iter().map(|(name, _)| name).collect())
         }
-        CollectionType::Hash | CollectionType::Stream => reject_command(WRONG_TYPE),
+        CollectionType::Hash | CollectionType::Stream | CollectionType::PagedString => {
+            reject_command(WRONG_TYPE)
+        }
     }
 }
 
@@ -60,10 +55,11 @@ fn lookup_by_pattern(
     let head = view.read_head(&key)?;
     match (arrow, head.map(|head| head.value)) {
         (None, Some(StringOrCollection::Text(text))) => Ok(Some(text)),
+        (None, Some(_)) => view.read_if_string(&key),
         (Some(arrow), Some(StringOrCollection::Collection(many))) if many.kind == CollectionType::Hash => {
             let hash = view.open_collection(&key, CollectionType::Hash)?;
             hash.map_or(Ok(None), |hash| {
-                view.read_item(&hash, NAMES, &encode_member_key(&behind[arrow + 2..])?)
+                view.read_value(&hash, NAMES, &encode_member_key(&behind[arrow + 2..]))
             })
         }
         _ => Ok(None),
@@ -161,6 +157,7 @@ fn execute_sort(view: &mut TxnView<'_>, arguments: &[Bytes], allows_store: bool)
         }
     }
     let part: Vec<Bytes> = sorted.into_iter().skip(part.0).take(part.1).map(|(item, _)| item).collect();
+    view.command_memory.add(part.len().saturating_mul(get.len() * ITEM_OVERHEAD_BYTES))?;
     let values: Vec<Result<Option<Bytes>, CommandError>> = match get.is_empty() {
         true => part.into_iter().map(|item| Ok(Some(item))).collect(),
         false => part

@@ -10,7 +10,7 @@ use crate::scan::ScanRequest;
 use crate::sets::{self, SetOperation, parse_limit};
 use crate::view::{CollectionHandle, ScanDirection, TxnView};
 use crate::zset_layout::{
-    SCORES, ScoredMember, decode_score, decode_score_key, encode_score_key, put_member, read_score,
+    SCORES, ScoredMember, decode_score, find_index_bound, load_indexed_members, put_member, read_score,
     remove_scored_members, remove_zset_members, replace_sorted_set, reply_with_scores,
 };
 use crate::zset_ranges::{ZRangeQuery, read_range};
@@ -131,7 +131,8 @@ fn rank_reply(view: &mut TxnView<'_>, arguments: &[Bytes], is_backwards: bool) -
     let nothing = if has_score { Reply::NoArray } else { Reply::Nothing };
     let Some(set) = view.open_collection(&arguments[0], CollectionType::Sorted)? else { return Ok(nothing) };
     let Some(score) = read_score(view, &set, &arguments[1])? else { return Ok(nothing) };
-    let before = count_before(view, &set, &encode_score_key(score, &arguments[1]))?;
+    let place = find_index_bound(view, &set, (&arguments[1], score), false)?;
+    let before = count_before(view, &set, &place)?;
     let rank = if is_backwards { set.item_count().saturating_sub(before + 1) } else { before };
     Ok(match has_score {
         true => Reply::Array(vec![Reply::integer_from_count(rank), Reply::Double(score)]),
@@ -173,7 +174,7 @@ fn pop_members(
         true => view.last_items(&set, SCORES, None, count)?,
         false => view.first_items(&set, SCORES, &[], count)?,
     };
-    let found: Vec<ScoredMember> = found.iter().map(|(place, _)| decode_score_key(place)).collect();
+    let found = load_indexed_members(view, &set, &found)?;
     remove_scored_members(view, set, &found)?;
     Ok(found)
 }

@@ -1,12 +1,13 @@
 //! The engine's access to the cluster's keys, with a space for each database.
 
+use crate::budget::{MemoryCharge, MemoryMeter};
 use crate::footprint::group_of_key;
-use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
+use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey, cached_bytes};
 use crate::reply::Reply;
 use crate::view::PendingWrite;
 use client::{
     Client, ClusterTime, ClusterTopology, Code, Error, PAGE_BYTES, PAGE_RECORDS, Range, Record, Transaction,
-    Value,
+    Value, WritePrecondition,
 };
 use futures_util::future::{join_all, try_join_all};
 use service_host::Host;
@@ -89,20 +90,24 @@ impl RedisStore {
         needs: BTreeSet<ReadRequest>,
         known: &mut ReadCache,
     ) -> Result<(), Error> {
-        known.insert_results(self.fetch_reads(needs).await?);
+        known.insert_results(self.fetch_reads(needs, &known.memory).await?);
         Ok(())
     }
 
-    /// Fetches the results that [`fill_cache`](Self::fill_cache) caches.
+    /// Fetches the results that [`fill_cache`](Self::fill_cache) caches, and adds each value and page to `memory` as it arrives.
     ///
     /// # Errors
     /// Those of the client.
-    pub(crate) async fn fetch_reads(&self, needs: BTreeSet<ReadRequest>) -> Result<Vec<ReadResult>, Error> {
+    pub(crate) async fn fetch_reads(
+        &self,
+        needs: BTreeSet<ReadRequest>,
+        memory: &MemoryCharge,
+    ) -> Result<Vec<ReadResult>, Error> {
         let (mut readings, mut needs) = (Vec::with_capacity(needs.len()), needs.into_iter());
         while needs.len() > 0 {
             let mut reads = Vec::new();
             for need in needs.by_ref().take(CONCURRENT_READS_MAX) {
-                reads.push(self.fetch_one(need));
+                reads.push(self.fetch_one(need, memory));
             }
             readings.extend(self.within_read_timeout(try_join_all(reads)).await?);
         }
@@ -111,12 +116,14 @@ impl RedisStore {
 
     /// A range of up to [`PAGE_RECORDS`] is read as one consistent page, which may end early if values are large: most of
     /// such a range is speculative read-ahead, and a command that needs more reads again.
-    async fn fetch_one(&self, need: ReadRequest) -> Result<ReadResult, Error> {
+    async fn fetch_one(&self, need: ReadRequest, memory: &MemoryCharge) -> Result<ReadResult, Error> {
         let limit = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let mut records = Vec::new();
         let is_cut = match &need {
             ReadRequest::Key(at) => {
-                return Ok(ReadResult::Key(at.clone(), self.database_client(at.0).get(&at.1).await?));
+                let found = self.database_client(at.0).get(&at.1).await?;
+                memory.add(cached_bytes(&at.1, found.as_ref().map(|value| &value.bytes)))?;
+                return Ok(ReadResult::Key(at.clone(), found));
             }
             ReadRequest::After { db, prefix, from, count } => {
                 let is_long = limit(*count) > PAGE_RECORDS;
@@ -127,7 +134,7 @@ impl RedisStore {
                     let Some(page) = self.database_client(*db).scan(range.clone()).next_page().await? else {
                         break false;
                     };
-                    append_page(&mut records, page.records);
+                    append_page(&mut records, page.records, memory)?;
                     range.after = page.cursor;
                     if !is_long || records.len() >= *count || range.after.is_none() {
                         break range.after.is_some();
@@ -139,7 +146,7 @@ impl RedisStore {
                 loop {
                     let left = limit(*count - records.len());
                     let page = self.database_client(*db).last(prefix, cursor.as_deref(), left).await?;
-                    append_page(&mut records, page.records);
+                    append_page(&mut records, page.records, memory)?;
                     cursor = page.cursor.map(|cursor| cursor.to_vec());
                     if limit(*count) <= PAGE_RECORDS || records.len() >= *count || cursor.is_none() {
                         break cursor.is_some();
@@ -157,14 +164,26 @@ impl RedisStore {
     pub(crate) async fn probe_heads(&self, heads: &BTreeSet<StoreKey>) -> Result<(), Error> {
         let cluster = self.cluster();
         let by_group: BTreeMap<_, _> = heads.iter().map(|at| (group_of_key(&cluster, &at.1), at)).collect();
-        self.fetch_reads(by_group.values().map(|at| ReadRequest::Key((*at).clone())).collect()).await?;
+        self.read_versions(&Vec::from_iter(by_group.values().copied())).await?;
         if heads.len() > by_group.len() {
-            self.fetch_reads(
-                heads.iter().take(CONCURRENT_READS_MAX).cloned().map(ReadRequest::Key).collect(),
-            )
-            .await?;
+            self.read_versions(&Vec::from_iter(heads.iter().take(CONCURRENT_READS_MAX))).await?;
         }
         Ok(())
+    }
+
+    /// For each key, the condition that it stays as it is. It keeps none of their values.
+    async fn read_versions(&self, keys: &[&StoreKey]) -> Result<Vec<WritePrecondition>, Error> {
+        let mut versions = Vec::with_capacity(keys.len());
+        for keys in keys.chunks(CONCURRENT_READS_MAX) {
+            let mut reads = Vec::new();
+            for (db, key) in keys {
+                reads.push(async move {
+                    self.database_client(*db).get(key).await.map(|found| Value::unchanged(found.as_ref()))
+                });
+            }
+            versions.extend(self.within_read_timeout(try_join_all(reads)).await?);
+        }
+        Ok(versions)
     }
 
     /// Whether the reads of these heads and their items were all true at one moment. Unless `is_joint`, each head may have
@@ -188,7 +207,7 @@ impl RedisStore {
         let (present, absent): (BTreeSet<_>, BTreeSet<_>) =
             heads.iter().cloned().partition(|at| known.cached_value(at).flatten().is_some());
         if is_joint && !absent.is_empty() {
-            match self.read_heads_atomically(&absent).await {
+            match self.read_heads_atomically(&absent, known.memory.meter()).await {
                 Ok(again) if again.found_entries().next().is_none() => {}
                 Ok(_) | Err(Error::Rejected { code: Code::BatchTooLarge, .. }) => return Ok(false),
                 Err(error) => return Err(error),
@@ -231,30 +250,31 @@ impl RedisStore {
         heads: &BTreeSet<StoreKey>,
         known: &ReadCache,
     ) -> Result<Vec<StoreKey>, Error> {
-        let readings = self.fetch_reads(heads.iter().cloned().map(ReadRequest::Key).collect()).await?;
-        let changed = readings.into_iter().filter_map(|reading| match reading {
-            ReadResult::Key(at, now)
-                if Value::unchanged(now.as_ref()) != Value::unchanged(known.cached_value(&at).flatten()) =>
-            {
-                Some(at)
-            }
-            _ => None,
-        });
-        Ok(changed.collect())
+        let versions = self.read_versions(&Vec::from_iter(heads)).await?;
+        let changed = heads
+            .iter()
+            .zip(versions)
+            .filter(|(at, now)| *now != Value::unchanged(known.cached_value(at).flatten()));
+        Ok(changed.map(|(at, _)| at.clone()).collect())
     }
 
     /// Reads heads atomically. The store locks them for that if they change constantly.
     ///
     /// # Errors
     /// Those of the client.
-    pub(crate) async fn read_heads_atomically(&self, heads: &BTreeSet<StoreKey>) -> Result<ReadCache, Error> {
+    pub(crate) async fn read_heads_atomically(
+        &self,
+        heads: &BTreeSet<StoreKey>,
+        meter: &MemoryMeter,
+    ) -> Result<ReadCache, Error> {
         let mut db = heads.first().map_or(0, |at| at.0);
         let mut transaction = self.database_client(db).transaction();
         for at in heads {
             transaction = self.switch_database(transaction, &mut db, at.0).get(&at.1);
         }
-        let mut known = ReadCache::default();
+        let mut known = ReadCache::new(meter);
         for (at, found) in heads.iter().zip(self.within_read_timeout(transaction.commit()).await?.results) {
+            known.memory.add(cached_bytes(&at.1, found.as_ref().map(|value| &value.bytes)))?;
             known.insert_key(at.clone(), found);
         }
         known.read_count = 1;
@@ -318,12 +338,14 @@ pub(crate) fn without_effect(error: Error) -> Error {
 }
 
 /// Adds a page to the records so far, without copying the first one.
-fn append_page(records: &mut Vec<Record>, mut page: Vec<Record>) {
+fn append_page(records: &mut Vec<Record>, mut page: Vec<Record>, memory: &MemoryCharge) -> Result<(), Error> {
+    memory.add(page.iter().map(|record| cached_bytes(&record.key, Some(&record.value))).sum())?;
     if records.is_empty() {
         *records = page;
     } else {
         records.append(&mut page);
     }
+    Ok(())
 }
 
 /// The error reply for a failed request to the cluster.
@@ -335,6 +357,7 @@ pub fn cluster_error_reply(error: &Error) -> Reply {
 pub fn error_text(error: &Error) -> Cow<'static, str> {
     match error {
         Error::Rejected { code: Code::InsufficientStorage, message } => format!("OOM {message}").into(),
+        Error::Rejected { code: Code::Overloaded, message } => format!("TRYAGAIN {message}").into(),
         Error::Rejected { message, .. } => format!("ERR {message}").into(),
         Error::Indeterminate { .. } => format!("UNCERTAIN this may have taken effect: {error}").into(),
         error => format!("CLUSTERDOWN {error}").into(),

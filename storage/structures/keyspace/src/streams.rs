@@ -107,7 +107,7 @@ impl CollectionHandle {
 }
 
 fn encode_fields(fields: &[Bytes]) -> Bytes {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(fields.iter().map(|field| 4 + field.len()).sum());
     for field in fields {
         bytes.extend_from_slice(&u32::try_from(field.len()).unwrap_or(u32::MAX).to_be_bytes());
         bytes.extend_from_slice(field);
@@ -213,7 +213,8 @@ fn trim_stream(
             old
         }
     };
-    for (place, _) in &old {
+    for (place, stored) in &old {
+        view.release_value(stream, stored);
         view.remove_item(stream, ENTRIES, place);
     }
     stream.meta.count = stream.meta.count.saturating_sub(old.len() as u64);
@@ -234,7 +235,7 @@ pub(crate) fn xadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     }
     let mut stream = match (view.open_for_write(&arguments[0], CollectionType::Stream)?, begins) {
         (Some(stream), _) => stream,
-        (None, true) => view.create_collection(&arguments[0], CollectionType::Stream),
+        (None, true) => view.create_collection(&arguments[0], CollectionType::Stream)?,
         (None, false) => return Ok(Reply::Nothing),
     };
     let last = stream.last_id();
@@ -260,7 +261,8 @@ pub(crate) fn xadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     if id <= last {
         return reject_command(too_low);
     }
-    view.put_item(&stream, ENTRIES, &id.to_key(), encode_fields(fields));
+    let stored = view.store_value(&stream, encode_fields(fields))?;
+    view.put_item(&stream, ENTRIES, &id.to_key(), stored);
     stream.meta.count += 1;
     *stream.entries_added_mut() += 1;
     stream.set_last_id(id);
@@ -296,7 +298,8 @@ pub(crate) fn xdel(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     view.prefetch_items(&stream, ENTRIES, ids.iter().map(|id| id.to_key()))?;
     let mut count = 0;
     for id in ids {
-        if view.read_item(&stream, ENTRIES, &id.to_key())?.is_some() {
+        if let Some(stored) = view.read_item(&stream, ENTRIES, &id.to_key())? {
+            view.release_value(&stream, &stored);
             view.remove_item(&stream, ENTRIES, &id.to_key());
             let removed = stream.max_deleted_id().max(id);
             (stream.meta.extra[3], stream.meta.extra[4]) = (removed.0, removed.1);
@@ -320,7 +323,10 @@ pub(crate) fn read_entries(
     // Start right after the previous id, so that the view detects a sequential scan and reads further ahead.
     let start = from.previous_id().map(|before| [&before.to_key()[..], &[0]].concat()).unwrap_or_default();
     let names = (&start[..], end.as_ref().map(|end| &end[..]));
-    view.items_in_range(stream, ENTRIES, names, count.min(stream.item_count()), direction)
+    let mut entries =
+        view.items_in_range(stream, ENTRIES, names, count.min(stream.item_count()), direction)?;
+    view.load_values(stream, entries.iter_mut().map(|(_, stored)| stored))?;
+    Ok(entries)
 }
 
 /// Parses the `COUNT` option of a range.

@@ -1,25 +1,12 @@
-//! String, counter and bit commands.
+//! String and counter commands.
 
 use crate::arguments::{is_keyword, parse_float, parse_integer};
 use crate::deadline;
-use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
-use crate::head::{KeyHeadRecord, StringOrCollection};
+use crate::error::{CommandError, CommandResult, collect_all, reject_command, syntax_error};
 use crate::reply::{Reply, format_double};
 use crate::size::check_key_count;
 use crate::view::TxnView;
 use bytes::Bytes;
-
-/// The maximum length of a string, in bytes: with its head it is one value of the store.
-pub(crate) const TEXT_BYTES_MAX: usize = (1 << 20) - 16;
-
-fn check_string_length(length: usize) -> Result<usize, CommandError> {
-    match length {
-        ..=TEXT_BYTES_MAX => Ok(length),
-        _ => reject_command(format!(
-            "ERR string exceeds maximum allowed size: {length} bytes, limit is {TEXT_BYTES_MAX}"
-        )),
-    }
-}
 
 /// Parses an option such as `EX 10` into a deadline in ms of cluster time; `None` for any other option.
 pub(crate) fn parse_expiry_option(
@@ -50,7 +37,6 @@ pub(crate) fn get(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult 
 
 pub(crate) fn set(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (key, text) = (&arguments[0], &arguments[1]);
-    check_string_length(text.len())?;
     let (mut until, mut keeps, mut gets, mut wanted) = (None, false, false, None);
     let mut options = arguments[2..].iter();
     while let Some(option) = options.next() {
@@ -86,23 +72,21 @@ pub(crate) fn set(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult 
         }
         before = head.map_or(0, |head| head.expires_at_ms);
     }
-    view.put_string(key, text.clone(), until.unwrap_or(if keeps { before } else { 0 }));
+    view.put_string(key, text.clone(), until.unwrap_or(if keeps { before } else { 0 }))?;
     Ok(answer)
 }
 
 pub(crate) fn setnx(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    check_string_length(arguments[1].len())?;
     let is_new = view.read_head(&arguments[0])?.is_none();
     if is_new {
-        view.put_string(&arguments[0], arguments[1].clone(), 0);
+        view.put_string(&arguments[0], arguments[1].clone(), 0)?;
     }
     Ok(Reply::Integer(is_new.into()))
 }
 
 fn set_with_ttl(view: &mut TxnView<'_>, arguments: &[Bytes], unit: &str, command: &str) -> CommandResult {
-    check_string_length(arguments[2].len())?;
     let until = parse_expiry_option(view, unit.as_bytes(), &arguments[1], command)?.unwrap_or_default();
-    view.put_string(&arguments[0], arguments[2].clone(), until);
+    view.put_string(&arguments[0], arguments[2].clone(), until)?;
     Ok(Reply::OK)
 }
 
@@ -115,9 +99,8 @@ pub(crate) fn psetex(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
 }
 
 pub(crate) fn getset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    check_string_length(arguments[1].len())?;
     let before = view.read_string(&arguments[0])?;
-    view.put_string(&arguments[0], arguments[1].clone(), 0);
+    view.put_string(&arguments[0], arguments[1].clone(), 0)?;
     Ok(Reply::bulk_or_null(before.map(|(text, _)| text)))
 }
 
@@ -140,24 +123,18 @@ pub(crate) fn getex(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
         _ => return syntax_error(),
     };
     let found = view.read_string(&arguments[0])?;
-    if let (Some((text, before)), Some(until)) = (&found, until)
-        && *before != until
+    if let (Some(head), Some(until)) = (view.read_head(&arguments[0])?, until)
+        && head.expires_at_ms != until
     {
-        view.put_string(&arguments[0], text.clone(), until);
+        view.set_expiry(&arguments[0], head, until);
     }
     Ok(Reply::bulk_or_null(found.map(|(text, _)| text)))
 }
 
 pub(crate) fn mget(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     check_key_count(arguments.len())?;
-    let heads: Vec<_> = arguments.iter().map(|key| view.read_head(key)).collect();
-    let found = heads.into_iter().map(|head| {
-        Ok(match head? {
-            Some(KeyHeadRecord { value: StringOrCollection::Text(text), .. }) => Reply::Bulk(text),
-            _ => Reply::Nothing,
-        })
-    });
-    Ok(Reply::Array(found.collect::<Result<_, CommandError>>()?))
+    collect_all(arguments.iter().map(|key| view.read_if_string(key).map(Reply::bulk_or_null)))
+        .map(Reply::Array)
 }
 
 pub(crate) fn mset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -165,10 +142,7 @@ pub(crate) fn mset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
         return reject_command("ERR wrong number of arguments for 'mset' command");
     };
     check_key_count(pairs.len())?;
-    for [key, text] in pairs {
-        check_string_length(text.len())?;
-        view.put_string(key, text.clone(), 0);
-    }
+    collect_all(pairs.iter().map(|[key, text]| view.put_string(key, text.clone(), 0)))?;
     Ok(Reply::OK)
 }
 
@@ -196,22 +170,18 @@ fn update_string<T>(
     let found = view.read_string(key)?;
     let until = found.as_ref().map_or(0, |(_, until)| *until);
     let (text, reply) = make(found.as_ref().map(|(text, _)| text))?;
-    check_string_length(text.len())?;
-    view.put_string(key, text, until);
+    view.put_string(key, text, until)?;
     Ok(reply)
 }
 
 pub(crate) fn append(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let length = update_string(view, &arguments[0], |before| {
-        let text = [before.map_or(&b""[..], |before| before), &arguments[1]].concat();
-        let length = text.len();
-        Ok((text.into(), length))
-    })?;
-    Ok(Reply::integer_from_count(length))
+    let string = view.open_string(&arguments[0])?.unwrap_or_default();
+    let patch = (string.len(), &arguments[1][..]);
+    view.patch_string(&arguments[0], string, &[patch]).map(Reply::integer_from_count)
 }
 
 pub(crate) fn strlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    Ok(Reply::integer_from_count(view.read_string(&arguments[0])?.map_or(0, |(text, _)| text.len())))
+    Ok(Reply::integer_from_count(view.open_string(&arguments[0])?.unwrap_or_default().len()))
 }
 
 /// Resolves an inclusive range whose indexes may count from the end; `None` if it is empty.
@@ -224,10 +194,9 @@ pub(crate) fn resolve_index_range(from: i64, to: i64, length: usize) -> Option<(
 
 pub(crate) fn getrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let (from, to) = (parse_integer(&arguments[1])?, parse_integer(&arguments[2])?);
-    let text = view.read_string(&arguments[0])?.map_or(Bytes::new(), |(text, _)| text);
-    let part =
-        resolve_index_range(from, to, text.len()).map_or(Bytes::new(), |(from, to)| text.slice(from..=to));
-    Ok(Reply::Bulk(part))
+    let string = view.open_string(&arguments[0])?.unwrap_or_default();
+    let range = resolve_index_range(from, to, string.len()).map_or(0..0, |(from, to)| from..to + 1);
+    view.read_substring(&string, range).map(Reply::Bulk)
 }
 
 pub(crate) fn setrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -238,15 +207,8 @@ pub(crate) fn setrange(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRe
     if part.is_empty() {
         return strlen(view, arguments);
     }
-    check_string_length(at.saturating_add(part.len()))?;
-    let length = update_string(view, key, |before| {
-        let mut text = before.map_or_else(Vec::new, |before| before.to_vec());
-        text.resize(text.len().max(at + part.len()), 0);
-        text[at..at + part.len()].copy_from_slice(part);
-        let length = text.len();
-        Ok((text.into(), length))
-    })?;
-    Ok(Reply::integer_from_count(length))
+    let string = view.open_string(key)?.unwrap_or_default();
+    view.patch_string(key, string, &[(at, part)]).map(Reply::integer_from_count)
 }
 
 fn increment_by(view: &mut TxnView<'_>, key: &[u8], by: i64) -> CommandResult {
@@ -301,125 +263,4 @@ pub(crate) fn incrbyfloat(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Comman
         Ok((text.clone(), text))
     })?;
     Ok(Reply::Bulk(text))
-}
-
-fn parse_bit_offset(argument: &[u8]) -> Result<(usize, u8), CommandError> {
-    let at = parse_integer(argument).ok().and_then(|at| usize::try_from(at).ok());
-    match at.filter(|at| *at < 8 * TEXT_BYTES_MAX) {
-        Some(at) => Ok((at / 8, 0x80 >> (at % 8))),
-        None => reject_command("ERR bit offset is not an integer or out of range"),
-    }
-}
-
-pub(crate) fn getbit(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let (at, mask) = parse_bit_offset(&arguments[1])?;
-    let text = view.read_string(&arguments[0])?;
-    let byte = text.and_then(|(text, _)| text.get(at).copied()).unwrap_or_default();
-    Ok(Reply::Integer((byte & mask != 0).into()))
-}
-
-pub(crate) fn setbit(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let (at, mask) = parse_bit_offset(&arguments[1])?;
-    let is_set = match &*arguments[2] {
-        b"0" => false,
-        b"1" => true,
-        _ => return reject_command("ERR bit is not an integer or out of range"),
-    };
-    let before = update_string(view, &arguments[0], |before| {
-        let mut text = before.map_or_else(Vec::new, |before| before.to_vec());
-        text.resize(text.len().max(at + 1), 0);
-        let was_set = text[at] & mask != 0;
-        text[at] = if is_set { text[at] | mask } else { text[at] & !mask };
-        Ok((text.into(), was_set))
-    })?;
-    Ok(Reply::Integer(before.into()))
-}
-
-/// The half-open range of bits that a range of bytes or bits covers.
-fn parse_bit_range(text: &[u8], range_of: &[Bytes]) -> Result<Option<(usize, usize)>, CommandError> {
-    let all = 8 * text.len();
-    let (from, to, by_bits) = match range_of {
-        [] => return Ok((all > 0).then_some((0, all))),
-        [from] => (parse_integer(from)?, -1, false),
-        [from, to] => (parse_integer(from)?, parse_integer(to)?, false),
-        [from, to, unit] if is_keyword(unit, "BYTE") => (parse_integer(from)?, parse_integer(to)?, false),
-        [from, to, unit] if is_keyword(unit, "BIT") => (parse_integer(from)?, parse_integer(to)?, true),
-        _ => return syntax_error(),
-    };
-    Ok(match by_bits {
-        true => resolve_index_range(from, to, all).map(|(from, to)| (from, to + 1)),
-        false => resolve_index_range(from, to, text.len()).map(|(from, to)| (8 * from, 8 * to + 8)),
-    })
-}
-
-fn is_bit_set(text: &[u8], bit: usize) -> bool {
-    text[bit / 8] & (0x80 >> (bit % 8)) != 0
-}
-
-pub(crate) fn bitcount(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    if arguments.len() == 2 {
-        return syntax_error();
-    }
-    let text = view.read_string(&arguments[0])?.map_or(Bytes::new(), |(text, _)| text);
-    let Some((from, to)) = parse_bit_range(&text, &arguments[1..])? else { return Ok(Reply::Integer(0)) };
-    let whole = text[from.div_ceil(8).min(to / 8)..to / 8]
-        .iter()
-        .map(|byte| byte.count_ones() as usize)
-        .sum::<usize>();
-    let edges = match from.div_ceil(8) <= to / 8 {
-        true => (from..from.next_multiple_of(8))
-            .chain(to / 8 * 8..to)
-            .filter(|bit| is_bit_set(&text, *bit))
-            .count(),
-        false => (from..to).filter(|bit| is_bit_set(&text, *bit)).count(),
-    };
-    Ok(Reply::integer_from_count(whole + edges))
-}
-
-pub(crate) fn bitpos(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let wanted = match &*arguments[1] {
-        b"0" => false,
-        b"1" => true,
-        _ => return reject_command("ERR The bit argument must be 1 or 0."),
-    };
-    let Some((text, _)) = view.read_string(&arguments[0])? else {
-        return Ok(Reply::Integer(if wanted { -1 } else { 0 }));
-    };
-    let Some((from, to)) = parse_bit_range(&text, &arguments[2..])? else { return Ok(Reply::Integer(-1)) };
-    match (from..to).find(|bit| is_bit_set(&text, *bit) == wanted) {
-        Some(bit) => Ok(Reply::integer_from_count(bit)),
-        // A string counts as padded with zeros, unless the range has an explicit end.
-        None if !wanted && arguments.len() < 4 => Ok(Reply::integer_from_count(to)),
-        None => Ok(Reply::Integer(-1)),
-    }
-}
-
-pub(crate) fn bitop(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let (operation, into, of) = (&arguments[0], &arguments[1], &arguments[2..]);
-    let texts: Vec<_> = of.iter().map(|key| view.read_string(key)).collect();
-    let texts = texts.into_iter().map(|text| Ok(text?.map_or(Bytes::new(), |(text, _)| text)));
-    let texts: Vec<Bytes> = texts.collect::<Result<_, CommandError>>()?;
-    let length = texts.iter().map(Bytes::len).max().unwrap_or_default();
-    let byte = |text: &Bytes, at: usize| text.get(at).copied().unwrap_or_default();
-    let all = |make: fn(u8, u8) -> u8| -> Vec<u8> {
-        (0..length)
-            .map(|at| texts.iter().map(|text| byte(text, at)).reduce(make).unwrap_or_default())
-            .collect()
-    };
-    let made = match () {
-        () if is_keyword(operation, "AND") => all(|one, other| one & other),
-        () if is_keyword(operation, "OR") => all(|one, other| one | other),
-        () if is_keyword(operation, "XOR") => all(|one, other| one ^ other),
-        () if is_keyword(operation, "NOT") && texts.len() == 1 => texts[0].iter().map(|byte| !byte).collect(),
-        () if is_keyword(operation, "NOT") => {
-            return reject_command("ERR BITOP NOT must be called with a single source key.");
-        }
-        () => return syntax_error(),
-    };
-    if made.is_empty() {
-        view.remove_key(into)?;
-    } else {
-        view.put_string(into, made, 0);
-    }
-    Ok(Reply::integer_from_count(length))
 }

@@ -2,7 +2,8 @@
 //!
 //! Removing a key deletes its head, which makes its items unreachable. A marker records that they must be removed, and when.
 //! A string that replaces a collection leaves no marker, so that it need not read the previous value; a periodic scan of all
-//! keys finds such leftovers.
+//! keys finds such leftovers. A paged string is large and often replaced, so it has a standing marker, by which the sweep checks it
+//! much sooner.
 //!
 //! When many items are popped from the left of a list, they stay in the store at first, with a marker. A push may reuse
 //! their keys, so the sweep deletes each on condition that it is unchanged since before the sweep read the head.
@@ -12,9 +13,9 @@
 //! unchanged, which makes a late `PERSIST` or `EXPIRE` fail. And it claims a marker first, which makes the late commit of a
 //! [written-ahead](crate::lane) collection fail.
 
-use crate::gc_marker::{MARKERS, decode_marker};
+use crate::gc_marker::{MARKERS, STANDING_DUE_MS, decode_marker, encode_marker, marked_value};
 use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
-use crate::key_layout::decode_head_key;
+use crate::key_layout::{is_redis_head, split_item_key};
 use crate::placeholder::Placeholder;
 use crate::read_cache::prefix_end;
 use crate::store::RedisStore;
@@ -42,6 +43,12 @@ const DELETE_BATCH_KEYS: usize = 500;
 /// The most markers claimed in one transaction.
 const CLAIMED_MARKERS_MAX: usize = 64;
 
+/// One pass checks the standing markers of about this many live strings in each database.
+const CHECKED_STRINGS_MAX: usize = 128;
+
+/// How long the pages of a string without a head stay, in ms. A restore may write its marker just before its head.
+const HEADLESS_PAGES_GRACE_MS: u64 = 15_000;
+
 /// The task that sweeps this many databases. It restarts after a pause.
 pub fn sweep_task(databases: u16) -> Task {
     // Outside the task, so that restarts do not postpone the full scan forever.
@@ -54,16 +61,23 @@ pub fn sweep_task(databases: u16) -> Task {
 
 async fn run_sweep(host: Host, databases: u16, last_round: &mut Instant) -> Result<(), Failure> {
     let databases = RedisStore::new(&host, databases).maintenance_clients(&host);
+    let mut standing_cursors = vec![None; databases.len()];
     loop {
         // Read before the markers, so that a full scan removes nothing whose marker was not claimed.
         let round_time =
             if last_round.elapsed() > FULL_SCAN_INTERVAL { Some(host.cluster_time().await?) } else { None };
-        for keys in &databases {
+        for (keys, cursor) in databases.iter().zip(&mut standing_cursors) {
             let is_complete = match process_due_markers(keys).await {
                 // The database has not been used yet.
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => continue,
                 done => done?,
             };
+            match check_standing_markers(keys, cursor).await {
+                Err(error @ Error::Rejected { .. }) => {
+                    tracing::debug!(%error, "cannot schedule the removal of replaced strings")
+                }
+                checked => checked?,
+            }
             if let Some(time) = round_time.filter(|_| is_complete) {
                 scan_for_orphans(keys, time).await?;
             }
@@ -81,6 +95,9 @@ async fn process_due_markers(keys: &Client) -> Result<bool, Error> {
     while let Some(page) = markers.next_page().await? {
         let markers: Vec<_> =
             page.records.iter().filter_map(|record| Some((record, decode_marker(record)?))).collect();
+        if markers.first().is_some_and(|(_, (due_ms, ..))| *due_ms == STANDING_DUE_MS) {
+            break;
+        }
         if markers.is_empty() {
             continue;
         }
@@ -93,8 +110,11 @@ async fn process_due_markers(keys: &Client) -> Result<bool, Error> {
             if !claim.commit().await?.held {
                 return Ok(false);
             }
-            for (_, (_, place, id)) in chunk {
-                remove_dead_items(keys, place, *id, time).await?;
+            for (record, (_, place, id)) in chunk {
+                match marked_value(&record.key) {
+                    Some(parts) => remove_items(keys, place, *id, parts).await?,
+                    None => remove_dead_items(keys, place, *id, time).await?,
+                }
             }
             delete_keys(keys, &chunk.iter().map(|(record, _)| record.key.clone()).collect::<Vec<_>>())
                 .await?;
@@ -106,16 +126,46 @@ async fn process_due_markers(keys: &Client) -> Result<bool, Error> {
     Ok(true)
 }
 
+/// Continues the round through the standing markers, and makes those due whose strings are gone.
+async fn check_standing_markers(keys: &Client, cursor: &mut Option<Bytes>) -> Result<(), Error> {
+    let range = Range::prefix(format!("{MARKERS}{STANDING_DUE_MS:x}"));
+    let mut pages =
+        keys.scan(Range { after: cursor.take(), page_records: CLAIMED_MARKERS_MAX as u32, ..range });
+    let mut live = 0;
+    while let Some(page) = pages.next_page().await? {
+        let mut replacement = None;
+        for record in &page.records {
+            let Some((_, place, id)) = decode_marker(record) else { continue };
+            let head = keys.get(&place).await?.and_then(|value| KeyHeadRecord::decode(&value.bytes));
+            if head.is_some_and(|head| head.collection_id() == Some(id)) {
+                live += 1;
+                continue;
+            }
+            let (key, value) =
+                encode_marker(&place, id, keys.time().await?.latest_ms() + HEADLESS_PAGES_GRACE_MS);
+            replacement =
+                Some(replacement.unwrap_or_else(|| keys.transaction()).delete(&record.key).put(key, value));
+        }
+        if let Some(replacement) = replacement {
+            replacement.commit().await?;
+        }
+        if live >= CHECKED_STRINGS_MAX {
+            *cursor = page.cursor;
+            break;
+        }
+    }
+    Ok(())
+}
+
 fn unchanged_precondition(record: &Record) -> WritePrecondition {
     WritePrecondition::Exactly { version: record.version, revision: record.revision }
 }
 
 /// Removes a collection's items, or only the popped ones if it is still live at its key.
 async fn remove_dead_items(keys: &Client, place: &[u8], id: u64, time: ClusterTime) -> Result<(), Error> {
-    let is_own =
-        |head: &KeyHeadRecord| matches!(&head.value, StringOrCollection::Collection(many) if many.id == id);
     while let Some(value) = keys.get(place).await?
-        && let Some(head) = KeyHeadRecord::decode(&value.bytes).filter(is_own)
+        && let Some(head) =
+            KeyHeadRecord::decode(&value.bytes).filter(|head| head.collection_id() == Some(id))
     {
         if head.is_live(time) {
             return match list_start(&head, id) {
@@ -128,7 +178,7 @@ async fn remove_dead_items(keys: &Client, place: &[u8], id: u64, time: ClusterTi
             break;
         }
     }
-    remove_items(keys, place, id).await
+    remove_items(keys, place, id, &[]).await
 }
 
 /// The key of the list's first item, if this is the head of the list `id`.
@@ -165,8 +215,10 @@ async fn remove_popped(keys: &Client, place: &[u8], id: u64, mut until: Vec<u8>)
     }
 }
 
-async fn remove_items(keys: &Client, place: &[u8], id: u64) -> Result<(), Error> {
-    let range = Range::prefix([place, &[0], &id.to_be_bytes()].concat());
+/// Removes those items of a collection whose section and name begin with `prefix`.
+async fn remove_items(keys: &Client, place: &[u8], id: u64, prefix: &[u8]) -> Result<(), Error> {
+    let range =
+        Range { page_bytes: 1 << 20, ..Range::prefix([place, &[0], &id.to_be_bytes(), prefix].concat()) };
     let mut items = keys.scan(range);
     while let Some(page) = items.next_page().await? {
         let names: Vec<Bytes> = page.records.into_iter().map(|record| record.key).collect();
@@ -196,13 +248,13 @@ async fn scan_for_orphans(keys: &Client, time: ClusterTime) -> Result<(), Error>
             if record.key.as_ref() < from.as_slice() {
                 continue;
             }
-            let Some(end) = record.key.iter().position(|byte| *byte == 0) else {
+            let Some((place, id, _)) = split_item_key(&record.key) else {
                 let head = KeyHeadRecord::decode(&record.value).filter(|head| {
                     head.expires_at_ms != 0
                         && Placeholder::decode(&record.value).is_none()
                         && time.has_passed(head.expires_at_ms.saturating_add(GARBAGE_AGE_MS_MIN))
                 });
-                if let (Some(_), Some(_)) = (head, decode_head_key(&record.key)) {
+                if head.is_some() && is_redis_head(&record.key) {
                     // A key whose expiry was beyond the store's longest TTL.
                     let removal = keys
                         .transaction()
@@ -212,10 +264,7 @@ async fn scan_for_orphans(keys: &Client, time: ClusterTime) -> Result<(), Error>
                 }
                 continue;
             };
-            let (place, Some(id)) = (&record.key[..end], record.key[end + 1..].first_chunk::<8>()) else {
-                continue;
-            };
-            let id = u64::from_be_bytes(*id);
+
             if time.has_passed(((u64::MAX - id) >> 20) + GARBAGE_AGE_MS_MIN) {
                 remove_dead_items(keys, place, id, time).await?;
             }

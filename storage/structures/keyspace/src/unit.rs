@@ -1,18 +1,20 @@
 //! A unit: one caller's commands that the engine executes atomically.
 
+use crate::budget::MemoryMeter;
 use crate::command_table::{CommandEffect, CommandSpec, find_command};
 use crate::dispatch;
-use crate::error::CommandError;
+use crate::error::{CommandError, CommandResult};
 use crate::footprint::{Dependency, Footprint};
 use crate::key_layout::encode_head_key;
+use crate::limits::{INLINE_STRING_BYTES_MAX, SHORT_KEY_BYTES_MAX};
 use crate::outage::STALL_TIME;
 use crate::read_cache::StoreKey;
-use crate::reply::Reply;
-use crate::strings::TEXT_BYTES_MAX;
+use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::view::TxnView;
 use crate::watch_condition::WatchConditions;
 use bytes::Bytes;
 use client::{AuditPrincipal, Error};
+use service_host::TopicScope;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,6 +40,8 @@ pub struct ValidatedCommand {
     pub spec: &'static CommandSpec,
     /// The command as received, name first.
     pub words: Vec<Bytes>,
+    /// The channels that it may publish on and list.
+    pub channels: TopicScope,
 }
 
 /// Commands that take effect together.
@@ -53,6 +57,10 @@ pub struct AtomicCommandBatch {
     /// How long its lane waits for a read.
     pub(crate) read_timeout: Duration,
     pub(crate) arrived_at: Instant,
+    /// Whether its commands only share a commit, so that one beyond a limit fails alone.
+    pub(crate) is_pipeline: bool,
+    /// Covers its replies, and the work of a batch that it leads.
+    pub(crate) meter: MemoryMeter,
 }
 
 /// Commands that execute atomically, with the channel for their replies.
@@ -69,7 +77,7 @@ pub(crate) struct AtomicWriteRequest {
 pub(crate) enum LaneOutcome {
     /// The replies, and the end of their [commit wait](crate::deadline::commit_wait_duration) if they have one.
     Answered(UnitReplies, Option<Instant>),
-    /// The unit had no effect, and needs a probe or another lane. An error says what has not answered its batch.
+    /// The unit had no effect, and needs a probe, memory or another lane. An error says what has not answered its batch.
     Returned(Box<(AtomicCommandBatch, Option<Error>)>),
 }
 
@@ -87,7 +95,14 @@ impl AtomicCommandBatch {
             probed: BTreeSet::new(),
             read_timeout: STALL_TIME,
             arrived_at: Instant::now(),
+            is_pipeline: false,
+            meter: MemoryMeter::for_write(),
         }
+    }
+
+    /// A unit of commands that need not be atomic together.
+    pub(crate) fn pipelined(requests: Vec<ValidatedCommand>) -> Self {
+        Self { is_pipeline: true, ..Self::new(requests, Vec::new()) }
     }
 
     pub(crate) fn has_script(&self) -> bool {
@@ -129,27 +144,65 @@ impl AtomicWriteRequest {
     }
 }
 
-/// Executes a command; `None` if data must be read first.
-pub(crate) fn execute_command(view: &mut TxnView<'_>, command: &ValidatedCommand) -> Option<Reply> {
-    view.begin_command(command.db);
-    view.commands = dispatch::call_from_script;
-    view.script.check_permission = Some(dispatch::check_permission);
-    match (command.spec.run)(view, command.arguments()) {
-        Ok(reply) => {
-            // Some read-only commands share code with writes; the lane must not commit the changes that this code makes.
-            if command.is_read_only() {
-                view.roll_back();
-            }
-            Some(reply)
-        }
-        Err(stop) => {
-            view.roll_back();
-            match stop {
-                CommandError::MissingData => None,
-                CommandError::Rejected(why) => Some(Reply::Error(why)),
-            }
+/// Executes a unit's commands; `None` if a watched key has changed.
+pub(crate) fn execute_unit(view: &mut TxnView<'_>, unit: &AtomicCommandBatch) -> UnitReplies {
+    let mut is_same = true;
+    for (at, expect) in &unit.watched {
+        // Do not short-circuit, so that all missing keys are fetched at once.
+        is_same &= view.meets_condition(at, *expect);
+    }
+    if !is_same {
+        return None;
+    }
+    let (changes, output) = (view.work_counters().changes, view.script.output_savepoint());
+    Some(execute_within_limits(view, unit).unwrap_or_else(|error| {
+        view.roll_back_to(changes);
+        view.script.roll_back(output);
+        vec![error.into_reply(); unit.requests.len()]
+    }))
+}
+
+fn execute_within_limits(
+    view: &mut TxnView<'_>,
+    unit: &AtomicCommandBatch,
+) -> Result<Vec<Reply>, CommandError> {
+    let (mut replies, mut reply_bytes) = (Vec::with_capacity(unit.requests.len()), 0);
+    for request in unit.requests.iter() {
+        let reply = match try_execute_command(view, request) {
+            Err(error @ CommandError::LimitExceeded(_)) if !unit.is_pipeline => return Err(error),
+            result => result.unwrap_or_else(CommandError::into_reply),
+        };
+        reply_bytes += reply.approximate_bytes();
+        if reply_bytes > REPLY_BYTES_MAX {
+            replies.push(Reply::TOO_LARGE);
+        } else {
+            unit.meter.reserve_replies(reply_bytes)?;
+            replies.push(reply);
         }
     }
+    Ok(replies)
+}
+
+/// Executes a command; `None` if data must be read first.
+pub(crate) fn execute_command(view: &mut TxnView<'_>, command: &ValidatedCommand) -> Option<Reply> {
+    match try_execute_command(view, command) {
+        Err(CommandError::MissingData) => None,
+        result => Some(result.unwrap_or_else(CommandError::into_reply)),
+    }
+}
+
+fn try_execute_command(view: &mut TxnView<'_>, command: &ValidatedCommand) -> CommandResult {
+    view.effects_memory.meter().check()?;
+    view.begin_command(command.db);
+    view.commands = dispatch::call_from_script;
+    view.script.channels.clone_from(&command.channels);
+    view.script.check_permission = Some(dispatch::check_permission);
+    let result = (command.spec.run)(view, command.arguments());
+    // Some read-only commands share code with writes; the lane must not commit the changes that this code makes.
+    if result.is_err() || command.is_read_only() {
+        view.roll_back();
+    }
+    result
 }
 
 impl ValidatedCommand {
@@ -168,9 +221,10 @@ impl ValidatedCommand {
         keys.into_iter().map(|key| (self.db, encode_head_key(key)))
     }
 
-    /// Whether this is a valid `SET` without options, which does not depend on the key's value.
+    /// Whether this is a `SET` of one record without options, which does not depend on the key's value.
     pub(crate) fn is_plain_set(&self) -> bool {
-        matches!((self.spec.name, self.arguments()), ("set", [_, text]) if text.len() <= TEXT_BYTES_MAX)
+        matches!((self.spec.name, self.arguments()), ("set", [key, text])
+            if key.len() <= SHORT_KEY_BYTES_MAX && text.len() <= INLINE_STRING_BYTES_MAX)
     }
 
     /// Whether the command is read-only.

@@ -10,14 +10,18 @@
 //! read prevents that deletion, and a node whose clock lags cannot bring the key back.
 
 mod item_ranges;
+mod overflow;
+mod string_pages;
 
-pub(crate) use item_ranges::{NamedItems, ScanDirection};
+pub(crate) use item_ranges::{ITEM_OVERHEAD_BYTES, NamedItems, ScanDirection};
 
+use crate::budget::MemoryCharge;
 use crate::error::{CommandError, CommandResult, WRONG_TYPE, reject_command};
 use crate::footprint::Footprint;
-use crate::gc_marker::encode_marker;
-use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
-use crate::key_layout::encode_head_key;
+use crate::gc_marker::{STANDING_DUE_MS, encode_marker};
+use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection, decode_head_record};
+use crate::key_layout::{encode_head_key, long_key};
+use crate::limits::{KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, check_length, needs_upgrade_error};
 use crate::placeholder::Placeholder;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::script_context::ScriptContext;
@@ -46,6 +50,9 @@ const POPPED_MARKER_STEP_MS: u64 = 1_000;
 /// How long after a collection's expiry its marker is due, in ms.
 const GRACE_MS: u64 = 5_000;
 
+/// The memory of a change and its undo entry, beside their keys and the value.
+const CHANGE_OVERHEAD_BYTES: usize = 256;
+
 /// An uncommitted write to a key of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PendingWrite {
@@ -59,6 +66,8 @@ pub(crate) struct PendingWrite {
 #[derive(Clone, Debug)]
 pub(crate) struct CollectionHandle {
     head_key: StoreKey,
+    /// The key, if the head must hold it.
+    long_key: Option<Bytes>,
     /// The key prefix of its items.
     base: Vec<u8>,
     pub(crate) expires_at_ms: u64,
@@ -127,7 +136,7 @@ pub(crate) struct TxnView<'a> {
     gaps: KnownEmptyRanges,
     /// The approximate number of records that the pending range reads request.
     needed_rows: usize,
-    /// The prefixes of collections created in this view, whose items are all known.
+    /// The prefixes of what this view has created: collections, whose items are all known, and values in parts within older ones.
     created: BTreeSet<StoreKey>,
     /// The heads that the replies and changes depend on.
     pub(crate) heads: BTreeSet<StoreKey>,
@@ -138,6 +147,11 @@ pub(crate) struct TxnView<'a> {
     pub(crate) random_seed: u32,
     /// The collections that are rewritten when they change, so that the size of the change does not matter.
     pub(crate) rewrites: BTreeSet<StoreKey>,
+    /// Whether all nodes read long keys, long members and values in several records. Reading them does not depend on it.
+    pub(crate) has_large_layouts: bool,
+    /// The memory of the changes and messages, and that of the current command's copies.
+    pub(crate) effects_memory: MemoryCharge,
+    pub(crate) command_memory: MemoryCharge,
 }
 
 /// The changes, dependencies and missing reads that a view has accumulated.
@@ -152,6 +166,7 @@ pub(crate) struct ViewChangesAndReads {
     pub(crate) script: ScriptContext,
     /// Every change in its order, with the one that it has replaced.
     pub(crate) undo: Vec<(StoreKey, Option<PendingWrite>)>,
+    pub(crate) memory: MemoryCharge,
 }
 
 /// How much the commands of a view have requested from the store so far.
@@ -178,6 +193,9 @@ impl<'a> TxnView<'a> {
         let (heads, needs) = (BTreeSet::new(), BTreeSet::new());
         Self {
             script: ScriptContext::new(known.script_inputs.clone()),
+            effects_memory: known.memory.meter().new_charge(),
+            command_memory: known.memory.meter().new_charge(),
+            has_large_layouts: true,
             cache: known,
             db: 0,
             time,
@@ -203,8 +221,29 @@ impl<'a> TxnView<'a> {
     }
 
     pub(crate) fn into_effects(self) -> ViewChangesAndReads {
-        let Self { changes, created: begun, heads, needs, expired, starts_duration, script, undo, .. } = self;
-        ViewChangesAndReads { changes, created: begun, heads, needs, expired, starts_duration, script, undo }
+        let Self {
+            changes,
+            created: begun,
+            heads,
+            needs,
+            expired,
+            starts_duration,
+            script,
+            undo,
+            effects_memory: memory,
+            ..
+        } = self;
+        ViewChangesAndReads {
+            changes,
+            created: begun,
+            heads,
+            needs,
+            expired,
+            starts_duration,
+            script,
+            undo,
+            memory,
+        }
     }
 
     /// The cluster time. A unit that asks for it fails while the time is unavailable.
@@ -253,6 +292,7 @@ impl<'a> TxnView<'a> {
     pub(crate) fn begin_command(&mut self, db: u16) {
         self.db = db;
         self.command_start = self.undo.len();
+        self.command_memory.clear();
     }
 
     /// Executes a nested command, given as its name and arguments. One that fails has no effect.
@@ -261,6 +301,7 @@ impl<'a> TxnView<'a> {
         // again.
         let (mark, luck, may_read) = (self.undo.len(), self.random_seed, self.needs.is_empty());
         loop {
+            self.command_memory.clear();
             let result = (self.commands)(self, words).inspect_err(|_| self.roll_back_to(mark));
             if !(may_read && matches!(result, Err(CommandError::MissingData)) && self.fetch_missing()) {
                 return result;
@@ -289,7 +330,8 @@ impl<'a> TxnView<'a> {
         self.roll_back_to(self.command_start);
     }
 
-    fn roll_back_to(&mut self, mark: usize) {
+    /// Undoes all changes but the first `mark`.
+    pub(crate) fn roll_back_to(&mut self, mark: usize) {
         for (at, before) in self.undo.drain(mark..).rev() {
             let undone = match before {
                 Some(before) => self.changes.insert(at, before),
@@ -306,7 +348,12 @@ impl<'a> TxnView<'a> {
         if !at.1.contains(&0) {
             self.note_used_head(&at);
         }
-        self.written_bytes += at.1.len() + value.as_ref().map_or(0, Bytes::len);
+        let bytes = at.1.len() + value.as_ref().map_or(0, Bytes::len);
+        // The meter remembers the shortage, and a view that has met one is never committed.
+        if self.effects_memory.add(bytes + at.1.len() + CHANGE_OVERHEAD_BYTES).is_err() {
+            return;
+        }
+        self.written_bytes += bytes;
         let before = self.changes.insert(at.clone(), PendingWrite { value, expires_at_ms: until });
         self.undo.push((at, before));
     }
@@ -397,21 +444,35 @@ impl<'a> TxnView<'a> {
         heads.map(|(_, place)| place.clone()).collect()
     }
 
-    /// A string and its expiry.
-    pub(crate) fn read_string(&mut self, key: &[u8]) -> Result<Option<(Bytes, u64)>, CommandError> {
-        match self.read_head(key)? {
-            None => Ok(None),
-            Some(KeyHeadRecord { value: StringOrCollection::Text(text), expires_at_ms: until }) => {
-                Ok(Some((text, until)))
-            }
-            Some(_) => reject_command(WRONG_TYPE),
+    /// The key and the head at a head's store key; `None` if the key does not exist.
+    pub(crate) fn read_key_at(
+        &mut self,
+        place: &[u8],
+    ) -> Result<Option<(Vec<u8>, KeyHeadRecord)>, CommandError> {
+        let at = (self.db, place.to_vec());
+        Ok(self
+            .read_head_at(&at)?
+            .and(self.read_raw(&at)?)
+            .and_then(|bytes| decode_head_record(place, &bytes)))
+    }
+
+    /// Fails if `what` is longer than one record holds, and some node may not read the layout for longer ones.
+    pub(crate) fn check_layout(
+        &self,
+        what: &str,
+        length: usize,
+        short_max: usize,
+    ) -> Result<(), CommandError> {
+        if self.has_large_layouts || length <= short_max {
+            Ok(())
+        } else {
+            Err(needs_upgrade_error(what, length, short_max))
         }
     }
 
-    /// Sets a key to a string, replacing any value. The [sweep](crate::run_sweep) finds a replaced collection.
-    pub(crate) fn put_string(&mut self, key: &[u8], text: impl Into<Bytes>, until: u64) {
-        let head = KeyHeadRecord { expires_at_ms: until, value: StringOrCollection::Text(text.into()) };
-        self.record_write((self.db, encode_head_key(key)), Some(head.encode()), until);
+    fn check_new_key(&self, key: &[u8]) -> Result<(), CommandError> {
+        check_length("a key", key.len(), KEY_BYTES_MAX)?;
+        self.check_layout("a key", key.len(), SHORT_KEY_BYTES_MAX)
     }
 
     /// Opens the collection at a key.
@@ -426,7 +487,7 @@ impl<'a> TxnView<'a> {
             Some(KeyHeadRecord { value: StringOrCollection::Collection(many), expires_at_ms: until })
                 if many.kind == kind =>
             {
-                Ok(Some(new_collection_handle(at, until, many)))
+                Ok(Some(new_collection_handle(key, at, until, many)))
             }
             Some(_) => reject_command(WRONG_TYPE),
         }
@@ -440,7 +501,7 @@ impl<'a> TxnView<'a> {
     ) -> Result<CollectionHandle, CommandError> {
         match self.open_collection(key, kind)? {
             Some(found) => self.rewrite_if_required(found),
-            None => Ok(self.create_collection(key, kind)),
+            None => self.create_collection(key, kind),
         }
     }
 
@@ -454,20 +515,27 @@ impl<'a> TxnView<'a> {
     }
 
     /// Creates an empty collection that will replace a key's value.
-    pub(crate) fn create_collection(&mut self, key: &[u8], kind: CollectionType) -> CollectionHandle {
+    pub(crate) fn create_collection(
+        &mut self,
+        key: &[u8],
+        kind: CollectionType,
+    ) -> Result<CollectionHandle, CommandError> {
+        self.check_new_key(key)?;
         let id = self.new_collection_id();
         let more = match kind {
             CollectionType::List => vec![1 << 63],
             CollectionType::Stream => vec![0; 5],
+            CollectionType::PagedString => vec![0],
             _ => Vec::new(),
         };
         let begun = new_collection_handle(
+            key,
             (self.db, encode_head_key(key)),
             0,
             CollectionMeta { kind, id, count: 0, extra: more },
         );
         self.created.insert((self.db, begun.base.clone()));
-        begun
+        Ok(begun)
     }
 
     /// Newer ids sort first, and an older collection's leftovers cannot be mistaken for a new one's items.
@@ -543,7 +611,10 @@ impl<'a> TxnView<'a> {
             expires_at_ms: saved.expires_at_ms,
             value: StringOrCollection::Collection(saved.meta.clone()),
         };
-        let value = (!is_gone).then(|| head.encode());
+        if saved.meta.kind == CollectionType::PagedString && self.is_newly_created(saved) {
+            self.schedule_removal(saved, STANDING_DUE_MS);
+        }
+        let value = (!is_gone).then(|| head.encode_with_key(saved.long_key.as_deref()));
         self.record_write(saved.head_key.clone(), value, saved.expires_at_ms);
     }
 
@@ -553,7 +624,7 @@ impl<'a> TxnView<'a> {
         let Some(head) = self.read_head_at(&at)? else { return Ok(false) };
         if let StringOrCollection::Collection(many) = head.value {
             self.schedule_removal(
-                &new_collection_handle(at.clone(), head.expires_at_ms, many),
+                &new_collection_handle(key, at.clone(), head.expires_at_ms, many),
                 self.rough_time().earliest_ms(),
             );
         }
@@ -571,14 +642,11 @@ impl<'a> TxnView<'a> {
         let KeyHeadRecord { expires_at_ms: until, value: what } = head;
         let own = std::mem::replace(&mut self.db, db);
         let copied = match what {
-            StringOrCollection::Text(text) => {
-                self.put_string(to, text, until);
-                Ok(())
-            }
+            StringOrCollection::Text(text) => self.put_string(to, text, until),
             StringOrCollection::Collection(many) => {
-                let from = new_collection_handle((own, encode_head_key(key)), until, many);
-                self.all_items(&from).map(|all| {
-                    let begun = self.create_collection(to, from.meta.kind);
+                let from = new_collection_handle(key, (own, encode_head_key(key)), until, many);
+                self.all_items(&from).and_then(|all| {
+                    let begun = self.create_collection(to, from.meta.kind)?;
                     for (name, value) in all {
                         self.record_write((db, [&begun.base[..], &name].concat()), Some(value), 0);
                     }
@@ -591,6 +659,7 @@ impl<'a> TxnView<'a> {
                         self.schedule_removal(&copy, until + GRACE_MS);
                     }
                     self.save_head(&copy);
+                    Ok(())
                 })
             }
         };
@@ -602,9 +671,16 @@ impl<'a> TxnView<'a> {
     pub(crate) fn set_expiry(&mut self, key: &[u8], head: KeyHeadRecord, until: u64) {
         let at = (self.db, encode_head_key(key));
         if let (StringOrCollection::Collection(many), 1..) = (&head.value, until) {
-            self.schedule_removal(&new_collection_handle(at.clone(), until, many.clone()), until + GRACE_MS);
+            self.schedule_removal(
+                &new_collection_handle(key, at.clone(), until, many.clone()),
+                until + GRACE_MS,
+            );
         }
-        self.record_write(at, Some(KeyHeadRecord { expires_at_ms: until, ..head }.encode()), until);
+        self.record_write(
+            at,
+            Some(KeyHeadRecord { expires_at_ms: until, ..head }.encode_with_key(long_key(key))),
+            until,
+        );
     }
 
     /// Reads one item of a collection.
@@ -624,6 +700,20 @@ impl<'a> TxnView<'a> {
             return Err(CommandError::MissingData);
         }
         self.read_raw(&at)
+    }
+
+    /// As [`read_item`](Self::read_item), and never reads ahead.
+    fn read_item_alone(
+        &mut self,
+        of: &CollectionHandle,
+        section: u8,
+        name: &[u8],
+    ) -> Result<Option<Bytes>, CommandError> {
+        if self.is_newly_created(of) {
+            self.read_item(of, section, name)
+        } else {
+            self.read_raw(&of.item_key(section, name))
+        }
     }
 
     /// Requests all of these items at once, so that a loop over them does not stop at each.
@@ -666,6 +756,12 @@ fn item_key_prefix(place: &[u8], id: u64) -> Vec<u8> {
     [place, &[0], &id.to_be_bytes()].concat()
 }
 
-fn new_collection_handle(at: StoreKey, until: u64, many: CollectionMeta) -> CollectionHandle {
-    CollectionHandle { base: item_key_prefix(&at.1, many.id), head_key: at, expires_at_ms: until, meta: many }
+fn new_collection_handle(key: &[u8], at: StoreKey, until: u64, many: CollectionMeta) -> CollectionHandle {
+    CollectionHandle {
+        base: item_key_prefix(&at.1, many.id),
+        long_key: long_key(key).map(Bytes::copy_from_slice),
+        head_key: at,
+        expires_at_ms: until,
+        meta: many,
+    }
 }

@@ -3,13 +3,12 @@
 use crate::arguments::{is_keyword, parse_float, parse_integer};
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::head::CollectionType;
-use crate::member_key::NAME_BYTES_MAX;
 use crate::reply::Reply;
 use crate::strings::resolve_index_range;
 use crate::view::{CollectionHandle, NamedItems, ScanDirection, TxnView};
 use crate::zset_layout::{
-    SCORES, ScoredMember, decode_score_key, encode_score, encode_score_key, remove_scored_members,
-    replace_sorted_set, reply_with_scores,
+    SCORES, ScoredMember, decode_score, encode_score, find_index_bound, load_indexed_members,
+    remove_scored_members, replace_sorted_set, reply_with_scores,
 };
 use bytes::Bytes;
 
@@ -95,33 +94,45 @@ pub(crate) fn read_range(
     wanted: &ZRangeQuery,
 ) -> Result<Vec<ScoredMember>, CommandError> {
     let Some(set) = view.open_collection(key, CollectionType::Sorted)? else { return Ok(Vec::new()) };
+    let records = read_index_range(view, &set, wanted)?;
+    load_indexed_members(view, &set, &records)
+}
+
+fn read_index_range(
+    view: &mut TxnView<'_>,
+    set: &CollectionHandle,
+    wanted: &ZRangeQuery,
+) -> Result<NamedItems, CommandError> {
     let ZRangeQuery { by, is_backwards, offset: skipped, limit: most } = wanted;
     let enough = if *most == 0 { 0 } else { skipped.saturating_add(*most) };
     let direction = if *is_backwards { ScanDirection::Descending } else { ScanDirection::Ascending };
     let found = match by {
         RangeSelector::Rank(from, to) => match resolve_index_range(*from, *to, set.item_count()) {
-            Some(ranks) => read_by_rank(view, &set, ranks, *is_backwards)?,
+            Some(ranks) => read_by_rank(view, set, ranks, *is_backwards)?,
             None => Vec::new(),
         },
         RangeSelector::Score(from, to) => {
             let (from, to) = (score_bound_key(from.at, from.is_open), score_bound_key(to.at, !to.is_open));
-            view.items_in_range(&set, SCORES, (&from, Some(&to)), enough, direction)?
+            view.items_in_range(set, SCORES, (&from, Some(&to)), enough, direction)?
         }
-        RangeSelector::Lex(from, to) => match common_score(view, &set)? {
+        RangeSelector::Lex(from, to) => match common_score(view, set)? {
             Some(score) => {
-                let (from, to) =
-                    (lex_bound_key(score, &from.at, from.is_open), lex_bound_key(score, &to.at, !to.is_open));
-                view.items_in_range(&set, SCORES, (&from, Some(&to)), enough, direction)?
+                let from = lex_bound_key(view, set, score, &from.at, from.is_open)?;
+                let to = lex_bound_key(view, set, score, &to.at, !to.is_open)?;
+                view.items_in_range(set, SCORES, (&from, Some(&to)), enough, direction)?
             }
             // Redis leaves a lexicographic range unspecified if scores differ.
             None => {
-                let mut all = view.items_in_range(&set, SCORES, (&[], None), usize::MAX, direction)?;
-                all.retain(|(place, _)| is_between(&LexPosition::At(decode_score_key(place).0), from, to));
+                let mut all = view.items_in_range(set, SCORES, (&[], None), usize::MAX, direction)?;
+                let mut members = load_indexed_members(view, set, &all)?.into_iter();
+                all.retain(|_| {
+                    members.next().is_some_and(|(name, _)| is_between(&LexPosition::At(name), from, to))
+                });
                 all
             }
         },
     };
-    Ok(found.iter().skip(*skipped).take(*most).map(|(place, _)| decode_score_key(place)).collect())
+    Ok(found.into_iter().skip(*skipped).take(*most).collect())
 }
 
 /// Reads the members between two ranks, from the nearer end.
@@ -152,23 +163,24 @@ fn score_bound_key(score: f64, is_behind: bool) -> Vec<u8> {
 }
 
 /// The key just before a name among the members with `score`, or just after it.
-fn lex_bound_key(score: f64, name: &LexPosition, is_behind: bool) -> Vec<u8> {
+fn lex_bound_key(
+    view: &mut TxnView<'_>,
+    set: &CollectionHandle,
+    score: f64,
+    name: &LexPosition,
+    is_behind: bool,
+) -> Result<Vec<u8>, CommandError> {
     match name {
-        LexPosition::First => score_bound_key(score, false),
-        LexPosition::Last => score_bound_key(score, true),
-        LexPosition::At(name) => {
-            // The rest of a longer bound cannot decide a comparison.
-            let mut place = encode_score_key(score, &name[..name.len().min(NAME_BYTES_MAX + 1)]);
-            place.extend(is_behind.then_some(0));
-            place
-        }
+        LexPosition::First => Ok(score_bound_key(score, false)),
+        LexPosition::Last => Ok(score_bound_key(score, true)),
+        LexPosition::At(name) => find_index_bound(view, set, (name, score), is_behind),
     }
 }
 
 /// The score that all members have, if there is one.
 fn common_score(view: &mut TxnView<'_>, set: &CollectionHandle) -> Result<Option<f64>, CommandError> {
     let (lowest, highest) = (view.first_items(set, SCORES, &[], 1), view.last_items(set, SCORES, None, 1));
-    let score = |row: NamedItems| row.first().map(|(place, _)| decode_score_key(place).1);
+    let score = |row: NamedItems| row.first().map(|(place, _)| decode_score(place));
     let (lowest, highest) = (score(lowest?), score(highest?));
     Ok(lowest.filter(|_| lowest == highest))
 }
@@ -313,9 +325,10 @@ fn count_in_range(view: &mut TxnView<'_>, key: &[u8], by: RangeSelector) -> Comm
         RangeSelector::Lex(from, to) => from.at == LexPosition::First && to.at == LexPosition::Last,
         RangeSelector::Rank(..) => false,
     };
-    Ok(Reply::integer_from_count(match is_all {
-        true => view.open_collection(key, CollectionType::Sorted)?.map_or(0, |set| set.item_count()),
-        false => read_range(view, key, &ZRangeQuery::new(by))?.len(),
+    Ok(Reply::integer_from_count(match view.open_collection(key, CollectionType::Sorted)? {
+        None => 0,
+        Some(set) if is_all => set.item_count(),
+        Some(set) => read_index_range(view, &set, &ZRangeQuery::new(by))?.len(),
     }))
 }
 

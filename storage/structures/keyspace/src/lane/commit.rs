@@ -8,15 +8,15 @@
 
 use super::context::LaneContext;
 use super::evaluation::UncommittedBatch;
+use super::prewrite::Prewrite;
 use super::stamp::Stamp;
 use crate::footprint::group_of_key;
-use crate::gc_marker::{UNCLAIMED, encode_marker};
 use crate::read_cache::StoreKey;
 use crate::reservation;
-use crate::size::{CHUNK_CHANGES_MAX, TAG_BYTES_MAX, change_size, is_in_collections};
+use crate::size::is_in_collections;
 use crate::store::{RedisStore, unanswered_error, without_effect};
 use crate::unit::AtomicWriteRequest;
-use crate::view::{PendingWrite, ViewChangesAndReads};
+use crate::view::ViewChangesAndReads;
 use client::{ClusterTime, Code, Error, Transaction, Value, WritePrecondition};
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
@@ -51,14 +51,15 @@ pub(super) enum CommitOutcome {
 }
 
 impl BatchCommitter<'_> {
-    /// Commits the changes, after writing the items of the new collections `ahead`. Calls `on_stall` if the transaction's keys
+    /// Commits the changes, after writing the records with the prefixes `ahead`. Calls `on_stall` if the transaction's keys
     /// stop answering.
     pub(super) async fn commit_batch(
         &self,
         ahead: &BTreeSet<StoreKey>,
         on_stall: &mut (dyn FnMut() + Send),
     ) -> Result<CommitOutcome, Error> {
-        match self.try_commit(ahead, on_stall).await {
+        let ahead = &Prewrite { store: self.store, prefixes: ahead, time: self.tried.time };
+        let result = match self.try_commit(ahead, on_stall).await {
             // A read creates a database's space, but a transaction that enters it from another space does not.
             Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
                 let by_db: BTreeMap<u16, &Vec<u8>> =
@@ -69,12 +70,20 @@ impl BatchCommitter<'_> {
                 self.try_commit(ahead, on_stall).await
             }
             result => result,
+        };
+        let has_failed = match &result {
+            Ok(outcome) => !matches!(outcome, CommitOutcome::Applied),
+            Err(error) => matches!(error, Error::Rejected { .. }),
+        };
+        if has_failed && !ahead.prefixes.is_empty() {
+            Box::pin(ahead.abandon()).await;
         }
+        result
     }
 
     async fn try_commit(
         &self,
-        ahead: &BTreeSet<StoreKey>,
+        ahead: &Prewrite<'_>,
         on_stall: &mut (dyn FnMut() + Send),
     ) -> Result<CommitOutcome, Error> {
         let UncommittedBatch { effects: ViewChangesAndReads { changes, heads, .. }, cache, time, .. } =
@@ -84,17 +93,12 @@ impl BatchCommitter<'_> {
             let is_joint = self.units.iter().any(|unit| unit.commands.footprint.heads.len() > 1);
             return self.store.is_snapshot(heads, cache, is_joint).await.map(outcome);
         };
-        let mut markers = BTreeMap::new();
-        if !ahead.is_empty() {
-            let items: Vec<(&StoreKey, &PendingWrite)> =
-                changes.iter().filter(|(at, _)| is_in_collections(ahead, at)).collect();
-            let prewrite = self.prewrite_collection_items(&items, ahead, *time);
-            let prewritten = tokio::select! {
+        if !ahead.prefixes.is_empty() {
+            tokio::select! {
                 biased;
-                written = prewrite => written.map_err(without_effect),
-                () = self.wait_for_stall() => Err(unanswered_error()),
-            };
-            markers = prewritten?;
+                written = ahead.write_records(changes) => written.map_err(without_effect)?,
+                () = self.wait_for_stall() => return Err(unanswered_error()),
+            }
         }
         let LaneContext { host, stamps, .. } = self.context;
         let now = match self.units.iter().any(|unit| unit.commands.footprint.uses_clock) {
@@ -113,28 +117,20 @@ impl BatchCommitter<'_> {
         let (cluster, keys) = (self.store.cluster(), self.store.database_client(0));
         let stamp = stamps.take(&cluster, group_of_key(&cluster, first_key));
         let (is_new, transaction) =
-            (stamp.is_new(), self.add_batch(stamp.begin_transaction(keys), ahead, &markers, now));
+            (stamp.is_new(), self.add_batch(stamp.begin_transaction(keys), ahead, now));
         match self.commit_stamped(transaction, stamp, on_stall).await {
             // A full space has no room for another stamp, but still lets commands remove data.
             Err(Error::Rejected { code: Code::InsufficientStorage, .. }) if is_new => {
-                Ok(outcome(self.add_batch(keys.transaction(), ahead, &markers, now).commit().await?.held))
+                Ok(outcome(self.add_batch(keys.transaction(), ahead, now).commit().await?.held))
             }
             held => held.map(outcome),
         }
     }
 
     /// Adds the batch's conditions and changes to a transaction in database 0.
-    fn add_batch(
-        &self,
-        mut transaction: Transaction,
-        ahead: &BTreeSet<StoreKey>,
-        markers: &BTreeMap<u16, Vec<u8>>,
-        now: ClusterTime,
-    ) -> Transaction {
+    fn add_batch(&self, mut transaction: Transaction, ahead: &Prewrite<'_>, now: ClusterTime) -> Transaction {
         let (UncommittedBatch { effects, cache, .. }, mut db) = (self.tried, 0);
-        for (of, marker) in markers {
-            transaction = self.store.switch_database(transaction, &mut db, *of).when(marker, UNCLAIMED);
-        }
+        transaction = ahead.add_to_commit(transaction, &mut db);
         for at in &effects.heads {
             transaction = self.store.switch_database(transaction, &mut db, at.0);
             transaction = transaction.when(&at.1, Value::unchanged(cache.cached_value(at).flatten()));
@@ -145,7 +141,7 @@ impl BatchCommitter<'_> {
                 .switch_database(transaction, &mut db, at.0)
                 .when(reservation::reservation_key(&at), WritePrecondition::Absent);
         }
-        for (at, change) in effects.changes.iter().filter(|(at, _)| !is_in_collections(ahead, at)) {
+        for (at, change) in effects.changes.iter().filter(|(at, _)| !is_in_collections(ahead.prefixes, at)) {
             transaction = self.store.add_change(transaction, &mut db, (at, change), now);
         }
         transaction
@@ -217,53 +213,5 @@ impl BatchCommitter<'_> {
         while !matches!(Box::pin(self.store.probe_heads(&heads)).await, Err(Error::Unavailable { .. })) {
             sleep(self.read_timeout / 2).await;
         }
-    }
-
-    /// Writes the items of collections that are not visible yet. Returns the first marker of each database, on which the
-    /// commit must depend: the sweep claims markers in the order of their keys, and before it removes any item.
-    async fn prewrite_collection_items(
-        &self,
-        ahead: &[(&StoreKey, &PendingWrite)],
-        begun: &BTreeSet<StoreKey>,
-        time: ClusterTime,
-    ) -> Result<BTreeMap<u16, Vec<u8>>, Error> {
-        const HOUR_MS: u64 = 3_600_000;
-        let (mut db, mut first_markers) = (0, BTreeMap::<u16, Vec<u8>>::new());
-        let mut marking = self.store.database_client(0).transaction();
-        for (of, base) in begun {
-            let (place, id) = base.split_at(base.len() - 9);
-            let id = id.last_chunk::<8>().map_or(0, |id| u64::from_be_bytes(*id));
-            // Lets the sweep remove the collection if it never becomes visible.
-            let (key, value) = encode_marker(place, id, time.latest_ms() + HOUR_MS);
-            if first_markers.get(of).is_none_or(|first| key < *first) {
-                first_markers.insert(*of, key.clone());
-            }
-            marking = self.store.add_change(
-                marking,
-                &mut db,
-                (&(*of, key), &PendingWrite { value: Some(value), expires_at_ms: 0 }),
-                time,
-            );
-        }
-        marking.commit().await?;
-        let mut rest = ahead;
-        while !rest.is_empty() {
-            let (mut count, mut bytes) = (0, 0);
-            for change in rest.iter().take(CHUNK_CHANGES_MAX) {
-                bytes += change_size(*change);
-                if bytes > TAG_BYTES_MAX && count > 0 {
-                    break;
-                }
-                count += 1;
-            }
-            let (part, others) = rest.split_at(count);
-            let mut db = 0;
-            let writing = part.iter().fold(self.store.database_client(0).transaction(), |writing, change| {
-                self.store.add_change(writing, &mut db, *change, time)
-            });
-            writing.commit().await?;
-            rest = others;
-        }
-        Ok(first_markers)
     }
 }

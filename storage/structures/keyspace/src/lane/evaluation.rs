@@ -5,12 +5,11 @@ use super::clock::LaneTime;
 use super::context::LaneContext;
 use crate::deadline::commit_wait_duration;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
-use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::reservation::RESERVED_HEADS_MAX;
 use crate::script_context::MissingScriptInput;
 use crate::size::{KEYS_MAX, TAG_BYTES_MAX, is_head_key};
 use crate::store::RedisStore;
-use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, UnitReplies, ValidatedCommand, execute_command};
+use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, UnitReplies, ValidatedCommand, execute_unit};
 use crate::view::{TxnView, ViewChangesAndReads, ViewWorkCounters};
 use client::{ClusterTime, Error};
 use proto::GroupId;
@@ -70,6 +69,7 @@ struct EvaluationContext {
     schedule: LaneExecutionMode,
     /// How many evaluations came before in this attempt.
     round: usize,
+    has_large_layouts: bool,
 }
 
 /// The result of one evaluation.
@@ -92,6 +92,7 @@ impl BatchEvaluator<'_> {
     ) -> Result<EvaluationOutcome, Error> {
         let LaneContext { host, scripts, clock, outage, .. } = self.context;
         let (luck, schedule, mut round) = (rand::random(), self.schedule, 0);
+        let has_large_layouts = self.context.has_large_layouts();
         // The scripts of an isolated unit get their full time limit in each attempt.
         let mut isolated = units
             .first()
@@ -105,8 +106,14 @@ impl BatchEvaluator<'_> {
             let LaneTime { time, is_estimate } = clock.read(host, outage, self.read_timeout).await?;
             let time_read_at = Instant::now();
             scripts.prepare_inputs(&mut known.script_inputs, time, pause_count);
-            let context =
-                EvaluationContext { time, rewrites: renews.clone(), random_seed: luck, schedule, round };
+            let context = EvaluationContext {
+                time,
+                rewrites: renews.clone(),
+                random_seed: luck,
+                schedule,
+                round,
+                has_large_layouts,
+            };
             let evaluated = match &mut isolated {
                 Some(unit) => {
                     let evaluated = self.evaluate_off_runtime(unit, &mut known, context).await;
@@ -119,6 +126,7 @@ impl BatchEvaluator<'_> {
                     context,
                 ),
             };
+            units.iter().try_for_each(|unit| unit.commands.meter.check())?;
             if is_estimate {
                 known.script_inputs.time = None;
             }
@@ -144,8 +152,11 @@ impl BatchEvaluator<'_> {
                     pause_count,
                 })));
             }
+            drop((unit_replies, viewed));
             self.store.fill_cache(needs, &mut known).await?;
-            scripts.fetch_inputs((host, self.store), queries, &mut known.script_inputs).await?;
+            scripts
+                .fetch_inputs((host, self.store), queries, &mut known.script_inputs, &known.memory)
+                .await?;
             round += 1;
         }
     }
@@ -174,6 +185,7 @@ impl BatchEvaluator<'_> {
     ) -> Result<Result<EvaluationResult, SlowUnitPosition>, Error> {
         let (requests, mut requested) =
             mpsc::channel::<(BTreeSet<ReadRequest>, oneshot::Sender<Vec<ReadResult>>)>(1);
+        let memory = known.memory.clone();
         let (mut moved_unit, mut moved_known) = (unit.clone(), std::mem::take(known));
         let evaluating = spawn_blocking(move || {
             let read = move |needs| {
@@ -187,7 +199,7 @@ impl BatchEvaluator<'_> {
         });
         let mut failure = None;
         while let Some((needs, reply)) = requested.recv().await {
-            match self.store.fetch_reads(needs).await {
+            match self.store.fetch_reads(needs, &memory).await {
                 // The thread waits for this unless it has panicked, which its handle reports.
                 Ok(readings) => drop(reply.send(readings)),
                 // The thread ends without the reply, and its unit's footprint then has the key that did not answer.
@@ -219,6 +231,7 @@ fn evaluate_units<'a>(
     context: EvaluationContext,
 ) -> Result<EvaluationResult, SlowUnitPosition> {
     (view.rewrites, view.random_seed) = (context.rewrites, context.random_seed);
+    view.has_large_layouts = context.has_large_layouts;
     let (mut replies, mut unit_ends) = (Vec::new(), Vec::new());
     for (index, unit) in units.enumerate() {
         let before = view.work_counters();
@@ -248,25 +261,6 @@ fn is_too_large_for_batch(before: ViewWorkCounters, after: ViewWorkCounters, rou
     after.reads.saturating_sub(before.reads) > reads_max
         || after.changes - before.changes > BATCHED_CHANGES_MAX
         || after.written_bytes - before.written_bytes > TAG_BYTES_MAX
-}
-
-/// Executes a unit's commands; `None` if a watched key has changed.
-fn execute_unit(view: &mut TxnView<'_>, unit: &AtomicCommandBatch) -> UnitReplies {
-    let mut is_same = true;
-    for (at, expect) in &unit.watched {
-        // Do not short-circuit, so that all missing keys are fetched at once.
-        is_same &= view.meets_condition(at, *expect);
-    }
-    if !is_same {
-        return None;
-    }
-    let mut reply_bytes = 0;
-    let reply = |request| {
-        let reply = execute_command(view, request).unwrap_or(Reply::Nothing);
-        reply_bytes += reply.approximate_bytes();
-        if reply_bytes > REPLY_BYTES_MAX { Reply::TOO_LARGE } else { reply }
-    };
-    Some(unit.requests.iter().map(reply).collect())
 }
 
 impl UncommittedBatch {
@@ -326,6 +320,7 @@ mod tests {
     use crate::command_table::find_command;
     use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
     use crate::key_layout::encode_head_key;
+    use crate::reply::Reply;
     use bytes::Bytes;
     use client::{Revision, Value, Version};
 
@@ -333,7 +328,12 @@ mod tests {
 
     fn unit(words: &[&'static str], script_time_left: Duration) -> AtomicCommandBatch {
         let words: Vec<Bytes> = words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect();
-        let command = ValidatedCommand { db: 0, spec: find_command(&words[0]).unwrap(), words };
+        let command = ValidatedCommand {
+            db: 0,
+            spec: find_command(&words[0]).unwrap(),
+            words,
+            channels: Default::default(),
+        };
         AtomicCommandBatch { script_time_left, ..AtomicCommandBatch::new(vec![command], Vec::new()) }
     }
 
@@ -343,8 +343,14 @@ mod tests {
         schedule: LaneExecutionMode,
     ) -> Result<EvaluationResult, SlowUnitPosition> {
         let time = ClusterTime::from_exact_ms(NOW);
-        let context =
-            EvaluationContext { time, rewrites: BTreeSet::new(), random_seed: 0, schedule, round: 0 };
+        let context = EvaluationContext {
+            time,
+            rewrites: BTreeSet::new(),
+            random_seed: 0,
+            schedule,
+            round: 0,
+            has_large_layouts: true,
+        };
         evaluate_units(units.iter_mut(), TxnView::new(known, time), context)
     }
 

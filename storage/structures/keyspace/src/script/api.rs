@@ -7,7 +7,7 @@ use super::number::truncate_to_i64;
 use super::values::{BoundedLuaValueReader, RespVersion, reply_to_lua};
 use crate::error::CommandError;
 use crate::reply::Reply;
-use crate::script_context::{LOG_LINE_BYTES_MAX, MESSAGE_BYTES_MAX, TOO_SLOW};
+use crate::script_context::{LOG_LINE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use crate::view::TxnView;
 use mlua::{Lua, LuaString, MultiValue, Scope, Table, Value};
 use sha1::{Digest, Sha1};
@@ -101,15 +101,16 @@ impl<'a, 'v> RedisCallBridge<'a, 'v> {
         self.meter.refund_store_wait(std::mem::take(&mut view.read_wait));
         view.script.deadline = Some(self.meter.deadline());
         match done {
+            _ if view.effects_memory.meter().check().is_err() => {
+                Err(self.meter.abort_script(AbortReason::OUT_OF_MEMORY))
+            }
             _ if view.written_bytes > self.written_bytes_max => {
-                Err(self.meter.abort_script(AbortReason::Limit("ERR this script writes too much")))
+                Err(self.meter.abort_script(AbortReason::Limit("ERR this script writes too much".into())))
             }
             _ if view.script.message_bytes() > MESSAGE_BYTES_MAX => {
-                Err(self.meter.abort_script(AbortReason::Limit("ERR this script publishes too much")))
+                Err(self.meter.abort_script(AbortReason::Limit("ERR this script publishes too much".into())))
             }
-            Err(CommandError::Rejected(why)) if why == TOO_SLOW => {
-                Err(self.meter.abort_script(AbortReason::Limit(TOO_SLOW)))
-            }
+            Err(CommandError::LimitExceeded(why)) => Err(self.meter.abort_script(AbortReason::Limit(why))),
             Ok(Reply::Error(why)) | Err(CommandError::Rejected(why)) => Ok(Err(why.into_owned())),
             Ok(reply) => Ok(Ok(reply_to_lua(lua, reply, self.resp_version())?)),
             Err(CommandError::MissingData) => Err(self.meter.abort_script(AbortReason::MissingData)),
@@ -120,7 +121,8 @@ impl<'a, 'v> RedisCallBridge<'a, 'v> {
         let words = BoundedLuaValueReader::new(self.meter)
             .read_command(words)?
             .map_err(RaisedRedisError::to_lua_error)?;
-        let is_permitted = self.view.borrow().script.check_permission.and_then(|check| check(&words));
+        let script = &self.view.borrow().script;
+        let is_permitted = script.check_permission.and_then(|check| check(&script.channels, &words));
         is_permitted.ok_or_else(|| {
             RaisedRedisError::to_lua_error("ERR Invalid command passed to redis.acl_check_cmd()")
         })

@@ -182,7 +182,7 @@ impl<'a> PatternDryRunMatcher<'a> {
     fn match_at(&mut self, mut at: usize, mut item: usize, depth: usize) -> MatchResult {
         if depth > DEPTH_MAX {
             return Err(PatternDryRunError::Limit(
-                self.meter.abort_script(AbortReason::Limit("ERR pattern too complex")),
+                self.meter.abort_script(AbortReason::Limit("ERR pattern too complex".into())),
             ));
         }
         loop {
@@ -402,7 +402,7 @@ mod tests {
             pattern in prop::collection::vec(select(ITEMS), 0..6),
             start in -9..9_i64,
         ) {
-            let (lua, meter, pattern) = (Lua::new(), ScriptMeter::new(Duration::from_secs(3_600)), pattern.concat());
+            let (lua, meter, pattern) = (Lua::new(), ScriptMeter::new(Duration::from_secs(3_600), &Default::default()), pattern.concat());
             let mut matcher = PatternDryRunMatcher::new(&text, pattern.as_bytes(), &meter);
             let native = |call: &str| {
                 let arguments = (lua.create_string(&text).unwrap(), pattern.as_str(), start);

@@ -25,7 +25,7 @@ pub(super) fn new_lua_state() -> mlua::Result<Lua> {
 pub(super) fn load_script(lua: &Lua, meter: &Rc<ScriptMeter>, code: &[u8]) -> mlua::Result<Function> {
     let (check_find, check_match, check_gmatch, check_gsub) = pattern::create_pattern_checks(lua, meter)?;
     let abort_gsub = create_native_function(lua, meter, |call| -> mlua::Result<()> {
-        Err(call.meter.abort_script(AbortReason::Limit("ERR string.gsub is nested too deeply")))
+        Err(call.meter.abort_script(AbortReason::Limit("ERR string.gsub is nested too deeply".into())))
     })?;
     let for_library = meter.clone();
     let load_library =

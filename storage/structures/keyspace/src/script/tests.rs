@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::command_table::find_command;
-use crate::key_layout::{encode_head_key, parse_hash_prefix};
+use crate::key_layout::{decode_head_key, encode_head_key, parse_hash_prefix};
 use crate::read_cache::{ReadCache, ReadRequest};
 use crate::script_context::{FetchedKeyListing, MissingScriptInput, ScriptContext};
 use crate::unit::{ValidatedCommand, execute_command};
@@ -30,6 +30,7 @@ fn execute(mut time_left: Duration, words: &[&[u8]], listed: &[String]) -> Final
         db: 0,
         spec: find_command(words[0]).expect("a command"),
         words: crate::build_command(words),
+        channels: Default::default(),
     };
     let mut known = ReadCache::default();
     known.script_inputs.time = Some((1_700_000_000_999_999, 0));
@@ -61,8 +62,9 @@ fn list_keys(keys: &[String], from: u64, count: usize) -> FetchedKeyListing {
     let mut places: Vec<_> = keys.iter().map(|key| encode_head_key(key.as_bytes())).collect();
     places.retain(|place| parse_hash_prefix(place) >= Some(from));
     places.sort();
+    let entry = |place: Vec<u8>| (place.clone(), (decode_head_key(&place).unwrap().into(), "string"));
     let next = places.get(count).and_then(|place| parse_hash_prefix(place));
-    FetchedKeyListing { keys: places.into_iter().take(count).map(|place| (place, "string")).collect(), next }
+    FetchedKeyListing { keys: places.into_iter().take(count).map(entry).collect(), next }
 }
 
 fn run_within(time: Duration, script: &str) -> FinalRun {
@@ -255,7 +257,7 @@ fn dangerous_scripts_are_refused() {
         ("local function f() return assert(pcall(f)) end f()", "stack overflow"),
         ("local s = ('a'):rep(1e6) while true do redis.call('publish', 'c', s) end", "publishes too much"),
         ("redis.call('publish', '_chat.person.0a', 'm')", "NOPERM"),
-        ("redis.call('get', ('k'):rep(1001))", "limit is 1000"),
+        ("redis.call('get', ('k'):rep(65537))", "limit is 65536"),
         (
             "local s, t = ('a'):rep(1e6), {} for i = 1, 99 do t[i] = s end cmsgpack.pack(t)",
             "not enough memory",

@@ -76,7 +76,7 @@ impl<'a> BoundedLuaValueReader<'a> {
             Value::Table(_) if depth >= REPLY_DEPTH_MAX => {
                 return Err(self
                     .meter
-                    .abort_script(AbortReason::Limit("ERR the script's reply is nested too deeply")));
+                    .abort_script(AbortReason::Limit("ERR the script's reply is nested too deeply".into())));
             }
             Value::Table(table) => match self.read_scalar(&table)? {
                 Some(scalar) => scalar,
@@ -139,8 +139,9 @@ impl<'a> BoundedLuaValueReader<'a> {
         if self.bytes > STRING_BYTES_MAX {
             return Err(self
                 .meter
-                .abort_script(AbortReason::Limit("ERR the script's reply or command is too large")));
+                .abort_script(AbortReason::Limit("ERR the script's reply or command is too large".into())));
         }
+        self.meter.charge_copied_bytes(self.bytes)?;
         Ok(Bytes::copy_from_slice(&text))
     }
 }

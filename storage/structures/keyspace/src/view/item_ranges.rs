@@ -3,6 +3,7 @@
 //! A command that stops for missing items restarts. So each read that continues a range is at least as long as the part
 //! already cached, and a loop of single pops restarts a logarithmic number of times.
 
+use super::overflow::drop_unreferenced_parts;
 use super::{CollectionHandle, READ_MIN, TxnView};
 use crate::error::CommandError;
 use crate::read_cache::{ReadRequest, StoreKey, prefix_end};
@@ -20,6 +21,9 @@ const READ_AHEAD_MAX: usize = 16_384;
 
 /// With fewer changes than this, skipping deleted items costs less than remembering them.
 const GAP_CHANGES_MIN: usize = 64;
+
+/// The memory that a command takes for each item that it handles, beside the name.
+pub(crate) const ITEM_OVERHEAD_BYTES: usize = 128;
 
 /// Items with their names.
 pub(crate) type NamedItems = Vec<(Vec<u8>, Bytes)>;
@@ -149,7 +153,9 @@ impl TxnView<'_> {
             usize::MAX,
             ScanDirection::Ascending,
         );
-        self.query_items(of, &query, to_named_item)
+        let mut items = self.query_items(of, &query, to_named_item)?;
+        drop_unreferenced_parts(&mut items);
+        Ok(items)
     }
 
     fn query_items<T>(
@@ -180,7 +186,13 @@ impl TxnView<'_> {
             }
         };
         let (first, beyond) = (start.max(&from), end.min(&to));
-        let found = self.cached_items(of, query, (first, beyond), make);
+        self.command_memory.meter().check()?;
+        let mut bytes = 0;
+        let found = self.cached_items(of, query, (first, beyond), |name, value| {
+            bytes += name.len() + ITEM_OVERHEAD_BYTES;
+            make(name, value)
+        });
+        self.command_memory.add(bytes)?;
         if found.len() == *count || (first, beyond) == (start, end) {
             return Ok(found);
         }
@@ -203,7 +215,7 @@ impl TxnView<'_> {
         of: &CollectionHandle,
         query: &ItemRangeQuery,
         (from, to): (&[u8], &[u8]),
-        make: impl Fn(&[u8], &Bytes) -> T,
+        mut make: impl FnMut(&[u8], &Bytes) -> T,
     ) -> Vec<T> {
         let (db, direction) = (of.head_key.0, query.direction);
         // A range over all sections is never recorded as empty: `record_put` would not find it.

@@ -1,0 +1,276 @@
+//! Puts the memory of commands on the node's budget: what they read, copy, change and reply.
+//!
+//! A command's size is unknown until it has run, but it can run again. So a [`MemoryMeter`] reserves as the command proceeds, and never
+//! waits. At a shortage the command drops all that it has, waits in the fair queue for twice as much, and restarts. No lane waits
+//! for memory, and no command waits while it holds some. A write reserves its reply before it commits, so a popped item is never
+//! refused afterwards.
+
+use crate::error::CommandError;
+use client::{Code, Error};
+use parking_lot::Mutex;
+use service_host::{BudgetHolder, MemoryAccount, MemoryClass, RequestMemory, Reservation};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+/// A request of up to this size reserves nothing, and works however short memory is. A larger one reserves multiples of it.
+const UNRESERVED_BYTES_MAX: usize = 64 << 10;
+
+/// A reply is held once as values and once encoded.
+const REPLY_COPIES: usize = 2;
+
+tokio::task_local! {
+    static CALLER_MEMORY: ReplyMemory;
+}
+
+/// One connection's access to the node's memory budget, and the reservation for the large replies that it has yet to send. That
+/// covers each reply and one encoded copy. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct ReplyMemory(Arc<CallerAccounts>);
+
+#[derive(Debug)]
+struct CallerAccounts {
+    reads: MemoryAccount,
+    writes: MemoryAccount,
+    replies: Mutex<Reservation>,
+}
+
+/// Counts and reserves the memory of one request. Clones share their state; the default counts nothing.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct MemoryMeter(Option<Arc<Mutex<MeterState>>>);
+
+#[derive(Debug)]
+struct MeterState {
+    caller: ReplyMemory,
+    is_write: bool,
+    /// The sum of all charges.
+    used_bytes: usize,
+    /// Covers the peak, because each run of a command takes as much again. `None` while the request is small.
+    reservation: Option<Reservation>,
+    /// What the request has waited for; it keeps at least that.
+    awaited_bytes: usize,
+    /// The total that was refused. While it is set, every charge fails and all results are invalid.
+    refused_bytes: Option<usize>,
+}
+
+/// Bytes that count in a meter until this is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryCharge {
+    meter: MemoryMeter,
+    bytes: AtomicUsize,
+}
+
+/// The request must drop its results, and [wait](MemoryMeter::wait_for_memory).
+#[derive(Debug)]
+pub(crate) struct MemoryShortage;
+
+impl ReplyMemory {
+    /// The memory of the connection `holder`.
+    pub fn new(memory: &RequestMemory, holder: &BudgetHolder) -> Self {
+        let account = |name, class| memory.account(name, class).with_holder(holder);
+        Self(Arc::new(CallerAccounts {
+            reads: account("redis reads", MemoryClass::Read),
+            writes: account("redis writes", MemoryClass::Write),
+            replies: Mutex::new(account("redis replies", MemoryClass::Read).empty()),
+        }))
+    }
+
+    /// Runs `work`, whose commands reserve from this.
+    pub fn scope<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        CALLER_MEMORY.scope(self.clone(), work)
+    }
+
+    /// How many bytes are reserved for the replies so far.
+    pub fn held_bytes(&self) -> usize {
+        self.0.replies.lock().units()
+    }
+
+    /// Releases what is reserved beyond `bytes`, once replies are encoded or sent.
+    pub fn shrink_to(&self, bytes: usize) {
+        self.0.replies.lock().shrink_to(bytes);
+    }
+}
+
+impl MemoryMeter {
+    /// A meter for a read in the current [scope](ReplyMemory::scope).
+    pub(crate) fn for_read() -> Self {
+        Self::for_caller(false)
+    }
+
+    pub(crate) fn for_write() -> Self {
+        Self::for_caller(true)
+    }
+
+    fn for_caller(is_write: bool) -> Self {
+        let state = |caller| MeterState {
+            caller,
+            is_write,
+            used_bytes: 0,
+            reservation: None,
+            awaited_bytes: 0,
+            refused_bytes: None,
+        };
+        Self(CALLER_MEMORY.try_with(|caller| Arc::new(Mutex::new(state(caller.clone())))).ok())
+    }
+
+    pub(crate) fn new_charge(&self) -> MemoryCharge {
+        MemoryCharge { meter: self.clone(), bytes: AtomicUsize::new(0) }
+    }
+
+    /// Fails if the request has met a shortage.
+    pub(crate) fn check(&self) -> Result<(), MemoryShortage> {
+        self.reserve_replies(0)
+    }
+
+    /// Reserves for replies of this size. They outlive the charges, and so reuse their memory.
+    pub(crate) fn reserve_replies(&self, bytes: usize) -> Result<(), MemoryShortage> {
+        self.0.as_ref().map_or(Ok(()), |state| state.lock().cover(REPLY_COPIES * bytes))
+    }
+
+    /// Ends the request, and leaves the reservation for replies of this size to the caller.
+    pub(crate) fn hand_over(&self, reply_bytes: impl FnOnce() -> usize) {
+        let Some(mut state) = self.0.as_ref().map(|state| state.lock()) else { return };
+        if let Some(mut reservation) = state.reservation.take() {
+            let bytes = REPLY_COPIES * reply_bytes();
+            if bytes > UNRESERVED_BYTES_MAX {
+                state.caller.0.replies.lock().merge(reservation.split(bytes));
+            }
+        }
+    }
+
+    /// Prepares for a new attempt, once the last one's results are dropped: forgets a shortage, and releases what is unused.
+    pub(crate) fn restart(&self) {
+        self.0.iter().for_each(|state| state.lock().refused_bytes = None);
+        self.release_unused();
+    }
+
+    pub(crate) fn release_unused(&self) {
+        let Some(mut state) = self.0.as_ref().map(|state| state.lock()) else { return };
+        let kept = state.used_bytes.max(state.awaited_bytes);
+        if let Some(reservation) = &mut state.reservation {
+            reservation.shrink_to(kept);
+        }
+    }
+
+    /// After a shortage, releases everything and waits for more than was refused. The doubling bounds the number of attempts.
+    ///
+    /// # Errors
+    /// [`Code::Overloaded`] if no memory came free in time, and [`Code::BatchTooLarge`] if the node never has enough.
+    pub(crate) async fn wait_for_memory(&self) -> Result<(), Error> {
+        let Some(state) = &self.0 else { return Ok(()) };
+        let (account, needed) = {
+            let mut state = state.lock();
+            let Some(needed) = state.refused_bytes.take() else { return Ok(()) };
+            state.reservation = None;
+            (state.account().clone(), needed)
+        };
+        let wanted = needed.saturating_mul(2).min(account.bytes_max()).max(needed);
+        let reservation = account.reserve(wanted).await.map_err(|error| {
+            let proto::Error { code, message, .. } = error.into();
+            Error::Rejected { code, message }
+        })?;
+        let mut state = state.lock();
+        (state.reservation, state.awaited_bytes) = (Some(reservation), wanted);
+        Ok(())
+    }
+}
+
+impl MeterState {
+    fn account(&self) -> &MemoryAccount {
+        if self.is_write { &self.caller.0.writes } else { &self.caller.0.reads }
+    }
+
+    /// Makes the reservation at least `bytes`.
+    fn cover(&mut self, bytes: usize) -> Result<(), MemoryShortage> {
+        let held = self.reservation.as_ref().map_or(0, Reservation::units);
+        if self.refused_bytes.is_none() && bytes > held.max(UNRESERVED_BYTES_MAX) {
+            let mut reservation = self.reservation.take().unwrap_or_else(|| self.account().empty());
+            let is_granted = bytes <= self.account().bytes_max()
+                && reservation.try_grow((bytes - held).next_multiple_of(UNRESERVED_BYTES_MAX)).is_ok();
+            (self.reservation, self.refused_bytes) = (Some(reservation), (!is_granted).then_some(bytes));
+        }
+        self.refused_bytes.map_or(Ok(()), |_| Err(MemoryShortage))
+    }
+}
+
+impl MemoryCharge {
+    pub(crate) fn meter(&self) -> &MemoryMeter {
+        &self.meter
+    }
+
+    pub(crate) fn add(&self, bytes: usize) -> Result<(), MemoryShortage> {
+        let Some(mut state) = self.meter.0.as_ref().map(|state| state.lock()) else { return Ok(()) };
+        let total = state.used_bytes.saturating_add(bytes);
+        state.cover(total)?;
+        state.used_bytes = total;
+        self.bytes.fetch_add(bytes, Relaxed);
+        Ok(())
+    }
+
+    /// Makes it at least `bytes`.
+    pub(crate) fn raise_to(&self, bytes: usize) -> Result<(), MemoryShortage> {
+        match bytes.saturating_sub(self.bytes.load(Relaxed)) {
+            0 => Ok(()),
+            more => self.add(more),
+        }
+    }
+
+    pub(crate) fn clear(&self) {
+        if let (Some(state), bytes @ 1..) = (&self.meter.0, self.bytes.swap(0, Relaxed)) {
+            state.lock().used_bytes -= bytes;
+        }
+    }
+}
+
+impl Drop for MemoryCharge {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
+
+impl From<MemoryShortage> for CommandError {
+    fn from(_: MemoryShortage) -> Self {
+        Self::LimitExceeded("TRYAGAIN the node has no memory free".into())
+    }
+}
+
+impl From<MemoryShortage> for Error {
+    fn from(_: MemoryShortage) -> Self {
+        Self::Rejected { code: Code::Overloaded, message: "the node has no memory free".to_owned() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// A request that meets a shortage holds nothing while it waits, small ones pass meanwhile, and only the reply stays reserved.
+    #[tokio::test(start_paused = true)]
+    async fn a_shortage_releases_waits_and_restarts() {
+        let memory = RequestMemory::with_capacity(16 * MIB);
+        let caller = ReplyMemory::new(&memory, &BudgetHolder::default());
+        let [meter, small] = caller.scope(async { [(); 2].map(|()| MemoryMeter::for_read()) }).await;
+        let other = memory.account("other", MemoryClass::Read).try_reserve(11 * MIB).unwrap();
+        let charge = meter.new_charge();
+        assert!(charge.add(MIB).is_ok() && charge.add(MIB).is_err() && charge.add(1).is_err());
+        assert!(small.new_charge().add(UNRESERVED_BYTES_MAX).is_ok());
+        charge.clear();
+        assert!(matches!(meter.wait_for_memory().await, Err(Error::Rejected { code: Code::Overloaded, .. })));
+        assert_eq!(memory.held_bytes(), 11 * MIB);
+
+        assert!(charge.add(2 * MIB).is_err());
+        let (waited, ()) = tokio::join!(meter.wait_for_memory(), async { drop(other) });
+        assert!(waited.is_ok() && charge.add(3 * MIB).is_ok() && meter.reserve_replies(MIB).is_ok());
+        meter.hand_over(|| MIB);
+        assert_eq!((caller.held_bytes(), memory.held_bytes()), (2 * MIB, 2 * MIB));
+        caller.shrink_to(0);
+
+        assert!(small.reserve_replies(7 * MIB).is_err());
+        assert!(matches!(
+            small.wait_for_memory().await,
+            Err(Error::Rejected { code: Code::BatchTooLarge, .. })
+        ));
+        assert_eq!(memory.held_bytes(), 0);
+    }
+}

@@ -1,0 +1,96 @@
+//! Writes records ahead of a commit that is too large for them: new collections, and the parts of new values.
+//!
+//! Nothing refers to them until the commit. Each prefix first gets a [marker](crate::gc_marker), by which the sweep removes its records
+//! if the node dies. The sweep claims a marker before it removes anything, and the commit is conditional on unclaimed markers.
+
+use crate::gc_marker::{UNCLAIMED, encode_prefix_marker, marked_value};
+use crate::read_cache::StoreKey;
+use crate::size::{CHUNK_CHANGES_MAX, TAG_BYTES_MAX, change_size, is_in_collections};
+use crate::store::RedisStore;
+use crate::view::PendingWrite;
+use client::{ClusterTime, Error, Transaction};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long the sweep leaves the records to their commit, in ms.
+const COMMIT_TIME_MS_MAX: u64 = 3_600_000;
+
+/// What one attempt writes ahead.
+pub(super) struct Prewrite<'a> {
+    pub(super) store: &'a RedisStore,
+    pub(super) prefixes: &'a BTreeSet<StoreKey>,
+    pub(super) time: ClusterTime,
+}
+
+impl Prewrite<'_> {
+    /// Writes the markers, and then those of `changes` that have one of the prefixes.
+    pub(super) async fn write_records(
+        &self,
+        changes: &BTreeMap<StoreKey, PendingWrite>,
+    ) -> Result<(), Error> {
+        self.put_markers(self.new_transaction(), &mut 0, self.due_ms()).commit().await?;
+        let (mut writing, mut db, mut count, mut bytes) = (self.new_transaction(), 0, 0, 0);
+        for change in changes {
+            if !is_in_collections(self.prefixes, change.0) {
+                continue;
+            }
+            if count == CHUNK_CHANGES_MAX || (count > 0 && bytes + change_size(change) > TAG_BYTES_MAX) {
+                writing.commit().await?;
+                (writing, db, count, bytes) = (self.new_transaction(), 0, 0, 0);
+            }
+            writing = self.store.add_change(writing, &mut db, change, self.time);
+            (count, bytes) = (count + 1, bytes + change_size(change));
+        }
+        writing.commit().await.map(drop)
+    }
+
+    /// Makes the commit depend on the first marker of each database, since the sweep claims markers in the order of their keys. The
+    /// commit deletes those of values: the sweep cannot tell from a head whether their parts are in use.
+    pub(super) fn add_to_commit(&self, mut transaction: Transaction, db: &mut u16) -> Transaction {
+        let mut last_db = None;
+        for (of, marker) in self.marker_keys() {
+            transaction = self.store.switch_database(transaction, db, of);
+            if last_db.replace(of) != Some(of) {
+                transaction = transaction.when(&marker, UNCLAIMED);
+            }
+            if marked_value(&marker).is_some() {
+                transaction = transaction.delete(&marker);
+            }
+        }
+        transaction
+    }
+
+    /// Has the sweep remove the records at once, so that repeated attempts do not fill the cluster. The commit must have failed for
+    /// certain.
+    pub(super) async fn abandon(&self) {
+        let (mut transaction, mut db) = (self.new_transaction(), 0);
+        for (of, marker) in self.marker_keys() {
+            transaction = self.store.switch_database(transaction, &mut db, of).delete(&marker);
+        }
+        let transaction = self.put_markers(transaction, &mut db, self.time.earliest_ms());
+        if let Err(error) = self.store.within_read_timeout(transaction.commit()).await {
+            tracing::debug!(%error, "the records of a failed commit stay until their markers are due");
+        }
+    }
+
+    fn put_markers(&self, transaction: Transaction, db: &mut u16, due_ms: u64) -> Transaction {
+        self.prefixes.iter().fold(transaction, |transaction, (of, prefix)| {
+            let (key, value) = encode_prefix_marker(prefix, due_ms);
+            self.store.switch_database(transaction, db, *of).put(key, value)
+        })
+    }
+
+    fn marker_keys(&self) -> BTreeSet<StoreKey> {
+        self.prefixes
+            .iter()
+            .map(|(db, prefix)| (*db, encode_prefix_marker(prefix, self.due_ms()).0))
+            .collect()
+    }
+
+    fn due_ms(&self) -> u64 {
+        self.time.latest_ms() + COMMIT_TIME_MS_MAX
+    }
+
+    fn new_transaction(&self) -> Transaction {
+        self.store.database_client(0).transaction()
+    }
+}

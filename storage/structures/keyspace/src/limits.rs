@@ -1,0 +1,33 @@
+//! The limits on keys, members and values, and the sizes up to which each fits one record of the store.
+
+use crate::error::CommandError;
+
+/// The longest key, in bytes.
+pub(crate) const KEY_BYTES_MAX: usize = 64 << 10;
+
+/// The longest member of a set or a sorted set, and the longest field of a hash, in bytes.
+pub(crate) const MEMBER_BYTES_MAX: usize = 512 << 10;
+
+/// The longest string, list element, hash value or stream entry, in bytes.
+pub const VALUE_BYTES_MAX: usize = 16 << 20;
+
+/// The longest key and member that a store key holds whole. They select the stored layout, and must never change.
+pub(crate) const SHORT_KEY_BYTES_MAX: usize = 1_000;
+pub(crate) const SHORT_MEMBER_BYTES_MAX: usize = 2_000;
+
+/// The longest string that a head holds, in bytes.
+pub(crate) const INLINE_STRING_BYTES_MAX: usize = (1 << 20) - 16;
+
+/// Fails if `what`, such as "a key", is longer than `limit`.
+pub(crate) fn check_length(what: &str, length: usize, limit: usize) -> Result<(), CommandError> {
+    if length <= limit {
+        return Ok(());
+    }
+    Err(CommandError::LimitExceeded(format!("ERR {what} is {length} bytes long, limit is {limit}").into()))
+}
+
+/// The error for data that only format level 4 can store.
+pub(crate) fn needs_upgrade_error(what: &str, length: usize, limit: usize) -> CommandError {
+    let why = format!("ERR {what} is {length} bytes long, limit is {limit} until `flotilla upgrade finish`");
+    CommandError::LimitExceeded(why.into())
+}

@@ -1,0 +1,245 @@
+//! Stores strings: a short one in its head, a long one as a collection of pages.
+//!
+//! The head of a paged string counts its bytes, and has the number of stored pages as its extra field. What no page covers is zero,
+//! so a sparse bitmap is small. A command reads and writes only the pages of its range.
+
+use super::{CollectionHandle, TxnView, new_collection_handle};
+use crate::error::{CommandError, WRONG_TYPE, collect_all, incomplete_value_error, reject_command};
+use crate::head::{CollectionType, KeyHeadRecord, STRING_PAGES, StringOrCollection};
+use crate::key_layout::{encode_head_key, long_key};
+use crate::limits::{INLINE_STRING_BYTES_MAX, VALUE_BYTES_MAX};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// The size of a page, which is part of the stored layout. A commit holds some hundred scattered changes of a bitmap.
+const PAGE_BYTES: usize = 4 << 10;
+
+/// A longer string moves into pages when a command changes a part of it.
+const PATCHED_INLINE_BYTES_MAX: usize = 128 << 10;
+
+/// Up to this many pages are read one by one, because a range read also fetches their neighbours.
+const SINGLE_PAGE_READS_MAX: usize = 4;
+
+/// A string that a command has opened.
+pub(crate) enum StringHandle {
+    Inline { text: Bytes, expires_at_ms: u64 },
+    Paged(CollectionHandle),
+}
+
+impl Default for StringHandle {
+    fn default() -> Self {
+        Self::Inline { text: Bytes::new(), expires_at_ms: 0 }
+    }
+}
+
+impl StringHandle {
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::Inline { text, .. } => text.len(),
+            Self::Paged(paged) => paged.item_count(),
+        }
+    }
+}
+
+impl TxnView<'_> {
+    /// Opens the string at a key, without reading its pages.
+    pub(crate) fn open_string(&mut self, key: &[u8]) -> Result<Option<StringHandle>, CommandError> {
+        let at = (self.db, encode_head_key(key));
+        let Some(KeyHeadRecord { value, expires_at_ms }) = self.read_head_at(&at)? else { return Ok(None) };
+        match value {
+            StringOrCollection::Text(text) => Ok(Some(StringHandle::Inline { text, expires_at_ms })),
+            StringOrCollection::Collection(meta) if meta.kind == CollectionType::PagedString => {
+                Ok(Some(StringHandle::Paged(new_collection_handle(key, at, expires_at_ms, meta))))
+            }
+            StringOrCollection::Collection(_) => reject_command(WRONG_TYPE),
+        }
+    }
+
+    /// A string and its expiry.
+    pub(crate) fn read_string(&mut self, key: &[u8]) -> Result<Option<(Bytes, u64)>, CommandError> {
+        Ok(match self.open_string(key)? {
+            None => None,
+            Some(StringHandle::Inline { text, expires_at_ms }) => Some((text, expires_at_ms)),
+            Some(StringHandle::Paged(paged)) => {
+                Some((self.read_pages(&paged, 0..paged.item_count())?, paged.expires_at_ms))
+            }
+        })
+    }
+
+    /// A string; `None` also for a key of another type.
+    pub(crate) fn read_if_string(&mut self, key: &[u8]) -> Result<Option<Bytes>, CommandError> {
+        match self.read_string(key) {
+            Err(CommandError::Rejected(why)) if why == WRONG_TYPE => Ok(None),
+            found => Ok(found?.map(|(text, _)| text)),
+        }
+    }
+
+    /// The bytes of `range` that lie within a string.
+    pub(crate) fn read_substring(
+        &mut self,
+        string: &StringHandle,
+        range: Range<usize>,
+    ) -> Result<Bytes, CommandError> {
+        let range = range.start..range.end.min(string.len());
+        match string {
+            _ if range.is_empty() => Ok(Bytes::new()),
+            StringHandle::Inline { text, .. } => Ok(text.slice(range)),
+            StringHandle::Paged(paged) => self.read_pages(paged, range),
+        }
+    }
+
+    /// Sets a key to a string, replacing any value. A short string does not read that value, whose items the sweep finds later.
+    pub(crate) fn put_string(
+        &mut self,
+        key: &[u8],
+        text: impl Into<Bytes>,
+        until: u64,
+    ) -> Result<(), CommandError> {
+        let text = text.into();
+        self.check_new_key(key)?;
+        self.check_string_length(text.len())?;
+        if text.len() + long_key(key).map_or(0, <[u8]>::len) > INLINE_STRING_BYTES_MAX {
+            self.remove_key(key)?;
+            let paged = self.create_pages(key, &text, until)?;
+            self.save_head(&paged);
+        } else {
+            let head = KeyHeadRecord { expires_at_ms: until, value: StringOrCollection::Text(text) };
+            self.record_write(
+                (self.db, encode_head_key(key)),
+                Some(head.encode_with_key(long_key(key))),
+                until,
+            );
+        }
+        Ok(())
+    }
+
+    /// Writes each patch at its offset into the open string of `key`, which grows with zeros as needed. Returns the new length.
+    pub(crate) fn patch_string(
+        &mut self,
+        key: &[u8],
+        string: StringHandle,
+        patches: &[(usize, &[u8])],
+    ) -> Result<usize, CommandError> {
+        let length =
+            patches.iter().map(|(at, patch)| at.saturating_add(patch.len())).fold(string.len(), usize::max);
+        self.check_string_length(length)?;
+        let mut paged = match string {
+            StringHandle::Paged(paged) => self.rewrite_if_required(paged)?,
+            StringHandle::Inline { text, expires_at_ms }
+                if self.has_large_layouts && length > PATCHED_INLINE_BYTES_MAX =>
+            {
+                self.create_pages(key, &text, expires_at_ms)?
+            }
+            StringHandle::Inline { text, expires_at_ms } => {
+                let mut text = text.to_vec();
+                text.resize(length, 0);
+                patches.iter().for_each(|patch| copy_overlap(*patch, (0, &mut text)));
+                return self.put_string(key, text, expires_at_ms).map(|()| length);
+            }
+        };
+        self.patch_pages(&mut paged, patches)?;
+        paged.meta.count = length as u64;
+        self.save_head(&paged);
+        Ok(length)
+    }
+
+    fn check_string_length(&self, length: usize) -> Result<(), CommandError> {
+        if length > VALUE_BYTES_MAX {
+            let why = format!(
+                "ERR string exceeds maximum allowed size: {length} bytes, limit is {VALUE_BYTES_MAX}"
+            );
+            return Err(CommandError::LimitExceeded(why.into()));
+        }
+        self.check_layout("a string", length, INLINE_STRING_BYTES_MAX)
+    }
+
+    fn create_pages(
+        &mut self,
+        key: &[u8],
+        text: &Bytes,
+        until: u64,
+    ) -> Result<CollectionHandle, CommandError> {
+        let mut paged = self.create_collection(key, CollectionType::PagedString)?;
+        for (index, page) in text.chunks(PAGE_BYTES).enumerate() {
+            self.put_item(&paged, STRING_PAGES, &page_name(index), text.slice_ref(page));
+            paged.meta.extra[0] += 1;
+        }
+        (paged.meta.count, paged.expires_at_ms) = (text.len() as u64, until);
+        Ok(paged)
+    }
+
+    fn patch_pages(
+        &mut self,
+        paged: &mut CollectionHandle,
+        patches: &[(usize, &[u8])],
+    ) -> Result<(), CommandError> {
+        let pages_of = |(at, patch): &(usize, &[u8])| page_indexes(&(*at..at + patch.len()));
+        let indexes: BTreeSet<usize> = patches.iter().flat_map(pages_of).collect();
+        self.command_memory.add(indexes.len() * PAGE_BYTES)?;
+        let stored =
+            collect_all(indexes.iter().map(|index| match index * PAGE_BYTES < paged.item_count() {
+                true => self.read_item(paged, STRING_PAGES, &page_name(*index)),
+                false => Ok(None),
+            }))?;
+        let mut pages = BTreeMap::new();
+        for (index, stored) in indexes.into_iter().zip(stored) {
+            paged.meta.extra[0] += u64::from(stored.is_none());
+            let mut page = vec![0; PAGE_BYTES];
+            copy_overlap((0, &stored.unwrap_or_default()), (0, &mut page));
+            pages.insert(index, page);
+        }
+        for patch in patches {
+            for (index, page) in pages.range_mut(pages_of(patch)) {
+                copy_overlap(*patch, (index * PAGE_BYTES, page));
+            }
+        }
+        self.command_memory.clear();
+        pages
+            .into_iter()
+            .for_each(|(index, page)| self.put_item(paged, STRING_PAGES, &page_name(index), page));
+        Ok(())
+    }
+
+    fn read_pages(&mut self, paged: &CollectionHandle, range: Range<usize>) -> Result<Bytes, CommandError> {
+        self.command_memory.add(range.len())?;
+        let indexes = page_indexes(&range);
+        let pages: Vec<(usize, Bytes)> = if indexes.len() <= SINGLE_PAGE_READS_MAX {
+            let found = collect_all(
+                indexes.clone().map(|index| self.read_item(paged, STRING_PAGES, &page_name(index))),
+            )?;
+            indexes.zip(found).filter_map(|(index, page)| Some((index, page?))).collect()
+        } else {
+            let found = self.first_items(paged, STRING_PAGES, &page_name(indexes.start), indexes.len())?;
+            found
+                .into_iter()
+                .filter_map(|(name, page)| Some((u32::from_be_bytes(*name.first_chunk()?) as usize, page)))
+                .collect()
+        };
+        if range.len() == paged.item_count() && (pages.len() as u64) < paged.meta.extra[0] {
+            return incomplete_value_error();
+        }
+        let mut text = vec![0; range.len()];
+        for (index, page) in pages {
+            copy_overlap((index * PAGE_BYTES, &page), (range.start, &mut text));
+        }
+        Ok(text.into())
+    }
+}
+
+fn page_name(index: usize) -> [u8; 4] {
+    (index as u32).to_be_bytes()
+}
+
+fn page_indexes(bytes: &Range<usize>) -> Range<usize> {
+    bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES)
+}
+
+/// Copies the bytes that two pieces of a string have in common. Each comes with its offset in the string.
+fn copy_overlap((source_at, source): (usize, &[u8]), (target_at, target): (usize, &mut [u8])) {
+    let (start, end) = (source_at.max(target_at), (source_at + source.len()).min(target_at + target.len()));
+    if start < end {
+        target[start - target_at..end - target_at]
+            .copy_from_slice(&source[start - source_at..end - source_at]);
+    }
+}
