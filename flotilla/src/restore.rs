@@ -224,6 +224,7 @@ async fn restore_until_last_step(
         if !args.into_existing {
             require_empty(&client, &contents, &there, selection).await?;
         }
+        files::check_cluster_takes_layouts(&contents, &args.nodes).await?;
         files::check_cluster_takes_files(&contents, (&client, &args.nodes), &there).await?;
         raise_audit_sequence(args, &chain, &client, &there).await?;
         restore_signing_key().await?;

@@ -117,6 +117,17 @@ impl RestoreContents {
         self.plans.iter().map(|plan| plan.format_level()).fold(FormatLevel::CHUNKS, FormatLevel::max)
     }
 
+    /// A restored space without blobs whose keys a cluster at `level` cannot store.
+    pub(super) fn space_above_level(&self, level: FormatLevel) -> Option<&str> {
+        let mut spaces = self
+            .spaces
+            .values()
+            .filter(|space| !backup::names_blobs(&space.name) && space.handling != SpaceHandling::Staged);
+        spaces
+            .find(|space| space.plans.iter().any(|index| self.plans[*index].format_level() > level))
+            .map(|space| &*space.name)
+    }
+
     /// Whether a restore adds to the cluster's keys in `space`, whatever these are.
     pub(super) fn is_merged(&self, space: &str) -> bool {
         is_written_separately(space, &self.plans)

@@ -31,6 +31,28 @@ const REMAINS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The count of chunks once all are restored. A later run may omit blobs that have found their owners, and would count fewer.
 const ALL_CHUNKS: u64 = u64::MAX;
 
+/// Fails if some keys have a layout that a node of the cluster may not read.
+pub(super) async fn check_cluster_takes_layouts(
+    contents: &RestoreContents,
+    nodes: &NodesFlag,
+) -> Result<(), Failure> {
+    if contents.space_above_level(FormatLevel::CHUNKS).is_some()
+        && let Some(space) = contents.space_above_level(fetch_level(nodes).await?)
+    {
+        return Err(Failure::Failed(format!(
+            "the backup's space {space} has data that this cluster cannot store before `flotilla upgrade finish`"
+        )));
+    }
+    Ok(())
+}
+
+async fn fetch_level(nodes: &NodesFlag) -> Result<FormatLevel, Failure> {
+    let admin = AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT);
+    let upgrade: UpgradeJson =
+        admin::get_from_any_node(&admin, AdminRequest::new_get("/v1/cluster/upgrade")).await?;
+    Ok(FormatLevel(upgrade.level))
+}
+
 /// Fails unless the cluster can store chunks, and has none of the backup's blobs or anything that they would have to be merged with.
 pub(super) async fn check_cluster_takes_files(
     contents: &RestoreContents,
@@ -38,10 +60,7 @@ pub(super) async fn check_cluster_takes_files(
     spaces: &[SpaceJson],
 ) -> Result<(), Failure> {
     let Some(files) = &contents.files else { return Ok(()) };
-    let admin = AdminConnectionArgs::for_nodes(nodes.clone(), REQUEST_TIMEOUT);
-    let upgrade: UpgradeJson =
-        admin::get_from_any_node(&admin, AdminRequest::new_get("/v1/cluster/upgrade")).await?;
-    if FormatLevel(upgrade.level) < contents.format_level() {
+    if fetch_level(nodes).await? < contents.format_level() {
         return Err(Failure::Failed(format!(
             "the backup has files, topics, logs or metrics, which this cluster cannot store before `flotilla upgrade finish`; {ADVICE}"
         )));

@@ -62,7 +62,7 @@ pub trait RestorePlan: Send + Sync + 'static {
     /// that space.
     fn collect(&mut self, _space: &str, _is_restored: bool, _key: &[u8], _value: &[u8]) {}
 
-    /// The level that a cluster needs for the collected keys, if they are in a space that names blobs.
+    /// The level that a cluster needs for the collected keys.
     fn format_level(&self) -> FormatLevel {
         FormatLevel::FIRST
     }
