@@ -124,6 +124,7 @@ pub mod recipes;
 mod retry_limit;
 mod routes;
 mod scan;
+mod scan_meter;
 mod seeds;
 mod sequence;
 mod session;
@@ -163,6 +164,7 @@ pub use proto::{
 pub use recipes::{Election, Held, HolderInfo, Lock};
 pub use retry_limit::RetryLimit;
 pub use scan::{PAGE_BYTES, PAGE_RECORDS, Page, Range, Scan};
+pub use scan_meter::{ScanMeter, meter_kept_bytes, with_scan_meter};
 pub use seeds::IntoSeeds;
 pub use sequence::SequencedWriteResult;
 pub use session::{IDLE_MAX, WINDOW};

@@ -2,6 +2,7 @@
 //! but no key appears twice and no key that exists throughout is missed.
 
 use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, copy_to_bytes};
+use crate::scan_meter::metered;
 use crate::sync::SyncBoxFuture;
 use crate::{Client, Error};
 use bytes::Bytes;
@@ -78,12 +79,16 @@ impl Client {
         limit: u32,
     ) -> Result<Page, Error> {
         let bytes_max = self.clamp_page_bytes(PAGE_BYTES);
-        self.read_page(AnyBatchOperation::Last {
-            prefix: copy_to_bytes(prefix),
-            before: before.map(copy_to_bytes),
-            limit,
+        self.read_page(
             bytes_max,
-        })
+            false,
+            AnyBatchOperation::Last {
+                prefix: copy_to_bytes(prefix),
+                before: before.map(copy_to_bytes),
+                limit,
+                bytes_max,
+            },
+        )
         .await
     }
 
@@ -92,8 +97,13 @@ impl Client {
         wanted.min(u32::try_from(self.core.shared.limits().batch_bytes_max).unwrap_or(u32::MAX))
     }
 
-    fn read_page(&self, kind: AnyBatchOperation) -> SyncBoxFuture<'_, Result<Page, Error>> {
-        Box::pin(async move {
+    fn read_page(
+        &self,
+        bytes_max: u32,
+        is_kept: bool,
+        kind: AnyBatchOperation,
+    ) -> SyncBoxFuture<'_, Result<Page, Error>> {
+        Box::pin(metered(bytes_max, is_kept, async move {
             let AnyOperationReply::Page { records, more } =
                 self.core.call_with_retries(Operation(kind), &self.options).await?
             else {
@@ -101,7 +111,7 @@ impl Client {
             };
             let cursor = records.last().filter(|_| more).map(|record| record.key.clone());
             Ok(Page { records, cursor })
-        })
+        }))
     }
 }
 
@@ -119,6 +129,10 @@ impl Scan {
     /// # Errors
     /// As any read; the scan keeps its position.
     pub async fn next_page(&mut self) -> Result<Option<Page>, Error> {
+        self.read_next_page(false).await
+    }
+
+    async fn read_next_page(&mut self, is_kept: bool) -> Result<Option<Page>, Error> {
         if self.ended {
             return Ok(None);
         }
@@ -128,7 +142,7 @@ impl Scan {
         }
         let bytes_max = self.client.clamp_page_bytes(page_bytes);
         let scan = item::Operation::Scan { prefix, start, after, limit, bytes_max };
-        let page = self.client.read_page(AnyBatchOperation::Item(scan)).await?;
+        let page = self.client.read_page(bytes_max, is_kept, AnyBatchOperation::Item(scan)).await?;
         if !self.page_follows_cursor(&page.records) {
             return Err(Error::unavailable("page is out of order"));
         }
@@ -161,7 +175,7 @@ impl Scan {
         while all.len() < limit {
             let left = u32::try_from(limit - all.len()).unwrap_or(u32::MAX);
             self.range.page_records = self.range.page_records.min(left);
-            let Some(page) = self.next_page().await? else { break };
+            let Some(page) = self.read_next_page(true).await? else { break };
             all.extend(page.records);
         }
         all.truncate(limit);

@@ -1,9 +1,12 @@
 //! Runs a service's axum handler for the node, which has already checked the caller's permission and its own limits.
 
+use crate::buffered_body::buffer_body;
+use crate::cut_off::names_events;
 use crate::host::Host;
+use crate::scan_memory::count_scans;
 use crate::supervisor::catch_panic;
-use crate::unread_input::RouteInputSpec;
-use access::Caller;
+use crate::unread_input::{BufferedInput, RouteInputSpec};
+use access::{BudgetHolder, Caller, MemoryAccount, MemoryClass};
 use axum::body::{Body, Bytes, HttpBody, to_bytes};
 use axum::extract::{DefaultBodyLimit, Extension, FromRequest, Request, State};
 use axum::http::StatusCode;
@@ -13,12 +16,19 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::MethodRouter;
 use client::AuditPrincipal;
 use http_body_util::Limited;
-use http_routes::{BodyContentDoc, DocumentedInput, Problem, RouteDoc};
+use http_routes::{
+    BodyContentDoc, BodyFormats, DocumentedInput, Problem, ReservedBody, ResponseMemory, RouteDoc,
+    interrupt_body,
+};
 use proto::{Code, Error};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
+use std::sync::Arc;
 
-/// Extracts a JSON body. Unlike axum's `Json` it accepts any content type, such as that of `curl -d`, and every error is a 400.
+/// The content encodings that the text decoder undoes.
+const GZIP: &[&str] = &["gzip", "x-gzip"];
+
+/// Extracts a JSON body. Unlike axum's `Json` it accepts the content type of `curl -d`, and every error is a 400.
 #[derive(Debug)]
 pub struct JsonBody<T>(pub T);
 
@@ -47,32 +57,110 @@ pub(crate) struct RouteHandlerSettings {
     /// Replaces the handler's 200.
     pub(crate) status: StatusCode,
     pub(crate) ends_when_cut_off: bool,
+    /// By default those of the handler's extractor.
+    pub(crate) formats: Option<BodyFormats>,
+    pub(crate) retries_with_503: bool,
+    pub(crate) counts_stream_frames: bool,
+    pub(crate) scan_account: Option<&'static str>,
+}
+
+/// What the requests of one route share.
+struct MountedHandler {
+    host: Host,
+    settings: RouteHandlerSettings,
+    bodies: MemoryAccount,
+    scans: Option<MemoryAccount>,
+    events: ResponseMemory,
 }
 
 impl RouteHandlerSettings {
     pub(crate) fn wrap_handler(self, handler: MethodRouter<Host>, host: &Host) -> MethodRouter {
-        handler.route_layer(from_fn_with_state((host.clone(), self), run_handler)).with_state(host.clone())
+        let mounted = Arc::new(MountedHandler {
+            host: host.clone(),
+            settings: self,
+            bodies: host.memory().account("http service bodies", MemoryClass::Write),
+            scans: self.scan_account.map(|name| host.memory().account(name, MemoryClass::Read)),
+            events: ResponseMemory::new(host.memory(), "http events"),
+        });
+        handler.route_layer(from_fn_with_state(mounted, run_handler)).with_state(host.clone())
+    }
+
+    fn body_formats(&self) -> Option<BodyFormats> {
+        self.formats.or(match self.input.buffered {
+            Some(BufferedInput::Json) => Some(BodyFormats::JSON.with_encodings(GZIP)),
+            Some(BufferedInput::Text) => Some(BodyFormats::TEXT.with_encodings(GZIP)),
+            Some(BufferedInput::Bytes) | None => None,
+        })
+    }
+}
+
+impl MountedHandler {
+    /// Runs the handler, with its body and its scans counted in the node's budget.
+    async fn call(&self, request: Request, next: Next) -> Response {
+        let holder: BudgetHolder = request.extensions().get().cloned().unwrap_or_default();
+        let (head, body) = request.into_parts();
+        let (body, _memory) = match self.bound_body(body, &holder).await {
+            Ok(bounded) => bounded,
+            Err(problem) if self.settings.retries_with_503 => {
+                return problem.retried_with_503().into_response();
+            }
+            Err(problem) => return problem.into_response(),
+        };
+        let responding = next.run(Request::from_parts(head, body));
+        let response = match &self.scans {
+            Some(account) => {
+                let (response, memory) = count_scans(&account.with_holder(&holder), responding).await;
+                ReservedBody::attach(response, memory)
+            }
+            None => responding.await,
+        };
+        self.guard_stream(response, &holder)
+    }
+
+    /// Also returns the bytes of a buffered body, whose memory covers what the handler parses from them.
+    async fn bound_body(&self, body: Body, holder: &BudgetHolder) -> Result<(Body, Bytes), Problem> {
+        let bytes_max = self.settings.body_bytes_max;
+        let Some(input) = self.settings.input.buffered else {
+            return Ok((Body::new(Limited::new(body, bytes_max)), Bytes::new()));
+        };
+        let is_text = input != BufferedInput::Bytes;
+        let bytes = buffer_body(body, bytes_max, is_text, &self.bodies.with_holder(holder)).await?;
+        Ok((bytes.clone().into(), if is_text { bytes } else { Bytes::new() }))
+    }
+
+    fn guard_stream(&self, mut response: Response, holder: &BudgetHolder) -> Response {
+        if response.body().size_hint().exact().is_some() {
+            return response;
+        }
+        if self.settings.counts_stream_frames {
+            response = response.map(|body| self.events.count_frames(holder, body));
+        }
+        if names_events(response.headers(), CONTENT_TYPE) {
+            response = response.map(|body| interrupt_body(body, self.host.stopping(), "the node stops"));
+        }
+        response
     }
 }
 
 /// Bounds the body, and runs the handler as the caller's principal. A panic fails only this request.
 async fn run_handler(
-    State((host, adapter)): State<(Host, RouteHandlerSettings)>,
+    State(mounted): State<Arc<MountedHandler>>,
     Extension(caller): Extension<Caller>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
+    let (host, adapter) = (&mounted.host, &mounted.settings);
+    adapter.body_formats().map_or(Ok(()), |formats| formats.check(request.headers()))?;
     let (bytes, bytes_max) = (request.body().size_hint().lower(), adapter.body_bytes_max);
     if bytes > bytes_max as u64 {
         let why = format!("body of {bytes} bytes exceeds the limit of {bytes_max}");
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, why));
     }
-    // This bound replaces axum's, and holds however the handler reads the body.
-    let mut request = request.map(|body| Body::new(Limited::new(body, bytes_max)));
+    // The route's bound replaces axum's, and holds however the handler reads the body.
     DefaultBodyLimit::disable().apply(&mut request);
     let request = adapter.input.reject_unread_input(request).await?;
     let principal = host.principal_of_request(&caller, request.method());
-    let handler = |request| AuditPrincipal::run_as_principal(principal, next.run(request));
+    let handler = |request| AuditPrincipal::run_as_principal(principal, mounted.call(request, next));
     let response = catch_panic(async {
         Ok(match adapter.ends_when_cut_off {
             true => host.cut_off_signal().run_route(request, handler).await,

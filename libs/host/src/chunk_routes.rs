@@ -7,14 +7,14 @@
 use crate::host::Host;
 use crate::routes::Routes;
 use crate::stored_data::StoredData;
-use access::{Caller, PermissionTarget};
+use access::{BudgetHolder, Caller, MemoryClass, PermissionTarget};
 use axum::extract::{Path, Query, State};
-use axum::response::NoContent;
+use axum::response::{IntoResponse, NoContent, Response};
 use axum::{Extension, Json};
 use bytes::{Bytes, BytesMut};
 use chunks::{Blob, BlobId, CHUNK_BYTES, ChunkStatus, ReleasedBlobs};
 use futures_util::StreamExt;
-use http_routes::Problem;
+use http_routes::{BodyContentDoc, Problem, ReservedBody};
 use proto::NodeId;
 use proto::Right::{Admin, Read, Write};
 use schemars::JsonSchema;
@@ -50,6 +50,7 @@ pub(crate) fn chunk_routes(data: &Arc<StoredData>) -> Routes {
         .route("GET /chunks/nodes/{id}", Read, removal, "getChunkRemoval", "Check whether chunks need a node")
         .with_handler_extension(data)
         .route(&format!("GET {CHUNK}"), Read, read_chunk, "getChunk", "Read one chunk of a blob")
+        .with_response_doc(BodyContentDoc::BYTES)
         .extend_route_doc(|doc| doc.with_details(FOR_BACKUPS))
         .route(&format!("PUT {CHUNK}"), Write, restore_chunk, "restoreChunk", "Restore one chunk of a blob")
         .extend_route_doc(|doc| doc.with_details("For `flotilla restore`. It needs the role `admin`."))
@@ -144,19 +145,22 @@ async fn read_chunk(
     Extension(caller): Extension<Caller>,
     Path((blob, number)): Path<(String, u32)>,
     Query(query): Query<ReadChunkQuery>,
-) -> Result<Bytes, Problem> {
+    Extension(holder): Extension<BudgetHolder>,
+) -> Result<Response, Problem> {
     caller.check_may_back_up()?;
     let length = query.length.ok_or_else(|| Problem::bad_request("query parameter length is missing"))?;
     let blob = Blob { id: parse_blob_id(&blob)?, length };
     if number >= blob.chunk_count() {
         return Err(Problem::bad_request(format!("a blob of {length} bytes has no chunk {number}")));
     }
+    let account = host.memory().account("backup chunks", MemoryClass::Read).with_holder(&holder);
+    let memory = account.reserve(2 * CHUNK_BYTES).await.map_err(proto::Error::from)?;
     // Read whole, so that a failure is a status and not a truncated body.
     let (mut pieces, mut chunk) = (host.chunks()?.read(blob, blob.chunk_range(number)), BytesMut::new());
     while let Some(piece) = pieces.next().await {
         chunk.extend_from_slice(&piece?);
     }
-    Ok(chunk.freeze())
+    Ok(ReservedBody::attach(chunk.freeze().into_response(), memory))
 }
 
 async fn restore_chunk(

@@ -4,12 +4,14 @@
 //! handler drops the connection, the host closes it gracefully.
 
 use crate::auth::ConnectionAuth;
+use crate::buffered_body::grow_to;
 use crate::settings::ListenerSettings;
 use crate::sockets::StreamSocket;
-use access::Caller;
+use access::{BudgetHolder, Caller, MemoryAccount, Reservation};
 use bytes::BytesMut;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use http_routes::ReadBufferShare;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
@@ -36,6 +38,8 @@ pub struct Connection {
     wire: TimeoutSocket,
     /// Buffered input.
     arrived: BytesMut,
+    /// Covers a long line, until the next one is asked for.
+    line_memory: Reservation,
     peer: SocketAddr,
     pass: ConnectionAuth,
     line_bytes_max: usize,
@@ -49,6 +53,7 @@ impl Connection {
     pub(crate) fn new(
         stream: Socket,
         (peer, pass): (SocketAddr, ConnectionAuth),
+        (holder, lines): (&BudgetHolder, &MemoryAccount),
         settings: &ListenerSettings,
         stopping: BoxFuture<'static, ()>,
         back: oneshot::Sender<Socket>,
@@ -60,11 +65,35 @@ impl Connection {
             stopping: Some(stopping),
             first_timeout: Some(line_timeout),
             idle_timeout,
+            holder: holder.clone(),
+            eviction: None,
+            read_buffer: None,
             reading: IdleTimer::new(),
             writing: IdleTimer::new(),
         };
         let line_bytes_max = settings.message_bytes_max;
-        Self { wire, arrived: BytesMut::new(), peer, pass, line_bytes_max, line_timeout, is_new: true }
+        let line_memory = lines.with_holder(holder).empty();
+        Self {
+            wire,
+            arrived: BytesMut::new(),
+            line_memory,
+            peer,
+            pass,
+            line_bytes_max,
+            line_timeout,
+            is_new: true,
+        }
+    }
+
+    /// The connection in the node's budgets. The host closes it when a budget evicts it, and records the pace of all writes and of
+    /// [`line`](Self::line). Only the service knows whether another read waits within a message, so it measures those itself.
+    pub fn holder(&self) -> &BudgetHolder {
+        &self.wire.holder
+    }
+
+    /// Keeps each read within `share`.
+    pub(crate) fn limit_reads(&mut self, share: ReadBufferShare) {
+        self.wire.read_buffer = Some(share);
     }
 
     /// The remote address.
@@ -115,10 +144,13 @@ impl Connection {
     /// The next line, without its terminator; `None` at end of file or shutdown. Cancel-safe.
     ///
     /// # Errors
-    /// If the line is too long, too slow or not UTF-8, or the connection fails. An HTTP request line is rejected too,
+    /// If the line is too long, too slow or not UTF-8, finds no memory, or the connection fails. An HTTP request line is rejected too,
     /// because any web page can make a browser send one, followed by arbitrary lines.
     pub async fn line(&mut self) -> io::Result<Option<String>> {
         let (mut seen, mut until) = (0, None);
+        if self.arrived.len() <= CHUNK_BYTES {
+            self.line_memory.shrink_to(0);
+        }
         loop {
             let end = self.arrived[seen..].iter().position(|byte| *byte == b'\n').map(|at| seen + at);
             if end.unwrap_or(self.arrived.len()) > self.line_bytes_max {
@@ -126,6 +158,11 @@ impl Connection {
             }
             if let Some(end) = end {
                 let line = self.arrived.split_to(end + 1);
+                self.wire.holder.upload().restart();
+                if self.line_memory.units() > 0 {
+                    // The rest would keep the long line's buffer.
+                    self.arrived = BytesMut::from(&self.arrived[..]);
+                }
                 let line = line[..end].strip_suffix(b"\r").unwrap_or(&line[..end]);
                 let line = std::str::from_utf8(line)
                     .map_err(|error| invalid_data(format!("line is not UTF-8: {error}")))?;
@@ -140,7 +177,14 @@ impl Connection {
                 0 => self.read_more().await?,
                 _ => {
                     let until = *until.get_or_insert_with(|| Instant::now() + self.line_timeout);
-                    timeout_at(until, self.read_more()).await.map_err(|_| io::ErrorKind::TimedOut)??
+                    // The buffer, and the line's copy.
+                    grow_to(&mut self.line_memory, 2 * seen.next_power_of_two())
+                        .await
+                        .map_err(io::Error::other)?;
+                    let holder = self.holder().clone();
+                    timeout_at(until, holder.upload().measure(self.read_more()))
+                        .await
+                        .map_err(|_| io::ErrorKind::TimedOut)??
                 }
             };
             if read == 0 {
@@ -223,7 +267,14 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(self.wire.stream()).poll_flush(context)
+        // TLS may still hold bytes for the client.
+        let flushed = Pin::new(self.wire.stream()).poll_flush(context);
+        match flushed {
+            Poll::Ready(_) if self.wire.writing.is_waiting => {}
+            Poll::Ready(_) => self.holder().download().record_progress(0),
+            Poll::Pending => self.holder().download().record_blocked(),
+        }
+        flushed
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -240,6 +291,10 @@ struct TimeoutSocket {
     /// The timeout for the first byte; `None` after it.
     first_timeout: Option<Duration>,
     idle_timeout: Duration,
+    holder: BudgetHolder,
+    /// Set by the first blocked write. It reaches a connection that has left its handler's task, as after an upgrade.
+    eviction: Option<BoxFuture<'static, ()>>,
+    read_buffer: Option<ReadBufferShare>,
     reading: IdleTimer,
     writing: IdleTimer,
 }
@@ -261,7 +316,11 @@ impl TimeoutSocket {
             return Poll::Ready(Ok(()));
         }
         let before = into.filled().len();
-        if let Poll::Ready(result) = Pin::new(self.stream()).poll_read(context, into) {
+        let read = match (&mut self.read_buffer, &mut self.stream) {
+            (Some(share), Some((stream, _))) => share.poll_read(stream, context, into),
+            _ => Pin::new(self.stream()).poll_read(context, into),
+        };
+        if let Poll::Ready(result) = read {
             if into.filled().len() > before {
                 self.first_timeout = None;
             }
@@ -283,7 +342,15 @@ impl TimeoutSocket {
             // A client that only receives is not idle.
             self.reading.reset();
             self.writing.reset();
+            self.holder.download().record_progress(*result.as_ref().unwrap_or(&0));
             return Poll::Ready(result);
+        }
+        self.holder.download().record_blocked();
+        let holder = self.holder.clone();
+        let eviction = self.eviction.get_or_insert_with(|| Box::pin(async move { holder.evicted().await }));
+        if eviction.poll_unpin(context).is_ready() {
+            self.eviction = None;
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         ready!(self.writing.poll_expired(self.idle_timeout, context));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))

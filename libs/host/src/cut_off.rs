@@ -5,7 +5,7 @@
 //! | Part | When the node is cut off |
 //! |---|---|
 //! | TCP listener | Its connections close without a further reply, and its port refuses new ones, as if the node had died. |
-//! | route | A request that waits fails with 503, and a response that waits ends. Writes and upgrades are refused. |
+//! | route | A request that waits fails with 503, and a response that waits breaks off. Writes and upgrades are refused. |
 //! | UDP listener, task, site, console page | Nothing changes. |
 //!
 //! A handler that is dropped may have sent writes, so its client must never be told that the request had no effect.
@@ -80,11 +80,11 @@ impl CutOffSignal {
             // Its first event would confirm a subscription that delivers nothing.
             return interrupted();
         }
-        Ok(response.map(|body| Body::new(BodyUntilCutOff { body, cut_off: Some(cut_off), is_events })))
+        Ok(response.map(|body| Body::new(BodyUntilCutOff { body, cut_off: Some(cut_off) })))
     }
 }
 
-fn names_events(headers: &HeaderMap, name: HeaderName) -> bool {
+pub(crate) fn names_events(headers: &HeaderMap, name: HeaderName) -> bool {
     headers.get(name).is_some_and(|value| value.as_bytes().starts_with(EVENTS_TYPE.as_bytes()))
 }
 
@@ -93,13 +93,11 @@ fn empty_event_stream() -> Response {
     ([(CONTENT_TYPE, EVENTS_TYPE), (CONNECTION, "close")], format!(": {REASON}\n\n")).into_response()
 }
 
-/// A response body that stops waiting when the node is cut off. A stream of events ends, since its client resumes it. Any other
-/// body fails, so that a part cannot pass for the whole.
+/// A response body that fails instead of waiting when the node is cut off, so that a part cannot pass for the whole.
 struct BodyUntilCutOff {
     body: Body,
     /// `None` after the end.
     cut_off: Option<BoxFuture<'static, ()>>,
-    is_events: bool,
 }
 
 impl HttpBody for BodyUntilCutOff {
@@ -117,7 +115,7 @@ impl HttpBody for BodyUntilCutOff {
         }
         ready!(cut_off.poll_unpin(context));
         this.cut_off = None;
-        Poll::Ready((!this.is_events).then(|| Err(axum::Error::new(REASON))))
+        Poll::Ready(Some(Err(axum::Error::new(REASON))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use crate::auth::ConnectionAuth;
 use crate::boxed_handler::BoxedHandler;
+use crate::buffered_body::grow_to;
 use crate::connection::Connection;
 use crate::error::Failure;
 use crate::host::Host;
@@ -12,8 +13,7 @@ use crate::request_authorizer::RequestAuthorizer;
 use crate::request_quota::RequestQuota;
 use crate::routes::BODY_BYTES_MAX;
 use crate::supervisor::catch_panic;
-use crate::timeout_body::TimeoutBody;
-use access::Caller;
+use access::{BudgetHolder, Caller, MemoryAccount, MemoryClass};
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::rejection::ExtensionRejection;
@@ -25,17 +25,18 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, on};
 use client::AuditPrincipal;
-use futures_util::StreamExt;
-use http_routes::{Problem, registered_path_patterns};
+use http_routes::{
+    ClientBody, Problem, ReadBufferPool, ResponseMemory, interrupt_body, registered_path_patterns,
+};
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use proto::{Error, Right};
+use proto::{Error, FailureOutcome, Right};
 use serde_json::json;
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 use tower_service::Service as _;
@@ -97,6 +98,7 @@ impl Listener {
         let state = Arc::new(HttpListenerState {
             router: routes.router,
             quota: Arc::default(),
+            memory: OnceLock::new(),
             is_self_authenticating,
         });
         Self::tcp(name, needs, move |host, connection| serve_http_connection(host, connection, state.clone()))
@@ -152,18 +154,71 @@ impl<S: Clone + Send + Sync + 'static> ListenerRoutes<S> {
 struct HttpListenerState {
     router: Router,
     quota: Arc<RequestQuota>,
+    /// Set by the first connection: a listener is declared without a host.
+    memory: OnceLock<ListenerMemory>,
     is_self_authenticating: bool,
+}
+
+struct ListenerMemory {
+    read_buffers: ReadBufferPool,
+    bodies: MemoryAccount,
+    responses: ResponseMemory,
+}
+
+impl HttpListenerState {
+    fn memory(&self, host: &Host) -> &ListenerMemory {
+        self.memory.get_or_init(|| ListenerMemory {
+            read_buffers: ReadBufferPool::new(host.memory()),
+            bodies: host.memory().account("listener bodies", MemoryClass::Write),
+            responses: ResponseMemory::new(host.memory(), "listener responses"),
+        })
+    }
+
+    /// Calls the router, and counts the body and the response in the node's budget.
+    async fn call_router(&self, host: &Host, head: Parts, body: Incoming) -> Result<Response, Problem> {
+        let (memory, holder) =
+            (self.memory(host), head.extensions.get::<BudgetHolder>().cloned().unwrap_or_default());
+        let mut body_memory = memory.bodies.with_holder(&holder).empty();
+        if !self.is_self_authenticating {
+            // An extractor holds the pieces, and then the whole.
+            let bytes = body.size_hint().exact().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
+            grow_to(&mut body_memory, 2 * bytes as usize).await?;
+        }
+        let call = async |head, body| {
+            let Ok(response) = self.router.clone().call(Request::from_parts(head, body)).await;
+            Ok::<_, Problem>(response)
+        };
+        let outcome = if head.method.is_safe() { FailureOutcome::None } else { FailureOutcome::Unknown };
+        let repeat =
+            (head.method.is_safe() && body.is_end_stream()).then(|| call(head.clone(), Body::empty()));
+        let body = ClientBody::new(body, holder.clone(), message_timeout(host));
+        let progress = body.progress();
+        let response = call(head, Body::new(body)).await?;
+        match progress.failure_behind(&response) {
+            Some(problem) if !self.is_self_authenticating => Err(problem),
+            _ => memory.responses.count(&holder, response, outcome, repeat).await,
+        }
+    }
+
+    /// Other systems' clients all repeat a request after a 503, and few after a 408.
+    async fn respond(&self, host: &Host, head: Parts, body: Incoming) -> Response {
+        let response = self.call_router(host, head, body).await.map_err(Problem::retried_with_503);
+        response.unwrap_or_else(|problem| (problem.status, problem.detail).into_response())
+    }
 }
 
 async fn serve_http_connection(
     host: Host,
-    connection: Connection,
+    mut connection: Connection,
     state: Arc<HttpListenerState>,
 ) -> Result<(), Failure> {
-    let pass = connection.pass();
+    connection.limit_reads(state.memory(&host).read_buffers.share());
+    let (pass, holder) = (connection.pass(), connection.holder().clone());
     let visitor =
         HttpPeer { peer: connection.peer(), local: connection.local()?, caller: connection.caller() };
-    let answer = service_fn(|request: Request<Incoming>| {
+    let answer = service_fn(|mut request: Request<Incoming>| {
+        holder.download().restart();
+        request.extensions_mut().insert(holder.clone());
         let (host, state, visitor, pass) = (host.clone(), state.clone(), visitor.clone(), pass.clone());
         async move {
             let began = Instant::now();
@@ -234,8 +289,7 @@ async fn handle_request(
     }
     if state.is_self_authenticating {
         head.extensions.insert(HttpPeer { caller: Caller::Nobody, ..visitor });
-        let body = Body::new(TimeoutBody::new(body, message_timeout(host)));
-        return handle_unidentified(host, state, &pass, Request::from_parts(head, body)).await;
+        return handle_unidentified(host, state, &pass, head, body).await;
     }
     visitor.caller = match identify_caller(&pass, &head) {
         Ok(caller) => caller,
@@ -248,9 +302,8 @@ async fn handle_request(
     let caller = visitor.caller.clone();
     let principal = host.principal_of_request(&caller, &head.method);
     head.extensions.insert(visitor);
-    let request = Request::from_parts(head, Body::new(body));
     let answering = catch_panic(async {
-        Ok(AuditPrincipal::run_as_principal(principal, state.router.clone().call(request)).await)
+        Ok(AuditPrincipal::run_as_principal(principal, state.respond(host, head, body)).await)
     });
     let answered = tokio::select! {
         // Revocation first: the rest of a body that arrived with it must not reach the handler.
@@ -259,9 +312,9 @@ async fn handle_request(
         answered = answering => answered,
     };
     match answered {
-        Ok(Ok(response)) if response.body().size_hint().exact().is_some() => response,
-        Ok(Ok(stream)) => stream.map(|body| {
-            Body::from_stream(body.into_data_stream().take_until(pass.wait_for_revocation(caller)))
+        Ok(response) if response.body().size_hint().exact().is_some() => response,
+        Ok(stream) => stream.map(|body| {
+            interrupt_body(body, pass.wait_for_revocation(caller), "the token is no longer valid")
         }),
         Err(panic) => report_panic(host, &panic),
     }
@@ -272,18 +325,15 @@ async fn handle_unidentified(
     host: &Host,
     state: &HttpListenerState,
     pass: &ConnectionAuth,
-    mut request: Request,
+    mut head: Parts,
+    body: Incoming,
 ) -> Response {
-    let authorizer = RequestAuthorizer::new(
-        host.clone(),
-        pass.policy().clone(),
-        state.quota.clone(),
-        request.method().clone(),
-    );
-    request.extensions_mut().insert(authorizer.clone());
-    match catch_panic(async { Ok(state.router.clone().call(request).await) }).await {
-        Ok(Ok(response)) if authorizer.has_admitted() => response,
-        Ok(Ok(response)) => reject_and_close(response),
+    let authorizer =
+        RequestAuthorizer::new(host.clone(), pass.policy().clone(), state.quota.clone(), head.method.clone());
+    head.extensions.insert(authorizer.clone());
+    match catch_panic(async { Ok(state.respond(host, head, body).await) }).await {
+        Ok(response) if authorizer.has_admitted() => response,
+        Ok(response) => reject_and_close(response),
         Err(panic) => report_panic(host, &panic),
     }
 }

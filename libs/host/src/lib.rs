@@ -45,6 +45,7 @@ mod adapter;
 mod aligned_sleep;
 mod auth;
 mod boxed_handler;
+mod buffered_body;
 mod builtin_kinds;
 mod chunk_routes;
 mod clock;
@@ -77,7 +78,9 @@ mod required_space;
 mod restore_plan;
 mod route_table;
 mod routes;
+mod scan_memory;
 mod service;
+mod service_permissions;
 mod services;
 mod settings;
 mod sockets;
@@ -85,14 +88,13 @@ mod status;
 mod stored_data;
 mod supervisor;
 mod task;
-mod timeout_body;
 mod unread_input;
 mod websocket_close;
 
 pub use access::TopicScope;
 pub use access::{
-    BudgetHolder, COOKIE, Caller, FairBudget, MemoryAccount, MemoryClass, MemoryError, RequestMemory,
-    Reservation, StreamQuota, StreamQuotaKey, TransferPace, is_protected_space,
+    BudgetHolder, COOKIE, Caller, ExhaustionLog, FairBudget, MemoryAccount, MemoryClass, MemoryError,
+    RequestMemory, Reservation, StreamQuota, StreamQuotaKey, TransferPace, is_protected_space,
 };
 pub use adapter::JsonBody;
 pub use aligned_sleep::sleep_aligned;
@@ -116,9 +118,9 @@ pub use host::{ConsolePage, ConsolePageRequest, Host, NodeContext, ServiceConsol
 pub use http::{HttpPeer, ListenerRoutes};
 pub use http_client::external_http_client;
 pub use http_routes::{
-    BodyContentDoc, DocumentedInput, DocumentedOutput, LongPoll, ParameterDoc, Problem, ResponseBodyDoc,
-    ResponseDoc, ResponseHeaderDoc, RouteDoc, SIGN_IN, ServiceRoute, into_router, relative_url,
-    with_relative_urls,
+    BodyContentDoc, BodyFormats, DocumentedInput, DocumentedOutput, LongPoll, ParameterDoc, Problem,
+    ReservedBody, ResponseBodyDoc, ResponseDoc, ResponseHeaderDoc, RouteDoc, SIGN_IN, ServiceRoute,
+    decode_text_body, into_router, relative_url, with_relative_urls,
 };
 pub use listener::{Datagram, Listener};
 pub use log_tail::{LogLine, LogTail, UnrecordedLogLines};
@@ -135,6 +137,7 @@ pub use restore_plan::{
     RestoreGap, RestorePlan, RestorePreview, RestoreStage, RestoreTarget, time_without_pauses_ms,
 };
 pub use routes::{BODY_BYTES_MAX, Routes};
+pub use scan_memory::count_scans;
 pub use service::{Parts, Service};
 pub use services::Services;
 pub use settings::{CustomSetting, ListenerSettings, Settings};

@@ -8,9 +8,10 @@ use crate::settings::ListenerSettings;
 use crate::sockets::{DatagramSocket, StreamListener, StreamSocket};
 use crate::status::PartStatusTracker;
 use crate::supervisor::catch_panic;
-use access::{Caller, ExhaustionLog};
+use access::{BudgetHolder, Caller, ExhaustionLog, MemoryAccount, MemoryClass};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use http_routes::RoutePermission;
 use proto::Right;
 use std::convert::Infallible;
 use std::io;
@@ -48,6 +49,7 @@ type Serve<T> = dyn Fn(Host, T) -> Served + Send + Sync;
 pub struct Listener {
     pub(crate) name: &'static str,
     needs: Right,
+    admits_add_only: bool,
     auth_method: AuthMethod,
     protocol: ProtocolHandler,
     dispatch: DatagramDispatch,
@@ -148,6 +150,7 @@ impl Listener {
         Self {
             name,
             needs,
+            admits_add_only: false,
             auth_method: AuthMethod::FirstLine,
             protocol,
             closes_when_cut_off: true,
@@ -193,6 +196,7 @@ impl Listener {
         Self {
             name,
             needs,
+            admits_add_only: false,
             auth_method: AuthMethod::Never,
             protocol,
             closes_when_cut_off: false,
@@ -215,9 +219,29 @@ impl Listener {
         Self { dispatch: DatagramDispatch::InOrder, ..self }
     }
 
+    /// Also admits tokens of the roles `send` and `append` for this service. The service must then check the caller of each
+    /// command that does more than add data.
+    #[must_use]
+    pub fn admit_add_only(self) -> Self {
+        Self { admits_add_only: true, ..self }
+    }
+
+    /// What the listener demands of a token; `None` if its protocol cannot carry one.
+    pub(crate) fn token_permission(&self, host: &Host) -> Option<RoutePermission> {
+        (self.auth_method != AuthMethod::Never).then(|| self.access_policy(host).permission)
+    }
+
+    fn access_policy(&self, host: &Host) -> ListenerAccessPolicy {
+        let policy = host.access_policy(self.needs);
+        ListenerAccessPolicy {
+            permission: policy.permission.admitting_add_only(self.admits_add_only),
+            ..policy
+        }
+    }
+
     /// Whether the listener must stay closed: callers need a token, and its protocol cannot carry one.
     pub(crate) fn is_blocked_by_access(&self, host: &Host) -> bool {
-        self.auth_method == AuthMethod::Never && !host.access_policy(self.needs).allows_anonymous()
+        self.auth_method == AuthMethod::Never && !self.access_policy(host).allows_anonymous()
     }
 
     /// Opens the port at `address`.
@@ -237,11 +261,7 @@ impl Listener {
         host: &Host,
         part: &Arc<PartStatusTracker>,
     ) -> Result<(), Failure> {
-        let entrance = Arc::new(host.access_policy(self.needs));
-        if self.is_blocked_by_access(host) {
-            let why = "callers need a token and this protocol cannot carry one: name the service in access.public to allow access without one";
-            return Err(why.into());
-        }
+        let entrance = Arc::new(self.access_policy(host));
         let places = Arc::new(Semaphore::new(settings.connections_max));
         let visit = ListenerContext {
             host: host.clone(),
@@ -251,6 +271,7 @@ impl Listener {
             auth_method: self.auth_method,
             dispatch: self.dispatch,
             closes_when_cut_off: self.closes_when_cut_off,
+            lines: host.memory().account("listener lines", MemoryClass::Write),
             slots: places,
             slots_log: Arc::new(ExhaustionLog::new(host.name(), settings.connections_max)),
         };
@@ -290,6 +311,8 @@ struct ListenerContext {
     auth_method: AuthMethod,
     dispatch: DatagramDispatch,
     closes_when_cut_off: bool,
+    /// Long lines that have not ended.
+    lines: MemoryAccount,
     slots: Arc<Semaphore>,
     slots_log: Arc<ExhaustionLog>,
 }
@@ -409,8 +432,19 @@ impl ListenerContext {
         let (back, returned) = oneshot::channel();
         let pass = ConnectionAuth::new(self.access_policy.clone());
         let visitor = (peer, pass.clone());
+        if self.auth_method == AuthMethod::EachRequest {
+            stream.limit_unsent_bytes();
+        }
         let stream = MaybeTlsStream::new(stream, self.host.tls(), TlsListenerAudience::Clients);
-        let connection = Connection::new(stream, visitor, &self.settings, self.host.stopping(), back);
+        let holder = BudgetHolder::default();
+        let connection = Connection::new(
+            stream,
+            visitor,
+            (&holder, &self.lines),
+            &self.settings,
+            self.host.stopping(),
+            back,
+        );
         let serving = catch_panic(async {
             let connection = self.authenticate_connection(connection, &pass).await?;
             serve(self.host.clone(), connection).await
@@ -420,6 +454,7 @@ impl ListenerContext {
             biased;
             () = pass.wait_until_revoked() => tracing::debug!(?pass, "a client's token was revoked"),
             served = serving => self.log_outcome(served),
+            () = holder.evicted() => tracing::debug!(%peer, "closing a slow client's connection for others"),
             () = self.wait_for_cut_off() => tracing::debug!(%peer, "closing a connection: the node is cut off"),
             () = self.authentication_timeout(&pass) => {
                 self.part.count_rejection();
@@ -455,6 +490,7 @@ impl ListenerContext {
         let line = connection.read_auth_line().await?;
         if let Err(refused) = pass.authenticate_line(line.as_deref()) {
             self.part.count_rejection();
+            self.host.operation_metrics("auth").record(true, None);
             connection.write_all(format!("{refused}\n").as_bytes()).await?;
             return Err(refused.into());
         }

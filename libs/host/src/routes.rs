@@ -5,12 +5,14 @@ use crate::auth::OWN_NAME;
 use crate::boxed_handler::BoxedHandler;
 use crate::host::Host;
 use crate::methods::{accepted_methods, method_filter};
-use crate::unread_input::RouteInputSpec;
+use crate::unread_input::{BufferedInput, RouteInputSpec};
 use axum::handler::Handler;
 use axum::http::{Method, StatusCode};
 use axum::routing::{MethodFilter, MethodRouter, any, on};
 use axum::{Extension, Router};
-use http_routes::{BodyContentDoc, DocumentedHandler, DocumentedOutput, Problem, RoutePermission};
+use http_routes::{
+    BodyContentDoc, BodyFormats, DocumentedHandler, DocumentedOutput, Problem, RoutePermission,
+};
 use http_routes::{ResponseBodyDoc, ResponseDoc, RouteDoc, ServiceRoute};
 use proto::Right;
 use schemars::JsonSchema;
@@ -29,6 +31,7 @@ struct UnmountedRoute {
     path: String,
     methods: Vec<Method>,
     needs: Right,
+    admits_add_only: bool,
     is_open: bool,
     is_long_running: bool,
     is_long_poll: bool,
@@ -133,6 +136,10 @@ impl Routes {
             body_bytes_max: BODY_BYTES_MAX,
             status: StatusCode::OK,
             ends_when_cut_off: true,
+            formats: None,
+            retries_with_503: false,
+            counts_stream_frames: false,
+            scan_account: None,
         };
         let (path, response, handler) = (path.to_owned(), ResponseBodyDoc::Unknown, on(filter, handler));
         let (is_open, is_long_running) = (false, false);
@@ -140,6 +147,7 @@ impl Routes {
             path,
             methods,
             needs,
+            admits_add_only: false,
             is_open,
             is_long_running,
             is_long_poll: false,
@@ -157,6 +165,34 @@ impl Routes {
         self.update_last_route(|route| route.adapter.body_bytes_max = bytes)
     }
 
+    /// Makes the last route answer 415 to other bodies than `formats`. A handler that extracts JSON or a `String` needs none.
+    #[must_use]
+    pub fn body_formats(self, formats: BodyFormats) -> Self {
+        self.update_last_route(|route| route.adapter.formats = Some(formats))
+    }
+
+    /// Makes the last route answer 503 instead of 408 to a stalled body, and instead of the server's own 429: Prometheus' and
+    /// Loki's clients would drop their data. The handler's statuses stay.
+    #[must_use]
+    pub fn retry_with_503(self) -> Self {
+        self.update_last_route(|route| route.adapter.retries_with_503 = true)
+    }
+
+    /// Counts the large frames that the last route streams in the node's budget. The stream fails when one finds no room, so its
+    /// client must be able to resume.
+    #[must_use]
+    pub fn count_stream_frames(self) -> Self {
+        self.update_last_route(|route| route.adapter.counts_stream_frames = true)
+    }
+
+    /// Runs the `GET` routes so far under [`count_scans`](crate::count_scans), with the account of this name.
+    #[must_use]
+    pub fn count_scans(mut self, account: &'static str) -> Self {
+        let reads = self.0.iter_mut().filter(|route| route.methods.contains(&Method::GET));
+        reads.for_each(|route| route.adapter.scan_account = Some(account));
+        self
+    }
+
     /// Lets the last route carry bulk data: it has no body limit and no deadline for its response. A client that stops sending
     /// or reading still times out. The handler must read its body as a stream.
     #[must_use]
@@ -168,6 +204,13 @@ impl Routes {
     #[must_use]
     pub fn long_poll(self) -> Self {
         self.update_last_route(|route| route.is_long_poll = true)
+    }
+
+    /// Lets the last route also admit tokens of the roles `send` and `append` for this service. Its handler must not let them
+    /// delete or overwrite anything.
+    #[must_use]
+    pub fn admit_add_only(self) -> Self {
+        self.update_last_route(|route| route.admits_add_only = true)
     }
 
     /// Opens the last route to callers without a token, as a sign-in page must be.
@@ -184,10 +227,16 @@ impl Routes {
         })
     }
 
-    /// Documents the last route's body as a `T`, where the handler parses the bytes itself.
+    /// Documents the last route's body as a `T`, where the handler parses the bytes itself. It gets them as clean UTF-8.
     #[must_use]
     pub fn json_body<T: JsonSchema>(self) -> Self {
         self.extend_route_doc(|doc| doc.with_required_body(BodyContentDoc::json_request_body::<T>()))
+            .update_last_route(|route| {
+                let buffered = &mut route.adapter.input.buffered;
+                if *buffered == Some(BufferedInput::Bytes) {
+                    *buffered = Some(BufferedInput::Json);
+                }
+            })
     }
 
     /// Documents the body of the last route's response, where the handler returns a plain `Response`.
@@ -255,13 +304,14 @@ impl UnmountedRoute {
         self.adapter.ends_when_cut_off &= !is_page && host.name() != OWN_NAME;
         let permission = match self.is_open {
             true => RoutePermission::Open { is_audited: self.needs == Right::Admin },
-            false => host.required_permission(self.needs),
+            false => host.required_permission(self.needs).admitting_add_only(self.admits_add_only),
         };
         let doc = self.complete_doc(host.name(), permission, is_page);
         let handler = Router::new().route(&path, self.adapter.wrap_handler(self.handler, host));
         let mut route = ServiceRoute::new(&self.methods, path, permission, handler).with_doc(doc);
         route.is_long_running = self.is_long_running;
         route.is_long_poll = self.is_long_poll;
+        route.retries_with_503 = self.adapter.retries_with_503;
         route
     }
 

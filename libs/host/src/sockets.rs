@@ -34,6 +34,10 @@ pub trait StreamListener: Send + 'static {
 
 /// An accepted connection.
 pub trait StreamSocket: AsyncRead + AsyncWrite + Send + Unpin + 'static {
+    /// Keeps little in the kernel beyond the bytes in flight. Otherwise a stalled client holds megabytes there, and a slow one
+    /// takes so long to drain them that it seems stalled.
+    fn limit_unsent_bytes(&self) {}
+
     /// The address that the peer connected to.
     ///
     /// # Errors
@@ -97,6 +101,14 @@ impl StreamListener for TcpListener {
 }
 
 impl StreamSocket for TcpStream {
+    #[cfg(target_os = "linux")]
+    fn limit_unsent_bytes(&self) {
+        const UNSENT_BYTES_MAX: u32 = 128 << 10;
+        if let Err(error) = socket2::SockRef::from(self).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+            tracing::debug!(%error, "a connection keeps the default send buffer");
+        }
+    }
+
     fn local_address(&self) -> io::Result<SocketAddr> {
         self.local_addr()
     }

@@ -14,7 +14,7 @@ use std::any::type_name;
 const BODY_MARKER: &str = "ViaRequest";
 
 /// axum's other markers, and the extractors that cannot see the query.
-const QUERY_BLIND: [&str; 15] = [
+const QUERY_BLIND: [&str; 16] = [
     "()",
     "IntoResponseHandler",
     "ViaParts",
@@ -29,6 +29,7 @@ const QUERY_BLIND: [&str; 15] = [
     "Path",
     "State",
     "String",
+    "WebSocketHandshake",
     "WebSocketUpgrade",
 ];
 
@@ -37,6 +38,16 @@ const QUERY_BLIND: [&str; 15] = [
 pub(crate) struct RouteInputSpec {
     pub(crate) body: bool,
     pub(crate) query: bool,
+    /// `None` if the handler streams the body, or reads none.
+    pub(crate) buffered: Option<BufferedInput>,
+}
+
+/// What an extractor makes of a whole body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BufferedInput {
+    Bytes,
+    Text,
+    Json,
 }
 
 impl RouteInputSpec {
@@ -50,6 +61,12 @@ impl RouteInputSpec {
         Self {
             body: names.contains(&BODY_MARKER),
             query: names.iter().any(|name| !QUERY_BLIND.contains(name)),
+            buffered: match names.last().copied() {
+                Some("Bytes" | "Form") => Some(BufferedInput::Bytes),
+                Some("String") => Some(BufferedInput::Text),
+                Some("Json" | "JsonBody") => Some(BufferedInput::Json),
+                _ => None,
+            },
         }
     }
 
@@ -109,7 +126,7 @@ mod tests {
 
     /// Whether `handler` accepts a body, and a query.
     fn accepted<T>(_handler: impl Handler<T, ()>) -> (bool, bool) {
-        let RouteInputSpec { body, query } = RouteInputSpec::of_handler::<T>();
+        let RouteInputSpec { body, query, .. } = RouteInputSpec::of_handler::<T>();
         (body, query)
     }
 

@@ -6,6 +6,11 @@ use futures_util::future::BoxFuture;
 use std::io;
 use tokio::net::{TcpListener, TcpStream};
 
+/// What an accepted socket queues beyond the bytes in flight. By default a stalled client holds megabytes in the kernel, and a slow
+/// one takes so long to drain them that it seems stalled.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
+
 /// The real network.
 #[derive(Clone, Debug, Default)]
 pub struct TcpNetwork {
@@ -50,6 +55,10 @@ impl Listener for TcpAcceptor {
         Box::pin(async move {
             let (stream, peer) = self.listener.accept().await?;
             stream.set_nodelay(true)?;
+            #[cfg(target_os = "linux")]
+            if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+                tracing::debug!(%error, "a connection keeps the default send buffer");
+            }
             Ok((Box::new(stream) as Box<dyn Stream>, peer.to_string()))
         })
     }

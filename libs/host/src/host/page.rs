@@ -2,7 +2,8 @@
 
 use super::{Host, ServiceState};
 use crate::error::Failure;
-use access::{Caller, PermissionTarget};
+use crate::scan_memory::count_scans;
+use access::{Caller, MemoryClass, PermissionTarget};
 use futures_util::future::BoxFuture;
 use maud::Markup;
 use proto::Right;
@@ -52,6 +53,17 @@ impl ConsolePage {
     #[must_use]
     pub fn named(self, name: &'static str) -> Self {
         Self { name: Some(name), ..self }
+    }
+
+    /// Renders the page under [`count_scans`], with the account of this name.
+    #[must_use]
+    pub fn count_scans(self, account: &'static str) -> Self {
+        let render = self.render;
+        let counted = move |host: Host, request| {
+            let (account, page) = (host.memory().account(account, MemoryClass::Read), render(host, request));
+            async move { count_scans(&account, page).await.0 }
+        };
+        Self { name: self.name, ..Self::new(self.title, counted) }
     }
 
     /// Binds the page to the service of `host`.

@@ -187,7 +187,7 @@ async fn read_until(stream: &mut TcpStream, end: &str) -> String {
     text
 }
 
-/// At an HTTP listener, a revocation rejects a request whose body arrives with it, and ends a streamed response.
+/// At an HTTP listener, a revocation rejects a request whose body arrives with it, and breaks a streamed response off.
 #[tokio::test]
 async fn revocation_ends_http_requests() {
     let access = access(&[]);
@@ -196,14 +196,14 @@ async fn revocation_ends_http_requests() {
     // Several times: a race between the revocation and the body would be lost half of the time.
     for _ in 0..8 {
         access.authenticator.learn(records(&NAMES), 0);
-        let (mut events, _) = begin(&address, "GET", "good").await;
+        let (events, _) = begin(&address, "GET", "good").await;
         let (mut upload, answer) = begin(&address, "PUT", "good").await;
         assert!(answer.starts_with("HTTP/1.1 100"), "{answer}");
         upload.write_all(b"v").await.expect("done");
         access.authenticator.learn([], 0);
         let answer = read_until(&mut upload, "\r\n\r\n").await;
         assert!(answer.starts_with("HTTP/1.1 401"), "{answer}");
-        assert_eq!(read_until(&mut events, "\r\n\r\n").await, "0\r\n\r\n");
+        assert_eq!(read_to_end(events).await, "", "no last chunk");
     }
 }
 

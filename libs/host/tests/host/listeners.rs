@@ -112,3 +112,16 @@ async fn datagrams_are_answered() {
     assert_eq!(&answer[..bytes], b"12341234");
     assert_eq!((node.part("beats").refused, node.part("closed").state), (1, "waiting"));
 }
+
+/// An HTTP listener answers a stalled body with a status that its clients retry.
+#[tokio::test]
+async fn stalled_bodies_may_be_retried() {
+    let router = || axum::Router::new().route("/", axum::routing::put(async |body: String| body));
+    let parts = move |_: &Host| Parts::new().listener(Listener::http("http", Right::Write, router()));
+    let settings = listening("127.0.0.1:0", |bounds| bounds.message_timeout_ms = 300);
+    let node = Node::new(&Network::calm(), 1, settings, parts).await;
+    node.services.start().await;
+    let request = b"PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf";
+    let answer = read_to_end(connect_and_send(&node.address("http").await, request).await).await;
+    assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+}

@@ -3,6 +3,7 @@
 mod access;
 mod clock;
 mod listeners;
+mod memory;
 mod rig;
 mod routes;
 mod tasks;

@@ -11,7 +11,7 @@ use futures_util::stream;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use service_host::{BODY_BYTES_MAX, Caller, Host, Parts, Problem, Right, Routes, Settings};
+use service_host::{BODY_BYTES_MAX, Caller, Host, JsonBody, Parts, Problem, Right, Routes, Settings};
 use std::convert::Infallible;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 use tower_service::Service;
@@ -71,7 +71,7 @@ async fn bodies_are_bounded() {
     );
     for (body, why) in [
         (Body::from(bytes.clone()), "body of 3145728 bytes exceeds the limit of 1048576"),
-        (Body::from_stream(chunks), "length limit exceeded"),
+        (Body::from_stream(chunks), "body exceeds the limit of 1048576"),
     ] {
         let (status, problem) = ask(&node, Method::POST, "/v1/madeup/short", body).await;
         assert_eq!(status, StatusCode::PAYLOAD_TOO_LARGE);
@@ -184,4 +184,21 @@ fn outcomes_are_kept() {
     assert_eq!(answered(client::Error::NotFound), (404, false, FailureOutcome::None));
     let mismatch = client::Error::VersionMismatch { current: Version(7) };
     assert_eq!(Problem::from(mismatch).current, Some(Version(7)));
+}
+
+/// A JSON route reads a person's file under curl's default type, and refuses a type or an encoding that it does not decode.
+#[tokio::test]
+async fn json_bodies_are_decoded_or_refused() {
+    let node = node(|| Routes::new().post("/", Right::Write, async |JsonBody::<String>(text)| text)).await;
+    let utf16 = Vec::from_iter("\u{feff}\"ü\"\r\n".encode_utf16().flat_map(u16::to_le_bytes));
+    assert_eq!(ask(&node, Method::POST, "/v1/madeup", utf16.into()).await.1, "ü");
+    for (name, value, status) in [
+        ("content-type", "application/x-www-form-urlencoded", 200),
+        ("content-type", "application/x-protobuf", 415),
+        ("content-encoding", "br", 415),
+    ] {
+        let request =
+            Request::post("/v1/madeup").header(name, value).body(Body::from("\"a\"")).expect("done");
+        assert_eq!(node.router.clone().call(request).await.expect("done").status(), status, "{value}");
+    }
 }

@@ -1,0 +1,37 @@
+//! Counts the keys that a request lists in the node's budget, for handlers that keep what they scan.
+
+use access::{MemoryAccount, Reservation};
+use client::{Error, ScanMeter, with_scan_meter};
+use std::pin::Pin;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+/// A record exists as stored, as decoded, and in a response that escapes it.
+const COPIES: usize = 4;
+
+struct ScanMemory(Mutex<Reservation>);
+
+/// Runs `work`, whose scans reserve from `account` before each page, and fail if there is no room. Returns that memory, for as
+/// long as the result lives. `work` must not wait for an event.
+pub async fn count_scans<F: Future>(account: &MemoryAccount, work: F) -> (F::Output, Reservation) {
+    let memory = Arc::new(ScanMemory(Mutex::new(account.empty())));
+    let output = with_scan_meter(memory.clone(), work).await;
+    (output, memory.0.lock().await.split(usize::MAX))
+}
+
+impl ScanMeter for ScanMemory {
+    fn resize(
+        &self,
+        from: usize,
+        to: usize,
+    ) -> Pin<Box<dyn Future<Output = Result<(), Error>> + Send + Sync + '_>> {
+        Box::pin(async move {
+            let mut memory = self.0.lock().await;
+            drop(memory.split(COPIES * from.saturating_sub(to)));
+            memory.grow(COPIES * to.saturating_sub(from)).await.map_err(|error| {
+                let proto::Error { code, message, .. } = error.into();
+                Error::Rejected { code, message }
+            })
+        })
+    }
+}

@@ -1,0 +1,64 @@
+//! What listeners and scans take of the node's budget.
+
+use crate::network::Network;
+use crate::rig::{Node, connect_and_send, context, listening};
+use axum::Router;
+use axum::routing::get;
+use client::Range;
+use service_host::{
+    Host, Listener, MemoryClass, NodeAccessConfig, Parts, Problem, RequestMemory, Right, count_scans,
+};
+use std::sync::{Arc, OnceLock};
+use test_support::eventually;
+
+/// Sends `request` and stalls, until the node has taken the connection's memory back for another request of `class`.
+async fn stall_until_evicted(listener: Listener, request: &[u8], class: MemoryClass) {
+    let found = Arc::new(OnceLock::new());
+    let shared = found.clone();
+    let parts = move |host: &Host| {
+        shared.get_or_init(|| host.memory().clone());
+        Parts::new().listener(listener.clone())
+    };
+    let settings = listening("127.0.0.1:0", |bounds| bounds.message_bytes_max = 1 << 20);
+    let node = Node::new(&Network::calm(), 1, settings, parts).await;
+    node.services.start().await;
+    let memory = found.get().expect("the service has its parts");
+    let _stalled = connect_and_send(&node.address("port").await, request).await;
+    eventually("the connection is counted", async || (memory.held_bytes() >= 64 << 10).then_some(())).await;
+    let others = memory.account("others", class);
+    drop(eventually("it gives way", async || others.reserve(others.bytes_max()).await.ok()).await);
+    assert_eq!(memory.usage().iter().map(|account| account.evictions).sum::<u64>(), 1);
+}
+
+/// An unread response, an unfinished body and an unfinished line are counted, and their connections close when others need room.
+#[tokio::test]
+async fn stalled_clients_give_way() {
+    let routes = get(async || vec![7_u8; 16 << 20]).put(async |body: String| body);
+    let http = Listener::http("port", Right::Read, Router::new().route("/", routes));
+    let lines = Listener::tcp("port", Right::Read, async |_, mut connection| {
+        Ok(connection.line().await.map(drop)?)
+    });
+    tokio::join!(
+        stall_until_evicted(http.clone(), b"GET / HTTP/1.1\r\nhost: a\r\n\r\n", MemoryClass::Read),
+        stall_until_evicted(
+            http,
+            b"PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 99999\r\n\r\n",
+            MemoryClass::Write
+        ),
+        stall_until_evicted(lines, &[b'x'; 30_000], MemoryClass::Write),
+    );
+}
+
+/// Collected records stay reserved and single pages do not; without room, a scan fails with an error that may be retried.
+#[tokio::test(start_paused = true)]
+async fn scans_reserve_what_they_keep() {
+    let client = context(1, Arc::new(Network::calm()), NodeAccessConfig::default()).await.client;
+    client.put("k", [7; 50]).await.expect("written");
+    let account = RequestMemory::with_capacity(8 << 20).account("test", MemoryClass::Read);
+    let scan = || client.scan(Range::prefix("k"));
+    assert_eq!(count_scans(&account, scan().next_page()).await.1.units(), 0);
+    assert!((50..1_000).contains(&count_scans(&account, scan().collect(9)).await.1.units()));
+    let _others = account.try_reserve(account.bytes_max()).expect("all is free");
+    let refused = Problem::from(count_scans(&account, scan().collect(9)).await.0.expect_err("no room"));
+    assert_eq!((refused.status.as_u16(), refused.retryable), (429, true));
+}
