@@ -15,12 +15,14 @@
 //!           state        what all requests share; guard, origin: whether a page of another site sent it
 //!           target · condition · body · json      how the node's handlers read requests
 //!           response · response_body              what handlers return
+//!           body_memory · reply_memory            what both take of the node's budget
 //!           service_handler                       calls a service's axum handler
 //! ```
 
 mod activity;
 mod blocking;
 mod body;
+mod body_memory;
 mod chunked_writer;
 pub(crate) mod condition;
 pub(crate) mod config;
@@ -32,6 +34,7 @@ pub(crate) mod keep_alive;
 mod origin;
 mod pipeline;
 pub(crate) mod problem;
+pub(crate) mod reply_memory;
 pub(crate) mod request_id;
 pub(crate) mod response;
 pub(crate) mod response_body;

@@ -4,15 +4,16 @@ use crate::api::batch::{BINARY_TYPE, is_binary_content_type};
 use crate::api::error_responses::{GROUP_ERRORS, MAP_CONFLICT};
 use crate::http::context::RequestContext;
 use crate::http::problem;
-use crate::http::response::Response;
+use crate::http::reply_memory::ReplyBound;
+use crate::http::response::{Response, response_with_body};
 use crate::http::route::{POST, Route, limited_handler};
-use crate::service::NodeApi;
+use crate::service::{BACKUP_PIECE_BYTES_MAX, NodeApi};
 use bytes::Bytes;
 use http_routes::RoutePermission::Anything;
 use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::header::CONTENT_TYPE;
 use proto::request::Operation;
-use proto::{Code, ControllerError, FailureOutcome, FormatLevel, Right};
+use proto::{Code, ControllerError, FormatLevel, Right};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -63,10 +64,10 @@ async fn handle_backup(context: RequestContext<'_>) -> Result<Response, Problem>
     };
     let limits = context.server.body_limits(REQUEST_BYTES_MAX, Code::BatchTooLarge);
     let (question, _held) = context.body.read_with_permit(limits).await?;
-    let answer: Bytes = context
-        .authorize_and_send(
-            context.build_request(Instant::now() + REPLICA_TIMEOUT, Operation::Backup(question)),
-        )
-        .await?;
-    context.server.build_memory_limited_response(context.holder(), content_type, answer, FailureOutcome::None)
+    let ask = || async {
+        let request =
+            context.build_request(Instant::now() + REPLICA_TIMEOUT, Operation::Backup(question.clone()));
+        Ok(response_with_body(content_type, context.authorize_and_send::<Bytes>(request).await?))
+    };
+    context.counted_response(|| ReplyBound::page(BACKUP_PIECE_BYTES_MAX), ask).await
 }

@@ -3,7 +3,6 @@
 //! A batch with any invalid operation is rejected before execution, with that operation's index. Errors during execution
 //! appear in each operation's own result.
 
-use crate::api::dispatch::outcome_if_reply_lost;
 use crate::api::error_responses::GROUP_ERRORS;
 use crate::api::headers;
 use crate::api::keys::{check_existing_key, check_new_key, written_status};
@@ -11,7 +10,8 @@ use crate::api::parameters::{self, CONSISTENCY, IDEMPOTENCY_KEY_PARAMETER, MAX_L
 use crate::http::config::{Config, binary_bytes_max, json_bytes_max};
 use crate::http::context::RequestContext;
 use crate::http::json::{self, ObjectOnlyJson};
-use crate::http::response::Response;
+use crate::http::reply_memory::ReplyBound;
+use crate::http::response::{Response, response_with_body};
 use crate::http::route::{POST, Route, limited_handler};
 use crate::http::state::{GRACE, HttpServerState};
 use crate::http::target::QueryParams;
@@ -23,7 +23,7 @@ use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use proto::request::{self, SessionlessBatch};
-use proto::{Code, Error, FailureOutcome, Right, Version, WritePrecondition};
+use proto::{BatchRequest, Code, Error, FailureOutcome, Right, Version, WritePrecondition};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -96,20 +96,37 @@ async fn handle_binary_batch(context: RequestContext<'_>) -> Result<Response, Pr
     let server = context.server;
     let limits = server.body_limits(binary_bytes_max(&server.limits), Code::BatchTooLarge);
     let (message, _held) = context.body.read_with_permit(limits).await?;
+    let execute = || execute_binary_batch(&context, &query, message.clone());
+    context.counted_response(|| bound_of_binary_batch(&message), execute).await
+}
+
+fn bound_of_binary_batch(message: &[u8]) -> ReplyBound {
+    let mut bound = ReplyBound::default();
+    // The node refuses a malformed batch.
+    for item in proto::decode::<BatchRequest<'_>>(message).iter().flat_map(|batch| &batch.items) {
+        match item.operation {
+            proto::Operation::Scan { bytes_max, .. } => bound.page_bytes += bytes_max as usize,
+            _ if item.operation.is_read() => bound.values += 1,
+            _ => bound.has_writes = true,
+        }
+    }
+    bound
+}
+
+async fn execute_binary_batch(
+    context: &RequestContext<'_>,
+    query: &QueryParams<'_>,
+    message: Bytes,
+) -> Result<Response, Problem> {
     let batch = request::Operation::Batch {
         message,
-        after: parameters::parse_write_tokens(&context.head.headers, &query)?,
+        after: parameters::parse_write_tokens(&context.head.headers, query)?,
     };
-    let deadline = Instant::now() + Duration::from_millis(server.config.timeout_ms_max).saturating_sub(GRACE);
+    let deadline =
+        Instant::now() + Duration::from_millis(context.server.config.timeout_ms_max).saturating_sub(GRACE);
     let EncodedBatchReply { reply, epoch, forwarded } =
         context.authorize_and_send(context.build_request(deadline, batch)).await?;
-    // The batch is not decoded here: it may have written.
-    let mut response = server.build_memory_limited_response(
-        context.holder(),
-        BINARY_TYPE,
-        reply,
-        FailureOutcome::Unknown,
-    )?;
+    let mut response = response_with_body(BINARY_TYPE, reply);
     if let Some(epoch) = epoch {
         response.headers_mut().insert(EPOCH, HeaderValue::from(epoch.0));
     }
@@ -168,13 +185,12 @@ impl BatchOperationKind {
     }
 }
 
-async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn handle_json_batch(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.parse_query()?);
     let consistency = parameters::parse_consistency(&query)?;
     server.request_deadline(&query)?;
     let idempotency_key = parameters::parse_idempotency_key(&context.head.headers)?;
-    let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
-    let (text, _held) = context.body.read_with_permit(limits).await?;
+    let (text, _held) = context.read_json_text(json_bytes_max(&server.limits)).await?;
     let operations = parse_operations(server, &json::parse_json_body("batch", &text)?)?;
     if operations.is_empty() {
         return Ok(json::json_response(&BatchResultsJson { answers: Vec::new() }));
@@ -182,35 +198,25 @@ async fn handle_json_batch(context: RequestContext<'_>) -> Result<Response, Prob
     let (deadline, after) =
         (server.request_deadline(&query)?, parameters::parse_write_tokens(&context.head.headers, &query)?);
     let answer_bytes_max = server.config.answer_bytes_max;
-    let items = SessionlessBatch {
-        operations: operations.clone(),
-        consistency,
-        after,
-        idempotency_key,
-        answer_bytes_max,
-    };
+    let values = operations.iter().filter(|operation| operation.is_read()).count();
+    let bound = ReplyBound { values, page_bytes: 0, has_writes: values < operations.len() };
+    let consistency = if after.is_empty() { consistency } else { parameters::stale_consistency(&query)? };
+    let items = SessionlessBatch { operations, consistency, after, idempotency_key, answer_bytes_max };
+    context.counted_response(|| bound, || execute_json_batch(&context, deadline, &items)).await
+}
+
+async fn execute_json_batch(
+    context: &RequestContext<'_>,
+    deadline: Instant,
+    items: &SessionlessBatch,
+) -> Result<Response, Problem> {
     let (answers, consistency) = match items.after.is_empty() {
-        true => (context.execute_items(deadline, items).await?, consistency),
-        false => {
-            context
-                .execute_after_writes(
-                    deadline,
-                    SessionlessBatch { consistency: parameters::stale_consistency(&query)?, ..items },
-                )
-                .await?
-        }
+        true => (context.execute_items(deadline, items.clone()).await?, items.consistency),
+        false => context.execute_after_writes(deadline, items.clone()).await?,
     };
-    let items = operations
-        .iter()
-        .zip(&answers.answers)
-        .map(|(operation, answer)| operation_result_json(operation, answer));
-    let text = json::to_json_bytes(&BatchResultsJson { answers: items.collect() });
-    let mut response = server.build_memory_limited_response(
-        context.holder(),
-        json::TYPE,
-        text,
-        outcome_if_reply_lost(&operations),
-    )?;
+    let results = items.operations.iter().zip(&answers.answers);
+    let results = results.map(|(operation, answer)| operation_result_json(operation, answer));
+    let mut response = json::json_response(&BatchResultsJson { answers: results.collect() });
     parameters::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
 }

@@ -115,8 +115,7 @@ impl<'a> MapChangeOptions<'a> {
 
 /// Parses the JSON body; an empty body counts as `{}`.
 pub(super) async fn parse_body<T: DeserializeOwned>(context: &mut RequestContext<'_>) -> Result<T, Problem> {
-    let limits = context.server.body_limits(BODY_BYTES_MAX, Code::BatchTooLarge);
-    let (text, _held) = context.body.read_with_permit(limits).await?;
+    let (text, _held) = context.read_json_text(BODY_BYTES_MAX).await?;
     Ok(json::parse_json_body("body", if text.is_empty() { b"{}" } else { &text })?)
 }
 

@@ -82,7 +82,7 @@ impl<'a> RequestContext<'a> {
 }
 
 /// The outcome of items whose answer never reaches the caller.
-pub(super) fn outcome_if_reply_lost(items: &[item::Operation]) -> FailureOutcome {
+fn outcome_if_reply_lost(items: &[item::Operation]) -> FailureOutcome {
     if items.iter().all(item::Operation::is_read) { FailureOutcome::None } else { FailureOutcome::Unknown }
 }
 

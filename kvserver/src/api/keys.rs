@@ -14,6 +14,7 @@ use crate::http::condition::{
     KeyVersionAndRevision, PreconditionResult, Preconditions, reject_partial_write,
 };
 use crate::http::context::RequestContext;
+use crate::http::reply_memory::ReplyBound;
 use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, GET, HEAD, POST, PUT, Route, limited_handler};
 use crate::http::state::HttpServerState;
@@ -122,7 +123,11 @@ const LENGTH: HeaderName = HeaderName::from_static("flotilla-length");
 
 /// `GET` and `HEAD`; hyper leaves the body of the latter out.
 async fn handle_read_key(context: RequestContext<'_>) -> Result<Response, Problem> {
-    let (server, key) = (context.server, parse_path_key(&context)?);
+    context.counted_response(ReplyBound::default, || read_key(&context)).await
+}
+
+async fn read_key(context: &RequestContext<'_>) -> Result<Response, Problem> {
+    let (server, key) = (context.server, parse_path_key(context)?);
     let query = context.parse_query()?;
     let deadline = server.request_deadline(&query)?;
     let after = parameters::parse_write_tokens(&context.head.headers, &query)?;
@@ -146,7 +151,7 @@ async fn handle_read_key(context: RequestContext<'_>) -> Result<Response, Proble
         // This case is rare, so it stays out of every read's future.
         true => Box::pin(context.execute_after_writes(deadline, items)).await?,
     };
-    let mut response = match response_for_read(&context, &key, &condition, &mut answers) {
+    let mut response = match response_for_read(context, &key, &condition, &mut answers) {
         Ok(response) => response,
         Err(problem) => problem.to_response(context.id),
     };
@@ -179,12 +184,7 @@ fn response_for_read(
     let mut response = match condition.evaluate(KeyVersionAndRevision { version, revision }) {
         PreconditionResult::Failed => return Err(Problem::version_mismatch(version)),
         PreconditionResult::Matched => response::empty_response(StatusCode::NOT_MODIFIED),
-        PreconditionResult::Serve => server.build_memory_limited_response(
-            context.holder(),
-            "application/octet-stream",
-            value,
-            FailureOutcome::None,
-        )?,
+        PreconditionResult::Serve => response::response_with_body("application/octet-stream", value),
     };
     add_version_headers(server, &mut response, version, revision);
     response.headers_mut().insert(SHARD, HeaderValue::from(shard_of(key, server.shards).0));
@@ -213,8 +213,7 @@ async fn write_or_delete_key(context: RequestContext<'_>) -> Result<Response, Pr
         (Bytes::new(), None)
     } else {
         let limits = server.body_limits(server.limits.value_bytes_max, Code::ValueTooLarge);
-        let (value, held) = context.body.read_with_permit(limits).await?;
-        (value, Some(held))
+        context.body.read_with_permit(limits).await?
     };
     let operation = |value, expect| {
         let key = key.clone();

@@ -7,6 +7,7 @@ use crate::api::keys::check_existing_key;
 use crate::api::parameters::{self, CONSISTENCY, MAX_LAG, TIMEOUT};
 use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::reply_memory::ReplyBound;
 use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, limited_handler};
 use crate::service::{Operation, Record, Reply};
@@ -108,6 +109,12 @@ impl<'a> KeyValueJson<'a> {
 
 /// Answers one page.
 async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
+    context
+        .counted_response(|| ReplyBound::page(context.server.config.page_bytes_max), || read_page(&context))
+        .await
+}
+
+async fn read_page(context: &RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.parse_query()?);
     let consistency = parameters::parse_consistency(&query)?;
     let keys_only = query.parse_bool_param("keys-only")?;
@@ -141,9 +148,7 @@ async fn list_keys(context: RequestContext<'_>) -> Result<Response, Problem> {
     };
     let cursor = records.last().filter(|_| more).map(|last| listing.encode_cursor(&last.key));
     let keys = records.iter().map(|record| KeyValueJson::from_record(record, keys_only)).collect();
-    let text = json::to_json_bytes(&KeyPageJson { keys, cursor });
-    let mut response =
-        server.build_memory_limited_response(context.holder(), json::TYPE, text, FailureOutcome::None)?;
+    let mut response = json::json_response(&KeyPageJson { keys, cursor });
     parameters::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
 }

@@ -6,6 +6,7 @@ use crate::api::headers;
 use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json;
+use crate::http::reply_memory::ReplyBound;
 use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, limited_handler};
 use crate::service::{ControllerMapJson, ShardMapJson};
@@ -38,18 +39,11 @@ async fn get_map(context: RequestContext<'_>) -> Result<Response, Problem> {
     let deadline = server.request_deadline(&query)?;
     match query.number("epoch", 0, u64::MAX)? {
         None => {
-            let map = server.reader.read_on_blocking_thread(|node| node.cluster_map()).await?;
-            let epoch = map.shard_map.epoch;
-            let text = json::to_json_bytes(&ControllerMapJson::from(&map));
-            Ok(with_epoch_etag(
-                server.build_memory_limited_response(
-                    context.holder(),
-                    json::TYPE,
-                    text,
-                    FailureOutcome::None,
-                )?,
-                epoch,
-            ))
+            let read = || async {
+                let map = server.reader.read_on_blocking_thread(|node| node.cluster_map()).await?;
+                Ok(with_epoch_etag(json::json_response(&ControllerMapJson::from(&map)), map.shard_map.epoch))
+            };
+            context.counted_response(ReplyBound::default, read).await
         }
         Some(epoch) => {
             let asking = server.service.shard_map(Epoch(epoch), deadline);

@@ -140,12 +140,9 @@ async fn delete_sequence(context: RequestContext<'_>) -> Result<Response, Proble
     Ok(response::empty_response(StatusCode::NO_CONTENT))
 }
 
-async fn raise_sequence(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn raise_sequence(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     context.deadline()?;
-    let (text, _held) = context
-        .body
-        .read_with_permit(context.server.body_limits(RAISE_BYTES_MAX, Code::BatchTooLarge))
-        .await?;
+    let (text, _held) = context.read_json_text(RAISE_BYTES_MAX).await?;
     let RaiseSequenceRequest { prefix, b64, last } = json::parse_json_body("body", &text)?;
     let prefix = json::decode_key("prefix", &prefix, b64)?;
     check_new_key(context.server, &prefix)?;

@@ -7,7 +7,8 @@ use crate::api::parameters::{self, IF_LEASE, TIMEOUT};
 use crate::http::config::{binary_bytes_max, json_bytes_max};
 use crate::http::context::RequestContext;
 use crate::http::json::{self, ObjectOnlyJson};
-use crate::http::response::Response;
+use crate::http::reply_memory::ReplyBound;
+use crate::http::response::{Response, response_with_body};
 use crate::http::route::{POST, Route, limited_handler};
 use crate::http::target::QueryParams;
 use crate::json_integer::{JsonInteger, deserialize_optional_integer};
@@ -21,8 +22,8 @@ use proto::request::{
     KeyAction, KeyCondition, KeyReadResult, Operation, QualifiedKey, Request, Transaction, TransactionResult,
 };
 use proto::{
-    Code, Error, FailureOutcome, KeyExpiry, LeaseId, OptimisticTransactionReply, Revision, Right,
-    TRANSACTION_BATCH_MAX, TransactionBatch, TransactionBatchReply, Version, WritePrecondition,
+    Code, Error, KeyExpiry, LeaseId, OptimisticTransactionReply, Revision, Right, TRANSACTION_BATCH_MAX,
+    TransactionBatch, TransactionBatchReply, Version, WritePrecondition,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -150,13 +151,29 @@ async fn handle_binary_transaction(context: RequestContext<'_>) -> Result<Respon
     let limits = server.body_limits(binary_bytes_max(&server.limits), Code::BatchTooLarge);
     let (message, _held) = context.body.read_with_permit(limits).await?;
     let lease = parameters::parse_lease_precondition(&context.head.headers)?;
-    let batch =
-        TransactionBatch::decode(&message).map_err(|error| Problem::bad_request(error.to_string()))?;
-    let reply = match batch {
-        Some(batch) => execute_batch(&context, &message, batch, lease).await?,
-        None => execute_message(&context, &message, lease, false).await?,
+    let execute = || async {
+        let batch =
+            TransactionBatch::decode(&message).map_err(|error| Problem::bad_request(error.to_string()))?;
+        let reply = match batch {
+            Some(batch) => execute_batch(&context, &message, batch, lease).await?,
+            None => execute_message(&context, &message, lease, false).await?,
+        };
+        Ok(response_with_body(BINARY_TYPE, reply))
     };
-    server.build_memory_limited_response(context.holder(), BINARY_TYPE, reply, FailureOutcome::Unknown)
+    let bound = || match (TransactionBatch::decode(&message), Transaction::decode(&message)) {
+        (Ok(None), Ok((transaction, ..))) => reply_bound(&transaction),
+        _ => ReplyBound { has_writes: true, ..ReplyBound::default() },
+    };
+    context.counted_response(bound, execute).await
+}
+
+fn reply_bound(Transaction { then, otherwise, reliance, .. }: &Transaction) -> ReplyBound {
+    let values = then.iter().chain(otherwise).filter(|action| matches!(action, KeyAction::Get(_))).count();
+    ReplyBound {
+        values,
+        page_bytes: 0,
+        has_writes: reliance.is_some() || values < then.len() + otherwise.len(),
+    }
 }
 
 /// Executes the transactions of a batch concurrently and independently, so that their commits share log entries.
@@ -210,11 +227,10 @@ async fn execute_message(
     })
 }
 
-async fn handle_json_transaction(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn handle_json_transaction(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let (server, query) = (context.server, context.parse_query()?);
     server.request_deadline(&query)?;
-    let limits = server.body_limits(json_bytes_max(&server.limits), Code::BatchTooLarge);
-    let (text, _held) = context.body.read_with_permit(limits).await?;
+    let (text, _held) = context.read_json_text(json_bytes_max(&server.limits)).await?;
     let asking: TransactionRequestJson<'_> = json::parse_json_body("transaction", &text)?;
     let conditions = asking.conditions.iter().enumerate();
     let conditions = conditions.map(|(at, ObjectOnlyJson(item))| {
@@ -237,16 +253,14 @@ async fn handle_json_transaction(context: RequestContext<'_>) -> Result<Response
         otherwise: actions("else", &asking.otherwise)?,
         ..Transaction::default()
     };
-    let request =
-        context.build_request(server.request_deadline(&query)?, to_guarded_operation(&context, transaction)?);
-    let TransactionResult { held, results } = context.authorize_and_send(request).await?;
-    let results = results.iter().map(|found| found.as_ref().map(read_result_json)).collect();
-    server.build_memory_limited_response(
-        context.holder(),
-        json::TYPE,
-        json::to_json_bytes(&TransactionResultJson { held, results }),
-        FailureOutcome::Unknown,
-    )
+    let execute = || async {
+        let operation = to_guarded_operation(&context, transaction.clone())?;
+        let request = context.build_request(server.request_deadline(&query)?, operation);
+        let TransactionResult { held, results } = context.authorize_and_send(request).await?;
+        let results = results.iter().map(|found| found.as_ref().map(read_result_json)).collect();
+        Ok(json::json_response(&TransactionResultJson { held, results }))
+    };
+    context.counted_response(|| reply_bound(&transaction), execute).await
 }
 
 fn read_result_json(found: &KeyReadResult) -> ReadResultJson<'_> {

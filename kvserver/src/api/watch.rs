@@ -13,12 +13,13 @@ use crate::service::{
     KeyChange, WATCH_BEGIN_TIME, WatchNotification, WatchOptions, WatchStream, WatchTarget, wait_for_changes,
 };
 use crate::stages;
+use access::MemoryAccount;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{iter, unfold};
 use http_routes::RoutePermission::Keys;
-use http_routes::{ParameterDoc, Problem, RouteDoc};
+use http_routes::{ParameterDoc, Problem, RouteDoc, UNCOUNTED_BYTES_MAX, fit_reservation};
 use hyper::HeaderMap;
 use hyper::header::HeaderName;
 use proto::{Error, FailureOutcome, Right};
@@ -26,7 +27,6 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 use std::borrow::Cow;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -161,19 +161,17 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<ResponseWithPermit,
     let watch: Box<dyn WatchStream> =
         context.authorize_and_send(context.build_request(began + WATCH_BEGIN_TIME, wanted.into())).await?;
     let watch = server.cut_off.limit_watch(watch);
+    let memory = server.answers.account(context.holder(), FailureOutcome::None);
     let Some(wait) = wait else {
-        let events = server.stream_until_revoked(&context.caller, sse_body(watch, values));
+        let events = server.stream_until_revoked(&context.caller, sse_body(watch, values, memory));
         return Ok(ResponseWithPermit::Stream(with_content_type(EVENTS_TYPE, events), share));
     };
     let (mut timer, start) = (KeepAliveSendTimer::new(watch.freshness_check(), began), watch.token());
     let changes = wait_for_changes(watch, began, wait, token.is_some());
     let mut answer = Box::pin(async move {
         let proto::request::WatchLongPollResult { changes, compacted, token } = changes.await?;
-        Ok::<_, Error>(json::to_json_bytes(&WatchPollResponse {
-            changes: KeyChangeJson::from_changes(&changes, values),
-            compacted,
-            token,
-        }))
+        let encode = |changes| json::to_json_bytes(&WatchPollResponse { changes, compacted, token });
+        encode_changes(&changes, values, &memory, encode).await
     });
     let early = async {
         tokio::select! {
@@ -183,27 +181,18 @@ async fn handle_watch(context: RequestContext<'_>) -> Result<ResponseWithPermit,
         }
     };
     if let Some(answer) = server.await_unless_revoked(&context.caller, FailureOutcome::None, early).await? {
-        let response = server.build_memory_limited_response(
-            context.holder(),
-            json::TYPE,
-            answer,
-            FailureOutcome::None,
-        )?;
-        return Ok(ResponseWithPermit::Sized(response.map(Body::new), None));
+        return Ok(ResponseWithPermit::Sized(with_content_type(json::TYPE, answer.into())));
     }
     // The watch records its own idle time only when the body ends.
     stages::record_idle(began.elapsed());
-    let (revoked, memory) = (server.authenticator.revoked(context.caller.clone()), server.answers.clone());
-    let holder = context.holder().clone();
+    let revoked = server.authenticator.revoked(context.caller.clone());
     let answer = Box::pin(async move {
         let answer = tokio::select! {
             biased;
             () = revoked => return None,
             answer = answer => answer,
         };
-        let answer = answer.inspect_err(|error| tracing::debug!(%error, "a long poll ends early"));
-        let answer = answer.ok()?;
-        Some(Bytes::from_owner(memory.try_reserve(&holder, answer.len())?.attach_to(answer)))
+        answer.inspect_err(|error| tracing::debug!(%error, "a long poll ends early")).ok()
     });
     let empty_answer =
         json::to_json_bytes(&WatchPollResponse { changes: Vec::new(), compacted: false, token: start })
@@ -226,19 +215,18 @@ fn parse_watch_target(query: &QueryParams<'_>) -> Result<WatchTarget, Problem> {
 }
 
 /// The watch as server-sent events. The first event carries the starting token.
-fn sse_body(watch: Box<dyn WatchStream>, values: bool) -> Body {
+fn sse_body(watch: Box<dyn WatchStream>, values: bool, memory: MemoryAccount) -> Body {
     let begin = format_sse_event("progress", &watch.token(), b"{}");
-    let events = unfold(Some(watch), move |watch| async move {
-        let mut watch = watch?;
-        let (text, watch) = match watch.next().await {
-            Ok(events) => (encode_watch_event(&events, &watch.token(), values), Some(watch)),
-            // The stream ends, and the caller resumes from its last id on any node.
-            Err(error) if error.retryable() => return None,
-            Err(error) => (format_sse_event("refused", "", error_json(&error).as_bytes()), None),
-        };
-        Some((Ok(text), watch))
+    let events = unfold(Some((watch, memory)), move |state| async move {
+        let (mut watch, memory) = state?;
+        Some(match next_event(&mut *watch, values, &memory).await {
+            Ok(event) => (Ok(event), Some((watch, memory))),
+            // The stream breaks off, and the caller resumes from its last id on any node.
+            Err(error) if error.retryable() => (Err(error), None),
+            Err(error) => (Ok(format_sse_event("refused", "", error_json(&error).as_bytes()).into()), None),
+        })
     });
-    Body::from_stream(iter([Ok::<_, Infallible>(begin)]).chain(events))
+    Body::from_stream(iter([Ok(Bytes::from(begin))]).chain(events))
 }
 
 /// The data of a message.
@@ -247,17 +235,44 @@ struct SseChangesJson<'a> {
     changes: Vec<KeyChangeJson<'a>>,
 }
 
-fn encode_watch_event(notification: &WatchNotification, token: &str, values: bool) -> Vec<u8> {
+async fn next_event(
+    watch: &mut dyn WatchStream,
+    values: bool,
+    memory: &MemoryAccount,
+) -> Result<Bytes, Error> {
+    let (notification, token) = (watch.next().await?, watch.token());
     match notification {
-        WatchNotification::Progress => format_sse_event("progress", token, b"{}"),
-        WatchNotification::Compacted => format_sse_event("compacted", token, b"{}"),
+        WatchNotification::Progress => Ok(format_sse_event("progress", &token, b"{}").into()),
+        WatchNotification::Compacted => Ok(format_sse_event("compacted", &token, b"{}").into()),
         // One message for all changes: a disconnected caller has read all or none, and receives none twice.
-        WatchNotification::Changes(changes) => format_sse_event(
-            "message",
-            token,
-            &json::to_json_bytes(&SseChangesJson { changes: KeyChangeJson::from_changes(changes, values) }),
-        ),
+        WatchNotification::Changes(changes) => {
+            let encode = |changes| {
+                format_sse_event("message", &token, &json::to_json_bytes(&SseChangesJson { changes }))
+            };
+            // Boxed, so that an idle watch stays small.
+            Box::pin(encode_changes(&changes, values, memory, encode)).await
+        }
     }
+}
+
+/// Encodes `changes` once there is room for them. Until then they are shared with other watches.
+async fn encode_changes<'a>(
+    changes: &'a [Arc<KeyChange>],
+    values: bool,
+    memory: &MemoryAccount,
+    encode: impl FnOnce(Vec<KeyChangeJson<'a>>) -> Vec<u8>,
+) -> Result<Bytes, Error> {
+    const CHANGE_OVERHEAD_BYTES: usize = 96;
+    let stored = |change: &KeyChange| {
+        change.key.len() + change.value.as_ref().filter(|_| values).map_or(0, Bytes::len)
+    };
+    let estimate = changes.iter().map(|change| stored(change) * 4 / 3 + CHANGE_OVERHEAD_BYTES).sum();
+    let reserved = if estimate > UNCOUNTED_BYTES_MAX { Some(memory.reserve(estimate).await?) } else { None };
+    let text = encode(KeyChangeJson::from_changes(changes, values));
+    Ok(match reserved {
+        Some(reserved) => Bytes::from_owner(fit_reservation(reserved, text.len())?.attach_to(text)),
+        None => text.into(),
+    })
 }
 
 /// An event as it is sent; its data has no line breaks. Browsers keep the last id that is not empty.

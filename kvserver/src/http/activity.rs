@@ -8,10 +8,11 @@
 //! and is cut off if it does not.
 
 use crate::http::config::Config;
+use crate::http::reply_memory::RecentReplySize;
 use access::{BudgetHolder, Caller, StreamPermit};
 use futures_util::task::AtomicWaker;
 use std::ops::Deref;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -43,6 +44,11 @@ const UPGRADED: u8 = 4;
 pub(crate) struct ConnectionActivity {
     /// The connection in the server's budgets.
     pub(crate) holder: BudgetHolder,
+    pub(crate) recent_replies: RecentReplySize,
+    /// The bytes that a stream has yielded since the socket last took everything.
+    unflushed: AtomicUsize,
+    /// Whether the stream waits for that.
+    awaits_flush: AtomicBool,
     opened_at: Instant,
     phase: AtomicU8,
     /// When the phase began or, while idle or while an answer is sent, when the last byte moved; milliseconds since
@@ -77,6 +83,9 @@ impl ConnectionActivity {
     pub(crate) fn new() -> Self {
         Self {
             holder: BudgetHolder::default(),
+            recent_replies: RecentReplySize::default(),
+            unflushed: AtomicUsize::new(0),
+            awaits_flush: AtomicBool::new(false),
             opened_at: Instant::now(),
             phase: AtomicU8::new(IDLE),
             since_ms: AtomicU64::new(0),
@@ -230,6 +239,26 @@ impl ConnectionActivity {
     /// Records that all pending bytes were sent.
     pub(crate) fn record_flush(&self) {
         self.pace_ms.store(NEVER, Ordering::Relaxed);
+    }
+
+    /// Records that a stream has yielded `bytes`.
+    pub(crate) fn record_queued(&self, bytes: usize) {
+        self.unflushed.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Ready while fewer than `bytes` of a stream are unsent. Otherwise [`resume_stream`](Self::resume_stream) wakes the task.
+    pub(crate) fn poll_unflushed_below(&self, bytes: usize) -> Poll<()> {
+        let must_wait = self.unflushed.load(Ordering::Relaxed) >= bytes;
+        self.awaits_flush.store(must_wait, Ordering::Relaxed);
+        if must_wait { Poll::Pending } else { Poll::Ready(()) }
+    }
+
+    /// Lets a stream go on after a flush, which runs in the stream's own task.
+    pub(crate) fn resume_stream(&self, cx: &Context<'_>) {
+        self.unflushed.store(0, Ordering::Relaxed);
+        if self.awaits_flush.swap(false, Ordering::Relaxed) {
+            cx.waker().wake_by_ref();
+        }
     }
 
     pub(crate) fn is_sending(&self) -> bool {

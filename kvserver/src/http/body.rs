@@ -6,22 +6,19 @@
 //! The caller's token is checked when the head arrives, and the body may take much longer. A body is therefore also refused if
 //! the token is revoked or expires before its last byte.
 
+use crate::http::body_memory::{BodyMemory, BodyPermit};
 use crate::stages::{self, RequestStage};
-use access::{Authenticator, BudgetHolder, Caller, FairBudget, Reservation};
+use access::{Authenticator, BudgetHolder, Caller};
 use bytes::{Bytes, BytesMut};
-use http_routes::Problem;
+use http_routes::{BodyProgress, ClientBody, Problem, broken_body_problem, poll_client_frame};
 use hyper::HeaderMap;
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Incoming};
 use hyper::header::{CONTENT_ENCODING, EXPECT, HeaderValue};
 use proto::{Code, Error};
 use std::future::poll_fn;
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::time::{Instant, Sleep, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 /// The server drains a rejected body up to this size, so that it can reuse the connection; for a larger one it
 /// closes the connection.
@@ -38,17 +35,17 @@ pub(crate) struct BodyLimits<'a> {
     pub(crate) too_large: Code,
     pub(crate) timeout: Duration,
     /// Where its bytes are counted while they are held.
-    pub(crate) gate: &'a Arc<FairBudget>,
+    pub(crate) memory: &'a BodyMemory,
 }
 
 /// An incoming request body.
 #[derive(Debug)]
 pub(crate) struct RequestBody {
-    /// `None` once a [`RequestBodyStream`] has it.
+    /// `None` once a [`ClientBody`] has it.
     incoming: Option<Incoming>,
     holder: BudgetHolder,
     /// Whether that stream has reached the end.
-    stream_ended: Option<Arc<AtomicBool>>,
+    stream_ended: Option<BodyProgress>,
     /// The declared length; `None` where the body comes in chunks.
     declared: Option<u64>,
     /// The caller waits for `100 Continue` before it sends.
@@ -101,7 +98,7 @@ impl RequestBody {
     pub(crate) async fn read_with_permit(
         &mut self,
         limits: BodyLimits<'_>,
-    ) -> Result<(Bytes, Reservation), Problem> {
+    ) -> Result<(Bytes, BodyPermit), Problem> {
         if let Some(encoding) = self.encoding.as_ref().filter(|encoding| !is_identity_encoding(encoding)) {
             return Err(Problem::unsupported_encoding(&String::from_utf8_lossy(encoding.as_bytes())));
         }
@@ -116,9 +113,7 @@ impl RequestBody {
         if expected > bytes_max {
             return Err(too_large(&limits.too_large));
         }
-        let overloaded =
-            || Error::new(Code::Overloaded, "bodies in flight take up all memory set aside for them");
-        let permit = limits.gate.try_reserve(&self.holder, expected).ok_or_else(overloaded)?;
+        let permit = limits.memory.admit(&self.holder, expected).await?;
         let began = Instant::now();
         let collected = self.collect_while_authorized(bytes_max, limits.timeout).await;
         stages::record_stage(RequestStage::Body, began.elapsed());
@@ -127,10 +122,11 @@ impl RequestBody {
     }
 
     /// The body as a stream, which fails after a pause of `timeout`.
-    pub(crate) fn take_as_stream(&mut self, timeout: Duration) -> RequestBodyStream {
+    pub(crate) fn take_as_stream(&mut self, timeout: Duration) -> ClientBody {
         let incoming = self.incoming.take().expect("a body is streamed once");
-        let has_ended = Arc::clone(self.stream_ended.insert(Arc::default()));
-        RequestBodyStream { incoming, holder: self.holder.clone(), timeout, waits: None, has_ended }
+        let body = ClientBody::new(incoming, self.holder.clone(), timeout);
+        self.stream_ended = Some(body.progress());
+        body
     }
 
     /// Drains an unread body if possible; returns whether the connection can be reused.
@@ -139,7 +135,7 @@ impl RequestBody {
             return true;
         }
         if let Some(ended) = &self.stream_ended {
-            return ended.load(Ordering::Relaxed);
+            return ended.has_ended();
         }
         let large = self.declared.is_none_or(|declared| declared > DRAIN_BYTES_MAX);
         if self.expects_continue || self.aborted || large {
@@ -178,7 +174,7 @@ impl RequestBody {
     ) -> Result<Option<Bytes>, Problem> {
         match timeout(limit, self.collect_up_to(bytes_max)).await {
             Ok(Ok(bytes)) => Ok(bytes),
-            Ok(Err(error)) => Err(Problem::bad_request(format!("body did not arrive whole: {error}"))),
+            Ok(Err(error)) => Err(broken_body_problem(&error)),
             Err(_) => {
                 Err(Problem::request_timeout(format!("body did not arrive within {} ms", limit.as_millis())))
             }
@@ -216,7 +212,7 @@ impl RequestBody {
     /// The next chunk; `None` at the end. Skips trailers.
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, hyper::Error> {
         let incoming = self.incoming.as_mut().expect("a body is either read or streamed");
-        while let Some(frame) = poll_fn(|cx| poll_client(incoming, &self.holder, cx)).await {
+        while let Some(frame) = poll_fn(|cx| poll_client_frame(incoming, &self.holder, cx)).await {
             if let Ok(bytes) = frame?.into_data() {
                 return Ok(Some(bytes));
             }
@@ -224,66 +220,6 @@ impl RequestBody {
         self.ended = true;
         Ok(None)
     }
-}
-
-/// A body that a handler reads in chunks. It fails if nothing arrives for too long.
-pub(crate) struct RequestBodyStream {
-    incoming: Incoming,
-    holder: BudgetHolder,
-    timeout: Duration,
-    /// Runs while the handler waits for more.
-    waits: Option<Pin<Box<Sleep>>>,
-    /// Whether the body was read to its end, so that the next request can follow.
-    has_ended: Arc<AtomicBool>,
-}
-
-impl Body for RequestBodyStream {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
-        let Self { incoming, holder, .. } = &mut *self;
-        let Poll::Ready(frame) = poll_client(incoming, holder, cx) else {
-            let timeout = self.timeout;
-            let waits = self.waits.get_or_insert_with(|| Box::pin(sleep(timeout)));
-            let late =
-                || io::Error::new(io::ErrorKind::TimedOut, "the rest of the body did not arrive in time");
-            return waits.as_mut().poll(cx).map(|()| Some(Err(late())));
-        };
-        self.waits = None;
-        if frame.is_none() || self.incoming.is_end_stream() {
-            self.has_ended.store(true, Ordering::Relaxed);
-        }
-        Poll::Ready(frame.map(|frame| frame.map_err(io::Error::other)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.incoming.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.incoming.size_hint()
-    }
-}
-
-/// Polls for the next frame, and records the client's pace.
-fn poll_client(
-    incoming: &mut Incoming,
-    holder: &BudgetHolder,
-    cx: &mut Context<'_>,
-) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-    let frame = Pin::new(incoming).poll_frame(cx);
-    match &frame {
-        Poll::Pending => holder.upload().record_blocked(),
-        Poll::Ready(Some(Ok(frame))) => {
-            holder.upload().record_progress(frame.data_ref().map_or(0, Bytes::len))
-        }
-        Poll::Ready(_) => holder.upload().restart(),
-    }
-    frame
 }
 
 /// Whether `Content-Encoding` says that the body is not encoded.

@@ -19,9 +19,6 @@ const CHUNKS_MAX: usize = 16;
 /// A chunk is its size, its data and a line break.
 const SLICES_MAX: usize = 3 * CHUNKS_MAX;
 
-/// No further chunk is taken from the body once this many bytes wait.
-const UNSENT_BYTES_MAX: usize = 64 << 10;
-
 const LINE_BREAK: Bytes = Bytes::from_static(b"\r\n");
 const LAST_CHUNK: Bytes = Bytes::from_static(b"0\r\n\r\n");
 
@@ -67,9 +64,7 @@ impl ChunkedBodyWriter {
     }
 
     fn queue_ready_chunks(&mut self, cx: &mut Context<'_>) {
-        let mut bytes = 0;
         while self.unsent.len() < SLICES_MAX
-            && bytes < UNSENT_BYTES_MAX
             && let Some(body) = &mut self.body
             && let Poll::Ready(frame) = body.poll_next_frame(cx)
         {
@@ -77,7 +72,6 @@ impl ChunkedBodyWriter {
                 Some(Ok(frame)) => {
                     // An empty chunk would end the response. No trailers were announced.
                     let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) else { continue };
-                    bytes += data.len();
                     self.unsent.extend([format!("{:X}\r\n", data.len()).into(), data, LINE_BREAK]);
                 }
                 Some(Err(error)) => (self.body, self.failure) = (None, Some(error)),

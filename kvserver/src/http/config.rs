@@ -31,8 +31,8 @@ proto::settings! {
         pub connections_max: usize = 4_096; range = 1..=1 << 20,
         /// Maximum requests in progress; the node answers 429 beyond it. Health checks and metrics are exempt.
         pub requests_in_flight_max: usize = 2_048; range = 1..=1 << 20,
-        /// Maximum request body bytes in memory; the node answers 429 beyond it. At least twice `limits.batch_bytes_max` plus
-        /// 65536. Lower it if memory is short.
+        /// Maximum bytes of request bodies over 16 KiB in memory, for keys and for services each; a further one waits briefly and
+        /// then gets 429. At least twice `limits.batch_bytes_max` plus 65536.
         pub body_bytes_in_flight_max: usize = 256 << 20,
         /// Largest request head, target and headers together, in bytes. It must hold a percent-encoded key: at least three
         /// times `limits.key_bytes_max` plus 4096.

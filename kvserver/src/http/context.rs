@@ -2,13 +2,18 @@
 
 use crate::http::activity::ConnectionActivity;
 use crate::http::body::RequestBody;
+use crate::http::body_memory::BodyPermit;
 use crate::http::request_id::RequestId;
 use crate::http::response_body::{DetachedBodySlot, ResponseBody};
 use crate::http::state::HttpServerState;
 use crate::http::target::QueryParams;
 use access::{AuditGuard, BudgetHolder, Caller, StreamPermit, StreamQuotaKey};
+use bytes::Bytes;
+use common::text::is_clean;
 use futures_util::future::BoxFuture;
-use http_routes::{PathRoutes, Problem, RouteDoc, RouteLookupResult, RouteTable};
+use http_routes::{
+    BodyFormats, PathRoutes, Problem, RouteDoc, RouteLookupResult, RouteTable, decode_text_body,
+};
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Request, StatusCode};
@@ -130,6 +135,18 @@ impl<'a> RequestContext<'a> {
         self.doc.into_iter().flat_map(RouteDoc::query_names)
     }
 
+    /// Reads a JSON body of up to `bytes_max` bytes, which may be a person's file, as clean text.
+    pub(crate) async fn read_json_text(&mut self, bytes_max: usize) -> Result<(Bytes, BodyPermit), Problem> {
+        BodyFormats::JSON.check(&self.head.headers)?;
+        let (bytes, permit) =
+            self.body.read_with_permit(self.server.body_limits(bytes_max, Code::BatchTooLarge)).await?;
+        if is_clean(&bytes) {
+            return Ok((bytes, permit));
+        }
+        let decoded_permit = self.server.bodies.admit_decoded(self.holder(), permit, bytes_max).await?;
+        Ok((decode_text_body(&bytes, bytes_max)?.into_owned().into(), decoded_permit))
+    }
+
     /// Whether the request has a body that the handler would ignore.
     pub(super) fn has_unread_body(&self) -> bool {
         self.doc.is_some_and(|doc| doc.body.is_none()) && !self.body.is_fully_read()
@@ -143,7 +160,7 @@ impl<'a> RequestContext<'a> {
             .await
         {
             Ok((body, _)) if is_empty_body(&body) => return Ok(()),
-            Err(problem) if problem.status == StatusCode::UNAUTHORIZED || problem.needs_retry_after() => {
+            Err(problem) if problem.status == StatusCode::UNAUTHORIZED || problem.retryable => {
                 return Err(problem);
             }
             Ok(_) | Err(_) => {}

@@ -76,7 +76,11 @@ async fn run_steps<T: HandlerOutput>(
     let span = tracing::debug_span!("request", %id, method = %head.method, route);
     let responding = async {
         let context = RequestContext::new(&connection, lookup, &head, id, &mut body);
-        log_and_build_response(admit_and_handle(context, limit, &*handler).await, id)
+        let for_clients = |problem: Problem| match connection.routes.matched_route(lookup) {
+            Some(route) if route.retries_with_503 => problem.retried_with_503(),
+            _ => problem,
+        };
+        log_and_build_response(admit_and_handle(context, limit, &*handler).await.map_err(for_clients), id)
     };
     let traced = traced::begin_span(&server.tracer, &head, id, began);
     let (mut response, mut stages) =
@@ -189,7 +193,7 @@ fn denial_response(
     denial: Error,
 ) -> Result<hyper::Response<ResponseBody>, Problem> {
     if let Some(redirect) = sign_in_redirect(context.head, &denial).filter(|_| context.is_for_service()) {
-        return Ok(redirect.map(|body| ResponseBody::Sized { body, _share: None }));
+        return Ok(redirect.map(ResponseBody::Sized));
     }
     Err(denial_for_key(context, permission).unwrap_or(denial).into())
 }

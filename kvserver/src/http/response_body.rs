@@ -4,7 +4,7 @@ use crate::http::activity::ConnectionActivity;
 use crate::http::json;
 use crate::http::keep_alive::KeepAliveLongPoll;
 use crate::http::response::{Response, with_content_type};
-use access::{Caller, Reservation, StreamPermit};
+use access::{Caller, StreamPermit};
 use axum::body::Body;
 use bytes::Bytes;
 use http_body_util::Full;
@@ -14,17 +14,20 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode, Version};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 /// The content type of server-sent events.
 pub(crate) const EVENTS_TYPE: &str = "text/event-stream";
+
+/// A stream yields no further frame while this many bytes are unsent. hyper would queue 400 KiB for each stalled client.
+const UNFLUSHED_BYTES_MAX: usize = 32 << 10;
 
 /// The body that hyper sends.
 pub(crate) enum ResponseBody {
     /// In memory; handlers bound its size through their requests to the service.
     Whole(Full<Bytes>),
-    /// Has a known length, and counts against the response memory limit.
-    Sized { body: Body, _share: Option<Reservation> },
+    /// Has a known length.
+    Sized(Body),
     /// Produced incrementally.
     Stream(StreamingBody),
     /// A stream that has moved to its [`DetachedBodySlot`]. It never yields anything.
@@ -46,7 +49,7 @@ impl HandlerOutput for Response {
 /// The response of a handler that may keep its connection, with the permit that it holds meanwhile.
 pub(crate) enum ResponseWithPermit {
     /// The handler did not stream after all.
-    Sized(axum::response::Response, Option<Reservation>),
+    Sized(axum::response::Response),
     Stream(axum::response::Response, StreamPermit),
     /// JSON behind keep-alives.
     LongPoll(KeepAliveLongPoll, StreamPermit),
@@ -57,12 +60,10 @@ pub(crate) enum ResponseWithPermit {
 impl HandlerOutput for ResponseWithPermit {
     fn into_response(self, connection: &Arc<ConnectionActivity>) -> hyper::Response<ResponseBody> {
         let (mut response, permit) = match self {
-            Self::Sized(response, _share) => {
-                return response.map(|body| ResponseBody::Sized { body, _share });
-            }
+            Self::Sized(response) => return response.map(ResponseBody::Sized),
             Self::Upgrade(response, permit, caller) => {
                 connection.mark_upgraded(permit, caller);
-                return response.map(|body| ResponseBody::Sized { body, _share: None });
+                return response.map(ResponseBody::Sized);
             }
             Self::Stream(response, permit) => (response, permit),
             Self::LongPoll(poll, permit) => {
@@ -70,6 +71,8 @@ impl HandlerOutput for ResponseWithPermit {
             }
         };
         connection.begin_stream(permit);
+        // Stands for the head.
+        connection.record_queued(1);
         // By default nginx holds a response back until its buffer is full.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
         let content_type = response.headers().get(CONTENT_TYPE);
@@ -80,6 +83,7 @@ impl HandlerOutput for ResponseWithPermit {
                 body,
                 activity: Arc::clone(connection),
                 is_events,
+                failure: None,
                 slot: None,
             })
         })
@@ -90,9 +94,10 @@ impl HandlerOutput for ResponseWithPermit {
 pub(crate) struct StreamingBody {
     body: Body,
     activity: Arc<ConnectionActivity>,
-    /// Server-sent events: the client reconnects, so the stream may end between any two events. For other streams, a
-    /// truncated body would look complete.
+    /// Server-sent events never end, so a shutdown does not wait for them.
     is_events: bool,
+    /// Held back until all before it is sent, which hyper would discard.
+    failure: Option<axum::Error>,
     /// Where the body moves when it first has nothing to send; `None` if it stays with hyper.
     slot: Option<DetachedBodySlot>,
 }
@@ -103,9 +108,20 @@ impl StreamingBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         if self.is_events && self.activity.is_stopping() {
-            return Poll::Ready(None);
+            self.failure.get_or_insert_with(|| axum::Error::new("the node stops"));
         }
-        Pin::new(&mut self.body).poll_frame(cx)
+        if self.failure.is_none() {
+            ready!(self.activity.poll_unflushed_below(UNFLUSHED_BYTES_MAX));
+            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
+                Some(Ok(frame)) => {
+                    self.activity.record_queued(frame.data_ref().map_or(0, Bytes::len));
+                    return Poll::Ready(Some(Ok(frame)));
+                }
+                Some(Err(error)) => self.failure = Some(error),
+                None => return Poll::Ready(None),
+            }
+        }
+        self.activity.poll_unflushed_below(1).map(|()| self.failure.take().map(Err))
     }
 }
 
@@ -159,7 +175,7 @@ impl HttpBody for ResponseBody {
             Self::Whole(body) => {
                 Pin::new(body).poll_frame(cx).map_err(|never: std::convert::Infallible| match never {})
             }
-            Self::Sized { body, .. } => Pin::new(body).poll_frame(cx),
+            Self::Sized(body) => Pin::new(body).poll_frame(cx),
             Self::Stream(stream) => {
                 let frame = stream.poll_next_frame(cx);
                 if let Some(slot) = stream.slot.take_if(|_| frame.is_pending())
@@ -176,8 +192,8 @@ impl HttpBody for ResponseBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Whole(body) => body.is_end_stream(),
-            Self::Sized { body, .. } => body.is_end_stream(),
-            Self::Stream(stream) => stream.body.is_end_stream(),
+            Self::Sized(body) => body.is_end_stream(),
+            Self::Stream(stream) => stream.failure.is_none() && stream.body.is_end_stream(),
             Self::Detached => false,
         }
     }
@@ -185,7 +201,7 @@ impl HttpBody for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Whole(body) => body.size_hint(),
-            Self::Sized { body, .. } => body.size_hint(),
+            Self::Sized(body) => body.size_hint(),
             Self::Stream(stream) => stream.body.size_hint(),
             Self::Detached => SizeHint::default(),
         }

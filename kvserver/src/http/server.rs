@@ -315,7 +315,11 @@ impl AcceptedConnectionContext {
         tokio::select! {
             biased;
             () = connection::serve_connection(stream, Arc::new(state), stop) => {}
-            () = place.activity.holder.evicted() => tracing::debug!(?peer, "closing a slow client's connection for others"),
+            () = place.activity.holder.evicted() => {
+                tracing::debug!(?peer, "closing a slow client's connection for others");
+                // After an upgrade, the handler's task owns the socket.
+                place.activity.close_upgraded_socket();
+            }
         }
     }
 }

@@ -14,8 +14,8 @@ use axum::body::{Body, HttpBody};
 use axum::extract::{DefaultBodyLimit, Request};
 use axum::response::Response;
 use futures_util::future::Either;
-use http_routes::{Problem, Route, ServiceRoute};
-use hyper::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, HeaderValue};
+use http_routes::{Problem, ReservedBody, Route, ServiceRoute};
+use hyper::header::{CONTENT_LENGTH, HeaderValue};
 use hyper::{Method, StatusCode};
 use proto::{Code, Error, FailureOutcome};
 use std::sync::Arc;
@@ -52,7 +52,7 @@ async fn handle_service_request(mut context: RequestContext<'_>) -> Result<Respo
     let (server, caller) = (context.server, context.caller.clone());
     let outcome = if context.head.method.is_safe() { FailureOutcome::None } else { FailureOutcome::Unknown };
     let mut response =
-        server.await_unless_revoked(&caller, outcome, call_service_router(&mut context, outcome)).await?;
+        server.await_unless_revoked(&caller, outcome, respond_within_memory(&mut context, outcome)).await?;
     if let Some(problem) = response.extensions_mut().remove::<Problem>()
         && context.head.method != Method::HEAD
     {
@@ -61,10 +61,8 @@ async fn handle_service_request(mut context: RequestContext<'_>) -> Result<Respo
     }
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let Some(bytes) = response.body().size_hint().exact().filter(|_| !is_upgrade) {
-        if !is_long_running(&context) || bytes <= BODY_BYTES_MAX as u64 {
-            let permit =
-                server.reserve_response_memory(context.holder(), body_bytes_in_memory(bytes), outcome)?;
-            return Ok(ResponseWithPermit::Sized(response, permit));
+        if !is_download(&context, &response) {
+            return Ok(ResponseWithPermit::Sized(response));
         }
         // A download is a stream, so that it ends when its token is revoked. It keeps its length.
         response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(bytes));
@@ -72,10 +70,6 @@ async fn handle_service_request(mut context: RequestContext<'_>) -> Result<Respo
     let permit = context.acquire_stream_permit(outcome)?;
     Ok(match is_upgrade {
         true => ResponseWithPermit::Upgrade(response, permit, caller),
-        false if response.headers().contains_key(CONTENT_DISPOSITION) => ResponseWithPermit::Stream(
-            response.map(|body| server.download_until_revoked(&caller, body)),
-            permit,
-        ),
         false => ResponseWithPermit::Stream(
             response.map(|body| server.stream_until_revoked(&caller, body)),
             permit,
@@ -83,26 +77,42 @@ async fn handle_service_request(mut context: RequestContext<'_>) -> Result<Respo
     })
 }
 
-/// `outcome` is that of a request whose response does not begin in time.
-async fn call_service_router(
+/// Admits the body, calls the service and counts its response. `outcome` is that of a request whose response is lost.
+async fn respond_within_memory(
     context: &mut RequestContext<'_>,
+    outcome: FailureOutcome,
+) -> Result<Response, Problem> {
+    let (server, holder) = (context.server, context.holder());
+    let body = context.body.take_as_stream(server.config.body_read_timeout());
+    let (progress, is_repeatable) = (body.progress(), context.head.method.is_safe() && body.is_end_stream());
+    // A long-running route streams its body, and reserves the pieces itself.
+    let bytes_max = if is_long_running(context) { 0 } else { BODY_BYTES_MAX as u64 };
+    let bytes = body.size_hint().exact().unwrap_or(u64::MAX).min(bytes_max);
+    let _share = server.bodies.admit_for_service(holder, bytes as usize).await?;
+    let mut response = call_service_router(context, Body::new(body), outcome).await?;
+    if let Some(problem) = progress.failure_behind(&response) {
+        return Err(problem);
+    }
+    if is_download(context, &response) {
+        response.extensions_mut().insert(ReservedBody);
+    }
+    let repeat = async { Box::pin(call_service_router(context, Body::empty(), outcome)).await };
+    server.answers.count(holder, response, outcome, is_repeatable.then_some(repeat)).await
+}
+
+async fn call_service_router(
+    context: &RequestContext<'_>,
+    body: Body,
     outcome: FailureOutcome,
 ) -> Result<Response, Problem> {
     let (server, mut head) = (context.server, context.head.clone());
     let mut router: Router = head.extensions.remove().expect("the route's handler added its router");
-    let body = context.body.take_as_stream(server.config.body_read_timeout());
-    let full = || Error::new(Code::Overloaded, "bytes of bodies in flight have reached their limit");
-    let is_long_running = is_long_running(context);
-    let limiter = if is_long_running { &server.uploads } else { &server.bodies };
-    let _memory = limiter
-        .try_reserve(context.holder(), body_bytes_in_memory(body.size_hint().exact().unwrap_or(u64::MAX)))
-        .ok_or_else(full)?;
     head.headers.insert(REQUEST_ID, context.id.header_value());
     head.extensions.insert(context.caller.clone());
     // As `Extension<Option<IpAddr>>`: it names a client that has no token.
     head.extensions.insert(context.connection.peer);
     head.extensions.insert(context.holder().clone());
-    let mut request = Request::from_parts(head, Body::new(body));
+    let mut request = Request::from_parts(head, body);
     DefaultBodyLimit::max(BODY_BYTES_MAX).apply(&mut request);
     // The service records its own writer, and its requests to the cluster join this request's trace.
     let responding = WriterIdentity::run_as_writer(None, router.call(request));
@@ -110,7 +120,7 @@ async fn call_service_router(
         Some(context) => Either::Left(traces::with_trace_context(context, responding)),
         None => Either::Right(responding),
     };
-    if is_long_running {
+    if is_long_running(context) {
         let Ok(response) = responding.await;
         return Ok(response);
     }
@@ -126,7 +136,7 @@ fn is_long_running(context: &RequestContext<'_>) -> bool {
     context.head.extensions.get::<LongRunningMarker>().is_some()
 }
 
-/// How many bytes of a body of this length are in memory at once: a longer one passes in pieces.
-fn body_bytes_in_memory(bytes: u64) -> usize {
-    usize::try_from(bytes).unwrap_or(usize::MAX).min(BODY_BYTES_MAX)
+/// Whether the response has a length, but passes in pieces.
+fn is_download(context: &RequestContext<'_>, response: &Response) -> bool {
+    is_long_running(context) && response.body().size_hint().lower() > BODY_BYTES_MAX as u64
 }

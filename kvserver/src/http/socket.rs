@@ -6,6 +6,7 @@
 use crate::http::activity::{ConnectionActivity, SocketDropNotifier};
 use crate::http::state::HttpServerState;
 use crate::http::traffic::HttpCounterKind;
+use http_routes::ReadBufferShare;
 use raftstore::Stream;
 use std::io;
 use std::pin::Pin;
@@ -29,6 +30,7 @@ pub(crate) struct ActivityTrackingSocket {
     pub(crate) stream: Box<dyn Stream>,
     server: Arc<HttpServerState>,
     activity: SocketDropNotifier,
+    read_buffer: ReadBufferShare,
     /// What the client of a stream sent meanwhile: the beginning of its next request.
     ahead: Vec<u8>,
     /// Set once this side has shut down and only drains incoming bytes.
@@ -46,7 +48,15 @@ impl ActivityTrackingSocket {
         server: Arc<HttpServerState>,
         activity: Arc<ConnectionActivity>,
     ) -> Self {
-        Self { stream, server, activity: SocketDropNotifier(activity), ahead: Vec::new(), closing: None }
+        let read_buffer = server.read_buffers.share();
+        Self {
+            stream,
+            server,
+            read_buffer,
+            activity: SocketDropNotifier(activity),
+            ahead: Vec::new(),
+            closing: None,
+        }
     }
 
     /// Returns bytes that were read but not used; they are read again first.
@@ -127,7 +137,8 @@ impl AsyncRead for ActivityTrackingSocket {
         }
         let before = into.filled().len();
         if self.ahead.is_empty() {
-            ready!(Pin::new(&mut self.stream).poll_read(cx, into))?;
+            let Self { read_buffer, stream, .. } = &mut *self;
+            ready!(read_buffer.poll_read(stream, cx, into))?;
         } else {
             let fits = self.ahead.len().min(into.remaining());
             into.put_slice(&self.ahead[..fits]);
@@ -164,6 +175,7 @@ impl AsyncWrite for ActivityTrackingSocket {
         // hyper flushes the socket once it has written all that it holds.
         self.activity.record_flush();
         if self.activity.is_stream() && !self.activity.is_upgraded() {
+            self.activity.resume_stream(cx);
             self.check_disconnect(cx)?;
         }
         Pin::new(&mut self.stream).poll_flush(cx)

@@ -3,9 +3,9 @@
 use crate::cut_off::CutOffSignal;
 use crate::http::blocking::BlockingStateReader;
 use crate::http::body::BodyLimits;
+use crate::http::body_memory::BodyMemory;
 use crate::http::config::Config;
 use crate::http::guard::OriginChecker;
-use crate::http::response::{Response, response_with_body};
 use crate::http::suspension::SuspensionDetector;
 use crate::http::target::QueryParams;
 use crate::http::traffic::HttpMetrics;
@@ -13,12 +13,11 @@ use crate::permission::CallerScopedService;
 use crate::service::NodeApi;
 use crate::stages::SlowLogRateLimiter;
 use crate::tokens::{LeaseOwnerKeyBuilder, TokenStore};
-use access::{Authenticator, BudgetHolder, Caller, FairBudget, Reservation, StreamQuota};
+use access::{Authenticator, Caller, FairBudget, StreamQuota};
 use axum::body::Body;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
-use http_routes::Problem;
+use http_routes::{Problem, ReadBufferPool, ResponseMemory, interrupt_body};
 use hyper::header::AUTHORIZATION;
 use hyper::http::request::Parts;
 use proto::{Code, Error, FailureOutcome, Limits};
@@ -30,12 +29,6 @@ use traces::Tracer;
 
 /// How long to wait for the service past the deadline, so that its own reply, which knows the outcome, arrives first.
 pub(crate) const GRACE: Duration = Duration::from_millis(500);
-
-/// Responses of up to this many bytes are not counted. A connection holds at most one, so 4,096 connections hold 256 MiB.
-const ANSWER_BYTES_UNCOUNTED: usize = 64 << 10;
-
-/// The most bytes of larger responses held until sent; beyond that, requests get 429.
-const ANSWER_BYTES_IN_FLIGHT_MAX: usize = 256 << 20;
 
 /// A caller may hold this many streams for each one that is free: two thirds of all streams, which is half of all connections.
 const STREAMS_PER_FREE_STREAM: usize = 2;
@@ -64,10 +57,9 @@ pub(crate) struct HttpServerState {
     pub(crate) tracer: Tracer,
     pub(crate) requests: Arc<FairBudget>,
     pub(crate) service_requests: Arc<FairBudget>,
-    pub(crate) bodies: Arc<FairBudget>,
-    /// The bodies of long-running routes. Separate, so that slow uploads cannot crowd out writes of keys.
-    pub(crate) uploads: Arc<FairBudget>,
-    pub(crate) answers: Arc<FairBudget>,
+    pub(crate) bodies: BodyMemory,
+    pub(crate) answers: ResponseMemory,
+    pub(crate) read_buffers: ReadBufferPool,
     /// Streams hold their connections indefinitely, so they may use only some of them.
     pub(crate) streams: Arc<StreamQuota>,
 }
@@ -81,6 +73,7 @@ impl HttpServerState {
     ) -> Self {
         let guard = OriginChecker::new(&config, Arc::clone(&service));
         let streams_max = (config.connections_max * 3 / 4).max(1);
+        let memory = service.request_memory();
         Self {
             limits: service.limits(),
             leases: LeaseOwnerKeyBuilder::new(service.shards()),
@@ -96,9 +89,9 @@ impl HttpServerState {
             tracer,
             requests: FairBudget::new("http requests", config.requests_in_flight_max),
             service_requests: FairBudget::new("http service requests", config.requests_in_flight_max),
-            bodies: FairBudget::new("http bodies", config.body_bytes_in_flight_max),
-            uploads: FairBudget::new("http uploads", config.body_bytes_in_flight_max),
-            answers: FairBudget::new("http responses", ANSWER_BYTES_IN_FLIGHT_MAX),
+            bodies: BodyMemory::new(&memory, config.body_bytes_in_flight_max),
+            answers: ResponseMemory::new(&memory, "http responses"),
+            read_buffers: ReadBufferPool::new(&memory),
             streams: StreamQuota::named("http streams", streams_max, STREAMS_PER_FREE_STREAM),
             config,
             service,
@@ -130,30 +123,10 @@ impl HttpServerState {
         }
     }
 
-    /// The stream `body`, ended when the caller's token is revoked or expires.
+    /// The stream `body`, which fails when the caller's token is revoked or expires.
     pub(crate) fn stream_until_revoked(&self, caller: &Caller, body: Body) -> Body {
-        match caller {
-            Caller::Holder(_) => {
-                let revoked = self.authenticator.revoked(caller.clone());
-                Body::from_stream(body.into_data_stream().take_until(revoked))
-            }
-            Caller::Nobody | Caller::Anybody => body,
-        }
-    }
-
-    /// As [`stream_until_revoked`](Self::stream_until_revoked), but the stream fails, so that a part of a file cannot pass for
-    /// all of it.
-    pub(crate) fn download_until_revoked(&self, caller: &Caller, body: Body) -> Body {
         let Caller::Holder(_) = caller else { return body };
-        let mut data =
-            body.into_data_stream().take_until(Box::pin(self.authenticator.revoked(caller.clone())));
-        Body::from_stream(stream::poll_fn(move |context| {
-            data.poll_next_unpin(context).map(|next| {
-                next.or_else(|| {
-                    data.take_result().map(|()| Err(axum::Error::new("the token is no longer valid")))
-                })
-            })
-        }))
+        interrupt_body(body, self.authenticator.revoked(caller.clone()), "the token is no longer valid")
     }
 
     /// Awaits `answering`, or fails with `outcome` if the caller's token is revoked or expires first.
@@ -195,42 +168,6 @@ impl HttpServerState {
         TokenStore { service, clock: self.clock.clone(), authenticator }
     }
 
-    /// A response with a body that may be large. Such a body counts against the response memory limit until its last
-    /// byte is written or its connection is gone: hyper drops it no sooner.
-    ///
-    /// # Errors
-    /// `overloaded` with `outcome` if the response memory is full; the request has already executed.
-    pub(crate) fn build_memory_limited_response(
-        &self,
-        holder: &BudgetHolder,
-        content_type: &'static str,
-        bytes: impl Into<Bytes>,
-        outcome: FailureOutcome,
-    ) -> Result<Response, Problem> {
-        let bytes = bytes.into();
-        let bytes = match self.reserve_response_memory(holder, bytes.len(), outcome)? {
-            Some(memory) => Bytes::from_owner(memory.attach_to(bytes)),
-            None => bytes,
-        };
-        Ok(response_with_body(content_type, bytes))
-    }
-
-    /// Reserves response memory for a body of `bytes` until it is sent; a small body needs none.
-    ///
-    /// # Errors
-    /// As [`build_memory_limited_response`](Self::build_memory_limited_response).
-    pub(crate) fn reserve_response_memory(
-        &self,
-        holder: &BudgetHolder,
-        bytes: usize,
-        outcome: FailureOutcome,
-    ) -> Result<Option<Reservation>, Problem> {
-        if bytes <= ANSWER_BYTES_UNCOUNTED {
-            return Ok(None);
-        }
-        Ok(Some(self.answers.try_reserve(holder, bytes).ok_or_else(|| response_memory_error(outcome))?))
-    }
-
     /// The request's deadline: now plus the query's `timeout`.
     pub(crate) fn request_deadline(&self, query: &QueryParams<'_>) -> Result<Instant, Problem> {
         let given = query.number("timeout", 1, self.config.timeout_ms_max)?;
@@ -239,18 +176,13 @@ impl HttpServerState {
 
     /// The limits for reading a body of up to `bytes_max` bytes.
     pub(crate) fn body_limits(&self, bytes_max: usize, too_large: Code) -> BodyLimits<'_> {
-        BodyLimits { bytes_max, too_large, timeout: self.config.body_read_timeout(), gate: &self.bodies }
+        BodyLimits { bytes_max, too_large, timeout: self.config.body_read_timeout(), memory: &self.bodies }
     }
 }
 
 fn token_expired_problem(caller: &Caller, outcome: FailureOutcome) -> Problem {
     let message = format!("the token {} was revoked or expired before the response was ready", caller.name());
     Error { code: Code::Unauthorized, outcome, message }.into()
-}
-
-fn response_memory_error(outcome: FailureOutcome) -> Error {
-    let message = "answers that are not sent yet take up all memory set aside for them";
-    Error { code: Code::Overloaded, outcome, message: message.into() }
 }
 
 /// The password of `Basic` credentials, which is the only way for some log and metrics clients to send a token. The node never

@@ -166,3 +166,17 @@ async fn binary() {
     let refused = wire.ask("POST /v1/batch", &[BINARY], b"x").await;
     assert_eq!((refused.status, &refused.code()[..]), (429, "overloaded"));
 }
+
+/// A batch from a file with a byte order mark, or in UTF-16, is read like a clean one.
+#[tokio::test]
+async fn saved_files_are_decoded() {
+    let stand = Stand::new().await;
+    let text = "\u{feff}{\"operations\":\r\n[{\"op\":\"append\",\"key\":\"k\",\"value\":\"ü\"}]}\r\n";
+    for body in [text.into(), Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes))] {
+        assert_eq!(
+            stand.ask("POST /v1/batch", &[("content-type", "application/json")], &body).await.status,
+            200
+        );
+    }
+    assert_eq!(stand.fake.value(b"k").unwrap(), "üü".as_bytes());
+}

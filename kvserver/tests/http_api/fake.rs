@@ -52,6 +52,7 @@ pub(crate) struct State {
 
 pub(crate) struct Fake {
     pub(crate) state: Mutex<State>,
+    pub(crate) memory: access::RequestMemory,
     /// While true, calls wait before they are carried out.
     held: watch::Sender<bool>,
     /// Calls that wait.
@@ -65,6 +66,7 @@ impl Default for Fake {
     fn default() -> Self {
         Self {
             state: Mutex::default(),
+            memory: access::RequestMemory::default(),
             held: watch::Sender::new(false),
             waiting: watch::Sender::new(0),
             blind: Mutex::default(),
@@ -353,6 +355,10 @@ impl Fake {
 }
 
 impl NodeApi for Fake {
+    fn request_memory(&self) -> access::RequestMemory {
+        self.memory.clone()
+    }
+
     /// All spaces hold the same keys: what differs by space is not the front end's to know.
     fn execute_request<'a>(&'a self, request: Request<'a>) -> BoxFuture<'a, Result<request::Reply, Error>> {
         let Request { space, deadline, request_id, operation, .. } = request;

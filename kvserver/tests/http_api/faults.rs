@@ -103,7 +103,8 @@ async fn slow_body() {
     assert_eq!(stand.fake.calls(), 0);
 }
 
-/// A sender that closes half-way, with a declared length or within chunks, has done nothing.
+/// A sender that closes half-way, with a declared length or within chunks, has done nothing and may retry. Malformed chunks
+/// are a bad request.
 #[tokio::test]
 async fn torn_body() {
     let stand = Stand::new().await;
@@ -112,12 +113,14 @@ async fn torn_body() {
         "transfer-encoding: chunked\r\n\r\n4\r\nhalf\r\n",
         "transfer-encoding: chunked\r\n\r\nzz\r\n",
     ];
-    for rest in torn {
+    for (rest, expected) in
+        torn.into_iter().zip([(408, "request_timeout"), (408, "request_timeout"), (400, "bad_request")])
+    {
         let mut wire = Wire::connect(stand.address).await;
         wire.send(format!("PUT /v1/kv/k HTTP/1.1\r\nhost: test\r\n{rest}")).await;
         wire.stream.shutdown().await.unwrap();
         let answer = wire.answer(false).await;
-        assert_eq!((answer.status, &answer.code()[..]), (400, "bad_request"), "{rest}");
+        assert_eq!((answer.status, &answer.code()[..]), expected, "{rest}");
         wire.closed().await;
     }
     assert_eq!(stand.fake.calls(), 0);

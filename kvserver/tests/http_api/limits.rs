@@ -1,7 +1,8 @@
 //! What is too large or too many.
 
 use crate::Stand;
-use crate::wire::Wire;
+use crate::wire::{Wire, patiently};
+use access::{MemoryClass, Reservation};
 use kvserver::HttpConfig;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -112,6 +113,10 @@ async fn body_bytes_in_flight() {
     stand.fake.holds(3).await;
     let refused = stand.ask("PUT /v1/kv/more", &[], &megabyte).await;
     assert_eq!((refused.status, &refused.code()[..]), (429, "overloaded"));
+    // One that waits is served as soon as there is room.
+    senders.push(Wire::connect(stand.address).await);
+    senders[3].send(Wire::request("PUT /v1/kv/waits", &[], &[7; 65 << 10])).await;
+    let _clock = stop_clock();
     stand.fake.release();
     for wire in &mut senders {
         assert_eq!(wire.answer(false).await.status, 201);
@@ -168,54 +173,99 @@ async fn idle_connections_leave() {
     assert_eq!(stand.fake.keys().len(), 10);
 }
 
-/// Beyond the memory limit for unsent responses the status is 429, with an unknown outcome for a write; small responses
-/// always fit, and a client that reads or disconnects frees memory. One that has not read for a second gives way.
+/// Takes all that a class may still have.
+fn exhaust(stand: &Stand, class: MemoryClass) -> Reservation {
+    let mut taken = stand.fake.memory.account("others", class).empty();
+    for shift in (0..32).rev() {
+        while taken.try_grow(1 << shift).is_ok() {}
+    }
+    taken
+}
+
+/// Waits for `condition` while the clock is stopped.
+async fn until(condition: impl AsyncFn() -> bool) {
+    let polling = async {
+        while !condition().await {
+            tokio::task::yield_now().await;
+        }
+    };
+    patiently(polling).await;
+}
+
+/// Without memory, a large read waits and then gets 429, or its answer if room is made in time. Small reads and puts go on, and a
+/// write whose large answer finds no room has an unknown outcome.
+#[tokio::test]
+async fn readers_wait_for_memory() {
+    let router = axum::Router::new().route("/service", axum::routing::get(async || vec![7_u8; 100_000]));
+    let (stand, _clock) = (Stand::mounting(HttpConfig::default(), router).await, stop_clock());
+    stand.fake.store(b"medium", vec![b'x'; 100_000]);
+    stand.fake.store(b"small", vec![7; 64 << 10]);
+    let json: &[_] = &[("content-type", "application/json")];
+    let begin_reads = async || {
+        let mut wires = Vec::new();
+        for (line, body) in [
+            ("GET /v1/kv/medium", ""),
+            ("GET /v1/kv?prefix=medium", ""),
+            ("GET /service", ""),
+            ("POST /v1/batch", r#"{"operations":[{"op":"get","key":"medium"}]}"#),
+            ("POST /v1/txn", r#"{"then":[{"op":"get","key":"medium"},{"op":"get","key":"k"}]}"#),
+        ] {
+            let mut wire = Wire::connect(stand.address).await;
+            wire.send(Wire::request(line, json, body.as_bytes())).await;
+            wires.push((line, wire));
+        }
+        until(async || stand.fake.memory.usage().iter().any(|account| account.waiting == wires.len())).await;
+        wires
+    };
+    let readers = exhaust(&stand, MemoryClass::Read);
+    let waiting = begin_reads().await;
+    assert_eq!(stand.ask("GET /v1/kv/small", &[], b"").await.status, 200);
+    advance(Duration::from_secs(4)).await;
+    for (line, mut wire) in waiting {
+        let refused = wire.answer(false).await;
+        assert_eq!((refused.status, &refused.code()[..]), (429, "overloaded"), "{line}");
+        assert_eq!(refused.json()["outcome"], "none", "{line}");
+    }
+    let _writers = exhaust(&stand, MemoryClass::Write);
+    assert_eq!(stand.ask("PUT /v1/kv/put", &[], &[7; 100_000]).await.status, 201);
+    let written = br#"{"operations":[{"op":"put","key":"k","value":""},{"op":"get","key":"medium"}]}"#;
+    let refused = stand.ask("POST /v1/batch", json, written).await;
+    assert_eq!((refused.status, &refused.json()["outcome"]), (429, &"unknown".into()));
+    let waiting = begin_reads().await;
+    drop(readers);
+    for (line, mut wire) in waiting {
+        assert_eq!(wire.answer(false).await.status, 200, "{line}");
+    }
+}
+
+/// An unsent response is counted until its client reads or disconnects. One that has not read for a second gives way.
 #[tokio::test]
 async fn answer_bytes_in_flight() {
-    let stand = Stand::new().await;
+    let router = axum::Router::new().route("/service", axum::routing::get(async || vec![7_u8; 16 << 20]));
+    let stand = Stand::mounting(HttpConfig::default(), router).await;
     stand.fake.store(b"large", vec![7; 16 << 20]);
     stand.fake.store(b"medium", vec![7; 1 << 20]);
-    stand.fake.store(b"small", vec![7; 64 << 10]);
     let holds = async |bytes: usize| {
         let line = format!("flotilla_http_answer_bytes_in_flight {bytes}\n");
-        let held = async {
-            while !String::from_utf8(stand.ask("GET /metrics", &[], b"").await.body).unwrap().contains(&line)
-            {
-                tokio::task::yield_now().await;
-            }
-        };
-        crate::wire::patiently(held).await;
+        until(async || {
+            String::from_utf8(stand.ask("GET /metrics", &[], b"").await.body).unwrap().contains(&line)
+        })
+        .await;
     };
     let (_clock, mut deaf) = (stop_clock(), Vec::new());
-    for _ in 0..16 {
+    for line in ["GET /service", "GET /v1/kv/large", "GET /v1/kv/large"] {
         let mut wire = Wire::connect(stand.address).await;
-        wire.send(Wire::request("GET /v1/kv/large", &[], b"")).await;
+        wire.send(Wire::request(line, &[], b"")).await;
         deaf.push(wire);
     }
-    holds(256 << 20).await;
-    let read: &[u8] = br#"{"operations":[{"op":"get","key":"medium"}]}"#;
-    let written: &[u8] = br#"{"operations":[{"op":"put","key":"k","value":""},{"op":"get","key":"medium"}]}"#;
-    let json: &[_] = &[("content-type", "application/json")];
-    for (line, headers, body, outcome) in [
-        ("GET /v1/kv/medium", &[][..], &b""[..], "none"),
-        ("GET /v1/kv?prefix=medium", &[], b"", "none"),
-        ("POST /v1/batch", json, read, "none"),
-        ("POST /v1/batch", json, written, "unknown"),
-    ] {
-        let refused = stand.ask(line, headers, body).await;
-        assert_eq!((refused.status, &refused.code()[..]), (429, "overloaded"), "{line}");
-        assert_eq!(refused.json()["outcome"], outcome, "{line}");
-    }
-    assert_eq!(stand.ask("GET /v1/kv/small", &[], b"").await.status, 200);
+    holds(48 << 20).await;
     assert_eq!(deaf.pop().unwrap().answer(false).await.body.len(), 16 << 20);
-    assert_eq!(stand.ask("GET /v1/kv/large", &[], b"").await.status, 200);
-    let mut last = Wire::connect(stand.address).await;
-    last.send(Wire::request("GET /v1/kv/large", &[], b"")).await;
-    holds(256 << 20).await;
+    holds(32 << 20).await;
+    let _others = exhaust(&stand, MemoryClass::Read);
     advance(Duration::from_secs(2)).await;
     assert_eq!(stand.ask("GET /v1/kv/medium", &[], b"").await.status, 200);
-    holds(240 << 20).await;
-    drop((deaf, last));
+    holds(16 << 20).await;
+    drop(deaf);
     holds(0).await;
 }
 

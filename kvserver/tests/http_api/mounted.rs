@@ -2,10 +2,11 @@
 
 use crate::Stand;
 use crate::wire::{Answer, Wire, patiently};
+use access::{BudgetHolder, FairBudget};
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, Request};
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use axum::routing::{get, post};
 use bytes::Bytes;
@@ -129,7 +130,8 @@ async fn bodies_are_bounded() {
     let mut slow = Wire::connect(stand.address).await;
     slow.send("POST /count HTTP/1.1\r\nhost: test\r\ncontent-length: 10\r\n\r\nhalf").await;
     let answer = slow.answer(false).await;
-    assert_eq!((answer.status, answer.header("connection")), (400, Some("close")));
+    assert_eq!((answer.status, answer.header("connection")), (408, Some("close")));
+    assert_eq!(answer.json()["retryable"], true);
     slow.closed().await;
 }
 
@@ -225,7 +227,7 @@ async fn streams_are_read_or_end() {
     drop(deaf);
 }
 
-/// Shutdown waits for no stream: event streams end cleanly, a text stream is aborted so that it does not look complete, and
+/// Shutdown waits for no stream: events and text are aborted so that they do not look complete, and
 /// an upgraded connection closes.
 #[tokio::test]
 async fn streams_end_with_the_front_end() {
@@ -238,7 +240,6 @@ async fn streams_end_with_the_front_end() {
     let senders = stream_senders.lock().unwrap().clone();
     let drained = patiently(stand.server.shutdown(Duration::from_secs(3_600))).await;
     assert_eq!(drained, DrainOutcome::All);
-    assert_eq!(words.until("0\r\n\r\n").await, "0\r\n\r\n");
     words.closed().await;
     lines.closed().await;
     line.closed().await;
@@ -263,4 +264,36 @@ async fn streams_leave_room() {
     patiently(left.closed()).await;
     let again = async { while stand.ask("GET /words", &[], b"").await.status != 200 {} };
     patiently(again).await;
+}
+
+/// A stream that fails delivers what came before the failure, and no last chunk.
+#[tokio::test]
+async fn failed_streams_break_off() {
+    let failing = async || Body::from_stream(stream::iter([Ok("one"), Err("it failed")]));
+    let stand =
+        Stand::mounting(HttpConfig::default(), Router::new().route("/", get(failing).post(failing))).await;
+    for line in ["GET /", "POST /"] {
+        let (mut wire, _) = open(&stand, line, &[]).await;
+        assert_eq!(wire.exactly(8).await, b"3\r\none\r\n");
+        wire.closed().await;
+    }
+}
+
+/// An upgraded connection whose client stalls is closed for a request that needs its memory.
+#[tokio::test]
+async fn stalled_upgrades_give_way() {
+    let budget = FairBudget::new("test", 1);
+    let shared = Arc::clone(&budget);
+    let flood = async move |mut request: Request| {
+        let memory = shared.try_reserve(request.extensions().get().unwrap(), 1).unwrap();
+        let switched = hyper::upgrade::on(&mut request);
+        tokio::spawn(async move {
+            let (_memory, mut line) = (memory, TokioIo::new(switched.await.unwrap()));
+            while line.write_all(&[7; 1 << 16]).await.is_ok() {}
+        });
+        (StatusCode::SWITCHING_PROTOCOLS, [SWITCH[0], SWITCH[1]])
+    };
+    let stand = Stand::mounting(HttpConfig::default(), Router::new().route("/", get(flood))).await;
+    let _deaf = open(&stand, "GET /", SWITCH).await;
+    drop(patiently(budget.reserve(&BudgetHolder::default(), 1..=1)).await);
 }

@@ -81,16 +81,18 @@ async fn streams_end_with_their_token() {
     let headers = [("authorization", &*bearer), SWITCH[0], SWITCH[1]];
     for end in ENDINGS {
         restore(&tokens);
-        let (watch, watch_head) = open(&stand, "GET /v1/watch?key=app/1", &headers[..1]).await;
+        let (mut watch, watch_head) = open(&stand, "GET /v1/watch?key=app/1", &headers[..1]).await;
         let (events, events_head) = open(&stand, "GET /events", &headers[..1]).await;
         let (mut socket, socket_head) = open(&stand, "GET /echo", &headers).await;
         assert_eq!(
             [watch_head, events_head, socket_head].map(|head| head[9..12].to_owned()),
             ["200", "200", "101"]
         );
+        watch.until("data: {}\n\n\r\n").await;
         end(&tokens);
+        // Without a last chunk.
         for mut stream in [watch, events] {
-            stream.until("0\r\n\r\n").await;
+            stream.closed().await;
         }
         socket.closed().await;
     }

@@ -17,6 +17,9 @@ const WEBSOCKET: &str = "upgrade: websocket\r\nconnection: upgrade\r\nsec-websoc
 const EVENTS: &str = "accept: text/event-stream\r\n";
 const LAST_CHUNK: &str = "\r\n0\r\n\r\n";
 
+/// Stands for a connection that closes without the last chunk.
+const BROKEN_OFF: &str = "";
+
 /// A client's connection, all that it has received, and its deadline, which keep-alives do not move.
 struct RawConnection(TcpStream, String, Instant);
 
@@ -72,9 +75,9 @@ async fn get_text(address: &str, path: &str) -> String {
 async fn start_http_clients(api: &str) -> Vec<(RawConnection, &'static str)> {
     let mut clients = Vec::new();
     for (target, headers, begun, end) in [
-        ("/v1/watch?key=k", EVENTS, "progress", LAST_CHUNK),
-        ("/v1/pubsub/events?topic=news", EVENTS, "ready", LAST_CHUNK),
-        ("/v1/registry/web?watch=true", EVENTS, "data:", LAST_CHUNK),
+        ("/v1/watch?key=k", EVENTS, "progress", BROKEN_OFF),
+        ("/v1/pubsub/events?topic=news", EVENTS, "ready", BROKEN_OFF),
+        ("/v1/registry/web?watch=true", EVENTS, "data:", BROKEN_OFF),
         ("/v1/pubsub/socket", WEBSOCKET, "101", "cut off"),
         ("/v1/chat/socket", WEBSOCKET, "101", "cut off"),
         ("/v1/topics/orders/socket", WEBSOCKET, "101", "cut off"),
@@ -169,7 +172,10 @@ async fn a_cut_off_node_sends_its_clients_away() {
     subscriber.until_closed(&[]).await;
     relp.until_closed(&["serverclose"]).await;
     for (client, end) in http_clients {
-        client.until(end).await;
+        match end {
+            BROKEN_OFF => assert!(!client.until_closed(&[]).await.ends_with(LAST_CHUNK)),
+            _ => drop(client.until(end).await),
+        }
     }
     assert!(!lines.until_closed(&[]).await.ends_with(LAST_CHUNK), "a part must not pass for the whole topic");
     publish.until("cut off").await.until(r#""outcome":"unknown""#).await;

@@ -1,0 +1,76 @@
+//! Admits request bodies within `body_bytes_in_flight_max` and the node's budget.
+//!
+//! Keys and services each have that limit, and a small body needs no room, so that slow senders of large bodies stop no put.
+
+use access::{BudgetHolder, FairBudget, MemoryAccount, MemoryClass, RequestMemory, Reservation};
+use http_routes::UNCOUNTED_BYTES_MAX;
+use proto::{Code, Error};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a body waits for room within the limit: long enough to evict stalled senders.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(crate) struct BodyMemory {
+    keys: Arc<FairBudget>,
+    services: Arc<FairBudget>,
+    account: MemoryAccount,
+}
+
+/// A body's part of the limit and of the budget; `None` for a small body.
+pub(crate) type BodyPermit = Option<[Reservation; 2]>;
+
+impl BodyMemory {
+    pub(crate) fn new(memory: &RequestMemory, bytes_max: usize) -> Self {
+        let [keys, services] =
+            ["http bodies", "http service bodies"].map(|name| FairBudget::new(name, bytes_max));
+        Self { keys, services, account: memory.account("http bodies", MemoryClass::Keys) }
+    }
+
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.keys.held_units() + self.services.held_units()
+    }
+
+    /// Admits a body for one of the node's own routes.
+    pub(crate) async fn admit(&self, holder: &BudgetHolder, bytes: usize) -> Result<BodyPermit, Error> {
+        let Some(share) = wait_for_share(&self.keys, holder, bytes).await? else { return Ok(None) };
+        Ok(Some([share, self.account.with_holder(holder).reserve(bytes).await?]))
+    }
+
+    /// Adds room for the `bytes` that a body may decode to.
+    pub(crate) async fn admit_decoded(
+        &self,
+        holder: &BudgetHolder,
+        permit: BodyPermit,
+        bytes: usize,
+    ) -> Result<BodyPermit, Error> {
+        let Some([share, mut memory]) = permit else { return self.admit(holder, bytes).await };
+        memory.grow(bytes).await?;
+        Ok(Some([share, memory]))
+    }
+
+    /// Admits a body for a service, which reserves from the budget what it buffers.
+    pub(crate) async fn admit_for_service(
+        &self,
+        holder: &BudgetHolder,
+        bytes: usize,
+    ) -> Result<Option<Reservation>, Error> {
+        wait_for_share(&self.services, holder, bytes).await
+    }
+}
+
+async fn wait_for_share(
+    limit: &Arc<FairBudget>,
+    holder: &BudgetHolder,
+    bytes: usize,
+) -> Result<Option<Reservation>, Error> {
+    if bytes <= UNCOUNTED_BYTES_MAX {
+        return Ok(None);
+    }
+    let share = Box::pin(timeout(WAIT_MAX, limit.reserve(holder, bytes..=bytes))).await;
+    share
+        .map(Some)
+        .map_err(|_| Error::new(Code::Overloaded, "bodies in flight take up all memory set aside for them"))
+}

@@ -1,0 +1,106 @@
+//! Counts the replies to reads of keys in the node's budget, although their size is known only afterwards.
+//!
+//! - A request that gathers values from several groups holds some while it waits for others, so it reserves first: its worst case
+//!   on a new connection, and later as much as the connection's recent replies suggest.
+//! - A reply that is built takes its exact size at once. Without room it is dropped; a read then waits for that size and runs again.
+
+use crate::http::context::RequestContext;
+use crate::http::response::Response;
+use bytes::Bytes;
+use http_body_util::Full;
+use http_routes::{Problem, UNCOUNTED_BYTES_MAX};
+use hyper::body::Body;
+use proto::{Error, FailureOutcome};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// A page exists as the groups' shares, merged, and encoded.
+const PAGE_COPIES: usize = 3;
+
+/// What a request may return.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReplyBound {
+    pub(crate) values: usize,
+    pub(crate) page_bytes: usize,
+    pub(crate) has_writes: bool,
+}
+
+/// The size of a connection's large replies, which halves with each smaller one; 0 before the first reply.
+#[derive(Debug, Default)]
+pub(crate) struct RecentReplySize(AtomicUsize);
+
+impl ReplyBound {
+    pub(crate) fn page(page_bytes: u32) -> Self {
+        Self { page_bytes: page_bytes as usize, ..Self::default() }
+    }
+
+    /// The outcome of the request if its reply is dropped.
+    fn outcome(self) -> FailureOutcome {
+        if self.has_writes { FailureOutcome::Unknown } else { FailureOutcome::None }
+    }
+}
+
+impl RecentReplySize {
+    fn expected_bytes(&self) -> usize {
+        match self.0.load(Ordering::Relaxed) {
+            0 => usize::MAX,
+            1..=UNCOUNTED_BYTES_MAX => 0,
+            bytes => PAGE_COPIES * bytes,
+        }
+    }
+
+    fn record(&self, bytes: usize) {
+        self.0.store((self.0.load(Ordering::Relaxed) / 2).max(bytes).max(1), Ordering::Relaxed);
+    }
+}
+
+impl RequestContext<'_> {
+    /// The response of `build`, counted until its last byte is written or its connection is gone. `bound` is not called while the
+    /// connection's replies are small.
+    ///
+    /// # Errors
+    /// `overloaded` if there is no room, with an unknown outcome if the request has written by then.
+    pub(crate) async fn counted_response<F: Future<Output = Result<Response, Problem>>>(
+        &self,
+        bound: impl Fn() -> ReplyBound,
+        build: impl Fn() -> F,
+    ) -> Result<Response, Problem> {
+        let (answers, recent) = (&self.server.answers, &self.connection.activity.recent_replies);
+        let mut needed = match recent.expected_bytes() {
+            0 => 0,
+            expected => expected.min(self.gathered_bytes_max(bound())),
+        };
+        let mut is_repeated = false;
+        loop {
+            let mut reserved = None;
+            if needed > UNCOUNTED_BYTES_MAX {
+                let account = answers.account(self.holder(), bound().outcome());
+                reserved = Some(account.reserve(needed).await.map_err(Error::from)?);
+            }
+            let response = build().await?;
+            needed = response.body().size_hint().lower() as usize;
+            recent.record(needed);
+            if needed <= UNCOUNTED_BYTES_MAX {
+                return Ok(response);
+            }
+            match answers.try_reserve(self.holder(), reserved, needed, bound().outcome()) {
+                Ok(memory) => {
+                    let attach = |body: Full<Bytes>| memory.attach_to(body.into_inner().unwrap_or_default());
+                    return Ok(response.map(|body| Full::new(Bytes::from_owner(attach(body)))));
+                }
+                Err(error) if is_repeated || error.outcome == FailureOutcome::Unknown => {
+                    return Err(error.into());
+                }
+                Err(_) => is_repeated = true,
+            }
+        }
+    }
+
+    /// The most that a request holds before its reply is complete. A lone value completes it.
+    fn gathered_bytes_max(&self, ReplyBound { values, page_bytes, .. }: ReplyBound) -> usize {
+        let value_bytes =
+            if values > 1 { values.saturating_mul(self.server.limits.value_bytes_max) } else { 0 };
+        value_bytes
+            .saturating_add(page_bytes.saturating_mul(PAGE_COPIES))
+            .min(self.server.config.answer_bytes_max)
+    }
+}
