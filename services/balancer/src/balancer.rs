@@ -1,5 +1,6 @@
 //! A node's balancer state: the routing table, which follows the configuration and the registry.
 
+use crate::backlog::BacklogMemory;
 use crate::document::ConfigDocument;
 use crate::limit::RetryBudget;
 use crate::store::{ActiveConfig, CONFIG};
@@ -28,6 +29,7 @@ pub(crate) struct BalancerState {
     kept: Mirror<ActiveConfig>,
     catalogue: RegistryCache,
     pub(crate) budget: RetryBudget,
+    pub(crate) backlog: BacklogMemory,
     /// Counts of the balancer's own responses, by status.
     count_rejection: Mutex<BTreeMap<u16, u64>>,
     pub(crate) connections: AtomicU64,
@@ -42,6 +44,7 @@ impl BalancerState {
             kept: Mirror::new(ActiveConfig::from_record),
             catalogue: RegistryCache::default(),
             budget: RetryBudget::default(),
+            backlog: BacklogMemory::new(host.memory()),
             count_rejection: Mutex::default(),
             connections: AtomicU64::new(0),
             http_metrics: host.operation_metrics("http"),

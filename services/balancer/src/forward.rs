@@ -37,6 +37,7 @@ pub(crate) async fn forward(
         responder.send_continue().await?;
     }
     balancer.budget.deposit_for_request();
+    let responder = &mut balancer.backlog.count(responder, plan.route.pool.config.http2);
     let outcome = match ProxyExchange::new(&plan.request, source, responder, &progress, timer) {
         Ok(ref mut exchange) => try_backends(balancer, plan, exchange).await?,
         Err(error) => client_error_outcome(error)?,
@@ -86,7 +87,7 @@ async fn try_backends(
         let backend = &pool.members[member].backend;
         let ended = match pool.config.http2 {
             // Boxed, or its state would enlarge the task of every connection.
-            true => Box::pin(http2_backend::send_request(plan, exchange, backend))
+            true => Box::pin(http2_backend::send_request(plan, exchange, backend, &balancer.backlog))
                 .await
                 .map(|status| (status, None)),
             false => http1_backend::send_request(plan, exchange, backend).await,

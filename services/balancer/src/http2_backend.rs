@@ -1,6 +1,7 @@
 //! Sends a request to a backend by HTTP/2.
 
 use crate::backend::Backend;
+use crate::backlog::BacklogMemory;
 use crate::http2_body::{Http2BodySink, Http2BodySource};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
 use crate::http2_pool::Http2Connection;
@@ -16,9 +17,6 @@ use std::future::poll_fn;
 use std::io;
 use tokio::net::TcpStream;
 
-/// How many bytes of one response may wait for its client.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-
 /// Far more than a stream's window, or a few clients that do not read would stall every response on the connection.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
@@ -33,6 +31,7 @@ pub(crate) async fn send_request(
     plan: &RoutedRequest<'_>,
     exchange: &mut ProxyExchange<'_, impl BodySource, impl Responder>,
     backend: &Backend,
+    backlog: &BacklogMemory,
 ) -> Result<u16, ExchangeError> {
     let mut shared = backend.http2_pool().available_connection();
     loop {
@@ -42,7 +41,8 @@ pub(crate) async fn send_request(
         let connection = match shared.take() {
             Some(connection) => connection,
             None => {
-                handshake(plan.connect_to_backend(backend, &mut exchange.download).await?, backend).await?
+                handshake(plan.connect_to_backend(backend, &mut exchange.download).await?, backend, backlog)
+                    .await?
             }
         };
         match try_request(exchange, SendRequest::clone(&connection), request).await {
@@ -53,10 +53,15 @@ pub(crate) async fn send_request(
     }
 }
 
-async fn handshake(stream: TcpStream, backend: &Backend) -> Result<Http2Connection, ExchangeError> {
+async fn handshake(
+    stream: TcpStream,
+    backend: &Backend,
+    backlog: &BacklogMemory,
+) -> Result<Http2Connection, ExchangeError> {
     let handshake = Builder::new()
         .enable_push(false)
-        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_window_size(backlog.window_bytes)
+        .max_send_buffer_size(backlog.send_buffer_bytes())
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .data_frame_budget(FRAME_OVERHEAD_BYTES_MAX)
         .initial_max_send_streams(INITIAL_STREAMS_MAX)

@@ -27,9 +27,6 @@ use tokio::time::{sleep, timeout};
 /// The most requests that one connection has in flight.
 const STREAMS_MAX: u32 = 200;
 
-/// How many bytes of a connection's request bodies may wait for their backends.
-const WINDOW_BYTES: u32 = 1 << 20;
-
 /// A client is pinged this often, and its connection ends if it does not answer within the timeout.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(60);
@@ -42,8 +39,9 @@ pub(crate) async fn serve_connection(
 ) -> Result<(), Failure> {
     let handshake = Builder::new()
         .max_concurrent_streams(STREAMS_MAX)
-        .initial_window_size(WINDOW_BYTES)
-        .initial_connection_window_size(WINDOW_BYTES)
+        .initial_window_size(balancer.backlog.window_bytes)
+        .initial_connection_window_size(balancer.backlog.window_bytes)
+        .max_send_buffer_size(balancer.backlog.send_buffer_bytes())
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .handshake::<_, Bytes>(connection);
     let mut connection = handshake.await?;

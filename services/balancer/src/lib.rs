@@ -13,6 +13,7 @@
 //! it, without closing connections. Each balancer tracks backend failures on its own.
 
 mod backend;
+mod backlog;
 mod balancer;
 mod client_info;
 mod command;
@@ -114,7 +115,7 @@ impl Service for BalancerService {
             serve_http_connection(serving.clone(), connection)
         });
         let mut parts = Parts::new()
-            .routes(routes::routes(&balancer))
+            .routes(routes::routes(&balancer).count_scans("balancer reads"))
             .task(Task::on_every_node("config", config))
             .task(Task::on_every_node("programs", programs))
             .task(Task::on_every_node("table", table))

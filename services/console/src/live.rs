@@ -15,6 +15,7 @@ use futures_util::stream::unfold;
 use service_host::with_relative_urls;
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use tokio::sync::watch::Receiver;
 
@@ -27,8 +28,8 @@ struct PageEventStream {
     scenes: Receiver<Option<Arc<ClusterViewSnapshot>>>,
     /// Only for the log page.
     entries: Option<Receiver<Option<Arc<Vec<MergedLogLine>>>>>,
-    /// The content that was last sent to the page.
-    shown: String,
+    /// A hash of the content that was last sent to the page, so that an open page holds no copy.
+    shown: u64,
     nodes: String,
     events: VecDeque<Event>,
 }
@@ -74,11 +75,12 @@ impl PageEventStream {
         let entries = self.entries.as_ref().and_then(|entries| entries.borrow().clone()).unwrap_or_default();
         let shown =
             with_relative_urls(&self.address, &self.desk.render_live_view(&self.view, scene, &entries).0);
-        if shown != self.shown {
+        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&shown);
+        if hash != self.shown {
             // JSON-encoded, because a newline ends an event's data line.
             let json = serde_json::to_string(&shown).expect("a string is always JSON");
             self.events.push_back(Event::default().event("view").data(json));
-            self.shown = shown;
+            self.shown = hash;
         }
         if self.events.is_empty() {
             self.events.push_back(Event::default().event("beat").data("-"));

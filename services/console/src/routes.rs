@@ -46,6 +46,7 @@ pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
         .route("GET /log", Read, view("Node log"), "getLog", "The log lines of all nodes")
         .route("GET /held", Read, show_locks, "getHeld", "Locks, leases and watches")
         .route("GET /keys", Read, list_keys, "getKeys", "A list of keys")
+        .count_scans("console reads")
         .route("GET /keys/key", Read, show_key, "getKey", "One key and its value")
         .route("POST /keys/key", Write, change_key, "changeKey", "The form that writes or deletes a key")
         .route("GET /keys/value", Read, download_value, "downloadValue", "A value as a file")
@@ -65,6 +66,7 @@ pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
             "watchPage",
             "Stream the updates of an open page",
         )
+        .count_stream_frames()
         .route(
             &format!("POST {PLAY}"),
             Admin,

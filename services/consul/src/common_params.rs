@@ -3,13 +3,18 @@
 use crate::json_fields::JsonBodyFields;
 use crate::query::ConsulQueryParams;
 use crate::response::ConsulApiError;
-use axum::body::{Body, to_bytes};
+use crate::state::ConsulApiState;
+use axum::body::{Body, HttpBody, to_bytes};
 use axum::extract::Request;
 use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue};
 use axum::middleware::Next;
 use axum::response::Response;
 use serde_json::Value;
+use service_host::{BodyFormats, ReservedBody, count_scans};
+
+/// A larger response stays compact: indenting it takes many times its size.
+const PRETTY_BYTES_MAX: u64 = 1 << 20;
 
 /// Namespaces and partitions, as a parameter, a header and a field. Only the default one of each exists.
 const TENANCY: [(&str, &str, &str); 2] =
@@ -18,13 +23,23 @@ const TENANCY: [(&str, &str, &str); 2] =
 /// Rejects parameters that no route supports, and applies `cached` and `pretty` to the response. Extracting [`ConsulQueryParams`] checks
 /// `dc`.
 pub(crate) async fn apply_common_params(
+    state: ConsulApiState,
     params: ConsulQueryParams,
     request: Request,
     next: Next,
 ) -> Result<Response, ConsulApiError> {
     validate_common_params(&params, request.headers())?;
-    let mut response = next.run(request).await;
-    if matches!(params.blocking_query(), Ok(Some(_))) || params.get("hash").is_some() {
+    // Like Consul, every route ignores the content type.
+    BodyFormats::ANY
+        .check(request.headers())
+        .map_err(|problem| ConsulApiError::new(problem.status, problem.detail))?;
+    let is_blocking = matches!(params.blocking_query(), Ok(Some(_))) || params.get("hash").is_some();
+    // A blocking query counts each of its reads itself.
+    let mut response = match request.method().is_safe() && !is_blocking {
+        true => count_scans(&state.reads, next.run(request)).await.0,
+        false => next.run(request).await,
+    };
+    if is_blocking {
         response.extensions_mut().insert(service_host::LongPoll);
     }
     if params.is_flag_set("cached") {
@@ -73,7 +88,9 @@ fn is_default_tenant(name: &[u8]) -> bool {
 }
 
 async fn pretty_print_response(response: Response) -> Result<Response, ConsulApiError> {
-    if response.headers().get(CONTENT_TYPE).is_none_or(|kind| kind != "application/json") {
+    if response.headers().get(CONTENT_TYPE).is_none_or(|kind| kind != "application/json")
+        || response.body().size_hint().lower() > PRETTY_BYTES_MAX
+    {
         return Ok(response);
     }
     let (mut head, body) = response.into_parts();
@@ -82,6 +99,7 @@ async fn pretty_print_response(response: Response) -> Result<Response, ConsulApi
         to_bytes(body, usize::MAX).await.map_err(|error| ConsulApiError::internal(error.to_string()))?;
     let value: Value =
         serde_json::from_slice(&bytes).map_err(|error| ConsulApiError::internal(error.to_string()))?;
+    head.extensions.remove::<ReservedBody>();
     head.headers.remove(CONTENT_LENGTH);
     Ok(Response::from_parts(head, Body::from(format!("{value:#}\n"))))
 }

@@ -3,8 +3,16 @@
 use crate::response::ConsulApiError;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use service_host::{BODY_BYTES_MAX, decode_text_body};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// The text of a body, which may be a person's file.
+pub(crate) fn decode_body(body: &[u8]) -> Result<Cow<'_, str>, ConsulApiError> {
+    let failed = |status, why| ConsulApiError::new(status, format!("Request decode failed: {why}"));
+    decode_text_body(body, BODY_BYTES_MAX).map_err(|problem| failed(problem.status, problem.detail))
+}
 
 /// An object's fields, by their names in lower case and without underscores. Each can be taken once, by any spelling of
 /// its name, and keeps the client's spelling for errors.
@@ -14,10 +22,11 @@ pub(crate) struct JsonBodyFields(BTreeMap<String, (String, Value)>);
 impl JsonBodyFields {
     /// Parses a request body; an empty body has no fields.
     pub(crate) fn parse(body: &[u8]) -> Result<Self, ConsulApiError> {
+        let body = decode_body(body)?;
         if body.trim_ascii().is_empty() {
             return Ok(Self::default());
         }
-        let value = serde_json::from_slice(body)
+        let value = serde_json::from_str(&body)
             .map_err(|error| ConsulApiError::bad_request(format!("Request decode failed: {error}")))?;
         Self::from_value("body", value)
     }

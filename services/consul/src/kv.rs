@@ -1,7 +1,7 @@
 //! `/v1/kv`: keys with flags, conditions and locks.
 
 use crate::json_fields::duration_to_ms;
-use crate::kv_entry::{ConsulKvEntry, REMOVALS, get_entry, list_entries, storage_key};
+use crate::kv_entry::{ConsulKvEntry, REMOVALS, get_entry, list_entries, list_names, storage_key};
 use crate::kv_ops::{KvOpError, KvOperation, KvVerb, execute_transaction};
 use crate::query::ConsulQueryParams;
 use crate::response::{ConsulApiError, index_headers};
@@ -13,8 +13,9 @@ use axum::extract::{DefaultBodyLimit, Path};
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::response::{IntoResponse, Response};
-use client::{Client, Consistency};
-use service_host::ListenerRoutes;
+use client::{Client, Consistency, Range};
+use serde::{Serialize, Serializer};
+use service_host::{ListenerRoutes, ReservedBody, count_scans};
 use std::time::Duration;
 use tokio::time::{timeout, timeout_at};
 
@@ -54,7 +55,21 @@ struct KvReadResult {
     has_leader: bool,
 }
 
-async fn read_entries(keys: &Client, key: &str, below: bool) -> Result<KvReadResult, ConsulApiError> {
+/// Entries as JSON rows, which are built one at a time.
+struct JsonRows(Vec<(String, ConsulKvEntry)>);
+
+impl Serialize for JsonRows {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.iter().map(|(name, entry)| entry.to_json_row(name)))
+    }
+}
+
+async fn read_entries(
+    keys: &Client,
+    key: &str,
+    below: bool,
+    params: &ConsulQueryParams,
+) -> Result<KvReadResult, ConsulApiError> {
     if !below && let Some(entry) = get_entry(keys, key).await? {
         return Ok(KvReadResult {
             index: entry.revision.0,
@@ -64,7 +79,11 @@ async fn read_entries(keys: &Client, key: &str, below: bool) -> Result<KvReadRes
     }
     // Read this first, so that a later delete counts as a change.
     let removed = last_delete_revision(keys).await?;
-    let entries = if below { list_entries(keys, key, usize::MAX).await? } else { Vec::new() };
+    let entries = match below {
+        true if params.get("keys").is_some() => list_names(keys, key).await?,
+        true => list_entries(keys, key, usize::MAX).await?,
+        false => Vec::new(),
+    };
     let index = entries.iter().map(|(_, entry)| entry.revision.0).fold(removed, u64::max);
     Ok(KvReadResult { index, entries, has_leader: true })
 }
@@ -78,14 +97,15 @@ async fn read_with_consistency(
 ) -> Result<KvReadResult, ConsulApiError> {
     let (keys, lag_ms_max) = (&state.kv_client(), params.max_stale()?.map(duration_to_ms));
     if !params.allows_stale() {
-        return read_entries(keys, key, below).await;
+        return read_entries(keys, key, below, params).await;
     }
     if !state.host.is_cut_off()
-        && let Ok(Ok(found)) = timeout(LEADER_WAIT_MAX, read_entries(keys, key, below)).await
+        && let Ok(Ok(found)) = timeout(LEADER_WAIT_MAX, read_entries(keys, key, below, params)).await
     {
         return Ok(found);
     }
-    let found = read_entries(&keys.with_consistency(Consistency::Stale { lag_ms_max }), key, below).await?;
+    let found =
+        read_entries(&keys.with_consistency(Consistency::Stale { lag_ms_max }), key, below, params).await?;
     Ok(KvReadResult { has_leader: false, ..found })
 }
 
@@ -104,22 +124,23 @@ async fn get_key(
         return Err(missing_key_error());
     }
     let scope = if below { KeyMatchScope::Prefix } else { KeyMatchScope::Key };
-    let found = match params.blocking_query()? {
-        None => read_with_consistency(&state, &key, below, &params).await?,
-        Some(waiting) => {
-            let mut subscription = state.waiters.subscribe_to_keys(scope, &storage_key(&key));
-            loop {
-                let found = read_with_consistency(&state, &key, below, &params).await?;
-                if found.index > waiting.index
-                    || timeout_at(waiting.deadline, subscription.wait_for_change()).await.is_err()
-                {
-                    break found;
-                }
-            }
+    let subscribe = |waiting| (waiting, state.waiters.subscribe_to_keys(scope, &storage_key(&key)));
+    let mut blocking = params.blocking_query()?.map(subscribe);
+    loop {
+        let (found, memory) =
+            count_scans(&state.reads, read_with_consistency(&state, &key, below, &params)).await;
+        let KvReadResult { index, entries, has_leader } = found?;
+        let Some((waiting, subscription)) = blocking.as_mut().filter(|(waiting, _)| index <= waiting.index)
+        else {
+            let response = (index_headers(index, has_leader), kv_response_body(entries, &key, &params));
+            return Ok(ReservedBody::attach(response.into_response(), memory));
+        };
+        // Thousands may wait, so each reads again at its deadline instead of keeping the entries.
+        drop((entries, memory));
+        if timeout_at(waiting.deadline, subscription.wait_for_change()).await.is_err() {
+            blocking = None;
         }
-    };
-    Ok((index_headers(found.index, found.has_leader), kv_response_body(found.entries, &key, &params))
-        .into_response())
+    }
 }
 
 fn kv_response_body(
@@ -144,9 +165,7 @@ fn kv_response_body(
             ];
             (headers, entry.value.clone()).into_response()
         }
-        Some(_) => {
-            Json(Vec::from_iter(entries.iter().map(|(name, entry)| entry.to_json_row(name)))).into_response()
-        }
+        Some(_) => Json(JsonRows(entries)).into_response(),
     }
 }
 
@@ -222,11 +241,17 @@ async fn delete_key(
         if cas.is_some() {
             return Err(ConsulApiError::bad_request("Conflicting flags: use one of cas and recurse"));
         }
-        let names: Vec<String> =
-            list_entries(&keys, &key, usize::MAX).await?.into_iter().map(|(name, _)| name).collect();
-        for names in names.chunks(DELETE_BATCH_KEYS) {
-            let removal = keys.transaction().put(REMOVALS, "");
-            names.iter().fold(removal, |removal, name| removal.delete(storage_key(name))).commit().await?;
+        let (mut pages, mut names) = (keys.scan(Range::prefix(storage_key(&key))), Vec::new());
+        while let Some(page) = pages.next_page().await? {
+            // Copies, which keep no page of values alive.
+            names.extend(page.records.iter().map(|record| record.key.to_vec()));
+            while names.len() >= DELETE_BATCH_KEYS || (page.cursor.is_none() && !names.is_empty()) {
+                let batch = names.drain(..names.len().min(DELETE_BATCH_KEYS));
+                batch
+                    .fold(keys.transaction().put(REMOVALS, ""), |removal, name| removal.delete(name))
+                    .commit()
+                    .await?;
+            }
         }
         return Ok(Json(true));
     }

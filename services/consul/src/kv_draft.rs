@@ -42,7 +42,9 @@ impl<'a> TxnKeyOverlay<'a> {
 
     pub(crate) async fn get(&mut self, key: &str) -> Result<Option<ConsulKvEntry>, ConsulApiError> {
         if !self.slots.contains_key(key) {
-            self.track_read(key.to_owned(), get_entry(self.keys, key).await?)?;
+            let stored = get_entry(self.keys, key).await?;
+            client::meter_kept_bytes(stored.as_ref().map_or(0, |entry| entry.value.len())).await?;
+            self.track_read(key.to_owned(), stored)?;
         }
         Ok(self.slots[key].current.clone())
     }

@@ -43,7 +43,7 @@ mod txn;
 mod waiters;
 
 use axum::http::Uri;
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::middleware::from_fn_with_state;
 use axum::routing::any;
 use service_host::{Host, Listener, ListenerRoutes, Parts, Right, Service, Settings, Task, with_state};
 use state::ConsulApiState;
@@ -113,7 +113,7 @@ fn routes(state: ConsulApiState) -> ListenerRoutes<()> {
         .merge(txn::routes())
         .map_router(|router| {
             router
-                .layer(from_fn(common_params::apply_common_params))
+                .layer(from_fn_with_state(state.clone(), common_params::apply_common_params))
                 .layer(from_fn_with_state(state.host.clone(), cut_off::answer_while_cut_off))
                 .fallback_service(unknown)
                 .with_state(state)

@@ -84,8 +84,12 @@ impl From<Error> for ConsulApiError {
     fn from(error: Error) -> Self {
         match &error {
             Error::Rejected { code: Code::BadRequest, message } => Self::bad_request(message),
-            Error::Rejected { code: Code::ValueTooLarge | Code::KeyTooLarge, .. } => {
-                Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string())
+            Error::Rejected {
+                code: Code::ValueTooLarge | Code::KeyTooLarge | Code::BatchTooLarge, ..
+            } => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
+            // As from Consul's own rate limits.
+            Error::Rejected { code: Code::Overloaded, message } => {
+                Self::new(StatusCode::TOO_MANY_REQUESTS, message)
             }
             // Clients retry a 500, as they do when Consul has no leader.
             _ => Self::internal(error.to_string()),

@@ -15,7 +15,7 @@ use axum::body::Bytes;
 use axum::extract::Path;
 use client::{Client, Error, LeaseId};
 use serde_json::{Value, json};
-use service_host::ListenerRoutes;
+use service_host::{ListenerRoutes, count_scans};
 use service_registry::HealthStatus;
 use tokio::time::timeout_at;
 
@@ -112,12 +112,13 @@ async fn query_sessions(
         Some(id) => state.waiters.subscribe_to_keys(KeyMatchScope::Key, &session_key(id)),
         None => state.waiters.subscribe_to_keys(KeyMatchScope::Prefix, SESSIONS),
     };
+    let mut is_over = false;
     loop {
         let found = match id {
             Some(id) => Vec::from_iter(
                 get_session(&keys, id).await?.map(|(session, revision)| (id.to_owned(), session, revision)),
             ),
-            None => list_session_records(&keys).await?,
+            None => count_scans(&state.reads, list_session_records(&keys)).await.0?,
         };
         let meant = found.iter().filter(|(_, session, _)| is_meant(session));
         let value = json!(
@@ -130,9 +131,11 @@ async fn query_sessions(
                 value,
             });
         };
-        if timeout_at(waiting.deadline, subscription.wait_for_change()).await.is_err() {
+        if is_over {
             return Ok(BlockingQueryResponse { index: waiting.index, value });
         }
+        drop((found, value));
+        is_over = timeout_at(waiting.deadline, subscription.wait_for_change()).await.is_err();
     }
 }
 

@@ -9,7 +9,7 @@ use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use client::{Client, Error};
 use serde_json::Value;
-use service_host::Host;
+use service_host::{BudgetHolder, Host, MemoryAccount, MemoryClass, count_scans};
 use service_registry::{InstanceWithHealth, MirrorCursor, Registry, RegistryCache, RegistrySnapshot, SPACE};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -25,6 +25,8 @@ pub(crate) struct ConsulApiState {
     pub(crate) catalogue: Arc<RegistryCache>,
     pub(crate) waiters: Arc<BlockingQueryWaiters>,
     pub(crate) retries: Arc<ConflictRetryLocks>,
+    /// The memory of listings; a request's state ties it to the request's connection.
+    pub(crate) reads: MemoryAccount,
 }
 
 /// How long a lookup waits for the catalogue to show a new registration before it lists the whole registry.
@@ -40,8 +42,9 @@ pub(crate) enum RegistryQueryScope<'a> {
 impl FromRequestParts<Self> for ConsulApiState {
     type Rejection = Infallible;
 
-    async fn from_request_parts(_: &mut Parts, state: &Self) -> Result<Self, Infallible> {
-        Ok(state.clone())
+    async fn from_request_parts(head: &mut Parts, state: &Self) -> Result<Self, Infallible> {
+        let reads = state.reads.with_holder(head.extensions.get_or_insert_default::<BudgetHolder>());
+        Ok(Self { reads, ..state.clone() })
     }
 }
 
@@ -54,6 +57,7 @@ impl ConsulApiState {
             catalogue: Arc::default(),
             waiters: Arc::default(),
             retries: Arc::default(),
+            reads: host.memory().account("consul reads", MemoryClass::Read),
         }
     }
 
@@ -116,7 +120,7 @@ impl ConsulApiState {
     }
 
     /// Runs a possibly blocking query: responds with `tell`'s rendering of the registry once it differs from the caller's
-    /// last response.
+    /// last response. It holds no response while it waits.
     pub(crate) async fn query_registry(
         &self,
         params: &ConsulQueryParams,
@@ -130,7 +134,11 @@ impl ConsulApiState {
         let (mut changes, mut cursor) = (self.catalogue.changes(), MirrorCursor::default());
         loop {
             let count = *changes.borrow_and_update();
-            let known = if is_stale { self.cached_registry(of)? } else { self.read_registry(of).await? };
+            let known = if is_stale {
+                self.cached_registry(of)?
+            } else {
+                count_scans(&self.reads, self.read_registry(of)).await.0?
+            };
             let value = build_response(&known)?;
             let Some(waiting) = waits.filter(|waiting| waiting.has_seen(&value)) else {
                 return Ok(BlockingQueryResponse {
@@ -138,19 +146,25 @@ impl ConsulApiState {
                     value,
                 });
             };
+            if Instant::now() >= waiting.deadline {
+                return Ok(BlockingQueryResponse { index: waiting.index, value });
+            }
+            drop((known, value));
             loop {
-                match timeout_at(waiting.deadline, changes.changed()).await {
-                    Ok(changed) => {
-                        changed.map_err(|_| ConsulApiError::internal("this node is about to stop"))?
+                let Ok(changed) = timeout_at(waiting.deadline, changes.changed()).await else {
+                    let value = build_response(&self.cached_registry(of)?)?;
+                    if waiting.has_seen(&value) {
+                        return Ok(BlockingQueryResponse { index: waiting.index, value });
                     }
-                    Err(_) => return Ok(BlockingQueryResponse { index: waiting.index, value }),
-                }
+                    break;
+                };
+                changed.map_err(|_| ConsulApiError::internal("this node is about to stop"))?;
                 if matches!(of, RegistryQueryScope::Service(service) if !self.catalogue.has_changed(service, &mut cursor))
                 {
                     continue;
                 }
                 // Read from the cluster only if the cache suggests a different response.
-                if build_response(&self.cached_registry(of)?)? != value {
+                if !waiting.has_seen(&build_response(&self.cached_registry(of)?)?) {
                     break;
                 }
             }

@@ -1,7 +1,7 @@
 //! `/v1/txn`: several operations on keys, all or none. Operations on nodes, services and checks are refused.
 
 use crate::common_params::take_tenancy;
-use crate::json_fields::JsonBodyFields;
+use crate::json_fields::{JsonBodyFields, decode_body};
 use crate::kv_ops::{KvOpError, KvOpResult, KvOperation, KvTxnOutcome, KvVerb, execute_transaction};
 use crate::response::{ConsulApiError, read_response_headers};
 use crate::state::ConsulApiState;
@@ -14,11 +14,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use client::Revision;
 use serde_json::{Value, json};
-use service_host::ListenerRoutes;
+use service_host::{ListenerRoutes, MemoryClass, count_scans};
 
 /// Consul's limits for one transaction.
 const OPERATIONS_MAX: usize = 128;
 const BODY_BYTES_MAX: usize = 512 << 10;
+
+/// What a result takes as JSON values, without its key's value.
+const ROW_BYTES: usize = 2 << 10;
 
 pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
     ListenerRoutes::new("https://developer.hashicorp.com/consul/api-docs/txn")
@@ -28,8 +31,10 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
 
 async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, ConsulApiError> {
     let (operations, keys) = (parse_operations(&body)?, state.kv_client());
-    let KvTxnOutcome { results, errors, draft } =
-        execute_transaction(&keys, &state.retries, &operations).await?;
+    let account = state.host.memory().account("consul transactions", MemoryClass::Write);
+    let (outcome, mut memory) =
+        count_scans(&account, execute_transaction(&keys, &state.retries, &operations)).await;
+    let KvTxnOutcome { results, errors, draft } = outcome?;
     if !errors.is_empty() {
         let errors = errors.into_iter().map(|(position, KvOpError::Conflict(why) | KvOpError::Invalid(why))| {
             json!({"OpIndex": position, "What": why})
@@ -37,6 +42,12 @@ async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, Con
         let reply = json!({"Results": null, "Errors": Vec::from_iter(errors)});
         return Ok((StatusCode::CONFLICT, read_response_headers(true), Json(reply)).into_response());
     }
+    // Several operations may return the same keys.
+    let bytes: usize = results.iter().map(|result| ROW_BYTES + 4 * result.entry.value.len()).sum();
+    let grown = memory.grow(bytes.saturating_sub(memory.units())).await;
+    grown.map_err(|error| {
+        ConsulApiError::internal(format!("the transaction took effect, but its results are lost: {error}"))
+    })?;
     let mut rows = Vec::with_capacity(results.len());
     for KvOpResult { key, mut entry } in results {
         if entry.is_unstored() {
@@ -48,7 +59,7 @@ async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, Con
 }
 
 fn parse_operations(body: &[u8]) -> Result<Vec<KvOperation>, ConsulApiError> {
-    let operations: Vec<Value> = serde_json::from_slice(body).map_err(malformed_body_error)?;
+    let operations: Vec<Value> = serde_json::from_str(&decode_body(body)?).map_err(malformed_body_error)?;
     if operations.len() > OPERATIONS_MAX {
         let why =
             format!("Transaction contains too many operations ({} > {OPERATIONS_MAX})", operations.len());

@@ -60,8 +60,8 @@ impl Service for LabService {
         command::commands()
     }
 
-    fn parts(&self, _host: &Host) -> Parts {
-        let runner = Arc::new(DemonstrationRunner::new());
+    fn parts(&self, host: &Host) -> Parts {
+        let runner = Arc::new(DemonstrationRunner::new(host.memory()));
         Parts::new().routes(routes::routes(&runner).serve_while_cut_off()).page(ConsolePage::new(
             "Lab",
             move |host, request| {

@@ -6,7 +6,7 @@ use crate::validation::{TIMELINE_BYTES_MAX, parse_timeline};
 use axum::http::StatusCode;
 use lab_timeline::Timeline;
 use parking_lot::Mutex;
-use service_host::Problem;
+use service_host::{MemoryAccount, MemoryClass, Problem, RequestMemory, Reservation};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -19,6 +19,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 const CONCURRENT_RUNS_MAX: usize = 2;
 const CACHED_RUNS_MAX: usize = 8;
+const CACHE_BYTES_MAX: usize = 256 << 20;
+
+/// What a run reserves, also in a child process, which shares the node's container.
+const RUN_BYTES: usize = 32 << 20;
+
+/// A timeline takes about this many times the bytes of its JSON.
+const MEMORY_PER_JSON_BYTE: usize = 3;
 
 /// Includes the wait for a turn.
 const RUN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -28,13 +35,20 @@ const USAGE_EXIT_CODE: i32 = 2;
 
 pub(crate) struct DemonstrationRunner {
     turns: Arc<Semaphore>,
-    /// By [`DemonstrationRequest::path`], the most recently used last.
-    cache: Mutex<VecDeque<(String, Arc<Timeline>)>>,
+    /// By [`DemonstrationRequest::path`], with their sizes, the most recently used last.
+    cache: Mutex<VecDeque<(String, Arc<Timeline>, usize)>>,
+    cache_bytes_max: usize,
+    runs: MemoryAccount,
 }
 
 impl DemonstrationRunner {
-    pub(crate) fn new() -> Self {
-        Self { turns: Arc::new(Semaphore::new(CONCURRENT_RUNS_MAX)), cache: Mutex::default() }
+    pub(crate) fn new(memory: &RequestMemory) -> Self {
+        Self {
+            turns: Arc::new(Semaphore::new(CONCURRENT_RUNS_MAX)),
+            cache: Mutex::default(),
+            cache_bytes_max: memory.cache_bytes(CACHE_BYTES_MAX),
+            runs: memory.account("lab runs", MemoryClass::Read),
+        }
     }
 
     pub(crate) async fn run(&self, experiment: &DemonstrationRequest) -> Result<Arc<Timeline>, Problem> {
@@ -55,32 +69,39 @@ impl DemonstrationRunner {
         if let Some(timeline) = self.cached(&path) {
             return Ok(timeline);
         }
+        let memory = self.runs.reserve_without_deadline(RUN_BYTES..=RUN_BYTES).await;
         let timeline = Arc::new(match experiment.demonstration.needs_own_process {
             true => run_in_child(experiment).await?,
-            false => run_on_thread(experiment.clone(), turn).await?,
+            false => run_on_thread(experiment.clone(), (turn, memory)).await?,
         });
-        let mut cache = self.cache.lock();
-        cache.retain(|(known, _)| *known != path);
-        if cache.len() == CACHED_RUNS_MAX {
+        let bytes = serde_json::to_vec(&*timeline).map_err(failed)?.len() * MEMORY_PER_JSON_BYTE;
+        self.add_to_cache(path, timeline.clone(), bytes);
+        Ok(timeline)
+    }
+
+    /// The latest run stays however large it is: its page is about to ask for it again.
+    fn add_to_cache(&self, path: String, timeline: Arc<Timeline>, bytes: usize) {
+        let (mut cache, room) = (self.cache.lock(), self.cache_bytes_max.saturating_sub(bytes));
+        cache.retain(|(known, ..)| *known != path);
+        while cache.len() == CACHED_RUNS_MAX || cache.iter().map(|(.., bytes)| bytes).sum::<usize>() > room {
             cache.pop_front();
         }
-        cache.push_back((path, timeline.clone()));
-        Ok(timeline)
+        cache.push_back((path, timeline, bytes));
     }
 
     fn cached(&self, path: &str) -> Option<Arc<Timeline>> {
         let mut cache = self.cache.lock();
-        let place = cache.iter().position(|(known, _)| known == path)?;
-        let (path, timeline) = cache.remove(place)?;
-        cache.push_back((path, timeline.clone()));
+        let place = cache.iter().position(|(known, ..)| known == path)?;
+        let (path, timeline, bytes) = cache.remove(place)?;
+        cache.push_back((path, timeline.clone(), bytes));
         Some(timeline)
     }
 }
 
-/// A thread cannot be stopped, so it keeps its turn until it ends. Tokio's blocking threads would be inside the runtime.
+/// A thread cannot be stopped, so it keeps its turn and its memory until it ends. Tokio's blocking threads would be inside the runtime.
 async fn run_on_thread(
     experiment: DemonstrationRequest,
-    turn: OwnedSemaphorePermit,
+    turn: (OwnedSemaphorePermit, Reservation),
 ) -> Result<Timeline, Problem> {
     let (sender, receiver) = oneshot::channel();
     let run = move || {
@@ -129,4 +150,20 @@ async fn read_bounded(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8
 
 fn failed(why: impl std::fmt::Display) -> Problem {
     Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("the demonstration failed: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The cache drops the least recently used runs to stay within its bytes.
+    #[test]
+    fn the_cache_is_bounded_by_size() {
+        let runner = DemonstrationRunner::new(&RequestMemory::default());
+        let paths = ["a", "b", "c"];
+        for path in paths {
+            runner.add_to_cache(path.to_owned(), Arc::default(), runner.cache_bytes_max / 2);
+        }
+        assert_eq!(paths.map(|path| runner.cached(path).is_some()), [false, true, true]);
+    }
 }

@@ -107,7 +107,7 @@ impl Service for Membership {
         let (udp_state, talked) = (ear.clone(), ear.clone());
         let note = with_state(&ear, async |ear, host| renewal::publish_heartbeats(&ear, &host).await);
         Parts::new()
-            .routes(routes::routes(&ear))
+            .routes(routes::routes(&ear).count_scans("members reads"))
             .listener(Listener::udp("udp", Right::Write, move |host, datagram| {
                 handle_datagram(udp_state.clone(), host, datagram)
             }))
@@ -118,7 +118,10 @@ impl Service for Membership {
                 Task::on_every_node("gossip", move |host| run_node_gossip(talked.clone(), host))
                     .survive_pauses(),
             )
-            .page(ConsolePage::new("Members", move |host, _| page::render_members_page(host, ear.clone())))
+            .page(
+                ConsolePage::new("Members", move |host, _| page::render_members_page(host, ear.clone()))
+                    .count_scans("members reads"),
+            )
     }
 }
 

@@ -85,10 +85,10 @@ impl Service for RegistryService {
             Err(catalogue.follow(&host.client().space(SPACE)).await.into())
         });
         Parts::new()
-            .routes(routes::routes(&catalogue))
+            .routes(routes::routes(&catalogue).count_scans(routes::READS))
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("checks", move |host| checker::run_checker(host, catalogue.clone())))
-            .page(ConsolePage::new("Registry", render_registry_page))
+            .page(ConsolePage::new("Registry", render_registry_page).count_scans(routes::READS))
     }
 }
 

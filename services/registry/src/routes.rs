@@ -16,12 +16,18 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use service_host::Right::{Read, Write};
-use service_host::{BodyContentDoc, Host, JsonBody, Problem, Routes};
+use service_host::{
+    BodyContentDoc, Host, JsonBody, MemoryAccount, MemoryClass, Problem, Routes, count_scans,
+};
 use service_recipes::MirrorCursor;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
+
+/// The account of listings in the node's budget.
+pub(crate) const READS: &str = "registry reads";
 
 /// The maximum size of a request body, in bytes.
 const BODY_BYTES_MAX: usize = 64 << 10;
@@ -80,6 +86,7 @@ pub(crate) fn routes(catalogue: &Arc<RegistryCache>) -> Routes {
     Routes::new()
         .route("GET /", Read, list_services, "listServices", "List the services with their tags")
         .route("GET /{service}", Read, list_instances, "listInstances", "List or watch a service's instances")
+        .count_stream_frames()
         .with_response_doc(BodyContentDoc::json_response_body::<Vec<InstanceWithHealth>>())
         .route("GET /{service}/{instance}", Read, get_instance, "getInstance", "Show an instance")
         .route("PUT /{service}/{instance}", Write, register_instance, "register", "Register an instance")
@@ -137,35 +144,40 @@ async fn list_instances(
     if !query.watch {
         return Ok(Json(query.filter_instances(registry.programs(&service).await?)).into_response());
     }
-    Ok(Sse::new(watch_instances(registry, catalogue, service, query))
+    let reads = host.memory().account(READS, MemoryClass::Read);
+    Ok(Sse::new(watch_instances(registry, reads, catalogue, service, query))
         .keep_alive(KeepAlive::default())
         .into_response())
 }
 
-/// Streams the instance list, and again after each change.
+/// Streams the instance list, and again after each change. It keeps only a hash of the list while it waits.
 fn watch_instances(
     registry: Registry,
+    reads: MemoryAccount,
     catalogue: Arc<RegistryCache>,
     service: String,
     query: ListInstancesQuery,
 ) -> impl Stream<Item = Result<Event, Error>> {
     let changes = catalogue.changes();
-    stream::try_unfold((changes, None), move |(mut changes, mut last_sent)| {
+    stream::try_unfold((changes, None), move |(mut changes, last_sent)| {
         let (registry, catalogue) = (registry.clone(), catalogue.clone());
-        let (service, query) = (service.clone(), query.clone());
+        let (service, query, reads) = (service.clone(), query.clone(), reads.clone());
         async move {
+            let to_json = |all| {
+                serde_json::to_string(&query.filter_instances(all))
+                    .expect("strings and numbers are always JSON")
+            };
+            let hash = |json: &str| Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(json));
             loop {
                 changes.borrow_and_update();
-                let list = query.filter_instances(registry.programs(&service).await?);
-                if last_sent.as_ref() != Some(&list) {
-                    let event =
-                        Event::default().json_data(&list).expect("strings and numbers are always JSON");
-                    last_sent = Some(list);
-                    return Ok(Some((event, (changes, last_sent))));
+                let json = to_json(count_scans(&reads, registry.programs(&service)).await.0?);
+                if last_sent != hash(&json) {
+                    return Ok(Some((Event::default().data(&json), (changes, hash(&json)))));
                 }
+                drop(json);
                 // The cache may be older than the read; read again only if the two differ.
                 let mut cursor = MirrorCursor::default();
-                while last_sent.as_ref() == Some(&query.filter_instances(catalogue.programs(&service)?)) {
+                while last_sent == hash(&to_json(catalogue.programs(&service)?)) {
                     while !catalogue.has_changed(&service, &mut cursor) {
                         if changes.changed().await.is_err() {
                             return Ok(None);

@@ -106,10 +106,10 @@ impl Service for SchedulerService {
         let runs = move |host| driver::drive_schedules(host, for_runs.clone());
         let requests = move |host| driver::run_builtin_worker(host, for_requests.clone());
         Parts::new()
-            .routes(routes::routes())
+            .routes(routes::routes().count_scans("schedule reads"))
             .task(Task::on_every_node("runs", runs))
             // A restart would fail the requests in flight. The worker's leases decide whether it keeps them after a pause.
             .task(Task::on_every_node("requests", requests).survive_pauses())
-            .page(ConsolePage::new("Schedule", page::render_page))
+            .page(ConsolePage::new("Schedule", page::render_page).count_scans("schedule reads"))
     }
 }

@@ -14,7 +14,7 @@ use axum::response::{AppendHeaders, IntoResponse, NoContent, Response};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Read, Write};
-use service_host::{BodyContentDoc, Host, JsonBody, Problem, Routes};
+use service_host::{BodyContentDoc, BodyFormats, Host, JsonBody, Problem, Routes};
 use std::collections::BTreeMap;
 
 /// The maximum size of a list of tasks, in bytes.
@@ -100,6 +100,7 @@ pub(crate) fn routes() -> Routes {
         .route("GET /workers/{worker}", Read, get_worker, "getWorker", "Show a worker")
         .route("POST /files/{*name}", Write, upload_file, "uploadFile", "Upload a file for tasks")
         .body_bytes_max(FILE_BYTES_MAX)
+        .body_formats(BodyFormats::ANY)
         .route("GET /jobs/{job}", Read, list_tasks, "listTasks", "List a job's tasks")
         .route("POST /jobs/{job}", Write, submit_tasks, "submitTasks", "Add tasks to a job")
         .body_bytes_max(ORDERS_BYTES_MAX)

@@ -65,7 +65,9 @@ impl Service for WorkService {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let parts = Parts::new().routes(routes::routes()).page(ConsolePage::new("Work", page::render_page));
+        let parts = Parts::new()
+            .routes(routes::routes().count_scans("work reads"))
+            .page(ConsolePage::new("Work", page::render_page).count_scans("work reads"));
         // Users' programs run only on machines that were started for that purpose.
         if host.playground().is_none() {
             return parts;

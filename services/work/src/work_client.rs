@@ -463,6 +463,10 @@ impl WorkClient {
         let pieces =
             output::fetch_chunks(&self.space, &TaskId::new(job, name), attempt, OutputPosition::default())
                 .await?;
+        // Short lines take far more memory than their text.
+        let lines = pieces.iter().flat_map(|(_, piece)| piece).filter(|byte| **byte == b'\n').count();
+        let wanted = lines.saturating_sub(usize::try_from(after).unwrap_or(usize::MAX));
+        client::meter_kept_bytes(wanted * size_of::<LogLine>()).await?;
         Ok(output::decode_lines(&pieces, after, attempt_state(&task, attempt)))
     }
 
