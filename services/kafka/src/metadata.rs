@@ -7,7 +7,7 @@ use crate::error_code::ErrorCode;
 use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH};
 use crate::settings::{AUTO_CREATE_TOPICS, BooleanSetting, DEFAULT_PARTITIONS, PartitionCount};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use service_host::{Failure, Right};
+use service_host::{Failure, Right, count_scans};
 use service_partitions::{Error, Partition, Topic, TopicConfig, check_topic_name};
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -161,7 +161,9 @@ type FoundTopic = (String, Result<Arc<Topic>, ErrorCode>);
 
 /// The topics that the caller may see, except those whose names only other interfaces allow.
 async fn visible_topics(context: &RequestContext) -> Result<Vec<FoundTopic>, Error> {
-    let mut topics = context.broker.log.list_topics().await?;
+    let (topics, memory) = count_scans(&context.memory.account, context.broker.log.list_topics()).await;
+    context.memory.keep(memory).await;
+    let mut topics = topics?;
     topics.retain(|topic| check_name(context, &topic.name).is_ok());
     Ok(topics.into_iter().map(|topic| (topic.name.clone(), Ok(topic))).collect())
 }

@@ -23,6 +23,7 @@ const LAST_EVENT_ID: ParameterDoc = ParameterDoc::optional_header(
 pub(crate) fn routes() -> Routes {
     Routes::new()
         .route("GET /", Read, admin::list_topics, "listTopics", "List the topics")
+        .count_scans("topics descriptions")
         .route("POST /", Write, admin::create_topic, "createTopic", "Create a topic")
         .admit_add_only()
         .route(

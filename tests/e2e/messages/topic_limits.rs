@@ -4,7 +4,7 @@ use crate::support::kafka::{
     EncodedFields, RawClient, batch, fetch_request, fetch_result, gzip_batch, skip_to_partition_error,
     take_string,
 };
-use crate::support::{RunExt, SecuredCluster, ShapeExt, one_node, until, until_some};
+use crate::support::{NodeExt, RunExt, SecuredCluster, ShapeExt, one_node, until, until_some};
 use bytes::Buf;
 use client::log::Record;
 use serde_json::json;
@@ -115,8 +115,10 @@ async fn members_are_capped_for_each_token(broker: &Broker) {
     assert_eq!(join(&mut greedy, "j8").await.0, GROUP_MAX_SIZE_REACHED);
     assert_eq!(join(&mut other, "j9").await.0, MEMBER_ID_REQUIRED);
     assert_eq!(greedy.call(13, 0, EncodedFields::default().string("j0").string(&member)).await.get_i16(), 0);
-    until("the quota is free", async || join(&mut greedy, "j8").await.0 == MEMBER_ID_REQUIRED).await;
-    assert_eq!(init_producer(&mut greedy).await, CLUSTER_AUTHORIZATION_FAILED);
+    let greedy = tokio::sync::Mutex::new(greedy);
+    until("the quota is free", async || join(&mut *greedy.lock().await, "j8").await.0 == MEMBER_ID_REQUIRED)
+        .await;
+    assert_eq!(init_producer(&mut other).await, CLUSTER_AUTHORIZATION_FAILED);
 }
 
 async fn init_producer(kafka: &mut RawClient) -> i16 {
