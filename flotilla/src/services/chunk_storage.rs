@@ -3,6 +3,7 @@
 //! `Chunks` owns a client of the node, so whatever the node owns refers to it weakly. Otherwise a stopped node would never release
 //! its data directory.
 
+use access::RequestMemory;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use kvserver::service::{MetricKind, MetricsText};
@@ -103,26 +104,37 @@ impl PeerRequestHandler for WeakChunkStorage {
     }
 }
 
-/// The dependencies of the chunk storage of `node`, which reaches the other nodes on `lane`.
-pub(super) fn chunk_environment(node: &NodeConfig, config: chunks::Config, lane: ChunkLane) -> Environment {
-    let disk = Arc::new(LocalDisk::new(node.data.join(raftstore::CHUNKS_FOLDER)));
-    Environment { node: node.node, config, disk, cluster: Arc::new(LaneCluster(lane)) }
+/// The dependencies of the chunk storage of `node`, which reaches the other nodes on `lane`. Its memory budget comes later.
+pub(super) fn chunk_environment(
+    node: &NodeConfig,
+    config: chunks::Config,
+    lane: ChunkLane,
+) -> impl FnOnce(RequestMemory) -> Environment + use<> {
+    let (node, disk) = (node.node, Arc::new(LocalDisk::new(node.data.join(raftstore::CHUNKS_FOLDER))));
+    move |memory| Environment { node, config, disk, cluster: Arc::new(LaneCluster { lane, memory }) }
 }
 
 /// The cluster as the node's chunk lane shows it.
-struct LaneCluster(ChunkLane);
+struct LaneCluster {
+    lane: ChunkLane,
+    memory: RequestMemory,
+}
 
 impl Cluster for LaneCluster {
     fn membership(&self) -> Option<Membership> {
-        self.0.membership().map(|(epoch, level, nodes)| Membership { epoch, level, nodes })
+        self.lane.membership().map(|(epoch, level, nodes)| Membership { epoch, level, nodes })
     }
 
     fn spaces(&self) -> Option<Arc<Spaces>> {
-        self.0.spaces()
+        self.lane.spaces()
+    }
+
+    fn request_memory(&self) -> RequestMemory {
+        self.memory.clone()
     }
 
     fn log_entries(&self) -> u64 {
-        self.0.log_records()
+        self.lane.log_records()
     }
 
     fn call(
@@ -131,7 +143,7 @@ impl Cluster for LaneCluster {
         request: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, String>> {
-        let lane = self.0.clone();
+        let lane = self.lane.clone();
         async move { lane.call(node, request, timeout).await.map_err(|error| error.to_string()) }.boxed()
     }
 }

@@ -27,7 +27,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("traces", &["proto"]),
     ("raftstore", &["proto"]),
     ("flotilla-client", &["proto", "tls", "traces"]),
-    ("chunks", &["flotilla-client", "proto"]),
+    ("chunks", &["access", "flotilla-client", "proto"]),
     ("record-batch", &[]),
     ("shardctrler", &["raftstore", "proto"]),
     ("kvserver", &["access", "cluster-health", "http-routes", "raftstore", "shardctrler", "proto", "traces"]),

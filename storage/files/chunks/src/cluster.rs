@@ -1,5 +1,6 @@
 //! What chunk storage needs from the node that it runs in.
 
+use access::RequestMemory;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use proto::{Epoch, FormatLevel, NodeId, NodeView, Spaces};
@@ -18,6 +19,11 @@ pub trait Cluster: Send + Sync + 'static {
     /// The spaces in this node's shard map, if it knows them. Must be cheap.
     fn spaces(&self) -> Option<Arc<Spaces>> {
         None
+    }
+
+    /// The node's memory budget. It is asked for once.
+    fn request_memory(&self) -> RequestMemory {
+        RequestMemory::default()
     }
 
     /// The number of entries appended to this node's Raft log since it started. Chunk writes yield to them.

@@ -23,6 +23,8 @@ pub(crate) async fn fetch_chunk(node: &Arc<ChunkNode>, chunk: ChunkId) -> Result
     if node.store.free_bytes() < CHUNK_FILE_BYTES_MAX {
         return Err(ChunkError::Full);
     }
+    // The data, and its copy in the file.
+    let _memory = node.memory.maintenance.reserve_without_deadline(2 * CHUNK_BYTES..=2 * CHUNK_BYTES).await;
     let mut sources = sources(node, chunk).await?;
     // A corrupt copy may have the only intact copy of some block.
     sources.retain(|source| *source != node.id || node.store.is_corrupt(chunk));

@@ -9,8 +9,9 @@ use crate::pins::BlobPin;
 use crate::records::without_effect;
 use crate::status::{ChunkCensus, ChunkStatus, ReleasedBlobs};
 use crate::writer::BlobWriter;
-use crate::{census, checkpoint, chunk_hints, collector, losses, ownerless, reader};
+use crate::{census, checkpoint, chunk_hints, collector, download, losses, memory, ownerless, reader};
 use crate::{readiness, removal, repair, replication, scrub};
+use access::{MemoryAccount, RequestMemory};
 use bytes::Bytes;
 use client::{Client, Transaction};
 use futures_util::future::join_all;
@@ -64,6 +65,8 @@ impl Chunks {
 
     /// Begins a blob. Its records go to the shard of `owner_key`, the key that will name it, so that its commit is one log entry.
     ///
+    /// The writer never waits for the memory budget. The caller counts its buffer there: `expected_bytes`, up to [`CHUNK_BYTES`].
+    ///
     /// # Errors
     /// [`Code::InsufficientStorage`] if `expected_bytes` cannot fit; [`Code::Unavailable`].
     pub async fn create(&self, owner_key: &[u8], expected_bytes: Option<u64>) -> Result<BlobWriter, Error> {
@@ -86,8 +89,34 @@ impl Chunks {
     /// Reads `range` of a blob. Every byte is verified. The stream ends with [`Code::Unavailable`] if no node with a copy
     /// answers, and with [`Code::Internal`] if there is no intact copy, as after the grace period of a released blob. The stream
     /// [pins](Self::pin) the blob.
+    ///
+    /// It never waits for the memory budget. The caller counts the pieces that it keeps, and up to 3 MiB of the range ahead of them.
     pub fn read(&self, blob: Blob, range: Range<u64>) -> BoxStream<'static, Result<Bytes, Error>> {
         reader::read_blob(self.node.clone(), blob, range)
+    }
+
+    /// As [`read`](Self::read) for the concatenation of `ranges`, for a client that may be slow. The stream counts its own memory,
+    /// and may wait until the previous piece is dropped: **never collect it**.
+    ///
+    /// # Errors
+    /// [`Code::Overloaded`] if `account` has no room for one block.
+    pub async fn download(
+        &self,
+        ranges: Vec<(Blob, Range<u64>)>,
+        account: &MemoryAccount,
+    ) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
+        download::start(self.node.clone(), ranges, account).await
+    }
+
+    /// `bytes` from a cache, counted as a download's read-ahead until they are dropped; `None` if that much is not spare.
+    pub fn count_as_read_ahead(&self, bytes: Bytes) -> Option<Bytes> {
+        let permit = self.node.memory.try_reserve_read_ahead(bytes.len()..=bytes.len())?;
+        Some(memory::attach(bytes, permit))
+    }
+
+    /// The node's memory budget.
+    pub fn memory(&self) -> &RequestMemory {
+        &self.node.memory.budget
     }
 
     /// Keeps `blobs` readable beyond their grace period, for a reader that comes to them one after another.
@@ -244,13 +273,9 @@ impl Chunks {
             if self.node.cluster.membership().is_some() {
                 checkpoint::load(&self.node).await?;
             }
-            self.node.execute(request).await
+            self.node.serve_peer(request).await
         };
-        let (result, payload): (Result<Reply, ChunkError>, _) = match executing.await {
-            Ok((reply, payload)) => (Ok(reply), payload),
-            Err(error) => (Err(error), Bytes::new()),
-        };
-        message::encode(&result, &payload).into()
+        executing.await.unwrap_or_else(|error| message::encode(&Err::<Reply, _>(error), &[]).into())
     }
 
     /// Repairs, counts, collects and scrubs, from the time the cluster first stores a chunk. It is safe across pauses of the process.

@@ -50,6 +50,7 @@ mod cluster;
 mod collector;
 mod config;
 mod disk;
+mod download;
 mod fetch;
 mod format;
 #[cfg(feature = "fuzzing")]
@@ -57,6 +58,7 @@ pub mod fuzzing;
 mod handle;
 mod holders;
 mod losses;
+mod memory;
 mod message;
 mod node;
 mod ownerless;

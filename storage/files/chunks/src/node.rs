@@ -11,6 +11,7 @@ use crate::cluster::{Cluster, Membership, RESTORE_SPACE};
 use crate::config::Config;
 use crate::disk::Disk;
 use crate::format::SpaceIncarnation;
+use crate::memory::ChunkMemory;
 use crate::message::{self, ChunkError, Reply, Request};
 use crate::pacing::WritePacer;
 use crate::pins::PinnedBlobs;
@@ -42,8 +43,8 @@ pub(crate) const DISK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The timeout of requests that a healthy node answers at once.
 pub(crate) const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most bytes of chunks that this node's uploads have in flight together.
-const UPLOAD_BYTES_MAX: usize = 128 << 20;
+/// So many nodes' upload windows may wait for one disk. It bounds the memory of a node whose disk has stalled.
+const WINDOWS_PER_DISK: u64 = 4;
 
 /// How often a lasting problem is logged.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
@@ -71,8 +72,9 @@ pub(crate) struct ChunkNode {
     pub(crate) peers: Peers,
     /// Only the counters since the start are kept here.
     pub(crate) counters: Mutex<ChunkStatus>,
-    /// One permit per byte.
-    pub(crate) upload_memory: Arc<Semaphore>,
+    pub(crate) memory: ChunkMemory,
+    /// One permit per byte that writers may have in flight.
+    pub(crate) upload_window: Arc<Semaphore>,
     pub(crate) repair_limiter: ByteThrottle,
     pub(crate) pinned: PinnedBlobs,
     /// As this node last read it.
@@ -98,9 +100,15 @@ impl ChunkNode {
     pub(crate) fn new(client: &Client, environment: Environment, random: StdRng) -> Self {
         let Environment { node, config, disk, cluster } = environment;
         let pacer = WritePacer::new(cluster.clone(), config.yield_percent);
+        let memory = ChunkMemory::new(cluster.request_memory());
         Self {
             id: node,
-            store: ChunkStore::new(disk, config.clone(), pacer),
+            store: ChunkStore::new(
+                disk,
+                config.clone(),
+                pacer,
+                WINDOWS_PER_DISK * memory.upload_bytes_max() as u64,
+            ),
             repair_limiter: ByteThrottle::new(config.repair_bytes_per_second),
             pinned: PinnedBlobs::default(),
             last_census: Mutex::default(),
@@ -115,7 +123,8 @@ impl ChunkNode {
             schedule: Mutex::new(RepairSchedule::new()),
             peers: Peers::default(),
             counters: Mutex::default(),
-            upload_memory: Arc::new(Semaphore::new(UPLOAD_BYTES_MAX)),
+            upload_window: Arc::new(Semaphore::new(memory.upload_bytes_max())),
+            memory,
             placement: watch::Sender::new(None),
             placement_lock: RwLock::new(()),
             writes_in_progress: AtomicU64::new(0),
@@ -196,7 +205,7 @@ impl ChunkNode {
 
     /// Whether this process could end without any node missing a hint.
     pub(crate) fn owes_nothing(&self) -> bool {
-        self.upload_memory.available_permits() == UPLOAD_BYTES_MAX
+        self.upload_window.available_permits() == self.memory.upload_bytes_max()
             && !self.peers.has_hints()
             && self.open_census_requests().is_none()
     }
@@ -321,7 +330,8 @@ impl ChunkNode {
         Box::pin(async move {
             let sending = async {
                 if node == self.id {
-                    return self.execute(request).await;
+                    let (request, payload) = message::decode(request)?;
+                    return self.execute(request, payload).await;
                 }
                 let reply =
                     self.cluster.call(node, request, timeout).await.map_err(ChunkError::Unreachable)?;

@@ -13,10 +13,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// The bytes that one request reads. It divides the length of a chunk.
-const PIECE_BYTES: u64 = 1 << 20;
+pub(crate) const PIECE_BYTES: u64 = 1 << 20;
 
 /// The pieces that one reader has in flight.
-const READAHEAD_PIECES: usize = 3;
+pub(crate) const READAHEAD_PIECES: usize = 3;
 
 /// Verified bytes of a chunk, and what its header says.
 pub(crate) struct ChunkData {
@@ -31,10 +31,8 @@ pub(crate) fn read_blob(
     blob: Blob,
     range: Range<u64>,
 ) -> BoxStream<'static, Result<Bytes, Error>> {
-    if range.start > range.end || range.end > blob.length {
-        let why =
-            format!("bytes {} to {} are not within a blob of {} bytes", range.start, range.end, blob.length);
-        return stream::iter([Err(Error::new(Code::BadRequest, why))]).boxed();
+    if let Err(error) = check_range(blob, &range) {
+        return stream::iter([Err(error)]).boxed();
     }
     let pin = node.pinned.pin(vec![blob.id]);
     let pieces =
@@ -45,6 +43,15 @@ pub(crate) fn read_blob(
     pieces.buffered(READAHEAD_PIECES).scan((false, pin), until_error).boxed()
 }
 
+pub(crate) fn check_range(blob: Blob, range: &Range<u64>) -> Result<(), Error> {
+    if range.start > range.end || range.end > blob.length {
+        let why =
+            format!("bytes {} to {} are not within a blob of {} bytes", range.start, range.end, blob.length);
+        return Err(Error::new(Code::BadRequest, why));
+    }
+    Ok(())
+}
+
 /// Cuts `range` at the multiples of `step`.
 fn split(range: Range<u64>, step: u64) -> impl Iterator<Item = Range<u64>> {
     let pieces = (range.start / step..range.end.div_ceil(step))
@@ -52,7 +59,7 @@ fn split(range: Range<u64>, step: u64) -> impl Iterator<Item = Range<u64>> {
     pieces.filter(|piece| !piece.is_empty())
 }
 
-async fn read_piece(node: Arc<ChunkNode>, blob: Blob, piece: Range<u64>) -> Result<Bytes, Error> {
+pub(crate) async fn read_piece(node: Arc<ChunkNode>, blob: Blob, piece: Range<u64>) -> Result<Bytes, Error> {
     let chunk = ChunkId { blob: blob.id, number: (piece.start / CHUNK_BYTES as u64) as u32 };
     let in_blob = blob.chunk_range(chunk.number);
     let sources = sources(&node, chunk).await?;

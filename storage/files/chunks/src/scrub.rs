@@ -37,6 +37,7 @@ pub(crate) async fn run(node: &ChunkNode) -> Infallible {
 async fn scrub_slot(node: &ChunkNode, slot: Slot, limiter: &ByteThrottle) -> Result<(), ChunkError> {
     for (chunk, size) in node.store.list_with_sizes(slot).await? {
         limiter.acquire(size.clamp(FILE_COST_BYTES, CHUNK_BYTES as u64)).await;
+        let _memory = node.memory.maintenance.reserve_without_deadline(CHUNK_BYTES..=CHUNK_BYTES).await;
         match node.read_local(chunk, 0..CHUNK_BYTES).await {
             Ok((_, data)) => node.counters.lock().scrubbed_bytes += data.len() as u64,
             // The read has scheduled the repair.

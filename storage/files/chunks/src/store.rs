@@ -31,9 +31,6 @@ const CHECKPOINT_BYTES_MAX: u64 = 1 << 20;
 /// With less room than this, a node counts as full.
 pub(crate) const CHUNK_FILE_BYTES_MAX: u64 = (HEADER_BYTES + CHUNK_BYTES) as u64;
 
-/// The most bytes that wait for the disk. It bounds the memory of a node whose disk has stalled.
-const WRITE_BYTES_MAX: u64 = 512 << 20;
-
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Usage {
     pub(crate) chunks: u64,
@@ -55,14 +52,21 @@ pub(crate) struct ChunkStore {
     spare_inodes: AtomicU64,
     /// Set when the store's directory has vanished under the process.
     was_emptied: AtomicBool,
+    /// The bytes that wait for the disk.
     writing_bytes: AtomicU64,
+    writing_bytes_max: u64,
     next_temporary: AtomicU64,
     /// The chunks whose copies here are known to be corrupt.
     corrupt: Mutex<BTreeSet<ChunkId>>,
 }
 
 impl ChunkStore {
-    pub(crate) fn new(disk: Arc<dyn Disk>, config: Config, pacer: WritePacer) -> Self {
+    pub(crate) fn new(
+        disk: Arc<dyn Disk>,
+        config: Config,
+        pacer: WritePacer,
+        writing_bytes_max: u64,
+    ) -> Self {
         Self {
             disk,
             config,
@@ -74,6 +78,7 @@ impl ChunkStore {
             spare_inodes: AtomicU64::new(u64::MAX),
             was_emptied: AtomicBool::new(false),
             writing_bytes: AtomicU64::new(0),
+            writing_bytes_max,
             next_temporary: AtomicU64::new(0),
             corrupt: Mutex::default(),
         }
@@ -197,7 +202,7 @@ impl ChunkStore {
         let size = file.len() as u64;
         let writing = self.writing_bytes.fetch_add(size, SeqCst) + size;
         let written = async {
-            if writing > WRITE_BYTES_MAX {
+            if writing > self.writing_bytes_max {
                 return Err(ChunkError::Failed("too many chunks wait for its disk".into()));
             }
             self.open().await?;

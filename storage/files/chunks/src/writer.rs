@@ -1,4 +1,6 @@
 //! Writes a blob: cuts a stream into chunks and keeps a few of them in flight.
+//!
+//! The caller counts one buffer in the memory budget. Without spare memory for more, the writer sends one chunk at a time.
 
 use crate::blob::{Blob, BlobId, CHUNK_BYTES, ChunkId};
 use crate::collector::collect_blobs;
@@ -15,6 +17,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 /// The chunks of one blob that are in flight at once; one more is being filled.
@@ -31,6 +34,8 @@ pub struct BlobWriter {
     window: Arc<Semaphore>,
     /// The outcomes of the chunks that are not known to be durable, oldest first.
     outcomes: VecDeque<oneshot::Receiver<Result<(), Error>>>,
+    /// The replication of a chunk that got no memory of its own. It must end before the next buffer is allocated.
+    unreserved_write: Option<JoinHandle<()>>,
     /// Set during a call, and after one that failed or was dropped: the blob may then have a gap.
     is_poisoned: bool,
     guard: PendingGuard,
@@ -78,6 +83,7 @@ impl BlobWriter {
                 buffer: None,
                 window,
                 outcomes: VecDeque::new(),
+                unreserved_write: None,
                 is_poisoned: false,
                 guard,
             })
@@ -93,6 +99,9 @@ impl BlobWriter {
         self.poison()?;
         let mut rest = &data[..];
         while !rest.is_empty() {
+            if let Some(write) = self.unreserved_write.take() {
+                write.await.map_err(|_| Error::new(Code::Unavailable, "the node is stopping"))?;
+            }
             let expected =
                 self.expected_bytes.map_or(u64::MAX, |expected| expected.saturating_sub(self.blob.length));
             let capacity = expected.min(CHUNK_BYTES as u64) as usize;
@@ -134,8 +143,8 @@ impl BlobWriter {
             let expired =
                 |_| Error::new(Code::Unavailable, "the upload expired while its node was paused or cut off");
             let in_window = self.window.clone().acquire_owned().await.map_err(expired)?;
-            let memory = node
-                .upload_memory
+            let in_node_window = node
+                .upload_window
                 .clone()
                 .acquire_many_owned(bytes as u32)
                 .await
@@ -146,10 +155,13 @@ impl BlobWriter {
             self.guard.length = self.blob.length;
             let (durable, outcome) = oneshot::channel();
             self.outcomes.push_back(outcome);
-            tokio::spawn(async move {
+            let memory = node.memory.reserve_spare_for_write(bytes);
+            let is_unreserved = memory.units() < bytes;
+            let write = tokio::spawn(async move {
                 replicate(&node, &placement, (chunk, buffer.seal(chunk, placement.space)), durable).await;
-                drop((in_window, memory));
+                drop((in_window, in_node_window, memory));
             });
+            self.unreserved_write = is_unreserved.then_some(write);
             Ok(())
         })
     }

@@ -2,7 +2,8 @@
 
 use super::ChunkNode;
 use crate::blob::{BlobId, CHUNK_BYTES, ChunkId};
-use crate::format::{ChunkHeader, HEADER_BYTES};
+use crate::format::{BLOCK_BYTES, ChunkHeader, HEADER_BYTES};
+use crate::memory::attach;
 use crate::message::{self, ChunkError, LIST_CHUNKS_MAX, Reply, Request};
 use crate::placement::Placement;
 use crate::store::{CHUNK_FILE_BYTES_MAX, is_corruption};
@@ -15,8 +16,26 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 impl ChunkNode {
-    pub(crate) async fn execute(self: &Arc<Self>, request: Bytes) -> Result<(Reply, Bytes), ChunkError> {
+    /// The encoded reply to another node's request. Its memory stays counted until it is sent.
+    pub(crate) async fn serve_peer(self: &Arc<Self>, request: Bytes) -> Result<Bytes, ChunkError> {
         let (request, payload) = message::decode(request)?;
+        let memory = match request {
+            Request::Read { start, end, .. } => {
+                Some(self.memory.reserve_for_peer(end.saturating_sub(start) as usize + BLOCK_BYTES).await)
+            }
+            // It reads one chunk at a time, and sends none.
+            Request::Confirm { .. } => Some(self.memory.reserve_for_peer(CHUNK_BYTES / 2).await),
+            _ => None,
+        };
+        let (reply, payload) = self.execute(request, self.memory.count_received(payload)).await?;
+        Ok(attach(message::encode(&Ok::<_, ChunkError>(reply), &payload).into(), memory))
+    }
+
+    pub(super) async fn execute(
+        self: &Arc<Self>,
+        request: Request,
+        payload: Bytes,
+    ) -> Result<(Reply, Bytes), ChunkError> {
         let reply = match request {
             Request::Write => {
                 // A task of its own, so that the write cleans up after itself even if the caller gives up.
