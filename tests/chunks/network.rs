@@ -6,6 +6,7 @@ use chunks::{Chunks, Cluster, Membership};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use proto::{NodeId, Spaces};
+use service_host::RequestMemory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,11 @@ impl Endpoint {
 impl Cluster for Endpoint {
     fn membership(&self) -> Option<Membership> {
         Some(self.network.lock().membership.clone())
+    }
+
+    /// That of a small node.
+    fn request_memory(&self) -> RequestMemory {
+        RequestMemory::for_limit(512 << 20)
     }
 
     fn spaces(&self) -> Option<Arc<Spaces>> {

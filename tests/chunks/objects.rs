@@ -4,6 +4,8 @@
 mod crashes;
 mod damage;
 mod listings;
+mod memory;
+mod protection;
 mod races;
 mod uploads;
 

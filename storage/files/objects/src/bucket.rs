@@ -7,6 +7,8 @@
 //! Nothing sweeps orphans, because the loss of one bucket key would then delete all files of that bucket.
 
 use crate::commit::{Backoff, Stored};
+use crate::listing::{PAGE_BYTES, SCAN_COST_BYTES};
+use crate::memory::MemoryUse;
 use crate::metadata::check_length;
 use crate::record::{self, BucketRecord, ObjectRecord};
 use crate::{
@@ -14,6 +16,9 @@ use crate::{
 };
 use client::{Range, WritePrecondition};
 use std::collections::BTreeMap;
+
+/// The memory of a bucket in a list.
+const LISTED_BUCKET_BYTES: usize = 256;
 
 /// A bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,13 +83,35 @@ impl Objects {
     /// # Errors
     /// [`Error::Store`].
     pub async fn list_buckets(&self, after: &str, limit: usize) -> Result<Vec<Bucket>, Error> {
-        let range = Range { after: Some(keys::bucket(after).into()), ..Range::prefix(keys::BUCKETS) };
-        let entries = self.client.scan(range).collect(limit).await?;
-        let to_bucket = |entry: &client::Record| {
-            let name = String::from_utf8_lossy(&entry.key[keys::BUCKETS.len()..]);
-            Ok(Bucket::new(&name, record::decode(&entry.value)?))
-        };
-        entries.iter().map(to_bucket).collect()
+        self.find_buckets(after, limit, Some).await
+    }
+
+    /// The first `limit` results of `select` for the buckets after `after`. It should drop their attributes, which may be large.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn find_buckets<T>(
+        &self,
+        after: &str,
+        limit: usize,
+        select: impl Fn(Bucket) -> Option<T>,
+    ) -> Result<Vec<T>, Error> {
+        let (mut found, mut memory) = (Vec::new(), self.reserve(MemoryUse::Listing, SCAN_COST_BYTES).await?);
+        let after = Some(keys::bucket(after).into());
+        let mut scan =
+            self.client.scan(Range { after, page_bytes: PAGE_BYTES, ..Range::prefix(keys::BUCKETS) });
+        while found.len() < limit
+            && let Some(page) = scan.next_page().await?
+        {
+            let found_before = found.len();
+            for entry in &page.records {
+                let name = String::from_utf8_lossy(&entry.key[keys::BUCKETS.len()..]);
+                found.extend(select(Bucket::new(&name, record::decode(&entry.value)?)));
+            }
+            memory.grow((found.len() - found_before) * LISTED_BUCKET_BYTES).await?;
+        }
+        found.truncate(limit);
+        Ok(found)
     }
 
     /// Sets one attribute of a bucket, or removes it if `value` is `None`.

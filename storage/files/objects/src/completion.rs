@@ -3,6 +3,7 @@
 
 use crate::commit::{Backoff, Stored};
 use crate::digest::hash_stream;
+use crate::memory::MemoryUse;
 use crate::metadata::check_length;
 use crate::record::{Extent, ObjectContent, ObjectRecord, PartRecord, UploadRecord, UploadState, UsedParts};
 use crate::upload_lifecycle::check_size;
@@ -12,6 +13,7 @@ use crate::{
 };
 use client::{ClusterTime, Value, WritePrecondition};
 use md5::{Digest, Md5};
+use service_host::Reservation;
 
 /// An open upload and its parts, as one transaction can require them to be.
 struct UploadSnapshot {
@@ -19,6 +21,7 @@ struct UploadSnapshot {
     marker: WritePrecondition,
     parts: Vec<PartRecord>,
     time: ClusterTime,
+    _memory: Reservation,
 }
 
 /// The content that an upload's parts add up to.
@@ -121,9 +124,10 @@ impl Objects {
         sources: &[Upload],
         condition: &Condition,
     ) -> Result<Upload, Error> {
-        let mut extents = Vec::new();
+        let (mut extents, mut memory) = (Vec::new(), self.account_for(MemoryUse::Completion).empty());
         for source in sources {
-            let UploadSnapshot { open, parts, .. } = self.load_snapshot(source).await?;
+            let UploadSnapshot { open, parts, _memory: of_parts, .. } = self.load_snapshot(source).await?;
+            memory.merge(of_parts);
             open.record.check_open()?;
             let Upload { size, received, .. } = open.record.upload;
             let size = size.ok_or(Error::Incomplete { offset: received })?;
@@ -148,9 +152,9 @@ impl Objects {
     /// untouched by cleanup, and any change that the scan missed has changed the marker.
     async fn load_snapshot(&self, upload: &Upload) -> Result<UploadSnapshot, Error> {
         let marker = Value::unchanged(self.client.get(keys::change_marker(upload.id)).await?.as_ref());
-        let parts = self.load_parts(upload.id).await?;
+        let (parts, _memory) = self.load_parts(upload.id, MemoryUse::Completion).await?;
         let (open, time) = self.reload_upload(upload).await?;
-        Ok(UploadSnapshot { open, marker, parts, time })
+        Ok(UploadSnapshot { open, marker, parts, time, _memory })
     }
 
     async fn verify(
@@ -185,7 +189,10 @@ impl Objects {
         let (id, path) = (record.upload.id, record.upload.path.clone());
         let (transaction, modified_ms) = match self.begin_replacement(&path, condition).await {
             // The object that fails the condition may be the work of a concurrent completion of this upload.
-            Err(Error::PreconditionFailed) if self.reload_upload(&record.upload).await?.0.guard != guard => {
+            Err(error)
+                if (error == Error::PreconditionFailed || error.is_forbidden())
+                    && self.reload_upload(&record.upload).await?.0.guard != guard =>
+            {
                 return Ok(None);
             }
             begun => begun?,

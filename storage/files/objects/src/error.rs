@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use proto::{Code, FailureOutcome, IntoError};
-use service_host::Problem;
+use service_host::{MemoryError, Problem};
 
 /// Why a call failed. Only [`Store`](Self::Store) may have taken effect, and it says so in its `outcome`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -115,6 +115,10 @@ impl Error {
         }
     }
 
+    pub(crate) fn is_forbidden(&self) -> bool {
+        matches!(self, Self::Store(proto::Error { code: Code::Forbidden, .. }))
+    }
+
     /// This error, for a call that has already written something.
     pub(crate) fn after_commit(self) -> Self {
         match self {
@@ -131,6 +135,12 @@ impl Error {
 impl From<client::Error> for Error {
     fn from(error: client::Error) -> Self {
         Self::Store(error.into_error())
+    }
+}
+
+impl From<MemoryError> for Error {
+    fn from(error: MemoryError) -> Self {
+        Self::Store(error.into())
     }
 }
 

@@ -17,11 +17,13 @@
 //! | buckets | `create_bucket`, `ensure_bucket`, `bucket`, `list_buckets`, `set_bucket_attribute`, `delete_bucket` | `bucket.rs` |
 //! | staging | `stage`, `stage_stream` | `staging.rs` |
 //! | writes | `put`, `put_bytes`, `copy`, `set_attributes`, `delete` | `write.rs` |
-//! | reads | `get`, `read`, `read_all` | `read.rs` |
+//! | reads | `get`, `download`, `read`, `read_all` | `read.rs` |
 //! | listings | `list`, `list_uploads` | `listing.rs` |
 //! | uploads | `create_upload`, `upload`, `set_upload_size`, `abort_upload` | `upload_lifecycle.rs` |
 //! | parts | `put_part`, `put_part_at`, `parts` | `parts.rs` |
 //! | completion | `complete_parts`, `complete`, `concatenate` | `completion.rs` |
+//! | callers that may only add | `with_caller`, `check_destination` | `protection.rs` |
+//! | the memory budget | `with_holder`, `memory_account` | `memory.rs` |
 //! | cleanup | `sweeper_task`, `sweep` | `sweeper.rs` |
 //! | lost chunks | `give_up`, `is_part_of_object` | `data_kind.rs` |
 //!
@@ -38,8 +40,9 @@
 //! # }
 //! ```
 //!
-//! Every method that reaches the cluster can fail with [`Error::Store`]. This crate checks no permissions, keeps no old
-//! versions, and never shares a blob between objects: a copy copies the bytes.
+//! Every method that reaches the cluster can fail with [`Error::Store`]. So can one that finds no room in the node's memory
+//! budget. Interfaces check who may reach a path. This crate keeps no old versions, and never shares a blob between objects: a
+//! copy copies the bytes.
 
 mod bucket;
 mod commit;
@@ -49,10 +52,12 @@ mod digest;
 mod error;
 mod keys;
 mod listing;
+mod memory;
 mod metadata;
 mod object;
 mod parts;
 mod path;
+mod protection;
 mod read;
 mod record;
 mod restore;
@@ -80,7 +85,7 @@ use parking_lot::Mutex;
 use rand::distr::{Distribution, StandardUniform};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use service_host::Host;
+use service_host::{BudgetHolder, Caller, Host};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,6 +127,8 @@ pub struct Objects {
     /// In [`SPACE`].
     client: Client,
     chunks: Chunks,
+    caller: Caller,
+    holder: Option<BudgetHolder>,
     /// Only in a simulation.
     seeded: Option<Arc<Mutex<StdRng>>>,
 }
@@ -129,7 +136,7 @@ pub struct Objects {
 impl Objects {
     /// The namespace as `client` and `chunks` reach it. The client must create missing spaces, or [`SPACE`] must exist.
     pub fn new(client: Client, chunks: Chunks) -> Self {
-        Self { client: client.space(SPACE), chunks, seeded: None }
+        Self { client: client.space(SPACE), chunks, caller: Caller::Anybody, holder: None, seeded: None }
     }
 
     /// For simulations: `seed` determines ids, versions and pauses, so no two handles may be given the same one.

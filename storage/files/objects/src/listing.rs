@@ -1,6 +1,7 @@
 //! Lists a bucket's objects or open uploads in key order, grouping keys by a delimiter. A scan that ends within a group
 //! continues behind it, so a folder costs at most one page however many files it holds.
 
+use crate::memory::MemoryUse;
 use crate::{
     Error, KEY_BYTES_MAX, LIST_ENTRIES_MAX, ObjectInfo, Objects, UploadId, UploadKind, keys, record,
 };
@@ -8,7 +9,13 @@ use client::{Range, Record};
 use futures_util::future::try_join;
 
 /// Inline objects fill a page long before its record limit, so ask for as many bytes as a node sends.
-const PAGE_BYTES: u32 = 1 << 20;
+pub(crate) const PAGE_BYTES: u32 = 1 << 20;
+
+/// The memory of a scan: a page as it arrives, and decoded.
+pub(crate) const SCAN_COST_BYTES: usize = 2 * PAGE_BYTES as usize;
+
+/// The memory of an entry with the longest key.
+const ENTRY_COST_BYTES: usize = KEY_BYTES_MAX + 2 * size_of::<ListedObject>();
 
 /// The page size after a page that ended within a group: the next group is probably large, too.
 const SEEK_PAGE_RECORDS: usize = 16;
@@ -69,6 +76,10 @@ impl Default for ListRequest<'_> {
 }
 
 impl ListRequest<'_> {
+    fn memory_bytes(&self) -> usize {
+        SCAN_COST_BYTES + self.limit.min(LIST_ENTRIES_MAX) * ENTRY_COST_BYTES
+    }
+
     fn common_prefix<'k>(&self, key: &'k str) -> Option<&'k str> {
         let found =
             key.strip_prefix(self.prefix).filter(|_| !self.delimiter.is_empty())?.find(self.delimiter)?;
@@ -88,6 +99,7 @@ impl Objects {
     ) -> Result<Listing<ListedObject>, Error> {
         let after = keys::in_bucket(keys::OBJECTS, bucket, request.after);
         let entry = |key, value: &[u8]| Ok(ListedObject { key, info: record::decode_object_info(value)? });
+        let _memory = self.reserve(MemoryUse::Listing, request.memory_bytes()).await?;
         let listing = self.list_keys(keys::OBJECTS, bucket, request, after, entry);
         Ok(try_join(self.bucket(bucket), listing).await?.1)
     }
@@ -109,6 +121,7 @@ impl Objects {
             let record::UploadIndexRecord { id, kind, created_ms } = record::decode(value)?;
             Ok(ListedUpload { key, id, kind, created_ms })
         };
+        let _memory = self.reserve(MemoryUse::Listing, request.memory_bytes()).await?;
         let listing = self.list_keys(keys::UPLOAD_INDEX, bucket, request, after, entry);
         Ok(try_join(self.bucket(bucket), listing).await?.1)
     }

@@ -4,6 +4,9 @@ use crate::record::{ObjectContent, ObjectRecord};
 use crate::{Attributes, ObjectInfo, ObjectPath};
 use std::ops::Range;
 
+/// The memory of an attribute or an extent, beyond its text.
+const ITEM_COST_BYTES: usize = 128;
+
 /// One version of an object. [`Objects::read`](crate::Objects::read) returns this version's bytes, even if the object is
 /// overwritten meanwhile, for the chunk store's grace period.
 #[derive(Clone, Debug)]
@@ -31,6 +34,19 @@ pub struct ObjectPart {
 impl Object {
     pub(crate) fn new(path: ObjectPath, record: ObjectRecord) -> Self {
         Self { path, info: record.info, attributes: record.attributes, content: record.content }
+    }
+
+    /// About how much memory this value takes, for caches.
+    pub fn memory_bytes(&self) -> usize {
+        let Attributes { headers, metadata, tags } = &self.attributes;
+        let attributes = headers.iter().chain(metadata).chain(tags);
+        let attributes: usize =
+            attributes.map(|(name, value)| name.len() + value.len() + ITEM_COST_BYTES).sum();
+        let content = match &self.content {
+            ObjectContent::Inline(bytes) => bytes.len(),
+            ObjectContent::Extents(extents) => extents.len() * ITEM_COST_BYTES,
+        };
+        size_of::<Self>() + self.path.key().len() + attributes + content
     }
 
     /// Its parts in order; none if it was written in one piece.

@@ -9,10 +9,12 @@
 
 use crate::commit::{Backoff, Stored};
 use crate::digest::hash_stream;
+use crate::memory::MemoryUse;
 use crate::record::{PartRecord, UploadRecord};
 use crate::{Error, OBJECT_BYTES_MAX, Objects, PARTS_MAX, Part, Staged, Upload, UploadId, UploadKind, keys};
 use client::{ClusterTime, Range, Transaction};
 use futures_util::future::try_join;
+use service_host::Reservation;
 use std::collections::BTreeMap;
 
 /// The bytes of a file that one stripe covers before the next begins.
@@ -23,6 +25,12 @@ const STRIPES: u64 = 256;
 
 /// The most parts that one new part may overlap; with the stripes they fit a transaction's 1,024 actions.
 const OVERLAPS_MAX: usize = 512;
+
+/// The memory of a part: its record, and its extent in the object and in the transaction.
+const PART_COST_BYTES: usize = 512;
+
+/// The parts that are read at once.
+const PAGE_PARTS: usize = 1_000;
 
 impl Objects {
     /// Stores part `number` of a numbered upload, replacing an earlier part of that number.
@@ -45,6 +53,7 @@ impl Objects {
                 try_join(self.reload_upload(upload), self.load::<PartRecord>(&key)).await?;
             let transaction =
                 self.begin_part(&mut open, time)?.when(&key, Stored::guard_of(earlier.as_ref()));
+            self.check_may_upload(&upload.path).await?;
             let replaced = earlier.and_then(|earlier| earlier.record.blob).into_iter().collect();
             let transaction = self.add_blob_release(transaction, &upload.path, replaced).await?;
             let record = new_part(&staged, number, 0, time);
@@ -74,6 +83,7 @@ impl Objects {
         loop {
             let (mut open, time) = self.reload_upload(upload).await?;
             check_position(&open.record, offset, staged.size())?;
+            self.check_may_upload(&upload.path).await?;
             let new = new_part(&staged, 0, offset, time);
             let transaction = match upload.kind {
                 _ if staged.size() == 0 => None,
@@ -95,15 +105,29 @@ impl Objects {
     /// # Errors
     /// [`Error::NoSuchUpload`] or [`Error::UploadCompleted`].
     pub async fn parts(&self, upload: &Upload) -> Result<Vec<Part>, Error> {
-        let parts = self.load_parts(upload.id).await?;
+        let (parts, _memory) = self.load_parts(upload.id, MemoryUse::Listing).await?;
         // Read afterwards: cleanup may have removed parts during the scan.
         self.reload_upload(upload).await?.0.record.check_open()?;
         Ok(parts.into_iter().map(|record| record.part).collect())
     }
 
-    pub(crate) async fn load_parts(&self, id: UploadId) -> Result<Vec<PartRecord>, Error> {
-        let entries = self.client.scan(Range::prefix(keys::parts(id))).collect(usize::MAX).await?;
-        entries.iter().map(|entry| crate::record::decode(&entry.value)).collect()
+    pub(crate) async fn load_parts(
+        &self,
+        id: UploadId,
+        purpose: MemoryUse,
+    ) -> Result<(Vec<PartRecord>, Reservation), Error> {
+        let (mut parts, mut memory) =
+            (Vec::new(), self.reserve(purpose, PAGE_PARTS * PART_COST_BYTES).await?);
+        let mut scan =
+            self.client.scan(Range { page_records: PAGE_PARTS as u32, ..Range::prefix(keys::parts(id)) });
+        while let Some(page) = scan.next_page().await? {
+            memory.grow(page.records.len() * PART_COST_BYTES).await?;
+            for entry in &page.records {
+                parts.push(crate::record::decode(&entry.value)?);
+            }
+        }
+        memory.shrink_to(parts.len() * PART_COST_BYTES);
+        Ok((parts, memory))
     }
 
     /// Starts the transaction that adds a part. It renews the upload's expiry only after a hundredth of its TTL, because a

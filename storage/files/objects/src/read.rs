@@ -1,6 +1,7 @@
 //! Reads objects. A read follows the extents of the version that it was given, so it never mixes two versions.
 
 use crate::commit::Stored;
+use crate::memory::MemoryUse;
 use crate::record::{Extent, ObjectContent, ObjectRecord};
 use crate::{Error, Object, ObjectPath, Objects, keys};
 use bytes::{Bytes, BytesMut};
@@ -9,6 +10,12 @@ use futures_util::future::ready;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use std::ops::Range;
+
+/// What a read holds at most: the chunk store's read-ahead, and the pieces that its consumer works on.
+const READ_WINDOW_BYTES: u64 = 5 << 20;
+
+/// The chunk store reads whole blocks, so up to this much beyond a range.
+const ALIGNMENT_BYTES: usize = 128 << 10;
 
 /// Verified bytes, in order. Stop at the first error.
 pub type ByteStream = BoxStream<'static, Result<Bytes, Error>>;
@@ -22,7 +29,20 @@ impl Objects {
         Ok(Object::new(path.clone(), self.load_object(path).await?.record))
     }
 
-    /// The bytes of `object` in `range`, which is cut off at the object's end.
+    /// As [`read`](Self::read), for a client, which may be slow. It needs little memory, but **each piece must be dropped** for
+    /// the next to come.
+    ///
+    /// # Errors
+    /// [`Error::Store`] with `Overloaded` if the memory budget has no room. The stream never fails for that reason.
+    pub async fn download(&self, object: &Object, range: Range<u64>) -> Result<ByteStream, Error> {
+        let ObjectContent::Extents(extents) = &object.content else { return Ok(self.read(object, range)) };
+        let pieces =
+            self.chunks.download(blob_ranges(extents, range), &self.account_for(MemoryUse::Download)).await?;
+        Ok(pieces.map_err(add_remedy).err_into().boxed())
+    }
+
+    /// The bytes of `object` in `range`, which is cut off at the object's end. It reserves its full read-ahead, so its consumer
+    /// should not wait for a client.
     pub fn read(&self, object: &Object, range: Range<u64>) -> ByteStream {
         let range = range.start..range.end.min(object.info.size);
         match &object.content {
@@ -35,14 +55,19 @@ impl Objects {
         }
     }
 
-    /// All bytes of `object`, in memory.
+    /// All bytes of `object`, in memory. The memory budget counts them only while they are read.
     ///
     /// # Errors
     /// [`Error::TooLarge`] if it has more than `bytes_max`.
     pub async fn read_all(&self, object: &Object, bytes_max: u64) -> Result<Bytes, Error> {
         let size = usize::try_from(object.info.size).ok().filter(|_| object.info.size <= bytes_max);
-        let mut all = BytesMut::with_capacity(size.ok_or(Error::TooLarge { limit: bytes_max })?);
-        let mut pieces = self.read(object, 0..object.info.size);
+        let (size, range) = (size.ok_or(Error::TooLarge { limit: bytes_max })?, 0..object.info.size);
+        let extents = match &object.content {
+            ObjectContent::Inline(bytes) => return Ok(Bytes::copy_from_slice(bytes)),
+            ObjectContent::Extents(extents) => extents,
+        };
+        let _memory = self.reserve(MemoryUse::InternalRead, size + window_bytes(&range)).await?;
+        let (mut all, mut pieces) = (BytesMut::with_capacity(size), self.read_unreserved(extents, range));
         while let Some(piece) = pieces.try_next().await? {
             all.extend_from_slice(&piece);
         }
@@ -59,6 +84,16 @@ impl Objects {
 
     /// `range` of the concatenation of `extents`.
     pub(crate) fn read_extents(&self, extents: &[Extent], range: Range<u64>) -> ByteStream {
+        let (account, bytes) = (self.account_for(MemoryUse::InternalRead), window_bytes(&range));
+        let pieces = self.read_unreserved(extents, range);
+        let reserving = async move {
+            let memory = account.reserve(bytes).await?;
+            Ok::<_, Error>(pieces.scan(memory, |_, piece| ready(Some(piece))))
+        };
+        stream::once(reserving).try_flatten().boxed()
+    }
+
+    fn read_unreserved(&self, extents: &[Extent], range: Range<u64>) -> ByteStream {
         let chunks = self.chunks.clone();
         let ranges = blob_ranges(extents, range);
         // Each blob is pinned from now until its own read ends, so a slow download outlasts the grace period.
@@ -70,6 +105,10 @@ impl Objects {
             .err_into()
             .boxed()
     }
+}
+
+fn window_bytes(range: &Range<u64>) -> usize {
+    (range.end - range.start).min(READ_WINDOW_BYTES) as usize + ALIGNMENT_BYTES
 }
 
 fn add_remedy(mut error: proto::Error) -> proto::Error {

@@ -1,20 +1,25 @@
 //! Staging: hashes a writer's bytes and makes them durable, without giving them a name.
 
 use crate::digest::{Digests, Hasher};
+use crate::memory::MemoryUse;
 use crate::metadata::check_length;
 use crate::{
     CHECKSUM_BYTES_MAX, Error, Hashes, INLINE_BYTES_MAX, OBJECT_BYTES_MAX, ObjectPath, Objects, keys,
 };
 use bytes::Bytes;
-use chunks::{Blob, BlobWriter, Chunks, StagedBlob};
+use chunks::{Blob, BlobWriter, CHUNK_BYTES, Chunks, StagedBlob};
 use client::Transaction;
 use futures_util::future::try_join;
 use futures_util::{Stream, StreamExt, TryFutureExt};
+use service_host::Reservation;
 use std::fmt;
 use std::pin::pin;
 
 /// A larger write is cut into pieces, so that hashing one piece overlaps with storing the next.
 const PIECE_BYTES_MAX: usize = 1 << 20;
+
+/// What a writer holds beside its chunk: the connection's buffer, and the pieces that wait for their hash.
+const INPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// Receives the bytes of one object or part. Dropping it discards them; after an error it must be dropped.
 pub struct ObjectWriter {
@@ -25,6 +30,8 @@ pub struct ObjectWriter {
     /// All bytes so far, while there is no blob.
     inline: Vec<u8>,
     blob: Option<BlobWriter>,
+    /// Covers the expected size, or any size once that is exceeded.
+    memory: Reservation,
 }
 
 /// Bytes that are ready to become an object or a part. Dropping them discards them.
@@ -43,24 +50,27 @@ impl Objects {
     /// serves to refuse early: the caller compares [`Staged::size`] with what it was promised. The bucket is not checked.
     ///
     /// # Errors
-    /// [`Error::TooLarge`]; [`Error::Store`] with `InsufficientStorage` if the disks have no room.
+    /// [`Error::TooLarge`]; [`Error::Store`] with `InsufficientStorage` if the disks have no room, and with `Overloaded` if
+    /// the memory budget has none.
     pub async fn stage(
         &self,
         path: &ObjectPath,
         expected_bytes: Option<u64>,
         hashes: Hashes,
     ) -> Result<ObjectWriter, Error> {
+        let mut memory = self.account_for(MemoryUse::Upload).empty();
         let blob = match expected_bytes {
             Some(bytes) if bytes > OBJECT_BYTES_MAX => {
                 return Err(Error::TooLarge { limit: OBJECT_BYTES_MAX });
             }
             Some(bytes) if bytes > INLINE_BYTES_MAX as u64 => {
+                memory.grow(writer_bytes(bytes)).await?;
                 Some(self.chunks.create(&keys::blob_owner(path), expected_bytes).await?)
             }
             _ => None,
         };
         let (chunks, hasher) = (self.chunks.clone(), Hasher::new(hashes));
-        Ok(ObjectWriter { chunks, path: path.clone(), size: 0, hasher, inline: Vec::new(), blob })
+        Ok(ObjectWriter { chunks, path: path.clone(), size: 0, hasher, inline: Vec::new(), blob, memory })
     }
 
     /// Stages all of `data`.
@@ -103,6 +113,9 @@ impl ObjectWriter {
         if self.size > OBJECT_BYTES_MAX {
             return Err(Error::TooLarge { limit: OBJECT_BYTES_MAX });
         }
+        if self.size > INLINE_BYTES_MAX as u64 && writer_bytes(self.size) > self.memory.units() {
+            self.memory.grow(writer_bytes(u64::MAX) - self.memory.units()).await?;
+        }
         if self.blob.is_none() && self.size > INLINE_BYTES_MAX as u64 {
             let mut blob = self.chunks.create(&keys::blob_owner(&self.path), None).await?;
             blob.write(std::mem::take(&mut self.inline).into()).await?;
@@ -129,13 +142,18 @@ impl ObjectWriter {
     /// # Errors
     /// [`Error::Store`].
     pub async fn finish(self) -> Result<Staged, Error> {
-        let Self { path, size, hasher, inline, blob, .. } = self;
+        let Self { path, size, hasher, inline, blob, memory: _memory, .. } = self;
         let (digests, blob) = match blob.filter(|_| size > 0) {
             Some(blob) => try_join(hasher.finish(), blob.finish().map_ok(Some).err_into()).await?,
             None => (hasher.finish().await?, None),
         };
         Ok(Staged { path, size, digests, checksum: None, inline, blob })
     }
+}
+
+/// The memory of a writer of `size` bytes.
+fn writer_bytes(size: u64) -> usize {
+    (size.min(CHUNK_BYTES as u64) + size.min(INPUT_BYTES_MAX)) as usize
 }
 
 impl Staged {

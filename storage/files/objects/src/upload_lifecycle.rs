@@ -38,6 +38,7 @@ impl Objects {
                 }
                 self.discard_upload(earlier).await?;
             }
+            self.check_may_upload(&request.path).await?;
             let mut transaction = self.client.transaction().when(&key, WritePrecondition::Absent);
             if !request.is_partial {
                 let entry = proto::encode(&UploadIndexRecord { id, kind, created_ms });
@@ -48,6 +49,18 @@ impl Objects {
             }
             backoff.wait().await?;
         }
+    }
+
+    /// As [`create_upload`](Self::create_upload), and creates a missing bucket, unless the request is invalid.
+    ///
+    /// # Errors
+    /// As [`create_upload`](Self::create_upload).
+    pub async fn create_upload_and_bucket(&self, request: NewUpload) -> Result<Upload, Error> {
+        check_request(&request)?;
+        if !request.is_partial {
+            self.ensure_bucket(request.path.bucket()).await?;
+        }
+        self.create_upload(request).await
     }
 
     /// Reads an upload.
@@ -76,6 +89,7 @@ impl Objects {
             if current.size.is_some() || current.kind != UploadKind::Sequential || current.received > size {
                 return Err(Error::UploadMismatch);
             }
+            self.check_may_upload(&upload.path).await?;
             current.size = Some(size);
             let transaction = self.client.transaction().when(&key, guard);
             if self.commit_put(transaction, &key, &proto::encode(&record)).await? {

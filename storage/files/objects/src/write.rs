@@ -13,7 +13,8 @@ use futures_util::{TryFutureExt, stream};
 use proto::Code;
 
 impl Objects {
-    /// Gives staged bytes their name, replacing any object there.
+    /// Gives staged bytes their name, replacing any object there. If the [caller](Self::with_caller) may not, the call fails,
+    /// unless that object is equal already.
     ///
     /// # Errors
     /// [`Error::NoSuchBucket`], [`Error::AttributesTooLarge`], or as [`Condition::check`].
@@ -41,14 +42,20 @@ impl Objects {
         let (key, mut record) = (keys::object(path), ObjectRecord { info, attributes, content });
         let mut backoff = Backoff::new(self);
         loop {
-            let (transaction, now_ms) = self.begin_replacement(path, condition).await?;
+            let (transaction, now_ms) = match self.begin_replacement(path, condition).await {
+                Err(denial) if denial.is_forbidden() => {
+                    record = self.load_if_equal(path, &record).await?.ok_or(denial)?;
+                    break;
+                }
+                begun => begun?,
+            };
             record.info.modified_ms = now_ms;
             if self.commit_put(staged.commit_in(transaction), &key, &proto::encode(&record)).await? {
+                staged.mark_committed();
                 break;
             }
             backoff.wait().await?;
         }
-        staged.mark_committed();
         self.keep_bucket_or_undo_put(path).await?;
         Ok(Object::new(path.clone(), record))
     }
@@ -124,6 +131,7 @@ impl Objects {
     /// # Errors
     /// [`Error::NoSuchBucket`] or [`Error::PreconditionFailed`].
     pub async fn delete(&self, path: &ObjectPath, condition: &Condition) -> Result<bool, Error> {
+        self.check_may_change(path)?;
         let key = keys::object(path);
         let mut backoff = Backoff::new(self);
         loop {
@@ -149,6 +157,9 @@ impl Objects {
             (self.load::<ObjectRecord>(&key), self.bucket(path.bucket()), self.client.time().err_into());
         let (current, _, time) = try_join3(reads.0, reads.1, reads.2).await?;
         condition.check(current.as_ref().map(|current| &current.record.info))?;
+        if current.is_some() {
+            self.check_may_change(path)?;
+        }
         Ok((self.begin_release(path, current.as_ref()).await?, time.agreed_unix_ms()))
     }
 
@@ -170,6 +181,7 @@ impl Objects {
         path: &ObjectPath,
         change: impl Fn(&mut ObjectRecord) -> Result<(), Error>,
     ) -> Result<Object, Error> {
+        self.check_may_change(path)?;
         let key = keys::object(path);
         let mut backoff = Backoff::new(self);
         loop {
