@@ -1,8 +1,10 @@
 //! Tracks local and remote subscriptions, and routes published messages to them.
 
+use crate::backlog::{Backlog, MessageHolder, OutgoingPayload};
 use crate::feed::{OutboundPeerFeed, RemoteSubscription};
 use crate::message::{ForwardedMessage, Message, encode_part};
-use crate::queue::SubscriberQueue;
+use crate::queue::{QueuedMessage, SubscriberQueue};
+use crate::quota::SubscriptionQuota;
 use crate::topic_filter::TopicFilter;
 use bytes::Bytes;
 use client::NodeId;
@@ -23,6 +25,8 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_millis(1_500);
 #[derive(Debug, Default)]
 pub struct Bus {
     last_subscriber_id: AtomicU64,
+    pub(crate) backlog: Arc<Backlog>,
+    quota: SubscriptionQuota,
     state: Mutex<BusSubscriptionState>,
     /// The version of the local subscriptions; increases with each change.
     pub(crate) subscription_version: watch::Sender<u64>,
@@ -39,7 +43,7 @@ struct BusSubscriptionState {
     pub(crate) feeds: HashMap<u64, Arc<OutboundPeerFeed>>,
     /// The linked nodes, each with the last subscription version that it acknowledged.
     links: HashMap<NodeId, u64>,
-    /// The feed for which each node last reported its subscriptions. After a partition, its earlier feed can stay open for a while.
+    /// The feed for which each node last reported its subscriptions. It stays in `feeds` when it closes, to count losses.
     current_feeds: HashMap<NodeId, u64>,
     /// The nodes whose heartbeats have stopped.
     silent: BTreeSet<NodeId>,
@@ -62,7 +66,20 @@ enum ConsumerGroupTarget {
 impl Bus {
     /// Returns this node's bus, which all of its services share.
     pub fn of(host: &Host) -> Arc<Self> {
-        host.shared()
+        let bus: Arc<Self> = host.shared();
+        bus.backlog.attach(host.memory());
+        bus.quota.attach(host.memory());
+        bus
+    }
+
+    /// The room for subscriptions. A service asks it before it subscribes for a client.
+    pub fn quota(&self) -> &SubscriptionQuota {
+        &self.quota
+    }
+
+    /// Keeps a message's payload while a connection sends it. Drop `queued` before waiting for the client.
+    pub fn begin_transfer(&self, queued: &QueuedMessage) -> OutgoingPayload {
+        self.backlog.begin_transfer(&queued.message.payload, &queued.charge)
     }
 
     /// Registers a subscriber and returns its id.
@@ -74,12 +91,13 @@ impl Bus {
 
     /// Publishes a message and returns the number of receivers known to this node.
     pub fn say(&self, message: Message) -> usize {
-        let message = Arc::new(message);
+        let message = message.into_shared();
         let state = self.state.lock();
+        let charge = self.backlog.charge(&message);
         let (mut count, mut groups) = (0, BTreeMap::<Bytes, Vec<ConsumerGroupTarget>>::new());
         state.for_each_subscription(&message.topic, |wish, queue| match &wish.group {
             None => {
-                queue.push(&wish.interest, &message);
+                queue.push(&wish.interest, &message, &charge);
                 count += 1;
             }
             Some(group) => {
@@ -98,8 +116,9 @@ impl Bus {
                     None => {
                         let to = sent.entry(*id).or_insert_with(|| ForwardedMessage::from_message(&message));
                         to.is_for_all = true;
-                        count += if state.is_counted(*id, feed) { ears as usize } else { 0 };
+                        count += if state.is_counted(feed) { ears as usize } else { 0 };
                     }
+                    Some(_) if feed.is_closed() => {}
                     Some(group) => {
                         let members = groups.entry(group).or_default();
                         members.extend((0..ears).map(|_| ConsumerGroupTarget::Feed(*id)));
@@ -113,7 +132,7 @@ impl Bus {
                 members.retain(|member| !state.is_silent(member));
             }
             match members.swap_remove(rand::random_range(0..members.len())) {
-                ConsumerGroupTarget::Local(queue, interest) => queue.push(&interest, &message),
+                ConsumerGroupTarget::Local(queue, interest) => queue.push(&interest, &message, &charge),
                 ConsumerGroupTarget::Feed(id) => sent
                     .entry(id)
                     .or_insert_with(|| ForwardedMessage::from_message(&message))
@@ -123,9 +142,11 @@ impl Bus {
         }
         for (id, sent) in sent {
             if let Some(feed) = state.feeds.get(&id) {
-                feed.push_frame(&sent.encode());
+                feed.push(sent, &charge);
             }
         }
+        drop(charge);
+        self.backlog.shed(state.queues());
         count
     }
 
@@ -135,11 +156,12 @@ impl Bus {
         state.for_each_subscription(topic, |wish, _| {
             count += usize::from(wish.group.as_ref().is_none_or(|group| groups.insert(group.clone())));
         });
-        for (id, feed) in &state.feeds {
+        for feed in state.feeds.values() {
             for RemoteSubscription { group, subscribers: ears, .. } in feed.matching_subscriptions(topic) {
                 count += match group {
+                    Some(_) if feed.is_closed() => 0,
                     Some(group) => usize::from(groups.insert(group)),
-                    None if state.is_counted(*id, feed) => ears as usize,
+                    None if state.is_counted(feed) => ears as usize,
                     None => 0,
                 };
             }
@@ -152,11 +174,12 @@ impl Bus {
         &self,
         ForwardedMessage { message, is_for_all, groups }: ForwardedMessage,
     ) {
-        let message = Arc::new(message);
+        let message = message.into_shared();
         let state = self.state.lock();
+        let charge = self.backlog.charge(&message);
         let mut members = BTreeMap::<Bytes, Vec<(Arc<SubscriberQueue>, TopicFilter)>>::new();
         state.for_each_subscription(&message.topic, |wish, queue| match &wish.group {
-            None if is_for_all => queue.push(&wish.interest, &message),
+            None if is_for_all => queue.push(&wish.interest, &message, &charge),
             Some(group) if groups.contains(group) => {
                 members.entry(group.clone()).or_default().push((queue.clone(), wish.interest.clone()));
             }
@@ -164,13 +187,21 @@ impl Bus {
         });
         for mut members in members.into_values() {
             let (queue, interest) = members.swap_remove(rand::random_range(0..members.len()));
-            queue.push(&interest, &message);
+            queue.push(&interest, &message, &charge);
         }
+        drop(charge);
+        self.backlog.shed(state.queues());
     }
 
-    /// Notifies all local subscribers that messages were lost.
+    /// Notifies all local subscribers that have a subscription that messages were lost.
     pub(crate) fn report_lost_messages(&self, count: u64) {
-        self.state.lock().subscribers.values().for_each(|queue| queue.record_lost(count));
+        if count == 0 {
+            return;
+        }
+        let state = self.state.lock();
+        let subscriptions = state.topics.values().flatten().chain(&state.patterns);
+        let queues: HashMap<_, _> = subscriptions.map(|wish| (wish.subscriber, &wish.queue)).collect();
+        queues.values().for_each(|queue| queue.record_lost(count));
     }
 
     pub(crate) async fn add_subscription(
@@ -212,7 +243,17 @@ impl Bus {
     }
 
     pub(crate) fn remove_subscription(&self, ear: u64, interest: &TopicFilter) {
-        self.state.lock().remove_subscriptions(|wish| wish.subscriber == ear && wish.interest == *interest);
+        let mut state = self.state.lock();
+        let stays = |wish: &LocalSubscription| wish.subscriber != ear || wish.interest != *interest;
+        if !matches!(interest, TopicFilter::Topic(_)) {
+            state.patterns.retain(stays);
+        } else if let Some(wishes) = state.topics.get_mut(interest.text()) {
+            wishes.retain(stays);
+            if wishes.is_empty() {
+                state.topics.remove(interest.text());
+            }
+        }
+        drop(state);
         self.subscription_version.send_modify(|wishes| *wishes += 1);
     }
 
@@ -267,7 +308,7 @@ impl Bus {
     }
 
     pub(crate) fn find_feed(&self, id: u64) -> Option<Arc<OutboundPeerFeed>> {
-        self.state.lock().feeds.get(&id).cloned()
+        self.state.lock().feeds.get(&id).filter(|feed| !feed.is_closed()).cloned()
     }
 
     pub(crate) fn open_feed(&self, id: u64, feed: Arc<OutboundPeerFeed>) {
@@ -282,12 +323,30 @@ impl Bus {
         subscriptions: Vec<RemoteSubscription>,
     ) {
         let mut state = self.state.lock();
+        if feed.is_closed() {
+            return;
+        }
+        let earlier = feed.listener.and_then(|node| state.current_feeds.insert(node, id));
+        if let Some(earlier) = earlier.filter(|earlier| *earlier != id).and_then(|id| state.feeds.remove(&id))
+        {
+            feed.continue_from(&earlier);
+        }
         feed.set_subscriptions(subscriptions);
-        state.current_feeds.extend(feed.listener.map(|node| (node, id)));
     }
 
     pub(crate) fn close_feed(&self, id: u64) {
-        self.state.lock().feeds.remove(&id);
+        let mut state = self.state.lock();
+        state.feeds.get(&id).inspect(|feed| feed.close());
+        if state.current_feeds.values().all(|current| *current != id) {
+            state.feeds.remove(&id);
+        }
+    }
+
+    /// Removes the link to a node that has left the cluster or its address, and its feed.
+    pub(crate) fn forget_node(&self, node: NodeId) {
+        let feed = self.state.lock().current_feeds.remove(&node);
+        feed.into_iter().for_each(|id| self.close_feed(id));
+        self.set_acked_version(node, None);
     }
 
     /// Returns the subscriber count of each topic and pattern across the cluster, without silent nodes. Sends no request,
@@ -297,9 +356,9 @@ impl Bus {
         for wish in state.topics.values().flatten().chain(&state.patterns) {
             *all.entry(wish.interest.clone()).or_default() += 1;
         }
-        let feeds = state.feeds.iter().filter(|(id, feed)| state.is_counted(**id, feed));
+        let feeds = state.feeds.values().filter(|feed| state.is_counted(feed));
         for RemoteSubscription { interest, subscribers: ears, .. } in
-            feeds.flat_map(|(_, feed)| feed.all_subscriptions())
+            feeds.flat_map(|feed| feed.all_subscriptions())
         {
             *all.entry(interest).or_default() += ears as usize;
         }
@@ -315,10 +374,14 @@ impl Bus {
 }
 
 impl BusSubscriptionState {
-    /// Whether the subscribers behind a feed count: its node is not silent, and has not replaced it.
-    fn is_counted(&self, id: u64, feed: &OutboundPeerFeed) -> bool {
-        feed.listener
-            .is_none_or(|node| !self.silent.contains(&node) && self.current_feeds.get(&node) == Some(&id))
+    fn queues(&self) -> impl Iterator<Item = &dyn MessageHolder> {
+        let feeds = self.feeds.values().map(|feed| &**feed as &dyn MessageHolder);
+        self.subscribers.values().map(|queue| &**queue as &dyn MessageHolder).chain(feeds)
+    }
+
+    /// Whether the subscribers behind a feed count: it is open, and its node is not silent.
+    fn is_counted(&self, feed: &OutboundPeerFeed) -> bool {
+        !feed.is_closed() && feed.listener.is_none_or(|node| !self.silent.contains(&node))
     }
 
     fn is_silent(&self, member: &ConsumerGroupTarget) -> bool {
@@ -332,7 +395,10 @@ impl BusSubscriptionState {
         topic: &Bytes,
         mut visit: impl FnMut(&LocalSubscription, &Arc<SubscriberQueue>),
     ) {
-        let patterns = self.patterns.iter().filter(|wish| wish.interest.wants(topic));
+        let patterns = self
+            .patterns
+            .iter()
+            .filter(|wish| wish.interest.wants(topic) && wish.queue.scope.lock().contains(topic));
         for wish in self.topics.get(topic).into_iter().flatten().chain(patterns) {
             visit(wish, &wish.queue);
         }

@@ -1,17 +1,23 @@
 //! The outgoing stream of messages that another node subscribes to.
+//!
+//! A node numbers the messages for each other node. A feed whose connection has broken goes on counting until its successor takes
+//! over, which sends the [position](FeedPosition) from which it continues. The receiver so learns how many messages it has missed.
 
-use crate::message::encode_part;
+use crate::backlog::{Backlog, MessageCharge, MessageHolder, count_slots};
+use crate::message::{ForwardedMessage, encode_part};
+use crate::pool::PoolCharge;
 use crate::topic_filter::TopicFilter;
 use bytes::Bytes;
 use client::NodeId;
 use parking_lot::Mutex;
 use service_host::sleep_aligned;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The most bytes queued for another node; beyond that the oldest messages are dropped.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+/// A chunk of the stream takes messages until it has this many bytes.
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// How often an idle feed sends a heartbeat, so that the other node can distinguish it from a broken link.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -25,7 +31,7 @@ pub(crate) struct RemoteSubscription {
 }
 
 /// Another node's subscriptions and the frames queued for it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct OutboundPeerFeed {
     /// The receiving node; earlier releases do not send its id.
     pub(crate) listener: Option<NodeId>,
@@ -34,16 +40,51 @@ pub(crate) struct OutboundPeerFeed {
     ready: Notify,
 }
 
-#[derive(Debug, Default)]
+/// How many messages a node has had for another, over a series of feeds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FeedPosition {
+    /// A random number, which changes when the sender restarts.
+    series: u64,
+    pub(crate) count: u64,
+}
+
+#[derive(Debug)]
 struct PendingFrames {
-    frames: VecDeque<Bytes>,
-    bytes: usize,
+    frames: VecDeque<(ForwardedMessage, Arc<MessageCharge>)>,
+    slots: PoolCharge,
     lost: u64,
+    /// Includes the queued messages and the lost ones.
+    position: FeedPosition,
+    /// Whether the next chunk begins with its position.
+    announces_position: bool,
+    is_closed: bool,
+}
+
+impl FeedPosition {
+    fn encode(self) -> Vec<u8> {
+        [self.series, self.count].map(u64::to_be_bytes).concat()
+    }
+
+    /// Moves to a position that the sender has announced, and returns how many messages that skips.
+    pub(crate) fn advance_to(&mut self, encoded: &[u8]) -> u64 {
+        let ([series, count, ..], _) = encoded.as_chunks() else { return 0 };
+        let [series, count] = [*series, *count].map(u64::from_be_bytes);
+        let before = std::mem::replace(self, Self { series, count });
+        if before.series == series { count.saturating_sub(before.count) } else { 0 }
+    }
 }
 
 impl OutboundPeerFeed {
-    pub(crate) fn new(listener: Option<NodeId>) -> Self {
-        Self { listener, ..Self::default() }
+    pub(crate) fn new(listener: Option<NodeId>, backlog: &Backlog) -> Self {
+        let waiting = Mutex::new(PendingFrames {
+            frames: VecDeque::new(),
+            slots: backlog.pool.charge(0),
+            lost: 0,
+            position: FeedPosition { series: rand::random(), count: 0 },
+            announces_position: false,
+            is_closed: false,
+        });
+        Self { listener, matching_subscriptions: Mutex::default(), waiting, ready: Notify::new() }
     }
 
     /// The other node's subscriptions that match a topic.
@@ -62,21 +103,39 @@ impl OutboundPeerFeed {
         *self.matching_subscriptions.lock() = all;
     }
 
-    pub(crate) fn push_frame(&self, frame: &Bytes) {
-        let mut waiting = self.waiting.lock();
-        waiting.bytes += frame.len();
-        waiting.frames.push_back(frame.clone());
-        while waiting.bytes > WAITING_BYTES_MAX && waiting.frames.len() > 1 {
-            let oldest = waiting.frames.pop_front();
-            waiting.bytes -= oldest.map_or(0, |frame| frame.len());
-            waiting.lost += 1;
-        }
-        drop(waiting);
-        self.ready.notify_one();
+    /// Ends the stream. From now on the feed only counts messages.
+    pub(crate) fn close(&self) {
+        self.waiting.lock().is_closed = true;
+        self.drop_before(u64::MAX);
     }
 
-    /// Drains the queued frames into one chunk.
-    pub(crate) async fn drain_chunk(&self) -> Bytes {
+    pub(crate) fn is_closed(&self) -> bool {
+        self.waiting.lock().is_closed
+    }
+
+    /// Takes over from the same node's earlier feed, before this one has a message.
+    pub(crate) fn continue_from(&self, earlier: &Self) {
+        earlier.close();
+        let position = earlier.waiting.lock().position;
+        self.waiting.lock().position = position;
+    }
+
+    pub(crate) fn announce_position(&self) {
+        self.waiting.lock().announces_position = true;
+    }
+
+    pub(crate) fn push(&self, message: ForwardedMessage, charge: &Arc<MessageCharge>) {
+        let waiting = &mut *self.waiting.lock();
+        waiting.position.count += 1;
+        if !waiting.is_closed {
+            waiting.frames.push_back((message, charge.clone()));
+            count_slots(&mut waiting.frames, &mut waiting.slots);
+            self.ready.notify_one();
+        }
+    }
+
+    /// Takes the oldest messages as one chunk; `None` once the feed is closed.
+    pub(crate) async fn next_chunk(&self) -> Option<Bytes> {
         let ready = async {
             while self.waiting.lock().frames.is_empty() {
                 self.ready.notified().await;
@@ -88,10 +147,59 @@ impl OutboundPeerFeed {
             () = ready => {}
             () = sleep_aligned(HEARTBEAT) => {}
         }
-        let PendingFrames { frames, bytes, lost } = std::mem::take(&mut *self.waiting.lock());
-        let mut piece = Vec::with_capacity(bytes + 13);
-        encode_part(&mut piece, b'l', &lost.to_be_bytes());
-        frames.iter().for_each(|frame| piece.extend_from_slice(frame));
-        piece.into()
+        let mut chunk = Vec::new();
+        let messages = self.waiting.lock().begin_chunk(&mut chunk)?;
+        messages.iter().for_each(|message| message.encode(&mut chunk));
+        Some(chunk.into())
+    }
+}
+
+impl PendingFrames {
+    /// Writes what precedes a chunk's messages, and takes those.
+    fn begin_chunk(&mut self, chunk: &mut Vec<u8>) -> Option<Vec<ForwardedMessage>> {
+        if self.is_closed {
+            return None;
+        }
+        if std::mem::take(&mut self.announces_position) {
+            let count = self.position.count.saturating_sub(self.lost + self.frames.len() as u64);
+            encode_part(chunk, b's', &FeedPosition { count, ..self.position }.encode());
+        }
+        encode_part(chunk, b'l', &std::mem::take(&mut self.lost).to_be_bytes());
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        while bytes < CHUNK_BYTES
+            && let Some((next, _)) = self.frames.pop_front()
+        {
+            bytes += size_of::<ForwardedMessage>() + next.message.content_bytes();
+            messages.push(next);
+        }
+        count_slots(&mut self.frames, &mut self.slots);
+        Some(messages)
+    }
+}
+
+impl MessageHolder for OutboundPeerFeed {
+    fn oldest_sequence(&self) -> Option<u64> {
+        self.waiting.lock().frames.front().map(|(_, charge)| charge.sequence)
+    }
+
+    fn drop_before(&self, sequence: u64) {
+        let waiting = &mut *self.waiting.lock();
+        while waiting.frames.pop_front_if(|(_, charge)| charge.sequence < sequence).is_some() {
+            waiting.lost += 1;
+        }
+        count_slots(&mut waiting.frames, &mut waiting.slots);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A position keeps its layout, and that of a sender that has restarted reports no loss.
+    #[test]
+    fn positions_count_within_a_series() {
+        let golden = b"\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x09";
+        assert_eq!(FeedPosition { series: 7, count: 9 }.encode(), golden);
+        assert_eq!([7, 8].map(|series| FeedPosition { series, count: 5 }.advance_to(golden)), [4, 0]);
     }
 }

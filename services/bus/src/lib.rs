@@ -7,26 +7,35 @@
 //! ```
 //! Each node keeps a feed open from every other node and reports its subscriptions there. So a message without subscribers
 //! is not forwarded, and a partitioned node receives nothing until it reconnects. Listeners that carry clients' messages
-//! share their node's [`Bus`].
+//! share their node's [`Bus`], and keep their connections within the node's memory by [`BufferMemory`] and [`ClientWebSocket`].
 
+mod backlog;
+mod buffer_memory;
 mod bus;
 mod compat;
 mod feed;
 mod link;
 mod message;
+mod pool;
 mod queue;
+mod quota;
 mod routes;
 mod subscriber;
 mod topic_filter;
+mod websocket;
 
+pub use backlog::OutgoingPayload;
+pub use buffer_memory::BufferMemory;
 pub use bus::Bus;
 pub use common::escape::escape_controls;
 pub use common::pattern::matches;
 pub use message::Message;
 pub use queue::{OverflowPolicy, QueueLimits, QueuedMessage, SharedQueueByteBudget, SubscriberEvent};
+pub use quota::{SubscriptionPermit, SubscriptionQuota};
 pub use service_host::{close_for_shutdown, close_websocket, is_private_topic};
 pub use subscriber::Subscriber;
 pub use topic_filter::{TopicFilter, is_internal_topic};
+pub use websocket::{ClientMessage, ClientWebSocket, WebSocketEnd, WebSocketHandshake};
 
 use service_host::{Host, Parts, Service, Task};
 

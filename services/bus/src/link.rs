@@ -1,7 +1,7 @@
 //! Incoming links: keeps a feed open from each other node and reports the local subscriptions to it.
 
 use crate::bus::Bus;
-use crate::feed::HEARTBEAT;
+use crate::feed::{FeedPosition, HEARTBEAT};
 use crate::message::{ForwardedMessage, PART_BYTES_MAX, TaggedPartReader};
 use bytes::{Bytes, BytesMut};
 use client::{NodeId, Request, TopologyNode, Transport};
@@ -23,6 +23,9 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(300);
 const SILENCE_TIMEOUT: Duration = HEARTBEAT.saturating_mul(2);
 const LINK_TIMEOUT: Duration = HEARTBEAT.saturating_mul(4);
 
+/// A receive buffer that has grown beyond this many bytes is freed after use.
+const KEPT_BUFFER_BYTES_MAX: usize = 1 << 20;
+
 /// Maintains a link to every other node.
 pub(crate) async fn maintain_links(host: Host) -> Result<(), Failure> {
     let (bus, mut links) = (Bus::of(&host), HashMap::<NodeId, (String, AbortHandle)>::new());
@@ -34,7 +37,7 @@ pub(crate) async fn maintain_links(host: Host) -> Result<(), Failure> {
             let stays = others.iter().any(|node| node.id == *id && node.http == *address);
             if !stays && !nodes.is_empty() {
                 task.abort();
-                bus.set_acked_version(*id, None);
+                bus.forget_node(*id);
             }
             stays || nodes.is_empty()
         });
@@ -49,8 +52,9 @@ pub(crate) async fn maintain_links(host: Host) -> Result<(), Failure> {
 }
 
 async fn run_link(transport: Arc<dyn Transport>, bus: Arc<Bus>, own: NodeId, node: TopologyNode) {
+    let mut position = FeedPosition::default();
     loop {
-        if let Err(error) = stream_feed(&*transport, &bus, own, &node).await {
+        if let Err(error) = stream_feed(&*transport, &bus, own, &node, &mut position).await {
             tracing::debug!(node = %node.id, %error, "the bus link to another node failed; reconnecting");
         }
         bus.set_acked_version(node.id, None);
@@ -63,6 +67,7 @@ async fn stream_feed(
     bus: &Arc<Bus>,
     own: NodeId,
     node: &TopologyNode,
+    position: &mut FeedPosition,
 ) -> Result<(), Failure> {
     let path = format!("/v1/bus/feeds/{}", rand::random::<u64>());
     let (status, mut pieces) = transport.listen(&node.http, &format!("{path}?node={}", own.0)).await?;
@@ -97,23 +102,37 @@ async fn stream_feed(
             };
             bus.set_silent(node.id, false);
             arrived.extend_from_slice(&piece.ok_or("the other node closed the link")??);
-            while let Some(frame) = decode_frame(&mut arrived)? {
-                match frame {
-                    (b'm', message) => bus.deliver_remote_message(ForwardedMessage::decode(message)),
-                    (b'l', lost) => match lost.first_chunk::<8>().map_or(0, |lost| u64::from_be_bytes(*lost))
-                    {
-                        0 => {}
-                        lost => bus.report_lost_messages(lost),
-                    },
-                    _ => {}
-                }
-            }
+            deliver_frames(bus, &mut arrived, position)?;
         }
     };
     tokio::select! {
         ended = send_subscriptions => ended,
         ended = hear => ended,
     }
+}
+
+/// Delivers the complete frames in the receive buffer.
+fn deliver_frames(bus: &Bus, arrived: &mut BytesMut, position: &mut FeedPosition) -> Result<(), Failure> {
+    let before = arrived.len();
+    while let Some(frame) = decode_frame(arrived)? {
+        match frame {
+            (b'm', message) => {
+                position.count = position.count.saturating_add(1);
+                bus.deliver_remote_message(ForwardedMessage::decode(message));
+            }
+            (b'l', lost) => {
+                let lost = lost.first_chunk::<8>().map_or(0, |lost| u64::from_be_bytes(*lost));
+                position.count = position.count.saturating_add(lost);
+                bus.report_lost_messages(lost);
+            }
+            (b's', announced) => bus.report_lost_messages(position.advance_to(&announced)),
+            _ => {}
+        }
+    }
+    if before - arrived.len() > KEPT_BUFFER_BYTES_MAX {
+        *arrived = BytesMut::from(&arrived[..]);
+    }
+    Ok(())
 }
 
 fn check_status(status: u16) -> Result<(), Failure> {
@@ -134,4 +153,38 @@ fn decode_frame(arrived: &mut BytesMut) -> Result<Option<(u8, Bytes)>, Failure> 
         return Ok(None);
     }
     Ok(TaggedPartReader(arrived.split_to(5 + length).freeze()).next_part())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::feed::{OutboundPeerFeed, RemoteSubscription};
+    use crate::{Message, QueueLimits, SubscriberEvent, TopicFilter};
+
+    /// After a link has broken, subscribers learn how many messages were under way, queued, or published before it was back.
+    #[tokio::test]
+    async fn a_broken_link_reports_its_losses() {
+        let (sender, receiver) = (Bus::default(), Arc::new(Bus::default()));
+        let (subscriber, interest) = (receiver.listen(QueueLimits::default()), TopicFilter::Topic("".into()));
+        subscriber.want(interest.clone()).await;
+        let mut position = FeedPosition::default();
+        for (id, lost) in [(1, None), (2, Some(3)), (3, Some(3))] {
+            let feed = Arc::new(OutboundPeerFeed::new(Some(NodeId(2)), &sender.backlog));
+            sender.open_feed(id, feed.clone());
+            let wanted = RemoteSubscription { interest: interest.clone(), group: None, subscribers: 1 };
+            sender.set_feed_subscriptions(id, &feed, vec![wanted]);
+            sender.say(Message::default());
+            feed.announce_position();
+            deliver_frames(&receiver, &mut feed.next_chunk().await.unwrap().into(), &mut position).unwrap();
+            let message = SubscriberEvent::Message(interest.clone(), Arc::default());
+            let expected: Vec<_> = lost.map(SubscriberEvent::Lost).into_iter().chain([message]).collect();
+            assert_eq!(std::iter::from_fn(|| subscriber.try_next()).collect::<Vec<_>>(), expected);
+
+            sender.say(Message::default());
+            feed.next_chunk().await.unwrap();
+            sender.say(Message::default());
+            sender.close_feed(id);
+            assert_eq!((sender.say(Message::default()), sender.backlog.pool.used_bytes()), (0, 0));
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Messages and their encoding between nodes: each part has a one-byte tag and a four-byte length.
 
 use bytes::{Buf, Bytes};
+use std::sync::Arc;
 
 /// The maximum length of a part, in bytes.
 pub(crate) const PART_BYTES_MAX: usize = 16 << 20;
@@ -16,6 +17,19 @@ pub struct Message {
     pub reply: Bytes,
     /// Its sequence number in the topic, or 0 if the topic has none.
     pub number: u64,
+}
+
+impl Message {
+    pub(crate) fn content_bytes(&self) -> usize {
+        self.topic.len() + self.payload.len() + self.reply.len()
+    }
+
+    /// A copy for queues. The original may be a slice that keeps a whole read buffer or its publisher's reservation alive.
+    pub(crate) fn into_shared(self) -> Arc<Self> {
+        let [topic, payload, reply] =
+            [self.topic, self.payload, self.reply].map(|part| Bytes::copy_from_slice(&part));
+        Arc::new(Self { topic, payload, reply, number: self.number })
+    }
 }
 
 pub(crate) fn encode_part(out: &mut Vec<u8>, kind: u8, part: &[u8]) {
@@ -49,18 +63,18 @@ pub(crate) struct ForwardedMessage {
 }
 
 impl ForwardedMessage {
-    pub(crate) fn encode(&self) -> Bytes {
+    /// Appends its frame to `out`.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let Self { message: Message { topic, payload, reply, number }, is_for_all, groups } = self;
-        let mut parts = Vec::with_capacity(topic.len() + payload.len() + reply.len() + 30);
-        encode_part(&mut parts, b't', topic);
-        encode_part(&mut parts, b'p', payload);
-        encode_part(&mut parts, b'r', reply);
-        encode_part(&mut parts, b'n', &number.to_be_bytes());
-        encode_part(&mut parts, b'a', &[u8::from(*is_for_all)]);
-        groups.iter().for_each(|group| encode_part(&mut parts, b'g', group));
-        let mut frame = Vec::with_capacity(parts.len() + 5);
-        encode_part(&mut frame, b'm', &parts);
-        frame.into()
+        let (number, is_for_all) = (number.to_be_bytes(), [u8::from(*is_for_all)]);
+        let parts =
+            [(b't', &topic[..]), (b'p', payload), (b'r', reply), (b'n', &number), (b'a', &is_for_all)];
+        let parts = parts.into_iter().chain(groups.iter().map(|group| (b'g', &group[..])));
+        let length: usize = parts.clone().map(|(_, part)| 5 + part.len()).sum();
+        out.reserve(5 + length);
+        out.push(b'm');
+        out.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+        parts.for_each(|(kind, part)| encode_part(out, kind, part));
     }
 
     /// Decodes a frame, skipping unknown parts.
@@ -94,7 +108,9 @@ mod tests {
         fn messages_round_trip(topic in ".{0,9}", payload in ".{0,99}", is_for_all: bool, groups in proptest::collection::vec(".{0,9}", 0..3)) {
             let message = Message { topic: topic.into(), payload: payload.into(), reply: "r".into(), number: 7 };
             let sent = ForwardedMessage { message, is_for_all, groups: groups.into_iter().map(Bytes::from).collect() };
-            let mut frames = TaggedPartReader(sent.encode());
+            let mut encoded = Vec::new();
+            sent.encode(&mut encoded);
+            let mut frames = TaggedPartReader(encoded.into());
             let (kind, frame) = frames.next_part().unwrap();
             prop_assert_eq!((kind, ForwardedMessage::decode(frame), frames.next_part()), (b'm', sent, None));
         }

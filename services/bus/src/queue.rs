@@ -1,8 +1,11 @@
 //! A subscriber's bounded message queue and its overflow policy.
 
+use crate::backlog::{Backlog, MessageCharge, MessageHolder, count_slots};
 use crate::message::Message;
+use crate::pool::PoolCharge;
 use crate::topic_filter::TopicFilter;
 use parking_lot::Mutex;
+use service_host::TopicScope;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -66,6 +69,7 @@ pub struct QueuedMessage {
     pub pattern: Option<TopicFilter>,
     /// The message, which all subscribers share.
     pub message: Arc<Message>,
+    pub(crate) charge: Arc<MessageCharge>,
 }
 
 impl QueuedMessage {
@@ -81,10 +85,13 @@ pub(crate) struct SubscriberQueue {
     budget: Arc<SharedQueueByteBudget>,
     waiting: Mutex<QueuedMessages>,
     pub(crate) ready: Notify,
+    /// Limits what the subscriber's patterns match.
+    pub(crate) scope: Mutex<TopicScope>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct QueuedMessages {
+    slots: PoolCharge,
     messages: VecDeque<QueuedMessage>,
     bytes: usize,
     lost: u64,
@@ -92,15 +99,17 @@ struct QueuedMessages {
 }
 
 fn message_size(message: &Message) -> usize {
-    message.topic.len() + message.payload.len() + 100
+    message.content_bytes() + 100
 }
 
 impl SubscriberQueue {
-    pub(crate) fn new(bounds: QueueLimits, budget: Arc<SharedQueueByteBudget>) -> Self {
-        Self { bounds, budget, waiting: Mutex::default(), ready: Notify::new() }
+    pub(crate) fn new(bounds: QueueLimits, budget: Arc<SharedQueueByteBudget>, backlog: &Backlog) -> Self {
+        let (messages, slots) = (VecDeque::new(), backlog.pool.charge(0));
+        let waiting = Mutex::new(QueuedMessages { slots, messages, bytes: 0, lost: 0, is_closed: false });
+        Self { bounds, budget, waiting, ready: Notify::new(), scope: Mutex::default() }
     }
 
-    pub(crate) fn push(&self, interest: &TopicFilter, message: &Arc<Message>) {
+    pub(crate) fn push(&self, interest: &TopicFilter, message: &Arc<Message>, charge: &Arc<MessageCharge>) {
         let mut waiting = self.waiting.lock();
         if waiting.is_closed {
             return;
@@ -108,15 +117,14 @@ impl SubscriberQueue {
         waiting.bytes += message_size(message);
         self.budget.bytes.fetch_add(message_size(message), Relaxed);
         let pattern = (!matches!(interest, TopicFilter::Topic(_))).then(|| interest.clone());
-        waiting.messages.push_back(QueuedMessage { pattern, message: message.clone() });
+        waiting.messages.push_back(QueuedMessage {
+            pattern,
+            message: message.clone(),
+            charge: charge.clone(),
+        });
+        waiting.count_slots();
         while self.is_overfull(&waiting) {
-            if self.bounds.policy == OverflowPolicy::Disconnect {
-                self.budget.bytes.fetch_sub(waiting.bytes, Relaxed);
-                *waiting = QueuedMessages { is_closed: true, ..QueuedMessages::default() };
-                break;
-            }
-            self.take_oldest(&mut waiting);
-            waiting.lost += 1;
+            self.overflow(&mut waiting);
         }
         drop(waiting);
         self.ready.notify_one();
@@ -155,13 +163,19 @@ impl SubscriberQueue {
         }
         waiting.bytes -= bytes;
         self.budget.bytes.fetch_sub(bytes, Relaxed);
-        Some(waiting.messages.drain(..count).collect())
+        let batch = waiting.messages.drain(..count).collect();
+        waiting.count_slots();
+        Some(batch)
     }
 
     /// Whether [`pop`](Self::pop) would return `Ok(None)`.
     pub(crate) fn is_idle(&self) -> bool {
         let waiting = self.waiting.lock();
         waiting.messages.is_empty() && waiting.lost == 0 && !waiting.is_closed
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.waiting.lock().messages.len()
     }
 
     fn is_overfull(&self, waiting: &QueuedMessages) -> bool {
@@ -171,11 +185,43 @@ impl SubscriberQueue {
             || (self.budget.bytes.load(Relaxed) > self.budget.bytes_max && count > 0)
     }
 
+    fn overflow(&self, waiting: &mut QueuedMessages) {
+        match self.bounds.policy {
+            OverflowPolicy::DropOldest => waiting.lost += u64::from(self.take_oldest(waiting).is_some()),
+            OverflowPolicy::Disconnect => {
+                self.budget.bytes.fetch_sub(waiting.bytes, Relaxed);
+                (waiting.messages, waiting.bytes, waiting.is_closed) = (VecDeque::new(), 0, true);
+                waiting.count_slots();
+            }
+        }
+    }
+
     fn take_oldest(&self, waiting: &mut QueuedMessages) -> Option<QueuedMessage> {
         let oldest = waiting.messages.pop_front()?;
+        waiting.count_slots();
         waiting.bytes -= message_size(&oldest.message);
         self.budget.bytes.fetch_sub(message_size(&oldest.message), Relaxed);
         Some(oldest)
+    }
+}
+
+impl QueuedMessages {
+    fn count_slots(&mut self) {
+        count_slots(&mut self.messages, &mut self.slots);
+    }
+}
+
+impl MessageHolder for SubscriberQueue {
+    fn oldest_sequence(&self) -> Option<u64> {
+        self.waiting.lock().messages.front().map(|oldest| oldest.charge.sequence)
+    }
+
+    /// The messages have already woken the subscriber.
+    fn drop_before(&self, sequence: u64) {
+        let mut waiting = self.waiting.lock();
+        while waiting.messages.front().is_some_and(|oldest| oldest.charge.sequence < sequence) {
+            self.overflow(&mut waiting);
+        }
     }
 }
 
@@ -194,20 +240,28 @@ mod tests {
         Arc::new(Message { payload: Bytes::copy_from_slice(payload.as_bytes()), ..Message::default() })
     }
 
+    fn new_queue(bounds: QueueLimits, budget: Arc<SharedQueueByteBudget>) -> SubscriberQueue {
+        SubscriberQueue::new(bounds, budget, &Backlog::default())
+    }
+
+    fn charge() -> Arc<MessageCharge> {
+        Backlog::default().charge(&Message::default())
+    }
+
     /// A full queue drops its oldest messages and reports that, or closes.
     #[test]
     fn queues_are_bounded() {
         let interest = TopicFilter::Topic(Bytes::new());
         let bounds = QueueLimits { messages: 2, ..QueueLimits::default() };
-        let queue = SubscriberQueue::new(bounds, Arc::new(SharedQueueByteBudget::new(usize::MAX)));
-        ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload)));
+        let queue = new_queue(bounds, Arc::new(SharedQueueByteBudget::new(usize::MAX)));
+        ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload), &charge()));
         assert_eq!(queue.pop(), Ok(Some(SubscriberEvent::Lost(1))));
         assert_eq!(queue.pop(), Ok(Some(SubscriberEvent::Message(interest.clone(), message("b")))));
-        let queue = SubscriberQueue::new(
+        let queue = new_queue(
             QueueLimits { policy: OverflowPolicy::Disconnect, ..bounds },
             Arc::new(SharedQueueByteBudget::new(usize::MAX)),
         );
-        ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload)));
+        ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload), &charge()));
         assert_eq!(queue.pop(), Err(()));
     }
 
@@ -216,8 +270,8 @@ mod tests {
     fn batches_take_the_oldest_messages() {
         let (interest, budget) =
             (TopicFilter::Glob("*".into()), Arc::new(SharedQueueByteBudget::new(usize::MAX)));
-        let queue = SubscriberQueue::new(QueueLimits::default(), budget.clone());
-        ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload)));
+        let queue = new_queue(QueueLimits::default(), budget.clone());
+        ["a", "b", "c"].iter().for_each(|payload| queue.push(&interest, &message(payload), &charge()));
         let events = |bytes_max| -> Vec<_> {
             queue.pop_batch(bytes_max).unwrap().into_iter().map(QueuedMessage::into_event).collect()
         };
@@ -235,11 +289,11 @@ mod tests {
         let (interest, message) = (TopicFilter::Topic(Bytes::new()), message("a"));
         let budget = Arc::new(SharedQueueByteBudget::new(2 * message_size(&message)));
         let queues: Vec<SubscriberQueue> =
-            (0..3).map(|_| SubscriberQueue::new(QueueLimits::default(), budget.clone())).collect();
-        queues.iter().for_each(|queue| queue.push(&interest, &message));
+            (0..3).map(|_| new_queue(QueueLimits::default(), budget.clone())).collect();
+        queues.iter().for_each(|queue| queue.push(&interest, &message, &charge()));
         assert_eq!((queues[2].pop(), queues[2].pop()), (Ok(Some(SubscriberEvent::Lost(1))), Ok(None)));
         assert!(matches!(queues[0].pop(), Ok(Some(SubscriberEvent::Message(..)))));
-        queues[2].push(&interest, &message);
+        queues[2].push(&interest, &message, &charge());
         assert!(matches!(queues[2].pop(), Ok(Some(SubscriberEvent::Message(..)))));
         drop(queues);
         assert_eq!(budget.bytes.load(Relaxed), 0);

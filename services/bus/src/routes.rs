@@ -3,22 +3,21 @@
 use crate::bus::Bus;
 use crate::feed::{OutboundPeerFeed, RemoteSubscription};
 use crate::message::TaggedPartReader;
+use crate::quota::INTEREST_BYTES_MAX;
 use crate::topic_filter::TopicFilter;
 use axum::body::Body;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Extension, Path, Query, State};
 use axum::response::Response;
 use bytes::Bytes;
 use client::NodeId;
 use futures_util::stream;
+use proto::FormatLevel;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use service_host::Right::Write;
-use service_host::{Host, Problem, Routes};
+use service_host::{Caller, Host, Problem, Routes};
 use std::io;
 use std::sync::Arc;
-
-/// The most bytes in the list of all topics, patterns and groups that one node subscribes to.
-const INTEREST_BYTES_MAX: usize = 16 << 20;
 
 /// Only nodes call these. A feed can join consumer groups, so a token that only reads may not open one.
 pub(crate) fn routes() -> Routes {
@@ -58,13 +57,16 @@ impl Drop for FeedGuard {
 
 async fn stream_messages(
     State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<u64>,
     Query(FeedQueryParams { node }): Query<FeedQueryParams>,
 ) -> Result<Response, Problem> {
-    let (bus, feed) = (Bus::of(&host), Arc::new(OutboundPeerFeed::new(node.map(NodeId))));
+    refuse_topic_scope(&caller)?;
+    let bus = Bus::of(&host);
+    let feed = Arc::new(OutboundPeerFeed::new(node.map(NodeId), &bus.backlog));
     bus.open_feed(id, feed.clone());
     let frames = stream::unfold((feed, FeedGuard(bus, id)), async |(feed, open)| {
-        Some((Ok::<_, io::Error>(feed.drain_chunk().await), (feed, open)))
+        Some((Ok::<_, io::Error>(feed.next_chunk().await?), (feed, open)))
     });
     // The stream also ends when this node shuts down.
     let frames = futures_util::StreamExt::take_until(frames, host.stopping());
@@ -73,9 +75,11 @@ async fn stream_messages(
 
 async fn replace_subscriptions(
     State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
     Path(id): Path<u64>,
     body: Bytes,
 ) -> Result<(), Problem> {
+    refuse_topic_scope(&caller)?;
     let feed = Bus::of(&host).find_feed(id).ok_or_else(Problem::unknown_path)?;
     let (mut bytes, mut all) = (TaggedPartReader(body), Vec::new());
     while let Some(interest) = TopicFilter::decode(&mut bytes) {
@@ -90,5 +94,18 @@ async fn replace_subscriptions(
         });
     }
     Bus::of(&host).set_feed_subscriptions(id, &feed, all);
+    let level = host.chunks().ok().and_then(|chunks| chunks.format_level().ok());
+    if level >= Some(FormatLevel::CLUSTER_SETTINGS) {
+        feed.announce_position();
+    }
+    Ok(())
+}
+
+/// A feed carries all topics.
+fn refuse_topic_scope(caller: &Caller) -> Result<(), Problem> {
+    if caller.topic_scope().is_limited() {
+        let why = format!("the token {} may not use a feed: it is limited to some topics", caller.name());
+        return Err(proto::Error::new(proto::Code::Forbidden, why).into());
+    }
     Ok(())
 }

@@ -4,6 +4,7 @@ use crate::bus::Bus;
 use crate::queue::{QueueLimits, QueuedMessage, SharedQueueByteBudget, SubscriberEvent, SubscriberQueue};
 use crate::topic_filter::TopicFilter;
 use bytes::Bytes;
+use service_host::TopicScope;
 use std::fmt;
 use std::sync::Arc;
 
@@ -26,12 +27,18 @@ impl Bus {
         bounds: QueueLimits,
         budget: Arc<SharedQueueByteBudget>,
     ) -> Subscriber {
-        let queue = Arc::new(SubscriberQueue::new(bounds, budget));
+        let queue = Arc::new(SubscriberQueue::new(bounds, budget, &self.backlog));
         Subscriber { id: self.add_subscriber(queue.clone()), bus: self.clone(), queue }
     }
 }
 
 impl Subscriber {
+    /// Makes its patterns match only topics within `scope`. Other nodes do not know the scope, so the pattern of a group's member
+    /// must lie within it.
+    pub fn limit_patterns_to(&self, scope: TopicScope) {
+        *self.queue.scope.lock() = scope;
+    }
+
     /// Adds a subscription. Once this returns, the subscriber receives matching messages published at any reachable node.
     pub async fn want(&self, interest: TopicFilter) {
         self.bus.add_subscription((self.id, &self.queue), interest, None).await;
@@ -63,6 +70,11 @@ impl Subscriber {
         while self.queue.is_idle() {
             self.queue.ready.notified().await;
         }
+    }
+
+    /// How many messages are queued.
+    pub fn queued_count(&self) -> usize {
+        self.queue.len()
     }
 
     /// Returns the next message if one is queued.
@@ -104,7 +116,7 @@ mod tests {
     #[tokio::test]
     async fn a_group_passes_over_a_silent_node() {
         let (bus, interest) = (Arc::new(Bus::default()), TopicFilter::Topic("a".into()));
-        let feed = Arc::new(OutboundPeerFeed::new(Some(NodeId(2))));
+        let feed = Arc::new(OutboundPeerFeed::new(Some(NodeId(2)), &bus.backlog));
         feed.set_subscriptions(vec![RemoteSubscription {
             interest: interest.clone(),
             group: Some("g".into()),
@@ -126,7 +138,7 @@ mod tests {
     fn remote_subscribers_count_once() {
         let (bus, interest) = (Bus::default(), TopicFilter::Topic("a".into()));
         for (id, ears) in [(1, 5), (2, 3)] {
-            let feed = Arc::new(OutboundPeerFeed::new(Some(NodeId(2))));
+            let feed = Arc::new(OutboundPeerFeed::new(Some(NodeId(2)), &bus.backlog));
             bus.open_feed(id, feed.clone());
             bus.set_feed_subscriptions(
                 id,
