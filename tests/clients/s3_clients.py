@@ -58,7 +58,7 @@ class Cluster(harness.Cluster):
         os.environ.update(environment, LANG="C.UTF-8", AWS_DEFAULT_REGION=REGION)
         self.run(self.binary, "cert", "certs", "n=127.0.0.1")
         tls = ["tls.mode=accept", "tls.authority=certs/authority.pem", "tls.certificate=certs/n.pem", "tls.key=certs/n-key.pem"]
-        self.start_test_nodes(tls, tokens="required")
+        self.start_test_nodes([*tls, "services.s3.lock_folders=backups/restic/locks/"], tokens="required")
         self.key = self.issue_key("create", "everything", "--role", "write")
         for name, data in {"empty": b"", "large": LARGE, "medium": LARGE[:200_000], **{name: name.encode() for name in ODD_NAMES}}.items():
             (self.tree / name).parent.mkdir(parents=True, exist_ok=True)
@@ -177,6 +177,43 @@ def check_rights(cluster: Cluster) -> None:
     with refused("SignatureDoesNotMatch"):
         cluster.boto(S3Key(cluster.key.id, "0" * 64)).list_buckets()
     assert "closed to all callers" in cluster.try_command("kv", "scan", "--space", "flotilla-signing").stderr
+
+
+def check_append(cluster: Cluster) -> None:
+    """A key with the role append makes backups, and has no way to remove or replace an object."""
+    key = cluster.issue_key("create", "backups", "--role", "append", "--keys", "files/backups")
+    client, kept = cluster.boto(key), {"Bucket": "backups", "Key": "kept"}
+    client.create_bucket(Bucket="backups")
+    upload = kept | {"UploadId": client.create_multipart_upload(**kept)["UploadId"]}
+    parts = [{"PartNumber": 1, "ETag": client.upload_part(**upload, PartNumber=1, Body=b"late")["ETag"]}]
+    for name in "kept", "kept", "else":
+        client.put_object(Bucket="backups", Key=name, Body=name.encode())
+    for operation, arguments in [
+        (client.put_object, kept | {"Body": b"late"}),
+        (client.copy_object, kept | {"CopySource": "backups/else"}),
+        (client.copy_object, kept | {"CopySource": "backups/kept", "MetadataDirective": "REPLACE"}),
+        (client.complete_multipart_upload, upload | {"MultipartUpload": {"Parts": parts}}),
+        (client.upload_part_copy, upload | {"PartNumber": 1, "CopySource": "backups/else"}),
+        (client.delete_object, kept),
+        (client.delete_object_tagging, kept),
+        (client.delete_bucket_cors, {"Bucket": "backups"}),
+        (client.delete_bucket, {"Bucket": "backups"}),
+    ]:
+        with refused("AccessDenied"):
+            operation(**arguments)
+    assert client.delete_objects(Bucket="backups", Delete={"Objects": [{"Key": "kept"}]})["Errors"][0]["Code"] == "AccessDenied"
+    assert WEB.request("PUT", client.generate_presigned_url("put_object", kept), body=b"late").status == 403
+    form = client.generate_presigned_post("backups", "kept")
+    assert WEB.request("POST", form["url"], fields=form["fields"] | {"file": ("name", b"late")}).status == 403
+    assert client.get_object(**kept)["Body"].read() == b"kept"
+
+    environment = {"AWS_ACCESS_KEY_ID": key.id, "AWS_SECRET_ACCESS_KEY": key.secret, "RESTIC_PASSWORD": "test"}
+    for command in "init", "backup tree", "backup tree", "check":
+        cluster.run("restic", "--repo", f"s3:{cluster.endpoint}/backups/restic", *command.split(), **environment)
+    assert client.list_objects_v2(Bucket="backups", Prefix="restic/locks/")["KeyCount"] == 0
+    remote = f":s3,provider=Other,env_auth,upload_cutoff=16M,endpoint='{cluster.endpoint}':backups/rclone"
+    for _ in range(2):
+        cluster.run("rclone", "--retries=1", "copy", "--immutable", "--checksum", "tree", remote, **environment)
 
 
 def check_rotation(cluster: Cluster) -> None:

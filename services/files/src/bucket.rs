@@ -6,10 +6,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
 use service_host::{Caller, Host, Problem, Right};
-use service_objects::{ListRequest, Objects, check_bucket_name};
-
-/// How many buckets are in memory with their attributes at once.
-const BUCKETS_PER_READ: usize = 256;
+use service_objects::{Bucket, ListRequest, Objects, check_bucket_name};
 
 pub(crate) async fn list_buckets(
     State(host): State<Host>,
@@ -44,17 +41,10 @@ pub(crate) async fn visible_buckets(
     after: &str,
     limit: usize,
 ) -> Result<Vec<BucketInfo>, Problem> {
-    let objects = Objects::of(host)?;
-    let (mut visible, mut after) = (Vec::new(), Some(after.to_owned()));
-    while let Some(name) = after.filter(|_| visible.len() < limit) {
-        let page = objects.list_buckets(&name, BUCKETS_PER_READ).await?;
-        after = page.get(BUCKETS_PER_READ - 1).map(|last| last.name.clone());
-        let permitted = page.into_iter().filter(|bucket| caller.may_see_bucket(&bucket.name).is_ok());
-        visible
-            .extend(permitted.map(|bucket| BucketInfo { name: bucket.name, created_ms: bucket.created_ms }));
-    }
-    visible.truncate(limit);
-    Ok(visible)
+    let if_visible = |Bucket { name, created_ms, .. }| {
+        caller.may_see_bucket(&name).is_ok().then_some(BucketInfo { name, created_ms })
+    };
+    Ok(Objects::of(host)?.find_buckets(after, limit, if_visible).await?)
 }
 
 /// Returns one page of a bucket, if `caller` may read every file with the query's prefix.

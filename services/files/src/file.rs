@@ -19,7 +19,7 @@ use http_routes::conditions::{
 };
 use schemars::JsonSchema;
 use serde::Deserialize;
-use service_host::{Caller, Host, Problem, Right};
+use service_host::{BudgetHolder, Caller, Host, Problem, Right};
 use service_objects::{Attributes, Condition, Error, Object, ObjectInfo, ObjectPath, Objects};
 use std::ops::Range;
 
@@ -35,10 +35,15 @@ pub(crate) struct FileUrl {
     key: String,
 }
 
-/// Parses `BUCKET/KEY`, if the caller has the right `needs` for that file.
-pub(crate) fn authorized_path(caller: &Caller, needs: Right, path: &str) -> Result<ObjectPath, Problem> {
-    caller.may_access_file(needs, path)?;
+/// Parses `BUCKET/KEY`, if the caller may create that file.
+pub(crate) fn creatable_path(caller: &Caller, path: &str) -> Result<ObjectPath, Problem> {
+    caller.may_create_file(path)?;
     Ok(path.parse()?)
+}
+
+/// The handle for every write: it keeps a caller that may only create files from replacing one.
+pub(crate) fn objects_for(host: &Host, caller: &Caller) -> Result<Objects, Error> {
+    Ok(Objects::of(host)?.with_caller(caller))
 }
 
 /// Describes the file at `path`.
@@ -61,11 +66,14 @@ pub(crate) fn attributes(path: &ObjectPath, content_type: Option<&str>) -> Attri
 pub(crate) async fn put(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
+    Extension(holder): Extension<BudgetHolder>,
     Path(url): Path<FileUrl>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let (objects, path) = (Objects::of(&host)?, url.authorize(&caller, Right::Write)?);
+    caller.may_create_file(&format!("{}/{}", url.bucket, url.key))?;
+    let objects = objects_for(&host, &caller)?.with_holder(Some(&holder));
+    let path = ObjectPath::new(&url.bucket, &url.key)?;
     let mut body = BodyReader::new(&headers, body, u64::MAX)?;
     check_whole_file(&headers, body.remaining_bytes())?;
     let attributes = attributes(&path, header_text(&headers, &CONTENT_TYPE)?);
@@ -78,6 +86,9 @@ pub(crate) async fn put(
         Err(error) => return Err(error.into()),
     };
     let condition = write_condition(&headers, current.as_ref())?;
+    if let Some(current) = &current {
+        objects.check_may_replace(&path, current, body.remaining_bytes())?;
+    }
     // `curl -T -` has no file name to append to such a URL. An empty file is how S3's clients mark a folder.
     if path.key().ends_with('/') && !body.read_expecting_end().await? {
         return Err(Problem::bad_request("the URL ends with a slash: add the file's name"));
@@ -98,11 +109,12 @@ pub(crate) async fn put(
 pub(crate) async fn get(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
+    Extension(holder): Extension<BudgetHolder>,
     Path(url): Path<FileUrl>,
     method: Method,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let objects = Objects::of(&host)?;
+    let objects = Objects::of(&host)?.with_holder(Some(&holder));
     let object = objects.get(&url.authorize(&caller, Right::Read)?).await?;
     let (validators, size) = (validators(&object.info), object.info.size);
     let plan = plan_read(&headers, &validators, size);
@@ -133,7 +145,7 @@ pub(crate) async fn delete(
     Path(url): Path<FileUrl>,
     headers: HeaderMap,
 ) -> Result<NoContent, Problem> {
-    let (objects, path) = (Objects::of(&host)?, url.authorize(&caller, Right::Write)?);
+    let (objects, path) = (objects_for(&host, &caller)?, url.authorize(&caller, Right::Write)?);
     let condition = match is_conditional_write(&headers) {
         true => write_condition(&headers, Some(&objects.get(&path).await?.info))?,
         false => Condition::NONE,
@@ -209,10 +221,14 @@ fn content_headers(object: &Object, length: u64) -> HeaderMap {
 /// Reads the first bytes before the response begins, so that a file without a reachable copy gets an error status. A later
 /// failure closes the connection short of `Content-Length`.
 async fn read_body(objects: &Objects, object: &Object, range: Range<u64>) -> Result<Body, Error> {
-    let is_small = range.end - range.start <= BUFFERED_BYTES_MAX;
-    let mut pieces = objects.read(object, range);
-    if is_small {
-        return Ok(pieces.try_collect::<Vec<_>>().await?.concat().into());
+    let length = range.end - range.start;
+    let mut pieces = objects.download(object, range).await?;
+    if length <= BUFFERED_BYTES_MAX {
+        let mut whole = Vec::with_capacity(length as usize);
+        while let Some(piece) = pieces.try_next().await? {
+            whole.extend_from_slice(&piece);
+        }
+        return Ok(whole.into());
     }
     let first = pieces.try_next().await?;
     let path = object.path.to_string();

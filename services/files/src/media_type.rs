@@ -31,12 +31,13 @@ pub(crate) fn download_headers(path: &str, stored_type: Option<&str>) -> [(Heade
     let served_type = HeaderValue::from_str(stored_type).ok().filter(|_| !is_code);
     let is_passive = served_type.is_some() && PASSIVE_TYPES.contains(&essence.as_str());
     let mode = if is_passive { "inline" } else { "attachment" };
-    let name = percent_encode(file_name(path));
-    // `curl -J` reads only the plain parameter.
-    let disposition = format!("{mode}; filename=\"{name}\"; filename*=UTF-8''{name}");
+    let name = file_name(path);
+    // `curl -J` reads only the plain parameter, and takes its bytes as they are.
+    let plain = name.replace(|letter: char| letter.is_control() || matches!(letter, '"' | '\\'), "_");
+    let disposition = format!("{mode}; filename=\"{plain}\"; filename*=UTF-8''{}", percent_encode(name));
     [
         (CONTENT_TYPE, served_type.unwrap_or(HeaderValue::from_static(UNKNOWN))),
-        (CONTENT_DISPOSITION, HeaderValue::try_from(disposition).expect("the name is percent-encoded")),
+        (CONTENT_DISPOSITION, HeaderValue::try_from(disposition).expect("it has no control character")),
         (CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'")),
         (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     ]
@@ -68,7 +69,17 @@ mod tests {
             assert_eq!(content_type, served, "{path} {stored:?}");
             assert!(disposition.to_str().unwrap().starts_with(mode), "{path} {stored:?}");
         }
-        let [_, (_, disposition), ..] = download_headers("b/\"ä\r\n", None);
-        assert!(disposition.to_str().unwrap().ends_with("filename*=UTF-8''%22%C3%A4%0D%0A"));
+    }
+
+    /// `curl -OJ` gets a file's name as it is, without what could end the parameter or the header.
+    #[test]
+    fn the_plain_name_is_not_encoded() {
+        for (path, plain, encoded) in [
+            ("b/Bericht März.pdf", "Bericht März.pdf", "Bericht%20M%C3%A4rz.pdf"),
+            ("b/\"ä\r\n\\", "_ä___", "%22%C3%A4%0D%0A%5C"),
+        ] {
+            let [_, (_, disposition), ..] = download_headers(path, None);
+            assert_eq!(disposition, format!("attachment; filename=\"{plain}\"; filename*=UTF-8''{encoded}"));
+        }
     }
 }

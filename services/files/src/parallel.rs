@@ -1,6 +1,6 @@
 //! Uploads whose parts any number of clients write by offset, at any nodes. Every request is safe to repeat.
 
-use crate::file::{attributes, authorized_path, file_info, write_condition};
+use crate::file::{attributes, creatable_path, file_info, objects_for, write_condition};
 use crate::request::{BodyReader, stated_digest};
 use crate::wire::{self, CONTENT_DIGEST, FileInfo, PartInfo, PartQuery, UploadInfo, sha256_from_hex};
 use axum::body::Body;
@@ -10,7 +10,7 @@ use axum::response::NoContent;
 use axum::{Extension, Json};
 use common::hex;
 use http_routes::conditions::is_conditional_write;
-use service_host::{Caller, Host, JsonBody, Problem, Right};
+use service_host::{BudgetHolder, Caller, Host, JsonBody, Problem, Right};
 use service_objects::{Condition, Error, NewUpload, ObjectInfo, Objects, Upload, UploadKind};
 
 pub(crate) async fn create(
@@ -18,7 +18,7 @@ pub(crate) async fn create(
     Extension(caller): Extension<Caller>,
     JsonBody(request): JsonBody<wire::NewUpload>,
 ) -> Result<Json<UploadInfo>, Problem> {
-    let (objects, path) = (Objects::of(&host)?, authorized_path(&caller, Right::Write, &request.path)?);
+    let (objects, path) = (objects_for(&host, &caller)?, creatable_path(&caller, &request.path)?);
     let parse =
         |hex| sha256_from_hex(hex).ok_or_else(|| Problem::bad_request("sha256 must be 64 hex digits"));
     let mut new = NewUpload::new(path, UploadKind::Offset);
@@ -27,8 +27,7 @@ pub(crate) async fn create(
     new.attributes = attributes(&new.path, None);
     // The prefix keeps these names apart from those that tus chooses.
     new.name = request.name.map(|name| format!("parallel:{name}"));
-    objects.ensure_bucket(new.path.bucket()).await?;
-    describe(&objects, objects.create_upload(new).await?).await
+    describe(&objects, objects.create_upload_and_bucket(new).await?).await
 }
 
 pub(crate) async fn get(
@@ -36,20 +35,23 @@ pub(crate) async fn get(
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
 ) -> Result<Json<UploadInfo>, Problem> {
-    let objects = Objects::of(&host)?;
-    describe(&objects, load(&objects, &caller, Right::Read, &id).await?).await
+    let objects = objects_for(&host, &caller)?;
+    let upload = load(&objects, &id).await?;
+    caller.may_access_file(Right::Read, &upload.path.to_string())?;
+    describe(&objects, upload).await
 }
 
 pub(crate) async fn put_part(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
+    Extension(holder): Extension<BudgetHolder>,
     Path(id): Path<String>,
     Query(PartQuery { offset }): Query<PartQuery>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Json<PartInfo>, Problem> {
-    let objects = Objects::of(&host)?;
-    let upload = load(&objects, &caller, Right::Write, &id).await?;
+    let objects = objects_for(&host, &caller)?.with_holder(Some(&holder));
+    let upload = load_for_writing(&objects, &caller, &id).await?;
     if upload.completed.is_some() {
         return Err(Error::UploadCompleted.into());
     }
@@ -67,8 +69,8 @@ pub(crate) async fn complete(
     Path(id): Path<String>,
     headers: HeaderMap,
 ) -> Result<Json<FileInfo>, Problem> {
-    let objects = Objects::of(&host)?;
-    let upload = load(&objects, &caller, Right::Write, &id).await?;
+    let objects = objects_for(&host, &caller)?;
+    let upload = load_for_writing(&objects, &caller, &id).await?;
     let info = match is_conditional_write(&headers) {
         true => complete_conditionally(&objects, &upload, &headers).await?,
         false => objects.complete(&upload, None, &Condition::NONE).await?,
@@ -117,19 +119,24 @@ pub(crate) async fn abort(
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
 ) -> Result<NoContent, Problem> {
-    let objects = Objects::of(&host)?;
-    objects.abort_upload(&load(&objects, &caller, Right::Write, &id).await?).await?;
+    let objects = objects_for(&host, &caller)?;
+    objects.abort_upload(&load_for_writing(&objects, &caller, &id).await?).await?;
     Ok(NoContent)
 }
 
 /// Finds only uploads of this interface: those of S3 are of another kind, and those of tus have a note.
-async fn load(objects: &Objects, caller: &Caller, needs: Right, id: &str) -> Result<Upload, Problem> {
+async fn load(objects: &Objects, id: &str) -> Result<Upload, Problem> {
     let (stored_id, _) = id.split_once('-').ok_or(Error::NoSuchUpload)?;
     let upload = objects.upload(stored_id.parse()?).await?;
     if public_id(&upload) != id || upload.kind != UploadKind::Offset || !upload.note.is_empty() {
         return Err(Error::NoSuchUpload.into());
     }
-    caller.may_access_file(needs, &upload.path.to_string())?;
+    Ok(upload)
+}
+
+async fn load_for_writing(objects: &Objects, caller: &Caller, id: &str) -> Result<Upload, Problem> {
+    let upload = load(objects, id).await?;
+    caller.may_create_file(&upload.path.to_string())?;
     Ok(upload)
 }
 

@@ -13,7 +13,7 @@ use axum::http::HeaderMap;
 use axum::routing::MethodFilter;
 use serde_json::{Value, json};
 use service_host::Right::{Read, Write};
-use service_host::{BodyContentDoc, Caller, Host, ParameterDoc, ResponseDoc, RouteDoc, Routes};
+use service_host::{BodyContentDoc, BudgetHolder, Caller, Host, ParameterDoc, ResponseDoc, RouteDoc, Routes};
 
 const FILE: &str = "/{bucket}/{*key}";
 
@@ -63,6 +63,7 @@ fn with_file_routes(routes: Routes) -> Routes {
         ]);
     routes
         .put(FILE, Write, file::put)
+        .admit_add_only()
         .extend_route_doc(|_| put)
         .long_running()
         .get(FILE, Read, file::get)
@@ -85,11 +86,14 @@ fn with_parallel_routes(routes: Routes) -> Routes {
     let gap = ResponseDoc::problem(409, "The parts leave a gap.");
     routes
         .route("POST /-/uploads", Write, parallel::create, "createUpload", "Start or join an upload in parts")
+        .admit_add_only()
         .route("GET /-/uploads/{id}", Read, parallel::get, "getUpload", "Show an upload and its parts")
         .put("/-/uploads/{id}", Write, parallel::put_part)
+        .admit_add_only()
         .extend_route_doc(|_| put_part)
         .long_running()
         .route("DELETE /-/uploads/{id}", Write, parallel::abort, "abortUpload", "Discard an upload")
+        .admit_add_only()
         .route(
             "POST /-/uploads/{id}/complete",
             Write,
@@ -98,6 +102,7 @@ fn with_parallel_routes(routes: Routes) -> Routes {
             "Verify an upload and name its file",
         )
         .extend_route_doc(|doc| doc.with_responses(&[gap, WRONG_DIGEST]))
+        .admit_add_only()
         .long_running()
 }
 
@@ -107,13 +112,16 @@ fn with_tus_routes(mut routes: Routes) -> Routes {
         ("/-/tus", "tus/", "tusOptions", "tusCreate"),
         ("/-/tus/", "../tus/", "tusOptionsSlash", "tusCreateSlash"),
     ] {
-        let create =
-            async move |host: State<Host>, caller: Extension<Caller>, headers: HeaderMap, body: Body| {
-                tus::serve_endpoint(location_prefix, &host, &caller, &headers, body).await
-            };
+        let create = async move |host: State<Host>,
+                                 caller: Extension<Caller>,
+                                 holder: Extension<BudgetHolder>,
+                                 headers: HeaderMap,
+                                 body: Body| {
+            tus::serve_endpoint(location_prefix, &host, &caller, &holder, &headers, body).await
+        };
         routes = routes.on(MethodFilter::OPTIONS, path, Read, tus::describe_server);
         routes = without_content(routes, 204, RouteDoc::new(options_id, "List the supported tus extensions"));
-        routes = routes.post(path, Write, create).long_running();
+        routes = routes.post(path, Write, create).admit_add_only().retry_with_503().long_running();
         routes = without_content(routes, 201, tus_doc(create_id, "Create a tus upload"));
     }
     for (method, status, id, summary) in [
@@ -122,7 +130,11 @@ fn with_tus_routes(mut routes: Routes) -> Routes {
         (MethodFilter::DELETE, 204, "tusTerminate", "Discard a tus upload"),
         (MethodFilter::POST, 204, "tusOverride", "Run the method in X-HTTP-Method-Override on a tus upload"),
     ] {
-        routes = routes.on(method, "/-/tus/{id}", Write, tus::serve_upload).long_running();
+        routes = routes
+            .on(method, "/-/tus/{id}", Write, tus::serve_upload)
+            .admit_add_only()
+            .retry_with_503()
+            .long_running();
         routes = without_content(routes, status, tus_doc(id, summary));
     }
     routes

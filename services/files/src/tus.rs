@@ -8,6 +8,7 @@ mod creation;
 mod headers;
 mod upload;
 
+use crate::file::objects_for;
 use crate::request::{BodyReader, header_text};
 use axum::Extension;
 use axum::body::Body;
@@ -19,8 +20,8 @@ use headers::{
     CHECKSUM_ALGORITHMS, METHOD_OVERRIDE, TUS_CHECKSUM_ALGORITHM, TUS_EXTENSION, TUS_MAX_SIZE, TUS_RESUMABLE,
     TUS_VERSION,
 };
-use service_host::{Caller, Host, Problem};
-use service_objects::{Error, OBJECT_BYTES_MAX, Objects};
+use service_host::{BudgetHolder, Caller, Host, Problem};
+use service_objects::{Error, OBJECT_BYTES_MAX};
 use upload::TusUpload;
 
 const VERSION: &str = "1.0.0";
@@ -45,29 +46,34 @@ pub(crate) async fn serve_endpoint(
     location_prefix: &str,
     host: &Host,
     caller: &Caller,
+    holder: &BudgetHolder,
     headers: &HeaderMap,
     body: Body,
 ) -> Response {
     respond(Method::POST, headers, async |method| match method {
-        Method::POST => creation::create(&Objects::of(host)?, caller, headers, body, location_prefix).await,
+        Method::POST => {
+            let objects = objects_for(host, caller)?.with_holder(Some(holder));
+            creation::create(&objects, caller, headers, body, location_prefix).await
+        }
         _ => Ok(method_not_allowed("OPTIONS, POST")),
     })
     .await
 }
 
-/// Answers an upload's URL. A header can override the method, so every route that leads here must require the right to write.
+/// Answers an upload's URL. A header can override the method, so every route that leads here must require the right to upload.
 pub(crate) async fn serve_upload(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
+    Extension(holder): Extension<BudgetHolder>,
     Path(id): Path<String>,
     method: Method,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
     respond(method, &headers, async |method| {
-        let objects = Objects::of(&host)?;
+        let objects = objects_for(&host, &caller)?.with_holder(Some(&holder));
         match method {
-            Method::PATCH => return append::patch(&host, &caller, &id, &headers, body).await,
+            Method::PATCH => return append::patch(&host, &objects, &caller, &id, &headers, body).await,
             Method::HEAD | Method::DELETE => expect_no_body(&headers, body).await?,
             _ => return Ok(method_not_allowed("DELETE, HEAD, OPTIONS, PATCH")),
         }
@@ -104,7 +110,8 @@ async fn respond(
         }
         Err(problem) => Err(problem),
     };
-    ([(TUS_RESUMABLE, VERSION), (CACHE_CONTROL, "no-store")], result).into_response()
+    ([(TUS_RESUMABLE, VERSION), (CACHE_CONTROL, "no-store")], result.map_err(append::with_retried_status))
+        .into_response()
 }
 
 fn effective_method(method: Method, headers: &HeaderMap) -> Result<Method, Problem> {

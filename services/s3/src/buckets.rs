@@ -17,9 +17,6 @@ const REGION: &str = "us-east-1";
 /// The most buckets in one response.
 const PAGE_BUCKETS_MAX: u32 = 10_000;
 
-/// The buckets read at once; the caller may be allowed to see few of them.
-const SCAN_BUCKETS: usize = 1_000;
-
 pub(crate) async fn list_buckets(request: &S3Request) -> Result<Response, S3Error> {
     let query = &request.query;
     let limit = query.number("max-buckets")?.unwrap_or(PAGE_BUCKETS_MAX);
@@ -47,31 +44,23 @@ pub(crate) async fn list_buckets(request: &S3Request) -> Result<Response, S3Erro
     Ok(xml.into_response())
 }
 
-/// The names and creation times of the requested buckets, until there are at least `count`.
+/// The names and creation times of the requested buckets, at most `count`.
 async fn find_visible_buckets(request: &S3Request, count: usize) -> Result<Vec<(String, u64)>, S3Error> {
     let prefix = request.query.get("prefix").unwrap_or_default();
     let is_visible = |bucket: &Bucket| {
         bucket.name.starts_with(prefix) && request.authenticated.caller.may_see_bucket(&bucket.name).is_ok()
     };
-    let mut after = request.query.get("continuation-token").unwrap_or_default().to_owned();
-    let mut found = Vec::new();
-    loop {
-        let page = request.objects.list_buckets(&after, SCAN_BUCKETS).await?;
-        let last_of_full_page = page.get(SCAN_BUCKETS - 1).map(|bucket| bucket.name.clone());
-        found.extend(page.into_iter().filter(is_visible).map(|bucket| (bucket.name, bucket.created_ms)));
-        match last_of_full_page {
-            Some(name) if found.len() < count => after = name,
-            _ => return Ok(found),
-        }
-    }
+    let after = request.query.get("continuation-token").unwrap_or_default();
+    let select = |bucket: Bucket| is_visible(&bucket).then_some((bucket.name, bucket.created_ms));
+    Ok(request.objects.find_buckets(after, count, select).await?)
 }
 
 pub(crate) async fn create_bucket(request: &S3Request, body: Body) -> Result<Response, S3Error> {
-    let name = match request.authorized_bucket(Right::Write, "") {
-        Ok(name) => name,
+    let name = match request.authenticated.caller.may_create_file(&request.target.bucket) {
+        Ok(()) => &request.target.bucket,
         // rclone creates its bucket before it writes, also with a token for one prefix, and accepts only this error.
         Err(_) if read_bucket(request).await.is_ok() => return Err(Error::BucketExists.into()),
-        Err(denial) => return Err(denial),
+        Err(denial) => return Err(denial.into()),
     };
     let document = request.read_document(body).await?;
     if !document.is_empty() {

@@ -12,8 +12,7 @@ use crate::request::S3Request;
 use crate::xml::{Element, XmlWriter, malformed_xml};
 use axum::body::Body;
 use axum::response::Response;
-use service_host::Right;
-use service_objects::{CompleteUploadRequest, Error, Part, Upload};
+use service_objects::{CompleteUploadRequest, Error, ObjectPath, Part, Upload};
 use std::sync::Arc;
 
 /// The smallest part that is not the last.
@@ -35,13 +34,17 @@ struct ObjectClaims {
 }
 
 pub(crate) async fn complete_upload(request: &Arc<S3Request>, body: Body) -> Result<Response, S3Error> {
-    request.authorized_path(Right::Write)?;
+    let path = request.creatable_path(&request.target.key)?;
     let listed = parse_parts(&request.read_document(body).await?)?;
-    request.respond_when_done(complete(request.clone(), listed)).await
+    request.respond_when_done(complete(request.clone(), path, listed)).await
 }
 
-async fn complete(request: Arc<S3Request>, listed: Vec<ListedPart>) -> Result<XmlWriter, S3Error> {
-    let upload = find_upload(&request, Right::Write).await?;
+async fn complete(
+    request: Arc<S3Request>,
+    path: ObjectPath,
+    listed: Vec<ListedPart>,
+) -> Result<XmlWriter, S3Error> {
+    let upload = find_upload(&request, path).await?;
     let claims = ObjectClaims::parse(&request, &upload)?;
     let mut completion =
         CompleteUploadRequest::new(listed.iter().map(|part| (part.number, part.md5)).collect());

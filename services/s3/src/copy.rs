@@ -11,7 +11,6 @@ use crate::query::Query;
 use crate::range::parse_copy_range;
 use crate::request::{S3Request, check_version_id};
 use crate::target::Target;
-use crate::write::check_destination;
 use crate::xml::{XmlWriter, iso_time};
 use axum::response::Response;
 use futures_util::TryStreamExt;
@@ -21,7 +20,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub(crate) async fn copy_object(request: &Arc<S3Request>) -> Result<Response, S3Error> {
-    let (objects, path) = (request.objects.clone(), request.authorized_path(Right::Write)?);
+    let (objects, path) = (request.objects.clone(), request.creatable_path(&request.target.key)?);
     let mut condition = write_condition(&request.head.headers)?;
     let algorithm = request.header("x-amz-checksum-algorithm")?.map(ChecksumAlgorithm::parse).transpose()?;
     if request.header("x-amz-copy-source-range")?.is_some() {
@@ -42,7 +41,7 @@ pub(crate) async fn copy_object(request: &Arc<S3Request>) -> Result<Response, S3
         let why = "a copy of an object onto itself needs x-amz-metadata-directive: REPLACE";
         return Err(S3Error::new(ErrorCode::InvalidRequest, why));
     }
-    check_destination(&objects, &path, &condition).await?;
+    objects.check_destination(&path, Some(source.info.size), &condition).await?;
     let operation = async move {
         let copy = if algorithm.is_some() {
             if source.path == path {
@@ -64,7 +63,7 @@ pub(crate) async fn copy_object(request: &Arc<S3Request>) -> Result<Response, S3
 
 pub(crate) async fn upload_part_copy(request: &Arc<S3Request>) -> Result<Response, S3Error> {
     let number = required_part_number(&request.query)?;
-    let upload = find_open_upload(request, Right::Write).await?;
+    let upload = find_open_upload(request, request.creatable_path(&request.target.key)?).await?;
     let source = read_source(request).await?;
     let range = match request.header("x-amz-copy-source-range")? {
         Some(range) => parse_copy_range(range, source.info.size)?,

@@ -3,6 +3,7 @@
 use crate::buckets::read_bucket;
 use crate::conditions::write_condition;
 use crate::error::S3Error;
+use crate::lock_folders::{LOCK_FOLDERS, LockFolders};
 use crate::request::{S3Request, check_version_id};
 use crate::xml::{Element, XmlWriter, malformed_xml};
 use axum::body::Body;
@@ -11,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use http_routes::conditions::parse_http_date;
 use service_host::Right;
-use service_objects::{Condition, Error};
+use service_objects::{Condition, Error, ObjectPath, Objects};
 use std::sync::Arc;
 
 /// The most keys in one request.
@@ -55,6 +56,7 @@ pub(crate) async fn delete_objects(request: &Arc<S3Request>, body: Body) -> Resu
     if !(1..=KEYS_MAX).contains(&deletions.len()) {
         return Err(malformed_xml(format_args!("it must name between 1 and {KEYS_MAX} objects")));
     }
+    drop(document);
     request.respond_when_done(delete_all(request.clone(), deletions, is_quiet)).await
 }
 
@@ -96,11 +98,11 @@ impl DeleteObjectsEntry {
     }
 
     async fn execute(&self, request: &S3Request) -> Result<(), S3Error> {
-        let path = request.path_of(Right::Write, &request.target.bucket, &self.key)?;
+        let (objects, path) = authorize_deletion(request, &self.key)?;
         check_version_id(self.version_id.as_deref())?;
         let mut condition = self.condition.clone();
         if self.size.is_some() || self.modified_s.is_some() {
-            let info = match request.objects.get(&path).await {
+            let info = match objects.get(&path).await {
                 Err(Error::NoSuchKey) => return Ok(()),
                 found => found?.info,
             };
@@ -111,8 +113,21 @@ impl DeleteObjectsEntry {
             }
             condition.version = Some(info.version);
         }
-        request.objects.delete(&path, &condition).await?;
+        objects.delete(&path, &condition).await?;
         Ok(())
+    }
+}
+
+/// The path of `key` and a handle that can delete it, if the caller may.
+fn authorize_deletion(request: &S3Request, key: &str) -> Result<(Objects, ObjectPath), S3Error> {
+    let is_lock =
+        |path: &ObjectPath| request.host.custom_setting::<LockFolders>(&LOCK_FOLDERS).contains(path);
+    match request.path_of(Right::Write, &request.target.bucket, key) {
+        Ok(path) => Ok((request.objects.clone(), path)),
+        Err(denial) => {
+            let lock = request.creatable_path(key).ok().filter(is_lock).ok_or(denial)?;
+            Ok((Objects::of(&request.host)?, lock))
+        }
     }
 }
 

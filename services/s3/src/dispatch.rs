@@ -22,7 +22,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use service_host::{Host, OperationName};
 use service_objects::{Objects, check_bucket_name};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// What all requests to a node share.
 pub(crate) struct Endpoint {
@@ -76,7 +76,7 @@ impl Endpoint {
         let host_bucket = header(&head.headers, "host")?.and_then(|host| self.domain.bucket_of(host));
         let target = Target::parse(host_bucket, head.uri.path())?;
         let query = Query::parse(head.uri.query().unwrap_or_default())?;
-        let objects = Objects::of(&self.host)?;
+        let objects = Objects::of(&self.host)?.with_holder(head.extensions.get());
         if head.method == Method::OPTIONS {
             return cors::answer_preflight(&objects, &target.bucket, &head.headers).boxed().await;
         }
@@ -90,7 +90,7 @@ impl Endpoint {
             // A form carries its credentials in its body.
             Ok(Operation::PostObject) => {
                 let (authenticated, form) =
-                    post::authenticate(&self.host, &head, &target, body).boxed().await?;
+                    post::authenticate(&self.host, &objects, &head, &target, body).boxed().await?;
                 (authenticated, RequestBody::Form(Box::new(form)))
             }
             _ => {
@@ -105,7 +105,9 @@ impl Endpoint {
         add_headers_from_query(&mut head.headers, &query)?;
         refuse_unsupported_headers(&head.headers)?;
         let (id, host) = (id.to_owned(), self.host.clone());
-        let request = Arc::new(S3Request { id, host, objects, head, target, query, authenticated });
+        let (objects, document_memory) = (objects.with_caller(&authenticated.caller), OnceLock::new());
+        let request =
+            Arc::new(S3Request { id, host, objects, head, target, query, authenticated, document_memory });
         let work = match input {
             RequestBody::Unread(body) => start(operation, &request, body),
             RequestBody::Form(form) => post::post_object(&request, *form).boxed(),

@@ -31,6 +31,7 @@ mod form;
 mod headers;
 mod keep_alive;
 mod listing;
+mod lock_folders;
 mod multipart;
 mod operation;
 mod owner;
@@ -88,7 +89,7 @@ impl Service for S3Service {
     }
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
-        vec![DOMAIN]
+        vec![DOMAIN, lock_folders::LOCK_FOLDERS]
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -16,7 +16,7 @@ use axum::http::header::ETAG;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use service_host::Right;
-use service_objects::{Error, Hashes, NewUpload, PARTS_MAX, Upload, UploadKind};
+use service_objects::{Error, Hashes, NewUpload, ObjectPath, PARTS_MAX, Upload, UploadKind};
 
 /// The most parts in one response.
 pub(crate) const PAGE_PARTS_MAX: u32 = 1_000;
@@ -56,7 +56,7 @@ impl UploadChecksum {
 }
 
 pub(crate) async fn create_upload(request: &S3Request) -> Result<Response, S3Error> {
-    let mut upload = NewUpload::new(request.authorized_path(Right::Write)?, UploadKind::Numbered);
+    let mut upload = NewUpload::new(request.creatable_path(&request.target.key)?, UploadKind::Numbered);
     upload.attributes = parse_attributes(&request.head.headers)?;
     let mut headers = HeaderMap::new();
     match (request.header("x-amz-checksum-algorithm")?, request.header("x-amz-checksum-type")?) {
@@ -82,7 +82,7 @@ pub(crate) async fn create_upload(request: &S3Request) -> Result<Response, S3Err
 
 pub(crate) async fn upload_part(request: &S3Request, body: Body) -> Result<Response, S3Error> {
     let number = required_part_number(&request.query)?;
-    let upload = find_open_upload(request, Right::Write).await?;
+    let upload = find_open_upload(request, request.creatable_path(&request.target.key)?).await?;
     let payload = part_payload(request, &upload, body)?;
     let writer =
         request.objects.stage(&upload.path, announced_length(request, &payload)?, Hashes::Md5).await?;
@@ -111,7 +111,7 @@ pub(crate) async fn list_parts(request: &S3Request) -> Result<Response, S3Error>
     let encoding = KeyEncoding::parse(&request.query)?;
     let marker = request.query.number("part-number-marker")?.unwrap_or(0);
     let limit = request.query.number("max-parts")?.unwrap_or(PAGE_PARTS_MAX).min(PAGE_PARTS_MAX);
-    let upload = find_open_upload(request, Right::Read).await?;
+    let upload = find_open_upload(request, request.authorized_path(Right::Read)?).await?;
     let mut parts = request.objects.parts(&upload).await?;
     parts.retain(|part| part.number > marker);
     let is_truncated = limit > 0 && parts.len() > limit as usize;
@@ -140,21 +140,20 @@ pub(crate) async fn list_parts(request: &S3Request) -> Result<Response, S3Error>
 }
 
 pub(crate) async fn abort_upload(request: &S3Request) -> Result<Response, S3Error> {
-    let upload = find_open_upload(request, Right::Write).await?;
+    let upload = find_open_upload(request, request.creatable_path(&request.target.key)?).await?;
     request.objects.abort_upload(&upload).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// The request's upload, open or recently completed. It must belong to the request's key, for which the right is checked.
-pub(crate) async fn find_upload(request: &S3Request, needs: Right) -> Result<Upload, S3Error> {
-    let path = request.authorized_path(needs)?;
+/// The request's upload, open or recently completed. It must belong to `path`, for which the right was checked.
+pub(crate) async fn find_upload(request: &S3Request, path: ObjectPath) -> Result<Upload, S3Error> {
     let upload = request.objects.upload(request.query.get("uploadId").unwrap_or_default().parse()?).await?;
     let is_ours = upload.path == path && upload.kind == UploadKind::Numbered;
     if is_ours { Ok(upload) } else { Err(Error::NoSuchUpload.into()) }
 }
 
-pub(crate) async fn find_open_upload(request: &S3Request, needs: Right) -> Result<Upload, S3Error> {
-    let upload = find_upload(request, needs).await?;
+pub(crate) async fn find_open_upload(request: &S3Request, path: ObjectPath) -> Result<Upload, S3Error> {
+    let upload = find_upload(request, path).await?;
     if upload.completed.is_none() { Ok(upload) } else { Err(Error::UploadCompleted.into()) }
 }
 

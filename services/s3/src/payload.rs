@@ -154,7 +154,7 @@ impl Payload {
         if self.expected_bytes.is_some_and(|expected| expected > bytes_max as u64) {
             return Err(too_long());
         }
-        let mut body = Vec::new();
+        let mut body = Vec::with_capacity(self.expected_bytes.unwrap_or(0) as usize);
         while let Some(data) = self.next().await? {
             if body.len() + data.len() > bytes_max {
                 return Err(too_long());

@@ -9,7 +9,7 @@ use crate::form::{FormEvent, FormParser, malformed_form};
 use crate::headers::{header, header_name, refuse_unsupported_headers, set_header};
 use crate::payload::body_error;
 use crate::query::url_encode;
-use crate::request::S3Request;
+use crate::request::{S3Request, reserve_for_document};
 use crate::tagging::parse_object_tagging;
 use crate::target::Target;
 use crate::write::written_headers;
@@ -22,8 +22,8 @@ use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::TryStreamExt;
-use service_host::{Host, Right};
-use service_objects::{Condition, Hashes, Object, ObjectWriter, Staged};
+use service_host::{Host, Reservation};
+use service_objects::{Condition, Hashes, Object, ObjectWriter, Objects, Staged};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -47,17 +47,20 @@ struct FormReader {
     body: BodyDataStream,
     parser: FormParser,
     received_bytes: usize,
+    _memory: Reservation,
 }
 
 /// Reads the fields of a form, and checks them against its policy.
 pub(crate) async fn authenticate(
     host: &Host,
+    objects: &Objects,
     head: &Parts,
     target: &Target,
     body: Body,
 ) -> Result<(AuthenticatedCaller, Form), S3Error> {
     let parser = FormParser::new(header(&head.headers, "content-type")?.unwrap_or_default())?;
-    let mut reader = FormReader { body: body.into_data_stream(), parser, received_bytes: 0 };
+    let _memory = reserve_for_document(objects, FIELDS_BYTES_MAX).await?;
+    let mut reader = FormReader { body: body.into_data_stream(), parser, received_bytes: 0, _memory };
     let late = |_| S3Error::new(ErrorCode::RequestTimeout, "the form's fields did not arrive in time");
     let fields = timeout(FIELDS_TIMEOUT, reader.read_fields()).await.map_err(late)??;
     let permission = authenticate_post_policy(host, head, &fields, &target.bucket).await?;
@@ -66,7 +69,7 @@ pub(crate) async fn authenticate(
 
 pub(crate) async fn post_object(request: &S3Request, mut form: Form) -> Result<Response, S3Error> {
     let key = form.fields.get("key").map_or("", String::as_str);
-    let path = request.path_of(Right::Write, &request.target.bucket, key)?;
+    let path = request.creatable_path(key)?;
     let headers = fields_as_headers(&form.fields)?;
     refuse_unsupported_headers(&headers)?;
     let mut attributes = parse_attributes(&headers)?;

@@ -19,7 +19,7 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use service_host::Right;
+use service_host::{ReservedBody, Right};
 use service_objects::Object;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -75,6 +75,7 @@ pub(crate) async fn get_object(request: &S3Request) -> Result<Response, S3Error>
     let mut response = Response::new(body);
     *response.status_mut() = if is_partial { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     *response.headers_mut() = headers;
+    response.extensions_mut().insert(ReservedBody);
     Ok(response)
 }
 
@@ -114,7 +115,7 @@ fn select(request: &S3Request, object: &Object, headers: &mut HeaderMap) -> Resu
 /// failure, the connection closes short of `Content-Length`.
 async fn read_body(request: &S3Request, object: &Object, range: Range<u64>) -> Result<Body, S3Error> {
     let length = range.end - range.start;
-    let mut pieces = request.objects.read(object, range);
+    let mut pieces = request.objects.download(object, range).await?;
     let first = pieces.try_next().await?.unwrap_or_default();
     if first.len() as u64 == length {
         return Ok(first.into());

@@ -8,16 +8,19 @@ use crate::payload::Payload;
 use crate::query::Query;
 use crate::target::Target;
 use crate::xml::XmlWriter;
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
-use service_host::{Host, Right};
+use service_host::{Host, MemoryClass, Reservation, Right};
 use service_objects::{ObjectPath, Objects};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The longest XML document of a request: 1,000 keys to delete or 10,000 parts fit, with room for escapes.
 const DOCUMENT_BYTES_MAX: usize = 4 << 20;
+
+/// A document is in memory as it arrived, as what it names, and as the result for each of those.
+const DOCUMENT_COPIES: usize = 3;
 
 pub(crate) struct S3Request {
     pub(crate) id: String,
@@ -27,6 +30,7 @@ pub(crate) struct S3Request {
     pub(crate) target: Target,
     pub(crate) query: Query,
     pub(crate) authenticated: AuthenticatedCaller,
+    pub(crate) document_memory: OnceLock<Reservation>,
 }
 
 impl S3Request {
@@ -51,6 +55,13 @@ impl S3Request {
         self.path_of(needs, &self.target.bucket, &self.target.key)
     }
 
+    /// The path of `key`, if the caller may create it. `objects` decides at the commit whether it may also replace an object.
+    pub(crate) fn creatable_path(&self, key: &str) -> Result<ObjectPath, S3Error> {
+        let path = ObjectPath::new(&self.target.bucket, key)?;
+        self.authenticated.caller.may_create_file(&path.to_string())?;
+        Ok(path)
+    }
+
     /// The path of any object, if the caller has this right for it.
     pub(crate) fn path_of(&self, needs: Right, bucket: &str, key: &str) -> Result<ObjectPath, S3Error> {
         let path = ObjectPath::new(bucket, key)?;
@@ -64,9 +75,13 @@ impl S3Request {
         Ok(format!("{scheme}://{}{}", self.header("host")?.unwrap_or_default(), self.head.uri.path()))
     }
 
-    /// Reads and verifies a body that is an XML document, or empty.
+    /// Reads and verifies a body that is an XML document, or empty. Its memory stays reserved until the request ends.
     pub(crate) async fn read_document(&self, body: Body) -> Result<Bytes, S3Error> {
-        Payload::new(&self.head, body, &self.authenticated)?.read_to_end(DOCUMENT_BYTES_MAX).await
+        let bytes = body.size_hint().upper().unwrap_or(u64::MAX).min(DOCUMENT_BYTES_MAX as u64) as usize;
+        let mut payload = Payload::new(&self.head, body, &self.authenticated)?;
+        let memory = reserve_for_document(&self.objects, bytes).await?;
+        self.document_memory.get_or_init(|| memory);
+        payload.read_to_end(DOCUMENT_BYTES_MAX).await
     }
 
     /// Runs `work` under the caller's name in the write audit.
@@ -98,6 +113,14 @@ impl S3Request {
         let guarded = async move { request.run_as_caller(request.run_unless_revoked(operation)).await };
         respond_when_done(self.id.clone(), guarded).await
     }
+}
+
+/// The memory for XML or form fields of this length.
+pub(crate) async fn reserve_for_document(
+    objects: &Objects,
+    bytes: usize,
+) -> Result<Reservation, proto::Error> {
+    Ok(objects.memory_account("s3 documents", MemoryClass::Write).reserve(DOCUMENT_COPIES * bytes).await?)
 }
 
 /// Buckets are unversioned, so each object has only the version `null`.

@@ -15,13 +15,10 @@ use axum::http::HeaderMap;
 use axum::http::header::{ETAG, TRANSFER_ENCODING};
 use axum::response::{IntoResponse, Response};
 use futures_util::future::try_join;
-use service_host::Right;
-use service_objects::{
-    Condition, Error, Hashes, INLINE_BYTES_MAX, ObjectInfo, ObjectPath, ObjectWriter, Objects, Staged,
-};
+use service_objects::{Hashes, INLINE_BYTES_MAX, ObjectInfo, ObjectWriter, Staged};
 
 pub(crate) async fn put_object(request: &S3Request, body: Body) -> Result<Response, S3Error> {
-    let (objects, path) = (&request.objects, request.authorized_path(Right::Write)?);
+    let (objects, path) = (&request.objects, request.creatable_path(&request.target.key)?);
     let attributes = parse_attributes(&request.head.headers)?;
     let condition = write_condition(&request.head.headers)?;
     let payload = Payload::new(&request.head, body, &request.authenticated)?;
@@ -30,27 +27,11 @@ pub(crate) async fn put_object(request: &S3Request, body: Body) -> Result<Respon
     let writer = match length {
         // Reading a small body in vain costs less than a round trip for every put.
         Some(length) if length <= INLINE_BYTES_MAX as u64 => staging.await?,
-        _ => try_join(check_destination(objects, &path, &condition), staging).await?.1,
+        _ => try_join(objects.check_destination(&path, length, &condition), staging).await?.1,
     };
     let staged = stage_payload(writer, payload).await?;
     let object = objects.put(&path, staged, attributes, &condition).await?;
     Ok(written_headers(&object.info)?.into_response())
-}
-
-/// Fails early if the write would fail at its commit, which checks again.
-pub(crate) async fn check_destination(
-    objects: &Objects,
-    path: &ObjectPath,
-    condition: &Condition,
-) -> Result<(), Error> {
-    if *condition == Condition::NONE {
-        return objects.bucket(path.bucket()).await.map(drop);
-    }
-    match objects.get(path).await {
-        Ok(current) => condition.check(Some(&current.info)),
-        Err(Error::NoSuchKey) => condition.check(None),
-        Err(error) => Err(error),
-    }
 }
 
 /// The body's length; `None` for a chunked body that does not announce it.

@@ -6,12 +6,13 @@ use crate::options::TransferOptions;
 use crate::packet::{Packet, TransferRequest};
 use crate::sender::FileSender;
 use crate::transfer_port::{PortEvent, TransferPort};
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use futures_util::TryStreamExt;
-use service_objects::{Object, ObjectPath, Objects};
+use service_host::MemoryClass;
+use service_objects::{ByteStream, Error, ObjectPath, Objects};
 
-/// A file is read in pieces of this size, without readahead: clients are slow and many.
-const PIECE_BYTES: u64 = 1 << 20;
+/// The blocks in memory beside the window: [`FileReader`]'s buffer, which netascii may double.
+const BUFFER_BLOCKS: usize = 4;
 
 /// Sends the file at `path` until the client has acknowledged all of it.
 pub(crate) async fn send_file(
@@ -26,7 +27,14 @@ pub(crate) async fn send_file(
     let size = Some(object.info.size).filter(|size| mode == TransferMode::Octet && *size > 0);
     let options = TransferOptions::negotiate(request, size);
     let mut sender = FileSender::new(&options);
-    let mut file = FileReader { objects, object, mode, offset: 0, buffer: BytesMut::new() };
+    let account = objects.memory_account("tftp windows", MemoryClass::Read);
+    let _memory = account
+        .reserve((options.window_blocks + BUFFER_BLOCKS) * options.block_bytes)
+        .await
+        .map_err(Error::from)?;
+    let pieces = objects.download(&object, 0..object.info.size).await?;
+    drop(object);
+    let mut file = FileReader { pieces, piece: None, mode, buffer: BytesMut::new() };
     while !sender.is_done() {
         while sender.needs_block() {
             file.fill_buffer(options.block_bytes).await?;
@@ -49,27 +57,28 @@ pub(crate) async fn send_file(
 }
 
 /// A file's bytes as they go on the wire.
-struct FileReader<'a> {
-    objects: &'a Objects,
-    object: Object,
+struct FileReader {
+    pieces: ByteStream,
+    /// The unread rest of a piece. An empty one would keep the next from coming.
+    piece: Option<Bytes>,
     mode: TransferMode,
-    /// Where the next piece starts in the stored file.
-    offset: u64,
     buffer: BytesMut,
 }
 
-impl FileReader<'_> {
+impl FileReader {
     /// Reads until the buffer holds `bytes`, or the file ends.
     async fn fill_buffer(&mut self, bytes: usize) -> Result<(), TransferError> {
-        while self.buffer.len() < bytes && self.offset < self.object.info.size {
-            let mut pieces = self.objects.read(&self.object, self.offset..self.offset + PIECE_BYTES);
-            while let Some(piece) = pieces.try_next().await? {
-                match self.mode {
-                    TransferMode::Octet => self.buffer.extend_from_slice(&piece),
-                    TransferMode::Netascii => self.buffer.extend_from_slice(&encode_netascii(&piece)),
-                }
+        while self.buffer.len() < bytes {
+            if self.piece.is_none() {
+                self.piece = self.pieces.try_next().await?;
             }
-            self.offset += PIECE_BYTES;
+            let Some(mut piece) = self.piece.take() else { break };
+            let part = piece.split_to(piece.len().min(bytes - self.buffer.len()));
+            match self.mode {
+                TransferMode::Octet => self.buffer.extend_from_slice(&part),
+                TransferMode::Netascii => self.buffer.extend_from_slice(&encode_netascii(&part)),
+            }
+            self.piece = Some(piece).filter(|rest| !rest.is_empty());
         }
         Ok(())
     }

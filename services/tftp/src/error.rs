@@ -38,6 +38,9 @@ impl TransferError {
             Self::Storage(Store(error)) if error.code == Code::InsufficientStorage => {
                 (ErrorCode::DiskFull, "disk is full")
             }
+            Self::Storage(Store(error)) if error.code == Code::Overloaded => {
+                (ErrorCode::Other, "server is busy; try again")
+            }
             Self::Storage(_) => (ErrorCode::Other, "storage failed; try again"),
             Self::Aborted | Self::TimedOut | Self::Socket(_) => return None,
         };

@@ -12,7 +12,7 @@ use service_host::{Caller, Datagram, Host, Right, StreamQuota, StreamQuotaKey};
 use service_objects::{ObjectPath, Objects};
 use std::sync::Arc;
 
-/// The most writes at once on a node. Each may hold 24 MiB.
+/// The most writes at once on a node. Their senders are unknown, so they get only a part of the memory for uploads.
 const WRITES_MAX: usize = 8;
 
 /// An address may have this many writes per free one, so at most six.
@@ -59,7 +59,7 @@ impl TftpServer {
         let right = if request.is_write { Right::Write } else { Right::Read };
         let denied = |_| TransferError::refused(ErrorCode::AccessViolation, "access denied");
         datagram.caller.may_access_file(right, &path.to_string()).map_err(denied)?;
-        let objects = Objects::of(host)?;
+        let objects = Objects::of(host)?.with_caller(&datagram.caller);
         if !request.is_write {
             return send_file(&objects, &path, request, mode, port).await;
         }

@@ -3,7 +3,7 @@
 use service_host::{CustomSetting, Settings};
 use std::str::FromStr;
 
-/// A read holds up to 1 MiB of its file, or twice that in netascii.
+/// Each transfer has a socket of its own.
 const TRANSFERS_MAX_DEFAULT: usize = 256;
 
 pub(crate) const BUCKET: CustomSetting = CustomSetting::new::<BucketName>(

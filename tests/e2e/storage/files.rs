@@ -30,6 +30,7 @@ async fn files_are_written_and_read_at_any_node() {
         overlapping_writers_have_one_winner(&one, &two),
         stale_writers_and_conditions_are_refused(&one),
         scopes_confine_a_token(&cluster, &one),
+        an_append_token_only_adds(&cluster, &one),
         transfers_expire(&one),
         tus::bad_requests_change_nothing(&one),
         tus::the_newest_request_wins(&one, &two, &data),
@@ -55,6 +56,10 @@ async fn curl_writes_and_resumes(one: &FilesApiClient, two: &FilesApiClient, dir
     std::fs::write(directory.join("copy"), &data[..1_000_001]).expect("written");
     curl(two, directory, "-C - -o copy $FILES/curl/folder/data.bin").await;
     assert!(std::fs::read(directory.join("copy")).expect("read") == data);
+
+    one.send("PUT /curl/Bericht%20M%C3%A4rz.pdf", &[], "report").await.expect(201);
+    curl(two, directory, "-OJ $FILES/curl/Bericht%20M%C3%A4rz.pdf").await;
+    assert!(directory.join("Bericht März.pdf").exists());
 
     let across_chunks =
         two.send("GET /curl/piped", &[("range", "bytes=4194300-4194309")], "").await.expect(206);
@@ -96,6 +101,33 @@ async fn conditions_hold(one: &FilesApiClient, two: &FilesApiClient) {
     one.send("DELETE /conditions", &[], "").await.expect(204);
 }
 
+/// It replaces nothing, even with uploads that began while the name was free.
+async fn an_append_token_only_adds(cluster: &SecuredCluster, admin: &FilesApiClient) {
+    let token =
+        cluster.create_token(json!({"name": "backup", "role": "append", "services": ["files"]})).await;
+    let api = FilesApiClient::new(&admin.address, &token);
+    let mut put = api.open("PUT /added/a", &[], Some(4)).await;
+    assert_eq!(put.status().await, 100);
+    let request = json!({"path": "added/a", "size": 4}).to_string();
+    let parallel = api.send("POST /-/uploads", &[], &request).await.expect(200).json();
+    let parallel = format!("/-/uploads/{}", parallel["id"].as_str().expect("an id"));
+    api.send(&format!("PUT {parallel}?offset=0"), &[], "late").await.expect(200);
+    let resumable =
+        tus::create(&api, &[("upload-length", "4"), ("upload-metadata", "path YWRkZWQvYQ==")], "").await;
+
+    api.send("PUT /added/a", &[], "kept").await.expect(201);
+    api.send("PUT /added/a", &[], "kept").await.expect(200);
+    put.write(b"late").await;
+    assert_eq!(put.status().await, 403);
+    tus::patch(&api, &resumable, 0, &[], "late").await.expect(403);
+    for line in [&format!("POST {parallel}/complete"), "PUT /added/a", "DELETE /added/a", "DELETE /added"] {
+        api.send(line, &[], "").await.expect(403);
+    }
+    api.send("POST /-/uploads", &[], &request).await.expect(403);
+    api.send(&format!("DELETE {parallel}"), &[], "").await.expect(204);
+    api.assert_stored("/added/a", b"kept").await;
+}
+
 /// Returns whether the first request won.
 fn assert_one_winner((first, second): &(Reply, Reply), lost: u16) -> bool {
     let statuses = [first.status, second.status];
@@ -104,6 +136,9 @@ fn assert_one_winner((first, second): &(Reply, Reply), lost: u16) -> bool {
 }
 
 async fn refused_writes_leave_nothing(api: &FilesApiClient) {
+    api.send("POST /-/uploads", &[], json!({"path": "refused/a", "size": 1_u64 << 50}).to_string())
+        .await
+        .expect(413);
     let long_key = format!("PUT /refused/{}", "k".repeat(1025));
     for line in
         ["PUT /No_Bucket/a", "PUT /refused/a%00", "PUT /refused/%FF", "PUT /refused/folder/", &long_key]

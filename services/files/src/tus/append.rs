@@ -45,23 +45,36 @@ enum PartEnd {
 /// Answers `PATCH`.
 pub(super) async fn patch(
     host: &Host,
+    objects: &Objects,
     caller: &Caller,
     id: &str,
     headers: &HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    let objects = Objects::of(host)?;
-    let mut upload = TusUpload::load(&objects, caller, id).await?;
+    let mut upload = TusUpload::load(objects, caller, id).await?;
     if upload.is_final() {
         return Err(Problem::new(StatusCode::FORBIDDEN, "a final upload cannot be changed"));
     }
-    let written = write(host, &objects, &mut upload.state, headers, body).await;
+    let offset_before = upload.state.received;
+    let written = write(host, objects, &mut upload.state, headers, body).await;
     // Also after a failure: a client whose offset is stale learns the full one next.
-    let upload = upload.complete_if_full(&objects).await?;
+    let upload = upload.complete_if_full(objects).await?;
     Ok(match written {
         Ok(()) => (StatusCode::NO_CONTENT, upload.progress_headers()).into_response(),
-        Err(problem) => (upload.expiry_header(), problem).into_response(),
+        // A request that has stored something says how much.
+        Err(problem) if upload.state.received > offset_before => {
+            (upload.progress_headers(), with_retried_status(problem)).into_response()
+        }
+        Err(problem) => (upload.expiry_header(), with_retried_status(problem)).into_response(),
     })
+}
+
+/// tus-js-client gives up after a 429.
+pub(super) fn with_retried_status(mut problem: Problem) -> Problem {
+    if problem.status == StatusCode::TOO_MANY_REQUESTS {
+        problem.status = StatusCode::SERVICE_UNAVAILABLE;
+    }
+    problem
 }
 
 pub(super) fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {

@@ -8,14 +8,14 @@ use super::headers::{
     Metadata, UPLOAD_CONCAT, UPLOAD_DEFER_LENGTH, UPLOAD_LENGTH, UPLOAD_METADATA, UploadConcat, parse_number,
 };
 use super::upload::{TusNote, TusUpload, UPLOAD_TTL, discard, name_taken};
-use crate::file::{attributes, authorized_path};
+use crate::file::{attributes, creatable_path};
 use crate::parallel::reload_if_completed;
 use crate::request::{BodyReader, header_text};
 use axum::body::Body;
 use axum::http::header::LOCATION;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use service_host::{Caller, Problem, Right};
+use service_host::{Caller, Problem};
 use service_objects::{Error, NewUpload, ObjectPath, Objects, Upload, UploadKind};
 
 /// The bucket of an upload whose metadata names none.
@@ -87,7 +87,7 @@ fn target_path(caller: &Caller, metadata: &Metadata, default_name: &str) -> Resu
             format!("{}/{name}", bucket.unwrap_or(DEFAULT_BUCKET))
         }
     };
-    authorized_path(caller, Right::Write, &path)
+    creatable_path(caller, &path)
 }
 
 fn parse_size(headers: &HeaderMap, is_final: bool) -> Result<Option<u64>, Problem> {
@@ -113,10 +113,9 @@ async fn start(
         return Err(problem);
     }
     if !request.is_partial {
-        objects.ensure_bucket(request.path.bucket()).await?;
         check_name_is_free(objects, &request.path, &note).await?;
     }
-    let mut upload = TusUpload { state: objects.create_upload(request).await?, note };
+    let mut upload = TusUpload { state: objects.create_upload_and_bucket(request).await?, note };
     if let Err(problem) = append(objects, &mut upload.state, headers, body, None).await {
         // The client never learns the URL, so it cannot resume.
         discard(objects, &upload.state).await;
@@ -138,14 +137,17 @@ async fn concatenate(
     request.kind = UploadKind::Offset;
     request.name = Some(format!("tus:{}", ids.join(" ")));
     request.size = sources.as_ref().map(|sources| sources.iter().map(|source| source.received).sum());
-    objects.ensure_bucket(request.path.bucket()).await?;
-    let earlier = objects.create_upload(request.clone()).await?;
+    let missing_source =
+        || Problem::bad_request("a partial upload does not exist; it may have been used or have expired");
+    let earlier = match objects.create_upload(request.clone()).await {
+        Err(Error::NoSuchBucket) if sources.is_none() => return Err(missing_source()),
+        Err(Error::NoSuchBucket) => objects.create_upload_and_bucket(request.clone()).await?,
+        created => created?,
+    };
     let result = match &sources {
         _ if earlier.completed.is_some() => Ok(earlier.clone()),
         Some(sources) => copy(objects, request, &note, sources).await,
-        None => Err(Problem::bad_request(
-            "a partial upload does not exist; it may have been used or have expired",
-        )),
+        None => Err(missing_source()),
     };
     let result = match result {
         // A repeated request may race with the first, which then takes the name and frees the partial uploads.
@@ -201,7 +203,7 @@ async fn check_name_is_free(objects: &Objects, path: &ObjectPath, note: &TusNote
     }
     match objects.get(path).await {
         Ok(_) => Err(name_taken()),
-        Err(Error::NoSuchKey) => Ok(()),
+        Err(Error::NoSuchKey | Error::NoSuchBucket) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }

@@ -8,7 +8,7 @@ use crate::wire::{ROOT_URL, file_url};
 use axum::http::{HeaderMap, HeaderName, StatusCode};
 use http_routes::conditions::http_date;
 use serde::{Deserialize, Serialize};
-use service_host::{Caller, Problem, Right};
+use service_host::{Caller, Problem};
 use service_objects::{Condition, Error, Objects, Upload, UploadKind};
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl TusUpload {
         let note = serde_json::from_str(&state.note).ok().filter(|_| state.kind != UploadKind::Numbered);
         let note = note.ok_or(Error::NoSuchUpload)?;
         if !state.is_partial {
-            caller.may_access_file(Right::Write, &state.path.to_string())?;
+            caller.may_create_file(&state.path.to_string())?;
         }
         Ok(Self { state, note })
     }

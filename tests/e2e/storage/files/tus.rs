@@ -14,7 +14,7 @@ async fn post(api: &FilesApiClient, headers: &[(&str, &str)], body: &str) -> Rep
 }
 
 /// Returns the new upload's path.
-async fn create(api: &FilesApiClient, headers: &[(&str, &str)], body: &str) -> String {
+pub async fn create(api: &FilesApiClient, headers: &[(&str, &str)], body: &str) -> String {
     format!("/-/{}", post(api, headers, body).await.expect(201).header("location"))
 }
 
@@ -26,7 +26,7 @@ async fn offset(api: &FilesApiClient, upload: &str) -> usize {
     head(api, upload).await.expect(200).header("upload-offset").parse().expect("a number")
 }
 
-async fn patch(
+pub async fn patch(
     api: &FilesApiClient,
     upload: &str,
     offset: usize,
