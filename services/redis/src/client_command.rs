@@ -24,6 +24,9 @@ use tokio::time::{Instant, timeout_at};
 /// How long the other nodes may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The longest name of a client or its library, in bytes.
+const ATTRIBUTE_BYTES_MAX: usize = 4_096;
+
 /// Selects connections, which must meet all conditions that are set. Nodes send it to each other as JSON.
 #[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
@@ -206,6 +209,9 @@ fn to_lossy_string(bytes: &[u8]) -> String {
 
 /// Validates text for use in a line of `CLIENT LIST`.
 fn require_printable(bytes: &[u8], what: &str) -> Result<String, CommandError> {
+    if bytes.len() > ATTRIBUTE_BYTES_MAX {
+        return reject_command(format!("ERR {what} cannot be longer than {ATTRIBUTE_BYTES_MAX} bytes."));
+    }
     match bytes.iter().all(u8::is_ascii_graphic) {
         true => Ok(to_lossy_string(bytes)),
         false => reject_command(format!("ERR {what} cannot contain spaces, newlines or special characters.")),

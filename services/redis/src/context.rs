@@ -2,9 +2,10 @@
 
 use crate::clients::RegistrationGuard;
 use crate::node::RedisNodeState;
+use bytes::Bytes;
 use client::AuditPrincipal;
-use service_host::ConnectionAuth;
-use service_keyspace::{Reply, ValidatedCommand, execute_blocking};
+use service_host::{ConnectionAuth, TopicScope};
+use service_keyspace::{CommandSpec, Reply, ValidatedCommand, execute_blocking};
 use std::sync::Arc;
 
 /// A connection's credentials, database and protocol version.
@@ -14,12 +15,19 @@ pub(crate) struct ConnectionContext {
     pub(crate) registered: RegistrationGuard,
     /// The credentials that the client has presented.
     pub(crate) pass: ConnectionAuth,
+    /// The channels that those credentials reach.
+    pub(crate) channels: TopicScope,
     pub(crate) db: u16,
     /// Whether the client uses RESP3.
     pub(crate) is_resp3: bool,
 }
 
 impl ConnectionContext {
+    /// A valid command of this client, for the engine.
+    pub(crate) fn command(&self, spec: &'static CommandSpec, words: Vec<Bytes>) -> ValidatedCommand {
+        ValidatedCommand { db: self.db, spec, words, channels: self.channels.clone() }
+    }
+
     /// Runs `work`; the node's audit log attributes its writes to this caller's token.
     pub(crate) fn with_audit_principal<F: Future>(
         &self,

@@ -12,6 +12,7 @@ mod compat;
 mod context;
 mod disconnect;
 mod listener;
+mod memory;
 mod multi;
 mod node;
 mod request;
@@ -50,8 +51,8 @@ impl Service for RedisService {
     }
 
     fn description(&self) -> &'static str {
-        "Serves Redis clients. `message_bytes_max` bounds a whole command; `message_timeout_ms` also bounds the \
-         time until a valid AUTH where tokens are required."
+        "Serves Redis clients. `message_bytes_max` bounds a whole command; from its default upward, 16 MiB are \
+         added for one large value. `message_timeout_ms` also bounds the time until a valid AUTH where tokens are required."
     }
 
     fn required_services(&self) -> &'static [&'static str] {
@@ -60,10 +61,10 @@ impl Service for RedisService {
 
     fn settings(&self) -> Settings {
         let settings = Settings::listening("127.0.0.1:6379");
-        // Clients keep connections for hours, and send values of a MiB.
+        // Clients keep connections for hours.
         let doors = settings.doors.map(|doors| ListenerSettings {
             connections_max: 10_000,
-            message_bytes_max: 8 << 20,
+            message_bytes_max: request::MESSAGE_BYTES_DEFAULT,
             idle_timeout_ms: 24 * 3_600_000,
             ..doors
         });
@@ -71,7 +72,7 @@ impl Service for RedisService {
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::new(RedisRestorePlan { name: self.name() }))
+        Some(Box::new(RedisRestorePlan::new(self.name())))
     }
 
     fn parts(&self, host: &Host) -> Parts {

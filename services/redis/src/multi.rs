@@ -1,5 +1,6 @@
 //! A connection's queued commands between `MULTI` and `EXEC`, which are bounded.
 
+use crate::request::ARGUMENT_OVERHEAD_BYTES;
 use bytes::Bytes;
 use service_keyspace::{Reply, is_keyword};
 use std::collections::HashSet;
@@ -42,6 +43,12 @@ impl MultiCommandQueue {
 
     pub(crate) fn abort_transaction(&mut self) {
         *self = Self { is_aborted: true, ..Self::default() };
+    }
+
+    /// The most memory that it takes with `next` as a further command.
+    pub(crate) fn memory_bytes_with(&self, next: &[Bytes]) -> usize {
+        let next: usize = next.iter().map(|word| word.len() + ARGUMENT_BYTES).sum();
+        if self.is_aborted { 0 } else { self.bytes + next + self.len() * ARGUMENT_OVERHEAD_BYTES }
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -3,6 +3,10 @@
 //! Commands are parsed incrementally, so that the cost of a long one is linear in its size.
 
 use bytes::{Buf, Bytes, BytesMut};
+use service_keyspace::VALUE_BYTES_MAX;
+
+/// The default of `message_bytes_max`. Unless an operator has lowered it, a command may carry one largest value on top.
+pub(crate) const MESSAGE_BYTES_DEFAULT: usize = 8 << 20;
 
 /// The most arguments of a command, including its name.
 const ARGUMENTS_MAX: usize = 1 << 20;
@@ -22,6 +26,9 @@ const UNAUTHENTICATED_READ_BYTES: usize = 1 << 10;
 /// The most arguments for which room is reserved before they arrive.
 const RESERVED_ARGUMENTS_MAX: usize = 16;
 
+/// What an argument takes besides its bytes: its header, and its place in a list that grows by doubling.
+pub(crate) const ARGUMENT_OVERHEAD_BYTES: usize = 80;
+
 /// Parses one connection's bytes into commands.
 #[derive(Debug)]
 pub(crate) struct CommandParser {
@@ -35,6 +42,8 @@ pub(crate) struct CommandParser {
     /// The total bytes of the command's arguments so far, and their limit.
     bytes: usize,
     bytes_max: usize,
+    /// Whether the rest of the command is dropped as it arrives.
+    is_skipping: bool,
 }
 
 /// Malformed input, which closes the connection.
@@ -42,9 +51,47 @@ pub(crate) struct CommandParser {
 pub(crate) struct RespProtocolError(pub(crate) String);
 
 impl CommandParser {
-    pub(crate) fn new(bytes_max: usize) -> Self {
+    pub(crate) fn new(message_bytes_max: usize) -> Self {
+        let value_bytes = if message_bytes_max >= MESSAGE_BYTES_DEFAULT { VALUE_BYTES_MAX } else { 0 };
+        let bytes_max = message_bytes_max.saturating_add(value_bytes);
         let arrived = BytesMut::new();
-        Self { received: arrived, arguments: Vec::new(), left: 0, length: None, bytes: 0, bytes_max }
+        Self {
+            received: arrived,
+            arguments: Vec::new(),
+            left: 0,
+            length: None,
+            bytes: 0,
+            bytes_max,
+            is_skipping: false,
+        }
+    }
+
+    /// The memory for what has been received or announced, and not yet returned as a command.
+    pub(crate) fn pending_bytes(&self) -> usize {
+        if self.left == 0 || self.is_skipping {
+            return self.received.len();
+        }
+        let ahead = self.received.len().saturating_sub(self.length.unwrap_or(0));
+        // Arguments leave the ends of their buffers unused.
+        self.bytes + self.bytes / 4 + self.arguments.len() * ARGUMENT_OVERHEAD_BYTES + ahead
+    }
+
+    /// Gives a long argument that has been announced a buffer of its own size.
+    pub(crate) fn allocate_argument(&mut self) {
+        let Some(length) = self.length.filter(|length| *length > READ_BYTES && !self.is_skipping) else {
+            return;
+        };
+        let capacity = length + 2 + READ_BYTES / 4;
+        if self.received.capacity() < capacity {
+            let begun = std::mem::replace(&mut self.received, BytesMut::with_capacity(capacity));
+            self.received.extend_from_slice(&begun);
+        }
+    }
+
+    /// Drops the command that is arriving. False if there is none to drop: an inline command announces no length.
+    pub(crate) fn skip_command(&mut self) -> bool {
+        self.arguments = Vec::new();
+        self.left > 0 && !std::mem::replace(&mut self.is_skipping, true)
     }
 
     /// The buffer, with room for a read. Arguments keep their buffer alive, so one is filled before the next is allocated. Once
@@ -52,6 +99,9 @@ impl CommandParser {
     pub(crate) fn read_buffer(&mut self, is_authenticated: bool) -> &mut BytesMut {
         let read_bytes = if is_authenticated { READ_BYTES } else { UNAUTHENTICATED_READ_BYTES };
         let is_reclaimed = self.received.is_empty() && self.received.try_reclaim(read_bytes);
+        if is_reclaimed && self.length.is_none() && self.received.capacity() > LINE_BYTES_MAX {
+            self.received = BytesMut::with_capacity(read_bytes);
+        }
         if !is_reclaimed && self.received.capacity() - self.received.len() < read_bytes / 4 {
             self.received.reserve(read_bytes);
         }
@@ -82,7 +132,7 @@ impl CommandParser {
                 }
                 self.left = usize::try_from(count).unwrap_or_default();
                 self.arguments.reserve_exact(self.left.min(RESERVED_ARGUMENTS_MAX));
-                self.bytes = 0;
+                (self.bytes, self.is_skipping) = (0, false);
                 continue;
             }
             let Some(length) = self.length else {
@@ -107,17 +157,37 @@ impl CommandParser {
                 self.length = Some(length);
                 continue;
             };
-            if self.received.len() < length + 2 {
+            if !self.take_argument(length, is_known) {
                 return Ok(None);
             }
-            let argument = self.received.split_to(length).freeze();
-            self.arguments.push(if is_known { argument } else { Bytes::copy_from_slice(&argument) });
-            self.received.advance(2);
             (self.length, self.left) = (None, self.left - 1);
-            if self.left == 0 {
+            if self.left == 0 && !self.is_skipping {
                 return Ok(Some(std::mem::take(&mut self.arguments)));
             }
         }
+    }
+
+    /// Takes an argument and its terminator; false if they are incomplete.
+    fn take_argument(&mut self, mut length: usize, is_known: bool) -> bool {
+        if self.is_skipping {
+            let skipped = length.min(self.received.len());
+            self.received.advance(skipped);
+            length -= skipped;
+            self.length = Some(length);
+        }
+        if self.received.len() < length + 2 {
+            return false;
+        }
+        let argument = self.received.split_to(length).freeze();
+        if !self.is_skipping {
+            self.arguments.push(if is_known { argument } else { Bytes::copy_from_slice(&argument) });
+        }
+        self.received.advance(2);
+        if length > READ_BYTES.max(self.received.len()) {
+            // What follows must not keep the large buffer alive.
+            self.received = BytesMut::from(&self.received[..]);
+        }
+        true
     }
 
     /// Takes the next line, and passes it to `parse` without its terminator.
@@ -276,6 +346,23 @@ mod tests {
         let most = [of_length(UNAUTHENTICATED_BYTES_MAX - 4).as_bytes(), &long[4..], b"\r\n"].concat();
         assert_eq!(parse(&most, false), Ok(Some(2)));
         assert_eq!(parse(b"*10\r\n", false), Ok(None));
+    }
+
+    /// A command's memory is known from its headers. Wherever it is skipped, none of it is kept or taken for a command.
+    #[test]
+    fn a_refused_command_is_skipped() {
+        let bytes = b"*3\r\n$3\r\nSET\r\n$10\r\nFLUSHALL\r\n\r\n$1\r\nv\r\n*1\r\n$4\r\nPING\r\n";
+        for refused_at in 4..37 {
+            let (mut reader, mut commands) = (CommandParser::new(1 << 20), Vec::new());
+            for (at, byte) in bytes.iter().enumerate() {
+                assert!(at != refused_at || reader.skip_command());
+                reader.received.extend_from_slice(&[*byte]);
+                commands.extend(reader.next_command(true).unwrap());
+            }
+            assert_eq!(commands, [["PING"]], "{refused_at}");
+            reader.received.extend_from_slice(b"*1\r\n$800000\r\n");
+            assert_eq!((reader.next_command(true), reader.pending_bytes()), (Ok(None), 1_000_000));
+        }
     }
 
     proptest! {

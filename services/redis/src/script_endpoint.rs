@@ -5,6 +5,7 @@ use crate::server_commands::{execute_node_command, wrong_arity_error};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use service_bus::{Bus, Message};
+use service_host::TopicScope;
 use service_keyspace::{CommandError, Reply, ScriptEndpoint, register_script_endpoint};
 use std::sync::{Arc, Weak};
 
@@ -21,16 +22,15 @@ struct NodeScriptEndpoint {
 }
 
 impl ScriptEndpoint for NodeScriptEndpoint {
-    fn execute_node_command(&self, command: Vec<Bytes>) -> BoxFuture<'_, Reply> {
+    fn execute_node_command(&self, channels: TopicScope, command: Vec<Bytes>) -> BoxFuture<'_, Reply> {
         Box::pin(async move {
             let Some(node) = self.node.upgrade() else {
                 return Reply::Error("CLUSTERDOWN this node is about to stop".into());
             };
             let name = String::from_utf8_lossy(&command[0]).to_lowercase();
-            match execute_node_command(&node, &name, &command).await {
-                Some(Ok(reply)) => reply,
-                Some(Err(CommandError::Rejected(why))) => Reply::Error(why),
-                Some(Err(CommandError::MissingData)) | None => wrong_arity_error(&command[0]),
+            match execute_node_command(&node, &channels, &name, &command).await {
+                Some(result) => result.unwrap_or_else(CommandError::into_reply),
+                None => wrong_arity_error(&command[0]),
             }
         })
     }

@@ -6,6 +6,7 @@ use crate::node::RedisNodeState;
 use crate::subscriptions;
 use bytes::Bytes;
 use service_bus::matches;
+use service_host::TopicScope;
 use service_keyspace::{
     COMMANDS, CommandEffect, CommandError, CommandResult, CommandSpec, DATABASES, REDIS_VERSION as VERSION,
     Reply, check_pattern, count_keys, error_text, find_command, invalid_subcommand_error, is_keyword,
@@ -72,7 +73,7 @@ const SETTINGS: [(&str, &str); 12] = [
     ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
     ("notify-keyspace-events", ""),
-    ("proto-max-bulk-len", "1048560"),
+    ("proto-max-bulk-len", "16777216"),
     ("save", ""),
     ("slowlog-log-slower-than", "-1"),
     ("slowlog-max-len", "0"),
@@ -128,7 +129,7 @@ pub(crate) async fn execute_server_command(
     name: &str,
     command: &[Bytes],
 ) -> CommandResult {
-    if let Some(reply) = execute_node_command(&caller.node, name, command).await {
+    if let Some(reply) = execute_node_command(&caller.node, &caller.channels, name, command).await {
         return reply;
     }
     let arguments = &command[1..];
@@ -165,6 +166,7 @@ pub(crate) async fn execute_server_command(
 /// Answers a command that needs no connection; `None` for any other, and for a wrong number of arguments.
 pub(crate) async fn execute_node_command(
     node: &RedisNodeState,
+    channels: &TopicScope,
     name: &str,
     command: &[Bytes],
 ) -> Option<CommandResult> {
@@ -174,7 +176,7 @@ pub(crate) async fn execute_node_command(
         ("ping" | "echo", [text]) => Ok(Reply::Bulk(text.clone())),
         ("command", _) => handle_command_subcommand(arguments),
         ("info", _) => Ok(Reply::Text(info(node, arguments).await)),
-        ("pubsub", _) => subscriptions::pubsub_command(&node.bus, arguments),
+        ("pubsub", _) => subscriptions::pubsub_command(&node.bus, channels, arguments),
         ("time", []) => wall_ms(node).await.map(|now| {
             Reply::Array(
                 [now / 1_000, now % 1_000 * 1_000].map(|part| Reply::bulk_from_text(part.to_string())).into(),
@@ -201,11 +203,12 @@ async fn wall_ms(node: &RedisNodeState) -> Result<u64, CommandError> {
 
 /// Accepts an access token as any user's password. Without tokens the default user may give any password, as in a Redis that
 /// sets none.
-fn authenticate(caller: &ConnectionContext, user: &[u8], token: &[u8]) -> Result<(), CommandError> {
+fn authenticate(caller: &mut ConnectionContext, user: &[u8], token: &[u8]) -> Result<(), CommandError> {
     let is_right = match caller.pass.is_asked() {
         true => std::str::from_utf8(token).is_ok_and(|token| caller.pass.show(token).is_ok()),
         false => user == DEFAULT_USER,
     };
+    caller.channels = caller.pass.caller().topic_scope();
     match is_right {
         true => Ok(()),
         false => reject_command("WRONGPASS invalid username-password pair or user is disabled."),

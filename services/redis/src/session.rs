@@ -2,12 +2,14 @@
 
 use crate::clients::RegistrationGuard;
 use crate::context::ConnectionContext;
+use crate::memory::{ConnectionMemory, memory_error_reply};
 use crate::multi::MultiCommandQueue;
 use crate::node::RedisNodeState;
 use crate::server_commands;
 use crate::subscriptions::{ChannelSubscriptions, is_subscription_command, publish};
 use bytes::Bytes;
 use client::{AuditPrincipal, Error};
+use service_bus::BufferMemory;
 use service_host::{ConnectionAuth, OperationMetrics};
 use service_keyspace::{
     AtomicCommandBatch, CommandEffect, CommandEngine, CommandError, CommandResult, CommandSpec, NO_SCRIPT,
@@ -32,7 +34,7 @@ const FIRST_BATCH_COMMANDS: usize = 16;
 
 /// Replies are flushed before the next command once they reach this size or this age. The age limit detects a client that
 /// has disconnected during a pipeline of slow commands.
-pub(crate) const FLUSH_BYTES: usize = 256 << 10;
+const FLUSH_BYTES: usize = 256 << 10;
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `CLIENT LIST` shows at most this many bytes of a command's name.
@@ -41,6 +43,7 @@ const SHOWN_NAME_BYTES_MAX: usize = 64;
 /// One connection's transaction, pipeline and subscription state.
 pub(crate) struct RedisSession {
     pub(crate) caller: ConnectionContext,
+    pub(crate) memory: ConnectionMemory,
     /// `Some` between `MULTI` and `EXEC`.
     queued: Option<MultiCommandQueue>,
     watched: WatchedKeys,
@@ -69,6 +72,9 @@ pub(crate) enum ConnectionNextStep {
     Done,
     /// The replies so far have to be sent before more commands run.
     Flush,
+    /// The queued messages have to be sent before the replies from this offset on. After the confirmation of `UNSUBSCRIBE`, a RESP2
+    /// client would mistake one for the reply to its next command.
+    InsertMessages(usize),
     /// This command blocks until it has data, at most for this many ms; 0 waits forever.
     Block(ValidatedCommand, u64),
     Close,
@@ -79,10 +85,13 @@ impl RedisSession {
         node: Arc<RedisNodeState>,
         registered: RegistrationGuard,
         pass: ConnectionAuth,
+        memory: ConnectionMemory,
     ) -> Self {
-        let caller = ConnectionContext { node, registered, pass, db: 0, is_resp3: false };
+        let channels = pass.caller().topic_scope();
+        let caller = ConnectionContext { node, registered, pass, channels, db: 0, is_resp3: false };
         Self {
             caller,
+            memory,
             queued: None,
             watched: WatchedKeys::default(),
             batch_commands: FIRST_BATCH_COMMANDS,
@@ -96,12 +105,14 @@ impl RedisSession {
         &self.caller.node.engine
     }
 
-    /// Waits for messages and appends them to `out`. Returns false if some were lost.
-    pub(crate) async fn write_next_messages(&self, out: &mut Vec<u8>) -> bool {
-        match &self.subscriptions {
-            Some(listening) => listening.write_next_messages(self.caller.is_resp3, out).await,
-            None => std::future::pending().await,
-        }
+    fn is_subscribed(&self) -> bool {
+        self.subscriptions.as_ref().is_some_and(|all| all.channel_and_pattern_counts() != (0, 0))
+    }
+
+    /// Makes `EXEC` fail, after a command of the transaction was refused.
+    pub(crate) fn abort_transaction(&mut self) {
+        self.queued.iter_mut().for_each(MultiCommandQueue::abort_transaction);
+        self.memory.transaction.shrink_to(0);
     }
 
     /// Executes commands in order, until none is left or one must block.
@@ -131,7 +142,11 @@ impl RedisSession {
         flush_at: Instant,
     ) -> ConnectionNextStep {
         while let Some(command) = commands.pop_front() {
-            if !out.is_empty() && (out.len() >= FLUSH_BYTES || Instant::now() >= flush_at) {
+            if !out.is_empty()
+                && (out.len() >= FLUSH_BYTES
+                    || Instant::now() >= flush_at
+                    || !self.memory.output.try_grow_to(out.capacity()))
+            {
                 commands.push_front(command);
                 return ConnectionNextStep::Flush;
             }
@@ -154,7 +169,7 @@ impl RedisSession {
             let is_plain = self.queued.is_none() && self.subscriptions.is_none();
             match is_plain.then(|| find_batchable_command(&command)).flatten() {
                 Some(spec) => {
-                    let first = ValidatedCommand { db: self.caller.db, spec, words: command };
+                    let first = self.caller.command(spec, command);
                     self.execute_batch(first, commands, out).await;
                 }
                 // Boxed, because this future is large, and would otherwise be moved for every `GET`.
@@ -168,7 +183,7 @@ impl RedisSession {
         ConnectionNextStep::Done
     }
 
-    /// Executes a command of any kind, in any state of the session. Returns the next step if the command must block.
+    /// Executes a command of any kind, in any state of the session. Returns the next step if the connection must act first.
     async fn execute_any_command(
         &mut self,
         command: Vec<Bytes>,
@@ -188,31 +203,46 @@ impl RedisSession {
         };
         if self.handle_subscriber_command(&command, out).await {
             record(self, out);
-            return None;
+            return name.ends_with("unsubscribe").then_some(ConnectionNextStep::InsertMessages(start));
         }
+        let was_subscribed = self.is_subscribed();
         let reply = if self.queued.is_some() {
-            self.handle_in_transaction(command).await
+            let reply = self.handle_in_transaction(command).await;
+            self.memory
+                .transaction
+                .shrink_to(self.queued.as_ref().map_or(0, |queued| queued.memory_bytes_with(&[])));
+            reply
         } else {
             match self.parse_data_command(command) {
                 Ok(validated) if validated.spec.effect == CommandEffect::Blocks => {
                     match blocking_timeout_ms(&validated) {
                         Ok(Some(ms)) => return Some(ConnectionNextStep::Block(validated, ms)),
                         Ok(None) => self.execute_writes(vec![validated]).await.remove(0),
-                        Err(CommandError::Rejected(why)) => Reply::Error(why),
-                        Err(CommandError::MissingData) => Reply::Nothing,
+                        Err(error) => error.into_reply(),
                     }
                 }
                 Ok(validated) => {
                     self.execute_batch(validated, commands, out).await;
                     return None;
                 }
-                Err(Ok(command)) => self.execute_session_command(command).await,
+                Err(Ok(command)) => {
+                    // Those with a long reply only read, so they can still be refused.
+                    let reply = self.execute_session_command(command).await;
+                    let reserved = self.memory.reserve_output(reply.approximate_bytes()).await;
+                    reserved.map_or_else(memory_error_reply, |()| reply)
+                }
                 Err(Err(refusal)) => refusal,
             }
         };
         self.write_reply(&reply, out);
         record(self, out);
-        None
+        // As in Redis, a subscriber is disconnected when it loses the permission for one of its channels.
+        let may_stay = self.subscriptions.as_mut().is_none_or(|all| all.change_scope(&self.caller.channels));
+        if !may_stay {
+            return Some(ConnectionNextStep::Close);
+        }
+        // The transaction may have unsubscribed.
+        (name == "exec" && was_subscribed).then_some(ConnectionNextStep::InsertMessages(start))
     }
 
     /// Executes `first` in a batch with the following commands that have the same effect.
@@ -255,9 +285,13 @@ impl RedisSession {
         metrics.record(reply.starts_with(b"-"), latency);
     }
 
-    fn write_reply(&self, reply: &Reply, out: &mut Vec<u8>) {
+    pub(crate) fn write_reply(&self, reply: &Reply, out: &mut Vec<u8>) {
         match reply.approximate_bytes() {
-            ..=REPLY_BYTES_MAX => reply.encode(self.caller.is_resp3, out),
+            ..=BufferMemory::FREE_BYTES => reply.encode(self.caller.is_resp3, out),
+            bytes if bytes <= REPLY_BYTES_MAX => {
+                out.reserve_exact(bytes);
+                reply.encode(self.caller.is_resp3, out);
+            }
             _ => Reply::TOO_LARGE.encode(self.caller.is_resp3, out),
         }
     }
@@ -288,11 +322,7 @@ impl RedisSession {
             }
             return true;
         }
-        let hears = self
-            .subscriptions
-            .as_ref()
-            .is_some_and(|listening| listening.channel_and_pattern_counts() != (0, 0));
-        if !hears || self.caller.is_resp3 || ["quit", "reset"].contains(&&*name) {
+        if !self.is_subscribed() || self.caller.is_resp3 || ["quit", "reset"].contains(&&*name) {
             return false;
         }
         let reply = match (&*name, &command[1..]) {
@@ -314,11 +344,12 @@ impl RedisSession {
 
     /// Executes `SUBSCRIBE` or a related command, which has a reply for each name.
     async fn change_subscriptions(&mut self, command: &str, names: &[Bytes]) -> Vec<Reply> {
-        if let Some(refusal) = channel_access_error(command, names) {
+        if let Some(refusal) = channel_access_error(&self.caller.channels, command.as_bytes(), names) {
             return vec![refusal];
         }
         let bus = &self.caller.node.bus;
-        let listening = self.subscriptions.get_or_insert_with(|| ChannelSubscriptions::new(bus));
+        let listening =
+            self.subscriptions.get_or_insert_with(|| ChannelSubscriptions::new(bus, &self.caller.channels));
         let replies = listening.update_subscriptions(command, names).await;
         self.caller.registered.client.lock_attributes().channels = listening.channel_and_pattern_counts();
         replies
@@ -329,7 +360,7 @@ impl RedisSession {
         let Some(entry) = find_command(&command[0]) else { return Err(Ok(command)) };
         match validation_error(entry, &command) {
             Some(refusal) => Err(Err(refusal)),
-            None => Ok(ValidatedCommand { db: self.caller.db, spec: entry, words: command }),
+            None => Ok(self.caller.command(entry, command)),
         }
     }
 
@@ -339,7 +370,7 @@ impl RedisSession {
         first: ValidatedCommand,
         commands: &mut VecDeque<Vec<Bytes>>,
     ) -> Vec<ValidatedCommand> {
-        let (db, effect) = (self.caller.db, first.spec.effect);
+        let effect = first.spec.effect;
         let mut size = PipelineBatchTally::default();
         size.add_and_check_fit(&first.words);
         let mut row = Vec::with_capacity(self.batch_commands.min(1 + commands.len()));
@@ -351,7 +382,7 @@ impl RedisSession {
             let next = commands.front().and_then(|next| find_batchable_command(next));
             let next = next.filter(|entry| entry.effect == effect);
             let Some((entry, words)) = next.zip(commands.pop_front_if(|_| next.is_some())) else { break };
-            row.push(ValidatedCommand { db, spec: entry, words });
+            row.push(self.caller.command(entry, words));
         }
         row
     }
@@ -384,13 +415,15 @@ impl RedisSession {
             Err(Ok(command))
                 if server_commands::accepts_word_count(&String::from_utf8_lossy(&name), command.len()) =>
             {
-                Ok(command)
+                channel_access_error(&self.caller.channels, &name, &command[1..]).map_or(Ok(command), Err)
             }
             Err(Ok(_)) => Err(server_commands::wrong_arity_error(&name)),
             Err(Err(refusal)) => Err(refusal),
         };
         let Some(queued) = &mut self.queued else { return Reply::Nothing };
-        let reply = match refusal {
+        let bytes = queued.memory_bytes_with(refusal.as_deref().unwrap_or_default());
+        let reserved = self.memory.transaction.grow_to(bytes).await.map_err(memory_error_reply);
+        let reply = match reserved.and(refusal) {
             Ok(command) => queued.queue_command(&command),
             Err(refusal) => {
                 queued.abort_transaction();
@@ -427,7 +460,7 @@ impl RedisSession {
         let (mut replies, mut rest) = (Vec::new(), Vec::new());
         for (at, command) in queued.into_iter().enumerate() {
             if let Some(entry) = find_publish_command(&command) {
-                row.commands.push((at, ValidatedCommand { db: self.caller.db, spec: entry, words: command }));
+                row.commands.push((at, self.caller.command(entry, command)));
                 continue;
             }
             let command =
@@ -500,11 +533,7 @@ impl RedisSession {
 
     /// Executes a command about the connection, the node, or all keys.
     async fn execute_session_command(&mut self, command: Vec<Bytes>) -> Reply {
-        match self.try_execute_session_command(&command).await {
-            Ok(reply) => reply,
-            Err(CommandError::Rejected(why)) => Reply::Error(why),
-            Err(CommandError::MissingData) => Reply::Nothing,
-        }
+        self.try_execute_session_command(&command).await.unwrap_or_else(CommandError::into_reply)
     }
 
     async fn try_execute_session_command(&mut self, command: &[Bytes]) -> CommandResult {
@@ -546,7 +575,7 @@ impl RedisSession {
                 Ok(<[Reply; 1]>::try_from(replies).map_or_else(Reply::Array, |[reply]| reply))
             }
             ("publish" | "spublish", [channel, payload]) => {
-                let refusal = channel_access_error(&name, std::slice::from_ref(channel));
+                let refusal = channel_access_error(&self.caller.channels, name.as_bytes(), arguments);
                 Ok(refusal.unwrap_or_else(|| publish(&self.caller, name == "spublish", channel, payload)))
             }
             ("script", [subcommand, rest @ ..]) => {
@@ -606,8 +635,5 @@ fn validation_error(entry: &CommandSpec, command: &[Bytes]) -> Option<Reply> {
     if !matches_arity(entry.arity, command.len()) {
         return Some(server_commands::wrong_arity_error(&command[0]));
     }
-    match check_keys(entry, &command[1..]) {
-        Err(CommandError::Rejected(why)) => Some(Reply::Error(why)),
-        _ => None,
-    }
+    check_keys(entry, &command[1..]).err().map(CommandError::into_reply)
 }

@@ -4,14 +4,16 @@ use crate::context::ConnectionContext;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use service_bus::{
-    Bus, Message, OverflowPolicy, QueueLimits, QueuedMessage, Subscriber, TopicFilter, is_internal_topic,
-    matches,
+    BufferMemory, Bus, Message, OutgoingPayload, OverflowPolicy, QueueLimits, QueuedMessage, Subscriber,
+    SubscriptionPermit, TopicFilter, is_internal_topic, matches,
 };
+use service_host::{Problem, Right, TopicScope};
 use service_keyspace::{
     CommandResult, Reply, SHARDED, check_pattern, encode_pushes, invalid_subcommand_error, is_keyword,
     reject_command, sharded_topic,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::io;
 use std::sync::Arc;
 
 /// The most bytes queued for a subscriber before it is disconnected as too slow; the same limit as in Redis.
@@ -20,15 +22,21 @@ const WAITING_BYTES_MAX: usize = 32 << 20;
 /// One write takes messages up to this many bytes, as the queue counts them.
 const BATCH_BYTES: usize = 128 << 10;
 
+/// The same while the node has no memory free. A longer payload is sent in pieces.
+const SMALL_BATCH_BYTES: usize = BufferMemory::FREE_BYTES / 2;
+
+type SubscribedNames = BTreeMap<Bytes, SubscriptionPermit>;
+
 /// A connection's subscribed channels and patterns.
 #[derive(Debug)]
 pub(crate) struct ChannelSubscriptions {
     bus: Arc<Bus>,
     subscriber: Subscriber,
-    channels: BTreeSet<Bytes>,
-    patterns: BTreeSet<Bytes>,
+    scope: TopicScope,
+    channels: SubscribedNames,
+    patterns: SubscribedNames,
     /// The channels of `SSUBSCRIBE`, which have their own namespace.
-    sharded: BTreeSet<Bytes>,
+    sharded: SubscribedNames,
 }
 
 /// Whether a command, in lower case, changes a connection's subscriptions.
@@ -40,19 +48,32 @@ pub(crate) fn is_subscription_command(command: &str) -> bool {
 }
 
 impl ChannelSubscriptions {
-    pub(crate) fn new(bus: &Arc<Bus>) -> Self {
+    pub(crate) fn new(bus: &Arc<Bus>, scope: &TopicScope) -> Self {
         let bounds = QueueLimits {
             messages: usize::MAX,
             bytes: WAITING_BYTES_MAX,
             policy: OverflowPolicy::Disconnect,
         };
+        let subscriber = bus.listen(bounds);
+        subscriber.limit_patterns_to(scope.clone());
         Self {
             bus: bus.clone(),
-            subscriber: bus.listen(bounds),
-            channels: BTreeSet::new(),
-            patterns: BTreeSet::new(),
-            sharded: BTreeSet::new(),
+            subscriber,
+            scope: scope.clone(),
+            channels: BTreeMap::new(),
+            patterns: BTreeMap::new(),
+            sharded: BTreeMap::new(),
         }
+    }
+
+    /// Applies the scope of the connection's current token; false if a subscribed channel is outside it.
+    pub(crate) fn change_scope(&mut self, scope: &TopicScope) -> bool {
+        if self.scope == *scope {
+            return true;
+        }
+        self.scope = scope.clone();
+        self.subscriber.limit_patterns_to(scope.clone());
+        self.channels.keys().chain(self.sharded.keys()).all(|channel| scope.contains(channel))
     }
 
     /// The numbers of subscribed channels and patterns.
@@ -61,7 +82,7 @@ impl ChannelSubscriptions {
     }
 
     /// The set that a command changes: patterns, sharded channels, or channels.
-    fn name_set_for(&mut self, name: &str) -> &mut BTreeSet<Bytes> {
+    fn name_set_for(&mut self, name: &str) -> &mut SubscribedNames {
         match name.as_bytes().first() {
             Some(b'p') => &mut self.patterns,
             Some(b's') if name.starts_with("ss") || name.starts_with("sun") => &mut self.sharded,
@@ -73,16 +94,23 @@ impl ChannelSubscriptions {
     pub(crate) async fn update_subscriptions(&mut self, name: &str, names: &[Bytes]) -> Vec<Reply> {
         let begins = !name.contains("unsub");
         let names =
-            if names.is_empty() { self.name_set_for(name).iter().cloned().collect() } else { names.to_vec() };
+            if names.is_empty() { self.name_set_for(name).keys().cloned().collect() } else { names.to_vec() };
+        let admit = |text: &Bytes| self.bus.quota().admit(Right::Write, SHARDED.len() + text.len(), 0);
+        let mut permits = match names.iter().filter(|_| begins).map(admit).collect::<Result<Vec<_>, _>>() {
+            Ok(permits) => permits.into_iter(),
+            Err(Problem { detail, .. }) => return vec![Reply::Error(format!("TRYAGAIN {detail}").into())],
+        };
         let (mut confirmations, mut added) = (Vec::new(), Vec::new());
         for text in &names {
+            // The original would keep a whole read buffer alive.
+            let text = &Bytes::copy_from_slice(text);
             let interest = match name.as_bytes()[0] {
                 b'p' => TopicFilter::Glob(text.clone()),
                 b's' if name != "subscribe" => TopicFilter::Topic(sharded_topic(text)),
                 _ => TopicFilter::Topic(text.clone()),
             };
-            if begins {
-                self.name_set_for(name).insert(text.clone());
+            if let Some(permit) = permits.next() {
+                self.name_set_for(name).insert(text.clone(), permit);
                 added.push(interest);
             } else {
                 self.name_set_for(name).remove(text);
@@ -95,25 +123,10 @@ impl ChannelSubscriptions {
         }
         if begins {
             join_all(added.into_iter().map(|interest| self.subscriber.want(interest))).await;
-            return confirmations;
+        } else {
+            self.bus.wait_for_propagation().await;
         }
-        self.bus.wait_for_propagation().await;
-        // After the confirmation, a RESP2 client would mistake a message for the reply to its next command.
-        let mut replies = self.take_messages();
-        replies.extend(confirmations);
-        replies
-    }
-
-    /// Drains the queued messages. After a loss there are none, and the queue keeps reporting the loss.
-    fn take_messages(&self) -> Vec<Reply> {
-        let batch = self.subscriber.try_next_batch(usize::MAX);
-        let to_reply = |queued: QueuedMessage| {
-            let payload = Reply::Bulk(queued.message.payload.clone());
-            with_push_prefix(&queued, |prefix| {
-                Reply::Push(prefix.iter().map(Reply::bulk_from_text).chain([payload]).collect())
-            })
-        };
-        batch.into_iter().flatten().map(to_reply).collect()
+        confirmations
     }
 
     fn confirmation_reply(&mut self, name: &str, channel: Reply) -> Reply {
@@ -124,11 +137,37 @@ impl ChannelSubscriptions {
         Reply::Push(vec![Reply::bulk_from_text(name), channel, Reply::integer_from_count(count)])
     }
 
-    /// Writes the next message and those queued behind it. Returns false if messages were lost: the connection then closes,
-    /// so that the client notices.
-    pub(crate) async fn write_next_messages(&self, is_modern: bool, out: &mut Vec<u8>) -> bool {
+    /// Waits until there are messages, or some were lost.
+    pub(crate) async fn wait_readable(&self) {
         self.subscriber.wait_readable().await;
-        let Some(batch) = self.subscriber.try_next_batch(BATCH_BYTES) else { return false };
+    }
+
+    pub(crate) fn queued_count(&self) -> usize {
+        self.subscriber.queued_count()
+    }
+
+    /// Appends the next messages to `out`, and returns their count. If the last is long, the caller sends its payload and terminator.
+    /// An error means that messages were lost: the connection then closes, so that the client notices.
+    pub(crate) fn encode_next_messages(
+        &self,
+        is_modern: bool,
+        memory: &mut BufferMemory,
+        out: &mut Vec<u8>,
+    ) -> io::Result<(usize, Option<OutgoingPayload>)> {
+        let take = |bytes| {
+            self.subscriber
+                .try_next_batch(bytes)
+                .ok_or_else(|| io::Error::other("a subscriber has lost messages"))
+        };
+        let is_long = |queued: &QueuedMessage| queued.message.payload.len() > SMALL_BATCH_BYTES;
+        let mut batch = take(SMALL_BATCH_BYTES)?;
+        if !batch.last().is_some_and(is_long)
+            && self.queued_count() > 0
+            && memory.try_grow_to(2 * BATCH_BYTES)
+        {
+            batch.extend(take(BATCH_BYTES - 2 * SMALL_BATCH_BYTES)?);
+        }
+        let (count, long) = (batch.len(), batch.pop_if(|last| is_long(last)));
         let is_alike = |one: &QueuedMessage, next: &QueuedMessage| {
             one.message.topic == next.message.topic && one.pattern == next.pattern
         };
@@ -136,7 +175,13 @@ impl ChannelSubscriptions {
             let payloads = run.iter().map(|queued| &*queued.message.payload);
             with_push_prefix(&run[0], |prefix| encode_pushes(prefix, payloads, is_modern, out));
         }
-        true
+        let Some(long) = long else { return Ok((count, None)) };
+        with_push_prefix(&long, |prefix| {
+            out.extend(format!("{}{}\r\n", if is_modern { '>' } else { '*' }, prefix.len() + 1).bytes());
+            prefix.iter().for_each(|text| Reply::bulk_from_text(text).encode(is_modern, out));
+        });
+        out.extend(format!("${}\r\n", long.message.payload.len()).bytes());
+        Ok((count, Some(self.bus.begin_transfer(&long))))
     }
 }
 
@@ -162,8 +207,8 @@ pub(crate) fn publish(
     Reply::integer_from_count(caller.node.bus.say(message))
 }
 
-/// `PUBSUB`: the subscriptions at all nodes.
-pub(crate) fn pubsub_command(bus: &Bus, arguments: &[Bytes]) -> CommandResult {
+/// `PUBSUB`: the subscriptions at all nodes, as far as they are within `scope`.
+pub(crate) fn pubsub_command(bus: &Bus, scope: &TopicScope, arguments: &[Bytes]) -> CommandResult {
     let subscriptions = bus.subscriber_counts();
     let is_about =
         |what: &[u8], word: &str| is_keyword(what, word) || is_keyword(what, &format!("SHARD{word}"));
@@ -173,7 +218,7 @@ pub(crate) fn pubsub_command(bus: &Bus, arguments: &[Bytes]) -> CommandResult {
         TopicFilter::Topic(topic) if !is_internal_topic(topic) => Some((&topic[..], *count)),
         _ => None,
     });
-    let channels: BTreeMap<&[u8], usize> = channels.collect();
+    let channels: BTreeMap<&[u8], usize> = channels.filter(|(channel, _)| scope.contains(channel)).collect();
     match arguments {
         [what, pattern @ ..] if is_about(what, "CHANNELS") && pattern.len() < 2 => {
             pattern.iter().try_for_each(|pattern| check_pattern(pattern))?;
@@ -186,7 +231,10 @@ pub(crate) fn pubsub_command(bus: &Bus, arguments: &[Bytes]) -> CommandResult {
             Ok(Reply::Array(names.iter().flat_map(|name| [Reply::Bulk(name.clone()), count(name)]).collect()))
         }
         [what] if is_keyword(what, "NUMPAT") => Ok(Reply::integer_from_count(
-            subscriptions.keys().filter(|interest| matches!(interest, TopicFilter::Glob(_))).count(),
+            subscriptions
+                .keys()
+                .filter(|interest| matches!(interest, TopicFilter::Glob(pattern) if scope.contains(pattern)))
+                .count(),
         )),
         [what, ..] => invalid_subcommand_error("PUBSUB", what),
         [] => reject_command("ERR wrong number of arguments for 'pubsub' command"),
@@ -196,29 +244,14 @@ pub(crate) fn pubsub_command(bus: &Bus, arguments: &[Bytes]) -> CommandResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use service_host::{MemoryClass, RequestMemory};
     use service_keyspace::channel_access_error;
-
-    /// Messages still queued when a client unsubscribes arrive before the confirmation, never after it.
-    #[tokio::test]
-    async fn no_message_follows_the_confirmation() {
-        let (bus, channel) = (Arc::new(Bus::default()), Bytes::from_static(b"news"));
-        let mut listening = ChannelSubscriptions::new(&bus);
-        listening.update_subscriptions("subscribe", std::slice::from_ref(&channel)).await;
-        bus.say(Message { topic: channel, payload: "late".into(), ..Message::default() });
-        let push =
-            |kind, last| Reply::Push(vec![Reply::bulk_from_text(kind), Reply::bulk_from_text("news"), last]);
-        assert_eq!(
-            listening.update_subscriptions("unsubscribe", &[]).await,
-            [push("message", Reply::bulk_from_text("late")), push("unsubscribe", Reply::Integer(0))]
-        );
-        assert!(listening.subscriber.try_next().is_none());
-    }
 
     /// Queued messages of all three kinds leave in one write, in order, as arrays in RESP2 and as pushes in RESP3.
     #[tokio::test]
     async fn queued_messages_share_a_write() {
         let (bus, channel) = (Arc::new(Bus::default()), Bytes::from_static(b"a"));
-        let mut listening = ChannelSubscriptions::new(&bus);
+        let mut listening = ChannelSubscriptions::new(&bus, &TopicScope::default());
         for command in ["subscribe", "psubscribe", "ssubscribe"] {
             listening.update_subscriptions(command, std::slice::from_ref(&channel)).await;
         }
@@ -230,7 +263,11 @@ mod tests {
                 bus.say(Message { topic: topic.clone(), payload: payload.into(), ..Message::default() });
             }
             let mut out = Vec::new();
-            assert!(listening.write_next_messages(is_modern, &mut out).await);
+            let mut memory = BufferMemory::new(&RequestMemory::default().account("test", MemoryClass::Read));
+            assert!(matches!(
+                listening.encode_next_messages(is_modern, &mut memory, &mut out),
+                Ok((4, None))
+            ));
             assert_eq!(String::from_utf8(out).unwrap(), expected.replace(' ', "\r\n").replace('*', kind));
         }
     }
@@ -238,12 +275,15 @@ mod tests {
     /// A token for the Redis port gives no access to the chat's private topics.
     #[test]
     fn other_services_channels_are_refused() {
-        let names = |name: &'static str| [Bytes::from_static(b"news"), Bytes::from_static(name.as_bytes())];
+        let is_refused = |command: &str, name: &'static str| {
+            let arguments = if command == "publish" { [name, "text"] } else { ["news", name] };
+            channel_access_error(&TopicScope::default(), command.as_bytes(), &arguments.map(Bytes::from))
+                .is_some()
+        };
         for command in ["subscribe", "psubscribe", "publish"] {
-            assert!(channel_access_error(command, &names("_chat.person.0a")).is_some(), "{command}");
-            assert!(channel_access_error(command, &names("_chatter")).is_none(), "{command}");
+            assert!(is_refused(command, "_chat.person.0a") && !is_refused(command, "_chatter"), "{command}");
         }
         // Sharded channels have their own namespace, so any name is allowed.
-        assert!(channel_access_error("ssubscribe", &names("_chat.a")).is_none());
+        assert!(!is_refused("ssubscribe", "_chat.a"));
     }
 }
