@@ -4,15 +4,17 @@
 use bytes::Bytes;
 use client::{Client, Consistency, Error};
 use common::hex;
+use futures_util::future::Either;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
+use service_host::{MemoryAccount, MemoryClass, RequestMemory};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashMap};
 
 /// The chunk size, in bytes.
 pub(crate) const CHUNK_BYTES: usize = 512 << 10;
 
-/// The size of a node's chunk cache, in bytes.
+/// The size of a large node's chunk cache, in bytes.
 const CACHE_BYTES_MAX: usize = 256 << 20;
 
 /// The most chunk writes in flight.
@@ -94,11 +96,27 @@ impl ChunkCache {
 pub(crate) struct CachedBlobReader {
     client: Client,
     cache: Mutex<ChunkCache>,
+    cache_bytes_max: usize,
+    loads: MemoryAccount,
+    /// Lets one load run while the budget is exhausted, because responses that have begun hold memory until they end.
+    fallback_load: tokio::sync::Mutex<()>,
 }
 
 impl CachedBlobReader {
+    /// A reader for manifests that are read once. It caches nothing.
     pub(crate) fn new(client: Client) -> Self {
-        Self { client, cache: Mutex::default() }
+        Self { cache_bytes_max: 0, ..Self::with_memory(client, &RequestMemory::default()) }
+    }
+
+    pub(crate) fn with_memory(client: Client, memory: &RequestMemory) -> Self {
+        let loads = memory.account("web loads", MemoryClass::Read);
+        Self {
+            client,
+            cache: Mutex::default(),
+            cache_bytes_max: memory.cache_bytes(CACHE_BYTES_MAX),
+            loads,
+            fallback_load: tokio::sync::Mutex::default(),
+        }
     }
 
     /// Reads a chunk; `None` if it does not exist.
@@ -107,6 +125,7 @@ impl CachedBlobReader {
             return Ok(Some(bytes));
         }
         let key = chunk_key(hash, piece);
+        let _memory = self.reserve_for_load().await;
         let near = self.client.with_consistency(Consistency::Stale { lag_ms_max: None }).get(&key).await?;
         let found = match near {
             Some(found) => Some(found),
@@ -118,13 +137,21 @@ impl CachedBlobReader {
         Ok(Some(found.bytes))
     }
 
+    async fn reserve_for_load(&self) -> impl Send {
+        tokio::select! {
+            biased;
+            reservation = self.loads.reserve_without_deadline(CHUNK_BYTES..=CHUNK_BYTES) => Either::Left(reservation),
+            turn = self.fallback_load.lock() => Either::Right(turn),
+        }
+    }
+
     pub(crate) fn cached_chunk(&self, hash: &str, piece: u64) -> Option<Bytes> {
         self.cache.lock().get_chunk(hash, piece)
     }
 
     /// Caches a chunk. `hash` may be any name whose content never changes.
     pub(crate) fn cache_chunk(&self, hash: &str, piece: u64, bytes: Bytes) {
-        self.cache.lock().insert_chunk(hash, piece, bytes, CACHE_BYTES_MAX);
+        self.cache.lock().insert_chunk(hash, piece, bytes, self.cache_bytes_max);
     }
 
     /// Reads a whole blob.

@@ -3,11 +3,12 @@
 
 use crate::blobs::CachedBlobReader;
 use crate::content_type::{COMPRESSED_MIN, gzip_compress, is_compressible};
-use crate::site::{ClusterFile, ContentLocation, SiteFile};
+use crate::site::{ClusterFile, ContentLocation, SiteFile, UNSENT_BYTES_MAX};
 use bytes::Bytes;
 use client::files::FileUrl;
 use parking_lot::Mutex;
-use service_host::{Failure, Host};
+use service_host::chunks::Chunks;
+use service_host::{Failure, Host, MemoryClass};
 use service_objects::{Error, INLINE_BYTES_MAX, Object, ObjectPath, Objects};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,8 +23,11 @@ const LOOKUP_TTL: Duration = Duration::from_secs(1);
 /// How long a request waits for the cluster before it uses an expired lookup.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most cached lookups. Visitors choose the paths, and a lookup holds the content of a very small file.
-const LOOKUPS_MAX: usize = 4_096;
+/// The size of a large node's cached lookups. Visitors choose the paths, and a lookup holds the content of a very small file.
+const LOOKUPS_BYTES_MAX: usize = 16 << 20;
+
+/// The memory of a lookup without its name and its file.
+const LOOKUP_COST_BYTES: usize = 128;
 
 /// Larger files are streamed from the disks.
 const CACHED_BYTES_MAX: u64 = 1 << 20;
@@ -47,9 +51,37 @@ pub(crate) struct ClusterFileReader {
     /// Not the host: the console page holds this reader, and the host owns its pages.
     objects: Result<Objects, Error>,
     cache: Arc<CachedBlobReader>,
-    /// By `BUCKET/KEY`, each with the time at which it was requested.
-    lookups: Mutex<HashMap<String, (Instant, Lookup)>>,
+    chunks: Option<Chunks>,
+    lookups: Mutex<LookupCache>,
     loads: Semaphore,
+}
+
+/// It is emptied when it is full.
+#[derive(Debug, Default)]
+struct LookupCache {
+    /// By `BUCKET/KEY`, each with the time at which it was requested.
+    entries: HashMap<String, (Instant, Lookup)>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl LookupCache {
+    fn insert(&mut self, name: String, asked: Instant, found: Lookup) {
+        let cost = |lookup: &Lookup| {
+            LOOKUP_COST_BYTES + name.len() + lookup.as_deref().map_or(0, Object::memory_bytes)
+        };
+        match self.entries.get(&name) {
+            // A slow lookup must not bring back a version that a later one has replaced.
+            Some((at, _)) if *at > asked => return,
+            Some((_, replaced)) => self.bytes -= cost(replaced),
+            None => {}
+        }
+        if self.bytes + cost(&found) > self.bytes_max {
+            (self.entries, self.bytes) = (HashMap::new(), 0);
+        }
+        self.bytes += cost(&found);
+        self.entries.insert(name, (asked, found));
+    }
 }
 
 impl ClusterFileReader {
@@ -57,7 +89,11 @@ impl ClusterFileReader {
         Self {
             objects: Objects::of(host),
             cache,
-            lookups: Mutex::default(),
+            chunks: host.chunks().ok().cloned(),
+            lookups: Mutex::new(LookupCache {
+                bytes_max: host.memory().cache_bytes(LOOKUPS_BYTES_MAX),
+                ..LookupCache::default()
+            }),
             loads: Semaphore::new(LOADS_MAX),
         }
     }
@@ -70,23 +106,18 @@ impl ClusterFileReader {
     pub(crate) async fn lookup(&self, url: &FileUrl) -> Result<Lookup, Error> {
         let Ok(path) = ObjectPath::new(url.bucket(), url.key()) else { return Ok(None) };
         let (name, asked) = (url.path(), Instant::now());
-        let cached = self.lookups.lock().get(&name).cloned();
+        let cached = self.lookups.lock().entries.get(&name).cloned();
         let found = match cached {
             Some((at, found)) if at.elapsed() < LOOKUP_TTL => return Ok(found),
             Some((_, stale)) => match timeout(REFRESH_TIMEOUT, self.fetch(&path)).await {
                 Ok(Ok(found)) => found,
-                Ok(Err(_)) | Err(_) => return Ok(renew(&mut self.lookups.lock(), &name).unwrap_or(stale)),
+                Ok(Err(_)) | Err(_) => {
+                    return Ok(renew(&mut self.lookups.lock().entries, &name).unwrap_or(stale));
+                }
             },
             None => self.fetch(&path).await?,
         };
-        let mut lookups = self.lookups.lock();
-        if lookups.len() >= LOOKUPS_MAX {
-            lookups.clear();
-        }
-        // A slow lookup must not bring back a version that a later one has replaced.
-        if lookups.get(&name).is_none_or(|(at, _)| *at <= asked) {
-            lookups.insert(name, (asked, found.clone()));
-        }
+        self.lookups.lock().insert(name, asked, found.clone());
         Ok(found)
     }
 
@@ -98,7 +129,7 @@ impl ClusterFileReader {
         }
     }
 
-    /// `file` with its content in memory and with a compressed copy, as far as its size and type allow.
+    /// `file` with its content in memory and with a compressed copy, as far as its size, its type and the node's memory allow.
     pub(crate) async fn load_content(&self, file: &SiteFile) -> Result<SiteFile, Failure> {
         let mut file = file.clone();
         let ContentLocation::Cluster(stored) = file.content.clone() else { return Ok(file) };
@@ -110,12 +141,22 @@ impl ClusterFileReader {
         if has_useful_size && is_compressible(&file.content_type) {
             let gzip = self.load_cached(&stored, GZIP, plain.clone()).await?;
             let bytes = gzip.len() as u64;
-            file.gzip = (bytes < file.bytes / 10 * 9).then_some((ContentLocation::Memory(gzip), bytes));
+            if bytes < file.bytes / 10 * 9 {
+                file.gzip = self.keep_for_response(gzip).map(|content| (content, bytes));
+            }
         }
-        if let Some(plain) = plain {
-            file.content = ContentLocation::Memory(plain);
+        if let Some(content) = plain.and_then(|plain| self.keep_for_response(plain)) {
+            file.content = content;
         }
         Ok(file)
+    }
+
+    /// A slow client keeps `bytes` alive after the cache has dropped them. Without spare memory for that, the file is streamed.
+    fn keep_for_response(&self, bytes: Bytes) -> Option<ContentLocation> {
+        match bytes.len() {
+            ..=UNSENT_BYTES_MAX => Some(ContentLocation::Memory(bytes)),
+            _ => self.chunks.as_ref()?.count_as_read_ahead(bytes).map(ContentLocation::Memory),
+        }
     }
 
     /// `plain` is the file's content, if the caller has it already.
@@ -141,7 +182,11 @@ impl ClusterFileReader {
             None => objects.read_all(object, COMPRESSED_BYTES_MAX).await?,
         };
         if representation == GZIP {
-            bytes = spawn_blocking(move || gzip_compress(&bytes)).await??.into();
+            let memory =
+                objects.memory_account("web loads", MemoryClass::Read).reserve(2 * bytes.len()).await?;
+            let (gzip, _memory) = spawn_blocking(move || (gzip_compress(&bytes), memory)).await?;
+            // The cache counts the length, so no spare capacity may stay.
+            bytes = gzip?.into_boxed_slice().into();
         }
         self.cache.cache_chunk(&name, representation, bytes.clone());
         Ok(bytes)
@@ -158,6 +203,17 @@ fn renew<T: Clone>(lookups: &mut HashMap<String, (Instant, T)>, name: &str) -> O
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Visitors cannot grow the cache beyond its size, and renewing a lookup takes no room.
+    #[test]
+    fn lookups_are_bounded_in_bytes() {
+        let mut cache = LookupCache { bytes_max: 4_000, ..LookupCache::default() };
+        let sizes = [0, 1, 1, 1, 2, 3].map(|name| {
+            cache.insert(format!("{name:1000}"), Instant::now(), None);
+            cache.entries.len()
+        });
+        assert_eq!(sizes, [1, 2, 2, 2, 3, 1]);
+    }
 
     #[test]
     fn a_failed_lookup_keeps_the_cached_version() {

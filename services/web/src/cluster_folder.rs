@@ -138,7 +138,8 @@ impl ClusterFolderSite {
         for (index, name) in [REDIRECTS, HEADERS].into_iter().enumerate() {
             if let Some(file) = &files[index] {
                 let bytes = self.files.objects()?.read_all(file, FILE_BYTES_MAX).await?;
-                texts[index] = rule_file::decode(name, &bytes, warnings);
+                let unreadable = |error| Error::Source(format!("{name}: {error}"));
+                texts[index] = rule_file::decode(name, &bytes, warnings).map_err(unreadable)?;
             }
         }
         let [redirects, headers] = texts;

@@ -12,6 +12,7 @@
 //! by file.
 
 mod blobs;
+mod body;
 mod cluster_files;
 mod cluster_folder;
 mod compat;
@@ -48,6 +49,7 @@ mod warnings;
 
 use axum::Json;
 use axum::extract::State;
+use body::ConnectionMemory;
 use egress::{EgressPolicy, PrivateOriginAllowlist};
 use proxy::Proxy;
 use publish::SitePublisher;
@@ -122,8 +124,9 @@ impl Service for WebService {
             with_state(&sites, async |sites, host| Err(sites.watch_sites(&host.space()).await.into()));
         let keep = with_state(&sites, async |sites, _| sites.reload_on_change().await);
         let (source, counted) = (SiteSource::Cluster(sites.clone()), answered.clone());
-        let listener = Listener::tcp("http", Right::Read, move |_, connection| {
-            serve_connection(source.clone(), proxy.clone(), counted.clone(), connection)
+        let listener = Listener::tcp("http", Right::Read, move |host, connection| {
+            let memory = ConnectionMemory::new(host.memory(), connection.holder().clone());
+            serve_connection(source.clone(), proxy.clone(), counted.clone(), memory, connection)
         });
         Parts::new()
             .routes(
@@ -154,6 +157,7 @@ async fn serve_connection(
     source: SiteSource,
     proxy: Arc<Proxy>,
     answered: OperationMetrics,
+    memory: ConnectionMemory,
     mut connection: Connection,
 ) -> Result<(), Failure> {
     let served = async {
@@ -162,7 +166,7 @@ async fn serve_connection(
         let count = connection.read(&mut first).await?;
         connection.put_back(&first[..count]);
         let peer = ConnectionPeer { address: connection.peer().ip(), is_encrypted: connection.is_secure() };
-        WebConnection::new(&source, &proxy, &answered, connection, peer).run().await
+        WebConnection::new(&source, &proxy, &answered, connection, peer, memory).run().await
     };
     match served.await {
         // Browsers disconnect once they have what they need.

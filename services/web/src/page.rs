@@ -1,5 +1,6 @@
 //! The console page and the `flotilla web` command.
 
+use crate::body::ConnectionMemory;
 use crate::egress::{EgressPolicy, PrivateOriginAllowlist};
 use crate::folder::FolderSite;
 use crate::proxy::Proxy;
@@ -106,7 +107,8 @@ pub(crate) fn serve_folder(
                 // Limit the lifetime, because browsers keep idle connections open.
                 match timeout(
                     CONNECTION_LIFETIME,
-                    WebConnection::new(&source, &proxy, &answered, stream, peer).run(),
+                    WebConnection::new(&source, &proxy, &answered, stream, peer, ConnectionMemory::default())
+                        .run(),
                 )
                 .await
                 {

@@ -1,7 +1,8 @@
 //! Finds `_redirects` and `_headers` in a folder and turns them into lines, however an editor saved them.
 
 use crate::warnings::BoundedWarnings;
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use common::text::{TextError, decode_bytes};
+use encoding_rs::WINDOWS_1252;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::Path;
@@ -53,29 +54,24 @@ pub(crate) fn read(root: &Path, name: &str, warnings: &mut BoundedWarnings) -> i
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(io::Error::other(format!("it is longer than {FILE_BYTES_MAX} bytes")));
     }
-    Ok(decode(name, &bytes, warnings))
+    Ok(decode(name, &bytes, warnings)?)
 }
 
 /// The text of the rule file `name` with these bytes.
-pub(crate) fn decode(name: &str, bytes: &[u8], warnings: &mut BoundedWarnings) -> String {
-    let encoding = encoding_of(bytes);
-    let text = encoding.decode(bytes).0.replace("\r\n", "\n").replace('\r', "\n");
-    if encoding == WINDOWS_1252
-        && let Some((number, _)) = content_lines(&text).find(|(_, line)| !line.is_ascii())
-    {
+///
+/// # Errors
+/// If they are damaged or not text. Without its rules a site might show blocked files.
+pub(crate) fn decode(name: &str, bytes: &[u8], warnings: &mut BoundedWarnings) -> Result<String, TextError> {
+    let bytes = decode_bytes(bytes, FILE_BYTES_MAX as usize)?;
+    // A rule has no CR, so one that is left ends a line of a file with mixed line ends.
+    if let Ok(text) = str::from_utf8(&bytes) {
+        return Ok(text.replace('\r', "\n"));
+    }
+    let text = WINDOWS_1252.decode_without_bom_handling(&bytes).0.replace('\r', "\n");
+    if let Some((number, _)) = content_lines(&text).find(|(_, line)| !line.is_ascii()) {
         warnings.add(format!("{name}, line {number}: not UTF-8, so it is read as Windows-1252"));
     }
-    text
-}
-
-fn encoding_of(bytes: &[u8]) -> &'static Encoding {
-    match (Encoding::for_bom(bytes), bytes) {
-        (Some((encoding, _)), _) => encoding,
-        (None, [0, ..]) => UTF_16BE,
-        (None, [_, 0, ..]) => UTF_16LE,
-        (None, _) if std::str::from_utf8(bytes).is_ok() => UTF_8,
-        (None, _) => WINDOWS_1252,
-    }
+    Ok(text)
 }
 
 /// The lines that are neither empty nor comments, with their numbers and their indentation.

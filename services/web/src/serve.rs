@@ -1,33 +1,28 @@
 //! Serves the requests of one HTTP connection.
 
-use crate::blobs::CHUNK_BYTES;
+use crate::body::{BodyWriter, ConnectionMemory};
 use crate::cluster_folder::ClusterFolderSite;
 use crate::folder::FolderSite;
 use crate::proxy::{OriginRequestHead, Proxy};
 use crate::response::{ResponseBodyRange, write_head, write_rejection};
 use crate::routing::{ResponseSource, RoutingDecision};
-use crate::site::{ClusterFile, ContentLocation};
 use crate::site_request::SiteRequest;
 use crate::sites::{SiteCache, SiteResolution};
-use bytes::{Buf, Bytes};
-use futures_util::TryStreamExt;
 use service_host::OperationMetrics;
 use service_http1::{BufferedStream, Framing, HttpRejection, Request, empty_header_slots};
-use std::io::{self, SeekFrom};
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{
-    AsyncRead, AsyncReadExt, AsyncSeekExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split,
-};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-/// A body up to this length is copied after its head, which is cheaper than a vectored write.
-const COPIED_MAX: u64 = 16 << 10;
+/// The buffers of a proxied request, in both directions and for TLS.
+const PROXY_BYTES: usize = 128 << 10;
 
-/// The read size for files on disk, in bytes.
-const DISK_BYTES: usize = 64 << 10;
+const NO_MEMORY: HttpRejection =
+    HttpRejection { status: 503, why: "this node has no memory free; try again" };
 
 /// Where sites come from.
 #[derive(Clone, Debug)]
@@ -88,6 +83,7 @@ pub(crate) struct WebConnection<'a, S> {
     proxy: &'a Proxy,
     answered: &'a OperationMetrics,
     peer: ConnectionPeer,
+    memory: ConnectionMemory,
     reader: BufferedStream<ReadHalf<S>>,
     writer: WriteHalf<S>,
     out: Vec<u8>,
@@ -101,6 +97,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
         answered: &'a OperationMetrics,
         stream: S,
         peer: ConnectionPeer,
+        memory: ConnectionMemory,
     ) -> Self {
         let clock = DateHeaderCache { text: String::new(), at: None };
         let (reader, writer) = split(stream);
@@ -109,6 +106,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
             proxy,
             answered,
             peer,
+            memory,
             reader: BufferedStream::new(reader),
             writer,
             out: Vec::new(),
@@ -135,11 +133,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
                     continue;
                 }
                 NextConnectionStep::Respond(part, goes_on) => {
-                    self.answered.record_status(status_of_head(&self.out), Some(began.elapsed()));
-                    self.send_response(part).await?;
-                    goes_on
+                    self.send_response(part, began).await? && goes_on
                 }
                 NextConnectionStep::Proxy(request) => {
+                    let Ok(_memory) = self.memory.responses.reserve(PROXY_BYTES).await else {
+                        return self.refuse_for_memory(began).await;
+                    };
                     // Boxed, or its state would enlarge the task of every connection.
                     let forwarded =
                         Box::pin(self.proxy.forward(&request, &mut self.reader, &mut self.writer)).await;
@@ -149,6 +148,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
                 }
             };
             since = None;
+            self.memory.holder.download().restart();
             if !goes_on {
                 return Ok(());
             }
@@ -212,71 +212,31 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
         step
     }
 
-    async fn send_response(&mut self, part: Option<ResponseBodyRange>) -> io::Result<()> {
-        let Some(ResponseBodyRange { content, mut from, mut bytes }) = part.filter(|part| part.bytes > 0)
-        else {
-            return self.writer.write_all(&self.out).await;
+    /// Returns `false` if it has sent a refusal instead, which ends the connection.
+    async fn send_response(&mut self, part: Option<ResponseBodyRange>, began: Instant) -> io::Result<bool> {
+        let Some(part) = part.filter(|part| part.bytes > 0) else {
+            return self.send_buffer(began).await.map(|()| true);
         };
-        let (hash, sites) = match (&content, self.source) {
-            (ContentLocation::Stored(hash), SiteSource::Cluster(sites)) => (hash, sites),
-            (ContentLocation::Memory(all), _) => {
-                return self.write_chunk(all.slice(from as usize..(from + bytes) as usize)).await;
-            }
-            (ContentLocation::Cluster(ClusterFile { objects, object }), _) => {
-                let mut pieces = objects.read(object, from..from + bytes);
-                while let Some(piece) = pieces.try_next().await.map_err(io::Error::other)? {
-                    self.write_chunk(piece).await?;
-                }
-                return Ok(());
-            }
-            (ContentLocation::Disk(place), _) => {
-                let mut file = tokio::fs::File::open(place).await?;
-                file.seek(SeekFrom::Start(from)).await?;
-                let mut file = file.take(bytes);
-                self.writer.write_all(&self.out).await?;
-                let mut buffer = vec![0; DISK_BYTES];
-                while bytes > 0 {
-                    match file.read(&mut buffer).await? {
-                        // The file shrank; abort so that the client notices.
-                        0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                        read => {
-                            self.writer.write_all(&buffer[..read]).await?;
-                            bytes -= read as u64;
-                        }
-                    }
-                }
-                return Ok(());
-            }
-            (ContentLocation::Stored(_), SiteSource::Folder(_)) => {
-                unreachable!("a folder's files are on a disk")
-            }
+        let Ok(body) = self.memory.admit(part).await else {
+            return self.refuse_for_memory(began).await.map(|()| false);
         };
-        while bytes > 0 {
-            let (piece, within) = (from / CHUNK_BYTES as u64, usize::try_from(from % CHUNK_BYTES as u64));
-            let found = sites.blobs.read_chunk(hash, piece).await.map_err(io::Error::other)?;
-            let mut found = found.ok_or_else(|| io::Error::other("a part of a published file is missing"))?;
-            found.advance(within.unwrap_or_default().min(found.len()));
-            found.truncate(usize::try_from(bytes).unwrap_or(usize::MAX));
-            if found.is_empty() {
-                return Err(io::Error::other("a published file is shorter than it was"));
-            }
-            from += found.len() as u64;
-            bytes -= found.len() as u64;
-            self.write_chunk(found).await?;
-        }
-        Ok(())
+        self.answered.record_status(status_of_head(&self.out), Some(began.elapsed()));
+        let blobs = match self.source {
+            SiteSource::Cluster(sites) => Some(&*sites.blobs),
+            SiteSource::Folder(_) => None,
+        };
+        BodyWriter { writer: &mut self.writer, head: &mut self.out }.send(body, blobs).await.map(|()| true)
     }
 
-    /// Writes a chunk, preceded by the head if that is unsent.
-    async fn write_chunk(&mut self, piece: Bytes) -> io::Result<()> {
-        if self.out.len() as u64 + piece.len() as u64 <= COPIED_MAX {
-            self.out.extend_from_slice(&piece);
-            self.writer.write_all(&self.out).await?;
-        } else {
-            self.writer.write_all_buf(&mut Buf::chain(self.out.as_slice(), piece)).await?;
-        }
+    async fn refuse_for_memory(&mut self, began: Instant) -> io::Result<()> {
         self.out.clear();
-        Ok(())
+        write_rejection(NO_MEMORY, true, &mut self.out);
+        self.send_buffer(began).await
+    }
+
+    async fn send_buffer(&mut self, began: Instant) -> io::Result<()> {
+        self.answered.record_status(status_of_head(&self.out), Some(began.elapsed()));
+        self.writer.write_all(&self.out).await
     }
 }
 

@@ -10,6 +10,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
+/// What a response keeps for a slow client, in bytes, unless the node has memory to spare.
+pub(crate) const UNSENT_BYTES_MAX: usize = 64 << 10;
+
 /// The last second that an HTTP date can express, at the end of the year 9999.
 const DATE_MAX: u64 = 253_402_300_799;
 

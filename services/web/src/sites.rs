@@ -87,7 +87,7 @@ pub(crate) fn decode_site_record(record: &Record) -> Option<(u64, SiteRecord)> {
 
 impl SiteCache {
     pub(crate) fn new(host: &Host) -> Self {
-        let blobs = Arc::new(CachedBlobReader::new(host.space()));
+        let blobs = Arc::new(CachedBlobReader::with_memory(host.space(), host.memory()));
         Self {
             cluster_files: Arc::new(ClusterFileReader::new(host, blobs.clone())),
             blobs,

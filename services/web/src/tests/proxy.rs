@@ -1,5 +1,6 @@
 //! Proxy rules, against an origin on loopback whose every byte the test writes.
 
+use crate::body::ConnectionMemory;
 use crate::egress::EgressPolicy;
 use crate::folder::FolderSite;
 use crate::proxy::Proxy;
@@ -28,7 +29,16 @@ async fn connect(host: &str, is_allowed: bool) -> (DuplexStream, TcpListener) {
     tokio::spawn(async move {
         let (peer, _folder) =
             (ConnectionPeer { address: Ipv4Addr::new(192, 0, 2, 7).into(), is_encrypted: false }, folder);
-        WebConnection::new(&source, &proxy, &OperationMetrics::default(), server, peer).run().await
+        WebConnection::new(
+            &source,
+            &proxy,
+            &OperationMetrics::default(),
+            server,
+            peer,
+            ConnectionMemory::default(),
+        )
+        .run()
+        .await
     });
     (browser, origin)
 }

@@ -56,7 +56,8 @@ fn editors_make_no_difference() {
     for (name, text) in [("_redirects", "/ü /b 302\n/c /d\n"), ("_headers", "/ü\n  A: b\n  ! C\n")] {
         let (expected, marked) = (TestSite::with(name, text).stored, format!("\u{feff}{text}"));
         let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
-        let variants: [Vec<u8>; 8] = [
+        let variants: [Vec<u8>; 9] = [
+            crate::content_type::gzip_compress(marked.as_bytes()).unwrap(),
             marked.clone().into(),
             text.replace('\n', "\r\n").into(),
             text.replace('\n', " \r").into(),
@@ -73,6 +74,15 @@ fn editors_make_no_difference() {
         let latin1: Vec<u8> = text.chars().map(|letter| letter as u8).collect();
         let site = TestSite::publish(&[(name, &latin1)]);
         assert!(site.stored == expected && site.warnings.contains("line 1: not UTF-8"), "{}", site.warnings);
+    }
+}
+
+/// A damaged rule file is an error, so that a site is never served with half of its rules.
+#[test]
+fn damaged_files_are_errors() {
+    let gzip = crate::content_type::gzip_compress(b"/a /b\n").unwrap();
+    for bytes in [&gzip[..gzip.len() - 4], b"\xff\xfe/\0a\0\0\xd8\n\0"] {
+        assert!(crate::rule_file::decode("_redirects", bytes, &mut BoundedWarnings::default()).is_err());
     }
 }
 
