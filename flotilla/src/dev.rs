@@ -26,12 +26,13 @@ use crate::services::ServiceStartupContext;
 use access::AuditedSpaces;
 use control::DevClusterControl;
 use driver::DevNodeDriver;
+use futures_util::future::try_join_all;
 use kvserver::NodeConfig;
 use proto::NodeId;
 use service_cli::Failure;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_text;
-use service_host::{LogTail, Playground};
+use service_host::{LogTail, PartStatus, Playground};
 use services::PEER_PORTS_ABOVE;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -107,10 +108,10 @@ pub(crate) async fn run(
     // Runs before anything exists that would need cleanup.
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let place = place.insert(DevDirectory::create_or_reuse(&args)?);
-    let greeting = ready_message(&args, &configs, place.path());
-    let (_, drivers) = create_drivers(configs, place.path(), files, &log)?;
+    let greeting = |parts: &[PartStatus]| ready_message(&args, &configs, place.path(), parts);
+    let (_, drivers) = create_drivers(configs.clone(), place.path(), files, &log)?;
     let nodes = tokio::select! {
-        nodes = start_cluster(drivers, &greeting) => nodes?,
+        nodes = start_cluster(drivers, greeting) => nodes?,
         _ = signals.recv() => return Ok(ExitCode::SUCCESS),
     };
     let (end, ending) = watch::channel(false);
@@ -189,10 +190,12 @@ fn create_drivers(
 /// started nodes.
 async fn start_cluster(
     drivers: Vec<DevNodeDriver>,
-    greeting: &str,
+    greeting: impl FnOnce(&[PartStatus]) -> String,
 ) -> Result<Vec<(DevNodeDriver, RunningNode)>, Failure> {
     let mut nodes = Vec::new();
-    let outcome = start_nodes(drivers, &mut nodes).await.and_then(|()| print_text(greeting));
+    let outcome = start_nodes(drivers, &mut nodes)
+        .await
+        .and_then(|()| print_text(&greeting(&nodes[0].1.service_parts())));
     if let Err(error) = outcome {
         let stops = nodes.into_iter().map(|(_, node)| node.shutdown_node(Duration::ZERO));
         let mut stopping: JoinSet<_> = stops.collect();
@@ -212,22 +215,36 @@ async fn start_nodes(
         let node = driver.start_node().await?;
         nodes.push((driver, node));
     }
-    for (driver, node) in &*nodes {
-        driver.wait_ready(node).await?;
-    }
-    Ok(())
+    // Together: this starts the services, and a node with a new disk needs those of the others.
+    try_join_all(nodes.iter().map(|(driver, node)| driver.wait_ready(node))).await.map(drop)
 }
 
-/// The ready message. Programs may parse its first line.
-fn ready_message(args: &DevArgs, configs: &[Config], data: &Path) -> String {
+/// The ready message. Programs may parse its first line. `parts` are those of a ready node, whose only failed listeners are
+/// those that cannot ask for a token.
+fn ready_message(args: &DevArgs, configs: &[Config], data: &Path, parts: &[PartStatus]) -> String {
     let urls = Vec::from_iter(configs.iter().map(|config| format!("http://{}", config.http_listen)));
     let kept = if args.data.is_some() { "kept" } else { "removed at the end" };
     let mut text = format!("ready: {}  (data in {}, {kept}; Ctrl-C stops)\n", urls.join(" "), data.display());
     let services = Vec::from_iter(configs.iter().map(|config| &config.services));
-    for (index, (name, _)) in services[0].listen_addresses().enumerate() {
+    let mut closed = Vec::new();
+    for (index, (name, address)) in services[0].listen_addresses().enumerate() {
+        if parts
+            .iter()
+            .filter(|part| part.listen.as_deref() == Some(address))
+            .all(|part| part.state == "failed")
+        {
+            closed.push(name);
+            continue;
+        }
         let addresses =
             services.iter().filter_map(|services| Some(services.listen_addresses().nth(index)?.1));
         text.push_str(&format!("{name}: {}\n", addresses.collect::<Vec<_>>().join(" ")));
+    }
+    if !closed.is_empty() {
+        let names = closed.join(",");
+        text.push_str(&format!(
+            "ports that cannot ask for a token stay closed; to open them: --set access.public={names}\n"
+        ));
     }
     let settings = &services[0].0;
     for name in args.only.iter().filter(|name| settings[*name].doors.is_none()) {

@@ -97,6 +97,11 @@ impl RunningNode {
             .or_else(|_| self.readiness.combine_readiness(Ok(())))
     }
 
+    /// The listeners and tasks of its services.
+    pub(crate) fn service_parts(&self) -> Vec<service_host::PartStatus> {
+        self.services.parts()
+    }
+
     /// Starts the services, waits for them, the tokens and the copies of stored data, and updates `/readyz`. Services stay off while nodes of the first
     /// release may be in the cluster, since their writes would stop those nodes.
     async fn start_services_and_readiness(&self) {

@@ -27,8 +27,11 @@ use tokio::time::{sleep, timeout};
 /// Advice for a port that is in use.
 pub(super) const TAKEN_PORT_ADVICE: &str = "stop what listens there, or choose other ports with --port";
 
-/// How long a node may take to be ready after its first start.
+/// How long a node may take to be ready after its first start, once the cluster admits it.
 const READY_DEADLINE: Duration = Duration::from_secs(30);
+
+/// How often a node that starts is asked whether the cluster refuses it.
+const ADMISSION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Shutdown timeout. Short, because when all nodes stop none can take over leadership.
 const STOP_DEADLINE: Duration = Duration::from_secs(1);
@@ -83,7 +86,7 @@ impl DevNodeDriver {
     pub(super) async fn wait_ready(&self, node: &RunningNode) -> Result<(), Failure> {
         let id = self.config.node;
         tokio::select! {
-            ready = node.wait_ready(READY_DEADLINE) => ready
+            ready = wait_ready_once_admitted(|| node.wait_ready(READY_DEADLINE), || node.join_refusal()) => ready
                 .map_err(|missing| Failure::Failed(format!("{id} is not ready after {READY_DEADLINE:?}: {missing}"))),
             failure = node.failure() => match failure {
                 kvserver::NodeStopReason::Outdated(_) => Ok(()),
@@ -214,6 +217,29 @@ impl DevNodeDriver {
     }
 }
 
+/// Runs `wait_ready`, and starts it anew after a `refusal` has ended. A new disk is refused until the old one counts as dead, which
+/// takes longer than [`READY_DEADLINE`].
+async fn wait_ready_once_admitted<F: Future>(
+    wait_ready: impl Fn() -> F,
+    refusal: impl Fn() -> Option<String>,
+) -> F::Output {
+    let mut first_attempt = Box::pin(wait_ready());
+    let why = loop {
+        if let Ok(ready) = timeout(ADMISSION_POLL_INTERVAL, &mut first_attempt).await {
+            return ready;
+        }
+        if let Some(why) = refusal() {
+            break why;
+        }
+    };
+    drop(first_attempt);
+    tracing::info!("waiting for a node to join; `flotilla node dead-after 5s` shortens the wait: {why}");
+    while refusal().is_some() {
+        sleep(ADMISSION_POLL_INTERVAL).await;
+    }
+    wait_ready().await
+}
+
 /// The state transition for `action`, or why it is not allowed. Actions are idempotent.
 fn next_node_state(state: NodeState, action: Action) -> Result<NodeState, &'static str> {
     use NodeState::{CutOff, Paused, Running, Stopped};
@@ -257,6 +283,20 @@ async fn wait_for_data_release(data: &Path) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The wait for a lost disk to count as dead is not part of the deadline, which holds before and after it.
+    #[tokio::test(start_paused = true)]
+    async fn the_deadline_starts_at_admission() {
+        for (admitted_s, ready_s, is_in_time) in
+            [(0, 5, true), (0, 40, false), (60, 85, true), (60, 95, false)]
+        {
+            let began = tokio::time::Instant::now();
+            let ready =
+                || timeout(READY_DEADLINE, tokio::time::sleep_until(began + Duration::from_secs(ready_s)));
+            let refusal = || (1..admitted_s).contains(&began.elapsed().as_secs()).then(String::new);
+            assert_eq!(wait_ready_once_admitted(ready, refusal).await.is_ok(), is_in_time, "{ready_s}");
+        }
+    }
 
     /// Stop is always allowed, each other state has its own way back, and actions are idempotent.
     #[test]

@@ -59,7 +59,7 @@ impl TestDevCluster {
         let log = Arc::new(LogTail::new(1));
         let (playground, drivers) =
             create_drivers(configs(&args), place.path(), 3 * FILES, &log).expect("a good configuration");
-        let nodes = start_cluster(drivers, "").await.expect("the cluster starts");
+        let nodes = start_cluster(drivers, |_| String::new()).await.expect("the cluster starts");
         let (end, ending) = watch::channel(false);
         let running =
             nodes.into_iter().map(|(driver, node)| driver.supervise_node(node, ending.clone())).collect();

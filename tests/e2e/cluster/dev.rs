@@ -33,7 +33,8 @@ async fn a_cluster_in_one_process() {
     }
 }
 
-/// Tokens can be tried: every node requires one, and the services work with it.
+/// Tokens can be tried: every node requires one, and the services work with it. Ports that cannot ask for one are named
+/// once as closed.
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_turn_tokens_on() {
     let folder = ScratchDir::new();
@@ -46,6 +47,13 @@ async fn settings_turn_tokens_on() {
         dev.api(node).send("POST /v1/sample", "notice").await.expect(401);
     }
     dev.stop("TERM").await;
+    let mut greeting = String::new();
+    while let Some(line) = dev.output.next().await {
+        greeting.extend([&line, "\n"]);
+    }
+    assert!(greeting.contains("redis: ") && !greeting.contains("dns: "), "{greeting}");
+    assert!(greeting.contains("access.public=balancer,dns,"), "{greeting}");
+    assert!(!dev.log().contains("access.public"), "{}", dev.log());
 }
 
 /// Under `nohup` the cluster survives the terminal's closing; an empty TMPDIR counts as unset.
