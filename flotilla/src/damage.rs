@@ -9,7 +9,7 @@ use serde_json::json;
 use service_cli::Failure;
 use service_cli::escape::escape_line;
 use service_cli::terminal::{format_bytes, format_table, print_note};
-use service_host::{DamagePage, DamagedItem, DataReport, all_data_kinds};
+use service_host::{DamagePage, DamagedItem, DataReport};
 use std::process::ExitCode;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -176,7 +176,7 @@ impl DamageFilter {
 
     /// A misspelt kind must not look like one without damage.
     fn check_kind(&self) -> Result<(), Failure> {
-        let mut kinds = all_data_kinds(&services::all_services());
+        let mut kinds = services::all_data_kinds();
         kinds.retain(|kind| kind.spaces().iter().any(|space| space.names_blobs));
         let names = Vec::from_iter(kinds.iter().map(|kind| kind.name()));
         match &self.kind {

@@ -3,7 +3,7 @@
 mod chunk_storage;
 
 pub(crate) use chunk_storage::ChunkStorageCell;
-pub(crate) use service_catalog::all_services;
+pub(crate) use service_catalog::{all_data_kinds, all_services};
 
 use crate::trace_export::TraceExportConfig;
 use chunk_storage::chunk_environment;
@@ -13,7 +13,7 @@ use kvserver::{ChunkLane, NodeConfig, ServiceHttpHooks};
 use service_cli::Failure;
 use service_host::{
     CustomSetting, HostEnvironment, LogTail, NodeAccessConfig, NodeContext, Playground, Services, Settings,
-    SharedClockSkew, all_data_kinds, chunks,
+    SharedClockSkew, chunks,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,16 +93,21 @@ pub(crate) fn create_service_hooks(
             .with_cut_off_signal(service.cut_off_signal())
             .with_request_memory(service.request_memory())
             .with_clock_skew(clock_skew)
-            .with_chunk_storage(chunks)
+            .with_chunk_storage(chunks(service.request_memory()))
             .with_custom_settings(custom_settings);
-        let (services, routes) = Services::assemble_with(environment, context, wanted);
+        let (services, routes) = Services::assemble_with_kinds(
+            environment,
+            context,
+            wanted,
+            service_catalog::missing_data_kinds(),
+        );
         let chunks = services.chunks().expect("the environment has chunk storage");
         chunk_storage.fill(chunks.clone(), services.stored_data().clone());
         // An aborted start needs no services.
         drop(sender.send(services));
         routes
     };
-    let spaces = all_data_kinds(&all_services()).into_iter().flat_map(|kind| kind.spaces());
+    let spaces = all_data_kinds().into_iter().flat_map(|kind| kind.spaces());
     let hooks = ServiceHttpHooks::new(mount)
         .with_cut_off_detection()
         .with_chunk_lane(lane, chunk_handler)

@@ -3,13 +3,14 @@
 
 use proto::{Code, Error};
 use service_host::chunks::Blob;
-use service_host::{DataKind, DataSpace, Host, Parts, RestorePlan, Service, Settings};
+use service_host::{DataKind, DataSpace, RestorePlan};
 
 /// The services of one Cargo feature.
 #[derive(Clone, Copy)]
 struct Family {
     feature: &'static str,
     is_built: bool,
+    services: &'static [&'static str],
     /// The space whose keys own its blobs.
     blob_space: Option<&'static str>,
     other_spaces: &'static [&'static str],
@@ -20,10 +21,11 @@ struct Family {
 }
 
 macro_rules! family {
-    ($feature:literal, $blob_space:expr, $other_spaces:expr) => {
+    ($feature:literal, $services:expr, $blob_space:expr, $other_spaces:expr) => {
         Family {
             feature: $feature,
             is_built: cfg!(feature = $feature),
+            services: &$services,
             blob_space: $blob_space,
             other_spaces: &$other_spaces,
             are_spaces_attached: false,
@@ -33,18 +35,33 @@ macro_rules! family {
 }
 
 const FAMILIES: [Family; 7] = [
-    family!("discovery", None, ["registry", "dns", "consul", "balancer", "members"]),
-    family!("files", Some("flotilla-files"), ["web"]),
-    family!("jobs", None, ["work", "mapreduce", "schedule", "stream"]),
-    family!("lab", None, ["sample"]),
+    family!(
+        "discovery",
+        ["registry", "dns", "consul", "balancer", "members"],
+        None,
+        ["registry", "dns", "consul", "balancer", "members"]
+    ),
+    family!("files", ["files", "s3", "tftp", "web"], Some("flotilla-files"), ["web"]),
+    family!(
+        "jobs",
+        ["work", "mapreduce", "schedule", "stream"],
+        None,
+        ["work", "mapreduce", "schedule", "stream"]
+    ),
+    family!("lab", ["sample", "lab", "learn"], None, ["sample"]),
     Family {
         numbered_space: Some("redis"),
-        ..family!("messaging", None, ["bus", "redis", "pubsub", "chat"])
+        ..family!("messaging", ["bus", "redis", "pubsub", "chat"], None, ["bus", "redis", "pubsub", "chat"])
     },
-    family!("telemetry", Some("flotilla-telemetry"), ["flotilla-metrics"]),
+    family!(
+        "telemetry",
+        ["logs", "syslog", "metrics", "graphite", "statsd"],
+        Some("flotilla-telemetry"),
+        ["flotilla-metrics"]
+    ),
     Family {
         are_spaces_attached: true,
-        ..family!("topics", Some("flotilla-log"), ["flotilla-kafka", "flotilla-topics"])
+        ..family!("topics", ["topics", "kafka"], Some("flotilla-log"), ["flotilla-kafka", "flotilla-topics"])
     },
 ];
 
@@ -53,9 +70,14 @@ pub fn missing_feature(space: &str) -> Option<&'static str> {
     missing().find(|family| family.covers(space)).map(|family| family.feature)
 }
 
-/// A service without parts that declares the missing families' data; `None` in a full build.
-pub(crate) fn stand_in() -> Option<Box<dyn Service>> {
-    missing().next().map(|_| Box::new(StandIn) as _)
+/// The feature that would add the service `name` to this build.
+pub fn missing_feature_for_service(name: &str) -> Option<&'static str> {
+    missing().find(|family| family.services.contains(&name)).map(|family| family.feature)
+}
+
+/// Stand-ins that declare the data of the services that this build lacks.
+pub fn missing_data_kinds() -> Vec<Box<dyn DataKind>> {
+    missing().map(|family| Box::new(family) as _).collect()
 }
 
 fn missing() -> impl Iterator<Item = Family> {
@@ -101,38 +123,18 @@ impl DataKind for Family {
     }
 }
 
-struct StandIn;
-
-impl Service for StandIn {
-    fn name(&self) -> &'static str {
-        "omitted"
-    }
-
-    fn description(&self) -> &'static str {
-        "Protects the data of the services that this binary was built without, even if it is not enabled."
-    }
-
-    fn settings(&self) -> Settings {
-        Settings { is_enabled: false, ..Settings::default() }
-    }
-
-    fn has_node_keys(&self) -> bool {
-        false
-    }
-
-    fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
-        missing().map(|family| Box::new(family) as _).collect()
-    }
-
-    fn parts(&self, _host: &Host) -> Parts {
-        Parts::new()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::collections::BTreeSet;
+
+    /// A build has the console and the services of its features, and no other.
+    #[test]
+    fn the_table_names_every_service() {
+        let built = FAMILIES.iter().filter(|family| family.is_built).flat_map(|family| family.services);
+        let services = BTreeSet::from_iter(crate::all_services().iter().map(|service| service.name()));
+        assert_eq!(services, built.copied().chain(["console"]).collect());
+    }
 
     /// The table has every space that a service declares or reserves, and knows which of them name blobs.
     #[test]

@@ -1,7 +1,7 @@
 //! The services that the binary and the simulator run.
 //!
 //! To add one, create its folder in `services/`, with a crate that exports `pub fn service() -> impl Service`, depend on it here,
-//! and add it to a family's feature, to [`all_services`] and to the family's spaces in `families.rs`. If it listens, also add it
+//! and add it to a family's feature, to [`all_services`] and to the family's entry in `families.rs`. If it listens, also add it
 //! to [`PORT_ORDER`].
 
 // A dependency that the list lacks would be built and never run.
@@ -9,9 +9,9 @@
 
 mod families;
 
-pub use families::missing_feature;
+pub use families::{missing_data_kinds, missing_feature, missing_feature_for_service};
 
-use service_host::Service;
+use service_host::{DataKind, Service};
 
 /// The service of each listen address in a full build. `flotilla dev` assigns ports in this order in every build, so a new one
 /// goes last.
@@ -79,7 +79,11 @@ pub fn all_services() -> Vec<Box<dyn Service>> {
         #[cfg(feature = "lab")]
         Box::new(service_learn::service()),
     ];
-    services.extend(families::stand_in());
     services.iter_mut().for_each(|service| service.receive_service_list(all_services));
     services
+}
+
+/// Every kind of data that a cluster may hold, also of the services that this build lacks.
+pub fn all_data_kinds() -> Vec<Box<dyn DataKind>> {
+    service_host::all_data_kinds(&all_services()).into_iter().chain(missing_data_kinds()).collect()
 }

@@ -34,6 +34,7 @@ impl BackupInventory {
         mut visit: impl FnMut(&SpaceJson, &[u8], &[u8]),
     ) -> Result<Self, Failure> {
         let (mut found, mut released, mut unreadable) = (Self::default(), BTreeSet::new(), None);
+        let mut has_unknown_owners = false;
         for_each_key(spaces, entries, |space, key, value| {
             match space.name.as_str() {
                 chunks::SPACE => {
@@ -50,6 +51,10 @@ impl BackupInventory {
             for kind in blob_owners(&space.name) {
                 match kind.blobs_of(key, value) {
                     Ok(blobs) => found.blobs.extend(blobs.iter().map(|blob| (blob.id, blob.length))),
+                    // Nothing is wrong with the keys of a service that this build lacks.
+                    Err(_) if service_catalog::missing_feature(&space.name).is_some() => {
+                        has_unknown_owners = true
+                    }
                     Err(error) => unreadable = Some(error),
                 }
             }
@@ -57,8 +62,10 @@ impl BackupInventory {
         })
         .await?;
         found.recorded.retain(|blob, _| !released.contains(blob));
-        if let Some(error) = unreadable {
+        if let Some(error) = &unreadable {
             tracing::warn!("all blobs are included, because a key that may own some is unreadable: {error}");
+        }
+        if has_unknown_owners || unreadable.is_some() {
             found.blobs.extend(&found.recorded);
         }
         Ok(found)

@@ -3,14 +3,14 @@
 //! *Bulk* spaces are those that name blobs, the space of the blobs' records, and those attached to either. They are useless
 //! without each other and without the chunks. The commands call all bulk data files.
 
-use crate::services::all_services;
+use crate::services::{all_data_kinds, all_services};
 use kvserver::service::SpaceJson;
 use service_cli::Failure;
-use service_host::{DataKind, RestorePlan, SettingsRestorePlan, all_data_kinds, chunks};
+use service_host::{DataKind, RestorePlan, SettingsRestorePlan, chunks};
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-static KINDS: LazyLock<Vec<Box<dyn DataKind>>> = LazyLock::new(|| all_data_kinds(&all_services()));
+static KINDS: LazyLock<Vec<Box<dyn DataKind>>> = LazyLock::new(all_data_kinds);
 
 /// The kinds whose keys own blobs, by the space of these keys.
 static BLOB_OWNERS: LazyLock<BTreeMap<&str, Vec<&dyn DataKind>>> = LazyLock::new(|| {
