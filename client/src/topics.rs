@@ -62,6 +62,9 @@ pub enum MessageOrLoss {
     Message(Message),
     /// The number of messages that were dropped, or removed by the topic's retention, before they could be delivered.
     Lost(u64),
+    /// The connection broke, and the subscription has no message number to resume from. It reconnects, but misses what is published
+    /// until then, unless it is in a group on a retained topic.
+    Interrupted,
 }
 
 /// An event of a subscription's stream.
@@ -198,11 +201,13 @@ impl Subscription {
             match self.next_message_or_loss().await? {
                 MessageOrLoss::Message(message) => return Ok(message),
                 MessageOrLoss::Lost(count) => self.lost += count,
+                MessageOrLoss::Interrupted => {}
             }
         }
     }
 
     /// Like [`next`](Self::next), but reports lost messages at once instead of with the next message, which may never come.
+    /// It also reports interruptions.
     ///
     /// # Errors
     /// As [`begin`](Self::begin).
@@ -223,7 +228,12 @@ impl Subscription {
                     return Ok(MessageOrLoss::Message(Message { topic, payload, reply, number, lost }));
                 }
                 Ok(Some(SubscriptionEventJson { ended: None, .. })) => {}
-                Ok(_) | Err(_) => self.stream = None,
+                Ok(_) | Err(_) => {
+                    self.stream = None;
+                    if self.from.is_none() {
+                        return Ok(MessageOrLoss::Interrupted);
+                    }
+                }
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Acknowledgements. They may arrive late, twice and at any node, and none of them undoes another.
 
 use crate::address::TopicAddress;
+use crate::permission::TopicAction;
 use crate::request::SubscribeRequest;
 use crate::store::TopicStore;
 use service_host::Problem;
@@ -12,6 +13,7 @@ pub(crate) async fn acknowledge(
     wanted: &SubscribeRequest,
     number: u64,
 ) -> Result<(), Problem> {
+    TopicAction::Consume.authorize(&address.caller, &address.topic)?;
     match (&wanted.group, &wanted.subscriber) {
         (Some(group), _) => store.acknowledge_in_group(address, group, number).await,
         (None, Some(subscriber)) => store.advance_position(address, subscriber, number).await,

@@ -1,5 +1,6 @@
 //! What a request names: a topic, a pattern, or one partition of a topic, as in `orders/2`.
 
+use crate::permission::TopicAction;
 use crate::setting::{is_pattern, validate_topic_name};
 use service_host::{Caller, Problem};
 
@@ -13,15 +14,16 @@ pub(crate) struct TopicAddress {
 }
 
 impl TopicAddress {
-    /// Parses and validates a name.
-    pub(crate) fn parse(name: &str, may_be_pattern: bool, caller: &Caller) -> Result<Self, Problem> {
+    /// Parses and validates a name, and checks that the caller may do `action` there.
+    pub(crate) fn parse(name: &str, action: TopicAction, caller: &Caller) -> Result<Self, Problem> {
         // Each partition has one spelling, because a connection finds its subscriptions by their names.
         let split = name.split_once('/').and_then(|(topic, text)| {
             let index = text.parse::<u32>().ok().filter(|index| index.to_string() == text)?;
             (!is_pattern(topic)).then_some((topic, Some(index)))
         });
         let (topic, partition) = split.unwrap_or((name, None));
-        validate_topic_name(topic, may_be_pattern)?;
+        validate_topic_name(topic, action.takes_patterns())?;
+        action.authorize(caller, topic)?;
         Ok(Self { topic: topic.to_owned(), partition, caller: caller.clone() })
     }
 
@@ -51,7 +53,7 @@ mod tests {
     use super::*;
 
     fn parse(name: &str) -> Result<TopicAddress, Problem> {
-        TopicAddress::parse(name, true, &Caller::Anybody)
+        TopicAddress::parse(name, TopicAction::Subscribe, &Caller::Anybody)
     }
 
     /// A slash and a plain number choose a partition; a topic with several needs that choice.

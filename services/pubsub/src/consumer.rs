@@ -2,6 +2,7 @@
 
 use crate::message::TopicLogEntry;
 use crate::window::PrefetchWindow;
+use service_host::MemoryAccount;
 use std::time::Duration;
 
 /// A member's identity and the messages that it holds.
@@ -10,6 +11,8 @@ pub(crate) struct GroupConsumer {
     pub(crate) group: String,
     pub(crate) name: String,
     pub(crate) window: PrefetchWindow,
+    /// Holds the fetched payloads until they are sent.
+    pub(crate) memory: MemoryAccount,
     /// A lower bound on the group's cursor; only streams need it.
     pub(crate) stream_cursor: u64,
 }

@@ -2,13 +2,14 @@
 
 use crate::message::TopicLogEntry;
 use bytes::Bytes;
+use service_bus::OutgoingPayload;
 
 /// An event for a subscriber.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) enum SubscriptionEvent {
     Message {
         topic: Bytes,
-        payload: Bytes,
+        payload: OutgoingPayload,
         reply: Bytes,
         number: u64,
     },
@@ -29,6 +30,11 @@ impl SubscriptionEvent {
         topic: &str,
         TopicLogEntry { number, payload, reply, .. }: TopicLogEntry,
     ) -> Self {
-        Self::Message { topic: Bytes::copy_from_slice(topic.as_bytes()), payload, reply, number }
+        Self::Message {
+            topic: Bytes::copy_from_slice(topic.as_bytes()),
+            payload: payload.into(),
+            reply,
+            number,
+        }
     }
 }

@@ -7,7 +7,7 @@ use crate::outbox::SubscriberOutbox;
 use crate::request::SubscribeRequest;
 use crate::topics::TopicBroker;
 use crate::window::{PREFETCH_DEFAULT, PrefetchWindow};
-use service_host::{Problem, Right};
+use service_host::{MemoryAccount, Problem};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -36,11 +36,13 @@ impl<'a> ConsumerGroupMember<'a> {
         address: &'a TopicAddress,
         wanted: &'a SubscribeRequest,
         group: &str,
+        memory: MemoryAccount,
     ) -> Self {
         let consumer = GroupConsumer {
             group: group.to_owned(),
             name: wanted.subscriber.clone().unwrap_or_else(|| format!("{:016x}", rand::random::<u64>())),
             window: PrefetchWindow::new(wanted.prefetch.unwrap_or(PREFETCH_DEFAULT)),
+            memory,
             stream_cursor: 0,
         };
         Self { topics, address, name: &wanted.name, consumer }
@@ -58,7 +60,7 @@ impl<'a> ConsumerGroupMember<'a> {
         let store = &self.topics.store;
         loop {
             let mut watch = store.watch_groups(self.address);
-            let Some(topic) = store.describe(self.address, Right::Read).await? else { return Ok(true) };
+            let Some(topic) = store.describe(self.address).await? else { return Ok(true) };
             self.consumer.window.set_ack_timeout(topic.setting.ack_timeout_ms());
             let timeout = match self.run_fetch_round(outbox).await? {
                 NextFetchTrigger::Now => continue,

@@ -15,6 +15,7 @@ mod compat;
 mod consumer;
 mod current_mirror;
 mod delivery;
+mod encoding;
 mod group;
 mod legacy_streams;
 mod line_protocol;
@@ -23,6 +24,7 @@ mod message;
 mod outbox;
 mod overview;
 mod page;
+mod permission;
 mod request;
 mod restore;
 mod retention;
@@ -106,9 +108,12 @@ impl Service for PubSubService {
         let talk = topics.clone();
         Parts::new()
             .routes(routes::routes(&topics))
-            .listener(Listener::tcp("lines", Right::Write, move |host, connection| {
-                line_protocol::serve_connection(host, talk.clone(), connection)
-            }))
+            .listener(
+                Listener::tcp("lines", Right::Write, move |host, connection| {
+                    line_protocol::serve_connection(host, talk.clone(), connection)
+                })
+                .admit_add_only(),
+            )
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("follow-log", follow_log))
             .task(service_partitions::Log::maintenance_task())

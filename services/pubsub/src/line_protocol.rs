@@ -1,12 +1,13 @@
 //! The listener for `nc` and `telnet`: one line per command or message.
 
 use crate::delivery::SubscriptionEvent;
+use crate::encoding::{PayloadEncoding, TextPieces};
 use crate::request::SubscribeRequest;
 use crate::session::PubSubSession;
 use crate::topics::{PublishRequest, PublishResult, TopicBroker};
 use bytes::Bytes;
-use service_bus::escape_controls;
-use service_host::{Connection, Failure, Host, Problem};
+use service_bus::{BufferMemory, escape_controls};
+use service_host::{Connection, Failure, Host, MemoryAccount, Problem};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,41 +32,43 @@ pub(crate) async fn serve_connection(
     topics: Arc<TopicBroker>,
     mut connection: Connection,
 ) -> Result<(), Failure> {
-    let mut talk = PubSubSession::new(topics, connection.caller());
+    let commands = topics.command_memory().with_holder(connection.holder());
+    let mut talk = PubSubSession::new(topics, connection.caller(), connection.holder());
     loop {
         let answer = tokio::select! {
             line = connection.line() => match line? {
                 Some(line) if line.trim().eq_ignore_ascii_case("quit") => return Ok(()),
                 Some(line) if line.trim().is_empty() => continue,
-                Some(line) => match host.measured("line", handle_line(&mut talk, &line)).await {
+                Some(line) => match host.measured("line", handle_line(&mut talk, &commands, &line)).await {
                     Ok(answer) => answer,
-                    Err(problem) => format!("ERR {}\n", escape_controls(problem.to_string().as_bytes())),
+                    Err(problem) => TextPieces::plain(format!("ERR {}\n", escape_controls(problem.to_string().as_bytes()))),
                 },
                 None => return Ok(()),
             },
-            event = talk.next_event() => format_event(&event),
+            event = talk.next_event() => format_event(event),
         };
-        connection.write_all(answer.as_bytes()).await?;
+        let _memory = talk.reserve_output(answer.memory_bytes()).await?;
+        connection.holder().download().restart();
+        for piece in answer {
+            connection.write_all(piece?.as_bytes()).await?;
+        }
     }
 }
 
 /// A message as a line without control characters.
-fn format_event(event: &SubscriptionEvent) -> String {
+fn format_event(event: SubscriptionEvent) -> TextPieces {
     match event {
         SubscriptionEvent::Message { topic, payload, reply, number } => {
-            let (topic, text) = (escape_word(topic), escape_payload(payload));
-            let number = if *number == 0 { String::new() } else { format!("#{number} ") };
-            let reply = if reply.is_empty() { String::new() } else { format!("({}) ", escape_word(reply)) };
-            format!("MSG {topic} {number}{reply}{text}\n")
+            let number = if number == 0 { String::new() } else { format!("#{number} ") };
+            let reply = if reply.is_empty() { String::new() } else { format!("({}) ", escape_word(&reply)) };
+            let start = format!("MSG {} {number}{reply}", escape_word(&topic));
+            TextPieces::new(payload, PayloadEncoding::Reversible).between(&start, "\n")
         }
-        SubscriptionEvent::Lost { name, count } => format!("LOST {name} {count}\n"),
-        SubscriptionEvent::Ended { name, why } => format!("END {name} {}\n", escape_controls(why.as_bytes())),
+        SubscriptionEvent::Lost { name, count } => TextPieces::plain(format!("LOST {name} {count}\n")),
+        SubscriptionEvent::Ended { name, why } => {
+            TextPieces::plain(format!("END {name} {}\n", escape_controls(why.as_bytes())))
+        }
     }
-}
-
-/// Escapes a payload reversibly.
-fn escape_payload(payload: &[u8]) -> String {
-    payload.split(|byte| *byte == b'\\').map(escape_controls).collect::<Vec<_>>().join("\\\\")
 }
 
 /// Escapes a topic so that it stays one word: Redis' clients and the `reply` parameter can give it any bytes.
@@ -79,15 +82,21 @@ fn split_first_word(text: &str) -> (&str, &str) {
     text.split_once(char::is_whitespace).unwrap_or((text, ""))
 }
 
-async fn handle_line(talk: &mut PubSubSession, line: &str) -> Result<String, Problem> {
+async fn handle_line(
+    talk: &mut PubSubSession,
+    commands: &MemoryAccount,
+    line: &str,
+) -> Result<TextPieces, Problem> {
+    let mut memory = BufferMemory::new(commands);
+    memory.grow_to(2 * line.len()).await.map_err(proto::Error::from)?;
     let (command, rest) = split_first_word(line);
     let (topic, text) = split_first_word(rest);
-    let request = || PublishRequest {
+    let mut request = || PublishRequest {
         topic: topic.to_owned(),
-        payload: Bytes::copy_from_slice(text.as_bytes()),
+        payload: memory.attach_to(Bytes::copy_from_slice(text.as_bytes())),
         ..PublishRequest::default()
     };
-    match command.to_ascii_uppercase().as_str() {
+    let answer = match command.to_ascii_uppercase().as_str() {
         "SUB" => {
             talk.subscribe(parse_subscribe_request(topic, text)?).await?;
             Ok("OK\n".to_owned())
@@ -103,7 +112,7 @@ async fn handle_line(talk: &mut PubSubSession, line: &str) -> Result<String, Pro
         "REQ" => {
             let answer =
                 talk.topics.request_reply(&talk.caller, topic, request().payload, REQUEST_TIMEOUT).await?;
-            Ok(format!("ANS {}\n", escape_controls(&answer)))
+            return Ok(TextPieces::new(answer, PayloadEncoding::Printable).between("ANS ", "\n"));
         }
         "ACK" => {
             let number = text.trim().trim_start_matches('#').parse();
@@ -115,7 +124,8 @@ async fn handle_line(talk: &mut PubSubSession, line: &str) -> Result<String, Pro
         "PING" => Ok("PONG\n".to_owned()),
         "HELP" => Ok(HELP.to_owned()),
         other => Err(Problem::bad_request(format!("unknown command, see HELP: {other}"))),
-    }
+    };
+    answer.map(TextPieces::plain)
 }
 
 fn format_publish_reply(PublishResult { heard, number, partition }: PublishResult) -> String {
@@ -174,18 +184,18 @@ mod tests {
         );
         let event = SubscriptionEvent::Message {
             topic: "a".into(),
-            payload: "x\ny\\".into(),
+            payload: Bytes::from("x\ny\\").into(),
             reply: "r".into(),
             number: 3,
         };
-        assert_eq!(format_event(&event), "MSG a #3 (r) x\\ny\\\\\n");
+        assert_eq!(format_event(event).map(Result::unwrap).collect::<String>(), "MSG a #3 (r) x\\ny\\\\\n");
         assert_eq!(split_first_word("PUB a  b c"), ("PUB", "a  b c"));
     }
 
     /// No part of a message can forge a line or a field, and a payload's escapes differ from text that looks like them.
     #[test]
     fn messages_are_escaped() {
-        let payload = Bytes::from_static(b"\x1b[2K\\x1b\xc2\x9b\xff");
+        let payload = Bytes::from_static(b"\x1b[2K\\x1b\xc2\x9b\xff").into();
         let event = SubscriptionEvent::Message {
             topic: "a #9\n".into(),
             payload,
@@ -193,7 +203,7 @@ mod tests {
             number: 0,
         };
         assert_eq!(
-            format_event(&event),
+            format_event(event).map(Result::unwrap).collect::<String>(),
             concat!(r"MSG a\x20#9\n (r\nMSG\x20b) \x1b[2K\\x1b\xc2\x9b\xff", "\n")
         );
     }

@@ -1,7 +1,7 @@
 //! Persistent topics in the partitioned log. A message is a record, and its number is the record's offset plus one.
 //!
 //! A topic that pub/sub has created is its *own*: the settings decide whether it is persistent and what it retains. Any other topic is
-//! always persistent. Both kinds need the permission for the topic, because the log's other interfaces write to both.
+//! always persistent.
 
 mod group;
 mod keys;
@@ -14,7 +14,7 @@ pub(crate) use keys::{GroupKeys, position_key};
 use crate::address::TopicAddress;
 use crate::catalog::TopicCatalog;
 use crate::message::{
-    MessagePage, STAMP_WINDOW, StoredMessage, TopicLogBounds, TopicLogEntry, parse_integer,
+    MessagePage, STAMP_WINDOW, StoredMessage, TopicLogBounds, TopicLogEntry, hold_payloads, parse_integer,
 };
 use crate::overview::TopicSummary;
 use crate::setting::TopicRetentionSetting;
@@ -22,7 +22,7 @@ use crate::setting_cache::TopicSettingCache;
 use crate::signals::TopicWakeups;
 use bytes::Bytes;
 use client::{Client, Value};
-use service_host::{Caller, Host, Problem, Right};
+use service_host::{Caller, Host, MemoryAccount, Problem, Right};
 use service_partitions::{
     AppendWatch, Error, Log, Partition, PartitionBounds, Record, RecordBatch, Topic, TopicConfig,
 };
@@ -48,6 +48,9 @@ const STAMP_BYTES_MAX: usize = 3_400;
 /// The most bytes in one read, unless it has only one message.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
+/// On a small node, a page is this fraction of a cache.
+const PAGES_PER_CACHE: usize = 32;
+
 /// How often a node looks at its format level until that supports the log.
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -69,11 +72,6 @@ pub(crate) struct LogStore {
 
 pub(crate) fn is_own(topic: &Topic) -> bool {
     topic.owner.as_deref() == Some(OWNER)
-}
-
-/// Checks the permission for a topic, in addition to that for the service.
-pub(crate) fn authorize(caller: &Caller, right: Right, topic: &Topic) -> Result<(), Problem> {
-    Ok(caller.may_access_topic(right, &topic.name)?)
 }
 
 fn own_config() -> Result<TopicConfig, Error> {
@@ -184,7 +182,6 @@ impl LogStore {
     /// The partition for a subscriber; `None` if the topic has no log yet.
     async fn find_partition(&self, address: &TopicAddress) -> Result<Option<Partition>, Problem> {
         let Some(topic) = self.find_topic(&address.topic).await? else { return Ok(None) };
-        authorize(&address.caller, Right::Read, &topic)?;
         Ok(Some(Partition { index: address.select_partition(topic.partitions)?, topic }))
     }
 
@@ -193,13 +190,8 @@ impl LogStore {
         Partition::new(self.log.reserve_topic(name, own_config()?, OWNER).await?, 0)
     }
 
-    pub(crate) async fn find_or_create(
-        &self,
-        address: &TopicAddress,
-        right: Right,
-    ) -> Result<Arc<Topic>, Problem> {
+    pub(crate) async fn find_or_create(&self, address: &TopicAddress) -> Result<Arc<Topic>, Problem> {
         let name = &address.topic;
-        address.caller.may_access_topic(right, name)?;
         if let Some(topic) = self.find_topic(name).await? {
             return Ok(topic);
         }
@@ -223,7 +215,7 @@ impl LogStore {
         if stamp.is_some_and(|stamp| stamp.len() > STAMP_BYTES_MAX) {
             return Err(Problem::bad_request(format!("a stamp has at most {STAMP_BYTES_MAX} bytes")));
         }
-        let topic = self.find_or_create(address, Right::Write).await?;
+        let topic = self.find_or_create(address).await?;
         if topic.config.compacts() {
             let why = format!(
                 "a compacted topic takes only records with a key, and a message has none: {}",
@@ -269,11 +261,16 @@ impl LogStore {
         address: &TopicAddress,
         position: u64,
         count_max: usize,
+        memory: &MemoryAccount,
     ) -> Result<MessagePage, Problem> {
         match self.find_partition(address).await? {
-            Some(partition) => self.read_page(&partition, position, count_max).await,
+            Some(partition) => self.read_page(&partition, position, count_max, memory).await,
             None => Ok(MessagePage { position, is_last: true, ..MessagePage::default() }),
         }
+    }
+
+    fn page_bytes_max(&self) -> usize {
+        self.host.memory().cache_bytes(PAGES_PER_CACHE * PAGE_BYTES_MAX) / PAGES_PER_CACHE
     }
 
     /// A position is the number of the last message that is not needed, and so the offset of the first that is.
@@ -282,8 +279,9 @@ impl LogStore {
         partition: &Partition,
         position: u64,
         count_max: usize,
+        memory: &MemoryAccount,
     ) -> Result<MessagePage, Problem> {
-        self.read_page_of_log(partition, position, count_max).await.map_err(log_problem)
+        self.read_page_of_log(partition, position, count_max, memory).await.map_err(log_problem)
     }
 
     async fn read_page_of_log(
@@ -291,13 +289,16 @@ impl LogStore {
         partition: &Partition,
         position: u64,
         count_max: usize,
+        memory: &MemoryAccount,
     ) -> Result<MessagePage, Error> {
         let mut offset = position;
         loop {
             let (entries, next_offset, end_offset) =
-                match self.log.read(partition, offset, count_max, PAGE_BYTES_MAX).await {
-                    Ok(page) => {
-                        let entries = page.records.into_iter().map(decode_record).collect();
+                match self.log.read(partition, offset, count_max, self.page_bytes_max()).await {
+                    Ok(mut page) => {
+                        let reserved = page.take_memory();
+                        let mut entries: Vec<_> = page.records.into_iter().map(decode_record).collect();
+                        hold_payloads(&mut entries, memory, reserved)?;
                         (entries, page.next_offset, page.bounds.stable_offset)
                     }
                     Err(Error::OffsetOutOfRange { start_offset, .. }) if offset < start_offset => {
@@ -357,7 +358,7 @@ impl LogStore {
     /// The topics that the caller may read, apart from own ones that have never had a message.
     pub(crate) async fn summaries(&self, caller: &Caller) -> Result<Vec<TopicSummary>, Problem> {
         let mut topics = self.log.list_topics().await.map_err(log_problem)?;
-        topics.retain(|topic| authorize(caller, Right::Read, topic).is_ok());
+        topics.retain(|topic| caller.may_access_topic(Right::Read, &topic.name).is_ok());
         let partitions: Vec<_> = topics.iter().flat_map(Topic::all_partitions).collect();
         let mut bounds = self.log.bounds_of(&partitions).await.into_iter();
         let mut all = Vec::new();

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use client::ClusterTime;
+use service_host::{MemoryAccount, Reservation};
 use std::time::Duration;
 
 /// Messages with the same stamp within this time are published once.
@@ -9,6 +10,9 @@ pub(crate) const STAMP_WINDOW: Duration = Duration::from_secs(3_600);
 
 /// The most messages in one read for a subscriber.
 pub(crate) const PAGE_MESSAGES_MAX: usize = 64;
+
+/// A page of up to this many bytes needs no reservation, so a subscriber that keeps up holds none.
+const SMALL_PAGE_BYTES_MAX: usize = 8 << 10;
 
 /// A message of a persistent topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,7 +70,48 @@ impl TopicLogEntry {
     }
 }
 
+/// Makes each payload hold its share of `account` until it is sent, starting from what the read has `reserved`. It never waits,
+/// because the payloads are in memory already.
+pub(crate) fn hold_payloads(
+    entries: &mut [TopicLogEntry],
+    account: &MemoryAccount,
+    reserved: Option<Reservation>,
+) -> Result<(), proto::Error> {
+    let size = |entry: &TopicLogEntry| entry.payload.len() + entry.reply.len();
+    let (bytes, mut memory) = (entries.iter().map(size).sum::<usize>(), account.empty());
+    if bytes > SMALL_PAGE_BYTES_MAX {
+        reserved.into_iter().for_each(|reserved| memory.merge(reserved));
+        memory.try_grow(bytes.saturating_sub(memory.units()))?;
+    }
+    for entry in entries {
+        // The originals may be slices that keep a whole batch alive.
+        entry.payload = Bytes::from_owner(memory.split(size(entry)).attach_to(entry.payload.to_vec()));
+        entry.reply = Bytes::copy_from_slice(&entry.reply);
+    }
+    Ok(())
+}
+
 /// Parses a decimal number.
 pub(crate) fn parse_integer(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use service_host::{MemoryClass, RequestMemory};
+
+    /// Each message of a page holds its own bytes until it is dropped, and a page without room is refused.
+    #[test]
+    fn payloads_hold_their_memory() {
+        let account = RequestMemory::with_capacity(100_000).account("test", MemoryClass::Read);
+        let mut page = vec![TopicLogEntry { payload: vec![0; 20_000].into(), ..TopicLogEntry::default() }; 2];
+        hold_payloads(&mut page, &account, account.try_reserve(70_000).ok()).unwrap();
+        assert_eq!(
+            hold_payloads(&mut page.clone(), &account, None).unwrap_err().code,
+            proto::Code::Overloaded
+        );
+        page.pop();
+        assert_eq!(account.held_bytes(), 20_000);
+    }
 }

@@ -3,6 +3,7 @@
 
 use crate::delivery::SubscriptionEvent;
 use service_bus::SharedQueueByteBudget;
+use service_host::MemoryAccount;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 
@@ -20,14 +21,16 @@ const LIVE_BYTES_MAX: usize = 64 << 20;
 pub(crate) struct SubscriberOutbox {
     pub(crate) sender: mpsc::Sender<SubscriptionEvent>,
     pub(crate) live_budget: Arc<SharedQueueByteBudget>,
+    /// Holds stored messages until they are sent; the bus counts the live ones.
+    pub(crate) memory: MemoryAccount,
     pages: Semaphore,
 }
 
 impl SubscriberOutbox {
-    pub(crate) fn new() -> (Arc<Self>, mpsc::Receiver<SubscriptionEvent>) {
+    pub(crate) fn new(memory: MemoryAccount) -> (Arc<Self>, mpsc::Receiver<SubscriptionEvent>) {
         let (sender, receiver) = mpsc::channel(QUEUED_MAX);
         let live_budget = Arc::new(SharedQueueByteBudget::new(LIVE_BYTES_MAX));
-        (Arc::new(Self { sender, live_budget, pages: Semaphore::new(PAGES_MAX) }), receiver)
+        (Arc::new(Self { sender, live_budget, memory, pages: Semaphore::new(PAGES_MAX) }), receiver)
     }
 
     /// Acquires a permit to hold one page of a log in memory; keep it until the page is sent.

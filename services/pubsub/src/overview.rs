@@ -4,7 +4,7 @@ use crate::setting::{TopicRetentionSetting, find_applicable_setting};
 use client::Client;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::Failure;
+use service_host::{Caller, Failure, Right};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -29,6 +29,13 @@ pub(crate) struct TopicSummary {
 impl TopicsOverview {
     pub(crate) async fn fetch(client: &Client) -> Result<Self, Failure> {
         Ok(serde_json::from_slice(&client.get_from_any_node("/v1/pubsub").await?)?)
+    }
+
+    /// Leaves out the topics that the caller may not read.
+    pub(crate) fn visible_to(mut self, caller: &Caller) -> Self {
+        self.kept.retain(|kept| caller.may_access_topic(Right::Read, &kept.topic).is_ok());
+        self.settings.retain(|name, _| caller.may_access_topic(Right::Read, name).is_ok());
+        self
     }
 
     /// The setting that applies to a topic, with its name.

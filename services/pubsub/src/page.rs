@@ -7,8 +7,9 @@ use service_host::html::render_table;
 use service_host::{ConsolePageRequest, Failure, Host, Markup};
 
 /// `/pubsub` in the console.
-pub(crate) async fn render_topics_page(host: Host, _request: ConsolePageRequest) -> Result<Markup, Failure> {
-    let TopicsOverview { kept, settings } = TopicsOverview::fetch(host.client()).await?;
+pub(crate) async fn render_topics_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
+    let TopicsOverview { kept, settings } =
+        TopicsOverview::fetch(host.client()).await?.visible_to(&request.caller);
     Ok(html! {
         @if settings.is_empty() && kept.iter().all(|kept| kept.partitions.is_none()) {
             p.soft { "All topics are live. " code { "PUT /v1/pubsub/settings/{topic}" } " makes a topic persistent." }

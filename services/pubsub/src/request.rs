@@ -1,6 +1,7 @@
 //! The subscribe request that all protocols share.
 
 use crate::address::TopicAddress;
+use crate::permission::TopicAction;
 use crate::setting::is_pattern;
 use crate::window::PREFETCH_MAX;
 use bytes::Bytes;
@@ -30,7 +31,8 @@ pub(crate) struct SubscribeRequest {
 impl SubscribeRequest {
     /// Rejects a subscription that could never start, and returns what it names.
     pub(crate) fn validate(&self, caller: &Caller) -> Result<TopicAddress, Problem> {
-        let address = TopicAddress::parse(&self.name, true, caller)?;
+        let action = if self.group.is_some() { TopicAction::Consume } else { TopicAction::Subscribe };
+        let address = TopicAddress::parse(&self.name, action, caller)?;
         if self.group.iter().chain(&self.subscriber).any(|name| name.len() > NAME_BYTES_MAX) {
             let why = format!("the name of a group or subscriber has at most {NAME_BYTES_MAX} bytes");
             return Err(Problem::bad_request(why));
@@ -42,6 +44,10 @@ impl SubscribeRequest {
             }
             _ => Ok(address),
         }
+    }
+
+    pub(crate) fn name_bytes(&self) -> usize {
+        self.group.iter().chain(&self.subscriber).chain([&self.name]).map(String::len).sum()
     }
 
     pub(crate) fn topic_filter(&self) -> TopicFilter {

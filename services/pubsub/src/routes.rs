@@ -2,6 +2,8 @@
 
 use crate::ack::acknowledge;
 use crate::address::TopicAddress;
+use crate::delivery::SubscriptionEvent;
+use crate::encoding::TextPieces;
 use crate::overview::TopicsOverview;
 use crate::request::SubscribeRequest;
 use crate::session::PubSubSession;
@@ -9,22 +11,26 @@ use crate::setting::{TopicRetentionSetting, find_applicable_setting, is_pattern}
 use crate::socket;
 use crate::subscription::initial_position;
 use crate::topics::{PublishRequest, PublishResult, TopicBroker};
-use access::PermissionTarget;
+use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::HeaderMap;
-use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, NoContent, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{StreamExt, stream};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use serde_json::Value;
 use service_host::Right::{Read, Write};
-use service_host::{BodyContentDoc, Caller, Host, LongPoll, Problem, Routes};
-use std::convert::Infallible;
+use service_host::{BodyContentDoc, BodyFormats, BudgetHolder, Caller, Host, LongPoll, Problem, Routes};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
+
+const EVENT_STREAM: &str = "text/event-stream";
+
+/// How often an idle stream of events sends a comment.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -71,6 +77,8 @@ pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
         .route("GET /", Read, get_overview, "getOverview", "List the kept topics and their settings")
         .route("POST /topics/{topic}", Write, publish, "publish", "Publish a message")
         .with_response_doc(BodyContentDoc::json_response_body::<PublishResult>())
+        .body_formats(BodyFormats::ANY)
+        .admit_add_only()
         .route(
             "GET /topics/{topic}",
             Read,
@@ -82,6 +90,7 @@ pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
         .route("GET /settings/{topic}", Read, get_setting, "getSetting", "Show a topic's own setting")
         .route("DELETE /settings/{topic}", Write, delete_setting, "deleteSetting", "Remove a topic's setting")
         .route("GET /events", Read, subscribe, "subscribe", "Receive messages as server-sent events")
+        .with_response_doc(BodyContentDoc::text(EVENT_STREAM))
         .route("POST /acks", Write, ack, "acknowledge", "Acknowledge a message")
         .websocket(
             "/socket",
@@ -90,13 +99,13 @@ pub(crate) fn routes(topics: &Arc<TopicBroker>) -> Routes {
             "openSocket",
             "Publish and subscribe over a WebSocket",
         )
+        .admit_add_only()
         .with_handler_extension(topics)
 }
 
 async fn get_overview(topics: SharedTopics, caller: RequestCaller) -> Result<Json<TopicsOverview>, Problem> {
-    let mut settings = topics.settings.all_settings().await?;
-    settings.retain(|name, _| caller.may_access_topic(Read, name).is_ok());
-    Ok(Json(TopicsOverview { kept: topics.store.summaries(&caller).await?, settings }))
+    let settings = topics.settings.all_settings().await?;
+    Ok(Json(TopicsOverview { kept: topics.store.summaries(&caller).await?, settings }.visible_to(&caller)))
 }
 
 async fn get_retained_message(
@@ -104,7 +113,7 @@ async fn get_retained_message(
     Extension(caller): RequestCaller,
     Path(topic): Path<String>,
 ) -> Result<Bytes, Problem> {
-    topics.store.describe(&TopicAddress { topic: topic.clone(), partition: None, caller }, Read).await?;
+    caller.may_access_topic(Read, &topic)?;
     topics
         .retained_message(&topic)
         .await?
@@ -170,6 +179,9 @@ async fn publish(
             ));
         }
         let reply = topics.request_reply(&caller, &topic, payload, Duration::from_millis(wait)).await;
+        let dropped =
+            |_| Problem::internal("the reply was dropped for lack of memory", proto::FailureOutcome::Unknown);
+        let reply = reply.and_then(|reply| reply.bytes().map_err(dropped));
         return Ok((Extension(LongPoll), reply).into_response());
     }
     let stays = query.keep.is_some_and(|keep| keep != "false");
@@ -188,45 +200,53 @@ async fn subscribe(
     State(host): State<Host>,
     Extension(caller): RequestCaller,
     Query(query): Query<SubscriberQuery>,
+    Extension(holder): Extension<BudgetHolder>,
     headers: HeaderMap,
-) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
+) -> Result<Response, Problem> {
     if query.number.is_some() {
         return Err(Problem::bad_request(
             "number belongs to acknowledgements: use from to start at a message",
         ));
-    }
-    if query.group.is_some() {
-        // A member takes messages from the group's other members.
-        caller.may(Write, PermissionTarget::Service(host.name()))?;
     }
     let mut wanted = query.into_request();
     let position =
         start_position(&topics, &wanted.validate(&caller)?, &wanted, last_event_id(&headers)?).await?;
     wanted.from = position.map(|position| position.saturating_add(1)).or(wanted.from);
     let name = wanted.name.clone();
-    let mut talk = PubSubSession::new(topics, caller);
+    let mut talk = PubSubSession::new(topics, caller, &holder);
     talk.subscribe(wanted).await?;
     let events = stream::unfold(talk, async |mut talk| {
-        let event = talk.next_event().await;
+        let event = timeout(KEEP_ALIVE_INTERVAL, talk.next_event()).await.ok();
         Some((event, talk))
     });
-    let messages = events.map(move |event| {
-        let shown = socket::event_to_json(event);
-        let event = Event::default().data(escape_json_controls(&shown));
-        // The number of one partition cannot resume all of them.
-        Ok(match shown["number"].as_u64().filter(|_| shown["topic"] == name || is_pattern(&name)) {
-            Some(number) => event.id(number.to_string()),
-            None => event,
-        })
+    let events = events.map(move |event| match event {
+        Some(event) => encode_event(event, &name),
+        None => TextPieces::plain(":\n\n".to_owned()),
     });
     // The first event confirms that the subscription is active. Its id lets a client resume before it has received a
     // message.
-    let ready = Event::default().event("ready").data("{}");
-    let begun = stream::iter([Ok(match position {
-        Some(position) => ready.id(position.to_string()),
-        None => ready,
-    })]);
-    Ok(Sse::new(begun.chain(messages).take_until(host.stopping())).keep_alive(KeepAlive::default()))
+    let ready = TextPieces::plain(format!("event: ready\ndata: {{}}{}", event_end(position)));
+    let pieces = stream::iter([ready]).chain(events).flat_map(stream::iter).take_until(host.stopping());
+    Ok(([(CONTENT_TYPE, EVENT_STREAM), (CACHE_CONTROL, "no-cache")], Body::from_stream(pieces))
+        .into_response())
+}
+
+/// A server-sent event of the subscription to `name`.
+fn encode_event(event: SubscriptionEvent, name: &str) -> TextPieces {
+    let id = match &event {
+        // The number of one partition cannot resume all of them.
+        SubscriptionEvent::Message { topic, number: number @ 1.., .. }
+            if topic == name || is_pattern(name) =>
+        {
+            Some(*number)
+        }
+        _ => None,
+    };
+    TextPieces::json_event(event).between("data: ", &event_end(id))
+}
+
+fn event_end(id: Option<u64>) -> String {
+    id.map_or_else(|| "\n\n".to_owned(), |id| format!("\nid: {id}\n\n"))
 }
 
 /// The id of the last event that a reconnecting `EventSource` has received.
@@ -246,7 +266,7 @@ async fn start_position(
 ) -> Result<Option<u64>, Problem> {
     let store = &topics.store;
     store.catch_up(&address.topic).await?;
-    let Some(topic) = store.describe(address, Read).await?.filter(|_| wanted.group.is_none()) else {
+    let Some(topic) = store.describe(address).await?.filter(|_| wanted.group.is_none()) else {
         return Ok(None);
     };
     Ok(match last_event_id {
@@ -255,31 +275,4 @@ async fn start_position(
         None if address.partition.is_none() && topic.log.partitions > 1 => None,
         None => Some(initial_position(store, address, wanted).await?),
     })
-}
-
-/// JSON in which DEL and C1 are escaped like C0: `curl` prints events on terminals.
-fn escape_json_controls(value: &Value) -> String {
-    let mut escaped = String::new();
-    for character in value.to_string().chars() {
-        match character.is_control() {
-            true => escaped.push_str(&format!("\\u{:04x}", u32::from(character))),
-            false => escaped.push(character),
-        }
-    }
-    escaped
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    /// An event has no control character, and parses to the exact payload.
-    #[test]
-    fn events_escape_controls() {
-        let event = json!({"data": "a\x1b\x7f\u{9b}\\ü"});
-        let text = escape_json_controls(&event);
-        assert!(!text.contains(char::is_control), "{text:?}");
-        assert_eq!(serde_json::from_str::<Value>(&text).unwrap(), event);
-    }
 }

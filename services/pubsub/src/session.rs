@@ -4,10 +4,12 @@ use crate::ack::acknowledge;
 use crate::address::TopicAddress;
 use crate::delivery::SubscriptionEvent;
 use crate::outbox::SubscriberOutbox;
+use crate::permission::service_right;
 use crate::request::SubscribeRequest;
 use crate::subscription::Subscription;
 use crate::topics::TopicBroker;
-use service_host::{Caller, Problem};
+use service_bus::{BufferMemory, SubscriptionPermit};
+use service_host::{BudgetHolder, Caller, MemoryClass, Problem};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -20,31 +22,38 @@ const SUBSCRIPTIONS_MAX: usize = 10_000;
 pub(crate) struct PubSubSession {
     pub(crate) topics: Arc<TopicBroker>,
     pub(crate) caller: Caller,
-    subscriptions: BTreeMap<String, (SubscribeRequest, TopicAddress, AbortHandle)>,
+    subscriptions: BTreeMap<String, (SubscribeRequest, TopicAddress, SubscriptionPermit, AbortHandle)>,
     outbox: Arc<SubscriberOutbox>,
     events: mpsc::Receiver<SubscriptionEvent>,
 }
 
 impl PubSubSession {
-    pub(crate) fn new(topics: Arc<TopicBroker>, caller: Caller) -> Self {
-        let (outbox, receiver) = SubscriberOutbox::new();
+    pub(crate) fn new(topics: Arc<TopicBroker>, caller: Caller, holder: &BudgetHolder) -> Self {
+        let memory = topics.host.memory().account("pubsub deliveries", MemoryClass::Read).with_holder(holder);
+        let (outbox, receiver) = SubscriberOutbox::new(memory);
         Self { topics, caller, subscriptions: BTreeMap::new(), outbox, events: receiver }
     }
 
     /// Subscribes; messages published after this returns are delivered.
     pub(crate) async fn subscribe(&mut self, wanted: SubscribeRequest) -> Result<(), Problem> {
-        let address = wanted.validate(&self.caller)?;
-        self.unsubscribe(&wanted.name);
-        if self.subscriptions.len() >= SUBSCRIPTIONS_MAX {
+        let (name, address) = (wanted.name.clone(), wanted.validate(&self.caller)?);
+        if self.subscriptions.len() >= SUBSCRIPTIONS_MAX && !self.subscriptions.contains_key(&name) {
             return Err(Problem::bad_request(format!(
                 "a connection has at most {SUBSCRIPTIONS_MAX} subscriptions"
             )));
         }
         let (ready, is_ready) = oneshot::channel();
-        let (name, topics, outbox) = (wanted.name.clone(), self.topics.clone(), self.outbox.clone());
+        let (topics, outbox) = (self.topics.clone(), self.outbox.clone());
         let subscription = Subscription { topics, wanted: wanted.clone(), address: address.clone(), outbox };
-        let following = tokio::spawn(subscription.run(ready));
-        self.subscriptions.insert(name.clone(), (wanted, address, following.abort_handle()));
+        let task = Box::pin(subscription.run(ready));
+        let permit = self.topics.bus.quota().admit(
+            service_right(&self.caller),
+            wanted.name_bytes(),
+            size_of_val(&*task),
+        )?;
+        self.unsubscribe(&name);
+        let following = tokio::spawn(task);
+        self.subscriptions.insert(name.clone(), (wanted, address, permit, following.abort_handle()));
         // This also returns if the task ended immediately.
         is_ready.await.unwrap_or(Ok(())).inspect_err(|_| {
             self.subscriptions.remove(&name);
@@ -59,9 +68,15 @@ impl PubSubSession {
 
     pub(crate) async fn acknowledge(&self, name: &str, number: u64) -> Result<(), Problem> {
         match self.subscriptions.get(name) {
-            Some((wanted, address, _)) => acknowledge(&self.topics.store, address, wanted, number).await,
+            Some((wanted, address, ..)) => acknowledge(&self.topics.store, address, wanted, number).await,
             None => Err(Problem::bad_request(format!("there is no subscription to {name}"))),
         }
+    }
+
+    /// Reserves for text that is about to be sent. It is long only if it quotes a long command or record header.
+    pub(crate) async fn reserve_output(&self, bytes: usize) -> std::io::Result<BufferMemory> {
+        let mut memory = BufferMemory::new(&self.outbox.memory);
+        memory.grow_to(bytes).await.map(|()| memory).map_err(std::io::Error::other)
     }
 
     /// The next message of any subscription.

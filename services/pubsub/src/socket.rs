@@ -1,10 +1,9 @@
 //! `GET /v1/pubsub/socket`: a WebSocket with one JSON object per command or message.
 
-use crate::delivery::SubscriptionEvent;
+use crate::encoding::TextPieces;
 use crate::request::SubscribeRequest;
 use crate::session::PubSubSession;
 use crate::topics::{PublishRequest, TopicBroker};
-use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{Extension, State};
 use axum::response::Response;
 use base64::Engine;
@@ -12,12 +11,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_host::{Caller, Host, Problem, close_for_cut_off, close_for_shutdown, close_websocket};
+use service_bus::{
+    BufferMemory, ClientMessage, ClientWebSocket, OutgoingPayload, WebSocketEnd, WebSocketHandshake,
+};
+use service_host::{Caller, Host, Problem};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// How often an idle connection is pinged, so that both sides notice a disconnect.
-const HEARTBEAT: Duration = Duration::from_secs(20);
 
 /// The longest command, in bytes. The bus cannot carry a much longer message to other nodes.
 const COMMAND_BYTES_MAX: usize = 16 << 20;
@@ -52,87 +52,82 @@ pub(crate) async fn upgrade_websocket(
     Extension(topics): Extension<Arc<TopicBroker>>,
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
-    upgrade: WebSocketUpgrade,
+    handshake: WebSocketHandshake,
 ) -> Response {
-    upgrade
-        .max_message_size(COMMAND_BYTES_MAX)
-        .on_upgrade(move |socket| serve_websocket(PubSubSession::new(topics, caller), host, socket))
+    handshake.accept(topics.command_memory(), COMMAND_BYTES_MAX, |mut socket| async move {
+        let talk = PubSubSession::new(topics, caller, socket.holder());
+        let end = WebSocketEnd::of_session(&host, run_session(talk, &mut socket)).await;
+        socket.close(end).await;
+    })
 }
 
-async fn serve_websocket(talk: PubSubSession, host: Host, mut socket: WebSocket) {
-    tokio::select! {
-        last = run_session(talk, &mut socket) => close_websocket(socket, last).await,
-        () = host.stopping() => close_for_shutdown(socket).await,
-        () = host.cut_off() => close_for_cut_off(socket).await,
-    }
-}
-
-/// Answers commands and sends messages until the connection ends. Returns what the client sent last, if that ended it.
+/// Answers commands and sends messages until the connection ends.
 async fn run_session(
     mut talk: PubSubSession,
-    socket: &mut WebSocket,
-) -> Option<Result<Message, axum::Error>> {
+    socket: &mut ClientWebSocket,
+) -> Result<Infallible, WebSocketEnd> {
     loop {
         let sent = tokio::select! {
-            frame = socket.recv() => match frame {
-                Some(Ok(Message::Text(text))) => handle_request(&mut talk, text.as_str()).await,
-                Some(Ok(Message::Binary(bytes))) => handle_request(&mut talk, &String::from_utf8_lossy(&bytes)).await,
-                Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
-                frame => return frame,
-            },
-            event = talk.next_event() => event_to_json(event),
-            () = tokio::time::sleep(HEARTBEAT) => {
-                socket.send(Message::Ping(Bytes::new())).await.ok()?;
-                continue;
-            }
+            message = socket.receive() => handle_request(&mut talk, message?).await,
+            event = talk.next_event() => TextPieces::json_event(event),
         };
-        socket.send(Message::Text(sent.to_string().into())).await.ok()?;
+        let _memory = talk.reserve_output(sent.memory_bytes()).await?;
+        socket.send_fragments(sent).await?;
     }
 }
 
-/// Encodes a payload for JSON: as text if it is UTF-8, otherwise as base64.
-pub(crate) fn payload_to_json(bytes: &[u8]) -> (&'static str, Value) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => ("data", json!(text)),
-        Err(_) => ("b64", json!(STANDARD.encode(bytes))),
-    }
-}
-
-pub(crate) fn event_to_json(event: SubscriptionEvent) -> Value {
-    match event {
-        SubscriptionEvent::Message { topic, payload, reply, number } => {
-            let (name, data) = payload_to_json(&payload);
-            let mut shown = json!({"topic": String::from_utf8_lossy(&topic), name: data});
-            if !reply.is_empty() {
-                shown["reply"] = json!(String::from_utf8_lossy(&reply));
-            }
-            if number != 0 {
-                shown["number"] = json!(number);
-            }
-            shown
-        }
-        SubscriptionEvent::Lost { name, count } => json!({"lost": count, "sub": name}),
-        SubscriptionEvent::Ended { name, why } => json!({"ended": why, "sub": name}),
-    }
-}
-
-async fn handle_request(talk: &mut PubSubSession, text: &str) -> Value {
-    let request: WebSocketRequest = match serde_json::from_str(text) {
-        Ok(request) => request,
-        Err(error) => return json!({"error": format!("invalid command: {error}")}),
+async fn handle_request(talk: &mut PubSubSession, message: ClientMessage) -> TextPieces {
+    let (mut request, mut memory) = match parse_request(message).await {
+        Ok(parsed) => parsed,
+        Err(refusal) => return TextPieces::json(&refusal, None),
     };
-    let id = request.id.clone();
-    let mut answer = match execute_request(talk, request).await {
-        Ok(answer) => answer,
-        Err(problem) => json!({"error": problem.to_string()}),
-    };
+    let id = request.id.take();
+    let executed = execute_request(talk, request, &mut memory).await;
+    let (mut answer, payload) = executed.unwrap_or_else(|problem| (problem_to_json(&problem), None));
     if let Some(id) = id {
         answer["id"] = id;
     }
-    answer
+    TextPieces::json(&answer, payload)
 }
 
-async fn execute_request(talk: &mut PubSubSession, request: WebSocketRequest) -> Result<Value, Problem> {
+async fn parse_request(
+    ClientMessage { content, mut memory, .. }: ClientMessage,
+) -> Result<(WebSocketRequest, BufferMemory), Value> {
+    let refuse = |error| problem_to_json(&proto::Error::from(error).into());
+    let content = content.map_err(refuse)?;
+    memory.grow_to(parsing_bytes(&content)).await.map_err(refuse)?;
+    let request = serde_json::from_slice(&content)
+        .map_err(|error| json!({"error": format!("invalid command: {error}")}))?;
+    Ok((request, memory))
+}
+
+/// About the memory for parsing `json` into a [`Value`], whose nodes are far larger than their text.
+fn parsing_bytes(json: &[u8]) -> usize {
+    let (mut values, mut is_in_string, mut is_escaped) = (0, false, false);
+    for byte in json {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => is_in_string = !is_in_string,
+            // A map starts with room for eleven keys and values, and an array for four values.
+            b'{' if !is_in_string => values += 22,
+            b'[' | b',' if !is_in_string => values += 4,
+            _ => {}
+        }
+    }
+    3 * json.len() + values * size_of::<Value>()
+}
+
+fn problem_to_json(problem: &Problem) -> Value {
+    json!({"error": problem.to_string(), "retryable": problem.retryable})
+}
+
+/// Returns the answer, and the payload that it carries.
+async fn execute_request(
+    talk: &mut PubSubSession,
+    request: WebSocketRequest,
+    memory: &mut BufferMemory,
+) -> Result<(Value, Option<OutgoingPayload>), Problem> {
     let payload = match (request.data, request.b64) {
         (Some(Value::String(text)), _) => text.into(),
         (Some(data), _) => data.to_string().into(),
@@ -142,6 +137,8 @@ async fn execute_request(talk: &mut PubSubSession, request: WebSocketRequest) ->
         }
         (None, None) => Bytes::new(),
     };
+    // So a request holds no memory while it waits for its reply.
+    let payload = memory.attach_to(payload);
     match (request.sub, request.unsub, request.r#pub, request.req, request.ack) {
         (Some(name), None, None, None, None) => {
             let wanted = SubscribeRequest {
@@ -154,11 +151,11 @@ async fn execute_request(talk: &mut PubSubSession, request: WebSocketRequest) ->
             };
             let name = wanted.name.clone();
             talk.subscribe(wanted).await?;
-            Ok(json!({"ok": name}))
+            Ok((json!({"ok": name}), None))
         }
         (None, Some(name), None, None, None) => {
             talk.unsubscribe(&name);
-            Ok(json!({"ok": name}))
+            Ok((json!({"ok": name}), None))
         }
         (None, None, Some(topic), None, None) => {
             let (name, reply) = (topic.clone(), request.reply.unwrap_or_default());
@@ -169,21 +166,31 @@ async fn execute_request(talk: &mut PubSubSession, request: WebSocketRequest) ->
             if let Some(partition) = published.partition {
                 answer["partition"] = json!(partition);
             }
-            Ok(answer)
+            Ok((answer, None))
         }
         (None, None, None, Some(topic), None) => {
             let reply_timeout = Duration::from_millis(request.wait.unwrap_or(5_000));
-            let (name, data) = payload_to_json(
-                &talk.topics.request_reply(&talk.caller, &topic, payload, reply_timeout).await?,
-            );
-            Ok(json!({"ok": topic, name: data}))
+            let reply = talk.topics.request_reply(&talk.caller, &topic, payload, reply_timeout).await?;
+            Ok((json!({"ok": topic}), Some(reply)))
         }
         (None, None, None, None, Some(name)) => {
             let number =
                 request.number.ok_or_else(|| Problem::bad_request("ack needs the message's number"))?;
             talk.acknowledge(&name, number).await?;
-            Ok(json!({"ok": name}))
+            Ok((json!({"ok": name}), None))
         }
         _ => Err(Problem::bad_request("a command has one of sub, unsub, pub, req and ack")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The nodes of a command count towards its memory, but not text that looks like them.
+    #[test]
+    fn nodes_count_and_strings_do_not() {
+        assert_eq!(parsing_bytes(br#""\"[{,""#), 3 * 7);
+        assert_eq!(parsing_bytes(br#"["\\",0]"#), 3 * 8 + 8 * size_of::<Value>());
     }
 }

@@ -3,14 +3,16 @@
 use crate::address::TopicAddress;
 use crate::consumer::{GroupConsumer, GroupFetch};
 use crate::legacy_streams::LegacyStreams;
-use crate::log_store::{LogStore, authorize};
-use crate::message::{MessagePage, PAGE_MESSAGES_MAX, StoredMessage, TopicLogBounds, TopicLogEntry};
+use crate::log_store::LogStore;
+use crate::message::{
+    MessagePage, PAGE_MESSAGES_MAX, StoredMessage, TopicLogBounds, TopicLogEntry, hold_payloads,
+};
 use crate::overview::TopicSummary;
 use crate::setting::{TopicRetentionSetting, is_pattern};
 use crate::setting_cache::TopicSettingCache;
 use crate::signals::TopicWakeup;
 use futures_util::future::OptionFuture;
-use service_host::{Caller, Failure, Host, Problem, Right};
+use service_host::{Caller, Failure, Host, MemoryAccount, Problem, Right};
 use service_keyspace::{InProcessRedisClient, KeyWatcher};
 use service_partitions::AppendWatch;
 use std::collections::BTreeMap;
@@ -25,7 +27,7 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the state of deleted topics' subscribers is removed.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The store of all persistent topics. It checks the permission for each topic that needs one.
+/// The store of all persistent topics.
 #[derive(Debug)]
 pub(crate) struct TopicStore {
     settings: Arc<TopicSettingCache>,
@@ -124,20 +126,13 @@ impl TopicStore {
     }
 
     /// Looks a topic up without a request to the cluster; `None` for a live topic or a pattern.
-    pub(crate) async fn describe(
-        &self,
-        address: &TopicAddress,
-        right: Right,
-    ) -> Result<Option<PersistentTopic>, Problem> {
+    pub(crate) async fn describe(&self, address: &TopicAddress) -> Result<Option<PersistentTopic>, Problem> {
         let name = &address.topic;
         if is_pattern(name) {
             return Ok(None);
         }
         let topic = self.logs.catalog.get(name).await?;
         let setting = self.logs.setting_of(name, topic.as_deref()).await?;
-        if topic.is_some() || setting.is_some() {
-            address.caller.may_access_topic(right, name)?;
-        }
         let log = LogIdentity::of(topic.as_deref());
         match (setting, address.partition) {
             (None, None) => Ok(None),
@@ -154,12 +149,6 @@ impl TopicStore {
         Ok(LogIdentity::of(self.logs.catalog.get(topic).await?.as_deref()))
     }
 
-    /// Whether the subscriber of a pattern may receive the messages of a topic that it matches.
-    pub(crate) fn may_receive(&self, caller: &Caller, topic: &[u8]) -> bool {
-        let topic = self.logs.catalog.get_possibly_stale(&String::from_utf8_lossy(topic));
-        topic.is_none_or(|topic| authorize(caller, Right::Read, &topic).is_ok())
-    }
-
     /// Makes [`describe`](Self::describe) know a topic that was created before this call.
     pub(crate) async fn catch_up(&self, name: &str) -> Result<(), Problem> {
         if is_pattern(name) { Ok(()) } else { self.logs.catch_up(name).await }
@@ -169,7 +158,7 @@ impl TopicStore {
     /// belongs in a stream.
     pub(crate) async fn create(&self, address: &TopicAddress) -> Result<Option<u64>, Problem> {
         match self.streams.belongs_in_log(&address.topic).await? {
-            true => Ok(Some(self.logs.find_or_create(address, Right::Write).await?.id)),
+            true => Ok(Some(self.logs.find_or_create(address).await?.id)),
             false => Ok(None),
         }
     }
@@ -192,14 +181,21 @@ impl TopicStore {
         self.logs.bounds(address).await
     }
 
-    /// Reads the messages after the number `position`.
+    /// Reads the messages after the number `position`. Their payloads hold `memory`.
     pub(crate) async fn read_after(
         &self,
         address: &TopicAddress,
         position: u64,
+        memory: &MemoryAccount,
     ) -> Result<MessagePage, Problem> {
-        return_if_stream!(address, self.streams.read_after(&address.topic, position));
-        self.logs.read_after(address, position, PAGE_MESSAGES_MAX).await
+        return_if_stream!(address, async {
+            let mut page = self.streams.read_after(&address.topic, position).await?;
+            if let Some(page) = &mut page {
+                hold_payloads(&mut page.entries, memory, None)?;
+            }
+            Ok::<_, Problem>(page)
+        });
+        self.logs.read_after(address, position, PAGE_MESSAGES_MAX, memory).await
     }
 
     /// Watches what [`describe`](Self::describe) says about a topic.
@@ -259,7 +255,13 @@ impl TopicStore {
         address: &TopicAddress,
         consumer: &mut GroupConsumer,
     ) -> Result<GroupFetch, Problem> {
-        return_if_stream!(address, self.streams.fetch_for_group(&address.topic, consumer));
+        return_if_stream!(address, async {
+            let mut fetch = self.streams.fetch_for_group(&address.topic, consumer).await?;
+            if let Some(GroupFetch::Fetched { messages, .. }) = &mut fetch {
+                hold_payloads(messages, &consumer.memory, None)?;
+            }
+            Ok::<_, Problem>(fetch)
+        });
         self.logs.fetch_for_group(address, consumer).await
     }
 

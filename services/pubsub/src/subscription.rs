@@ -3,16 +3,17 @@
 use crate::address::TopicAddress;
 use crate::delivery::SubscriptionEvent;
 use crate::group::ConsumerGroupMember;
+use crate::message::{TopicLogEntry, hold_payloads};
 use crate::outbox::SubscriberOutbox;
+use crate::permission::service_right;
 use crate::request::SubscribeRequest;
 use crate::setting::is_pattern;
 use crate::store::{LogIdentity, TopicStore};
 use crate::topics::TopicBroker;
 use axum::http::StatusCode;
-use bytes::Bytes;
 use futures_util::future::try_join_all;
-use service_bus::{OverflowPolicy, QueueLimits, SubscriberEvent};
-use service_host::{Problem, Right};
+use service_bus::{OverflowPolicy, QueueLimits, Subscriber, SubscriberEvent, SubscriptionPermit};
+use service_host::Problem;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,8 @@ pub(crate) struct Subscription {
 struct SubscriptionProgress {
     /// Answers the subscriber's request; `None` once the subscription has begun.
     ready: Option<oneshot::Sender<Result<(), Problem>>>,
+    /// The room for following this many partitions.
+    followers: Option<(usize, SubscriptionPermit)>,
     /// By partition.
     positions: BTreeMap<u32, LogPosition>,
 }
@@ -78,15 +81,20 @@ impl Subscription {
     /// Delivers messages until the connection ends. Answers `ready` once no later message can be missed, or with a refusal.
     pub(crate) async fn run(self, ready: oneshot::Sender<Result<(), Problem>>) {
         let Self { topics, wanted, address, outbox } = &self;
-        let mut progress = SubscriptionProgress { ready: Some(ready), positions: BTreeMap::new() };
-        let mut member =
-            wanted.group.as_deref().map(|group| ConsumerGroupMember::new(topics, address, wanted, group));
+        let mut progress =
+            SubscriptionProgress { ready: Some(ready), followers: None, positions: BTreeMap::new() };
+        let mut member = wanted
+            .group
+            .as_deref()
+            .map(|group| ConsumerGroupMember::new(topics, address, wanted, group, outbox.memory.clone()));
         let refusal = loop {
             match self.follow(&mut member, &mut progress).await {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(problem)
-                    if [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN].contains(&problem.status)
+                    if [StatusCode::BAD_REQUEST, StatusCode::FORBIDDEN, StatusCode::PAYLOAD_TOO_LARGE]
+                        .contains(&problem.status)
+                        || (problem.status == StatusCode::TOO_MANY_REQUESTS && progress.ready.is_some())
                         || problem.code == client::log::DAMAGED_RECORDS_CODE =>
                 {
                     break problem;
@@ -113,7 +121,7 @@ impl Subscription {
         if progress.ready.is_some() {
             store.catch_up(&self.address.topic).await?;
         }
-        let Some(topic) = store.describe(&self.address, Right::Read).await? else {
+        let Some(topic) = store.describe(&self.address).await? else {
             return self.follow_live_topic(progress).await;
         };
         let Some(member) = member else { return self.follow_log(topic.log, progress).await };
@@ -133,6 +141,7 @@ impl Subscription {
         let ear = topics
             .bus
             .listen_with_budget(QueueLimits { policy, ..QueueLimits::default() }, outbox.live_budget.clone());
+        ear.limit_patterns_to(address.caller.topic_scope());
         match &wanted.group {
             Some(group) => ear.want_with(wanted.topic_filter(), group.clone().into()).await,
             None => ear.want(wanted.topic_filter()).await,
@@ -141,25 +150,20 @@ impl Subscription {
         let mut known = if is_pattern { BTreeMap::new() } else { self.positions_at_end().await? };
         // A new subscriber receives the retained message.
         let stays = match progress.ready.is_some() && !is_pattern {
-            true => topics.retained_message(&wanted.name).await?,
+            true => self.retained_event().await?,
             false => None,
         };
         // The connection reads messages only from a ready subscription, so signal before sending.
         progress.answer(Ok(()));
-        if let Some(payload) = stays {
-            let topic = Bytes::copy_from_slice(wanted.name.as_bytes());
-            if !outbox
-                .send(SubscriptionEvent::Message { topic, payload, reply: Bytes::new(), number: 0 })
-                .await
-            {
-                return Ok(false);
-            }
+        if let Some(event) = stays
+            && !outbox.send(event).await
+        {
+            return Ok(false);
         }
-        let is_filtered = is_pattern && address.caller.may_access_topic(Right::Read, "").is_err();
         let (mut watch, mut may_have_changed) = (store.watch_description(&address.topic), true);
         loop {
             if std::mem::take(&mut may_have_changed) {
-                match store.describe(address, Right::Read).await {
+                match store.describe(address).await {
                     Ok(None) => {}
                     // The caches are reloading, and signal another change when they are done.
                     Err(problem) if problem.retryable => {}
@@ -183,34 +187,45 @@ impl Subscription {
                 slot = slot => slot,
             };
             let Ok(slot) = slot else { return Ok(false) };
-            let name = || wanted.name.clone();
-            match ear.next().await {
-                Some(SubscriberEvent::Message(_, message)) => {
-                    if is_filtered && !store.may_receive(&address.caller, &message.topic) {
-                        continue;
-                    }
-                    if let Some(position) = known.get_mut(&0).filter(|_| message.number != 0) {
-                        position.heard_live.insert(message.number);
-                    }
-                    slot.send(SubscriptionEvent::Message {
-                        topic: message.topic.clone(),
-                        payload: message.payload.clone(),
-                        reply: message.reply.clone(),
-                        number: message.number,
-                    });
-                }
-                Some(SubscriberEvent::Lost(count)) => {
-                    slot.send(SubscriptionEvent::Lost { name: name(), count })
-                }
-                None => {
-                    slot.send(SubscriptionEvent::Ended {
-                        name: name(),
-                        why: "it reads too slowly".to_owned(),
-                    });
-                    return Ok(false);
-                }
+            let event = self.take_live_event(&ear);
+            if let (SubscriptionEvent::Message { number: number @ 1.., .. }, Some(position)) =
+                (&event, known.get_mut(&0))
+            {
+                position.heard_live.insert(*number);
+            }
+            let has_ended = matches!(event, SubscriptionEvent::Ended { .. });
+            slot.send(event);
+            if has_ended {
+                return Ok(false);
             }
         }
+    }
+
+    async fn retained_event(&self) -> Result<Option<SubscriptionEvent>, Problem> {
+        let Some(payload) = self.topics.retained_message(&self.wanted.name).await? else { return Ok(None) };
+        let mut entry = TopicLogEntry { payload, ..TopicLogEntry::default() };
+        hold_payloads(std::slice::from_mut(&mut entry), &self.outbox.memory, None)?;
+        Ok(Some(SubscriptionEvent::from_entry(&self.wanted.name, entry)))
+    }
+
+    /// Takes what has made `subscriber` readable.
+    fn take_live_event(&self, subscriber: &Subscriber) -> SubscriptionEvent {
+        if let Some([queued]) = subscriber.try_next_batch(1).as_deref() {
+            let (message, payload) = (&queued.message, self.topics.bus.begin_transfer(queued));
+            let (topic, reply) = (message.topic.clone(), message.reply.clone());
+            return SubscriptionEvent::Message { topic, payload, reply, number: message.number };
+        }
+        let name = self.wanted.name.clone();
+        match subscriber.try_next() {
+            Some(SubscriberEvent::Lost(count)) => SubscriptionEvent::Lost { name, count },
+            _ => SubscriptionEvent::Ended { name, why: "it reads too slowly".to_owned() },
+        }
+    }
+
+    /// Takes the room for following `count` partitions.
+    fn admit_followers(&self, count: usize) -> Result<SubscriptionPermit, Problem> {
+        let bytes = size_of_val(&self.follow_partition(0, 0, &mut LogPosition::default()));
+        self.topics.bus.quota().admit(service_right(&self.address.caller), 0, count * bytes)
     }
 
     /// The end of each partition that a live topic may have from earlier.
@@ -235,6 +250,10 @@ impl Subscription {
             true => address.select_partition(log.partitions).map(|index| index..index + 1)?,
             false => 0..log.partitions,
         };
+        // It is kept across retries, which would otherwise compete with new subscriptions.
+        if progress.followers.as_ref().is_none_or(|(count, _)| *count < indexes.len()) {
+            progress.followers = Some((indexes.len(), self.admit_followers(indexes.len())?));
+        }
         if progress.ready.is_some() {
             let start = |index| async move {
                 let last = initial_position(&topics.store, &address.with_partition(index), wanted).await?;
@@ -247,7 +266,7 @@ impl Subscription {
         for index in indexes.clone() {
             progress.positions.entry(index).or_default();
         }
-        let mut followers = Vec::new();
+        let mut followers = Vec::with_capacity(indexes.len());
         for (index, position) in progress.positions.range_mut(indexes) {
             followers.push(self.follow_partition(*index, log.partitions, position));
         }
@@ -265,13 +284,13 @@ impl Subscription {
         let name = if count > 1 { format!("{}/{index}", address.topic) } else { self.wanted.name.clone() };
         loop {
             let mut watch = store.watch_messages(&address);
-            let is_live = store.describe(&self.address, Right::Read).await?.is_none();
+            let is_live = store.describe(&self.address).await?.is_none();
             let log = store.log_identity(&address.topic).await?;
             if log.partitions != count {
                 return Ok(true);
             }
             let permit = outbox.acquire_page_permit().await;
-            let page = store.read_after(&address, position.last_in(log)).await?;
+            let page = store.read_after(&address, position.last_in(log), &outbox.memory).await?;
             if page.lost > 0
                 && !outbox.send(SubscriptionEvent::Lost { name: name.clone(), count: page.lost }).await
             {

@@ -2,16 +2,18 @@
 
 use crate::address::TopicAddress;
 use crate::message::TopicLogEntry;
-use crate::setting::{TopicRetentionSetting, is_pattern, pattern_prefix, validate_topic_name};
+use crate::permission::{TopicAction, new_request_inbox, service_right};
+use crate::setting::{TopicRetentionSetting, is_pattern, validate_topic_name};
 use crate::setting_cache::TopicSettingCache;
 use crate::store::TopicStore;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use proto::FailureOutcome;
 use schemars::JsonSchema;
 use serde::Serialize;
-use service_bus::{Bus, Message, QueueLimits, SubscriberEvent, TopicFilter};
-use service_host::{Caller, Host, Problem, Right};
+use service_bus::{Bus, Message, OutgoingPayload, QueueLimits, TopicFilter};
+use service_host::{Caller, Host, MemoryAccount, MemoryClass, Problem};
 use service_keyspace::{InProcessRedisClient, Reply, reply_to_problem};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +21,9 @@ use tokio::time::{sleep, timeout};
 
 /// How long to wait for other nodes to see a changed setting.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The longest reply topic, in bytes: that of a Redis channel.
+const REPLY_BYTES_MAX: usize = 4_096;
 
 /// A node's access to all topics.
 #[derive(Debug)]
@@ -69,6 +74,11 @@ impl TopicBroker {
         Self { host: host.clone(), bus: Bus::of(host), data, settings, store }
     }
 
+    /// The account for commands that arrive on a connection.
+    pub(crate) fn command_memory(&self) -> MemoryAccount {
+        self.host.memory().account("pubsub commands", MemoryClass::Write)
+    }
+
     /// Makes a topic, or all that match a pattern, persistent; `None` makes it live again.
     pub(crate) async fn update_setting(
         &self,
@@ -78,12 +88,9 @@ impl TopicBroker {
     ) -> Result<(), Problem> {
         validate_topic_name(name, true)?;
         setting.map_or(Ok(()), TopicRetentionSetting::validate)?;
-        let address = TopicAddress::parse(name, true, caller)?;
-        // A pattern's setting needs the permission for all topics that it may cover.
-        caller.may_access_topic(Right::Write, name)?;
-        pattern_prefix(name).map_or(Ok(()), |prefix| caller.may_access_topic(Right::Write, prefix))?;
+        let address = TopicAddress::parse(name, TopicAction::Configure, caller)?;
         self.store.catch_up(name).await?;
-        self.store.describe(&address, Right::Write).await?;
+        self.store.describe(&address).await?;
         let topic_id = match setting.is_some() && !is_pattern(name) {
             true => self.store.create(&address).await?,
             false => None,
@@ -117,18 +124,17 @@ impl TopicBroker {
         request: PublishRequest,
     ) -> Result<PublishResult, Problem> {
         let PublishRequest { topic, payload, reply, stamp, retain: stays } = request;
-        let (address, reply) = (TopicAddress::parse(&topic, false, caller)?, Bytes::from(reply));
-        let persistent = self.store.describe(&address, Right::Write).await?;
-        if stays
-            && let refused @ Reply::Error(_) =
-                self.data.call([b"set", retained_message_key(&address.topic).as_bytes(), &payload]).await
-        {
-            return Err(reply_to_problem(&refused));
-        }
-        let Some(persistent) = persistent else {
+        let action = if stays { TopicAction::Retain } else { TopicAction::Publish };
+        let (address, reply) = (TopicAddress::parse(&topic, action, caller)?, validate_reply(caller, reply)?);
+        let Some(persistent) = self.store.describe(&address).await? else {
+            if stays {
+                self.retain(&address.topic, &payload).await?;
+            }
             let heard = self.bus.say(Message { topic: address.topic.into(), payload, reply, number: 0 });
             return Ok(PublishResult { heard, ..PublishResult::default() });
         };
+        // An inbox is open to all only while it stores nothing.
+        caller.may_append_to_topic(&address.topic)?;
         // The cached time lags after a pause that no local clock shows, which would shorten the message's life.
         let now = match persistent.setting.age_ms_max {
             Some(_) => self.host.fresh_time().await?,
@@ -136,12 +142,22 @@ impl TopicBroker {
         };
         let entry = TopicLogEntry::new(payload.clone(), reply.clone(), now);
         let stored = self.store.append(&address, &persistent.setting, entry, stamp.as_deref()).await?;
+        // Only now, so that a message that the log refuses replaces nothing.
+        let retained = if stays { self.retain(&address.topic, &payload).await } else { Ok(()) };
         // The bus names no partition, and a number without one means nothing.
         let number = if stored.partition.is_some() { 0 } else { stored.number };
         let message = Message { topic: address.topic.into(), payload, reply, number };
         // A duplicate is not delivered again.
         let heard = if stored.is_duplicate { 0 } else { self.bus.say(message) };
-        Ok(PublishResult { heard, number: Some(stored.number), partition: stored.partition })
+        let published = PublishResult { heard, number: Some(stored.number), partition: stored.partition };
+        retained.map(|()| published).map_err(|problem| published.annotate("retaining it failed", problem))
+    }
+
+    async fn retain(&self, topic: &str, payload: &Bytes) -> Result<(), Problem> {
+        match self.data.ask(vec!["set".into(), retained_message_key(topic).into(), payload.clone()]).await {
+            refused @ Reply::Error(_) => Err(reply_to_problem(&refused)),
+            _ => Ok(()),
+        }
     }
 
     /// Reads a topic's retained message.
@@ -160,8 +176,11 @@ impl TopicBroker {
         topic: &str,
         payload: Bytes,
         reply_timeout: Duration,
-    ) -> Result<Bytes, Problem> {
-        let inbox = format!("_inbox.{:016x}", rand::random::<u64>());
+    ) -> Result<OutgoingPayload, Problem> {
+        // A token that only sends gets no answers.
+        TopicAddress::parse(topic, TopicAction::Subscribe, caller)?;
+        let inbox = new_request_inbox();
+        let _permit = self.bus.quota().admit(service_right(caller), inbox.len(), 0)?;
         let ear = self.bus.listen(QueueLimits::default());
         ear.want(TopicFilter::Topic(inbox.clone().into())).await;
         let request =
@@ -172,19 +191,40 @@ impl TopicBroker {
         }
         let answer = async {
             loop {
-                match ear.next().await {
-                    Some(SubscriberEvent::Message(_, message)) => return Some(message.payload.clone()),
-                    Some(SubscriberEvent::Lost(_)) => {}
-                    None => return None,
+                ear.wait_readable().await;
+                match ear.try_next_batch(1).as_deref() {
+                    Some([queued]) => return self.bus.begin_transfer(queued),
+                    // The loss may be that of other messages.
+                    _ => drop(ear.try_next()),
                 }
             }
         };
-        match timeout(reply_timeout, answer).await {
-            Ok(Some(answer)) => Ok(answer),
-            _ => Err(Problem::new(
-                axum::http::StatusCode::GATEWAY_TIMEOUT,
-                format!("no subscriber has answered on {topic} in {reply_timeout:?}"),
-            )),
-        }
+        timeout(reply_timeout, answer).await.map_err(|_| {
+            let why = format!("no subscriber has answered on {topic} in {reply_timeout:?}");
+            published.annotate("it has no reply", Problem::new(axum::http::StatusCode::GATEWAY_TIMEOUT, why))
+        })
     }
+}
+
+impl PublishResult {
+    /// Makes the problem of a later step say that the message is published.
+    fn annotate(self, failure: &str, mut problem: Problem) -> Problem {
+        let number = self.number.map(|number| format!(" as number {number}")).unwrap_or_default();
+        let partition = self.partition.map(|index| format!(" of partition {index}")).unwrap_or_default();
+        problem.detail =
+            format!("the message is published{number}{partition}, but {failure}: {}", problem.detail);
+        (problem.outcome, problem.retryable) = (FailureOutcome::Unknown, false);
+        problem
+    }
+}
+
+/// Subscribers publish on a message's reply topic, so it must not lead out of the publisher's scope.
+fn validate_reply(caller: &Caller, reply: String) -> Result<Bytes, Problem> {
+    if reply.len() > REPLY_BYTES_MAX {
+        return Err(Problem::bad_request(format!("a reply topic has at most {REPLY_BYTES_MAX} bytes")));
+    }
+    if !reply.is_empty() {
+        TopicAction::Publish.authorize(caller, &reply)?;
+    }
+    Ok(reply.into())
 }

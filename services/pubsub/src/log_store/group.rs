@@ -12,7 +12,7 @@ use crate::message::{MessagePage, TopicLogEntry, parse_integer};
 use crate::window::PendingMessage;
 use client::{Error, WatchTarget, WritePrecondition};
 use futures_util::future::try_join_all;
-use service_host::{Problem, Right};
+use service_host::{MemoryAccount, Problem};
 use service_partitions::Partition;
 use service_recipes::{scan_prefix, stable_hash};
 use std::collections::BTreeMap;
@@ -70,7 +70,7 @@ impl LogStore {
         group: &str,
         after: Option<u64>,
     ) -> Result<(), Problem> {
-        let topic = self.find_or_create(address, Right::Read).await?;
+        let topic = self.find_or_create(address).await?;
         let partition = Partition { index: address.select_partition(topic.partitions)?, topic };
         let cursor = match after {
             Some(after) => after,
@@ -128,21 +128,20 @@ impl LogStore {
         if plan.claims.is_empty() && !advances {
             return Ok(Some(GroupFetch::Idle(plan.next_timeout_ms.map(Duration::from_millis))));
         }
-        let claims: Vec<u64> = plan.claims.iter().map(|claim| claim.number).collect();
+        let mut claims: Vec<u64> = plan.claims.iter().map(|claim| claim.number).collect();
+        let mut messages = self.read_claims(partition, &mut claims, &consumer.memory).await?;
+        // New messages wait until the older ones are claimed.
+        let advances = advances && claims.len() == plan.claims.len();
         let read_new = async {
             let position = if advances { bounds.removed.max(group.cursor) } else { group.cursor };
             match advances && plan.new_max > 0 {
-                true => self.read_page(partition, group.cursor, plan.new_max).await,
+                true => self.read_page(partition, group.cursor, plan.new_max, &consumer.memory).await,
                 false => {
                     Ok(MessagePage { lost: position - group.cursor, position, ..MessagePage::default() })
                 }
             }
         };
-        let (mut messages, new, now_ms) = tokio::try_join!(
-            self.read_numbers(partition, claims.clone()),
-            read_new,
-            self.timeout_start_ms()
-        )?;
+        let (new, now_ms) = tokio::try_join!(read_new, self.timeout_start_ms())?;
         let lost = (claims.len() - messages.len()) as u64 + new.lost;
         messages.extend(new.entries);
 
@@ -217,21 +216,25 @@ impl LogStore {
         Ok(())
     }
 
-    /// Reads those of the messages that the partition still has, oldest first.
-    async fn read_numbers(
+    /// Reads those of the messages that the partition still has, oldest first. Removes the claims that exceed about a page.
+    async fn read_claims(
         &self,
         partition: &Partition,
-        mut numbers: Vec<u64>,
+        claims: &mut Vec<u64>,
+        memory: &MemoryAccount,
     ) -> Result<Vec<TopicLogEntry>, Problem> {
-        numbers.sort_unstable();
-        let mut found = Vec::new();
-        while let Some(&first) = numbers.first() {
-            let page = self.read_page(partition, first.saturating_sub(1), numbers.len()).await?;
+        claims.sort_unstable();
+        let (mut numbers, mut found) = (claims.clone(), Vec::<TopicLogEntry>::new());
+        while let Some(&first) = numbers.first()
+            && found.iter().map(|entry| entry.payload.len()).sum::<usize>() <= self.page_bytes_max()
+        {
+            let page = self.read_page(partition, first.saturating_sub(1), numbers.len(), memory).await?;
             found.extend(
                 page.entries.into_iter().filter(|entry| numbers.binary_search(&entry.number).is_ok()),
             );
             numbers.retain(|number| *number > page.position.max(first));
         }
+        claims.truncate(claims.len() - numbers.len());
         Ok(found)
     }
 }

@@ -222,7 +222,8 @@ impl LogStore {
         last: u64,
         count_max: usize,
     ) -> Result<RetentionPage, Problem> {
-        let mut page = match self.read_page_of_log(partition, after, count_max).await {
+        let memory = self.host.memory().account("pubsub retention", service_host::MemoryClass::Read);
+        let mut page = match self.read_page_of_log(partition, after, count_max, &memory).await {
             Err(Error::DamagedRecords { offsets, .. }) => {
                 return Ok(RetentionPage {
                     entries: Vec::new(),
