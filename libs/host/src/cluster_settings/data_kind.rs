@@ -63,7 +63,9 @@ fn unknown_nodes(states: &[ClusterSettingState]) -> Option<DataFinding> {
 }
 
 fn restored_values(states: &[ClusterSettingState]) -> Option<DataFinding> {
-    let prolonged = states.iter().filter(|state| state.is_prolonged_by_restore());
+    // The value of a service that no node runs overrides nobody's choice. It stays, for when the service is enabled.
+    let is_chosen = |state: &&ClusterSettingState| state.cluster_value.is_some() || !state.nodes.is_empty();
+    let prolonged = states.iter().filter(is_chosen).filter(|state| state.is_prolonged_by_restore());
     let values = Vec::from_iter(prolonged.clone().filter_map(|state| {
         Some(format!("{} is {}", state.name, ClusterSettingState::format_value(state.restored_value?)))
     }));
@@ -77,4 +79,20 @@ fn restored_values(states: &[ClusterSettingState]) -> Option<DataFinding> {
             ),
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proto::NodeId;
+
+    /// A restored retention is reported only once a node runs its service.
+    #[test]
+    fn a_disabled_service_gets_no_warning() {
+        for (own, warns) in [(None, false), (Some(7), true)] {
+            let members = [(NodeId(1), [("days".to_owned(), own)].into())].into();
+            let state = ClusterSettingState::decide("days", 30, None, Some(30), &members);
+            assert_eq!(restored_values(&[state]).is_some(), warns);
+        }
+    }
 }
