@@ -108,6 +108,8 @@ function onError({ error, id }) {
     socket.close();
     return;
   }
+  // The node had no memory for a hello or a join. A new connection repeats them.
+  if (!id && error.startsWith("overloaded")) setTimeout(socket.close.bind(socket), 5000);
   if (id && unsent.has(id)) {
     const { command } = unsent.get(id);
     unsent.delete(id);

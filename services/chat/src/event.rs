@@ -28,6 +28,15 @@ pub(crate) struct RoomEvent {
     pub(crate) place: Bytes,
 }
 
+/// What an event takes besides its text, with the longest names.
+pub(crate) const EVENT_OVERHEAD_BYTES: usize = 512;
+
+impl RoomEvent {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        EVENT_OVERHEAD_BYTES + self.text.as_ref().map_or(0, String::len)
+    }
+}
+
 /// Parses a stream command's reply into events, without their texts.
 pub(crate) fn parse_events(room: &str, reply: &Reply) -> Option<Vec<RoomEvent>> {
     let rows = match reply {
@@ -50,7 +59,7 @@ pub(crate) fn parse_events(room: &str, reply: &Reply) -> Option<Vec<RoomEvent>> 
                 b"w" => event.who = text(value),
                 b"k" => event.kind = text(value),
                 b"i" => event.by = text(value),
-                b"m" => event.place = value.clone(),
+                b"m" => event.place = Bytes::copy_from_slice(value),
                 b"t" => event.time = text(value).parse().ok()?,
                 b"o" => event.of = text(value).parse().ok(),
                 _ => {}

@@ -28,15 +28,18 @@ pub(crate) async fn serve_connection(
     mut connection: Connection,
 ) -> Result<(), Failure> {
     connection.write_all(b"Who are you?\n").await?;
+    let holder = connection.holder().clone();
     let secret = format!("{:032x}", rand::random::<u128>());
     let mut person = loop {
         let Some(nick) = connection.line().await? else { return Ok(()) };
-        match ChatSession::new(rooms.clone(), nick.trim(), &secret).await {
+        match ChatSession::new(rooms.clone(), nick.trim(), &secret, &holder).await {
             Ok(person) => break person,
             Err(problem) => write_lines(&mut connection, &[format!("! {problem}")]).await?,
         }
     };
-    person.join_room(LOBBY, None).await?;
+    if let Err(problem) = person.join_room(LOBBY, None).await {
+        return write_lines(&mut connection, &[format!("! {problem}")]).await;
+    }
     let (mut room, mut names) = (LOBBY.to_owned(), BTreeMap::new());
     connection.write_all(b"You are in lobby. /help lists what you can do.\n").await?;
     loop {
@@ -55,11 +58,12 @@ pub(crate) async fn serve_connection(
                 ChatNotification::Banned { room } => vec![format!("! you are banned from {room}")],
                 ChatNotification::Evicted(problem) => return write_lines(&mut connection, &[format!("! {problem}")]).await,
                 ChatNotification::Private { room, nick } => {
-                    names.insert(room.clone(), nick);
-                    if person.require_membership(&room).is_err() {
-                        person.join_room(&room, None).await?;
+                    names.insert(room.clone(), nick.clone());
+                    if person.require_membership(&room).is_ok() {
+                        continue;
                     }
-                    continue;
+                    let Err(problem) = person.join_room(&room, None).await else { continue };
+                    vec![format!("! cannot show a private message from {nick}: {problem}")]
                 }
                 ChatNotification::Members { .. } | ChatNotification::Typing { .. } => continue,
             },
@@ -134,7 +138,7 @@ async fn handle_line(
             return Ok(rooms.map(|(room, people)| format!("{room} ({people})")).collect());
         }
         "search" => {
-            let found = person.rooms.search_messages(room, rest, 10).await?;
+            let found = person.search(room, rest, 10).await?;
             return Ok(found.iter().rev().map(|event| format_event(event, names.get(room))).collect());
         }
         "me" => {

@@ -1,7 +1,8 @@
 //! Watches a room for new events while it has members at this node.
 
-use crate::feed::RoomEventCache;
+use crate::feed::{CACHED_BYTES_MAX, RoomEventCache};
 use crate::rooms::RoomStore;
+use service_host::{Problem, Right};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -11,16 +12,18 @@ const RETRY_DELAY: Duration = Duration::from_millis(300);
 
 impl RoomStore {
     /// Returns the feed that a room's local members share, starting it if necessary.
-    pub(crate) fn room_feed(self: &Arc<Self>, room: &str) -> Arc<RoomEventCache> {
+    pub(crate) fn room_feed(self: &Arc<Self>, room: &str) -> Result<Arc<RoomEventCache>, Problem> {
         let mut feeds = self.feeds.lock();
         if let Some(feed) = feeds.get(room).and_then(Weak::upgrade) {
-            return feed;
+            return Ok(feed);
         }
         feeds.retain(|_, feed| feed.strong_count() > 0);
-        let feed = Arc::new(RoomEventCache::new(room));
+        let task_bytes = size_of_val(&watch_room(Weak::new(), Weak::new()));
+        let permit = self.bus.quota().admit(Right::Write, 0, CACHED_BYTES_MAX + task_bytes)?;
+        let feed = Arc::new(RoomEventCache::new(room, permit));
         feeds.insert(room.to_owned(), Arc::downgrade(&feed));
         tokio::spawn(watch_room(Arc::downgrade(self), Arc::downgrade(&feed)));
-        feed
+        Ok(feed)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Stores rooms: their messages, moderation lists and read marks.
 
-use crate::event::{RoomEvent, parse_events};
+use crate::event::{EVENT_OVERHEAD_BYTES, RoomEvent, parse_events};
 use crate::feed::RoomEventCache;
 use crate::names::{ChatUser, may_enter, validate_name};
 use crate::presence::{PresenceTracker, nickname_key};
@@ -19,6 +19,9 @@ pub(crate) const TEXT_BYTES_MAX: usize = 4_000;
 /// The most events in one read.
 const PAGE: usize = 200;
 
+/// The most memory that those take.
+pub(crate) const PAGE_BYTES_MAX: usize = PAGE * (EVENT_OVERHEAD_BYTES + TEXT_BYTES_MAX);
+
 /// The most events that a search scans.
 const SEARCHED_MAX: usize = 20_000;
 
@@ -36,7 +39,7 @@ if mark < tonumber(ARGV[2]) then redis.call('hset', KEYS[1], ARGV[1], ARGV[2]) e
 /// A node's access to all chat rooms.
 #[derive(Debug)]
 pub(crate) struct RoomStore {
-    host: Host,
+    pub(crate) host: Host,
     pub(crate) data: InProcessRedisClient,
     pub(crate) bus: Arc<Bus>,
     pub(crate) presence: PresenceTracker,
@@ -76,7 +79,7 @@ impl RoomStore {
             validate_name("room", room)?;
             self.reject_if_banned(room, who).await?;
             let owner = format!("owner:{{{room}}}");
-            self.data.call([b"setnx", owner.as_bytes(), who.identity.as_bytes()]).await;
+            require_success(self.data.call([b"setnx", owner.as_bytes(), who.identity.as_bytes()]).await)?;
         }
         Ok(())
     }
@@ -190,7 +193,9 @@ impl RoomStore {
         let log = room_log_key(room);
         let found = parse_events(
             room,
-            &self.data.call([b"xrange", log.as_bytes(), id.as_bytes(), id.as_bytes()]).await,
+            &require_success(
+                self.data.call([b"xrange", log.as_bytes(), id.as_bytes(), id.as_bytes()]).await,
+            )?,
         );
         let found = found.and_then(|mut found| found.pop());
         let Some(found) = found.filter(|event| event.of.is_none()) else {
@@ -347,27 +352,42 @@ impl RoomStore {
     }
 
     /// Returns a user's read mark for each room.
-    pub(crate) async fn read_marks(&self, who: &ChatUser) -> HashMap<String, u64> {
-        parse_string_pairs(self.data.call([b"hgetall", format!("read:{}", who.identity).as_bytes()]).await)
+    pub(crate) async fn read_marks(&self, who: &ChatUser) -> Result<HashMap<String, u64>, Problem> {
+        let marks =
+            require_success(self.data.call([b"hgetall", format!("read:{}", who.identity).as_bytes()]).await)?;
+        Ok(parse_string_pairs(marks)
             .filter_map(|(room, number)| Some((room, number.parse().ok()?)))
-            .collect()
+            .collect())
     }
 
     /// Records a private room for both of its users and returns its name.
-    pub(crate) async fn open_private_room(&self, who: &ChatUser, other: &ChatUser) -> String {
+    pub(crate) async fn open_private_room(
+        &self,
+        who: &ChatUser,
+        other: &ChatUser,
+    ) -> Result<String, Problem> {
         let room = crate::names::private_room_name(&who.identity, &other.identity);
         for (one, with) in [(who, other), (other, who)] {
             let key = format!("private:{}", one.identity);
-            self.data.call([b"hset", key.as_bytes(), room.as_bytes(), with.nick.as_bytes()]).await;
+            require_success(
+                self.data.call([b"hset", key.as_bytes(), room.as_bytes(), with.nick.as_bytes()]).await,
+            )?;
         }
-        room
+        Ok(room)
     }
 
     /// Returns a user's private rooms, each with the other user's nickname.
-    pub(crate) async fn list_private_rooms(&self, who: &ChatUser) -> HashMap<String, String> {
-        parse_string_pairs(self.data.call([b"hgetall", format!("private:{}", who.identity).as_bytes()]).await)
-            .collect()
+    pub(crate) async fn list_private_rooms(
+        &self,
+        who: &ChatUser,
+    ) -> Result<HashMap<String, String>, Problem> {
+        let rooms = self.data.call([b"hgetall", format!("private:{}", who.identity).as_bytes()]).await;
+        Ok(parse_string_pairs(require_success(rooms)?).collect())
     }
+}
+
+fn require_success(reply: Reply) -> Result<Reply, Problem> {
+    if matches!(reply, Reply::Error(_)) { Err(reply_to_problem(&reply)) } else { Ok(reply) }
 }
 
 fn parse_string_pairs(reply: Reply) -> impl Iterator<Item = (String, String)> {

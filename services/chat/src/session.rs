@@ -4,19 +4,19 @@ use crate::event::RoomEvent;
 use crate::feed::RoomEventCache;
 use crate::names::{ChatUser, derive_identity, validate_name};
 use crate::presence_state::ConnectionPresence;
-use crate::rooms::{NewChatMessage, RoomStore};
+use crate::rooms::{NewChatMessage, PAGE_BYTES_MAX, RoomStore};
 use bytes::Bytes;
-use service_bus::{Message, QueueLimits, Subscriber, SubscriberEvent, TopicFilter};
-use service_host::Problem;
+use service_bus::{Message, QueueLimits, Subscriber, SubscriberEvent, SubscriptionPermit, TopicFilter};
+use service_host::{BudgetHolder, MemoryAccount, MemoryClass, Problem, Reservation, Right};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::task::AbortHandle;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
 /// The most notifications queued for a connection.
-const NOTIFICATIONS_MAX: usize = 64;
+const NOTIFICATIONS_MAX: usize = 4;
 
 /// The most rooms that a user may be in at once.
 const ROOMS_MAX: usize = 100;
@@ -34,7 +34,12 @@ pub(crate) struct ChatSession {
     pub(crate) speaker: ChatUser,
     presence: Arc<ConnectionPresence>,
     /// The joined rooms, each with the task that forwards its events.
-    joined: BTreeMap<String, AbortHandle>,
+    joined: BTreeMap<String, (AbortHandle, SubscriptionPermit)>,
+    /// Holds events from the cluster and long answers until they are sent.
+    pub(crate) memory: MemoryAccount,
+    _permit: SubscriptionPermit,
+    /// Announces the private rooms again after the bus has lost messages.
+    recovery: JoinSet<()>,
     /// Receives private notifications and typing indicators.
     subscriber: Subscriber,
     notifier: mpsc::Sender<ChatNotification>,
@@ -71,9 +76,17 @@ pub(crate) enum ChatNotification {
 
 impl ChatSession {
     /// Claims a nickname. The secret identifies the same user on a later connection.
-    pub(crate) async fn new(rooms: Arc<RoomStore>, nick: &str, secret: &str) -> Result<Self, Problem> {
+    pub(crate) async fn new(
+        rooms: Arc<RoomStore>,
+        nick: &str,
+        secret: &str,
+        holder: &BudgetHolder,
+    ) -> Result<Self, Problem> {
         validate_name("person", nick)?;
         let speaker = ChatUser { nick: nick.to_owned(), identity: derive_identity(secret) };
+        let permit =
+            rooms.bus.quota().admit(Right::Write, Self::private_topic(&speaker).len(), size_of::<Self>())?;
+        let memory = rooms.host.memory().account("chat history", MemoryClass::Read).with_holder(holder);
         let attendance = rooms.presence.register_connection(speaker.clone());
         let ear = rooms.bus.listen(QueueLimits { messages: 1_000, ..QueueLimits::default() });
         let (sender, receiver) = mpsc::channel(NOTIFICATIONS_MAX);
@@ -83,18 +96,21 @@ impl ChatSession {
             speaker,
             presence: attendance,
             joined: BTreeMap::new(),
+            memory,
+            _permit: permit,
+            recovery: JoinSet::new(),
             subscriber: ear,
             notifier: sender,
             notifications: receiver,
             allowance,
         };
         person.presence.name_fence().await?;
-        person.subscriber.want(person.private_topic()).await;
+        person.subscriber.want(TopicFilter::Topic(Self::private_topic(&person.speaker))).await;
         Ok(person)
     }
 
-    fn private_topic(&self) -> TopicFilter {
-        TopicFilter::Topic(format!("_chat.person.{}", self.speaker.identity).into())
+    fn private_topic(user: &ChatUser) -> Bytes {
+        format!("_chat.person.{}", user.identity).into()
     }
 
     fn typing_topic(room: &str) -> Bytes {
@@ -104,25 +120,31 @@ impl ChatSession {
     /// Joins a room and receives the events after a number, or without one the recent and all new events.
     pub(crate) async fn join_room(&mut self, room: &str, after: Option<u64>) -> Result<(), Problem> {
         self.rooms.admit_user(room, &self.speaker).await?;
-        self.leave_room(room);
-        if self.joined.len() >= ROOMS_MAX {
+        if self.joined.len() >= ROOMS_MAX && !self.joined.contains_key(room) {
             return Err(Problem::bad_request(format!("cannot join more than {ROOMS_MAX} rooms")));
         }
         let following = forward_room_updates(
             self.rooms.clone(),
-            room.to_owned(),
+            self.rooms.room_feed(room)?,
             after,
             self.speaker.clone(),
             self.notifier.clone(),
+            self.memory.clone(),
         );
-        self.joined.insert(room.to_owned(), tokio::spawn(following).abort_handle());
+        let permit = self.rooms.bus.quota().admit(
+            Right::Write,
+            Self::typing_topic(room).len(),
+            size_of_val(&following),
+        )?;
+        self.leave_room(room);
+        self.joined.insert(room.to_owned(), (tokio::spawn(following).abort_handle(), permit));
         self.presence.enter_room(room);
         self.subscriber.want(TopicFilter::Topic(Self::typing_topic(room))).await;
         Ok(())
     }
 
     pub(crate) fn leave_room(&mut self, room: &str) -> bool {
-        let Some(following) = self.joined.remove(room) else { return false };
+        let Some((following, _)) = self.joined.remove(room) else { return false };
         following.abort();
         self.presence.leave_room(room);
         self.subscriber.leave(&TopicFilter::Topic(Self::typing_topic(room)));
@@ -181,12 +203,12 @@ impl ChatSession {
             return Err(Problem::not_found(format!("{nick} is not here")));
         };
         let other = ChatUser { nick: nick.to_owned(), identity };
-        let room = self.rooms.open_private_room(&self.speaker, &other).await;
+        let room = self.rooms.open_private_room(&self.speaker, &other).await?;
         if !self.joined.contains_key(&room) {
             self.join_room(&room, None).await?;
         }
         self.post_message(&room, message).await?;
-        let topic = format!("_chat.person.{}", other.identity).into();
+        let topic = Self::private_topic(&other);
         let payload = format!("{room} {}", self.speaker.nick).into();
         self.rooms.bus.say(Message { topic, payload, ..Message::default() });
         Ok(room)
@@ -195,6 +217,37 @@ impl ChatSession {
     pub(crate) fn notify_typing(&self, room: &str) {
         let payload = Bytes::copy_from_slice(self.speaker.nick.as_bytes());
         self.rooms.bus.say(Message { topic: Self::typing_topic(room), payload, ..Message::default() });
+    }
+
+    /// Finds the latest messages of a room that contain a text.
+    pub(crate) async fn search(
+        &self,
+        room: &str,
+        text: &str,
+        count: usize,
+    ) -> Result<Vec<RoomEvent>, Problem> {
+        self.require_membership(room)?;
+        let _page = reserve_page(&self.memory).await?;
+        self.rooms.search_messages(room, text, count).await
+    }
+
+    /// Announces the private rooms that this connection has not joined: the notice of one may have been lost.
+    fn announce_private_rooms(&mut self) {
+        let (rooms, user, notifier) = (self.rooms.clone(), self.presence.clone(), self.notifier.clone());
+        self.recovery = JoinSet::new();
+        self.recovery.spawn(async move {
+            let mut listed = rooms.list_private_rooms(&user.speaker).await;
+            while listed.is_err() {
+                sleep(PRESENCE_INTERVAL).await;
+                listed = rooms.list_private_rooms(&user.speaker).await;
+            }
+            for (room, nick) in listed.unwrap_or_default() {
+                let is_joined = user.rooms().contains(&room);
+                if !is_joined && notifier.send(ChatNotification::Private { room, nick }).await.is_err() {
+                    return;
+                }
+            }
+        });
     }
 
     /// Waits for the next notification.
@@ -212,9 +265,9 @@ impl ChatSession {
                     None => std::future::pending().await,
                 },
                 received = self.subscriber.next() => {
-                    if let Some(SubscriberEvent::Message(interest, message)) = received {
+                    if let Some(SubscriberEvent::Message(_, message)) = received {
                         let text = String::from_utf8_lossy(&message.payload).into_owned();
-                        if interest == self.private_topic() {
+                        if message.topic == Self::private_topic(&self.speaker) {
                             let Some((room, nick)) = text.split_once(' ') else { continue };
                             return ChatNotification::Private { room: room.to_owned(), nick: nick.to_owned() };
                         }
@@ -223,6 +276,8 @@ impl ChatSession {
                         if text != self.speaker.nick {
                             return ChatNotification::Typing { room, nick: text };
                         }
+                    } else {
+                        self.announce_private_rooms();
                     }
                 }
             }
@@ -232,7 +287,7 @@ impl ChatSession {
 
 impl Drop for ChatSession {
     fn drop(&mut self) {
-        self.joined.values().for_each(AbortHandle::abort);
+        self.joined.values().for_each(|(following, _)| following.abort());
         self.rooms.presence.deregister_connection(&self.presence);
     }
 }
@@ -240,12 +295,13 @@ impl Drop for ChatSession {
 /// Forwards a room's events and presence changes until the receiver is dropped.
 async fn forward_room_updates(
     rooms: Arc<RoomStore>,
-    room: String,
+    feed: Arc<RoomEventCache>,
     after: Option<u64>,
     who: ChatUser,
     notifier: mpsc::Sender<ChatNotification>,
+    memory: MemoryAccount,
 ) {
-    let feed = rooms.room_feed(&room);
+    let room = feed.room.clone();
     let presence = async {
         let (mut changes, mut known) = (rooms.presence.subscribe_to_changes(), None);
         loop {
@@ -278,16 +334,16 @@ async fn forward_room_updates(
     };
     tokio::select! {
         () = presence => {}
-        () = forward_events(&rooms, &room, &feed, after, &notifier) => {}
+        () = forward_events(&rooms, &feed, after, &notifier, &memory) => {}
     }
 }
 
 async fn forward_events(
     rooms: &RoomStore,
-    room: &str,
     feed: &RoomEventCache,
     after: Option<u64>,
     notifier: &mpsc::Sender<ChatNotification>,
+    memory: &MemoryAccount,
 ) {
     const SHOWN: usize = 50;
     let mut last = feed.watch_last_number();
@@ -298,28 +354,40 @@ async fn forward_events(
         Some(after) => after,
         None => last.borrow().unwrap_or_default().saturating_sub(SHOWN as u64),
     };
-    loop {
-        last.borrow_and_update();
-        let new = match feed.events_after(known) {
-            Some(new) => new,
-            None => match rooms.events_after(room, known).await {
-                Ok(new) => new.into_iter().map(Arc::new).collect(),
-                Err(problem) => {
-                    tracing::debug!(room, %problem, "a room's events cannot be read; retrying");
+    while last.wait_for(|last| *last > Some(known)).await.is_ok() {
+        let (new, _page) = match feed.event_after(known) {
+            Some(event) => (vec![event], None),
+            None => match read_page(rooms, &feed.room, known, memory).await {
+                Ok((new, page)) if !new.is_empty() => (new.into_iter().map(Arc::new).collect(), Some(page)),
+                read => {
+                    tracing::debug!(room = feed.room, problem = ?read.err(), "a room's events cannot be read; retrying");
                     sleep(PRESENCE_INTERVAL).await;
                     continue;
                 }
             },
         };
-        let is_over = new.is_empty();
         for event in new {
             known = event.number;
             if notifier.send(ChatNotification::Event(event)).await.is_err() {
                 return;
             }
         }
-        if is_over && last.changed().await.is_err() {
-            return;
-        }
     }
+}
+
+/// Reads the events after a number from the cluster, with the reservation for them.
+async fn read_page(
+    rooms: &RoomStore,
+    room: &str,
+    after: u64,
+    memory: &MemoryAccount,
+) -> Result<(Vec<RoomEvent>, Reservation), Problem> {
+    let mut page = reserve_page(memory).await?;
+    let events = rooms.events_after(room, after).await?;
+    page.shrink_to(events.iter().map(RoomEvent::memory_bytes).sum());
+    Ok((events, page))
+}
+
+async fn reserve_page(memory: &MemoryAccount) -> Result<Reservation, proto::Error> {
+    Ok(memory.reserve(PAGE_BYTES_MAX).await?)
 }

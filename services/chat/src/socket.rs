@@ -2,22 +2,20 @@
 
 use crate::rooms::{NewChatMessage, RoomStore};
 use crate::session::{ChatNotification, ChatSession};
-use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
+use axum::extract::ws::close_code;
 use axum::extract::{Extension, State};
 use axum::response::Response;
-use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use service_host::{Host, Problem, close_for_cut_off, close_for_shutdown, close_websocket};
+use service_bus::{BufferMemory, ClientMessage, ClientWebSocket, WebSocketEnd, WebSocketHandshake};
+use service_host::{BudgetHolder, Host, MemoryClass, Problem};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// How long a client may take to identify itself.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How often an idle connection is pinged.
-const HEARTBEAT: Duration = Duration::from_secs(20);
 
 /// The maximum length of a command, in bytes.
 const COMMAND_BYTES_MAX: usize = 64 << 10;
@@ -44,96 +42,85 @@ struct ChatRequest {
 pub(crate) async fn upgrade_websocket(
     Extension(rooms): Extension<Arc<RoomStore>>,
     State(host): State<Host>,
-    upgrade: WebSocketUpgrade,
+    handshake: WebSocketHandshake,
 ) -> Response {
-    upgrade.max_message_size(COMMAND_BYTES_MAX).on_upgrade(move |socket| serve_websocket(rooms, host, socket))
+    let commands = host.memory().account("chat commands", MemoryClass::Write);
+    handshake.accept(commands, COMMAND_BYTES_MAX, |mut socket| async move {
+        let end = WebSocketEnd::of_session(&host, run_session(&rooms, &mut socket)).await;
+        socket.close(end).await;
+    })
 }
 
-async fn serve_websocket(rooms: Arc<RoomStore>, host: Host, mut socket: WebSocket) {
-    tokio::select! {
-        last = run_session(&rooms, &mut socket) => close_websocket(socket, last).await,
-        () = host.stopping() => close_for_shutdown(socket).await,
-        () = host.cut_off() => close_for_cut_off(socket).await,
-    }
-}
-
-/// Answers commands and sends events until the connection ends. Returns what the client sent last, if that ended it.
-async fn run_session(rooms: &Arc<RoomStore>, socket: &mut WebSocket) -> LastFrame {
-    let mut person = match timeout(HELLO_TIMEOUT, await_hello(rooms, socket)).await.ok()? {
-        Ok(person) => person,
-        Err(frame) => return frame,
-    };
+/// Answers commands and sends events until the connection ends.
+async fn run_session(
+    rooms: &Arc<RoomStore>,
+    socket: &mut ClientWebSocket,
+) -> Result<Infallible, WebSocketEnd> {
+    let hello = timeout(HELLO_TIMEOUT, await_hello(rooms, socket)).await;
+    let mut person = hello.map_err(|_| WebSocketEnd::Close(close_code::POLICY, "no hello in time"))??;
     loop {
-        let sent = tokio::select! {
-            frame = socket.recv() => match frame {
-                Some(Ok(Message::Text(text))) => handle_request(&mut person, text.as_str()).await,
-                Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
-                Some(Ok(Message::Binary(_))) => json!({"error": "commands are text"}),
-                frame => return frame,
-            },
-            notification = person.next_notification() => match notification {
-                ChatNotification::Evicted(_) => {
-                    socket.send(Message::Text(notification_to_json(&notification).to_string().into())).await.ok()?;
-                    socket.send(Message::Close(None)).await.ok()?;
-                    return None;
-                }
-                notification => notification_to_json(&notification),
-            },
-            () = sleep(HEARTBEAT) => {
-                socket.send(Message::Ping(Bytes::new())).await.ok()?;
-                continue;
+        tokio::select! {
+            message = socket.receive() => {
+                let mut memory = BufferMemory::new(&person.memory);
+                let answer = handle_request(&mut person, message?, &mut memory).await;
+                socket.send_text(&answer).await?;
             }
-        };
-        socket.send(Message::Text(sent.to_string().into())).await.ok()?;
+            notification = person.next_notification() => {
+                socket.send_text(&notification_to_json(&notification).to_string()).await?;
+                if matches!(notification, ChatNotification::Evicted(_)) {
+                    return Err(WebSocketEnd::Close(close_code::STATUS, ""));
+                }
+            }
+        }
     }
-}
-
-/// The frame or error that ended the connection.
-type LastFrame = Option<Result<Message, axum::Error>>;
-
-fn wrap_socket_error(error: axum::Error) -> LastFrame {
-    Some(Err(error))
 }
 
 /// Waits for the client to identify itself: `{"do":"hello","nick":"ann","secret":"…"}`.
-async fn await_hello(rooms: &Arc<RoomStore>, socket: &mut WebSocket) -> Result<ChatSession, LastFrame> {
+async fn await_hello(
+    rooms: &Arc<RoomStore>,
+    socket: &mut ClientWebSocket,
+) -> Result<ChatSession, WebSocketEnd> {
     loop {
-        let text = match socket.recv().await {
-            Some(Ok(Message::Text(text))) => text,
-            Some(Ok(Message::Ping(_) | Message::Pong(_) | Message::Binary(_))) => continue,
-            frame => return Err(frame),
+        let message = socket.receive().await?;
+        if !message.is_text {
+            continue;
+        }
+        let request = parse_request(&message).unwrap_or_default();
+        let mut refusal = match request.r#do.as_str() {
+            "hello" => match welcome(rooms, &request, socket.holder()).await {
+                Ok((person, answer)) => return socket.send_text(&answer.to_string()).await.map(|()| person),
+                Err(problem) => problem_to_json(&problem),
+            },
+            _ => json!({"error": "say who you are first: {\"do\":\"hello\",\"nick\":\"ann\"}"}),
         };
-        let request: ChatRequest = serde_json::from_str(text.as_str()).unwrap_or_default();
-        let answer = match request.r#do.as_str() {
-            "hello" => {
-                // A client without a secret receives a new one.
-                let secret = match request.secret.is_empty() {
-                    true => format!("{:032x}", rand::random::<u128>()),
-                    false => request.secret,
-                };
-                match ChatSession::new(rooms.clone(), &request.nick, &secret).await {
-                    Ok(person) => {
-                        let (marks, pairs) = tokio::join!(
-                            rooms.read_marks(&person.speaker),
-                            rooms.list_private_rooms(&person.speaker)
-                        );
-                        let welcome = json!({"welcome": request.nick, "secret": secret, "read": marks, "private": pairs,
-                            "rooms": rooms.presence.room_sizes()});
-                        socket
-                            .send(Message::Text(welcome.to_string().into()))
-                            .await
-                            .map_err(wrap_socket_error)?;
-                        return Ok(person);
-                    }
-                    Err(problem) => json!({"error": problem.to_string(), "id": request.id}),
-                }
-            }
-            _ => {
-                json!({"error": "say who you are first: {\"do\":\"hello\",\"nick\":\"ann\"}", "id": request.id})
-            }
-        };
-        socket.send(Message::Text(answer.to_string().into())).await.map_err(wrap_socket_error)?;
+        refusal["id"] = json!(request.id);
+        socket.send_text(&refusal.to_string()).await?;
     }
+}
+
+async fn welcome(
+    rooms: &Arc<RoomStore>,
+    hello: &ChatRequest,
+    holder: &BudgetHolder,
+) -> Result<(ChatSession, Value), Problem> {
+    // A client without a secret receives a new one.
+    let secret = if hello.secret.is_empty() {
+        format!("{:032x}", rand::random::<u128>())
+    } else {
+        hello.secret.clone()
+    };
+    let person = ChatSession::new(rooms.clone(), &hello.nick, &secret, holder).await?;
+    let (marks, pairs) =
+        tokio::try_join!(rooms.read_marks(&person.speaker), rooms.list_private_rooms(&person.speaker))?;
+    let sizes = rooms.presence.room_sizes();
+    Ok((
+        person,
+        json!({"welcome": hello.nick, "secret": secret, "read": marks, "private": pairs, "rooms": sizes}),
+    ))
+}
+
+fn problem_to_json(problem: &Problem) -> Value {
+    json!({"error": problem.to_string(), "retryable": problem.retryable})
 }
 
 fn notification_to_json(notification: &ChatNotification) -> Value {
@@ -147,20 +134,43 @@ fn notification_to_json(notification: &ChatNotification) -> Value {
     }
 }
 
-async fn handle_request(person: &mut ChatSession, text: &str) -> Value {
-    let request: ChatRequest = match serde_json::from_str(text) {
-        Ok(request) => request,
-        Err(error) => return json!({"error": format!("invalid command: {error}")}),
-    };
-    let id = request.id.clone();
-    let mut answer = match execute_request(person, &request).await {
-        Ok(answer) => answer,
-        Err(problem) => json!({"error": problem.to_string(), "room": request.room}),
-    };
-    if let Some(id) = id {
-        answer["id"] = id;
+fn parse_request(message: &ClientMessage) -> Result<ChatRequest, Value> {
+    match &message.content {
+        _ if !message.is_text => Err(json!({"error": "commands are text"})),
+        Ok(text) => serde_json::from_slice(text)
+            .map_err(|error| json!({"error": format!("invalid command: {error}")})),
+        Err(error) => Err(problem_to_json(&proto::Error::from(*error).into())),
     }
-    answer
+}
+
+/// Returns the answer; `memory` holds it if it lists events.
+async fn handle_request(
+    person: &mut ChatSession,
+    message: ClientMessage,
+    memory: &mut BufferMemory,
+) -> String {
+    let request = match parse_request(&message) {
+        Ok(request) => request,
+        Err(refusal) => return refusal.to_string(),
+    };
+    let encode = |mut answer: Value| {
+        if let Some(id) = &request.id {
+            answer["id"] = id.clone();
+        }
+        answer.to_string()
+    };
+    let answer = async {
+        let answer = encode(execute_request(person, &request).await?);
+        if matches!(request.r#do.as_str(), "history" | "search") {
+            memory.grow_to(answer.capacity()).await.map_err(proto::Error::from)?;
+        }
+        Ok(answer)
+    };
+    answer.await.unwrap_or_else(|problem: Problem| {
+        let mut refusal = problem_to_json(&problem);
+        refusal["room"] = json!(request.room);
+        encode(refusal)
+    })
 }
 
 async fn execute_request(person: &mut ChatSession, request: &ChatRequest) -> Result<Value, Problem> {
@@ -193,8 +203,7 @@ async fn execute_request(person: &mut ChatSession, request: &ChatRequest) -> Res
             json!({"history": room, "events": events})
         }
         "search" => {
-            person.require_membership(room)?;
-            json!({"found": room, "events": person.rooms.search_messages(room, text, 50).await?})
+            json!({"found": room, "events": person.search(room, text, 50).await?})
         }
         "rooms" => json!({"rooms": person.rooms.presence.room_sizes()}),
         "mute" | "unmute" | "ban" | "unban" => {
