@@ -27,6 +27,11 @@ pub(super) fn read_text(input: impl Read, lines: &Sender<InputLine>) -> Result<(
             }
             line => line.map_err(unreadable)?,
         };
+        if line.number == 1 && (line.bytes == b"[" || line.bytes.starts_with(b"[{")) {
+            print_note(
+                "a JSON array is stored as lines of text; to store its elements, pipe it through jq -c '.[]'",
+            );
+        }
         // One odd line must not end a program's log.
         if !has_warned && let Err(error) = line.text() {
             print_note(&format!(
