@@ -147,7 +147,8 @@ async fn only_admins_change_the_configuration() {
 
     let (config, path) =
         (json!({"pools": {"a": {"service": "a"}}}).to_string(), secured.cluster.path("config"));
-    std::fs::write(&path, &config).expect("the test's directory can be written");
+    // As Notepad saves it.
+    std::fs::write(&path, format!("\u{feff}{config}")).expect("the test's directory can be written");
     for (words, revision) in
         [(["balancer", "set", &path], "revision 1:"), (["balancer", "back", "1"], "revision 2:")]
     {
