@@ -8,7 +8,6 @@ use crate::aggregation::Aggregator;
 use crate::budget::EvaluationBudget;
 use crate::error::QueryError;
 use crate::expression::{Aggregation, BinaryOperation, Expression, ExpressionKind, Selector};
-use crate::fetch::FetchedRows;
 use crate::functions::{Function, ValueType};
 use crate::grid::StepGrid;
 use crate::matching::{VectorJoin, apply_set_operator};
@@ -19,6 +18,7 @@ use crate::vector::{SAMPLE_SIZE, StepSeries, Vector, drop_names};
 use foldhash::HashMap;
 use service_series::{Labels, Sample, Series};
 use std::cell::RefCell;
+use std::sync::Arc;
 
 /// Series with their samples, by time.
 pub type Matrix = Vec<(Labels, Vec<Sample>)>;
@@ -27,6 +27,12 @@ pub(crate) struct Evaluator {
     /// By the id of their selector, which removes them when it is evaluated.
     fetched: RefCell<HashMap<usize, FetchedRows>>,
     pub(crate) budget: EvaluationBudget,
+}
+
+/// The rows of a selector, with the budget that counts them.
+pub(crate) struct FetchedRows {
+    pub(crate) rows: Vec<ReducedRow>,
+    pub(crate) budget: Arc<EvaluationBudget>,
 }
 
 /// The value of one side of a binary operator.

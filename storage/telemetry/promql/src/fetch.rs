@@ -4,11 +4,11 @@
 use crate::budget::EvaluationBudget;
 use crate::duration::{DAY_MS, HOUR_MS};
 use crate::error::QueryError;
-use crate::evaluator::Evaluator;
+use crate::evaluator::{Evaluator, FetchedRows};
 use crate::expression::{Expression, ExpressionKind, Selector};
 use crate::functions::{Function, SummaryFunction, ValueType, WindowFunction};
 use crate::grid::{LOOKBACK_MS, StepGrid};
-use crate::reduction::{ReducedRow, Reduction, SeriesReducer};
+use crate::reduction::{Reduction, SeriesReducer};
 use service_segments::run_blocking;
 use service_series::{Selection, SeriesReader};
 use std::sync::Arc;
@@ -29,12 +29,6 @@ pub(crate) struct SelectorRead<'a> {
     reduction: Reduction,
     /// The scalar argument of its window function.
     parameter: Option<&'a Expression>,
-}
-
-/// The rows of a selector, with the budget that counts them.
-pub(crate) struct FetchedRows {
-    pub(crate) rows: Vec<ReducedRow>,
-    pub(crate) budget: Arc<EvaluationBudget>,
 }
 
 /// Returns an evaluator that has the rows of all selectors.

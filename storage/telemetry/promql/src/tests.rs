@@ -6,9 +6,9 @@ mod rollups;
 mod syntax;
 
 use crate::budget::CancelGuard;
-use crate::evaluator::{Evaluator, Matrix};
+use crate::evaluator::{Evaluator, FetchedRows, Matrix};
 use crate::expression::Expression;
-use crate::fetch::{FetchedRows, plan_reads};
+use crate::fetch::plan_reads;
 use crate::grid::StepGrid;
 use crate::parser::parse;
 use crate::query::{evaluate_instant, evaluate_range, range_grid};
