@@ -85,7 +85,7 @@ fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
     let history = history.map_err(|why| Failure::on_path("read", &args.history, escape_line(why)))?;
     let limits =
         Limits { time: Duration::from_secs(args.seconds), memo_bytes: usize::from(args.memo_mib) << 20 };
-    let (report, text, page) = judge(&history, &limits)?;
+    let (report, text, page) = judge(&history, &limits, args.json || args.html.is_some())?;
     let printed = match args.json {
         true => print_data(&(serde_json::to_string(&report).map_err(Failure::from_error)? + "\n")),
         false => print_text(&text),
@@ -117,8 +117,13 @@ fn read_history(input: impl Read) -> Result<History, String> {
     }
 }
 
-/// The report, the same as text, and the page of a failure.
-fn judge(history: &History, limits: &Limits) -> Result<(CheckReport, String, Option<String>), Failure> {
+/// The report, the same as text, and the page of a failure. Its events and its page take long if it could not be shrunk, so they
+/// are left out unless `needs_events`.
+fn judge(
+    history: &History,
+    limits: &Limits,
+    needs_events: bool,
+) -> Result<(CheckReport, String, Option<String>), Failure> {
     let began = Instant::now();
     let operations = history.calls().len();
     let report = |linearizable, explanation| CheckReport {
@@ -155,6 +160,9 @@ fn judge(history: &History, limits: &Limits) -> Result<(CheckReport, String, Opt
                 "{verdict}\nThe smallest failing part that was found, {kept} of {operations}:\n\n{rows}\n{fault}\n"
             );
             let report = report(Some(false), format!("{verdict} {fault}"));
+            if !needs_events {
+                return Ok((report, text, None));
+            }
             let report = CheckReport { key: Some(key), smallest: history_events(&smallest)?, ..report };
             return Ok((report, text, Some(html::page(&smallest, &failure))));
         }
@@ -173,7 +181,7 @@ mod tests {
     const STALE_READ: &str = include_str!("../../../examples/histories/stale-read.jsonl");
 
     fn check(file: impl AsRef<[u8]>) -> Result<(CheckReport, String, Option<String>), String> {
-        Ok(judge(&read_history(file.as_ref())?, &Limits::default()).unwrap())
+        Ok(judge(&read_history(file.as_ref())?, &Limits::default(), true).unwrap())
     }
 
     #[test]
