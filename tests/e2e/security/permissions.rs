@@ -1,7 +1,10 @@
 //! The permission matrix: every route, console page and listener of a node against every kind of caller.
 //!
 //! The node says what it serves: `/openapi.json` comes from the route table of its own API, `/v1/services/routes` from the
-//! services' routers, and `/v1/services` lists the listeners. `permissions.txt` says who may use each.
+//! services' routers, and `/v1/services` lists the listeners. `permissions.txt` says who may use each, and `operations.txt` what a
+//! token may do there.
+
+mod operations;
 
 use crate::support::kafka::RawClient;
 use crate::support::permission_table::{Case, Endpoint, cases, example_path};
@@ -58,7 +61,35 @@ async fn every_endpoint_follows_the_permission_table() {
             }
         }
     }
+    mismatches.extend(operations::find_mismatches(&matrix).await);
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+    commands_report_what_tokens_reach(&matrix.node).await;
+}
+
+/// `token create` warns of the limits that no route or port honours, and `token list` leaves them out.
+async fn commands_report_what_tokens_reach(node: &SecuredCluster) {
+    let services = "--service redis --service work --service syslog";
+    let created =
+        node.cli().expect(0, &format!("token create idle --role read --keys files/a {services}")).await;
+    for warning in [
+        "redis has no effect: it needs the role write",
+        "work has no effect: it also needs --keys '*'",
+        "syslog has no effect: its protocol carries no token",
+        "this token reaches nothing",
+    ] {
+        assert!(created.stderr.contains(warning), "{}", created.stderr);
+    }
+    let list = node.cli().text("token list").await;
+    let words = Vec::from_iter(list.split_whitespace()).join(" ");
+    for row in [
+        "idle read none none none none",
+        "space write app none none none",
+        "service-pubsub write none pubsub none all",
+        "send send none logs metrics graphite statsd topics kafka pubsub none all",
+        "scoped-append append none files s3 topics kafka pubsub mine mine",
+    ] {
+        assert!(words.contains(row), "{row}: {list}");
+    }
 }
 
 impl AllServicesNode {
@@ -131,7 +162,7 @@ impl AllServicesNode {
         // A body that no handler understands, so that an admin's request leaves the node as it is.
         let body =
             case.body.unwrap_or(if method == Method::PUT || method == Method::POST { "?" } else { "" });
-        let url = format!("http://{address}{}", case.target);
+        let url = format!("http://{address}{}", case.target.replace("$CALLER", caller));
         http_result(send(method, &url, token, body.replace("$ADMIN", &self.node.admin)).await).await
     }
 }
@@ -144,6 +175,8 @@ async fn create_tokens(node: &SecuredCluster, services: &[String]) -> BTreeMap<S
         json!({"name": "prefix", "role": "write", "keys": ["default/app/"]}),
         json!({"name": "console", "role": "write", "keys": ["*"], "services": ["console"]}),
         json!({"name": "backup", "role": "backup"}),
+        json!({"name": "send", "role": "send"}),
+        json!({"name": "append", "role": "append"}),
         json!({"name": "monitor", "role": "read", "services": ["cluster"]}),
     ];
     for service in services {

@@ -12,14 +12,15 @@ pub struct S3Key {
 }
 
 impl S3Key {
-    /// A request that is signed at the Unix time `now_ms`.
+    /// A request that is signed at the Unix time `now_ms`. A query in `path` must be in canonical form, as in `?uploads=`.
     pub fn request(&self, method: Method, host: &str, path: &str, now_ms: i64) -> RequestBuilder {
         let time =
             jiff::Timestamp::from_millisecond(now_ms).expect("a time").strftime("%Y%m%dT%H%M%SZ").to_string();
         let (scope, payload) = (format!("{}/us-east-1/s3/aws4_request", &time[..8]), "UNSIGNED-PAYLOAD");
         let names = "host;x-amz-content-sha256;x-amz-date";
         let headers = format!("host:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{time}\n");
-        let canonical = format!("{method}\n{path}\n\n{headers}\n{names}\n{payload}");
+        let (resource, query) = path.split_once('?').unwrap_or((path, ""));
+        let canonical = format!("{method}\n{resource}\n{query}\n{headers}\n{names}\n{payload}");
         let signed = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", hex(&Sha256::digest(canonical)));
         let secret = format!("AWS4{}", self.secret).into_bytes();
         let signature =
