@@ -103,7 +103,9 @@ impl Client {
         is_kept: bool,
         kind: AnyBatchOperation,
     ) -> SyncBoxFuture<'_, Result<Page, Error>> {
-        Box::pin(metered(bytes_max, is_kept, async move {
+        let size = |record: &Record| record.key.len() + record.value.len() + size_of::<Record>();
+        let kept_bytes = move |page: &Page| if is_kept { page.records.iter().map(size).sum() } else { 0 };
+        Box::pin(metered(bytes_max, kept_bytes, async move {
             let AnyOperationReply::Page { records, more } =
                 self.core.call_with_retries(Operation(kind), &self.options).await?
             else {

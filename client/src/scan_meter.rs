@@ -1,11 +1,8 @@
 //! Lets a service inside a node count the pages that a request reads, however deep in a library the scans are.
 
-use crate::{Error, Page};
+use crate::Error;
 use std::pin::Pin;
 use std::sync::Arc;
-
-/// What a record takes beyond its key and value.
-const RECORD_OVERHEAD_BYTES: usize = size_of::<crate::Record>();
 
 tokio::task_local! {
     static METER: Arc<dyn ScanMeter>;
@@ -36,16 +33,16 @@ pub async fn meter_kept_bytes(bytes: usize) -> Result<(), Error> {
     meter.resize(0, bytes).await
 }
 
-pub(crate) async fn metered(
+/// Counts `bytes_max` during `read`, and `kept_bytes` of its page afterwards.
+pub(crate) async fn metered<P>(
     bytes_max: u32,
-    is_kept: bool,
-    read: impl Future<Output = Result<Page, Error>>,
-) -> Result<Page, Error> {
+    kept_bytes: impl FnOnce(&P) -> usize,
+    read: impl Future<Output = Result<P, Error>>,
+) -> Result<P, Error> {
     let Ok(meter) = METER.try_with(Arc::clone) else { return read.await };
     meter.resize(0, bytes_max as usize).await?;
     let page = read.await;
-    let records = page.iter().filter(|_| is_kept).flat_map(|page| &page.records);
-    let bytes = records.map(|record| record.key.len() + record.value.len() + RECORD_OVERHEAD_BYTES).sum();
+    let bytes = page.as_ref().map_or(0, kept_bytes);
     meter.resize(bytes_max as usize, bytes).await?;
     page
 }

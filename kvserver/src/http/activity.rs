@@ -8,7 +8,6 @@
 //! and is cut off if it does not.
 
 use crate::http::config::Config;
-use crate::http::reply_memory::RecentReplySize;
 use access::{BudgetHolder, Caller, StreamPermit};
 use futures_util::task::AtomicWaker;
 use std::ops::Deref;
@@ -44,7 +43,8 @@ const UPGRADED: u8 = 4;
 pub(crate) struct ConnectionActivity {
     /// The connection in the server's budgets.
     pub(crate) holder: BudgetHolder,
-    pub(crate) recent_replies: RecentReplySize,
+    /// The size of its large replies, which halves with each smaller one; 0 before the first reply.
+    pub(crate) recent_reply_bytes: AtomicUsize,
     /// The bytes that a stream has yielded since the socket last took everything.
     unflushed: AtomicUsize,
     /// Whether the stream waits for that.
@@ -83,7 +83,7 @@ impl ConnectionActivity {
     pub(crate) fn new() -> Self {
         Self {
             holder: BudgetHolder::default(),
-            recent_replies: RecentReplySize::default(),
+            recent_reply_bytes: AtomicUsize::new(0),
             unflushed: AtomicUsize::new(0),
             awaits_flush: AtomicBool::new(false),
             opened_at: Instant::now(),

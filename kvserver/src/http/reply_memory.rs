@@ -11,7 +11,7 @@ use http_body_util::Full;
 use http_routes::{Problem, UNCOUNTED_BYTES_MAX};
 use hyper::body::Body;
 use proto::{Error, FailureOutcome};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 
 /// A page exists as the groups' shares, merged, and encoded.
 const PAGE_COPIES: usize = 3;
@@ -24,10 +24,6 @@ pub(crate) struct ReplyBound {
     pub(crate) has_writes: bool,
 }
 
-/// The size of a connection's large replies, which halves with each smaller one; 0 before the first reply.
-#[derive(Debug, Default)]
-pub(crate) struct RecentReplySize(AtomicUsize);
-
 impl ReplyBound {
     pub(crate) fn page(page_bytes: u32) -> Self {
         Self { page_bytes: page_bytes as usize, ..Self::default() }
@@ -36,20 +32,6 @@ impl ReplyBound {
     /// The outcome of the request if its reply is dropped.
     fn outcome(self) -> FailureOutcome {
         if self.has_writes { FailureOutcome::Unknown } else { FailureOutcome::None }
-    }
-}
-
-impl RecentReplySize {
-    fn expected_bytes(&self) -> usize {
-        match self.0.load(Ordering::Relaxed) {
-            0 => usize::MAX,
-            1..=UNCOUNTED_BYTES_MAX => 0,
-            bytes => PAGE_COPIES * bytes,
-        }
-    }
-
-    fn record(&self, bytes: usize) {
-        self.0.store((self.0.load(Ordering::Relaxed) / 2).max(bytes).max(1), Ordering::Relaxed);
     }
 }
 
@@ -64,10 +46,12 @@ impl RequestContext<'_> {
         bound: impl Fn() -> ReplyBound,
         build: impl Fn() -> F,
     ) -> Result<Response, Problem> {
-        let (answers, recent) = (&self.server.answers, &self.connection.activity.recent_replies);
-        let mut needed = match recent.expected_bytes() {
-            0 => 0,
-            expected => expected.min(self.gathered_bytes_max(bound())),
+        let (answers, recent) = (&self.server.answers, &self.connection.activity.recent_reply_bytes);
+        let recent_bytes = recent.load(Ordering::Relaxed);
+        let mut needed = match recent_bytes {
+            0 => self.gathered_bytes_max(bound()),
+            1..=UNCOUNTED_BYTES_MAX => 0,
+            _ => self.gathered_bytes_max(bound()).min(PAGE_COPIES * recent_bytes),
         };
         let mut is_repeated = false;
         loop {
@@ -78,7 +62,7 @@ impl RequestContext<'_> {
             }
             let response = build().await?;
             needed = response.body().size_hint().lower() as usize;
-            recent.record(needed);
+            recent.store((recent_bytes / 2).max(needed).max(1), Ordering::Relaxed);
             if needed <= UNCOUNTED_BYTES_MAX {
                 return Ok(response);
             }

@@ -3,10 +3,11 @@
 use crate::Stand;
 use crate::access::authenticator;
 use crate::fake::Fake;
+use crate::wire::Wire;
 use ::access::Caller;
 use axum::extract::Path;
 use axum::http::{Method, StatusCode};
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Extension, Router};
 use http_routes::{Problem, Route, RouteDoc, RoutePermission};
 use kvserver::HttpConfig;
@@ -70,4 +71,21 @@ async fn routes_are_documented() {
     let document = stand().await.ask_as("reader", "GET /openapi.json", b"").await.json();
     assert_eq!(document["paths"][ROOM]["get"]["operationId"], "chatRoom");
     assert_eq!(document["paths"]["/v1/kv/{key}"]["put"]["operationId"], "put");
+}
+
+/// A route whose clients retry only a 5xx answers a stalled body with 503.
+#[tokio::test]
+async fn a_route_may_choose_503_for_a_stalled_body() {
+    let router = Router::new().route("/push", post(async |body: String| body));
+    let mut route = Route::new(&[Method::POST], "/push", RoutePermission::Public, router);
+    route.retries_with_503 = true;
+    let config = HttpConfig { body_read_timeout_ms: 50, ..HttpConfig::default() };
+    let (fake, served) = (Arc::new(Fake::default()), (HttpServerDependencies::default(), vec![route]));
+    let server =
+        Server::bind_with_services(&TcpNetwork::default(), "127.0.0.1:0", config, fake, served).await;
+    let server = server.expect("a free port");
+    let mut wire = Wire::connect(server.local_addr()).await;
+    wire.send("POST /push HTTP/1.1\r\nhost: test\r\ncontent-length: 10\r\n\r\nhalf").await;
+    let answer = wire.answer(false).await;
+    assert_eq!((answer.status, answer.header("retry-after")), (503, Some("1")));
 }

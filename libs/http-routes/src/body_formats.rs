@@ -6,8 +6,9 @@ use axum::http::{HeaderMap, StatusCode};
 use common::text::{TextErrorKind, decode_text};
 use std::borrow::Cow;
 
-/// What tools send when their user names no type.
-const DEFAULT_TYPES: [&str; 3] = ["", "application/x-www-form-urlencoded", "application/octet-stream"];
+/// What tools send when their user names no type. The Rust client gives every body the last one.
+const DEFAULT_TYPES: [&str; 4] =
+    ["", "application/x-www-form-urlencoded", "application/octet-stream", "application/vnd.flotilla.batch"];
 
 /// The bodies that a route decodes. One without a type, or with the default type of a tool such as curl, always passes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +124,7 @@ mod tests {
             (json, "Application/JSON ; charset=utf-8", &[][..], true),
             (json, "application/merge-patch+json", &["identity"], true),
             (json, "application/x-www-form-urlencoded", &[], true),
+            (json, "application/vnd.flotilla.batch", &[], true),
             (json, "multipart/form-data; boundary=text/", &[], false),
             (gzip, "application/x-ndjson", &["GZIP"], true),
             (gzip, "application/x-protobuf", &[], false),

@@ -34,14 +34,14 @@ async fn stall_until_evicted(listener: Listener, request: &[u8], class: MemoryCl
 #[tokio::test]
 async fn stalled_clients_give_way() {
     let routes = get(async || vec![7_u8; 16 << 20]).put(async |body: String| body);
-    let http = Listener::http("port", Right::Read, Router::new().route("/", routes));
+    let http = || Listener::http("port", Right::Read, Router::new().route("/", routes.clone()));
     let lines = Listener::tcp("port", Right::Read, async |_, mut connection| {
         Ok(connection.line().await.map(drop)?)
     });
     tokio::join!(
-        stall_until_evicted(http.clone(), b"GET / HTTP/1.1\r\nhost: a\r\n\r\n", MemoryClass::Read),
+        stall_until_evicted(http(), b"GET / HTTP/1.1\r\nhost: a\r\n\r\n", MemoryClass::Read),
         stall_until_evicted(
-            http,
+            http(),
             b"PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 99999\r\n\r\n",
             MemoryClass::Write
         ),
