@@ -150,7 +150,9 @@ async fn run_handler(
     next: Next,
 ) -> Result<Response, Problem> {
     let (host, adapter) = (&mounted.host, &mounted.settings);
-    adapter.body_formats().map_or(Ok(()), |formats| formats.check(request.headers()))?;
+    // Some clients name a type on every request, also without a body.
+    let formats = adapter.body_formats().filter(|_| !request.body().is_end_stream());
+    formats.map_or(Ok(()), |formats| formats.check(request.headers()))?;
     let (bytes, bytes_max) = (request.body().size_hint().lower(), adapter.body_bytes_max);
     if bytes > bytes_max as u64 {
         let why = format!("body of {bytes} bytes exceeds the limit of {bytes_max}");
