@@ -119,7 +119,7 @@ async fn scopes_hold_in_redis(node: &LiveNode, token: &str) {
         (node.redis(token).await, node.redis(token).await, node.redis(admin).await);
     other.call("SUBSCRIBE hr.a").await;
     other.call("SUBSCRIBE shop.a").await;
-    pattern.call("PSUBSCRIBE *").await;
+    pattern.call("PSUBSCRIBE ?*").await;
     for (command, expected) in [
         ("SUBSCRIBE shop.a hr.a", "-NOPERM"),
         ("SSUBSCRIBE hr.a", "-NOPERM"),
@@ -145,7 +145,7 @@ async fn scopes_hold_in_redis(node: &LiveNode, token: &str) {
         let reply = shop.call(command).await;
         assert!(reply.starts_with(expected), "{command}: {reply}");
     }
-    assert_eq!(pattern.reply().await, "pmessage * shop.a own");
+    assert_eq!(pattern.reply().await, "pmessage ?* shop.a own");
 
     // A subscriber that changes to a narrower token loses what that does not reach.
     for (subscription, end) in [("PSUBSCRIBE hr.*", ":0\r\n+OK\r\n"), ("SUBSCRIBE hr.c", ":1\r\n+OK\r\n")] {

@@ -89,7 +89,7 @@ async fn partitions_have_their_own_numbers(nodes: &MessagingCluster) {
     }
 }
 
-/// A token's topic scopes limit it on persistent topics, in every operation and before they exist, but not on live ones.
+/// A token's topic scopes limit it in every operation, also before a topic exists.
 #[tokio::test(flavor = "multi_thread")]
 async fn topic_scopes_apply() {
     let mut nodes = MessagingCluster::prepare(&one_node().with_fast_elections());
@@ -100,19 +100,17 @@ async fn topic_scopes_apply() {
     let (token, scoped) = (token.trim(), nodes.api().with_token(token.trim()).below("/v1/"));
     let keeps = async || scoped.send("PUT pubsub/settings/open.own", json!({})).await.is_success();
     until("the token makes a topic persistent", keeps).await;
-    let sign_in = async |subscription: &str| {
-        let mut peer = nodes.pubsub(1).await;
-        assert_eq!(peer.ask(&format!("auth {token}\nSUB {subscription}")).await, "OK");
-        peer
-    };
-    let (mut early, mut pattern) = (sign_in("shut").await, sign_in(">").await);
+    let mut pattern = nodes.pubsub(1).await;
+    assert_eq!(pattern.ask(&format!("auth {token}\nSUB >")).await, "OK");
+    assert!(
+        pattern.ask("SUB shut").await.starts_with("ERR forbidden: the token t may not read the topic shut")
+    );
     for name in ["open", "shut"] {
         admin.call("POST topics", json!({"name": name})).await;
     }
-    assert!(early.line().await.starts_with("END shut the token t may not read the topic shut"));
 
     admin.call("POST pubsub/topics/shut?keep", "x").await;
-    for topic in ["open", "open.own", "live"] {
+    for topic in ["open", "open.own", "open.live"] {
         scoped.send(&format!("POST pubsub/topics/{topic}"), "x").await.expect(200);
         assert!(pattern.line().await.starts_with(&format!("MSG {topic} ")));
     }
@@ -124,6 +122,7 @@ async fn topic_scopes_apply() {
         ("DELETE pubsub/settings/shut.own", Value::Null),
         ("POST pubsub/topics/shut.own", json!("x")),
         ("POST pubsub/topics/shut", json!("x")),
+        ("POST pubsub/topics/live", json!("x")),
         ("GET pubsub/topics/shut", Value::Null),
         ("GET pubsub/events?topic=shut", Value::Null),
         ("POST pubsub/acks?topic=shut&as=a&number=1", Value::Null),
