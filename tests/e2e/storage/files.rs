@@ -158,7 +158,7 @@ async fn refused_writes_leave_nothing(api: &FilesApiClient) {
     for (length, status) in [(5 << 40, 507), (6 << 40, 413)] {
         assert_eq!(api.open("PUT /refused/a", &[], Some(length)).await.status().await, status);
     }
-    assert_eq!(api.open("PUT /refused/a", &[], Some(200_000)).await.break_off(&[7; 100_000]).await, 400);
+    assert_eq!(api.open("PUT /refused/a", &[], Some(200_000)).await.break_off(&[7; 100_000]).await, 408);
     assert_eq!(api.send("GET /refused", &[], "").await.expect(404).json()["code"], "no_such_bucket");
 }
 

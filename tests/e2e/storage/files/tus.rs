@@ -86,7 +86,7 @@ pub async fn bad_requests_change_nothing(api: &FilesApiClient) {
     patch(api, &upload, 2, &[("upload-length", "1")], "").await.expect(400);
     patch(api, &upload, 2, &[("upload-length", "4")], "abc").await.expect(413);
     api.send(&format!("PATCH {upload}"), &[VERSION, ("upload-offset", "2")], "abc").await.expect(415);
-    assert_eq!(open_patch(api, &upload, 2..5, &[ABC_CHECKSUM]).await.break_off(b"ab").await, 400);
+    assert_eq!(open_patch(api, &upload, 2..5, &[ABC_CHECKSUM]).await.break_off(b"ab").await, 503);
     let state = head(api, &upload).await.expect(200);
     let headers = ["upload-offset", "upload-defer-length", "upload-metadata", "cache-control"];
     assert_eq!(headers.map(|name| state.header(name)), ["2", "1", metadata, "no-store"]);
@@ -107,11 +107,11 @@ pub async fn the_newest_request_wins(one: &FilesApiClient, two: &FilesApiClient,
     // The metadata names `tus/resumed`.
     let upload =
         create(one, &[("upload-length", &length), ("upload-metadata", "path dHVzL3Jlc3VtZWQ=")], "").await;
-    assert_eq!(open_patch(one, &upload, 0..size, &[]).await.break_off(&data[..70_000]).await, 400);
+    assert_eq!(open_patch(one, &upload, 0..size, &[]).await.break_off(&data[..70_000]).await, 503);
     assert_eq!(offset(two, &upload).await, 70_000);
 
     // A request that stalls commits what it has, and stays alive.
-    let mut old = open_patch(one, &upload, 70_000..size, &[]).await;
+    let mut old = open_patch(one, &upload, 70_000..COMMITTED + 10, &[]).await;
     assert_eq!(old.status().await, 100);
     old.write(&data[70_000..COMMITTED]).await;
     let resume_at = eventually("the stalled request has committed", async || {
@@ -123,7 +123,7 @@ pub async fn the_newest_request_wins(one: &FilesApiClient, two: &FilesApiClient,
     assert_eq!(new.status().await, 100);
     // The old request reaches its commit first, and still loses.
     old.write(&data[COMMITTED..COMMITTED + 10]).await;
-    assert_eq!(old.end_body().await, 409);
+    assert_eq!(old.status().await, 409);
     one.send("GET /tus/resumed", &[], "").await.expect(404);
     new.write(&data[resume_at..]).await;
     assert_eq!(new.status().await, 204);
