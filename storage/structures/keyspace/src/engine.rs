@@ -339,8 +339,8 @@ impl CommandEngine {
             _ => None,
         };
         let mut may_remove = true;
-        for _ in 0..READ_ATTEMPTS_MAX {
-            let mut known = self.read_ahead(command, meter).await?;
+        for attempt in 0..READ_ATTEMPTS_MAX {
+            let mut known = self.read_ahead(command, meter, attempt > 0).await?;
             let (reply, ViewChangesAndReads { heads, expired, .. }) =
                 self.execute_read_only(command, &mut known, &mut time).await?;
             meter.check()?;
@@ -364,17 +364,33 @@ impl CommandEngine {
     }
 
     /// Reads the heads of a command's keys: with their first items, or atomically if the command needs nothing else.
-    async fn read_ahead(&self, command: &ValidatedCommand, meter: &MemoryMeter) -> Result<ReadCache, Error> {
+    async fn read_ahead(
+        &self,
+        command: &ValidatedCommand,
+        meter: &MemoryMeter,
+        is_contended: bool,
+    ) -> Result<ReadCache, Error> {
         // A plain `SET` bypasses the lanes and reservations, so only the store can hold off constant writers of strings.
         if matches!(
             (command.spec.name, command.arguments().len()),
             ("mget" | "exists" | "touch", 2..=KEYS_MAX)
         ) {
-            match self.store.read_heads_atomically(&command.named_heads().collect(), meter).await {
-                Err(error @ Error::Rejected { .. }) if meter.check().is_ok() => {
-                    tracing::debug!(%error, "cannot read keys in one transaction; reading them one by one")
+            // The values arrive all at once, so the largest reply is reserved first. A busy node saves that for contended keys.
+            let limits = self.store.cluster().limits;
+            let bytes = 2 * command
+                .arguments()
+                .len()
+                .saturating_mul(limits.value_bytes_max)
+                .min(limits.batch_bytes_max);
+            if is_contended || self.memory.held_bytes() + bytes <= self.memory.capacity() / 4 {
+                let largest_reply = meter.new_charge();
+                largest_reply.add(bytes)?;
+                match self.store.read_heads_atomically(&command.named_heads().collect(), meter).await {
+                    Err(error @ Error::Rejected { .. }) if meter.check().is_ok() => {
+                        tracing::debug!(%error, "cannot read keys in one transaction; reading them one by one")
+                    }
+                    read => return read,
                 }
-                read => return read,
             }
         }
         let (mut known, count) = (ReadCache::new(meter), read_ahead_count(command.spec.name));

@@ -27,6 +27,18 @@ pub(crate) fn long_key(key: &[u8]) -> Option<&[u8]> {
     (key.len() > SHORT_KEY_BYTES_MAX).then_some(key)
 }
 
+/// `key`, or if it is long its start and its digest. A cluster at any level stores that.
+pub fn shorten_key(mut key: String) -> String {
+    if key.len() > SHORT_KEY_BYTES_MAX {
+        let digest = common::hex::encode(&Sha256::digest(&key));
+        while key.len() + digest.len() > SHORT_KEY_BYTES_MAX {
+            key.pop();
+        }
+        key += &digest;
+    }
+    key
+}
+
 /// The hash tag: the part of a key that selects its shard.
 fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|byte| *byte == b'{') else { return key };
@@ -146,6 +158,13 @@ mod tests {
         let digest = "d193107a563f3441799718034b0095d9809631fb551264670ebfa58d90be80fa";
         assert_eq!(text(&"k".repeat(1_001)), ["a455bc{a455bc66f7769575}#", &"k".repeat(32), digest].concat());
         assert!(text(&"{tag}".repeat(201))[6..].starts_with("{tag}#{tag}"));
+    }
+
+    /// Shortened keys fit the old layout and stay distinct, and short ones stay as they are.
+    #[test]
+    fn shortened_keys_are_short() {
+        let [same, one, other] = ["", "a", "b"].map(|end| shorten_key("é".repeat(500) + end));
+        assert!(same == "é".repeat(500) && one != other && long_key(one.as_bytes()).is_none());
     }
 
     proptest! {

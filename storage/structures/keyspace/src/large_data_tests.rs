@@ -134,8 +134,8 @@ fn long_keys_are_distinct() {
 /// A string in pages behaves like one in its head, across the borders of pages and in its holes.
 #[test]
 fn paged_strings_behave_like_short_ones() {
-    let lines = "set s abc ex 100; setbit s 1120000 1; ttl s; setrange s 4090 ~; append s ~; strlen s; getrange s 4000 4200;
-        getrange s 9000 -1; getbit s 1120000; getbit s 500000; getbit s 4000000000; bitcount s; bitcount s 32723 32779 bit;
+    let lines = "set s abc ex 100; setbit s 1120000 1; setrange s 4090 ~; ttl s; setrange s 170000 x; append s ~; strlen s; getrange s 4000 4200;
+        getrange s 9000 -1; getbit s 1120000; getbit s 1250000; getbit s 4000000000; bitcount s; bitcount s 32723 32779 bit;
         bitpos s 1 10000; bitpos s 0 32721 -1 bit; bitfield s set u16 98297 513 incrby u8 98300 7 get u32 98290 get u8 9999999;
         bitop not t s; bitop and t t s; bitpos t 1; getex s persist; ttl s; copy s u; mget u; type u; getset u 1; incr u; getdel s";
     let mut stores = [(FakeStore::default(), false), (FakeStore::default(), true)];

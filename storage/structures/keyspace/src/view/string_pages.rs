@@ -127,7 +127,8 @@ impl TxnView<'_> {
         let mut paged = match string {
             StringHandle::Paged(paged) => self.rewrite_if_required(paged)?,
             StringHandle::Inline { text, expires_at_ms }
-                if self.has_large_layouts && length > PATCHED_INLINE_BYTES_MAX =>
+                if self.has_large_layouts
+                    && (text.len() > PATCHED_INLINE_BYTES_MAX || length > INLINE_STRING_BYTES_MAX) =>
             {
                 self.create_pages(key, &text, expires_at_ms)?
             }

@@ -1,0 +1,229 @@
+//! Opens, creates, copies and removes collections, and writes the markers by which the sweep finds their leftover items.
+
+use super::{CollectionHandle, TxnView, item_key_prefix, new_collection_handle};
+use crate::error::{CommandError, WRONG_TYPE, reject_command};
+use crate::gc_marker::{STANDING_DUE_MS, encode_marker};
+use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
+use crate::key_layout::{encode_head_key, long_key};
+
+/// From this many items on, a commit leaves their removal to the [sweep](crate::run_sweep) if it can.
+pub(crate) const SWEPT_ITEMS_MIN: usize = 512;
+
+/// The markers of a repeatedly popped list are due at multiples of this, in ms, so that they share one key.
+const POPPED_MARKER_STEP_MS: u64 = 1_000;
+
+/// How long after a collection's expiry its marker is due, in ms.
+const GRACE_MS: u64 = 5_000;
+
+impl TxnView<'_> {
+    /// Opens the collection at a key.
+    pub(crate) fn open_collection(
+        &mut self,
+        key: &[u8],
+        kind: CollectionType,
+    ) -> Result<Option<CollectionHandle>, CommandError> {
+        let at = (self.db, encode_head_key(key));
+        match self.read_head_at(&at)? {
+            None => Ok(None),
+            Some(KeyHeadRecord { value: StringOrCollection::Collection(many), expires_at_ms: until })
+                if many.kind == kind =>
+            {
+                Ok(Some(new_collection_handle(key, at, until, many)))
+            }
+            Some(_) => reject_command(WRONG_TYPE),
+        }
+    }
+
+    /// Opens the collection at a key for writing, or creates an empty one.
+    pub(crate) fn open_or_create(
+        &mut self,
+        key: &[u8],
+        kind: CollectionType,
+    ) -> Result<CollectionHandle, CommandError> {
+        match self.open_collection(key, kind)? {
+            Some(found) => self.rewrite_if_required(found),
+            None => self.create_collection(key, kind),
+        }
+    }
+
+    /// Opens the collection at a key for writing.
+    pub(crate) fn open_for_write(
+        &mut self,
+        key: &[u8],
+        kind: CollectionType,
+    ) -> Result<Option<CollectionHandle>, CommandError> {
+        self.open_collection(key, kind)?.map(|found| self.rewrite_if_required(found)).transpose()
+    }
+
+    /// Creates an empty collection that will replace a key's value.
+    pub(crate) fn create_collection(
+        &mut self,
+        key: &[u8],
+        kind: CollectionType,
+    ) -> Result<CollectionHandle, CommandError> {
+        self.check_new_key(key)?;
+        let id = self.new_collection_id();
+        let more = match kind {
+            CollectionType::List => vec![1 << 63],
+            CollectionType::Stream => vec![0; 5],
+            CollectionType::PagedString => vec![0],
+            _ => Vec::new(),
+        };
+        let begun = new_collection_handle(
+            key,
+            (self.db, encode_head_key(key)),
+            0,
+            CollectionMeta { kind, id, count: 0, extra: more },
+        );
+        self.created.insert((self.db, begun.base.clone()));
+        Ok(begun)
+    }
+
+    /// Newer ids sort first, and an older collection's leftovers cannot be mistaken for a new one's items.
+    fn new_collection_id(&self) -> u64 {
+        u64::MAX - ((self.rough_time().latest_ms() << 20) | u64::from(rand::random::<u32>() >> 12))
+    }
+
+    pub(super) fn is_newly_created(&self, of: &CollectionHandle) -> bool {
+        !self.created.is_empty() && self.created.contains(&(of.head_key.0, of.base.clone()))
+    }
+
+    pub(super) fn rewrite_if_required(
+        &mut self,
+        found: CollectionHandle,
+    ) -> Result<CollectionHandle, CommandError> {
+        if !self.rewrites.contains(&found.head_key) || self.is_newly_created(&found) {
+            return Ok(found);
+        }
+        let all = self.all_items(&found)?;
+        let anew = self.create_replacement(&found);
+        for (name, value) in all {
+            self.record_write((anew.head_key.0, [&anew.base[..], &name].concat()), Some(value), 0);
+        }
+        // A command that changes nothing does not save, and the old items are already marked for removal.
+        self.save_head(&anew);
+        Ok(anew)
+    }
+
+    /// A collection with the same head and no items yet, to be saved in place of `old`, whose items the sweep then removes.
+    pub(crate) fn create_replacement(&mut self, old: &CollectionHandle) -> CollectionHandle {
+        let mut anew = old.clone();
+        // The sweep reads the age from the id, and spares the items of a young collection whose head is not written yet.
+        anew.meta.id = self.new_collection_id().min(old.meta.id - 1 - u64::from(rand::random::<u16>()));
+        anew.base = item_key_prefix(&anew.head_key.1, anew.meta.id);
+        self.created.insert((anew.head_key.0, anew.base.clone()));
+        self.schedule_removal(old, self.rough_time().earliest_ms());
+        if anew.expires_at_ms != 0 {
+            self.schedule_removal(&anew, anew.expires_at_ms + GRACE_MS);
+        }
+        anew
+    }
+
+    /// Empties a collection other than a stream in one step, if `count` is all of its items and large; returns whether it
+    /// did.
+    pub(crate) fn try_bulk_clear(&mut self, of: &mut CollectionHandle, count: usize) -> bool {
+        let pays = count == of.item_count() && count >= SWEPT_ITEMS_MIN && !self.is_newly_created(of);
+        if pays {
+            self.schedule_removal(of, self.rough_time().earliest_ms());
+            of.meta.count = 0;
+        }
+        pays
+    }
+
+    /// Leaves the removal of a list's first `count` items to the sweep, if they are many; returns whether it did.
+    pub(crate) fn try_defer_popped_removal(&mut self, list: &CollectionHandle, count: usize) -> bool {
+        let pays = count >= SWEPT_ITEMS_MIN && !self.is_newly_created(list);
+        if pays {
+            self.schedule_removal(
+                list,
+                (self.rough_time().latest_ms() + 1).next_multiple_of(POPPED_MARKER_STEP_MS),
+            );
+        }
+        pays
+    }
+
+    /// Writes a marker that schedules the removal of a collection's items from `due` on.
+    fn schedule_removal(&mut self, left: &CollectionHandle, due: u64) {
+        let (marker, value) = encode_marker(&left.head_key.1, left.meta.id, due);
+        self.record_write((left.head_key.0, marker), Some(value), 0);
+    }
+
+    /// Writes a collection's head. An empty collection is deleted, unless it is a stream.
+    pub(crate) fn save_head(&mut self, saved: &CollectionHandle) {
+        let is_gone = saved.meta.count == 0 && saved.meta.kind != CollectionType::Stream;
+        let head = KeyHeadRecord {
+            expires_at_ms: saved.expires_at_ms,
+            value: StringOrCollection::Collection(saved.meta.clone()),
+        };
+        if saved.meta.kind == CollectionType::PagedString && self.is_newly_created(saved) {
+            self.schedule_removal(saved, STANDING_DUE_MS);
+        }
+        let value = (!is_gone).then(|| head.encode_with_key(saved.long_key.as_deref()));
+        self.record_write(saved.head_key.clone(), value, saved.expires_at_ms);
+    }
+
+    /// Removes a key; returns whether it existed.
+    pub(crate) fn remove_key(&mut self, key: &[u8]) -> Result<bool, CommandError> {
+        let at = (self.db, encode_head_key(key));
+        let Some(head) = self.read_head_at(&at)? else { return Ok(false) };
+        if let StringOrCollection::Collection(many) = head.value {
+            self.schedule_removal(
+                &new_collection_handle(key, at.clone(), head.expires_at_ms, many),
+                self.rough_time().earliest_ms(),
+            );
+        }
+        self.record_write(at, None, 0);
+        Ok(true)
+    }
+
+    /// Copies a key's value to another key, possibly in another database, replacing any value there.
+    pub(crate) fn copy_key(
+        &mut self,
+        key: &[u8],
+        head: KeyHeadRecord,
+        (db, to): (u16, &[u8]),
+    ) -> Result<(), CommandError> {
+        let KeyHeadRecord { expires_at_ms: until, value: what } = head;
+        let own = std::mem::replace(&mut self.db, db);
+        let copied = match what {
+            StringOrCollection::Text(text) => self.put_string(to, text, until),
+            StringOrCollection::Collection(many) => {
+                let from = new_collection_handle(key, (own, encode_head_key(key)), until, many);
+                self.all_items(&from).and_then(|all| {
+                    let begun = self.create_collection(to, from.meta.kind)?;
+                    for (name, value) in all {
+                        self.record_write((db, [&begun.base[..], &name].concat()), Some(value), 0);
+                    }
+                    let copy = CollectionHandle {
+                        expires_at_ms: until,
+                        meta: CollectionMeta { id: begun.meta.id, ..from.meta.clone() },
+                        ..begun
+                    };
+                    if until != 0 {
+                        self.schedule_removal(&copy, until + GRACE_MS);
+                    }
+                    self.save_head(&copy);
+                    Ok(())
+                })
+            }
+        };
+        self.db = own;
+        copied
+    }
+
+    /// Sets a key's expiry; 0 for never.
+    pub(crate) fn set_expiry(&mut self, key: &[u8], head: KeyHeadRecord, until: u64) {
+        let at = (self.db, encode_head_key(key));
+        if let (StringOrCollection::Collection(many), 1..) = (&head.value, until) {
+            self.schedule_removal(
+                &new_collection_handle(key, at.clone(), until, many.clone()),
+                until + GRACE_MS,
+            );
+        }
+        self.record_write(
+            at,
+            Some(KeyHeadRecord { expires_at_ms: until, ..head }.encode_with_key(long_key(key))),
+            until,
+        );
+    }
+}
