@@ -1,6 +1,7 @@
 //! The Redis endpoint.
 
 mod redis_histories;
+mod redis_large_data;
 mod redis_limits;
 mod redis_outages;
 mod redis_ranges;

@@ -2,10 +2,12 @@
 // two workers each use another node: node bullmq.cjs PORT PORT PORT
 
 const assert = require("node:assert/strict");
+const { randomBytes } = require("node:crypto");
 const { FlowProducer, Queue, QueueEvents, Worker } = require("bullmq");
 const { failOnError, ports, range, run, waitFor } = require("./support.cjs");
 
 const JOBS = 12;
+const LARGE_JOB_BYTES = [3_000, 300_000];
 const at = (node) => ({ connection: { host: "127.0.0.1", port: ports[node], db: 3, username: "default", password: "x" } });
 
 const squared = [];
@@ -19,7 +21,7 @@ const handlers = {
   flaky: async (job) => {
     await job.updateProgress({ attempt: job.attemptsMade });
     if (job.attemptsMade < job.data.failures) throw new Error("out of order");
-    return job.attemptsMade;
+    return job.data.text ?? job.attemptsMade;
   },
 };
 
@@ -60,8 +62,16 @@ run(`BullMQ ${require("bullmq/package.json").version}`, async () => {
   await queue.retryJobs();
   assert.equal(await result(fails), 3);
 
+  for (const text of LARGE_JOB_BYTES.map((bytes) => randomBytes(bytes / 2).toString("hex"))) {
+    const opts = { ...retries, delay: 200 };
+    const jobs = await queue.addBulk([0, 1, 3].map((failures) => ({ name: "flaky", data: { text, failures }, opts })));
+    await waitFor("the large job has failed", () => failed.has(jobs[2].id));
+    await queue.retryJobs();
+    for (const job of jobs) assert((await result(job)) === text);
+  }
+
   await queue.upsertJobScheduler("tick", { every: 300, limit: 3 }, { name: "clock" });
-  const total = JOBS + 9;
+  const total = JOBS + 9 + 3 * LARGE_JOB_BYTES.length;
   await waitFor("every job is complete", () => completed.size === total);
   await Promise.all(workers.map((worker) => worker.close()));
   assert.deepEqual(squared.sort((a, b) => a - b), range(JOBS));

@@ -11,7 +11,7 @@ import time
 
 import celery
 from harness import TIMEOUT_S, wait_for
-from support import worker
+from support import LARGE_TEXTS, worker
 
 urls = [f"redis://default:x@127.0.0.1:{port}/1" for port in sys.argv[1:]]
 os.environ["REDIS_URL"] = urls[0]
@@ -54,6 +54,11 @@ with start_worker("a", urls[1], "prefork") as first, start_worker("b", urls[2], 
     assert isinstance(fails.get(TIMEOUT_S, propagate=False), ValueError) and fails.state == "FAILURE"
     wait_for("the success is reported", lambda: event_types(delayed) == ["task-received", "task-started", "task-succeeded"])
     wait_for("the failure is reported", lambda: {"task-retried", "task-failed"} <= set(event_types(fails)))
+
+    for text in LARGE_TEXTS:
+        delayed, recovers, fails = flaky.apply_async((0, text), countdown=0.5), flaky.delay(1, text), flaky.delay(3, text)
+        assert delayed.get(TIMEOUT_S) == recovers.get(TIMEOUT_S) == text
+        assert isinstance(fails.get(TIMEOUT_S, propagate=False), ValueError)
 
     wait_for("every task is acknowledged", lambda: not store.exists("celery", "unacked", "unacked_index"))
     app.control.shutdown()

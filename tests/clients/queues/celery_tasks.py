@@ -42,7 +42,7 @@ def clock() -> float:
 
 
 @app.task(bind=True, max_retries=2, default_retry_delay=0.2)
-def flaky(self: Task, failures: int) -> int:
+def flaky(self: Task, failures: int, text: str = "") -> int | str:
     if self.request.retries < failures:
         raise self.retry(exc=ValueError("out of order"))
-    return self.request.retries
+    return text or self.request.retries

@@ -16,6 +16,7 @@ use Illuminate\Queue\WorkerOptions;
 use Illuminate\Redis\RedisManager;
 
 const JOBS = 12;
+const LARGE_JOB_BYTES = [3_000, 300_000];
 // Only ends a test that hangs.
 const TIMEOUT_S = 120;
 
@@ -43,6 +44,15 @@ class Jobs
     public function clock($job, $data)
     {
         store()->hset('clock', $data['name'], json_encode([time(), $job->attempts()]));
+        $job->delete();
+    }
+
+    public function large($job, $data)
+    {
+        store()->hincrby('large', md5($data['text']).":{$data['failures']}", 1);
+        if ($job->attempts() <= $data['failures']) {
+            throw new DomainException('out of order');
+        }
         $job->delete();
     }
 
@@ -140,7 +150,19 @@ try {
     foreach ([2, 3] as $failures) {
         $queue->push('Jobs@flaky', ['failures' => $failures]);
     }
-    wait_for('the queue is empty', fn () => $queue->size() === 0 && store()->llen('failed') > 0);
+    foreach (LARGE_JOB_BYTES as $bytes) {
+        $text = bin2hex(random_bytes($bytes / 2));
+        // Together they exceed one log entry when they fall due.
+        foreach (range(1, 6) as $_) {
+            $queue->later(2, 'Jobs@large', ['text' => $text, 'failures' => 0]);
+        }
+        $largeRuns[md5($text).':0'] = 6;
+        foreach ([1 => 2, 3 => 3] as $failures => $runs) {
+            $queue->push('Jobs@large', ['text' => $text, 'failures' => $failures]);
+            $largeRuns[md5($text).":$failures"] = $runs;
+        }
+    }
+    wait_for('the queue is empty', fn () => $queue->size() === 0 && store()->llen('failed') >= 3);
 } finally {
     array_map('proc_terminate', $workers);
 }
@@ -150,7 +172,12 @@ $squares = store()->lrange('squares', 0, -1);
 sort($squares);
 assert_equal(array_map(fn ($n) => $n ** 2, range(0, JOBS - 1)), $squares);
 assert_equal([2 => 3, 3 => 3], store()->hgetall('attempts'));
-assert_equal(['out of order'], store()->lrange('failed', 0, -1));
+assert_equal($largeRuns, store()->hgetall('large'));
+assert_equal(array_fill(0, 3, 'out of order'), store()->lrange('failed', 0, -1));
 ['delayed' => [$ranAt], 'abandoned' => [, $attempts]] = array_map('json_decode', store()->hgetall('clock'));
 assert_equal([true, 2], [$ranAt >= $sent + 2, $attempts]);
+
+// A job that is too large to reserve stays in its queue.
+$queue->push('Jobs@large', ['text' => str_repeat('x', 600_000)]);
+assert_equal([null, 1], [$queue->pop(), $queue->size()]);
 echo "Laravel's queue: passed\n";

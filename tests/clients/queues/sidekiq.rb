@@ -5,6 +5,7 @@ require "sidekiq"
 require "sidekiq/api"
 
 JOBS = 12
+LARGE_JOB_BYTES = [3_000, 300_000]
 # Only ends a test that hangs.
 TIMEOUT_S = 120
 
@@ -44,6 +45,12 @@ class Flaky
   end
 end
 
+class Large < Flaky
+  def perform(text, failures)
+    raise "out of order" if store { |redis| redis.hincrby("large:#{failures}", text, 1) } <= failures
+  end
+end
+
 def wait_for(what)
   deadline = Time.now + TIMEOUT_S
   until yield
@@ -78,6 +85,22 @@ def check
   wait_for("all squares are there") { store { |redis| redis.llen("squares") } >= JOBS }
 end
 
+def check_large_jobs
+  texts = LARGE_JOB_BYTES.map { |bytes| SecureRandom.hex(bytes / 2) }
+  texts.each do |text|
+    Large.perform_in(1, text, 0)
+    [1, 2].each { |failures| Large.perform_async(text, failures) }
+  end
+  runs = -> { (0..2).map { |failures| store { |redis| redis.hmget("large:#{failures}", *texts) } } }
+  wait_for("the large jobs have run, recovered or died") do
+    Sidekiq::RetrySet.new.each { |job| job.reschedule(Time.now) if job.at > Time.now + 60 }
+    Sidekiq::DeadSet.new.size == 2 && runs.call == [%w[1 1], %w[2 2], %w[2 2]]
+  end
+  assert_equal true, Sidekiq::DeadSet.new.map { |job| job.args[0] }.sort == texts.sort
+  Sidekiq::DeadSet.new.retry_all
+  wait_for("the large dead jobs have run again") { runs.call.last == %w[3 3] }
+end
+
 if Sidekiq.server?
   Sidekiq.redis = {network_timeout: TIMEOUT_S}
   Sidekiq.options[:poll_interval_average] = 0.5
@@ -89,6 +112,7 @@ else
   workers = urls[1..].map { |url| spawn({"REDIS_URL" => url}, "sidekiq", "-e", "production", "-c", "1", "-r", File.expand_path(__FILE__)) }
   begin
     check
+    check_large_jobs
     Sidekiq::ProcessSet.new.each(&:stop!)
     wait_for("the workers have stopped") { workers.reject! { |pid| Process.wait(pid, Process::WNOHANG) } && workers.empty? }
   ensure

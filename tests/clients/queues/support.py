@@ -10,6 +10,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+# The arguments of large jobs.
+LARGE_TEXTS = [os.urandom(size // 2).hex() for size in (3_000, 300_000)]
+
 
 @contextmanager
 def worker(*arguments: str, **environment: str) -> Iterator[subprocess.Popen[bytes]]:

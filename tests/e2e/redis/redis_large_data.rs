@@ -1,0 +1,88 @@
+//! Long keys and large values through the Redis port.
+
+use crate::support::{ClusterExt, RedisConnection, one_node, start_redis, until};
+use client::{Client, Range};
+
+/// Sends a command in RESP, because an inline one cannot be long.
+async fn send(redis: &mut RedisConnection, words: &[&str]) {
+    let bulks: String = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len())).collect();
+    redis.0.write(format!("*{}\r\n{bulks}", words.len())).await;
+}
+
+async fn call(redis: &mut RedisConnection, words: &[&str]) -> String {
+    send(redis, words).await;
+    redis.reply().await
+}
+
+/// The keys of the store that begin with `prefix`.
+async fn stored_keys(store: &Client, prefix: &[u8]) -> Vec<Vec<u8>> {
+    let (mut pages, mut keys) = (store.scan(Range::prefix(prefix)), Vec::new());
+    while let Some(page) = pages.next_page().await.expect("the node answers") {
+        keys.extend(page.records.iter().map(|record| record.key.to_vec()));
+    }
+    keys
+}
+
+/// Listings, `WATCH`, expiry and blocking see the whole of a key of 64 KiB. Values above one log entry commit whole, and the sweep
+/// removes the parts of a dead writer and the pages of an overwritten string, but nothing that is in use.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_keys_and_large_values_leave_nothing_behind() {
+    let (cluster, ports) = start_redis(one_node()).await;
+    let open = async || RedisConnection::open(&ports.address(0)).await;
+    let (redis, other) = (&mut open().await, &mut open().await);
+    check_long_keys(redis, other).await;
+
+    let (store, large) = (cluster.client().await.space("redis"), "0123456".repeat(300_000));
+    for key in ["kept", "replaced"] {
+        assert_eq!(call(redis, &["SET", key, &large]).await, "+OK");
+    }
+    assert_eq!(redis.call("SET replaced small").await, "+OK");
+    assert_eq!(redis.call("RPUSH user:7 small").await, ":1");
+    assert_eq!(call(redis, &["RPUSH", "user:7", &large]).await, ":2");
+    let markers = async |due: &[u8], key: &str| {
+        stored_keys(&store, due)
+            .await
+            .iter()
+            .filter(|marker| marker[13..].starts_with(key.as_bytes()))
+            .count()
+    };
+    assert_eq!(markers(b"x", "{user:7}").await, 0, "the commit deletes its marker");
+
+    // What a node leaves if it dies before its commit: a part in the live list, and a marker that has fallen due.
+    let head = &b"acc910{user:7}"[..];
+    let committed = stored_keys(&store, head).await;
+    let id = &committed[1][head.len() + 1..][..8];
+    let leftovers = store
+        .transaction()
+        .put([head, b"\0", id, b"v12345678\0\0"].concat(), "part")
+        .put([b"x000000000001{user:7}\0", id, b"v12345678"].concat(), [head, id].concat());
+    leftovers.commit().await.expect("the node answers");
+    until("the marker is processed", async || markers(b"x", "{user:7}").await == 0).await;
+    assert_eq!(stored_keys(&store, head).await, committed);
+    until("the overwritten string is noticed", async || markers(b"xf", "{replaced}").await == 0).await;
+    assert_eq!(markers(b"xf", "{kept}").await, 1);
+    assert!(redis.call("RPOP user:7").await == large && redis.call("GET kept").await == large);
+    assert_eq!(stored_keys(&store, head).await.len(), 2);
+}
+
+async fn check_long_keys(redis: &mut RedisConnection, other: &mut RedisConnection) {
+    let [a, b, too_long] = ["a", "b", "cc"].map(|end| "k".repeat(65_535) + end);
+    assert!(call(redis, &["SET", &too_long, "v"]).await.ends_with("limit is 65536"));
+    for (written, expected) in [(&b, "+PONG"), (&a, "*-1")] {
+        assert_eq!(call(other, &["WATCH", &a]).await, "+OK");
+        assert_eq!(call(redis, &["SET", written, "v"]).await, "+OK");
+        assert_eq!([other.call("MULTI").await, other.call("PING").await], ["+OK", "+QUEUED"]);
+        assert_eq!(other.call("EXEC").await, expected);
+    }
+    assert!(redis.call("KEYS *a").await == a && redis.call("SCAN 0 MATCH *b").await == format!("0 {b}"));
+    assert!(redis.call(r#"EVAL "return redis.call('keys', '*a')" 0"#).await == a);
+    assert_eq!(call(redis, &["PEXPIRE", &a, "1"]).await, ":1");
+    redis.call_until("DBSIZE", ":1").await;
+    let rename = "redis.call('rename', KEYS[1], KEYS[2]) return redis.call('keys', '*')";
+    assert!(call(redis, &["EVAL", rename, "2", &b, &a]).await == a);
+    send(other, &["BLPOP", &b, "0"]).await;
+    redis.call_until(r#"EVAL "return redis.call('info'):match('blocked_clients:(%d+)')" 0"#, "1").await;
+    assert_eq!(call(redis, &["RPUSH", &b, "job"]).await, ":1");
+    assert!(other.reply().await == format!("{b} job"));
+    assert_eq!([redis.call("FLUSHDB").await, redis.call("DBSIZE").await], ["+OK", ":0"]);
+}
