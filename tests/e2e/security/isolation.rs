@@ -86,7 +86,8 @@ async fn promptly(what: &str, check: impl AsyncFn() -> Option<bool>) {
 /// Consumers that have asked for far more than the node's memory for responses, and do not read, delay no other.
 #[tokio::test]
 async fn busy_consumers_delay_nobody() {
-    let mut brokers = Brokers::start(one_node(), &["backlog", "live"]).await;
+    let shape = one_node().with(&["memory_bytes_max=1073741824"]);
+    let mut brokers = Brokers::start(shape, &["backlog", "live"]).await;
     let mut producer = brokers.connect(1).await;
     // One batch is larger than a socket's buffers, so every response holds memory.
     let config =
@@ -102,11 +103,13 @@ async fn busy_consumers_delay_nobody() {
     }
     let node = &*brokers.cluster.node(1);
     for line in ["requests wait", "closing the connections"] {
-        let is_logged = |it: &str| it.contains(line) && it.contains("kafka responses");
+        let is_logged = |it: &str| it.contains(line) && it.contains("request memory");
         until("the node names the budget", async || node.log().lines().any(is_logged)).await;
     }
     // The timeout for writes would free the memory too, but only after a minute.
-    let is_evicted = async || node.log().contains("client disconnected: the client is slow");
+    // Either the listener or the blocked write notices the eviction first.
+    let lines = ["closing a slow client's connection", "client disconnected: connection aborted"];
+    let is_evicted = async || lines.iter().any(|line| node.log().contains(line));
     until("a busy consumer loses its connection", is_evicted).await;
     for topic in ["live", "backlog"] {
         promptly("a consumer that reads is served", async || {
