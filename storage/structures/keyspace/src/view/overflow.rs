@@ -3,7 +3,7 @@
 //! The parts lie among the collection's items, so they go with it. A lane can write them ahead of the commit, which then holds only
 //! the reference: its size does not depend on the value's. A command that removes or replaces an item must release its value.
 
-use super::{CollectionHandle, NamedItems, TxnView};
+use super::{CollectionHandle, TxnView};
 use crate::error::{CommandError, collect_all, incomplete_value_error};
 use crate::limits::{VALUE_BYTES_MAX, check_length};
 use crate::overflow_ref::{OverflowRef, PART_BYTES, PARTS};
@@ -75,7 +75,7 @@ impl TxnView<'_> {
 }
 
 /// Drops from all items of a collection the parts that were written ahead but not committed. No marker would cover their copies.
-pub(super) fn drop_unreferenced_parts(items: &mut NamedItems) {
+pub(super) fn drop_unreferenced_parts(items: &mut Vec<(Vec<u8>, Bytes)>) {
     if items.last().is_some_and(|(name, _)| name.starts_with(&[PARTS])) {
         let ids: BTreeSet<_> =
             items.iter().filter_map(|(_, stored)| Some(OverflowRef::decode(stored)?.id)).collect();
