@@ -613,6 +613,12 @@ impl Node {
         self.frontend.replica_readiness()
     }
 
+    /// Why the cluster does not admit this node yet, as while the disk that it replaces does not count as dead.
+    pub fn join_refusal(&self) -> Option<String> {
+        let controller = &self.frontend.controller;
+        controller.refused().filter(|_| !controller.is_member_of_cluster())
+    }
+
     /// The peer addresses of the cluster's other nodes; `None` as long as this node has never known its cluster.
     pub fn peer_addresses(&self) -> Option<BTreeMap<NodeId, String>> {
         let Ok(map) = self.router.routes.cluster_map() else { return self.remembered_peers.clone() };
