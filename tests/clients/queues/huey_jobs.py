@@ -25,7 +25,9 @@ def start_worker(url):
 
 
 def have_all_run():
-    return all(store.hmget(f"runs:{failures}", TEXTS) == [runs] * len(TEXTS) for failures, runs in RUNS_BY_FAILURES.items())
+    return all(
+        store.hmget(f"runs:{failures}", TEXTS) == [runs] * len(TEXTS) for failures, runs in RUNS_BY_FAILURES.items()
+    )
 
 
 store.flushdb()
