@@ -193,7 +193,7 @@ impl Reservation {
         if self.add_at_once(least, &units) {
             return Ok(());
         }
-        let may_fit = self.budget.lock_ledger().may_fit(self.claim(least), self.units);
+        let may_fit = self.budget.lock_ledger().may_fit(self.claim(least));
         // Boxed, so that the futures of requests that never wait stay small.
         if may_fit && Box::pin(timeout(WAIT_MAX, self.add_when_free(least, units))).await.is_ok() {
             return Ok(());
@@ -216,7 +216,7 @@ impl Reservation {
             return;
         }
         let (claim, budget) = (self.claim(needed), &*self.budget);
-        let (position, wake) = budget.lock_ledger().enqueue(claim, self.units);
+        let (position, wake) = budget.lock_ledger().enqueue(claim);
         let _waiter = WaiterGuard(budget, self.account, position);
         let mut next_eviction = Instant::now();
         loop {
@@ -226,21 +226,22 @@ impl Reservation {
                 match turn {
                     Turn::Served => ledger.grant(self.account, &self.holder, *units.start()),
                     // Every release wakes this waiter, and the search visits all holders.
-                    Turn::FirstOfAccount if Instant::now() >= next_eviction => {
+                    Turn::Evict if Instant::now() >= next_eviction => {
                         budget.make_room(&mut ledger, claim);
                         next_eviction = Instant::now() + EVICTION_INTERVAL;
                     }
-                    Turn::FirstOfAccount | Turn::Later => {}
+                    Turn::Evict | Turn::Poll | Turn::Later => {}
                 }
                 turn
             };
             match turn {
                 Turn::Served => break,
-                Turn::FirstOfAccount => {
+                Turn::Evict => {
                     budget.shortages.warn("requests wait");
                     // A release and the time both lead to another look.
                     drop(timeout_at(next_eviction, wake.notified()).await);
                 }
+                Turn::Poll => drop(timeout(EVICTION_INTERVAL, wake.notified()).await),
                 Turn::Later => wake.notified().await,
             }
         }
@@ -248,13 +249,14 @@ impl Reservation {
     }
 
     fn claim(&self, units: usize) -> Claim {
-        Claim { account: self.account, holder_id: self.holder.id(), units, is_growth: self.units > 0 }
+        Claim { account: self.account, holder_id: self.holder.id(), units, held: self.units }
     }
 
     fn refuse(&self, more: usize) -> MemoryError {
-        let account = self.budget.lock_ledger().count_refusal(self.account);
         self.budget.shortages.warn("requests are refused");
-        MemoryError { account, bytes: self.units.saturating_add(more), bytes_max: self.budget.units_max }
+        let (bytes, mut ledger) = (self.units.saturating_add(more), self.budget.lock_ledger());
+        let (account, is_node_full) = (ledger.count_refusal(self.account), bytes > ledger.request_max());
+        MemoryError { account, bytes, bytes_max: self.budget.units_max, is_node_full }
     }
 }
 

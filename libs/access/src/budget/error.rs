@@ -10,6 +10,8 @@ pub struct MemoryError {
     /// What the reservation would have held in all.
     pub(super) bytes: usize,
     pub(super) bytes_max: usize,
+    /// Whether it does not fit beside the node's data, even without other requests.
+    pub(super) is_node_full: bool,
 }
 
 impl MemoryError {
@@ -21,8 +23,13 @@ impl MemoryError {
 
 impl fmt::Display for MemoryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { account, bytes, bytes_max } = self;
+        let Self { account, bytes, bytes_max, is_node_full } = *self;
         match self.is_retryable() {
+            true if is_node_full => write!(
+                f,
+                "data leaves this node too little memory for this request, ask for less, delete data or raise the node's \
+                 memory limit: at least {bytes} bytes for {account}"
+            ),
             true => write!(
                 f,
                 "the node has no memory free for this request, try again: {bytes} bytes for {account}"

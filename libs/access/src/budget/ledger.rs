@@ -21,6 +21,12 @@ const FREE_DIVISOR: usize = 16;
 /// Evicted holders may still hold this fraction of the capacity when their units are given away.
 const OVERDRAFT_DIVISOR: usize = 8;
 
+/// What a class may hold for a large request, however far the capacity has shrunk: the largest stored item must stay readable.
+const LARGE_REQUEST_BYTES: usize = 48 << 20;
+
+/// So many growing waiters of an account look for holders to evict. Each search visits all holders, and they are holders too.
+const EVICTING_WAITERS_MAX: usize = 4;
+
 /// What memory is for. Each class has its own queue, and an eighth of the budget that the others cannot take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -58,8 +64,8 @@ pub(super) struct Claim {
     pub(super) account: AccountId,
     pub(super) holder_id: u64,
     pub(super) units: usize,
-    /// Whether it adds to a reservation that cannot end without it.
-    pub(super) is_growth: bool,
+    /// What the reservation holds already, and keeps while it waits.
+    pub(super) held: usize,
 }
 
 /// The virtual time at which a request would be complete, or 0 for growth, and its arrival.
@@ -70,7 +76,9 @@ pub(super) type QueuePosition = (u128, u64);
 pub(super) enum Turn {
     Served,
     /// It looks for holders to evict.
-    FirstOfAccount,
+    Evict,
+    /// It looks for room again soon.
+    Poll,
     Later,
 }
 
@@ -78,6 +86,8 @@ pub(super) enum Turn {
 pub(super) struct Ledger {
     capacity: usize,
     has_classes: bool,
+    /// The least of [`request_max`](Self::request_max).
+    large_request_units: usize,
     accounts: Vec<Account>,
     /// By class: the sum over its accounts.
     held: [usize; CLASSES],
@@ -91,7 +101,7 @@ pub(super) struct Ledger {
 struct ClassQueue {
     /// The sum over the class's accounts.
     waiting: usize,
-    /// The sum of [`Waiter::pinned`].
+    /// The sum of the waiters' [`Claim::held`].
     pinned: usize,
     /// How many units each waiter would have got so far if all were served at once, at equal rates.
     virtual_time: u128,
@@ -109,8 +119,6 @@ struct Account {
 #[derive(Debug)]
 struct Waiter {
     claim: Claim,
-    /// What its reservation holds while it waits.
-    pinned: usize,
     wake: Arc<Notify>,
 }
 
@@ -118,9 +126,21 @@ impl AccountId {
     pub(super) const FIRST: Self = Self(0);
 }
 
+impl Claim {
+    /// Whether it adds to a reservation that cannot end without it.
+    fn is_growth(self) -> bool {
+        self.held > 0
+    }
+
+    fn total(self) -> usize {
+        self.held.saturating_add(self.units)
+    }
+}
+
 impl Ledger {
     pub(super) fn with_classes(capacity: usize) -> Self {
-        Self { capacity, has_classes: true, ..Self::default() }
+        let ledger = Self { capacity, has_classes: true, ..Self::default() };
+        Self { large_request_units: ledger.class_max().min(LARGE_REQUEST_BYTES), ..ledger }
     }
 
     /// [`AccountId::FIRST`] may take all of it.
@@ -163,6 +183,11 @@ impl Ledger {
     /// The most that one class may hold.
     pub(super) fn class_max(&self) -> usize {
         self.capacity - (CLASSES - 1) * self.guarantee()
+    }
+
+    /// The most that one reservation can get at the present capacity.
+    pub(super) fn request_max(&self) -> usize {
+        self.class_max().max(self.large_request_units)
     }
 
     pub(super) fn held(&self) -> usize {
@@ -214,11 +239,10 @@ impl Ledger {
         claim.units <= self.free(claim, &self.held) && self.admits(claim, self.usage_of(claim.account).held)
     }
 
-    /// Whether waiting can help a reservation that holds `own`. It cannot if the rest belongs to others that wait to grow: one
-    /// of them must give up.
-    pub(super) fn may_fit(&self, claim: Claim, own: usize) -> bool {
-        let pinned = if claim.is_growth { self.queues[self.class_of(claim)].pinned } else { 0 };
-        (own + pinned).saturating_add(claim.units) <= self.class_max()
+    /// Whether waiting can help `claim`. It cannot if the rest belongs to others that wait to grow: one of them must give up.
+    pub(super) fn may_fit(&self, claim: Claim) -> bool {
+        let pinned = if claim.is_growth() { self.queues[self.class_of(claim)].pinned } else { 0 };
+        claim.total().saturating_add(pinned) <= self.class_max() + self.allowance(claim)
     }
 
     pub(super) fn may_overdraw(&self) -> bool {
@@ -228,22 +252,23 @@ impl Ledger {
     /// If `claim` need not queue, the most that it should take beyond its minimum.
     pub(super) fn offer(&self, claim: Claim) -> Option<usize> {
         let is_next =
-            claim.is_growth || (self.first_of_class(claim).is_none() && self.is_within_share(claim));
+            claim.is_growth() || (self.first_of_class(claim).is_none() && self.is_within_share(claim));
         (is_next && self.fits(claim)).then(|| self.free(claim, &self.held) / FREE_DIVISOR)
     }
 
     pub(super) fn would_be_first(&self, claim: Claim) -> bool {
-        claim.is_growth || self.first_of_class(claim).is_none_or(|(first, _)| self.finish_time(claim) < first)
+        claim.is_growth()
+            || self.first_of_class(claim).is_none_or(|(first, _)| self.finish_time(claim) < first)
     }
 
-    pub(super) fn enqueue(&mut self, claim: Claim, pinned: usize) -> (QueuePosition, Arc<Notify>) {
+    pub(super) fn enqueue(&mut self, claim: Claim) -> (QueuePosition, Arc<Notify>) {
         self.arrivals += 1;
         let (position, wake) = ((self.finish_time(claim), self.arrivals), Arc::new(Notify::new()));
         let account = &mut self.accounts[claim.account.0];
-        account.waiters.insert(position, Waiter { claim, pinned, wake: wake.clone() });
+        account.waiters.insert(position, Waiter { claim, wake: wake.clone() });
         account.usage.waiting += 1;
         self.queues[account.class].waiting += 1;
-        self.queues[account.class].pinned += pinned;
+        self.queues[account.class].pinned += claim.held;
         (position, wake)
     }
 
@@ -252,23 +277,24 @@ impl Ledger {
         let waiter = account.waiters.remove(&position).expect("a waiter leaves the queue once");
         account.usage.waiting -= 1;
         self.queues[account.class].waiting -= 1;
-        self.queues[account.class].pinned -= waiter.pinned;
+        self.queues[account.class].pinned -= waiter.claim.held;
         self.wake_first_waiters();
     }
 
     pub(super) fn take_turn(&mut self, claim: Claim, position: QueuePosition) -> Turn {
-        if self.fits(claim) && (claim.is_growth || self.first_of_class(claim) == Some(position)) {
+        if self.fits(claim) && (claim.is_growth() || self.first_of_class(claim) == Some(position)) {
             let queue = &mut self.queues[self.accounts[claim.account.0].class];
             queue.virtual_time += (claim.units / queue.waiting).max(1) as u128;
             return Turn::Served;
         }
+        let account = &self.accounts[claim.account.0];
         // Growth never waits behind other growth, which may need the same units back.
-        let first = self.first_of_account(&self.accounts[claim.account.0]);
-        if claim.is_growth || first.is_some_and(|(first, _)| *first == position) {
-            Turn::FirstOfAccount
-        } else {
-            Turn::Later
+        if claim.is_growth() {
+            let is_early = account.waiters.keys().take(EVICTING_WAITERS_MAX).any(|early| *early == position);
+            return if is_early { Turn::Evict } else { Turn::Poll };
         }
+        let is_first = self.first_of_account(account).is_some_and(|(first, _)| *first == position);
+        if is_first { Turn::Evict } else { Turn::Later }
     }
 
     /// Evicts holders, the worst first, until `claim` fits once they have closed, and returns how many. `None`, and it evicts
@@ -331,22 +357,28 @@ impl Ledger {
         if self.has_classes { self.capacity / GUARANTEE_DIVISOR } else { 0 }
     }
 
+    /// By how much `claim` may exceed a capacity that has shrunk. Only a request that needs most of its class may.
+    fn allowance(&self, claim: Claim) -> usize {
+        let is_large = claim.total() > self.class_max() / 4 * 3;
+        if is_large { self.request_max() - self.class_max() } else { 0 }
+    }
+
     /// What the class of `claim` could add to `held`. Its guarantee holds even after the capacity has shrunk.
     fn free(&self, claim: Claim, held: &[usize; CLASSES]) -> usize {
         let (own, guarantee) = (held[self.class_of(claim)], self.guarantee());
         let others = held.iter().map(|held| guarantee.max(*held)).sum::<usize>() - guarantee.max(own);
-        self.capacity.saturating_sub(others).max(guarantee).saturating_sub(own)
+        (self.capacity + self.allowance(claim)).saturating_sub(others).max(guarantee).saturating_sub(own)
     }
 
     /// Whether an account that holds `of_account` leaves enough for the others to take `claim`.
     fn admits(&self, claim: Claim, of_account: usize) -> bool {
-        !self.has_classes || claim.is_growth || of_account <= self.class_max() / 3 * 2
+        !self.has_classes || claim.is_growth() || of_account <= self.class_max() / 3 * 2
     }
 
     /// A holder adds a reservation only while as much as it has stays free, so that pipelines leave room for single requests.
     fn is_within_share(&self, claim: Claim) -> bool {
         let held = self.units_of(claim);
-        claim.is_growth || held == 0 || held.saturating_add(claim.units) <= self.free(claim, &self.held)
+        claim.is_growth() || held == 0 || held.saturating_add(claim.units) <= self.free(claim, &self.held)
     }
 
     fn class_of(&self, claim: Claim) -> usize {
@@ -359,7 +391,7 @@ impl Ledger {
 
     fn finish_time(&self, claim: Claim) -> u128 {
         let now = self.queues[self.class_of(claim)].virtual_time;
-        if claim.is_growth { 0 } else { now + self.units_of(claim) as u128 + claim.units as u128 }
+        if claim.is_growth() { 0 } else { now + self.units_of(claim) as u128 + claim.units as u128 }
     }
 
     /// A waiter that waits for its own reservations to end blocks nobody.

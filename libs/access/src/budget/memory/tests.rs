@@ -119,3 +119,35 @@ fn merging_moves_bytes_between_accounts() {
     drop(response);
     assert_eq!(memory.held_bytes(), 0);
 }
+
+/// A full node still serves the largest stored item, to one reader at a time and beside small requests. For more it blames its data.
+#[tokio::test(start_paused = true)]
+async fn a_full_node_serves_one_large_request() {
+    let memory = RequestMemory::for_limit(1 << 30);
+    let account = memory.account("values", Read);
+    memory.fit_into(0);
+    let (_small, mut grown) = (account.try_reserve(MIB).unwrap(), account.empty());
+    (0..34).for_each(|_| grown.try_grow(MIB).unwrap());
+    assert!([Write, Keys].iter().all(|class| memory.account("bodies", *class).try_reserve(4 * MIB).is_ok()));
+    assert!(memory.account("bodies", Write).try_reserve(34 * MIB).is_err());
+    let mut second = pin!(account.reserve(34 * MIB));
+    assert!((&mut second).now_or_never().is_none());
+    drop(grown);
+    drop(second.await.unwrap());
+    let medium = [(); 2].map(|()| account.try_reserve(12 * MIB));
+    assert!(medium[0].is_ok() && medium[1].is_err());
+    assert!(account.reserve(49 * MIB).await.unwrap_err().to_string().contains("delete data"));
+}
+
+/// A growing request that is too far back to search for holders to evict still passes those that need more.
+#[tokio::test(start_paused = true)]
+async fn late_growth_passes_earlier_growth() {
+    let account = RequestMemory::with_capacity(800).account("uploads", Write);
+    let [mut late, mut earlier @ ..] = [(); 10].map(|()| account.try_reserve(1).unwrap());
+    let mut rest = account.try_reserve(590).unwrap();
+    let mut crowd = pin!(join_all(earlier.iter_mut().map(|it| it.grow(100))));
+    let mut growing = pin!(late.grow(10));
+    assert!((&mut crowd).now_or_never().is_none() && (&mut growing).now_or_never().is_none());
+    rest.shrink_to(580);
+    assert!(growing.await.is_ok());
+}
