@@ -14,21 +14,6 @@ const ROLE_TAG: &str = "role:";
 const SERVICE_TAG: &str = "service:";
 const KEYS_TAG: &str = "keys:";
 
-impl AssignableTokenRole {
-    pub(crate) fn is_add_only(self) -> bool {
-        !self.add_only_services().is_empty()
-    }
-
-    /// The services that tell adding from other writes for this role.
-    fn add_only_services(self) -> &'static [&'static str] {
-        match self {
-            Self::Send => &["logs", "metrics", "graphite", "statsd", "topics", "kafka", "pubsub"],
-            Self::Append => &["files", "s3", "topics", "kafka", "pubsub"],
-            Self::Read | Self::Write | Self::Admin | Self::Backup => &[],
-        }
-    }
-}
-
 /// The stored grant of an add-only token. Without `services` it names all of the role's, or those that serve `keys`, so that a
 /// later release with more services does not widen the token.
 pub(crate) fn encode(

@@ -75,13 +75,11 @@ impl Caller {
     pub fn may_add_through(&self, service: &str) -> Result<(), Error> {
         match self {
             Self::Holder(holder) if holder.role.is_add_only() => {
-                match holder.limits.covers_service(service) {
-                    true => Ok(()),
-                    false => {
-                        Err(holder
-                            .denial(&format!("use the service {service}"), &describe_token_limits(holder)))
-                    }
+                if holder.limits.covers_service(service) {
+                    return Ok(());
                 }
+                let reason = describe_token_limits(holder.role, &holder.limits);
+                Err(holder.denial(&format!("use the service {service}"), &reason))
             }
             _ => self.may(Right::Write, PermissionTarget::Service(service)),
         }
@@ -176,7 +174,7 @@ impl TokenHolder {
         let reason = if !has_role {
             describe_missing_role(required.usual_role(), self.role)
         } else if !self.covers_target(what) {
-            describe_token_limits(self)
+            describe_token_limits(self.role, &self.limits)
         } else {
             return Ok(());
         };

@@ -1,6 +1,6 @@
 //! The text of a 403: which token, what it tried, and which right it lacks.
 
-use crate::caller::TokenHolder;
+use crate::grant::Grant;
 use crate::redaction::redact_secrets;
 use crate::token_role::AssignableTokenRole;
 
@@ -24,9 +24,8 @@ pub fn display_key(key: &[u8]) -> String {
 }
 
 /// Why a limited token is refused, with its limits as the options of `flotilla token create`.
-pub(crate) fn describe_token_limits(holder: &TokenHolder) -> String {
-    let grant = &holder.limits;
-    if holder.role == AssignableTokenRole::Backup {
+pub(crate) fn describe_token_limits(role: AssignableTokenRole, grant: &Grant) -> String {
+    if role == AssignableTokenRole::Backup {
         return "it has the role backup, which only takes backups".to_owned();
     }
     let keys = grant.keys.iter().map(|keys| format!("--keys {}", display_key(keys.to_string().as_bytes())));

@@ -36,6 +36,7 @@ mod reach;
 mod record;
 mod redaction;
 mod resource_scope;
+mod role_grant;
 mod s3_key;
 mod token;
 mod token_role;

@@ -52,7 +52,7 @@ impl ResourceScope {
         {
             return Ok(());
         } else {
-            describe_token_limits(holder)
+            describe_token_limits(holder.role, &holder.limits)
         };
         Err(holder.denial(&describe_action(), &reason))
     }
