@@ -80,6 +80,10 @@ impl Listener for FdLimitedListener {
     fn local_address(&self) -> &str {
         self.0.local_address()
     }
+
+    fn limit_unsent_bytes(&mut self) {
+        self.0.limit_unsent_bytes();
+    }
 }
 
 #[cfg(test)]

@@ -98,6 +98,10 @@ impl Listener for TlsListener {
     fn local_address(&self) -> &str {
         self.inner.local_address()
     }
+
+    fn limit_unsent_bytes(&mut self) {
+        self.inner.limit_unsent_bytes();
+    }
 }
 
 #[cfg(test)]

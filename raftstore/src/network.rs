@@ -72,4 +72,8 @@ pub trait Listener: Send + 'static {
 
     /// The listen address, with the assigned port if port 0 was requested.
     fn local_address(&self) -> &str;
+
+    /// Makes later connections keep little in the kernel beyond the bytes in flight. It is for clients, which may stall; peers need
+    /// the whole buffer for their throughput.
+    fn limit_unsent_bytes(&mut self) {}
 }

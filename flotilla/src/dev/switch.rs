@@ -159,6 +159,10 @@ impl Listener for FaultInjectingListener {
     fn local_address(&self) -> &str {
         self.listener.local_address()
     }
+
+    fn limit_unsent_bytes(&mut self) {
+        self.listener.limit_unsent_bytes();
+    }
 }
 
 struct FaultInjectingStream {

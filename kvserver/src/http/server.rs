@@ -176,7 +176,8 @@ impl Server {
             io::ErrorKind::AddrInUse => BindError::InUse(address.into()),
             _ => BindError::Listen { address: address.into(), source },
         };
-        let listener = network.listen(address).await.map_err(refused)?;
+        let mut listener = network.listen(address).await.map_err(refused)?;
+        listener.limit_unsent_bytes();
         let unparsed = |error| refused(io::Error::new(io::ErrorKind::InvalidInput, error));
         let local = listener.local_address().parse().map_err(unparsed)?;
         let (stop, stopped) = watch::channel(false);

@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use std::io;
 use tokio::net::{TcpListener, TcpStream};
 
-/// What an accepted socket queues beyond the bytes in flight. By default a stalled client holds megabytes in the kernel, and a slow
+/// What a client's socket queues beyond the bytes in flight. By default a stalled client holds megabytes in the kernel, and a slow
 /// one takes so long to drain them that it seems stalled.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
@@ -55,16 +55,20 @@ impl Listener for TcpAcceptor {
         Box::pin(async move {
             let (stream, peer) = self.listener.accept().await?;
             stream.set_nodelay(true)?;
-            #[cfg(target_os = "linux")]
-            if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
-                tracing::debug!(%error, "a connection keeps the default send buffer");
-            }
             Ok((Box::new(stream) as Box<dyn Stream>, peer.to_string()))
         })
     }
 
     fn local_address(&self) -> &str {
         &self.address
+    }
+
+    #[cfg(target_os = "linux")]
+    fn limit_unsent_bytes(&mut self) {
+        // Accepted sockets inherit the option.
+        if let Err(error) = socket2::SockRef::from(&self.listener).set_tcp_notsent_lowat(UNSENT_BYTES_MAX) {
+            tracing::debug!(%error, "connections keep the default send buffer");
+        }
     }
 }
 
@@ -88,6 +92,20 @@ mod tests {
         far.read_exact(&mut there).await.unwrap();
         near.read_exact(&mut here).await.unwrap();
         assert_eq!((&there, &here), (b"ping", b"pong"));
+    }
+
+    /// Connections have their whole send buffer, unless their listener limits it.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn unsent_bytes_are_limited_on_request() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut acceptor = TcpAcceptor { address: listener.local_addr().unwrap().to_string(), listener };
+        for limit in [0, UNSENT_BYTES_MAX] {
+            let _near = TcpStream::connect(&acceptor.address).await.unwrap();
+            let (far, _) = acceptor.listener.accept().await.unwrap();
+            assert_eq!(socket2::SockRef::from(&far).tcp_notsent_lowat().unwrap(), limit);
+            acceptor.limit_unsent_bytes();
+        }
     }
 
     /// A taken port is refused with the address in the message.
