@@ -17,7 +17,7 @@ use access::MemoryAccount;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::stream::{iter, unfold};
+use futures_util::stream::{iter, try_unfold};
 use http_routes::RoutePermission::Keys;
 use http_routes::{ParameterDoc, Problem, RouteDoc, UNCOUNTED_BYTES_MAX, fit_reservation};
 use hyper::HeaderMap;
@@ -214,17 +214,20 @@ fn parse_watch_target(query: &QueryParams<'_>) -> Result<WatchTarget, Problem> {
     }
 }
 
-/// The watch as server-sent events. The first event carries the starting token.
+/// The watch as server-sent events. The first event carries the starting token. It has no end, so it can only break off.
 fn sse_body(watch: Box<dyn WatchStream>, values: bool, memory: MemoryAccount) -> Body {
     let begin = format_sse_event("progress", &watch.token(), b"{}");
-    let events = unfold(Some((watch, memory)), move |state| async move {
+    let events = try_unfold(Ok((watch, memory)), move |state: Result<_, Error>| async move {
         let (mut watch, memory) = state?;
-        Some(match next_event(&mut *watch, values, &memory).await {
-            Ok(event) => (Ok(event), Some((watch, memory))),
-            // The stream breaks off, and the caller resumes from its last id on any node.
-            Err(error) if error.retryable() => (Err(error), None),
-            Err(error) => (Ok(format_sse_event("refused", "", error_json(&error).as_bytes()).into()), None),
-        })
+        match next_event(&mut *watch, values, &memory).await {
+            Ok(event) => Ok(Some((event, Ok((watch, memory))))),
+            // The caller resumes from its last id on any node.
+            Err(error) if error.retryable() => Err(error),
+            Err(error) => {
+                let refused = format_sse_event("refused", "", error_json(&error).as_bytes());
+                Ok(Some((refused.into(), Err(error))))
+            }
+        }
     });
     Body::from_stream(iter([Ok(Bytes::from(begin))]).chain(events))
 }
@@ -284,4 +287,32 @@ fn format_sse_event(name: &str, id: &str, data: &[u8]) -> Vec<u8> {
 fn error_json(error: &Error) -> String {
     json!({"code": error.code.to_string(), "detail": error.message, "retryable": error.retryable()})
         .to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use access::{MemoryClass, RequestMemory};
+    use futures_util::future::BoxFuture;
+
+    struct RefusedWatch;
+
+    impl WatchStream for RefusedWatch {
+        fn next(&mut self) -> BoxFuture<'_, Result<WatchNotification, Error>> {
+            Box::pin(async { Err(Error::new(proto::Code::Forbidden, "the space is closed")) })
+        }
+
+        fn token(&self) -> String {
+            String::new()
+        }
+    }
+
+    /// A refused watch says why, and then breaks off for a client that ignores that event.
+    #[tokio::test]
+    async fn a_refused_watch_breaks_off() {
+        let memory = RequestMemory::default().account("test", MemoryClass::Read);
+        let frames: Vec<_> =
+            sse_body(Box::new(RefusedWatch), false, memory).into_data_stream().collect().await;
+        assert!(matches!(&frames[..], [Ok(_), Ok(last), Err(_)] if last.starts_with(b"event: refused")));
+    }
 }

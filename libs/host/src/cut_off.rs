@@ -65,7 +65,7 @@ impl CutOffSignal {
             return Err(error(FailureOutcome::None));
         }
         let interrupted = || match (is_read, wants_events) {
-            (true, true) => Ok(empty_event_stream()),
+            (true, true) => Ok(broken_event_stream()),
             (true, false) => Err(error(FailureOutcome::None)),
             (false, _) => Err(error(FailureOutcome::Unknown)),
         };
@@ -88,9 +88,10 @@ pub(crate) fn names_events(headers: &HeaderMap, name: HeaderName) -> bool {
     headers.get(name).is_some_and(|value| value.as_bytes().starts_with(EVENTS_TYPE.as_bytes()))
 }
 
-/// An `EventSource` gives up for good after a 503, but reconnects after a stream has ended.
-fn empty_event_stream() -> Response {
-    ([(CONTENT_TYPE, EVENTS_TYPE), (CONNECTION, "close")], format!(": {REASON}\n\n")).into_response()
+/// An `EventSource` gives up for good after a 503, but reconnects after a stream has broken off.
+fn broken_event_stream() -> Response {
+    let frames = futures_util::stream::iter([Ok(format!(": {REASON}\n\n")), Err(REASON)]);
+    ([(CONTENT_TYPE, EVENTS_TYPE), (CONNECTION, "close")], Body::from_stream(frames)).into_response()
 }
 
 /// A response body that fails instead of waiting when the node is cut off, so that a part cannot pass for the whole.

@@ -107,12 +107,9 @@ async fn check_new_requests(api: &str, addresses: &BTreeMap<&str, String>) {
             .until_closed(&[" 503 ", "cut off", r#""outcome":"none""#])
             .await;
     }
-    RawConnection::request(api, "GET /v1/topics/orders/events?from=end", EVENTS)
-        .await
-        .until(" 200 ")
-        .await
-        .until("cut off")
-        .await;
+    let events = RawConnection::request(api, "GET /v1/topics/orders/events?from=end", EVENTS).await;
+    let events = events.until_closed(&[" 200 ", "chunked", "cut off"]).await;
+    assert!(!events.ends_with(LAST_CHUNK), "{events}");
     RawConnection::request(api, "GET /readyz", "").await.until(" 503 ").await;
     assert_eq!(get_text(api, "/v1/kv/stale?consistency=stale").await, "copy");
     assert!(get_text(api, "/metrics").await.contains("\nflotilla_cut_off 1\n"));
