@@ -12,6 +12,7 @@
 //! and there are no deadlocks. The last shard's decision is final; its [state machine](crate::machine) stores it until all
 //! others have learned it.
 
+mod abandoned;
 mod backoff;
 pub(crate) mod coordinator;
 pub(crate) mod driver;

@@ -4,6 +4,7 @@
 //! them, a second or two later if the deciding shard has a leader. Must never report "no effect" after a commit request to
 //! that shard went unanswered.
 
+use super::abandoned::AbandonedReadLimit;
 use super::backoff::Backoff;
 use super::plan::{ConditionalWritePlan, PlannedWrite, SpaceKey, is_cleanup, planned_writes};
 use super::relief::{ReliefBudget, ReliefCost, ReliefRefusal};
@@ -24,6 +25,7 @@ use proto::{
     TransactionId, WritePrecondition,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -69,11 +71,12 @@ pub(super) enum ReadValidationOutcome {
     Unknown,
 }
 
-/// Runs transactions to completion, whether or not their callers wait.
+/// Runs transactions that write to completion, whether or not their callers wait.
 pub(crate) struct TransactionCoordinator {
     shards: InternalShardClient,
     pub(super) numbers: LastSequenceNumberCache,
     tasks: Mutex<JoinSet<()>>,
+    abandoned_reads: AbandonedReadLimit,
 }
 
 /// The execution of one transaction.
@@ -109,7 +112,12 @@ pub(super) type PendingNotification = Option<(TransactionId, Vec<ShardId>, Shard
 
 impl TransactionCoordinator {
     pub(crate) fn new(shards: InternalShardClient) -> Self {
-        Self { shards, numbers: LastSequenceNumberCache::default(), tasks: Mutex::default() }
+        Self {
+            shards,
+            numbers: LastSequenceNumberCache::default(),
+            tasks: Mutex::default(),
+            abandoned_reads: AbandonedReadLimit::default(),
+        }
     }
 
     pub(super) fn shard_client(&self) -> &InternalShardClient {
@@ -127,7 +135,7 @@ impl TransactionCoordinator {
         validate_transaction(&transaction, class)?;
         let (shards, has_timed_out) = (self.shards.clone(), AtomicBool::new(false));
         let run = TransactionExecution { shards, transaction, class, is_batched, has_timed_out };
-        self.run_to_completion(run.execute()).await
+        self.run_in_task(run.has_writes(), run.execute()).await
     }
 
     /// Creates an empty transaction for reading and committing plans.
@@ -144,18 +152,24 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Runs `work` to completion, whether or not the caller waits. Replies as soon as it has taken effect, and notifies the
-    /// other shards afterwards.
-    pub(super) async fn run_to_completion<T: Send + 'static>(
+    /// Runs `work`; if it `has_writes`, to completion whether or not the caller waits. Replies as soon as it has taken effect, and
+    /// notifies the other shards afterwards.
+    pub(super) async fn run_in_task<T: Send + 'static>(
         &self,
+        has_writes: bool,
         work: impl Future<Output = Result<(T, PendingNotification), Error>> + Send + 'static,
     ) -> Result<T, Error> {
-        let (tx, hear) = oneshot::channel();
-        let shards = self.shards.clone();
+        let (mut tx, hear) = oneshot::channel();
+        let (shards, limit) = (self.shards.clone(), (!has_writes).then(|| self.abandoned_reads.clone()));
         let task = async move {
-            let (answer, rest) = match work.await {
-                Ok((done, rest)) => (Ok(done), rest),
-                Err(error) => (Err(error), None),
+            let result = match limit {
+                Some(limit) => limit.run(pin!(work), tx.closed()).await,
+                None => Some(work.await),
+            };
+            let (answer, rest) = match result {
+                Some(Ok((done, rest))) => (Ok(done), rest),
+                Some(Err(error)) => (Err(error), None),
+                None => return,
             };
             if tx.send(answer).is_err() {
                 tracing::debug!("a transaction has ended, but its caller did not wait for it");
@@ -317,8 +331,12 @@ impl TransactionExecution {
     }
 
     fn is_read_only(&self) -> bool {
-        let Transaction { leases, then, otherwise, .. } = &self.transaction;
-        leases.is_empty() && then.iter().chain(otherwise).all(|action| matches!(action, KeyAction::Get(_)))
+        self.transaction.leases.is_empty() && !self.has_writes()
+    }
+
+    pub(super) fn has_writes(&self) -> bool {
+        let Transaction { then, otherwise, .. } = &self.transaction;
+        then.iter().chain(otherwise).any(|action| !matches!(action, KeyAction::Get(_)))
     }
 
     /// A plan that needs no reads, if the shards can check all conditions and the reply is only whether they held.

@@ -49,7 +49,7 @@ impl TransactionCoordinator {
         terms: WriteLeaseOptions,
     ) -> Answer {
         let run = self.new_execution(scope.deadline, scope.request_id);
-        self.run_to_completion(async move {
+        self.run_in_task(true, async move {
             run.retry_attempts(|_| run.write_if_unchanged(scope.space, &operation, terms)).await
         })
         .await

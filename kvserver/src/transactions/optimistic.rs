@@ -40,7 +40,7 @@ impl TransactionCoordinator {
         run.transaction = transaction;
         run.check_limits()?;
         let plan = run.build_plan(&ranges, reliance.claims.into_iter().map(claim).collect())?;
-        self.run_to_completion(async move {
+        self.run_in_task(run.has_writes() || !plan.numbers.is_empty(), async move {
             let mut positions = Vec::new();
             for sequence in &sequences {
                 positions.push(run.sequence_position(sequence).await?);

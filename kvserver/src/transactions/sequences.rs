@@ -55,7 +55,7 @@ impl TransactionCoordinator {
             let mut last = timeout_at(deadline, last.lock_owned()).await.map_err(late)?;
             run.write_next_number(&sequence, &value, terms, &mut last).await
         };
-        self.run_to_completion(work).await
+        self.run_in_task(true, work).await
     }
 
     /// Deletes a sequence; the next number then follows the existing keys.
