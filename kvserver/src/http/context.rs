@@ -13,6 +13,7 @@ use common::text::is_clean;
 use futures_util::future::BoxFuture;
 use http_routes::{
     BodyFormats, PathRoutes, Problem, RouteDoc, RouteLookupResult, RouteTable, decode_text_body,
+    decoded_bytes_max,
 };
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
@@ -143,7 +144,8 @@ impl<'a> RequestContext<'a> {
         if is_clean(&bytes) {
             return Ok((bytes, permit));
         }
-        let decoded_permit = self.server.bodies.admit_decoded(self.holder(), permit, bytes_max).await?;
+        let decoded_max = decoded_bytes_max(&bytes, bytes_max);
+        let decoded_permit = self.server.bodies.admit_decoded(self.holder(), permit, decoded_max).await?;
         Ok((decode_text_body(&bytes, bytes_max)?.into_owned().into(), decoded_permit))
     }
 

@@ -238,6 +238,20 @@ async fn readers_wait_for_memory() {
     }
 }
 
+/// Small requests never ask the budget, not even JSON with the line ends of Windows.
+#[tokio::test]
+async fn small_requests_need_no_memory() {
+    let stand = Stand::new().await;
+    let _all = [MemoryClass::Read, MemoryClass::Write, MemoryClass::Keys].map(|class| exhaust(&stand, class));
+    let before = stand.fake.memory.usage();
+    assert_eq!(stand.ask("PUT /v1/kv/k", &[], &[7; 1_000]).await.status, 201);
+    assert_eq!(stand.ask("GET /v1/kv/k", &[], b"").await.status, 200);
+    let batch = [r#"{"operations":["#, r#"{"op":"delete","key":"k"}]}"#].join("\r\n");
+    let json = [("content-type", "application/json")];
+    assert_eq!(stand.ask("POST /v1/batch", &json, batch.as_bytes()).await.status, 200);
+    assert_eq!(stand.fake.memory.usage(), before);
+}
+
 /// An unsent response is counted until its client reads or disconnects. One that has not read for a second gives way.
 #[tokio::test]
 async fn answer_bytes_in_flight() {

@@ -3,9 +3,9 @@
 use access::{MemoryAccount, Reservation};
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::StatusCode;
-use common::text::{is_clean, is_gzip};
+use common::text::is_clean;
 use futures_util::StreamExt;
-use http_routes::{Problem, UNCOUNTED_BYTES_MAX, decode_text_body};
+use http_routes::{Problem, UNCOUNTED_BYTES_MAX, decode_text_body, decoded_bytes_max};
 use proto::Error;
 
 /// Text exists as sent, as parsed, and as the handler encodes it again.
@@ -40,8 +40,7 @@ pub(crate) async fn buffer_body(
         bytes.extend_from_slice(&piece);
     }
     if is_text && !is_clean(&bytes) {
-        let decoded_max = if is_gzip(&bytes) { bytes_max } else { 2 * bytes.len() };
-        grow_to(&mut memory, decoded_max.min(bytes_max).saturating_mul(copies)).await?;
+        grow_to(&mut memory, decoded_bytes_max(&bytes, bytes_max).saturating_mul(copies)).await?;
         bytes = decode_text_body(&bytes, bytes_max)?.into_owned().into_bytes();
         memory.shrink_to(bytes.len() * copies);
     }

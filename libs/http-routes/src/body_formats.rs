@@ -3,7 +3,7 @@
 use crate::problem::Problem;
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
-use common::text::{TextErrorKind, decode_text};
+use common::text::{TextErrorKind, decode_text, is_gzip};
 use std::borrow::Cow;
 
 /// What tools send when their user names no type. The Rust client gives every body the last one.
@@ -106,6 +106,11 @@ pub fn decode_text_body(body: &[u8], bytes_max: usize) -> Result<Cow<'_, str>, P
             _ => Problem::bad_request(detail),
         }
     })
+}
+
+/// The most that [`decode_text_body`] returns for `body`. Only gzip more than doubles it.
+pub fn decoded_bytes_max(body: &[u8], bytes_max: usize) -> usize {
+    if is_gzip(body) { bytes_max } else { bytes_max.min(2 * body.len()) }
 }
 
 fn lowercase(header: &[u8]) -> String {
