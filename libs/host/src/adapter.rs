@@ -89,6 +89,7 @@ impl RouteHandlerSettings {
         self.formats.or(match self.input.buffered {
             Some(BufferedInput::Json) => Some(BodyFormats::JSON.with_encodings(GZIP)),
             Some(BufferedInput::Text) => Some(BodyFormats::TEXT.with_encodings(GZIP)),
+            Some(BufferedInput::String) => Some(BodyFormats::ANY),
             Some(BufferedInput::Bytes) | None => None,
         })
     }
@@ -123,9 +124,9 @@ impl MountedHandler {
         let Some(input) = self.settings.input.buffered else {
             return Ok((Body::new(Limited::new(body, bytes_max)), Bytes::new()));
         };
-        let is_text = input != BufferedInput::Bytes;
+        let is_text = matches!(input, BufferedInput::Text | BufferedInput::Json);
         let bytes = buffer_body(body, bytes_max, is_text, &self.bodies.with_holder(holder)).await?;
-        Ok((bytes.clone().into(), if is_text { bytes } else { Bytes::new() }))
+        Ok((bytes.clone().into(), if input == BufferedInput::Bytes { Bytes::new() } else { bytes }))
     }
 
     fn guard_stream(&self, mut response: Response, holder: &BudgetHolder) -> Response {

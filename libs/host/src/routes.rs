@@ -233,9 +233,10 @@ impl Routes {
         self.extend_route_doc(|doc| doc.with_required_body(BodyContentDoc::json_request_body::<T>()))
             .update_last_route(|route| {
                 let buffered = &mut route.adapter.input.buffered;
-                if *buffered == Some(BufferedInput::Bytes) {
-                    *buffered = Some(BufferedInput::Json);
-                }
+                *buffered = buffered.map(|input| match input {
+                    BufferedInput::Bytes | BufferedInput::Json => BufferedInput::Json,
+                    BufferedInput::String | BufferedInput::Text => BufferedInput::Text,
+                });
             })
     }
 

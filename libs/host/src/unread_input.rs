@@ -46,6 +46,9 @@ pub(crate) struct RouteInputSpec {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BufferedInput {
     Bytes,
+    /// A payload, which stays as it was sent.
+    String,
+    /// A document that the handler parses.
     Text,
     Json,
 }
@@ -63,7 +66,7 @@ impl RouteInputSpec {
             query: names.iter().any(|name| !QUERY_BLIND.contains(name)),
             buffered: match names.last().copied() {
                 Some("Bytes" | "Form") => Some(BufferedInput::Bytes),
-                Some("String") => Some(BufferedInput::Text),
+                Some("String") => Some(BufferedInput::String),
                 Some("Json" | "JsonBody") => Some(BufferedInput::Json),
                 _ => None,
             },

@@ -202,3 +202,20 @@ async fn json_bodies_are_decoded_or_refused() {
         assert_eq!(node.router.clone().call(request).await.expect("done").status(), status, "{value}");
     }
 }
+
+/// A `String` reaches its handler as it was sent, unless the route declares it a document.
+#[tokio::test]
+async fn payloads_are_not_rewritten() {
+    let echo = async |text: String| text;
+    let node = node(move || {
+        Routes::new()
+            .post("/payload", Right::Write, echo)
+            .route("POST /document", Right::Write, echo, "echo", "Echo a document")
+            .json_body::<String>()
+    })
+    .await;
+    for payload in ["a\r\nb", "\u{feff}a", "a\0b\0", "%PDF-1.7"] {
+        assert_eq!(ask(&node, Method::POST, "/v1/madeup/payload", payload.into()).await.1, payload);
+    }
+    assert_eq!(ask(&node, Method::POST, "/v1/madeup/document", "\u{feff}a\r\nb".into()).await.1, "a\nb");
+}
