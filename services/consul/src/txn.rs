@@ -32,8 +32,13 @@ pub(crate) fn routes() -> ListenerRoutes<ConsulApiState> {
 async fn execute_txn(state: ConsulApiState, body: Bytes) -> Result<Response, ConsulApiError> {
     let (operations, keys) = (parse_operations(&body)?, state.kv_client());
     let account = state.host.memory().account("consul transactions", MemoryClass::Write);
-    let (outcome, mut memory) =
+    // Before the commit, so that a shortage refuses the transaction and not its results.
+    let reserved = account.reserve(operations.len() * ROW_BYTES).await;
+    let mut memory =
+        reserved.map_err(|error| ConsulApiError::new(StatusCode::TOO_MANY_REQUESTS, error.to_string()))?;
+    let (outcome, values) =
         count_scans(&account, execute_transaction(&keys, &state.retries, &operations)).await;
+    memory.merge(values);
     let KvTxnOutcome { results, errors, draft } = outcome?;
     if !errors.is_empty() {
         let errors = errors.into_iter().map(|(position, KvOpError::Conflict(why) | KvOpError::Invalid(why))| {
