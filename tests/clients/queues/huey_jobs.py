@@ -14,7 +14,7 @@ from support import LARGE_TEXTS, worker
 urls = [f"redis://default:x@127.0.0.1:{port}/10" for port in sys.argv[1:]]
 os.environ["REDIS_URL"] = urls[0]
 
-from huey_tasks import app, echo, flaky, store  # noqa: E402
+from huey_tasks import app, echo, flaky, store
 
 TEXTS = ["small", *LARGE_TEXTS]
 RUNS_BY_FAILURES = {0: b"1", 1: b"2", 2: b"2"}
