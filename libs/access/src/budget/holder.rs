@@ -16,6 +16,9 @@ const GRACE: Duration = Duration::from_secs(1);
 /// A transfer below this many bytes per second counts as stalled.
 const RATE_MIN: u64 = 16 << 10;
 
+/// The longest pause that a transfer can earn by being faster than [`RATE_MIN`].
+const LEAD_MAX: Duration = Duration::from_secs(10);
+
 static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 
 /// One client's connection, in all the budgets that it reserves from. Clones are the same holder.
@@ -49,6 +52,9 @@ struct TransferWaits {
     total: Duration,
     /// How far those waits have put it behind [`RATE_MIN`]; at most [`GRACE`].
     behind: Duration,
+    /// How far it is ahead instead: a steady client's TCP window opens in bursts. At most `total`, because a client that never
+    /// reads also takes a first burst.
+    lead: Duration,
 }
 
 /// How a client treats the transfer that waits for it; the worst is the greatest.
@@ -125,7 +131,9 @@ impl TransferPace {
             let waited = waits.blocked_at.take().map_or(Duration::ZERO, |at| at.elapsed());
             let earned = Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / RATE_MIN);
             waits.total += waited;
-            waits.behind = (waits.behind + waited).saturating_sub(earned).min(GRACE);
+            let (debit, credit) = (waits.behind + waited, waits.lead + earned);
+            waits.behind = debit.saturating_sub(credit).min(GRACE);
+            waits.lead = credit.saturating_sub(debit).min(waits.total).min(LEAD_MAX);
         }
     }
 
@@ -149,7 +157,7 @@ impl TransferPace {
     fn pace(&self, now: Instant) -> ClientPace {
         let waits = self.lock_waits();
         match waits.blocked_at.map(|at| now.saturating_duration_since(at)) {
-            Some(waited) if waits.behind + waited >= GRACE => ClientPace::Stalled,
+            Some(waited) if waits.behind + waited >= GRACE + waits.lead => ClientPace::Stalled,
             Some(waited) if waits.total + waited >= GRACE => ClientPace::Slow,
             _ => ClientPace::Prompt,
         }
@@ -157,5 +165,28 @@ impl TransferPace {
 
     fn lock_waits(&self) -> MutexGuard<'_, TransferWaits> {
         self.waits.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A client that reads in bursts, seconds apart, is slow but not stalled, until it stops. Filling its buffers earns no time.
+    #[tokio::test(start_paused = true)]
+    async fn pauses_between_bursts_are_no_stall() {
+        let transfer = TransferPace::default();
+        let pace_after_burst = async |pause| {
+            transfer.record_progress(400_000);
+            transfer.record_blocked();
+            tokio::time::advance(pause).await;
+            transfer.pace(Instant::now())
+        };
+        assert_eq!(pace_after_burst(Duration::ZERO).await, ClientPace::Prompt);
+        assert_eq!(pace_after_burst(5 * GRACE).await, ClientPace::Stalled);
+        for _ in 0..10 {
+            assert_eq!(pace_after_burst(5 * GRACE).await, ClientPace::Slow);
+        }
+        assert_eq!(pace_after_burst(GRACE + LEAD_MAX).await, ClientPace::Stalled);
     }
 }
