@@ -398,7 +398,10 @@ impl<'c> RetryingCall<'c> {
         self.current = None;
         match verdict {
             Ok(verdict) => verdict,
-            Err(_) if attempt.try_withdraw() => Err(AttemptFailure::not_sent("sending stopped")),
+            Err(_) if attempt.try_withdraw() => {
+                let is_late = Instant::now() >= self.deadline;
+                Err(AttemptFailure::not_sent(if is_late { "deadline passed" } else { "sending stopped" }))
+            }
             Err(_) => Err(AttemptFailure::no_answer("sending stopped")),
         }
     }
