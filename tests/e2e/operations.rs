@@ -13,6 +13,7 @@ mod low_memory;
 mod manifests;
 mod procedures;
 mod released;
+mod request_memory;
 mod restore;
 mod rolling;
 mod traces;

@@ -65,6 +65,20 @@ impl Node {
         self.process.id().expect("only a running node has a process")
     }
 
+    /// The most memory that the node has taken, without the pages of its program, which the limit does not count.
+    ///
+    /// # Panics
+    /// If it does not run.
+    pub fn peak_memory_bytes(&self) -> u64 {
+        let status =
+            std::fs::read_to_string(format!("/proc/{}/status", self.process_id())).expect("the node runs");
+        let kib = |name: &str| {
+            let field = status.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"));
+            field.and_then(|field| field.trim().parse::<u64>().ok()).expect("the kernel reports memory")
+        };
+        (kib("VmHWM:") - kib("RssFile:")) << 10
+    }
+
     /// Starts the process; does not wait for it to answer.
     ///
     /// # Panics

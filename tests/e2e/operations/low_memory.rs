@@ -34,17 +34,6 @@ async fn figure(node: &Node, name: &str) -> Option<u64> {
         .and_then(|group| Value::as_u64(&group[name]))
 }
 
-/// The most memory that a node has taken, without the pages of its program, which the limit does not count.
-fn peak_bytes(node: &Node) -> u64 {
-    let status =
-        std::fs::read_to_string(format!("/proc/{}/status", node.process_id())).expect("the node runs");
-    let kib = |name: &str| {
-        let field = status.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB"));
-        field.and_then(|field| field.trim().parse::<u64>().ok()).expect("the kernel reports memory")
-    };
-    (kib("VmHWM:") - kib("RssFile:")) << 10
-}
-
 /// Waits until the limited node has what the others have, within its limit. A stale read there never misses a key.
 async fn catches_up(cluster: &mut Cluster, how: &str) {
     let leader = cluster.leader(1).await;
@@ -57,7 +46,7 @@ async fn catches_up(cluster: &mut Cluster, how: &str) {
         (figure(node, "applied_index").await? >= target).then_some(())
     })
     .await;
-    let peak = peak_bytes(node);
+    let peak = node.peak_memory_bytes();
     assert!(peak <= LIMIT_BYTES, "it took {} MiB {how}", peak >> 20);
 }
 

@@ -59,9 +59,33 @@ impl EncodedFields {
 
 /// A batch of one record that claims to cover `offsets` offsets.
 pub fn batch(value: &[u8], offsets: i32, timestamp_ms: i64) -> Vec<u8> {
-    let record = EncodedFields::default().raw(&[0, 0, 0, 1]).varint(value.len()).raw(value).raw(&[0]).0;
-    let checked = EncodedFields::default().i16(0).i32(offsets - 1).i64(timestamp_ms).i64(timestamp_ms);
-    let checked = checked.i64(-1).i16(-1).i32(-1).i32(1).varint(record.len()).raw(&record).0;
+    batch_of(&record(0, value), 0, (1, offsets), timestamp_ms)
+}
+
+/// A compressed batch of `count` records with the same value.
+pub fn gzip_batch(value: &[u8], count: usize, timestamp_ms: i64) -> Vec<u8> {
+    let mut records = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    for offset in 0..count {
+        std::io::Write::write_all(&mut records, &record(offset, value)).expect("a write to memory");
+    }
+    batch_of(&records.finish().expect("a write to memory"), 1, (count as i32, count as i32), timestamp_ms)
+}
+
+fn record(offset: usize, value: &[u8]) -> Vec<u8> {
+    let fields = EncodedFields::default()
+        .raw(&[0, 0])
+        .varint(offset)
+        .raw(&[1])
+        .varint(value.len())
+        .raw(value)
+        .raw(&[0])
+        .0;
+    EncodedFields::default().varint(fields.len()).raw(&fields).0
+}
+
+fn batch_of(records: &[u8], codec: i16, (count, offsets): (i32, i32), timestamp_ms: i64) -> Vec<u8> {
+    let checked = EncodedFields::default().i16(codec).i32(offsets - 1).i64(timestamp_ms).i64(timestamp_ms);
+    let checked = checked.i64(-1).i16(-1).i32(-1).i32(count).raw(records).0;
     let rest = EncodedFields::default().i32(0).raw(&[2]).raw(&crc32c(&checked).to_be_bytes()).raw(&checked);
     EncodedFields::default().i64(0).bytes(&rest.0).0
 }
