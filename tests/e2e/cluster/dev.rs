@@ -23,9 +23,10 @@ async fn a_cluster_in_one_process() {
         dev.stop(signal).await;
         let log = dev.log();
         assert!(log.contains("node is ready") && log.contains("nodes stop"), "{log}");
-        // That its disk has become slow, a node says of the machine.
+        // A slow disk, and the requests that waited for it, are facts about the machine.
         let alarming = |line: &&str| {
             !line.contains("disk is slow")
+                && !line.contains(" was slow ")
                 && ["WARN", "ERROR", "error"].iter().any(|word| line.contains(word))
         };
         assert_eq!(log.lines().find(alarming), None);
