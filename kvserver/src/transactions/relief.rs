@@ -8,7 +8,7 @@
 //! | changes a key and lets it expire | [`UPDATE_GROWTH_BYTES_MAX`] |
 //! | writes to protected spaces, and creates no key | likewise |
 //!
-//! Consumer groups and their offsets do not count for these limits. All growth counts against the coordinator's
+//! Consumer groups, their offsets and the claims of tasks do not count for these limits. All growth counts against the coordinator's
 //! [`ReliefBudget`], which also paces the writes, because each takes room in the log.
 
 use super::plan::{PlannedWrite, SpaceKey};
@@ -20,6 +20,8 @@ use tokio::time::Instant;
 
 /// Roughly what a key costs in memory beyond its bytes.
 const KEY_OVERHEAD_BYTES: i64 = 128;
+
+const NODE_ID_DIGITS_MAX: usize = 20;
 
 /// Room for a finished task's result.
 const DELETION_GROWTH_BYTES_MAX: i64 = 64 << 10;
@@ -68,6 +70,12 @@ impl ReliefCost {
                 consumes = true;
                 continue;
             }
+            if after.is_some_and(|value| is_task_claim(&place.key, value)) {
+                // Any writer can create such keys, so new ones must not use up the internal budget.
+                cost.is_internal &= before.is_some();
+                cost.is_urgent = true;
+                continue;
+            }
             limited_bytes += size(after) - size(before);
             cost.is_internal &= after.is_none() || rules.is_protected;
             match (before, after) {
@@ -77,7 +85,7 @@ impl ReliefCost {
                 (None, None) => {}
             }
         }
-        cost.is_urgent = deletes || (cost.is_internal && !consumes);
+        cost.is_urgent |= deletes || (cost.is_internal && !consumes);
         let bytes_max = match deletes {
             true => DELETION_GROWTH_BYTES_MAX,
             false if expires || (cost.is_internal && !creates) => UPDATE_GROWTH_BYTES_MAX,
@@ -85,6 +93,12 @@ impl ReliefCost {
         };
         (limited_bytes <= bytes_max).then_some(cost)
     }
+}
+
+/// Whether the write names the node that runs a service's task. Such tasks free space, and stop unless they can renew their claim.
+fn is_task_claim(key: &[u8], value: &[u8]) -> bool {
+    let node = value.strip_prefix(b"n").filter(|id| id.len() <= NODE_ID_DIGITS_MAX);
+    key.starts_with(b"tasks/") && node.is_some_and(|id| !id.is_empty() && id.iter().all(u8::is_ascii_digit))
 }
 
 /// Why a budget does not admit a transaction.
@@ -180,6 +194,7 @@ mod tests {
             (&[(OPEN, "old", None), (OPEN, "new", Some(5_000))], Some(false)),
             (&[(OPEN, "old", None), (OPEN, "new", Some(100_000))], None),
             (&[(OPEN, "absent", None), (OPEN, "new", Some(1))], None),
+            (&[(OPEN, "tasks/of-a-program", Some(2))], None),
             (&[(OPEN, "@offset", Some(5_000))], Some(true)),
             (&[(OPEN, "@offset", Some(1)), (OPEN, "new", Some(1))], None),
             (&[(PROTECTED, "old", Some(200))], Some(true)),

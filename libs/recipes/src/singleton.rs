@@ -9,7 +9,7 @@
 //! [token](SingletonClaim::token). Deleting the key stops the task at the owner's next renewal.
 
 use crate::linearizable_client;
-use client::{Client, Error, Revision, Version, WritePrecondition};
+use client::{Client, Code, Error, Revision, Version, WritePrecondition};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
@@ -106,11 +106,8 @@ impl SingletonTask {
                 }
             },
         };
-        match self.write_claim(expect).await {
-            Ok((mark, since)) => Ok(Some(SingletonClaim { mark, since, token: mark.revision.0 })),
-            Err(Error::VersionMismatch { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+        let written = self.write_claim(expect).await?;
+        Ok(written.map(|(mark, since)| SingletonClaim { mark, since, token: mark.revision.0 }))
     }
 
     /// Runs `work` while renewing ownership; `None` if ownership was lost and `work` was dropped.
@@ -141,7 +138,7 @@ impl SingletonTask {
         sleep_until(turn.since + RENEW_INTERVAL).await;
         let mut mark = turn.mark;
         loop {
-            if let Ok(changed) = self.write_claim(mark.unchanged_condition()).await {
+            if let Ok(Some(changed)) = self.write_claim(mark.unchanged_condition()).await {
                 return Some(changed);
             }
             // An earlier try may have taken effect without an answer.
@@ -178,11 +175,24 @@ impl SingletonTask {
         }))
     }
 
-    /// Writes this process's name if `expect` holds. Also returns when the write began.
-    async fn write_claim(&self, expect: WritePrecondition) -> Result<(ClaimKeyVersion, Instant), Error> {
+    /// Writes this process's name if `expect` holds, or else returns `None`. Also returns when the write began.
+    async fn write_claim(
+        &self,
+        expect: WritePrecondition,
+    ) -> Result<Option<(ClaimKeyVersion, Instant)>, Error> {
         let since = Instant::now();
-        let written = self.client.put_if(&self.key, &self.worker, expect).await?;
-        Ok((ClaimKeyVersion { version: written.version, revision: written.revision }, since))
+        let mark = match self.client.put_if(&self.key, &self.worker, expect).await {
+            Ok(written) => Some(ClaimKeyVersion { version: written.version, revision: written.revision }),
+            Err(Error::VersionMismatch { .. }) => None,
+            // The task may be what frees space. Unlike a put, a transaction passes a full node, but it returns no version.
+            Err(Error::Rejected { code: Code::InsufficientStorage, .. }) => {
+                let claim = self.client.transaction().when(&self.key, expect).put(&self.key, &self.worker);
+                let owner = if claim.commit().await?.held { self.read_owner().await? } else { None };
+                owner.and_then(|(mark, is_own)| is_own.then_some(mark))
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(mark.map(|mark| (mark, since)))
     }
 }
 

@@ -157,6 +157,13 @@ async fn a_full_node_can_be_consumed_and_emptied() {
     }
     let refused = client.transaction().put("new", "data").delete("absent").commit().await;
     assert!(matches!(refused, Err(Error::Rejected { code: Code::InsufficientStorage, .. })), "{refused:?}");
+
+    // As after the shutdown of the node that ran the task.
+    let space = client.space("redis");
+    space.delete("tasks/sweep").await.expect("deleted");
+    let claim = async || Some(space.get("tasks/sweep").await.ok()??.revision);
+    let first = until_some("the node claims the task that frees deleted values", claim).await;
+    until("it renews its claim", async || claim().await > Some(first)).await;
 }
 
 /// Every consumer stops at a lost chunk and learns its offsets, or skips it and says so. Retention passes it.
