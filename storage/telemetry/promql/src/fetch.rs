@@ -94,6 +94,8 @@ impl<'a> SelectorRead<'a> {
     }
 
     pub(crate) fn reducer(&self, evaluator: &Evaluator) -> Result<SeriesReducer, QueryError> {
+        // Within a subquery, the parameter is evaluated before the subquery has reserved for its steps.
+        let _steps = evaluator.budget.charge_bytes(self.grid.steps.saturating_mul(size_of::<f64>()))?;
         Ok(SeriesReducer {
             reduction: self.reduction,
             parameter: self.parameter.map(|scalar| evaluator.scalar(scalar, &self.grid)).transpose()?,

@@ -178,10 +178,14 @@ fn memory_is_bounded() {
     let store = store();
     let doubling = (0..30)
         .fold("load".to_owned(), |inner, _| format!(r#"label_join({inner}, "pod", "", "pod", "pod")"#));
+    let parameter = (0..50).fold("quantile_over_time(scalar(no + no), no[1m])".to_owned(), |inner, _| {
+        format!("last_over_time({inner}[200y:1ms])")
+    });
     for query in [
         "vector(1)[200y:1ms]",
         "count_over_time(absent(missing)[1y:1s])",
         "quantile_over_time(0.5, vector(1)[160m:1ms])",
+        &parameter,
         &doubling,
     ] {
         assert!(matches!(store.instant(query, 0), Err(QueryError::Execution(_))), "{query}");
