@@ -316,6 +316,33 @@ async fn queries_follow_the_memory_budget() {
     assert_eq!(reader.select(&Selection::default()).await.unwrap_err().code, Code::BatchTooLarge);
 }
 
+/// While readers leave no memory for a rollup, days still expire. The rollup follows a retention that was raised meanwhile.
+#[tokio::test(start_paused = true)]
+async fn a_waiting_merge_holds_up_no_retention() {
+    let cluster = SimulatedCluster::with_config(6, 3, chunks::Config::default());
+    let (client, memory) = (cluster.client(1), RequestMemory::with_capacity(32 << 20));
+    let readers = memory.account("panels", MemoryClass::Read).try_reserve(24 << 20).unwrap();
+    let segments = SegmentStore::new("metrics", &client, &client, Some(cluster.chunks(1)), 6)
+        .with_memory(memory.clone());
+    let (store, mut batch) = (SeriesStore::new(segments.clone()), SampleBatch::new());
+    let samples = [20, 40].map(|days| Sample { time_ms: START_MS - days * DAY_MS, value: 1.0 });
+    batch.push_series(&mut [(NAME_LABEL, "cpu")], samples.into_iter());
+    store.append("test", START_MS as u64, batch).await.unwrap();
+    store.clone().spawn_maintenance();
+    sleep(27 * MINUTE).await;
+    cluster.wait_until("a rollup waits", async || memory.usage().iter().any(|it| it.waiting > 0)).await;
+
+    let month = 30 * 24 * 60 * MINUTE;
+    store.configure(SeriesStoreConfig { raw_age: month, hour_age: month, ..SeriesStoreConfig::default() });
+    cluster
+        .wait_until("a day expires", async || segments.snapshot().await.unwrap().segments.len() == 1)
+        .await;
+    drop(readers);
+    sleep(MINUTE).await;
+    let found = store.reader().await.unwrap().select(&Selection::default()).await.unwrap();
+    assert_eq!(found[0].samples, samples[..1]);
+}
+
 /// A lost block fails the queries that need it. Its neighbours are merged, older days are rolled up, and it expires.
 #[tokio::test(start_paused = true)]
 async fn a_lost_block_stops_nothing_else() {

@@ -5,7 +5,7 @@
 
 use crate::block::{Block, Resolution};
 use crate::config::SeriesStoreConfig;
-use crate::merge::{merge, series_points_max};
+use crate::merge::{blocks_max, merge, series_points_max};
 use proto::Error;
 use service_host::chunks::BlobId;
 use service_segments::{SegmentChange, SegmentStore, Snapshot};
@@ -46,6 +46,7 @@ pub(crate) async fn compact(
         unsealed_sequence,
         unreadable,
         series_points_max: series_points_max(segments),
+        blocks_max: blocks_max(segments).clamp(MERGE_BLOCKS_MIN, MERGE_BLOCKS_MAX),
         snapshot: &snapshot,
     };
     let blocks = Block::list(&snapshot)?;
@@ -90,6 +91,7 @@ struct CompactionPlanner<'s> {
     unsealed_sequence: u64,
     unreadable: BTreeSet<BlobId>,
     series_points_max: u64,
+    blocks_max: usize,
 }
 
 impl CompactionPlanner<'_> {
@@ -199,7 +201,7 @@ impl CompactionPlanner<'_> {
             points += block.summary.series_points_max;
             points <= self.series_points_max
         };
-        &blocks[..blocks.iter().take(MERGE_BLOCKS_MAX).take_while(fits).count().max(1)]
+        &blocks[..blocks.iter().take(self.blocks_max).take_while(fits).count().max(1)]
     }
 }
 

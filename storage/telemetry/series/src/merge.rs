@@ -4,18 +4,23 @@ use crate::block::{Block, GroupDecoder, GroupIndex, GroupLocation, Resolution, d
 use crate::block_builder::{BlockBuilder, GROUP_BYTES};
 use crate::labels::Labels;
 use crate::sample::Series;
-use proto::Error;
+use proto::{Code, Error};
 use service_host::chunks::CHUNK_BYTES;
 use service_host::{MemoryAccount, MemoryClass};
 use service_segments::{SegmentStore, StagedSegment, run_blocking};
 use std::sync::Arc;
+use std::time::Duration;
 use std::vec;
+use tokio::time::timeout;
 
 /// What a point of the current series takes while it is decoded, sorted and encoded.
 const POINT_BYTES: usize = 64;
 
 /// The most points of one series that a merge holds on a large node.
 const SERIES_POINTS_MAX: usize = 4 << 20;
+
+/// After this wait for memory, compaction plans again: days may have expired, and retention may have changed.
+const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How far a merge has read one block.
 struct BlockCursor {
@@ -54,6 +59,11 @@ pub(crate) fn series_points_max(segments: &SegmentStore) -> u64 {
     (account(segments).bytes_max() / 2 / POINT_BYTES).min(SERIES_POINTS_MAX) as u64
 }
 
+/// The number of blocks whose groups take a quarter of what a request may have at this node.
+pub(crate) fn blocks_max(segments: &SegmentStore) -> usize {
+    account(segments).bytes_max() / 4 / (2 * GROUP_BYTES)
+}
+
 /// Each block's group, its share of the output and its largest series; and the buffers of the builder and the writer.
 fn merge_bytes(blocks: &[Block]) -> usize {
     let of_block = |block: &Block| {
@@ -70,7 +80,9 @@ pub(crate) async fn merge(
     resolution: Resolution,
 ) -> Result<StagedSegment, Error> {
     let bytes = merge_bytes(blocks);
-    let _reservation = account(segments).reserve_without_deadline(bytes..=bytes).await;
+    let _reservation = timeout(MEMORY_TIMEOUT, account(segments).reserve_without_deadline(bytes..=bytes))
+        .await
+        .map_err(|_| Error::new(Code::Overloaded, "the node has no memory free for a merge"))?;
     let sequence = blocks.iter().map(|block| block.summary.sequence).max().unwrap_or(0);
     let (mut builder, mut cursors) =
         (BlockBuilder::new(resolution, blocks[0].summary.day, sequence)?, Vec::new());

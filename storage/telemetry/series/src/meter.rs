@@ -58,18 +58,20 @@ impl MemoryMeter {
         account: &MemoryAccount,
         work: impl Fn(Self) -> F,
     ) -> Result<T, E> {
-        let (mut least, mut most) = (STEP_BYTES, STEP_BYTES);
+        let mut reserved = account.reserve(STEP_BYTES.min(account.bytes_max())).await;
+        let mut is_last = false;
         loop {
-            let reserved = account.reserve_range(least.min(account.bytes_max())..=most).await;
             let meter = Self::with_reservation(account, reserved.map_err(Error::from)?);
             let result = work(meter.clone()).await;
             let refused_bytes = meter.0.lock().refused_bytes;
-            match refused_bytes {
-                Some(bytes) if result.is_err() => {
-                    (least, most) =
-                        (bytes + bytes / 2 + RETRY_HEADROOM_BYTES, 4 * bytes + RETRY_HEADROOM_BYTES)
-                }
-                _ => return result,
+            let Some(bytes) = refused_bytes.filter(|_| result.is_err() && !is_last) else { return result };
+            drop((meter, result));
+            let least = (bytes + bytes / 2 + RETRY_HEADROOM_BYTES).min(account.bytes_max());
+            reserved = account.reserve_range(least..=4 * bytes + RETRY_HEADROOM_BYTES).await;
+            is_last = reserved.is_err();
+            if is_last {
+                // The headroom may exceed a shrunk budget, or the share that other classes leave, although the work fits.
+                reserved = account.reserve(bytes).await;
             }
         }
     }
@@ -184,5 +186,19 @@ mod tests {
         };
         try_join_all((0..8).map(|_| grow_to(30))).await.unwrap();
         assert_eq!(grow_to(65).await.unwrap_err().code, Code::BatchTooLarge);
+    }
+
+    /// Alerts that each fit into the writers' share all finish while readers hold the rest, also if they collide.
+    #[tokio::test(start_paused = true)]
+    async fn work_that_fits_needs_no_headroom() {
+        let memory = RequestMemory::with_capacity(32 << 20);
+        let _readers = memory.account("panels", MemoryClass::Read).try_reserve(24 << 20).unwrap();
+        let account = memory.account("alerts", MemoryClass::Write);
+        let work = |meter: MemoryMeter| async move {
+            let _charge = meter.charge(3 << 20)?;
+            tokio::task::yield_now().await;
+            Ok::<_, Error>(())
+        };
+        try_join_all((0..4).map(|_| MemoryMeter::run(&account, work))).await.unwrap();
     }
 }

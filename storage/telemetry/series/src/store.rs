@@ -88,7 +88,8 @@ impl SeriesStore {
     pub fn new(segments: SegmentStore) -> Self {
         let (senders, cache) =
             (Arc::new(SenderCounters::new(STORE_NAME)), Arc::new(ReaderCache::new(segments.memory())));
-        Self { segments, config: Arc::default(), limiter: Arc::default(), senders, cache }
+        let limiter = Arc::new(Mutex::new(SeriesLimiter::new(segments.memory())));
+        Self { segments, config: Arc::default(), limiter, senders, cache }
     }
 
     /// The kind of data `metrics`.
