@@ -3,6 +3,7 @@
 //! Without targets, a node only watches their keys. It holds a lease, and follows the registry, only while a target needs that.
 
 use super::fetch::PageFetcher;
+use super::recorder::RecorderMemory;
 use super::runner::{EndpointRunner, ScrapeContext};
 use super::target::{ScrapeEndpoint, ScrapeTarget, TARGETS};
 use crate::SPACE;
@@ -136,6 +137,7 @@ impl ScrapeAssignment {
             host: self.host.clone(),
             queue,
             fetcher: PageFetcher::new(self.host.memory())?,
+            recorder_memory: RecorderMemory::new(self.host.memory()),
             parsers: Arc::new(Semaphore::new(PARSERS_MAX)),
             is_registered: self.is_registered.clone(),
         };

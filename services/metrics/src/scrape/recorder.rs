@@ -4,10 +4,11 @@
 use super::fetch::{FetchedPage, ScrapeError};
 use crate::exposition::{ExposedSample, ExpositionFormat, parse_page, split_off_values};
 use crate::pushed_samples::{DecodeError, SAMPLES_MAX};
-use service_host::MemoryAccount;
+use service_host::{BudgetHolder, FairBudget, MemoryAccount, RequestMemory, Reservation};
 use service_segments::run_blocking;
 use service_series::{Labels, MemoryCharge, MemoryMeter, NAME_LABEL, Sample, SampleBatch};
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The series that describe a scrape.
@@ -15,6 +16,27 @@ const REPORT_NAMES: [&str; 3] = ["up", "scrape_duration_seconds", "scrape_sample
 
 /// Roughly what recording a line needs, beyond three copies of its text and two of the endpoint's labels.
 const LINE_BYTES: usize = 96;
+
+/// All recorders together may remember as much as this many caches.
+const STATE_CACHES: usize = 4;
+
+/// After scrapes were skipped for this long, they count as failed. Otherwise `up` would vanish with the other series after
+/// PromQL's five minutes, and their alerts would resolve while none fires.
+const SKIPPED_MS_MAX: u64 = 3 * 60_000;
+
+/// The memory for what a node's recorders remember between scrapes.
+#[derive(Clone)]
+pub(super) struct RecorderMemory {
+    budget: Arc<FairBudget>,
+    bytes_max: usize,
+}
+
+impl RecorderMemory {
+    pub(super) fn new(memory: &RequestMemory) -> Self {
+        let bytes_max = STATE_CACHES * memory.cache_bytes(usize::MAX);
+        Self { budget: FairBudget::new("metrics scraped series", bytes_max), bytes_max }
+    }
+}
 
 /// Remembers an endpoint's series from one scrape to the next.
 #[derive(Default)]
@@ -26,6 +48,11 @@ pub(crate) struct ScrapeRecorder {
     /// Each line of the last page up to its value, and the line's series: most pages differ from the last only in their values.
     /// Empty if that page was bad, or had timestamps or exemplars.
     known_lines: Vec<(Box<[u8]>, Labels)>,
+    /// The memory of `live_series` and of `known_lines`.
+    state_bytes: [usize; 2],
+    reservation: Option<Reservation>,
+    /// The time of the last page, or else of the first skipped scrape.
+    skipped_since_ms: Option<u64>,
 }
 
 /// The result of a scrape.
@@ -87,6 +114,24 @@ impl ScrapeRecorder {
         Ok(recorded)
     }
 
+    /// Whether the scrape at `time_ms` may be left out for lack of memory.
+    pub(super) fn may_skip(&mut self, time_ms: u64) -> bool {
+        time_ms.abs_diff(*self.skipped_since_ms.get_or_insert(time_ms)) <= SKIPPED_MS_MAX
+    }
+
+    /// Forgets what has no room: first the known lines, which only save time, and then the series, which then get no stale markers.
+    pub(super) fn fit_into(&mut self, memory: &RecorderMemory) {
+        self.reservation = None;
+        let [series_bytes, lines_bytes] = &mut self.state_bytes;
+        if memory.budget.held_units() + *series_bytes + *lines_bytes > memory.bytes_max / 2 {
+            (self.known_lines, *lines_bytes) = (Vec::new(), 0);
+        }
+        self.reservation = memory.budget.try_reserve(&BudgetHolder::default(), *series_bytes + *lines_bytes);
+        if self.reservation.is_none() {
+            (self.live_series, self.known_lines, self.state_bytes) = Default::default();
+        }
+    }
+
     /// The stale markers of an endpoint that no longer exists.
     pub(super) fn finish(self, time_ms: u64) -> SampleBatch {
         let (mut batch, reports) = (SampleBatch::new(), REPORT_NAMES.map(|name| self.report_labels(name)));
@@ -118,6 +163,8 @@ impl ScrapeRecorder {
         }
         if error.is_some() {
             self.known_lines = Vec::new();
+        } else {
+            self.skipped_since_ms = Some(time_ms as u64);
         }
         if !parsed.has_known_series {
             let mut live_series = HashSet::with_capacity(samples);
@@ -128,6 +175,11 @@ impl ScrapeRecorder {
             for labels in std::mem::replace(&mut self.live_series, live_series) {
                 batch.push(&labels, Sample::stale(time_ms));
             }
+            self.state_bytes = [
+                self.live_series.capacity() * size_of::<Labels>()
+                    + self.live_series.iter().map(Labels::memory_bytes).sum::<usize>(),
+                self.known_lines.iter().map(|known| size_of_val(known) + known.0.len()).sum(),
+            ];
         }
         RecordedScrape { batch, error, samples, exemplars: parsed.exemplars }
     }
@@ -206,7 +258,7 @@ impl ScrapeRecorder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use service_host::{MemoryClass, RequestMemory};
+    use service_host::MemoryClass;
 
     fn describe(batch: &SampleBatch) -> Vec<String> {
         let mut lines = Vec::from_iter(batch.iter().map(|(labels, sample)| {
@@ -282,5 +334,33 @@ mod tests {
         assert!(matches!(recorder().prepare(page.clone(), &account).await, Err(ScrapeError::NoMemory)));
         drop(all);
         assert!(recorder().prepare(page, &account).await.is_ok());
+    }
+
+    /// A shortage that lasts counts as a failure before the endpoint's series vanish, and until a page is recorded again.
+    #[test]
+    fn scrapes_are_not_skipped_for_ever() {
+        let mut recorder = recorder();
+        scrape(&mut recorder, "a 1\n");
+        assert_eq!([60_000, 240_000].map(|time_ms| recorder.may_skip(time_ms)), [true, false]);
+        recorder.record_page(240_000, Duration::ZERO, Err("no memory".to_owned()));
+        assert!(!recorder.may_skip(300_000));
+    }
+
+    /// Without room, recorders give up their known lines and then their stale markers, but no sample.
+    #[test]
+    fn state_follows_the_memory_limit() {
+        let memory = RecorderMemory::new(&RequestMemory::for_limit(16 << 10));
+        let mut recorders: [_; 20] = std::array::from_fn(|_| recorder());
+        for recorder in &mut recorders {
+            scrape(recorder, "a 1\n");
+            recorder.fit_into(&memory);
+        }
+        let mut kept =
+            Vec::from_iter(recorders.iter().map(|it| (it.live_series.len(), it.known_lines.len())));
+        kept.dedup();
+        assert_eq!(kept, [(1, 1), (1, 0), (0, 0)]);
+        assert_eq!(scrape(&mut recorders[19], "a 2\n"), ["a 2", "up 1"]);
+        drop(recorders);
+        assert_eq!(memory.budget.held_units(), 0);
     }
 }

@@ -1,7 +1,7 @@
 //! The task that scrapes one endpoint. It holds nothing that another endpoint needs while it waits for its own.
 
 use super::fetch::{FetchedPage, PageFetcher, ScrapeError};
-use super::recorder::ScrapeRecorder;
+use super::recorder::{RecorderMemory, ScrapeRecorder};
 use super::schedule::ScrapeSchedule;
 use super::status::{EndpointHealth, EndpointStatus, StatusGuard};
 use super::target::ScrapeEndpoint;
@@ -30,6 +30,7 @@ pub(super) struct ScrapeContext {
     pub(super) host: Host,
     pub(super) queue: SampleQueue,
     pub(super) fetcher: PageFetcher,
+    pub(super) recorder_memory: RecorderMemory,
     /// Limits the pages that are decompressed and parsed at once.
     pub(super) parsers: Arc<Semaphore>,
     /// Whether the cluster has confirmed that this node is a scraper.
@@ -98,16 +99,18 @@ impl EndpointRunner {
             return Ok(());
         }
         let parser = context.parsers.acquire().await.expect("the semaphore is never closed");
-        let (page, charge) =
-            match async { self.recorder.prepare(page?, &context.fetcher.account).await }.await {
-                Ok((page, charge)) => (Ok(page), Some(charge)),
-                Err(ScrapeError::Endpoint(why)) => (Err(why), None),
-                Err(ScrapeError::NoMemory) => {
-                    self.report_skipped(endpoint, time_ms);
-                    return Ok(());
-                }
-            };
+        let prepared = async { self.recorder.prepare(page?, &context.fetcher.account).await }.await;
+        let (page, charge) = match prepared {
+            Ok((page, charge)) => (Ok(page), Some(charge)),
+            Err(ScrapeError::Endpoint(why)) => (Err(why), None),
+            Err(ScrapeError::NoMemory) if self.recorder.may_skip(time_ms) => {
+                self.report_skipped(endpoint, time_ms);
+                return Ok(());
+            }
+            Err(ScrapeError::NoMemory) => (Err("this node has no memory free for the page".to_owned()), None),
+        };
         let scrape = self.recorder.record(time_ms, duration, page).await?;
+        self.recorder.fit_into(&context.recorder_memory);
         let mut reservation = charge.map(MemoryCharge::into_reservation);
         if let Some(reservation) = &mut reservation {
             reservation.shrink_to(2 * scrape.batch.memory_bytes());
