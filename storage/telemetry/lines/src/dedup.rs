@@ -19,6 +19,8 @@ const SEALED_VERDICTS_MAX: u64 = 2_048;
 #[derive(Default)]
 pub(crate) struct Deduplicator {
     judge: Arc<Mutex<DuplicateDetector>>,
+    /// Held by the one reader that may build a second window.
+    rebuild: Arc<Mutex<()>>,
 }
 
 impl Deduplicator {
@@ -31,9 +33,11 @@ impl Deduplicator {
     ) -> Result<Vec<LineBlock>, Error> {
         let Some(first) = entries.iter().find_map(sequence_if_numbered) else { return Ok(entries) };
         let mut judge = self.judge.clone().lock_owned().await;
+        let mut rebuild = None;
         if first < judge.first_sequence {
             // The view is older than this node's verdicts, so its reader starts from nothing.
             judge = Arc::<Mutex<DuplicateDetector>>::default().lock_owned().await;
+            rebuild = Some(self.rebuild.clone().lock_owned().await);
         }
         let mut sealed = Vec::new();
         if judge.next_sequence < view.journal_start() {
@@ -52,6 +56,7 @@ impl Deduplicator {
         let view = view.clone();
         // The lock moves along, so a reader that gives up cannot leave the judge half updated.
         run_blocking(move || {
+            let _rebuild = rebuild;
             judge.skip_sealed(&view, &sealed)?;
             entries.iter_mut().try_for_each(|entry| judge.remove_resends(&view, entry))?;
             Ok(entries)
