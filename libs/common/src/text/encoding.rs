@@ -46,7 +46,7 @@ impl TextEncoding {
         if let Some(encoding) = Self::WIDE.into_iter().chain([Self::Bytes]).find(has_bom) {
             return encoding;
         }
-        if !head.contains(&0) || is_utf8_with_few_zeros(head) {
+        if !head.contains(&0) || is_text_with_few_zeros(head) {
             return Self::Bytes;
         }
         let scored =
@@ -167,14 +167,16 @@ fn is_binary_control_char(character: char) -> bool {
     character.is_ascii_control() && !character.is_ascii_whitespace() && character != '\x1b'
 }
 
-/// Logs of C programs have a zero byte after each line feed, which alone would look like UTF-16.
-fn is_utf8_with_few_zeros(head: &[u8]) -> bool {
+/// Logs of C programs have a zero byte after each line feed, which alone would look like UTF-16. They may also have some
+/// Latin-1 or control characters, but far fewer than the UTF-16 of other scripts seems to have.
+fn is_text_with_few_zeros(head: &[u8]) -> bool {
     let zeros = head.iter().filter(|byte| **byte == 0).count();
     let is_utf8 = str::from_utf8(head).err().is_none_or(|error| error.error_len().is_none());
     // In the UTF-16 of Indic scripts, every second byte is a tab or another control character.
     let controls = head.iter().filter(|byte| byte.is_ascii_control()).count();
-    let has_binary = head.iter().any(|byte| *byte != 0 && is_binary_control_char((*byte).into()));
-    4 * zeros < head.len() && 5 * controls < 2 * head.len() && is_utf8 && !has_binary
+    let binary = head.iter().filter(|byte| **byte != 0 && is_binary_control_char((**byte).into())).count();
+    let legacy = if is_utf8 { 0 } else { head.utf8_chunks().map(|chunk| chunk.invalid().len()).sum() };
+    4 * zeros < head.len() && 5 * controls < 2 * head.len() && 20 * (binary + legacy) <= head.len()
 }
 
 #[cfg(test)]
@@ -222,5 +224,13 @@ mod tests {
         assert_eq!(Utf16Le.decode(b"a\0\0\xd8b\0"), Err(InvalidTextError { offset: 2 }));
         assert_eq!(Utf16Be.decode(b"\0a\0"), Err(InvalidTextError { offset: 2 }));
         assert_eq!(Utf32Be.decode(b"\0\x11\0\0"), Err(InvalidTextError { offset: 0 }));
+    }
+
+    /// A log with a zero byte after its line feed is not UTF-16 because it also has a Latin-1 or a control character.
+    #[test]
+    fn stray_bytes_do_not_make_a_log_utf16() {
+        for log in [&b"order 4711 paid in Z\xfcrich.\n\0"[..], b"the printer is out of ink\x07\n\0"] {
+            assert_eq!([log, &log[1..]].map(TextEncoding::detect), [Bytes; 2], "{log:?}");
+        }
     }
 }
