@@ -56,8 +56,8 @@ pub fn read(mut input: impl BufRead) -> Result<History, ReadError> {
         if text.len() as u64 == LINE_BYTES_MAX {
             return Err(wrong(format!("longer than {LINE_BYTES_MAX} bytes")));
         }
-        if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
-            return Err(wrong("the file is UTF-16; save it as UTF-8".to_owned()));
+        if let Some(encoding) = unsupported_encoding(&text) {
+            return Err(wrong(format!("the file is {encoding}; save it as UTF-8, or use flotilla check")));
         }
         let json = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text).trim_ascii_end();
         if json.is_empty() {
@@ -68,6 +68,15 @@ pub fn read(mut input: impl BufRead) -> Result<History, ReadError> {
         history.push(entry).map_err(|what| ReadError::Order { line, what })?;
     }
     Ok(history)
+}
+
+/// The checker shares no code with the product, not even its text decoder, so it only names these.
+fn unsupported_encoding(line: &[u8]) -> Option<&'static str> {
+    match line {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..] => Some("UTF-16"),
+        [0x1f, 0x8b, ..] => Some("gzip"),
+        _ => None,
+    }
 }
 
 /// The parser sees one line at a time, so its own line number is always 1.
