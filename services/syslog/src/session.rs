@@ -213,8 +213,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin, K: LineSink> TcpSession<'a, S, K> {
 impl<S, K: LineSink> TcpSession<'_, S, K> {
     fn record_lines(&self, lines: usize, is_error: bool, latency: Option<Duration>) {
         let metrics = if self.decoder.is_relp() { &self.metrics.relp } else { &self.metrics.plain };
-        let requests = lines as u64;
-        metrics.record_batch(BatchCounts { requests, errors: if is_error { requests } else { 0 } }, latency);
+        let mut counts = BatchCounts::default();
+        counts.requests = lines as u64;
+        counts.errors = if is_error { counts.requests } else { 0 };
+        metrics.record_batch(counts, latency);
     }
 }
 
