@@ -55,6 +55,8 @@ struct TransferWaits {
     /// How far it is ahead instead: a steady client's TCP window opens in bursts. At most `total`, because a client that never
     /// reads also takes a first burst.
     lead: Duration,
+    /// Lifts that bound.
+    allows_pauses: bool,
 }
 
 /// How a client treats the transfer that waits for it; the worst is the greatest.
@@ -118,6 +120,13 @@ impl TransferPace {
         }
     }
 
+    /// Lets this transfer pause for 10 s from its start, as a client does that limits its bandwidth.
+    pub fn allow_pauses(&self) {
+        self.has_waited.store(true, Ordering::Relaxed);
+        let mut waits = self.lock_waits();
+        (waits.allows_pauses, waits.lead) = (true, LEAD_MAX);
+    }
+
     /// Records that a read or write has to wait for the client.
     pub fn record_blocked(&self) {
         self.has_waited.store(true, Ordering::Relaxed);
@@ -133,7 +142,8 @@ impl TransferPace {
             waits.total += waited;
             let (debit, credit) = (waits.behind + waited, waits.lead + earned);
             waits.behind = debit.saturating_sub(credit).min(GRACE);
-            waits.lead = credit.saturating_sub(debit).min(waits.total).min(LEAD_MAX);
+            let lead_max = if waits.allows_pauses { LEAD_MAX } else { waits.total.min(LEAD_MAX) };
+            waits.lead = credit.saturating_sub(debit).min(lead_max);
         }
     }
 
