@@ -27,7 +27,10 @@ pub(crate) async fn create(
     new.attributes = attributes(&new.path, None);
     // The prefix keeps these names apart from those that tus chooses.
     new.name = request.name.map(|name| format!("parallel:{name}"));
-    describe(&objects, objects.create_upload_and_bucket(new).await?).await
+    new.defers_bucket = true;
+    let upload = objects.create_upload(new).await?;
+    objects.ensure_bucket(upload.path.bucket()).await?;
+    describe(&objects, upload).await
 }
 
 pub(crate) async fn get(

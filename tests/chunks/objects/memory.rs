@@ -5,9 +5,9 @@ use crate::model::path;
 use crate::{SimulatedCluster, run};
 use bytes::Bytes;
 use chunks::CHUNK_BYTES;
-use futures_util::TryStreamExt;
+use futures_util::{FutureExt, TryStreamExt};
 use proto::Code;
-use service_host::{MemoryClass, Reservation};
+use service_host::{BudgetHolder, MemoryClass, Reservation};
 use service_objects::{ByteStream, Condition, Error, Hashes, ListRequest};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -110,5 +110,34 @@ fn blobs_need_no_second_reservation() {
             let pieces = cluster.chunks(node).read(staged.blob(), 0..data.len() as u64);
             assert!(pieces.try_collect::<Vec<Bytes>>().await.unwrap().concat() == data);
         }
+    });
+}
+
+/// While large uploads fill their account, a small one passes and a large one waits. It evicts no client that only pauses, but one
+/// that has stalled.
+#[test]
+fn uploads_wait_for_clients_that_send_in_bursts() {
+    for_seeds(0..1, async |cluster| {
+        let stage = async |client: &BudgetHolder, bytes| {
+            cluster.objects(1).with_holder(Some(client)).stage(&path("file"), Some(bytes), Hashes::Md5).await
+        };
+        let (mut uploads, late) = (Vec::new(), BudgetHolder::default());
+        for _ in 0..18 {
+            let client = BudgetHolder::default();
+            uploads.push((stage(&client, 8 << 20).await.unwrap(), client));
+        }
+        for (_, client) in &uploads {
+            client.upload().record_progress(1);
+            client.upload().record_blocked();
+        }
+        drop(stage(&late, 100_000).await.unwrap());
+        let close_evicted = async {
+            for (seconds, left) in [(8, 18), (5, 17)] {
+                sleep(Duration::from_secs(seconds)).await;
+                uploads.retain(|(_, client)| client.evicted().now_or_never().is_none());
+                assert_eq!(uploads.len(), left);
+            }
+        };
+        assert!(tokio::join!(stage(&late, 8 << 20), close_evicted).0.is_ok());
     });
 }

@@ -7,14 +7,18 @@ use access::{
     TokenRecord,
 };
 use proto::Code;
-use service_objects::{Attributes, Condition, Error, NewUpload, UploadKind};
+use service_objects::{Attributes, CompleteUploadRequest, Condition, Error, Hashes, NewUpload, UploadKind};
 
 fn appender() -> Caller {
+    appender_named("backup")
+}
+
+fn appender_named(name: &str) -> Caller {
     let (token, authenticator) =
-        (Token::new("backup", [1; SECRET_BYTES]), Authenticator::new(TokenMode::Required, None));
+        (Token::new(name, [1; SECRET_BYTES]), Authenticator::new(TokenMode::Required, None));
     let grant = Grant::new(AssignableTokenRole::Append, Vec::new(), vec!["files".to_owned()]).unwrap();
     let secrets = vec![StoredSecret { sha256: token.digest(), until_ms: None }];
-    authenticator.learn([("backup".to_owned(), TokenRecord { grant, secrets, created_ms: 0 })], 0);
+    authenticator.learn([(name.to_owned(), TokenRecord { grant, secrets, created_ms: 0 })], 0);
     authenticator.identify(Some(&token.reveal())).unwrap()
 }
 
@@ -68,5 +72,39 @@ fn an_existing_file_stays_as_it_is() {
         }
         assert_eq!(put(&objects, "file", &data, &Condition::NONE).await.unwrap().info, file.info);
         assert_eq!(read_after_collection(cluster, "file").await.unwrap(), data);
+    });
+}
+
+/// An appender neither aborts, changes nor cuts short the upload of a writer or of another appender. A writer aborts any.
+#[test]
+fn an_upload_is_safe_from_other_appenders() {
+    for_seeds(0..1, async |cluster| {
+        let stranger = cluster.objects(1).with_caller(&appender_named("stranger"));
+        for (name, owner) in [("written", Caller::Anybody), ("appended", appender())] {
+            let owner = cluster.objects(2).with_caller(&owner);
+            let (numbered, sequential) = (
+                create(&owner, name, UploadKind::Numbered).await,
+                create(&owner, name, UploadKind::Sequential).await,
+            );
+            let empty =
+                async || owner.stage(&path(name), None, Hashes::Md5).await.unwrap().finish().await.unwrap();
+            let part = owner.put_part(&numbered, 1, empty().await).await.unwrap();
+            put_at(&owner, &sequential, 0, b"half").await.unwrap();
+            for error in [
+                stranger.abort_upload(&numbered).await.err(),
+                stranger.put_part(&numbered, 1, empty().await).await.err(),
+                stranger
+                    .complete_parts(&numbered, &CompleteUploadRequest::new(vec![(1, part.md5)]))
+                    .await
+                    .err(),
+                put_at(&stranger, &sequential, 4, b"else").await.err(),
+                stranger.set_upload_size(&sequential, 4).await.err(),
+                stranger.complete(&sequential, None, &Condition::NONE).await.err(),
+            ] {
+                assert!(is_forbidden(error.as_ref()), "{name}: {error:?}");
+            }
+            cluster.objects(1).abort_upload(&numbered).await.unwrap();
+            owner.abort_upload(&sequential).await.unwrap();
+        }
     });
 }

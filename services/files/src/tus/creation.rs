@@ -73,6 +73,7 @@ fn parse_request(
     request.is_partial = concat == Some(&UploadConcat::Partial);
     request.note = note.to_json();
     request.ttl = UPLOAD_TTL;
+    request.defers_bucket = true;
     Ok((request, note))
 }
 
@@ -115,11 +116,14 @@ async fn start(
     if !request.is_partial {
         check_name_is_free(objects, &request.path, &note).await?;
     }
-    let mut upload = TusUpload { state: objects.create_upload_and_bucket(request).await?, note };
+    let mut upload = TusUpload { state: objects.create_upload(request).await?, note };
     if let Err(problem) = append(objects, &mut upload.state, headers, body, None).await {
         // The client never learns the URL, so it cannot resume.
         discard(objects, &upload.state).await;
         return Err(problem);
+    }
+    if !upload.state.is_partial {
+        objects.ensure_bucket(upload.state.path.bucket()).await?;
     }
     upload.complete_if_full(objects).await
 }
@@ -137,25 +141,21 @@ async fn concatenate(
     request.kind = UploadKind::Offset;
     request.name = Some(format!("tus:{}", ids.join(" ")));
     request.size = sources.as_ref().map(|sources| sources.iter().map(|source| source.received).sum());
-    let missing_source =
-        || Problem::bad_request("a partial upload does not exist; it may have been used or have expired");
-    let earlier = match objects.create_upload(request.clone()).await {
-        Err(Error::NoSuchBucket) if sources.is_none() => return Err(missing_source()),
-        Err(Error::NoSuchBucket) => objects.create_upload_and_bucket(request.clone()).await?,
-        created => created?,
-    };
+    let earlier = objects.create_upload(request.clone()).await?;
     let result = match &sources {
         _ if earlier.completed.is_some() => Ok(earlier.clone()),
         Some(sources) => copy(objects, request, &note, sources).await,
-        None => Err(missing_source()),
+        None => Err(Problem::bad_request(
+            "a partial upload does not exist; it may have been used or have expired",
+        )),
     };
     let result = match result {
         // A repeated request may race with the first, which then takes the name and frees the partial uploads.
         Err(problem) => reload_if_completed(objects, &earlier).await?.ok_or(problem),
         result => result,
     };
-    // After a server error the upload stays, because the client's retry may already be writing to it.
-    if result.as_ref().is_err_and(|problem| problem.status.is_client_error()) {
+    // After a server error or a lack of memory the upload stays, because the client's retry may already be writing to it.
+    if result.as_ref().is_err_and(|problem| problem.status.is_client_error() && !problem.retryable) {
         discard(objects, &earlier).await;
     }
     let state = result?;

@@ -51,6 +51,8 @@ impl TusUpload {
         if !state.is_partial {
             caller.may_create_file(&state.path.to_string())?;
         }
+        // Before a `PATCH` supersedes the owner's request.
+        objects.check_upload_owner(&state).await?;
         Ok(Self { state, note })
     }
 

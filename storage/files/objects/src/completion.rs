@@ -53,6 +53,7 @@ impl Objects {
                 Some(info) if info.etag != etag => return Err(Error::UploadCompleted),
                 Some(info) => Some(info),
                 None => {
+                    self.check_upload_owner(upload).await?;
                     let assembly = assemble_numbered(&snapshot.parts, completion, etag)?;
                     self.commit_completion(snapshot, assembly, &completion.condition).await?
                 }
@@ -94,6 +95,7 @@ impl Objects {
                 }
                 Some(info) => Some(info),
                 None => {
+                    self.check_upload_owner(upload).await?;
                     let mut assembly = assemble_by_offset(&snapshot.parts, snapshot.open.record.upload.size)?;
                     if let Some(sha256) = sha256 {
                         if verified_size.replace(assembly.size()) != Some(assembly.size()) {
@@ -138,11 +140,14 @@ impl Objects {
         }
         let size = extents.iter().map(Extent::length).sum();
         let request = NewUpload { kind: UploadKind::Offset, size: Some(size), ..request };
-        let upload = self.create_upload(request).await?;
+        let (defers_bucket, upload) = (request.defers_bucket, self.create_upload(request).await?);
         if upload.completed.is_none() {
             let bytes = self.read_extents(&extents, 0..size);
             let staged = self.stage_stream(&upload.path, Some(size), Hashes::Md5AndSha256, bytes).await?;
             self.put_part_at(&upload, 0, staged).await?;
+            if defers_bucket {
+                self.ensure_bucket(upload.path.bucket()).await?;
+            }
         }
         let info = self.complete(&upload, None, condition).await?;
         Ok(Upload { received: size, completed: Some(info), ..upload })

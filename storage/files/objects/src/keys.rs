@@ -7,6 +7,7 @@
 //! | `i/BUCKET/KEY` NUL `{TAG}ID` | an open upload, for listings |
 //! | `u/{TAG}ID` | upload |
 //! | `d/{TAG}ID/m` | the upload's change marker |
+//! | `d/{TAG}ID/o` | the name of the add-only token that owns the upload; earlier builds ignore it, and delete it with the parts |
 //! | `d/{TAG}ID/p` 8 bytes | part, by its number or the offset of its end |
 //! | `d/{TAG}ID/s` 1 byte | stripe |
 //! | `web/HASH` | a folder that sites may show; the web service owns these keys |
@@ -85,13 +86,17 @@ pub(crate) fn upload(id: UploadId) -> Vec<u8> {
     of_upload(UPLOADS, id, b"")
 }
 
-/// The prefix of an upload's change marker, parts and stripes.
+/// The prefix of an upload's change marker, owner, parts and stripes.
 pub(crate) fn upload_data(id: UploadId) -> Vec<u8> {
     of_upload(UPLOAD_DATA, id, b"/")
 }
 
 pub(crate) fn change_marker(id: UploadId) -> Vec<u8> {
     of_upload(UPLOAD_DATA, id, b"/m")
+}
+
+pub(crate) fn upload_owner(id: UploadId) -> Vec<u8> {
+    of_upload(UPLOAD_DATA, id, b"/o")
 }
 
 pub(crate) fn parts(id: UploadId) -> Vec<u8> {
@@ -178,6 +183,7 @@ mod tests {
         assert_eq!(upload(id), [b"u/", tagged].concat());
         assert_eq!(upload_index(&path, id), [b"i/abc/a|1|2|3/\0", tagged].concat());
         assert_eq!(change_marker(id), [b"d/", tagged, b"/m"].concat());
+        assert_eq!(upload_owner(id), [b"d/", tagged, b"/o"].concat());
         assert_eq!(part(id, 258), [b"d/", tagged, b"/p\0\0\0\0\0\0\x01\x02"].concat());
         assert_eq!(stripe(id, 3), [b"d/", tagged, b"/s\x03"].concat());
     }

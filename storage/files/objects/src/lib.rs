@@ -22,7 +22,7 @@
 //! | uploads | `create_upload`, `upload`, `set_upload_size`, `abort_upload` | `upload_lifecycle.rs` |
 //! | parts | `put_part`, `put_part_at`, `parts` | `parts.rs` |
 //! | completion | `complete_parts`, `complete`, `concatenate` | `completion.rs` |
-//! | callers that may only add | `with_caller`, `check_destination` | `protection.rs` |
+//! | callers that may only add | `with_caller`, `check_destination`, `check_upload_owner` | `protection.rs` |
 //! | the memory budget | `with_holder`, `memory_account` | `memory.rs` |
 //! | cleanup | `sweeper_task`, `sweep` | `sweeper.rs` |
 //! | lost chunks | `give_up`, `is_part_of_object` | `data_kind.rs` |

@@ -2,16 +2,65 @@
 
 use crate::{Error, Objects};
 use service_host::{BudgetHolder, MemoryAccount, MemoryClass, Reservation};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// An upload of up to this size does not wait for larger ones to end.
+const SMALL_UPLOAD_BYTES_MAX: u64 = 256 << 10;
+
+/// What a client's large upload waits beyond the budget's 3 s. Others hold their memory for as long as their link needs, which
+/// can outlast the few quick retries of AWS's clients. Those wait 60 s for a response.
+const LARGE_UPLOAD_WAIT: Duration = Duration::from_secs(17);
 
 /// What memory is reserved for.
 #[derive(Clone, Copy)]
 pub(crate) enum MemoryUse {
     Download,
     Upload,
+    /// Apart from the large ones, a few of which fill their account for minutes on a slow link.
+    SmallUpload,
     /// Reads that the node consumes itself, to copy, verify or cache a file.
     InternalRead,
     Listing,
     Completion,
+}
+
+/// The memory of one writer.
+pub(crate) struct WriterMemory {
+    account: MemoryAccount,
+    reservation: Reservation,
+    /// The connection of a large upload, until that has its memory.
+    waiting_client: Option<BudgetHolder>,
+}
+
+impl WriterMemory {
+    pub(crate) fn new(objects: &Objects, expected_bytes: Option<u64>) -> Self {
+        let (purpose, waiting_client) = match expected_bytes {
+            Some(..=SMALL_UPLOAD_BYTES_MAX) => (MemoryUse::SmallUpload, None),
+            _ => (MemoryUse::Upload, objects.holder.clone()),
+        };
+        let account = objects.account_for(purpose);
+        Self { reservation: account.empty(), account, waiting_client }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.reservation.units()
+    }
+
+    pub(crate) async fn grow_to(&mut self, bytes: usize) -> Result<(), Error> {
+        if self.waiting_client.is_some()
+            && let Ok(reservation) =
+                timeout(LARGE_UPLOAD_WAIT, self.account.reserve_without_deadline(bytes..=bytes)).await
+        {
+            self.reservation = reservation;
+        }
+        self.reservation.grow(bytes - self.bytes()).await?;
+        if let Some(client) = self.waiting_client.take() {
+            // Otherwise clients that send in bursts evict each other, and none finishes.
+            client.upload().allow_pauses();
+        }
+        Ok(())
+    }
 }
 
 impl Objects {
@@ -33,6 +82,7 @@ impl Objects {
         match purpose {
             MemoryUse::Download => self.memory_account("files downloads", MemoryClass::Read),
             MemoryUse::Upload => self.memory_account("files uploads", MemoryClass::Write),
+            MemoryUse::SmallUpload => self.memory_account("files small uploads", MemoryClass::Write),
             MemoryUse::InternalRead => budget.account("files reads", MemoryClass::Read),
             MemoryUse::Listing => budget.account("files listings", MemoryClass::Read),
             MemoryUse::Completion => budget.account("files completions", MemoryClass::Write),

@@ -53,6 +53,7 @@ impl Objects {
                 try_join(self.reload_upload(upload), self.load::<PartRecord>(&key)).await?;
             let transaction =
                 self.begin_part(&mut open, time)?.when(&key, Stored::guard_of(earlier.as_ref()));
+            self.check_upload_owner(upload).await?;
             self.check_may_upload(&upload.path).await?;
             let replaced = earlier.and_then(|earlier| earlier.record.blob).into_iter().collect();
             let transaction = self.add_blob_release(transaction, &upload.path, replaced).await?;
@@ -83,6 +84,7 @@ impl Objects {
         loop {
             let (mut open, time) = self.reload_upload(upload).await?;
             check_position(&open.record, offset, staged.size())?;
+            self.check_upload_owner(upload).await?;
             self.check_may_upload(&upload.path).await?;
             let new = new_part(&staged, 0, offset, time);
             let transaction = match upload.kind {

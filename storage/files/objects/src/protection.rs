@@ -2,9 +2,12 @@
 //!
 //! Interfaces check that a caller may create a path. Whether a write also replaces a file is known only when it commits. So every
 //! transaction that changes an object asks here about the version that it has read, and requires that version.
+//!
+//! Such a caller also changes only the uploads that it has created. In another's it could replace parts, or end it early.
 
 use crate::record::ObjectRecord;
-use crate::{Condition, Error, ObjectInfo, ObjectPath, Objects, keys};
+use crate::{Condition, Error, ObjectInfo, ObjectPath, Objects, Upload, keys};
+use proto::Code;
 use service_host::{Caller, Right};
 
 impl Objects {
@@ -47,6 +50,25 @@ impl Objects {
         size: Option<u64>,
     ) -> Result<(), Error> {
         if size.is_none_or(|size| size == current.size) { Ok(()) } else { self.check_may_change(path) }
+    }
+
+    /// Checks that the caller may continue, complete or abort `upload`, as those calls do themselves.
+    ///
+    /// # Errors
+    /// [`Error::NoSuchUpload`]; [`Error::Store`] with `Forbidden`.
+    pub async fn check_upload_owner(&self, upload: &Upload) -> Result<(), Error> {
+        if !self.caller.is_add_only() {
+            return Ok(());
+        }
+        let owner = self.client.get(keys::upload_owner(upload.id)).await?;
+        // Cleanup removes the owner of a closed upload, which nothing can change any more.
+        if owner.is_some_and(|owner| owner.bytes == self.caller.name().as_bytes())
+            || self.reload_upload(upload).await?.0.record.upload.completed.is_some()
+        {
+            return Ok(());
+        }
+        let why = format!("a token that only adds may not change another caller's upload: {}", upload.path);
+        Err(proto::Error::new(Code::Forbidden, why).into())
     }
 
     pub(crate) fn check_may_change(&self, path: &ObjectPath) -> Result<(), Error> {

@@ -1,7 +1,7 @@
 //! Staging: hashes a writer's bytes and makes them durable, without giving them a name.
 
 use crate::digest::{Digests, Hasher};
-use crate::memory::MemoryUse;
+use crate::memory::WriterMemory;
 use crate::metadata::check_length;
 use crate::{
     CHECKSUM_BYTES_MAX, Error, Hashes, INLINE_BYTES_MAX, OBJECT_BYTES_MAX, ObjectPath, Objects, keys,
@@ -11,7 +11,6 @@ use chunks::{Blob, BlobWriter, CHUNK_BYTES, Chunks, StagedBlob};
 use client::Transaction;
 use futures_util::future::try_join;
 use futures_util::{Stream, StreamExt, TryFutureExt};
-use service_host::Reservation;
 use std::fmt;
 use std::pin::pin;
 
@@ -31,7 +30,7 @@ pub struct ObjectWriter {
     inline: Vec<u8>,
     blob: Option<BlobWriter>,
     /// Covers the expected size, or any size once that is exceeded.
-    memory: Reservation,
+    memory: WriterMemory,
 }
 
 /// Bytes that are ready to become an object or a part. Dropping them discards them.
@@ -58,13 +57,13 @@ impl Objects {
         expected_bytes: Option<u64>,
         hashes: Hashes,
     ) -> Result<ObjectWriter, Error> {
-        let mut memory = self.account_for(MemoryUse::Upload).empty();
+        let mut memory = WriterMemory::new(self, expected_bytes);
         let blob = match expected_bytes {
             Some(bytes) if bytes > OBJECT_BYTES_MAX => {
                 return Err(Error::TooLarge { limit: OBJECT_BYTES_MAX });
             }
             Some(bytes) if bytes > INLINE_BYTES_MAX as u64 => {
-                memory.grow(writer_bytes(bytes)).await?;
+                memory.grow_to(writer_bytes(bytes)).await?;
                 Some(self.chunks.create(&keys::blob_owner(path), expected_bytes).await?)
             }
             _ => None,
@@ -113,8 +112,8 @@ impl ObjectWriter {
         if self.size > OBJECT_BYTES_MAX {
             return Err(Error::TooLarge { limit: OBJECT_BYTES_MAX });
         }
-        if self.size > INLINE_BYTES_MAX as u64 && writer_bytes(self.size) > self.memory.units() {
-            self.memory.grow(writer_bytes(u64::MAX) - self.memory.units()).await?;
+        if self.size > INLINE_BYTES_MAX as u64 && writer_bytes(self.size) > self.memory.bytes() {
+            self.memory.grow_to(writer_bytes(u64::MAX)).await?;
         }
         if self.blob.is_none() && self.size > INLINE_BYTES_MAX as u64 {
             let mut blob = self.chunks.create(&keys::blob_owner(&self.path), None).await?;

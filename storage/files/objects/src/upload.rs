@@ -49,6 +49,9 @@ pub struct NewUpload {
     /// The upload is only a source for [`concatenate`](crate::Objects::concatenate): it cannot be completed, is not
     /// listed, and its bucket need not exist.
     pub is_partial: bool,
+    /// The bucket need not exist yet, so that a refused request leaves none. The caller creates it before completion;
+    /// [`concatenate`](crate::Objects::concatenate) does so itself.
+    pub defers_bucket: bool,
 }
 
 /// An upload that is open, or was completed within [`COMPLETED_UPLOAD_TTL`](crate::COMPLETED_UPLOAD_TTL).
@@ -128,6 +131,7 @@ impl NewUpload {
             note: String::new(),
             ttl: Duration::from_secs(7 * 24 * 3600),
             is_partial: false,
+            defers_bucket: false,
         }
     }
 }

@@ -21,7 +21,9 @@ impl Objects {
     /// upload of this name is for other content.
     pub async fn create_upload(&self, request: NewUpload) -> Result<Upload, Error> {
         check_request(&request)?;
-        if !request.is_partial {
+        if request.defers_bucket {
+            self.chunks.check_supported()?;
+        } else if !request.is_partial {
             self.bucket(request.path.bucket()).await?;
         }
         let mut backoff = Backoff::new(self);
@@ -44,23 +46,14 @@ impl Objects {
                 let entry = proto::encode(&UploadIndexRecord { id, kind, created_ms });
                 transaction = transaction.put(keys::upload_index(&request.path, id), entry);
             }
+            if self.caller.is_add_only() {
+                transaction = transaction.put(keys::upload_owner(id), self.caller.name());
+            }
             if self.commit_put(transaction, &key, &proto::encode(&record)).await? {
                 return Ok(record.into_upload(time));
             }
             backoff.wait().await?;
         }
-    }
-
-    /// As [`create_upload`](Self::create_upload), and creates a missing bucket, unless the request is invalid.
-    ///
-    /// # Errors
-    /// As [`create_upload`](Self::create_upload).
-    pub async fn create_upload_and_bucket(&self, request: NewUpload) -> Result<Upload, Error> {
-        check_request(&request)?;
-        if !request.is_partial {
-            self.ensure_bucket(request.path.bucket()).await?;
-        }
-        self.create_upload(request).await
     }
 
     /// Reads an upload.
@@ -89,6 +82,7 @@ impl Objects {
             if current.size.is_some() || current.kind != UploadKind::Sequential || current.received > size {
                 return Err(Error::UploadMismatch);
             }
+            self.check_upload_owner(upload).await?;
             self.check_may_upload(&upload.path).await?;
             current.size = Some(size);
             let transaction = self.client.transaction().when(&key, guard);
@@ -115,6 +109,7 @@ impl Objects {
                 return Err(Error::NoSuchUpload);
             }
             stored.record.check_open()?;
+            self.check_upload_owner(&stored.record.upload).await?;
             if self.close_as_aborted(stored).await? {
                 self.clean_or_leave_to_sweeper(id).await;
                 return Ok(());

@@ -76,6 +76,12 @@ pub async fn bad_requests_change_nothing(api: &FilesApiClient) {
         post(api, headers, body).await.expect(status);
     }
 
+    // The metadata names the bucket `never`.
+    post(api, &[length, BYTES, ABC_CHECKSUM, ("upload-metadata", "bucket bmV2ZXI=")], "abd")
+        .await
+        .expect(460);
+    api.send("GET /never", &[], "").await.expect(404);
+
     // The metadata names `tus/deferred`.
     let metadata = "path dHVzL2RlZmVycmVk,flag";
     let upload =
