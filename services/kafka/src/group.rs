@@ -32,5 +32,6 @@ pub(crate) use expiry::expire_forever;
 pub(crate) use machine::ClaimedMemberIdentity;
 pub(crate) use membership_api::{heartbeat, join_group, leave_group, sync_group};
 pub(crate) use offset_api::{offset_commit, offset_delete, offset_fetch};
+pub(crate) use quota::charge_offsets;
 pub(crate) use settings::SETTINGS;
 pub(crate) use store::{GroupFence, restart_retention, routing_key};

@@ -2,7 +2,7 @@
 
 use crate::broker::{BrokerClusterView, BrokerInfo, broker_id};
 use crate::codec::message;
-use crate::context::{ClientRole, RequestContext};
+use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH};
 use crate::settings::{AUTO_CREATE_TOPICS, BooleanSetting, DEFAULT_PARTITIONS, PartitionCount};
@@ -182,8 +182,8 @@ async fn named_topics(
             found.iter_mut().filter(|(_, topic)| matches!(topic, Err(ErrorCode::UnknownTopicOrPartition)));
         let mut creations_left = CREATIONS_MAX;
         for (name, topic) in missing {
-            *topic = match context.authorize_use(ClientRole::Producer, name) {
-                Err(denied) => Err(denied),
+            *topic = match context.caller.may_create_topic(name) {
+                Err(_) => Err(ErrorCode::TopicAuthorizationFailed),
                 Ok(()) if creations_left == 0 => Err(ErrorCode::LeaderNotAvailable),
                 Ok(()) => {
                     let created = create_topic(context, name).await;

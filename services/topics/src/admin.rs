@@ -143,6 +143,7 @@ pub(crate) async fn create_topic(
     check_topic_name(&new.name).map_err(to_problem)?;
     let changes = new.config.into_iter().map(|(name, value)| (name, Some(value))).collect();
     let config = change_config(&TopicConfig::default(), &changes).map_err(to_problem)?;
+    Topic::authorize_config(&caller, &config)?;
     let (log, partitions) = (Log::of(&host), new.partitions.unwrap_or(1));
     let topic = match log.create_topic(&new.name, partitions, config.clone()).await {
         Err(exists @ Error::TopicExists(_)) => log.fresh_topic(&new.name).await.and_then(|topic| {

@@ -77,6 +77,8 @@ pub(crate) async fn get_offsets(
     let log = Log::of(&host);
     let topic = open_topic(&log, &caller, Right::Read, &name).await?;
     let bounds = read_topic_bounds(&log, &topic).await?;
+    // A consumer of a quiet topic has nothing to commit.
+    log.groups().renew(&topic, &group).await;
     read_group(&log, &topic, &bounds, &group).await.map(Json)
 }
 
@@ -109,6 +111,7 @@ pub(crate) async fn commit_offsets(
         transaction =
             transaction.put(offset_key(&group, &name, partition), encode_expiring_offset(&committed));
     }
+    log.groups().renew(&topic, &group).await;
     let mut retries = host.client().conflict_retries("commit a group's offsets");
     loop {
         retries.begin_attempt().await?;

@@ -98,3 +98,24 @@ fn offsets_go_with_their_topic() {
         });
     }
 }
+
+/// A group that is in use stays, however old its offsets look by the time of day, as they do after downtime.
+#[test]
+fn renewed_groups_do_not_expire() {
+    run(async {
+        let nodes = LogNodes::new(3);
+        let (log, topic) = (nodes.log(1), nodes.create("orders", &[]).await.topic);
+        for group in ["renewed", "unused"] {
+            commit(&nodes, &topic, group, true).await;
+        }
+        let admitted_ms = log.groups().renewed_ms("orders", "renewed").await.unwrap();
+        wait(605).await;
+        for group in ["renewed", "absent"] {
+            log.groups().renew(&topic, group).await;
+        }
+        assert!(log.groups().renewed_ms("orders", "renewed").await.unwrap() > admitted_ms);
+        log.groups().expire(async { Ok(60_000) }).await.unwrap();
+        assert_eq!(list(&nodes, "orders").await, ["renewed"]);
+        nodes.check_nothing_remains().await;
+    });
+}

@@ -51,6 +51,7 @@ async fn topics_hold_against_limited_tokens() {
     offsets_are_capped_for_each_token(&broker).await;
     members_are_capped_for_each_token(&broker).await;
     add_only_tokens_destroy_nothing(&broker).await;
+    transactions_belong_to_their_token(&broker).await;
     compressed_batches_are_read_in_pages(&broker).await;
     saved_files_give_the_same_records(&broker.node).await;
 }
@@ -125,7 +126,7 @@ async fn init_producer(kafka: &mut RawClient) -> i16 {
     kafka.call(22, 0, EncodedFields::default().i16(-1).i32(1)).await.split_off(4).get_i16()
 }
 
-/// Both roles append and only `append` reads. Neither deletes, trims, configures, or overwrites in a compacted topic.
+/// Both roles append and only `append` reads and creates topics. Neither deletes, trims, configures, or overwrites in a compacted topic.
 async fn add_only_tokens_destroy_nothing(broker: &Broker) {
     let (node, fields) = (&broker.node, EncodedFields::default);
     node.api(1).call("POST /v1/topics", r#"{"name":"table","config":{"cleanup.policy":"compact"}}"#).await;
@@ -139,6 +140,10 @@ async fn add_only_tokens_destroy_nothing(broker: &Broker) {
             ("GET /v1/topics/plain/lines", "", may_read),
             ("POST /v1/topics/table/records?key=k", "v", false),
             ("PATCH /v1/topics/plain", r#"{"config":{"retention.ms":"1"}}"#, false),
+            ("POST /v1/topics", r#"{"name":"long","config":{"retention.ms":"-1"}}"#, may_read),
+            ("POST /v1/topics", r#"{"name":"short","config":{"retention.ms":"1"}}"#, false),
+            ("POST /v1/topics", r#"{"name":"short","config":{"retention.bytes":"1"}}"#, false),
+            ("POST /v1/topics", r#"{"name":"short","config":{"cleanup.policy":"compact"}}"#, false),
             ("DELETE /v1/topics/plain/groups/program", "", false),
             ("DELETE /v1/topics/plain", "", false),
         ] {
@@ -148,12 +153,17 @@ async fn add_only_tokens_destroy_nothing(broker: &Broker) {
                 "{role} {line}"
             );
         }
+        let created = kafka.metadata(&[role]).await.topics[0].1;
+        assert_eq!(created, if may_read { 0 } else { TOPIC_AUTHORIZATION_FAILED }, "{role}");
+        node.api(1).call("POST /v1/topics", json!({"name": role})).await;
         assert_eq!((kafka.metadata(&[role]).await.topics[0].1, init_producer(&mut kafka).await), (0, 0));
         assert_eq!(kafka.produce(role, &batch(b"v", 1, 1)).await, (0, 0));
         assert_eq!(kafka.produce("table", &batch(b"v", 1, 1)).await.0, TOPIC_AUTHORIZATION_FAILED);
         let fetched = fetch_result(kafka.call(1, 4, fetch_request(role, [0, 1, 1], &[(0, 1)])).await);
         assert_eq!(fetched, [if may_read { Ok(vec![0]) } else { Err(TOPIC_AUTHORIZATION_FAILED) }]);
+        let short = fields().topic("short", 1).i16(-1).i32(0).i32(1).string("retention.ms").string("1");
         for (key, request, code) in [
+            (19, short.i32(1_000), TOPIC_AUTHORIZATION_FAILED),
             (20, fields().i32(1).string(role).i32(1_000), TOPIC_AUTHORIZATION_FAILED),
             (21, fields().topic(role, 1).i32(0).i64(1).i32(1_000), TOPIC_AUTHORIZATION_FAILED),
             (42, fields().i32(1).string("program"), GROUP_AUTHORIZATION_FAILED),
@@ -165,6 +175,31 @@ async fn add_only_tokens_destroy_nothing(broker: &Broker) {
         let heartbeat = kafka.call(12, 0, fields().string("unused").i32(0).string("")).await.get_i16();
         assert_eq!(heartbeat == GROUP_AUTHORIZATION_FAILED, !may_read);
     }
+}
+
+/// A sender with the same transactional id aborts nothing, and a transaction's offsets count towards the quota.
+async fn transactions_belong_to_their_token(broker: &Broker) {
+    let id = || EncodedFields::default().string("shared");
+    let init = async |kafka: &mut RawClient| {
+        let mut response = kafka.call(22, 0, id().i32(600_000)).await.split_off(4);
+        assert_eq!(response.get_i16(), 0);
+        response
+    };
+    let (mut owner, mut sender) =
+        (broker.user("owner", "append").await.1, broker.user("stranger", "send").await.1);
+    let producer = init(&mut owner).await;
+    for number in 0..8 {
+        let group = format!("t{number}");
+        assert!(owner.call(25, 0, id().raw(&producer).string(&group)).await.ends_with(&[0, 0]));
+        let offset = id().string(&group).raw(&producer).topic("wide", 1).i32(0).i64(0);
+        let code = if number < 7 { 0 } else { INVALID_COMMIT_OFFSET_SIZE };
+        assert!(
+            owner.call(28, 0, offset.string(&"\0".repeat(3_870))).await.ends_with(&code.to_be_bytes()),
+            "{group}"
+        );
+    }
+    init(&mut sender).await;
+    assert!(owner.call(26, 0, id().raw(&producer).raw(&[1])).await.ends_with(&[0, 0]));
 }
 
 /// A batch that expands far beyond the first guess is accepted, found by time, and read completely.

@@ -115,8 +115,8 @@ async fn create(
     validate_only: bool,
 ) -> Result<CreateTopicResult, AdminError> {
     let (broker, name) = (&context.broker, &topic.name);
-    let allowed = context.caller.may_create_topic(name);
-    allowed.map_err(|error| AdminError::new(ErrorCode::TopicAuthorizationFailed, error.message))?;
+    let denied = |error: proto::Error| AdminError::new(ErrorCode::TopicAuthorizationFailed, error.message);
+    context.caller.may_create_topic(name).map_err(denied)?;
     check_topic_name(name)?;
     refuse_assignments(&topic.assignments)?;
     let partitions = match topic.num_partitions {
@@ -128,6 +128,7 @@ async fn create(
     let replicas = replication_factor(broker)?;
     check_replication_factor(topic.replication_factor, replicas)?;
     let config = new_config(&topic.settings)?;
+    service_partitions::Topic::authorize_config(&context.caller, &config).map_err(denied)?;
     let to_created = |SettingDescription { name, value, read_only, source, is_sensitive, .. }| {
         CreatedSetting { name, value, read_only, source, is_sensitive }
     };

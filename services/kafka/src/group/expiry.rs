@@ -3,7 +3,7 @@
 
 use super::coordinator::with_group;
 use super::offsets::{OffsetStore, StoredOffset};
-use super::quota::{charged_groups, delete_with_charge};
+use super::quota::{charge_failure, charged_groups, delete_with_charge};
 use super::record::GroupRecord;
 use super::settings::{GroupSettings, OFFSETS_RETENTION};
 use super::store::{GroupFence, GroupStore, routing_key, store_failure};
@@ -78,11 +78,20 @@ async fn expire_empty_group(
     let store = OffsetStore::of(&broker.host);
     let memory = ResponseMemory::new(broker.host.memory().account("kafka expiry", MemoryClass::Read));
     let offsets = store.read_all(group, &memory).await?;
-    let has_expired = |stored: &&StoredOffset| {
+    let has_expired = |stored: &StoredOffset| {
         let committed_ms = stored.decode().map_or(0, |offset| now.to_cluster_ms(offset.committed_ms));
         now.has_passed(committed_ms.max(record.written_ms).saturating_add(retention_ms))
     };
-    let expired: Vec<_> = offsets.iter().filter(has_expired).map(StoredOffset::to_deletion).collect();
+    let mut expired = Vec::new();
+    for stored in &offsets {
+        if has_expired(stored) {
+            let renewed_ms =
+                broker.log.groups().renewed_ms(&stored.key.topic, group).await.map_err(charge_failure)?;
+            if renewed_ms.is_none_or(|renewed_ms| now.has_passed(renewed_ms.saturating_add(retention_ms))) {
+                expired.push(stored.to_deletion());
+            }
+        }
+    }
     let fence = GroupFence::of(group, Some(record));
     if !store.write(&fence, &expired).await.map_err(store_failure)? {
         return Ok(());

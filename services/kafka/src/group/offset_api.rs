@@ -6,7 +6,7 @@ use super::access::{
 use super::coordinator::LoadedGroup;
 use super::machine::ClaimedMemberIdentity;
 use super::offsets::{OffsetChange, OffsetStore};
-use super::quota::{charge_failure, to_commit_error};
+use super::quota::charge_offsets;
 use super::record::GroupState;
 use super::store::{space_client, store_failure};
 use super::subscription::{ANY_TOPIC, CONSUMER, subscribed_topics};
@@ -17,7 +17,6 @@ use crate::pending_offsets::unstable_partitions;
 use client::log::{CommittedOffset, offset_key};
 use service_host::Right;
 use service_partitions::{Error, Topic};
-use service_recipes::to_json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -106,29 +105,21 @@ async fn commit(
     offsets: BTreeMap<(String, u32), CommittedOffset>,
 ) -> Result<(), ErrorCode> {
     let context = lookup.context;
-    let (host, groups) = (&context.broker.host, context.broker.log.groups());
+    let host = &context.broker.host;
     let committed_ms = host.cluster_time().await.map_err(store_failure)?.agreed_unix_ms();
-    // The stored size of the longest metadata in each topic, without its quotes.
-    let mut metadata_bytes = BTreeMap::<String, usize>::new();
-    for ((topic, _), offset) in &offsets {
-        let longest = metadata_bytes.entry(topic.clone()).or_default();
-        *longest = (to_json(&offset.metadata).len() - 2).max(*longest);
+    let (mut by_topic, mut changes) = (BTreeMap::<_, BTreeMap<_, _>>::new(), Vec::new());
+    for ((topic, index), offset) in offsets {
+        let offset = CommittedOffset { committed_ms, ..offset };
+        changes.push(OffsetChange::Put(offset_key(group_id, &topic, index), offset.encode()));
+        by_topic.entry(topic).or_default().insert(index, offset);
     }
-    let put = |((topic, index), offset): ((String, u32), CommittedOffset)| {
-        OffsetChange::Put(
-            offset_key(group_id, &topic, index),
-            CommittedOffset { committed_ms, ..offset }.encode(),
-        )
-    };
-    let changes: Vec<_> = offsets.into_iter().map(put).collect();
     for _ in 0..COMMIT_ATTEMPTS_MAX {
-        let topics = metadata_bytes.keys().cloned().collect();
+        let topics = by_topic.keys().cloned().collect();
         let (fence, mut charges) =
             (admit_commit(context, group_id, claim.clone(), topics, false).await?, BTreeMap::new());
-        for (name, bytes) in &metadata_bytes {
+        for (name, offsets) in &by_topic {
             let topic = lookup.topic(name).await?;
-            let charge = groups.admit(&context.caller, &topic, group_id, *bytes).await;
-            charges.insert(name.clone(), charge.map_err(charge_failure).map_err(to_commit_error)?);
+            charges.insert(name.clone(), charge_offsets(context, group_id, claim, &topic, offsets).await?);
         }
         if OffsetStore::of(host).write_charged(&fence, &charges, &changes).await.map_err(store_failure)? {
             return Ok(());

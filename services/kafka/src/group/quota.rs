@@ -1,16 +1,17 @@
 //! What a group's members, assignments and topics cost their token. `group-charges/{GROUP}` holds the
 //! [charge](service_partitions::GroupCharge), which is raised before the group grows, and goes with its record.
 
-use super::machine::Group;
+use super::machine::{ClaimedMemberIdentity, Group};
 use super::store::{GroupFence, GroupStore, space_client};
 use crate::broker::Broker;
+use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use client::Range;
-use client::log::{OFFSETS_PREFIX, OffsetKey};
+use client::log::{CommittedOffset, OFFSETS_PREFIX, OffsetKey};
 use service_host::Caller;
-use service_partitions::{Error, kafka_group_key};
-use service_recipes::missing_space_as_empty;
-use std::collections::BTreeSet;
+use service_partitions::{Error, GroupCharge, Topic, kafka_group_key};
+use service_recipes::{missing_space_as_empty, to_json};
+use std::collections::{BTreeMap, BTreeSet};
 
 const CHARGES: &str = "group-charges/";
 
@@ -44,6 +45,25 @@ pub(super) fn charge_failure(error: Error) -> ErrorCode {
 /// Commits have another code for an exceeded quota.
 pub(super) fn to_commit_error(code: ErrorCode) -> ErrorCode {
     if code == ErrorCode::GroupMaxSizeReached { ErrorCode::InvalidCommitOffsetSize } else { code }
+}
+
+/// Charges the caller for `offsets`, which `claim` commits in `topic`.
+pub(crate) async fn charge_offsets(
+    context: &RequestContext,
+    group_id: &str,
+    claim: &ClaimedMemberIdentity,
+    topic: &Topic,
+    offsets: &BTreeMap<u32, CommittedOffset>,
+) -> Result<GroupCharge, ErrorCode> {
+    let groups = context.broker.log.groups();
+    // A group with members does not expire.
+    if claim.generation < 0 {
+        groups.renew(topic, group_id).await;
+    }
+    // As it is stored, without its quotes.
+    let metadata_bytes = offsets.values().map(|offset| to_json(&offset.metadata).len() - 2).max();
+    let charge = groups.admit(&context.caller, topic, group_id, metadata_bytes.unwrap_or(0)).await;
+    charge.map_err(charge_failure).map_err(to_commit_error)
 }
 
 /// Deletes the state that `fence` stands for, with its charge; false if either has changed.

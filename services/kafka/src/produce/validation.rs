@@ -3,7 +3,7 @@
 use crate::error_code::ErrorCode;
 use bytes::Bytes;
 use futures_util::future::select_ok;
-use service_host::{Failure, Host, MemoryClass, Reservation};
+use service_host::{Failure, Host, MemoryClass, RequestMemory, Reservation};
 use service_partitions::{
     BatchError, Compression, DecodedBatch, Error, ExpansionLimit, Partition, RecordBatch, reserve_for_batches,
 };
@@ -99,30 +99,18 @@ pub(super) async fn validate_batches(
     let mut validation = RequestValidation { unchecked: parsed, checked: Vec::new(), limit, now_ms };
     if bytes <= INLINE_BYTES_MAX && !is_compressed {
         validation.advance();
+        return Ok(validation.checked);
     }
-    while !validation.unchecked.is_empty() {
-        let memory = match reserve(host, validation.memory_bytes()).await {
-            Ok(memory) => memory,
-            Err(error) => return Ok(validation.refuse(&error)),
-        };
-        let thread = host.shared::<ValidationThreads>().0.clone().acquire_owned().await?;
-        let checking = spawn_blocking(move || {
-            let _held = (thread, memory);
-            validation.advance();
-            validation
-        });
-        validation = checking.await?;
-    }
-    Ok(validation.checked)
+    validation.finish(host.memory(), &host.shared::<ValidationThreads>()).await
 }
 
 /// Requests that wait for their validation may fill the writers' memory, so the readers' serves too.
-async fn reserve(host: &Host, bytes: usize) -> Result<Option<Reservation>, Error> {
+async fn reserve(memory: &RequestMemory, bytes: usize) -> Result<Option<Reservation>, Error> {
     if bytes == 0 {
         return Ok(None);
     }
     let reserve_in = |class| {
-        let account = host.memory().account("kafka validation", class);
+        let account = memory.account("kafka validation", class);
         Box::pin(async move { reserve_for_batches(&account, bytes..=bytes).await })
     };
     Ok(Some(select_ok([MemoryClass::Write, MemoryClass::Read].map(reserve_in)).await?.0))
@@ -137,6 +125,28 @@ struct RequestValidation {
 }
 
 impl RequestValidation {
+    /// Checks the batches on blocking threads.
+    async fn finish(
+        mut self,
+        budget: &RequestMemory,
+        threads: &ValidationThreads,
+    ) -> Result<Vec<Result<ValidBatch, BatchRejection>>, Failure> {
+        while !self.unchecked.is_empty() {
+            let memory = match reserve(budget, self.memory_bytes()).await {
+                Ok(memory) => memory,
+                Err(error) => return Ok(self.refuse(&error)),
+            };
+            let thread = threads.0.clone().acquire_owned().await?;
+            let checking = spawn_blocking(move || {
+                let _held = (thread, memory);
+                self.advance();
+                self
+            });
+            self = checking.await?;
+        }
+        Ok(self.checked)
+    }
+
     fn memory_bytes(&self) -> usize {
         self.unchecked.iter().flatten().map(|(_, batch)| self.limit.memory_bytes(batch)).max().unwrap_or(0)
     }
@@ -229,4 +239,39 @@ fn keyless_records(batch: &DecodedBatch) -> Vec<i32> {
         position += 1;
     });
     walked.map(|()| positions).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use service_partitions::{Record, Topic};
+
+    /// A batch without room to expand gets a retryable code, and so do all behind it. With room, the same request passes.
+    #[tokio::test(start_paused = true)]
+    async fn no_batch_overtakes_one_that_lacks_memory() {
+        let mut topic = Topic::default();
+        topic.partitions = 1;
+        let partition = Partition::new(Arc::new(topic), 0).unwrap();
+        let batches = [10, 400_000, 10].map(|bytes| {
+            let record = Record { value: Some(vec![0; bytes].into()), ..Record::default() };
+            RecordBatch::encode(&[record]).with_compression(Compression::Snappy).unwrap()
+        });
+        let budget = RequestMemory::with_capacity(2 << 20);
+        let others = budget.account("others", MemoryClass::Keys);
+        let refused = Some((ErrorCode::NotLeaderOrFollower, true));
+        for (held, expected) in [(others.bytes_max(), [None, refused, refused]), (0, [None; 3])] {
+            let _held = others.try_reserve(held).unwrap();
+            let unchecked = batches.iter().map(|batch| Ok((partition.clone(), batch.clone()))).collect();
+            let validation = RequestValidation {
+                checked: Vec::new(),
+                unchecked,
+                limit: ExpansionLimit::default(),
+                now_ms: 0,
+            };
+            let results = validation.finish(&budget, &ValidationThreads::default()).await.unwrap();
+            let verdicts =
+                results.into_iter().map(|result| result.err().map(|it| (it.error_code, it.is_overload)));
+            assert_eq!((Vec::from_iter(verdicts), budget.held_bytes()), (expected.to_vec(), held));
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! The requests with which a producer gets its id, and starts and ends transactions.
 //!
 //! A token may use the transactional ids that it could write as topics, so a token that is limited to a prefix cannot fence
-//! the producers of another prefix.
+//! the producers of another prefix. An add-only token's ids are its own, so it cannot abort another token's transaction.
 
 use super::coordinator::{CoordinatorError, TransactionCoordinator};
 use super::machine::TransactionRejection;
@@ -147,7 +147,7 @@ impl PartitionErrorsResponse {
 /// Checks that the id is valid and that the caller may use it.
 pub(super) fn coordinator<'a>(
     context: &'a RequestContext,
-    id: &'a str,
+    id: &str,
 ) -> Result<TransactionCoordinator<'a>, ErrorCode> {
     if !(1..=TRANSACTIONAL_ID_BYTES_MAX).contains(&id.len()) {
         return Err(ErrorCode::InvalidRequest);
@@ -155,6 +155,8 @@ pub(super) fn coordinator<'a>(
     context
         .authorize_use(ClientRole::Producer, id)
         .map_err(|_| ErrorCode::TransactionalIdAuthorizationFailed)?;
+    let id =
+        if context.caller.is_add_only() { format!("{id}@{}", context.caller.name()) } else { id.to_owned() };
     Ok(TransactionCoordinator::new(&context.broker, id))
 }
 

@@ -51,12 +51,12 @@ impl From<TransactionRejection> for CoordinatorError {
 pub(super) struct TransactionCoordinator<'a> {
     broker: &'a Broker,
     store: TransactionStore,
-    id: &'a str,
+    id: String,
 }
 
 impl<'a> TransactionCoordinator<'a> {
-    pub(super) fn new(broker: &'a Broker, id: &'a str) -> Self {
-        Self { broker, store: TransactionStore::new(&broker.host), id }
+    pub(super) fn new(broker: &'a Broker, id: impl Into<String>) -> Self {
+        Self { broker, store: TransactionStore::new(&broker.host), id: id.into() }
     }
 
     /// Gives out the next epoch, after the previous transaction has all its markers.
@@ -78,7 +78,7 @@ impl<'a> TransactionCoordinator<'a> {
                     record
                 }
             };
-            if self.store.write(self.store.begin(), self.id, before.as_ref(), &record).await? {
+            if self.store.write(self.store.begin(), &self.id, before.as_ref(), &record).await? {
                 self.finish(&record).await?;
                 return Ok(record.producer());
             }
@@ -147,12 +147,12 @@ impl<'a> TransactionCoordinator<'a> {
 
     /// Aborts the transaction if it has timed out, and finishes it if it is decided.
     pub(super) async fn resolve_overdue(&self) -> Result<(), CoordinatorError> {
-        let Some(before) = self.store.read(self.id).await? else { return Ok(()) };
+        let Some(before) = self.store.read(&self.id).await? else { return Ok(()) };
         let mut record = before.record.clone();
         record.abort_if_timed_out(self.now().await?.earliest_ms());
-        let (node, transactional_id) = (self.broker.host.node(), self.id);
+        let (node, transactional_id) = (self.broker.host.node(), &self.id);
         if record != before.record {
-            if !self.store.write(self.store.begin(), self.id, Some(&before), &record).await? {
+            if !self.store.write(self.store.begin(), &self.id, Some(&before), &record).await? {
                 return Ok(());
             }
             tracing::info!(%node, transactional_id, record.timeout_ms, "aborted a transaction that timed out");
@@ -173,7 +173,7 @@ impl<'a> TransactionCoordinator<'a> {
     ) -> Result<TransactionRecord, CoordinatorError> {
         let mut lost: Option<StoredRecord> = None;
         for _ in 0..ATTEMPTS_MAX {
-            let before = self.store.read(self.id).await?.ok_or(TransactionRejection::UnknownProducer)?;
+            let before = self.store.read(&self.id).await?.ok_or(TransactionRejection::UnknownProducer)?;
             if let Some(lost) = &lost {
                 check_retry(lost, &before)?;
             }
@@ -191,7 +191,7 @@ impl<'a> TransactionCoordinator<'a> {
             if record.open().is_some() && to_json(&record).len() > RECORD_BYTES_MAX {
                 return Err(TransactionRejection::TooLarge.into());
             }
-            if self.store.write(transaction, self.id, Some(&before), &record).await? {
+            if self.store.write(transaction, &self.id, Some(&before), &record).await? {
                 return Ok(record);
             }
             lost = Some(before);
@@ -205,10 +205,10 @@ impl<'a> TransactionCoordinator<'a> {
 
     /// The record, after a decided transaction in it has been finished.
     async fn read_finished(&self) -> Result<Option<StoredRecord>, CoordinatorError> {
-        match self.store.read(self.id).await? {
+        match self.store.read(&self.id).await? {
             Some(stored) if matches!(stored.record.state, TransactionState::Prepared(_)) => {
                 self.finish(&stored.record).await?;
-                Ok(self.store.read(self.id).await?)
+                Ok(self.store.read(&self.id).await?)
             }
             stored => Ok(stored),
         }
@@ -225,10 +225,10 @@ impl<'a> TransactionCoordinator<'a> {
         written.into_iter().collect::<Result<(), LogError>>()?;
 
         // Only completion changes a decided record, so a lost race means that another node has done this.
-        if let Some(before) = self.store.read(self.id).await?.filter(|stored| stored.record == *decided) {
+        if let Some(before) = self.store.read(&self.id).await?.filter(|stored| stored.record == *decided) {
             let mut record = decided.clone();
             record.complete();
-            self.store.write(self.store.begin(), self.id, Some(&before), &record).await?;
+            self.store.write(self.store.begin(), &self.id, Some(&before), &record).await?;
         }
         Ok(())
     }

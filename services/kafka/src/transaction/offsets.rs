@@ -9,9 +9,11 @@ use super::machine::{PendingOffsets, TransactionRejection};
 use crate::codec::message;
 use crate::context::{ClientRole, RequestContext};
 use crate::error_code::ErrorCode;
-use crate::group::{ClaimedMemberIdentity, admit_commit, authorize_consumer, check_group_id};
+use crate::group::{ClaimedMemberIdentity, admit_commit, authorize_consumer, charge_offsets, check_group_id};
 use client::log::CommittedOffset;
-use service_partitions::{Partition, Producer};
+use service_partitions::{Partition, Producer, Topic};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Kafka's default for `offset.metadata.max.bytes`.
 const METADATA_BYTES_MAX: usize = 4096;
@@ -62,6 +64,7 @@ pub(crate) async fn txn_offset_commit(
 ) -> PartitionErrorsResponse {
     let now = context.broker.host.cluster_time().await.map_err(|_| ErrorCode::CoordinatorNotAvailable);
     let (mut response, mut offsets) = (PartitionErrorsResponse::default(), PendingOffsets::new());
+    let mut topics = BTreeMap::new();
     for topic in &request.topics {
         let indexes: Vec<_> = topic.partitions.iter().map(|partition| partition.partition_index).collect();
         let found = find_partitions(context, ClientRole::Consumer, &topic.name, &indexes).await;
@@ -69,6 +72,7 @@ pub(crate) async fn txn_offset_commit(
         for (requested, partition) in topic.partitions.iter().zip(found) {
             let added = partition.and_then(|partition| {
                 let offset = requested.to_committed(&partition, now?.agreed_unix_ms())?;
+                topics.insert(topic.name.clone(), partition.topic.clone());
                 Ok(offsets.entry(topic.name.clone()).or_default().insert(partition.index, offset))
             });
             let error_code = added.err().unwrap_or_default();
@@ -79,13 +83,14 @@ pub(crate) async fn txn_offset_commit(
     if offsets.is_empty() {
         response
     } else {
-        response.with_result(commit(context, &request, &offsets).await)
+        response.with_result(commit(context, &request, &topics, &offsets).await)
     }
 }
 
 async fn commit(
     context: &RequestContext,
     request: &TxnOffsetCommitRequest,
+    topics: &BTreeMap<String, Arc<Topic>>,
     offsets: &PendingOffsets,
 ) -> Result<(), ErrorCode> {
     let coordinator = coordinator(context, &request.transactional_id)?;
@@ -96,8 +101,12 @@ async fn commit(
         generation: request.generation_id,
     };
     for _ in 0..ATTEMPTS_MAX {
-        let topics = offsets.keys().cloned().collect();
-        let fence = admit_commit(context, &request.group_id, claim.clone(), topics, true).await?;
+        let names = offsets.keys().cloned().collect();
+        let fence = admit_commit(context, &request.group_id, claim.clone(), names, true).await?;
+        // A charge waits for its offsets for longer than a transaction lasts.
+        for (name, offsets) in offsets {
+            charge_offsets(context, &request.group_id, &claim, &topics[name], offsets).await?;
+        }
         return match coordinator.add_offsets(producer, &request.group_id, offsets, &fence).await {
             Err(CoordinatorError::ConditionFailed) => continue,
             Err(CoordinatorError::Rejected(TransactionRejection::TooLarge)) => {

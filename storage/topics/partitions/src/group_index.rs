@@ -1,7 +1,7 @@
 //! The consumer groups of each topic. Offsets are stored by group, so their [charges](crate::GroupCharge) serve as the index by
 //! topic: there is one for each group and topic, in the shard of the offsets.
 //!
-//! A commit by a reader is conditional on its charge, and a charge goes only together with its offsets. Transactions and earlier
+//! A commit by a reader is conditional on its charge, and a charge goes only together with its offsets. Rust programs and earlier
 //! releases write offsets without one; [`upkeep`] indexes those.
 
 mod upkeep;
@@ -43,7 +43,7 @@ struct OffsetSummary {
     expires: bool,
 }
 
-/// The value of an offset that goes when its group has not committed for the retention time.
+/// The value of an offset that goes when its group has not been used for the retention time.
 pub fn encode_expiring_offset(offset: &CommittedOffset) -> Vec<u8> {
     #[derive(Serialize)]
     struct ExpiringOffset<'a> {
@@ -134,6 +134,20 @@ impl GroupIndex {
     ) -> Result<GroupCharge, Error> {
         let id = TopicGroup::new(topic, group);
         self.quota.charge(&id.charge_key(), caller, id.memory_bytes(topic.partitions, metadata_bytes)).await
+    }
+
+    /// Notes in cluster time that `group` is in use. Offsets have only the time of day, which leaps ahead after downtime or with
+    /// a wrong clock. A failure fails no request, because the next one tries again.
+    pub async fn renew(&self, topic: &Topic, group: &str) {
+        if let Err(error) = self.quota.renew(&TopicGroup::new(topic, group).charge_key()).await {
+            tracing::debug!(topic = topic.name, group, %error, "a consumer group was not renewed");
+        }
+    }
+
+    /// The cluster time at which `group` was last admitted to a topic or [renewed](Self::renew) in it.
+    pub async fn renewed_ms(&self, topic: &str, group: &str) -> Result<Option<u64>, Error> {
+        let Some(topic) = self.find_topic(topic).await? else { return Ok(None) };
+        Ok(self.quota.read(&TopicGroup::new(&topic, group).charge_key()).await?.charged_ms())
     }
 
     /// The names of up to `count_max` groups that may have offsets in `topic`.

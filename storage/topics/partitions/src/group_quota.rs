@@ -23,6 +23,9 @@ const QUOTA_BYTES_MAX: usize = 128 << 20;
 /// All callers without a token share this many quotas.
 const ANONYMOUS_QUOTAS: u64 = 4;
 
+/// A charge is renewed at most this often.
+const RENEWAL_INTERVAL_MS: u64 = 600_000;
+
 /// The charges in one space. Below format level 4 it charges nothing.
 pub struct GroupQuota {
     store: Arc<LogStore>,
@@ -46,7 +49,7 @@ struct ChargeRecord {
     /// A token's name, which is empty for callers without one. `None` for state that was stored without a charge.
     payer: Option<String>,
     bytes: u64,
-    /// The cluster time of the charge, or of its restore.
+    /// The cluster time of the charge, of its renewal or of its restore.
     charged_ms: u64,
 }
 
@@ -129,6 +132,17 @@ impl GroupQuota {
         self.replace(charge, None, transaction).await
     }
 
+    /// Moves the time of the charge at `key`, if there is one, to about now.
+    pub(crate) async fn renew(&self, key: &str) -> Result<(), Error> {
+        let charge = self.read(key).await?;
+        if let Some(ChargeRecord { payer, bytes, charged_ms }) = charge.record()
+            && self.store.client.time().await?.has_passed(charged_ms.saturating_add(RENEWAL_INTERVAL_MS))
+        {
+            self.set(&charge, payer.as_deref(), *bytes).await?;
+        }
+        Ok(())
+    }
+
     /// Does nothing if `old` has changed.
     pub(crate) async fn set(&self, old: &GroupCharge, payer: Option<&str>, bytes: u64) -> Result<(), Error> {
         let (payer, charged_ms) = (payer.map(str::to_owned), self.store.client.time().await?.latest_ms());
@@ -148,6 +162,7 @@ impl GroupQuota {
                 *growth.entry(payer).or_default() += sign * bytes.cast_signed();
             }
         }
+        growth.retain(|_, growth| *growth != 0);
         let transaction = match new {
             Some(new) => old.guard(transaction).put(&old.key, to_json(new)),
             None => old.guard(transaction).delete(&old.key),

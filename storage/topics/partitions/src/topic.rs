@@ -32,6 +32,21 @@ pub struct Topic {
 }
 
 impl Topic {
+    /// Checks that the caller may give a new topic these settings. With a short retention, an add-only token would erase what
+    /// others append later.
+    pub fn authorize_config(caller: &Caller, config: &TopicConfig) -> Result<(), proto::Error> {
+        let kept_ms = |config: &TopicConfig| config.retention_ms().unwrap_or(u64::MAX);
+        if caller.is_add_only()
+            && (config.compacts()
+                || config.retention_bytes().is_some()
+                || kept_ms(config) < kept_ms(&TopicConfig::default()))
+        {
+            let why = "a token that only adds may not create a topic that is compacted or retains less than the default";
+            return Err(proto::Error::new(proto::Code::Forbidden, why));
+        }
+        Ok(())
+    }
+
     /// Checks that the caller may append. In a compacted topic a record replaces or deletes another, which needs the full right to
     /// write.
     pub fn authorize_append(&self, caller: &Caller) -> Result<(), proto::Error> {
