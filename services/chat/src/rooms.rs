@@ -9,9 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use service_bus::Bus;
 use service_host::{Host, Problem};
-use service_keyspace::{
-    InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem, shorten_key,
-};
+use service_keyspace::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 
@@ -136,7 +134,7 @@ impl RoomStore {
         let place = format!("{:016x}", rand::random::<u64>());
         let texts =
             build_command(&[b"hset", room_texts_key(room).as_bytes(), place.as_bytes(), text.as_bytes()]);
-        let stamp = stamp.map(|stamp| shorten_key(format!("stamp:{{{room}}}:{}:{stamp}", who.identity)));
+        let stamp = stamp.map(|stamp| format!("stamp:{{{room}}}:{}:{stamp}", who.identity));
         let wall_ms = self.host.cluster_time().await?.agreed_unix_ms();
         let mut commands = vec![xadd_event_command(room, who, kind, place.as_bytes(), None, wall_ms), texts];
         if kind == "topic" {

@@ -5,7 +5,7 @@ use crate::node::RedisNodeState;
 use bytes::Bytes;
 use client::AuditPrincipal;
 use service_host::{ConnectionAuth, TopicScope};
-use service_keyspace::{CommandSpec, Reply, ValidatedCommand, execute_blocking};
+use service_keyspace::{CommandSpec, KeyLayout, Reply, ValidatedCommand, execute_blocking};
 use std::sync::Arc;
 
 /// A connection's credentials, database and protocol version.
@@ -25,7 +25,13 @@ pub(crate) struct ConnectionContext {
 impl ConnectionContext {
     /// A valid command of this client, for the engine.
     pub(crate) fn command(&self, spec: &'static CommandSpec, words: Vec<Bytes>) -> ValidatedCommand {
-        ValidatedCommand { db: self.db, spec, words, channels: self.channels.clone() }
+        ValidatedCommand {
+            db: self.db,
+            spec,
+            words,
+            channels: self.channels.clone(),
+            layout: KeyLayout::Digested,
+        }
     }
 
     /// Runs `work`; the node's audit log attributes its writes to this caller's token.

@@ -4,7 +4,7 @@
 use crate::message::{TopicLogBounds, TopicLogEntry, parse_integer};
 use bytes::Bytes;
 use service_host::Problem;
-use service_keyspace::{InProcessRedisClient, Reply, build_command, reply_to_problem, shorten_key};
+use service_keyspace::{InProcessRedisClient, Reply, build_command, reply_to_problem};
 
 /// The key of a topic's stream.
 pub(super) fn log_key(topic: &str) -> String {
@@ -32,7 +32,7 @@ pub(super) fn checkpoint_key(topic: &str) -> String {
 
 /// The key that holds the number of the message with this stamp.
 pub(super) fn stamp_key(topic: &str, stamp: &str) -> String {
-    shorten_key(format!("stamp:{{{topic}}}:{stamp}"))
+    format!("stamp:{{{topic}}}:{stamp}")
 }
 
 /// The stream id of a message.

@@ -160,7 +160,7 @@ async fn resolve_stream_ids(
 /// Wraps `command` as the arguments of `entry`.
 fn wrap_command(entry: &'static CommandSpec, command: &ValidatedCommand) -> ValidatedCommand {
     let words = [&[Bytes::from_static(entry.name.as_bytes())], &command.words[..]].concat();
-    ValidatedCommand { db: command.db, spec: entry, words, channels: command.channels.clone() }
+    ValidatedCommand { spec: entry, words, channels: command.channels.clone(), ..*command }
 }
 
 /// The keys that a command waits for.

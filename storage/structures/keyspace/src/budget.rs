@@ -1,7 +1,7 @@
 //! Puts the memory of commands on the node's budget: what they read, copy, change and reply.
 //!
 //! A command's size is unknown until it has run, but it can run again. So a [`MemoryMeter`] reserves as the command proceeds, and never
-//! waits. At a shortage the command drops all that it has, waits in the fair queue for twice as much, and restarts. No lane waits
+//! waits. At a shortage the command drops all that it has, waits in the fair queue for more, and restarts. No lane waits
 //! for memory, and no command waits while it holds some. A write reserves its reply before it commits, so a popped item is never
 //! refused afterwards.
 
@@ -29,6 +29,7 @@ pub struct ReplyMemory(Arc<CallerAccounts>);
 
 #[derive(Debug)]
 struct CallerAccounts {
+    node: RequestMemory,
     reads: MemoryAccount,
     writes: MemoryAccount,
     replies: Mutex<Reservation>,
@@ -68,6 +69,7 @@ impl ReplyMemory {
     pub fn new(memory: &RequestMemory, holder: &BudgetHolder) -> Self {
         let account = |name, class| memory.account(name, class).with_holder(holder);
         Self(Arc::new(CallerAccounts {
+            node: memory.clone(),
             reads: account("redis reads", MemoryClass::Read),
             writes: account("redis writes", MemoryClass::Write),
             replies: Mutex::new(account("redis replies", MemoryClass::Read).empty()),
@@ -116,6 +118,21 @@ impl MemoryMeter {
         MemoryCharge { meter: self.clone(), bytes: AtomicUsize::new(0) }
     }
 
+    /// Charges for a read whose values, of up to `bytes`, arrive all at once. `None` if the node is busy and the read can do
+    /// without: it then fetches and counts the values one by one.
+    pub(crate) fn charge_atomic_read(
+        &self,
+        bytes: usize,
+        is_required: bool,
+    ) -> Result<Option<MemoryCharge>, MemoryShortage> {
+        let (charge, bytes) = (self.new_charge(), REPLY_COPIES * bytes);
+        let is_busy = |node: &RequestMemory| node.held_bytes() + bytes > node.capacity() / 4;
+        if !is_required && self.0.as_ref().is_some_and(|state| is_busy(&state.lock().caller.0.node)) {
+            return Ok(None);
+        }
+        charge.add(bytes).map(|()| Some(charge))
+    }
+
     /// Fails if the request has met a shortage.
     pub(crate) fn check(&self) -> Result<(), MemoryShortage> {
         self.reserve_replies(0)
@@ -151,19 +168,21 @@ impl MemoryMeter {
         }
     }
 
-    /// After a shortage, releases everything and waits for more than was refused. The doubling bounds the number of attempts.
+    /// After a shortage, releases everything and waits for more than was refused. The factor bounds the number of attempts; it
+    /// is small for a large request, which may just fit into the budget of a full node.
     ///
     /// # Errors
     /// [`Code::Overloaded`] if no memory came free in time, and [`Code::BatchTooLarge`] if the node never has enough.
     pub(crate) async fn wait_for_memory(&self) -> Result<(), Error> {
         let Some(state) = &self.0 else { return Ok(()) };
-        let (account, needed) = {
+        let (account, needed, capacity) = {
             let mut state = state.lock();
             let Some(needed) = state.refused_bytes.take() else { return Ok(()) };
             state.reservation = None;
-            (state.account().clone(), needed)
+            (state.account().clone(), needed, state.caller.0.node.capacity())
         };
-        let wanted = needed.saturating_mul(2).min(account.bytes_max()).max(needed);
+        let extra = needed.min((capacity / 2).saturating_sub(needed)).max(needed / 8);
+        let wanted = needed.saturating_add(extra).min(account.bytes_max()).max(needed);
         let reservation = account.reserve(wanted).await.map_err(|error| {
             let proto::Error { code, message, .. } = error.into();
             Error::Rejected { code, message }
@@ -272,5 +291,35 @@ mod tests {
             Err(Error::Rejected { code: Code::BatchTooLarge, .. })
         ));
         assert_eq!(memory.held_bytes(), 0);
+    }
+
+    /// Atomic reads hold their largest reply before it arrives: a quarter of the budget in all, or what is free if they must.
+    #[tokio::test]
+    async fn atomic_reads_are_bounded() {
+        let memory = RequestMemory::with_capacity(16 * MIB);
+        let caller = ReplyMemory::new(&memory, &BudgetHolder::default());
+        let read = |is_required| MemoryMeter::for_read().charge_atomic_read(MIB, is_required);
+        let optional = caller.scope(async { [false; 9].map(read).map(Result::unwrap) }).await;
+        assert_eq!((optional.iter().flatten().count(), memory.held_bytes()), (2, 4 * MIB));
+        let required = caller.scope(async { [true; 9].map(read) }).await;
+        assert!(
+            matches!(required, [Ok(Some(_)), .., Err(MemoryShortage)]) && memory.held_bytes() <= 12 * MIB
+        );
+        drop((optional, required));
+        assert_eq!(memory.held_bytes(), 0);
+    }
+
+    /// A full node has the memory to read the largest value, once other readers are done.
+    #[tokio::test(start_paused = true)]
+    async fn a_full_node_reads_the_largest_value() {
+        let memory = RequestMemory::with_capacity(170 * MIB);
+        let other = memory.account("other", MemoryClass::Read).try_reserve(40 * MIB).unwrap();
+        memory.fit_into(0);
+        let meter = ReplyMemory::new(&memory, &BudgetHolder::default())
+            .scope(async { MemoryMeter::for_read() })
+            .await;
+        assert!(meter.reserve_replies(17 * MIB).is_err());
+        drop(other);
+        assert!(meter.wait_for_memory().await.is_ok() && meter.reserve_replies(17 * MIB).is_ok());
     }
 }

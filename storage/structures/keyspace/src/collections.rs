@@ -3,7 +3,7 @@
 use crate::budget::ReplyMemory;
 use crate::command_table::{find_command, matches_arity};
 use crate::engine::CommandEngine;
-use crate::key_layout::encode_head_key;
+use crate::key_layout::KeyLayout;
 use crate::reply::Reply;
 use crate::sweep;
 use crate::unit::ValidatedCommand;
@@ -86,6 +86,7 @@ impl InProcessRedisClient {
             spec: entry.expect("services send only valid commands"),
             words,
             channels: Default::default(),
+            layout: KeyLayout::Verbatim,
         }
     }
 
@@ -115,7 +116,7 @@ impl InProcessRedisClient {
     /// # Panics
     /// As [`call`](Self::call).
     pub async fn together(&self, commands: Vec<Vec<Bytes>>, unless: Option<&[u8]>) -> Option<Vec<Reply>> {
-        let watched = unless.map(|key| ((0, encode_head_key(key)), ABSENT));
+        let watched = unless.map(|key| ((0, KeyLayout::Verbatim.head_key(key)), ABSENT));
         self.call_memory()
             .scope(self.engine.execute_writes(
                 commands.into_iter().map(Self::parse_command).collect(),
@@ -136,7 +137,7 @@ impl InProcessRedisClient {
         (fence, unchanged): (&[u8], WritePrecondition),
     ) -> Option<Vec<Reply>> {
         let mut watched = vec![((0, fence.to_vec()), WatchCondition::Stored(unchanged))];
-        watched.extend(unless.map(|key| ((0, encode_head_key(key)), ABSENT)));
+        watched.extend(unless.map(|key| ((0, KeyLayout::Verbatim.head_key(key)), ABSENT)));
         self.call_memory()
             .scope(
                 self.engine.execute_writes(commands.into_iter().map(Self::parse_command).collect(), watched),
@@ -159,7 +160,7 @@ impl InProcessRedisClient {
     /// Watches a key for changes by any node. To miss none, call this first, then read the key, then wait. All keys share
     /// one watch.
     pub fn changes(&self, key: &[u8]) -> KeyWatcher {
-        let key = self.engine.waiting.register_key((0, encode_head_key(key)));
+        let key = self.engine.waiting.register_key((0, KeyLayout::Verbatim.head_key(key)));
         let changes = key.subscribe_changes();
         KeyWatcher { _key: key, changes }
     }

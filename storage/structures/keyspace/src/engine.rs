@@ -77,7 +77,7 @@ fn has_deadline((key, value): (&[u8], &Value)) -> bool {
 }
 
 fn head_key_of_get(get: &ValidatedCommand) -> Vec<u8> {
-    encode_head_key(&get.arguments()[0])
+    get.layout.head_key(&get.arguments()[0])
 }
 
 /// The reply to a `GET` that found this head; `None` if it needs pages, or has expired by `time`, which is later than the read.
@@ -375,16 +375,10 @@ impl CommandEngine {
             (command.spec.name, command.arguments().len()),
             ("mget" | "exists" | "touch", 2..=KEYS_MAX)
         ) {
-            // The values arrive all at once, so the largest reply is reserved first. A busy node saves that for contended keys.
             let limits = self.store.cluster().limits;
-            let bytes = 2 * command
-                .arguments()
-                .len()
-                .saturating_mul(limits.value_bytes_max)
-                .min(limits.batch_bytes_max);
-            if is_contended || self.memory.held_bytes() + bytes <= self.memory.capacity() / 4 {
-                let largest_reply = meter.new_charge();
-                largest_reply.add(bytes)?;
+            let bytes =
+                command.arguments().len().saturating_mul(limits.value_bytes_max).min(limits.batch_bytes_max);
+            if let Some(_largest_reply) = meter.charge_atomic_read(bytes, is_contended)? {
                 match self.store.read_heads_atomically(&command.named_heads().collect(), meter).await {
                     Err(error @ Error::Rejected { .. }) if meter.check().is_ok() => {
                         tracing::debug!(%error, "cannot read keys in one transaction; reading them one by one")
@@ -396,7 +390,7 @@ impl CommandEngine {
         let (mut known, count) = (ReadCache::new(meter), read_ahead_count(command.spec.name));
         if count > 0 {
             let need = |key: &Bytes| {
-                let place = encode_head_key(key);
+                let place = command.layout.head_key(key);
                 ReadRequest::After { db: command.db, prefix: place.clone(), from: place, count }
             };
             let needs = command.spec.key_arguments(command.arguments()).into_iter().map(need).collect();

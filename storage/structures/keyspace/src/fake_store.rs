@@ -126,7 +126,13 @@ pub(crate) fn split_command(line: &str) -> Vec<Bytes> {
 pub(crate) fn new_unit(commands: &[Vec<Bytes>]) -> AtomicCommandBatch {
     let validate = |words: &Vec<Bytes>| {
         let spec = find_command(&words[0]).expect("the command exists");
-        ValidatedCommand { db: 0, spec, words: words.clone(), channels: Default::default() }
+        ValidatedCommand {
+            db: 0,
+            spec,
+            words: words.clone(),
+            channels: Default::default(),
+            layout: Default::default(),
+        }
     };
     AtomicCommandBatch::new(commands.iter().map(validate).collect(), Vec::new())
 }

@@ -41,8 +41,13 @@ pub(crate) fn marked_value(key: &[u8]) -> Option<&[u8]> {
 
 /// Decodes a marker into its due time, the head's key and the collection's id.
 pub(crate) fn decode_marker(record: &Record) -> Option<(u64, Vec<u8>, u64)> {
-    let due = std::str::from_utf8(record.key.get(1..13)?).ok()?;
-    let (place, id) = record.value.split_last_chunk::<8>()?;
+    decode_marker_entry(&record.key, &record.value)
+}
+
+/// As [`decode_marker`]; `None` for any other key of a database.
+pub(crate) fn decode_marker_entry(key: &[u8], value: &[u8]) -> Option<(u64, Vec<u8>, u64)> {
+    let due = std::str::from_utf8(key.strip_prefix(MARKERS.as_bytes())?.get(..12)?).ok()?;
+    let (place, id) = value.split_last_chunk::<8>()?;
     Some((u64::from_str_radix(due, 16).ok()?, place.to_vec(), u64::from_be_bytes(*id)))
 }
 

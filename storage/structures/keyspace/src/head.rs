@@ -119,7 +119,7 @@ impl KeyHeadRecord {
         bytes.into()
     }
 
-    /// Encodes the head of a key that may be [long](crate::key_layout::long_key).
+    /// Encodes the head of a key that may be [long](crate::key_layout::KeyLayout).
     pub(crate) fn encode_with_key(&self, long_key: Option<&[u8]>) -> Bytes {
         match long_key {
             Some(key) => [&[LONG_KEY_LETTER][..], &(key.len() as u32).to_be_bytes(), key, &self.encode()]

@@ -22,21 +22,27 @@ const ORDER_DIGITS: usize = 6;
 const LONG_KEY_PREFIX_BYTES: usize = 32;
 const LONG_KEY_TAG_BYTES_MAX: usize = 256;
 
-/// `key`, if it is too long for a store key.
-pub(crate) fn long_key(key: &[u8]) -> Option<&[u8]> {
-    (key.len() > SHORT_KEY_BYTES_MAX).then_some(key)
+/// How a keyspace stores keys above 1,000 bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum KeyLayout {
+    /// Under a prefix and a digest, from format level 4 on.
+    #[default]
+    Digested,
+    /// Like short ones, as far as the store takes them. Services' own collections have such keys at every level.
+    Verbatim,
 }
 
-/// `key`, or if it is long its start and its digest. A cluster at any level stores that.
-pub fn shorten_key(mut key: String) -> String {
-    if key.len() > SHORT_KEY_BYTES_MAX {
-        let digest = common::hex::encode(&Sha256::digest(&key));
-        while key.len() + digest.len() > SHORT_KEY_BYTES_MAX {
-            key.pop();
-        }
-        key += &digest;
+impl KeyLayout {
+    /// `key`, if its head holds it instead of its store key.
+    pub(crate) fn long_key(self, key: &[u8]) -> Option<&[u8]> {
+        (self == Self::Digested && key.len() > SHORT_KEY_BYTES_MAX).then_some(key)
     }
-    key
+
+    /// The store key of a key's head.
+    pub(crate) fn head_key(self, key: &[u8]) -> Vec<u8> {
+        encode_store_key(key, self.long_key(key).is_some())
+    }
 }
 
 /// The hash tag: the part of a key that selects its shard.
@@ -78,9 +84,13 @@ fn unescape(bytes: &[u8]) -> Option<Vec<u8>> {
     Some(plain)
 }
 
-/// The store key of a Redis key's head.
+/// The store key of the head of a Redis client's key.
 pub(crate) fn encode_head_key(key: &[u8]) -> Vec<u8> {
-    let (tag, is_long) = (hash_tag(key), long_key(key).is_some());
+    KeyLayout::Digested.head_key(key)
+}
+
+fn encode_store_key(key: &[u8], is_long: bool) -> Vec<u8> {
+    let tag = hash_tag(key);
     let order = stable_hash(key, 0) >> (64 - ORDER_BITS);
     let mut place = Vec::with_capacity(ORDER_DIGITS + if is_long { 0 } else { key.len() } + 2);
     // Formatted by hand, because every command passes through here.
@@ -158,13 +168,6 @@ mod tests {
         let digest = "d193107a563f3441799718034b0095d9809631fb551264670ebfa58d90be80fa";
         assert_eq!(text(&"k".repeat(1_001)), ["a455bc{a455bc66f7769575}#", &"k".repeat(32), digest].concat());
         assert!(text(&"{tag}".repeat(201))[6..].starts_with("{tag}#{tag}"));
-    }
-
-    /// Shortened keys fit the old layout and stay distinct, and short ones stay as they are.
-    #[test]
-    fn shortened_keys_are_short() {
-        let [same, one, other] = ["", "a", "b"].map(|end| shorten_key("é".repeat(500) + end));
-        assert!(same == "é".repeat(500) && one != other && long_key(one.as_bytes()).is_none());
     }
 
     proptest! {

@@ -2,8 +2,7 @@
 
 use crate::arguments::is_keyword;
 use crate::budget::{MemoryCharge, MemoryMeter};
-use crate::gc_marker::decode_marker;
-use crate::head::{KeyHeadRecord, STRING_PAGES, StringOrCollection, decode_head_record};
+use crate::head::{KeyHeadRecord, StringOrCollection, decode_head_record};
 use crate::key_layout::{ORDER_BITS, format_hash_prefix, is_redis_head, parse_hash_prefix, split_item_key};
 use crate::keys::type_name;
 use crate::placeholder::Placeholder;
@@ -11,8 +10,8 @@ use crate::read_cache::{cached_bytes, prefix_end};
 use crate::reply::Reply;
 use crate::scan::ScanRequest;
 use crate::script_context::FetchedKeyListing;
+use crate::sweep::sweep_collections;
 use client::{Client, ClusterTime, Code, Error, PAGE_RECORDS, Range, Record};
-use std::collections::BTreeSet;
 use tokio::task::coop::consume_budget;
 
 /// Heads begin with hexadecimal digits; store keys from this byte on are not Redis keys.
@@ -238,33 +237,60 @@ pub async fn remove_all_keys(client: &Client) -> Result<(), Error> {
                 .await?;
         }
     }
-    Ok(())
+    sweep_collections(client, &filter.spared).await
 }
 
 /// Selects the records that `FLUSHDB` removes, in the order of their keys.
 ///
-/// Pages whose head it has not seen may belong to a write in progress, which must not commit without them. It leaves them
-/// and their markers to the sweep.
+/// Items whose head it has not seen may belong to a write in progress, which must not commit without them. They stay until the
+/// markers are removed, which come last: that write has then committed, or never will.
 #[derive(Default)]
 struct FlushFilter {
     /// The collection of the last head.
     removed_id: Option<u64>,
-    spared_ids: BTreeSet<u64>,
+    /// The head's key and the id of each collection whose items stay.
+    spared: Vec<(Vec<u8>, u64)>,
 }
 
 impl FlushFilter {
     fn removes(&mut self, record: &Record) -> bool {
         match (record.key.first(), split_item_key(&record.key)) {
-            (Some(b'x'), _) => decode_marker(record).is_none_or(|(.., id)| !self.spared_ids.contains(&id)),
+            (Some(b'x'), _) => true,
             (None | Some(BEYOND..), _) => false,
-            (_, Some((_, id, [STRING_PAGES, ..]))) if self.removed_id != Some(id) => {
-                self.spared_ids.insert(id);
+            (_, Some((place, id, _))) if self.removed_id != Some(id) => {
+                if self.spared.last().is_none_or(|last| (&last.0[..], last.1) != (place, id)) {
+                    self.spared.push((place.to_vec(), id));
+                }
                 false
             }
             (_, Some(_)) => true,
             (_, None) => {
                 self.removed_id = KeyHeadRecord::decode(&record.value).and_then(|head| head.collection_id());
                 Placeholder::decode(&record.value).is_none()
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake_store::FakeStore;
+    use client::{Revision, Version};
+
+    /// `FLUSHDB` takes no item from a collection whose head is yet to be committed.
+    #[test]
+    fn a_flush_spares_what_is_written_ahead() {
+        for command in ["rpush k", "sadd k", "setrange k 2000000"] {
+            let mut store = FakeStore::default();
+            store.run_command_line(&format!("{command} {}", "v".repeat(70_000)));
+            for is_committed in [true, false] {
+                let (mut filter, version, revision) = (FlushFilter::default(), Version(1), Revision(1));
+                for ((_, key), value) in store.0.iter().skip(usize::from(!is_committed)) {
+                    let record = Record { key: key.clone().into(), value: value.clone(), version, revision };
+                    assert_eq!(filter.removes(&record), is_committed || key[0] == b'x', "{command}");
+                }
+                assert_eq!(filter.spared.len(), usize::from(!is_committed));
             }
         }
     }

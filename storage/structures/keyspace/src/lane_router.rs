@@ -163,6 +163,7 @@ mod tests {
                 spec: find_command(&words[0]).unwrap(),
                 words,
                 channels: Default::default(),
+                layout: Default::default(),
             };
             router.route(&cluster, &mut AtomicCommandBatch::new(vec![command], Vec::new()))
         };

@@ -2,13 +2,13 @@
 
 use crate::budget::ReplyMemory;
 use crate::fake_store::{FakeStore, new_unit, split_command};
-use crate::key_layout::split_item_key;
+use crate::key_layout::{KeyLayout, split_item_key};
 use crate::member_key::{LONG_NAMES, NAMES, digest_in_key};
 use crate::overflow_ref::{OverflowRef, PARTS};
 use crate::reply::Reply;
 use crate::restore::RedisRestorePlan;
 use crate::size::{CommitSizeVerdict, total_bytes};
-use crate::unit::AtomicCommandBatch;
+use crate::unit::{AtomicCommandBatch, ValidatedCommand};
 use bytes::Bytes;
 use proto::FormatLevel;
 use service_host::{BudgetHolder, RequestMemory, RestoreGap, RestorePlan};
@@ -129,6 +129,47 @@ fn long_keys_are_distinct() {
     let lines = "set ~a 1; incr ~b; append ~b 2; mget ~a ~b ~c; expire ~a 50; rename ~a ~c; ttl ~c; rpush ~d x y; rename ~d ~e;
         blpop ~d ~e 0; setbit ~f 9999999 1; type ~f; del ~a ~b ~c ~e ~f";
     assert_length_is_irrelevant(lines, &[999, 1_000, 65_535]);
+}
+
+/// A service's long key, such as a stamp, has the record that all releases give it, before and after the upgrade.
+#[test]
+fn services_keep_their_long_keys() {
+    let key = "k".repeat(1_001);
+    let record = ((0, format!("a455bc{{{key}}}").into_bytes()), Bytes::from("s1"));
+    for is_upgraded in [false, true] {
+        let mut store = FakeStore::default();
+        for expected in [1, 0] {
+            let command = new_unit(&[split_command(&format!("setnx {key} 1"))]).requests[0].clone();
+            let unit = AtomicCommandBatch::pipelined(vec![ValidatedCommand {
+                layout: KeyLayout::Verbatim,
+                ..command
+            }]);
+            let execution = store.execute_prepared(&unit, |view| view.has_large_layouts = is_upgraded);
+            assert_eq!(store.commit_execution(execution), Reply::Integer(expected));
+            assert_eq!(*store.0, [record.clone()].into());
+        }
+    }
+}
+
+/// Values that levels 2 and 3 keep in one record stay readable, also beside values in parts.
+#[test]
+fn large_values_from_before_the_upgrade_are_read() {
+    let (mut store, length) = (FakeStore::default(), 140_000);
+    for line in ["rpush l ~a", "hset h a ~a", "xadd x 1 f ~a", "append s ~a"] {
+        let unit = new_unit(&[stretched(line, length)]);
+        store.commit_execution(store.execute_prepared(&unit, |view| view.has_large_layouts = false));
+    }
+    assert_eq!(store.0.len(), 7, "four heads and three items");
+    for (write, read, expected) in [
+        ("linsert l after ~a ~b", "lpop l 2", "~a ~b"),
+        ("hset h b ~b", "hmget h a b", "~a ~b"),
+        ("xadd x 2 f ~b", "xrange x - +", "1-0 f ~a 2-0 f ~b"),
+        ("append s b", "get s", "~ab"),
+    ] {
+        store.run_stretched(write, length);
+        assert_eq!(shortened(&store.run_command_line(read), length).join(" "), expected);
+        store.assert_no_leaks(read);
+    }
 }
 
 /// A string in pages behaves like one in its head, across the borders of pages and in its holes.

@@ -88,7 +88,7 @@ pub use error::{
     CommandError, CommandResult, NOT_EXECUTED, invalid_subcommand_error, reject_command, syntax_error,
     unknown_subcommand_error,
 };
-pub use key_layout::shorten_key;
+pub use key_layout::KeyLayout;
 pub use keys::{DATABASES, parse_db_index};
 pub use keyspace::{
     count_keys, find_matching_keys, is_keyspace_command, random_key, remove_all_keys, scan_page,

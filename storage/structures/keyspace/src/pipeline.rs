@@ -130,14 +130,7 @@ async fn execute_in_chunks<F: Future<Output = Reply>>(
     let mut sum = 0;
     for keys in command.arguments().chunks(PART_KEYS_MAX) {
         let words = [&command.words[..1], keys].concat();
-        match execute(ValidatedCommand {
-            db: command.db,
-            spec: command.spec,
-            words,
-            channels: command.channels.clone(),
-        })
-        .await
-        {
+        match execute(ValidatedCommand { words, channels: command.channels.clone(), ..*command }).await {
             Reply::Integer(count) => sum += count,
             Reply::Error(why) if sum > 0 && !command.is_read_only() => {
                 return Reply::Error(format!("{why}; {sum} keys were removed before").into());

@@ -103,6 +103,7 @@ impl ScriptCache {
             db: 0,
             spec: &COMPILE,
             channels: Default::default(),
+            layout: Default::default(),
             words: vec![Bytes::from_static(b"script"), script.clone()],
         };
         match engine.execute_writes(vec![compile], Vec::new()).await.and_then(|mut replies| replies.pop()) {

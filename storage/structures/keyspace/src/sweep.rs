@@ -21,6 +21,7 @@ use crate::read_cache::prefix_end;
 use crate::store::RedisStore;
 use bytes::Bytes;
 use client::{Client, ClusterTime, Code, Error, PAGE_RECORDS, Range, Record, Value, WritePrecondition};
+use futures_util::future::try_join_all;
 use service_host::{Failure, Host, Task};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,9 @@ const DELETE_BATCH_KEYS: usize = 500;
 
 /// The most markers claimed in one transaction.
 const CLAIMED_MARKERS_MAX: usize = 64;
+
+/// How many collections are removed at a time without markers. Each holds a page.
+const CONCURRENT_COLLECTIONS_MAX: usize = 16;
 
 /// One pass checks the standing markers of about this many live strings in each database.
 const CHECKED_STRINGS_MAX: usize = 128;
@@ -133,21 +137,19 @@ async fn check_standing_markers(keys: &Client, cursor: &mut Option<Bytes>) -> Re
         keys.scan(Range { after: cursor.take(), page_records: CLAIMED_MARKERS_MAX as u32, ..range });
     let mut live = 0;
     while let Some(page) = pages.next_page().await? {
-        let mut replacement = None;
+        let (mut markers, mut gone) = (Vec::new(), Vec::new());
         for record in &page.records {
             let Some((_, place, id)) = decode_marker(record) else { continue };
             let head = keys.get(&place).await?.and_then(|value| KeyHeadRecord::decode(&value.bytes));
             if head.is_some_and(|head| head.collection_id() == Some(id)) {
                 live += 1;
-                continue;
+            } else {
+                markers.push(record.key.clone());
+                gone.push((place, id));
             }
-            let (key, value) =
-                encode_marker(&place, id, keys.time().await?.latest_ms() + HEADLESS_PAGES_GRACE_MS);
-            replacement =
-                Some(replacement.unwrap_or_else(|| keys.transaction()).delete(&record.key).put(key, value));
         }
-        if let Some(replacement) = replacement {
-            replacement.commit().await?;
+        if !gone.is_empty() {
+            replace_standing_markers(keys, &markers, &gone).await?;
         }
         if live >= CHECKED_STRINGS_MAX {
             *cursor = page.cursor;
@@ -157,8 +159,41 @@ async fn check_standing_markers(keys: &Client, cursor: &mut Option<Bytes>) -> Re
     Ok(())
 }
 
+/// Makes the markers of strings that are gone due. A space at its quota refuses that, so there it removes the pages at once.
+async fn replace_standing_markers(
+    keys: &Client,
+    markers: &[Bytes],
+    strings: &[(Vec<u8>, u64)],
+) -> Result<(), Error> {
+    let (due_ms, mut replacement) =
+        (keys.time().await?.latest_ms() + HEADLESS_PAGES_GRACE_MS, keys.transaction());
+    for (marker, (place, id)) in markers.iter().zip(strings) {
+        let (key, value) = encode_marker(place, *id, due_ms);
+        replacement = replacement.delete(marker).put(key, value);
+    }
+    match replacement.commit().await {
+        Err(Error::Rejected { code: Code::InsufficientStorage, .. }) => {
+            sweep_collections(keys, strings).await?;
+            delete_keys(keys, markers).await
+        }
+        replaced => replaced.map(drop),
+    }
+}
+
 fn unchanged_precondition(record: &Record) -> WritePrecondition {
     WritePrecondition::Exactly { version: record.version, revision: record.revision }
+}
+
+/// Does at once what markers would have the sweep do for these heads and collection ids. No commit may still create one of them.
+pub(crate) async fn sweep_collections(keys: &Client, collections: &[(Vec<u8>, u64)]) -> Result<(), Error> {
+    for chunk in collections.chunks(CONCURRENT_COLLECTIONS_MAX) {
+        let (time, mut removals) = (keys.time().await?, Vec::new());
+        for (place, id) in chunk {
+            removals.push(remove_dead_items(keys, place, *id, time));
+        }
+        try_join_all(removals).await?;
+    }
+    Ok(())
 }
 
 /// Removes a collection's items, or only the popped ones if it is still live at its key.
@@ -216,7 +251,7 @@ async fn remove_popped(keys: &Client, place: &[u8], id: u64, mut until: Vec<u8>)
 }
 
 /// Removes those items of a collection whose section and name begin with `prefix`.
-async fn remove_items(keys: &Client, place: &[u8], id: u64, prefix: &[u8]) -> Result<(), Error> {
+pub(crate) async fn remove_items(keys: &Client, place: &[u8], id: u64, prefix: &[u8]) -> Result<(), Error> {
     let range =
         Range { page_bytes: 1 << 20, ..Range::prefix([place, &[0], &id.to_be_bytes(), prefix].concat()) };
     let mut items = keys.scan(range);

@@ -5,7 +5,7 @@ use crate::command_table::{CommandEffect, CommandSpec, find_command};
 use crate::dispatch;
 use crate::error::{CommandError, CommandResult};
 use crate::footprint::{Dependency, Footprint};
-use crate::key_layout::encode_head_key;
+use crate::key_layout::KeyLayout;
 use crate::limits::{INLINE_STRING_BYTES_MAX, SHORT_KEY_BYTES_MAX};
 use crate::outage::STALL_TIME;
 use crate::read_cache::StoreKey;
@@ -42,6 +42,8 @@ pub struct ValidatedCommand {
     pub words: Vec<Bytes>,
     /// The channels that it may publish on and list.
     pub channels: TopicScope,
+    /// That of its keyspace.
+    pub layout: KeyLayout,
 }
 
 /// Commands that take effect together.
@@ -194,6 +196,7 @@ pub(crate) fn execute_command(view: &mut TxnView<'_>, command: &ValidatedCommand
 fn try_execute_command(view: &mut TxnView<'_>, command: &ValidatedCommand) -> CommandResult {
     view.effects_memory.meter().check()?;
     view.begin_command(command.db);
+    view.layout = command.layout;
     view.commands = dispatch::call_from_script;
     view.script.channels.clone_from(&command.channels);
     view.script.check_permission = Some(dispatch::check_permission);
@@ -218,7 +221,7 @@ impl ValidatedCommand {
             Some(spec) => spec.key_arguments(&self.words[2..]),
             None => self.spec.key_arguments(self.arguments()),
         };
-        keys.into_iter().map(|key| (self.db, encode_head_key(key)))
+        keys.into_iter().map(|key| (self.db, self.layout.head_key(key)))
     }
 
     /// Whether this is a `SET` of one record without options, which does not depend on the key's value.

@@ -21,7 +21,7 @@ use crate::budget::MemoryCharge;
 use crate::error::{CommandError, CommandResult, reject_command};
 use crate::footprint::Footprint;
 use crate::head::{CollectionMeta, KeyHeadRecord, decode_head_record};
-use crate::key_layout::{encode_head_key, long_key};
+use crate::key_layout::KeyLayout;
 use crate::limits::{KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, check_length, needs_upgrade_error};
 use crate::placeholder::Placeholder;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
@@ -141,6 +141,7 @@ pub(crate) struct TxnView<'a> {
     pub(crate) rewrites: BTreeSet<StoreKey>,
     /// Whether all nodes read long keys, long members and values in several records. Reading them does not depend on it.
     pub(crate) has_large_layouts: bool,
+    pub(crate) layout: KeyLayout,
     /// The memory of the changes and messages, and that of the current command's copies.
     pub(crate) effects_memory: MemoryCharge,
     pub(crate) command_memory: MemoryCharge,
@@ -188,6 +189,7 @@ impl<'a> TxnView<'a> {
             effects_memory: known.memory.meter().new_charge(),
             command_memory: known.memory.meter().new_charge(),
             has_large_layouts: true,
+            layout: KeyLayout::default(),
             cache: known,
             db: 0,
             time,
@@ -424,7 +426,7 @@ impl<'a> TxnView<'a> {
 
     /// A key's head; `None` if the key does not exist.
     pub(crate) fn read_head(&mut self, key: &[u8]) -> Result<Option<KeyHeadRecord>, CommandError> {
-        self.read_head_at(&(self.db, encode_head_key(key)))
+        self.read_head_at(&(self.db, self.layout.head_key(key)))
     }
 
     /// The store keys of the heads in a range that were read or changed.
@@ -464,7 +466,23 @@ impl<'a> TxnView<'a> {
 
     fn check_new_key(&self, key: &[u8]) -> Result<(), CommandError> {
         check_length("a key", key.len(), KEY_BYTES_MAX)?;
-        self.check_layout("a key", key.len(), SHORT_KEY_BYTES_MAX)
+        self.check_layout("a key", self.layout.long_key(key).map_or(0, <[u8]>::len), SHORT_KEY_BYTES_MAX)
+    }
+
+    fn collection_handle(
+        &self,
+        key: &[u8],
+        at: StoreKey,
+        until: u64,
+        many: CollectionMeta,
+    ) -> CollectionHandle {
+        CollectionHandle {
+            base: item_key_prefix(&at.1, many.id),
+            long_key: self.layout.long_key(key).map(Bytes::copy_from_slice),
+            head_key: at,
+            expires_at_ms: until,
+            meta: many,
+        }
     }
 
     /// Reads one item of a collection.
@@ -538,14 +556,4 @@ impl<'a> TxnView<'a> {
 
 fn item_key_prefix(place: &[u8], id: u64) -> Vec<u8> {
     [place, &[0], &id.to_be_bytes()].concat()
-}
-
-fn new_collection_handle(key: &[u8], at: StoreKey, until: u64, many: CollectionMeta) -> CollectionHandle {
-    CollectionHandle {
-        base: item_key_prefix(&at.1, many.id),
-        long_key: long_key(key).map(Bytes::copy_from_slice),
-        head_key: at,
-        expires_at_ms: until,
-        meta: many,
-    }
 }

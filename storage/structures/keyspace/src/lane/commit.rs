@@ -11,12 +11,14 @@ use super::evaluation::UncommittedBatch;
 use super::prewrite::Prewrite;
 use super::stamp::Stamp;
 use crate::footprint::group_of_key;
+use crate::gc_marker::decode_marker_entry;
 use crate::read_cache::StoreKey;
 use crate::reservation;
 use crate::size::is_in_collections;
 use crate::store::{RedisStore, unanswered_error, without_effect};
+use crate::sweep::sweep_collections;
 use crate::unit::AtomicWriteRequest;
-use crate::view::ViewChangesAndReads;
+use crate::view::{PendingWrite, ViewChangesAndReads};
 use client::{ClusterTime, Code, Error, Transaction, Value, WritePrecondition};
 use futures_util::FutureExt;
 use futures_util::future::FusedFuture;
@@ -117,18 +119,62 @@ impl BatchCommitter<'_> {
         let (cluster, keys) = (self.store.cluster(), self.store.database_client(0));
         let stamp = stamps.take(&cluster, group_of_key(&cluster, first_key));
         let (is_new, transaction) =
-            (stamp.is_new(), self.add_batch(stamp.begin_transaction(keys), ahead, now));
+            (stamp.is_new(), self.add_batch(stamp.begin_transaction(keys), ahead, now, true));
         match self.commit_stamped(transaction, stamp, on_stall).await {
-            // A full space has no room for another stamp, but still lets commands remove data.
-            Err(Error::Rejected { code: Code::InsufficientStorage, .. }) if is_new => {
-                Ok(outcome(self.add_batch(keys.transaction(), ahead, now).commit().await?.held))
+            Err(Error::Rejected { code: Code::InsufficientStorage, .. })
+                if is_new || changes.iter().any(|change| self.removed_collection(change).is_some()) =>
+            {
+                Box::pin(self.commit_in_full_space(ahead, now, on_stall)).await.map(outcome)
             }
             held => held.map(outcome),
         }
     }
 
+    /// A full space has no room for another stamp or a marker, but still lets commands remove data. So this commits without
+    /// them, and does the sweep's work itself.
+    async fn commit_in_full_space(
+        &self,
+        ahead: &Prewrite<'_>,
+        now: ClusterTime,
+        on_stall: &mut (dyn FnMut() + Send),
+    ) -> Result<bool, Error> {
+        if !self
+            .add_batch(self.store.database_client(0).transaction(), ahead, now, false)
+            .commit()
+            .await?
+            .held
+        {
+            return Ok(false);
+        }
+        let mut removed = BTreeMap::<u16, Vec<_>>::new();
+        for (at, change) in &self.tried.effects.changes {
+            if let Some(collection) = self.removed_collection((at, change)) {
+                removed.entry(at.0).or_default().push(collection);
+            }
+        }
+        for (db, collections) in removed {
+            on_stall();
+            if let Err(error) = sweep_collections(self.store.database_client(db), &collections).await {
+                tracing::warn!(%error, "the items of deleted keys stay until the hourly scan finds them");
+            }
+        }
+        Ok(true)
+    }
+
+    /// The head's key and the id of the collection, if a change is a marker that is due at once.
+    fn removed_collection(&self, ((_, key), change): (&StoreKey, &PendingWrite)) -> Option<(Vec<u8>, u64)> {
+        let (due_ms, place, id) = decode_marker_entry(key, change.value.as_ref()?)?;
+        (due_ms <= self.tried.time.earliest_ms()).then_some((place, id))
+    }
+
     /// Adds the batch's conditions and changes to a transaction in database 0.
-    fn add_batch(&self, mut transaction: Transaction, ahead: &Prewrite<'_>, now: ClusterTime) -> Transaction {
+    fn add_batch(
+        &self,
+        mut transaction: Transaction,
+        ahead: &Prewrite<'_>,
+        now: ClusterTime,
+        with_due_markers: bool,
+    ) -> Transaction {
         let (UncommittedBatch { effects, cache, .. }, mut db) = (self.tried, 0);
         transaction = ahead.add_to_commit(transaction, &mut db);
         for at in &effects.heads {
@@ -142,7 +188,9 @@ impl BatchCommitter<'_> {
                 .when(reservation::reservation_key(&at), WritePrecondition::Absent);
         }
         for (at, change) in effects.changes.iter().filter(|(at, _)| !is_in_collections(ahead.prefixes, at)) {
-            transaction = self.store.add_change(transaction, &mut db, (at, change), now);
+            if with_due_markers || self.removed_collection((at, change)).is_none() {
+                transaction = self.store.add_change(transaction, &mut db, (at, change), now);
+            }
         }
         transaction
     }

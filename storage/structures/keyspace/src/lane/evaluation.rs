@@ -333,6 +333,7 @@ mod tests {
             spec: find_command(&words[0]).unwrap(),
             words,
             channels: Default::default(),
+            layout: Default::default(),
         };
         AtomicCommandBatch { script_time_left, ..AtomicCommandBatch::new(vec![command], Vec::new()) }
     }

@@ -4,11 +4,13 @@
 //! if the node dies. The sweep claims a marker before it removes anything, and the commit is conditional on unclaimed markers.
 
 use crate::gc_marker::{UNCLAIMED, encode_prefix_marker, marked_value};
+use crate::key_layout::split_item_key;
 use crate::read_cache::StoreKey;
 use crate::size::{CHUNK_CHANGES_MAX, TAG_BYTES_MAX, change_size, is_in_collections};
 use crate::store::RedisStore;
+use crate::sweep::remove_items;
 use crate::view::PendingWrite;
-use client::{ClusterTime, Error, Transaction};
+use client::{ClusterTime, Code, Error, Transaction};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long the sweep leaves the records to their commit, in ms.
@@ -67,9 +69,22 @@ impl Prewrite<'_> {
             transaction = self.store.switch_database(transaction, &mut db, of).delete(&marker);
         }
         let transaction = self.put_markers(transaction, &mut db, self.time.earliest_ms());
-        if let Err(error) = self.store.within_read_timeout(transaction.commit()).await {
+        let abandoned = match self.store.within_read_timeout(transaction.commit()).await {
+            // A space at its quota takes no marker, and these records may be what fills it.
+            Err(Error::Rejected { code: Code::InsufficientStorage, .. }) => self.remove_records().await,
+            scheduled => scheduled.map(drop),
+        };
+        if let Err(error) = abandoned {
             tracing::debug!(%error, "the records of a failed commit stay until their markers are due");
         }
+    }
+
+    async fn remove_records(&self) -> Result<(), Error> {
+        for (db, prefix) in self.prefixes {
+            let (place, id, parts) = split_item_key(prefix).expect("a prefix begins with its collection's");
+            remove_items(self.store.database_client(*db), place, id, parts).await?;
+        }
+        Ok(())
     }
 
     fn put_markers(&self, transaction: Transaction, db: &mut u16, due_ms: u64) -> Transaction {

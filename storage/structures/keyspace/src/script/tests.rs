@@ -31,6 +31,7 @@ fn execute(mut time_left: Duration, words: &[&[u8]], listed: &[String]) -> Final
         spec: find_command(words[0]).expect("a command"),
         words: crate::build_command(words),
         channels: Default::default(),
+        layout: Default::default(),
     };
     let mut known = ReadCache::default();
     known.script_inputs.time = Some((1_700_000_000_999_999, 0));

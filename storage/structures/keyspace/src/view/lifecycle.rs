@@ -1,10 +1,9 @@
 //! Opens, creates, copies and removes collections, and writes the markers by which the sweep finds their leftover items.
 
-use super::{CollectionHandle, TxnView, item_key_prefix, new_collection_handle};
+use super::{CollectionHandle, TxnView, item_key_prefix};
 use crate::error::{CommandError, WRONG_TYPE, reject_command};
 use crate::gc_marker::{STANDING_DUE_MS, encode_marker};
 use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
-use crate::key_layout::{encode_head_key, long_key};
 
 /// From this many items on, a commit leaves their removal to the [sweep](crate::run_sweep) if it can.
 pub(crate) const SWEPT_ITEMS_MIN: usize = 512;
@@ -22,13 +21,13 @@ impl TxnView<'_> {
         key: &[u8],
         kind: CollectionType,
     ) -> Result<Option<CollectionHandle>, CommandError> {
-        let at = (self.db, encode_head_key(key));
+        let at = (self.db, self.layout.head_key(key));
         match self.read_head_at(&at)? {
             None => Ok(None),
             Some(KeyHeadRecord { value: StringOrCollection::Collection(many), expires_at_ms: until })
                 if many.kind == kind =>
             {
-                Ok(Some(new_collection_handle(key, at, until, many)))
+                Ok(Some(self.collection_handle(key, at, until, many)))
             }
             Some(_) => reject_command(WRONG_TYPE),
         }
@@ -69,9 +68,9 @@ impl TxnView<'_> {
             CollectionType::PagedString => vec![0],
             _ => Vec::new(),
         };
-        let begun = new_collection_handle(
+        let begun = self.collection_handle(
             key,
-            (self.db, encode_head_key(key)),
+            (self.db, self.layout.head_key(key)),
             0,
             CollectionMeta { kind, id, count: 0, extra: more },
         );
@@ -164,11 +163,11 @@ impl TxnView<'_> {
 
     /// Removes a key; returns whether it existed.
     pub(crate) fn remove_key(&mut self, key: &[u8]) -> Result<bool, CommandError> {
-        let at = (self.db, encode_head_key(key));
+        let at = (self.db, self.layout.head_key(key));
         let Some(head) = self.read_head_at(&at)? else { return Ok(false) };
         if let StringOrCollection::Collection(many) = head.value {
             self.schedule_removal(
-                &new_collection_handle(key, at.clone(), head.expires_at_ms, many),
+                &self.collection_handle(key, at.clone(), head.expires_at_ms, many),
                 self.rough_time().earliest_ms(),
             );
         }
@@ -188,7 +187,7 @@ impl TxnView<'_> {
         let copied = match what {
             StringOrCollection::Text(text) => self.put_string(to, text, until),
             StringOrCollection::Collection(many) => {
-                let from = new_collection_handle(key, (own, encode_head_key(key)), until, many);
+                let from = self.collection_handle(key, (own, self.layout.head_key(key)), until, many);
                 self.all_items(&from).and_then(|all| {
                     let begun = self.create_collection(to, from.meta.kind)?;
                     for (name, value) in all {
@@ -213,16 +212,16 @@ impl TxnView<'_> {
 
     /// Sets a key's expiry; 0 for never.
     pub(crate) fn set_expiry(&mut self, key: &[u8], head: KeyHeadRecord, until: u64) {
-        let at = (self.db, encode_head_key(key));
+        let at = (self.db, self.layout.head_key(key));
         if let (StringOrCollection::Collection(many), 1..) = (&head.value, until) {
             self.schedule_removal(
-                &new_collection_handle(key, at.clone(), until, many.clone()),
+                &self.collection_handle(key, at.clone(), until, many.clone()),
                 until + GRACE_MS,
             );
         }
         self.record_write(
             at,
-            Some(KeyHeadRecord { expires_at_ms: until, ..head }.encode_with_key(long_key(key))),
+            Some(KeyHeadRecord { expires_at_ms: until, ..head }.encode_with_key(self.layout.long_key(key))),
             until,
         );
     }
