@@ -89,6 +89,7 @@ pub struct Subscription {
     from: Option<u64>,
     prefetch: Option<u16>,
     lost: u64,
+    interruptions: u64,
     stream: Option<ChunkStream>,
     arrived: BytesMut,
     turn: usize,
@@ -140,6 +141,7 @@ impl Client {
             from: None,
             prefetch: None,
             lost: 0,
+            interruptions: 0,
             stream: None,
             arrived: BytesMut::new(),
             turn: 0,
@@ -192,7 +194,15 @@ impl Subscription {
         Ok(())
     }
 
+    /// How often the subscription was [interrupted](MessageOrLoss::Interrupted).
+    pub fn interruptions(&self) -> u64 {
+        self.interruptions
+    }
+
     /// Waits for the next message, without a timeout. On a retained topic, dropping the future loses no message.
+    ///
+    /// [`Message::lost`] cannot count the live messages that it misses while it reconnects. If they matter, check
+    /// [`interruptions`](Self::interruptions) after each message, or use [`next_message_or_loss`](Self::next_message_or_loss).
     ///
     /// # Errors
     /// As [`begin`](Self::begin).
@@ -201,7 +211,12 @@ impl Subscription {
             match self.next_message_or_loss().await? {
                 MessageOrLoss::Message(message) => return Ok(message),
                 MessageOrLoss::Lost(count) => self.lost += count,
-                MessageOrLoss::Interrupted => {}
+                MessageOrLoss::Interrupted => {
+                    tracing::warn!(
+                        topic = self.topic,
+                        "a subscription reconnects; live messages may be missing"
+                    );
+                }
             }
         }
     }
@@ -231,6 +246,7 @@ impl Subscription {
                 Ok(_) | Err(_) => {
                     self.stream = None;
                     if self.from.is_none() {
+                        self.interruptions += 1;
                         return Ok(MessageOrLoss::Interrupted);
                     }
                 }

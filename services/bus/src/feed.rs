@@ -12,6 +12,7 @@ use client::NodeId;
 use parking_lot::Mutex;
 use service_host::sleep_aligned;
 use std::collections::VecDeque;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -134,8 +135,9 @@ impl OutboundPeerFeed {
         }
     }
 
-    /// Takes the oldest messages as one chunk; `None` once the feed is closed.
-    pub(crate) async fn next_chunk(&self) -> Option<Bytes> {
+    /// Takes the oldest messages as one chunk. A feed is never complete: it fails once it is closed, or once the node is
+    /// `stopping` and has forwarded what it has accepted.
+    pub(crate) async fn next_chunk(&self, stopping: impl Future<Output = ()>) -> io::Result<Bytes> {
         let ready = async {
             while self.waiting.lock().frames.is_empty() {
                 self.ready.notified().await;
@@ -145,12 +147,17 @@ impl OutboundPeerFeed {
         tokio::select! {
             biased;
             () = ready => {}
+            () = stopping => return Err(io::Error::other("the node is shutting down")),
             () = sleep_aligned(HEARTBEAT) => {}
         }
         let mut chunk = Vec::new();
-        let messages = self.waiting.lock().begin_chunk(&mut chunk)?;
+        let messages = self
+            .waiting
+            .lock()
+            .begin_chunk(&mut chunk)
+            .ok_or_else(|| io::Error::other("the feed is closed"))?;
         messages.iter().for_each(|message| message.encode(&mut chunk));
-        Some(chunk.into())
+        Ok(chunk.into())
     }
 }
 

@@ -14,6 +14,8 @@ mod buffer_memory;
 mod bus;
 mod compat;
 mod feed;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod link;
 mod message;
 mod pool;

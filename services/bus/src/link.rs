@@ -160,6 +160,17 @@ mod tests {
     use super::*;
     use crate::feed::{OutboundPeerFeed, RemoteSubscription};
     use crate::{Message, QueueLimits, SubscriberEvent, TopicFilter};
+    use std::future::{pending, ready};
+
+    /// Opens a feed for the topic of a default message.
+    fn open_feed(sender: &Bus, id: u64) -> Arc<OutboundPeerFeed> {
+        let feed = Arc::new(OutboundPeerFeed::new(Some(NodeId(2)), &sender.backlog));
+        sender.open_feed(id, feed.clone());
+        let wanted =
+            RemoteSubscription { interest: TopicFilter::Topic("".into()), group: None, subscribers: 1 };
+        sender.set_feed_subscriptions(id, &feed, vec![wanted]);
+        feed
+    }
 
     /// After a link has broken, subscribers learn how many messages were under way, queued, or published before it was back.
     #[tokio::test]
@@ -169,22 +180,49 @@ mod tests {
         subscriber.want(interest.clone()).await;
         let mut position = FeedPosition::default();
         for (id, lost) in [(1, None), (2, Some(3)), (3, Some(3))] {
-            let feed = Arc::new(OutboundPeerFeed::new(Some(NodeId(2)), &sender.backlog));
-            sender.open_feed(id, feed.clone());
-            let wanted = RemoteSubscription { interest: interest.clone(), group: None, subscribers: 1 };
-            sender.set_feed_subscriptions(id, &feed, vec![wanted]);
+            let feed = open_feed(&sender, id);
             sender.say(Message::default());
             feed.announce_position();
-            deliver_frames(&receiver, &mut feed.next_chunk().await.unwrap().into(), &mut position).unwrap();
+            deliver_frames(&receiver, &mut feed.next_chunk(pending()).await.unwrap().into(), &mut position)
+                .unwrap();
             let message = SubscriberEvent::Message(interest.clone(), Arc::default());
             let expected: Vec<_> = lost.map(SubscriberEvent::Lost).into_iter().chain([message]).collect();
             assert_eq!(std::iter::from_fn(|| subscriber.try_next()).collect::<Vec<_>>(), expected);
 
             sender.say(Message::default());
-            feed.next_chunk().await.unwrap();
+            feed.next_chunk(pending()).await.unwrap();
             sender.say(Message::default());
             sender.close_feed(id);
             assert_eq!((sender.say(Message::default()), sender.backlog.pool.used_bytes()), (0, 0));
+        }
+    }
+
+    /// A node that stops forwards its queued messages and then fails the feed. Subscribers are told of no loss if either node
+    /// restarts, or if a link breaks while nothing is published.
+    #[tokio::test]
+    async fn restarts_disturb_no_subscriber() {
+        let (mut sender, receiver) = (Bus::default(), Arc::new(Bus::default()));
+        let (subscriber, mut position) = (receiver.listen(QueueLimits::default()), FeedPosition::default());
+        subscriber.want(TopicFilter::Topic("".into())).await;
+        for (id, restarted) in (0..).zip(["both", "link", "sender", "receiver"]) {
+            if restarted == "sender" {
+                sender = Bus::default();
+            } else if restarted == "receiver" {
+                sender.say(Message::default());
+                position = FeedPosition::default();
+            }
+            let feed = open_feed(&sender, id);
+            feed.announce_position();
+            sender.say(Message::default());
+            deliver_frames(&receiver, &mut feed.next_chunk(ready(())).await.unwrap().into(), &mut position)
+                .unwrap();
+            assert!(feed.next_chunk(ready(())).await.is_err());
+            assert_eq!(
+                subscriber.try_next_batch(usize::MAX).map(|batch| batch.len()),
+                Some(1),
+                "{restarted}"
+            );
+            sender.close_feed(id);
         }
     }
 }

@@ -65,11 +65,9 @@ async fn stream_messages(
     let bus = Bus::of(&host);
     let feed = Arc::new(OutboundPeerFeed::new(node.map(NodeId), &bus.backlog));
     bus.open_feed(id, feed.clone());
-    let frames = stream::unfold((feed, FeedGuard(bus, id)), async |(feed, open)| {
-        Some((Ok::<_, io::Error>(feed.next_chunk().await?), (feed, open)))
+    let frames = stream::try_unfold((host, feed, FeedGuard(bus, id)), async |(host, feed, open)| {
+        Ok::<_, io::Error>(Some((feed.next_chunk(host.stopping()).await?, (host, feed, open))))
     });
-    // The stream also ends when this node shuts down.
-    let frames = futures_util::StreamExt::take_until(frames, host.stopping());
     Ok(Response::new(Body::from_stream(frames)))
 }
 

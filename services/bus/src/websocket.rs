@@ -153,7 +153,12 @@ impl WebSocketHandshake {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> ClientWebSocket<S> {
-    fn new(stream: S, holder: BudgetHolder, account: &MemoryAccount, message_bytes_max: usize) -> Self {
+    pub(crate) fn new(
+        stream: S,
+        holder: BudgetHolder,
+        account: &MemoryAccount,
+        message_bytes_max: usize,
+    ) -> Self {
         let (account, received, unsent) = (account.with_holder(&holder), BytesMut::new(), Bytes::new());
         Self { stream, holder, account, message_bytes_max, received, unsent, partial: None }
     }

@@ -17,7 +17,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 16] = [
+pub const TARGETS: [Target; 17] = [
     Target { name: "backup", check: backup::read_entries, samples: backup::sample_entries },
     Target { name: "batch", check: batch::check, samples: batch::samples },
     Target {
@@ -65,6 +65,7 @@ pub const TARGETS: [Target; 16] = [
         check: service_tftp::fuzzing::check,
         samples: || vec![b"\0\x01boot\0octet\0tsize\x000\0".to_vec(), b"\0\x03\0\x01data".to_vec()],
     },
+    Target { name: "websocket", check: service_bus::fuzzing::check, samples: service_bus::fuzzing::samples },
     Target { name: "wire", check: |input| drop(wire::talk(input)), samples: wire::samples },
 ];
 

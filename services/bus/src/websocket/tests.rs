@@ -1,6 +1,7 @@
 //! A socket against recorded input.
 
 use super::*;
+use crate::fuzzing::{check, receive_all};
 use proptest::prelude::*;
 use service_host::{MemoryClass, RequestMemory};
 use tungstenite::protocol::{Role, WebSocket};
@@ -11,41 +12,20 @@ fn frame(first_byte: u8, payload: &[u8]) -> Vec<u8> {
     [first_byte, 0xfe, high, low, 1, 2, 3, 4].into_iter().chain(masked).collect()
 }
 
-/// Feeds a socket `input` in pieces of `step` bytes. Returns its messages, or whether their refusals are retryable, and its end.
-#[tokio::main(flavor = "current_thread", start_paused = true)]
-async fn receive_all(
-    memory: &RequestMemory,
-    input: &[u8],
-    step: usize,
-) -> (Vec<Result<Vec<u8>, bool>>, WebSocketEnd) {
-    let ((mut client, server), input) = (tokio::io::duplex(step), input.to_vec());
-    tokio::spawn(async move { client.write_all(&input).await });
-    let (stream, account) =
-        (tokio::io::join(server, tokio::io::sink()), memory.account("test", MemoryClass::Write));
-    let (mut socket, mut all) =
-        (ClientWebSocket::new(stream, BudgetHolder::default(), &account, 50_000), Vec::new());
-    loop {
-        match socket.receive().await {
-            Ok(message) => all.push(message.content.map_err(|error| error.is_retryable())),
-            Err(end) => return (all, end),
-        }
-    }
-}
-
 /// A message without memory is refused as retryable, and the small one behind it arrives.
-#[test]
-fn a_message_without_memory_is_skipped() {
+#[tokio::test(start_paused = true)]
+async fn a_message_without_memory_is_skipped() {
     let (memory, large) = (RequestMemory::with_capacity(1 << 20), vec![b'a'; 40_000]);
     let input = [frame(0x81, &large), frame(0x81, b"b")].concat();
-    assert_eq!(receive_all(&memory, &input, 999).0, [Ok(large), Ok(b"b".to_vec())]);
+    assert_eq!(receive_all(&memory, &input, 999).await.0, [Ok(large), Ok(b"b".to_vec())]);
     let others = memory.account("others", MemoryClass::Write);
     let _all = others.try_reserve(others.bytes_max()).unwrap();
-    assert_eq!(receive_all(&memory, &input, 999).0, [Err(true), Ok(b"b".to_vec())]);
+    assert_eq!(receive_all(&memory, &input, 999).await.0, [Err(true), Ok(b"b".to_vec())]);
 }
 
 /// Each violation of the protocol gets its close code.
-#[test]
-fn violations_close_the_socket() {
+#[tokio::test]
+async fn violations_close_the_socket() {
     for (input, code) in [
         (vec![0x81, 0], 1002),
         (frame(0xc1, b""), 1002),
@@ -56,7 +36,7 @@ fn violations_close_the_socket() {
         (frame(0x81, b"\xff"), 1007),
         ([frame(0x01, b"a"), frame(0x80, &[0; 50_000])].concat(), 1009),
     ] {
-        let (_, end) = receive_all(&RequestMemory::default(), &input, 99);
+        let (_, end) = receive_all(&RequestMemory::default(), &input, 99).await;
         assert!(matches!(end, WebSocketEnd::Close(sent, _) if sent == code), "{end:?} is not {code}");
     }
 }
@@ -88,12 +68,9 @@ proptest! {
     fn messages_match_another_implementation(
         frames in prop::collection::vec((prop::sample::select(&[0, 1, 2, 0x80, 0x81, 0x82, 0x89, 0x8a]), ".{0,9}"), 0..6),
         noise in prop::collection::vec(any::<u8>(), 0..20),
-        step in 1..20_usize,
+        step in 0..19_u8,
     ) {
         let input: Vec<u8> = frames.iter().flat_map(|(first, text)| frame(*first, text.as_bytes())).chain(noise).collect();
-        let mut other = WebSocket::from_partially_read(io::empty(), input.clone(), Role::Server, None);
-        let expected = std::iter::from_fn(|| other.read().ok()).filter(|message| message.is_text() || message.is_binary());
-        let expected: Vec<_> = expected.map(|message| Ok(message.into_data().to_vec())).collect();
-        prop_assert_eq!(receive_all(&RequestMemory::default(), &input, step).0, expected);
+        check(&[vec![step], input].concat());
     }
 }
