@@ -352,7 +352,8 @@ impl TransactionExecution {
             || reads
             || then
                 .chunk_by(|one, next| one.qualified_key().space == next.qualified_key().space)
-                .any(|of_space| self.has_space_limits(of_space[0].qualified_key()))
+                .filter_map(|of_space| of_space.iter().find(|action| matches!(action, KeyAction::Put(..))))
+                .any(|put| self.has_space_limits(put.qualified_key()))
         {
             return None;
         }
@@ -379,8 +380,10 @@ impl TransactionExecution {
     /// The keys to read before it is known which branch runs.
     fn keys_to_read(&self) -> BTreeSet<SpaceKey> {
         let Transaction { conditions, then, otherwise, .. } = &self.transaction;
-        let read = |action: &&KeyAction<SpaceId>| {
-            matches!(action, KeyAction::Get(_)) || self.has_space_limits(action.qualified_key())
+        let read = |action: &&KeyAction<SpaceId>| match action {
+            KeyAction::Get(_) => true,
+            KeyAction::Put(place, ..) => self.has_space_limits(place),
+            KeyAction::Delete(_) => false,
         };
         let actions = then.iter().chain(otherwise).filter(read).map(KeyAction::qualified_key);
         conditions.iter().map(|(place, _)| place).chain(actions).cloned().collect()
@@ -504,6 +507,25 @@ impl TransactionExecution {
         }
     }
 
+    /// Reads what `changes` replace, but only as many deleted values as one answer holds. The others earn no credit.
+    async fn read_replaced_values(
+        &self,
+        changes: &[PlannedWrite],
+    ) -> Result<ReadSet, TransactionAttemptFailure> {
+        let (puts, mut deletes): (Vec<_>, Vec<_>) = changes.iter().partition(|(_, value, _)| value.is_some());
+        loop {
+            let keys = puts.iter().chain(&deletes).map(|(place, ..)| place.clone()).collect();
+            match self.read_keys(&keys).await {
+                Err(TransactionAttemptFailure::Final(error))
+                    if error.code == Code::BatchTooLarge && deletes.len() > 1 =>
+                {
+                    deletes.truncate(deletes.len() / 2)
+                }
+                read => return read,
+            }
+        }
+    }
+
     /// Commits a plan that was refused as new data, if [`relief`](super::relief) lets it pass.
     async fn commit_as_relief(
         &self,
@@ -511,9 +533,9 @@ impl TransactionExecution {
         decider: Option<ShardId>,
         refusal: Error,
     ) -> Result<CommitOutcome, TransactionAttemptFailure> {
-        let keys = plan.changes.iter().map(|(place, ..)| place.clone()).collect();
-        let seen = self.read_keys(&keys).await?;
-        let stored = |place: &SpaceKey| seen[place].as_ref().map(|found| &found.value[..]);
+        let seen = self.read_replaced_values(&plan.changes).await?;
+        let keys = seen.keys().cloned().collect();
+        let stored = |place: &SpaceKey| seen.get(place)?.as_ref().map(|found| &found.value[..]);
         let rules = |space| self.shards.router.space_rules(space).ok().flatten().unwrap_or_default();
         let Some(cost) = ReliefCost::of(&plan.changes, stored, rules) else { return Err(refusal.into()) };
         let (groups, budget) = (self.groups_with_puts(plan), usize::from(cost.is_internal));

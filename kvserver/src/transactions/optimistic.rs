@@ -153,7 +153,7 @@ impl TransactionExecution {
                 return Ok((false, None));
             }
         }
-        let places = plan.changes.iter().map(|(place, ..)| place);
+        let places = plan.changes.iter().filter(|(_, value, _)| value.is_some()).map(|(place, ..)| place);
         let seen =
             self.read_keys(&places.filter(|place| self.has_space_limits(place)).cloned().collect()).await?;
         self.check_quota(&plan.changes, &seen).await?;

@@ -1,7 +1,8 @@
 //! Long keys and large values through the Redis port.
 
-use crate::support::{ClusterExt, RedisConnection, one_node, start_redis, until};
-use client::{Client, Range};
+use crate::support::{ClusterExt, NodeExt, RedisConnection, in_time, one_node, start_redis, until};
+use client::{Client, Range, WatchTarget};
+use tests::Cluster;
 
 /// Sends a command in RESP, because an inline one cannot be long.
 async fn send(redis: &mut RedisConnection, words: &[&str]) {
@@ -24,10 +25,10 @@ async fn stored_keys(store: &Client, prefix: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// Listings, `WATCH`, expiry and blocking see the whole of a key of 64 KiB. Values above one log entry commit whole, and the sweep
-/// removes the parts of a dead writer and the pages of an overwritten string, but nothing that is in use.
+/// removes the parts of a dead writer and the pages of an overwritten string, but nothing that is in use. A full space or node frees them too.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_keys_and_large_values_leave_nothing_behind() {
-    let (cluster, ports) = start_redis(one_node()).await;
+    let (mut cluster, ports) = start_redis(one_node()).await;
     let open = async || RedisConnection::open(&ports.address(0)).await;
     let (redis, other) = (&mut open().await, &mut open().await);
     check_long_keys(redis, other).await;
@@ -63,6 +64,75 @@ async fn long_keys_and_large_values_leave_nothing_behind() {
     assert_eq!(markers(b"xf", "{kept}").await, 1);
     assert!(redis.call("RPOP user:7").await == large && redis.call("GET kept").await == large);
     assert_eq!(stored_keys(&store, head).await.len(), 2);
+    check_full_space(&cluster, redis, &store, &large).await;
+
+    // This value exceeds one answer of the store, which must not need it to judge its removal.
+    cluster.flotilla(0, "space set redis --bytes-max 1GiB").await;
+    assert_eq!(call(redis, &["HSET", "h", "a", &"v".repeat(3_300_000), "b", "v"]).await, ":2");
+    cluster.node(1).kill().await;
+    cluster.node(1).set("memory_bytes_max=4194304");
+    cluster.node(1).start_and_wait().await;
+    let is_full = async || open().await.call("APPEND b v").await.starts_with("-OOM");
+    until("the node refuses new data", is_full).await;
+    assert_eq!(open().await.call("HDEL h a").await, ":1");
+    assert_eq!(item_count(&store).await, 1);
+}
+
+/// How many pages, parts and other items the database has.
+async fn item_count(store: &Client) -> usize {
+    stored_keys(store, b"").await.iter().filter(|key| key[0].is_ascii_hexdigit() && key.contains(&0)).count()
+}
+
+async fn check_full_space(cluster: &Cluster, redis: &mut RedisConnection, store: &Client, large: &str) {
+    assert_eq!(redis.call("FLUSHDB").await, "+OK");
+    assert_eq!(item_count(store).await, 0, "the pages of the overwritten string go too");
+    for command in ["SETRANGE a 2000000 v", "SETRANGE b 2000000 v", "RPUSH c v"] {
+        redis.integer(command).await;
+    }
+    cluster.flotilla(0, "space set redis --bytes-max 2000000").await;
+    // The quota is approximate, so it may admit the value.
+    if call(redis, &["SET", "d", large]).await == "+OK" {
+        assert_eq!(redis.call("DEL d").await, ":1");
+    }
+    until("a refused value is freed", async || item_count(store).await == 3).await;
+    cluster.flotilla(0, "space set redis --bytes-max 1").await;
+    assert_eq!([redis.call("DEL a c").await, redis.call("SET b v").await], [":2", "+OK"]);
+    until("deleted and overwritten values are freed", async || item_count(store).await == 0).await;
+}
+
+/// A node that is killed among the pieces of large values shows all of them or none, and so does a backup with the leftovers,
+/// which their markers then remove.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_dead_writer_leaves_no_torn_value() {
+    const LENGTHS: &str = r#"EVAL "return {#redis.call('get', 's'), #redis.call('lindex', 'user:7', -1)}" 0"#;
+    let ((mut cluster, ports), (restored, restored_ports)) =
+        tokio::join!(start_redis(one_node()), start_redis(one_node()));
+    let mut redis = RedisConnection::open(&ports.address(0)).await;
+    assert_eq!([redis.call("SET s old").await, redis.call("RPUSH user:7 old").await], ["+OK", ":1"]);
+    let store = cluster.client().await.space("redis");
+    let mut parts = store.watch(WatchTarget::prefix("acc910{user:7}")).await.expect("a watch");
+    let write = "redis.call('set', 's', ARGV[1]) redis.call('rpush', 'user:7', ARGV[1]:rep(5))";
+    send(&mut redis, &["EVAL", write, "0", &"v".repeat(1_100_000)]).await;
+    in_time(async { while parts.next().await.expect("the node answers").changes.is_empty() {} }).await;
+    cluster.node(1).kill().await;
+    cluster.node(1).start_and_wait().await;
+
+    let lengths = RedisConnection::open(&ports.address(0)).await.call(LENGTHS).await;
+    assert!([":3 :3", ":1100000 :5500000"].contains(&&*lengths), "{lengths}");
+    let folder = cluster.path("backup");
+    cluster.flotilla(0, &["backup", &folder]).await;
+    restored.flotilla(0, &["restore", &folder]).await;
+    let store = restored.client().await.space("redis");
+    println!("lengths {lengths} in {} items", item_count(&store).await);
+    // As if their hour had passed.
+    for marker in stored_keys(&store, b"x0").await {
+        let value = store.get(&marker).await.expect("the node answers").expect("it is not due").bytes;
+        let due = store.transaction().delete(&marker).put([b"x000000000001", &marker[13..]].concat(), value);
+        due.commit().await.expect("the node answers");
+    }
+    until("the markers are processed", async || stored_keys(&store, b"x0").await.is_empty()).await;
+    assert_eq!(RedisConnection::open(&restored_ports.address(0)).await.call(LENGTHS).await, lengths);
+    assert_eq!(item_count(&store).await == 1, lengths == ":3 :3");
 }
 
 async fn check_long_keys(redis: &mut RedisConnection, other: &mut RedisConnection) {
