@@ -2,13 +2,17 @@
 
 use crate::event::RoomEvent;
 use parking_lot::Mutex;
-use service_bus::SubscriptionPermit;
+use service_bus::{SubscriptionPermit, SubscriptionQuota};
+use service_host::Right;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::watch;
 
 /// The most bytes of cached events. A client that is further behind reads from the cluster.
-pub(crate) const CACHED_BYTES_MAX: usize = 48 << 10;
+const CACHED_BYTES_MAX: usize = 48 << 10;
+
+/// What a room's own permit covers of that: enough for the longest event.
+pub(crate) const CACHED_BYTES_MIN: usize = 6 << 10;
 
 /// A room's recent events.
 #[derive(Debug)]
@@ -18,6 +22,8 @@ pub(crate) struct RoomEventCache {
     /// The number of the last event; `None` until it is known.
     watch_last_number: watch::Sender<Option<u64>>,
     _permit: SubscriptionPermit,
+    /// Covers the events beyond [`CACHED_BYTES_MIN`].
+    growth: Mutex<Option<SubscriptionPermit>>,
 }
 
 impl RoomEventCache {
@@ -27,6 +33,7 @@ impl RoomEventCache {
             events: Mutex::default(),
             watch_last_number: watch::Sender::new(None),
             _permit: permit,
+            growth: Mutex::default(),
         }
     }
 
@@ -42,12 +49,18 @@ impl RoomEventCache {
     }
 
     /// Appends new events. `last` is the number of the room's last event, even if there are no new ones.
-    pub(crate) fn append_events(&self, new: Vec<RoomEvent>, last: u64) {
+    pub(crate) fn append_events(&self, new: Vec<RoomEvent>, last: u64, quota: &SubscriptionQuota) {
         {
             let mut events = self.events.lock();
             events.extend(new.into_iter().map(Arc::new));
             let mut bytes: usize = events.iter().map(|event| event.memory_bytes()).sum();
-            while let Some(oldest) = events.pop_front_if(|_| bytes > CACHED_BYTES_MAX) {
+            let mut growth = self.growth.lock();
+            *growth = None;
+            // As readers, caches leave half of the room to further rooms and users.
+            let more = bytes.min(CACHED_BYTES_MAX).checked_sub(CACHED_BYTES_MIN);
+            *growth = more.and_then(|more| quota.admit(Right::Read, 0, more).ok());
+            let bytes_max = if growth.is_some() { CACHED_BYTES_MAX } else { CACHED_BYTES_MIN };
+            while let Some(oldest) = events.pop_front_if(|_| bytes > bytes_max) {
                 bytes -= oldest.memory_bytes();
             }
         }
@@ -58,17 +71,19 @@ impl RoomEventCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use service_bus::SubscriptionQuota;
-    use service_host::Right;
 
-    /// The cache keeps the latest events that fit, and never skips one.
+    /// The cache keeps the latest events that fit, and never skips one. It shrinks when the node is short of room.
     #[test]
     fn the_cache_is_bounded_in_bytes() {
-        let cache = RoomEventCache::new("a", SubscriptionQuota::default().admit(Right::Write, 0, 0).unwrap());
+        let quota = SubscriptionQuota::default();
+        let cache = RoomEventCache::new("a", quota.admit(Right::Write, 0, 0).unwrap());
         let event = |number| RoomEvent { number, text: Some("a".repeat(4_000)), ..RoomEvent::default() };
-        cache.append_events((1..=50).map(event).collect(), 50);
+        cache.append_events((1..=50).map(event).collect(), 50, &quota);
         let next =
             [39, 40, 49, 50, u64::MAX].map(|number| cache.event_after(number).map(|event| event.number));
         assert_eq!(next, [None, Some(41), Some(50), None, None]);
+        let _others = quota.admit(Right::Write, 9 << 20, 0).unwrap();
+        cache.append_events(vec![event(51)], 51, &quota);
+        assert!(cache.event_after(49).is_none() && cache.event_after(50).is_some());
     }
 }

@@ -1,6 +1,6 @@
 //! Watches a room for new events while it has members at this node.
 
-use crate::feed::{CACHED_BYTES_MAX, RoomEventCache};
+use crate::feed::{CACHED_BYTES_MIN, RoomEventCache};
 use crate::rooms::RoomStore;
 use service_host::{Problem, Right};
 use std::sync::{Arc, Weak};
@@ -19,7 +19,7 @@ impl RoomStore {
         }
         feeds.retain(|_, feed| feed.strong_count() > 0);
         let task_bytes = size_of_val(&watch_room(Weak::new(), Weak::new()));
-        let permit = self.bus.quota().admit(Right::Write, 0, CACHED_BYTES_MAX + task_bytes)?;
+        let permit = self.bus.quota().admit(Right::Write, 0, CACHED_BYTES_MIN + task_bytes)?;
         let feed = Arc::new(RoomEventCache::new(room, permit));
         feeds.insert(room.to_owned(), Arc::downgrade(&feed));
         tokio::spawn(watch_room(Arc::downgrade(self), Arc::downgrade(&feed)));
@@ -54,7 +54,7 @@ async fn watch_room(rooms: Weak<RoomStore>, feed: Weak<RoomEventCache>) {
             }
             Ok(new) => {
                 let last = new.last().map_or(known.unwrap_or_default(), |event| event.number);
-                feed.append_events(new, last);
+                feed.append_events(new, last, rooms.bus.quota());
             }
             Err(problem) => {
                 tracing::debug!(room = feed.room, %problem, "cannot read a room's new events; retrying");

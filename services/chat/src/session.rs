@@ -357,7 +357,7 @@ async fn forward_events(
     while last.wait_for(|last| *last > Some(known)).await.is_ok() {
         let (new, _page) = match feed.event_after(known) {
             Some(event) => (vec![event], None),
-            None => match read_page(rooms, &feed.room, known, memory).await {
+            None => match Box::pin(read_page(rooms, &feed.room, known, memory)).await {
                 Ok((new, page)) if !new.is_empty() => (new.into_iter().map(Arc::new).collect(), Some(page)),
                 read => {
                     tracing::debug!(room = feed.room, problem = ?read.err(), "a room's events cannot be read; retrying");

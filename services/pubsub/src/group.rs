@@ -60,7 +60,7 @@ impl<'a> ConsumerGroupMember<'a> {
         let store = &self.topics.store;
         loop {
             let mut watch = store.watch_groups(self.address);
-            let Some(topic) = store.describe(self.address).await? else { return Ok(true) };
+            let Some(topic) = Box::pin(store.describe(self.address)).await? else { return Ok(true) };
             self.consumer.window.set_ack_timeout(topic.setting.ack_timeout_ms());
             let timeout = match self.run_fetch_round(outbox).await? {
                 NextFetchTrigger::Now => continue,
@@ -79,7 +79,7 @@ impl<'a> ConsumerGroupMember<'a> {
         let host = &self.topics.host;
         let pause_count = host.pause_count();
         let (messages, lost) =
-            match self.topics.store.fetch_for_group(self.address, &mut self.consumer).await? {
+            match Box::pin(self.topics.store.fetch_for_group(self.address, &mut self.consumer)).await? {
                 GroupFetch::Fetched { messages, lost } => (messages, lost),
                 GroupFetch::Idle(timeout) => return Ok(NextFetchTrigger::OnChange(timeout)),
             };

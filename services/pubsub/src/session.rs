@@ -18,6 +18,9 @@ use tokio::task::AbortHandle;
 /// The most subscriptions of a connection.
 const SUBSCRIPTIONS_MAX: usize = 10_000;
 
+/// What a subscription takes besides its task's future: the task itself, its queue, its watches and its entry here.
+const SUBSCRIPTION_STATE_BYTES: usize = 2_560;
+
 /// A connection's subscriptions and their queued events.
 pub(crate) struct PubSubSession {
     pub(crate) topics: Arc<TopicBroker>,
@@ -49,7 +52,7 @@ impl PubSubSession {
         let permit = self.topics.bus.quota().admit(
             service_right(&self.caller),
             wanted.name_bytes(),
-            size_of_val(&*task),
+            size_of_val(&*task) + SUBSCRIPTION_STATE_BYTES,
         )?;
         self.unsubscribe(&name);
         let following = tokio::spawn(task);

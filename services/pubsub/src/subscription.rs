@@ -1,4 +1,7 @@
 //! A subscription's task: delivers a topic's messages, also when the topic switches between live and persistent.
+//!
+//! The task's size counts against the node's room for subscriptions. So it boxes its requests to the store, of which a connection
+//! has only a few at a time.
 
 use crate::address::TopicAddress;
 use crate::delivery::SubscriptionEvent;
@@ -119,15 +122,16 @@ impl Subscription {
     ) -> Result<bool, Problem> {
         let store = &self.topics.store;
         if progress.ready.is_some() {
-            store.catch_up(&self.address.topic).await?;
+            Box::pin(store.catch_up(&self.address.topic)).await?;
         }
-        let Some(topic) = store.describe(&self.address).await? else {
+        let Some(topic) = Box::pin(store.describe(&self.address)).await? else {
             return self.follow_live_topic(progress).await;
         };
         let Some(member) = member else { return self.follow_log(topic.log, progress).await };
         // A group that was live starts where the log did: this node may have learned of the setting long after the publishers.
         let live_until = progress.positions.get_mut(&0).map(|position| position.last_in(topic.log));
-        member.join_group(self.wanted.from.map(|from| from.saturating_sub(1)).or(live_until)).await?;
+        Box::pin(member.join_group(self.wanted.from.map(|from| from.saturating_sub(1)).or(live_until)))
+            .await?;
         progress.answer(Ok(()));
         member.deliver_messages(&self.outbox).await
     }
@@ -147,10 +151,10 @@ impl Subscription {
             None => ear.want(wanted.topic_filter()).await,
         }
         // If the topic becomes persistent, this prevents gaps and duplicates.
-        let mut known = if is_pattern { BTreeMap::new() } else { self.positions_at_end().await? };
+        let mut known = if is_pattern { BTreeMap::new() } else { Box::pin(self.positions_at_end()).await? };
         // A new subscriber receives the retained message.
         let stays = match progress.ready.is_some() && !is_pattern {
-            true => self.retained_event().await?,
+            true => Box::pin(self.retained_event()).await?,
             false => None,
         };
         // The connection reads messages only from a ready subscription, so signal before sending.
@@ -163,7 +167,7 @@ impl Subscription {
         let (mut watch, mut may_have_changed) = (store.watch_description(&address.topic), true);
         loop {
             if std::mem::take(&mut may_have_changed) {
-                match store.describe(address).await {
+                match Box::pin(store.describe(address)).await {
                     Ok(None) => {}
                     // The caches are reloading, and signal another change when they are done.
                     Err(problem) if problem.retryable => {}
@@ -284,13 +288,13 @@ impl Subscription {
         let name = if count > 1 { format!("{}/{index}", address.topic) } else { self.wanted.name.clone() };
         loop {
             let mut watch = store.watch_messages(&address);
-            let is_live = store.describe(&self.address).await?.is_none();
-            let log = store.log_identity(&address.topic).await?;
+            let is_live = Box::pin(store.describe(&self.address)).await?.is_none();
+            let log = Box::pin(store.log_identity(&address.topic)).await?;
             if log.partitions != count {
                 return Ok(true);
             }
             let permit = outbox.acquire_page_permit().await;
-            let page = store.read_after(&address, position.last_in(log), &outbox.memory).await?;
+            let page = Box::pin(store.read_after(&address, position.last_in(log), &outbox.memory)).await?;
             if page.lost > 0
                 && !outbox.send(SubscriptionEvent::Lost { name: name.clone(), count: page.lost }).await
             {

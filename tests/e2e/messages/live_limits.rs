@@ -200,6 +200,14 @@ async fn nothing_is_lost_in_silence() {
     long_messages_arrive_whole(&node).await;
     a_member_resumes_more_than_a_page(&node).await;
 
+    // Idle subscriptions take little memory: these stay within the first 256 KiB, which are free.
+    let mut idle = node.lines(admin).await;
+    for index in 0..32 {
+        assert_eq!(idle.ask(&format!("SUB idle.{index}.*")).await, "OK");
+    }
+    let metrics = node.secured.api(1).get("/metrics").await;
+    assert_eq!(metrics.sample("flotilla_request_memory_bytes{account=\"bus subscriptions\"}"), 0);
+
     // Clients that announce more than the node has, and then stall, are refused or disconnected.
     let mut stalled = Vec::new();
     for _ in 0..8 {
@@ -234,6 +242,7 @@ async fn long_messages_arrive_whole(node: &LiveNode) {
     }
     node.secured.api(1).call("DELETE /v1/tokens/read", "").await;
     assert_eq!(in_time(events.next_message_or_loss()).await, Ok(MessageOrLoss::Interrupted));
+    assert_eq!(events.interruptions(), 1);
 }
 
 async fn a_member_resumes_more_than_a_page(node: &LiveNode) {
