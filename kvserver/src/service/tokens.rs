@@ -113,7 +113,7 @@ pub struct TokenListJson {
 pub struct TokenReachJson {
     /// The role that it was created with.
     pub role: String,
-    /// Spaces, each with an optional key prefix.
+    /// Spaces, each with an optional key prefix. `(all-redis)` is all keys of that service, through its protocol.
     pub keys: Vec<String>,
     /// Services.
     pub services: Vec<String>,

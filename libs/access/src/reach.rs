@@ -13,6 +13,9 @@ use std::fmt;
 /// Stands for the messages of all topics as they are published, without their records.
 const LIVE: &str = "(live)";
 
+/// The services whose clients see keys, which key scopes do not limit.
+const KEY_VALUE_SERVICES: [&str; 2] = ["redis", "consul"];
+
 /// The permission checks of a node's services.
 pub trait ServiceAdmission: fmt::Debug + Send + Sync {
     /// Checks that some route, port or page of `service` admits `caller`.
@@ -28,7 +31,7 @@ pub trait ServiceAdmission: fmt::Debug + Send + Sync {
 pub struct TokenReach {
     /// The role that it was created with.
     pub role: AssignableTokenRole,
-    /// Spaces, each with an optional key prefix.
+    /// Spaces, each with an optional key prefix. `(all-redis)` is all keys of that service, through its protocol.
     pub keys: Vec<String>,
     /// Services.
     pub services: Vec<String>,
@@ -49,10 +52,11 @@ impl TokenReach {
     ) -> Self {
         let caller = Caller::with_grant(grant.clone());
         let mut probe = ReachProbe { caller, limits: grant.limits(), has_space, warnings: Vec::new() };
-        let (keys, services) = match probe.limits.is_limited() {
+        let (mut keys, services) = match probe.limits.is_limited() {
             true => (probe.reached_keys(), probe.reached_services(admission)),
             false => (vec![ALL.to_owned()], vec![ALL.to_owned()]),
         };
+        keys.extend(services.iter().filter_map(|service| probe.keys_reached_through(service)));
         let [files, topics] = [FILES, TOPICS].map(|resource| probe.reached_resources(&resource, &services));
         if keys.is_empty() && services.is_empty() {
             probe.warnings.push("this token reaches nothing".to_owned());
@@ -122,6 +126,23 @@ impl ReachProbe<'_> {
         reached
     }
 
+    /// A service reaches all of its own space, whatever the token's key scopes suggest.
+    fn keys_reached_through(&mut self, service: &str) -> Option<String> {
+        if self.limits.covers_key_prefix(service, b"") {
+            return None;
+        }
+        let serves_keys = KEY_VALUE_SERVICES.contains(&service);
+        let seems_to_limit = |scope: &&KeyScope| {
+            ResourceScope::named(&scope.space).is_none() && (serves_keys || scope.space == service)
+        };
+        if let Some(scope) = self.limits.keys.iter().find(seems_to_limit) {
+            self.warnings.push(format!(
+                "--keys {scope} does not limit --service {service}, which reaches all its data"
+            ));
+        }
+        serves_keys.then(|| format!("(all-{service})"))
+    }
+
     fn reached_resources(&mut self, resource: &ResourceScope, services: &[String]) -> Vec<String> {
         let ResourceScope { name, pattern, space, .. } = resource;
         // The key API shows their names and some of their contents, and jobs, which need all keys, reach the rest.
@@ -180,8 +201,8 @@ mod tests {
             ("write | | pubsub", "|pubsub||*"),
             ("write | files/photos access |", "|||"),
             ("write | files/photos * | s3", "*|s3|*|*"),
-            ("write | topics/shop. app/a | redis", "flotilla-topics/shop. app/a|redis||shop."),
-            ("write | | redis", "|redis||(live)"),
+            ("write | topics/shop. app/a | redis", "flotilla-topics/shop. app/a (all-redis)|redis||shop."),
+            ("write | | redis", "(all-redis)|redis||(live)"),
             ("append | files/photos |", "|files s3|photos|"),
             ("send | topics/shop. | kafka logs", "|kafka logs||shop."),
         ] {
@@ -208,6 +229,9 @@ mod tests {
             ("write | app | files", "reaches all files"),
             ("write | * files/a | s3", "--keys files/a has no effect: --keys * includes it"),
             ("write | topics/shop.> | pubsub", "not a pattern"),
+            ("write | redis/app: | redis", "--keys redis/app: does not limit --service redis"),
+            ("write | app | consul", "does not limit --service consul"),
+            ("write | registry/web | registry", "does not limit --service registry"),
             ("read | access |", "has no effect: the space is protected"),
             ("write | balancer |", "only reads"),
             ("read | users/ |", "until the space users exists"),
@@ -222,6 +246,7 @@ mod tests {
             "write | | files",
             "write | files/app files/app-secrets | s3",
             "write | app | web",
+            "write | topics/a | redis",
             "write | * | pubsub",
             "write | topics | pubsub",
             "write | topics/a | kafka",
