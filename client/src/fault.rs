@@ -155,7 +155,10 @@ impl AttemptFailure {
         status: u16,
         ProblemDetailsJson { code, detail, retryable, outcome }: ProblemDetailsJson,
     ) -> Self {
-        let fault = Self::transport_failure(outcome, format!("status {status}: {detail}"));
+        // A service passes on the message of its own client.
+        let prefix = format!("status {status}: ");
+        let fault =
+            Self::transport_failure(outcome, format!("{prefix}{}", detail.trim_start_matches(&prefix)));
         let fault = Self { code: parse_error_code(&code, retryable), retryable, ..fault }
             .with_cause_from_status(status);
         Self {
@@ -305,5 +308,15 @@ mod tests {
         for status in [400, 401, 403, 404, 413, 429] {
             assert_eq!(refusal(status, "<html>").outcome, FailureOutcome::None, "{status}");
         }
+    }
+
+    /// A rejection that has passed through a service names its status once.
+    #[test]
+    fn the_status_is_named_once() {
+        let pass_on = |message: String| {
+            AttemptFailure::from_local_rejection(proto::Error::new(Code::InsufficientStorage, message))
+                .message
+        };
+        assert_eq!(pass_on(pass_on("full".to_owned())), "status 507: full");
     }
 }
