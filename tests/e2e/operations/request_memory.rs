@@ -39,7 +39,7 @@ async fn readers_stay_within_the_memory_limit() {
         })
         .await;
     }
-    let status = cluster.cli().json("status --output json").await;
+    let status = cluster.cli().json("status").await;
     assert!(status["request_memory"]["1"]["capacity_bytes"].as_u64().expect("a budget") <= LIMIT_BYTES / 3);
     assert!(cluster.cli().text("status").await.contains("REQUEST MEMORY"));
 }
