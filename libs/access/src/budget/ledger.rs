@@ -240,9 +240,11 @@ impl Ledger {
     }
 
     /// Whether waiting can help `claim`. It cannot if the rest belongs to others that wait to grow: one of them must give up.
+    /// Nor may they hold half of the class together, or they would share each release, and none would get enough to end.
     pub(super) fn may_fit(&self, claim: Claim) -> bool {
         let pinned = if claim.is_growth() { self.queues[self.class_of(claim)].pinned } else { 0 };
-        claim.total().saturating_add(pinned) <= self.class_max() + self.allowance(claim)
+        let is_gridlock = pinned > 0 && pinned + claim.held > self.class_max() / 2;
+        !is_gridlock && claim.total().saturating_add(pinned) <= self.class_max() + self.allowance(claim)
     }
 
     pub(super) fn may_overdraw(&self) -> bool {

@@ -72,6 +72,23 @@ async fn growing_requests_do_not_deadlock() {
     assert_eq!((grown, began.elapsed(), account.held_bytes()), (vec![true, false], Duration::ZERO, 0));
 }
 
+/// Of many requests that grow in steps beyond the budget, some end, and none waits for its deadline.
+#[tokio::test(start_paused = true)]
+async fn some_of_a_growing_crowd_end() {
+    let (account, began) = (RequestMemory::with_capacity(800).account("listings", Read), Instant::now());
+    let _bystander = account.try_reserve(50).unwrap();
+    let listing = async |_| {
+        let mut memory = account.empty();
+        for _ in 0..10 {
+            memory.grow(20).await.ok()?;
+            sleep(Duration::from_millis(1)).await;
+        }
+        Some(())
+    };
+    let complete = join_all((0..12).map(listing)).await.into_iter().flatten().count();
+    assert!(complete >= 2 && began.elapsed() < WAIT_MAX, "{complete} after {:?}", began.elapsed());
+}
+
 /// Work without a deadline outlasts a long shortage, lets small requests pass meanwhile, and needs no empty budget.
 #[tokio::test(start_paused = true)]
 async fn background_work_waits_without_blocking() {
