@@ -57,7 +57,8 @@ impl RequestContext<'_> {
         loop {
             let mut reserved = None;
             if needed > UNCOUNTED_BYTES_MAX {
-                let account = answers.account(self.holder(), bound().outcome());
+                let memory = if is_repeated { answers } else { &self.server.gathered_answers };
+                let account = memory.account(self.holder(), bound().outcome());
                 reserved = Some(account.reserve(needed).await.map_err(Error::from)?);
             }
             let response = build().await?;

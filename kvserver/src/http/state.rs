@@ -59,6 +59,8 @@ pub(crate) struct HttpServerState {
     pub(crate) service_requests: Arc<FairBudget>,
     pub(crate) bodies: BodyMemory,
     pub(crate) answers: ResponseMemory,
+    /// For replies that reserve before they read. They may wait for a group that is down, and must not fill the other account.
+    pub(crate) gathered_answers: ResponseMemory,
     pub(crate) read_buffers: ReadBufferPool,
     /// Streams hold their connections indefinitely, so they may use only some of them.
     pub(crate) streams: Arc<StreamQuota>,
@@ -91,6 +93,7 @@ impl HttpServerState {
             service_requests: FairBudget::new("http service requests", config.requests_in_flight_max),
             bodies: BodyMemory::new(&memory, config.body_bytes_in_flight_max),
             answers: ResponseMemory::new(&memory, "http responses"),
+            gathered_answers: ResponseMemory::new(&memory, "http batches and listings"),
             read_buffers: ReadBufferPool::new(&memory),
             streams: StreamQuota::named("http streams", streams_max, STREAMS_PER_FREE_STREAM),
             config,

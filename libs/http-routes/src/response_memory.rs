@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use hyper::body::{Frame, SizeHint};
 use proto::{Error, FailureOutcome};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 /// A buffer of up to this many bytes belongs to its connection, whose number is limited, and is not counted.
 pub const UNCOUNTED_BYTES_MAX: usize = 16 << 10;
@@ -93,6 +93,10 @@ impl ResponseMemory {
         repeat: Option<impl Future<Output = Result<Response, E>>>,
     ) -> Result<Response, E> {
         let Some(bytes) = uncounted_bytes(&response) else { return Ok(response) };
+        let response = match response.map(PeekedBody::new) {
+            response if response.body().peeked_bytes() < bytes => return Ok(response.map(Body::new)),
+            response => response.map(Body::new),
+        };
         let repeat = match self.try_reserve(holder, None, bytes, outcome) {
             Ok(memory) => return Ok(ReservedBody::attach(response, memory)),
             Err(error) => repeat.ok_or(error)?,
@@ -160,6 +164,49 @@ impl HttpBody for CountedBody {
     }
 }
 
+/// A body with its first frame, if that is ready. A stream may have an exact size too, but has only a part of it in memory.
+struct PeekedBody {
+    first: Option<Result<Frame<Bytes>, axum::Error>>,
+    rest: Body,
+}
+
+impl PeekedBody {
+    fn new(mut rest: Body) -> Self {
+        match Pin::new(&mut rest).poll_frame(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(first) => Self { first, rest },
+            Poll::Pending => Self { first: None, rest },
+        }
+    }
+
+    fn peeked_bytes(&self) -> usize {
+        self.first.iter().flatten().find_map(Frame::data_ref).map_or(0, Bytes::len)
+    }
+}
+
+impl HttpBody for PeekedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        match self.first.take() {
+            Some(first) => Poll::Ready(Some(first)),
+            None => Pin::new(&mut self.rest).poll_frame(context),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.first.is_none() && self.rest.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let bytes = self.rest.size_hint().exact().map(|rest| rest + self.peeked_bytes() as u64);
+        bytes.map_or_else(SizeHint::new, SizeHint::with_exact)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -192,6 +239,18 @@ mod tests {
         assert_eq!(memory.held_bytes(), MIB);
         drop(frame);
         assert_eq!(memory.held_bytes(), 0);
+    }
+
+    /// A stream that knows its size is not counted as if it were in memory, and keeps its size and its bytes.
+    #[tokio::test]
+    async fn a_sized_stream_is_not_whole() {
+        let (memory, holder, _others) = exhausted();
+        let stream = PeekedBody { first: Some(Ok(Frame::data("a".into()))), rest: vec![7; MIB].into() };
+        let repeat = None::<std::future::Ready<Result<_, Error>>>;
+        let response = memory.count(&holder, Response::new(Body::new(stream)), FailureOutcome::None, repeat);
+        let body = response.await.unwrap().into_body();
+        assert_eq!(body.size_hint().exact(), Some(MIB as u64 + 1));
+        assert_eq!(axum::body::to_bytes(body, 2 * MIB).await.unwrap().len(), MIB + 1);
     }
 
     /// Large readers leave room for small ones and for writers, a refused write has an unknown outcome, and a stream fails.
