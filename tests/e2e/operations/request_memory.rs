@@ -78,5 +78,5 @@ async fn evictions(cluster: &Cluster) -> u64 {
     let metrics = cluster.api(1).retry("GET /metrics", "").await.text();
     let counters =
         metrics.lines().filter(|line| line.starts_with("flotilla_request_memory_evictions_total{"));
-    counters.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    counters.map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<Option<u64>>().expect("counts")
 }
