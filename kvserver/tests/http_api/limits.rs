@@ -214,7 +214,10 @@ async fn readers_wait_for_memory() {
             wire.send(Wire::request(line, json, body.as_bytes())).await;
             wires.push((line, wire));
         }
-        until(async || stand.fake.memory.usage().iter().any(|account| account.waiting == wires.len())).await;
+        until(async || {
+            stand.fake.memory.usage().iter().map(|account| account.waiting).sum::<usize>() == wires.len()
+        })
+        .await;
         wires
     };
     let readers = exhaust(&stand, MemoryClass::Read);
