@@ -111,16 +111,21 @@ pub(super) fn chunk_environment(
     lane: ChunkLane,
 ) -> impl FnOnce(RequestMemory) -> Environment + use<> {
     let (node, disk) = (node.node, Arc::new(LocalDisk::new(node.data.join(raftstore::CHUNKS_FOLDER))));
-    move |memory| Environment { node, config, disk, cluster: Arc::new(LaneCluster { lane, memory }) }
+    move |memory| Environment {
+        node,
+        config,
+        disk,
+        cluster: Arc::new(ChunkLaneClusterAdapter { lane, memory }),
+    }
 }
 
 /// The cluster as the node's chunk lane shows it.
-struct LaneCluster {
+struct ChunkLaneClusterAdapter {
     lane: ChunkLane,
     memory: RequestMemory,
 }
 
-impl Cluster for LaneCluster {
+impl Cluster for ChunkLaneClusterAdapter {
     fn membership(&self) -> Option<Membership> {
         self.lane.membership().map(|(epoch, level, nodes)| Membership { epoch, level, nodes })
     }

@@ -3,7 +3,7 @@
 use crate::forbidden_message::{describe_missing_role, describe_token_limits, display_key};
 use crate::grant::{CLUSTER, Grant};
 use crate::token::Digest;
-use crate::token_role::{Action, AssignableTokenRole};
+use crate::token_role::{AssignableTokenRole, ResourceAction};
 use crate::{METRICS_SPACE, NODE_PREFIX, SPACE, is_protected_space};
 use proto::{Code, Error, Right};
 use std::sync::Arc;
@@ -165,7 +165,7 @@ impl TokenHolder {
     }
 
     fn check_permission(&self, needs: Right, what: PermissionTarget<'_>) -> Result<(), Error> {
-        let required = Action::from(self.effective_required_right(needs, what));
+        let required = ResourceAction::from(self.effective_required_right(needs, what));
         let has_role = match what {
             PermissionTarget::Anything if needs == Right::Read => true,
             PermissionTarget::Anything | PermissionTarget::Service(_) => self.role.allows(required),

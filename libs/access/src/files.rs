@@ -6,7 +6,7 @@
 use crate::caller::Caller;
 use crate::forbidden_message::display_key;
 use crate::resource_scope::ResourceScope;
-use crate::token_role::Action;
+use crate::token_role::ResourceAction;
 use proto::{Error, Right};
 
 pub(crate) const FILES: ResourceScope = ResourceScope {
@@ -33,12 +33,12 @@ impl Caller {
     /// # Errors
     /// As [`may`](Self::may).
     pub fn may_create_file(&self, path: &str) -> Result<(), Error> {
-        self.check_file(Action::Create, path)
+        self.check_file(ResourceAction::Create, path)
     }
 
-    fn check_file(&self, action: Action, path: &str) -> Result<(), Error> {
+    fn check_file(&self, action: ResourceAction, path: &str) -> Result<(), Error> {
         let (bucket, key) = split_path(path);
-        let verb = if action == Action::Read { "read" } else { "write" };
+        let verb = if action == ResourceAction::Read { "read" } else { "write" };
         let covers = |scope: &str| {
             let (scope_bucket, prefix) = split_path(scope);
             scope_bucket == bucket && key.starts_with(prefix)
@@ -54,7 +54,7 @@ impl Caller {
     pub fn may_see_bucket(&self, bucket: &str) -> Result<(), Error> {
         FILES.check(
             self,
-            Action::Read,
+            ResourceAction::Read,
             |scope| split_path(scope).0 == bucket,
             || format!("see the bucket {}", display_key(bucket.as_bytes())),
         )

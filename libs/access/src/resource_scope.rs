@@ -4,7 +4,7 @@ use crate::RESOURCE_SCOPES;
 use crate::caller::{Caller, PermissionTarget};
 use crate::forbidden_message::{describe_missing_role, describe_token_limits};
 use crate::grant::{Grant, KeyScope, Role};
-use crate::token_role::Action;
+use crate::token_role::ResourceAction;
 use proto::{Error, Right};
 
 /// A kind of resource that key scopes can limit.
@@ -39,7 +39,7 @@ impl ResourceScope {
     pub(crate) fn check(
         &self,
         caller: &Caller,
-        action: Action,
+        action: ResourceAction,
         covers: impl Fn(&str) -> bool,
         describe_action: impl FnOnce() -> String,
     ) -> Result<(), Error> {

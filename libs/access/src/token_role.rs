@@ -26,7 +26,7 @@ pub enum AssignableTokenRole {
 
 /// What a request does: a [`Right`], with the distinctions that the add-only roles need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Action {
+pub(crate) enum ResourceAction {
     /// Learns that a topic exists, and where its partitions are.
     See,
     Read,
@@ -54,18 +54,21 @@ impl AssignableTokenRole {
     }
 
     /// Whether the role allows `action`, within the token's limits.
-    pub(crate) fn allows(self, action: Action) -> bool {
+    pub(crate) fn allows(self, action: ResourceAction) -> bool {
         match self {
-            Self::Send => matches!(action, Action::See | Action::Append),
-            Self::Read | Self::Backup => matches!(action, Action::See | Action::Read),
-            Self::Append => matches!(action, Action::See | Action::Read | Action::Append | Action::Create),
-            Self::Write => action != Action::Administer,
+            Self::Send => matches!(action, ResourceAction::See | ResourceAction::Append),
+            Self::Read | Self::Backup => matches!(action, ResourceAction::See | ResourceAction::Read),
+            Self::Append => matches!(
+                action,
+                ResourceAction::See | ResourceAction::Read | ResourceAction::Append | ResourceAction::Create
+            ),
+            Self::Write => action != ResourceAction::Administer,
             Self::Admin => true,
         }
     }
 }
 
-impl Action {
+impl ResourceAction {
     /// The role that a refusal recommends.
     pub(crate) fn usual_role(self) -> AssignableTokenRole {
         match self {
@@ -76,7 +79,7 @@ impl Action {
     }
 }
 
-impl From<Right> for Action {
+impl From<Right> for ResourceAction {
     fn from(right: Right) -> Self {
         match right {
             Right::Read => Self::Read,

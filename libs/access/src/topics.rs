@@ -9,7 +9,7 @@ use crate::caller::Caller;
 use crate::forbidden_message::display_key;
 use crate::grant::TOPICS_SCOPE;
 use crate::resource_scope::ResourceScope;
-use crate::token_role::Action;
+use crate::token_role::ResourceAction;
 use crate::topic_scope::prefix_reaches;
 use proto::{Error, Right};
 
@@ -36,7 +36,7 @@ impl Caller {
     /// # Errors
     /// As [`may`](Self::may).
     pub fn may_append_to_topic(&self, name: &str) -> Result<(), Error> {
-        self.check_topic(Action::Append, name)
+        self.check_topic(ResourceAction::Append, name)
     }
 
     /// Checks that the caller may create a topic with any settings.
@@ -44,7 +44,7 @@ impl Caller {
     /// # Errors
     /// As [`may`](Self::may).
     pub fn may_create_topic(&self, name: &str) -> Result<(), Error> {
-        self.check_topic(Action::Create, name)
+        self.check_topic(ResourceAction::Create, name)
     }
 
     /// Checks that the caller may read a topic or add to it, and may therefore know its name and partitions.
@@ -52,16 +52,16 @@ impl Caller {
     /// # Errors
     /// As [`may`](Self::may).
     pub fn may_see_topic(&self, name: &str) -> Result<(), Error> {
-        self.check_topic(Action::See, name)
+        self.check_topic(ResourceAction::See, name)
     }
 
-    fn check_topic(&self, action: Action, name: &str) -> Result<(), Error> {
+    fn check_topic(&self, action: ResourceAction, name: &str) -> Result<(), Error> {
         let verb = match action {
-            Action::See => "see",
-            Action::Read => "read",
-            Action::Create => "create",
-            Action::Append | Action::Write => "write to",
-            Action::Administer => "administer",
+            ResourceAction::See => "see",
+            ResourceAction::Read => "read",
+            ResourceAction::Create => "create",
+            ResourceAction::Append | ResourceAction::Write => "write to",
+            ResourceAction::Administer => "administer",
         };
         TOPICS.check(
             self,

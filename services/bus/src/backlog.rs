@@ -50,7 +50,7 @@ pub(crate) struct MessageCharge {
 }
 
 /// Holds messages in their order of arrival.
-pub(crate) trait MessageHolder {
+pub(crate) trait EvictableMessageQueue {
     fn oldest_sequence(&self) -> Option<u64>;
 
     /// Drops the messages before `sequence`, and tells their receiver.
@@ -85,9 +85,9 @@ impl Backlog {
     }
 
     /// Drops the oldest messages if the backlog does not fit, but never the newest.
-    pub(crate) fn shed<'a>(&'a self, queues: impl Iterator<Item = &'a dyn MessageHolder>) {
+    pub(crate) fn shed<'a>(&'a self, queues: impl Iterator<Item = &'a dyn EvictableMessageQueue>) {
         let Err(room) = self.pool.try_cover() else { return };
-        let holders: Vec<_> = queues.chain([self as &dyn MessageHolder]).collect();
+        let holders: Vec<_> = queues.chain([self as &dyn EvictableMessageQueue]).collect();
         let newest = self.next_sequence.load(Relaxed).saturating_sub(1);
         while self.pool.used_bytes() > room - room / SHED_DIVISOR
             && let Some(oldest) = holders.iter().filter_map(|holder| holder.oldest_sequence()).min()
@@ -112,7 +112,7 @@ impl Backlog {
     }
 }
 
-impl MessageHolder for Backlog {
+impl EvictableMessageQueue for Backlog {
     fn oldest_sequence(&self) -> Option<u64> {
         self.transfers.lock().keys().next().map(|(sequence, _)| *sequence)
     }

@@ -1,6 +1,6 @@
 //! Tracks local and remote subscriptions, and routes published messages to them.
 
-use crate::backlog::{Backlog, MessageHolder, OutgoingPayload};
+use crate::backlog::{Backlog, EvictableMessageQueue, OutgoingPayload};
 use crate::feed::{OutboundPeerFeed, RemoteSubscription};
 use crate::message::{ForwardedMessage, Message, encode_part};
 use crate::queue::{QueuedMessage, SubscriberQueue};
@@ -374,9 +374,9 @@ impl Bus {
 }
 
 impl BusSubscriptionState {
-    fn queues(&self) -> impl Iterator<Item = &dyn MessageHolder> {
-        let feeds = self.feeds.values().map(|feed| &**feed as &dyn MessageHolder);
-        self.subscribers.values().map(|queue| &**queue as &dyn MessageHolder).chain(feeds)
+    fn queues(&self) -> impl Iterator<Item = &dyn EvictableMessageQueue> {
+        let feeds = self.feeds.values().map(|feed| &**feed as &dyn EvictableMessageQueue);
+        self.subscribers.values().map(|queue| &**queue as &dyn EvictableMessageQueue).chain(feeds)
     }
 
     /// Whether the subscribers behind a feed count: it is open, and its node is not silent.

@@ -3,7 +3,7 @@
 //! A node numbers the messages for each other node. A feed whose connection has broken goes on counting until its successor takes
 //! over, which sends the [position](FeedPosition) from which it continues. The receiver so learns how many messages it has missed.
 
-use crate::backlog::{Backlog, MessageCharge, MessageHolder, count_slots};
+use crate::backlog::{Backlog, EvictableMessageQueue, MessageCharge, count_slots};
 use crate::message::{ForwardedMessage, encode_part};
 use crate::pool::PoolCharge;
 use crate::topic_filter::TopicFilter;
@@ -184,7 +184,7 @@ impl PendingFrames {
     }
 }
 
-impl MessageHolder for OutboundPeerFeed {
+impl EvictableMessageQueue for OutboundPeerFeed {
     fn oldest_sequence(&self) -> Option<u64> {
         self.waiting.lock().frames.front().map(|(_, charge)| charge.sequence)
     }

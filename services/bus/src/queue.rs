@@ -1,6 +1,6 @@
 //! A subscriber's bounded message queue and its overflow policy.
 
-use crate::backlog::{Backlog, MessageCharge, MessageHolder, count_slots};
+use crate::backlog::{Backlog, EvictableMessageQueue, MessageCharge, count_slots};
 use crate::message::Message;
 use crate::pool::PoolCharge;
 use crate::topic_filter::TopicFilter;
@@ -211,7 +211,7 @@ impl QueuedMessages {
     }
 }
 
-impl MessageHolder for SubscriberQueue {
+impl EvictableMessageQueue for SubscriberQueue {
     fn oldest_sequence(&self) -> Option<u64> {
         self.waiting.lock().messages.front().map(|oldest| oldest.charge.sequence)
     }

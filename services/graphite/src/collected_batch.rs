@@ -15,12 +15,12 @@ const LINE_EXPANSION_MAX: usize = 9;
 /// Bounds the batches that are not in the queue yet. They wait for as long as the cluster is unavailable, so they must not hold
 /// the memory of other services' requests.
 #[derive(Clone)]
-pub(crate) struct BatchRoom {
+pub(crate) struct BatchByteBudget {
     free_bytes: Arc<Semaphore>,
     bytes_max: usize,
 }
 
-impl BatchRoom {
+impl BatchByteBudget {
     pub(crate) fn new(host: &Host) -> Self {
         let bytes_max = host.memory().cache_bytes(COLLECTING_BYTES_MAX);
         Self { free_bytes: Arc::new(Semaphore::new(bytes_max)), bytes_max }

@@ -49,7 +49,7 @@ impl Service for GraphiteService {
         let store_datagrams = with_state(&(queue.clone(), inbox.clone()), |(queue, inbox), _| {
             receiver::store_datagrams(queue, inbox)
         });
-        let room = collected_batch::BatchRoom::new(host);
+        let room = collected_batch::BatchByteBudget::new(host);
         let serve =
             move |host, connection| receiver::serve_connection(host, queue.clone(), room.clone(), connection);
         Parts::new()

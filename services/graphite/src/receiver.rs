@@ -1,6 +1,6 @@
 //! Turns the lines of connections and datagrams into batches for the store.
 
-use crate::collected_batch::{BatchRoom, CollectedBatch};
+use crate::collected_batch::{BatchByteBudget, CollectedBatch};
 use crate::line::parse_line;
 use service_host::{BatchCounts, Connection, Failure, Host};
 use service_segments::SenderCounters;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 pub(crate) async fn serve_connection(
     host: Host,
     queue: SampleQueue,
-    room: BatchRoom,
+    room: BatchByteBudget,
     connection: Connection,
 ) -> Result<(), Failure> {
     let (mut reader, metrics) = (LineReader::new(connection), host.operation_metrics("line"));

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 /// What a client does with a topic. A producer needs no right to read or delete.
 #[derive(Clone, Copy)]
-pub(crate) enum ClientRole {
+pub(crate) enum TopicClientRole {
     Consumer,
     Producer,
 }
@@ -36,10 +36,10 @@ impl RequestContext {
     }
 
     /// Checks that the caller may use the topic as a consumer or as a producer, whether or not it exists.
-    pub(crate) fn authorize_use(&self, role: ClientRole, topic: &str) -> Result<(), ErrorCode> {
+    pub(crate) fn authorize_use(&self, role: TopicClientRole, topic: &str) -> Result<(), ErrorCode> {
         match role {
-            ClientRole::Consumer => self.authorize_topic(Right::Read, topic),
-            ClientRole::Producer => {
+            TopicClientRole::Consumer => self.authorize_topic(Right::Read, topic),
+            TopicClientRole::Producer => {
                 self.caller.may_append_to_topic(topic).map_err(|_| ErrorCode::TopicAuthorizationFailed)
             }
         }

@@ -5,7 +5,7 @@
 mod reading;
 
 use crate::codec::message;
-use crate::context::{ClientRole, RequestContext};
+use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{PartitionLookup, isolation, wire_offset};
 use bytes::Bytes;
@@ -65,7 +65,7 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> Fe
     if !matches!(request.session_epoch, -1 | 0) {
         return FetchResponse { error_code: ErrorCode::FetchSessionIdNotFound, ..Default::default() };
     }
-    let (mut lookup, mut cursors) = (PartitionLookup::new(context, ClientRole::Consumer), Vec::new());
+    let (mut lookup, mut cursors) = (PartitionLookup::new(context, TopicClientRole::Consumer), Vec::new());
     let (isolation, mut refusals) = (isolation(request.isolation_level), Vec::new());
     for topic in &request.topics {
         for wanted in &topic.partitions {

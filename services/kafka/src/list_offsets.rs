@@ -1,7 +1,7 @@
 //! ListOffsets and OffsetForLeaderEpoch: the offsets at which a consumer may start.
 
 use crate::codec::message;
-use crate::context::{ClientRole, RequestContext};
+use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH, PartitionLookup, isolation, wire_offset};
 use futures_util::{StreamExt, stream};
@@ -44,7 +44,7 @@ pub(crate) async fn list_offsets(
             *mentions.entry((&topic.name, partition.partition_index)).or_default() += 1;
         }
     }
-    let (mut lookup, mut queries) = (PartitionLookup::new(context, ClientRole::Consumer), Vec::new());
+    let (mut lookup, mut queries) = (PartitionLookup::new(context, TopicClientRole::Consumer), Vec::new());
     for topic in &request.topics {
         for wanted in &topic.partitions {
             let index = wanted.partition_index;
@@ -68,7 +68,7 @@ pub(crate) async fn offset_for_leader_epoch(
     context: &RequestContext,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
-    let (mut lookup, mut queries) = (PartitionLookup::new(context, ClientRole::Consumer), Vec::new());
+    let (mut lookup, mut queries) = (PartitionLookup::new(context, TopicClientRole::Consumer), Vec::new());
     for topic in &request.topics {
         for wanted in &topic.partitions {
             let partition =

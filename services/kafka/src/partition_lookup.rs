@@ -1,6 +1,6 @@
 //! The checks that every request for a partition passes: permission, existence and the leader epoch.
 
-use crate::context::{ClientRole, RequestContext};
+use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use service_partitions::{Isolation, Partition, check_topic_name};
 
@@ -14,13 +14,13 @@ pub(crate) const CONCURRENT_READS_MAX: usize = 32;
 /// Finds the partitions that one request names.
 pub(crate) struct PartitionLookup<'a> {
     context: &'a RequestContext,
-    role: ClientRole,
+    role: TopicClientRole,
     /// A failure of the store answers for the rest of the request, since each further one could take a timeout.
     outage: Option<ErrorCode>,
 }
 
 impl<'a> PartitionLookup<'a> {
-    pub(crate) fn new(context: &'a RequestContext, role: ClientRole) -> Self {
+    pub(crate) fn new(context: &'a RequestContext, role: TopicClientRole) -> Self {
         Self { context, role, outage: None }
     }
 

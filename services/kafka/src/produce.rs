@@ -9,7 +9,7 @@
 mod validation;
 
 use crate::codec::message;
-use crate::context::{ClientRole, RequestContext};
+use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{PartitionLookup, wire_offset};
 use bytes::Bytes;
@@ -111,11 +111,12 @@ impl ProducePipeline {
         context: &RequestContext,
         request: &ProduceRequest,
     ) -> Result<Vec<EnqueuedAppend>, Failure> {
-        let (mut lookup, mut batches) = (PartitionLookup::new(context, ClientRole::Producer), Vec::new());
+        let (mut lookup, mut batches) =
+            (PartitionLookup::new(context, TopicClientRole::Producer), Vec::new());
         let is_foreign_transaction = request
             .transactional_id
             .as_ref()
-            .is_some_and(|id| context.authorize_use(ClientRole::Producer, id).is_err());
+            .is_some_and(|id| context.authorize_use(TopicClientRole::Producer, id).is_err());
         for topic in &request.topics {
             for ProducePartition { index, records } in &topic.partitions {
                 let partition = match request.acks {

@@ -9,14 +9,14 @@ use serde_json::json;
 use tests::Ports;
 
 /// A small node with pub/sub, Redis and the chat, which requires tokens.
-struct LiveNode {
+struct PubsubTestNode {
     secured: SecuredCluster,
     pubsub: Ports,
     redis: Ports,
     chat: Ports,
 }
 
-impl LiveNode {
+impl PubsubTestNode {
     async fn start() -> Self {
         let mut secured = SecuredCluster::prepare(&one_node().with(&["memory_bytes_max=536870912"])).await;
         let [pubsub, redis, chat] = ["pubsub", "redis", "chat"].map(|name| secured.cluster.enable(name));
@@ -55,7 +55,7 @@ async fn expect_forbidden(connection: &mut Connection, lines: &[&str]) {
 /// A token's topics and role hold for live messages on every transport, and a refused token counts as an error.
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_hold_on_live_topics() {
-    let node = LiveNode::start().await;
+    let node = PubsubTestNode::start().await;
     let shop = node.shop_token("write", &["pubsub", "redis", "bus", "console", "cluster"]).await;
     scopes_hold_in_redis(&node, &shop).await;
     scopes_hold_over_http(&node, &shop).await;
@@ -67,7 +67,7 @@ async fn tokens_hold_on_live_topics() {
     until(counted, async || node.secured.api(1).page("/v1/services/metrics").await.contains(counted)).await;
 }
 
-async fn scopes_hold_over_http(node: &LiveNode, shop: &str) {
+async fn scopes_hold_over_http(node: &PubsubTestNode, shop: &str) {
     let api = node.secured.api_as(1, shop).below("/v1/");
     for line in [
         "GET pubsub/topics/hr.a",
@@ -93,7 +93,7 @@ async fn scopes_hold_over_http(node: &LiveNode, shop: &str) {
     }
 }
 
-async fn scopes_hold_on_lines(node: &LiveNode, shop: &str) {
+async fn scopes_hold_on_lines(node: &PubsubTestNode, shop: &str) {
     let (mut admin, mut shop) = (node.lines(&node.secured.admin).await, node.lines(shop).await);
     let refused =
         ["SUB hr.a", "SUB > GROUP g", "PUB hr.a x", "KEEP hr.a x", "REQ hr.a x", "PUB _inbox.ann x"];
@@ -113,7 +113,7 @@ async fn scopes_hold_on_lines(node: &LiveNode, shop: &str) {
     assert_eq!(admin.line().await, "ANS 7");
 }
 
-async fn scopes_hold_in_redis(node: &LiveNode, token: &str) {
+async fn scopes_hold_in_redis(node: &PubsubTestNode, token: &str) {
     let admin = &node.secured.admin;
     let (mut shop, mut pattern, mut other) =
         (node.redis(token).await, node.redis(token).await, node.redis(admin).await);
@@ -155,7 +155,7 @@ async fn scopes_hold_in_redis(node: &LiveNode, token: &str) {
     }
 }
 
-async fn add_only_roles_replace_nothing(node: &LiveNode) {
+async fn add_only_roles_replace_nothing(node: &PubsubTestNode) {
     node.secured.api(1).call("PUT /v1/pubsub/settings/shop.kept.*", json!({})).await;
     for role in ["send", "append"] {
         let token = node.shop_token(role, &["pubsub"]).await;
@@ -178,7 +178,7 @@ async fn add_only_roles_replace_nothing(node: &LiveNode) {
 /// Messages arrive whole and in order, or their client learns why not.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_lost_in_silence() {
-    let node = LiveNode::start().await;
+    let node = PubsubTestNode::start().await;
     let (api, admin) = (node.secured.api(1).below("/v1/pubsub/"), &node.secured.admin);
 
     // A message that the log refuses is not retained.
@@ -220,7 +220,7 @@ async fn nothing_is_lost_in_silence() {
     assert_eq!(node.redis(admin).await.call("PING").await, "+PONG");
 }
 
-async fn long_messages_arrive_whole(node: &LiveNode) {
+async fn long_messages_arrive_whole(node: &PubsubTestNode) {
     let (admin, long) = (&node.secured.admin, "größe".repeat(20_000));
     let (mut redis, mut lines) = (node.redis(admin).await, node.lines(admin).await);
     let mut events =
@@ -245,7 +245,7 @@ async fn long_messages_arrive_whole(node: &LiveNode) {
     assert_eq!(events.interruptions(), 1);
 }
 
-async fn a_member_resumes_more_than_a_page(node: &LiveNode) {
+async fn a_member_resumes_more_than_a_page(node: &PubsubTestNode) {
     for _ in 2..=4 {
         node.secured.api(1).call("POST /v1/pubsub/topics/hr.kept", "a".repeat(140_000)).await;
     }

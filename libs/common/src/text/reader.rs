@@ -60,7 +60,7 @@ impl<R: Read> TextReader<R> {
     }
 
     fn open(source: R, guesses: bool) -> Result<Self, TextError> {
-        let mut input = Input { inner: source, has_ended: false, has_failed: false };
+        let mut input = TrackedSourceReader { inner: source, has_ended: false, has_failed: false };
         let mut head = read_head(|buffer| Ok(input.read(buffer)?))?;
         let source = if is_gzip(&head) {
             let mut source = Source::Gzip(Box::new(MultiGzDecoder::new(Cursor::new(head).chain(input))));
@@ -131,7 +131,7 @@ impl<R: Read> Read for TextReader<R> {
 }
 
 /// The caller's reader.
-struct Input<R> {
+struct TrackedSourceReader<R> {
     inner: R,
     /// A terminal reports its end only once.
     has_ended: bool,
@@ -139,7 +139,7 @@ struct Input<R> {
     has_failed: bool,
 }
 
-impl<R: Read> Read for Input<R> {
+impl<R: Read> Read for TrackedSourceReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while !self.has_ended && !buffer.is_empty() {
             let result = self.inner.read(buffer);
@@ -153,10 +153,10 @@ impl<R: Read> Read for Input<R> {
 }
 
 /// An input whose head has been put back.
-type RewoundInput<R> = Chain<Cursor<Vec<u8>>, Input<R>>;
+type RewoundInput<R> = Chain<Cursor<Vec<u8>>, TrackedSourceReader<R>>;
 
 enum Source<R> {
-    Plain(Input<R>),
+    Plain(TrackedSourceReader<R>),
     Gzip(Box<MultiGzDecoder<RewoundInput<R>>>),
     /// The decompressor would report a normal end after its error.
     Failed,

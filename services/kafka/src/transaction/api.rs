@@ -6,7 +6,7 @@
 use super::coordinator::{CoordinatorError, TransactionCoordinator};
 use super::machine::TransactionRejection;
 use crate::codec::message;
-use crate::context::{ClientRole, RequestContext};
+use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use access::PermissionTarget;
 use service_host::Right;
@@ -104,7 +104,7 @@ pub(crate) async fn add_partitions_to_txn(
     for TopicIndexes { name, partitions: indexes } in request.topics {
         let mut partitions = Vec::new();
         for (partition_index, partition) in
-            indexes.iter().zip(find_partitions(context, ClientRole::Producer, &name, &indexes).await)
+            indexes.iter().zip(find_partitions(context, TopicClientRole::Producer, &name, &indexes).await)
         {
             is_valid &= partition.is_ok();
             let error_code = partition.map(|partition| found.push(partition)).err().unwrap_or_default();
@@ -153,7 +153,7 @@ pub(super) fn coordinator<'a>(
         return Err(ErrorCode::InvalidRequest);
     }
     context
-        .authorize_use(ClientRole::Producer, id)
+        .authorize_use(TopicClientRole::Producer, id)
         .map_err(|_| ErrorCode::TransactionalIdAuthorizationFailed)?;
     let id =
         if context.caller.is_add_only() { format!("{id}@{}", context.caller.name()) } else { id.to_owned() };
@@ -163,7 +163,7 @@ pub(super) fn coordinator<'a>(
 /// One result for each of `indexes`.
 pub(super) async fn find_partitions(
     context: &RequestContext,
-    role: ClientRole,
+    role: TopicClientRole,
     name: &str,
     indexes: &[i32],
 ) -> Vec<Result<Partition, ErrorCode>> {

@@ -7,7 +7,7 @@ use super::api::{
 use super::coordinator::CoordinatorError;
 use super::machine::{PendingOffsets, TransactionRejection};
 use crate::codec::message;
-use crate::context::{ClientRole, RequestContext};
+use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use crate::group::{ClaimedMemberIdentity, admit_commit, authorize_consumer, charge_offsets, check_group_id};
 use client::log::CommittedOffset;
@@ -67,7 +67,7 @@ pub(crate) async fn txn_offset_commit(
     let mut topics = BTreeMap::new();
     for topic in &request.topics {
         let indexes: Vec<_> = topic.partitions.iter().map(|partition| partition.partition_index).collect();
-        let found = find_partitions(context, ClientRole::Consumer, &topic.name, &indexes).await;
+        let found = find_partitions(context, TopicClientRole::Consumer, &topic.name, &indexes).await;
         let mut partitions = Vec::new();
         for (requested, partition) in topic.partitions.iter().zip(found) {
             let added = partition.and_then(|partition| {

@@ -8,7 +8,7 @@
 
 use crate::commit::{Backoff, Stored};
 use crate::listing::{PAGE_BYTES, SCAN_COST_BYTES};
-use crate::memory::MemoryUse;
+use crate::memory::ReservationPurpose;
 use crate::metadata::check_length;
 use crate::record::{self, BucketRecord, ObjectRecord};
 use crate::{
@@ -96,7 +96,8 @@ impl Objects {
         limit: usize,
         select: impl Fn(Bucket) -> Option<T>,
     ) -> Result<Vec<T>, Error> {
-        let (mut found, mut memory) = (Vec::new(), self.reserve(MemoryUse::Listing, SCAN_COST_BYTES).await?);
+        let (mut found, mut memory) =
+            (Vec::new(), self.reserve(ReservationPurpose::Listing, SCAN_COST_BYTES).await?);
         let after = Some(keys::bucket(after).into());
         let mut scan =
             self.client.scan(Range { after, page_bytes: PAGE_BYTES, ..Range::prefix(keys::BUCKETS) });

@@ -3,7 +3,7 @@
 
 use crate::commit::{Backoff, Stored};
 use crate::digest::hash_stream;
-use crate::memory::MemoryUse;
+use crate::memory::ReservationPurpose;
 use crate::metadata::check_length;
 use crate::record::{Extent, ObjectContent, ObjectRecord, PartRecord, UploadRecord, UploadState, UsedParts};
 use crate::upload_lifecycle::check_size;
@@ -126,7 +126,8 @@ impl Objects {
         sources: &[Upload],
         condition: &Condition,
     ) -> Result<Upload, Error> {
-        let (mut extents, mut memory) = (Vec::new(), self.account_for(MemoryUse::Completion).empty());
+        let (mut extents, mut memory) =
+            (Vec::new(), self.account_for(ReservationPurpose::Completion).empty());
         for source in sources {
             let UploadSnapshot { open, parts, _memory: of_parts, .. } = self.load_snapshot(source).await?;
             memory.merge(of_parts);
@@ -157,7 +158,7 @@ impl Objects {
     /// untouched by cleanup, and any change that the scan missed has changed the marker.
     async fn load_snapshot(&self, upload: &Upload) -> Result<UploadSnapshot, Error> {
         let marker = Value::unchanged(self.client.get(keys::change_marker(upload.id)).await?.as_ref());
-        let (parts, _memory) = self.load_parts(upload.id, MemoryUse::Completion).await?;
+        let (parts, _memory) = self.load_parts(upload.id, ReservationPurpose::Completion).await?;
         let (open, time) = self.reload_upload(upload).await?;
         Ok(UploadSnapshot { open, marker, parts, time, _memory })
     }

@@ -1,7 +1,7 @@
 //! Lists a bucket's objects or open uploads in key order, grouping keys by a delimiter. A scan that ends within a group
 //! continues behind it, so a folder costs at most one page however many files it holds.
 
-use crate::memory::MemoryUse;
+use crate::memory::ReservationPurpose;
 use crate::{
     Error, KEY_BYTES_MAX, LIST_ENTRIES_MAX, ObjectInfo, Objects, UploadId, UploadKind, keys, record,
 };
@@ -99,7 +99,7 @@ impl Objects {
     ) -> Result<Listing<ListedObject>, Error> {
         let after = keys::in_bucket(keys::OBJECTS, bucket, request.after);
         let entry = |key, value: &[u8]| Ok(ListedObject { key, info: record::decode_object_info(value)? });
-        let _memory = self.reserve(MemoryUse::Listing, request.memory_bytes()).await?;
+        let _memory = self.reserve(ReservationPurpose::Listing, request.memory_bytes()).await?;
         let listing = self.list_keys(keys::OBJECTS, bucket, request, after, entry);
         Ok(try_join(self.bucket(bucket), listing).await?.1)
     }
@@ -121,7 +121,7 @@ impl Objects {
             let record::UploadIndexRecord { id, kind, created_ms } = record::decode(value)?;
             Ok(ListedUpload { key, id, kind, created_ms })
         };
-        let _memory = self.reserve(MemoryUse::Listing, request.memory_bytes()).await?;
+        let _memory = self.reserve(ReservationPurpose::Listing, request.memory_bytes()).await?;
         let listing = self.list_keys(keys::UPLOAD_INDEX, bucket, request, after, entry);
         Ok(try_join(self.bucket(bucket), listing).await?.1)
     }

@@ -14,7 +14,7 @@ const LARGE_UPLOAD_WAIT: Duration = Duration::from_secs(17);
 
 /// What memory is reserved for.
 #[derive(Clone, Copy)]
-pub(crate) enum MemoryUse {
+pub(crate) enum ReservationPurpose {
     Download,
     Upload,
     /// Apart from the large ones, a few of which fill their account for minutes on a slow link.
@@ -36,8 +36,8 @@ pub(crate) struct WriterMemory {
 impl WriterMemory {
     pub(crate) fn new(objects: &Objects, expected_bytes: Option<u64>) -> Self {
         let (purpose, waiting_client) = match expected_bytes {
-            Some(..=SMALL_UPLOAD_BYTES_MAX) => (MemoryUse::SmallUpload, None),
-            _ => (MemoryUse::Upload, objects.holder.clone()),
+            Some(..=SMALL_UPLOAD_BYTES_MAX) => (ReservationPurpose::SmallUpload, None),
+            _ => (ReservationPurpose::Upload, objects.holder.clone()),
         };
         let account = objects.account_for(purpose);
         Self { reservation: account.empty(), account, waiting_client }
@@ -76,20 +76,24 @@ impl Objects {
         self.holder.as_ref().map(|holder| account.with_holder(holder)).unwrap_or(account)
     }
 
-    pub(crate) fn account_for(&self, purpose: MemoryUse) -> MemoryAccount {
+    pub(crate) fn account_for(&self, purpose: ReservationPurpose) -> MemoryAccount {
         // A request may have several reservations that never wait for its client. With its holder, they would wait for each other.
         let budget = self.chunks.memory();
         match purpose {
-            MemoryUse::Download => self.memory_account("files downloads", MemoryClass::Read),
-            MemoryUse::Upload => self.memory_account("files uploads", MemoryClass::Write),
-            MemoryUse::SmallUpload => self.memory_account("files small uploads", MemoryClass::Write),
-            MemoryUse::InternalRead => budget.account("files reads", MemoryClass::Read),
-            MemoryUse::Listing => budget.account("files listings", MemoryClass::Read),
-            MemoryUse::Completion => budget.account("files completions", MemoryClass::Write),
+            ReservationPurpose::Download => self.memory_account("files downloads", MemoryClass::Read),
+            ReservationPurpose::Upload => self.memory_account("files uploads", MemoryClass::Write),
+            ReservationPurpose::SmallUpload => self.memory_account("files small uploads", MemoryClass::Write),
+            ReservationPurpose::InternalRead => budget.account("files reads", MemoryClass::Read),
+            ReservationPurpose::Listing => budget.account("files listings", MemoryClass::Read),
+            ReservationPurpose::Completion => budget.account("files completions", MemoryClass::Write),
         }
     }
 
-    pub(crate) async fn reserve(&self, purpose: MemoryUse, bytes: usize) -> Result<Reservation, Error> {
+    pub(crate) async fn reserve(
+        &self,
+        purpose: ReservationPurpose,
+        bytes: usize,
+    ) -> Result<Reservation, Error> {
         Ok(self.account_for(purpose).reserve(bytes).await?)
     }
 }

@@ -9,7 +9,7 @@
 
 use crate::commit::{Backoff, Stored};
 use crate::digest::hash_stream;
-use crate::memory::MemoryUse;
+use crate::memory::ReservationPurpose;
 use crate::record::{PartRecord, UploadRecord};
 use crate::{Error, OBJECT_BYTES_MAX, Objects, PARTS_MAX, Part, Staged, Upload, UploadId, UploadKind, keys};
 use client::{ClusterTime, Range, Transaction};
@@ -107,7 +107,7 @@ impl Objects {
     /// # Errors
     /// [`Error::NoSuchUpload`] or [`Error::UploadCompleted`].
     pub async fn parts(&self, upload: &Upload) -> Result<Vec<Part>, Error> {
-        let (parts, _memory) = self.load_parts(upload.id, MemoryUse::Listing).await?;
+        let (parts, _memory) = self.load_parts(upload.id, ReservationPurpose::Listing).await?;
         // Read afterwards: cleanup may have removed parts during the scan.
         self.reload_upload(upload).await?.0.record.check_open()?;
         Ok(parts.into_iter().map(|record| record.part).collect())
@@ -116,7 +116,7 @@ impl Objects {
     pub(crate) async fn load_parts(
         &self,
         id: UploadId,
-        purpose: MemoryUse,
+        purpose: ReservationPurpose,
     ) -> Result<(Vec<PartRecord>, Reservation), Error> {
         let (mut parts, mut memory) =
             (Vec::new(), self.reserve(purpose, PAGE_PARTS * PART_COST_BYTES).await?);

@@ -1,7 +1,7 @@
 //! Reads objects. A read follows the extents of the version that it was given, so it never mixes two versions.
 
 use crate::commit::Stored;
-use crate::memory::MemoryUse;
+use crate::memory::ReservationPurpose;
 use crate::record::{Extent, ObjectContent, ObjectRecord};
 use crate::{Error, Object, ObjectPath, Objects, keys};
 use bytes::{Bytes, BytesMut};
@@ -36,8 +36,10 @@ impl Objects {
     /// [`Error::Store`] with `Overloaded` if the memory budget has no room. The stream never fails for that reason.
     pub async fn download(&self, object: &Object, range: Range<u64>) -> Result<ByteStream, Error> {
         let ObjectContent::Extents(extents) = &object.content else { return Ok(self.read(object, range)) };
-        let pieces =
-            self.chunks.download(blob_ranges(extents, range), &self.account_for(MemoryUse::Download)).await?;
+        let pieces = self
+            .chunks
+            .download(blob_ranges(extents, range), &self.account_for(ReservationPurpose::Download))
+            .await?;
         Ok(pieces.map_err(add_remedy).err_into().boxed())
     }
 
@@ -66,7 +68,7 @@ impl Objects {
             ObjectContent::Inline(bytes) => return Ok(Bytes::copy_from_slice(bytes)),
             ObjectContent::Extents(extents) => extents,
         };
-        let _memory = self.reserve(MemoryUse::InternalRead, size + window_bytes(&range)).await?;
+        let _memory = self.reserve(ReservationPurpose::InternalRead, size + window_bytes(&range)).await?;
         let (mut all, mut pieces) = (BytesMut::with_capacity(size), self.read_unreserved(extents, range));
         while let Some(piece) = pieces.try_next().await? {
             all.extend_from_slice(&piece);
@@ -84,7 +86,7 @@ impl Objects {
 
     /// `range` of the concatenation of `extents`.
     pub(crate) fn read_extents(&self, extents: &[Extent], range: Range<u64>) -> ByteStream {
-        let (account, bytes) = (self.account_for(MemoryUse::InternalRead), window_bytes(&range));
+        let (account, bytes) = (self.account_for(ReservationPurpose::InternalRead), window_bytes(&range));
         let pieces = self.read_unreserved(extents, range);
         let reserving = async move {
             let memory = account.reserve(bytes).await?;

@@ -25,10 +25,10 @@ tokio::task_local! {
 /// One connection's access to the node's memory budget, and the reservation for the large replies that it has yet to send. That
 /// covers each reply and one encoded copy. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct ReplyMemory(Arc<CallerAccounts>);
+pub struct ReplyMemory(Arc<ConnectionMemoryAccounts>);
 
 #[derive(Debug)]
-struct CallerAccounts {
+struct ConnectionMemoryAccounts {
     node: RequestMemory,
     reads: MemoryAccount,
     writes: MemoryAccount,
@@ -68,7 +68,7 @@ impl ReplyMemory {
     /// The memory of the connection `holder`.
     pub fn new(memory: &RequestMemory, holder: &BudgetHolder) -> Self {
         let account = |name, class| memory.account(name, class).with_holder(holder);
-        Self(Arc::new(CallerAccounts {
+        Self(Arc::new(ConnectionMemoryAccounts {
             node: memory.clone(),
             reads: account("redis reads", MemoryClass::Read),
             writes: account("redis writes", MemoryClass::Write),

@@ -225,14 +225,14 @@ impl PageReader {
 }
 
 /// Decodes the series of a whole group, in order.
-pub(crate) struct GroupDecoder {
+pub(crate) struct SeriesGroupDecoder {
     pub(crate) index: Arc<GroupIndex>,
     /// The block's, or hours of a block of minutes.
     resolution: Resolution,
     pages: PageReader,
 }
 
-impl GroupDecoder {
+impl SeriesGroupDecoder {
     pub(crate) fn new(index: Arc<GroupIndex>, resolution: Resolution, group: Bytes) -> Self {
         Self { pages: PageReader::new(index.pages.clone(), group, 0), index, resolution }
     }

@@ -170,7 +170,7 @@ fn compression_failed(error: std::io::Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::block::{GroupDecoder, GroupIndex, decode_directory, groups_with_prefix};
+    use crate::block::{GroupIndex, SeriesGroupDecoder, decode_directory, groups_with_prefix};
     use crate::labels::NAME_LABEL;
     use crate::sample::Sample;
 
@@ -211,7 +211,9 @@ mod tests {
         let (index, original) = (std::sync::Arc::new(index), series("a", 1));
         for (resolution, width_ms) in [(Resolution::Minute, MINUTE_MS), (Resolution::Hour, HOUR_MS)] {
             let mut decoded = Series::new(index.series[0].clone());
-            GroupDecoder::new(index.clone(), resolution, block.clone()).decode(0, &mut decoded).unwrap();
+            SeriesGroupDecoder::new(index.clone(), resolution, block.clone())
+                .decode(0, &mut decoded)
+                .unwrap();
             assert_eq!((&decoded.labels, decoded.rollups), (&original.labels, original.roll_up(width_ms)));
         }
     }

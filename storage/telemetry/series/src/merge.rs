@@ -1,6 +1,6 @@
 //! Merges blocks of one day into one, at the same or a coarser resolution. It holds one group of each block in memory.
 
-use crate::block::{Block, GroupDecoder, GroupIndex, GroupLocation, Resolution, decode_directory};
+use crate::block::{Block, GroupIndex, GroupLocation, Resolution, SeriesGroupDecoder, decode_directory};
 use crate::block_builder::{BlockBuilder, GROUP_BYTES};
 use crate::labels::Labels;
 use crate::sample::Series;
@@ -26,7 +26,7 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 struct BlockCursor {
     unread_groups: vec::IntoIter<GroupLocation>,
     /// The current group and its next row; `None` if that is used up.
-    group: Option<(GroupDecoder, usize)>,
+    group: Option<(SeriesGroupDecoder, usize)>,
 }
 
 impl BlockCursor {
@@ -44,7 +44,7 @@ impl BlockCursor {
         let index =
             bytes.get(location.index_start.wrapping_sub(location.start) as usize..).unwrap_or_default();
         let index = Arc::new(GroupIndex::decode(index)?);
-        self.group = Some((GroupDecoder::new(index, block.summary.resolution, bytes), 0));
+        self.group = Some((SeriesGroupDecoder::new(index, block.summary.resolution, bytes), 0));
         Ok(())
     }
 }

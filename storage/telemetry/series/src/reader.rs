@@ -131,7 +131,7 @@ pub struct SeriesReader {
 }
 
 /// A group whose index has been read.
-struct IndexedGroup {
+struct IndexedSeriesGroup {
     block: Block,
     /// Its offset in the block.
     start: u64,
@@ -209,7 +209,7 @@ impl SeriesReader {
         matchers: &[Matcher],
         raw_times: RangeInclusive<i64>,
         rollup_times: RangeInclusive<i64>,
-    ) -> BoxStream<'static, Result<IndexedGroup, Error>> {
+    ) -> BoxStream<'static, Result<IndexedSeriesGroup, Error>> {
         let overlaps = |block: &&Block| {
             let times = if block.is_raw() { &raw_times } else { &rollup_times };
             block.summary.first_ms <= *times.end() && *times.start() <= block.summary.last_ms
@@ -232,7 +232,7 @@ impl SeriesReader {
             async move {
                 let index = reader.read_index(&block, &group).await?;
                 let charge = reader.meter.charge(index.memory_bytes)?;
-                Ok(IndexedGroup { block, start: group.start, index, _charge: charge })
+                Ok(IndexedSeriesGroup { block, start: group.start, index, _charge: charge })
             }
         };
         let groups = stream::iter(blocks).map(list).buffered(CONCURRENCY).try_flatten();

@@ -16,13 +16,13 @@ use std::sync::Arc;
 const RESULT_BYTES: usize = 96;
 
 /// The least `limit` results so far.
-struct FirstResults<T> {
+struct BoundedSortedSet<T> {
     results: BTreeSet<T>,
     limit: usize,
     charge: MemoryCharge,
 }
 
-impl<T: Borrow<str> + Ord> FirstResults<T> {
+impl<T: Borrow<str> + Ord> BoundedSortedSet<T> {
     fn insert(&mut self, text: &str, to_result: impl FnOnce() -> T) -> Result<(), Error> {
         if !self.results.contains(text) {
             self.charge.grow(text.len() + RESULT_BYTES)?;
@@ -46,8 +46,9 @@ impl SeriesReader {
         to_ms: i64,
         limit: usize,
     ) -> Result<Vec<Labels>, Error> {
-        let collect =
-            |labels: &Labels, found: &mut FirstResults<Labels>| found.insert(labels.key(), || labels.clone());
+        let collect = |labels: &Labels, found: &mut BoundedSortedSet<Labels>| {
+            found.insert(labels.key(), || labels.clone())
+        };
         self.collect_from_labels(matchers, from_ms..=to_ms, limit, collect).await
     }
 
@@ -59,7 +60,7 @@ impl SeriesReader {
         to_ms: i64,
         limit: usize,
     ) -> Result<Vec<String>, Error> {
-        let collect = |labels: &Labels, found: &mut FirstResults<String>| {
+        let collect = |labels: &Labels, found: &mut BoundedSortedSet<String>| {
             labels.iter().try_for_each(|(name, _)| found.insert(name, || name.to_owned()))
         };
         self.collect_from_labels(matchers, from_ms..=to_ms, limit, collect).await
@@ -75,7 +76,7 @@ impl SeriesReader {
         limit: usize,
     ) -> Result<Vec<String>, Error> {
         let name: Arc<str> = name.into();
-        let collect = move |labels: &Labels, found: &mut FirstResults<String>| {
+        let collect = move |labels: &Labels, found: &mut BoundedSortedSet<String>| {
             labels.get(&name).into_iter().try_for_each(|value| found.insert(value, || value.to_owned()))
         };
         self.collect_from_labels(matchers, from_ms..=to_ms, limit, collect).await
@@ -86,10 +87,10 @@ impl SeriesReader {
         matchers: &[Matcher],
         times: RangeInclusive<i64>,
         limit: usize,
-        collect: impl Fn(&Labels, &mut FirstResults<T>) -> Result<(), Error> + Clone + Send + 'static,
+        collect: impl Fn(&Labels, &mut BoundedSortedSet<T>) -> Result<(), Error> + Clone + Send + 'static,
     ) -> Result<Vec<T>, Error> {
         let mut groups = self.groups(matchers, times.clone(), times.clone());
-        let mut found = FirstResults {
+        let mut found = BoundedSortedSet {
             results: BTreeSet::new(),
             limit,
             charge: self.meter.charge(search_bytes(matchers))?,

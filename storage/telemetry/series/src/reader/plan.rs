@@ -1,6 +1,6 @@
 //! The first half of a selection: it finds the matching series, and where each has its columns. It reads indexes, and no pages.
 
-use super::{IndexedGroup, Selection, SeriesReader};
+use super::{IndexedSeriesGroup, Selection, SeriesReader};
 use crate::block::{ColumnsLocation, PageTable, Resolution};
 use crate::labels::Labels;
 use crate::matcher::{Matcher, all_match, key_prefix, search_bytes};
@@ -69,7 +69,10 @@ impl SelectionPlan {
         .await?
     }
 
-    fn add_group(&mut self, IndexedGroup { block, start, index, .. }: &IndexedGroup) -> Result<(), Error> {
+    fn add_group(
+        &mut self,
+        IndexedSeriesGroup { block, start, index, .. }: &IndexedSeriesGroup,
+    ) -> Result<(), Error> {
         let rows = matching_rows(&index.series, &self.selection.matchers);
         if rows.is_empty() {
             return Ok(());
