@@ -75,9 +75,13 @@ impl<R: Responder> Responder for BackloggedResponder<'_, R> {
 
 async fn hold_until_evicted(account: &MemoryAccount, bytes: usize) -> io::Error {
     let holder = BudgetHolder::default();
+    holder.download().allow_pauses();
     holder.download().record_blocked();
     if let Ok(_memory) = account.with_holder(&holder).reserve(bytes).await {
         holder.evicted().await;
+    } else {
+        // The buffers exist already, and only a client that has stalled loses its response for them.
+        holder.stalled().await;
     }
     io::Error::other("the client does not read, and others need the memory of its response")
 }
@@ -95,6 +99,17 @@ mod tests {
         async fn send(&mut self, _: BodyPart) -> io::Result<()> {
             std::future::pending().await
         }
+    }
+
+    /// A response that finds no room outlasts its client's pause, but not a stall.
+    #[tokio::test(start_paused = true)]
+    async fn a_full_budget_allows_a_pause() {
+        let memory = RequestMemory::with_capacity(8 << 20);
+        let others = memory.account("others", MemoryClass::Read);
+        let _all = others.try_reserve(others.bytes_max()).unwrap();
+        let (backlog, began) = (BacklogMemory::new(&memory), tokio::time::Instant::now());
+        assert!(backlog.count(&mut StalledClient, true).send(BodyPart::default()).await.is_err());
+        assert!((10..=12).contains(&began.elapsed().as_secs()));
     }
 
     /// A stalled response is counted, lasts while there is room, and is aborted for a request that needs its memory.

@@ -20,7 +20,7 @@ const PUTS_MIN: usize = 20;
 const PUT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Prompt, slow and stalled clients of every service keep a node within its memory limit, and so do ten times as many. Puts
-/// succeed meanwhile, and each request completes or is refused with a reason, or the node counts its client as evicted.
+/// succeed meanwhile, and each request completes or is refused with a reason.
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_stay_within_the_memory_limit() {
     let mut cluster = Cluster::prepare(&one_node().with(&[&format!("memory_bytes_max={LIMIT_BYTES}")]));
@@ -67,7 +67,7 @@ async fn run_crowd(cluster: &Cluster, workloads: &Workloads, clients_per_pace: u
     let (mut counts, mut disconnects) = (BTreeMap::<_, BTreeMap<_, usize>>::new(), 0);
     for client in join_all(prompt.into_iter().chain(slow).chain(stalled)).await {
         let (name, pace, outcome) = client.expect("a valid response");
-        disconnects += u64::from(outcome == ReadOutcome::Disconnected);
+        disconnects += u64::from(outcome == ReadOutcome::Evicted);
         *counts.entry(name).or_default().entry((pace, outcome)).or_default() += 1;
     }
     assert!(disconnects <= evictions(cluster).await - evictions_before, "{counts:?}");

@@ -19,6 +19,9 @@ const RATE_MIN: u64 = 16 << 10;
 /// The longest pause that a transfer can earn by being faster than [`RATE_MIN`].
 const LEAD_MAX: Duration = Duration::from_secs(10);
 
+/// How long a response that advances may keep more than its share. Those who wait can be refused with a reason; it cannot.
+pub(super) const RESPONSE_GRACE: Duration = Duration::from_secs(120);
+
 static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 
 /// One client's connection, in all the budgets that it reserves from. Clones are the same holder.
@@ -42,6 +45,9 @@ struct HolderState {
 pub struct TransferPace {
     /// False while `waits` is the default, which spares prompt clients the lock and the clock.
     has_waited: AtomicBool,
+    is_download: bool,
+    /// What a download has sent without waiting. It outlasts a restart, as the contents of the client's buffers do.
+    burst_bytes: AtomicU64,
     waits: Mutex<TransferWaits>,
 }
 
@@ -52,8 +58,8 @@ struct TransferWaits {
     total: Duration,
     /// How far those waits have put it behind [`RATE_MIN`]; at most [`GRACE`].
     behind: Duration,
-    /// How far it is ahead instead: a steady client's TCP window opens in bursts. At most `total`, because a client that never
-    /// reads also takes a first burst.
+    /// How far it is ahead instead: a steady client's TCP window opens in bursts. For an upload at most `total`, because
+    /// a client that stalls also sends a first burst.
     lead: Duration,
     /// Lifts that bound.
     allows_pauses: bool,
@@ -63,14 +69,19 @@ struct TransferWaits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ClientPace {
     Prompt,
-    /// The transfer advances, but has waited for longer than [`GRACE`] in all.
+    /// The transfer advances, but has waited for longer than [`GRACE`] in all, or a download for [`RESPONSE_GRACE`].
     Slow,
     Stalled,
 }
 
 impl Default for BudgetHolder {
     fn default() -> Self {
-        Self(Arc::new(HolderState { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), ..HolderState::default() }))
+        let download = TransferPace { is_download: true, ..TransferPace::default() };
+        Self(Arc::new(HolderState {
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            download,
+            ..HolderState::default()
+        }))
     }
 }
 
@@ -90,6 +101,13 @@ impl BudgetHolder {
         let eviction = self.0.eviction.notified();
         if !self.is_evicted() {
             eviction.await;
+        }
+    }
+
+    /// Completes when the client has stalled, whether or not anybody needs its reservations.
+    pub async fn stalled(&self) {
+        while self.pace(Instant::now()) != ClientPace::Stalled {
+            tokio::time::sleep(GRACE).await;
         }
     }
 
@@ -129,8 +147,13 @@ impl TransferPace {
 
     /// Records that a read or write has to wait for the client.
     pub fn record_blocked(&self) {
-        self.has_waited.store(true, Ordering::Relaxed);
-        self.lock_waits().blocked_at.get_or_insert_with(Instant::now);
+        let mut waits = self.lock_waits();
+        if !self.has_waited.swap(true, Ordering::Relaxed) && self.is_download {
+            // A client that works through its buffers looks like one that has stopped.
+            let earned = time_at_minimum_rate(self.burst_bytes.load(Ordering::Relaxed));
+            (waits.allows_pauses, waits.lead) = (true, earned.min(LEAD_MAX));
+        }
+        waits.blocked_at.get_or_insert_with(Instant::now);
     }
 
     /// Records a read or write that has ended.
@@ -138,12 +161,14 @@ impl TransferPace {
         if self.has_waited.load(Ordering::Relaxed) {
             let mut waits = self.lock_waits();
             let waited = waits.blocked_at.take().map_or(Duration::ZERO, |at| at.elapsed());
-            let earned = Duration::from_micros((bytes as u64).saturating_mul(1_000_000) / RATE_MIN);
+            let earned = time_at_minimum_rate(bytes as u64);
             waits.total += waited;
             let (debit, credit) = (waits.behind + waited, waits.lead + earned);
             waits.behind = debit.saturating_sub(credit).min(GRACE);
             let lead_max = if waits.allows_pauses { LEAD_MAX } else { waits.total.min(LEAD_MAX) };
             waits.lead = credit.saturating_sub(debit).min(lead_max);
+        } else if self.is_download {
+            self.burst_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         }
     }
 
@@ -166,9 +191,10 @@ impl TransferPace {
 
     fn pace(&self, now: Instant) -> ClientPace {
         let waits = self.lock_waits();
+        let total_max = if self.is_download { RESPONSE_GRACE } else { GRACE };
         match waits.blocked_at.map(|at| now.saturating_duration_since(at)) {
             Some(waited) if waits.behind + waited >= GRACE + waits.lead => ClientPace::Stalled,
-            Some(waited) if waits.total + waited >= GRACE => ClientPace::Slow,
+            Some(waited) if waits.total + waited >= total_max => ClientPace::Slow,
             _ => ClientPace::Prompt,
         }
     }
@@ -178,25 +204,42 @@ impl TransferPace {
     }
 }
 
+fn time_at_minimum_rate(bytes: u64) -> Duration {
+    Duration::from_micros(bytes.saturating_mul(1_000_000) / RATE_MIN)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A client that reads in bursts, seconds apart, is slow but not stalled, until it stops. Filling its buffers earns no time.
+    async fn pace_after_burst(transfer: &TransferPace, pause: Duration) -> ClientPace {
+        transfer.record_progress(400_000);
+        transfer.record_blocked();
+        tokio::time::advance(pause).await;
+        transfer.pace(Instant::now())
+    }
+
+    /// A client that sends in bursts, seconds apart, is slow but not stalled, until it stops. Its first burst earns no time.
     #[tokio::test(start_paused = true)]
     async fn pauses_between_bursts_are_no_stall() {
-        let transfer = TransferPace::default();
-        let pace_after_burst = async |pause| {
-            transfer.record_progress(400_000);
-            transfer.record_blocked();
-            tokio::time::advance(pause).await;
-            transfer.pace(Instant::now())
-        };
-        assert_eq!(pace_after_burst(Duration::ZERO).await, ClientPace::Prompt);
-        assert_eq!(pace_after_burst(5 * GRACE).await, ClientPace::Stalled);
+        let holder = BudgetHolder::default();
+        assert_eq!(pace_after_burst(holder.upload(), Duration::ZERO).await, ClientPace::Prompt);
+        assert_eq!(pace_after_burst(holder.upload(), 5 * GRACE).await, ClientPace::Stalled);
         for _ in 0..10 {
-            assert_eq!(pace_after_burst(5 * GRACE).await, ClientPace::Slow);
+            assert_eq!(pace_after_burst(holder.upload(), 5 * GRACE).await, ClientPace::Slow);
         }
-        assert_eq!(pace_after_burst(GRACE + LEAD_MAX).await, ClientPace::Stalled);
+        assert_eq!(pace_after_burst(holder.upload(), GRACE + LEAD_MAX).await, ClientPace::Stalled);
+    }
+
+    /// A client gets the time to read what it has been sent, from the first burst on, and for two minutes.
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_may_empty_its_buffers() {
+        let holder = BudgetHolder::default();
+        for _ in 1..RESPONSE_GRACE.as_secs() / LEAD_MAX.as_secs() {
+            assert_eq!(pace_after_burst(holder.download(), LEAD_MAX).await, ClientPace::Prompt);
+        }
+        assert_eq!(pace_after_burst(holder.download(), LEAD_MAX).await, ClientPace::Slow);
+        holder.download().restart();
+        assert_eq!(pace_after_burst(holder.download(), GRACE + LEAD_MAX).await, ClientPace::Stalled);
     }
 }

@@ -47,7 +47,7 @@ async fn shares_shrink_as_the_budget_fills() {
 /// Hundreds of readers that stall or trickle delay another request for about a second when they arrive, and not afterwards.
 #[tokio::test(start_paused = true)]
 async fn slow_readers_make_room() {
-    for rate in [0, 1 << 10, 64 << 10] {
+    for rate in [0, 1 << 10] {
         let budget = FairBudget::new("test", 256 * MIB);
         let readers: Vec<_> = (0..200).map(|_| spawn_reader(&budget, MIB..=16 * MIB, rate)).collect();
         sleep(SECOND / 100).await;
@@ -55,6 +55,18 @@ async fn slow_readers_make_room() {
         assert!(time_to_reserve(&budget, MIB).await < SECOND / 10, "{rate}");
         readers.iter().for_each(JoinHandle::abort);
     }
+}
+
+/// A reader that advances keeps more than its share for two minutes, and then gives way.
+#[tokio::test(start_paused = true)]
+async fn a_response_that_has_begun_comes_first() {
+    let budget = FairBudget::new("test", 18 * MIB);
+    let readers = [16, 2].map(|size| spawn_reader(&budget, size * MIB..=size * MIB, 16_400));
+    sleep(SECOND / 100).await;
+    let began = Instant::now();
+    drop(budget.reserve(&BudgetHolder::default(), MIB..=MIB).await);
+    assert!(began.elapsed().abs_diff(holder::RESPONSE_GRACE) < SECOND);
+    assert_eq!(futures_util::future::try_join_all(readers).await.unwrap(), [true, false]);
 }
 
 /// Readers that advance and hold an equal share all finish, however long the queue: evicting them would only waste their work.

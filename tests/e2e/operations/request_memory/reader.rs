@@ -3,16 +3,21 @@
 use crate::support::kafka::fetch_result;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const SLOW_BYTES_PER_SECOND: f64 = 80_000.0;
 
 /// Hundreds of clients share the CPUs of an unoptimised node.
 const READ_TIMEOUT: Duration = Duration::from_secs(480);
+
+/// How long a reader may pause, and how long a response may wait for it in all.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_GRACE: Duration = Duration::from_secs(120);
 
 /// Kafka's `REQUEST_TIMED_OUT`, `NOT_LEADER_OR_FOLLOWER` and `KAFKA_STORAGE_ERROR`.
 const KAFKA_RETRYABLE_CODES: [i16; 3] = [7, 6, 56];
@@ -31,8 +36,8 @@ pub enum ReadOutcome {
     Complete,
     /// With the protocol's retryable error.
     Refused,
-    /// In a way that the client notices.
-    Disconnected,
+    /// Disconnected after it was slower than the manual allows, which an overloaded machine can cause.
+    Evicted,
     /// By a stalled client.
     Abandoned,
 }
@@ -55,12 +60,14 @@ pub struct HeavyReader {
 struct ReadThrottle {
     pace: ClientPace,
     is_over: watch::Receiver<bool>,
+    has_overslept: AtomicBool,
 }
 
 impl HeavyReader {
     /// Panics on any response that is neither complete nor a retryable refusal.
     pub async fn run(&self, pace: ClientPace, mut is_over: watch::Receiver<bool>) -> ReadOutcome {
-        let throttle = ReadThrottle { pace, is_over: is_over.clone() };
+        let throttle = ReadThrottle { pace, is_over: is_over.clone(), has_overslept: AtomicBool::new(false) };
+        let began = Instant::now();
         let read = async {
             match &*self.request {
                 ReadRequest::Http(request) => {
@@ -73,7 +80,11 @@ impl HeavyReader {
             }
         };
         tokio::select! {
-            read = timeout(READ_TIMEOUT, read) => read.expect(self.name).unwrap_or(ReadOutcome::Disconnected),
+            read = timeout(READ_TIMEOUT, read) => read.expect(self.name).unwrap_or_else(|error| {
+                let is_late = throttle.has_overslept.load(Ordering::Relaxed) || began.elapsed() >= RESPONSE_GRACE;
+                assert!(is_late, "{} ({pace:?}) was cut after {:?}: {error:?}", self.name, began.elapsed());
+                ReadOutcome::Evicted
+            }),
             _ = is_over.wait_for(|is_over| *is_over), if pace == ClientPace::Stalled => ReadOutcome::Abandoned,
         }
     }
@@ -159,7 +170,9 @@ impl ReadThrottle {
         match self.pace {
             ClientPace::Stalled => std::future::pending().await,
             ClientPace::Slow if !*self.is_over.borrow() => {
+                let began = Instant::now();
                 sleep(Duration::from_secs_f64(bytes as f64 / SLOW_BYTES_PER_SECOND)).await;
+                self.has_overslept.fetch_or(began.elapsed() >= PAUSE_MAX, Ordering::Relaxed);
             }
             ClientPace::Slow | ClientPace::Prompt => {}
         }
