@@ -11,6 +11,7 @@ use crate::error::{CommandError, CommandResult, reject_command};
 use crate::head::{CollectionType, StringOrCollection};
 use crate::key_layout::encode_head_key;
 use crate::reply::Reply;
+use crate::store::cluster_error_reply;
 use crate::streams::{XReadRequest, resolve_last_ids};
 use crate::unit::{RESUME_NAME, ValidatedCommand};
 use crate::view::TxnView;
@@ -73,6 +74,13 @@ pub async fn execute_blocking(
     };
     let resumed = wrap_command(&RESUME, &attempt);
     let keys = source_keys(attempt.spec, attempt.arguments());
+    let mut legacy_keys = Vec::new();
+    for key in &keys {
+        match engine.find_legacy_head(attempt.db, key).await {
+            Ok(found) => legacy_keys.extend(found.map(|(at, _)| engine.waiting.register_key(at))),
+            Err(error) => return cluster_error_reply(&error),
+        }
+    }
     let keys: Vec<_> =
         keys.iter().map(|key| engine.waiting.register_key((attempt.db, encode_head_key(key)))).collect();
     // The clients of one key are served in FIFO order. Readers of streams take nothing from each other.
@@ -93,7 +101,7 @@ pub async fn execute_blocking(
             }
         }
     }
-    let mut changes: Vec<_> = keys.iter().map(|key| key.subscribe_changes()).collect();
+    let mut changes: Vec<_> = keys.iter().chain(&legacy_keys).map(|key| key.subscribe_changes()).collect();
     let reply = loop {
         changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
         // The timeout does not interrupt this: the item that it pops would be lost.

@@ -14,13 +14,13 @@ use crate::budget::{MemoryCharge, MemoryMeter};
 use crate::error::NOT_EXECUTED;
 use crate::footprint::Footprint;
 use crate::head::{KeyHeadRecord, StringOrCollection};
-use crate::key_layout::encode_head_key;
+use crate::key_layout::{KeyLayout, encode_head_key};
 use crate::lane::LaneContext;
 use crate::lane_router::{LaneRouter, NewLane};
 use crate::lane_tasks::run_lanes;
 use crate::outage::{OutageDetector, UNAVAILABLE_TIMEOUT};
 use crate::placeholder::Placeholder;
-use crate::read_cache::{ReadCache, ReadRequest};
+use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
 use crate::reply::{REPLY_BYTES_MAX, Reply, total_reply_bytes};
 use crate::size::KEYS_MAX;
 use crate::store::{RedisStore, cluster_error_reply, unanswered_error};
@@ -32,7 +32,7 @@ use crate::view::{TxnView, ViewChangesAndReads};
 use crate::waiters::KeyWakeupHub;
 use crate::watch_condition::WatchConditions;
 use bytes::Bytes;
-use client::{AuditPrincipal, Client, ClusterTime, Error, Value};
+use client::{AuditPrincipal, Client, ClusterTime, Error, Value, WritePrecondition};
 use futures_util::future::try_join_all;
 use service_host::{Host, RequestMemory, Task, with_state};
 use std::sync::Arc;
@@ -225,6 +225,17 @@ impl CommandEngine {
         self.outage.probe(&self.store, &footprint, limit).await.is_ok()
     }
 
+    /// The [legacy head](crate::key_layout) of a client's key, if the store has one, and the condition that it is unchanged.
+    pub(crate) async fn find_legacy_head(
+        &self,
+        db: u16,
+        key: &[u8],
+    ) -> Result<Option<(StoreKey, WritePrecondition)>, Error> {
+        let Some(place) = KeyLayout::Digested.legacy_head_key(key) else { return Ok(None) };
+        let found = Box::pin(self.store.database_client(db).get(place.as_slice())).await?;
+        Ok(found.map(|found| ((db, place), Value::unchanged(Some(&found)))))
+    }
+
     /// Sets a key to a string, replacing any value.
     pub(crate) async fn set_string(&self, db: u16, key: &[u8], text: &Bytes) -> Reply {
         let head = KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text.clone()) };
@@ -293,7 +304,7 @@ impl CommandEngine {
     pub(crate) async fn execute_reads(&self, mut batch: &[ValidatedCommand]) -> Vec<Reply> {
         let meter = MemoryMeter::for_read();
         loop {
-            let replies = match batch.iter().all(|command| command.spec.name == "get") {
+            let replies = match batch.iter().all(ValidatedCommand::is_plain_get) {
                 true => self.execute_gets(batch, &meter.new_charge()).await,
                 false => self.read_concurrently(batch.iter().collect(), &meter.new_charge()).await,
             };

@@ -8,6 +8,9 @@
 //! ```
 //! The part in braces selects the shard, as in Redis Cluster, so a key and all its items are in one shard. The six digits
 //! before it are a hash of the key, which lets the numeric cursor of `SCAN` address the store's order.
+//!
+//! Level 2 stored long keys like short ones. Such a *legacy head* stays in use until it is deleted. None is created any more, and
+//! the digested head is written only in its absence, so a key never has both.
 
 use crate::limits::SHORT_KEY_BYTES_MAX;
 use service_recipes::stable_hash;
@@ -34,15 +37,25 @@ pub enum KeyLayout {
 }
 
 impl KeyLayout {
-    /// `key`, if its head holds it instead of its store key.
-    pub(crate) fn long_key(self, key: &[u8]) -> Option<&[u8]> {
-        (self == Self::Digested && key.len() > SHORT_KEY_BYTES_MAX).then_some(key)
+    pub(crate) fn is_digested(self, key: &[u8]) -> bool {
+        self == Self::Digested && key.len() > SHORT_KEY_BYTES_MAX
     }
 
     /// The store key of a key's head.
     pub(crate) fn head_key(self, key: &[u8]) -> Vec<u8> {
-        encode_store_key(key, self.long_key(key).is_some())
+        encode_store_key(key, self.is_digested(key))
     }
+
+    /// The store key of a key's [legacy head](self), if it can have one.
+    pub(crate) fn legacy_head_key(self, key: &[u8]) -> Option<Vec<u8>> {
+        let place = self.is_digested(key).then(|| encode_store_key(key, false))?;
+        (place.len() <= proto::Limits::CEILING.key_bytes_max).then_some(place)
+    }
+}
+
+/// `key`, if its head at `place` must hold it. Only a digest makes a store key shorter than its key, and it always does.
+pub(crate) fn key_in_head<'k>(key: &'k [u8], place: &[u8]) -> Option<&'k [u8]> {
+    (place.len() < key.len()).then_some(key)
 }
 
 /// The hash tag: the part of a key that selects its shard.

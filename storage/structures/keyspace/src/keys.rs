@@ -82,7 +82,7 @@ fn set_expiry(
     }
     match view.time().has_passed(until) {
         true => drop(view.remove_key(&arguments[0])?),
-        false => view.set_expiry(&arguments[0], head, until),
+        false => view.set_expiry(&arguments[0], head, until)?,
     }
     Ok(Reply::Integer(1))
 }
@@ -137,7 +137,7 @@ pub(crate) fn pexpiretime(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Comman
 pub(crate) fn persist(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     match view.read_head(&arguments[0])?.filter(|head| head.expires_at_ms != 0) {
         Some(head) => {
-            view.set_expiry(&arguments[0], head, 0);
+            view.set_expiry(&arguments[0], head, 0)?;
             Ok(Reply::Integer(1))
         }
         None => Ok(Reply::Integer(0)),

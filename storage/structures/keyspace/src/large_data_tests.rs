@@ -2,6 +2,7 @@
 
 use crate::budget::ReplyMemory;
 use crate::fake_store::{FakeStore, new_unit, split_command};
+use crate::head::split_long_key;
 use crate::key_layout::{KeyLayout, split_item_key};
 use crate::member_key::{LONG_NAMES, NAMES, digest_in_key};
 use crate::overflow_ref::{OverflowRef, PARTS};
@@ -147,6 +148,43 @@ fn services_keep_their_long_keys() {
             let execution = store.execute_prepared(&unit, |view| view.has_large_layouts = is_upgraded);
             assert_eq!(store.commit_execution(execution), Reply::Integer(expected));
             assert_eq!(*store.0, [record.clone()].into());
+        }
+    }
+}
+
+/// A long key of any type that level 2 stored verbatim behaves like a short one, before and after the upgrade, and keeps its layout.
+#[test]
+fn long_keys_of_level_2_stay_usable() {
+    for lines in [
+        "set ~ 1; incr ~; append ~ 0; mget ~ k; set ~ 5; eval return(redis.call('incr',ARGV[1])) 0 ~; get ~",
+        "rpush ~ 2; lmove ~ ~ left right; rpush ~ 1; sort ~ store ~; lrange ~ 0 -1",
+        "hset ~ a 1; hincrby ~ a 1; hset ~ b 2; hgetall ~",
+        "sadd ~ a; sadd ~ a b; sunionstore ~ ~; smembers ~",
+        "zadd ~ 2 a; zadd ~ 1 b; zrange ~ 0 -1",
+        "xadd ~ 1 f a; xadd ~ 2 f b; xgroup create ~ g 0; xreadgroup group g c streams ~ >",
+    ] {
+        let (first, rest) = lines.split_once("; ").unwrap();
+        let rest =
+            format!("{rest}; expire ~ 9; ttl ~; persist ~; copy ~ k; rename k ~; type ~; del ~; exists ~");
+        let replies = |length, is_upgraded| {
+            let mut store = FakeStore::default();
+            let command = new_unit(&[stretched(first, length)]).requests[0].clone();
+            let old = AtomicCommandBatch::pipelined(vec![ValidatedCommand {
+                layout: KeyLayout::Verbatim,
+                ..command
+            }]);
+            store.commit_execution(store.execute_prepared(&old, |_| {}));
+            Vec::from_iter(rest.split("; ").map(|line| {
+                let unit = new_unit(&[stretched(line, length)]);
+                let reply = store.commit_execution(
+                    store.execute_prepared(&unit, |view| view.has_large_layouts = is_upgraded),
+                );
+                assert!(store.0.values().all(|value| split_long_key(value).is_none()), "{line}");
+                shortened(&reply, length)
+            }))
+        };
+        for (length, is_upgraded) in [(1_001, false), (1_001, true), (16_000, false), (16_000, true)] {
+            assert_eq!(replies(length, is_upgraded), replies(1, true), "{lines}: {length} bytes");
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::error::{
     CommandError, CommandResult, collect_all, reject_command, syntax_error, unknown_subcommand_error,
 };
 use crate::head::{CollectionType, KeyHeadRecord, LIST_ITEMS, STRING_PAGES, StringOrCollection};
+use crate::key_layout::key_in_head;
 use crate::member_key::{LONG_NAMES, NAMES, digest_in_key};
 use crate::overflow_ref::value_length;
 use crate::reply::Reply;
@@ -63,8 +64,9 @@ fn parse_samples_option(options: &[Bytes]) -> Result<usize, CommandError> {
 
 fn memory_usage(view: &mut TxnView<'_>, key: &[u8], samples: usize) -> CommandResult {
     let Some(head) = view.read_head(key)? else { return Ok(Reply::Nothing) };
-    let key_bytes = view.layout.head_key(key).len();
-    let head_bytes = RECORD_BYTES + key_bytes + head.encode_with_key(view.layout.long_key(key)).len();
+    let (_, place) = view.locate_head(key)?;
+    let key_bytes = place.len();
+    let head_bytes = RECORD_BYTES + key_bytes + head.encode_with_key(key_in_head(key, &place)).len();
     let KeyHeadRecord { value: StringOrCollection::Collection(many), .. } = head else {
         return Ok(Reply::integer_from_count(head_bytes));
     };

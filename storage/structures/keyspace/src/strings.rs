@@ -126,7 +126,7 @@ pub(crate) fn getex(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
     if let (Some(head), Some(until)) = (view.read_head(&arguments[0])?, until)
         && head.expires_at_ms != until
     {
-        view.set_expiry(&arguments[0], head, until);
+        view.set_expiry(&arguments[0], head, until)?;
     }
     Ok(Reply::bulk_or_null(found.map(|(text, _)| text)))
 }

@@ -224,6 +224,11 @@ impl ValidatedCommand {
         keys.into_iter().map(|key| (self.db, self.layout.head_key(key)))
     }
 
+    /// Whether this is a `GET` of a key whose head has only one possible store key.
+    pub(crate) fn is_plain_get(&self) -> bool {
+        matches!((self.spec.name, self.arguments()), ("get", [key]) if !self.layout.is_digested(key))
+    }
+
     /// Whether this is a `SET` of one record without options, which does not depend on the key's value.
     pub(crate) fn is_plain_set(&self) -> bool {
         matches!((self.spec.name, self.arguments()), ("set", [key, text])

@@ -21,7 +21,7 @@ use crate::budget::MemoryCharge;
 use crate::error::{CommandError, CommandResult, reject_command};
 use crate::footprint::Footprint;
 use crate::head::{CollectionMeta, KeyHeadRecord, decode_head_record};
-use crate::key_layout::KeyLayout;
+use crate::key_layout::{KeyLayout, key_in_head};
 use crate::limits::{KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, check_length, needs_upgrade_error};
 use crate::placeholder::Placeholder;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
@@ -67,6 +67,16 @@ pub(crate) struct CollectionHandle {
 }
 
 impl CollectionHandle {
+    fn new(key: &[u8], at: StoreKey, until: u64, many: CollectionMeta) -> Self {
+        Self {
+            base: item_key_prefix(&at.1, many.id),
+            long_key: key_in_head(key, &at.1).map(Bytes::copy_from_slice),
+            head_key: at,
+            expires_at_ms: until,
+            meta: many,
+        }
+    }
+
     pub(crate) fn item_count(&self) -> usize {
         usize::try_from(self.meta.count).unwrap_or(usize::MAX)
     }
@@ -424,9 +434,28 @@ impl<'a> TxnView<'a> {
         }
     }
 
+    /// The store key of a key's head: its [legacy head](crate::key_layout) as long as the store has that.
+    pub(crate) fn locate_head(&mut self, key: &[u8]) -> Result<StoreKey, CommandError> {
+        if let Some(place) = self.layout.legacy_head_key(key) {
+            let at = (self.db, place);
+            self.note_used_head(&at);
+            self.read_raw(&at)?;
+            let is_stored = self.cache.cached_value(&at).flatten().is_some();
+            // Its absence is final once no node of level 2 is left.
+            if is_stored || !self.has_large_layouts {
+                self.heads.insert(at.clone());
+            }
+            if is_stored {
+                return Ok(at);
+            }
+        }
+        Ok((self.db, self.layout.head_key(key)))
+    }
+
     /// A key's head; `None` if the key does not exist.
     pub(crate) fn read_head(&mut self, key: &[u8]) -> Result<Option<KeyHeadRecord>, CommandError> {
-        self.read_head_at(&(self.db, self.layout.head_key(key)))
+        let at = self.locate_head(key)?;
+        self.read_head_at(&at)
     }
 
     /// The store keys of the heads in a range that were read or changed.
@@ -464,25 +493,12 @@ impl<'a> TxnView<'a> {
         }
     }
 
-    fn check_new_key(&self, key: &[u8]) -> Result<(), CommandError> {
+    /// As [`locate_head`](Self::locate_head), and fails if the key is too long to be written.
+    fn locate_new_head(&mut self, key: &[u8]) -> Result<StoreKey, CommandError> {
         check_length("a key", key.len(), KEY_BYTES_MAX)?;
-        self.check_layout("a key", self.layout.long_key(key).map_or(0, <[u8]>::len), SHORT_KEY_BYTES_MAX)
-    }
-
-    fn collection_handle(
-        &self,
-        key: &[u8],
-        at: StoreKey,
-        until: u64,
-        many: CollectionMeta,
-    ) -> CollectionHandle {
-        CollectionHandle {
-            base: item_key_prefix(&at.1, many.id),
-            long_key: self.layout.long_key(key).map(Bytes::copy_from_slice),
-            head_key: at,
-            expires_at_ms: until,
-            meta: many,
-        }
+        let at = self.locate_head(key)?;
+        self.check_layout("a key", key_in_head(key, &at.1).map_or(0, <[u8]>::len), SHORT_KEY_BYTES_MAX)?;
+        Ok(at)
     }
 
     /// Reads one item of a collection.

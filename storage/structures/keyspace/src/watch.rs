@@ -34,31 +34,36 @@ pub struct WatchedKeys {
 impl WatchedKeys {
     /// Executes `WATCH`.
     pub async fn watch(&mut self, engine: &CommandEngine, db: u16, keys: &[Bytes]) -> Reply {
-        let begun = match self.unwatched(keys.iter().map(|key| (db, encode_head_key(key)))) {
-            Ok(new) => {
-                let mut watches = Vec::new();
-                for (db, head) in &new {
-                    watches.push(begin_watch(engine.database_client(*db), head));
-                }
-                let begun =
-                    try_join_all(watches).await.map_err(|error| cluster_error_reply(&without_effect(error)));
-                begun.map(|begun| begun.into_iter().zip(new))
-            }
-            Err(refusal) => Err(refusal),
-        };
-        match begun {
-            Ok(begun) => {
-                for ((condition, refusal), at) in begun {
-                    self.keys.insert(at, condition);
-                    self.refusal = self.refusal.take().or(refusal);
-                }
-                Reply::OK
-            }
-            Err(error) => {
-                self.is_incomplete = true;
-                error
+        let added = self.add_keys(engine, db, keys).await;
+        self.is_incomplete |= added.is_err();
+        added.err().unwrap_or(Reply::OK)
+    }
+
+    async fn add_keys(&mut self, engine: &CommandEngine, db: u16, keys: &[Bytes]) -> Result<(), Reply> {
+        let error_reply = |error| cluster_error_reply(&without_effect(error));
+        let (mut heads, mut legacy_heads) = (Vec::new(), BTreeMap::new());
+        for key in keys {
+            let legacy = engine.find_legacy_head(db, key).await.map_err(error_reply)?;
+            heads.push(legacy.as_ref().map_or_else(|| (db, encode_head_key(key)), |(at, _)| at.clone()));
+            legacy_heads.extend(legacy);
+        }
+        let mut new = self.unwatched(heads.into_iter())?;
+        // A legacy head never gets a placeholder, which could hide the key's digested head.
+        for (at, unchanged) in legacy_heads {
+            if new.remove(&at) {
+                self.keys.insert(at, WatchCondition::Live(unchanged));
             }
         }
+        let mut watches = Vec::new();
+        for (db, head) in &new {
+            watches.push(begin_watch(engine.database_client(*db), head));
+        }
+        let begun = try_join_all(watches).await.map_err(error_reply)?;
+        for ((condition, refusal), at) in begun.into_iter().zip(new) {
+            self.keys.insert(at, condition);
+            self.refusal = self.refusal.take().or(refusal);
+        }
+        Ok(())
     }
 
     /// Those of `heads` that are not watched yet, or the error if they exceed the limit.

@@ -4,6 +4,7 @@ use super::{CollectionHandle, TxnView, item_key_prefix};
 use crate::error::{CommandError, WRONG_TYPE, reject_command};
 use crate::gc_marker::{STANDING_DUE_MS, encode_marker};
 use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
+use crate::key_layout::key_in_head;
 
 /// From this many items on, a commit leaves their removal to the [sweep](crate::run_sweep) if it can.
 pub(crate) const SWEPT_ITEMS_MIN: usize = 512;
@@ -21,13 +22,13 @@ impl TxnView<'_> {
         key: &[u8],
         kind: CollectionType,
     ) -> Result<Option<CollectionHandle>, CommandError> {
-        let at = (self.db, self.layout.head_key(key));
+        let at = self.locate_head(key)?;
         match self.read_head_at(&at)? {
             None => Ok(None),
             Some(KeyHeadRecord { value: StringOrCollection::Collection(many), expires_at_ms: until })
                 if many.kind == kind =>
             {
-                Ok(Some(self.collection_handle(key, at, until, many)))
+                Ok(Some(CollectionHandle::new(key, at, until, many)))
             }
             Some(_) => reject_command(WRONG_TYPE),
         }
@@ -60,7 +61,7 @@ impl TxnView<'_> {
         key: &[u8],
         kind: CollectionType,
     ) -> Result<CollectionHandle, CommandError> {
-        self.check_new_key(key)?;
+        let at = self.locate_new_head(key)?;
         let id = self.new_collection_id();
         let more = match kind {
             CollectionType::List => vec![1 << 63],
@@ -68,12 +69,7 @@ impl TxnView<'_> {
             CollectionType::PagedString => vec![0],
             _ => Vec::new(),
         };
-        let begun = self.collection_handle(
-            key,
-            (self.db, self.layout.head_key(key)),
-            0,
-            CollectionMeta { kind, id, count: 0, extra: more },
-        );
+        let begun = CollectionHandle::new(key, at, 0, CollectionMeta { kind, id, count: 0, extra: more });
         self.created.insert((self.db, begun.base.clone()));
         Ok(begun)
     }
@@ -163,11 +159,11 @@ impl TxnView<'_> {
 
     /// Removes a key; returns whether it existed.
     pub(crate) fn remove_key(&mut self, key: &[u8]) -> Result<bool, CommandError> {
-        let at = (self.db, self.layout.head_key(key));
+        let at = self.locate_head(key)?;
         let Some(head) = self.read_head_at(&at)? else { return Ok(false) };
         if let StringOrCollection::Collection(many) = head.value {
             self.schedule_removal(
-                &self.collection_handle(key, at.clone(), head.expires_at_ms, many),
+                &CollectionHandle::new(key, at.clone(), head.expires_at_ms, many),
                 self.rough_time().earliest_ms(),
             );
         }
@@ -183,11 +179,12 @@ impl TxnView<'_> {
         (db, to): (u16, &[u8]),
     ) -> Result<(), CommandError> {
         let KeyHeadRecord { expires_at_ms: until, value: what } = head;
+        let source = self.locate_head(key)?;
         let own = std::mem::replace(&mut self.db, db);
         let copied = match what {
             StringOrCollection::Text(text) => self.put_string(to, text, until),
             StringOrCollection::Collection(many) => {
-                let from = self.collection_handle(key, (own, self.layout.head_key(key)), until, many);
+                let from = CollectionHandle::new(key, source, until, many);
                 self.all_items(&from).and_then(|all| {
                     let begun = self.create_collection(to, from.meta.kind)?;
                     for (name, value) in all {
@@ -211,18 +208,25 @@ impl TxnView<'_> {
     }
 
     /// Sets a key's expiry; 0 for never.
-    pub(crate) fn set_expiry(&mut self, key: &[u8], head: KeyHeadRecord, until: u64) {
-        let at = (self.db, self.layout.head_key(key));
+    pub(crate) fn set_expiry(
+        &mut self,
+        key: &[u8],
+        head: KeyHeadRecord,
+        until: u64,
+    ) -> Result<(), CommandError> {
+        let at = self.locate_head(key)?;
+        let long_key = key_in_head(key, &at.1);
         if let (StringOrCollection::Collection(many), 1..) = (&head.value, until) {
             self.schedule_removal(
-                &self.collection_handle(key, at.clone(), until, many.clone()),
+                &CollectionHandle::new(key, at.clone(), until, many.clone()),
                 until + GRACE_MS,
             );
         }
         self.record_write(
             at,
-            Some(KeyHeadRecord { expires_at_ms: until, ..head }.encode_with_key(self.layout.long_key(key))),
+            Some(KeyHeadRecord { expires_at_ms: until, ..head }.encode_with_key(long_key)),
             until,
         );
+        Ok(())
     }
 }

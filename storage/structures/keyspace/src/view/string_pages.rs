@@ -6,6 +6,7 @@
 use super::{CollectionHandle, TxnView};
 use crate::error::{CommandError, WRONG_TYPE, collect_all, incomplete_value_error, reject_command};
 use crate::head::{CollectionType, KeyHeadRecord, STRING_PAGES, StringOrCollection};
+use crate::key_layout::key_in_head;
 use crate::limits::{INLINE_STRING_BYTES_MAX, VALUE_BYTES_MAX};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,12 +45,12 @@ impl StringHandle {
 impl TxnView<'_> {
     /// Opens the string at a key, without reading its pages.
     pub(crate) fn open_string(&mut self, key: &[u8]) -> Result<Option<StringHandle>, CommandError> {
-        let at = (self.db, self.layout.head_key(key));
+        let at = self.locate_head(key)?;
         let Some(KeyHeadRecord { value, expires_at_ms }) = self.read_head_at(&at)? else { return Ok(None) };
         match value {
             StringOrCollection::Text(text) => Ok(Some(StringHandle::Inline { text, expires_at_ms })),
             StringOrCollection::Collection(meta) if meta.kind == CollectionType::PagedString => {
-                Ok(Some(StringHandle::Paged(self.collection_handle(key, at, expires_at_ms, meta))))
+                Ok(Some(StringHandle::Paged(CollectionHandle::new(key, at, expires_at_ms, meta))))
             }
             StringOrCollection::Collection(_) => reject_command(WRONG_TYPE),
         }
@@ -96,19 +97,16 @@ impl TxnView<'_> {
         until: u64,
     ) -> Result<(), CommandError> {
         let text = text.into();
-        self.check_new_key(key)?;
+        let at = self.locate_new_head(key)?;
+        let long_key = key_in_head(key, &at.1);
         self.check_string_length(text.len())?;
-        if text.len() + self.layout.long_key(key).map_or(0, <[u8]>::len) > INLINE_STRING_BYTES_MAX {
+        if text.len() + long_key.map_or(0, <[u8]>::len) > INLINE_STRING_BYTES_MAX {
             self.remove_key(key)?;
             let paged = self.create_pages(key, &text, until)?;
             self.save_head(&paged);
         } else {
             let head = KeyHeadRecord { expires_at_ms: until, value: StringOrCollection::Text(text) };
-            self.record_write(
-                (self.db, self.layout.head_key(key)),
-                Some(head.encode_with_key(self.layout.long_key(key))),
-                until,
-            );
+            self.record_write(at, Some(head.encode_with_key(long_key)), until);
         }
         Ok(())
     }
