@@ -10,6 +10,7 @@
 //!
 //! `ledger` decides, this file waits, and `memory` makes the node's [`RequestMemory`] of both.
 
+mod charge;
 mod error;
 mod holder;
 mod ledger;
@@ -17,6 +18,7 @@ mod memory;
 #[cfg(test)]
 mod tests;
 
+pub use charge::{Meter, MeterCharge};
 pub use error::MemoryError;
 pub use holder::{BudgetHolder, TransferPace};
 pub use ledger::{AccountUsage, MemoryClass};
@@ -58,10 +60,10 @@ pub struct Reservation {
 /// A place in the queue, which is given up when it is dropped.
 struct WaiterGuard<'a>(&'a FairBudget, AccountId, QueuePosition);
 
-/// Data that holds a reservation.
-struct ReservedData<T> {
+/// Data that keeps a guard, such as a reservation.
+struct GuardedData<T, G> {
     data: T,
-    _reservation: Reservation,
+    _guard: G,
 }
 
 impl FairBudget {
@@ -152,6 +154,18 @@ impl Reservation {
         Ok(())
     }
 
+    /// Makes it at least `units` without waiting. It grows to a multiple of `step`, so that most calls take no lock.
+    ///
+    /// # Errors
+    /// [`MemoryError`]; it keeps what it had.
+    pub fn try_cover(&mut self, units: usize, step: usize) -> Result<(), MemoryError> {
+        if units <= self.units {
+            return Ok(());
+        }
+        let rounded = units.checked_next_multiple_of(step).unwrap_or(units).min(self.budget.units_max);
+        self.try_grow(rounded.max(units) - self.units)
+    }
+
     /// Releases what it holds beyond `units`.
     pub fn shrink_to(&mut self, units: usize) {
         if units < self.units {
@@ -185,7 +199,7 @@ impl Reservation {
 
     /// An owner for `Bytes::from_owner`, which holds the units until the last part of `data` is dropped.
     pub fn attach_to(self, data: impl AsRef<[u8]> + Send + 'static) -> impl AsRef<[u8]> + Send + 'static {
-        ReservedData { data, _reservation: self }
+        attach_guard(data, self)
     }
 
     async fn add_in_time(&mut self, units: RangeInclusive<usize>) -> Result<(), MemoryError> {
@@ -272,7 +286,12 @@ impl Drop for WaiterGuard<'_> {
     }
 }
 
-impl<T: AsRef<[u8]>> AsRef<[u8]> for ReservedData<T> {
+/// An owner for `Bytes::from_owner`, which keeps `guard` until the last part of `data` is dropped.
+pub fn attach_guard<T: AsRef<[u8]>, G>(data: T, guard: G) -> impl AsRef<[u8]> {
+    GuardedData { data, _guard: guard }
+}
+
+impl<T: AsRef<[u8]>, G> AsRef<[u8]> for GuardedData<T, G> {
     fn as_ref(&self) -> &[u8] {
         self.data.as_ref()
     }

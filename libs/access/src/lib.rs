@@ -47,8 +47,8 @@ pub use audit_guard::{AuditGuard, UNANSWERED};
 pub use audited_spaces::AuditedSpaces;
 pub use authenticator::{AdminAuditEvent, Authenticator, TokenMode};
 pub use budget::{
-    AccountUsage, BudgetHolder, FairBudget, MemoryAccount, MemoryClass, MemoryError, RequestMemory,
-    Reservation, TransferPace,
+    AccountUsage, BudgetHolder, FairBudget, MemoryAccount, MemoryClass, MemoryError, Meter, MeterCharge,
+    RequestMemory, Reservation, TransferPace, attach_guard,
 };
 pub use caller::{Caller, PermissionTarget, TokenHolder};
 pub use exhaustion_log::ExhaustionLog;

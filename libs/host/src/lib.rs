@@ -72,6 +72,7 @@ mod metrics;
 mod pause;
 mod playground;
 mod private_topics;
+mod rejection;
 mod request_authorizer;
 mod request_quota;
 mod required_space;
@@ -93,8 +94,8 @@ mod websocket_close;
 
 pub use access::TopicScope;
 pub use access::{
-    BudgetHolder, COOKIE, Caller, ExhaustionLog, FairBudget, MemoryAccount, MemoryClass, MemoryError,
-    RequestMemory, Reservation, StreamQuota, StreamQuotaKey, TransferPace, is_protected_space,
+    BudgetHolder, COOKIE, Caller, ExhaustionLog, FairBudget, MemoryAccount, MemoryClass, MemoryError, Meter,
+    MeterCharge, RequestMemory, Reservation, StreamQuota, StreamQuotaKey, TransferPace, is_protected_space,
 };
 pub use adapter::JsonBody;
 pub use aligned_sleep::sleep_aligned;
@@ -131,6 +132,7 @@ pub use playground::{Action, NodeState, Playground, PlaygroundNode};
 pub use private_topics::{CHAT_TOPIC_PREFIX, is_private_topic};
 pub use prometheus_client;
 pub use proto::{NodeId, PROGRAM_HEADER, Right};
+pub use rejection::client_rejection;
 pub use request_authorizer::RequestAuthorizer;
 pub use required_space::RequiredSpace;
 pub use restore_plan::{

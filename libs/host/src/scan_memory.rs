@@ -1,5 +1,6 @@
 //! Counts the keys that a request lists in the node's budget, for handlers that keep what they scan.
 
+use crate::client_rejection;
 use access::{MemoryAccount, Reservation};
 use client::{Error, ScanMeter, with_scan_meter};
 use std::pin::Pin;
@@ -28,10 +29,7 @@ impl ScanMeter for ScanMemory {
         Box::pin(async move {
             let mut memory = self.0.lock().await;
             drop(memory.split(COPIES * from.saturating_sub(to)));
-            memory.grow(COPIES * to.saturating_sub(from)).await.map_err(|error| {
-                let proto::Error { code, message, .. } = error.into();
-                Error::Rejected { code, message }
-            })
+            memory.grow(COPIES * to.saturating_sub(from)).await.map_err(client_rejection)
         })
     }
 }

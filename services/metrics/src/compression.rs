@@ -11,9 +11,9 @@ use std::borrow::Cow;
 /// The buffers and tables of a decoder.
 const DECODER_BYTES: usize = 384 << 10;
 
-pub(crate) fn decompress_snappy(body: &[u8], charge: &mut MemoryCharge) -> Result<Vec<u8>, DecodeError> {
+pub(crate) fn decompress_snappy(body: &[u8], charge: &MemoryCharge) -> Result<Vec<u8>, DecodeError> {
     let claimed = varint::read(&mut &*body).filter(|bytes| *bytes <= DECODED_BYTES_MAX as u64);
-    charge.grow(claimed.unwrap_or(0) as usize)?;
+    charge.add(claimed.unwrap_or(0) as usize)?;
     append_snappy_block(Vec::new(), body, DECODED_BYTES_MAX)
         .map_err(|error| decode_error(error, "in snappy's block format"))
 }

@@ -85,8 +85,8 @@ async fn remote_write(
     }
     let claims_snappy = header_text(&headers, CONTENT_ENCODING) == "snappy";
     let decode = move |_, meter: &MemoryMeter| {
-        let mut charge = meter.empty();
-        match decompress_snappy(&body, &mut charge) {
+        let charge = meter.empty();
+        match decompress_snappy(&body, &charge) {
             // OpenTelemetry's protobuf has the same content type.
             Err(DecodeError::Malformed(why)) if !claims_snappy => {
                 Err(DecodeError::Unsupported(format!("{why}; {VERSION_ADVICE}")))
@@ -184,7 +184,7 @@ async fn store_pushed(
     })?;
     let appending = store.append(sender, now_ms, pushed.batch);
     // Only the payloads are left.
-    let mut reservation = pushed.charge.into_reservation();
+    let mut reservation = MemoryMeter::detach(pushed.charge);
     reservation.shrink_to(reservation.units() / 2);
     // They stay in the store's queue if the sender leaves.
     let appending = tokio::spawn(appending.inspect(move |_| drop(reservation)));

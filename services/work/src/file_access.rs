@@ -13,5 +13,5 @@ use service_host::{Caller, Right};
 pub fn check_file_access(caller: &Caller, right: Right, url: &FileUrl) -> Result<(), Error> {
     let checked = caller.may(right, PermissionTarget::Service("files"));
     let checked = checked.and_then(|()| caller.may_access_file(right, &url.path()));
-    checked.map_err(|error| Error::Rejected { code: error.code, message: error.message })
+    checked.map_err(service_host::client_rejection)
 }

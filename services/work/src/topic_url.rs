@@ -80,7 +80,7 @@ impl TopicUrl {
         right: Right,
     ) -> Result<Topic, Error> {
         let checked = submitter.may_access_topic(right, &self.0);
-        checked.map_err(|error| Error::Rejected { code: error.code, message: error.message })?;
+        checked.map_err(service_host::client_rejection)?;
         self.describe(client, None).await
     }
 

@@ -6,7 +6,6 @@ use crate::panel_query::PanelQuery;
 use crate::slot::BlockingWorkPermit;
 use axum::Json;
 use axum::extract::{Query, State};
-use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Host, MemoryClass, Problem};
@@ -97,7 +96,7 @@ pub(super) async fn compute_graph(host: &Host, parameters: GraphParams) -> Resul
     let query = slot.run_blocking(move || PanelQuery::parse(&query, step_ms)).await??;
     let (query, reader, slot) = (&query, &reader, &slot);
     let compute = |meter: MemoryMeter| async move {
-        let (reader, kept) = (reader.clone().with_meter(&meter), Arc::new(Mutex::new(meter.empty())));
+        let (reader, kept) = (reader.clone().with_meter(&meter), Arc::new(meter.empty()));
         let current = evaluate(query, &reader, window, step_ms, slot, kept.clone()).await?;
         let earlier = match compare_ms {
             Some(offset_ms) => {
@@ -128,11 +127,11 @@ async fn evaluate(
     TimeWindow { from_ms, to_ms }: TimeWindow,
     step_ms: i64,
     slot: &BlockingWorkPermit,
-    kept: Arc<Mutex<MemoryCharge>>,
+    kept: Arc<MemoryCharge>,
 ) -> Result<GraphTraces, QueryError> {
     let meter = reader.meter().clone();
     let keep = move |labels: Labels, trace: GraphTrace| {
-        kept.lock().grow(labels.memory_bytes() + trace.memory_bytes()).map(|()| (labels, trace))
+        kept.add(labels.memory_bytes() + trace.memory_bytes()).map(|()| (labels, trace))
     };
     match query {
         PanelQuery::Selector(matchers) => {

@@ -118,14 +118,13 @@ async fn build_index(
     let (started, room) = (Instant::now(), meter.bytes_max() / BYTES_PER_SERIES);
     let (series_max, names_max) = (SERIES_MAX.min(room), NAMES_MAX.min(2 * room));
     let series = reader.label_sets(&[], window.from_ms, window.to_ms, series_max).await?;
-    let mut charge =
-        meter.charge(series.iter().map(|labels| 3 * labels.memory_bytes() + ENTRY_BYTES).sum())?;
+    let charge = meter.charge(series.iter().map(|labels| 3 * labels.memory_bytes() + ENTRY_BYTES).sum())?;
     let is_partial = series.len() == series_max;
     let names = match is_partial {
         true => reader.label_values(NAME_LABEL, &[], window.from_ms, window.to_ms, names_max).await?,
         false => Vec::new(),
     };
-    charge.grow(names.iter().map(|name| 3 * name.len() + ENTRY_BYTES).sum())?;
+    charge.add(names.iter().map(|name| 3 * name.len() + ENTRY_BYTES).sum())?;
     let (index, _charge) = run_blocking(move || (NameIndex::new(&series, &names), charge)).await?;
     let expires = Instant::now() + (started.elapsed() * LIFETIME_FACTOR).min(LIFETIME_MAX);
     Ok((

@@ -67,7 +67,7 @@ struct ResponseChunk {
 
 impl ResponseMemoryPermit {
     fn new(meter: &MemoryMeter, bytes: usize) -> Result<Self, ApiError> {
-        Ok(Self { _permit: Arc::new(meter.charge(bytes)?.into_reservation()) })
+        Ok(Self { _permit: Arc::new(MemoryMeter::detach(meter.charge(bytes)?)) })
     }
 
     fn attach_to(&self, mut json: Vec<u8>) -> Bytes {

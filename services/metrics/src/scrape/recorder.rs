@@ -91,7 +91,7 @@ impl ScrapeRecorder {
             let prepare = move || {
                 let page = page.decompress(&mut charge)?;
                 let lines = page.body.iter().filter(|byte| **byte == b'\n').count().min(SAMPLES_MAX);
-                charge.grow(3 * page.body.len() + lines * line_bytes)?;
+                charge.add(3 * page.body.len() + lines * line_bytes)?;
                 Ok::<_, DecodeError>((page, charge))
             };
             async move { run_blocking(prepare).await? }

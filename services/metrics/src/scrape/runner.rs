@@ -7,7 +7,7 @@ use super::status::{EndpointHealth, EndpointStatus, StatusGuard};
 use super::target::ScrapeEndpoint;
 use service_host::Host;
 use service_recipes::stable_hash;
-use service_series::MemoryCharge;
+use service_series::MemoryMeter;
 use service_series::intake::SampleQueue;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -111,7 +111,7 @@ impl EndpointRunner {
         };
         let scrape = self.recorder.record(time_ms, duration, page).await?;
         self.recorder.fit_into(&context.recorder_memory);
-        let mut reservation = charge.map(MemoryCharge::into_reservation);
+        let mut reservation = charge.map(MemoryMeter::detach);
         if let Some(reservation) = &mut reservation {
             reservation.shrink_to(2 * scrape.batch.memory_bytes());
         }

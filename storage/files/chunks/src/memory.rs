@@ -4,7 +4,7 @@
 //! a peer. They count the least that they need themselves, and go faster on memory that is spare.
 
 use crate::blob::CHUNK_BYTES;
-use access::{MemoryAccount, MemoryClass, RequestMemory, Reservation};
+use access::{MemoryAccount, MemoryClass, RequestMemory, Reservation, attach_guard};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::Either;
@@ -38,11 +38,6 @@ pub(crate) struct ChunkMemory {
 pub(crate) struct ReadAheadPermit {
     reservation: Reservation,
     _limit: OwnedSemaphorePermit,
-}
-
-struct GuardedBytes<G> {
-    bytes: Bytes,
-    _guard: G,
 }
 
 impl ChunkMemory {
@@ -106,7 +101,7 @@ impl ReadAheadPermit {
 
 /// `bytes`, which keep `guard` until their last part is dropped.
 pub(crate) fn attach(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
-    Bytes::from_owner(GuardedBytes { bytes, _guard: guard })
+    Bytes::from_owner(attach_guard(bytes, guard))
 }
 
 /// A request that can do with nothing neither waits nor evicts.
@@ -116,10 +111,4 @@ fn reserve_spare(account: &MemoryAccount, bytes_max: usize) -> Reservation {
         .now_or_never()
         .and_then(Result::ok)
         .unwrap_or_else(|| account.empty())
-}
-
-impl<G> AsRef<[u8]> for GuardedBytes<G> {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
 }

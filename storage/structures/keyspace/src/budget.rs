@@ -8,9 +8,11 @@
 use crate::error::CommandError;
 use client::{Code, Error};
 use parking_lot::Mutex;
-use service_host::{BudgetHolder, MemoryAccount, MemoryClass, RequestMemory, Reservation};
+use service_host::{
+    BudgetHolder, MemoryAccount, MemoryClass, Meter, MeterCharge, RequestMemory, Reservation,
+    client_rejection,
+};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// A request of up to this size reserves nothing, and works however short memory is. A larger one reserves multiples of it.
 const UNRESERVED_BYTES_MAX: usize = 64 << 10;
@@ -53,12 +55,7 @@ struct MeterState {
     refused_bytes: Option<usize>,
 }
 
-/// Bytes that count in a meter until this is dropped.
-#[derive(Debug, Default)]
-pub(crate) struct MemoryCharge {
-    meter: MemoryMeter,
-    bytes: AtomicUsize,
-}
+pub(crate) type MemoryCharge = MeterCharge<MemoryMeter>;
 
 /// The request must drop its results, and [wait](MemoryMeter::wait_for_memory).
 #[derive(Debug)]
@@ -115,7 +112,7 @@ impl MemoryMeter {
     }
 
     pub(crate) fn new_charge(&self) -> MemoryCharge {
-        MemoryCharge { meter: self.clone(), bytes: AtomicUsize::new(0) }
+        MemoryCharge::new(self.clone())
     }
 
     /// Charges for a read whose values, of up to `bytes`, arrive all at once. `None` if the node is busy and the read can do
@@ -183,10 +180,7 @@ impl MemoryMeter {
         };
         let extra = needed.min((capacity / 2).saturating_sub(needed)).max(needed / 8);
         let wanted = needed.saturating_add(extra).min(account.bytes_max()).max(needed);
-        let reservation = account.reserve(wanted).await.map_err(|error| {
-            let proto::Error { code, message, .. } = error.into();
-            Error::Rejected { code, message }
-        })?;
+        let reservation = account.reserve(wanted).await.map_err(client_rejection)?;
         let mut state = state.lock();
         (state.reservation, state.awaited_bytes) = (Some(reservation), wanted);
         Ok(())
@@ -204,45 +198,28 @@ impl MeterState {
         if self.refused_bytes.is_none() && bytes > held.max(UNRESERVED_BYTES_MAX) {
             let mut reservation = self.reservation.take().unwrap_or_else(|| self.account().empty());
             let is_granted = bytes <= self.account().bytes_max()
-                && reservation.try_grow((bytes - held).next_multiple_of(UNRESERVED_BYTES_MAX)).is_ok();
+                && reservation.try_cover(bytes, UNRESERVED_BYTES_MAX).is_ok();
             (self.reservation, self.refused_bytes) = (Some(reservation), (!is_granted).then_some(bytes));
         }
         self.refused_bytes.map_or(Ok(()), |_| Err(MemoryShortage))
     }
 }
 
-impl MemoryCharge {
-    pub(crate) fn meter(&self) -> &MemoryMeter {
-        &self.meter
-    }
+impl Meter for MemoryMeter {
+    type Error = MemoryShortage;
 
-    pub(crate) fn add(&self, bytes: usize) -> Result<(), MemoryShortage> {
-        let Some(mut state) = self.meter.0.as_ref().map(|state| state.lock()) else { return Ok(()) };
+    fn add_used(&self, bytes: usize) -> Result<(), MemoryShortage> {
+        let Some(mut state) = self.0.as_ref().map(|state| state.lock()) else { return Ok(()) };
         let total = state.used_bytes.saturating_add(bytes);
         state.cover(total)?;
         state.used_bytes = total;
-        self.bytes.fetch_add(bytes, Relaxed);
         Ok(())
     }
 
-    /// Makes it at least `bytes`.
-    pub(crate) fn raise_to(&self, bytes: usize) -> Result<(), MemoryShortage> {
-        match bytes.saturating_sub(self.bytes.load(Relaxed)) {
-            0 => Ok(()),
-            more => self.add(more),
-        }
-    }
-
-    pub(crate) fn clear(&self) {
-        if let (Some(state), bytes @ 1..) = (&self.meter.0, self.bytes.swap(0, Relaxed)) {
+    fn subtract_used(&self, bytes: usize) {
+        if let Some(state) = &self.0 {
             state.lock().used_bytes -= bytes;
         }
-    }
-}
-
-impl Drop for MemoryCharge {
-    fn drop(&mut self) {
-        self.clear();
     }
 }
 

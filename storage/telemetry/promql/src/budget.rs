@@ -69,7 +69,7 @@ impl EvaluationBudget {
 
     /// Accounts for `values` more, before they are allocated.
     pub(crate) fn reserve(&self, values: usize) -> Result<(), QueryError> {
-        self.held.lock().grow(values.saturating_mul(VALUE_BYTES))?;
+        self.held.lock().add(values.saturating_mul(VALUE_BYTES))?;
         self.check_cancelled()
     }
 

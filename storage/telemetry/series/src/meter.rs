@@ -5,7 +5,7 @@
 
 use parking_lot::Mutex;
 use proto::{Code, Error};
-use service_host::{MemoryAccount, Reservation};
+use service_host::{MemoryAccount, Meter, MeterCharge, Reservation};
 use std::sync::Arc;
 
 /// The first reservation, and the least by which it grows.
@@ -22,12 +22,7 @@ const BYTES_MAX: usize = 1 << 30;
 pub struct MemoryMeter(Arc<Mutex<MeterState>>);
 
 /// Bytes of a [`MemoryMeter`] that are in use until it is dropped.
-#[derive(Debug)]
-#[must_use = "dropping it releases the bytes"]
-pub struct MemoryCharge {
-    meter: MemoryMeter,
-    bytes: usize,
-}
+pub type MemoryCharge = MeterCharge<MemoryMeter>;
 
 #[derive(Debug)]
 struct MeterState {
@@ -83,83 +78,49 @@ impl MemoryMeter {
 
     /// A charge of no bytes.
     pub fn empty(&self) -> MemoryCharge {
-        MemoryCharge { meter: self.clone(), bytes: 0 }
+        MemoryCharge::new(self.clone())
     }
 
     /// Accounts for `bytes` that are about to be allocated.
     ///
     /// # Errors
-    /// As [`MemoryCharge::resize`].
-    pub fn charge(&self, bytes: usize) -> Result<MemoryCharge, Error> {
-        let mut charge = self.empty();
-        charge.resize(bytes).map(|()| charge)
-    }
-}
-
-impl MemoryCharge {
-    /// Its size.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Changes its size.
-    ///
-    /// # Errors
     /// [`Code::BatchTooLarge`] if the node never gives that much to one request, and [`Code::Overloaded`] if it cannot now.
-    pub fn resize(&mut self, bytes: usize) -> Result<(), Error> {
-        let mut state = self.meter.0.lock();
-        let used_bytes = (state.used_bytes - self.bytes).saturating_add(bytes);
-        state.cover(used_bytes)?;
-        (state.used_bytes, self.bytes) = (used_bytes, bytes);
-        Ok(())
+    pub fn charge(&self, bytes: usize) -> Result<MemoryCharge, Error> {
+        let charge = self.empty();
+        charge.add(bytes).map(|()| charge)
     }
 
-    /// Adds `bytes`.
-    ///
-    /// # Errors
-    /// As [`resize`](Self::resize).
-    pub fn grow(&mut self, bytes: usize) -> Result<(), Error> {
-        self.resize(self.bytes.saturating_add(bytes))
-    }
-
-    /// Releases `bytes`, or all if it has fewer.
-    pub fn shrink(&mut self, bytes: usize) {
-        let bytes = bytes.min(self.bytes);
-        self.meter.0.lock().used_bytes -= bytes;
-        self.bytes -= bytes;
-    }
-
-    /// Takes its bytes out of the meter, for a result that outlives the work.
-    pub fn into_reservation(mut self) -> Reservation {
-        let (bytes, mut state) = (std::mem::take(&mut self.bytes), self.meter.0.lock());
+    /// Takes `charge` out of its meter, for a result that outlives the work.
+    pub fn detach(charge: MemoryCharge) -> Reservation {
+        let meter = charge.meter().clone();
+        let (bytes, mut state) = (charge.into_bytes(), meter.0.lock());
         state.used_bytes -= bytes;
         state.reservation.split(bytes)
     }
 }
 
-impl Drop for MemoryCharge {
-    fn drop(&mut self) {
-        self.shrink(self.bytes);
-    }
-}
+impl Meter for MemoryMeter {
+    type Error = Error;
 
-impl MeterState {
-    fn cover(&mut self, bytes: usize) -> Result<(), Error> {
-        let reserved = self.reservation.units();
-        if bytes > self.bytes_max {
+    fn add_used(&self, bytes: usize) -> Result<(), Error> {
+        let mut state = self.0.lock();
+        let total = state.used_bytes.saturating_add(bytes);
+        if total > state.bytes_max {
             let why = format!(
                 "the request needs more than the {} MiB of memory that this node gives to one: use fewer series or samples",
-                self.bytes_max >> 20
+                state.bytes_max >> 20
             );
             return Err(Error::new(Code::BatchTooLarge, why));
         }
-        if bytes > reserved {
-            let more = bytes.next_multiple_of(STEP_BYTES).min(self.bytes_max) - reserved;
-            self.reservation.try_grow(more).inspect_err(|error| {
-                self.refused_bytes = self.refused_bytes.max(error.is_retryable().then_some(bytes));
-            })?;
-        }
+        state.reservation.try_cover(total, STEP_BYTES).inspect_err(|error| {
+            state.refused_bytes = state.refused_bytes.max(error.is_retryable().then_some(total));
+        })?;
+        state.used_bytes = total;
         Ok(())
+    }
+
+    fn subtract_used(&self, bytes: usize) {
+        self.0.lock().used_bytes -= bytes;
     }
 }
 
@@ -175,9 +136,9 @@ mod tests {
         let memory = RequestMemory::with_capacity(64 << 20);
         let grow_to = async |mebibytes: usize| {
             let work = |meter: MemoryMeter| async move {
-                let mut charge = meter.empty();
+                let charge = meter.empty();
                 for _ in 0..mebibytes {
-                    charge.grow(1 << 20)?;
+                    charge.add(1 << 20)?;
                     tokio::task::yield_now().await;
                 }
                 Ok::<_, Error>(())

@@ -25,7 +25,7 @@ struct BoundedSortedSet<T> {
 impl<T: Borrow<str> + Ord> BoundedSortedSet<T> {
     fn insert(&mut self, text: &str, to_result: impl FnOnce() -> T) -> Result<(), Error> {
         if !self.results.contains(text) {
-            self.charge.grow(text.len() + RESULT_BYTES)?;
+            self.charge.add(text.len() + RESULT_BYTES)?;
             self.results.insert(to_result());
         }
         if self.results.len() > self.limit

@@ -93,7 +93,7 @@ impl SelectionPlan {
                 series.columns.push((position, index.location(row, resolution)))
             })?;
         }
-        self.charge.grow(GROUP_BYTES)
+        self.charge.add(GROUP_BYTES)
     }
 
     fn add_unsealed(&mut self, piece: &Series) -> Result<(), Error> {
@@ -117,7 +117,7 @@ impl SelectionPlan {
         let series = self.series.entry(labels.clone()).or_default();
         let bytes_before = series.memory_bytes(labels);
         extend(series);
-        self.charge.grow(series.memory_bytes(labels) - bytes_before)
+        self.charge.add(series.memory_bytes(labels) - bytes_before)
     }
 }
 

@@ -12,7 +12,6 @@ use crate::meter::{MemoryCharge, MemoryMeter};
 use crate::sample::{Rollup, Sample, Series};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use parking_lot::Mutex;
 use proto::{Code, Error};
 use service_segments::run_blocking;
 use std::collections::BTreeMap;
@@ -68,13 +67,13 @@ impl SeriesReader {
     /// The series that have data in the range, by labels.
     ///
     /// # Errors
-    /// [`Code::BatchTooLarge`] beyond the selection's limits, and those of [`MemoryCharge::resize`].
+    /// [`Code::BatchTooLarge`] beyond the selection's limits, and those of [`MemoryMeter::charge`].
     pub async fn select(&self, selection: &Selection) -> Result<Vec<Series>, Error> {
-        let charge = Mutex::new(self.meter.empty());
+        let charge = self.meter.empty();
         let keep = move |mut series: Series| {
             series.samples.shrink_to_fit();
             series.rollups.shrink_to_fit();
-            charge.lock().grow(series.memory_bytes()).map(|()| Some(series))
+            charge.add(series.memory_bytes()).map(|()| Some(series))
         };
         Ok(self.reduce(selection, keep).await?.results)
     }
