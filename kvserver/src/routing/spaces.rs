@@ -28,6 +28,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(250);
 /// A space with fewer keys or bytes left is nearly full: one second's writes might far exceed its limit.
 const NEARLY_FULL_MARGIN: SpaceUsage = SpaceUsage { keys: 1 << 10, bytes: 1 << 20 };
 
+const NODE_ID_DIGITS_MAX: usize = 20;
+
 /// How much each space holds, `default` included.
 pub(crate) type UsageBySpace = BTreeMap<SpaceId, SpaceUsage>;
 
@@ -50,7 +52,32 @@ pub(crate) struct SpaceAdmissionRules {
     pub(crate) consumer_state_prefixes: &'static [&'static str],
 }
 
+/// What a write means to a node that refuses new data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteKind {
+    /// A consumer group of a topic, or its offsets.
+    ConsumerState,
+    /// Names the node that runs a service's task. Such tasks free space, and stop unless they can renew their claim.
+    TaskClaim,
+    Data,
+}
+
 impl SpaceAdmissionRules {
+    /// `value` is `None` for a deletion.
+    pub(crate) fn classify_write(&self, key: &[u8], value: Option<&[u8]>) -> WriteKind {
+        let is_node_id =
+            |id: &[u8]| (1..=NODE_ID_DIGITS_MAX).contains(&id.len()) && id.iter().all(u8::is_ascii_digit);
+        if self.consumer_state_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes())) {
+            WriteKind::ConsumerState
+        } else if key.starts_with(b"tasks/")
+            && value.and_then(|value| value.strip_prefix(b"n")).is_some_and(is_node_id)
+        {
+            WriteKind::TaskClaim
+        } else {
+            WriteKind::Data
+        }
+    }
+
     /// Rejects an operation that the space does not allow, or whose value is too long for it.
     pub(crate) fn check_operation_allowed(&self, operation: &Operation<'_>) -> Result<(), Error> {
         let needs = if operation.is_read() { Right::Read } else { Right::Write };

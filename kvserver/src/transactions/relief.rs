@@ -12,7 +12,7 @@
 //! [`ReliefBudget`], which also paces the writes, because each takes room in the log.
 
 use super::plan::{PlannedWrite, SpaceKey};
-use crate::routing::spaces::SpaceAdmissionRules;
+use crate::routing::spaces::{SpaceAdmissionRules, WriteKind};
 use proto::{GroupId, KeyExpiry, SpaceId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,8 +20,6 @@ use tokio::time::Instant;
 
 /// Roughly what a key costs in memory beyond its bytes.
 const KEY_OVERHEAD_BYTES: i64 = 128;
-
-const NODE_ID_DIGITS_MAX: usize = 20;
 
 /// Room for a finished task's result.
 const DELETION_GROWTH_BYTES_MAX: i64 = 64 << 10;
@@ -66,15 +64,18 @@ impl ReliefCost {
             };
             cost.growth_bytes += size(after) - size(before);
             cost.written_bytes += (place.key.len() + after.map_or(0, <[u8]>::len)) as u64;
-            if rules.consumer_state_prefixes.iter().any(|prefix| place.key.starts_with(prefix.as_bytes())) {
-                consumes = true;
-                continue;
-            }
-            if after.is_some_and(|value| is_task_claim(&place.key, value)) {
-                // Any writer can create such keys, so new ones must not use up the internal budget.
-                cost.is_internal &= before.is_some();
-                cost.is_urgent = true;
-                continue;
+            match rules.classify_write(&place.key, after) {
+                WriteKind::ConsumerState => {
+                    consumes = true;
+                    continue;
+                }
+                WriteKind::TaskClaim => {
+                    // Any writer can create such keys, so new ones must not use up the internal budget.
+                    cost.is_internal &= before.is_some();
+                    cost.is_urgent = true;
+                    continue;
+                }
+                WriteKind::Data => {}
             }
             limited_bytes += size(after) - size(before);
             cost.is_internal &= after.is_none() || rules.is_protected;
@@ -93,12 +94,6 @@ impl ReliefCost {
         };
         (limited_bytes <= bytes_max).then_some(cost)
     }
-}
-
-/// Whether the write names the node that runs a service's task. Such tasks free space, and stop unless they can renew their claim.
-fn is_task_claim(key: &[u8], value: &[u8]) -> bool {
-    let node = value.strip_prefix(b"n").filter(|id| id.len() <= NODE_ID_DIGITS_MAX);
-    key.starts_with(b"tasks/") && node.is_some_and(|id| !id.is_empty() && id.iter().all(u8::is_ascii_digit))
 }
 
 /// Why a budget does not admit a transaction.
