@@ -16,6 +16,7 @@
 //!           target · condition · body · json      how the node's handlers read requests
 //!           response · response_body              what handlers return
 //!           body_memory · reply_memory            what both take of the node's budget
+//!           stalled_replies                       what a reply keeps while it waits for a failed group
 //!           service_handler                       calls a service's axum handler
 //! ```
 
@@ -43,6 +44,7 @@ mod server;
 mod service_handler;
 mod slots;
 mod socket;
+mod stalled_replies;
 pub(crate) mod state;
 mod suspension;
 pub(crate) mod target;

@@ -14,6 +14,7 @@
 //!   watching   delivers changes to watchers
 //!   tokens     access tokens
 //!   audit      who changed a key
+//!   gathering  what a request holds of its reply, and whether a group keeps it waiting
 //!   stages     how long a request spent where, for the log of slow ones and for traces
 //! ```
 
@@ -26,6 +27,7 @@ mod encoded;
 mod error;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod gathering;
 pub mod http;
 mod in_process;
 mod json_integer;

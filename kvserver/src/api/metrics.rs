@@ -24,7 +24,9 @@ async fn get_metrics(context: RequestContext<'_>) -> Result<Response, Problem> {
     let held = CapacityUsageGauges {
         requests: server.requests.held_units(),
         body_bytes: server.bodies.held_bytes(),
-        answer_bytes: server.answers.held_bytes() + server.gathered_answers.held_bytes(),
+        answer_bytes: server.answers.held_bytes()
+            + server.gathered_answers.held_bytes()
+            + server.stalled_answers.held_bytes(),
         streams: server.streams.total_open_streams(),
     };
     server.traffic.write_metrics(&mut page, held);

@@ -1,7 +1,7 @@
 //! Counts the replies to reads of keys in the node's budget, although their size is known only afterwards.
 //!
 //! - A request that gathers values from several groups holds some while it waits for others, so it reserves first: its worst case
-//!   on a new connection, and later as much as the connection's recent replies suggest.
+//!   on a new connection, and later as much as the connection's recent replies suggest. If it stalls, see `stalled_replies`.
 //! - A reply that is built takes its exact size at once. Without room it is dropped; a read then waits for that size and runs again.
 
 use crate::http::context::RequestContext;
@@ -55,13 +55,23 @@ impl RequestContext<'_> {
         };
         let mut is_repeated = false;
         loop {
-            let mut reserved = None;
-            if needed > UNCOUNTED_BYTES_MAX {
+            let (response, reserved) = if needed > UNCOUNTED_BYTES_MAX {
                 let memory = if is_repeated { answers } else { &self.server.gathered_answers };
-                let account = memory.account(self.holder(), bound().outcome());
-                reserved = Some(account.reserve(needed).await.map_err(Error::from)?);
-            }
-            let response = build().await?;
+                let (holder, bound) = (self.holder(), bound());
+                let (outcome, bytes_max) = (bound.outcome(), self.gathered_bytes_max(bound));
+                let mut estimate =
+                    memory.account(holder, outcome).reserve(needed).await.map_err(Error::from)?;
+                // Boxed, so that the futures of small reads stay small.
+                let work = Box::pin(build());
+                let response = self
+                    .server
+                    .stalled_answers
+                    .run(holder, outcome, &mut estimate, bytes_max, work)
+                    .await??;
+                (response, Some(estimate))
+            } else {
+                (build().await?, None)
+            };
             needed = response.body().size_hint().lower() as usize;
             recent.store((recent_bytes / 2).max(needed).max(1), Ordering::Relaxed);
             if needed <= UNCOUNTED_BYTES_MAX {

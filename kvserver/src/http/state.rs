@@ -6,6 +6,7 @@ use crate::http::body::BodyLimits;
 use crate::http::body_memory::BodyMemory;
 use crate::http::config::Config;
 use crate::http::guard::OriginChecker;
+use crate::http::stalled_replies::StalledReplyMemory;
 use crate::http::suspension::SuspensionDetector;
 use crate::http::target::QueryParams;
 use crate::http::traffic::HttpMetrics;
@@ -59,8 +60,9 @@ pub(crate) struct HttpServerState {
     pub(crate) service_requests: Arc<FairBudget>,
     pub(crate) bodies: BodyMemory,
     pub(crate) answers: ResponseMemory,
-    /// For replies that reserve before they read. They may wait for a group that is down, and must not fill the other account.
+    /// For replies that reserve before they read. Their estimates must not fill the other account.
     pub(crate) gathered_answers: ResponseMemory,
+    pub(crate) stalled_answers: StalledReplyMemory,
     pub(crate) read_buffers: ReadBufferPool,
     /// Streams hold their connections indefinitely, so they may use only some of them.
     pub(crate) streams: Arc<StreamQuota>,
@@ -94,6 +96,7 @@ impl HttpServerState {
             bodies: BodyMemory::new(&memory, config.body_bytes_in_flight_max),
             answers: ResponseMemory::new(&memory, "http responses"),
             gathered_answers: ResponseMemory::new(&memory, "http batches and listings"),
+            stalled_answers: StalledReplyMemory::new(&memory),
             read_buffers: ReadBufferPool::new(&memory),
             streams: StreamQuota::named("http streams", streams_max, STREAMS_PER_FREE_STREAM),
             config,

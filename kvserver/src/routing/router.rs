@@ -20,6 +20,7 @@ pub(crate) use traced::NodesWithoutTracing;
 
 use crate::audit;
 use crate::encoded::{self, EncodedReply};
+use crate::gathering;
 use crate::machine::{KvMachine, WriteAuthor};
 use crate::rejection::{check_size_limits, lost_reply_error, not_leader_error};
 use crate::replica::{LocalReplicas, Replica};
@@ -324,6 +325,7 @@ impl GroupRequestRouter {
             None if terms.forward => (self.forward_to_leader(map, id, None, items, terms).await, true),
             None => (RoutedReplies::from_errors(items, |_| not_leader_error(id, None)), false),
         };
+        gathering::report_replies(&routed.answers);
         for error in routed.answers.iter().filter_map(EncodedReply::decode_failure) {
             self.routes.learn_from_error(id, &error.code);
         }

@@ -229,6 +229,12 @@ impl RoutingTable {
         self.lock_hints().suspected.get(&group) == Some(&node)
     }
 
+    /// Whether a group's leader is suspect, and no other is known.
+    pub(crate) fn is_unresponsive(&self, group: GroupId) -> bool {
+        let learnt = self.lock_hints();
+        learnt.suspected.contains_key(&group) && !learnt.leaders.contains_key(&group)
+    }
+
     /// A node's peer address.
     pub(crate) fn peer_address(map: &ClusterMap, node: NodeId) -> Option<String> {
         map.nodes.iter().find(|view| view.node == node).map(|view| view.spec.peer.clone())

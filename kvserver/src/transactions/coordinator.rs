@@ -11,6 +11,7 @@ use super::relief::{ReliefBudget, ReliefCost, ReliefRefusal};
 use super::sequence_cache::LastSequenceNumberCache;
 use super::{InternalShardClient, decode_transaction_status, random_transaction_id, would_delay_batch};
 use crate::audit::WriterIdentity;
+use crate::gathering;
 use crate::machine::{BULK_ID_BITS, BULK_PREPARE_MS, SpaceUsage, meets_condition};
 use crate::moves::failpoint::{Failpoint, hit_failpoint};
 use crate::rejection::check_size_limits;
@@ -181,7 +182,10 @@ impl TransactionCoordinator {
         {
             let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(WriterIdentity::run_as_writer(WriterIdentity::current_writer(), task));
+            tasks.spawn(WriterIdentity::run_as_writer(
+                WriterIdentity::current_writer(),
+                gathering::inherit(task),
+            ));
         }
         let stopped =
             || Error::unknown(Code::Unavailable, "the node stopped in the middle of the transaction");

@@ -229,6 +229,7 @@ async fn a_group_without_a_quorum_affects_only_its_keys() {
 
         outage.victims.iter().for_each(|victim| brokers.cluster.node(*victim).signal("STOP"));
         let alive: Vec<u16> = (1..=5).filter(|id| !outage.victims.contains(&u64::from(*id))).collect();
+        let address = brokers.cluster.node(alive[0].into()).http().to_owned();
         let work = async {
             GatedTasks::submit(&client, last_job).await;
             tasks.is_open.send_replace(true);
@@ -237,6 +238,7 @@ async fn a_group_without_a_quorum_affects_only_its_keys() {
         tokio::join!(
             work,
             check_client(&client, &outage),
+            check_reply_memory(&address, &outage),
             check_kafka(&brokers, &alive, &outage),
             check_members(&client, brokers.members.address(alive[0] - 1), &outage),
         );
@@ -271,6 +273,52 @@ async fn check_client(client: &Client, outage: &Outage) {
     tokio::select! {
         never = call_dead_group => never,
         () = call_healthy_group => {}
+    }
+}
+
+/// A batch and a listing that wait keep no estimate of their replies, which would crowd out those for healthy groups.
+async fn check_reply_memory(address: &str, outage: &Outage) {
+    const VALUE_BYTES: usize = 100_000;
+    let key = |number| format!("large{number}");
+    let [healthy, dead] =
+        [false, true].map(|is_dead| key(outage.numbers(is_dead, key).next().expect("a key")));
+    // A new connection's estimate is the worst case.
+    let http = reqwest::Client::builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .pool_max_idle_per_host(0)
+        .build()
+        .expect("a client");
+    let url = |path: &str| format!("http://{address}{path}");
+    eventually("a value is stored", async || {
+        http.put(url(&format!("/v1/kv/{healthy}")))
+            .body(vec![b'v'; VALUE_BYTES])
+            .send()
+            .await
+            .ok()?
+            .error_for_status()
+            .ok()
+    })
+    .await;
+    let gets = json!({"operations": [{"op": "get", "key": healthy}, {"op": "get", "key": dead}]});
+    let wait = async {
+        loop {
+            let batch = http.post(url("/v1/batch?timeout=60000")).header("content-type", "application/json");
+            drop(tokio::join!(
+                batch.body(gets.to_string()).send(),
+                http.get(url("/v1/kv?prefix=none&timeout=60000")).send()
+            ));
+        }
+    };
+    let observe = eventually("only the healthy group's value is reserved", async || {
+        let metrics = http.get(url("/metrics")).send().await.ok()?.text().await.ok()?;
+        let held =
+            metrics.lines().find_map(|line| line.strip_prefix("flotilla_http_answer_bytes_in_flight "))?;
+        (VALUE_BYTES..2 * VALUE_BYTES).contains(&held.parse::<usize>().ok()?).then_some(())
+    });
+    tokio::select! {
+        never = wait => never,
+        () = observe => {}
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::{GroupRequestRouter, envelope};
 use crate::encoded::{self, EncodedReply};
+use crate::gathering;
 use crate::rejection::{from_call_error, lost_reply_error, not_leader_error};
 use crate::request::{BatchRoutingOptions, ITEMS_MAX, RoutedReplies};
 use crate::routing::routes::RoutingTable;
@@ -34,6 +35,7 @@ impl GroupRequestRouter {
         items: &[&Item<'_>],
         terms: BatchRoutingOptions<'_>,
     ) -> RoutedReplies {
+        gathering::report_stall_if(|| self.routes.is_unresponsive(group));
         let terms = terms.for_forwarding();
         let mut tried = BTreeSet::from([self.host.node()]);
         let mut all = RoutedReplies::from_errors(items, |_| not_leader_error(group, None));

@@ -2,6 +2,7 @@
 
 use super::{GroupRequestRouter, reply_limit_error, unmapped_shard_error};
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
+use crate::gathering;
 use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::merge;
 use futures_util::future::join_all;
@@ -67,7 +68,9 @@ impl GroupRequestRouter {
             lag = lag.max(of);
             shares.extend(share);
         }
-        (merge::merge_group_pages(&item.operation, &shares, self.shards), lag)
+        let page = merge::merge_group_pages(&item.operation, &shares, self.shards);
+        gathering::report_merge(&shares, &page);
+        (page, lag)
     }
 
     /// The same scan, limited to what fits a reply with a margin.
