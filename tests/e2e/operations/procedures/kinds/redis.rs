@@ -7,10 +7,12 @@ use futures_util::future::LocalBoxFuture;
 
 const TTL_SECONDS: u64 = 20 * 86_400;
 
-/// Stores `ARGV[1]` in each layout of level 4: a long key, a long field, a value in parts, and a string in pages.
+/// Stores `ARGV[1]` in each layout of level 4: a long key, a long field, long members, a value in parts, and a string in pages.
 const WRITE_LARGE: &str = "local key = KEYS[1]:rep(200) \
     redis.call('hset', key, ARGV[1]:rep(30), ARGV[1]:rep(700)) redis.call('expire', key, ARGV[2]) \
-    redis.call('setrange', KEYS[1], 2000000, ARGV[1]) return redis.call('expire', KEYS[1], ARGV[2])";
+    redis.call('sadd', key..'s', ARGV[1]:rep(30)) redis.call('expire', key..'s', ARGV[2]) \
+    redis.call('zadd', key..'z', 7, ARGV[1]:rep(30)) redis.call('expire', key..'z', ARGV[2]) \
+    redis.call('setrange', KEYS[1], 2000000, ARGV[1]:rep(200)) return redis.call('expire', KEYS[1], ARGV[2])";
 
 const OLD_MEMBER_LIMIT: &str = "limit is 2000";
 
@@ -41,7 +43,12 @@ impl Kind for Databases {
                     call(to, &format!("EVAL \"{WRITE_LARGE}\" 1 {key} {value} {TTL_SECONDS}")).await,
                     ":1"
                 );
-                items.push((key, value.into()));
+                let long = value.repeat(30);
+                let replies =
+                    [value.repeat(200), format!("{long} {}", value.repeat(700)), long.clone(), long];
+                items.extend(
+                    large_reads(&key).into_iter().zip(replies).map(|((name, _), reply)| (name, reply.into())),
+                );
             } else {
                 let reply = call(to, &format!("SADD long {}", "m".repeat(2_001))).await;
                 assert!(reply.contains(OLD_MEMBER_LIMIT) || to.format_level().await >= 4, "{reply}");
@@ -58,15 +65,24 @@ impl Kind for Databases {
                 items.push((key.to_owned(), value.into()));
             }
             for key in call(from, "KEYS large:*").await.split_whitespace().filter(|key| key.len() < 100) {
-                let value = call(from, &format!("GETRANGE {key} 2000000 -1")).await;
-                let pair = call(from, &format!("HGETALL {}", key.repeat(200))).await;
-                let value =
-                    if pair == [value.repeat(30), value.repeat(700)].join(" ") { value } else { pair };
-                items.push((key.to_owned(), value.into()));
+                for (name, command) in large_reads(key) {
+                    items.push((name, call(from, &command).await.into()));
+                }
             }
             items
         })
     }
+}
+
+/// The items that [`WRITE_LARGE`] stores for `key`, each with the command that reads it.
+fn large_reads(key: &str) -> [(String, String); 4] {
+    let long_key = key.repeat(200);
+    [
+        (format!("{key} string"), format!("GETRANGE {key} 2000000 -1")),
+        (format!("{key} hash"), format!("HGETALL {long_key}")),
+        (format!("{key} set"), format!("SMEMBERS {long_key}s")),
+        (format!("{key} sorted set"), format!("ZRANGEBYSCORE {long_key}z 7 7")),
+    ]
 }
 
 /// The reply to a command, which is repeated after an error, except for the refusal of a long member.

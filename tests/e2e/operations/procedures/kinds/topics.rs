@@ -1,9 +1,11 @@
-//! A topic with the default retention: one partition that is sealed into chunks, one that stays in keys, and a group's offsets.
+//! A topic with the default retention: one partition that is sealed into chunks, one that stays in keys, a group's offsets,
+//! and what groups take of their token's quota.
 
 use super::kind::{Items, Kind, content, list, text};
 use crate::operations::procedures::installation::{Installation, send_successfully};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::future::LocalBoxFuture;
-use serde_json::json;
+use serde_json::{Value, json};
 
 const TOPIC: &str = "/v1/topics/orders";
 
@@ -46,6 +48,12 @@ impl Kind for Topics {
             to.send(&format!("PUT {TOPIC}/groups/billing"), json!({"next": next.join(",")}).to_string())
                 .await;
             items.push(("the group's offsets".into(), next.join(",").into()));
+            to.send(&format!("PUT {TOPIC}/groups/round-{round}"), json!({"next": "0:0"}).to_string()).await;
+            let quota = read_group_quota(to).await;
+            if round == 0 && to.format_level().await >= 4 {
+                assert_eq!(quota.len(), 3, "two charges and their sum: {quota:?}");
+            }
+            items.extend(quota);
             items
         })
     }
@@ -70,6 +78,7 @@ impl Kind for Topics {
             let offsets =
                 list(&group["offsets"]).iter().map(|it| format!("{}:{}", it["partition"], it["offset"]));
             items.push(("the group's offsets".into(), Vec::from_iter(offsets).join(",").into()));
+            items.extend(read_group_quota(from).await);
             items
         })
     }
@@ -79,4 +88,26 @@ impl Kind for Topics {
             async move { at.send("GET /v1/spaces/flotilla-log/kv?limit=1000", "").await.len() < 256 << 10 },
         )
     }
+}
+
+/// Each token's usage, and the charges that a token pays. Their times are left out, because a restore changes them.
+async fn read_group_quota(from: &Installation) -> Items {
+    let page = from.get_json("/v1/spaces/flotilla-log/kv?prefix=group-&limit=1000").await;
+    let item = |record: &Value| {
+        let (key, value) = (text(&record["key"]), text(&record["value"]));
+        if !key.starts_with("group-charges/") {
+            // A usage is binary, so its key may be in base64 as well.
+            let decode = |field: &str| {
+                if record["b64"] == true {
+                    BASE64_STANDARD.decode(field).expect("base64")
+                } else {
+                    field.into()
+                }
+            };
+            return Some((String::from_utf8(decode(key)).expect("a textual key"), decode(value)));
+        }
+        let charge: Value = serde_json::from_str(value).expect("JSON");
+        Some((key.to_owned(), format!("{} {}", charge["payer"].as_str()?, charge["bytes"]).into()))
+    };
+    list(&page["keys"]).iter().filter_map(item).collect()
 }
