@@ -7,3 +7,4 @@ mod redis_outages;
 mod redis_ranges;
 mod redis_scripts;
 mod redis_transactions;
+mod redis_upgrade;

@@ -10,7 +10,7 @@ async fn send(redis: &mut RedisConnection, words: &[&str]) {
     redis.0.write(format!("*{}\r\n{bulks}", words.len())).await;
 }
 
-async fn call(redis: &mut RedisConnection, words: &[&str]) -> String {
+pub(super) async fn call(redis: &mut RedisConnection, words: &[&str]) -> String {
     send(redis, words).await;
     redis.reply().await
 }
