@@ -432,7 +432,8 @@ impl ListenerContext {
         let (back, returned) = oneshot::channel();
         let pass = ConnectionAuth::new(self.access_policy.clone());
         let visitor = (peer, pass.clone());
-        if self.auth_method == AuthMethod::EachRequest {
+        // HTTP and proxies. The clients of the other protocols may send a whole pipeline before they read.
+        if matches!(self.auth_method, AuthMethod::EachRequest | AuthMethod::Never) {
             stream.limit_unsent_bytes();
         }
         let stream = MaybeTlsStream::new(stream, self.host.tls(), TlsListenerAudience::Clients);

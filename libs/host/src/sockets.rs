@@ -1,7 +1,10 @@
 //! The listeners' sockets, from the operating system or a simulated network.
 
+mod retrying;
+
 use crate::descriptors::ConnectionKind;
 use futures_util::future::BoxFuture;
+use retrying::RetryingStream;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -88,7 +91,9 @@ impl StreamListener for TcpListener {
                 ConnectionKind::ServiceClient.admit()?;
                 // Nagle's algorithm would delay some responses by 40 ms.
                 match stream.set_nodelay(true) {
-                    Ok(()) => return Ok((Box::new(stream) as Box<dyn StreamSocket>, peer)),
+                    Ok(()) => {
+                        return Ok((Box::new(RetryingStream::new(stream)) as Box<dyn StreamSocket>, peer));
+                    }
                     Err(error) => tracing::debug!(%error, "a connection was gone before it was served"),
                 }
             }
@@ -97,6 +102,16 @@ impl StreamListener for TcpListener {
 
     fn local_address(&self) -> io::Result<SocketAddr> {
         self.local_addr()
+    }
+}
+
+impl StreamSocket for RetryingStream {
+    fn limit_unsent_bytes(&self) {
+        self.stream.limit_unsent_bytes();
+    }
+
+    fn local_address(&self) -> io::Result<SocketAddr> {
+        self.stream.local_addr()
     }
 }
 
