@@ -14,6 +14,23 @@ spec:
         - podSelector: {}
       ports:
         - { port: http }
+        - { port: s3 }
+        - { port: kafka }
+        - { port: redis }
+        - { port: consul }
+        - { port: pubsub }
+        - { port: chat }
+        - { port: balancer }
+        - { port: web }
+        - { port: dns }
+        - { port: dns-udp, protocol: UDP }
+        - { port: syslog }
+        - { port: syslog-udp, protocol: UDP }
+        - { port: graphite }
+        - { port: graphite-udp, protocol: UDP }
+        - { port: statsd }
+        - { port: statsd-udp, protocol: UDP }
+        - { port: members-udp, protocol: UDP }
     - from:
         - podSelector:
             matchLabels: { app.kubernetes.io/name: flotilla }

@@ -63,9 +63,58 @@ spec:
             - { name: FLOTILLA_TLS_KEY, value: /etc/flotilla/node-key.pem }
             - { name: FLOTILLA_ACCESS_TOKENS, value: required }
             - { name: FLOTILLA_ACCESS_FIRST_TOKEN_FILE, value: /etc/flotilla/first-token }
+            # For `kubectl exec`: commands in the pod act as the first admin.
+            - { name: FLOTILLA_NODES, value: "127.0.0.1:7101,flotilla:7101" }
+            - { name: FLOTILLA_CA_FILE, value: /etc/flotilla/authority.pem }
+            - { name: FLOTILLA_TOKEN_FILE, value: /etc/flotilla/first-token }
+            # Uncomment the services that you use.
+            # - { name: FLOTILLA_SERVICES_S3_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_S3_LISTEN, value: "0.0.0.0:9000" }
+            # - { name: FLOTILLA_SERVICES_KAFKA_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_KAFKA_LISTEN, value: "0.0.0.0:9092" }
+            # - { name: FLOTILLA_SERVICES_KAFKA_ADVERTISE, value: "flotilla-$(FLOTILLA_NODE).flotilla-nodes:9092" }
+            # - { name: FLOTILLA_SERVICES_REDIS_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_REDIS_LISTEN, value: "0.0.0.0:6379" }
+            # - { name: FLOTILLA_SERVICES_CONSUL_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_CONSUL_LISTEN, value: "0.0.0.0:8500" }
+            # - { name: FLOTILLA_SERVICES_PUBSUB_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_PUBSUB_LISTEN, value: "0.0.0.0:7304" }
+            # - { name: FLOTILLA_SERVICES_CHAT_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_CHAT_LISTEN, value: "0.0.0.0:7305" }
+            # - { name: FLOTILLA_SERVICES_BALANCER_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_BALANCER_LISTEN, value: "0.0.0.0:8080" }
+            # - { name: FLOTILLA_SERVICES_WEB_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_WEB_LISTEN, value: "0.0.0.0:8081" }
+            # - { name: FLOTILLA_SERVICES_DNS_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_DNS_LISTEN, value: "0.0.0.0:8600" }
+            # - { name: FLOTILLA_SERVICES_SYSLOG_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_SYSLOG_LISTEN, value: "0.0.0.0:5514" }
+            # - { name: FLOTILLA_SERVICES_GRAPHITE_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_GRAPHITE_LISTEN, value: "0.0.0.0:2003" }
+            # - { name: FLOTILLA_SERVICES_STATSD_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_STATSD_LISTEN, value: "0.0.0.0:8125" }
+            # - { name: FLOTILLA_SERVICES_MEMBERS_ENABLED, value: "true" }
+            # - { name: FLOTILLA_SERVICES_MEMBERS_LISTEN, value: "0.0.0.0:7400" }
           ports:
             - { name: http, containerPort: 7101 }
             - { name: peer, containerPort: 7201 }
+            - { name: s3, containerPort: 9000 }
+            - { name: kafka, containerPort: 9092 }
+            - { name: redis, containerPort: 6379 }
+            - { name: consul, containerPort: 8500 }
+            - { name: pubsub, containerPort: 7304 }
+            - { name: chat, containerPort: 7305 }
+            - { name: balancer, containerPort: 8080 }
+            - { name: web, containerPort: 8081 }
+            - { name: dns, containerPort: 8600 }
+            - { name: dns-udp, containerPort: 8600, protocol: UDP }
+            - { name: syslog, containerPort: 5514 }
+            - { name: syslog-udp, containerPort: 5514, protocol: UDP }
+            - { name: graphite, containerPort: 2003 }
+            - { name: graphite-udp, containerPort: 2003, protocol: UDP }
+            - { name: statsd, containerPort: 8125 }
+            - { name: statsd-udp, containerPort: 8125, protocol: UDP }
+            - { name: members-udp, containerPort: 7400, protocol: UDP }
           # A node opens its port after it has replayed its log. The liveness probe begins once this one has passed, for which
           # it has 30 minutes.
           startupProbe:
@@ -95,8 +144,8 @@ spec:
             - { name: data, mountPath: /var/lib/flotilla }
             - { name: credentials, mountPath: /etc/flotilla, readOnly: true }
       volumes:
-        # docs/reference/deployment.md shows how to create it.
-        - { name: credentials, secret: { secretName: flotilla } }
+        # docs/reference/deployment.md shows how to create it. The mode is 0440: only fsGroup may read it.
+        - { name: credentials, secret: { secretName: flotilla, defaultMode: 288 } }
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -3,10 +3,12 @@
 use super::{Config, ConfigOverrides, load_config};
 use proto::NodeId;
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const COMPOSE: &str = include_str!("../../../deploy/compose.yaml");
 const STATEFUL_SET: &str = include_str!("../../../deploy/kubernetes/statefulset.yaml");
+const SERVICES: &str = include_str!("../../../deploy/kubernetes/services.yaml");
+const NETWORK_POLICY: &str = include_str!("../../../deploy/kubernetes/network-policy.yaml");
 const DOCKERFILE: &str = include_str!("../../../deploy/Dockerfile");
 const TOOLCHAIN: &str = include_str!("../../../rust-toolchain.toml");
 
@@ -92,14 +94,72 @@ fn ports_as_in_dev(config: &Config) -> BTreeSet<String> {
     for ((name, outside), (_, inside)) in dev.listen_addresses().zip(config.services.listen_addresses()) {
         let port =
             inside.strip_prefix("0.0.0.0:").expect("published ports arrive at the container's address");
-        let protocols: &[&str] = match name {
-            "dns" | "graphite" | "statsd" | "syslog" => &["", "/udp"],
-            "members" => &["/udp"],
-            _ => &[""],
-        };
-        ports.extend(protocols.iter().map(|protocol| format!("{outside}:{port}{protocol}")));
+        ports.extend(protocols_of(name).iter().map(|protocol| format!("{outside}:{port}{protocol}")));
     }
     ports
+}
+
+/// The variables of a pod, as the kubelet expands them.
+fn pod_environment(container: &Value, pod: u64) -> Vec<(String, String)> {
+    let variables = container["env"].as_array().expect("variables").iter().map(|variable| {
+        let value = match &variable["valueFrom"]["fieldRef"]["fieldPath"] {
+            Value::Null => value_text(&variable["value"]).replace("$(FLOTILLA_NODE)", &pod.to_string()),
+            field => {
+                assert_eq!(field, "metadata.labels['apps.kubernetes.io/pod-index']");
+                pod.to_string()
+            }
+        };
+        (value_text(&variable["name"]), value)
+    });
+    variables.collect()
+}
+
+/// The suffixes of a listener's ports in compose's notation.
+fn protocols_of(service: &str) -> &'static [&'static str] {
+    match service {
+        "dns" | "graphite" | "statsd" | "syslog" => &["", "/udp"],
+        "members" => &["/udp"],
+        _ => &[""],
+    }
+}
+
+/// A service that is turned on is reachable through the Service and the network policy.
+#[test]
+fn kubernetes_exposes_the_services() {
+    let uncommented = STATEFUL_SET.replace("# - {", "- {");
+    let [set, service, policy] = [uncommented.as_str(), SERVICES, NETWORK_POLICY].map(|file| {
+        serde_saphyr::from_str::<Value>(file.split("---").next().expect("a document")).expect("YAML")
+    });
+    let container = &set["spec"]["template"]["spec"]["containers"][0];
+    let config = config_from_environment(pod_environment(container, 1));
+    for (name, service) in &config.services.0 {
+        assert!(service.is_enabled || ["sample", "tftp"].contains(&name.as_str()), "{name} is missing");
+    }
+    for (name, address) in config.services.listen_addresses() {
+        let number = address.strip_prefix("0.0.0.0:").expect(name);
+        for suffix in protocols_of(name) {
+            let find = |list: &Value, field: &str, value: &str| {
+                let mut ports = list["ports"].as_array().expect("ports").iter();
+                let found = ports.find(|it| {
+                    value_text(&it[field]) == value && (it["protocol"] == "UDP") != suffix.is_empty()
+                });
+                found.unwrap_or_else(|| panic!("no {field} for {name}{suffix}")).clone()
+            };
+            let port = value_text(&find(container, "containerPort", number)["name"]);
+            assert_eq!(value_text(&find(&service["spec"], "targetPort", &port)["port"]), number);
+            find(&policy["spec"]["ingress"][0], "port", &port);
+        }
+    }
+}
+
+/// Commands in a pod trust the node's authority and have its first token.
+#[test]
+fn kubernetes_gives_commands_credentials() {
+    let set: Value = serde_saphyr::from_str(STATEFUL_SET).expect("YAML");
+    let variables =
+        BTreeMap::from_iter(pod_environment(&set["spec"]["template"]["spec"]["containers"][0], 1));
+    assert_eq!(variables["FLOTILLA_CA_FILE"], variables["FLOTILLA_TLS_AUTHORITY"]);
+    assert_eq!(variables["FLOTILLA_TOKEN_FILE"], variables["FLOTILLA_ACCESS_FIRST_TOKEN_FILE"]);
 }
 
 /// Each pod is the node of its number, under the name that the headless service gives it. Nodes require TLS and tokens,
@@ -116,17 +176,7 @@ fn kubernetes_runs_a_cluster() {
     }
     let secret = value_text(&container["volumeMounts"][1]["mountPath"]);
     for pod in first..first + count {
-        let variables = container["env"].as_array().expect("variables").iter().map(|variable| {
-            let value = match &variable["valueFrom"]["fieldRef"]["fieldPath"] {
-                Value::Null => value_text(&variable["value"]),
-                field => {
-                    assert_eq!(field, "metadata.labels['apps.kubernetes.io/pod-index']");
-                    pod.to_string()
-                }
-            };
-            (value_text(&variable["name"]), value)
-        });
-        let config = config_from_environment(variables.collect());
+        let config = config_from_environment(pod_environment(container, pod));
         assert_eq!((config.node, config.members.0.len() as u64), (pod, count));
         let files = [
             &config.tls.authority,
