@@ -5,6 +5,7 @@
 //! `flotilla damage list` exit with 0, and every kind writes more. Tokens are required, repair is slow, and grace periods are short.
 
 mod backups;
+mod disasters;
 mod installation;
 mod kinds;
 mod ledger;

@@ -1,0 +1,9 @@
+//! The runbooks of `docs/disasters.md`. Each test destroys disks under load, runs the page's commands, and compares all data.
+
+mod all_disks;
+mod last_disk;
+mod load;
+mod lost_controller;
+mod lost_group;
+mod old_node;
+mod runbook;
