@@ -8,8 +8,12 @@
 //!   Plan{command}    ─▶ group 0's leader ─▶ Planned{epoch, moves}, or NotLeader{leader}
 //!   Silence{n, disk} ─▶ group 0's leader ─▶ Silent{since}, or NotLeader{leader}; any node with `relay`
 //!   Build            ─▶ that node       ─▶ Build{version, latest level, level}
+//!   Load             ─▶ that node       ─▶ Load{sizes and rates of shards}, or Nothing while it starts
 //! ```
 
+use crate::attributes::{AttributedMap, ClusterAttributes};
+use crate::cluster_change::ClusterCommand;
+use crate::load::NodeLoadReport;
 use bincode::{Decode, Encode};
 use proto::{
     ClusterMap, ControllerCommand, ControllerError, ControllerLevelAndSpaces, ControllerResult, Epoch,
@@ -62,6 +66,14 @@ pub(crate) enum ControllerRpcRequest {
     },
     /// Returns the node's build.
     Build,
+    /// As `Execute`, from level 4 on.
+    ExecuteCluster(ClusterCommand),
+    /// As `Plan`, from level 4 on.
+    PlanCluster(ClusterCommand),
+    /// Returns the node's statistics. Builds below level 4 refuse it.
+    Load,
+    /// An encoded request for the leader of a rebuilt controller, which no earlier one may answer.
+    InLineage(crate::lineage::ControllerLineage, Vec<u8>),
 }
 
 /// Set by the binary, so that a new commit does not rebuild this crate and all above it.
@@ -147,8 +159,39 @@ pub(crate) enum ControllerRpcResponse {
     ExtendedMap(Box<ClusterMap>, ControllerLevelAndSpaces),
     /// The node's build.
     Build(NodeBuildInfo),
+    /// The map, with state that builds below level 4 do not know.
+    AttributedMap(Box<AttributedMap>),
+    /// The node's statistics.
+    Load(NodeLoadReport),
 }
 
+impl ControllerRpcResponse {
+    /// The oldest form of response that holds all of `view`.
+    pub(crate) fn from_map(view: AttributedMap) -> Self {
+        if view.attributes != ClusterAttributes::default() {
+            Self::AttributedMap(Box::new(view))
+        } else if view.extension != ControllerLevelAndSpaces::default() {
+            Self::ExtendedMap(Box::new(view.map), view.extension)
+        } else {
+            Self::Map(Box::new(view.map))
+        }
+    }
+
+    /// The map, if the response holds one in any form.
+    pub(crate) fn into_map(self) -> Option<AttributedMap> {
+        match self {
+            Self::Map(map) => {
+                Some(AttributedMap::without_attributes(*map, ControllerLevelAndSpaces::default()))
+            }
+            Self::ExtendedMap(map, extension) => Some(AttributedMap::without_attributes(*map, extension)),
+            Self::AttributedMap(view) => Some(*view),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod golden;
 #[cfg(test)]
 mod hostile;
 
@@ -182,6 +225,7 @@ mod tests {
                 vec![1, 6, 4, 9, 1],
             ),
             (ControllerRpcRequest::Build, vec![1, 7]),
+            (ControllerRpcRequest::Load, vec![1, 10]),
         ];
         for (question, bytes) in questions {
             assert_eq!(proto::encode(&question), bytes, "{question:?}");
@@ -200,7 +244,17 @@ mod tests {
         let (nodes, groups, moves, setbacks) = (vec![], vec![], vec![], vec![]);
         let map = ClusterMap { shard_map, settings, nodes, groups, moves, setbacks, groups_at_birth: 1 };
         let spaces = Spaces { last: SpaceId(9), live: BTreeMap::new() };
+        let load = crate::load::ShardLoad {
+            measured_by: Some(GroupId(2)),
+            keys: 3,
+            bytes: 4,
+            reads_per_minute: 5,
+            writes_per_minute: 6,
+        };
+        let report =
+            NodeLoadReport { shards: [(ShardId(7), load)].into(), spreads_groups: true, is_full: false };
         let words = [
+            (ControllerRpcResponse::Load(report), vec![1, 14, 1, 7, 1, 2, 3, 4, 5, 6, 1, 0]),
             (ControllerRpcResponse::NotLeader(Some(NodeId(3))), vec![1, 2, 1, 3]),
             (ControllerRpcResponse::Nothing, vec![1, 5]),
             (ControllerRpcResponse::Heard, vec![1, 7]),

@@ -26,6 +26,12 @@ pub const EPOCH_MAX: u64 = 1 << 62;
 /// The most replicas of one group.
 pub const REPLICAS_MAX: u32 = 9;
 
+/// The replication factor of a new cluster, unless set otherwise.
+pub const REPLICATION_FACTOR_DEFAULT: u32 = 3;
+
+/// The highest replication factor that an operator can set.
+pub const REPLICATION_FACTOR_MAX: u32 = 7;
+
 /// The most members that one group may report, including those that await removal.
 pub const MEMBERS_MAX: usize = 64;
 
@@ -37,6 +43,12 @@ pub use proto::{SPACE_NAME_BYTES_MAX, SPACES_MAX};
 
 /// The longest name of a zone, in bytes.
 pub const ZONE_BYTES_MAX: usize = 64;
+
+/// The most round trips that the controller keeps of one node.
+pub const ROUND_TRIPS_PER_NODE_MAX: usize = 128;
+
+/// The most rate limits, of spaces and tokens together.
+pub const RATE_LIMITS_MAX: usize = 4096;
 
 /// The most bytes kept of the reason for an aborted move.
 pub const WHY_BYTES_MAX: usize = 128;

@@ -8,21 +8,30 @@
 //! Copying is cheap enough: a cluster of 256 shards takes about 20 KiB, and commands come only from operators, finished
 //! moves and membership changes.
 
+mod balancing;
 mod bootstrap;
+mod cluster_changes;
+mod encoding;
+mod give_up;
 mod groups;
 mod history;
 mod invariants;
+mod leader_location;
+mod leaders;
 mod members;
 mod moves;
 mod nodes;
+mod rate_limits;
+mod rebuild;
+mod replication;
 mod spaces;
 mod state;
 #[cfg(test)]
 pub(crate) mod tests;
 mod view;
 
-use bincode::{Decode, Encode};
 use history::ShardMapHistory;
+pub(crate) use history::coalesce_ranges;
 use proto::{
     AddGroupsSpec, ControllerChange, ControllerCommand, ControllerError, ControllerLevelAndSpaces,
     ControllerReply, ControllerResult, Epoch, FormatLevel, GroupId, GroupState, MembersReport, NodeId,
@@ -32,14 +41,13 @@ use state::{ClusterState, GroupLeaderHint};
 use std::collections::BTreeMap;
 
 /// The controller's complete state. Equal on every replica that executed the same commands.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Controller {
     state: ClusterState,
     /// Each reported group's leader and the report's position. Outside the state, because leaders change without a new
     /// epoch.
     hints: BTreeMap<GroupId, GroupLeaderHint>,
     history: ShardMapHistory,
-    /// Outside the state, because it must be the last part of a snapshot; see [`ControllerLevelAndSpaces`].
     extension: ControllerLevelAndSpaces,
 }
 
@@ -69,18 +77,11 @@ impl Controller {
     /// # Errors
     /// [`ControllerError`]; then nothing has changed.
     pub fn execute(&mut self, command: &ControllerCommand) -> ControllerResult {
-        let current = self.state.epoch;
-        if command.expect.is_some_and(|expect| expect != current) {
-            return Err(ControllerError::EpochMismatch { current });
-        }
-        let (mut next, mut hints) = (self.state.clone(), self.hints.clone());
-        let mut extension = self.extension.clone();
-        next.epoch.0 += 1;
-        next.apply_change(&command.change, &mut hints, &mut extension)?;
-        next.reconcile_moves_and_leaders();
-        let added = self.state.groups_added_in(&next);
-        self.hints = hints;
-        self.replace_state_if_changed(next, extension);
+        let added = self.change_atomically(command.expect, |state, hints, extension| {
+            let has_balancer = extension.level >= FormatLevel::CLUSTER_SETTINGS;
+            let mut apply = |state: &mut ClusterState| state.apply_change(&command.change, hints, extension);
+            if has_balancer { state.apply_beside_balancer(&command.change, apply) } else { apply(state) }
+        })?;
         let epoch = self.state.epoch;
         match command.change {
             ControllerChange::GroupAdd { .. } => Ok(ControllerReply::GroupsAdded { epoch, groups: added }),
@@ -89,6 +90,31 @@ impl Controller {
             }
             _ => Ok(ControllerReply::Done { epoch }),
         }
+    }
+
+    /// Runs `change` on a copy of the state, and keeps the copy if it succeeds. Returns the groups that it added.
+    fn change_atomically(
+        &mut self,
+        expect: Option<Epoch>,
+        change: impl FnOnce(
+            &mut ClusterState,
+            &mut BTreeMap<GroupId, GroupLeaderHint>,
+            &mut ControllerLevelAndSpaces,
+        ) -> Result<(), ControllerError>,
+    ) -> Result<Vec<GroupId>, ControllerError> {
+        let current = self.state.epoch;
+        if expect.is_some_and(|expect| expect != current) {
+            return Err(ControllerError::EpochMismatch { current });
+        }
+        let (mut next, mut hints) = (self.state.clone(), self.hints.clone());
+        let mut extension = self.extension.clone();
+        next.epoch.0 += 1;
+        change(&mut next, &mut hints, &mut extension)?;
+        next.reconcile_moves_and_leaders();
+        let added = self.state.groups_added_in(&next);
+        self.hints = hints;
+        self.replace_state_if_changed(next, extension);
+        Ok(added)
     }
 
     /// The command's report, if all that it can change is a group's leader hint.
@@ -146,8 +172,15 @@ impl Controller {
     /// # Errors
     /// [`ControllerError`], as the command itself would be refused.
     pub fn plan(&self, command: &ControllerCommand) -> Result<Vec<PlannedMove>, ControllerError> {
+        self.moves_caused_by(|planned| planned.execute(command))
+    }
+
+    fn moves_caused_by(
+        &self,
+        execute: impl FnOnce(&mut Self) -> ControllerResult,
+    ) -> Result<Vec<PlannedMove>, ControllerError> {
         let mut planned = self.clone();
-        planned.execute(command)?;
+        execute(&mut planned)?;
         let shards = self.state.shards.iter().zip(&planned.state.shards).enumerate();
         let moves = shards.filter(|(_, (before, after))| after.needs_move() && before.target != after.target);
         let planned = moves.map(|(shard, (_, after))| PlannedMove {
@@ -224,6 +257,9 @@ impl ClusterState {
             }
             Change::SpaceDrop { space } => spaces::drop_space(&mut extension.spaces, space),
             Change::Raise { level } => {
+                if extension.level < FormatLevel::CLUSTER_SETTINGS && level >= FormatLevel::CLUSTER_SETTINGS {
+                    self.record_earlier_group_removals();
+                }
                 extension.level = extension.level.max(level);
                 Ok(())
             }

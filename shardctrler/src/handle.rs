@@ -4,17 +4,22 @@
 //! Relies on the controller's state machine to reject stale commands. Must never resend a command whose outcome is unknown;
 //! the caller decides that.
 
+mod balancing;
 mod builds;
 mod heartbeat;
 mod leader_rpc;
 mod map_sync;
+mod rebuild;
 #[cfg(test)]
 mod tests;
 
 pub use builds::{NodeBuilds, check_all_support_level};
 
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse, ShardMovePlan};
+use crate::attributes::ClusterAttributes;
+use crate::cluster_change::{ClusterChange, ClusterCommand};
 use crate::liveness::NodeFailureDetector;
+use crate::load::NodeLoadReport;
 use crate::machine::ControllerMachine;
 use bytes::Bytes;
 use map_sync::FOLLOW_TIME;
@@ -25,7 +30,7 @@ use proto::{
 use raftstore::{CallRejection, Group, Host, RaftMemberAddresses};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -88,11 +93,15 @@ pub struct ControllerHandle {
     host: Arc<Host>,
     /// This node's replica of group 0, while it has one.
     group: watch::Sender<Option<Group<ControllerMachine>>>,
+    /// Held while that replica is opened or dropped.
+    replica_changes: tokio::sync::Mutex<()>,
     settings: ControllerHandleConfig,
     standing: Mutex<OwnMembershipState>,
     map: watch::Sender<Option<Arc<ClusterMap>>>,
     /// The spaces of `map`, or of a later map.
     spaces: watch::Sender<Arc<Spaces>>,
+    /// The attributes of `map`, or of a later map.
+    attributes: watch::Sender<Arc<ClusterAttributes>>,
     /// The cluster's level as far as this node knows; never decreases.
     level: watch::Sender<FormatLevel>,
     /// Whether `level` is confirmed, rather than the initial value.
@@ -107,6 +116,7 @@ pub struct ControllerHandle {
     turn: AtomicUsize,
     /// While this node's replica leads.
     liveness: Mutex<Option<NodeFailureDetector>>,
+    load_source: OnceLock<Box<dyn Fn() -> Option<NodeLoadReport> + Send + Sync>>,
 }
 
 /// This node's membership in the cluster.
@@ -160,10 +170,12 @@ impl ControllerHandle {
         let handle = Arc::new(Self {
             host,
             group: watch::Sender::new(group),
+            replica_changes: tokio::sync::Mutex::default(),
             settings,
             standing,
             map: watch::Sender::new(None),
             spaces: watch::Sender::default(),
+            attributes: watch::Sender::default(),
             level: watch::Sender::new(FormatLevel::FIRST),
             is_level_found: watch::Sender::new(false),
             supposed: Mutex::new(FormatLevel::FIRST),
@@ -171,6 +183,7 @@ impl ControllerHandle {
             leader: Mutex::default(),
             turn: AtomicUsize::new(0),
             liveness: Mutex::default(),
+            load_source: OnceLock::new(),
         });
         let mut tasks = JoinSet::new();
         tasks.spawn(handle.clone().sync_map_from_replica());
@@ -178,6 +191,8 @@ impl ControllerHandle {
         tasks.spawn(handle.clone().discover_cluster_level());
         tasks.spawn(handle.clone().run_heartbeat_loop());
         tasks.spawn(handle.clone().run_leader_loop());
+        tasks.spawn(handle.clone().run_balancer());
+        tasks.spawn(handle.clone().look_for_successor());
         (handle, tasks)
     }
 
@@ -189,6 +204,11 @@ impl ControllerHandle {
     /// Follows the spaces of the map; none but `default` until one is known.
     pub fn spaces(&self) -> watch::Receiver<Arc<Spaces>> {
         self.spaces.subscribe()
+    }
+
+    /// Follows the attributes of the map; the defaults until one is known.
+    pub fn attributes(&self) -> watch::Receiver<Arc<ClusterAttributes>> {
+        self.attributes.subscribe()
     }
 
     /// Follows the cluster's level; the first until more is known.
@@ -272,7 +292,49 @@ impl ControllerHandle {
         change: ControllerChange,
         deadline: Duration,
     ) -> Result<ControllerReply, ExecuteError> {
-        let question = ControllerRpcRequest::Execute(ControllerCommand { expect, change });
+        self.request_execution(ControllerRpcRequest::Execute(ControllerCommand { expect, change }), deadline)
+            .await
+    }
+
+    /// As [`execute`](Self::execute), for a change that needs level 4.
+    ///
+    /// # Errors
+    /// [`ExecuteError`] says whether it may have been executed.
+    pub async fn execute_cluster_change(
+        &self,
+        expect: Option<Epoch>,
+        change: ClusterChange,
+        deadline: Duration,
+    ) -> Result<ControllerReply, ExecuteError> {
+        let left = self.require_cluster_commands(deadline).await?;
+        self.request_execution(
+            ControllerRpcRequest::ExecuteCluster(ClusterCommand::new(expect, change)),
+            left,
+        )
+        .await
+    }
+
+    /// Checks the cluster's level, because a leader of an earlier build could not say what is wrong. Returns the time left.
+    async fn require_cluster_commands(&self, deadline: Duration) -> Result<Duration, ExecuteError> {
+        let until = Instant::now() + deadline;
+        let left = || until.saturating_duration_since(Instant::now());
+        let check = || ClusterCommand::check_level(*self.level.borrow());
+        if check().is_err() {
+            // The upgrade may just have been finished through another node.
+            let current = self.history(None, deadline).await?.epoch;
+            if !self.learns_of(current, left()).await {
+                return Err(ExecuteError::Unreached("this node lacks the current map".to_owned()));
+            }
+            check()?;
+        }
+        Ok(left())
+    }
+
+    async fn request_execution(
+        &self,
+        question: ControllerRpcRequest,
+        deadline: Duration,
+    ) -> Result<ControllerReply, ExecuteError> {
         match self.call_leader(&question, deadline).await? {
             ControllerRpcResponse::Executed(answer) => Ok(answer?),
             other => Err(ExecuteError::Unknown(format!("unexpected response: {other:?}"))),
@@ -300,7 +362,28 @@ impl ControllerHandle {
         change: ControllerChange,
         deadline: Duration,
     ) -> Result<ShardMovePlan, ExecuteError> {
-        let question = ControllerRpcRequest::Plan(ControllerCommand { expect, change });
+        self.request_plan(ControllerRpcRequest::Plan(ControllerCommand { expect, change }), deadline).await
+    }
+
+    /// As [`plan`](Self::plan), for a change that needs level 4.
+    ///
+    /// # Errors
+    /// [`ExecuteError`], as the change itself would be refused.
+    pub async fn plan_cluster_change(
+        &self,
+        expect: Option<Epoch>,
+        change: ClusterChange,
+        deadline: Duration,
+    ) -> Result<ShardMovePlan, ExecuteError> {
+        let left = self.require_cluster_commands(deadline).await?;
+        self.request_plan(ControllerRpcRequest::PlanCluster(ClusterCommand::new(expect, change)), left).await
+    }
+
+    async fn request_plan(
+        &self,
+        question: ControllerRpcRequest,
+        deadline: Duration,
+    ) -> Result<ShardMovePlan, ExecuteError> {
         match self.call_leader(&question, deadline).await? {
             ControllerRpcResponse::Planned(plan) => Ok(plan?),
             other => Err(ExecuteError::Unknown(format!("unexpected response: {other:?}"))),
@@ -346,7 +429,14 @@ impl ControllerHandle {
     where
         F: Future<Output = Option<BTreeSet<NodeId>>>,
     {
-        let question = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
+        let decode =
+            |body: &[u8]| proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()));
+        let question = match decode(body)? {
+            ControllerRpcRequest::InLineage(lineage, request) if lineage <= self.map_lineage() => {
+                decode(&request)?
+            }
+            question => question,
+        };
         let word = match question {
             ControllerRpcRequest::Follow { above, wait_ms } => {
                 let wait = deadline.min(Duration::from_millis(u64::from(wait_ms))).min(FOLLOW_TIME);
@@ -364,6 +454,7 @@ impl ControllerHandle {
                 }
             }
             ControllerRpcRequest::Build => ControllerRpcResponse::Build(self.own_build()),
+            ControllerRpcRequest::Load => self.own_load(),
             question => self.handle_as_leader(&question).await,
         };
         Ok(Bytes::from(proto::encode(&word)))

@@ -40,6 +40,7 @@
 //!   As few shards as possible change their target, and none moves between groups whose shares are unchanged. A shard placed by
 //!   [`ShardMove`](proto::ControllerChange::ShardMove) stays until the next rebalance: a group is added, removed or reweighted,
 //!   or an operator sends [`ShardRebalance`](proto::ControllerChange::ShardRebalance).
+//! - From level 4 on, the [`ShardBalancer`] adds groups and departs from these counts, to give each node its share of bytes and requests.
 //! - A group's replicas are on distinct nodes in as many zones as possible. A draining or dead node gets none. A group keeps
 //!   a replica on a dead node until another node can take it.
 //! - Clients can query the maps of thousands of past epochs.
@@ -86,36 +87,55 @@
 //!
 //! # What is missing
 //!
-//! The replication factor is fixed at bootstrap. A move whose destination has permanently lost its quorum cannot end, since
-//! only the destination may report the outcome; the shard stays served by its owner. Placement considers weights and counts,
-//! not bytes or load.
+//! A move whose destination has permanently lost its quorum cannot end, since
+//! only the destination may report the outcome; the shard stays served by its owner. A shard is never split.
 
 mod api;
+mod attributes;
+mod backups;
+mod balance_plan;
+mod balancer;
 pub mod bounds;
+mod cluster_change;
 mod compat;
 mod controller;
 pub mod failpoint;
+mod given_up;
 mod handle;
+mod leader_preferences;
+mod lineage;
 mod liveness;
+mod load;
 mod machine;
 mod membership;
 pub mod placement;
+mod rebuild;
 mod seed;
 
 pub use api::{CONTROLLER_SERVICE, NodeBuildInfo, SPACE_USAGE_SERVICE, ShardMovePlan};
+pub use attributes::{AttributedMap, ClusterAttributes};
+pub use backups::{BackupChange, BackupRecord, BackupRun, BackupSchedule, BackupState};
+pub use balance_plan::{BalancePlan, BalancerState};
+pub use balancer::{BalanceSummary, NodeBalance, ShardBalancer, balancing_obstacle, growth_obstacle};
+pub use cluster_change::{ClusterChange, ClusterCommand};
 pub use controller::Controller;
+pub use given_up::GivenUpGroup;
 pub use handle::{
     ControllerHandle, ControllerHandleConfig, ExecuteError, InitialClusterLayout, NodeBuilds,
     check_all_support_level,
 };
+pub use leader_preferences::LeaderPreferences;
+pub use lineage::ControllerLineage;
 pub use liveness::drained_groups;
+pub use load::{ClusterLoad, NodeLoadReport, ShardLoad};
 pub use machine::ControllerMachine;
 pub use membership::{
     MembershipStep, NodeIncarnationStatus, ReportedGroupMembership, has_quorum, next_membership_step,
 };
+pub use rebuild::{ClusterSurvey, NodeSurveyReport, RebuildPlan, ReplicaSurveyReport};
 pub use seed::{
-    SeedQueryError, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age, fetch_map_and_spaces,
-    has_other_leader,
+    SeedQueryError, fetch_attributed_map, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age,
+    fetch_map_and_spaces, has_other_leader,
 };
 
 #[doc(hidden)]

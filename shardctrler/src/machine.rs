@@ -1,6 +1,7 @@
 //! The controller as a replicated state machine: encoded commands, results and snapshots.
 //!
-//! Commands are [`ControllerCommand`]s and results [`ControllerResult`]s, both encoded with [`proto::encode`]. The state is
+//! Commands are [`ControllerCommand`]s or [`ClusterCommand`]s and results [`ControllerResult`]s, all
+//! encoded with [`proto::encode`]. The state is
 //! small, so a copy is one snapshot, sent in chunks, and restarts if the state changes before the last chunk. raftstore
 //! bounds the restarts: if writers outrun a copy, it finishes the copy under one hold of its lock.
 
@@ -8,6 +9,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
+use crate::cluster_change::ClusterCommand;
 use crate::controller::Controller;
 use bytes::Bytes;
 use proto::{ControllerCommand, ControllerResult, Epoch};
@@ -43,11 +45,8 @@ impl ControllerMachine {
             Some(report) => self.controller.record_leader_report(report),
             None => self.controller.execute(command),
         };
-        if answer.is_ok() {
-            if leader_report.is_some() && self.controller.epoch() == epoch {
-                self.reconciled_epoch = Some(epoch);
-            }
-            self.copies.discard_all_snapshots();
+        if answer.is_ok() && leader_report.is_some() && self.controller.epoch() == epoch {
+            self.reconciled_epoch = Some(epoch);
         }
         answer
     }
@@ -55,9 +54,15 @@ impl ControllerMachine {
 
 impl Machine for ControllerMachine {
     fn apply(&mut self, at: ApplyContext, command: &[u8]) -> Bytes {
-        let command =
-            proto::decode(command).unwrap_or_else(|error| raftstore::panic_unreadable_command(at, &error));
-        Bytes::from(proto::encode(&self.execute_command(&command)))
+        let answer = match ClusterCommand::is_encoded_in(command) {
+            true => proto::decode(command).map(|command| self.controller.execute_cluster_command(&command)),
+            false => proto::decode(command).map(|command| self.execute_command(&command)),
+        };
+        let answer = answer.unwrap_or_else(|error| raftstore::panic_unreadable_command(at, &error));
+        if answer.is_ok() {
+            self.copies.discard_all_snapshots();
+        }
+        Bytes::from(proto::encode(&answer))
     }
 
     /// The controller does not use time: its driver detects failures by its own clock and submits commands.

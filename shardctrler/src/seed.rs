@@ -4,6 +4,7 @@
 //! A seed is only an address, so the node first asks for the seed's id.
 
 use crate::api::{CONTROLLER_SERVICE, ControllerRpcRequest, ControllerRpcResponse};
+use crate::attributes::AttributedMap;
 use bytes::Bytes;
 use proto::{ClusterMap, ControllerLevelAndSpaces, Epoch, GroupId, Incarnation, NodeId, Spaces};
 use raftstore::{CallError, HandshakeError, HandshakeRejection, Host};
@@ -53,13 +54,21 @@ pub async fn fetch_extended_map(
     host: &Host,
     address: &str,
 ) -> Result<(ClusterMap, ControllerLevelAndSpaces), SeedQueryError> {
+    fetch_attributed_map(host, address).await.map(|view| (view.map, view.extension))
+}
+
+/// As [`fetch_cluster_map`], with everything that travels with the map.
+///
+/// # Errors
+/// [`SeedQueryError`].
+pub async fn fetch_attributed_map(host: &Host, address: &str) -> Result<AttributedMap, SeedQueryError> {
     let seed = host.who_is(address).await.map_err(|error| classify_handshake_error(address, error))?;
     host.locate(seed, address);
     match call_node(host, seed, address, &ControllerRpcRequest::Follow { above: Epoch(0), wait_ms: 0 }).await
     {
-        Ok(ControllerRpcResponse::Map(map)) => Ok((*map, ControllerLevelAndSpaces::default())),
-        Ok(ControllerRpcResponse::ExtendedMap(map, extension)) => Ok((*map, extension)),
-        Ok(_) => Err(SeedQueryError::Unreached(format!("{seed} at {address} does not know the map yet"))),
+        Ok(response) => response.into_map().ok_or_else(|| {
+            SeedQueryError::Unreached(format!("{seed} at {address} does not know the map yet"))
+        }),
         Err(error) => Err(SeedQueryError::Unreached(format!("{seed} at {address}: {error}"))),
     }
 }

@@ -1,7 +1,10 @@
 //! Fuzz tests of the controller's requests and responses.
 
+use super::golden::{sample_changes, sample_map};
 use super::{ControllerRpcRequest, ControllerRpcResponse, NodeBuildInfo, NodeHeartbeat, ShardMovePlan};
 use crate::Controller;
+use crate::cluster_change::ClusterCommand;
+use crate::load::{NodeLoadReport, ShardLoad};
 use damage::damaged;
 use memory::Bound;
 use proptest::prelude::*;
@@ -43,9 +46,13 @@ fn sample_messages() -> Vec<Vec<u8>> {
         ControllerRpcRequest::Plan(rebalance),
         ControllerRpcRequest::Silence { node, incarnation, relay: true },
         ControllerRpcRequest::Build,
+        ControllerRpcRequest::InLineage(crate::ControllerLineage(3), vec![1, 7]),
+        ControllerRpcRequest::Load,
     ];
     let moves = vec![PlannedMove { shard: ShardId(7), from: GroupId(1), to: GroupId(2) }; 3];
+    let shards = [(ShardId(300), ShardLoad { bytes: 1 << 40, ..ShardLoad::default() })].into();
     let words = [
+        ControllerRpcResponse::Load(NodeLoadReport { shards, ..NodeLoadReport::default() }),
         ControllerRpcResponse::Executed(Err(ControllerError::Stale { why: "why".into() })),
         ControllerRpcResponse::Unknown("why".into()),
         ControllerRpcResponse::NotLeader(Some(node)),
@@ -55,9 +62,12 @@ fn sample_messages() -> Vec<Vec<u8>> {
         ControllerRpcResponse::ExtendedMap(Box::new(map), ControllerLevelAndSpaces::implied(spaces)),
         ControllerRpcResponse::Build(NodeBuildInfo::legacy_build(false)),
         ControllerRpcResponse::Planned(Ok(ShardMovePlan { epoch: Epoch(4), moves })),
+        ControllerRpcResponse::from_map(sample_map()),
         ControllerRpcResponse::Silent(Some(7)),
     ];
-    questions.iter().map(proto::encode).chain(words.iter().map(proto::encode)).collect()
+    let execute = |(change, _)| ControllerRpcRequest::ExecuteCluster(ClusterCommand::new(None, change));
+    let changes = Vec::from_iter(sample_changes().into_iter().map(execute));
+    questions.iter().chain(&changes).map(proto::encode).chain(words.iter().map(proto::encode)).collect()
 }
 
 /// Decodes `bytes` as a request and as a response.

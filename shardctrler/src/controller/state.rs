@@ -1,5 +1,6 @@
 //! The types of the controller's state.
 
+use crate::attributes::ClusterAttributes;
 use crate::bounds::{COPY_BYTES_PER_SECOND_DEFAULT, DEAD_AFTER_DEFAULT_MS, MOVES_DEFAULT};
 use crate::liveness::is_drained_group;
 use crate::membership::NodeIncarnationStatus;
@@ -12,7 +13,7 @@ use proto::{
 use std::collections::BTreeMap;
 
 /// The controller's state, without the history and the groups' leaders.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ClusterState {
     /// The version of this state.
     pub(super) epoch: Epoch,
@@ -29,6 +30,8 @@ pub(super) struct ClusterState {
     pub(super) moves: BTreeMap<ShardId, ActiveShardMove>,
     /// Failed moves, only of shards that still need to move.
     pub(super) setbacks: BTreeMap<ShardId, MoveFailureRecord>,
+    /// At their defaults below level 4.
+    pub(super) attributes: ClusterAttributes,
 }
 
 impl Default for ClusterState {
@@ -50,6 +53,7 @@ impl Default for ClusterState {
             shards: Vec::new(),
             moves: BTreeMap::new(),
             setbacks: BTreeMap::new(),
+            attributes: ClusterAttributes::default(),
         }
     }
 }

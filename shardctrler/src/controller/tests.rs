@@ -1,15 +1,20 @@
 //! Tests of the controller's rules. The shared fixture checks after every command that the invariants hold and that a
 //! rejection changed nothing.
 
+mod balancing;
 mod controller_group;
+mod give_up;
 mod groups;
+mod leader_location;
 mod members;
 mod moves;
 mod nodes;
 mod random;
+mod replication;
 mod spaces;
 
 use super::*;
+use crate::cluster_change::{ClusterChange, ClusterCommand};
 use crate::membership::{MembershipStep, ReportedGroupMembership, next_membership_step};
 use proto::{
     AddGroupsSpec, BootstrapConfig, Incarnation, MembersReport, MoveCancellationState, MoveView, NodeId,
@@ -65,8 +70,24 @@ impl ControllerFixture {
     }
 
     pub(crate) fn command(&mut self, command: &ControllerCommand) -> ControllerResult {
+        self.execute_checked(command, Controller::execute)
+    }
+
+    /// Raises the cluster to the latest level, and applies the change.
+    pub(crate) fn apply_cluster_change(&mut self, change: ClusterChange) -> ControllerResult {
+        if self.controller.level() < FormatLevel::LATEST {
+            self.apply_change(ControllerChange::Raise { level: FormatLevel::LATEST }).unwrap();
+        }
+        self.execute_checked(&ClusterCommand::new(None, change), Controller::execute_cluster_command)
+    }
+
+    fn execute_checked<C: std::fmt::Debug>(
+        &mut self,
+        command: &C,
+        execute: fn(&mut Controller, &C) -> ControllerResult,
+    ) -> ControllerResult {
         let before = self.controller.clone();
-        let answer = self.controller.execute(command);
+        let answer = execute(&mut self.controller, command);
         self.check();
         let (epoch, state) = (self.controller.epoch(), &self.controller.state);
         if epoch == before.epoch() {

@@ -1,11 +1,26 @@
 //! Read-only views of the state.
 
 use super::Controller;
+use crate::attributes::{AttributedMap, ClusterAttributes};
 use proto::{
     ClusterMap, ControllerError, Epoch, GroupView, MoveView, NodeView, ShardMap, ShardMoveFailuresView,
 };
 
 impl Controller {
+    /// The cluster's attributes.
+    pub fn attributes(&self) -> &ClusterAttributes {
+        &self.state.attributes
+    }
+
+    /// The current map, with everything that travels with it.
+    ///
+    /// # Errors
+    /// [`ControllerError::Unborn`].
+    pub fn attributed_map(&self) -> Result<AttributedMap, ControllerError> {
+        let (attributes, extension) = (self.attributes().clone(), self.extension.clone());
+        Ok(AttributedMap { map: self.cluster_map()?, attributes, extension })
+    }
+
     /// Each shard's owner and target at `epoch`, or currently if that is `None`.
     ///
     /// # Errors

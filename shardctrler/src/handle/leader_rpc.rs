@@ -8,12 +8,15 @@ use super::{
 };
 use crate::Controller;
 use crate::api::{CONTROLLER_SERVICE, ControllerRpcRequest, ControllerRpcResponse, ShardMovePlan};
+use crate::cluster_change::ClusterCommand;
 use crate::failpoint::{Failpoint, hit_failpoint};
+use crate::lineage::ControllerLineage;
 use crate::liveness::NodeFailureDetector;
 use crate::machine::ControllerMachine;
 use bytes::Bytes;
 use proto::{
     ControllerChange, ControllerCommand, ControllerError, ControllerResult, GroupId, NodeId, NodeState,
+    PlannedMove,
 };
 use raftstore::{CallError, Group, ProposeError, ReadError};
 use std::sync::PoisonError;
@@ -27,7 +30,12 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 impl ControllerHandle {
     /// Handles the requests that only the leader may answer.
     pub(super) async fn handle_as_leader(&self, question: &ControllerRpcRequest) -> ControllerRpcResponse {
-        let Some(group) = self.group() else { return ControllerRpcResponse::NotLeader(self.leader()) };
+        let lineage = self.map_lineage();
+        // The replica of a replaced controller runs until the node has dropped it.
+        let is_current =
+            |machine: &ControllerMachine| ControllerLineage::of(machine.controller().epoch()) >= lineage;
+        let group = self.group().filter(|group| lineage.0 == 0 || group.read_stale(is_current));
+        let Some(group) = group else { return ControllerRpcResponse::NotLeader(self.leader()) };
         let leader =
             || ControllerRpcResponse::NotLeader(group.leader().filter(|leader| *leader != self.host.node()));
         // This leader may be deposed without knowing it, or the group has no quorum.
@@ -43,15 +51,15 @@ impl ControllerHandle {
                 }
             }
             ControllerRpcRequest::Plan(command) => {
-                let plan = |machine: &ControllerMachine| {
-                    let controller = machine.controller();
+                plan_moves(&group, |controller| {
                     controller.check_group_ids(&command.change)?;
-                    controller.plan(command).map(|moves| ShardMovePlan { epoch: controller.epoch(), moves })
-                };
-                match group.read(plan).await {
-                    Ok(plan) => ControllerRpcResponse::Planned(plan),
-                    Err(error) => read_error_response(error),
-                }
+                    controller.plan(command)
+                })
+                .await
+            }
+            ControllerRpcRequest::ExecuteCluster(command) => propose_cluster_command(&group, command).await,
+            ControllerRpcRequest::PlanCluster(command) => {
+                plan_moves(&group, |controller| controller.plan_cluster_command(command)).await
             }
             ControllerRpcRequest::Alive(sign) => match self.lock_liveness().as_mut() {
                 Some(liveness) => {
@@ -69,8 +77,10 @@ impl ControllerHandle {
                 }
                 None => leader(),
             },
+            ControllerRpcRequest::InLineage(..) => ControllerRpcResponse::NotLeader(None),
             ControllerRpcRequest::Follow { .. }
             | ControllerRpcRequest::Member { .. }
+            | ControllerRpcRequest::Load
             | ControllerRpcRequest::Build => {
                 unreachable!("not for the controller's leader alone")
             }
@@ -177,7 +187,10 @@ impl ControllerHandle {
             turn = turn.wrapping_add(1);
             let word = match &next {
                 None => self.call_local_replica(question, until).await,
-                Some((node, address)) => self.call_node(*node, address, question, until).await,
+                Some((node, address)) => {
+                    let (fenced, until) = (self.in_own_lineage(question), attempt_deadline(question, until));
+                    self.call_node(*node, address, fenced.as_ref().unwrap_or(question), until).await
+                }
             };
             let mut leader = None;
             why = match word {
@@ -277,7 +290,30 @@ async fn propose_at_checked_epoch(
     ControllerRpcResponse::Busy("the shard map keeps changing concurrently".to_owned())
 }
 
-async fn propose(group: &Group<ControllerMachine>, command: &ControllerCommand) -> ControllerRpcResponse {
+async fn plan_moves(
+    group: &Group<ControllerMachine>,
+    plan: impl Fn(&Controller) -> Result<Vec<PlannedMove>, ControllerError>,
+) -> ControllerRpcResponse {
+    let plan = |machine: &ControllerMachine| {
+        let controller = machine.controller();
+        plan(controller).map(|moves| ShardMovePlan { epoch: controller.epoch(), moves })
+    };
+    group.read(plan).await.map_or_else(read_error_response, ControllerRpcResponse::Planned)
+}
+
+/// Proposes a command only if every replica can read it. The level never falls, so the check needs no fence.
+async fn propose_cluster_command(
+    group: &Group<ControllerMachine>,
+    command: &ClusterCommand,
+) -> ControllerRpcResponse {
+    match group.read(|machine| ClusterCommand::check_level(machine.controller().level())).await {
+        Ok(Ok(())) => propose(group, command).await,
+        Ok(Err(refused)) => ControllerRpcResponse::Executed(Err(refused)),
+        Err(error) => read_error_response(error),
+    }
+}
+
+async fn propose(group: &Group<ControllerMachine>, command: &impl bincode::Encode) -> ControllerRpcResponse {
     match group.propose(Bytes::from(proto::encode(command))).await {
         Ok(answer) => match proto::decode::<ControllerResult>(&answer) {
             Ok(answer) => ControllerRpcResponse::Executed(answer),
@@ -305,20 +341,24 @@ fn attempt_deadline(question: &ControllerRpcRequest, until: Instant) -> Instant 
 /// The timeout of one attempt; `None` if the request cannot be resent and so gets all the remaining time.
 fn attempt_timeout(question: &ControllerRpcRequest) -> Option<Duration> {
     match question {
-        ControllerRpcRequest::Execute(_) => None,
+        ControllerRpcRequest::Execute(_) | ControllerRpcRequest::ExecuteCluster(_) => None,
         ControllerRpcRequest::Alive(_) => Some(HEARTBEAT_TIMEOUT),
+        // The request inside has its own limit.
+        ControllerRpcRequest::InLineage(..) => None,
         ControllerRpcRequest::Follow { wait_ms, .. } => {
             Some(Duration::from_millis(u64::from(*wait_ms)) + ATTEMPT_TIME_MAX)
         }
         ControllerRpcRequest::History(_)
         | ControllerRpcRequest::Member { .. }
         | ControllerRpcRequest::Plan(_)
+        | ControllerRpcRequest::PlanCluster(_)
         | ControllerRpcRequest::Silence { .. }
+        | ControllerRpcRequest::Load
         | ControllerRpcRequest::Build => Some(ATTEMPT_TIME_MAX),
     }
 }
 
 /// Whether resending the request could execute it twice.
 fn is_non_idempotent(question: &ControllerRpcRequest) -> bool {
-    matches!(question, ControllerRpcRequest::Execute(_))
+    matches!(question, ControllerRpcRequest::Execute(_) | ControllerRpcRequest::ExecuteCluster(_))
 }

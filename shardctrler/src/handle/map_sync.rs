@@ -4,6 +4,7 @@
 
 use super::{ATTEMPT_TIME_MAX, ControllerHandle, HEARTBEAT_INTERVAL, has_leader_contact};
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse};
+use crate::attributes::{AttributedMap, ClusterAttributes};
 use crate::machine::ControllerMachine;
 use proto::{ClusterMap, ControllerLevelAndSpaces, Epoch, NodeId, NodeView, Spaces};
 use raftstore::{CallError, Group, sleep_aligned};
@@ -26,12 +27,17 @@ impl ControllerHandle {
         self.learn_extended(map, ControllerLevelAndSpaces::implied(spaces));
     }
 
-    /// Installs a map and its extension, unless a later one is known. A reader that sees the map also sees its spaces.
-    pub fn learn_extended(
-        &self,
-        map: ClusterMap,
-        ControllerLevelAndSpaces { level, spaces }: ControllerLevelAndSpaces,
-    ) {
+    /// Installs a map and its extension, unless a later one is known.
+    pub fn learn_extended(&self, map: ClusterMap, extension: ControllerLevelAndSpaces) {
+        self.learn_attributed(AttributedMap::without_attributes(map, extension));
+    }
+
+    /// Installs a map, unless a later one is known. A reader that sees the map also sees its spaces and attributes.
+    pub fn learn_attributed(&self, AttributedMap { map, attributes, extension }: AttributedMap) {
+        let ControllerLevelAndSpaces { level, spaces } = extension;
+        if !self.host.adopt_cluster(&map, level) {
+            return tracing::warn!(node = %self.host.node(), "ignores the map of another cluster of the same name");
+        }
         let epoch = map.shard_map.epoch;
         if self.own_node_view(&map).is_some_and(|view| view.spec.incarnation == self.host.incarnation()) {
             let mut standing = self.lock_own_membership();
@@ -40,15 +46,33 @@ impl ControllerHandle {
         self.map.send_if_modified(|known| {
             let later = known.as_ref().is_none_or(|known| known.shard_map.epoch < epoch);
             if later {
+                if known.is_none() {
+                    self.warn_of_ignored_replicas(&map);
+                }
                 self.update_peer_addresses(known.as_deref(), &map);
                 // Before the map, so that a reader who sees the map sees these, too.
                 *self.agreed.lock().unwrap_or_else(PoisonError::into_inner) = level;
                 self.vouch(level);
                 self.spaces.send_replace(Arc::new(spaces));
+                if **self.attributes.borrow() != attributes {
+                    self.attributes.send_replace(Arc::new(attributes));
+                }
                 *known = Some(Arc::new(map));
             }
             later
         });
+    }
+
+    /// The controller's first leader founds the cluster with its own setting, which the other members may not share.
+    fn warn_of_ignored_replicas(&self, map: &ClusterMap) {
+        let replicas = map.settings.replicas;
+        if let Some(layout) = self.settings.birth.filter(|layout| layout.replicas != replicas) {
+            tracing::warn!(
+                node = %self.host.node(),
+                "the setting replicas = {} has no effect: the cluster keeps {replicas}, which `flotilla replicas set` changes",
+                layout.replicas
+            );
+        }
     }
 
     /// Passes new and changed peer addresses from the map to the transport.
@@ -68,15 +92,23 @@ impl ControllerHandle {
 
     pub(super) async fn poll_newer_map(&self, above: Epoch, until: Instant) -> ControllerRpcResponse {
         let later = self.wait_for_map(|known| known > above, until).await;
-        let Some(map) = later.map(|map| Box::new(ClusterMap::clone(&map))) else {
-            return ControllerRpcResponse::Nothing;
-        };
+        later
+            .and_then(|_| self.attributed_map())
+            .map_or(ControllerRpcResponse::Nothing, ControllerRpcResponse::from_map)
+    }
+
+    /// The latest map that this node knows, with everything that travels with it.
+    pub fn attributed_map(&self) -> Option<AttributedMap> {
+        // The other parts change only under the map's lock.
+        let known = self.map.borrow();
+        let map = ClusterMap::clone(known.as_ref()?);
         let level = *self.agreed.lock().unwrap_or_else(PoisonError::into_inner);
         let extension = ControllerLevelAndSpaces { level, spaces: Spaces::clone(&self.spaces.borrow()) };
-        match extension == ControllerLevelAndSpaces::default() {
-            true => ControllerRpcResponse::Map(map),
-            false => ControllerRpcResponse::ExtendedMap(map, extension),
-        }
+        Some(AttributedMap {
+            map,
+            attributes: ClusterAttributes::clone(&self.attributes.borrow()),
+            extension,
+        })
     }
 
     /// Waits for a map whose epoch satisfies `is_wanted`; `None` on timeout.
@@ -90,7 +122,7 @@ impl ControllerHandle {
         timeout_at(until, wanted).await.ok()?.ok()?.clone()
     }
 
-    fn epoch(&self) -> Epoch {
+    pub(super) fn epoch(&self) -> Epoch {
         self.map.borrow().as_ref().map_or(Epoch(0), |map| map.shard_map.epoch)
     }
 
@@ -135,11 +167,10 @@ impl ControllerHandle {
             let known = self.epoch();
             let later = group.read_stale(|machine| {
                 let controller = machine.controller();
-                let map = (controller.epoch() > known).then(|| controller.cluster_map().ok()).flatten()?;
-                Some((map, controller.extension().clone()))
+                (controller.epoch() > known).then(|| controller.attributed_map().ok()).flatten()
             });
-            if let Some((map, extension)) = later {
-                self.learn_extended(map, extension);
+            if let Some(map) = later {
+                self.learn_attributed(map);
             }
             if applied.changed().await.is_err() {
                 return;
@@ -164,14 +195,15 @@ impl ControllerHandle {
                 Some((node, address)) => self.call_node(*node, address, &question, until).await,
                 None => Err(CallError::NotDelivered("no other node is known".to_owned())),
             };
-            match response {
-                Ok(ControllerRpcResponse::Map(map)) => self.learn(*map),
-                Ok(ControllerRpcResponse::ExtendedMap(map, extension)) => {
-                    self.learn_extended(*map, extension)
+            match response.map(ControllerRpcResponse::into_map) {
+                Ok(Some(other)) if !self.host.adopt_cluster(&other.map, other.extension.level) => {
+                    turn += 1;
+                    sleep(HEARTBEAT_INTERVAL).await;
                 }
+                Ok(Some(map)) => self.learn_attributed(map),
                 // Try the next node: this one may be following us, and then neither would advance.
-                Ok(ControllerRpcResponse::Nothing) => turn += 1,
-                Ok(_) | Err(_) => {
+                Ok(None) => turn += 1,
+                Err(_) => {
                     turn += 1;
                     sleep(HEARTBEAT_INTERVAL).await;
                 }

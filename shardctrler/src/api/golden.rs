@@ -1,0 +1,142 @@
+//! Golden bytes of every [`ClusterChange`] and of the [`ClusterAttributes`], in logs, snapshots and messages.
+
+use super::{ControllerRpcRequest, ControllerRpcResponse};
+use crate::attributes::{AttributedMap, ClusterAttributes};
+use crate::backups::{BackupChange, BackupRecord, BackupRun, BackupSchedule, BackupState};
+use crate::balance_plan::{BalancePlan, BalancerState};
+use crate::cluster_change::{ClusterChange, ClusterCommand};
+use crate::controller::Controller;
+use crate::controller::tests::ControllerFixture;
+use crate::given_up::GivenUpGroup;
+use crate::leader_preferences::LeaderPreferences;
+use proto::{Epoch, GroupId, NodeId, RateLimitSubject, Revision, ShardId, ShardSet};
+
+const GROUP: GroupId = GroupId(2);
+const NODE: NodeId = NodeId(3);
+const SHARD: ShardId = ShardId(4);
+
+fn schedule() -> BackupSchedule {
+    BackupSchedule { destination: "d".into(), interval_ms: 5, offset_ms: 6, keep: 7, without_files: true }
+}
+
+fn record() -> BackupRecord {
+    BackupRecord { taken_ms: 8, location: "l".into() }
+}
+
+/// Without the version byte.
+fn bytes_of(part: &impl bincode::Encode) -> Vec<u8> {
+    proto::encode(part).split_off(1)
+}
+
+/// Each kind of change, with its bytes.
+pub(super) fn sample_changes() -> Vec<(ClusterChange, Vec<u8>)> {
+    use ClusterChange as Change;
+    let plan = BalancePlan {
+        new_groups: 9,
+        targets: [(SHARD, GROUP)].into(),
+        swaps: vec![[(GROUP, NODE); 2]],
+        leaders: [(GROUP, NODE)].into(),
+    };
+    let scheduled = BackupChange::Schedule { schedule: Some(schedule()), now_ms: 9 };
+    let finished = BackupChange::Finish { version: 9, is_written: true, good: None, error: Some("e".into()) };
+    let limit = Change::SetRateLimit { subject: RateLimitSubject::token("t"), per_second: Some(8) };
+    let rebuild = Change::Rebuild { group_last: GROUP, rebuilt: sample_map().into() };
+    vec![
+        (Change::SetReplicas { replicas: 5 }, vec![0, 5]),
+        (Change::Balance(plan), vec![1, 9, 1, 4, 2, 1, 2, 3, 2, 3, 1, 2, 3]),
+        (Change::SetBalancing { is_on: true }, vec![2, 1]),
+        (Change::GiveUpGroup { group: GROUP, revision_floor: Revision(9) }, vec![3, 2, 9]),
+        (Change::FinishGiveUp { group: GROUP }, vec![4, 2]),
+        (Change::ForgetGroup { group: GROUP }, vec![5, 2]),
+        (Change::Backup(scheduled), vec![6, 0, 1, 1, b'd', 5, 6, 7, 1, 9]),
+        (Change::Backup(BackupChange::Begin { version: 9, node: NODE, now_ms: 8 }), vec![6, 1, 9, 3, 8]),
+        (Change::Backup(finished), vec![6, 2, 9, 1, 0, 1, 1, b'e']),
+        (Change::Backup(BackupChange::Record(record())), vec![6, 3, 8, 1, b'l']),
+        (Change::SetLeaderZone { zone: Some("z".into()) }, vec![7, 1, 1, b'z']),
+        (Change::SetRoundTrips { node: NODE, round_trips_ms: [(NodeId(4), 9)].into() }, vec![8, 3, 1, 4, 9]),
+        (limit, vec![9, 1, 1, b't', 1, 8]),
+        (rebuild, [vec![10, 2], bytes_of(&sample_map())].concat()),
+    ]
+}
+
+/// A map whose attributes have something of everything.
+pub(super) fn sample_map() -> AttributedMap {
+    let given_up = GivenUpGroup {
+        epoch: Epoch(7),
+        shards: [SHARD].into_iter().collect(),
+        successor: GroupId(5),
+        reverted_shards: ShardSet::default(),
+        revision_floor: Revision(9),
+        is_finished: true,
+    };
+    let attributes = ClusterAttributes {
+        balancer: BalancerState {
+            is_off: true,
+            has_removed_group: false,
+            has_moved_shards: true,
+            pinned: [SHARD].into(),
+            leaders: [(GROUP, NODE)].into(),
+        },
+        given_up: [(GROUP, given_up)].into(),
+        backups: BackupState {
+            version: 9,
+            schedule: Some(schedule()),
+            scheduled_since_ms: 8,
+            running: Some(BackupRun { node: NODE, started_ms: 7 }),
+            completed: None,
+            failures: 6,
+            last_failure: Some((NODE, "e".into())),
+            last_good: Some(record()),
+        },
+        leaders: LeaderPreferences {
+            zone: Some("z".into()),
+            round_trips_ms: [(NODE, [(NodeId(4), 9)].into())].into(),
+        },
+        rate_limits: [(RateLimitSubject::space("s"), 8)].into(),
+    };
+    AttributedMap { attributes, ..ControllerFixture::bootstrapped(1, 1).controller.attributed_map().unwrap() }
+}
+
+/// The commands' bytes are stable, and the decoder of earlier builds refuses them.
+#[test]
+fn golden_commands() {
+    for (change, bytes) in sample_changes() {
+        let (command, entry) =
+            (ClusterCommand::new(Some(Epoch(7)), change), [vec![1, 2, 1, 7], bytes].concat());
+        assert_eq!(proto::encode(&command), entry, "{command:?}");
+        assert_eq!(proto::decode(&entry), Ok(command.clone()));
+        assert!(proto::decode::<proto::ControllerCommand>(&entry).is_err());
+        assert_eq!(bytes_of(&ControllerRpcRequest::ExecuteCluster(command.clone()))[0], 8);
+        assert_eq!(bytes_of(&ControllerRpcRequest::PlanCluster(command))[0], 9);
+    }
+}
+
+/// The attributes' bytes are stable, and follow the map in a response.
+#[test]
+fn golden_attributes() {
+    let view = sample_map();
+    let parts = [
+        vec![1, 13],
+        bytes_of(&view.map),
+        vec![1, 0, 1, 1, 4, 1, 2, 3],
+        vec![1, 2, 7, 1, 16, 5, 0, 9, 1],
+        vec![9, 1, 1, b'd', 5, 6, 7, 1, 8, 1, 3, 7, 0, 6, 1, 3, 1, b'e', 1, 8, 1, b'l'],
+        vec![1, 1, b'z', 1, 3, 1, 4, 9],
+        vec![1, 0, 1, b's', 8],
+    ];
+    assert_eq!(proto::encode(&ControllerRpcResponse::from_map(view.clone())), parts.concat());
+    assert_eq!(proto::decode::<ControllerRpcResponse>(&parts.concat()).unwrap().into_map(), Some(view));
+}
+
+/// A snapshot ends with the level and spaces, as in earlier releases, unless it has attributes.
+#[test]
+fn snapshots_end_with_the_attributes() {
+    let mut rig = ControllerFixture::bootstrapped(3, 1);
+    for is_on in [true, false] {
+        rig.apply_cluster_change(ClusterChange::SetBalancing { is_on }).unwrap();
+        let attributes = if is_on { Vec::new() } else { bytes_of(&(1_u8, rig.controller.attributes())) };
+        let snapshot = proto::encode(&rig.controller);
+        assert!(snapshot.ends_with(&[bytes_of(rig.controller.extension()), attributes].concat()));
+        assert_eq!(proto::decode::<Controller>(&snapshot).as_ref(), Ok(&rig.controller));
+    }
+}
