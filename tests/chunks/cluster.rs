@@ -76,6 +76,7 @@ impl SimulatedCluster {
         let membership = Membership { epoch: Epoch(1), level: FormatLevel::LATEST, nodes: Vec::new() };
         let network = Arc::new(Mutex::new(Network {
             membership,
+            replicas: 3,
             spaces: None,
             servers: BTreeMap::new(),
             isolated: BTreeSet::new(),
@@ -137,6 +138,12 @@ impl SimulatedCluster {
         self.change_map(|nodes| nodes.retain(|view| view.node.0 != node));
         self.kill(node);
         self.nodes.lock().remove(&node);
+    }
+
+    /// Changes the replication factor in the shard map.
+    pub fn set_replicas(&self, replicas: usize) {
+        self.network.lock().replicas = replicas;
+        self.change_map(|_| {});
     }
 
     fn change_map(&self, change: impl FnOnce(&mut Vec<NodeView>)) {
@@ -395,10 +402,10 @@ impl SimulatedCluster {
         assert_eq!(self.settle().await, 0, "a blob has no owner");
     }
 
-    /// Waits until no blob is pending or released, and the disks hold three copies of each committed chunk and nothing else.
+    /// Waits until no blob is pending or released, and the disks hold all copies of each committed chunk and nothing else.
     /// Returns the number of committed blobs.
     pub async fn settle(&self) -> usize {
-        let copies = self.nodes_in(NodeState::Up).len().min(3);
+        let copies = self.nodes_in(NodeState::Up).len().min(self.network.lock().replicas);
         let mut blobs = Vec::new();
         let is_settled = async || {
             let records = self.keys(chunks::SPACE).into_iter().filter(|(key, _)| !key.starts_with("nodes/"));

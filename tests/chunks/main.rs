@@ -25,6 +25,7 @@ mod nodes;
 mod objects;
 mod ownerless;
 mod process;
+mod replication;
 mod series;
 mod store;
 

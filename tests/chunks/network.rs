@@ -16,6 +16,7 @@ const DATA_BYTES_MIN: usize = 4 << 10;
 
 pub(crate) struct Network {
     pub(crate) membership: Membership,
+    pub(crate) replicas: usize,
     /// `None` unless a test tracks them.
     pub(crate) spaces: Option<Spaces>,
     pub(crate) servers: BTreeMap<NodeId, (Arc<Process>, Chunks)>,
@@ -48,6 +49,11 @@ impl Endpoint {
 impl Cluster for Endpoint {
     fn membership(&self) -> Option<Membership> {
         Some(self.network.lock().membership.clone())
+    }
+
+    fn membership_and_replicas(&self) -> Option<(Membership, usize)> {
+        let network = self.network.lock();
+        Some((network.membership.clone(), network.replicas))
     }
 
     /// That of a small node.

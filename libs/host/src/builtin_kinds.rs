@@ -4,6 +4,7 @@ use crate::clock::CLOCK_SPACE;
 use crate::cluster_settings::SettingsData;
 use crate::data_kind::{DataFinding, DataKind, DataSpace};
 use crate::host::Host;
+use crate::lost_shards::CentralKey;
 use crate::service::Service;
 use chunks::{ChunkCensus, RESTORE_SPACE};
 use futures_util::future::BoxFuture;
@@ -41,6 +42,14 @@ impl DataKind for KeyData {
         ]
     }
 
+    fn central_keys(&self) -> Vec<CentralKey> {
+        vec![CentralKey::new(
+            access::SPACE,
+            "{tokens}",
+            "the tokens, which a node writes again as it last read them",
+        )]
+    }
+
     fn findings<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<Vec<DataFinding>, Error>> {
         let unfinished = host.chunks().is_ok_and(|storage| storage.is_restoring()).then(|| {
             DataFinding::warning(
@@ -64,6 +73,15 @@ impl DataKind for ChunkData {
         let why =
             "it records which chunks exist; to free their room, delete the files, topics, logs or metrics";
         vec![DataSpace::new(chunks::SPACE).required(why)]
+    }
+
+    fn central_keys(&self) -> Vec<CentralKey> {
+        let marker = CentralKey::new(
+            chunks::SPACE,
+            chunks::LOST_PLACEMENT_KEY,
+            "the placement of chunks, which the nodes compute again",
+        );
+        vec![marker.rewritten_by(|_, now_ms| proto::encode(&now_ms))]
     }
 
     fn missing_copies<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Option<String>> {
@@ -95,7 +113,7 @@ impl DataKind for ChunkData {
 }
 
 fn census_findings(census: &ChunkCensus) -> Vec<DataFinding> {
-    let (lost, [unfound, single, ..]) = (census.lost_chunks, census.by_copies);
+    let (lost, unfound, single) = (census.lost_chunks, census.chunks_with(0), census.chunks_with(1));
     let mut findings = Vec::new();
     if lost > 0 {
         findings.push(DataFinding::loss(

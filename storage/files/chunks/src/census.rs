@@ -13,9 +13,8 @@ use crate::losses;
 use crate::message::ChunkError;
 use crate::node::ChunkNode;
 use crate::pacing::DutyCycle;
-use crate::placement::COPIES;
 use crate::records::{COMMITTED, parse_blob_record};
-use crate::status::ChunkCensus;
+use crate::status::{ChunkCensus, empty_copy_counts};
 use client::Value;
 use proto::{NodeId, WritePrecondition};
 use record::{CensusRecord, CensusTally, CensusTrigger};
@@ -65,7 +64,9 @@ pub(crate) async fn count_without(
 fn summarise(last: Option<&CensusTally>, lost_chunks: usize) -> ChunkCensus {
     let unknown = ChunkCensus { lost_chunks: lost_chunks as u64, ..ChunkCensus::default() };
     last.map_or(unknown.clone(), |last| ChunkCensus {
-        by_copies: last.by_copies,
+        by_copies: last.by_copies.clone(),
+        generation: last.generation,
+        counted_nodes: last.heard.iter().map(|node| node.0).collect(),
         copies_wanted: last.copies_wanted as u64,
         ended_ms: Some(last.saved_ms),
         took_ms: last.saved_ms.saturating_sub(last.began_ms),
@@ -139,11 +140,11 @@ async fn poll(node: &Arc<ChunkNode>, awaited: &mut Option<(u64, u64)>) -> Result
         || CensusTally {
             node: node.id,
             generation: placement.generation,
-            copies_wanted: placement.copies.min(COPIES),
+            copies_wanted: placement.copies,
             began_ms: now_ms,
             saved_ms: now_ms,
             next_slot: 0,
-            by_copies: [0; COPIES + 1],
+            by_copies: empty_copy_counts(placement.copies),
             heard: BTreeSet::new(),
             is_partial: false,
         },
@@ -231,8 +232,9 @@ impl CensusRun<'_> {
             false => losses::needed(&node.records, &unlisted).await?.len(),
         };
         self.tally.by_copies[0] += without_copy as u64;
+        let copies_max = self.tally.by_copies.len() - 1;
         for copies in expected.iter().map(|chunk| holders.copies(*chunk)).filter(|copies| *copies > 0) {
-            self.tally.by_copies[copies.min(COPIES)] += 1;
+            self.tally.by_copies[copies.min(copies_max)] += 1;
         }
         self.tally.heard.extend(holders.listings().map(|(holder, _)| holder));
         self.tally.is_partial |= !holders.silent.is_empty();

@@ -11,10 +11,18 @@ use std::time::Duration;
 /// abandons the restore.
 pub const RESTORE_SPACE: &str = "flotilla-restore";
 
+/// The copies of each chunk in a cluster that has no other replication factor.
+pub(crate) const REPLICAS_DEFAULT: usize = 3;
+
 /// The node's view of its cluster, and its connections to other nodes.
 pub trait Cluster: Send + Sync + 'static {
     /// The nodes in this node's shard map; `None` until it has a map. Must be cheap.
     fn membership(&self) -> Option<Membership>;
+
+    /// As [`membership`](Self::membership), with the replication factor of the same map; by default three.
+    fn membership_and_replicas(&self) -> Option<(Membership, usize)> {
+        Some((self.membership()?, REPLICAS_DEFAULT))
+    }
 
     /// The spaces in this node's shard map, if it knows them. Must be cheap.
     fn spaces(&self) -> Option<Arc<Spaces>> {

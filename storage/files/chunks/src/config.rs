@@ -12,7 +12,7 @@ proto::settings! {
         pub reserve_bytes: u64 = 1 << 30,
         /// Most bytes of chunks on this node; 0 for no limit other than the disk.
         pub bytes_max: u64 = 0,
-        /// Most bytes per second that this node copies to repair or move chunks. Raise it to restore three copies sooner.
+        /// Most bytes per second that this node copies to repair or move chunks. Raise it to restore lost copies sooner.
         pub repair_bytes_per_second: u64 = 64 << 20; range = 1_024..,
         /// Most bytes per second that the scrub reads.
         pub scrub_bytes_per_second: u64 = 16 << 20; range = 1_024..,

@@ -5,14 +5,15 @@
 //! as keys. This crate stores their bytes outside of Raft, and uses keys only to decide which bytes exist.
 //!
 //! # Vocabulary
-//! A **blob** is an immutable byte string with a random id. It is cut into **chunks** of 4 MiB; each is one file on three nodes,
-//! with a checksum for every **block** of 64 KiB. A chunk's name determines its **slot**, and the **placement** assigns each of
+//! A **blob** is an immutable byte string with a random id. It is cut into **chunks** of 4 MiB; each is one file on as many nodes as
+//! the cluster's replication factor, with a checksum for every **block** of 64 KiB.
+//! A chunk's name determines its **slot**, and the **placement** assigns each of
 //! the 256 slots to its **target** nodes. A **hint** asks a node to check a slot or a chunk. The **census** counts
 //! the copies of every chunk that has a record.
 //!
 //! # The life of a blob
 //! ```text
-//!  create ──▶ pending/… ── write: two nodes sync each chunk ──▶ the owner's transaction commits ──▶ blob/…
+//!  create ──▶ pending/… ── write: a quorum syncs each chunk ──▶ the owner's transaction commits ──▶ blob/…
 //!                │ aborted, or its writer died                                                        │ release
 //!                ▼                                                                                    ▼
 //!            no record: each node deletes its chunks ◀── the grace period ends ──────────────── garbage/…
@@ -20,8 +21,8 @@
 //! Two rules keep acknowledged data safe:
 //! - A node deletes the chunks of a blob only after it has read that the blob has no record. A record is written before the
 //!   first chunk, and a commit requires it, so a blob without one can never be committed.
-//! - A node deletes a copy that it no longer needs to hold only after three nodes that precede it in the slot's order have
-//!   verified theirs.
+//! - A node deletes a copy that it no longer needs to hold only after the full number of nodes that precede it in the slot's
+//!   order have verified theirs.
 //!
 //! # Example
 //! ```no_run
@@ -38,7 +39,7 @@
 //! ```
 //!
 //! # What is missing
-//! - Erasure coding: every byte is stored three times.
+//! - Erasure coding: every byte is stored once per replica.
 //! - More than one disk per node.
 
 mod aligned_sleep;
@@ -61,6 +62,7 @@ mod losses;
 mod memory;
 mod message;
 mod node;
+mod offline;
 mod ownerless;
 mod pacing;
 mod pins;
@@ -84,8 +86,9 @@ pub use disk::{Disk, DiskFile, Inodes, LocalDisk};
 pub use handle::Chunks;
 pub use message::MESSAGE_BYTES_MAX;
 pub use node::Environment;
+pub use offline::read_chunk_offline;
 pub use ownerless::BlobOwners;
 pub use pins::BlobPin;
-pub use records::{SPACE, encode_blob_record, parse_blob_record, parse_garbage_record};
+pub use records::{LOST_PLACEMENT_KEY, SPACE, encode_blob_record, parse_blob_record, parse_garbage_record};
 pub use status::{ChunkCensus, ChunkStatus, ReleasedBlobs};
 pub use writer::{BlobWriter, StagedBlob};

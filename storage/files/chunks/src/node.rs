@@ -3,6 +3,7 @@
 //! A node is idle until it is first used: it reads no keys, creates no directories and sends nothing. It becomes active when it
 //! loads the placement.
 
+mod incarnation;
 mod peers;
 mod server;
 
@@ -138,10 +139,14 @@ impl ChunkNode {
 
     /// The nodes of the cluster, provided that all of them can store chunks.
     pub(crate) fn membership(&self) -> Result<Membership, Error> {
+        self.membership_and_replicas().map(|(membership, _)| membership)
+    }
+
+    fn membership_and_replicas(&self) -> Result<(Membership, usize), Error> {
         let unavailable = |why| Error::new(Code::Unavailable, why);
-        match self.cluster.membership() {
-            Some(membership) if membership.supports_chunks() => Ok(membership),
-            Some(Membership { level, .. }) => Err(unavailable(format!(
+        match self.cluster.membership_and_replicas() {
+            Some((membership, replicas)) if membership.supports_chunks() => Ok((membership, replicas)),
+            Some((Membership { level, .. }, _)) => Err(unavailable(format!(
                 "the cluster is at {level}, and files need level 3: {UPGRADE_FIRST}"
             ))),
             None => Err(unavailable("this node has no shard map yet".to_owned())),
@@ -248,10 +253,12 @@ impl ChunkNode {
     /// Reads the placement, updates it if this node's map is newer, and returns what it read.
     pub(crate) fn refresh_placement(&self) -> BoxFuture<'_, Result<Arc<Placement>, Error>> {
         Box::pin(async move {
-            let new_space = SpaceIncarnation(self.random() as u64);
+            let random = SpaceIncarnation(self.random() as u64);
+            let new_space = || self.choose_incarnation(random);
+            let (membership, replicas) = self.membership_and_replicas()?;
             let placement = Arc::new(
                 self.records
-                    .update_placement(&self.membership()?, new_space)
+                    .update_placement(&membership, replicas, new_space)
                     .await
                     .map_err(without_effect)?,
             );

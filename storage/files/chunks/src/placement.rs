@@ -4,16 +4,10 @@
 //! builds and their floating-point libraries.
 
 use crate::blob::{SLOTS, Slot};
-use crate::cluster::Membership;
+use crate::cluster::{Membership, REPLICAS_DEFAULT};
 use crate::format::SpaceIncarnation;
 use bincode::{Decode, Encode};
-use proto::{Incarnation, NodeId, NodeState};
-
-/// The copies of each chunk, where the cluster has that many nodes.
-pub(crate) const COPIES: usize = 3;
-
-/// The copies that make a chunk durable.
-const WRITE_QUORUM: usize = 2;
+use proto::{FormatLevel, Incarnation, NodeId, NodeState};
 
 /// A node that accepts chunks.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -38,15 +32,15 @@ pub(crate) struct Placement {
 }
 
 impl Placement {
-    pub(crate) fn new(space: SpaceIncarnation, membership: &Membership) -> Self {
-        let (members, copies) = members_and_copies(membership);
-        let targets = Slot::all().map(|slot| choose_targets(&members, slot)).collect();
+    pub(crate) fn new(space: SpaceIncarnation, membership: &Membership, replicas: usize) -> Self {
+        let (members, copies) = members_and_copies(membership, replicas);
+        let targets = Slot::all().map(|slot| choose_targets(&members, slot, copies)).collect();
         Self { space, generation: membership.epoch.0, copies, members, targets }
     }
 
     /// Whether `membership` is newer, and calls for another placement.
-    pub(crate) fn is_outdated_by(&self, membership: &Membership) -> bool {
-        let (members, copies) = members_and_copies(membership);
+    pub(crate) fn is_outdated_by(&self, membership: &Membership, replicas: usize) -> bool {
+        let (members, copies) = members_and_copies(membership, replicas);
         membership.epoch.0 > self.generation && (members != self.members || copies != self.copies)
     }
 
@@ -55,8 +49,9 @@ impl Placement {
         self.targets.len() == SLOTS && self.copies > 0
     }
 
+    /// A majority, so that chunks survive, and can be written after, the loss of as many nodes as keys.
     pub(crate) fn write_quorum(&self) -> usize {
-        self.copies.min(WRITE_QUORUM)
+        self.copies / 2 + 1
     }
 
     pub(crate) fn targets(&self, slot: Slot) -> &[NodeId] {
@@ -80,7 +75,9 @@ impl Placement {
     }
 }
 
-fn members_and_copies(membership: &Membership) -> (Vec<Member>, usize) {
+fn members_and_copies(membership: &Membership, replicas: usize) -> (Vec<Member>, usize) {
+    // Earlier builds know no other number, and would write their own table back.
+    let replicas = if membership.level < FormatLevel::CLUSTER_SETTINGS { REPLICAS_DEFAULT } else { replicas };
     let up = membership.nodes.iter().filter(|view| view.state == NodeState::Up);
     let members = up.map(|view| Member {
         node: view.node,
@@ -89,18 +86,18 @@ fn members_and_copies(membership: &Membership) -> (Vec<Member>, usize) {
         weight: view.spec.weight,
     });
     let staying = membership.nodes.iter().filter(|view| view.state != NodeState::Draining).count();
-    (members.collect(), staying.clamp(1, COPIES))
+    (members.collect(), staying.min(replicas).max(1))
 }
 
-/// The best-scoring members, in different zones as far as there are any.
-fn choose_targets(members: &[Member], slot: Slot) -> Vec<NodeId> {
+/// The best-scoring members, spread evenly over the zones. Fewer copies are a prefix of more.
+fn choose_targets(members: &[Member], slot: Slot, copies: usize) -> Vec<NodeId> {
     let mut ranked: Vec<&Member> = members.iter().collect();
     ranked.sort_by(|a, b| score(b, slot).total_cmp(&score(a, slot)));
     let mut chosen: Vec<&Member> = Vec::new();
-    while chosen.len() < COPIES && !ranked.is_empty() {
-        let has_new_zone =
-            |member: &&Member| member.zone.is_empty() || chosen.iter().all(|other| other.zone != member.zone);
-        let next = ranked.iter().position(has_new_zone).unwrap_or(0);
+    while chosen.len() < copies && !ranked.is_empty() {
+        let copies_in =
+            |zone: &str| chosen.iter().filter(|other| !zone.is_empty() && other.zone == zone).count();
+        let next = (0..ranked.len()).min_by_key(|at| copies_in(&ranked[*at].zone)).unwrap_or(0);
         chosen.push(ranked.remove(next));
     }
     chosen.iter().map(|member| member.node).collect()
@@ -123,9 +120,13 @@ fn hash(node: NodeId, slot: Slot) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use proto::{Epoch, FormatLevel, NodeSpec, NodeView};
+    use proto::{Epoch, NodeSpec, NodeView};
 
     fn place(nodes: &[(&str, u32, NodeState)]) -> Placement {
+        place_copies(nodes, 3)
+    }
+
+    fn place_copies(nodes: &[(&str, u32, NodeState)], replicas: usize) -> Placement {
         let view = |(id, &(zone, weight, state)): (u64, &(&str, u32, NodeState))| {
             let (peer, http, incarnation) = (String::new(), String::new(), Incarnation(1));
             NodeView {
@@ -135,7 +136,11 @@ mod tests {
             }
         };
         let nodes = (1..).zip(nodes).map(view).collect();
-        Placement::new(SpaceIncarnation(1), &Membership { epoch: Epoch(1), level: FormatLevel(3), nodes })
+        Placement::new(
+            SpaceIncarnation(1),
+            &Membership { epoch: Epoch(1), level: FormatLevel::LATEST, nodes },
+            replicas,
+        )
     }
 
     fn slots_of(placement: &Placement, node: u64) -> usize {
@@ -171,6 +176,20 @@ mod tests {
         let placement = place(&[UP, dead, dead]);
         assert_eq!((placement.copies, placement.write_quorum(), placement.targets(Slot(0)).len()), (3, 2, 1));
         assert_eq!(place(&[UP]).write_quorum(), 1);
+    }
+
+    /// Another replication factor only adds or drops targets, writes need a majority, and no zone gets a majority of five.
+    #[test]
+    fn copies_follow_the_replication_factor() {
+        let nodes = ["a", "a", "a", "b", "b", "b", "c"].map(|zone| (zone, 1, NodeState::Up));
+        let placements = [1, 2, 3, 4, 5, 6, 7].map(|replicas| place_copies(&nodes, replicas));
+        assert_eq!(placements.each_ref().map(Placement::write_quorum), [1, 2, 2, 3, 3, 4, 4]);
+        for slot in Slot::all() {
+            assert!(
+                placements.iter().all(|it| *it.targets(slot) == placements[6].targets(slot)[..it.copies])
+            );
+            assert_eq!(placements[4].targets(slot).iter().filter(|node| node.0 <= 3).count(), 2);
+        }
     }
 
     /// The stored form is stable.

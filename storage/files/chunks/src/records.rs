@@ -28,6 +28,9 @@ use tokio::sync::OnceCell;
 /// The space of the records.
 pub const SPACE: &str = "flotilla-chunks";
 
+/// The key that says when the shard of the placement was recreated.
+pub const LOST_PLACEMENT_KEY: &str = "nodes/{nodes/placement}/lost";
+
 const PENDING: &str = "pending/";
 pub(crate) const COMMITTED: &str = "blob/";
 const GARBAGE: &str = "garbage/";
@@ -389,10 +392,11 @@ impl Records {
     }
 
     /// The stored placement, after bringing it up to `membership`. The first one gets the id `new_space`.
-    pub(crate) async fn update_placement(
+    pub(crate) async fn update_placement<F: Future<Output = Result<SpaceIncarnation, Error>>>(
         &self,
         membership: &Membership,
-        new_space: SpaceIncarnation,
+        replicas: usize,
+        new_space: impl Fn() -> F,
     ) -> Result<Placement, Error> {
         let mut retries = self.client.conflict_retries("update the placement of chunks");
         loop {
@@ -402,8 +406,9 @@ impl Records {
                 Some(stored) if !stored.is_well_formed() => {
                     return Err(unreadable(PLACEMENT.as_bytes(), &"it lacks slots"));
                 }
-                Some(stored) if !stored.is_outdated_by(membership) => return Ok(stored),
-                stored => Placement::new(stored.map_or(new_space, |stored| stored.space), membership),
+                Some(stored) if !stored.is_outdated_by(membership, replicas) => return Ok(stored),
+                Some(stored) => Placement::new(stored.space, membership, replicas),
+                None => Placement::new(new_space().await?, membership, replicas),
             };
             let unchanged = Value::unchanged(found.as_ref());
             if self.write_bookkeeping(PLACEMENT, unchanged, Some(encode(&placement))).await? {

@@ -1,5 +1,6 @@
 //! What a node reports about its chunks.
 
+use crate::cluster::REPLICAS_DEFAULT;
 use bincode::{Decode, Encode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -35,11 +36,18 @@ pub struct ChunkStatus {
 }
 
 /// The copies of all chunks of the cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct ChunkCensus {
-    /// The chunks with 0, 1, 2, and 3 or more copies on the nodes that answered the last census.
-    pub by_copies: [u64; 4],
+    /// The chunks with 0, 1, 2, … copies on the nodes that answered the last census, up to `copies_wanted` and at least 3. The
+    /// last figure includes those with more.
+    pub by_copies: Vec<u64>,
+    /// Those nodes.
+    #[serde(default)]
+    pub counted_nodes: Vec<u64>,
+    /// The version of the placement when that census began.
+    #[serde(default)]
+    pub generation: u64,
     /// The copies that a chunk should have had then.
     pub copies_wanted: u64,
     /// When that census ended, in cluster time; `None` before the first.
@@ -52,7 +60,32 @@ pub struct ChunkCensus {
     pub lost_chunks: u64,
 }
 
+/// The [`ChunkCensus::by_copies`] of no chunks.
+pub(crate) fn empty_copy_counts(copies_wanted: usize) -> Vec<u64> {
+    vec![0; copies_wanted.max(REPLICAS_DEFAULT) + 1]
+}
+
+impl Default for ChunkCensus {
+    fn default() -> Self {
+        Self {
+            by_copies: empty_copy_counts(0),
+            counted_nodes: Vec::new(),
+            generation: 0,
+            copies_wanted: 0,
+            ended_ms: None,
+            took_ms: 0,
+            is_partial: false,
+            lost_chunks: 0,
+        }
+    }
+}
+
 impl ChunkCensus {
+    /// The chunks that had this many copies.
+    pub fn chunks_with(&self, copies: usize) -> u64 {
+        self.by_copies.get(copies).copied().unwrap_or(0)
+    }
+
     /// The chunks that can be read, but have fewer copies than they should.
     pub fn under_replicated_chunks(&self) -> u64 {
         self.by_copies.iter().take(self.copies_wanted as usize).skip(1).sum()

@@ -324,7 +324,7 @@ static DEFINITIONS: &[SettingDefinition] = {
             "min.insync.replicas",
             "1",
             Int { min: 1, max: 2 },
-            "A majority of the replicas always has a write before it is acknowledged: two of three.",
+            "A majority of the replicas always has a write before it is acknowledged.",
         ),
         define("preallocate", "false", Boolean(&["true", "false"]), NO_FILES),
         define(

@@ -1,6 +1,9 @@
 //! The stored state of the census, and the rule for when a node begins or continues one. Pure: time is an argument.
 
-use crate::placement::COPIES;
+use crate::status::empty_copy_counts;
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use proto::NodeId;
 use std::collections::BTreeSet;
@@ -15,6 +18,9 @@ const REST_FACTOR: u64 = 10;
 const FOLLOW_UP_MS_MIN: u64 = 1_000;
 const FOLLOW_UP_MS_MAX: u64 = 600_000;
 
+/// Above any replication factor. It bounds what a damaged record allocates.
+const COPIES_MAX: usize = 16;
+
 /// The value of the census's key. Times are cluster time in ms.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct CensusRecord {
@@ -27,7 +33,7 @@ pub(crate) struct CensusRecord {
 }
 
 /// What a census has counted so far.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CensusTally {
     pub(crate) node: NodeId,
     /// The placement when it began.
@@ -38,13 +44,49 @@ pub(crate) struct CensusTally {
     pub(crate) saved_ms: u64,
     /// The slots below it are counted.
     pub(crate) next_slot: usize,
-    /// The chunks by their number of copies; the last figure includes those with more.
-    pub(crate) by_copies: [u64; COPIES + 1],
+    /// The chunks by their number of copies; the last figure includes those with more. `copies_wanted` determines the length.
+    pub(crate) by_copies: Vec<u64>,
     /// The nodes whose copies were counted in some slot.
     pub(crate) heard: BTreeSet<NodeId>,
     /// Whether a node that is not dead has sent no listing for some slot.
     pub(crate) is_partial: bool,
 }
+
+impl Encode for CensusTally {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        (self.node, self.generation, self.copies_wanted, self.began_ms, self.saved_ms, self.next_slot)
+            .encode(encoder)?;
+        self.by_copies.iter().try_for_each(|count| count.encode(encoder))?;
+        (&self.heard, self.is_partial).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for CensusTally {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (node, generation, copies_wanted, began_ms, saved_ms, next_slot) = Decode::decode(decoder)?;
+        if copies_wanted > COPIES_MAX {
+            return Err(DecodeError::Other("a census wants too many copies"));
+        }
+        let mut by_copies = empty_copy_counts(copies_wanted);
+        for count in &mut by_copies {
+            *count = Decode::decode(decoder)?;
+        }
+        let (heard, is_partial) = Decode::decode(decoder)?;
+        Ok(Self {
+            node,
+            generation,
+            copies_wanted,
+            began_ms,
+            saved_ms,
+            next_slot,
+            by_copies,
+            heard,
+            is_partial,
+        })
+    }
+}
+
+bincode::impl_borrow_decode!(CensusTally);
 
 /// What decides whether a node counts now.
 pub(crate) struct CensusTrigger {
@@ -97,7 +139,7 @@ mod tests {
             began_ms: 0,
             saved_ms: 100,
             next_slot: 7,
-            by_copies,
+            by_copies: by_copies.into(),
             heard: [NodeId(2)].into(),
             is_partial: false,
         }
@@ -134,5 +176,9 @@ mod tests {
         let record =
             CensusRecord { begun: 9, last: Some(tally([1, 2, 3, 4])), running: None, amiss_streak: 8 };
         assert_eq!(proto::encode(&record)[1..], [9, 1, 1, 5, 3, 0, 100, 7, 1, 2, 3, 4, 1, 2, 0, 0, 8]);
+        let of_five = CensusTally { copies_wanted: 5, by_copies: vec![1, 2, 3, 4, 5, 6], ..tally([0; 4]) };
+        let bytes = proto::encode(&of_five);
+        assert_eq!(bytes[1..], [1, 5, 5, 0, 100, 7, 1, 2, 3, 4, 5, 6, 1, 2, 0]);
+        assert_eq!(proto::decode(&bytes), Ok(of_five));
     }
 }
