@@ -4,6 +4,7 @@
 
 mod access;
 mod audit;
+mod backup;
 #[cfg(test)]
 mod deployed;
 mod environment_file;
@@ -20,6 +21,7 @@ mod tls;
 mod traces;
 
 pub(crate) use self::access::AccessConfig;
+pub(crate) use self::backup::BackupConfig;
 pub(crate) use self::tls::TlsConfig;
 pub(crate) use self::traces::TracesConfig;
 pub(crate) use layers::{ConfigOverrides, load_config, load_config_over};
@@ -37,7 +39,7 @@ use proto::{Limits, NodeId, SHARDS_DEFAULT, SHARDS_MAX};
 use raftstore::{RaftConfig, RaftMemberAddresses, StorageConfig, TransportConfig};
 use service_cli::Failure;
 use service_host::chunks;
-use shardctrler::bounds::{GROUPS_MAX, ZONE_BYTES_MAX};
+use shardctrler::bounds::{GROUPS_MAX, REPLICATION_FACTOR_DEFAULT, REPLICATION_FACTOR_MAX, ZONE_BYTES_MAX};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -84,12 +86,15 @@ proto::settings! {
         pub(crate) zone: String = String::new(),
         /// Relative capacity. A node of weight 2 gets twice as many replicas.
         pub(crate) weight: u32 = 1; range = 1..,
-        /// Whether a joining node adds a group when the cluster has no replica to give it. Turn it off on a spare node, and
+        /// Whether the cluster may add groups to give this node its share of the data. Turn it off on a spare node, and
         /// on one that replaces a machine.
         pub(crate) spread_groups: bool = true,
         /// Data groups of a new cluster. All founding members must agree and keep the value, or they do not start;
         /// `flotilla group` does not change it. More groups use more cores and disks, and each costs a little when idle.
         pub(crate) groups: u32 = 1; range = 1..=GROUPS_MAX as u32,
+        /// Copies of each key and chunk in a new cluster. With 3 one node may fail, with 5 two. Give all founding members the
+        /// same value. Afterwards only `flotilla replicas set` changes it.
+        pub(crate) replicas: u32 = REPLICATION_FACTOR_DEFAULT; range = 1..=REPLICATION_FACTOR_MAX,
         /// Shards, fixed when the cluster is created. At least `groups`. A node does not start with another number later.
         /// More shards move in smaller pieces.
         pub(crate) shards: u32 = SHARDS_DEFAULT; range = 1..=SHARDS_MAX,
@@ -117,6 +122,8 @@ proto::settings! {
         pub(crate) access: AccessConfig = AccessConfig::default(),
         /// Which changes are recorded with their author.
         pub(crate) audit: AuditConfig = AuditConfig::default(),
+        /// Scheduled backups.
+        pub(crate) backup: BackupConfig = BackupConfig::default(),
         /// The services that this node runs.
         pub(crate) services: ServicesConfig = ServicesConfig::default(),
     }
@@ -369,6 +376,7 @@ mod tests {
             ("cluster ", refused(|c| c.cluster = "two words".into())),
             ("node ", refused(|c| c.node = 0)),
             ("data ", refused(|c| c.data = PathBuf::new())),
+            ("replicas must be 1 to 7,", refused(|c| c.replicas = 8)),
             ("groups ", refused(|c| c.groups = 0)),
             ("groups must be 1 to 1024,", refused(|c| c.groups = 1_025)),
             ("shards ", refused(|c| c.shards = 1 << 20)),

@@ -18,6 +18,7 @@ mod tests;
 
 pub(crate) use directory::{DevDirectory, is_dev_directory};
 
+use crate::backup_runner::BackupLauncher;
 use crate::config::Config;
 use crate::descriptors;
 use crate::node_access::{build_access, read_first_token};
@@ -170,9 +171,11 @@ fn create_drivers(
         let mut node_config: NodeConfig = (&config).into();
         descriptors::cap_connections(files, &mut node_config);
         let surroundings = ServiceStartupContext {
+            backups: BackupLauncher::new(&config, Arc::default()),
             custom_settings: config.services.1,
             settings: config.services.0,
             chunks: config.chunks,
+            founding_replicas: config.replicas,
             log: log.clone(),
             playground: Some(playground.clone()),
             access,

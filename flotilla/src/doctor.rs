@@ -5,12 +5,19 @@ mod balance;
 mod certificates;
 mod cluster;
 mod finding;
+mod foreign_nodes;
 mod formation;
 mod links;
+mod lost_controller;
+mod lost_group;
+mod lost_majority;
 mod machine;
 mod service_user;
+mod shards;
+mod zones;
 
 use crate::config::ConfigWithSources;
+use crate::give_up::GIVEN_UP_PATH;
 use crate::status::quorum_reader::QuorumReader;
 use crate::status::survey::{ClusterStatusCollector, ReqwestNodeFetcher};
 use crate::status::{chunk_storage, stored_data};
@@ -18,7 +25,7 @@ use cluster::{MeasuredClockOffset, NodeDiagnosticData};
 use cluster_health::NodeHttpFetcher;
 use finding::{DoctorFinding, FindingSeverity};
 use formation::OwnAddressValidity;
-use kvserver::service::{ClusterRoutingView, NodeStatus};
+use kvserver::service::{ClusterRoutingView, GivenUpGroupsJson, NodeStatus};
 use raftstore::{SystemClock, WallClockSource};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
@@ -75,11 +82,20 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
     let (reader, survey) = (&surveyor.reader, surveyor.collect_reports().await);
     let members = survey.iter().flat_map(|survey| &survey.cluster.nodes).map(|node| node.http.clone());
     let addresses: BTreeSet<String> = members.chain(surveyor.seeds.iter().cloned()).collect();
-    let mut findings = formation::unready_node_findings(&unready_nodes(addresses).await?);
+    let (foreign, unready) =
+        tokio::join!(foreign_nodes::check_cluster_ids(reader, &addresses), unready_nodes(addresses.clone()));
+    let unready = unready?;
+    let mut findings = formation::unready_node_findings(&unready);
     let survey = match survey {
         // Before a cluster has formed, its nodes know no tokens and reject other requests.
         Err(_) if !findings.is_empty() => return print_findings(&findings, args.output),
-        survey => survey?,
+        Err(failure) => {
+            return print_findings(
+                &[lost_majority::check_without_status(&unready).ok_or(failure)?],
+                args.output,
+            );
+        }
+        Ok(survey) => survey,
     };
     let answers =
         survey.query_each_node(|address| async move { Some(probe_node(reader, address).await) }).await;
@@ -88,9 +104,25 @@ pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure>
     let map = reader.fetch_first_map(quorum.addresses.clone()).await;
     // A cluster that has not formed has no groups that could be served.
     let has_groups = survey.cluster.epoch > 0 || findings.is_empty();
+    findings.extend(foreign);
     let examined = cluster::evaluate_cluster(&survey, map.as_ref(), &answers);
     findings.extend(examined.into_iter().filter(|finding| has_groups || finding.check != "groups"));
-    let (storage, data) = tokio::join!(chunk_storage::fetch(reader, &survey), stored_data::fetch(&quorum));
+    if survey.cluster.epoch > 0 {
+        findings.extend(lost_majority::check_lost_majority(
+            &survey.health(),
+            &Vec::from_iter(survey.statuses().cloned()),
+        ));
+    }
+    let given_up: GivenUpGroupsJson =
+        reader.get_json(&quorum.addresses[0], GIVEN_UP_PATH).await.unwrap_or_default();
+    findings.extend(lost_controller::check_lost_controller(&survey.health()));
+    findings.extend(lost_group::check_lost_groups(&survey.health(), map.as_ref(), &given_up.groups));
+    findings.extend(map.iter().flat_map(zones::check_zones));
+    let shard_list = quorum.reader.get_json(&quorum.addresses[0], "/v1/cluster/shards");
+    let (storage, data, shard_list) =
+        tokio::join!(chunk_storage::fetch(reader, &survey), stored_data::fetch(&quorum), shard_list);
+    // A node of an earlier release has no such list.
+    findings.extend(shard_list.iter().flat_map(shards::check_shard_balance));
     let released = chunk_storage::fetch_released(&quorum.reader, &quorum.addresses[0], &storage).await;
     let problems = chunk_storage::problems(&storage, released);
     findings.extend(problems.map(|(saw, advice)| DoctorFinding::warning("chunks", saw, advice)));

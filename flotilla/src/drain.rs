@@ -1,7 +1,9 @@
-//! `flotilla node drain --wait`: polls until a node holds no replica and no file depends on it, and reports what blocks the drain.
+//! `flotilla node drain`: says what the drain costs in failure tolerance. With `--wait`, it polls until the node holds no replica and
+//! no file depends on it, and reports what blocks the drain.
 
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
-use kvserver::service::{ControllerMapJson, GroupJson};
+use crate::status::tolerance::critical_zones;
+use kvserver::service::{ControllerMapJson, GroupJson, MapChangeResponseJson};
 use serde::Deserialize;
 use serde_json::json;
 use service_cli::Failure;
@@ -17,6 +19,9 @@ const GROUPS_SHOWN_MAX: usize = 5;
 /// Each check of chunks involves every node, so it is rarer than a poll of the map.
 const CHUNK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long the nodes may take to show the map of a drain.
+const NEW_MAP_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The response to `GET /v1/services/chunks/nodes/{id}`.
 #[derive(Deserialize)]
 struct NodeRemovability {
@@ -24,8 +29,65 @@ struct NodeRemovability {
     reason: Option<String>,
 }
 
+/// Drains `node`, and waits for the end if there is a time to `wait`.
+pub(crate) async fn run(
+    admin: &AdminConnectionArgs,
+    node: u64,
+    wait: Option<Duration>,
+) -> Result<(), Failure> {
+    let reader = admin.without_expect_flag();
+    // The maps only add advice, so the drain does not depend on them.
+    let before: ControllerMapJson =
+        admin::get_from_any_node(&reader, AdminRequest::new_get("/v1/cluster/map")).await.unwrap_or_default();
+    let request = AdminRequest::new_post(format!("/v1/cluster/nodes/{node}/drain"), None);
+    let MapChangeResponseJson { epoch, .. } = match admin::get_from_any_node(admin, request).await {
+        Err(Failure::Failed(why)) => {
+            return Err(Failure::Failed(why + &shrinking_advice(&before, node).unwrap_or_default()));
+        }
+        changed => changed?,
+    };
+    if before.nodes.iter().any(|node| !node.zone.is_empty()) {
+        let is_behind = |map: &ControllerMapJson| {
+            (map.shard_map.epoch < epoch).then(|| "the node's map is behind".to_owned())
+        };
+        match admin::wait_for_map(&reader, NEW_MAP_TIMEOUT, is_behind).await {
+            Ok(after) => zone_warnings(&before, &after, node).iter().for_each(|warning| print_note(warning)),
+            Err(failure) => print_note(&format!(
+                "cannot tell which zones may still fail, see `flotilla status`: {failure}"
+            )),
+        }
+    }
+    match wait {
+        Some(timeout) => wait_until_drained(admin, node, epoch, timeout).await,
+        None => admin::print_response(admin, &json!({ "epoch": epoch }).to_string(), || {
+            Ok(format!("n{node} gives its replicas away (epoch {epoch})\n"))
+        }),
+    }
+}
+
+/// What to do if the other nodes are too few to take the replicas of `node`.
+fn shrinking_advice(map: &ControllerMapJson, node: u64) -> Option<String> {
+    let others = map.nodes.iter().filter(|other| other.id != node && other.state == "up").count();
+    let lacks_nodes =
+        others > 0 && remaining_groups(map, node).iter().any(|group| group.replicas.len() > others);
+    lacks_nodes
+        .then(|| format!("; add a node first, or keep fewer copies with `flotilla replicas set {others}`"))
+}
+
+/// A line for each zone that the cluster could lose `before` the drain of `node`, but not once the replicas of `after` are in place.
+fn zone_warnings(before: &ControllerMapJson, after: &ControllerMapJson, node: u64) -> Vec<String> {
+    let [before, after] = [before, after].map(|map| critical_zones(map, |group| &group.replicas));
+    let warn = |zone| {
+        format!(
+            "warning: without n{node}, the cluster does not survive the loss of zone {zone}; add a node in another zone, or \
+             run `flotilla node undrain n{node}`"
+        )
+    };
+    after.into_keys().filter(|zone| !before.contains_key(zone)).map(warn).collect()
+}
+
 /// Waits until `node`, which drains since `epoch`, is a member of no group and other nodes have its chunks. Progress goes to stderr.
-pub(crate) async fn wait_until_drained(
+async fn wait_until_drained(
     admin: &AdminConnectionArgs,
     node: u64,
     epoch: u64,
@@ -127,6 +189,17 @@ fn describe_next_step(map: &ControllerMapJson, group: &GroupJson, node: u64) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::status::tolerance::tests::zoned_map;
+
+    /// A drain warns only of a zone that it makes critical.
+    #[test]
+    fn a_drain_that_weakens_the_zones_says_so() {
+        let warnings = |zones: [&str; 4]| {
+            zone_warnings(&zoned_map(&zones, &[1, 2, 3]), &zoned_map(&zones, &[1, 2, 4]), 3)
+        };
+        assert!(warnings(["a", "b", "c", "a"])[0].contains("loss of zone a;"));
+        assert!(warnings(["a", "b", "c", "c"]).is_empty() && warnings(["a", "a", "c", "c"]).is_empty());
+    }
 
     /// The progress line says for each group what it waits for, and leaves out groups that are done.
     #[test]

@@ -6,7 +6,7 @@ use service_cli::{CliCommand, GlobalFlagsAndEnv};
 const ABOUT: &str = "A fault-tolerant, sharded key/value store that runs as one binary";
 
 const DETAILS: &str = "flotilla replicates keys over the nodes of a cluster with Raft: a write that was acknowledged is on the disks of
-a majority, a read sees every write acknowledged before it, and the cluster stays available while a majority of its nodes is up.";
+a majority, a read sees every write acknowledged before it, and the cluster stays available while a majority of the replicas is up.";
 
 const FIRST_STEPS: &str = "Start here:
   flotilla dev                                    a cluster of three on this machine, until Ctrl-C

@@ -4,29 +4,38 @@
 mod admin;
 mod atomic_file;
 mod backup;
+mod backup_runner;
 #[cfg(feature = "bench")]
 mod bench;
 mod cert;
+mod cluster_identity;
 mod config;
+mod controller;
 mod damage;
 mod descriptors;
 mod dev;
 mod doctor;
 mod drain;
+mod give_up;
 mod group;
 mod help;
+mod inspect;
 mod kv;
 mod logging;
+mod lost_shards;
 mod manual;
 mod node_access;
 mod node_command;
 mod node_lifecycle;
+mod offline;
 mod ownership;
 mod peer_check;
+mod rate_limit;
 mod readiness;
 mod ready;
 mod reexec;
 mod reload;
+mod replicas;
 mod restore;
 mod server;
 mod services;
@@ -78,8 +87,10 @@ fn all_commands() -> Vec<CliCommand> {
         CliCommand::new("ready", Cluster, "Wait until nodes are ready", ready::run),
         CliCommand::new("top", Cluster, "Watch requests and latencies live", top::run),
         CliCommand::new("node", Cluster, "List, drain and remove nodes", node_command::run),
+        CliCommand::new("replicas", Cluster, "Show and set the number of replicas", replicas::run),
         CliCommand::new("group", Cluster, "Add and remove Raft groups", group::run),
         CliCommand::new("shard", Cluster, "Show and move shards", shard::run_shard_command),
+        CliCommand::new("controller", Cluster, "Rebuild a lost controller", controller::run),
         CliCommand::new("setting", Cluster, "Show and set the cluster's retention", setting::run),
         CliCommand::new("upgrade", Cluster, "Guide a rolling upgrade", upgrade::run_upgrade_command),
         CliCommand::new_standalone("cert", Cluster, "Create TLS certificates", |args, invocation| {
@@ -87,6 +98,7 @@ fn all_commands() -> Vec<CliCommand> {
             cert::run(&args)
         }),
         CliCommand::new("token", Cluster, "Create and revoke access tokens", token::run),
+        CliCommand::new("rate-limit", Cluster, "Limit the rates of spaces and tokens", rate_limit::run),
         CliCommand::new("audit", Cluster, "Show what admins did", token::run_audit),
         CliCommand::new("kv", Keys, "Read and write keys", kv::run),
         CliCommand::new("space", Keys, "Create, limit and remove key spaces", space::run),
@@ -96,6 +108,20 @@ fn all_commands() -> Vec<CliCommand> {
             block_on(1, backup::run(args))?
         }),
         CliCommand::new("restore", Keys, "Restore a backup", restore::run),
+        CliCommand::new_standalone(
+            "recover",
+            Keys,
+            "Back up the disks of stopped nodes",
+            |args, invocation| {
+                start_logging(&invocation, logging::COMMAND_FILTER)?;
+                descriptors::raise_open_file_limit();
+                block_on(1, backup::recovery::run(args))?
+            },
+        ),
+        CliCommand::new_standalone("inspect", Keys, "Show a stopped node's data", |args, invocation| {
+            start_logging(&invocation, logging::COMMAND_FILTER)?;
+            block_on(1, inspect::run(args, std::env::temp_dir()))?
+        }),
         CliCommand::new("damage", Keys, "List and give up lost data", damage::run),
         #[cfg(feature = "bench")]
         CliCommand::new("bench", CommandHelpGroup::Benchmarks, "Measure throughput and latency", bench::run),
@@ -140,6 +166,7 @@ fn parse_and_run_command() -> Result<ExitCode, Failure> {
         synonyms::parse_command_line(help::root_command(&commands), std::env::args_os().collect());
     let mut invocation = GlobalFlagsAndEnv::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     invocation.environment = collect_env_vars()?;
+    backup::StorageArgs::load_environment(|name| std::env::var(name).ok());
     let (name, matches) = matches.remove_subcommand().expect("clap requires a command");
     let command = commands.into_iter().find(|command| command.definition.get_name() == name);
     let command = command.expect("clap knows no other command");

@@ -3,7 +3,7 @@
 use crate::admin::{self, AdminCommandArgs, AdminRequest};
 use crate::drain;
 use clap::Subcommand;
-use kvserver::service::{ControllerMapJson, MapChangeResponseJson};
+use kvserver::service::ControllerMapJson;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_duration, parse_node, parse_wait, to_millis};
@@ -73,12 +73,7 @@ pub(crate) async fn run(args: AdminCommandArgs<NodeCommand>) -> Result<(), Failu
             .await;
         }
         NodeCommand::Drain { node, wait, time_max } => {
-            let asking = AdminRequest::new_post(format!("/v1/cluster/nodes/{node}/drain"), None);
-            if wait {
-                let changed: MapChangeResponseJson = admin::get_from_any_node(&admin, asking).await?;
-                return drain::wait_until_drained(&admin, node, changed.epoch, time_max).await;
-            }
-            (asking, format!("n{node} gives its replicas away"))
+            return drain::run(&admin, node, wait.then_some(time_max)).await;
         }
         NodeCommand::Undrain { node } => {
             let asking = AdminRequest::new_post(format!("/v1/cluster/nodes/{node}/undrain"), None);

@@ -1,5 +1,6 @@
 //! `flotilla server`: runs one node in the foreground until a signal.
 
+use crate::backup_runner::BackupLauncher;
 use crate::config::{self, Config};
 use crate::descriptors;
 use crate::dev::is_dev_directory;
@@ -177,9 +178,11 @@ async fn serve_until_stopped(
     let parts = NodeDependencies { first_token, network, clients, ..NodeDependencies::default() };
     let traces = config.traces.export_config().map_err(|what| Failure::Usage(format!("traces.{what}")))?;
     let surroundings = ServiceStartupContext {
+        backups: BackupLauncher::new(&config, tls.clone()),
         settings,
         custom_settings,
         chunks: config.chunks.clone(),
+        founding_replicas: config.replicas,
         log,
         playground: None,
         access,

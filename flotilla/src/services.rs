@@ -5,6 +5,7 @@ mod chunk_storage;
 pub(crate) use chunk_storage::ChunkStorageCell;
 pub(crate) use service_catalog::{all_data_kinds, all_services};
 
+use crate::backup_runner::BackupLauncher;
 use crate::trace_export::TraceExportConfig;
 use chunk_storage::chunk_environment;
 use client::Credentials;
@@ -30,6 +31,8 @@ pub(crate) struct ServiceStartupContext {
     pub(crate) custom_settings: BTreeMap<String, Vec<CustomSetting>>,
     /// The settings of the node's chunk storage.
     pub(crate) chunks: chunks::Config,
+    /// The replication factor, if the node founds a cluster.
+    pub(crate) founding_replicas: u32,
     /// The last lines of this process's log.
     pub(crate) log: Arc<LogTail>,
     /// In `flotilla dev`.
@@ -38,6 +41,8 @@ pub(crate) struct ServiceStartupContext {
     pub(crate) access: NodeAccessConfig,
     /// The node's TLS state.
     pub(crate) tls: Arc<Tls>,
+    /// How the node takes scheduled backups.
+    pub(crate) backups: BackupLauncher,
     /// Where traces go, if anywhere.
     pub(crate) traces: Option<TraceExportConfig>,
 }
@@ -55,8 +60,17 @@ pub(crate) fn create_service_hooks(
     clock_skew: SharedClockSkew,
     chunk_storage: &ChunkStorageCell,
 ) -> Result<(ServiceHttpHooks, oneshot::Receiver<Services>), Failure> {
-    let ServiceStartupContext { mut settings, custom_settings, chunks, log, playground, access, tls, .. } =
-        surroundings;
+    let ServiceStartupContext {
+        mut settings,
+        custom_settings,
+        chunks,
+        founding_replicas,
+        log,
+        playground,
+        access,
+        tls,
+        ..
+    } = surroundings;
     let node = config.node;
     let refused = |error| Failure::Failed(format!("{node} cannot ask other nodes by HTTP: {error}"));
     let credentials = match access.authenticator.own() {
@@ -110,6 +124,7 @@ pub(crate) fn create_service_hooks(
     let spaces = all_data_kinds().into_iter().flat_map(|kind| kind.spaces());
     let hooks = ServiceHttpHooks::new(mount)
         .with_cut_off_detection()
+        .with_founding_replicas(founding_replicas)
         .with_chunk_lane(lane, chunk_handler)
         .with_required_spaces(spaces.filter_map(|space| Some((space.name, space.removal_refusal?))))
         // Every cluster has this space, so the kinds of data always decide.

@@ -1,14 +1,18 @@
 //! `flotilla status`: a cluster overview. `survey` queries the nodes, and `summary` prints the result.
 
+pub(crate) mod backups;
 pub(crate) mod chunk_storage;
+mod leader_zone;
 pub(crate) mod quorum_reader;
 mod request_memory;
 pub(crate) mod stored_data;
 pub(crate) mod summary;
 pub(crate) mod survey;
+pub(crate) mod tolerance;
 
 use cluster_health::NodeHttpFetcher;
-use kvserver::service::SpacesJson;
+use kvserver::service::{BackupStatusJson, ClusterIdentityJson, LeaderZoneJson, SpacesJson};
+use leader_zone::LeaderZoneStatus;
 use quorum_reader::QuorumReader;
 use request_memory::RequestMemoryStatus;
 use service_cli::arguments::parse_timeout;
@@ -20,6 +24,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use summary::ClusterStatusSummary;
 use survey::ClusterStatusCollector;
+use tolerance::FailureTolerance;
 
 /// Show nodes, groups, leaders, terms, lag, disk, memory, spaces and file storage.
 ///
@@ -53,7 +58,10 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let metrics = || metrics.iter().map(|(node, page)| (*node, page));
     let quorum = QuorumReader::new(&survey, metrics(), args.timeout)?;
     let first = &quorum.addresses[0];
-    let (spaces, map, clock_skew_ms, chunk_storage, stored_data) = tokio::join!(
+    let (backups, identity, leaders, spaces, map, clock_skew_ms, chunk_storage, stored_data) = tokio::join!(
+        reader.get_json::<BackupStatusJson>(first, BackupStatusJson::PATH),
+        reader.get_json::<ClusterIdentityJson>(first, ClusterIdentityJson::PATH),
+        reader.get_json::<LeaderZoneJson>(first, LeaderZoneJson::PATH),
         quorum.reader.get_json::<SpacesJson>(first, "/v1/spaces"),
         reader.fetch_first_map(vec![first.clone()]),
         // Earlier builds do not report their skew.
@@ -63,7 +71,17 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         chunk_storage::fetch(reader, &survey),
         stored_data::fetch(&quorum)
     );
+    let running = metrics().filter(|(_, page)| !page.is_cut_off()).map(|(node, _)| node).collect();
+    let tolerance = map
+        .as_ref()
+        .and_then(|map| FailureTolerance::assess(map, &survey.health(), &running, &stored_data.chunks));
     let summary = ClusterStatusSummary {
+        cluster_id: identity.ok().and_then(|identity| identity.cluster_id),
+        tolerance,
+        leader_zone: leaders
+            .ok()
+            .and_then(|it| Some(LeaderZoneStatus::new(it.zone?, map.as_ref()?, &survey.health()))),
+        backups: backups.ok(),
         spaces: spaces.unwrap_or_default().spaces,
         idle_nodes: map.unwrap_or_default().idle_nodes(),
         clock_skew_ms,

@@ -7,17 +7,23 @@
 //! Keys are read from the raw request target, because they are arbitrary bytes that the router must not decode or normalise.
 
 mod backup;
+mod backup_schedule;
 mod batch;
 mod cluster;
 mod controller;
+mod controller_rebuild;
 mod cursor;
 mod dispatch;
 mod error_responses;
+mod give_up;
 mod groups;
 mod headers;
 mod health;
+mod hot_keys;
+mod identity;
 mod keys;
 mod last_change;
+mod leader_zone;
 mod leadership;
 mod leases;
 mod listing;
@@ -28,6 +34,10 @@ mod nodes;
 mod openapi;
 mod parameters;
 mod placement;
+mod prefix_deletion;
+mod rate_limits;
+mod replicas;
+mod revisions;
 mod sequences;
 mod shards;
 mod spaces;
@@ -50,18 +60,28 @@ pub(crate) fn routes() -> Vec<Route> {
         with_space_routes(sequences::routes()),
         with_space_routes(watch::routes()),
         with_space_routes(last_change::routes()),
+        with_space_routes(prefix_deletion::routes()),
         leases::routes(),
         spaces::routes(),
         cluster::routes(),
         map::routes(),
         groups::routes(),
+        give_up::routes(),
         leadership::routes(),
+        leader_zone::routes(),
+        rate_limits::routes(),
+        hot_keys::routes(),
         shards::routes(),
         moves::routes(),
         nodes::routes(),
+        replicas::routes(),
+        controller_rebuild::routes(),
         upgrade::routes(),
         placement::routes(),
         backup::routes(),
+        backup_schedule::routes(),
+        identity::routes(),
+        revisions::routes(),
         tokens::routes(),
         status::routes(),
         health::routes(),

@@ -3,20 +3,25 @@
 mod chunk_lane;
 mod dispatch;
 mod frontend;
+mod give_up;
 mod last_change;
 mod leases;
+mod load_meter;
 mod memory;
 mod process;
+mod rate_limit_sync;
 mod spaces;
 mod telemetry;
 mod upgrade;
 
 use crate::config::NodeConfig;
+use crate::controller_rebuild::{ControllerRebuilder, REBUILD_SERVICE};
 use crate::cut_off::{self, CONTACT_SERVICE};
 use crate::error::{NodeStopReason, StartError};
 use crate::http::{self, HttpServerDependencies};
 use crate::leadership::transfer::LeaderTransferHandler;
 use crate::leadership::{LEADERSHIP_SERVICE, monitor, stall_monitor, watchdog};
+use crate::moves::recreation::{RECREATION_SERVICE, serve_recreation};
 use crate::moves::{MOVE_SERVICE, MoveProgressTracker, MoveSourceServer, ShardMoveSupervisor};
 use crate::reconcile::idle_node::IdleNodeWorkAssigner;
 use crate::reconcile::membership_driver::MembershipDriver;
@@ -36,11 +41,13 @@ use crate::startup::cluster_shape::{self, BootstrapClusterShape};
 use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::member_list::{self, MEMBER_LIST_SERVICE};
 use crate::startup::stale_disk::{self, StaleDiskWipeScheduler};
+use crate::startup::stored_map::MapPersister;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use crate::startup::{formation, join, level};
 use crate::tokens::{TokenStore, TokenSyncTask};
 use crate::transactions::InternalShardClient;
 use crate::transactions::driver::RecoveryAndExpiryDriver;
+use crate::transactions::lost_leases::release_lost_leases;
 use crate::watching;
 use crate::watching::dispatcher::{FILTERED_WATCH_SERVICE, WATCH_SERVICE};
 use access::{Authenticator, RequestMemory, Token, TokenMode};
@@ -58,6 +65,7 @@ use raftstore::{
     CallRejection, Disk, FatalNodeError, Host, HostConfig, Network, PeerRequestHandler, RaftMemberAddresses,
     SledDisk, SystemClock, TcpNetwork, WallClockSource, has_formed,
 };
+use shardctrler::bounds::REPLICATION_FACTOR_DEFAULT;
 use shardctrler::{
     CONTROLLER_SERVICE, ControllerHandle, ControllerHandleConfig, ControllerMachine, InitialClusterLayout,
     SPACE_USAGE_SERVICE,
@@ -74,9 +82,6 @@ use traces::Tracer;
 /// The timeout for closing the disk, whatever the deadline. Pending writes are at most a few dozen megabytes, and a disk
 /// that cannot write them in time is not worth waiting for.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(10);
-
-/// The target number of replicas per group; fewer if there are fewer nodes.
-const REPLICAS: u32 = 3;
 
 /// How many election timeouts a replica may lose contact with its leader, or a leader with its quorum, before it is no
 /// longer ready and stops notifying watchers.
@@ -96,6 +101,7 @@ pub struct ServiceHttpHooks {
     removal: Option<(&'static str, NodeRemovalHook)>,
     required_spaces: BTreeMap<&'static str, &'static str>,
     detects_cut_off: bool,
+    founding_replicas: u32,
 }
 
 impl ServiceHttpHooks {
@@ -108,6 +114,7 @@ impl ServiceHttpHooks {
             required_spaces: BTreeMap::new(),
             chunks: None,
             detects_cut_off: false,
+            founding_replicas: REPLICATION_FACTOR_DEFAULT,
         }
     }
 
@@ -115,6 +122,12 @@ impl ServiceHttpHooks {
     #[must_use]
     pub fn with_cut_off_detection(self) -> Self {
         Self { detects_cut_off: true, ..self }
+    }
+
+    /// Sets the replication factor of a cluster that this node founds; by default 3. An existing cluster keeps its own.
+    #[must_use]
+    pub fn with_founding_replicas(self, founding_replicas: u32) -> Self {
+        Self { founding_replicas, ..self }
     }
 
     /// Lets `readiness` decide what `/readyz` answers.
@@ -347,6 +360,9 @@ impl Node {
             ..
         } = parts;
         let StartupClusterInfo { shape: born, known, is_renewed, vouched } = recalled;
+        if known.as_ref().is_some_and(|known| known.named > Epoch(0)) {
+            host.claim_membership();
+        }
         cluster_shape::check_or_store_shape(disk, born).await?;
         if let Some(known) = &known {
             known.save(disk).await?;
@@ -367,7 +383,7 @@ impl Node {
             }
             false => None,
         };
-        let settings = controller_settings(config, host, known.as_ref());
+        let settings = controller_settings(config, host, known.as_ref(), hooks.founding_replicas);
         let start = if is_first { ControllerHandle::start_forming } else { ControllerHandle::start };
         let (controller, mut tasks) = start(host.clone(), group.clone(), settings);
         controller.suppose(vouched);
@@ -398,7 +414,16 @@ impl Node {
         if let Some(lane) = chunk_lane {
             lane.attach(&router);
         }
+        let stored_map = Arc::new(MapPersister::new(disk.clone(), controller.clone()));
+        tasks.spawn(stored_map.clone().run());
+        let rebuilder = Arc::new(ControllerRebuilder {
+            host: host.clone(),
+            controller: controller.clone(),
+            replicas: replicas.clone(),
+            stored_map,
+        });
         let peers = PeerRpcHandler {
+            rebuilder: Arc::downgrade(&rebuilder),
             chunks,
             router: served,
             controller: weak_controller,
@@ -424,6 +449,7 @@ impl Node {
                 controller.clone(),
                 voter_readiness.clone(),
                 leadership.clone(),
+                rebuilder,
             )
         });
         let (address, http) = (&config.http_listen, config.http.clone());
@@ -438,8 +464,8 @@ impl Node {
         let server =
             http::Server::bind_with_services(&*clients, address, http, frontend.clone(), beside).await?;
         if authenticator.mode() != TokenMode::Off {
-            let controller = controller.clone();
-            tasks.spawn(TokenSyncTask { store, authenticator, first, controller }.run());
+            let (controller, loaded) = (controller.clone(), frontend.loaded_tokens.clone());
+            tasks.spawn(TokenSyncTask { store, authenticator, first, controller, loaded }.run(disk.clone()));
         }
         if let Some(group) = group.filter(|_| is_first) {
             let members = config.members.clone();
@@ -458,6 +484,7 @@ impl Node {
         };
         tasks.spawn(moves.supervise_moves());
         tasks.spawn(router.clone().poll_space_usage());
+        tasks.spawn(rate_limit_sync::run(router.clone(), controller.attributes()));
         tasks.spawn(frontend.hub.clone().run());
         if hooks.detects_cut_off {
             tasks.spawn(cut_off::run_monitor(
@@ -470,6 +497,7 @@ impl Node {
             RecoveryAndExpiryDriver { shards: InternalShardClient::new(router.clone()) }
                 .run_recovery_and_expiry(),
         );
+        tasks.spawn(release_lost_leases(InternalShardClient::new(router.clone()), controller.attributes()));
         tasks.spawn(SpaceListPropagator { spaces: controller.spaces(), replicas: replicas.clone() }.run());
         let renewal = StaleDiskWipeScheduler {
             host: host.clone(),
@@ -486,6 +514,11 @@ impl Node {
             spread_groups: spread_groups.clone(),
         };
         tasks.spawn(idle_node.run());
+        tasks.spawn(load_meter::ShardLoadMeter::run(
+            router.clone(),
+            controller.clone(),
+            spread_groups.clone(),
+        ));
         let _latency_monitor = tasks.spawn(monitor::run(leadership.clone()));
         tasks.spawn(watchdog::run(leadership.clone()));
         tasks.spawn(stall_monitor::run(router.clone(), leadership.clone()));
@@ -526,6 +559,11 @@ impl Node {
         self.router.host.node()
     }
 
+    /// What its routes and services use.
+    pub fn api(&self) -> &dyn NodeApi {
+        &*self.frontend
+    }
+
     /// This node's replicas, for tests.
     #[cfg(feature = "watch")]
     pub fn watch(&self) -> crate::moves::watch::TestReplicaInspector {
@@ -541,7 +579,7 @@ impl Node {
         self.latency_monitor.abort();
     }
 
-    /// Lets this node add a group if it has just joined a cluster that has too few replicas to give it one.
+    /// Allows new groups if the cluster has too few replicas to give this node its share.
     pub fn enable_group_spreading(&self) {
         self.spread_groups.store(true, Ordering::Relaxed);
     }
@@ -710,7 +748,7 @@ async fn load_cluster_state(
         (Some(born), Some(known), join) if born.groups == 0 || join.is_some() => Ok((born, Some(known))),
         (Some(born), None, Some(_)) if born.groups > 0 && has_formed => {
             let why = "join must be left out: the data directory is that of a first member, which needs members; to \
-                       join another cluster, give --data an empty directory";
+                       join another cluster, give --data a new directory, and keep this one, which may be the last copy";
             Err(StartError::Config(why.to_owned()))
         }
         (_, _, Some(join)) => {
@@ -745,6 +783,7 @@ fn controller_settings(
     config: &NodeConfig,
     host: &Host,
     known: Option<&PersistedPeerList>,
+    replicas: u32,
 ) -> ControllerHandleConfig {
     let own = config.address();
     let mut seeds = config.members.clone();
@@ -759,7 +798,7 @@ fn controller_settings(
         weight: config.weight,
         incarnation: host.incarnation(),
     };
-    let birth = InitialClusterLayout { shards: config.shards, groups: config.groups, replicas: REPLICAS };
+    let birth = InitialClusterLayout { shards: config.shards, groups: config.groups, replicas };
     let birth = known.is_none().then_some(birth);
     ControllerHandleConfig { seeds, named: known.map_or(Epoch(0), |known| known.named), spec, birth }
 }
@@ -769,6 +808,7 @@ struct PeerRpcHandler {
     router: Weak<GroupRequestRouter>,
     controller: Weak<ControllerHandle>,
     source: Arc<MoveSourceServer>,
+    rebuilder: Weak<ControllerRebuilder>,
     leadership: Weak<LeaderTransferHandler>,
     chunks: Option<Arc<dyn PeerRequestHandler>>,
     /// The ids in `members`, on a first member that knew no cluster at its start.
@@ -803,6 +843,11 @@ impl PeerRequestHandler for PeerRpcHandler {
         if let (CHUNK_SERVICE, Some(chunks)) = (service, &self.chunks) {
             return chunks.call(from, service, body, deadline);
         }
+        if service == REBUILD_SERVICE
+            && let Some(rebuilder) = self.rebuilder.upgrade()
+        {
+            return async move { rebuilder.serve(&body).await }.boxed();
+        }
         if service == MEMBER_LIST_SERVICE {
             let members =
                 if router.routes.cluster_map().is_ok() { Vec::new() } else { self.first_members.clone() };
@@ -821,6 +866,10 @@ impl PeerRequestHandler for PeerRpcHandler {
                 }
                 LEADERSHIP_SERVICE => leadership.handle_peer_request(from, &body, deadline).await,
                 CONTACT_SERVICE => cut_off::serve_probe(&router, &body),
+                RECREATION_SERVICE => serve_recreation(&router.replicas, &controller, &body).await,
+                rate_limit_sync::RATE_LEDGER_SERVICE => {
+                    rate_limit_sync::serve_report(router.authenticator.rate_limiter(), &body)
+                }
                 MOVE_SERVICE => source.serve_request(&body).await,
                 WATCH_SERVICE => watching::dispatcher::serve_watch_poll(&router, &body, deadline).await,
                 FILTERED_WATCH_SERVICE => {

@@ -4,12 +4,18 @@
 //! node's place and the services can send the same value directly.
 
 mod backup;
+mod backup_status;
+mod controller_rebuild;
+mod give_up;
+mod identity;
 mod last_change;
 mod leadership;
 mod metrics;
 mod per_operation;
+mod shard_list;
 mod spaces;
 mod tokens;
+mod traffic;
 mod transaction;
 mod upgrade;
 mod watch;
@@ -17,8 +23,13 @@ mod watch;
 pub use backup::{
     BACKUP_PIECE_BYTES_MAX, BackupOperation, HOLD_MS_MAX, ReplicaBackupReply, ReplicaBackupRequest,
 };
+pub(crate) use backup_status::write_backup_metrics;
+pub use backup_status::{BackupScheduleJson, BackupStatusJson};
 pub use cluster_health::map::*;
 pub use cluster_health::status::*;
+pub use controller_rebuild::{ControllerRebuildJson, RebuiltGroupJson};
+pub use give_up::{GivenUpGroupJson, GivenUpGroupsJson, RecreationRequest, RecreationStep};
+pub use identity::{ClusterIdentityJson, ForeignNodeJson};
 pub use last_change::KeyLastChangeJson;
 pub use leadership::{LeaderTransferError, LeaderTransferResultJson};
 pub use metrics::{ExtraMetricsHook, MetricKind, MetricsText};
@@ -28,11 +39,13 @@ pub use proto::request::{
     KeyReadResult, LeaseRequest, LeaseTtlStatus, QualifiedKey, SEQUENCE_NUMBER_MAX, SequencedKey,
     TransactionResult, WatchNotification, WatchStream, WatchTarget, WriteLeaseOptions,
 };
+pub use shard_list::{NodeShareJson, ShardListJson, ShardLoadJson};
 pub use spaces::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
 pub use tokens::{
     AuditEntryJson, AuditLogJson, CreateTokenRequestJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson,
     TokenJson, TokenListJson, TokenReachJson, TokensJson,
 };
+pub use traffic::{HotKey, HotKeyJson, HotKeysJson, LeaderZoneJson, RateLimitsJson};
 pub use transaction::{BULK_ACTIONS_MAX, BULK_BYTES_MAX, TRANSACTION_ACTIONS_MAX, Transaction};
 pub use upgrade::{NodeBuildJson, UpgradeJson};
 pub use watch::WatchOptions;
@@ -44,7 +57,8 @@ use proto::{
     ClusterMap, Code, Consistency, ControllerChange, ControllerReply, Epoch, Error, FormatLevel, GroupId,
     Limits, NodeId, ShardMap,
 };
-use shardctrler::{ExecuteError, ShardMovePlan};
+use shardctrler::{ClusterAttributes, ClusterChange, ExecuteError, ShardMovePlan};
+use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::watch::Receiver;
 use tokio::task::spawn_blocking;
@@ -116,6 +130,42 @@ pub trait NodeApi: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<ShardMovePlan, ExecuteError>>;
 
+    /// As [`change`](Self::change), for a change that needs level 4.
+    ///
+    /// # Errors
+    /// [`ExecuteError`] says whether it may have been executed.
+    fn change_cluster(
+        &self,
+        _expect: Option<Epoch>,
+        _change: ClusterChange,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<ControllerReply, ExecuteError>> {
+        Box::pin(async { Err(ExecuteError::Unreached("this node sends no cluster changes".to_owned())) })
+    }
+
+    /// As [`plan`](Self::plan), for a change that needs level 4.
+    ///
+    /// # Errors
+    /// The [`ExecuteError`] with which the controller would reject the change.
+    fn plan_cluster_change(
+        &self,
+        _expect: Option<Epoch>,
+        _change: ClusterChange,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<ShardMovePlan, ExecuteError>> {
+        Box::pin(async { Err(ExecuteError::Unreached("this node sends no cluster changes".to_owned())) })
+    }
+
+    /// The time of day by most nodes' clocks, in milliseconds since 1970.
+    fn majority_time_ms(&self) -> u64 {
+        self.status().clock_ms
+    }
+
+    /// The cluster's attributes, as far as this node knows.
+    fn attributes(&self) -> Arc<ClusterAttributes> {
+        Arc::default()
+    }
+
     /// Makes `node` the leader of `group` and returns its term; fails unless the map is at epoch `expect`.
     ///
     /// # Errors
@@ -130,12 +180,76 @@ pub trait NodeApi: Send + Sync + 'static {
         Box::pin(async { Err(LeaderTransferError::Refused("this node transfers no leadership".to_owned())) })
     }
 
+    /// The size and request rates of each shard, from the nodes that answer.
+    ///
+    /// # Errors
+    /// If this node has no map yet.
+    fn shard_list(&self, _deadline: Instant) -> BoxFuture<'_, Result<ShardListJson, Error>> {
+        Box::pin(async { Ok(ShardListJson::default()) })
+    }
+
+    /// Checks that no quorum follows a leader of `group`, and returns a revision above all that the group can have issued.
+    ///
+    /// # Errors
+    /// If the group has a quorum.
+    fn check_group_is_lost(&self, _group: GroupId) -> BoxFuture<'_, Result<proto::Revision, Error>> {
+        Box::pin(async { Err(Error::new(Code::BadRequest, "this node gives up no group")) })
+    }
+
+    /// Takes a step in recreating the shards of a group that is given up, and returns those that do not serve yet.
+    ///
+    /// # Errors
+    /// If the step is refused or not confirmed. It can be repeated.
+    fn recreate_shards(
+        &self,
+        _request: RecreationRequest,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<proto::ShardSet, Error>> {
+        Box::pin(async { Err(Error::new(Code::BadRequest, "this node recreates no shard")) })
+    }
+
+    /// The keys on which this node executes the most operations, the hottest first.
+    fn hot_keys(&self) -> Vec<HotKey> {
+        Vec::new()
+    }
+
+    /// Plans a controller in place of one that has lost its quorum, and founds it if `is_confirmed`. The latest map that any node
+    /// knows must be at epoch `expect`.
+    ///
+    /// # Errors
+    /// After [`ExecuteError::Unknown`], or if the future is dropped, the call must be repeated.
+    fn rebuild_controller(
+        &self,
+        _expect: Option<Epoch>,
+        _is_confirmed: bool,
+    ) -> BoxFuture<'_, Result<ControllerRebuildJson, ExecuteError>> {
+        Box::pin(async { Err(ExecuteError::Unreached("this node rebuilds no controller".to_owned())) })
+    }
+
     /// Which builds the nodes run.
     ///
     /// # Errors
     /// If this node has no map yet.
     fn upgrade(&self, _deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {
         Box::pin(async { Ok(UpgradeJson::default()) })
+    }
+
+    /// The cluster that this node belongs to. It asks no other node.
+    fn cluster_identity(&self) -> ClusterIdentityJson {
+        ClusterIdentityJson::default()
+    }
+
+    /// Makes every shard's revisions and lease ids continue above `floor`; idempotent. The caller checks that the cluster is at
+    /// [`FormatLevel::REVISION_FLOOR`].
+    ///
+    /// # Errors
+    /// If a shard does not answer; others may have been raised.
+    fn raise_revisions(
+        &self,
+        _floor: proto::Revision,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { Err(Error::new(Code::Unavailable, "this node raises no revisions")) })
     }
 
     /// The format level that all nodes can read, as far as this node knows.

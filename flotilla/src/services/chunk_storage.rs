@@ -130,6 +130,14 @@ impl Cluster for ChunkLaneClusterAdapter {
         self.lane.membership().map(|(epoch, level, nodes)| Membership { epoch, level, nodes })
     }
 
+    fn membership_and_replicas(&self) -> Option<(Membership, usize)> {
+        let (map, level) = self.lane.map_and_level()?;
+        Some((
+            Membership { epoch: map.shard_map.epoch, level, nodes: map.nodes.clone() },
+            map.settings.replicas as usize,
+        ))
+    }
+
     fn spaces(&self) -> Option<Arc<Spaces>> {
         self.lane.spaces()
     }

@@ -1,12 +1,15 @@
 //! Prints a cluster's health for `flotilla status`, as tables or JSON. `top` and `doctor` share its words for groups.
 
+use super::backups::describe_backups;
 use super::chunk_storage::{self, ChunkStorageByNode};
+use super::leader_zone::LeaderZoneStatus;
 use super::request_memory::{self, RequestMemoryStatus};
 use super::stored_data;
 use super::survey::{ClusterStatusReports, NodeStatusReport};
+use super::tolerance::FailureTolerance;
 use cluster_health::status::{MoveStatus, NodeStatus, Role};
 use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ReplicaHealth, ResourceShortage};
-use kvserver::service::SpaceJson;
+use kvserver::service::{BackupStatusJson, SpaceJson};
 use serde::Serialize;
 use service_cli::terminal::{format_bytes, format_duration_ms, format_table};
 use service_host::chunks::ReleasedBlobs;
@@ -25,9 +28,20 @@ const CUT_OFF: &str =
 #[derive(Debug, Default, Serialize)]
 pub(super) struct ClusterStatusSummary {
     pub(super) cluster: String,
+    /// `None` on an earlier release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) cluster_id: Option<String>,
     pub(super) nodes: Vec<NodeStatusReport>,
     #[serde(flatten)]
     pub(super) health: ClusterHealth,
+    /// `None` if no node has sent a map.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) tolerance: Option<FailureTolerance>,
+    /// `None` on an earlier release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) backups: Option<BackupStatusJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) leader_zone: Option<LeaderZoneStatus>,
     /// The moves in progress, by shard, as reported by the nodes that drive them.
     pub(super) moves: Vec<MoveStatus>,
     /// `default` first; empty if no node reported them.
@@ -76,7 +90,12 @@ impl ClusterStatusSummary {
             Some(format!("n{node}: clock is {}\n", SharedClockSkew::describe_skew(*skew_ms)?))
         }));
         words.extend(self.idle_nodes.iter().map(|node| format!("n{node} {IDLE}: {IDLE_ADVICE}\n")));
-        let mut text = format!("cluster {}\n\n{nodes}{words}\n{}", self.cluster, groups_table(&self.health));
+        let id = self.cluster_id.as_ref().map(|id| format!(", id {id}")).unwrap_or_default();
+        let mut text =
+            format!("cluster {}{id}\n\n{nodes}{words}\n{}", self.cluster, groups_table(&self.health));
+        text.extend(self.tolerance.iter().map(|tolerance| format!("{tolerance}\n")));
+        text.extend(self.backups.iter().map(describe_backups));
+        text.extend(self.leader_zone.iter().map(|zone| format!("{zone}\n")));
         if self.spaces.len() > 1 {
             text += &format!("\n{}", crate::space::format_spaces(&self.spaces));
         }

@@ -23,8 +23,9 @@ use proto::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use shardctrler::ExecuteError;
+use shardctrler::{ClusterAttributes, ClusterChange, ExecuteError};
 use std::str::FromStr;
+use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
 /// The longest body: a few members with numbers.
@@ -92,15 +93,14 @@ impl<'a> MapChangeOptions<'a> {
     pub(super) async fn send_map_change(self, change: ControllerChange) -> Result<Response, Problem> {
         let deadline = self.server.request_deadline(&self.query)?;
         let asking = self.server.service.change(self.expect, change, deadline);
-        let reply = await_controller(deadline, asking, FailureOutcome::Unknown).await?;
-        let epoch = reply.epoch();
-        let groups = match reply {
-            ControllerReply::GroupsAdded { groups, .. } => {
-                Some(groups.into_iter().map(|group| group.0).collect())
-            }
-            ControllerReply::Done { .. } | ControllerReply::SpaceAdded { .. } => None,
-        };
-        Ok(json_with_epoch(epoch, &MapChangeResponseJson { epoch: epoch.0, groups }))
+        await_controller(deadline, asking, FailureOutcome::Unknown).await.map(map_change_response)
+    }
+
+    /// Sends a change that needs level 4 to the controller.
+    pub(super) async fn send_cluster_change(self, change: ClusterChange) -> Result<Response, Problem> {
+        let deadline = self.server.request_deadline(&self.query)?;
+        let asking = self.server.service.change_cluster(self.expect, change, deadline);
+        await_controller(deadline, asking, FailureOutcome::Unknown).await.map(map_change_response)
     }
 
     /// Asks the controller which moves the change would cause.
@@ -111,6 +111,26 @@ impl<'a> MapChangeOptions<'a> {
         let moves = plan.moves.iter().map(PlannedMoveJson::from).collect();
         Ok(json_with_epoch(plan.epoch, &MovePlanJson { epoch: plan.epoch.0, moves }))
     }
+}
+
+fn map_change_response(reply: ControllerReply) -> Response {
+    let epoch = reply.epoch();
+    let groups = match reply {
+        ControllerReply::GroupsAdded { groups, .. } => {
+            Some(groups.into_iter().map(|group| group.0).collect())
+        }
+        ControllerReply::Done { .. } | ControllerReply::SpaceAdded { .. } => None,
+    };
+    json_with_epoch(epoch, &MapChangeResponseJson { epoch: epoch.0, groups })
+}
+
+/// The cluster's attributes. A node without a map refuses, because its defaults would pass for the cluster's.
+pub(super) async fn known_attributes(
+    context: &RequestContext<'_>,
+) -> Result<Arc<ClusterAttributes>, Problem> {
+    context.deadline()?;
+    let reader = &context.server.reader;
+    Ok(reader.read_on_blocking_thread(|node| node.cluster_map().map(|_| node.attributes())).await?)
 }
 
 /// Parses the JSON body; an empty body counts as `{}`.

@@ -3,7 +3,7 @@
 
 use crate::routing::router::GroupRequestRouter;
 use bytes::Bytes;
-use proto::{Epoch, FormatLevel, NodeId, NodeView, Spaces};
+use proto::{ClusterMap, Epoch, FormatLevel, NodeId, NodeView, Spaces};
 use raftstore::CallError;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -24,9 +24,14 @@ struct AttachedNode {
 impl ChunkLane {
     /// The epoch of this node's copy of the map, the cluster's level and its nodes; `None` until the node has a map.
     pub fn membership(&self) -> Option<(Epoch, FormatLevel, Vec<NodeView>)> {
+        self.map_and_level().map(|(map, level)| (map.shard_map.epoch, level, map.nodes.clone()))
+    }
+
+    /// This node's copy of the map, and the cluster's level then or later; `None` until the node has a map.
+    pub fn map_and_level(&self) -> Option<(Arc<ClusterMap>, FormatLevel)> {
         let router = self.router()?;
         let (map, level) = (router.routes.cluster_map().ok()?, *router.level.borrow());
-        Some((map.shard_map.epoch, level, map.nodes.clone()))
+        Some((map, level))
     }
 
     /// The spaces in this node's copy of the map; `None` until the node has a map.

@@ -2,6 +2,7 @@
 
 use super::{process, telemetry};
 use crate::config::NodeConfig;
+use crate::controller_rebuild::ControllerRebuilder;
 use crate::cut_off::CUT_OFF_REASON;
 use crate::leadership::monitor;
 use crate::leadership::transfer::LeaderTransferHandler;
@@ -12,12 +13,14 @@ use crate::replica::{self, Replica};
 use crate::routing::router::GroupRequestRouter;
 use crate::routing::stamps::SessionStampAllocator;
 use crate::service::{
-    ActiveLeaseStatus, ClusterNodeAddress, ClusterRoutingView, ClusterViewGroup, DiskSpaceStatus,
-    EndedMoveStatus, ExtraMetricsHook, FollowerStatus, GroupReplicaStatus, LeaderTransferError, MetricKind,
-    MetricsText, MoveStatus, NodeApi, NodeStatus, RequestByteLimits, Role, SnapshotStatus, SpacesJson,
-    UpgradeJson, WatchTarget, WatchedKeyStatus,
+    ActiveLeaseStatus, ClusterIdentityJson, ClusterNodeAddress, ClusterRoutingView, ClusterViewGroup,
+    ControllerRebuildJson, DiskSpaceStatus, EndedMoveStatus, ExtraMetricsHook, FollowerStatus,
+    ForeignNodeJson, GroupReplicaStatus, HotKey, LeaderTransferError, MetricKind, MetricsText, MoveStatus,
+    NodeApi, NodeStatus, RecreationRequest, RequestByteLimits, Role, ShardListJson, SnapshotStatus,
+    SpacesJson, UpgradeJson, WatchTarget, WatchedKeyStatus,
 };
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
+use crate::tokens::LoadedTokens;
 use crate::transactions::InternalShardClient;
 use crate::transactions::coordinator::TransactionCoordinator;
 use crate::watching::dispatcher::WatchDispatcher;
@@ -26,16 +29,19 @@ use futures_util::future::{BoxFuture, FutureExt};
 use proto::request::{Reply, Request};
 use proto::{
     ClusterMap, ControllerChange, ControllerReply, DEFAULT_SPACE, Epoch, Error, FormatLevel, GroupId,
-    GroupView, LeaseId, Limits, NodeId, Revision, ShardId, ShardMap, SpaceId, SpaceLookupStatus,
+    GroupView, LeaseId, Limits, NodeId, Revision, ShardId, ShardMap, ShardSet, SpaceId, SpaceLookupStatus,
 };
 use raftstore::{DiskSpaceMeasurement, Host, RaftMemberAddresses};
-use shardctrler::{ControllerHandle, ExecuteError, ShardMovePlan};
+use shardctrler::{ClusterAttributes, ClusterChange, ControllerHandle, ExecuteError, ShardMovePlan};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+/// How long the list of shards waits for a silent node, beyond the round trips to it.
+const LOAD_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long before the HTTP timeout a batch is answered, so that the reply has each operation's result.
 const BATCH_GRACE: Duration = Duration::from_millis(500);
@@ -78,6 +84,7 @@ pub(crate) struct NodeService {
     pub(super) hub: Arc<WatchDispatcher>,
     pub(super) controller: Arc<ControllerHandle>,
     pub(super) leadership: Arc<LeaderTransferHandler>,
+    pub(super) rebuilder: Arc<ControllerRebuilder>,
     pub(super) moves: Arc<MoveProgressTracker>,
     pub(super) voter_readiness: Arc<VoterRecoveryReadinessGate>,
     pub(super) stamps: SessionStampAllocator,
@@ -92,6 +99,7 @@ pub(crate) struct NodeService {
     /// Whether the disk was emptied at startup because it was restored from an older copy.
     pub(super) is_renewed: bool,
     pub(super) is_cut_off: watch::Sender<bool>,
+    pub(super) loaded_tokens: watch::Sender<LoadedTokens>,
     pub(super) more_metrics: Option<ExtraMetricsHook>,
     pub(super) readiness_hook: ReadinessHook,
     pub(super) removal_hook: Option<(&'static str, NodeRemovalHook)>,
@@ -100,12 +108,21 @@ pub(crate) struct NodeService {
 }
 
 impl NodeService {
+    /// Waits briefly for the map that a change produced. The change holds whether or not this node learns of it in time.
+    async fn await_own_map(&self, epoch: Epoch, deadline: Instant) {
+        if !self.controller.learns_of(epoch, time_left(deadline).min(LEARN_TIME_MAX)).await {
+            let node = self.router.host.node();
+            tracing::warn!(%node, %epoch, "this node has not applied a map change yet");
+        }
+    }
+
     pub(crate) fn new(
         config: &NodeConfig,
         router: Arc<GroupRequestRouter>,
         controller: Arc<ControllerHandle>,
         voter_readiness: Arc<VoterRecoveryReadinessGate>,
         leadership: Arc<LeaderTransferHandler>,
+        rebuilder: Arc<ControllerRebuilder>,
     ) -> Self {
         let http_time_max = Duration::from_millis(config.http.timeout_ms_max);
         Self {
@@ -114,6 +131,7 @@ impl NodeService {
             router,
             controller,
             leadership,
+            rebuilder,
             moves: Arc::default(),
             voter_readiness,
             stamps: SessionStampAllocator::default(),
@@ -125,6 +143,7 @@ impl NodeService {
             started: Instant::now(),
             is_renewed: false,
             is_cut_off: watch::Sender::new(false),
+            loaded_tokens: watch::Sender::default(),
             more_metrics: None,
             readiness_hook: Arc::new(|readiness| readiness),
             removal_hook: None,
@@ -135,9 +154,12 @@ impl NodeService {
     /// The replicas' readiness, before the readiness hook adjusts it.
     pub(super) fn replica_readiness(&self) -> Result<(), String> {
         let renewed = "the data directory was put back from an older copy and was emptied";
-        self.check_readiness().map_err(|missing| match self.is_renewed {
-            true => format!("{renewed}: {missing}"),
-            false => missing,
+        self.check_readiness().map_err(|missing| match self.router.host.foreign_nodes().first() {
+            _ if self.is_renewed => format!("{renewed}: {missing}"),
+            Some((node, at)) => {
+                format!("{missing}; {node} at {at} belongs to another cluster of the same name")
+            }
+            None => missing,
         })
     }
 }
@@ -210,11 +232,7 @@ impl NodeApi for NodeService {
                 _ => None,
             };
             let reply = self.controller.execute(expect, change, time_left(deadline)).await?;
-            // The change holds whether or not this node learns of it in time.
-            if !self.controller.learns_of(reply.epoch(), time_left(deadline).min(LEARN_TIME_MAX)).await {
-                let (node, epoch) = (self.router.host.node(), reply.epoch());
-                tracing::warn!(%node, %epoch, "this node has not applied a map change yet");
-            }
+            self.await_own_map(reply.epoch(), deadline).await;
             let added = match reply {
                 ControllerReply::SpaceAdded { space, .. } => Some((space, SpaceLookupStatus::Live)),
                 _ => None,
@@ -237,6 +255,37 @@ impl NodeApi for NodeService {
         self.controller.plan(expect, change, time_left(deadline)).boxed()
     }
 
+    fn change_cluster(
+        &self,
+        expect: Option<Epoch>,
+        change: ClusterChange,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<ControllerReply, ExecuteError>> {
+        async move {
+            let reply = self.controller.execute_cluster_change(expect, change, time_left(deadline)).await?;
+            self.await_own_map(reply.epoch(), deadline).await;
+            Ok(reply)
+        }
+        .boxed()
+    }
+
+    fn plan_cluster_change(
+        &self,
+        expect: Option<Epoch>,
+        change: ClusterChange,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<ShardMovePlan, ExecuteError>> {
+        self.controller.plan_cluster_change(expect, change, time_left(deadline)).boxed()
+    }
+
+    fn majority_time_ms(&self) -> u64 {
+        self.router.authenticator.corrected_time_ms(self.router.host.clock_ms())
+    }
+
+    fn attributes(&self) -> Arc<ClusterAttributes> {
+        self.controller.attributes().borrow().clone()
+    }
+
     fn transfer_leadership(
         &self,
         expect: Option<Epoch>,
@@ -247,12 +296,60 @@ impl NodeApi for NodeService {
         self.leadership.transfer_leader(expect, group, node, deadline).boxed()
     }
 
+    fn shard_list(&self, deadline: Instant) -> BoxFuture<'_, Result<ShardListJson, Error>> {
+        async move {
+            let map = self.cluster_map()?;
+            let load = self.controller.collect_load(&map, time_left(deadline).min(LOAD_REPORT_TIMEOUT)).await;
+            Ok(ShardListJson::new(&map, self.level(), &self.attributes().balancer, &load))
+        }
+        .boxed()
+    }
+
+    fn check_group_is_lost(&self, group: GroupId) -> BoxFuture<'_, Result<Revision, Error>> {
+        self.confirm_loss(group).boxed()
+    }
+
+    fn recreate_shards(
+        &self,
+        request: RecreationRequest,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<ShardSet, Error>> {
+        self.forward_recreation(request, deadline).boxed()
+    }
+
+    fn hot_keys(&self) -> Vec<HotKey> {
+        let spaces = self.controller.spaces().borrow().clone();
+        self.router.traffic.hot_keys.hottest(&spaces)
+    }
+
+    fn rebuild_controller(
+        &self,
+        expect: Option<Epoch>,
+        is_confirmed: bool,
+    ) -> BoxFuture<'_, Result<ControllerRebuildJson, ExecuteError>> {
+        self.rebuilder.rebuild(expect, is_confirmed).boxed()
+    }
+
     fn upgrade(&self, deadline: Instant) -> BoxFuture<'_, Result<UpgradeJson, Error>> {
         async move {
             let (map, builds) = self.fetch_map_and_builds(deadline).await?;
             Ok(UpgradeJson::from_builds(&map, self.level(), &builds))
         }
         .boxed()
+    }
+
+    fn cluster_identity(&self) -> ClusterIdentityJson {
+        let host = &self.router.host;
+        let foreign =
+            host.foreign_nodes().into_iter().map(|(node, peer)| ForeignNodeJson { id: node.0, peer });
+        ClusterIdentityJson {
+            cluster_id: host.cluster_id().map(|id| id.to_string()),
+            foreign_nodes: foreign.collect(),
+        }
+    }
+
+    fn raise_revisions(&self, floor: Revision, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
+        self.coordinator.raise_revisions(floor, deadline).boxed()
     }
 
     fn level(&self) -> FormatLevel {
@@ -380,6 +477,7 @@ impl NodeApi for NodeService {
         into.single("flotilla_ready", MetricKind::Gauge, "1 while /readyz answers 200.", is_ready);
         let help = "1 while the node reaches no group's leader and sends its clients away.";
         into.single("flotilla_cut_off", MetricKind::Gauge, help, u64::from(*self.is_cut_off.borrow()));
+        crate::service::write_backup_metrics(&self.attributes().backups, self.majority_time_ms(), into);
         let clock = self.router.host.clock_ms() as f64 / 1e3;
         let help = "The time of day by the node's clock, in seconds since 1970.";
         into.single("flotilla_clock_seconds", MetricKind::Gauge, help, clock);
@@ -387,6 +485,7 @@ impl NodeApi for NodeService {
         super::memory::write_request_metrics(&self.request_memory, into);
         telemetry::write_node_metrics(&self.router, self.controller.group(), into);
         monitor::write_latency_metrics(&self.leadership, into);
+        super::rate_limit_sync::write_metrics(self.router.authenticator.rate_limiter(), into);
         let watchers = self.hub.watcher_count();
         into.single("flotilla_watchers", MetricKind::Gauge, "Watches that are open here.", watchers);
         if let Some(more) = &self.more_metrics {
@@ -593,6 +692,7 @@ fn to_api_group_status(
 mod tests {
     use super::*;
     use crate::routing::router::tests::{LogCapture, RouterHarness, SOURCE};
+    use crate::startup::stored_map::MapPersister;
     use proto::{BatchRequest, Consistency, Item, Operation, request};
     use shardctrler::ControllerHandleConfig;
     use tokio::task::JoinSet;
@@ -613,7 +713,22 @@ mod tests {
         controller.learn(map);
         let leadership =
             LeaderTransferHandler::new(router.host.clone(), controller.clone(), router.replicas.clone());
-        (NodeService::new(&config, router.clone(), controller, voter_readiness.into(), leadership), tasks)
+        let stored_map =
+            Arc::new(MapPersister::new(Arc::new(raftstore::SimulatedDisk::new()), controller.clone()));
+        let (host, replicas) = (router.host.clone(), router.replicas.clone());
+        let rebuilder =
+            Arc::new(ControllerRebuilder { host, controller: controller.clone(), replicas, stored_map });
+        (
+            NodeService::new(
+                &config,
+                router.clone(),
+                controller,
+                voter_readiness.into(),
+                leadership,
+                rebuilder,
+            ),
+            tasks,
+        )
     }
 
     fn voter_readiness(router: &GroupRequestRouter) -> VoterRecoveryReadinessGate {

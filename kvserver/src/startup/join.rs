@@ -10,10 +10,11 @@ use crate::startup::cluster_shape::BootstrapClusterShape;
 use crate::startup::known_peers::PersistedPeerList;
 use proto::{ClusterMap, Epoch, NodeId, NodeState};
 use raftstore::{
-    FatalNodeError, Host, HostConfig, Network, RaftMemberAddresses, SimulatedDisk, WallClockSource,
+    FatalNodeError, HandshakeError, Host, HostConfig, Network, RaftMemberAddresses, SimulatedDisk,
+    WallClockSource,
 };
 use shardctrler::{
-    ControllerHandle, SeedQueryError, fetch_cluster_map, fetch_extended_map, fetch_heartbeat_age,
+    ControllerHandle, SeedQueryError, fetch_attributed_map, fetch_cluster_map, fetch_heartbeat_age,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -177,22 +178,30 @@ async fn fetch_map_from_seeds(host: &Host, join: &JoinConfig) -> Result<ClusterM
     }
 }
 
-/// Compares the map of the first seed that answers with this node's: `Some(Some(seed))` if they share no member,
-/// `Some(None)` if they do, `None` if no seed answers.
+/// `Some(None)` if a seed is of this node's cluster, `Some(Some(seed))` if all that answer are of another, `None` if none answers.
 async fn find_foreign_seed<'a>(
     host: &Host,
     controller: &ControllerHandle,
     join: &'a JoinConfig,
 ) -> Option<Option<&'a str>> {
     let ours = controller.map().borrow().clone()?;
+    let mut foreign = None;
     for seed in join.other_seeds() {
+        if matches!(host.who_is(seed).await, Err(HandshakeError::Refused(why)) if why.is_other_cluster_id()) {
+            foreign = Some(seed);
+            continue;
+        }
+        // Before an upgrade is finished, only the maps tell.
         let Ok(theirs) = fetch_cluster_map(host, seed).await else { continue };
         let disks = |map: &ClusterMap| -> BTreeSet<_> {
             map.nodes.iter().map(|view| (view.node, view.spec.incarnation)).collect()
         };
-        return Some(disks(&ours).is_disjoint(&disks(&theirs)).then_some(seed));
+        if !disks(&ours).is_disjoint(&disks(&theirs)) {
+            return Some(None);
+        }
+        foreign = Some(seed);
     }
-    None
+    foreign.map(Some)
 }
 
 /// Polls the seeds while this node has no contact with the controller's leader: its known peers may all have moved or left.
@@ -222,15 +231,15 @@ pub(crate) async fn poll_seeds_while_isolated(
                 Some(Some(seed)) => {
                     return host.fail(FatalNodeError::Config(format!(
                         "join: {seed} is of another cluster by the same name, and the data directory holds one of its own; to \
-                         join, give --data an empty directory"
+                         join, give --data a new directory, and keep this one, which may be the last copy"
                     )));
                 }
             }
             continue;
         }
         for seed in join.other_seeds() {
-            match fetch_extended_map(&host, seed).await {
-                Ok((map, extension)) => controller.learn_extended(map, extension),
+            match fetch_attributed_map(&host, seed).await {
+                Ok(map) => controller.learn_attributed(map),
                 Err(error) if logged_errors.get(seed) == Some(&error) => {}
                 Err(error) => {
                     tracing::info!(node = %host.node(), %error, "cannot fetch the map from the seed");

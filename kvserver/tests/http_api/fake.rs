@@ -14,7 +14,7 @@ use proto::{
     ClusterMap, Code, ControllerChange, ControllerCommand, ControllerReply, Epoch, Error, FormatLevel,
     GroupId, KeyExpiry, LeaseId, Limits, NodeId, Revision, ShardMap, Space, Version, WritePrecondition,
 };
-use shardctrler::{Controller, ExecuteError, ShardMovePlan};
+use shardctrler::{ClusterChange, ClusterCommand, Controller, ExecuteError, ShardMovePlan};
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::{Condvar, Mutex};
@@ -111,10 +111,32 @@ impl Fake {
         self.state.lock().unwrap().failure = error.into();
     }
 
+    /// As [`bear`](Self::bear), with two dead nodes, and g2 given up and recreated.
+    pub(crate) fn give_up_group(&self) {
+        self.bear();
+        let (controller, group) = (&mut self.state.lock().unwrap().controller, proto::GroupId(2));
+        let judged = controller.epoch();
+        let dead =
+            |id| ControllerChange::NodeDead { node: NodeId(id), incarnation: spec(id).incarnation, judged };
+        let raise = ControllerChange::Raise { level: FormatLevel::LATEST };
+        for change in [raise, ControllerChange::NodeUndrain { node: NodeId(4) }, dead(1), dead(2)] {
+            controller.execute(&ControllerCommand { expect: None, change }).unwrap();
+        }
+        for change in [
+            ClusterChange::GiveUpGroup { group, revision_floor: Revision(9) },
+            ClusterChange::FinishGiveUp { group },
+        ] {
+            controller.execute_cluster_command(&ClusterCommand::new(None, change)).unwrap();
+        }
+    }
+
     /// Bootstraps a cluster of three nodes, two groups and sixteen shards, with a fourth, draining node and a space.
     pub(crate) fn bear(&self) {
         let mut controller = born(3);
-        let join = ControllerChange::NodeJoin { node: NodeId(4), spec: spec(4) };
+        let join = ControllerChange::NodeJoin {
+            node: NodeId(4),
+            spec: proto::NodeSpec { zone: "east".into(), ..spec(4) },
+        };
         let drain = ControllerChange::NodeDrain { node: NodeId(4) };
         let space = ControllerChange::SpaceAdd(Space { name: "s".into(), ..Space::default() });
         for change in [join, drain, space] {
@@ -440,6 +462,46 @@ impl NodeApi for Fake {
             ExecuteError::Unknown(why) => LeaderTransferError::Unknown(why),
         };
         term.map(move |term| term.map_err(failure)).boxed()
+    }
+
+    fn check_group_is_lost(&self, _group: proto::GroupId) -> BoxFuture<'_, Result<Revision, Error>> {
+        Box::pin(async { Ok(Revision(1 << 40)) })
+    }
+
+    fn recreate_shards(
+        &self,
+        _request: kvserver::service::RecreationRequest,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<proto::ShardSet, Error>> {
+        Box::pin(async {
+            self.state.lock().unwrap().failure.clone().map_or(Ok(proto::ShardSet::default()), Err)
+        })
+    }
+
+    fn rebuild_controller(
+        &self,
+        expect: Option<Epoch>,
+        _is_confirmed: bool,
+    ) -> BoxFuture<'_, Result<kvserver::service::ControllerRebuildJson, ExecuteError>> {
+        let command = ControllerCommand { expect, change: ControllerChange::MovesResume };
+        self.controller(move |controller| controller.plan(&command).map(|_| Default::default())).boxed()
+    }
+
+    fn change_cluster(
+        &self,
+        expect: Option<Epoch>,
+        change: ClusterChange,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<ControllerReply, ExecuteError>> {
+        self.controller(move |controller| {
+            // The fake claims the latest level, but its controller starts at the first.
+            let (mut raised, level) = (controller.clone(), proto::FormatLevel::LATEST);
+            raised.execute(&ControllerCommand { expect, change: ControllerChange::Raise { level } })?;
+            let reply = raised.execute_cluster_command(&ClusterCommand::new(None, change))?;
+            *controller = raised;
+            Ok(reply)
+        })
+        .boxed()
     }
 
     fn plan(
