@@ -15,6 +15,7 @@ mod membership;
 mod moves;
 mod readiness;
 mod reload;
+mod replicas;
 mod routing;
 mod shards;
 mod space;

@@ -49,6 +49,7 @@ pub(crate) struct Field {
     pub(crate) groups: Arc<Mutex<()>>,
     pub(crate) admin: Admin,
     pub(crate) capabilities: Capabilities,
+    pub(crate) founding_replicas: u32,
     network_description: String,
     log: Log,
 }
@@ -108,6 +109,7 @@ impl Field {
             members: Arc::default(),
             groups: Arc::default(),
             admin,
+            founding_replicas: options.replicas,
             capabilities,
             log,
         })
@@ -280,6 +282,7 @@ fn make_node(
 fn settings(id: u64, options: &Options, network: &Network) -> Vec<String> {
     let first: Vec<Member> = (1..=options.nodes).map(|id| network.member(id)).collect();
     let mut settings = SETTINGS.map(str::to_owned).to_vec();
+    settings.push(format!("replicas={}", options.replicas));
     settings.push(format!("peer_listen={}", network.peer_listen(id)));
     if id <= options.nodes {
         settings.extend([Member::list(&first), format!("groups={}", options.groups)]);

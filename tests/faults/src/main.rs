@@ -22,7 +22,7 @@ struct Args {
     #[arg(long, default_value_t = 2.0)]
     minutes: f64,
     /// Runs all services under wrong clocks and pauses, in place of the key/value workload and its faults.
-    #[arg(long, conflicts_with_all = ["clients", "agreed", "groups", "kinds", "pace", "stale_reads", "network"])]
+    #[arg(long, conflicts_with_all = ["clients", "agreed", "groups", "replicas", "kinds", "pace", "stale_reads", "network"])]
     services: bool,
     /// How many clients.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=200))]
@@ -39,6 +39,9 @@ struct Args {
     /// How many data groups.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=16))]
     groups: u32,
+    /// How many replicas the cluster is founded with.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
+    replicas: u32,
     /// Only these faults: their names, with commas.
     #[arg(long, value_delimiter = ',')]
     kinds: Vec<Kind>,
@@ -101,6 +104,7 @@ fn start(args: Args) -> Result<ExitCode> {
         rest_max: REST_MAX,
         nodes: args.nodes,
         groups: args.groups,
+        replicas: args.replicas,
         kinds: if args.kinds.is_empty() { Kind::ALL.to_vec() } else { args.kinds },
         pace: Duration::try_from_secs_f64(args.pace.max(0.1)).context("--pace")?,
         reads: if args.stale_reads { Reads::Stale } else { Reads::Linearizable },

@@ -100,6 +100,7 @@ async fn inflict(field: Arc<Field>, fault: Fault) -> Result<()> {
         Kind::Membership => membership(&field).await?,
         Kind::ShardMoves => shard_moves(&field, &fault).await?,
         Kind::Groups => groups(&field, &fault).await?,
+        Kind::Replicas => replicas(&field, &fault).await?,
     };
     if inflicted {
         field.count(fault.kind.name());
@@ -430,6 +431,20 @@ async fn groups(field: &Field, fault: &Fault) -> Result<bool> {
             field.say(&format!("groups: g{group} is removed: {removed:?}"));
         }
     }
+    Ok(true)
+}
+
+async fn replicas(field: &Field, fault: &Fault) -> Result<bool> {
+    let set = async |replicas: u32| {
+        let body = json!({ "replicas": replicas }).to_string();
+        let changed = field.admin.change(Method::PUT, "/v1/cluster/replicas", &body).await?;
+        field.say(&format!("replicas: set to {replicas}: {changed:?}"));
+        anyhow::Ok(())
+    };
+    let others = Vec::from_iter([1, 3, 5].into_iter().filter(|other| *other != field.founding_replicas));
+    set(others[usize::try_from(fault.choice % others.len() as u64)?]).await?;
+    sleep(fault.duration).await;
+    set(field.founding_replicas).await?;
     Ok(true)
 }
 

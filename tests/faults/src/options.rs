@@ -37,6 +37,8 @@ pub struct Options {
     pub nodes: u64,
     /// How many data groups at first.
     pub groups: u32,
+    /// How many replicas at first.
+    pub replicas: u32,
     /// Which faults.
     pub kinds: Vec<Kind>,
     /// The time between two faults, about.
@@ -62,6 +64,7 @@ impl Options {
             rest_max: REST_MAX,
             nodes: 3,
             groups: 2,
+            replicas: 3,
             kinds: Kind::ALL.to_vec(),
             pace: Duration::from_secs(1),
             reads: Reads::Linearizable,

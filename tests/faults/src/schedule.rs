@@ -62,6 +62,8 @@ pub enum Kind {
     ShardMoves,
     /// A group is added, and removed again.
     Groups,
+    /// The number of replicas becomes one, three or five, and then what it was at first.
+    Replicas,
 }
 
 impl Kind {
@@ -69,7 +71,7 @@ impl Kind {
     pub const PARTIAL: [Self; 3] = [Self::SteadyDelay, Self::Bandwidth, Self::OneWayConnect];
 
     /// Every other kind that happens in the world: all but the jump of a monotonic clock.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::Kill,
         Self::Pause,
         Self::Terminate,
@@ -90,6 +92,7 @@ impl Kind {
         Self::Membership,
         Self::ShardMoves,
         Self::Groups,
+        Self::Replicas,
     ];
 
     /// Its name in reports and arguments.
@@ -119,6 +122,7 @@ impl Kind {
             Self::Membership => "membership",
             Self::ShardMoves => "shard-moves",
             Self::Groups => "groups",
+            Self::Replicas => "replicas",
         }
     }
 
@@ -151,6 +155,7 @@ impl Kind {
             Self::Membership => 2_000..=2_000,
             Self::ShardMoves => 500..=500,
             Self::Groups => 5_000..=15_000,
+            Self::Replicas => 3_000..=8_000,
         }
     }
 }

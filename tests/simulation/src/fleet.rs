@@ -212,7 +212,7 @@ impl Fleet {
             storage: self.plan.storage.clone(),
             ..node::config(node, self.plan.nodes, self.plan.groups)
         };
-        let started = node::start_store(config, parts).await;
+        let started = node::start_store(config, parts, self.plan.replicas).await;
         let (presence, result) = match started {
             Ok(node) => {
                 if !self.plan.is_full() {
@@ -247,7 +247,7 @@ impl Fleet {
     /// as all others know three vote.
     fn may_forget(&self, node: u64) -> bool {
         let is_maimed = |slot: &Slot| slot.flipped || slot.wiped || matches!(slot.presence, Presence::Lost);
-        if lock(&self.slots).values().any(is_maimed) {
+        if !self.plan.is_redundant() || lock(&self.slots).values().any(is_maimed) {
             return false;
         }
         let watches = self.watches();

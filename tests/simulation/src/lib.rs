@@ -60,6 +60,7 @@ pub mod operator;
 pub mod partial_faults;
 pub mod plan;
 pub mod replay;
+pub mod replication;
 pub mod report;
 pub mod run;
 pub mod sentinel;

@@ -59,12 +59,17 @@ pub fn dependencies(
     NodeDependencies { disk: Some(disk), network: peers, clients, clock, ..NodeDependencies::default() }
 }
 
-/// Starts a node that runs no services.
+/// Starts a node that runs no services. A cluster that it founds has so many `replicas`.
 ///
 /// # Errors
 /// The node's reason.
-pub async fn start_store(config: NodeConfig, dependencies: NodeDependencies) -> Result<Node, StartError> {
-    let hooks = ServiceHttpHooks::new(|_| Vec::new()).with_cut_off_detection();
+pub async fn start_store(
+    config: NodeConfig,
+    dependencies: NodeDependencies,
+    replicas: u32,
+) -> Result<Node, StartError> {
+    let hooks =
+        ServiceHttpHooks::new(|_| Vec::new()).with_cut_off_detection().with_founding_replicas(replicas);
     Node::start_with_services(config, dependencies, hooks).await
 }
 

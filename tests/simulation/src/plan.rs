@@ -40,6 +40,8 @@ pub enum Stream {
     Transfers,
     /// That of the fault beside which writes are timed.
     PartialFault,
+    /// That of changes to the number of replicas.
+    Replication,
 }
 
 impl Stream {
@@ -66,6 +68,10 @@ pub struct Plan {
     pub time: Duration,
     /// How many nodes there are at first.
     pub nodes: u64,
+    /// How many replicas the cluster is born with.
+    pub replicas: u32,
+    /// The numbers of replicas that the operator sets in turn.
+    pub replica_changes: &'static [u32],
     /// Whether a further one joins.
     pub newcomer: bool,
     /// How many data groups the cluster is born with.
@@ -118,6 +124,24 @@ impl Plan {
         self.mutation.is_none_or(needs_all)
     }
 
+    /// Has the seeds that end in 7, 8 and 9 begin with one, five and three replicas, and change the number. Runs with a mutation
+    /// keep three, so that a seed finds what it is known to.
+    #[must_use]
+    pub fn with_varied_replicas(self) -> Self {
+        match self.seed % 10 {
+            _ if self.mutation.is_some() => self,
+            7 => Self { replicas: 1, replica_changes: &[3, 1, 2, 1], ..self },
+            8 => Self { nodes: 5, replicas: 5, replica_changes: &[3, 5], ..self },
+            9 => Self { nodes: 5, replica_changes: &[1, 5, 3, 5], ..self },
+            _ => self,
+        }
+    }
+
+    /// Whether groups always have replicas enough to do without one.
+    pub fn is_redundant(&self) -> bool {
+        self.replica_changes.iter().chain([&self.replicas]).all(|replicas| *replicas >= 3)
+    }
+
     /// The plan of a seed.
     pub fn new(seed: u64, time: Duration) -> Self {
         let mut rng = Stream::Plan.rng(seed, 0);
@@ -165,6 +189,8 @@ impl Plan {
             seed,
             time,
             nodes,
+            replicas: 3,
+            replica_changes: &[],
             newcomer: Stream::Comings.rng(seed, 0).random_bool(0.5),
             groups: rng.random_range(2..=3),
             clients: rng.random_range(2..=5),

@@ -12,6 +12,7 @@ use crate::operator::{GroupMembers, Operator};
 use crate::partial_faults::write_beside_partial_fault;
 use crate::plan::{Plan, Stream, seed_of};
 use crate::replay::TimelineRecorder;
+use crate::replication;
 use crate::report::{Check, Report};
 use crate::sentinel::Sentinel;
 use crate::trace::Trace;
@@ -202,7 +203,8 @@ async fn live(
                 transfers::run(fleet, &operator, time).await;
             }
         };
-        tokio::join!(biased; faults, operator.clone().run(time), comings, returns, transfers);
+        let replication = replication::run(fleet, &operator, time);
+        tokio::join!(biased; faults, operator.clone().run(time), comings, returns, transfers, replication);
     };
     tokio::select! {
         biased;
@@ -239,7 +241,7 @@ async fn live(
         }
         if time >= LONG && fleet.plan.seed.is_multiple_of(RESTARTS_EVERY) {
             expire_over_restarts(fleet, &client.client()).await;
-        } else if time >= LONG {
+        } else if time >= LONG && fleet.plan.is_redundant() {
             write_beside_partial_fault(fleet, &operator).await;
         }
     }

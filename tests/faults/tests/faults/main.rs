@@ -22,10 +22,17 @@ async fn turn() -> (MutexGuard<'static, ()>, TempDir) {
 
 /// A [small](Options::small) run with faults of these `kinds` must find nothing wrong; otherwise its folder is kept.
 async fn passes(kinds: &[Kind], length: Duration) -> Report {
+    passes_with_replicas(3, kinds, length).await
+}
+
+/// The same in a cluster that is founded with so many `replicas`, and has the nodes for them.
+async fn passes_with_replicas(replicas: u32, kinds: &[Kind], length: Duration) -> Report {
     let (_turn, folder) = turn().await;
     let options = Options {
         seed: printed_seed("faults"),
         length,
+        replicas,
+        nodes: replicas.max(3).into(),
         kinds: kinds.to_vec(),
         rest_max: REST_MAX * rounds(1, 8),
         ..Options::small(tests::binary(), folder.path())

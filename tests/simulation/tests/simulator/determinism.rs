@@ -55,6 +55,18 @@ fn nodes_come_and_go() {
     }
 }
 
+/// Clusters that are born with one, five and three replicas change the number under faults, and stay linearizable.
+#[test]
+fn the_number_of_replicas_changes_under_faults() {
+    let mut changes = 0;
+    for seed in (0..rounds(4, 1)).flat_map(|tens| [7, 8, 9].map(|last| 10 * tens + last)) {
+        let report = run(seed, rounds(40, 11), &[]);
+        assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
+        changes += report.faults.get("replicas changed").copied().unwrap_or(0);
+    }
+    assert!(changes > 0);
+}
+
 /// Disks that report a sync and forget it lose what was acknowledged once all nodes crash, and the run says
 /// so.
 #[test]

@@ -108,7 +108,7 @@ impl Cluster {
         (self.shape.configure)(&mut config);
         let network = self.network.host(&host(node));
         let parts = node::dependencies(self.disks[&node].clone(), network.clone(), network, self.clock);
-        async move { node::start_store(config, parts).await.unwrap() }
+        async move { node::start_store(config, parts, 3).await.unwrap() }
     }
 
     /// Starts a node, on the disk that it had before.

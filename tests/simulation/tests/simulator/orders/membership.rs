@@ -92,3 +92,28 @@ async fn all_groups_are_whole_again() {
         assert_eq!(lacking, [], "round {round}, after n3 came back");
     }
 }
+
+/// After a change to five replicas, the controller and the data group serve without any two nodes.
+#[tokio::test(start_paused = true)]
+async fn five_replicas_serve_without_any_two_nodes() {
+    let mut cluster = cluster(ClusterShape { shards: 4, ..ClusterShape::default() }).await;
+    cluster.start_ready(5).await;
+    let set_five = async |cluster: &Cluster, through| {
+        cluster.ask_node(through, Method::PUT, "/v1/cluster/replicas", r#"{"replicas":5}"#).await
+    };
+    assert_eq!(set_five(&cluster, 1).await.0, 200);
+    assert_eq!(cluster.lacking(TEST_TIMEOUT, |group| group.voters.len() == 5).await, []);
+    for down in (1..=5).flat_map(|one| (1..one).map(move |other| [one, other])) {
+        for node in down {
+            cluster.stop_node(node).await;
+        }
+        let through = (1..=5).find(|node| !down.contains(node)).unwrap();
+        let written = cluster.exchange(through, Method::PUT, "/v1/kv/key", "value").await;
+        assert!(written.status.is_success(), "without {down:?}: {:?}", written.body);
+        let (status, answer) = set_five(&cluster, through).await;
+        assert_eq!(status, 200, "without {down:?}: {answer}");
+        for node in down {
+            cluster.start_ready(node).await;
+        }
+    }
+}
