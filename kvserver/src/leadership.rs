@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  monitor ── probes the voters of its groups once a second ──▶ latency ──▶ policy ──▶ transfer: a slow leader steps down
+//!          ├──▶ distance ──▶ the controller, which prefers leaders near their quorum
 //!          └──▶ links ──▶ watchdog: a leader that its followers cannot write through steps down at once
 //!  stall_monitor, at a node whose forwarded requests wait ── ReportCongestion ──▶ the leader ──▶ transfer
 //!  operator ──▶ any node ── Acquire ──▶ the named node ── Release ──▶ the leader ─────▶ transfer
@@ -12,6 +13,7 @@
 //! of it: a transfer is an election, and a quorum confirms every read. Nodes of an earlier build refuse the service,
 //! and a slow leader never chooses them as successors.
 
+mod distance;
 mod latency;
 mod links;
 mod message;

@@ -1,5 +1,6 @@
 //! The task that measures this node's latency, compares it with its peers', and steps down where the policy says so.
 
+use super::distance::DistanceWindow;
 use super::latency::{LatencyRoundMeasurements, LatencyWindow};
 use super::links::LinkProbeResult;
 use super::message::{LEADERSHIP_SERVICE, Request};
@@ -8,10 +9,12 @@ use super::transfer::{LeaderTransferHandler, spread_by_group, voters_sharing_any
 use crate::service::{MetricKind, MetricsText};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
-use proto::{ClusterMap, GroupView, NodeId, NodeState, NodeView};
+use proto::{ClusterMap, FormatLevel, GroupView, NodeId, NodeState, NodeView};
 use raftstore::{CallError, CallRejection, RaftRole, StorageStats, sleep_aligned};
+use shardctrler::ClusterChange;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 /// A round consists of this many timers. Their interval is no multiple of the 100 ms in which the kernel hands out CPU
@@ -22,15 +25,20 @@ const TIMER_INTERVAL: Duration = Duration::from_millis(230);
 /// How often a round starts on a node whose timers are on time.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long the controller may take to store this node's distances.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Runs until it is dropped.
 pub(crate) async fn run(leadership: Arc<LeaderTransferHandler>) {
     let mut window = LatencyWindow::default();
+    let (mut distances, mut reports) = (DistanceWindow::default(), JoinSet::new());
     loop {
         let Some(map) = leadership.cluster_map() else {
             sleep(TIMER_INTERVAL).await;
             continue;
         };
         measure_latency_round(&leadership, &map, &mut window).await;
+        report_distances(&leadership, &mut distances, &mut reports);
         leadership.lock_policy().retain_pins(|group| map.groups.iter().any(|view| view.group == group));
         join_all(map.groups.iter().map(|view| step_down_if_slow(&leadership, &map, view))).await;
         // Probes are cheaper when the node is awake anyway. A late round does not wait: this node may be slow.
@@ -65,6 +73,36 @@ pub(crate) fn write_latency_metrics(leadership: &LeaderTransferHandler, into: &m
     into.single("flotilla_round_trip_limit_seconds", MetricKind::Gauge, help, limit.as_secs_f64());
 }
 
+/// Reports in a task, so that a controller without a quorum delays no probe. The next window repeats a report that is lost.
+fn report_distances(
+    leadership: &LeaderTransferHandler,
+    distances: &mut DistanceWindow,
+    reports: &mut JoinSet<()>,
+) {
+    let (node, controller) = (leadership.host.node(), leadership.controller.clone());
+    let attributes = controller.attributes().borrow().clone();
+    let answered =
+        Vec::from_iter(leadership.lock_links().round_trips().filter_map(|(peer, time)| Some((peer, time?))));
+    if let Some(round_trips_ms) = distances.record_round(node, answered, &attributes.leaders)
+        && *controller.level().borrow() >= FormatLevel::CLUSTER_SETTINGS
+    {
+        *reports = JoinSet::new();
+        reports.spawn(async move {
+            let change = ClusterChange::SetRoundTrips { node, round_trips_ms };
+            if let Err(error) = controller.execute_cluster_change(None, change, REPORT_TIMEOUT).await {
+                tracing::debug!(%error, "the controller has not confirmed this node's round trips");
+            }
+        });
+    }
+}
+
+/// The nodes of the zone that leaders prefer.
+fn preferred_zone_nodes(leadership: &LeaderTransferHandler, map: &ClusterMap) -> Vec<NodeId> {
+    let attributes = leadership.controller.attributes().borrow().clone();
+    let in_zone = map.nodes.iter().filter(|view| Some(&view.spec.zone) == attributes.leaders.zone.as_ref());
+    in_zone.map(|view| view.node).collect()
+}
+
 /// Measures for one round, and passes the result to the policy.
 async fn measure_latency_round(
     leadership: &LeaderTransferHandler,
@@ -87,7 +125,20 @@ async fn measure_latency_round(
     leadership
         .lock_links()
         .record_round(now, peers.iter().zip(&probes).map(|(peer, (_, link))| (peer.node, *link)));
-    let results = peers.iter().zip(probes).map(|(peer, (result, _))| (peer.node, result));
+    let zone = preferred_zone_nodes(leadership, map);
+    let results = peers.iter().zip(probes).map(|(peer, (mut result, _))| {
+        // The operator has accepted the zone's distance, so only disks and CPUs count against its nodes.
+        if let LeaderFitnessProbeResult::Report(report) = &mut result
+            && let (Some(theirs), Some(own)) = (&mut report.latency, latency)
+        {
+            theirs.network_us = match (zone.contains(&leadership.host.node()), zone.contains(&peer.node)) {
+                (true, false) => theirs.network_us.max(own.network_us),
+                (false, true) => theirs.network_us.min(own.network_us),
+                _ => theirs.network_us,
+            };
+        }
+        (peer.node, result)
+    });
     leadership.lock_policy().record_round(now, latency, results);
 }
 
@@ -160,7 +211,9 @@ async fn step_down_if_slow(leadership: &LeaderTransferHandler, map: &ClusterMap,
     successors.retain(|successor| status.voters.contains(&successor.node) && is_up(successor.node));
     let Some(own) = leadership.lock_policy().latency().filter(|_| !successors.is_empty()) else { return };
     spread_by_group(group, &mut successors);
-    successors.sort_by_key(|successor| Some(successor.node) != view.preferred);
+    let zone = preferred_zone_nodes(leadership, map);
+    successors
+        .sort_by_key(|successor| (Some(successor.node) != view.preferred, !zone.contains(&successor.node)));
     let candidates: Vec<NodeId> = successors.iter().map(|successor| successor.node).collect();
     let to = match leadership.step_down(group, status.term, &candidates).await {
         Ok(to) => to,
