@@ -303,7 +303,7 @@ impl<'c> RetryingCall<'c> {
             // move.
             let directory = &self.core.directory;
             let others_may_help = match fault.code {
-                Code::Overloaded => !directory.is_leader(aim, &lane),
+                Code::Overloaded => !directory.is_leader(aim, &lane) && fault.rate_limit_delay().is_none(),
                 Code::WrongGroup { .. } => false,
                 _ => true,
             };
@@ -313,7 +313,7 @@ impl<'c> RetryingCall<'c> {
             let named = directory.update_view_after_failure(aim, &lane, &fault);
             let unsent = fault.node_failed && fault.outcome == FailureOutcome::None;
             let at_once = (named || unsent) && directory.has_untried_node(&self.tried);
-            let retry_after = fault.retry_after;
+            let retry_after = fault.rate_limit_delay().or(fault.retry_after);
             self.last = Some(fault);
             if !at_once {
                 self.back_off(retry_after).await;

@@ -79,7 +79,7 @@ impl Credentials {
     }
 
     /// Marks requests as those of a node's own services. Where callers have no tokens, nodes count the watches of such requests
-    /// apart from those of users at the same address. It grants no permission.
+    /// apart from those of users at the same address, and apply no rate limit. It grants no permission.
     #[must_use]
     pub fn mark_as_node_service(self) -> Self {
         Self { is_node: true, ..self }

@@ -12,7 +12,7 @@ use proto::request::{Operation, Reply, Request};
 use proto::{Code, FailureOutcome, GroupId};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// Every running node answers this path.
 const LIVENESS_PATH: &str = "/healthz";
@@ -173,6 +173,14 @@ impl Client {
             }
             if !may_retry {
                 return Err(fault.into_error());
+            }
+            if let Some(delay) =
+                fault.rate_limit_delay().filter(|_| retry != RetryAndTimeoutPolicy::EachNodeOnce)
+            {
+                let until = Instant::now() + delay + self.core.shared.backoff_delay(attempts);
+                sleep_until(if is_long_poll { until } else { until.min(deadline) }).await;
+                (tried, next) = (TriedNodes::default(), Some(lane));
+                continue;
             }
             if !has_untried {
                 (tried, may_recover) = (TriedNodes::default(), false);

@@ -177,6 +177,12 @@ impl AttemptFailure {
         Self { cause, node_failed, ..self }
     }
 
+    /// How long to wait if a rate limit refused the attempt. Such a limit holds at every node.
+    pub(crate) fn rate_limit_delay(&self) -> Option<Duration> {
+        let delay = proto::rate_limit_delay(&self.message).filter(|_| self.code == Code::Overloaded);
+        delay.map(|delay| delay.min(RETRY_AFTER_MAX))
+    }
+
     /// Whether the node responded at all.
     pub(crate) fn has_response(&self) -> bool {
         !matches!(

@@ -35,6 +35,7 @@ pub(crate) mod keep_alive;
 mod origin;
 mod pipeline;
 pub(crate) mod problem;
+mod rate_limit;
 pub(crate) mod reply_memory;
 pub(crate) mod request_id;
 pub(crate) mod response;

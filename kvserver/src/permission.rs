@@ -102,10 +102,11 @@ fn signing_space_error() -> Error {
 }
 
 impl<'a> CallerScopedService<'a> {
-    /// Sends `request` to the node. What the token alone forbids is refused at once.
+    /// Sends `request` to the node. What the token alone forbids is refused at once; after that, `admit` may refuse it.
     pub(crate) fn authorize_and_send(
         self,
         request: Request<'a>,
+        admit: impl FnOnce() -> Result<(), Error>,
     ) -> Result<BoxFuture<'a, Result<Reply, Error>>, Error> {
         let mut deferred = DeferredPermissionChecks::default();
         request.for_each_permission(|need| self.check_permission(request.space, need, &mut deferred))?;
@@ -113,6 +114,7 @@ impl<'a> CallerScopedService<'a> {
             // Even a request that names no key can lock a lease and write to the log.
             self.caller.may(Right::Read, PermissionTarget::SomeKeys(request.space))?;
         }
+        admit()?;
         Ok(match deferred.leases.is_empty() && deferred.writes.is_empty() && !deferred.grants_lease {
             true => self.service.execute_request(request),
             false => Box::pin(self.check_deferred_and_send(deferred, request)),

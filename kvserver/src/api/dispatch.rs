@@ -27,10 +27,11 @@ impl<'a> RequestContext<'a> {
         let (until, outcome) =
             (Instant::from(request.deadline) + GRACE, outcome_on_timeout(&request.operation));
         let (signal, service) = (&self.server.cut_off, self.server.authorized_service(&self.caller));
+        let counts = self.count_operations(&request);
         // Outside the future, which would hold a copy of the request.
         let sent = check_argument_ranges(&request.operation)
             .and_then(|()| signal.admit(&request.operation))
-            .and_then(|need| Ok((need, service.authorize_and_send(request)?)));
+            .and_then(|need| Ok((need, service.authorize_and_send(request, || self.admit_counted(counts))?)));
         async move {
             let message = "the service did not answer within the deadline";
             let late = |_| Error { code: Code::Timeout, outcome, message: message.into() };

@@ -117,7 +117,7 @@ pub(super) const KEY_REUSED: ResponseDoc = problem_doc(
 pub(super) const TOO_MANY_REQUESTS: ResponseDoc = problem_doc(
     429,
     "TooManyRequests",
-    "A bound on work or answers in flight is reached. The request had no effect, except for a batch with writes whose \
+    "A rate limit, or a bound on work or answers in flight, is reached. The request had no effect, except for a batch with writes whose \
      `outcome` is `unknown`.",
     &[RETRY_AFTER, CACHE_CONTROL, CONTENT_TYPE_OPTIONS],
 );

@@ -24,6 +24,7 @@ use proto::{
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// The prefix of the paths that name a space.
 const SPACES_PATH: &str = "/v1/spaces/";
@@ -65,6 +66,7 @@ pub(crate) struct RequestContext<'a> {
     pub(super) lookup: RouteLookupResult,
     /// The audit entry of an admin's change.
     pub(super) witness: Option<&'a AuditGuard<'a>>,
+    pub(super) has_passed_rate_limits: AtomicBool,
     /// `None` for an unknown path.
     entry: Option<&'a PathRoutes<Handler>>,
     /// What the request is validated against. `None` for a 404 or 405, whatever the body, and for a service's route, whose
@@ -86,7 +88,19 @@ impl<'a> RequestContext<'a> {
         let is_own = entry.is_some_and(|entry| !entry.is_service);
         let doc =
             connection.routes.matched_route(lookup).filter(|_| is_own).and_then(|route| route.doc.as_ref());
-        Self { server, head, id, body, caller, connection, lookup, witness: None, entry, doc }
+        Self {
+            server,
+            head,
+            id,
+            body,
+            caller,
+            connection,
+            lookup,
+            witness: None,
+            has_passed_rate_limits: AtomicBool::new(false),
+            entry,
+            doc,
+        }
     }
 
     /// The text of the path at the route's placeholder `name`, not decoded.
@@ -109,14 +123,16 @@ impl<'a> RequestContext<'a> {
         &self.connection.activity.holder
     }
 
+    pub(super) fn claims_to_be_node(&self) -> bool {
+        self.head.headers.get(PROGRAM_HEADER).is_some_and(|value| value == NODE_PROGRAM)
+    }
+
     /// A permit for a stream, counted against the caller; callers without a token are told apart by address.
     ///
     /// # Errors
     /// `overloaded` with `outcome`, if there are too many streams in all or of this caller.
     pub(crate) fn acquire_stream_permit(&self, outcome: FailureOutcome) -> Result<StreamPermit, Problem> {
-        let claims_to_be_node =
-            self.head.headers.get(PROGRAM_HEADER).is_some_and(|value| value == NODE_PROGRAM);
-        let owner = StreamQuotaKey::new(&self.caller, self.connection.peer, claims_to_be_node);
+        let owner = StreamQuotaKey::new(&self.caller, self.connection.peer, self.claims_to_be_node());
         Ok(self.server.streams.acquire_stream(owner).map_err(|error| Error { outcome, ..error })?)
     }
 

@@ -131,6 +131,7 @@ async fn admit_and_handle<T: HandlerOutput>(
     {
         return denial_response(&context, permission, denial);
     }
+    context.admit_service_request(permission)?;
     context.body.require_valid_token(&server.authenticator, &context.caller);
     let full = || Error::new(Code::Overloaded, "requests in flight have reached their limit");
     let _permit = match limit {

@@ -5,6 +5,7 @@ use crate::audited_spaces::AuditedSpaces;
 use crate::caller::{Caller, TokenHolder};
 use crate::clock::TokenExpiryClock;
 use crate::grant::{CLUSTER, Grant, Role};
+use crate::rate_limiter::ClusterRateLimiter;
 use crate::reach::{ServiceAdmission, TokenReach};
 use crate::record::TokenRecord;
 use crate::redaction::redact_audit_entry;
@@ -63,6 +64,7 @@ pub struct Authenticator {
     audit_sender: mpsc::Sender<AdminAuditEvent>,
     audit_receiver: Mutex<Option<mpsc::Receiver<AdminAuditEvent>>>,
     audited_spaces: Arc<AuditedSpaces>,
+    rate_limiter: ClusterRateLimiter,
 }
 
 /// What this node knows of the cluster's signing key.
@@ -127,6 +129,7 @@ impl Authenticator {
             audit_sender: deeds,
             audit_receiver: Mutex::new(Some(written)),
             audited_spaces: Arc::default(),
+            rate_limiter: ClusterRateLimiter::default(),
         }
     }
 
@@ -169,6 +172,12 @@ impl Authenticator {
     /// What a token with `grant` reaches, where `has_space` says which spaces exist.
     pub fn token_reach(&self, grant: &Grant, has_space: &dyn Fn(&str) -> bool) -> TokenReach {
         TokenReach::new(grant, self.service_admission.get().map(|admission| &**admission), has_space)
+    }
+
+    /// The rate limits, which every protocol applies to the callers that it has identified.
+    #[inline]
+    pub fn rate_limiter(&self) -> &ClusterRateLimiter {
+        &self.rate_limiter
     }
 
     /// Whether callers need a token.

@@ -9,7 +9,12 @@ use http_routes::RoutePermission;
 use proto::{Code, DEFAULT_SPACE, Error};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+/// The longest that a request waits for a rate limit. Its client may have given up after that.
+const RATE_LIMIT_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// The reserved name of the path that lists the services.
 pub(crate) const OWN_NAME: &str = "services";
@@ -44,6 +49,11 @@ impl ListenerAccessPolicy {
     /// Whether callers without a token are admitted.
     pub(crate) fn allows_anonymous(&self) -> bool {
         self.authenticate_and_authorize(None).is_ok()
+    }
+
+    /// Counts one request against the rate limits of its token and of the service's space.
+    pub(crate) fn check_rate_limit(&self, caller: &Caller) -> Result<(), Error> {
+        self.access.authenticator.rate_limiter().admit(caller, &[(self.service, 1)])
     }
 
     fn is_public(&self) -> bool {
@@ -89,6 +99,23 @@ impl ConnectionAuth {
     /// The authenticated caller.
     pub fn caller(&self) -> Caller {
         self.caller.borrow().clone().unwrap_or_default()
+    }
+
+    /// Delays one request until the rate limits of its token and of the service's space admit it. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`Code::Overloaded`] if that would take more than 10 s.
+    pub async fn wait_for_rate_limit(&self) -> Result<(), Error> {
+        if !self.policy.access.authenticator.rate_limiter().is_active() || !self.is_good() {
+            return Ok(());
+        }
+        let deadline = Instant::now() + RATE_LIMIT_WAIT_MAX;
+        while let Err(error) = self.policy.check_rate_limit(&self.caller()) {
+            let delay =
+                proto::rate_limit_delay(&error.message).filter(|delay| Instant::now() + *delay < deadline);
+            sleep(delay.ok_or(error)?).await;
+        }
+        Ok(())
     }
 
     pub(crate) fn policy(&self) -> &ListenerAccessPolicy {

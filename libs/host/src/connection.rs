@@ -141,7 +141,7 @@ impl Connection {
         self.pass.clone()
     }
 
-    /// The next line, without its terminator; `None` at end of file or shutdown. Cancel-safe.
+    /// The next line, without its terminator; `None` at end of file or shutdown. Rate limits delay it. Cancel-safe.
     ///
     /// # Errors
     /// If the line is too long, too slow or not UTF-8, finds no memory, or the connection fails. An HTTP request line is rejected too,
@@ -157,6 +157,7 @@ impl Connection {
                 return Err(invalid_data(format!("line is longer than {} bytes", self.line_bytes_max)));
             }
             if let Some(end) = end {
+                self.pass.wait_for_rate_limit().await.map_err(io::Error::other)?;
                 let line = self.arrived.split_to(end + 1);
                 self.wire.holder.upload().restart();
                 if self.line_memory.units() > 0 {

@@ -19,7 +19,7 @@ use axum::body::{Body, HttpBody};
 use axum::extract::rejection::ExtensionRejection;
 use axum::extract::{DefaultBodyLimit, Extension, FromRequestParts, Request};
 use axum::handler::Handler;
-use axum::http::header::CONNECTION;
+use axum::http::header::{CONNECTION, RETRY_AFTER};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -295,6 +295,10 @@ async fn handle_request(
         Ok(caller) => caller,
         Err(error) => return reject_and_close(plain_text_error(error)),
     };
+    if let Err(problem) = pass.policy().check_rate_limit(&visitor.caller).map_err(Problem::from) {
+        let retry_after = [(RETRY_AFTER, HeaderValue::from(problem.retry_after_seconds()))];
+        return (problem.status, retry_after, problem.detail).into_response();
+    }
     let _permit = match state.quota.count_request(host, &visitor.caller) {
         Ok(permit) => permit,
         Err(error) => return reject_and_close(plain_text_error(error)),

@@ -52,7 +52,7 @@ impl RequestAuthorizer {
     ///
     /// # Errors
     /// [`Code::Unauthorized`](proto::Code::Unauthorized) or [`Code::Forbidden`](proto::Code::Forbidden) if it does not;
-    /// [`Code::Overloaded`](proto::Code::Overloaded) if the token has too many requests in flight.
+    /// [`Code::Overloaded`](proto::Code::Overloaded) if the token has too many requests in flight, or exceeds a rate limit.
     pub fn authorize(&self, caller: &Caller) -> Result<(), Error> {
         self.0.policy.permission.check_caller(caller, || DEFAULT_SPACE)?;
         self.admit(caller)
@@ -74,6 +74,7 @@ impl RequestAuthorizer {
 
     fn admit(&self, caller: &Caller) -> Result<(), Error> {
         if !self.has_admitted() {
+            self.0.policy.check_rate_limit(caller)?;
             let permit = self.0.quota.count_request(&self.0.host, caller)?;
             self.0.admission.get_or_init(|| permit);
         }

@@ -18,8 +18,8 @@ use std::fmt;
 /// The header with a key's version.
 pub const VERSION: HeaderName = HeaderName::from_static("flotilla-version");
 
-/// How long a client should wait after a 429 or a 503.
-const RETRY_AFTER_SECONDS: &str = "1";
+/// How long a client should wait after a 429 or a 503, unless a rate limit says.
+const RETRY_AFTER_SECONDS: u64 = 1;
 
 /// An error response. The errors of the node and of the client convert into it with `?`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -232,6 +232,12 @@ impl Problem {
         matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
     }
 
+    /// The value of `Retry-After`.
+    pub fn retry_after_seconds(&self) -> u64 {
+        proto::rate_limit_delay(&self.detail)
+            .map_or(RETRY_AFTER_SECONDS, |delay| delay.as_secs_f64().ceil() as u64)
+    }
+
     /// The JSON document; it leaves an empty `request_id` out.
     pub fn to_json(&self, request_id: impl fmt::Display) -> Bytes {
         let document = ProblemDocument {
@@ -264,7 +270,7 @@ impl Problem {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(Self::MEDIA_TYPE));
         if self.needs_retry_after() {
-            headers.insert(RETRY_AFTER, HeaderValue::from_static(RETRY_AFTER_SECONDS));
+            headers.insert(RETRY_AFTER, self.retry_after_seconds().into());
         }
         if self.status == StatusCode::UNAUTHORIZED {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));

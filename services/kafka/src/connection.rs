@@ -150,6 +150,9 @@ impl ClientSession {
             return self.enqueue(ready(Ok(Some(Encoder::new(0, false))))).await;
         }
         let (header, request) = decode_request(bytes)?;
+        if header.is_rate_limited() {
+            self.auth.wait_for_rate_limit().await?;
+        }
         match request {
             Request::ApiVersions(request) => {
                 let error_code = match request {

@@ -33,6 +33,11 @@ impl RequestHeader {
         matches!(self.key, 8 | 11 | 13 | 19..=22 | 24..=26 | 28 | 33 | 42 | 44 | 47)
     }
 
+    /// Rate limits delay `Produce` and `Fetch`, as Kafka's quotas do, and never a group's heartbeats.
+    pub(crate) fn is_rate_limited(&self) -> bool {
+        matches!(self.key, 0 | 1)
+    }
+
     pub(crate) fn api_name(&self) -> &'static str {
         APIS.iter().find(|api| api.key == self.key).map_or("other", |api| api.name)
     }

@@ -166,6 +166,15 @@ impl RedisSession {
                 self.caller.node.host.operation_metrics("other").record(true, None);
                 continue;
             }
+            if let Err(refusal) = self.check_rate_limit(&command) {
+                if self.queued.is_some() {
+                    self.discard_transaction();
+                    self.memory.transaction.shrink_to(0);
+                }
+                refusal.encode(self.caller.is_resp3, out);
+                self.caller.node.host.operation_metrics(operation_name(&command[0])).record(true, None);
+                continue;
+            }
             let is_plain = self.queued.is_none() && self.subscriptions.is_none();
             match is_plain.then(|| find_batchable_command(&command)).flatten() {
                 Some(spec) => {
@@ -181,6 +190,27 @@ impl RedisSession {
             }
         }
         ConnectionNextStep::Done
+    }
+
+    /// Counts a command against the rate limits of its token and database. A transaction counts as a whole, at `EXEC`.
+    fn check_rate_limit(&self, command: &[Bytes]) -> Result<(), Reply> {
+        let limiter = self.caller.node.host.authenticator().rate_limiter();
+        if !limiter.is_active() {
+            return Ok(());
+        }
+        let count = match (&self.queued, find_command(&command[0])) {
+            (Some(queued), _) if is_keyword(&command[0], "exec") => queued.len(),
+            (Some(_), _) => 0,
+            (None, Some(spec)) if matches_arity(spec.arity, command.len()) => {
+                spec.key_arguments(&command[1..]).len().max(1)
+            }
+            (None, _) => {
+                usize::from(is_keyspace_command(&command[0]) || find_publish_command(command).is_some())
+            }
+        };
+        let operations = [(self.engine().space_name(self.caller.db), count as u32)];
+        let admitted = limiter.admit(&self.caller.pass.caller(), &operations);
+        admitted.map_err(|error| Reply::Error(format!("TRYAGAIN {}", error.message).into()))
     }
 
     /// Executes a command of any kind, in any state of the session. Returns the next step if the connection must act first.
@@ -378,9 +408,10 @@ impl RedisSession {
         while row.len() < self.batch_commands
             && commands.front().is_some_and(|next| size.add_and_check_fit(next))
         {
-            // An invalid command or a script ends the batch, and is handled in its turn.
+            // An invalid or refused command or a script ends the batch, and is handled in its turn.
             let next = commands.front().and_then(|next| find_batchable_command(next));
-            let next = next.filter(|entry| entry.effect == effect);
+            let next =
+                next.filter(|entry| entry.effect == effect && self.check_rate_limit(&commands[0]).is_ok());
             let Some((entry, words)) = next.zip(commands.pop_front_if(|_| next.is_some())) else { break };
             row.push(self.caller.command(entry, words));
         }

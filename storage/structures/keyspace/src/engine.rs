@@ -103,6 +103,11 @@ impl CommandEngine {
         }
     }
 
+    /// The name of a database's space; empty if there is no such database.
+    pub fn space_name(&self, db: u16) -> &str {
+        self.store.space_names().nth(db.into()).unwrap_or_default()
+    }
+
     /// The client of a database's space.
     pub fn database_client(&self, db: u16) -> &Client {
         self.store.database_client(db)
