@@ -1,12 +1,12 @@
 //! `flotilla kv del`: deletes one key, or all keys with a prefix.
 //!
-//! A bulk delete needs confirmation on the terminal or `--yes`. It proceeds page by page; after a signal the current page is
+//! A bulk delete needs confirmation on the terminal or `--yes`. It proceeds in steps; after a signal the current step is
 //! finished, so that the count is accurate.
 
 use super::progress::progress_bar;
 use super::{argument_bytes, key_parser, single};
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use client::{Client, Error, FailureOutcome, Operation, Page, Range, WritePrecondition};
+use client::{Client, FailureOutcome, Page, PrefixDeletionError, Range};
 use serde_json::json;
 use service_cli::output::{OutputFormat, write_stderr};
 use service_cli::signals::ShutdownSignalReceiver;
@@ -35,10 +35,6 @@ const SHOWN_KEYS: usize = 5;
 
 /// The longest part of a key that is shown, in characters.
 const SHOWN_CHARS: usize = 60;
-
-/// Maximum keys, and bytes read, per page.
-const PAGE_KEYS: u32 = 1_000;
-const PAGE_BYTES: u32 = 1 << 20;
 
 /// The keys to remove.
 #[derive(Debug, clap::Args)]
@@ -159,65 +155,60 @@ pub(crate) async fn ask_confirmation(question: String) -> Result<(), Failure> {
     }
 }
 
-/// Deletes page by page and returns the number of keys deleted.
+/// Returns the number of keys deleted.
 async fn delete_keys(
     client: &Client,
     what: &PrefixToDelete,
     mut signals: ShutdownSignalReceiver,
 ) -> Result<u64, Failure> {
     let progress = progress_bar(None, "keys");
-    let range = Range { page_records: PAGE_KEYS, page_bytes: PAGE_BYTES, ..Range::prefix(&what.prefix) };
-    let mut scan = client.scan(range);
-    let mut removed = 0;
-    let failure = loop {
-        let page = tokio::select! {
-            page = scan.next_page() => page,
-            signal = signals.recv() => break interrupted_failure(signal, what, removed),
-        };
-        let page = match page {
-            Ok(Some(page)) => page,
-            Ok(None) => {
-                progress.finish_and_clear();
-                return Ok(removed);
+    let mut deletion = if what.prefix.is_empty() {
+        client.deletion_of_all_keys()
+    } else {
+        client.prefix_deletion(&what.prefix)
+    };
+    let result = loop {
+        let before = deletion.deleted();
+        progress.set_position(before);
+        let (has_more, signal) = {
+            let mut step = pin!(deletion.step());
+            tokio::select! {
+                has_more = &mut step => (has_more, None),
+                signal = signals.recv() => tokio::select! {
+                    has_more = &mut step => (has_more, Some(signal)),
+                    signal = signals.recv_force_quit() => break Err(interrupted_failure(signal, what, format!("at least {before}"))),
+                },
             }
-            Err(error) => break incomplete_failure(&error, removed),
         };
-        let mut batch = pin!(
-            client.batch(page.records.iter().map(|it| Operation::delete(&it.key, WritePrecondition::Any)))
-        );
-        let (replies, signal) = tokio::select! {
-            replies = &mut batch => (replies, None),
-            signal = signals.recv() => tokio::select! {
-                replies = &mut batch => (replies, Some(signal)),
-                signal = signals.recv_force_quit() => break interrupted_failure(signal, what, removed),
-            },
-        };
-        removed += replies.iter().filter(|reply| reply.is_ok()).count() as u64;
-        progress.set_position(removed);
-        // A missing key was deleted by another client.
-        let failed =
-            replies.into_iter().filter_map(Result::err).find(|error| !matches!(error, Error::NotFound));
-        if let Some(error) = failed {
-            break incomplete_failure(&error, removed);
-        }
-        if let Some(signal) = signal {
-            break interrupted_failure(signal, what, removed);
+        match (has_more, signal) {
+            (Ok(false), _) => break Ok(deletion.deleted()),
+            (Ok(true), None) => {}
+            (Ok(true), Some(signal)) => break Err(interrupted_failure(signal, what, deletion.deleted())),
+            (Err(error), _) => break Err(incomplete_failure(&error)),
         }
     };
     progress.finish_and_clear();
-    Err(failure)
+    result
 }
 
-fn interrupted_failure(signal: ShutdownSignal, what: &PrefixToDelete, removed: u64) -> Failure {
+fn interrupted_failure(
+    signal: ShutdownSignal,
+    what: &PrefixToDelete,
+    removed: impl std::fmt::Display,
+) -> Failure {
     let why = format!(
         "{signal} ended it: {removed} keys were deleted, not yet {what}; run the same command to continue"
     );
     Failure::Interrupted(signal, why)
 }
 
-fn incomplete_failure(error: &Error, removed: u64) -> Failure {
-    let why = format!("{removed} keys were deleted, then: {error}; run the same command to continue");
-    if error.outcome() == FailureOutcome::Unknown { Failure::Unknown(why) } else { Failure::Failed(why) }
+fn incomplete_failure(error: &PrefixDeletionError) -> Failure {
+    let why = format!("{error}; run the same command to continue");
+    if error.cause.outcome() == FailureOutcome::Unknown {
+        Failure::Unknown(why)
+    } else {
+        Failure::Failed(why)
+    }
 }
 
 #[cfg(test)]

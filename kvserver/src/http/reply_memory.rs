@@ -6,6 +6,7 @@
 
 use crate::http::context::RequestContext;
 use crate::http::response::Response;
+use access::Reservation;
 use bytes::Bytes;
 use http_body_util::Full;
 use http_routes::{Problem, UNCOUNTED_BYTES_MAX};
@@ -88,6 +89,19 @@ impl RequestContext<'_> {
                 Err(_) => is_repeated = true,
             }
         }
+    }
+
+    /// Runs `scan`, whose page the handler uses itself, with room for a page of `page_bytes`.
+    pub(crate) async fn counted_scan<T>(
+        &self,
+        page_bytes: u32,
+        scan: impl Future<Output = T>,
+    ) -> Result<(T, Reservation), Error> {
+        let (holder, outcome, bytes) =
+            (self.holder(), FailureOutcome::None, self.gathered_bytes_max(ReplyBound::page(page_bytes)));
+        let mut memory = self.server.gathered_answers.account(holder, outcome).reserve(bytes).await?;
+        let page = self.server.stalled_answers.run(holder, outcome, &mut memory, bytes, scan).await?;
+        Ok((page, memory))
     }
 
     /// The most that a request holds before its reply is complete. A lone value completes it.

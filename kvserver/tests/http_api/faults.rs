@@ -204,7 +204,7 @@ async fn unknown_paths_get_404_and_methods_405() {
     }
     let wrong = [
         ("PATCH /v1/kv/k", "GET, HEAD, PUT, POST, DELETE"),
-        ("PUT /v1/kv", "GET, HEAD"),
+        ("PUT /v1/kv", "GET, HEAD, DELETE"),
         ("GET /v1/batch", "POST"),
         ("POST /healthz", "GET, HEAD"),
         ("DELETE /v1/cluster", "GET, HEAD"),
