@@ -1,10 +1,12 @@
 //! `flotilla top`: a live view of a cluster's load. This module samples the nodes and draws the screen; `load_report` computes
 //! the differences.
 
+mod hot_keys;
 mod load_report;
 
 use crate::status::survey::ClusterStatusCollector;
 use cluster_health::NodeHttpFetcher;
+use kvserver::service::HotKeysJson;
 use load_report::{ClusterLoadReport, ClusterMetricsSample};
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
@@ -23,10 +25,11 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 const ENTER_ALTERNATE_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE_ALTERNATE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
 
-/// Show leaders, request rates and latencies, syncs and the hottest shards, refreshing until Ctrl-C.
+/// Show leaders, request rates and latencies, syncs and the hottest shards and keys, refreshing until Ctrl-C.
 ///
 /// Only requests on keys count, not status queries. flotilla's client sends many operations per request, so shards are
-/// ranked by operations. Latencies are as precise as the metrics' buckets.
+/// ranked by operations. Latencies are as precise as the metrics' buckets. The rates of keys are estimated from samples
+/// of the last 5 to 10 s, and a key's name is shown only if the token may read that key.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla top                                    the cluster of `flotilla dev`
@@ -99,5 +102,12 @@ pub(crate) async fn run(args: TopArgs) -> Result<ExitCode, Failure> {
 async fn sample_cluster(surveyor: &ClusterStatusCollector) -> Result<ClusterMetricsSample, Failure> {
     let (survey, at) = (surveyor.collect_reports().await?, Instant::now());
     let metrics = survey.query_each_node(|address| surveyor.reader.fetch_metrics(address)).await;
-    Ok(ClusterMetricsSample { at, survey, metrics })
+    // Earlier builds do not report keys.
+    let of_nodes = survey
+        .query_each_node(|at| async move {
+            surveyor.reader.get_json::<HotKeysJson>(at, HotKeysJson::PATH).await.ok()
+        })
+        .await;
+    let keys = hot_keys::merge_hot_keys(of_nodes.into_values().flat_map(|node| node.keys));
+    Ok(ClusterMetricsSample { at, survey, metrics, keys })
 }

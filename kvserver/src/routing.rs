@@ -13,6 +13,7 @@
 //! ```
 
 mod backup;
+mod hot_keys;
 pub(crate) mod merge;
 pub(crate) mod retry;
 pub(crate) mod router;

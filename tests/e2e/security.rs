@@ -8,4 +8,5 @@ mod permissions;
 
 mod tls;
 mod tokens;
+mod traffic;
 mod write_audit;

@@ -1,8 +1,10 @@
 //! Computes the load between two samples of a cluster and formats it as tables or JSON. No I/O.
 
+use super::hot_keys::hot_keys_table;
 use crate::status::summary::{format_group_names, groups_table};
 use crate::status::survey::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::{LatencyHistogram, MetricSample, ScrapedMetrics};
+use kvserver::service::HotKeyJson;
 use serde::Serialize;
 use service_cli::terminal::{format_bytes, format_table};
 use std::collections::BTreeMap;
@@ -18,6 +20,7 @@ pub(super) struct ClusterMetricsSample {
     pub(super) survey: ClusterStatusReports,
     /// Each node's metrics, by id.
     pub(super) metrics: BTreeMap<u64, ScrapedMetrics>,
+    pub(super) keys: Vec<HotKeyJson>,
 }
 
 /// A cluster's load between two samples.
@@ -31,6 +34,8 @@ pub(super) struct ClusterLoadReport {
     down: Vec<NodeWithoutMetrics>,
     /// The busiest first.
     shards: Vec<ShardLoad>,
+    /// The busiest first.
+    keys: Vec<HotKeyJson>,
     #[serde(skip)]
     groups: String,
 }
@@ -139,6 +144,7 @@ impl ClusterLoadReport {
             nodes,
             down,
             shards: hottest_shards(before, after, seconds),
+            keys: after.keys.clone(),
             groups: groups_table(&after.survey.health()),
         }
     }
@@ -176,6 +182,9 @@ impl ClusterLoadReport {
         if !self.shards.is_empty() {
             let heads = ["HOTTEST SHARD", "GROUP", "READS/S", "WRITES/S"];
             text += &format!("\n{}", format_table(&heads, self.shards.iter().map(ShardLoad::table_row)));
+        }
+        if !self.keys.is_empty() {
+            text += &format!("\n{}", hot_keys_table(&self.keys));
         }
         text
     }
@@ -293,6 +302,7 @@ mod tests {
             at,
             survey: ClusterStatusReports { cluster, reports: vec![report] },
             metrics: [(1, ScrapedMetrics::parse_prometheus_text(page))].into(),
+            keys: Vec::new(),
         }
     }
 
