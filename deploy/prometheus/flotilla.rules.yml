@@ -155,6 +155,15 @@ groups:
           summary: Node {{ $labels.instance }} is close to its limit of open files and connections
           description: Raise the hard limit (LimitNOFILE= of its unit, ulimit -Hn), and restart the node.
 
+      # The minimum, because a node that is cut off does not learn of new backups.
+      - alert: FlotillaBackupOverdue
+        expr: min by (job) (flotilla_backup_age_seconds >= 0) > max by (job) (flotilla_backup_age_limit_seconds)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "No good backup for {{ $value | humanizeDuration }}"
+          description: "`flotilla backup schedule` shows the last good backup, and why scheduled ones fail."
+
       - alert: FlotillaReleasesDiffer
         expr: count by (job) (count by (job, version) (flotilla_build_info)) > 1
         for: 1h

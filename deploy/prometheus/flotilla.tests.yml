@@ -100,3 +100,20 @@ tests:
           - { labels: '{alertname="FlotillaFilesShort",instance="n1"}', value: 1 }
           - { labels: '{alertname="FlotillaReleasesDiffer"}', value: 1 }
           - { labels: '{alertname="FlotillaServiceFails",instance="n1"}', value: 1 }
+
+  - name: a backup is overdue only if no node knows of a recent one
+    interval: 1m
+    input_series:
+      - { series: 'flotilla_backup_age_seconds{job="late",instance="n1"}', values: 10800+60x20 }
+      - { series: 'flotilla_backup_age_seconds{job="late",instance="n2"}', values: -1+0x20 }
+      - { series: 'flotilla_backup_age_seconds{job="fresh",instance="n1"}', values: 0+60x20 }
+      - { series: 'flotilla_backup_age_seconds{job="fresh",instance="n2"}', values: 10800+60x20 }
+      - { series: 'flotilla_backup_age_seconds{job="never",instance="n1"}', values: -1+0x20 }
+      - { series: 'flotilla_backup_age_limit_seconds{job="late",instance="n1"}', values: 10800+0x20 }
+      - { series: 'flotilla_backup_age_limit_seconds{job="fresh",instance="n1"}', values: 10800+0x20 }
+      - { series: 'flotilla_backup_age_limit_seconds{job="never",instance="n1"}', values: 176400+0x20 }
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="FlotillaBackupOverdue",job="late"}', value: 1 }

@@ -8,21 +8,32 @@ mod clock;
 mod cluster_copy;
 mod collection_hold;
 mod damage;
+mod draft;
+mod encryption;
 mod error;
 mod files;
 mod group;
+mod gzip;
 mod inventory;
 mod kinds;
 mod listing;
+mod lost_groups;
 mod manifest;
 mod merge;
 mod order;
+mod pacing;
 mod packs;
 mod parts;
+mod path;
+pub(crate) mod recovery;
 mod retention;
+mod s3;
+mod schedule;
 mod space_list;
 mod spool;
+mod storage;
 mod stored_files;
+mod stream;
 #[cfg(test)]
 mod tests;
 
@@ -32,25 +43,31 @@ use base::BaseBackup;
 pub(crate) use chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
 use clap::{Args, Subcommand};
 use client::{Client, ClusterTopology};
-use cluster_copy::{BackupClusterMetadata, ClusterCopier};
+use cluster_copy::{BackupClusterMetadata, ClusterCopier, ClusterSnapshot};
 use collection_hold::CollectionHold;
-use common::throttle::ByteThrottle;
 use damage::BackupDamage;
+pub(crate) use damage::EXIT_CODE as DAMAGED_EXIT_CODE;
+use draft::PartialBackupGuard;
+use files::ChunkSource;
+use futures_util::FutureExt;
 pub(crate) use group::random_u64;
 pub(crate) use inventory::BackupInventory;
 pub(crate) use key_files::backup_entry::{
     BackupEntryOrTombstone, BackupKeyExpiry, EntrySortKey, KeyOrSequenceValue,
 };
 pub(crate) use kinds::{
-    check_features, find_space_id, is_bulk_space, names_blobs, new_restore_plans, spaces_naming_blobs,
+    blob_owners, check_features, find_space_id, is_bulk_space, names_blobs, new_restore_plans,
+    spaces_naming_blobs,
 };
 use kvserver::RecoveryKey;
 use kvserver::service::SpaceJson;
 pub(crate) use manifest::StoredBackup;
-use manifest::{BackupFileContents, BackupManifest, BackupOrderPosition, PartialBackupGuard};
+use manifest::{BackupFileContents, BackupManifest, BackupOrderPosition};
 use merge::EntryMerger;
 pub(crate) use merge::SortedEntrySource;
+use pacing::BackupPacer;
 use parts::{BackupPartReader, PartChecksum};
+pub(crate) use path::BackupPath;
 use raftstore::{SystemClock, WallClockSource};
 use retention::DatedBackupsFolder;
 use rustix::process::{getpriority_process, setpriority_process};
@@ -60,8 +77,10 @@ use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::format_bytes;
 use service_cli::{Failure, NodesFlag};
+use shardctrler::BackupRecord;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+pub(crate) use storage::StorageArgs;
 pub(crate) use stored_files::StoredFiles;
 
 /// Timeout of one request to a replica. Other replicas drop their copies after a minute without requests.
@@ -69,6 +88,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The command's `nice` value. Not higher, because writes wait while it copies the last changes.
 const NICENESS: i32 = 10;
+
+const NOTHING_WRITTEN: &str = ", nothing was written";
 
 const HELP: &str = "The folder is a snapshot of the cluster at one instant: it has each transaction whole or not at all, and for any write
 that it has, all earlier ones. It holds all spaces with their limits, all keys with their values and versions,
@@ -82,6 +103,9 @@ An incremental backup first verifies those that it builds on. With --since last 
 and a full backup is taken when the chain reaches the --keep count, or thirty without --keep. Dated backups
 are numbered, so a wrong clock does not change which are the latest; `flotilla backup list` shows the order.
 
+An s3:// address needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL or AWS_REGION; AWS_SESSION_TOKEN and
+AWS_CA_BUNDLE are optional. With such an address or a passphrase, TMPDIR needs room for a copy of all keys.
+
 S3 keys work after a restore into a new cluster only if `flotilla token recovery-key` was run before the backup.
 
 If the cluster requires tokens, the command needs one with the role backup or admin.
@@ -90,7 +114,7 @@ Exit codes:
   0  done
   1  failed, or `check` has found that the backup does not restore
   2  the command line is wrong
-  3  the backup restores, but the cluster had lost chunks of the items that are named
+  3  the backup restores, but lacks the shards, or chunks of the items, that are named
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
 /// Back up a running cluster.
@@ -99,7 +123,7 @@ Exit codes:
 // `check` and `list` read only files.
 #[command(mut_arg("nodes", |nodes| nodes.global(false)))]
 pub(crate) struct BackupArgs {
-    /// The folder to create
+    /// The folder to create, or s3://BUCKET/PATH
     #[arg(required = true)]
     folder: Option<PathBuf>,
     /// Copy only the changes since this backup; with --dated, `last` means the folder's latest
@@ -111,13 +135,21 @@ pub(crate) struct BackupArgs {
     /// Keep only this many dated backups, once the new one is complete
     #[arg(long, value_name = "COUNT", requires = "dated", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
-    /// Limit in bytes per second for copying from the nodes and for writing the folder [default: 16MiB, raised automatically
-    /// if writes outpace the copy]
+    /// Limit in bytes per second for copying from the nodes and for writing the folder [default: none on an idle cluster;
+    /// on a busy one the command gives way to clients]
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
     /// Leave out buckets, files, topics, logs and metrics
     #[arg(long)]
     without_files: bool,
+    /// Go on without the groups that have no quorum and the chunks whose nodes are down, and name what is missing
+    #[arg(long)]
+    allow_partial: bool,
+    /// Run as the child of a node, which records the backup, and cancels it by closing standard input
+    #[arg(long, hide = true)]
+    scheduled: bool,
+    #[command(flatten)]
+    storage: StorageArgs,
     #[command(flatten)]
     nodes: NodesFlag,
     /// Output format
@@ -131,14 +163,18 @@ pub(crate) struct BackupArgs {
 enum BackupCommand {
     /// Verify a backup and those it builds on, and list damaged or missing files
     Check {
-        /// The backup's folder
+        /// The backup's folder, or s3://BUCKET/PATH
         folder: PathBuf,
+        #[command(flatten)]
+        storage: StorageArgs,
     },
     /// List a folder's dated backups in the order taken, newest last
     List {
         /// The folder that was given with --dated
         folder: PathBuf,
     },
+    /// Show the last good backup, and set the schedule by which the nodes take backups
+    Schedule(schedule::BackupScheduleArgs),
 }
 
 fn parse_rate(text: &str) -> Result<u64, String> {
@@ -158,18 +194,32 @@ pub(crate) fn lower_priority() {
 
 /// Runs the command.
 pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
-    let mut signals = ShutdownSignalReceiver::install_handlers()?;
-    let work = async {
-        match (&args.command, &args.folder) {
-            (Some(BackupCommand::Check { folder }), _) => check_backup(folder, args.output).await,
-            (Some(BackupCommand::List { folder }), _) => listing::print_backups(folder, args.output),
-            (None, Some(folder)) => run_backup_command(&args, folder).await,
-            (None, None) => unreachable!("clap demands a folder"),
+    match (&args.command, &args.folder) {
+        (Some(BackupCommand::Check { folder, storage }), _) => {
+            let (mut signals, folder) =
+                (ShutdownSignalReceiver::install_handlers()?, storage.resolve(folder)?.interruptible()?);
+            run_until_signal(&mut signals, check_backup(&folder, args.output), NOTHING_WRITTEN).await
         }
-    };
+        (Some(BackupCommand::List { folder }), _) => {
+            listing::print_backups(&storage::resolve_address(folder)?, args.output)
+        }
+        (Some(BackupCommand::Schedule(args)), _) => schedule::run_schedule_command(args).await,
+        (None, Some(folder)) => run_backup_command(&args, folder).await,
+        (None, None) => unreachable!("clap demands a folder"),
+    }
+}
+
+/// Runs `work` unless a signal ends it; `consequence` continues the error's message.
+pub(crate) async fn run_until_signal<T>(
+    signals: &mut ShutdownSignalReceiver,
+    work: impl Future<Output = Result<T, Failure>>,
+    consequence: &str,
+) -> Result<T, Failure> {
+    let interrupted = |signal| Failure::Interrupted(signal, format!("ended by {signal}{consequence}"));
     tokio::select! {
-        done = work => done,
-        signal = signals.recv() => Err(Failure::Interrupted(signal, format!("ended by {signal}, nothing was written"))),
+        // A signal during a request to a bucket makes the work itself fail.
+        done = work => done.map_err(|failure| signals.recv().now_or_never().map_or(failure, interrupted)),
+        signal = signals.recv() => Err(interrupted(signal)),
     }
 }
 
@@ -177,6 +227,8 @@ pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
 struct SourceCluster {
     client: Client,
     cluster: ClusterTopology,
+    cluster_id: Option<String>,
+    rate_limits: kvserver::service::RateLimitsJson,
     /// What to add to this machine's clock to get the nodes' time of day.
     clock_offset_ms: i64,
 }
@@ -186,56 +238,100 @@ impl SourceCluster {
         let client = nodes.connect().await?;
         let cluster = client.cluster().await?;
         let clock_offset_ms = clock::cluster_clock_offset_ms(&client, &cluster.nodes).await?;
-        Ok(Self { client, cluster, clock_offset_ms })
+        let cluster_id = crate::cluster_identity::fetch_cluster_id(nodes).await?;
+        let rate_limits = crate::rate_limit::fetch_limits(nodes).await?;
+        Ok(Self { client, cluster, cluster_id, rate_limits, clock_offset_ms })
     }
 }
 
 async fn run_backup_command(args: &BackupArgs, folder: &Path) -> Result<(), Failure> {
+    if args.scheduled {
+        schedule::terminate_with_parent()?;
+    }
+    // Before signals are caught: the passphrase may come from a pipe or a terminal.
+    let folder = args.storage.resolve(folder)?;
+    let (mut signals, folder) = (ShutdownSignalReceiver::install_handlers()?, folder.interruptible()?);
+    let shelf = DatedBackupsFolder::new(&folder, args.keep);
+    let (place, manifest) =
+        run_until_signal(&mut signals, Box::pin(take_backup(args, &folder, &shelf)), NOTHING_WRITTEN).await?;
+    if !args.scheduled && manifest.damage.is_none() && !manifest.is_partial() {
+        let record = BackupRecord::new(manifest.taken_ms, &place.absolute_address());
+        schedule::record_good_backup(&args.nodes, record, args.without_files).await;
+    }
+    // The new backup is reported even if the old ones cannot be removed.
+    let pruned = shelf.prune_old_backups(&place);
+    let (text, made) = summarize_backup(&manifest, &place.address);
+    match (print_summary(args.output, text, made, &manifest, manifest.damage.clone()), pruned) {
+        (Err(Failure::Exit(code, damage)), Err(why)) => Err(Failure::Exit(code, format!("{damage}\n{why}"))),
+        (printed, pruned) => pruned.and(printed),
+    }
+}
+
+/// Writes a backup at `folder`, or below it with `--dated`. Returns its path and its manifest.
+async fn take_backup(
+    args: &BackupArgs,
+    folder: &BackupPath,
+    shelf: &DatedBackupsFolder,
+) -> Result<(BackupPath, BackupManifest), Failure> {
     let is_since_last = args.since.as_ref().is_some_and(|since| since.as_os_str() == "last");
     if is_since_last && !args.dated {
         return Err(Failure::Usage("--since last is for --dated; ./last is a folder of that name".into()));
     }
-    let named =
-        args.since.as_deref().filter(|_| !is_since_last).map(BaseBackup::open_user_specified).transpose()?;
+    let parent = if args.dated { folder.clone() } else { folder.parent() };
+    let open_base = |since| BaseBackup::open_user_specified(&base::locate_base(since, &parent)?);
+    let named = args.since.as_deref().filter(|_| !is_since_last).map(open_base).transpose()?;
     // Before contacting the cluster, so that an existing folder is reported at once.
     let undated = (!args.dated).then(|| PartialBackupGuard::new(folder)).transpose()?;
-    let (source, shelf) =
-        (SourceCluster::connect_to_source(&args.nodes).await?, DatedBackupsFolder::new(folder, args.keep));
+    let source = SourceCluster::connect_to_source(&args.nodes).await?;
     let (draft, position, base) = match undated {
         Some(draft) => (draft, None, named),
         None => {
             let now_ms = SystemClock.now_ms().saturating_add_signed(source.clock_offset_ms);
-            let draft = PartialBackupGuard::new(&shelf.new_backup_path(now_ms)?)?;
+            let place = shelf.new_backup_path(now_ms)?;
+            shelf.remove_abandoned_uploads()?;
             let timeline = shelf.list_in_order(now_ms)?;
-            let base = if is_since_last { shelf.choose_base(&timeline) } else { named };
-            (draft, Some(timeline.next_backup_position()), base)
+            retention::check_same_passphrase(&timeline)?;
+            let base = if is_since_last {
+                shelf.choose_base(&timeline, source.cluster_id.as_deref())
+            } else {
+                named
+            };
+            (PartialBackupGuard::new(place)?, Some(timeline.next_backup_position()), base)
         }
     };
-    let place = draft.final_path().to_owned();
+    let place = draft.final_path().clone();
     let (client, chunks) = (source.client.clone(), ChunkClient::new(&source.client, &args.nodes).await?);
+    let chunks = chunks.skipping_unavailable(args.allow_partial);
     let writing = Box::pin(write_backup_contents(args, (source, &chunks), draft, position, base));
     let manifest = match args.without_files {
         true => writing.await?,
         false => CollectionHold::run_while_held(&client, &chunks, writing).await?,
     };
-    if args.dated {
-        shelf.prune_old_backups(&place)?;
-    }
-    let BackupManifest { keys, bytes, .. } = manifest;
-    let (files, key) = (describe_files(&manifest), describe_recovery_key(&manifest));
-    let text = format!("{keys} keys, {}{files}{key}: {}", format_bytes(bytes), place.display());
-    let made = json!({"folder": place.to_string_lossy(), "keys": keys, "bytes": bytes});
-    print_summary(args.output, text, with_file_bytes(made, &manifest), manifest.damage)
+    Ok((place, manifest))
 }
 
-/// Prints the result of a command, and fails with an exit code of its own if there is `damage`.
+/// The result of a command that has written a backup, as text and as JSON.
+fn summarize_backup(manifest: &BackupManifest, place: &Path) -> (String, Value) {
+    let BackupManifest { keys, bytes, .. } = *manifest;
+    let (files, key) = (describe_files(manifest), describe_recovery_key(manifest));
+    let text = format!("{keys} keys, {}{files}{key}: {}", format_bytes(bytes), place.display());
+    (text, json!({"folder": place.to_string_lossy(), "keys": keys, "bytes": bytes}))
+}
+
+/// Prints the result of a command, and fails with an exit code of its own if there is `damage` or the backup is partial.
 fn print_summary(
     output: OutputFormat,
     text: String,
     json: Value,
+    manifest: &BackupManifest,
     damage: Option<BackupDamage>,
 ) -> Result<(), Failure> {
+    let json = with_missing_shards(with_file_bytes(json, manifest), manifest);
     let printed = output.write_text_or_json(text, with_damage(json, damage.as_ref()));
+    if let Some(missing) = manifest.describe_missing_shards() {
+        let damaged = damage.map(|damage| format!("\n{damage}")).unwrap_or_default();
+        return Err(Failure::Exit(damage::EXIT_CODE, missing + &damaged));
+    }
     damage.map_or(Ok(printed), |damage| Err(damage.into_failure()))?.map_err(Failure::from)
 }
 
@@ -243,6 +339,14 @@ fn print_summary(
 fn with_damage(mut summary: Value, damage: Option<&BackupDamage>) -> Value {
     if let Some(damage) = damage {
         summary["damage"] = json!(damage);
+    }
+    summary
+}
+
+/// The JSON object `summary`, with the backup's missing shards if it is partial.
+pub(crate) fn with_missing_shards(mut summary: Value, manifest: &BackupManifest) -> Value {
+    if manifest.is_partial() {
+        summary["missing_shards"] = json!(manifest.missing_shards);
     }
     summary
 }
@@ -272,54 +376,89 @@ async fn write_backup_contents(
     position: Option<BackupOrderPosition>,
     base: Option<BaseBackup>,
 ) -> Result<BackupManifest, Failure> {
-    let SourceCluster { client, cluster, clock_offset_ms } = source;
+    let SourceCluster { client, cluster, cluster_id, rate_limits, clock_offset_ms } = source;
     let base = match base {
         Some(base) => base.into_usable_base(cluster.shards, !args.without_files).await?,
         None => None,
     };
-    let (earlier, folder) = (base.as_ref().map_or(&[][..], BaseBackup::chain), draft.temporary_folder());
+    let folder = draft.temporary_folder();
     let progress = progress_bar(Some(0), "bytes");
     let copying = ClusterCopier {
         client: &client.with_deadline(REQUEST_TIMEOUT)?,
-        nodes: &args.nodes,
+        spaces: space_list::SpaceListFetcher::new(&args.nodes),
         shards: cluster.shards,
         folder,
-        rate: args.rate,
+        allows_partial: args.allow_partial,
         progress: &progress,
     };
-    let mut copied = copying.take_cluster_snapshot().await?;
+    let mut pace = BackupPacer::new(&client, args.rate);
+    let mut copied = copying.take_cluster_snapshot(&mut pace).await?;
     copied.moment.taken_ms = copied.moment.taken_ms.saturating_add_signed(clock_offset_ms);
     if args.without_files {
         files::omit_files(&mut copied.moment);
     }
-    progress.set_message("writing");
-    let mut pace = ByteThrottle::new(args.rate.unwrap_or(catch_up::BYTES_PER_SECOND_DEFAULT));
+    progress.finish_and_clear();
+    let known = BackupManifest {
+        cluster: cluster.name,
+        rate_limits,
+        cluster_id,
+        shards: cluster.shards,
+        position,
+        ..BackupManifest::default()
+    };
+    let manifest =
+        write_snapshot((copied, ChunkSource::Cluster(chunk_client)), known, draft, base, pace).await?;
+    if manifest.lacks_signing_key() {
+        tracing::warn!(
+            "S3 keys will not work in a new cluster that is restored from this backup: run `flotilla token recovery-key --to \
+             FILE` once with an admin's token, and keep that file apart from the backups"
+        );
+    }
+    Ok(manifest)
+}
+
+/// Turns a snapshot and its chunks into the backup `draft`. `known` has the fields that do not follow from these.
+async fn write_snapshot(
+    (mut copied, chunks): (ClusterSnapshot, ChunkSource<'_>),
+    known: BackupManifest,
+    draft: PartialBackupGuard,
+    base: Option<BaseBackup>,
+    mut pace: BackupPacer,
+) -> Result<BackupManifest, Failure> {
+    let (earlier, folder) = (base.as_ref().map_or(&[][..], BaseBackup::chain), draft.folder());
+    let progress = progress_bar(None, "bytes").with_message("written");
     let step = async |written: u64| {
-        progress.tick();
+        progress.inc(written);
         pace.charge_and_wait(written).await;
     };
     let inventory = assembly::take_inventory(&mut copied).await?;
     let (ClusterDataTotals { keys, bytes }, parts) =
         assembly::write_entries_and_tombstones((&mut copied, &inventory), earlier, folder, step).await?;
     progress.finish_and_clear();
+    let highest_revision = copied.groups.iter().map(|group| group.highest_revision).max().unwrap_or(0);
     // Frees the disk space of the groups' copies.
     drop(copied.groups);
+    let missing_shards = copied.moment.missing_shards();
     let BackupClusterMetadata { taken_ms, listed: spaces, .. } = copied.moment;
-    warn_of_gaps(&spaces, &inventory);
+    warn_of_unrecorded_blobs(&inventory);
     let recovery_key =
         inventory.sealed_signing_key.as_deref().and_then(RecoveryKey::id_for).map(str::to_owned);
     let (file_bytes, files) = (inventory.file_bytes(), StoredFiles::new(inventory.blobs, earlier));
-    let (packs, lost) = files::copy_chunks(chunk_client, folder, &files, pace).await?;
+    let (packs, lost) = files::copy_chunks(chunks, folder, &files, pace).await?;
     let written = BackupPartReader::new(parts.iter().map(|part| folder.join(&part.name)).collect());
     let runs = [written].into_iter().chain(earlier.iter().map(StoredBackup::read_entries));
     let damage = BackupDamage::find(&spaces, EntryMerger::new(runs.collect())?, &lost).await?;
     let names =
         |files: &[PartChecksum]| -> Vec<String> { files.iter().map(|file| file.name.clone()).collect() };
     let manifest = BackupManifest {
-        format: if file_bytes.is_some() { manifest::FORMAT_WITH_FILES } else { manifest::FORMAT },
+        format: match file_bytes {
+            _ if !missing_shards.is_empty() => manifest::FORMAT_PARTIAL,
+            Some(_) => manifest::FORMAT_WITH_FILES,
+            None => manifest::FORMAT,
+        },
+        missing_shards,
         id: format!("{:016x}{:016x}", random_u64(), random_u64()),
-        cluster: cluster.name,
-        shards: cluster.shards,
+        highest_revision,
         taken_ms,
         taken: retention::format_utc(taken_ms, "%Y-%m-%dT%H:%M:%SZ")?,
         since: base.as_ref().map(|base| base.reference_relative_to(draft.final_path())).transpose()?,
@@ -327,23 +466,16 @@ async fn write_backup_contents(
         bytes,
         spaces,
         parts: names(&parts),
-        position,
         files: file_bytes.map(|bytes| BackupFileContents { bytes, packs: names(&packs) }),
         damage,
         recovery_key,
+        ..known
     };
     draft.commit_backup(&manifest, [parts, packs].concat())?;
     Ok(manifest)
 }
 
-/// Warns of what a restore of a snapshot with these `spaces` would lack, and of what the cluster itself lacks.
-fn warn_of_gaps(spaces: &[SpaceJson], inventory: &BackupInventory) {
-    if find_space_id(spaces, access::SIGNING_SPACE).is_some() && inventory.sealed_signing_key.is_none() {
-        tracing::warn!(
-            "S3 keys will not work in a new cluster that is restored from this backup: run `flotilla token recovery-key --to \
-             FILE` once with an admin's token, and keep that file apart from the backups"
-        );
-    }
+fn warn_of_unrecorded_blobs(inventory: &BackupInventory) {
     let unrecorded = inventory.blobs.keys().filter(|blob| !inventory.recorded.contains_key(blob)).count();
     if unrecorded > 0 {
         tracing::warn!(
@@ -384,7 +516,7 @@ pub(crate) async fn verify_backups(backups: &[StoredBackup], with_packs: bool) -
     if damaged.is_empty() { Ok(()) } else { Err(Failure::Failed(damaged.join("\n"))) }
 }
 
-async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure> {
+async fn check_backup(folder: &BackupPath, output: OutputFormat) -> Result<(), Failure> {
     let chain = StoredBackup::open_backup(folder)?.lock_with_ancestors()?;
     verify_backups(&chain, chain[0].manifest.needs_packs()).await?;
     let (manifest, mut keys) = (&chain[0].manifest, 0_u64);
@@ -396,12 +528,12 @@ async fn check_backup(folder: &Path, output: OutputFormat) -> Result<(), Failure
     }
     let (_, damage) = StoredFiles::from_chain(&chain, inventory).await?;
     let key = describe_recovery_key(manifest);
-    let verdict = if damage.is_some() { "readable" } else { "good" };
+    let verdict = if damage.is_some() || manifest.is_partial() { "readable" } else { "good" };
     let text = format!(
         "{keys} keys{} as of {taken}, in {} {verdict} backups{key}",
         describe_files(manifest),
         chain.len()
     );
     let checked = json!({"keys": keys, "taken": taken, "backups": chain.len()});
-    print_summary(output, text, with_file_bytes(checked, manifest), damage)
+    print_summary(output, text, checked, manifest, damage)
 }

@@ -1,5 +1,6 @@
 //! A node's lifecycle under `server` and `dev`: startup errors and shutdown order. The callers decide which signals stop it.
 
+use crate::backup_runner::{BackupLauncher, BackupRunner};
 use crate::descriptors::FdLimitedNetwork;
 use crate::peer_check::PeerProber;
 use crate::readiness::{ReadinessProbeState, StartupWaitTimers};
@@ -77,6 +78,7 @@ pub(crate) struct RunningNode {
     readiness: Arc<ReadinessProbeState>,
     peer_check: PeerProber,
     tls: Arc<Tls>,
+    backups: BackupLauncher,
 }
 
 impl Deref for RunningNode {
@@ -140,6 +142,7 @@ pub(crate) async fn start_node(
     raftstore::spawn_pause_detector()
         .map_err(|error| Failure::Failed(format!("{node} cannot start a thread: {error}")))?;
     let (authenticator, tls) = (surroundings.access.authenticator.clone(), surroundings.tls.clone());
+    let backups = surroundings.backups.clone();
     let (tracer, exporting) = TraceExportHandle::start_exporter(surroundings.traces.clone(), &config)?;
     let (clock_skew, chunk_storage) = (SharedClockSkew::default(), ChunkStorageCell::default());
     let (hooks, services) = services::create_service_hooks(
@@ -189,6 +192,7 @@ pub(crate) async fn start_node(
         readiness,
         peer_check,
         tls,
+        backups,
     })
 }
 
@@ -231,10 +235,12 @@ pub(crate) async fn run_until_stopped(
     deadline: Duration,
 ) -> Result<(), Failure> {
     let id = node.node();
+    let backups = BackupRunner { id, node: node.api(), launcher: &node.backups };
     let failure = tokio::select! {
         failure = node.failure() => Some(failure),
         never = start_services_when_ready(&node) => match never {},
         never = unready_report::log_unreadiness_loop(&node, &node.readiness, &node.peer_check, &node.tls) => match never {},
+        never = backups.follow_schedule() => match never {},
         // A dropped sender also means stop.
         _ = stop.wait_for(|stop| *stop) => None,
     };

@@ -3,6 +3,7 @@
 use service_cli::Failure;
 use std::env;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 
 /// How long mimalloc keeps freed pages, in milliseconds. It reads this before `main`, and has no safe function to change it.
@@ -33,12 +34,16 @@ pub(crate) fn shorten_purge_delay(memory_bytes_max: u64) -> Result<(), Failure> 
 }
 
 fn own_command() -> Command {
-    let program = env::current_exe().ok().filter(|program| program.exists());
-    let mut command = Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut command = Command::new(own_program());
     let mut arguments = env::args_os();
     if let Some(name) = arguments.next() {
         command.arg0(name);
     }
     command.args(arguments);
     command
+}
+
+/// This program's file, even if it has been replaced or deleted.
+pub(crate) fn own_program() -> PathBuf {
+    env::current_exe().ok().filter(|program| program.exists()).unwrap_or_else(|| "/proc/self/exe".into())
 }

@@ -9,6 +9,8 @@ mod contents;
 mod files;
 mod node_keys;
 mod puts;
+mod rate_limits;
+mod revisions;
 mod selection;
 mod sequences;
 mod signing_key;
@@ -18,6 +20,7 @@ mod stages;
 use crate::admin::AdminConnectionArgs;
 use crate::backup::{self, BackupEntryOrTombstone, KeyOrSequenceValue, SortedEntrySource, StoredBackup};
 use crate::kv::progress::progress_bar;
+use crate::services;
 use crate::token::read_recovery_key;
 use checkpoint::{PreRestoreState, RestoreCheckpoint, RestoreOwnershipClaim};
 use clap::Args;
@@ -65,6 +68,9 @@ Logs and metrics come with them. They are added to the cluster's own, unless tho
 An interrupted restore resumes when it is started again. Restored keys get the versions of new keys. Expiring keys, records,
 logs, metrics and open uploads keep the time that they had left, however old the backup is.
 
+In any cluster but the backup's own, revisions, ETags, fencing tokens and lease ids continue far above the original's, and
+watches get `compacted`.
+
 S3 keys work in a new cluster only with --recovery-key. With --space flotilla-signing, nothing but their signing key is restored.
 
 Exit codes:
@@ -77,7 +83,7 @@ Exit codes:
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub(crate) struct RestoreArgs {
-    /// The backup's folder
+    /// The backup's folder, or s3://BUCKET/PATH
     folder: PathBuf,
     /// Restore only this space; may be repeated
     #[arg(long, value_name = "NAME")]
@@ -94,6 +100,11 @@ pub(crate) struct RestoreArgs {
     /// The file from `flotilla token recovery-key`, with which the backup's S3 keys keep working
     #[arg(long, value_name = "FILE")]
     recovery_key: Option<PathBuf>,
+    /// Continue above this revision or fencing token too; needed only if an earlier restore ran with a clock ahead of this one
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(..=revisions::REVISIONS_ABOVE_MAX))]
+    revisions_above: Option<u64>,
+    #[command(flatten)]
+    storage: backup::StorageArgs,
     #[command(flatten)]
     nodes: NodesFlag,
     /// Output format
@@ -108,13 +119,9 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
     }
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let mut opened = None;
-    let restored = tokio::select! {
-        restored = restore_until_last_step(&args, &mut opened) => restored,
-        signal = signals.recv() => {
-            let why = format!("ended by {signal}: run the same command to resume");
-            Err(Failure::Interrupted(signal, why))
-        }
-    };
+    let restoring = Box::pin(restore_until_last_step(&args, &mut opened));
+    let restored =
+        backup::run_until_signal(&mut signals, restoring, ": run the same command to resume").await;
     match (restored, &mut opened) {
         (Ok(summary), Some(spaces)) => {
             finish_restore(spaces, &mut signals).await?;
@@ -130,7 +137,7 @@ pub(crate) async fn run(args: RestoreArgs) -> Result<(), Failure> {
 
 async fn restore_only_signing_key(args: &RestoreArgs, recovery_file: &Path) -> Result<(), Failure> {
     let recovery = read_recovery_key(recovery_file)?;
-    let chain = StoredBackup::open_backup(&args.folder)?.lock_with_ancestors()?;
+    let chain = StoredBackup::open_backup(args.storage.resolve(&args.folder)?)?.lock_with_ancestors()?;
     backup::verify_backups(&chain, false).await?;
     let sealed = RestoreContents::read(&chain, &[]).await?.sealed_signing_key;
     signing_key::restore_signing_key(&args.nodes, sealed.as_deref(), &recovery).await?;
@@ -183,8 +190,12 @@ async fn restore_until_last_step(
     args: &RestoreArgs,
     opened: &mut Option<SpaceRuleLifter>,
 ) -> Result<String, Failure> {
-    let chain = StoredBackup::open_backup(&args.folder)?.lock_with_ancestors()?;
+    let chain = StoredBackup::open_backup(args.storage.resolve(&args.folder)?.interruptible()?)?
+        .lock_with_ancestors()?;
     let manifest = &chain[0].manifest;
+    if let Some(missing) = manifest.describe_missing_shards() {
+        tracing::warn!("{missing}");
+    }
     let selection = SpaceSelection::new(&manifest.spaces, &args.space, args.new_name.as_deref())?;
     let selection = selection.as_ref();
     let id = match selection {
@@ -206,7 +217,7 @@ async fn restore_until_last_step(
     let mut wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
     backup::check_features(&wanted)?;
     let mut contents = RestoreContents::read(&chain, &wanted).await?;
-    let client = args.nodes.connect().await?;
+    let client = rate_limits::connect_unlimited(&args.nodes).await?;
     contents.compare_with_cluster(&client).await?;
     let sealed = contents.sealed_signing_key.take();
     let restore_signing_key = async || match &recovery {
@@ -259,17 +270,26 @@ async fn restore_until_last_step(
         spaces.remove_restore_space().await?;
         return Err(full);
     }
+    revisions::raise_revisions(&chain[0], &args.nodes, args.revisions_above).await?;
     spaces.create_spaces_without_rules(&wanted).await?;
     sequences::raise_sequences(&chain, &client, &wanted).await?;
     let selected_keys =
         write_contents(args, (&chain, &contents), (&client, is_new), (&mut note, &run)).await?;
+    if manifest.is_partial() && wants_files && is_new && selection.is_none() {
+        let lost = service_host::LostShards::new(manifest.missing_shard_set(), manifest.shards);
+        crate::lost_shards::repair_lost_shards(&client, &lost).await?;
+    }
     let has_s3_keys = backup::find_space_id(&manifest.spaces, access::SIGNING_SPACE).is_some();
     if has_s3_keys && is_new && selection.is_none() && recovery.is_none() {
         signing_key::warn_of_invalid_s3_keys(sealed.is_some());
     }
+    rate_limits::restore_rate_limits(&args.nodes, &chain[0], &wanted, selection.is_none()).await?;
     spaces.apply_backup_rules(&wanted).await?;
     let keys = if selection.is_some() || args.without_files { selected_keys } else { manifest.keys };
-    let (taken, restored) = (&manifest.taken, json!({"keys": keys, "taken": manifest.taken}));
+    let (taken, restored) = (
+        &manifest.taken,
+        backup::with_missing_shards(json!({"keys": keys, "taken": manifest.taken}), manifest),
+    );
     Ok(match (args.output, wants_files) {
         (OutputFormat::Text, true) => {
             format!("{keys} keys{} as of {taken}", backup::describe_files(manifest))
@@ -375,10 +395,13 @@ async fn put_keys(
     let (progress, mut puts) =
         (progress_bar(Some(manifest.keys), "keys"), RestoreWriter::new(manifest.taken_ms));
     let (after, mut entries) = (note.resume_position().cloned(), backup::merge_chain(chain)?);
+    let services = services::all_services();
+    let numbered =
+        Vec::from_iter(services.iter().filter_map(|it| Some((it.name(), it.version_numbered_prefix()?))));
     let mut keys = 0;
     while let Some(BackupEntryOrTombstone { place, held }) = entries.next()? {
         consume_budget().await;
-        let Some(KeyOrSequenceValue::Key { value, stay, .. }) = held else { continue };
+        let Some(KeyOrSequenceValue::Key { value, stay, version }) = held else { continue };
         progress.inc(1);
         let Some((space, home)) = homes.get(&place.space) else { continue };
         keys += 1;
@@ -389,7 +412,11 @@ async fn put_keys(
             continue;
         }
         let value = contents.shifted(space, &place.key, value, gap);
-        puts.start_put(home, place, (value, stay), expect).await?;
+        let is_numbered = numbered
+            .iter()
+            .any(|(name, prefix)| *name == space.name && place.key.starts_with(prefix.as_bytes()));
+        let version = if is_numbered { version } else { 1 };
+        puts.start_put_at_version(home, place, ((value, stay), version), expect).await?;
         if let Some(place) = puts.flush_if_due().await? {
             note.save_checkpoint(run, Some(place)).await?;
         }

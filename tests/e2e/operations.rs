@@ -2,7 +2,9 @@
 
 mod backup;
 mod backup_damage;
+mod backup_encryption;
 mod backup_page;
+mod backup_schedule;
 mod damage;
 mod figures;
 mod full_disk;
@@ -11,6 +13,7 @@ mod late_restore;
 mod logs;
 mod low_memory;
 mod manifests;
+mod offline;
 mod procedures;
 mod released;
 mod request_memory;

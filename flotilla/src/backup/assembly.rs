@@ -7,7 +7,9 @@ use super::kinds::{find_space_id, is_bulk_space};
 use super::manifest::StoredBackup;
 use super::merge::{EntryMerger, PeekableEntries, SortedEntrySource};
 use super::merge_chain;
+use super::pacing::SMALL_STEP_BYTES;
 use super::parts::{BackupPartReader, BackupPartWriter, PartChecksum};
+use super::path::BackupPath;
 use super::spool::SpoolRunReader;
 use key_files::backup_entry::{
     BackupEntryOrTombstone, BackupKeyExpiry, Encodable, EntrySortKey, KeyOrSequenceKind, KeyOrSequenceValue,
@@ -16,12 +18,11 @@ use proto::{GroupKnownSpaces, LeaseId, SpaceId, SpaceLookupStatus};
 use service_cli::Failure;
 use service_host::chunks;
 use std::collections::BTreeMap;
-use std::path::Path;
 use tokio::task::yield_now;
 
 /// Yield after this many entries or bytes, so that signals are handled.
 const STRIDE: u64 = 1 << 10;
-const STRIDE_BYTES: u64 = 1 << 20;
+const STRIDE_BYTES: u64 = SMALL_STEP_BYTES as u64;
 
 type Sorted<T> = PeekableEntries<EntryMerger<SpoolRunReader<T>>>;
 
@@ -47,7 +48,7 @@ struct GroupSnapshotReader<'a> {
 /// Iterates over the entries of a cluster snapshot.
 struct ClusterSnapshotEntryIter<'a> {
     groups: Vec<GroupSnapshotReader<'a>>,
-    owners: &'a [usize],
+    owners: &'a [Option<usize>],
     taken_ms: u64,
     spaces: &'a GroupKnownSpaces,
     /// The id of the chunk space, and what decides which of its keys are included; `None` includes all.
@@ -58,16 +59,20 @@ struct ClusterSnapshotEntryIter<'a> {
 }
 
 impl<'a> ClusterSnapshotEntryIter<'a> {
+    /// Without an `inventory`, only the spaces that one needs are complete.
+    ///
     /// # Errors
     /// If the temporary files cannot be read.
     fn new(copied: &'a mut ClusterSnapshot, inventory: Option<&'a BackupInventory>) -> Result<Self, Failure> {
         let blob_records = find_space_id(&copied.moment.listed, chunks::SPACE).zip(inventory);
+        let needed = copied.moment.listed.iter().filter(|space| BackupInventory::needs_space(&space.name));
+        let needed = Vec::from_iter(needed.map(|space| space.id));
         let ClusterSnapshot { groups, moment: BackupClusterMetadata { owners, taken_ms, spaces, .. } } =
             copied;
         let groups = groups.iter_mut().map(|snapshot| {
             Ok(GroupSnapshotReader {
                 time_ms: snapshot.time_ms,
-                keys: snapshot.keys.read_sorted()?,
+                keys: snapshot.keys.read_spaces(|space| inventory.is_some() || needed.contains(&space))?,
                 stays: snapshot.stays.read_sorted()?,
                 sequences: snapshot.sequences.read_sorted()?,
                 leases: &snapshot.leases,
@@ -102,7 +107,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
         &mut self,
         shard: u32,
     ) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Failure> {
-        let owner = self.owners[shard as usize];
+        let Some(owner) = self.owners[shard as usize] else { return Ok(None) };
         while let Some((place, (version, value))) = next_in_shard(&mut self.groups[owner].keys, shard)? {
             let group = &mut self.groups[owner];
             let time_ms = group.time_ms;
@@ -138,7 +143,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
         &mut self,
         shard: u32,
     ) -> Result<Option<BackupEntryOrTombstone<KeyOrSequenceValue>>, Failure> {
-        let owner = self.owners[shard as usize];
+        let Some(owner) = self.owners[shard as usize] else { return Ok(None) };
         while let Some((place, last)) = next_in_shard(&mut self.groups[owner].sequences, shard)? {
             if self.is_space_live(place.space)? {
                 return Ok(Some(BackupEntryOrTombstone {
@@ -151,7 +156,7 @@ impl<'a> ClusterSnapshotEntryIter<'a> {
     }
 
     fn lease_ttl_ms(&self, lease: LeaseId) -> Option<u64> {
-        let owner = self.owners.get(lease.shard().0 as usize)?;
+        let owner = self.owners.get(lease.shard().0 as usize)?.as_ref()?;
         self.groups[*owner].leases.get(&lease).copied()
     }
 }
@@ -208,7 +213,7 @@ pub(super) async fn take_inventory(copied: &mut ClusterSnapshot) -> Result<Backu
 pub(crate) async fn write_entries_and_tombstones(
     (copied, inventory): (&mut ClusterSnapshot, &BackupInventory),
     earlier: &[StoredBackup],
-    folder: &Path,
+    folder: &BackupPath,
     mut progress: impl AsyncFnMut(u64),
 ) -> Result<(ClusterDataTotals, Vec<PartChecksum>), Failure> {
     let (mut now, mut parts) =

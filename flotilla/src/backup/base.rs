@@ -1,6 +1,8 @@
 //! The earlier backup on which an incremental backup builds.
 
 use super::manifest::{BaseBackupRef, CHAIN_MAX, StoredBackup};
+use super::path::BackupPath;
+use super::storage::bucket_name;
 use super::verify_backups;
 use service_cli::Failure;
 use service_cli::arguments::parent_folder;
@@ -19,7 +21,7 @@ impl BaseBackup {
     ///
     /// # Errors
     /// If it or an ancestor is missing.
-    pub(super) fn open_user_specified(folder: &Path) -> Result<Self, Failure> {
+    pub(super) fn open_user_specified(folder: &BackupPath) -> Result<Self, Failure> {
         Ok(Self { chain: StoredBackup::open_backup(folder)?.lock_with_ancestors()?, is_latest: false })
     }
 
@@ -63,9 +65,23 @@ impl BaseBackup {
     ///
     /// # Errors
     /// If the base no longer exists.
-    pub(super) fn reference_relative_to(&self, place: &Path) -> Result<BaseBackupRef, Failure> {
+    pub(super) fn reference_relative_to(&self, place: &BackupPath) -> Result<BaseBackupRef, Failure> {
         let last = &self.chain[0];
-        Ok(BaseBackupRef { id: last.manifest.id.clone(), folder: base_reference_path(place, &last.folder)? })
+        let folder = match place.bucket {
+            Some(_) => last.folder_name().into(),
+            None => base_reference_path(&place.address, &last.folder.address)?,
+        };
+        Ok(BaseBackupRef { id: last.manifest.id.clone(), folder })
+    }
+}
+
+/// The path of the base `since` for a new backup in the folder `parent`. In a bucket, the two must be siblings.
+pub(super) fn locate_base(since: &Path, parent: &BackupPath) -> Result<BackupPath, Failure> {
+    let base = parent.with_address(since);
+    match (bucket_name(since)?, &parent.bucket) {
+        (None, None) => Ok(base),
+        (Some(_), Some(_)) if base.parent() == *parent => Ok(base),
+        _ => Err(Failure::Usage(format!("--since must name a backup in {}", parent.display()))),
     }
 }
 

@@ -12,8 +12,8 @@ use service_host::chunks::{Blob, BlobId};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// The exit code for a backup that restores, but with damaged items.
-const EXIT_CODE: u8 = 3;
+/// The exit code for a backup that restores, but with damaged items or missing shards.
+pub(crate) const EXIT_CODE: u8 = 3;
 
 /// The most items that are named, which bounds the manifest.
 const NAMES_MAX: usize = 1_000;

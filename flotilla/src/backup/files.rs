@@ -4,16 +4,46 @@ use super::chunk_client::{BATCH_BYTES_MAX, BATCH_CHUNKS_MAX, ChunkClient};
 use super::cluster_copy::BackupClusterMetadata;
 use super::damage::ChunkSet;
 use super::kinds::is_bulk_space;
+use super::pacing::BackupPacer;
 use super::packs::PackWriter;
 use super::parts::PartChecksum;
+use super::path::BackupPath;
 use super::stored_files::StoredFiles;
 use crate::kv::progress::progress_bar;
-use common::throttle::ByteThrottle;
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use proto::SpaceId;
 use service_cli::Failure;
-use service_host::chunks::Blob;
-use std::path::Path;
+use service_host::chunks::{Blob, read_chunk_offline};
+use std::path::PathBuf;
+
+/// Where a backup reads chunks.
+#[derive(Clone, Copy)]
+pub(super) enum ChunkSource<'a> {
+    Cluster(&'a ChunkClient),
+    /// The chunk folders of stopped nodes.
+    Folders(&'a [PathBuf]),
+}
+
+impl ChunkSource<'_> {
+    /// `None` if the chunk is lost.
+    async fn read_chunk(self, blob: Blob, number: u32) -> Result<Option<Bytes>, Failure> {
+        match self {
+            Self::Cluster(client) => client.read_chunk(blob, number).await.map_err(|why| {
+                Failure::Failed(format!(
+                    "cannot read chunk {number} of blob {} ({} bytes), so no backup was made: {why}. Start the nodes that are \
+                     down and try again; --without-files backs up everything but files and topics",
+                    blob.id, blob.length
+                ))
+            }),
+            Self::Folders(folders) => {
+                // Lets the command notice a signal.
+                tokio::task::yield_now().await;
+                read_chunk_offline(folders, blob, number).map_err(|error| Failure::Failed(format!("cannot read {error}")))
+            }
+        }
+    }
+}
 
 /// Makes the snapshot treat the bulk spaces as removed.
 pub(super) fn omit_files(moment: &mut BackupClusterMetadata) {
@@ -29,10 +59,10 @@ pub(super) fn omit_files(moment: &mut BackupClusterMetadata) {
 /// # Errors
 /// If a chunk that may still exist cannot be read, or a write fails.
 pub(super) async fn copy_chunks(
-    client: &ChunkClient,
-    folder: &Path,
+    source: ChunkSource<'_>,
+    folder: &BackupPath,
     files: &StoredFiles,
-    mut pace: ByteThrottle,
+    mut pace: BackupPacer,
 ) -> Result<(Vec<PartChecksum>, ChunkSet), Failure> {
     let (mut packs, mut lost, mut batch, mut bytes) =
         (PackWriter::new(folder), ChunkSet::new(), Vec::new(), 0);
@@ -43,31 +73,23 @@ pub(super) async fn copy_chunks(
         batch.push((blob, number));
         bytes += range.end - range.start;
         if batch.len() >= BATCH_CHUNKS_MAX || bytes >= BATCH_BYTES_MAX as u64 {
-            copy_batch(client, &std::mem::take(&mut batch), &mut packs, &mut lost).await?;
+            copy_batch(source, &std::mem::take(&mut batch), &mut packs, &mut lost).await?;
             progress.inc(bytes);
             pace.charge_and_wait(std::mem::take(&mut bytes)).await;
         }
     }
-    copy_batch(client, &batch, &mut packs, &mut lost).await?;
+    copy_batch(source, &batch, &mut packs, &mut lost).await?;
     progress.finish_and_clear();
     Ok((packs.finish_packs()?, lost))
 }
 
 async fn copy_batch(
-    client: &ChunkClient,
+    source: ChunkSource<'_>,
     batch: &[(Blob, u32)],
     packs: &mut PackWriter,
     lost: &mut ChunkSet,
 ) -> Result<(), Failure> {
-    let reads = batch.iter().map(|&(blob, number)| async move {
-        client.read_chunk(blob, number).await.map_err(|why| {
-            Failure::Failed(format!(
-                "cannot read chunk {number} of blob {} ({} bytes), so no backup was made: {why}. Start the nodes that are \
-                 down and try again; --without-files backs up everything but files and topics",
-                blob.id, blob.length
-            ))
-        })
-    });
+    let reads = batch.iter().map(|&(blob, number)| source.read_chunk(blob, number));
     for (&(blob, number), data) in batch.iter().zip(try_join_all(reads).await?) {
         match data {
             Some(data) => packs.append_chunk(blob.id, number, &data)?,

@@ -7,25 +7,26 @@
 //! monday/SHA256SUMS      the sums of all of these, as sha256sum writes and checks them
 //! ```
 //!
-//! A folder appears atomically: it is filled under another name and then renamed.
+//! An encrypted backup has its whole manifest in `manifest.sealed`. Its `manifest.json` has what listing and retention need.
 
 use super::damage::BackupDamage;
+use super::encryption::EncryptionHeader;
 use super::kinds::names_blobs;
-use super::parts::{BackupPartReader, PartChecksum, file_sha256};
-use kvserver::service::SpaceJson;
+use super::parts::{BackupPartReader, corruption_error};
+use super::path::{BackupPath, MANIFEST};
+use super::stream::{BackupFileReader, is_file_intact};
+use kvserver::service::{RateLimitsJson, SpaceJson};
+use proto::{SHARDS_MAX, ShardId, ShardSet};
 use serde::{Deserialize, Serialize};
 use service_cli::Failure;
-use service_cli::arguments::parent_folder;
 use std::collections::HashMap;
-use std::fs::{File, Permissions, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
-use tempfile::TempDir;
 
-const MANIFEST: &str = "manifest.json";
-const SUMS: &str = "SHA256SUMS";
+pub(super) const SEALED_MANIFEST: &str = "manifest.sealed";
+pub(super) const SUMS: &str = "SHA256SUMS";
 
 /// The version of a manifest without [`BackupManifest::files`].
 pub(super) const FORMAT: u32 = 1;
@@ -33,11 +34,14 @@ pub(super) const FORMAT: u32 = 1;
 /// The version with them. Earlier releases refuse it, where they would restore files without their contents.
 pub(super) const FORMAT_WITH_FILES: u32 = 2;
 
+/// The version with [`BackupManifest::missing_shards`]. Earlier releases refuse it, where they would take it for complete.
+pub(super) const FORMAT_PARTIAL: u32 = 3;
+
+/// The version of the public part of an encrypted backup's manifest.
+const FORMAT_ENCRYPTED: u32 = 4;
+
 /// Maximum length of a chain of incremental backups; all are open while they are read.
 pub(super) const CHAIN_MAX: usize = 100;
-
-/// Only the owner may read a backup, since it holds all of the cluster's data.
-const MODE: u32 = 0o700;
 
 /// A backup's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +51,12 @@ pub(crate) struct BackupManifest {
     pub(crate) id: String,
     /// The cluster's name.
     pub(crate) cluster: String,
+    /// Its id; `None` if unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_id: Option<String>,
+    /// The highest revision or lease id in its data; 0 in backups of earlier releases, whose clusters counted from 0.
+    #[serde(default)]
+    pub(crate) highest_revision: u64,
     /// The cluster's shard count.
     pub(crate) shards: u32,
     /// The time of the snapshot, in milliseconds since 1970.
@@ -60,6 +70,8 @@ pub(crate) struct BackupManifest {
     pub(crate) bytes: u64,
     /// The spaces, with their limits and permissions.
     pub(crate) spaces: Vec<SpaceJson>,
+    #[serde(default, skip_serializing_if = "RateLimitsJson::is_empty")]
+    pub(crate) rate_limits: RateLimitsJson,
     pub(crate) parts: Vec<String>,
     /// The position among the folder's dated backups; `None` if not dated, or taken by an earlier build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -70,9 +82,15 @@ pub(crate) struct BackupManifest {
     /// `None` if the backup is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) damage: Option<BackupDamage>,
+    /// The shards whose keys it lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) missing_shards: Vec<u32>,
     /// The id of the recovery key that opens its signing key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) recovery_key: Option<String>,
+    /// `None` unless the backup is encrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) encryption: Option<EncryptionHeader>,
 }
 
 /// The contents of a backup's files.
@@ -85,6 +103,21 @@ pub(crate) struct BackupFileContents {
 }
 
 impl BackupManifest {
+    pub(crate) fn is_partial(&self) -> bool {
+        !self.missing_shards.is_empty()
+    }
+
+    pub(crate) fn missing_shard_set(&self) -> ShardSet {
+        self.missing_shards.iter().copied().filter(|shard| *shard < SHARDS_MAX).map(ShardId).collect()
+    }
+
+    /// A sentence that names the missing shards, if there are any.
+    pub(crate) fn describe_missing_shards(&self) -> Option<String> {
+        let (count, all, shards) = (self.missing_shards.len(), self.shards, self.missing_shard_set());
+        self.is_partial()
+            .then(|| format!("the backup is partial, and lacks {count} of {all} shards: {shards}"))
+    }
+
     pub(super) fn pack_names(&self) -> impl Iterator<Item = &String> {
         self.files.iter().flat_map(|files| &files.packs)
     }
@@ -101,12 +134,38 @@ impl BackupManifest {
 
     /// Whether it has spaces that name blobs, and the cluster had lost none of their chunks.
     pub(super) fn has_whole_files(&self) -> bool {
-        self.damage.is_none() && self.spaces.iter().any(|space| names_blobs(&space.name))
+        self.damage.is_none()
+            && !self.is_partial()
+            && self.spaces.iter().any(|space| names_blobs(&space.name))
+    }
+
+    /// Whether its cluster had a signing key that a restore cannot bring back.
+    pub(super) fn lacks_signing_key(&self) -> bool {
+        self.recovery_key.is_none() && self.spaces.iter().any(|space| space.name == access::SIGNING_SPACE)
     }
 
     /// How many chunks the cluster had lost.
     pub(super) fn lost_chunks(&self) -> u64 {
         self.damage.as_ref().map_or(0, |damage| damage.chunks)
+    }
+
+    /// What an encrypted backup shows without its passphrase: no name of a user's space or file.
+    pub(super) fn public_part(&self, header: EncryptionHeader) -> Self {
+        let bulk = self.spaces.iter().filter(|space| names_blobs(&space.name));
+        Self {
+            format: FORMAT_ENCRYPTED,
+            spaces: bulk
+                .map(|space| SpaceJson { name: space.name.clone(), ..SpaceJson::default() })
+                .collect(),
+            damage: self.damage.clone().map(|damage| BackupDamage { names: Vec::new(), ..damage }),
+            encryption: Some(header),
+            ..self.clone()
+        }
+    }
+
+    /// Whether it names a cluster other than `cluster_id`.
+    pub(super) fn is_of_other_cluster(&self, cluster_id: Option<&str>) -> bool {
+        self.cluster_id.is_some() && self.cluster_id.as_deref() != cluster_id
     }
 
     /// The names of its parts and packs.
@@ -133,79 +192,12 @@ pub(crate) struct BaseBackupRef {
     pub(crate) folder: PathBuf,
 }
 
-/// A backup being written beside its final path; removed on drop.
-pub(crate) struct PartialBackupGuard {
-    folder: TempDir,
-    final_path: PathBuf,
-}
-
-impl PartialBackupGuard {
-    /// Creates a temporary folder for a backup at `place`, which must not exist.
-    ///
-    /// # Errors
-    /// If `place` exists or the folder cannot be created.
-    pub(crate) fn new(place: &Path) -> Result<Self, Failure> {
-        if place.symlink_metadata().is_ok() {
-            return Err(Failure::Usage(format!("the path already exists: {}", place.display())));
-        }
-        let Some(Component::Normal(name)) = place.components().next_back() else {
-            return Err(Failure::Usage(format!("not a valid name for a new folder: {}", place.display())));
-        };
-        let prefix = format!(".{}.", name.to_string_lossy());
-        let mut builder = tempfile::Builder::new();
-        builder.prefix(&prefix).suffix(".partial").permissions(Permissions::from_mode(MODE));
-        let folder = builder
-            .tempdir_in(parent_folder(place))
-            .map_err(|error| Failure::on_path("make a folder beside", place, error))?;
-        Ok(Self { folder, final_path: place.to_owned() })
-    }
-
-    pub(crate) fn temporary_folder(&self) -> &Path {
-        self.folder.path()
-    }
-
-    /// The backup's final path.
-    pub(super) fn final_path(&self) -> &Path {
-        &self.final_path
-    }
-
-    /// Durably moves the backup to its final path.
-    ///
-    /// # Errors
-    /// If the write fails, or the path has been taken meanwhile.
-    pub(crate) fn commit_backup(
-        self,
-        manifest: &BackupManifest,
-        parts: Vec<PartChecksum>,
-    ) -> Result<(), Failure> {
-        let (folder, place) = (self.folder.path(), &self.final_path);
-        let put = || -> io::Result<()> {
-            let path = folder.join(MANIFEST);
-            std::fs::write(&path, serde_json::to_string_pretty(manifest)? + "\n")?;
-            let sums = parts.into_iter().map(|PartChecksum { name, sha256 }| (name, sha256));
-            let sums = sums.chain([(MANIFEST.to_owned(), file_sha256(&path)?)]);
-            let sums: String = sums.map(|(name, sum)| format!("{sum}  {name}\n")).collect();
-            std::fs::write(folder.join(SUMS), sums)?;
-            for path in [path, folder.join(SUMS), folder.to_owned()] {
-                File::open(path)?.sync_all()?;
-            }
-            // The rename replaces only an empty folder.
-            std::fs::rename(folder, place)?;
-            File::open(parent_folder(place))?.sync_all()
-        };
-        put().map_err(|error| Failure::on_path("complete", place, error))?;
-        // The folder has been renamed.
-        drop(self.folder.keep());
-        Ok(())
-    }
-}
-
 /// An existing backup.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredBackup {
-    pub(crate) folder: PathBuf,
+    pub(crate) folder: BackupPath,
     pub(crate) manifest: BackupManifest,
-    /// A lock on the manifest, which keeps other commands from removing the backup.
+    /// A lock on a local manifest, which keeps other commands from removing the backup.
     pub(crate) _lock: Option<Arc<File>>,
 }
 
@@ -214,18 +206,19 @@ impl StoredBackup {
     ///
     /// # Errors
     /// If it is missing or damaged.
-    pub(crate) fn open_backup(folder: &Path) -> Result<Self, Failure> {
+    pub(crate) fn open_backup(folder: impl Into<BackupPath>) -> Result<Self, Failure> {
+        let folder: BackupPath = folder.into();
         let path = folder.join(MANIFEST);
-        let text = std::fs::read(&path).map_err(|error| match error.kind() {
+        let text = path.read_plain_file().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Failure::Failed(format!("there is no backup in {}", folder.display())),
-            _ => Failure::on_path("read", &path, error),
+            _ => path.io_failure("read", error),
         })?;
         let damaged = |why: String| Failure::Failed(format!("{} is damaged: {why}", path.display()));
         let manifest: BackupManifest =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
-        if ![FORMAT, FORMAT_WITH_FILES].contains(&manifest.format) {
+        if !(FORMAT..=FORMAT_ENCRYPTED).contains(&manifest.format) {
             let why =
-                format!("has format {}, this build reads {FORMAT} and {FORMAT_WITH_FILES}", manifest.format);
+                format!("has format {}, this build reads {FORMAT} to {FORMAT_ENCRYPTED}", manifest.format);
             return Err(Failure::Failed(format!("{} {why}", path.display())));
         }
         let is_name = |name: &String| {
@@ -234,12 +227,12 @@ impl StoredBackup {
         if let Some(name) = manifest.data_file_names().find(|name| !is_name(name)) {
             return Err(damaged(format!("{name:?} is not a file in this folder")));
         }
-        Ok(Self { folder: folder.to_owned(), manifest, _lock: None })
+        Ok(Self { folder, manifest, _lock: None })
     }
 
     /// The name of its folder.
     pub(super) fn folder_name(&self) -> String {
-        self.folder.file_name().unwrap_or_default().to_string_lossy().into_owned()
+        self.folder.file_name()
     }
 
     /// See [`BackupOrderPosition::number`].
@@ -247,20 +240,69 @@ impl StoredBackup {
         self.manifest.position.as_ref().map(|position| position.number)
     }
 
-    /// The backup and its ancestors, latest first. `--keep` removes none of them while they are held.
+    /// The backup and its ancestors, latest first, ready to be read. `--keep` removes none of them while they are held.
     ///
     /// # Errors
-    /// If an ancestor is missing.
+    /// If an ancestor is missing, or the passphrase does not fit.
     pub(crate) fn lock_with_ancestors(self) -> Result<Vec<Self>, Failure> {
         match self.available_chain() {
-            (chain, None) => chain.into_iter().map(Self::lock_shared).collect(),
+            (chain, None) => {
+                chain.into_iter().map(|backup| backup.apply_passphrase()?.lock_shared()).collect()
+            }
             (_, Some(missing)) => Err(missing),
         }
     }
 
-    fn lock_shared(self) -> Result<Self, Failure> {
+    /// Its folder, with the key if it is encrypted.
+    pub(super) fn folder_with_key(&self) -> Result<BackupPath, Failure> {
+        let refuse = |why: &str| Failure::Failed(format!("{} {why}", self.folder.display()));
+        let key = match (&self.manifest.encryption, &self.folder.passphrase) {
+            (None, None) => None,
+            (Some(header), Some(passphrase)) => {
+                Some(passphrase.open_key(header).ok_or_else(|| refuse("has another passphrase"))?)
+            }
+            (Some(_), None) => return Err(refuse("is encrypted: --passphrase-file names its passphrase")),
+            // Anybody who can write to the store could have put it there.
+            (None, Some(_)) => {
+                return Err(refuse("is not encrypted: if you trust it, leave out the passphrase"));
+            }
+        };
+        Ok(BackupPath { key: key.map(Arc::new), ..self.folder.clone() })
+    }
+
+    /// Replaces the public part of an encrypted backup's manifest with the authenticated whole.
+    fn apply_passphrase(self) -> Result<Self, Failure> {
+        let folder = self.folder_with_key()?;
+        if folder.key.is_none() {
+            return Ok(self);
+        }
+        let path = folder.join(SEALED_MANIFEST);
+        let text = BackupFileReader::open(&path)
+            .and_then(io::read_to_string)
+            .map_err(|error| path.io_failure("read", error))?;
+        let whole: BackupManifest =
+            serde_json::from_str(&text).map_err(|error| corruption_error(&path, error))?;
+        // The chain was found by the public parts.
+        if (&whole.id, &whole.since) != (&self.manifest.id, &self.manifest.since) {
+            return Err(corruption_error(&folder.join(MANIFEST), "it is not what was written"));
+        }
+        Ok(Self {
+            folder,
+            manifest: BackupManifest { encryption: self.manifest.encryption, ..whole },
+            _lock: self._lock,
+        })
+    }
+
+    fn lock_shared(mut self) -> Result<Self, Failure> {
+        if let Some(remote) = self.folder.s3_folder() {
+            // Credentials that may only read still restore.
+            let lock =
+                remote.lock_to_read().inspect_err(|error| tracing::debug!(%error, "a backup is not locked"));
+            self.folder.lock = lock.ok().map(Arc::new);
+            return Ok(self);
+        }
         let path = self.folder.join(MANIFEST);
-        let file = File::open(&path).map_err(|error| Failure::on_path("read", &path, error))?;
+        let file = File::open(&path.address).map_err(|error| path.io_failure("read", error))?;
         match file.try_lock_shared() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -274,12 +316,12 @@ impl StoredBackup {
         Ok(Self { _lock: Some(Arc::new(file)), ..self })
     }
 
-    /// Locks the backup for removal; `None` if another command is reading it.
+    /// Locks a local backup for removal; `None` if another command is reading it.
     ///
     /// # Errors
     /// If the manifest cannot be read.
     pub(super) fn lock_to_remove(&self) -> io::Result<Option<File>> {
-        let file = File::open(self.folder.join(MANIFEST))?;
+        let file = File::open(self.folder.address.join(MANIFEST))?;
         match file.try_lock() {
             Err(TryLockError::WouldBlock) => Ok(None),
             Ok(()) | Err(TryLockError::Error(_)) => Ok(Some(file)),
@@ -305,7 +347,7 @@ impl StoredBackup {
     /// The base backup, if any.
     fn open_base(&self) -> Option<Result<Self, Failure>> {
         let since = self.manifest.since.as_ref()?;
-        let folder = parent_folder(&self.folder).join(&since.folder);
+        let folder = self.folder.parent().join(&since.folder);
         let missing = |why: &dyn std::fmt::Display| {
             Failure::Failed(format!("{} builds on {}: {why}", self.folder.display(), folder.display()))
         };
@@ -324,7 +366,7 @@ impl StoredBackup {
     /// Whether it and its ancestors still have all their files. It reads only manifests.
     pub(super) fn has_all_files(&self) -> bool {
         let (chain, missing) = self.clone().available_chain();
-        let has_files = |it: &Self| it.manifest.data_file_names().all(|name| it.folder.join(name).is_file());
+        let has_files = |it: &Self| it.folder.has_files(it.manifest.data_file_names());
         missing.is_none() && chain.iter().all(has_files)
     }
 
@@ -345,23 +387,30 @@ impl StoredBackup {
         with_packs: bool,
     ) -> Result<impl Iterator<Item = Option<String>>, Failure> {
         let path = self.folder.join(SUMS);
-        let text = std::fs::read_to_string(&path).map_err(|error| Failure::on_path("read", &path, error))?;
+        let bytes = path.read_plain_file().map_err(|error| path.io_failure("read", error))?;
+        let text = String::from_utf8_lossy(&bytes);
         let lines = text.lines().filter_map(|line| line.split_once("  "));
         let sums: HashMap<String, String> =
             lines.map(|(sum, name)| (name.to_owned(), sum.to_owned())).collect();
         let data = self.manifest.parts.iter().chain(self.manifest.pack_names().filter(move |_| with_packs));
-        let names = [MANIFEST].into_iter().chain(data.map(String::as_str));
+        let sealed = self.manifest.encryption.as_ref().map(|_| SEALED_MANIFEST);
+        let names = [MANIFEST].into_iter().chain(sealed).chain(data.map(String::as_str));
         Ok(names.map(move |name| match sums.get(name) {
             Some(sum) => self.verify_file(name, sum),
             None => Some(format!("{} is damaged: it lacks the checksum of {name}", path.display())),
         }))
     }
 
+    /// Whether `manifest.json` is what was written.
+    pub(super) fn has_intact_manifest(&self) -> bool {
+        self.verify_files(false).is_ok_and(|mut problems| problems.next().flatten().is_none())
+    }
+
     fn verify_file(&self, name: &str, sum: &str) -> Option<String> {
-        let path = self.folder.join(name);
-        match file_sha256(&path) {
-            Ok(found) if found == sum => None,
-            Ok(_) => Some(format!("{} is damaged: it is not what was written", path.display())),
+        let path = if name == MANIFEST { self.folder.join_plain(name) } else { self.folder.join(name) };
+        match is_file_intact(&path, sum) {
+            Ok(true) => None,
+            Ok(false) => Some(format!("{} is damaged: it is not what was written", path.display())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Some(format!("{} is missing", path.display()))
             }

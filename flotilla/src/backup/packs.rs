@@ -7,14 +7,14 @@
 //!
 //! A blob's chunks follow each other in order, and may continue in the next pack. A chunk that the cluster had lost is left out.
 
-use super::parts::{ChecksumWriter, PartChecksum, corruption_error};
+use super::parts::{PartChecksum, corruption_error};
+use super::path::BackupPath;
+use super::stream::{BackupFileReader, ChecksumWriter};
 use bytes::Bytes;
 use service_cli::Failure;
 use service_host::chunks::{BlobId, CHUNK_BYTES};
 use sha2::{Digest, Sha256};
-use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, BufRead, Read, Write};
 
 /// The header of each pack; its last digit is the format version.
 const MAGIC: &[u8; 18] = b"flotilla chunks 1\n";
@@ -24,15 +24,15 @@ const PACK_BYTES: usize = 64 << 20;
 
 /// Writes chunks to packs in a folder.
 pub(super) struct PackWriter {
-    folder: PathBuf,
+    folder: BackupPath,
     written: Vec<PartChecksum>,
     /// The open pack, and the bytes of chunks in it.
     open: Option<(ChecksumWriter, usize)>,
 }
 
 impl PackWriter {
-    pub(super) fn new(folder: &Path) -> Self {
-        Self { folder: folder.to_owned(), written: Vec::new(), open: None }
+    pub(super) fn new(folder: &BackupPath) -> Self {
+        Self { folder: folder.clone(), written: Vec::new(), open: None }
     }
 
     /// Appends a chunk of at most [`CHUNK_BYTES`].
@@ -75,7 +75,7 @@ impl PackWriter {
     }
 
     fn write_failure(&self, error: io::Error) -> Failure {
-        Failure::on_path("write", &self.folder.join(self.open_name()), error)
+        self.folder.join(self.open_name()).io_failure("write", error)
     }
 }
 
@@ -90,16 +90,16 @@ pub(crate) struct PackEntryHeader {
 
 /// Reads one pack.
 pub(super) struct PackReader {
-    path: PathBuf,
-    file: BufReader<File>,
+    path: BackupPath,
+    file: BackupFileReader,
     /// The length of the last header's data, unless it has been read.
     unread_bytes: u32,
 }
 
 impl PackReader {
-    pub(super) fn open(path: PathBuf) -> Result<Self, Failure> {
-        let file = File::open(&path).map_err(|error| Failure::on_path("read", &path, error))?;
-        let mut pack = Self { path, file: BufReader::new(file), unread_bytes: 0 };
+    pub(super) fn open(path: BackupPath) -> Result<Self, Failure> {
+        let file = BackupFileReader::open(&path).map_err(|error| path.io_failure("read", error))?;
+        let mut pack = Self { path, file, unread_bytes: 0 };
         match pack.read_array()? == *MAGIC {
             true => Ok(pack),
             false => Err(corruption_error(&pack.path, "it holds no chunks")),
@@ -108,9 +108,9 @@ impl PackReader {
 
     /// Skips to the next chunk; `None` at the end.
     pub(super) fn next_header(&mut self) -> Result<Option<PackEntryHeader>, Failure> {
-        let skipped = self.file.seek_relative(std::mem::take(&mut self.unread_bytes).into());
-        let is_at_end = skipped.and_then(|()| Ok(self.file.fill_buf()?.is_empty()));
-        if is_at_end.map_err(|error| Failure::on_path("read", &self.path, error))? {
+        self.file.skip_bytes(std::mem::take(&mut self.unread_bytes) as usize);
+        let is_at_end = self.file.fill_buf().map(<[u8]>::is_empty);
+        if is_at_end.map_err(|error| self.path.io_failure("read", error))? {
             return Ok(None);
         }
         let id: [u8; 32] = self.read_array()?;
@@ -145,11 +145,12 @@ impl PackReader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::path::Path;
 
     const ID: &str = "000102030405060708090a0b0c0d0e0f";
 
     fn read_all(path: &Path) -> Result<Vec<(u32, Bytes)>, Failure> {
-        let (mut pack, mut chunks) = (PackReader::open(path.to_owned())?, Vec::new());
+        let (mut pack, mut chunks) = (PackReader::open(path.into())?, Vec::new());
         while let Some(header) = pack.next_header()? {
             chunks.push((header.number, pack.read_data(&header)?));
         }
@@ -160,7 +161,7 @@ mod tests {
     #[test]
     fn golden_pack_and_its_damage() {
         let folder = tempfile::tempdir().expect("a folder");
-        let mut packs = PackWriter::new(folder.path());
+        let mut packs = PackWriter::new(&folder.path().into());
         packs.append_chunk(ID.parse().expect("an id"), 7, b"abc").expect("written");
         let path = folder.path().join(&packs.finish_packs().expect("written")[0].name);
         let bytes = std::fs::read(&path).expect("a pack");

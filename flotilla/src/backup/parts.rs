@@ -6,26 +6,20 @@
 //!
 //! Sort keys must be strictly increasing: merging relies on it.
 
+use super::gzip::ParallelGzipWriter;
 use super::merge::SortedEntrySource;
-use common::hex;
-use flate2::Compression;
+use super::path::BackupPath;
+use super::stream::{BackupFileReader, ChecksumWriter};
 use flate2::bufread::GzDecoder;
-use flate2::write::GzEncoder;
 use key_files::backup_entry::{BackupEntryOrTombstone, EntrySortKey, KeyOrSequenceValue};
 use service_cli::Failure;
-use sha2::{Digest, Sha256};
-use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::path::{Path, PathBuf};
+use std::io::{self, Read, Write};
 
 /// The header of each part; its last digit is the format version.
 const MAGIC: &[u8; 18] = b"flotilla backup 1\n";
 
 /// Uncompressed size at which a part is closed, so that damage is confined to one part.
 const PART_BYTES: u64 = 64 << 20;
-
-/// Bytes between syncs. Small, because a node on the same disk waits for its own log syncs.
-const SYNC_BYTES: usize = 4 << 20;
 
 /// A finished part's name and checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +30,7 @@ pub(crate) struct PartChecksum {
 
 /// Writes entries to files in a folder.
 pub(crate) struct BackupPartWriter {
-    folder: PathBuf,
+    folder: BackupPath,
     written: Vec<PartChecksum>,
     open: Option<OpenPartFile>,
     bytes: u64,
@@ -44,53 +38,14 @@ pub(crate) struct BackupPartWriter {
 
 struct OpenPartFile {
     name: String,
-    path: PathBuf,
-    file: GzEncoder<ChecksumWriter>,
+    path: BackupPath,
+    file: ParallelGzipWriter<ChecksumWriter>,
     bytes: u64,
 }
 
-/// A file writer that hashes what it writes.
-pub(super) struct ChecksumWriter {
-    file: BufWriter<File>,
-    sum: Sha256,
-    /// Bytes written since the last sync.
-    unsynced: usize,
-}
-
-impl ChecksumWriter {
-    /// Creates the file, which must not exist.
-    pub(super) fn create(path: &Path) -> io::Result<Self> {
-        Ok(Self { file: BufWriter::new(File::create_new(path)?), sum: Sha256::new(), unsynced: 0 })
-    }
-
-    /// Syncs the file and returns its SHA-256.
-    pub(super) fn finish(self) -> io::Result<String> {
-        self.file.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-        Ok(hex::encode(&self.sum.finalize()))
-    }
-}
-
-impl Write for ChecksumWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.file.write(bytes)?;
-        self.sum.update(&bytes[..written]);
-        self.unsynced += written;
-        if self.unsynced >= SYNC_BYTES {
-            self.file.flush()?;
-            self.file.get_ref().sync_data()?;
-            self.unsynced = 0;
-        }
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.flush()
-    }
-}
-
 impl BackupPartWriter {
-    pub(crate) fn new(folder: &Path) -> Self {
-        Self { folder: folder.to_owned(), written: Vec::new(), open: None, bytes: 0 }
+    pub(crate) fn new(folder: &BackupPath) -> Self {
+        Self { folder: folder.clone(), written: Vec::new(), open: None, bytes: 0 }
     }
 
     /// Uncompressed bytes added so far.
@@ -110,9 +65,8 @@ impl BackupPartWriter {
             Some(open) => open,
             None => self.start_part()?,
         };
-        let bytes = entry
-            .write_entry(&mut open.file)
-            .map_err(|error| Failure::on_path("write", &open.path, error))?;
+        let bytes =
+            entry.write_entry(&mut open.file).map_err(|error| open.path.io_failure("write", error))?;
         open.bytes += bytes;
         self.bytes += bytes;
         let is_full = open.bytes >= PART_BYTES;
@@ -124,11 +78,11 @@ impl BackupPartWriter {
         let name = format!("part-{:05}.gz", self.written.len() + 1);
         let path = self.folder.join(&name);
         let begun = || -> io::Result<_> {
-            let mut file = GzEncoder::new(ChecksumWriter::create(&path)?, Compression::fast());
+            let mut file = ParallelGzipWriter::new(ChecksumWriter::create(&path)?)?;
             file.write_all(MAGIC)?;
             Ok(file)
         };
-        let file = begun().map_err(|error| Failure::on_path("write", &path, error))?;
+        let file = begun().map_err(|error| path.io_failure("write", error))?;
         Ok(OpenPartFile { name, path, file, bytes: 0 })
     }
 
@@ -137,7 +91,7 @@ impl BackupPartWriter {
         let sha256 = file
             .finish()
             .and_then(ChecksumWriter::finish)
-            .map_err(|error| Failure::on_path("write", &path, error))?;
+            .map_err(|error| path.io_failure("write", error))?;
         self.written.push(PartChecksum { name, sha256 });
         Ok(())
     }
@@ -155,26 +109,26 @@ impl BackupPartWriter {
 /// Reads the entries of a backup, file by file.
 pub(crate) struct BackupPartReader {
     /// The remaining files, in reverse order.
-    files: Vec<PathBuf>,
-    open: Option<(PathBuf, GzDecoder<BufReader<File>>)>,
+    files: Vec<BackupPath>,
+    open: Option<(BackupPath, GzDecoder<BackupFileReader>)>,
     last: Option<EntrySortKey>,
 }
 
 impl BackupPartReader {
     /// Reads these files, in their order.
-    pub(crate) fn new(mut files: Vec<PathBuf>) -> Self {
+    pub(crate) fn new(mut files: Vec<BackupPath>) -> Self {
         files.reverse();
         Self { files, open: None, last: None }
     }
 }
 
-pub(super) fn corruption_error(path: &Path, why: impl std::fmt::Display) -> Failure {
+pub(super) fn corruption_error(path: &BackupPath, why: impl std::fmt::Display) -> Failure {
     Failure::Failed(format!("{} is damaged: {why}", path.display()))
 }
 
-fn open_part(path: &Path) -> Result<GzDecoder<BufReader<File>>, Failure> {
-    let file = File::open(path).map_err(|error| Failure::on_path("read", path, error))?;
-    let mut file = GzDecoder::new(BufReader::new(file));
+fn open_part(path: &BackupPath) -> Result<GzDecoder<BackupFileReader>, Failure> {
+    let file = BackupFileReader::open(path).map_err(|error| path.io_failure("read", error))?;
+    let mut file = GzDecoder::new(file);
     let mut head = [0; MAGIC.len()];
     file.read_exact(&mut head).map_err(|error| corruption_error(path, error))?;
     match head == *MAGIC {
@@ -210,21 +164,6 @@ impl SortedEntrySource for BackupPartReader {
             }
             self.last = Some(entry.place.clone());
             return Ok(Some(entry));
-        }
-    }
-}
-
-/// The SHA-256 of a file.
-///
-/// # Errors
-/// If it cannot be read.
-pub(crate) fn file_sha256(path: &Path) -> io::Result<String> {
-    let mut file = File::open(path)?;
-    let (mut sum, mut bytes) = (Sha256::new(), vec![0; 256 << 10]);
-    loop {
-        match file.read(&mut bytes)? {
-            0 => return Ok(hex::encode(&sum.finalize())),
-            read => sum.update(&bytes[..read]),
         }
     }
 }

@@ -3,13 +3,15 @@
 use super::base::{BaseBackup, warn_full_backup};
 use super::manifest::{CHAIN_MAX, StoredBackup};
 use super::order::{RankedBackup, SortedBackupList, is_dated_name};
+use super::path::{BackupPath, MANIFEST};
+use super::s3::S3Folder;
 use jiff::Timestamp;
 use service_cli::Failure;
 use service_cli::arguments::parent_folder;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Some file systems forbid colons in names.
 const NAME: &str = "%Y-%m-%dT%H-%M-%SZ";
@@ -29,13 +31,13 @@ pub(super) fn format_utc(ms: u64, format: &str) -> Result<String, Failure> {
 
 /// A folder of dated backups.
 pub(super) struct DatedBackupsFolder {
-    folder: PathBuf,
+    folder: BackupPath,
     keep: Option<u32>,
 }
 
 impl DatedBackupsFolder {
-    pub(super) fn new(folder: &Path, keep: Option<u32>) -> Self {
-        Self { folder: folder.to_owned(), keep }
+    pub(super) fn new(folder: impl Into<BackupPath>, keep: Option<u32>) -> Self {
+        Self { folder: folder.into(), keep }
     }
 
     fn io_failure(&self, error: &io::Error) -> Failure {
@@ -43,38 +45,71 @@ impl DatedBackupsFolder {
     }
 
     /// The path for a backup taken at `now_ms`, or at the next second whose name is free.
-    pub(super) fn new_backup_path(&self, mut now_ms: u64) -> Result<PathBuf, Failure> {
-        create_folders_durably(&self.folder).map_err(|error| self.io_failure(&error))?;
-        loop {
-            let place = self.folder.join(format_utc(now_ms, NAME)?);
-            if place.symlink_metadata().is_err() {
-                return Ok(place);
-            }
+    pub(super) fn new_backup_path(&self, mut now_ms: u64) -> Result<BackupPath, Failure> {
+        if self.folder.bucket.is_none() {
+            create_folders_durably(&self.folder.address).map_err(|error| self.io_failure(&error))?;
+        }
+        let taken = self.list_entry_names()?;
+        while taken.contains(&format_utc(now_ms, NAME)?) {
             now_ms += 1_000;
         }
+        Ok(self.folder.join(format_utc(now_ms, NAME)?))
+    }
+
+    /// Removes what killed commands have left in a bucket. A failure does not stop the next backup.
+    pub(super) fn remove_abandoned_uploads(&self) -> Result<(), Failure> {
+        for name in self.list_entry_names()?.iter().filter(|name| is_dated_name(name)) {
+            if let Some(Err(error)) =
+                self.s3_folder_without_manifest(name).map(|folder| folder.remove_if_abandoned())
+            {
+                tracing::warn!("cannot remove the unfinished backup {name}: {error}");
+            }
+        }
+        Ok(())
+    }
+
+    fn s3_folder_without_manifest(&self, name: &str) -> Option<S3Folder> {
+        let folder = self.folder.join(name);
+        let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
+        folder.s3_folder().filter(|_| folder.join(MANIFEST).read_plain_file().is_err_and(is_missing))
     }
 
     /// The dated backups that can be read, in the order in which they were taken.
     pub(super) fn list_in_order(&self, now_ms: u64) -> Result<SortedBackupList, Failure> {
         let names = self.list_entry_names()?;
-        let dated = names.iter().filter(|name| is_dated_name(name)).filter_map(|name| self.open_backup(name));
-        Ok(SortedBackupList::new(&dated.collect::<Vec<_>>(), &format_utc(now_ms, NAME)?))
+        let dated = names
+            .iter()
+            .filter(|name| is_dated_name(name) && self.s3_folder_without_manifest(name).is_none());
+        let backups = Vec::from_iter(dated.filter_map(|name| self.open_backup(name)));
+        // An outage of the store must not pass for a shorter list.
+        self.folder
+            .bucket
+            .iter()
+            .try_for_each(|bucket| bucket.check_not_aborted())
+            .map_err(|error| self.io_failure(&error))?;
+        Ok(SortedBackupList::new(&backups, &format_utc(now_ms, NAME)?))
     }
 
     /// The folder's entries, by name in descending order.
     fn list_entry_names(&self) -> Result<Vec<String>, Failure> {
-        let mut names = Vec::new();
-        for entry in std::fs::read_dir(&self.folder).map_err(|error| self.io_failure(&error))? {
-            names.extend(entry.map_err(|error| self.io_failure(&error))?.file_name().into_string().ok());
-        }
+        let mut names = self.folder.entry_names().map_err(|error| self.io_failure(&error))?;
         names.sort_unstable_by(|one, other| other.cmp(one));
         Ok(names)
     }
 
-    /// The base for the next backup; `None` for a full backup.
-    pub(super) fn choose_base(&self, timeline: &SortedBackupList) -> Option<BaseBackup> {
+    /// The base for the next backup of the cluster `cluster_id`; `None` for a full backup.
+    pub(super) fn choose_base(
+        &self,
+        timeline: &SortedBackupList,
+        cluster_id: Option<&str>,
+    ) -> Option<BaseBackup> {
         let most = CHAIN_MAX.min(self.keep.unwrap_or(CHAIN_DEFAULT) as usize);
-        match timeline.newest()?.clone().lock_with_ancestors() {
+        match timeline
+            .newest()
+            .filter(|it| !it.manifest.is_of_other_cluster(cluster_id))?
+            .clone()
+            .lock_with_ancestors()
+        {
             Ok(chain) => (chain.len() < most).then(|| BaseBackup::from_latest_chain(chain)),
             // Later backups build on this full backup.
             Err(why) => {
@@ -85,37 +120,45 @@ impl DatedBackupsFolder {
     }
 
     /// Removes dated backups except the one just `made`, the latest others, the latest with all files intact, and the
-    /// ancestors of any backup that stays.
-    pub(super) fn prune_old_backups(&self, made: &Path) -> Result<(), Failure> {
+    /// ancestors of any backup that stays. Those of other clusters stay too.
+    pub(super) fn prune_old_backups(&self, made: impl Into<BackupPath>) -> Result<(), Failure> {
         let Some(keep) = self.keep else { return Ok(()) };
         let names = self.list_entry_names()?;
         let is_removed = |name: &&String| {
             name.strip_prefix('.').and_then(|name| name.strip_suffix(REMOVED)).is_some_and(is_dated_name)
         };
         // Leftovers of an interrupted removal.
-        for name in names.iter().filter(is_removed) {
-            std::fs::remove_dir_all(self.folder.join(name)).map_err(|error| self.io_failure(&error))?;
+        for name in names.iter().filter(is_removed).filter(|_| self.folder.bucket.is_none()) {
+            std::fs::remove_dir_all(self.folder.address.join(name))
+                .map_err(|error| self.io_failure(&error))?;
         }
         let made = StoredBackup::open_backup(made)?;
         // `timeline` has already warned of those that cannot be read.
         let readable = names
             .iter()
             .filter(|name| !name.starts_with('.'))
-            .filter_map(|name| StoredBackup::open_backup(&self.folder.join(name)).ok());
-        let (dated, mut staying): (Vec<_>, Vec<_>) =
-            readable.partition(|backup| is_dated_name(&backup.folder_name()));
+            .filter_map(|name| StoredBackup::open_backup(self.folder.join(name)).ok());
+        let (dated, mut staying): (Vec<_>, Vec<_>) = readable.partition(|backup| {
+            is_dated_name(&backup.folder_name())
+                && !backup.manifest.is_of_other_cluster(made.manifest.cluster_id.as_deref())
+        });
         let (mut old, mut left) = (Vec::new(), keep - 1);
         let timeline = SortedBackupList::new(&dated, &made.folder_name());
         for RankedBackup { backup, is_order_unknown, .. } in timeline.newest_first() {
             // Two commands that run at the same time must not remove each other's backups.
             let is_concurrent = made.number().is_some() && backup.number() >= made.number();
-            let may_go = backup.folder != made.folder && !is_concurrent;
+            // A partial backup replaces only those that lack its missing shards too.
+            let lacking = backup.manifest.missing_shard_set();
+            let is_covered = made.manifest.missing_shard_set().iter().all(|shard| lacking.contains(shard));
+            let may_go = backup.folder != made.folder && !is_concurrent && is_covered;
             if may_go && left == 0 {
                 old.push(backup);
                 continue;
             }
             // A backup that cannot be restored, or is of unknown age, does not count towards `--keep`.
-            left -= u32::from(may_go && !is_order_unknown && backup.has_all_files());
+            // Nor does a partial one among complete ones.
+            let is_alike = backup.manifest.is_partial() == made.manifest.is_partial();
+            left -= u32::from(may_go && is_alike && !is_order_unknown && backup.has_all_files());
             staying.push(backup.clone());
         }
         // `made` has just been written on a verified base.
@@ -133,7 +176,7 @@ impl DatedBackupsFolder {
 
     /// Opens the named backup. An unreadable one is left alone, since its value is unknown.
     fn open_backup(&self, name: &str) -> Option<StoredBackup> {
-        let found = StoredBackup::open_backup(&self.folder.join(name));
+        let found = StoredBackup::open_backup(self.folder.join(name));
         found
             .inspect_err(|why| tracing::warn!("{name} is skipped, and --keep does not remove it: {why}"))
             .ok()
@@ -142,15 +185,35 @@ impl DatedBackupsFolder {
     /// Removes a backup, unless another command is reading it; then the next backup removes it.
     fn remove_unless_in_use(&self, backup: &StoredBackup) -> io::Result<()> {
         let name = backup.folder_name();
-        let Some(_lock) = backup.lock_to_remove()? else {
-            tracing::info!("{name} is being read and stays until the next backup is made");
-            return Ok(());
+        let is_removed = if let Some(folder) = backup.folder.s3_folder() {
+            folder.remove_unless_locked()?
+        } else if let Some(_lock) = backup.lock_to_remove()? {
+            // Rename first, so that an interruption leaves no partial backup.
+            let aside = self.folder.address.join(format!(".{name}{REMOVED}"));
+            std::fs::rename(&backup.folder.address, &aside)?;
+            std::fs::remove_dir_all(&aside)?;
+            true
+        } else {
+            false
         };
-        // Rename first, so that an interruption leaves no partial backup.
-        let aside = self.folder.join(format!(".{name}{REMOVED}"));
-        std::fs::rename(&backup.folder, &aside)?;
-        std::fs::remove_dir_all(&aside)
+        if !is_removed {
+            tracing::info!("{name} is being read and stays until the next backup is made");
+        }
+        Ok(())
     }
+}
+
+/// Fails unless the passphrase is that of the latest encrypted backup. Otherwise one machine that lacks it would write plaintext,
+/// and one that has a mistyped one would replace all backups with some that nobody can read.
+pub(super) fn check_same_passphrase(timeline: &SortedBackupList) -> Result<(), Failure> {
+    let mut backups = timeline.newest_first().map(|ranked| &ranked.backup);
+    let Some(latest) = backups.find(|it| it.manifest.encryption.is_some() && it.has_intact_manifest()) else {
+        return Ok(());
+    };
+    latest
+        .folder_with_key()
+        .map(drop)
+        .map_err(|why| Failure::Failed(format!("{why}; to change the passphrase, use another folder")))
 }
 
 /// Durably creates a folder and its parents.
@@ -168,8 +231,10 @@ fn create_folders_durably(folder: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::manifest::{BackupManifest, BackupOrderPosition, BaseBackupRef, PartialBackupGuard};
+    use super::super::draft::PartialBackupGuard;
+    use super::super::manifest::{BackupManifest, BackupOrderPosition, BaseBackupRef};
     use super::*;
+    use std::path::PathBuf;
 
     /// Names are timestamps and sort chronologically; retention never mistakes another folder for a backup.
     #[test]
@@ -248,7 +313,7 @@ mod tests {
         let shelf = DatedBackupsFolder::new(folder.path(), Some(3));
         let length = || {
             shelf
-                .choose_base(&shelf.list_in_order(NOW_MS).expect("no failure"))
+                .choose_base(&shelf.list_in_order(NOW_MS).expect("no failure"), None)
                 .map(|base| base.chain().len())
         };
         assert_eq!(length(), None);
@@ -348,6 +413,59 @@ mod tests {
         assert_eq!(names(path), [day(7)]);
     }
 
+    /// Partial backups displace each other, but none that has more shards, neither at once nor after the next complete one.
+    #[test]
+    fn partial_backups_displace_no_complete_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(2)));
+        let steps: [(&[u32], &[u32]); 7] = [
+            (&[], &[1]),
+            (&[7], &[1, 2]),
+            (&[7, 8], &[1, 2, 3]),
+            (&[7, 8], &[1, 2, 3, 4]),
+            (&[7, 8], &[1, 2, 4, 5]),
+            (&[], &[1, 2, 4, 5, 6]),
+            (&[], &[6, 7]),
+        ];
+        for (number, (missing, kept)) in (1..).zip(steps) {
+            let (format, place) = (super::super::manifest::FORMAT_PARTIAL, path.join(day(number)));
+            let manifest = BackupManifest {
+                format,
+                id: day(number),
+                missing_shards: missing.to_vec(),
+                ..BackupManifest::default()
+            };
+            PartialBackupGuard::new(&place).unwrap().commit_backup(&manifest, vec![]).unwrap();
+            shelf.prune_old_backups(&place).unwrap();
+            assert_eq!(names(path), Vec::from_iter(kept.iter().copied().map(day)));
+        }
+    }
+
+    /// A restored cluster that uses its predecessor's folder neither builds on those backups nor prunes them.
+    #[test]
+    fn backups_of_another_cluster_stay() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(2)));
+        for (number, cluster, has_base) in
+            [(1, "old", false), (2, "new", false), (3, "new", true), (4, "new", true)]
+        {
+            assert_eq!(
+                shelf.choose_base(&shelf.list_in_order(NOW_MS).unwrap(), Some(cluster)).is_some(),
+                has_base
+            );
+            let (format, place) = (super::super::manifest::FORMAT, path.join(day(number)));
+            let manifest = BackupManifest {
+                format,
+                id: day(number),
+                cluster_id: Some(cluster.into()),
+                ..BackupManifest::default()
+            };
+            PartialBackupGuard::new(&place).unwrap().commit_backup(&manifest, vec![]).unwrap();
+            shelf.prune_old_backups(&place).unwrap();
+        }
+        assert_eq!(names(path), [day(1), day(3), day(4)]);
+    }
+
     /// A backup taken with a wrong clock is the newest until the next one, and is pruned in the order taken.
     #[test]
     fn a_wrong_clock_does_not_change_the_order() {
@@ -413,7 +531,7 @@ mod tests {
         let position = shelf.list_in_order(NOW_MS).unwrap().next_backup_position();
         let made = [(); 2].map(|()| {
             let place = shelf.new_backup_path(NOW_MS).unwrap();
-            put_at(Some(position.clone()), path, place.file_name().unwrap().to_str().unwrap(), None)
+            put_at(Some(position.clone()), path, &place.file_name(), None)
         });
         made.iter().for_each(|made| shelf.prune_old_backups(made).unwrap());
         assert_eq!(names(path), ["2026-12-23T04-26-40Z", "2026-12-23T04-26-41Z"]);

@@ -8,18 +8,18 @@ use super::inventory::BackupInventory;
 use super::manifest::StoredBackup;
 use super::merge_chain;
 use super::packs::{PackEntryHeader, PackReader};
+use super::path::BackupPath;
 use bytes::Bytes;
 use service_cli::Failure;
 use service_host::chunks::{Blob, BlobId};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use tokio::task::coop::consume_budget;
 
 /// See the module.
 pub(crate) struct StoredFiles {
     /// Each blob's length.
     blobs: BTreeMap<BlobId, u64>,
-    packs: Vec<PathBuf>,
+    packs: Vec<BackupPath>,
 }
 
 impl StoredFiles {
@@ -67,7 +67,7 @@ impl StoredFiles {
     }
 
     /// The blob `id`, which it must have.
-    pub(super) fn blob(&self, id: BlobId) -> Blob {
+    pub(crate) fn blob(&self, id: BlobId) -> Blob {
         Blob { id, length: self.blobs[&id] }
     }
 
@@ -103,7 +103,7 @@ pub(crate) struct StoredChunks<'a> {
     files: &'a StoredFiles,
     /// The chunks that it has not found yet.
     wanted: ChunkSet,
-    packs: std::slice::Iter<'a, PathBuf>,
+    packs: std::slice::Iter<'a, BackupPath>,
     open: Option<PackReader>,
 }
 

@@ -17,8 +17,13 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// Variables of other commands, which cause no warning.
-const OTHER_VARIABLES: [&str; 4] =
-    ["FLOTILLA_CA_FILE", "FLOTILLA_NODES", "FLOTILLA_TOKEN", "FLOTILLA_TOKEN_FILE"];
+const OTHER_VARIABLES: [&str; 5] = [
+    "FLOTILLA_BACKUP_PASSPHRASE",
+    "FLOTILLA_CA_FILE",
+    "FLOTILLA_NODES",
+    "FLOTILLA_TOKEN",
+    "FLOTILLA_TOKEN_FILE",
+];
 
 /// The layers other than the file.
 #[derive(Debug, Default)]

@@ -193,6 +193,7 @@ macro_rules! sections {
 
 sections!(proto::Limits, raftstore::RaftConfig, raftstore::StorageConfig, raftstore::TransportConfig);
 sections!(kvserver::http::Config, super::TlsConfig, TracesConfig, super::AccessConfig, super::AuditConfig);
+sections!(super::BackupConfig);
 sections!(service_host::chunks::Config);
 
 impl SettingVisitor<ServicesConfig> for SettingsWalker<'_> {

@@ -102,7 +102,7 @@ mod tests {
             file.finish().expect("written");
         }
         let mut backup =
-            StoredBackup { folder: folder.path().to_owned(), manifest: Default::default(), _lock: None };
+            StoredBackup { folder: folder.path().into(), manifest: Default::default(), _lock: None };
         backup.manifest.parts = parts.iter().map(|(name, _)| (*name).to_owned()).collect();
         let end = parts_with_sequences(&backup).expect("readable");
         assert_eq!(end.manifest.parts, ["2", "3", "4"]);

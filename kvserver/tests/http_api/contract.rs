@@ -108,17 +108,36 @@ async fn every_status_of_every_route() {
     let stand = Stand::with(config).await;
     let document = stand.ask("GET /openapi.json", &[], b"").await.json();
     let mut served = Served::new();
+    let attributes = ["/v1/cluster/leader-zone", "/v1/cluster/rate-limits"];
+    for line in attributes.iter().flat_map(|path| [format!("GET {path}"), format!("HEAD {path}")]) {
+        // The node has no map yet.
+        note(&document, &mut served, &line, &stand.ask(&line, &[], b"").await);
+    }
     for root in ["/v1", "/v1/spaces/s"] {
         use_keys(&stand, &document, &mut served, root).await;
         watch_keys(&stand, &document, &mut served, root).await;
         transact(&stand, &document, &mut served, root).await;
         put_next(&stand, &document, &mut served, root).await;
         last_change(&stand, &document, &mut served, root).await;
+        delete_prefix(&stand, &document, &mut served, root).await;
     }
     use_leases(&stand, &document, &mut served).await;
     back_up(&stand, &document, &mut served).await;
+    give_up_group(&stand, &document, &mut served).await;
     administer(&stand, &document, &mut served).await;
-    for path in ["/v1/cluster", "/v1/status", "/healthz", "/readyz", "/metrics", "/openapi.json"] {
+    for path in [
+        "/v1/cluster",
+        "/v1/cluster/backups",
+        "/v1/status",
+        "/healthz",
+        "/readyz",
+        "/metrics",
+        "/openapi.json",
+        "/v1/hot-keys",
+    ]
+    .into_iter()
+    .chain(attributes)
+    {
         for method in ["GET", "HEAD"] {
             let line = format!("{method} {path}");
             note(&document, &mut served, &line, &stand.ask(&line, &[], b"").await);
@@ -164,6 +183,32 @@ async fn keep_tokens(stand: &Stand, document: &Value, served: &mut Served) {
         note(document, served, line, &stand.ask(line, &[json], &vec![b' '; 1 << 20]).await);
         let mut wire = Wire::connect(stand.address).await;
         wire.send(format!("{line} HTTP/1.1\r\nhost: test\r\ncontent-length: 9\r\n\r\n")).await;
+        note(document, served, line, &wire.answer(false).await);
+    }
+}
+
+/// The routes of `flotilla group give-up`, as far as they differ from other changes of the map.
+async fn give_up_group(stand: &Stand, document: &Value, served: &mut Served) {
+    use kvserver::service::{RecreationRequest, RecreationStep};
+    stand.fake.give_up_group();
+    for line in ["PUT /v1/cluster/given-up/2", "DELETE /v1/cluster/given-up/2"] {
+        note(document, served, line, &stand.ask(line, &[], b"").await);
+    }
+    stand.fake.bear();
+    let (line, binary) = ("POST /v1/cluster/recreation", ("content-type", "application/octet-stream"));
+    let body =
+        &proto::encode(&RecreationRequest::new(GroupId(2), proto::ShardCopyId(1), RecreationStep::Begin))[..];
+    refuse(stand, document, served, (line, &[binary], body), [Code::Unavailable, Code::InsufficientStorage])
+        .await;
+    note(document, served, line, &stand.ask(line, &[binary], body).await);
+    note(document, served, line, &stand.ask(line, &[("content-type", "text/plain")], body).await);
+    for length in [9, 1 << 30] {
+        let mut wire = Wire::connect(stand.address).await;
+        wire.send(format!(
+            "{line} HTTP/1.1\r\nhost: test\r\ncontent-type: {}\r\ncontent-length: {length}\r\n\r\n",
+            binary.1
+        ))
+        .await;
         note(document, served, line, &wire.answer(false).await);
     }
 }
@@ -330,6 +375,17 @@ async fn put_next(stand: &Stand, document: &Value, served: &mut Served, root: &s
     note(document, served, &line, &wire.answer(false).await);
 }
 
+/// The routes that delete a prefix below `root`, with success and every error.
+async fn delete_prefix(stand: &Stand, document: &Value, served: &mut Served, root: &str) {
+    for bare in [format!("DELETE {root}/kv"), format!("POST {root}/delete-prefix")] {
+        let line = format!("{bare}?prefix=none/");
+        refuse(stand, document, served, (&line, &[], b""), [Code::NoLeader].into_iter().chain(missing(root)))
+            .await;
+        note(document, served, &line, &stand.ask(&line, &[], b"").await);
+        note(document, served, &bare, &stand.ask(&bare, &[], b"").await);
+    }
+}
+
 /// The last-change route below `root`, with success and every error.
 async fn last_change(stand: &Stand, document: &Value, served: &mut Served, root: &str) {
     let line = format!("GET {root}/last-change/k");
@@ -411,7 +467,16 @@ async fn administer(stand: &Stand, document: &Value, served: &mut Served) {
             note(document, served, line, &wire.answer(false).await);
         }
     }
-    let lists = ["GET /v1/spaces", "HEAD /v1/spaces", "GET /v1/cluster/upgrade", "HEAD /v1/cluster/upgrade"];
+    let lists = [
+        "GET /v1/spaces",
+        "HEAD /v1/spaces",
+        "GET /v1/cluster/given-up",
+        "HEAD /v1/cluster/given-up",
+        "GET /v1/cluster/shards",
+        "HEAD /v1/cluster/shards",
+        "GET /v1/cluster/upgrade",
+        "HEAD /v1/cluster/upgrade",
+    ];
     for line in lists {
         note(document, served, line, &stand.ask(line, &[], b"").await);
         note(document, served, line, &stand.ask(&format!("{line}?x"), &[], b"").await);

@@ -12,7 +12,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, ServerConfig};
 use sha2::{Digest, Sha256};
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 /// The kind of peer that connects to a listener.
@@ -103,6 +103,12 @@ impl Tls {
             (state.mode, state.settings.clone())
         };
         self.reload(mode, settings)
+    }
+
+    /// The file of the trusted authorities, if this process connects with TLS.
+    pub fn authority_file(&self) -> Option<PathBuf> {
+        let state = self.read_state();
+        state.mode.connects_securely().then(|| state.settings.files.authority.clone())
     }
 
     /// The current TLS mode.

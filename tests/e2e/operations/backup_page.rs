@@ -34,6 +34,7 @@ async fn the_backup_page_is_true_with_tls_and_tokens() {
         ("tls.certificate", "certs/n1.pem"),
         ("tls.key", "certs/n1-key.pem"),
         ("access.first_token_file", "first-token"),
+        ("backup.token_file", "backup-token"),
     ] {
         node.set(&format!("{setting}={}", directory.join(file).display()));
     }
@@ -64,6 +65,7 @@ async fn the_backup_page_is_true_with_tls_and_tokens() {
         "space remove billing --yes",
         "node drain 1",
         "schedule run nightly",
+        "backup schedule remove",
     ] {
         let refusal = as_admin(&format!("flotilla --token-file backup-token {command}")).await.unwrap_err();
         assert!(refusal.contains("forbidden") || refusal.contains("the token nightly"), "{refusal}");

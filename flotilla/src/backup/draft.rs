@@ -1,0 +1,141 @@
+//! A backup that is being written. It appears atomically: a local folder by a rename, one in a bucket by its manifest.
+
+use super::encryption::EncryptionHeader;
+use super::manifest::{BackupManifest, SEALED_MANIFEST, SUMS};
+use super::parts::PartChecksum;
+use super::path::{BackupPath, MANIFEST};
+use super::s3::{S3Folder, S3FolderLock};
+use super::stream::write_file;
+use common::hex;
+use service_cli::Failure;
+use service_cli::arguments::parent_folder;
+use sha2::{Digest, Sha256};
+use std::fs::{File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use tempfile::TempDir;
+
+/// Only the owner may read a backup, since it holds all of the cluster's data.
+const MODE: u32 = 0o700;
+
+/// A backup being written; removed on drop.
+pub(crate) struct PartialBackupGuard {
+    staging: DraftStaging,
+    folder: BackupPath,
+    final_path: BackupPath,
+    temporary_folder: PathBuf,
+    encryption: Option<EncryptionHeader>,
+}
+
+enum DraftStaging {
+    /// Beside the final path.
+    Local(TempDir),
+    /// At the final path.
+    S3(Arc<S3FolderLock>),
+}
+
+impl PartialBackupGuard {
+    /// Begins a backup at `place`, which must not exist. It is encrypted if `place` has a passphrase.
+    ///
+    /// # Errors
+    /// If `place` exists or the folder cannot be created.
+    pub(crate) fn new(place: impl Into<BackupPath>) -> Result<Self, Failure> {
+        let final_path: BackupPath = place.into();
+        let mut folder = final_path.clone();
+        let staging = match final_path.s3_folder() {
+            Some(remote) => {
+                DraftStaging::S3(folder.lock.insert(claim_s3_folder(&remote, &final_path)?).clone())
+            }
+            None => {
+                let partial = create_partial_folder(&final_path.address)?;
+                folder.address = partial.path().to_owned();
+                DraftStaging::Local(partial)
+            }
+        };
+        let (encryption, key) = folder.passphrase.as_ref().map(|passphrase| passphrase.create_key()).unzip();
+        folder.key = key.map(Arc::new);
+        let temporary_folder = folder.scratch_folder();
+        Ok(Self { staging, folder, final_path, temporary_folder, encryption })
+    }
+
+    /// Where the backup's files go.
+    pub(super) fn folder(&self) -> &BackupPath {
+        &self.folder
+    }
+
+    /// A local folder for unlinked files.
+    pub(crate) fn temporary_folder(&self) -> &Path {
+        &self.temporary_folder
+    }
+
+    /// The backup's final path.
+    pub(super) fn final_path(&self) -> &BackupPath {
+        &self.final_path
+    }
+
+    /// Makes the backup appear durably at its final path.
+    ///
+    /// # Errors
+    /// If the write fails, or the path has been taken meanwhile.
+    pub(crate) fn commit_backup(
+        mut self,
+        manifest: &BackupManifest,
+        parts: Vec<PartChecksum>,
+    ) -> Result<(), Failure> {
+        self.try_commit(manifest, parts).map_err(|error| self.final_path.io_failure("complete", error))
+    }
+
+    fn try_commit(&mut self, manifest: &BackupManifest, mut files: Vec<PartChecksum>) -> io::Result<()> {
+        let mut text = serde_json::to_string_pretty(manifest)? + "\n";
+        if let Some(header) = self.encryption.clone() {
+            let sha256 = write_file(&self.folder.join(SEALED_MANIFEST), text.as_bytes())?;
+            files.push(PartChecksum { name: SEALED_MANIFEST.to_owned(), sha256 });
+            text = serde_json::to_string_pretty(&manifest.public_part(header))? + "\n";
+        }
+        files.push(PartChecksum { name: MANIFEST.to_owned(), sha256: hex::encode(&Sha256::digest(&text)) });
+        let sums: String =
+            files.iter().map(|PartChecksum { name, sha256 }| format!("{sha256}  {name}\n")).collect();
+        write_file(&self.folder.join_plain(SUMS), sums.as_bytes())?;
+        match &mut self.staging {
+            DraftStaging::S3(lock) => lock.commit_manifest(text.into()),
+            DraftStaging::Local(partial) => {
+                write_file(&self.folder.join_plain(MANIFEST), text.as_bytes())?;
+                File::open(partial.path())?.sync_all()?;
+                // The rename replaces only an empty folder.
+                std::fs::rename(partial.path(), &self.final_path.address)?;
+                partial.disable_cleanup(true);
+                File::open(parent_folder(&self.final_path.address))?.sync_all()
+            }
+        }
+    }
+}
+
+fn claim_s3_folder(folder: &S3Folder, place: &BackupPath) -> Result<Arc<S3FolderLock>, Failure> {
+    if folder.prefix.is_empty() {
+        return Err(Failure::Usage(format!(
+            "name a new folder in the bucket, as in {}",
+            place.join("monday").display()
+        )));
+    }
+    folder.lock_to_write().map(Arc::new).map_err(|error| match error.kind() {
+        io::ErrorKind::AlreadyExists => Failure::Usage(format!("{error}: {}", place.display())),
+        _ => place.io_failure("write", error),
+    })
+}
+
+fn create_partial_folder(place: &Path) -> Result<TempDir, Failure> {
+    if place.symlink_metadata().is_ok() {
+        return Err(Failure::Usage(format!("the path already exists: {}", place.display())));
+    }
+    let Some(Component::Normal(name)) = place.components().next_back() else {
+        return Err(Failure::Usage(format!("not a valid name for a new folder: {}", place.display())));
+    };
+    let prefix = format!(".{}.", name.to_string_lossy());
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(&prefix).suffix(".partial").permissions(Permissions::from_mode(MODE));
+    builder
+        .tempdir_in(parent_folder(place))
+        .map_err(|error| Failure::on_path("make a folder beside", place, error))
+}

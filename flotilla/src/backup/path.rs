@@ -1,0 +1,153 @@
+//! The address of a backup's folder or file, on this machine or in a bucket, with what it takes to read it.
+
+use super::encryption::{BackupKey, FileCipher, Passphrase};
+use super::s3::{S3Bucket, S3Folder, S3FolderLock};
+use bytes::Bytes;
+use service_cli::Failure;
+use service_cli::arguments::parent_folder;
+use service_cli::signals::ShutdownSignalReceiver;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, io};
+
+pub(super) const MANIFEST: &str = "manifest.json";
+
+/// See the module.
+#[derive(Clone, Default)]
+pub(crate) struct BackupPath {
+    /// A local path, or `s3://BUCKET/KEY` if there is a bucket.
+    pub(super) address: PathBuf,
+    pub(super) bucket: Option<Arc<S3Bucket>>,
+    pub(super) passphrase: Option<Arc<Passphrase>>,
+    /// Within an encrypted backup that is unlocked or being written.
+    pub(super) key: Option<Arc<BackupKey>>,
+    /// Within a backup in a bucket that is locked or being written.
+    pub(super) lock: Option<Arc<S3FolderLock>>,
+}
+
+impl BackupPath {
+    pub(crate) fn display(&self) -> std::path::Display<'_> {
+        self.address.display()
+    }
+
+    pub(crate) fn join(&self, name: impl AsRef<Path>) -> Self {
+        Self { address: self.address.join(name), ..self.clone() }
+    }
+
+    /// A file in this folder that is never encrypted.
+    pub(super) fn join_plain(&self, name: &str) -> Self {
+        Self { key: None, ..self.join(name) }
+    }
+
+    /// Where temporary plaintext may go: this folder, unless it is remote or meant for ciphertext.
+    pub(super) fn scratch_folder(&self) -> PathBuf {
+        if self.bucket.is_some() || self.passphrase.is_some() {
+            tempfile::env::temp_dir()
+        } else {
+            self.address.clone()
+        }
+    }
+
+    /// Another folder in the same store.
+    pub(super) fn with_address(&self, address: &Path) -> Self {
+        Self { address: address.to_owned(), key: None, lock: None, ..self.clone() }
+    }
+
+    pub(super) fn parent(&self) -> Self {
+        self.with_address(parent_folder(&self.address))
+    }
+
+    pub(super) fn file_name(&self) -> String {
+        self.address.file_name().unwrap_or_default().to_string_lossy().into_owned()
+    }
+
+    /// The address as it holds in any working directory.
+    pub(super) fn absolute_address(&self) -> String {
+        let absolute = std::path::absolute(&self.address).ok().filter(|_| self.bucket.is_none());
+        absolute.as_ref().unwrap_or(&self.address).display().to_string()
+    }
+
+    pub(super) fn io_failure(&self, action: &str, error: impl fmt::Display) -> Failure {
+        Failure::on_path(action, &self.address, error)
+    }
+
+    /// Lets a shutdown signal end a request to the bucket, which blocks the command. Only for commands that catch signals.
+    pub(crate) fn interruptible(self) -> Result<Self, Failure> {
+        if let Some(bucket) = self.bucket.clone() {
+            let mut signals = ShutdownSignalReceiver::install_handlers()?;
+            tokio::spawn(async move {
+                let signal = signals.recv().await;
+                bucket.abort_operations(format!("ended by {signal}"));
+            });
+        }
+        Ok(self)
+    }
+
+    pub(super) fn file_cipher(&self) -> Option<FileCipher> {
+        Some(self.key.as_ref()?.file_cipher(&self.file_name()))
+    }
+
+    /// The key in the bucket.
+    pub(super) fn object_key(&self) -> String {
+        Vec::from_iter(self.address.iter().skip(2).map(|part| part.to_string_lossy())).join("/")
+    }
+
+    /// `None` for a local path.
+    pub(super) fn s3_folder(&self) -> Option<S3Folder> {
+        let (bucket, key) = (self.bucket.clone()?, self.object_key());
+        Some(S3Folder { bucket, prefix: if key.is_empty() { key } else { key + "/" }, manifest: MANIFEST })
+    }
+
+    /// Reads a small file that is never encrypted.
+    pub(super) fn read_plain_file(&self) -> io::Result<Bytes> {
+        match &self.bucket {
+            Some(bucket) => bucket.run_blocking(bucket.get_small_object(&self.object_key())),
+            None => std::fs::read(&self.address).map(Bytes::from),
+        }
+    }
+
+    /// Whether this folder has all these files.
+    pub(super) fn has_files<'a>(&self, mut names: impl Iterator<Item = &'a String>) -> bool {
+        match self.s3_folder() {
+            Some(folder) => {
+                folder.list_entries().is_ok_and(|listing| names.all(|name| listing.files.contains_key(name)))
+            }
+            None => names.all(|name| self.address.join(name).is_file()),
+        }
+    }
+
+    /// The names of a folder's files and subfolders.
+    pub(super) fn entry_names(&self) -> io::Result<Vec<String>> {
+        if let Some(folder) = self.s3_folder() {
+            let listing = folder.list_entries()?;
+            return Ok(listing.files.into_keys().chain(listing.folders).collect());
+        }
+        let names = std::fs::read_dir(&self.address)?.map(|entry| Ok(entry?.file_name().into_string().ok()));
+        names.filter_map(Result::transpose).collect()
+    }
+}
+
+/// A local path without a passphrase.
+impl<P: AsRef<Path> + ?Sized> From<&P> for BackupPath {
+    fn from(path: &P) -> Self {
+        Self { address: path.as_ref().to_owned(), ..Self::default() }
+    }
+}
+
+impl From<&Self> for BackupPath {
+    fn from(path: &Self) -> Self {
+        path.clone()
+    }
+}
+
+impl PartialEq for BackupPath {
+    fn eq(&self, other: &Self) -> bool {
+        self.address == other.address
+    }
+}
+
+impl fmt::Debug for BackupPath {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.address.fmt(f)
+    }
+}

@@ -1,0 +1,183 @@
+//! `flotilla recover`: writes a backup from the data directories of stopped nodes.
+
+use super::cluster_copy::{BackupClusterMetadata, ClusterSnapshot};
+use super::damage::EXIT_CODE;
+use super::draft::PartialBackupGuard;
+use super::files::ChunkSource;
+use super::group::PartialGroupSnapshot;
+use super::kinds::find_space_id;
+use super::manifest::BackupManifest;
+use super::pacing::BackupPacer;
+use super::storage::StorageArgs;
+use super::{print_summary, summarize_backup, write_snapshot};
+use crate::offline::{OfflineArgs, OfflineReport, check_outside, to_failure};
+use crate::token::read_or_create_recovery_key;
+use kvserver::machine::KvMachine;
+use kvserver::offline::StoppedCluster;
+use proto::{ShardCopyId, SpaceId};
+use raftstore::CHUNKS_FOLDER;
+use serde_json::json;
+use service_cli::Failure;
+use service_cli::arguments::{parent_folder, to_millis};
+use service_host::{CLOCK_KEY, CLOCK_SPACE, RESTORE_SPACE, unix_time_of_stopped_clock_ms};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+/// How much of a group is spooled between two checks for signals.
+const PIECE_BYTES: usize = 1 << 20;
+
+const HELP: &str = "Name every directory that is left, also damaged ones; the command changes none. Each shard comes from its most advanced
+replica, and the report says whether it is complete, may be stale, or is missing. `flotilla restore` loads the backup into
+a new cluster.
+
+Exit codes:
+  0  the backup has every shard and chunk, though shards may be stale
+  1  failed
+  2  the command line is wrong
+  3  the backup restores, but lacks shards, chunks or the names of spaces
+  129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
+
+/// Turn the data directories of stopped nodes into a backup, without a quorum.
+#[derive(Debug, clap::Args)]
+#[command(after_help = HELP)]
+pub(crate) struct RecoverArgs {
+    /// The data directories, or copies of them
+    #[arg(required = true, value_name = "DIRECTORY")]
+    directories: Vec<PathBuf>,
+    /// The folder to create, or s3://BUCKET/PATH
+    #[arg(long, value_name = "FOLDER")]
+    to: PathBuf,
+    /// Include the signing key of S3 keys, encrypted under the recovery key in this file, which is created if it is missing
+    #[arg(long, value_name = "FILE")]
+    recovery_key: Option<PathBuf>,
+    #[command(flatten)]
+    storage: StorageArgs,
+    #[command(flatten)]
+    offline: OfflineArgs,
+}
+
+/// Runs the command.
+pub(crate) async fn run(args: RecoverArgs) -> Result<(), Failure> {
+    let place = args.storage.resolve(&args.to)?.interruptible()?;
+    let scratch = place.parent().scratch_folder();
+    check_outside(&scratch, &args.directories)?;
+    for output in args
+        .recovery_key
+        .iter()
+        .filter(|file| !file.exists())
+        .chain(place.bucket.is_none().then_some(&args.to))
+    {
+        check_outside(parent_folder(output), &args.directories)?;
+    }
+    let draft = PartialBackupGuard::new(place)?;
+    let work = async |cluster| Box::pin(write_backup(&args, cluster, draft)).await;
+    args.offline.with_cluster(&args.directories, &scratch, work).await
+}
+
+async fn write_backup(
+    args: &RecoverArgs,
+    mut cluster: StoppedCluster,
+    draft: PartialBackupGuard,
+) -> Result<(), Failure> {
+    if cluster.shards.iter().all(Option::is_none) {
+        return Err(Failure::Failed(format!(
+            "the directories hold no whole shard of {}",
+            OfflineReport::new(&cluster)
+        )));
+    }
+    if let Some(file) = &args.recovery_key
+        && !cluster.seal_signing_key(&read_or_create_recovery_key(file)?)
+    {
+        tracing::warn!("the directories yield no signing key: leave out --recovery-key when you restore");
+    }
+    if let Some(space) = find_space_id(&cluster.spaces(), RESTORE_SPACE) {
+        cluster.known_spaces.live.remove(&SpaceId(space));
+        cluster.problems.push(
+            "a restore was under way: its data is partial, and spaces lack their limits and rules".into(),
+        );
+    }
+    let snapshot = take_snapshot(&cluster, draft.temporary_folder()).await?;
+    // Chunks name and verify themselves, so even a directory without a readable log contributes.
+    let folders = Vec::from_iter(args.directories.iter().map(|directory| directory.join(CHUNKS_FOLDER)));
+    let (name, shards) = (cluster.nodes[0].disk.identity.cluster.clone(), cluster.shards.len() as u32);
+    let rate_limits = cluster.map.as_ref().map(|map| (&map.attributes).into()).unwrap_or_default();
+    let known = BackupManifest { rate_limits, cluster: name, shards, ..BackupManifest::default() };
+    let manifest = write_snapshot(
+        (snapshot, ChunkSource::Folders(&folders)),
+        known,
+        draft,
+        None,
+        BackupPacer::unlimited(),
+    )
+    .await?;
+    if manifest.lacks_signing_key() && args.recovery_key.is_none() {
+        tracing::warn!(
+            "S3 keys will not work after a restore of this backup: repeat the command with --recovery-key FILE"
+        );
+    }
+    print_report(args, &cluster, &manifest)
+}
+
+/// Fails with an exit code of its own if anything is missing.
+fn print_report(
+    args: &RecoverArgs,
+    cluster: &StoppedCluster,
+    manifest: &BackupManifest,
+) -> Result<(), Failure> {
+    let (report, (text, mut json)) = (OfflineReport::new(cluster), summarize_backup(manifest, &args.to));
+    (json["taken"], json["report"]) = (json!(manifest.taken), json!(report));
+    let text = format!("{report}\n\nas of {}, {text}", manifest.taken);
+    print_summary(args.offline.output, text, json, manifest, manifest.damage.clone())?;
+    match cluster.unnamed_spaces().count() {
+        0 => Ok(()),
+        count => Err(Failure::Exit(
+            EXIT_CODE,
+            format!("{count} spaces are unnamed: tokens and services' data in them will not work"),
+        )),
+    }
+}
+
+/// Spools the groups to `folder`, one at a time. The snapshot is dated when the cluster stopped, so that the time since ages nothing.
+async fn take_snapshot(cluster: &StoppedCluster, folder: &Path) -> Result<ClusterSnapshot, Failure> {
+    let (listed, ids) = (cluster.spaces(), Vec::from_iter(cluster.groups.keys().copied()));
+    let clock_space = find_space_id(&listed, CLOCK_SPACE).map(SpaceId);
+    let (mut groups, mut clock, mut leases) = (Vec::new(), None, BTreeMap::new());
+    for id in &ids {
+        let group = cluster.load_group(*id).await.map_err(to_failure)?;
+        clock = clock.or_else(|| Some(group.get(clock_space?, CLOCK_KEY.as_bytes())?.value.to_vec()));
+        leases.extend(group.lease_times_left());
+        groups.push(spool_machine(&group.machine, folder).await?);
+    }
+    let taken_ms = clock
+        .and_then(|clock| unix_time_of_stopped_clock_ms(&clock, &leases))
+        .or_else(|| last_write_ms(cluster));
+    let taken_ms = taken_ms.or(groups.iter().map(|group| group.time_ms).max()).unwrap_or(0);
+    let owners =
+        cluster.shards.iter().map(|source| ids.binary_search(&source.as_ref()?.group).ok()).collect();
+    Ok(ClusterSnapshot {
+        groups,
+        moment: BackupClusterMetadata { owners, taken_ms, listed, spaces: cluster.known_spaces.clone() },
+    })
+}
+
+async fn spool_machine(machine: &KvMachine, folder: &Path) -> Result<PartialGroupSnapshot, Failure> {
+    const ALONE: &str = "nothing else copies or replaces a machine that was loaded offline";
+    let (mut snapshot, copy) = (PartialGroupSnapshot::new(folder)?, ShardCopyId(0));
+    machine.backup_begin(copy).expect(ALONE);
+    loop {
+        let piece = machine.backup_next(copy, PIECE_BYTES).expect(ALONE);
+        snapshot.apply_chunk(&piece.bytes)?;
+        if piece.remaining == 0 {
+            return Ok(snapshot);
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+/// When the last log record was written, if copying has kept the files' times.
+fn last_write_ms(cluster: &StoppedCluster) -> Option<u64> {
+    let times =
+        cluster.nodes.iter().filter_map(|node| node.directory.join("mark").metadata().ok()?.modified().ok());
+    times.max()?.duration_since(UNIX_EPOCH).ok().map(to_millis)
+}

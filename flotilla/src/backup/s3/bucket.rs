@@ -1,0 +1,218 @@
+//! The operations on a bucket's objects, and the bridge to the blocking code that reads and writes backups.
+
+use super::endpoint::S3Endpoint;
+use super::transport::{S3Payload, S3Response, S3Transport};
+use bytes::Bytes;
+use reqwest::StatusCode;
+use reqwest::header::ETAG;
+use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
+
+/// How long a command that ends waits for the removal of its lock and its partial files.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A page has up to 1,000 names.
+const LIST_PAGES_MAX: usize = 1_000;
+
+/// One command's client of a bucket.
+pub(crate) struct S3Bucket {
+    transport: S3Transport,
+    runtime: Handle,
+    /// Why every further operation fails. Retention skips a manifest that it cannot read, so after an outage it must delete nothing.
+    abort_reason: watch::Sender<Option<String>>,
+    has_cleanup_failed: AtomicBool,
+    /// Manifests and checksums, which never change, and which each walk along a chain reads again.
+    small_objects: Mutex<BTreeMap<String, Bytes>>,
+}
+
+/// What is directly below a prefix.
+#[derive(Default)]
+pub(crate) struct S3Listing {
+    /// With their sizes.
+    pub(crate) files: BTreeMap<String, u64>,
+    pub(crate) folders: Vec<String>,
+}
+
+impl S3Bucket {
+    /// The current runtime must have a worker thread besides the caller's.
+    pub(crate) fn new(endpoint: S3Endpoint) -> Self {
+        Self {
+            transport: S3Transport::new(endpoint),
+            runtime: Handle::current(),
+            abort_reason: watch::Sender::new(None),
+            has_cleanup_failed: AtomicBool::new(false),
+            small_objects: Mutex::default(),
+        }
+    }
+
+    /// Fails the current and all later operations, except for cleaning up.
+    pub(crate) fn abort_operations(&self, why: String) {
+        self.abort_reason.send_replace(Some(why));
+    }
+
+    pub(crate) fn check_not_aborted(&self) -> io::Result<()> {
+        self.abort_reason.borrow().as_deref().map_or(Ok(()), |why| Err(io::Error::other(why)))
+    }
+
+    /// Blocks until `operation` ends or is aborted.
+    pub(crate) fn run_blocking<T: Send>(
+        &self,
+        operation: impl Future<Output = io::Result<T>> + Send,
+    ) -> io::Result<T> {
+        let mut reason = self.abort_reason.subscribe();
+        let aborted = async { reason.wait_for(Option::is_some).await.ok().and_then(|why| why.clone()) };
+        let result = self.run_on_own_thread(async {
+            tokio::select! {
+                biased;
+                why = aborted => Err(io::Error::other(why.unwrap_or_default())),
+                result = operation => result,
+            }
+        });
+        if let Some(outage) = result.as_ref().err().filter(|error| error.kind() == ErrorKind::TimedOut) {
+            self.abort_operations(outage.to_string());
+        }
+        result
+    }
+
+    /// Runs `cleanup` even after an abort, but only briefly.
+    pub(super) fn run_cleanup(&self, cleanup: impl Future<Output = io::Result<()>> + Send) {
+        if !self.has_cleanup_failed.load(Ordering::Relaxed)
+            && let Err(error) = self.run_on_own_thread(async { timeout(CLEANUP_TIMEOUT, cleanup).await? })
+        {
+            self.has_cleanup_failed.store(true, Ordering::Relaxed);
+            tracing::warn!(
+                "a lock or partial files stay in the bucket until a later backup removes them: {error}"
+            );
+        }
+    }
+
+    /// On the caller's thread, a nested `block_on` would consume the wake-ups of the command's own future.
+    fn run_on_own_thread<T: Send>(
+        &self,
+        future: impl Future<Output = io::Result<T>> + Send,
+    ) -> io::Result<T> {
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().spawn_scoped(scope, || self.runtime.block_on(future))?;
+            thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
+    pub(super) async fn get_object(&self, key: &str, payload: S3Payload) -> io::Result<S3Response> {
+        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
+        self.transport.send_action(bucket.get_object(Some(credentials), key), payload).await
+    }
+
+    /// An object that never changes.
+    pub(crate) async fn get_small_object(&self, key: &str) -> io::Result<Bytes> {
+        let mut cache = self.small_objects.lock().await;
+        if !cache.contains_key(key) {
+            cache.insert(key.to_owned(), self.get_object(key, S3Payload::Empty).await?.body);
+        }
+        Ok(cache[key].clone())
+    }
+
+    /// Fewer than `length` bytes only at the object's end.
+    pub(crate) async fn get_range(&self, key: &str, offset: u64, length: usize) -> io::Result<Bytes> {
+        let response = self.get_object(key, S3Payload::Range { offset, length }).await?;
+        match response.status {
+            StatusCode::RANGE_NOT_SATISFIABLE => Ok(Bytes::new()),
+            status
+                if response.body.len() <= length
+                    && (status == StatusCode::PARTIAL_CONTENT || offset == 0) =>
+            {
+                Ok(response.body)
+            }
+            _ => Err(io::Error::other("the store does not serve ranges")),
+        }
+    }
+
+    pub(super) async fn put_object(&self, key: &str, body: Bytes) -> io::Result<()> {
+        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
+        self.transport
+            .send_action(bucket.put_object(Some(credentials), key), S3Payload::Body(body))
+            .await
+            .map(drop)
+    }
+
+    pub(super) async fn delete_object(&self, key: &str) -> io::Result<()> {
+        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
+        let action = bucket.delete_object(Some(credentials), key);
+        none_if_missing(self.transport.send_action(action, S3Payload::Empty).await).map(drop)
+    }
+
+    /// The names are without `prefix`.
+    pub(super) async fn list_prefix(&self, prefix: &str) -> io::Result<S3Listing> {
+        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
+        let (mut action, mut listing) = (bucket.list_objects_v2(Some(credentials)), S3Listing::default());
+        action.with_prefix(prefix);
+        action.with_delimiter("/");
+        let name = |key: &str| {
+            Some(key.strip_prefix(prefix)?.trim_end_matches('/').to_owned()).filter(|name| !name.is_empty())
+        };
+        for _ in 0..LIST_PAGES_MAX {
+            let page = self
+                .transport
+                .send_action(action.clone(), S3Payload::Empty)
+                .await?
+                .parse_xml(ListObjectsV2::parse_response)?;
+            listing
+                .files
+                .extend(page.contents.iter().filter_map(|it| Some((name(&it.key)?, it.size.unwrap_or(0)))));
+            listing.folders.extend(page.common_prefixes.iter().filter_map(|it| name(&it.prefix)));
+            let Some(token) = page.next_continuation_token else { return Ok(listing) };
+            action.with_continuation_token(token);
+        }
+        Err(io::Error::other("the folder has too many objects"))
+    }
+
+    /// Returns the id of the new multipart upload.
+    pub(super) async fn create_upload(&self, key: &str) -> io::Result<String> {
+        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
+        let action = bucket.create_multipart_upload(Some(credentials), key);
+        let response = self.transport.send_action(action, S3Payload::Body(Bytes::new())).await?;
+        Ok(response.parse_xml(CreateMultipartUpload::parse_response)?.upload_id().to_owned())
+    }
+
+    /// Returns the part's ETag.
+    pub(super) async fn upload_part(
+        &self,
+        key: &str,
+        id: &str,
+        number: u16,
+        body: Bytes,
+    ) -> io::Result<String> {
+        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
+        let action = bucket.upload_part(Some(credentials), key, number, id);
+        let response = self.transport.send_action(action, S3Payload::Body(body)).await?;
+        let etag = response.headers.get(ETAG).and_then(|etag| etag.to_str().ok());
+        etag.map(str::to_owned).ok_or_else(|| io::Error::other("the store sent no ETag for a part"))
+    }
+
+    /// After a lost reply the upload is unknown, so that is no error: the caller must look for the object.
+    pub(super) async fn complete_upload(&self, key: &str, id: &str, etags: &[String]) -> io::Result<()> {
+        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
+        let etags = Vec::from_iter(etags.iter().map(String::as_str));
+        let action = bucket.complete_multipart_upload(Some(credentials), key, id, etags.into_iter());
+        let body = S3Payload::Body(action.clone().body().into());
+        none_if_missing(self.transport.send_action(action, body).await).map(drop)
+    }
+
+    pub(super) async fn abort_upload(&self, key: &str, id: &str) -> io::Result<()> {
+        let S3Endpoint { bucket, credentials, .. } = &self.transport.endpoint;
+        let action = bucket.abort_multipart_upload(Some(credentials), key, id);
+        none_if_missing(self.transport.send_action(action, S3Payload::Empty).await).map(drop)
+    }
+}
+
+pub(super) fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,271 @@
+//! The objects of one backup: who uses them, when they become a backup, and their removal.
+//!
+//! A command holds a lock object, `lock-write-ID` or `lock-read-ID`, and renews it. It expires by the store's clock. A folder with an
+//! expired write lock and no manifest is abandoned; other objects that are no backup are never deleted.
+
+use super::super::encryption::random_hex;
+use super::bucket::{S3Bucket, S3Listing, none_if_missing};
+use super::transport::{S3Payload, header_time_ms};
+use bytes::Bytes;
+use reqwest::header::{DATE, LAST_MODIFIED};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::task::AbortHandle;
+use tokio::time::sleep;
+
+const WRITE_LOCK: &str = "lock-write-";
+const READ_LOCK: &str = "lock-read-";
+
+const LOCK_TTL_MS: u64 = 600_000;
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A prefix in a bucket.
+#[derive(Clone)]
+pub(crate) struct S3Folder {
+    pub(crate) bucket: Arc<S3Bucket>,
+    /// Empty, or with a slash at its end.
+    pub(crate) prefix: String,
+    /// The name of the object that makes it a backup.
+    pub(crate) manifest: &'static str,
+}
+
+/// The contents of a lock object.
+#[derive(Default, Serialize, Deserialize)]
+struct LockRecord {
+    ttl_ms: u64,
+    /// The id of each open multipart upload, by file. Not every store can list these by prefix.
+    uploads: BTreeMap<String, String>,
+}
+
+/// A lock, released on drop. A writer that has not committed also removes its files then.
+pub(crate) struct S3FolderLock {
+    pub(super) folder: S3Folder,
+    name: String,
+    /// Held while the object is written, so that an older record cannot replace a newer one.
+    record: Arc<Mutex<LockRecord>>,
+    draft: Mutex<DraftPhase>,
+    renewal: AbortHandle,
+}
+
+enum DraftPhase {
+    /// The lock's holder has no unfinished backup here.
+    Absent,
+    /// It has written files of these sizes.
+    Writing(BTreeMap<String, u64>),
+    /// The manifest may still arrive, so the files and the lock must stay.
+    Committing,
+}
+
+impl S3Folder {
+    pub(super) fn object_key(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
+    }
+
+    pub(crate) fn list_entries(&self) -> io::Result<S3Listing> {
+        self.bucket.run_blocking(self.bucket.list_prefix(&self.prefix))
+    }
+
+    /// Keeps retention from removing the backup.
+    pub(crate) fn lock_to_read(&self) -> io::Result<S3FolderLock> {
+        self.create_lock(READ_LOCK)
+    }
+
+    /// Claims the folder for a new backup. The error is `AlreadyExists` if it holds anything else.
+    pub(crate) fn lock_to_write(&self) -> io::Result<S3FolderLock> {
+        self.remove_if_abandoned()?;
+        // Before the lock, which would mark foreign objects as a partial backup; and after it, for a writer that races this one.
+        self.check_has_only(None)?;
+        let mut lock = self.create_lock(WRITE_LOCK)?;
+        self.check_has_only(Some(&lock.name))?;
+        *lock.draft.get_mut() = DraftPhase::Writing(BTreeMap::new());
+        Ok(lock)
+    }
+
+    /// Removes what a killed command has left of a backup that it was writing or removing.
+    pub(crate) fn remove_if_abandoned(&self) -> io::Result<()> {
+        self.bucket.run_blocking(async {
+            let names = self.file_names().await?;
+            let is_abandoned = self.is_unfinished(&names) && !self.has_live_lock(&names).await?;
+            if is_abandoned { self.remove_files(&names).await } else { Ok(()) }
+        })
+    }
+
+    /// Removes the backup; `false` if a command is using it.
+    pub(crate) fn remove_unless_locked(&self) -> io::Result<bool> {
+        self.bucket.run_blocking(async {
+            let mut names = self.file_names().await?;
+            if self.has_live_lock(&names).await? {
+                return Ok(false);
+            }
+            // With this expired lock, a later command finishes an interrupted removal.
+            let marker = format!("{WRITE_LOCK}removal");
+            self.put_lock(&marker, &LockRecord::default()).await?;
+            names.push(marker);
+            self.bucket.delete_object(&self.object_key(self.manifest)).await?;
+            self.remove_files(&names).await.map(|()| true)
+        })
+    }
+
+    async fn file_names(&self) -> io::Result<Vec<String>> {
+        Ok(self.bucket.list_prefix(&self.prefix).await?.files.into_keys().collect())
+    }
+
+    fn is_unfinished(&self, names: &[String]) -> bool {
+        names.iter().any(|name| name.starts_with(WRITE_LOCK))
+            && names.iter().all(|name| name != self.manifest)
+    }
+
+    fn check_has_only(&self, lock: Option<&String>) -> io::Result<()> {
+        let S3Listing { files, folders } = self.list_entries()?;
+        let others = Vec::from_iter(files.into_keys().chain(folders).filter(|name| Some(name) != lock));
+        let why = match self.is_unfinished(&others) {
+            true => "another command is writing there, or was killed in the last ten minutes",
+            false => "the path already exists",
+        };
+        if others.is_empty() { Ok(()) } else { Err(io::Error::new(ErrorKind::AlreadyExists, why)) }
+    }
+
+    fn create_lock(&self, kind: &str) -> io::Result<S3FolderLock> {
+        let (name, record) =
+            (format!("{kind}{}", random_hex()), LockRecord { ttl_ms: LOCK_TTL_MS, ..LockRecord::default() });
+        self.bucket.run_blocking(self.put_lock(&name, &record))?;
+        let record = Arc::new(Mutex::new(record));
+        let renewal = tokio::spawn(self.clone().renew_forever(name.clone(), record.clone())).abort_handle();
+        Ok(S3FolderLock {
+            folder: self.clone(),
+            name,
+            record,
+            draft: Mutex::new(DraftPhase::Absent),
+            renewal,
+        })
+    }
+
+    async fn put_lock(&self, name: &str, record: &LockRecord) -> io::Result<()> {
+        self.bucket.put_object(&self.object_key(name), serde_json::to_vec(record)?.into()).await
+    }
+
+    /// The lock's record, and whether it is live; `None` if it is gone. A lock that cannot be judged is live.
+    async fn read_lock(&self, name: &str) -> io::Result<Option<(LockRecord, bool)>> {
+        let response =
+            none_if_missing(self.bucket.get_object(&self.object_key(name), S3Payload::Empty).await)?;
+        Ok(response.map(|response| {
+            let record = serde_json::from_slice(&response.body)
+                .unwrap_or(LockRecord { ttl_ms: LOCK_TTL_MS, ..LockRecord::default() });
+            let times =
+                header_time_ms(&response.headers, DATE).zip(header_time_ms(&response.headers, LAST_MODIFIED));
+            let is_live =
+                times.is_none_or(|(now_ms, written_ms)| now_ms.saturating_sub(written_ms) < record.ttl_ms);
+            (record, is_live)
+        }))
+    }
+
+    /// An expired lock stays expired, since another command may be removing the folder.
+    async fn renew_lock(&self, name: &str, record: &LockRecord) -> io::Result<()> {
+        match self.read_lock(name).await? {
+            Some((_, true)) => self.put_lock(name, record).await,
+            _ => Err(io::Error::other("this command's lock in the bucket has expired")),
+        }
+    }
+
+    async fn renew_forever(self, name: String, record: Arc<Mutex<LockRecord>>) {
+        loop {
+            sleep(RENEWAL_INTERVAL).await;
+            if let Err(error) = self.renew_lock(&name, &*record.lock().await).await {
+                tracing::warn!("cannot renew the lock on {}: {error}", self.prefix);
+            }
+        }
+    }
+
+    /// A lock that has gone since the listing counts as live: its writer may have just committed.
+    async fn has_live_lock(&self, names: &[String]) -> io::Result<bool> {
+        for name in names {
+            let is_lock = name.starts_with(WRITE_LOCK) || name.starts_with(READ_LOCK);
+            if is_lock && self.read_lock(name).await?.is_none_or(|(_, is_live)| is_live) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Write locks go last, after their uploads.
+    async fn remove_files(&self, names: &[String]) -> io::Result<()> {
+        let (locks, files): (Vec<_>, Vec<_>) = names.iter().partition(|name| name.starts_with(WRITE_LOCK));
+        for lock in &locks {
+            self.abort_uploads(&self.read_lock(lock).await?.unwrap_or_default().0).await?;
+        }
+        for name in [files, locks].concat() {
+            self.bucket.delete_object(&self.object_key(name)).await?;
+        }
+        Ok(())
+    }
+
+    async fn abort_uploads(&self, record: &LockRecord) -> io::Result<()> {
+        for (file, id) in &record.uploads {
+            self.bucket.abort_upload(&self.object_key(file), id).await?;
+        }
+        Ok(())
+    }
+}
+
+impl S3FolderLock {
+    /// Makes the folder a backup, if the store has all of its files.
+    pub(crate) fn commit_manifest(&self, manifest: Bytes) -> io::Result<()> {
+        let folder = &self.folder;
+        folder.bucket.run_blocking(async {
+            self.confirm_held().await?;
+            let (stored, mut draft) =
+                (folder.bucket.list_prefix(&folder.prefix).await?.files, self.draft.lock().await);
+            let DraftPhase::Writing(written) = &*draft else { unreachable!("a writer commits once") };
+            if let Some((name, _)) = written.iter().find(|(name, size)| stored.get(*name) != Some(*size)) {
+                return Err(io::Error::other(format!("the store does not have all of {name}")));
+            }
+            *draft = DraftPhase::Committing;
+            folder.bucket.put_object(&folder.object_key(folder.manifest), manifest).await?;
+            *draft = DraftPhase::Absent;
+            Ok(())
+        })
+    }
+
+    /// Renews the lock; fails if it has expired.
+    pub(super) async fn confirm_held(&self) -> io::Result<()> {
+        self.folder.renew_lock(&self.name, &*self.record.lock().await).await
+    }
+
+    /// Records a multipart upload in the lock, so that another command can abort it.
+    pub(super) async fn record_upload(&self, file: &str, id: &str) -> io::Result<()> {
+        self.record.lock().await.uploads.insert(file.to_owned(), id.to_owned());
+        self.confirm_held().await
+    }
+
+    pub(super) async fn record_finished_file(&self, file: &str, size: u64) {
+        self.record.lock().await.uploads.remove(file);
+        if let DraftPhase::Writing(written) = &mut *self.draft.lock().await {
+            written.insert(file.to_owned(), size);
+        }
+    }
+
+    async fn release_lock(&self) -> io::Result<()> {
+        let folder = &self.folder;
+        match *self.draft.lock().await {
+            DraftPhase::Absent => folder.bucket.delete_object(&folder.object_key(&self.name)).await,
+            DraftPhase::Committing => Ok(()),
+            DraftPhase::Writing(_) => {
+                folder.abort_uploads(&*self.record.lock().await).await?;
+                // Without the lock, the files may be another command's.
+                self.confirm_held().await?;
+                folder.remove_files(&folder.file_names().await?).await
+            }
+        }
+    }
+}
+
+impl Drop for S3FolderLock {
+    fn drop(&mut self) {
+        self.renewal.abort();
+        self.folder.bucket.run_cleanup(self.release_lock());
+    }
+}

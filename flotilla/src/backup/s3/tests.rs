@@ -1,0 +1,108 @@
+//! The client against a scripted store, for the failures that a real one does not produce on request.
+
+use super::{S3Bucket, S3Endpoint, S3Folder};
+use std::io;
+use std::sync::Arc;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+
+/// A bucket whose store sends these responses in turn, and then returns the heads of the requests.
+async fn scripted_bucket(responses: Vec<String>) -> (Arc<S3Bucket>, JoinHandle<Vec<String>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let store = tokio::spawn(async move {
+        let mut heads = Vec::new();
+        for response in responses {
+            let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+            stream.read_exact(&mut vec![0; length.unwrap_or(0)]).await.unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
+            heads.push(head);
+        }
+        heads
+    });
+    let variable = |name: &str| match name {
+        "AWS_ENDPOINT_URL" => Some(url.as_str()),
+        _ => name.contains("ACCESS_KEY").then_some("key"),
+    };
+    let http = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
+    (
+        Arc::new(S3Bucket::new(S3Endpoint { http, ..S3Endpoint::from_variables("b", variable).unwrap() })),
+        store,
+    )
+}
+
+fn response(status: u16, headers: &str, body: &str) -> String {
+    format!(
+        "HTTP/1.1 {status} X\r\nconnection: close\r\n{headers}content-length: {}\r\n\r\n{body}",
+        body.len()
+    )
+}
+
+fn listing(key: &str, more: &str) -> String {
+    let namespace = "http://s3.amazonaws.com/doc/2006-03-01/";
+    response(
+        200,
+        "",
+        &format!(
+            "<ListBucketResult xmlns=\"{namespace}\"><Contents><Key>{key}</Key></Contents>{more}</ListBucketResult>"
+        ),
+    )
+}
+
+/// A request survives a wrong local clock, an overloaded store and a torn response; a refusal is final.
+#[tokio::test]
+async fn transient_failures_are_retried() {
+    let (bucket, store) = scripted_bucket(vec![
+        response(403, "date: Mon, 01 Jan 2001 12:00:00 GMT\r\n", ""),
+        response(503, "", ""),
+        response(206, "", "abc").replace("abc", "a"),
+        response(206, "", "abc"),
+        response(
+            403,
+            "",
+            "<Error><Code>AccessDenied</Code><Message>no</Message><Token>secret</Token></Error>",
+        ),
+    ])
+    .await;
+    assert_eq!(bucket.get_range("k", 5, 3).await.unwrap(), "abc");
+    assert_eq!(
+        bucket.get_range("k", 5, 3).await.unwrap_err().to_string(),
+        "the store answered 403 AccessDenied: no"
+    );
+    assert!(store.await.unwrap()[1].contains("X-Amz-Date=20010101"));
+}
+
+/// The completion of an upload is repeated after an error inside a 200 and after a lost reply.
+#[tokio::test]
+async fn a_completion_is_repeated() {
+    let error = response(200, "", "<Error><Code>InternalError</Code></Error>");
+    let (bucket, store) = scripted_bucket(vec![error, String::new(), response(404, "", "")]).await;
+    bucket.complete_upload("k", "id", &["e".into()]).await.unwrap();
+    assert_eq!(store.await.unwrap().len(), 3);
+}
+
+/// A listing follows its pages, and a page that is not S3's is an error rather than an empty folder.
+#[tokio::test]
+async fn listings_are_whole() {
+    let first = listing("f/a", "<NextContinuationToken>t</NextContinuationToken>");
+    let (bucket, _store) =
+        scripted_bucket(vec![first, listing("f/b", ""), response(200, "", "<html>")]).await;
+    assert_eq!(Vec::from_iter(bucket.list_prefix("f/").await.unwrap().files.into_keys()), ["a", "b"]);
+    assert!(bucket.list_prefix("f/").await.is_err());
+}
+
+/// Nothing is deleted if the writer finishes between the listing and the look at its lock, or after an outage.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn doubt_deletes_nothing() {
+    let script = vec![listing("f/lock-write-1", ""), response(404, "", ""), response(403, "", "")];
+    let folder = S3Folder { bucket: scripted_bucket(script).await.0, prefix: "f/".into(), manifest: "m" };
+    folder.remove_if_abandoned().unwrap();
+    folder
+        .bucket
+        .run_blocking::<()>(async { Err(io::Error::new(io::ErrorKind::TimedOut, "outage")) })
+        .unwrap_err();
+    assert_eq!(folder.remove_unless_locked().unwrap_err().to_string(), "outage");
+}
