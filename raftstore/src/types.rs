@@ -43,7 +43,14 @@ pub(crate) struct ReplicaIncarnationId {
     pub(crate) generation: u64,
 }
 
+/// The bits of a generation above this one hold the replica's lineage; see [`crate::Host::begin_lineage`].
+pub(crate) const LINEAGE_SHIFT: u32 = 32;
+
 impl ReplicaIncarnationId {
+    pub(crate) fn has_lineage_of(self, other: Self) -> bool {
+        self.generation >> LINEAGE_SHIFT == other.generation >> LINEAGE_SHIFT
+    }
+
     /// The address of frames of `group` for exactly this replica. Two replicas of one group on one disk never share one; any
     /// other two do with a probability of one in 2^64.
     pub(crate) fn frame_group_address(self, group: GroupId) -> GroupId {

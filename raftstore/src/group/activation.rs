@@ -65,7 +65,10 @@ impl<M: Machine + ?Sized> Group<M> {
                 async move { decode_stored_membership(&mut call.await.ok()?).ok() }
             });
             let is_later = |reported: &StoredMembership| {
-                *reported.log_id() > view.at && reported.membership().voter_ids().next().is_some()
+                let mut members = reported.membership().nodes();
+                members.all(|(_, member)| member.replica.has_lineage_of(self.inner.replica))
+                    && *reported.log_id() > view.at
+                    && reported.membership().voter_ids().next().is_some()
             };
             let later = join_all(requests).await.into_iter().flatten().filter(is_later);
             let Some(reported) = later.max_by_key(|reported| *reported.log_id()) else { continue };

@@ -312,6 +312,9 @@ impl<M: Machine + ?Sized> Group<M> {
         if replica.incarnation != incarnation {
             return Err(not_ready(format!("its disk is {}, not {incarnation}", replica.incarnation)));
         }
+        if !replica.has_lineage_of(self.inner.replica) {
+            return Err(not_ready("its replica belongs to another lineage of the group".to_owned()));
+        }
         Ok(replica)
     }
 

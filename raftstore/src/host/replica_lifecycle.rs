@@ -20,7 +20,7 @@ use crate::machine::Machine;
 use crate::replicas::ReplicaClaimGuard;
 use crate::runtime::{PanicSupervisor, RaftRuntime};
 use crate::transport::{CrossedPreVotes, LeaderLeaseExpiredFlag, ReplicationLogFloor};
-use crate::types::ReplicaIncarnationId;
+use crate::types::{LINEAGE_SHIFT, ReplicaIncarnationId};
 use futures_util::future::{BoxFuture, FutureExt};
 use openraft::async_runtime::AsyncRuntime;
 use proto::GroupId;
@@ -217,6 +217,42 @@ impl Host {
     /// [`FatalNodeError::Storage`] if the disk fails, [`FatalNodeError::Group`] if it is being opened or dropped already.
     pub async fn drop_group(&self, id: GroupId) -> Result<(), FatalNodeError> {
         let claim = self.claim_replica_for_drop(id)?;
+        self.drop_claimed_group(claim).await
+    }
+
+    /// Stops this node's replica of `id`, if it runs. Its data stays on the disk.
+    ///
+    /// # Errors
+    /// [`FatalNodeError::Group`] if it is being opened or dropped.
+    pub async fn close_group(&self, id: GroupId) -> Result<(), FatalNodeError> {
+        let _claim = self.replicas.claim_group(id)?;
+        if let Some(hosted) = self.replicas.find_by_group(id) {
+            hosted.shutdown().await;
+            self.replicas.unregister(id);
+        }
+        Ok(())
+    }
+
+    /// The lineage of this node's replica of `id`, or of its next one; 0 unless one was [begun](Self::begin_lineage).
+    pub async fn group_lineage(&self, id: GroupId) -> u32 {
+        (self.generations.lock().await.generation(id).number >> LINEAGE_SHIFT) as u32
+    }
+
+    /// Drops this node's replica of `id`, and makes all later ones belong to `lineage`, in one durable step. A group that is
+    /// founded anew under its old id gets a higher lineage. No leader adds a replica of another lineage, so the logs never mix.
+    ///
+    /// # Errors
+    /// As [`drop_group`](Self::drop_group); [`FatalNodeError::Group`] also if the lineage does not rise.
+    pub async fn begin_lineage(&self, id: GroupId, lineage: u32) -> Result<(), FatalNodeError> {
+        let claim = self.claim_replica_for_drop(id)?;
+        if lineage <= self.group_lineage(id).await {
+            return Err(FatalNodeError::Group {
+                group: id,
+                why: format!("lineage {lineage} is not a later one"),
+            });
+        }
+        let number = u64::from(lineage) << LINEAGE_SHIFT;
+        self.persist_generation(id, DroppedGroupGeneration { number, forgotten: false }).await?;
         self.drop_claimed_group(claim).await
     }
 

@@ -99,7 +99,9 @@ fn shard_range_indices(run: &ShardRangeAssignment) -> std::ops::Range<usize> {
 }
 
 /// Merges adjacent shards with the same assignment into ranges. The shards must be in order.
-fn coalesce_ranges(shards: impl Iterator<Item = (ShardId, Assignment)>) -> Vec<ShardRangeAssignment> {
+pub(crate) fn coalesce_ranges(
+    shards: impl Iterator<Item = (ShardId, Assignment)>,
+) -> Vec<ShardRangeAssignment> {
     let mut runs: Vec<ShardRangeAssignment> = Vec::new();
     for (id, (owner, target)) in shards {
         match runs.last_mut() {

@@ -52,6 +52,23 @@ async fn propose(group: &Group<StubMachine>) {
     timeout(TIMEOUT, group.propose(Bytes::from_static(b"command"))).await.unwrap().unwrap();
 }
 
+/// A lineage begins once, erases the replica, and outlasts later drops and restarts.
+#[tokio::test(start_paused = true)]
+async fn lineages_only_rise() {
+    let disk = SimulatedDisk::new();
+    let (host, group) = start(&disk).await;
+    host.begin_lineage(G, 3).await.unwrap();
+    assert!(host.stored_groups().is_empty() && host.begin_lineage(G, 3).await.is_err());
+    host.shutdown().await.unwrap();
+    let old = group.inner.replica;
+    drop((host, group));
+    let (host, group) = start(&disk).await;
+    assert!(!group.inner.replica.has_lineage_of(old));
+    host.drop_group(G).await.unwrap();
+    assert_eq!(host.group_lineage(G).await, 3);
+    host.shutdown().await.unwrap();
+}
+
 /// A replica resumes from its last installed snapshot if its process died before the log was purged, even though the log
 /// ends in a later term than the snapshot.
 #[tokio::test(start_paused = true)]
