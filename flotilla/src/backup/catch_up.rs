@@ -3,18 +3,16 @@
 //! No copy may stay idle for long: its replica would drop it, and it would have to restart.
 
 use super::error::BackupCopyError;
-use common::throttle::ByteThrottle;
+use super::pacing::{BackupPacer, SMALL_STEP_BYTES};
 use futures_util::future::join_all;
 use indicatif::ProgressBar;
+use kvserver::service::BACKUP_PIECE_BYTES_MAX;
 use service_cli::Failure;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The rate of a backup unless the user sets one, so that nodes on the same machine are not starved.
-pub(super) const BYTES_PER_SECOND_DEFAULT: u64 = 16 << 20;
-
-/// Approximate chunk size; it blocks the replica's state machine for under a millisecond.
-const CHUNK_BYTES: u32 = 128 << 10;
+/// The bytes that all copies together fetch at once at full speed.
+const ROUND_BYTES: u32 = 4 << 20;
 
 /// A copy has caught up once no more than this remains of it.
 const CAUGHT_UP_BYTES: u64 = 256 << 10;
@@ -47,13 +45,11 @@ fn needs_keepalive<C: ChunkedCopy>(copy: &C) -> bool {
     copy.last_request_at().elapsed() >= IDLE_MAX
 }
 
-pub(super) struct CatchUpChunkFetcher {
+pub(super) struct CatchUpChunkFetcher<'a> {
     bytes: u64,
     /// Limit on the bytes copied.
     bytes_max: u64,
-    pace: ByteThrottle,
-    /// Whether the rate may be raised, because the user set none.
-    may_raise_rate: bool,
+    pace: &'a mut BackupPacer,
     pass: CatchUpPass,
     progress: ProgressBar,
 }
@@ -66,17 +62,18 @@ struct CatchUpPass {
     end: u64,
 }
 
-impl CatchUpChunkFetcher {
-    pub(super) fn new(rate: Option<u64>, progress: ProgressBar) -> Self {
-        let pace = ByteThrottle::new(rate.unwrap_or(BYTES_PER_SECOND_DEFAULT));
-        Self {
-            bytes: 0,
-            bytes_max: 0,
-            pace,
-            may_raise_rate: rate.is_none(),
-            pass: CatchUpPass::default(),
-            progress,
-        }
+impl<'a> CatchUpChunkFetcher<'a> {
+    pub(super) fn new(pace: &'a mut BackupPacer, progress: ProgressBar) -> Self {
+        Self { bytes: 0, bytes_max: MORE_BYTES, pace, pass: CatchUpPass::default(), progress }
+    }
+
+    /// The size of the next chunks, if this many copies fetch one.
+    fn chunk_bytes(&self, copies: usize) -> u32 {
+        let share = ROUND_BYTES / u32::try_from(copies.max(1)).unwrap_or(u32::MAX);
+        share.clamp(
+            SMALL_STEP_BYTES,
+            if self.pace.is_at_full_speed() { BACKUP_PIECE_BYTES_MAX } else { SMALL_STEP_BYTES },
+        )
     }
 
     /// Starts with `total` bytes to copy.
@@ -92,9 +89,8 @@ impl CatchUpChunkFetcher {
         if self.bytes < self.pass.end {
             return;
         }
-        if self.may_raise_rate && left > self.pass.initial_bytes / 4 * 3 {
-            let per_second = self.pace.double_rate();
-            tracing::debug!(per_second, "doubling the copy rate to keep up with writes");
+        if left > self.pass.initial_bytes / 4 * 3 {
+            self.pace.speed_up();
         }
         self.pass = CatchUpPass { initial_bytes: left, end: self.bytes + left };
     }
@@ -141,10 +137,11 @@ impl CatchUpChunkFetcher {
         self.start_with_total(left(copies));
         loop {
             // Nearly complete copies wait for the others, to avoid a request per change.
-            let all_near = !copies.iter().any(is_far_behind);
+            let behind = copies.iter().filter(|copy| is_far_behind(*copy)).count();
+            let all_near = behind == 0;
             let turn =
                 copies.iter_mut().filter(|copy| all_near || is_far_behind(*copy) || needs_keepalive(*copy));
-            self.fetch_chunks(turn, CHUNK_BYTES).await?;
+            self.fetch_chunks(turn, self.chunk_bytes(behind)).await?;
             while !self.pace.wait_until_due(IDLE_MAX).await {
                 self.keep_copies_alive(copies).await?;
             }
@@ -186,6 +183,7 @@ mod tests {
         }
 
         async fn fetch_chunk(&mut self, bytes_max: u32) -> Result<usize, BackupCopyError> {
+            tokio::time::sleep(Duration::from_millis(30)).await;
             let silence = std::mem::replace(&mut self.asked, Instant::now()).elapsed();
             if silence >= Duration::from_secs(60) {
                 return Err(BackupCopyError::Transient(format!("no request has arrived for {silence:?}")));
@@ -198,7 +196,8 @@ mod tests {
     }
 
     async fn copy(rate: Option<u64>, mut replicas: Vec<Replica>) -> Result<(), BackupCopyError> {
-        CatchUpChunkFetcher::new(rate, ProgressBar::hidden()).copy_until_nearly_done(&mut replicas).await
+        let mut pace = rate.map_or_else(BackupPacer::for_busy_cluster, BackupPacer::at_rate);
+        CatchUpChunkFetcher::new(&mut pace, ProgressBar::hidden()).copy_until_nearly_done(&mut replicas).await
     }
 
     /// A copy speeds up to overtake writes, unless the user set a rate.

@@ -10,6 +10,7 @@ use service_cli::cause::format_error_chain;
 use service_cli::escape::escape_line;
 use service_cli::{Failure, NodesFlag, credentials};
 use service_host::chunks::{Blob, BlobId, CHUNK_BYTES};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How many chunks, and about how many bytes, a command transfers at once.
@@ -28,6 +29,10 @@ pub(crate) struct ChunkClient {
     http: reqwest::Client,
     /// Those named on the command line first, since the others may be unreachable from here.
     nodes: AnyNode,
+    /// Whether a chunk whose nodes are down counts as lost.
+    skips_unavailable: bool,
+    /// Whether one did. Those nodes have had their time then, and later reads do not wait for them again.
+    has_skipped: AtomicBool,
 }
 
 impl ChunkClient {
@@ -39,7 +44,17 @@ impl ChunkClient {
         let http = http.connect_timeout(CONNECT_TIMEOUT).timeout(ATTEMPT_TIMEOUT).build();
         let http = http.map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))?;
         let nodes = crate::admin::ready_node_first(&http, nodes, CONNECT_TIMEOUT).await;
-        Ok(Self { http, nodes: AnyNode::new(nodes) })
+        Ok(Self {
+            http,
+            nodes: AnyNode::new(nodes),
+            skips_unavailable: false,
+            has_skipped: AtomicBool::new(false),
+        })
+    }
+
+    /// Sets whether a chunk whose nodes are down counts as lost.
+    pub(super) fn skipping_unavailable(self, skips_unavailable: bool) -> Self {
+        Self { skips_unavailable, ..self }
     }
 
     /// One whole chunk of `blob`; `None` if the cluster has lost it.
@@ -69,9 +84,18 @@ impl ChunkClient {
     async fn send(&self, method: Method, path: &str, body: Bytes) -> Result<Option<Bytes>, String> {
         let is_lost = |round: &FailedRound| round.any(Refused) && !round.any(Unavailable);
         let attempt = |node| self.send_to(node, method.clone(), path, body.clone());
-        match self.nodes.request(RetryPolicy::lasting(RETRY_TIME).unless(is_lost), attempt).await {
+        let policy = if self.has_skipped.load(Ordering::Relaxed) {
+            RetryPolicy::ONE_ROUND
+        } else {
+            RetryPolicy::lasting(RETRY_TIME)
+        };
+        match self.nodes.request(policy.unless(is_lost), attempt).await {
             Ok(answer) => answer.map(Some),
             Err(round) if is_lost(&round) => Ok(None),
+            Err(round) if self.skips_unavailable && method == Method::GET && round.any(Unavailable) => {
+                self.has_skipped.store(true, Ordering::Relaxed);
+                Ok(None)
+            }
             Err(round) => Err(round.to_string()),
         }
     }

@@ -10,16 +10,18 @@
 use super::catch_up::CatchUpChunkFetcher;
 use super::error::BackupCopyError;
 use super::group::{
-    GroupCopyDownload, PartialGroupSnapshot, random_u64, rejection_error, send_backup_request,
+    GroupCopyDownload, PartialGroupSnapshot, random_u64, rejection_error, send_without_shards,
 };
-use super::space_list;
+use super::lost_groups::LostGroups;
+use super::pacing::BackupPacer;
+use super::space_list::{self, SpaceListFetcher};
 use client::Client;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use indicatif::ProgressBar;
 use kvserver::service::{BackupOperation, ReplicaBackupReply, SpaceJson};
-use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardState};
+use proto::{Epoch, GroupId, GroupKnownSpaces, NodeId, ShardId, ShardSet, ShardState};
 use raftstore::{SystemClock, WallClockSource};
 use service_cli::Failure;
 use service_host::RESTORE_SPACE;
@@ -45,13 +47,19 @@ pub(crate) struct ClusterSnapshot {
 
 /// The cluster's metadata while writes were paused.
 pub(crate) struct BackupClusterMetadata {
-    /// For each shard, the index of the group that served it.
-    pub(crate) owners: Vec<usize>,
+    /// For each shard, the index of the group that served it; `None` if it is missing.
+    pub(crate) owners: Vec<Option<usize>>,
     pub(crate) taken_ms: u64,
     /// The spaces, with their limits and permissions.
     pub(crate) listed: Vec<SpaceJson>,
     /// The spaces as the groups know them, including dropped ones.
     pub(crate) spaces: GroupKnownSpaces,
+}
+
+impl BackupClusterMetadata {
+    pub(crate) fn missing_shards(&self) -> Vec<u32> {
+        (0..).zip(&self.owners).filter(|(_, owner)| owner.is_none()).map(|(shard, _)| shard).collect()
+    }
 }
 
 /// A group, and the nodes that may lead it.
@@ -61,14 +69,13 @@ type PossibleLeaders = (GroupId, Vec<NodeId>);
 pub(crate) struct ClusterCopier<'a> {
     /// Needs a short deadline, since other copies wait meanwhile.
     pub(crate) client: &'a Client,
-    /// The nodes named on the command line.
-    pub(crate) nodes: &'a service_cli::NodesFlag,
+    pub(crate) spaces: SpaceListFetcher<'a>,
     /// How many shards the cluster has.
     pub(crate) shards: u32,
     /// The folder for temporary files.
     pub(crate) folder: &'a Path,
-    /// Bytes per second, if the user set a rate.
-    pub(crate) rate: Option<u64>,
+    /// Whether to go on without the shards that no group serves.
+    pub(crate) allows_partial: bool,
     pub(crate) progress: &'a ProgressBar,
 }
 
@@ -77,9 +84,12 @@ impl ClusterCopier<'_> {
     ///
     /// # Errors
     /// If the copy cannot be completed.
-    pub(crate) async fn take_cluster_snapshot(&self) -> Result<ClusterSnapshot, Failure> {
+    pub(crate) async fn take_cluster_snapshot(
+        &self,
+        pace: &mut BackupPacer,
+    ) -> Result<ClusterSnapshot, Failure> {
         let mut groups = Vec::new();
-        let moment = self.copy_groups(&mut groups).await;
+        let moment = self.copy_groups(&mut groups, pace).await;
         join_all(groups.iter().map(GroupCopyDownload::release_replica_copy)).await;
         Ok(ClusterSnapshot {
             moment: moment?,
@@ -90,11 +100,12 @@ impl ClusterCopier<'_> {
     async fn copy_groups(
         &self,
         groups: &mut Vec<GroupCopyDownload>,
+        pace: &mut BackupPacer,
     ) -> Result<BackupClusterMetadata, Failure> {
-        let mut way = CatchUpChunkFetcher::new(self.rate, self.progress.clone());
-        let mut tries = 0;
+        let mut way = CatchUpChunkFetcher::new(pace, self.progress.clone());
+        let (mut tries, mut lost) = (0, LostGroups::default());
         loop {
-            let why = match self.try_copy(groups, &mut way).await {
+            let why = match self.try_copy(groups, &mut way, &mut lost).await {
                 Ok(moment) => return Ok(moment),
                 Err(BackupCopyError::Permanent(failure)) => return Err(failure),
                 Err(BackupCopyError::Transient(why)) => why,
@@ -111,22 +122,29 @@ impl ClusterCopier<'_> {
     async fn try_copy(
         &self,
         groups: &mut Vec<GroupCopyDownload>,
-        way: &mut CatchUpChunkFetcher,
+        way: &mut CatchUpChunkFetcher<'_>,
+        lost: &mut LostGroups,
     ) -> Result<BackupClusterMetadata, BackupCopyError> {
-        self.catch_up_groups(groups, way).await?;
-        self.pause_and_finish(groups).await
+        lost.probe(self.client, self.allows_partial).await?;
+        self.catch_up_groups(groups, way, lost).await?;
+        self.pause_and_finish(groups, lost).await
     }
 
     /// Copies until little remains of each group. A group whose copy is lost begins again.
     async fn catch_up_groups(
         &self,
         groups: &mut Vec<GroupCopyDownload>,
-        way: &mut CatchUpChunkFetcher,
+        way: &mut CatchUpChunkFetcher<'_>,
+        lost: &LostGroups,
     ) -> Result<(), BackupCopyError> {
-        groups.retain(|copy| !copy.must_restart_copy());
+        groups.retain(|copy| !copy.must_restart_copy() && !lost.groups.contains(&copy.group));
         // This may repeat while a group has no leader or a node is down.
         way.keep_copies_alive(groups).await?;
-        let leaders = self.possible_leaders().await?;
+        let leaders = self.possible_leaders(lost).await?;
+        if leaders.is_empty() && !lost.groups.is_empty() {
+            let why = "no group has a quorum; `flotilla recover` reads the disks of stopped nodes: see docs/disasters.md";
+            return Err(Failure::Failed(why.to_owned()).into());
+        }
         groups.retain(|copy| leaders.iter().any(|(group, _)| *group == copy.group));
         for possible in &leaders {
             if !groups.iter().any(|copy| copy.group == possible.0) {
@@ -142,7 +160,7 @@ impl ClusterCopier<'_> {
 
     /// The data groups and their leaders. A node without a replica may report a stale leader; then all of the group's nodes
     /// are candidates.
-    async fn possible_leaders(&self) -> Result<Vec<PossibleLeaders>, BackupCopyError> {
+    async fn possible_leaders(&self, lost: &LostGroups) -> Result<Vec<PossibleLeaders>, BackupCopyError> {
         let cluster = self.client.cluster().await?;
         let possible = |group: client::TopologyGroup| match group.leader {
             leader if group.term == 0 => {
@@ -153,7 +171,12 @@ impl ClusterCopier<'_> {
             Some(leader) => Ok((group.id, vec![leader])),
             None => Err(no_leader_error(group.id)),
         };
-        cluster.groups.into_iter().filter(|group| group.id != GroupId::CONTROLLER).map(possible).collect()
+        cluster
+            .groups
+            .into_iter()
+            .filter(|group| group.id != GroupId::CONTROLLER && !lost.groups.contains(&group.id))
+            .map(possible)
+            .collect()
     }
 
     /// Starts a group's copy at the first node that accepts.
@@ -172,14 +195,13 @@ impl ClusterCopier<'_> {
     }
 
     /// Lets prepared transactions finish while other writes go on, so that the pause need not wait for them.
-    async fn drain_transactions(&self, possible: &[PossibleLeaders]) {
+    /// Returns whether all have.
+    async fn drain_transactions(&self, possible: &[PossibleLeaders], lost: &ShardSet) -> bool {
         let drain = BackupOperation::Hold { hold: random_u64(), time_ms: 0 };
-        for drained in join_all(possible.iter().map(|group| self.send_to_leader(group, drain))).await {
-            // Earlier releases cannot drain, and the pause may succeed without it.
-            if let Err(error) = drained {
-                tracing::debug!(?error, "a group has not drained its transactions");
-            }
-        }
+        let drained = join_all(possible.iter().map(|group| self.send_to_leader(group, drain, lost))).await;
+        // Earlier releases cannot drain, and the pause may succeed without it.
+        let error = drained.into_iter().find_map(Result::err);
+        error.inspect(|error| tracing::debug!(?error, "a group has not drained its transactions")).is_none()
     }
 
     /// Sends a hold to a group and returns the node that took it, which is the leader.
@@ -187,10 +209,11 @@ impl ClusterCopier<'_> {
         &self,
         (group, nodes): &PossibleLeaders,
         word: BackupOperation,
+        lost: &ShardSet,
     ) -> Result<NodeId, BackupCopyError> {
-        let requests = nodes
-            .iter()
-            .map(|&node| async move { (node, send_backup_request(self.client, (node, *group), word).await) });
+        let requests = nodes.iter().map(|&node| async move {
+            (node, send_without_shards(self.client, (node, *group), word, lost).await)
+        });
         let (mut requests, mut why) = (requests.collect::<FuturesUnordered<_>>(), no_leader_error(*group));
         while let Some((node, held)) = requests.next().await {
             why = match held {
@@ -207,7 +230,7 @@ impl ClusterCopier<'_> {
     /// # Errors
     /// Also during a restore, when the data is incomplete and spaces have no rules.
     async fn fetch_spaces(&self) -> Result<Vec<SpaceJson>, BackupCopyError> {
-        let listed = space_list::fetch_latest_spaces(self.client, self.nodes).await?;
+        let listed = self.spaces.fetch(self.client).await?;
         match listed.iter().any(|space| space.name == RESTORE_SPACE) {
             false => Ok(listed),
             true => Err(Failure::Failed(format!(
@@ -222,11 +245,20 @@ impl ClusterCopier<'_> {
     async fn pause_and_finish(
         &self,
         groups: &mut [GroupCopyDownload],
+        lost: &LostGroups,
     ) -> Result<BackupClusterMetadata, BackupCopyError> {
-        let (possible, hold) = (self.possible_leaders().await?, random_u64());
-        self.drain_transactions(&possible).await;
+        let (possible, hold) = (self.possible_leaders(lost).await?, random_u64());
+        // The lost shards are named only if a transaction waits for them, because earlier releases reject that.
+        let mut deciders = &ShardSet::default();
+        if !self.drain_transactions(&possible, deciders).await && !lost.shards.is_empty() {
+            tracing::warn!(
+                "the backup leaves out the parts of transactions that wait for a lost group's decision"
+            );
+            deciders = &lost.shards;
+            self.drain_transactions(&possible, deciders).await;
+        }
         let pause = BackupOperation::Hold { hold, time_ms: HOLD_MS };
-        let held = join_all(possible.iter().map(|group| self.send_to_leader(group, pause))).await;
+        let held = join_all(possible.iter().map(|group| self.send_to_leader(group, pause, deciders))).await;
         let (mut leaders, mut refusal) = (Vec::new(), None);
         for ((group, nodes), held) in possible.iter().zip(held) {
             match held {
@@ -246,7 +278,8 @@ impl ClusterCopier<'_> {
                 .into_iter()
                 .collect(),
         };
-        let release = |leader: &_| send_backup_request(self.client, *leader, BackupOperation::Release(hold));
+        let release =
+            |leader: &_| send_without_shards(self.client, *leader, BackupOperation::Release(hold), deciders);
         let released = join_all(leaders.iter().map(release)).await;
         finished?;
         let was_still = |word| matches!(word, Ok(ReplicaBackupReply::Released { was_still: true }));
@@ -255,14 +288,40 @@ impl ClusterCopier<'_> {
                 "not all groups paused writes for long enough".to_owned(),
             ));
         }
-        let owners =
-            shard_owners(&groups.iter().map(|copy| &copy.snapshot).collect::<Vec<_>>(), self.shards)?;
+        let snapshots = Vec::from_iter(groups.iter().map(|copy| &copy.snapshot));
+        let owners = shard_owners(&snapshots, self.shards);
+        self.check_owners(&snapshots, &owners, lost)?;
         let mut spaces = GroupKnownSpaces::default();
         groups.iter().for_each(|copy| spaces.merge(&copy.snapshot.spaces));
         // Read after writes resume; comparing with the groups' view reveals later changes.
         let listed = self.fetch_spaces().await?;
         space_list::check_matches_known_spaces(&listed, &spaces)?;
         Ok(BackupClusterMetadata { owners, taken_ms, listed, spaces })
+    }
+
+    /// Checks that every shard is there as it was last served, unless the backup may be partial.
+    fn check_owners(
+        &self,
+        groups: &[&PartialGroupSnapshot],
+        owners: &[Option<usize>],
+        lost: &LostGroups,
+    ) -> Result<(), BackupCopyError> {
+        for (shard, owner) in (0..).map(ShardId).zip(owners) {
+            let destination = owner.and_then(|owner| groups[owner].shards.get(&shard)?.moved_to());
+            match (destination.filter(|group| lost.groups.contains(group)), self.allows_partial) {
+                (Some(group), true) => tracing::warn!(
+                    "{shard} was moving to {group}: the backup lacks what was written to it there"
+                ),
+                (Some(_), false) => return Err(lost.refusal().into()),
+                (None, false) if owner.is_none() => {
+                    return Err(BackupCopyError::Transient(format!(
+                        "{shard} was on its way to another group; --allow-partial leaves it out"
+                    )));
+                }
+                (None, _) => {}
+            }
+        }
+        Ok(())
     }
 }
 
@@ -272,10 +331,7 @@ fn no_leader_error(group: GroupId) -> BackupCopyError {
 
 /// The group that owns each shard. A moving shard is complete at its source until the target serves it. An earlier source
 /// may still hold data frozen for a previous move.
-pub(super) fn shard_owners(
-    groups: &[&PartialGroupSnapshot],
-    shards: u32,
-) -> Result<Vec<usize>, BackupCopyError> {
+pub(super) fn shard_owners(groups: &[&PartialGroupSnapshot], shards: u32) -> Vec<Option<usize>> {
     let rank = |snapshot: &PartialGroupSnapshot, shard| match snapshot.shards.get(&shard) {
         Some(ShardState::Serving { epoch, .. }) => (2, *epoch),
         Some(ShardState::Frozen { epoch, .. }) => (1, *epoch),
@@ -283,12 +339,7 @@ pub(super) fn shard_owners(
     };
     let owner = |shard| {
         let ranks = groups.iter().enumerate().map(|(at, snapshot)| (rank(snapshot, ShardId(shard)), at));
-        match ranks.max() {
-            Some(((1.., _), at)) => Ok(at),
-            _ => {
-                Err(BackupCopyError::Transient(format!("{} was on its way to another group", ShardId(shard))))
-            }
-        }
+        ranks.max().filter(|((rank, _), _)| *rank > 0).map(|(_, at)| at)
     };
     (0..shards).map(owner).collect()
 }

@@ -6,9 +6,9 @@ use super::spool::EntrySpool;
 use bytes::Bytes;
 use client::Client;
 use key_files::backup_entry::{EntrySortKey, KeyOrSequenceKind};
-use kvserver::machine::{BackupRecord, KeyExpiry, backup_records};
+use kvserver::machine::{BackupRecord, KeyExpiry, backup_records, highest_revision};
 use kvserver::service::{BACKUP_PIECE_BYTES_MAX, BackupOperation, ReplicaBackupReply, ReplicaBackupRequest};
-use proto::{GroupId, GroupKnownSpaces, LeaseId, NodeId, ShardCopyId, ShardId, ShardState};
+use proto::{GroupId, GroupKnownSpaces, LeaseId, NodeId, ShardCopyId, ShardId, ShardSet, ShardState};
 use service_cli::Failure;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,6 +24,8 @@ const FAILURES_MAX: u32 = 3;
 pub(crate) struct PartialGroupSnapshot {
     /// The group's time, in milliseconds.
     pub(crate) time_ms: u64,
+    /// The highest revision or lease id.
+    pub(crate) highest_revision: u64,
     /// The spaces that the group knows.
     pub(crate) spaces: GroupKnownSpaces,
     pub(crate) shards: BTreeMap<ShardId, ShardState>,
@@ -52,6 +54,7 @@ impl PartialGroupSnapshot {
     pub(crate) fn new(folder: &Path) -> Result<Self, Failure> {
         Ok(Self {
             time_ms: 0,
+            highest_revision: 0,
             spaces: GroupKnownSpaces::default(),
             shards: BTreeMap::new(),
             keys: EntrySpool::new(folder)?,
@@ -67,6 +70,7 @@ impl PartialGroupSnapshot {
     /// If this build cannot decode it, or the disk write fails.
     pub(crate) fn apply_chunk(&mut self, piece: &[u8]) -> Result<(), Failure> {
         let unread = |why| Failure::Failed(format!("the nodes run another build than this one: {why}"));
+        self.highest_revision = self.highest_revision.max(highest_revision(piece).map_err(unread)?.0);
         for record in backup_records(piece).map_err(unread)? {
             let place = |kind, shard: ShardId, space: proto::SpaceId, key: &[u8]| EntrySortKey {
                 kind,
@@ -162,7 +166,17 @@ pub(super) async fn send_backup_request(
     (node, group): (NodeId, GroupId),
     ask: BackupOperation,
 ) -> Result<ReplicaBackupReply, BackupCopyError> {
-    let question = Bytes::from(proto::encode(&ReplicaBackupRequest { node, group, ask }));
+    send_without_shards(client, (node, group), ask, &ShardSet::default()).await
+}
+
+/// As [`send_backup_request`]; see [`ReplicaBackupRequest::encode_without_shards`].
+pub(super) async fn send_without_shards(
+    client: &Client,
+    (node, group): (NodeId, GroupId),
+    ask: BackupOperation,
+    lost: &ShardSet,
+) -> Result<ReplicaBackupReply, BackupCopyError> {
+    let question = Bytes::from(ReplicaBackupRequest { node, group, ask }.encode_without_shards(lost));
     let sent = Instant::now();
     let answer = client.post(PATH, question).await;
     tracing::trace!(%node, %group, ?ask, took = ?sent.elapsed(), "a backup request has ended");

@@ -27,6 +27,11 @@ pub(crate) struct BackupInventory {
 }
 
 impl BackupInventory {
+    /// Whether [`read`](Self::read) finds anything in the space `name`.
+    pub(super) fn needs_space(name: &str) -> bool {
+        [chunks::SPACE, CLOCK_SPACE, access::SPACE].contains(&name) || !blob_owners(name).is_empty()
+    }
+
     /// Reads all `entries`, which are in these `spaces`. `visit` sees each key with its space and value.
     pub(crate) async fn read(
         spaces: &[SpaceJson],

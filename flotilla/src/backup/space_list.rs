@@ -6,14 +6,57 @@
 use super::error::BackupCopyError;
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
 use client::Client;
-use kvserver::service::{SpaceJson, SpacesJson};
+use futures_util::future::join_all;
+use kvserver::service::{ClusterRoutingView, SpaceJson, SpacesJson};
 use proto::{GroupKnownSpaces, SpaceId};
 use service_cli::{Failure, NodesFlag};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long a node may take to catch up with the controller before the next is tried.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a backup tries to get a list that the controller confirms.
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Fetches the spaces for one backup, with or without the controller.
+pub(crate) struct SpaceListFetcher<'a> {
+    /// The nodes named on the command line.
+    named: &'a NodesFlag,
+    is_controller_silent: Cell<bool>,
+}
+
+impl<'a> SpaceListFetcher<'a> {
+    pub(super) fn new(named: &'a NodesFlag) -> Self {
+        Self { named, is_controller_silent: Cell::new(false) }
+    }
+
+    /// The controller's list, or else the latest that a node knows. The caller compares it with the groups' own.
+    pub(super) async fn fetch(&self, client: &Client) -> Result<Vec<SpaceJson>, BackupCopyError> {
+        if !self.is_controller_silent.get() {
+            match tokio::time::timeout(CONTROLLER_TIMEOUT, fetch_latest_spaces(client, self.named)).await {
+                Ok(Err(BackupCopyError::Transient(_))) | Err(_) => self.is_controller_silent.set(true),
+                Ok(result) => return result,
+            }
+            tracing::warn!(
+                "the controller does not answer: the backup has the spaces as the nodes last knew them"
+            );
+        }
+        let epochs = node_addresses(client, self.named).await?.into_iter().map(|node| async {
+            let asking = AdminConnectionArgs::for_nodes(node.into(), NODE_TIMEOUT);
+            let view: ClusterRoutingView =
+                admin::get_from_any_node(&asking, AdminRequest::new_get("/v1/cluster")).await.ok()?;
+            Some((view.epoch, asking))
+        });
+        let latest = join_all(epochs).await.into_iter().flatten().max_by_key(|(epoch, _)| *epoch);
+        let (_, asking) =
+            latest.ok_or_else(|| BackupCopyError::Transient("no node lists the spaces".to_owned()))?;
+        let listed =
+            admin::get_from_any_node::<SpacesJson>(&asking, AdminRequest::new_get("/v1/spaces")).await;
+        Ok(listed.map_err(|failure| BackupCopyError::Transient(failure.to_string()))?.spaces)
+    }
+}
 
 /// The current spaces, from the first node that confirms it is up to date. The nodes `named` on the command line come first,
 /// since the others may be unreachable from here.
@@ -24,9 +67,7 @@ pub(super) async fn fetch_latest_spaces(
     client: &Client,
     named: &NodesFlag,
 ) -> Result<Vec<SpaceJson>, BackupCopyError> {
-    let mut nodes = named.seed_addresses()?;
-    let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
-    nodes.extend(others.filter(|node| !nodes.contains(node)).collect::<Vec<_>>());
+    let mut nodes = node_addresses(client, named).await?;
     let mut why = String::new();
     for _ in 0..nodes.len() {
         match fetch_spaces_from(nodes.join(",")).await {
@@ -36,6 +77,13 @@ pub(super) async fn fetch_latest_spaces(
         nodes.rotate_left(1);
     }
     Err(BackupCopyError::Transient(why))
+}
+
+async fn node_addresses(client: &Client, named: &NodesFlag) -> Result<Vec<String>, BackupCopyError> {
+    let mut nodes = named.seed_addresses()?;
+    let others = client.cluster().await?.nodes.into_iter().map(|node| node.http);
+    nodes.extend(others.filter(|node| !nodes.contains(node)).collect::<Vec<_>>());
+    Ok(nodes)
 }
 
 /// The spaces according to the first reachable of `nodes`.

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::marker::PhantomData;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -32,6 +33,8 @@ pub(crate) struct EntrySpool<T> {
     last: Option<EntrySortKey>,
     /// For each cleared shard, the first run that still counts.
     cleared: BTreeMap<u32, usize>,
+    /// The byte ranges that hold entries of only one space and run. All but the last fill a read buffer.
+    extents: Vec<(u32, Range<u64>)>,
     of: PhantomData<T>,
 }
 
@@ -57,6 +60,7 @@ impl<T: Encodable> EntrySpool<T> {
             runs: Vec::new(),
             last: None,
             cleared: BTreeMap::new(),
+            extents: Vec::new(),
             of: PhantomData,
         })
     }
@@ -66,12 +70,20 @@ impl<T: Encodable> EntrySpool<T> {
     /// # Errors
     /// If the write fails.
     pub(crate) fn add_entry(&mut self, place: EntrySortKey, held: Option<T>) -> Result<(), Failure> {
-        if self.last.as_ref().is_none_or(|last| *last >= place) {
-            self.runs.push(self.bytes);
+        let (start, begins_run) = (self.bytes, self.last.as_ref().is_none_or(|last| *last >= place));
+        if begins_run {
+            self.runs.push(start);
         }
         let entry = BackupEntryOrTombstone { place, held };
         self.bytes +=
             entry.write_entry(&mut self.file).map_err(|error| spool_failure(&self.folder, &error))?;
+        match self.extents.last_mut() {
+            Some((space, extent)) if *space == entry.place.space && !begins_run => extent.end = self.bytes,
+            _ => {
+                self.extents.pop_if(|(_, extent)| extent.end - extent.start < READ_BYTES as u64);
+                self.extents.push((entry.place.space, start..self.bytes));
+            }
+        }
         self.last = Some(entry.place);
         Ok(())
     }
@@ -87,6 +99,17 @@ impl<T: Encodable> EntrySpool<T> {
     /// # Errors
     /// If the disk fails.
     pub(crate) fn read_sorted(&mut self) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Failure> {
+        self.read_spaces(|_| true)
+    }
+
+    /// As [`read_sorted`](Self::read_sorted), but skips most entries of the spaces that are not wanted. The caller must ignore the
+    /// rest of them, which may be outdated.
+    pub(crate) fn read_spaces(
+        &mut self,
+        is_wanted: impl Fn(u32) -> bool,
+    ) -> Result<PeekableEntries<EntryMerger<SpoolRunReader<T>>>, Failure> {
+        let skipped = self.extents.iter().filter(|(space, _)| !is_wanted(*space));
+        let gaps = Arc::new(BTreeMap::from_iter(skipped.map(|(_, extent)| (extent.start, extent.end))));
         let file = self.file.flush().and_then(|()| self.file.get_ref().try_clone());
         let (file, cleared) = (
             Arc::new(file.map_err(|error| spool_failure(&self.folder, &error))?),
@@ -94,7 +117,10 @@ impl<T: Encodable> EntrySpool<T> {
         );
         let ends = self.runs.iter().skip(1).copied().chain([self.bytes]);
         let runs = self.runs.iter().zip(ends).enumerate().map(|(number, (&at, end))| SpoolRunReader {
-            bytes: BufReader::with_capacity(READ_BYTES, FileRangeReader { file: file.clone(), at, end }),
+            bytes: BufReader::with_capacity(
+                READ_BYTES,
+                FileRangeReader { file: file.clone(), at, end, gaps: gaps.clone() },
+            ),
             folder: self.folder.clone(),
             number,
             cleared: cleared.clone(),
@@ -111,11 +137,17 @@ struct FileRangeReader {
     file: Arc<File>,
     at: u64,
     end: u64,
+    /// The starts and ends of ranges to skip. None crosses `end`.
+    gaps: Arc<BTreeMap<u64, u64>>,
 }
 
 impl Read for FileRangeReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let left = usize::try_from(self.end - self.at).unwrap_or(usize::MAX);
+        while let Some(end) = self.gaps.get(&self.at).filter(|_| self.at < self.end) {
+            self.at = *end;
+        }
+        let end = self.gaps.range(self.at..self.end).next().map_or(self.end, |(start, _)| *start);
+        let left = usize::try_from(end - self.at).unwrap_or(usize::MAX);
         let most = into.len().min(left);
         let read = self.file.read_at(&mut into[..most], self.at)?;
         self.at += read as u64;
@@ -147,5 +179,25 @@ impl<T: Encodable> SortedEntrySource for SpoolRunReader<T> {
                 return Ok(entry);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Skipping a large space leaves the latest entries of the others, wherever runs begin and end.
+    #[test]
+    fn large_spaces_are_skipped() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut spool = EntrySpool::new(folder.path()).unwrap();
+        for (number, (shard, space)) in (0_u8..).zip([(0, 0), (0, 1), (1, 0), (1, 0), (1, 1), (0, 1), (2, 0)])
+        {
+            let value = vec![number; if space == 0 { READ_BYTES } else { 1 }];
+            spool.add_entry(EntrySortKey { shard, space, ..EntrySortKey::default() }, Some(value)).unwrap();
+        }
+        let mut entries = spool.read_spaces(|space| space == 1).unwrap();
+        let values = std::iter::from_fn(|| entries.next_if(|_| true).unwrap()).map(|(_, value)| value[0]);
+        assert_eq!(Vec::from_iter(values), [5, 4]);
     }
 }

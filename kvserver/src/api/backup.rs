@@ -37,8 +37,8 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-/// The maximum request size.
-const REQUEST_BYTES_MAX: usize = 1 << 10;
+/// The maximum request size, with a set of all shards.
+const REQUEST_BYTES_MAX: usize = 10 << 10;
 
 /// How long a replica may take to answer.
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,10 +6,16 @@
 use super::KvMachine;
 use super::chunk::{self, MachineStateRecord};
 use super::copy::{IncrementalCopyState, MachineMetadata};
-use super::records::{ALIVE, EXPIRY, KeyExpiryRule, LeaseTimer, SEQUENCE, parse_be_u64, parse_space_key};
+use super::records::{
+    ALIVE, EXPIRY, KeyExpiryRule, LeaseTimer, PREPARED, SEQUENCE, decode_prepared_step, parse_be_u64,
+    parse_space_key,
+};
 use super::shard::Shard;
 use super::shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused};
-use proto::{Epoch, GroupKnownSpaces, LeaseId, ShardCopyId, ShardId, ShardState, SpaceId, Version};
+use proto::{
+    Epoch, GroupKnownSpaces, LeaseId, ShardCopyId, ShardId, ShardSet, ShardState, SpaceId, TransactionStep,
+    Version,
+};
 use raftstore::SnapshotChunk;
 
 /// When a key expires.
@@ -100,8 +106,12 @@ impl KvMachine {
     }
 
     /// As [`served_shard_epochs`](Self::served_shard_epochs); `None` while a transaction locks any key in this group.
-    pub(crate) fn served_shards_if_unlocked(&self) -> Option<Vec<(ShardId, Epoch)>> {
-        (self.usage().held == 0).then(|| self.served_shard_epochs())
+    /// Those that one of the `lost` shards decides do not count.
+    pub(crate) fn served_shards_if_unlocked(&self, lost: &ShardSet) -> Option<Vec<(ShardId, Epoch)>> {
+        let is_stranded = |(key, record)| matches!(decode_prepared_step(key, record), Some(TransactionStep::Prepare { decider, .. }) if lost.contains(decider));
+        let mut prepared = self.shards.values().flat_map(|shard| shard.system_records_under(&[PREPARED]));
+        (self.usage().held == 0 || !lost.is_empty() && prepared.all(is_stranded))
+            .then(|| self.served_shard_epochs())
     }
 
     /// The served shards, each with the epoch of the move that brought it.

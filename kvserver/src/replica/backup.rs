@@ -81,7 +81,12 @@ fn encode_backup_reply(word: &ReplicaBackupReply) -> Bytes {
 }
 
 impl Replica {
-    async fn handle_backup_request(&self, ask: BackupOperation, link_allowance: Duration) -> Bytes {
+    async fn handle_backup_request(
+        &self,
+        ask: BackupOperation,
+        lost: &ShardSet,
+        link_allowance: Duration,
+    ) -> Bytes {
         let confirm_timeout = CONFIRM_TIMEOUT + link_allowance;
         match ask {
             BackupOperation::Begin(copy) => {
@@ -111,13 +116,13 @@ impl Replica {
                 encode_backup_reply(&ReplicaBackupReply::Done)
             }
             BackupOperation::Hold { time_ms: 0, .. } => {
-                let drained = self.drain_transactions(link_allowance).await;
+                let drained = self.drain_transactions(lost, link_allowance).await;
                 encode_backup_reply(
                     &drained.map_or_else(ReplicaBackupReply::Refused, |()| ReplicaBackupReply::Done),
                 )
             }
             BackupOperation::Hold { hold, time_ms } => encode_backup_reply(&match self
-                .pause_writes(hold, pause_duration(time_ms, link_allowance))
+                .pause_writes(hold, lost, pause_duration(time_ms, link_allowance))
                 .await
             {
                 Ok(()) => ReplicaBackupReply::Held,
@@ -127,25 +132,25 @@ impl Replica {
                 }
             }),
             BackupOperation::Release(hold) => {
-                encode_backup_reply(&self.resume_writes(hold, confirm_timeout).await)
+                encode_backup_reply(&self.resume_writes(hold, lost, confirm_timeout).await)
             }
         }
     }
 
     /// Rejects prepares, and waits until no transaction locks a key.
-    async fn drain_transactions(&self, link_allowance: Duration) -> Result<(), String> {
+    async fn drain_transactions(&self, lost: &ShardSet, link_allowance: Duration) -> Result<(), String> {
         self.leading_term()?;
         let until = self.gate.begin_drain(link_allowance)?;
         let late = |_| "transactions did not finish in time".to_owned();
-        timeout_at(until, self.wait_until_unlocked()).await.map_err(late)?.map(drop)
+        timeout_at(until, self.wait_until_unlocked(lost)).await.map_err(late)?.map(drop)
     }
 
     /// Pauses writes, and waits until none is in flight and no transaction locks a key.
-    async fn pause_writes(&self, hold: u64, time: Duration) -> Result<(), String> {
+    async fn pause_writes(&self, hold: u64, lost: &ShardSet, time: Duration) -> Result<(), String> {
         let until = Instant::now() + time;
         self.gate.pause_writes(hold, self.leading_term()?, time).await?;
         let late = |_| "writes did not pause in time".to_owned();
-        let shards = timeout_at(until, self.wait_until_unlocked()).await.map_err(late)??;
+        let shards = timeout_at(until, self.wait_until_unlocked(lost)).await.map_err(late)??;
         self.gate.mark_quiescent(hold, shards)
     }
 
@@ -158,7 +163,7 @@ impl Replica {
     }
 
     /// Returns the served shards once all proposed writes are applied and no transaction locks a key.
-    async fn wait_until_unlocked(&self) -> Result<Vec<(ShardId, Epoch)>, String> {
+    async fn wait_until_unlocked(&self, lost: &ShardSet) -> Result<Vec<(ShardId, Epoch)>, String> {
         // Writes whose callers have gone may still be in flight to the log. A later command is applied after them.
         let nothing = Command::Own { shards: ShardSet::default(), epoch: INITIAL_EPOCH };
         let proposed = self.group.propose(Bytes::from(proto::encode(&nothing))).await;
@@ -166,7 +171,9 @@ impl Replica {
         let mut applied = self.group.applied();
         loop {
             applied.borrow_and_update();
-            if let Some(shards) = self.group.try_read_stale(KvMachine::served_shards_if_unlocked).flatten() {
+            if let Some(shards) =
+                self.group.try_read_stale(|machine| machine.served_shards_if_unlocked(lost)).flatten()
+            {
                 return Ok(shards);
             }
             applied.changed().await.map_err(|_| "the replica has stopped".to_owned())?;
@@ -175,9 +182,14 @@ impl Replica {
 
     /// Resumes writes and reports whether the group stayed quiescent: no other node led since the pause began, and no shard
     /// arrived.
-    async fn resume_writes(&self, hold: u64, confirm_timeout: Duration) -> ReplicaBackupReply {
+    async fn resume_writes(
+        &self,
+        hold: u64,
+        lost: &ShardSet,
+        confirm_timeout: Duration,
+    ) -> ReplicaBackupReply {
         let term = self.group.status().term;
-        let shards = self.group.try_read_stale(KvMachine::served_shards_if_unlocked).flatten();
+        let shards = self.group.try_read_stale(|machine| machine.served_shards_if_unlocked(lost)).flatten();
         let seems_still = self
             .gate
             .claim_pause_guard(hold)
@@ -206,10 +218,10 @@ impl LocalReplicas {
         question: &[u8],
         link_allowance: Duration,
     ) -> Result<Bytes, CallRejection> {
-        let question: ReplicaBackupRequest =
-            proto::decode(question).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
+        let (question, lost) =
+            ReplicaBackupRequest::decode_with_shards(question).map_err(CallRejection::Unsupported)?;
         Ok(match self.get(question.group) {
-            Some(replica) => replica.handle_backup_request(question.ask, link_allowance).await,
+            Some(replica) => replica.handle_backup_request(question.ask, &lost, link_allowance).await,
             None => encode_backup_reply(&ReplicaBackupReply::Refused(format!(
                 "{} has no replica here",
                 question.group

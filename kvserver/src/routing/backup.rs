@@ -15,8 +15,9 @@ impl GroupRequestRouter {
         question: Bytes,
         deadline: Instant,
     ) -> Result<Bytes, Error> {
-        let ReplicaBackupRequest { node, group, .. } =
-            proto::decode(&question).map_err(|error| Error::new(Code::BadRequest, error.to_string()))?;
+        let (ReplicaBackupRequest { node, group, .. }, _) =
+            ReplicaBackupRequest::decode_with_shards(&question)
+                .map_err(|why| Error::new(Code::BadRequest, why))?;
         let unavailable = |why: String| Error::new(Code::Unavailable, format!("{node}: {why}"));
         if node == self.host.node() {
             let answered =

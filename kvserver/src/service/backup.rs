@@ -9,7 +9,7 @@
 //! group; if it disappears, each hold and copy expires.
 
 use bincode::{Decode, Encode};
-use proto::{GroupId, NodeId, ShardCopyId};
+use proto::{GroupId, NodeId, ShardCopyId, ShardSet};
 
 /// The longest write pause, in milliseconds.
 pub const HOLD_MS_MAX: u32 = 2_000;
@@ -26,6 +26,20 @@ pub struct ReplicaBackupRequest {
     pub group: GroupId,
     /// The operation.
     pub ask: BackupOperation,
+}
+
+impl ReplicaBackupRequest {
+    /// Encodes the request. A hold and its release do not wait for the transactions that the `lost` shards decide. Builds below
+    /// level 4 reject a request that names any.
+    pub fn encode_without_shards(self, lost: &ShardSet) -> Vec<u8> {
+        if lost.is_empty() { proto::encode(&self) } else { proto::encode(&(self, lost)) }
+    }
+
+    /// Decodes a request with its lost shards.
+    pub(crate) fn decode_with_shards(bytes: &[u8]) -> Result<(Self, ShardSet), String> {
+        let plain = proto::decode(bytes).map(|request| (request, ShardSet::default()));
+        plain.or_else(|error| proto::decode(bytes).map_err(|_| error.to_string()))
+    }
 }
 
 /// A backup operation. Each is idempotent.
@@ -111,6 +125,10 @@ mod tests {
             assert_eq!(proto::encode(&question(ask)), bytes, "{ask:?}");
             assert_eq!(proto::decode(&bytes), Ok(question(ask)));
         }
+        let (release, lost) =
+            (question(BackupOperation::Release(6)), ShardSet::from_iter([proto::ShardId(2)]));
+        assert_eq!(release.encode_without_shards(&lost), [1, 1, 2, 4, 6, 1, 4]);
+        assert_eq!(ReplicaBackupRequest::decode_with_shards(&[1, 1, 2, 4, 6, 1, 4]), Ok((release, lost)));
         for (word, bytes) in [
             (ReplicaBackupReply::Begun { bytes: 9 }, vec![1, 0, 9]),
             (ReplicaBackupReply::Piece { bytes: vec![8, 9], remaining: 1 }, vec![1, 1, 2, 8, 9, 1]),

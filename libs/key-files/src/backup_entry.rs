@@ -128,9 +128,9 @@ impl<T: Encodable> BackupEntryOrTombstone<T> {
     }
 }
 
-/// Reads up to `length` bytes, allocating only for bytes that exist.
+/// Reads up to `length` bytes, allocating little beyond the bytes that exist.
 fn read_up_to(from: &mut impl Read, length: u32) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(length.min(2 << 10) as usize);
     from.take(length.into()).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
     Ok(bytes)
 }

@@ -1,0 +1,79 @@
+#!/usr/bin/env python3
+"""Measures `flotilla backup` with default options: its speed on an idle cluster, and the p99 of puts while it runs.
+
+Three nodes and the command share this machine and its disk. Values are random hex digits, which take longest to compress.
+Rounds with and without a backup alternate, and backups follow each other throughout a round. It takes under two minutes, and
+exits with 1 below 50 MiB/s, or if the median p99 rises by more than half.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shutil
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from statistics import median
+
+import harness
+
+ROUNDS = 3
+MIB = 1 << 20
+
+
+def fill(cluster: harness.Cluster, options: argparse.Namespace) -> None:
+    path = cluster.folder / "keys.tsv"
+    with path.open("w") as file:
+        for number in range(options.mib * MIB // options.value_bytes):
+            file.write(f"data/{number}\t{os.urandom(options.value_bytes // 2).hex()}\n")
+    cluster.command("kv", "import", str(path))
+    path.unlink()
+    cluster.command("bench", "load", "--keys=1000", "--fill")
+    os.sync()
+
+
+def back_up(cluster: harness.Cluster) -> float:
+    """MiB per second, from the command's start to its exit."""
+    folder, began = cluster.folder / "backup", time.monotonic()
+    size = json.loads(cluster.command("backup", str(folder), "--output=json"))["bytes"]
+    seconds = time.monotonic() - began
+    shutil.rmtree(folder)
+    return float(size / MIB / seconds)
+
+
+def put_p99_ms(cluster: harness.Cluster, rate: int, seconds: int) -> float:
+    flags = ["--workloads=put", "--keys=1000", f"--rate={rate}", f"--seconds={seconds}", "--output=json"]
+    return float(json.loads(cluster.command("bench", "load", *flags).splitlines()[-1])["p99_ms"])
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", help="an optimised flotilla")
+    parser.add_argument("--mib", type=int, default=64, help="the size of all values")
+    parser.add_argument("--value-bytes", type=int, default=1024)
+    parser.add_argument("--rate", type=int, default=1000, help="puts per second")
+    parser.add_argument("--port", type=int, default=17400, help="the first of six ports")
+    options = parser.parse_args()
+    with harness.Cluster(options.binary, {"http": options.port, "peer": options.port + 3}) as cluster:
+        cluster.start_nodes()
+        fill(cluster, options)
+        idle, alone, beside = [], [], []
+        for _ in range(ROUNDS):
+            alone.append(put_p99_ms(cluster, options.rate, 6))
+            idle.append(back_up(cluster))
+            with ThreadPoolExecutor() as pool:
+                load = pool.submit(put_p99_ms, cluster, options.rate, 16)
+                loaded = back_up(cluster)
+                while not load.done():
+                    back_up(cluster)
+            beside.append(load.result())
+            print(f"idle {idle[-1]:.0f} MiB/s, under load {loaded:.1f}; p99 {alone[-1]:.2f} ms, then {beside[-1]:.2f}")
+    ratio = median(beside) / median(alone)
+    print(f"median: {median(idle):.0f} MiB/s, and {ratio:.2f} times the p99")
+    return int(median(idle) < 50 or ratio > 1.5)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,186 @@
+//! Paces a backup: by the user's rate, or else by whether clients use the cluster.
+//!
+//! An idle cluster is copied at full speed. On a busy one the command works in small steps, and rests for a multiple of the time
+//! that each took, so it also slows down when the nodes or its own machine do.
+
+use client::Client;
+use cluster_health::ScrapedMetrics;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+/// The bytes between two rests. Copying them blocks a replica's state machine for under a millisecond.
+pub(super) const SMALL_STEP_BYTES: u32 = 128 << 10;
+
+/// How many times as long as its last step the command rests on a busy cluster.
+const REST_FACTOR: u32 = 15;
+
+/// Rests never slow the command below this rate. On a distant link most of a step is waiting, which costs the nodes nothing.
+const BYTES_PER_SECOND_MIN: u64 = 8 << 20;
+
+/// A node that executes more operations is busy. The services' own background work stays below it.
+const IDLE_OPERATIONS_PER_SECOND_MAX: f64 = 50.0;
+
+/// The time between the first two readings of a node's metrics, and between later ones.
+const FIRST_SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// See the [module](self).
+pub(crate) struct BackupPacer {
+    /// The user's rate, or the lowest adaptive one.
+    bytes_per_second: u64,
+    /// `None` if the user set a rate.
+    activity: Option<ClientActivityMonitor>,
+    step_began_at: Instant,
+    rest_ends_at: Instant,
+}
+
+impl BackupPacer {
+    /// A pacer for the cluster of `client`; `rate` is in bytes per second.
+    pub(crate) fn new(client: &Client, rate: Option<u64>) -> Self {
+        rate.map_or_else(|| Self::adaptive(ClientActivityMonitor::start(client)), Self::at_rate)
+    }
+
+    /// A pacer that never rests.
+    pub(crate) fn unlimited() -> Self {
+        Self::adaptive(ClientActivityMonitor::default())
+    }
+
+    pub(super) fn at_rate(bytes_per_second: u64) -> Self {
+        let now = Instant::now();
+        Self { bytes_per_second, activity: None, step_began_at: now, rest_ends_at: now }
+    }
+
+    fn adaptive(activity: ClientActivityMonitor) -> Self {
+        Self { activity: Some(activity), ..Self::at_rate(BYTES_PER_SECOND_MIN) }
+    }
+
+    #[cfg(test)]
+    pub(super) fn for_busy_cluster() -> Self {
+        Self::adaptive(ClientActivityMonitor { nodes: vec![Arc::default()], samplers: JoinSet::new() })
+    }
+
+    pub(super) fn is_at_full_speed(&self) -> bool {
+        self.activity.as_ref().is_some_and(ClientActivityMonitor::is_idle)
+    }
+
+    /// Doubles the lowest adaptive rate. The user's rate stays.
+    pub(super) fn speed_up(&mut self) {
+        if self.activity.is_some() {
+            self.bytes_per_second = self.bytes_per_second.saturating_mul(2);
+            tracing::debug!(self.bytes_per_second, "doubling the lowest copy rate to keep up with writes");
+        }
+    }
+
+    /// Ends a step of `bytes`.
+    pub(super) fn charge(&mut self, bytes: u64) {
+        let now = Instant::now();
+        let work = now - std::mem::replace(&mut self.step_began_at, now);
+        let time_at_rate = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
+        self.rest_ends_at = match &self.activity {
+            None => (self.rest_ends_at + time_at_rate).max(now),
+            Some(activity) if activity.is_idle() => now,
+            Some(_) => self.rest_ends_at.max(now + time_at_rate.saturating_sub(work).min(work * REST_FACTOR)),
+        };
+    }
+
+    /// Rests for at most `timeout`; returns whether the next step is due.
+    pub(super) async fn wait_until_due(&mut self, timeout: Duration) -> bool {
+        let rest = self.rest_ends_at.saturating_duration_since(Instant::now());
+        // Even a timer that is due waits for the next millisecond.
+        if !rest.is_zero() {
+            sleep(rest.min(timeout)).await;
+        }
+        self.step_began_at = Instant::now();
+        rest <= timeout
+    }
+
+    /// Ends a step of `bytes`, and waits until the next is due.
+    pub(crate) async fn charge_and_wait(&mut self, bytes: u64) {
+        self.charge(bytes);
+        self.wait_until_due(Duration::MAX).await;
+    }
+}
+
+/// Follows each node in a task of its own, so that a silent node delays nothing.
+#[derive(Default)]
+struct ClientActivityMonitor {
+    nodes: Vec<Arc<NodeActivity>>,
+    samplers: JoinSet<()>,
+}
+
+#[derive(Default)]
+struct NodeActivity {
+    is_measured: AtomicBool,
+    is_busy: AtomicBool,
+}
+
+impl ClientActivityMonitor {
+    fn start(client: &Client) -> Self {
+        let mut monitor = Self::default();
+        for node in &client.cached_cluster().nodes {
+            let activity = Arc::<NodeActivity>::default();
+            monitor.samplers.spawn(sample_node(client.clone(), node.http.clone(), activity.clone()));
+            monitor.nodes.push(activity);
+        }
+        monitor
+    }
+
+    /// The cluster counts as busy while most nodes cannot be measured from here.
+    fn is_idle(&self) -> bool {
+        let measured = self.nodes.iter().filter(|node| node.is_measured.load(Ordering::Relaxed));
+        2 * measured.clone().count() >= self.nodes.len()
+            && !measured.into_iter().any(|node| node.is_busy.load(Ordering::Relaxed))
+    }
+}
+
+async fn sample_node(client: Client, address: String, activity: Arc<NodeActivity>) {
+    let (mut before, mut interval) = (count_operations(&client, &address).await, FIRST_SAMPLE_INTERVAL);
+    loop {
+        let began_at = Instant::now();
+        sleep(std::mem::replace(&mut interval, SAMPLE_INTERVAL)).await;
+        let count = count_operations(&client, &address).await;
+        let rate =
+            count.zip(before).map(|(count, before)| (count - before) / began_at.elapsed().as_secs_f64());
+        tracing::debug!(address, ?rate, "measured a node's operations per second");
+        activity.is_busy.store(rate > Some(IDLE_OPERATIONS_PER_SECOND_MAX), Ordering::Relaxed);
+        activity.is_measured.store(rate.is_some(), Ordering::Relaxed);
+        before = count;
+    }
+}
+
+async fn count_operations(client: &Client, address: &str) -> Option<f64> {
+    const COUNTER: &str = "flotilla_shard_operations_total";
+    let page = client.look(address, "/metrics").await.ok()?;
+    let lines = str::from_utf8(&page).ok()?.split_inclusive('\n').filter(|line| line.starts_with(COUNTER));
+    Some(
+        ScrapedMetrics::parse_prometheus_text(&String::from_iter(lines))
+            .sum_series(COUNTER)
+            .unwrap_or_default(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The milliseconds of rest after a MiB that took `work_ms`.
+    async fn rest_ms(mut pacer: BackupPacer, work_ms: u64) -> u128 {
+        sleep(Duration::from_millis(work_ms)).await;
+        let began_at = Instant::now();
+        pacer.charge_and_wait(1 << 20).await;
+        began_at.elapsed().as_millis()
+    }
+
+    /// The command rests only on a busy cluster, in proportion to its work and down to the lowest rate; a user's rate always holds.
+    #[tokio::test(start_paused = true)]
+    async fn rests_follow_the_work() {
+        assert_eq!(rest_ms(BackupPacer::unlimited(), 2).await, 0);
+        for (work_ms, expected_ms) in [(2, 30), (4, 60), (100, 25), (500, 0)] {
+            assert_eq!(rest_ms(BackupPacer::for_busy_cluster(), work_ms).await, expected_ms);
+        }
+        assert_eq!(rest_ms(BackupPacer::at_rate(1 << 20), 2).await, 998);
+    }
+}
