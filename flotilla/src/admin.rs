@@ -43,6 +43,9 @@ const EPOCH_AHEAD: &str = "epoch_ahead";
 /// Error code for a route that the node does not serve.
 const UNKNOWN_PATH: &str = "unknown_path";
 
+/// Error code for a request that needs a finished upgrade.
+const LEVEL_TOO_LOW: &str = "level_too_low";
+
 /// Maximum response size.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
@@ -140,6 +143,20 @@ pub(crate) async fn get_if_served<T: DeserializeOwned>(
     match send_to_first_reachable(args, &asking).await? {
         AdminSuccessOrRejection::Success(body) => parse_json_response(&asking, &body).map(Some),
         AdminSuccessOrRejection::Rejection { code, .. } if code == UNKNOWN_PATH => Ok(None),
+        AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),
+    }
+}
+
+/// Sends a request; `false` if the node's release or the cluster's level does not support it.
+pub(crate) async fn send_if_supported(
+    args: &AdminConnectionArgs,
+    asking: &AdminRequest,
+) -> Result<bool, Failure> {
+    match send_to_first_reachable(args, asking).await? {
+        AdminSuccessOrRejection::Success(_) => Ok(true),
+        AdminSuccessOrRejection::Rejection { code, .. } if code == UNKNOWN_PATH || code == LEVEL_TOO_LOW => {
+            Ok(false)
+        }
         AdminSuccessOrRejection::Rejection { failure, .. } => Err(failure),
     }
 }

@@ -11,7 +11,7 @@ use std::path::Path;
 
 /// Accompanies the advice to change a node's id, after which the node refuses its data directory.
 pub(crate) const NEW_ID_ADVICE: &str = "a data directory keeps its first node id: if the cluster never formed, the directory holds no \
-                                        keys and can be removed";
+                                        keys and can be removed, but keep one that has ever served";
 
 /// Fails if this process cannot write to or create the data directory.
 pub(crate) fn check_data_writable(node: NodeId, data: &Path) -> Result<(), Failure> {

@@ -416,7 +416,7 @@ async fn put_keys(
             .iter()
             .any(|(name, prefix)| *name == space.name && place.key.starts_with(prefix.as_bytes()));
         let version = if is_numbered { version } else { 1 };
-        puts.start_put_at_version(home, place, ((value, stay), version), expect).await?;
+        puts.start_put(home, place, ((value, stay), version), expect).await?;
         if let Some(place) = puts.flush_if_due().await? {
             note.save_checkpoint(run, Some(place)).await?;
         }

@@ -12,6 +12,7 @@
 //!   moves      brings shards in and hands them out
 //!   transactions  atomic changes to many keys
 //!   watching   delivers changes to watchers
+//!   offline    reads the data directories of stopped nodes
 //!   tokens     access tokens
 //!   audit      who changed a key
 //!   gathering  what a request holds of its reply, and whether a group keeps it waiting
@@ -22,6 +23,7 @@ mod api;
 mod audit;
 mod compat;
 mod config;
+mod controller_rebuild;
 mod cut_off;
 mod encoded;
 mod error;
@@ -35,6 +37,8 @@ mod leadership;
 pub mod machine;
 pub mod moves;
 mod node;
+pub mod offline;
+mod partial_scan;
 mod permission;
 mod reconcile;
 mod rejection;
@@ -54,6 +58,7 @@ pub use config::{JoinConfig, NodeConfig};
 pub use error::{NodeStopReason, StartError};
 pub use http::{Config as HttpConfig, OriginChecker};
 pub use in_process::send_from_service;
+pub use machine::revision_floor;
 pub use node::{
     ChunkLane, Node, NodeDependencies, NodeRemovalHook, ReadinessHook, RouterFactory, ServiceHttpHooks,
     memory_bound,

@@ -37,11 +37,14 @@ mod lifecycle;
 mod load;
 mod locks;
 mod mutations;
+mod offline;
 mod outcome;
 mod ranges;
 mod record_index;
 mod records;
+mod recreation;
 mod resume_point;
+mod revision_floor;
 mod scan;
 mod session;
 mod shard;
@@ -63,9 +66,14 @@ pub use events::{KeyEventKind, ShardKeyEvent};
 pub(crate) use keys::meets_condition;
 pub(crate) use leases::{attached_keys_prefix, parse_attached_key};
 pub use lifecycle::DeferredFreeQueue;
+pub(crate) use offline::{TransactionPhase, TransactionTrace};
 pub(crate) use ranges::KeyRange;
 pub(crate) use records::{BULK_ID_BITS, BULK_PREPARE_MS, last_change_key};
+pub use recreation::RecreatedEntry;
+pub(crate) use recreation::recreation_piece;
 pub use resume_point::CopyResumePoint;
+pub(crate) use revision_floor::{REVISION_FLOOR_MAX, REVISION_FLOOR_MIN, floor_advance};
+pub use revision_floor::{highest_revision, revision_floor};
 pub use scan::ScanParams;
 pub use shard_copy::{SHARD_COPIES_MAX, ShardCopyEnded, ShardCopyRefused, ShardCopyStep};
 pub use transactions::TransactionRecoveryTask;
@@ -176,6 +184,11 @@ impl KvMachine {
     /// The machine's total size, from running counters.
     pub fn usage(&self) -> StoreUsage {
         self.total
+    }
+
+    /// The size of each shard that is served here.
+    pub(crate) fn served_shard_usage(&self) -> Vec<(ShardId, StoreUsage)> {
+        self.shards.keys().filter_map(|&id| Some((id, self.served_shard(id).ok()?.usage))).collect()
     }
 
     /// Looks up a key of the `default` space; `None` if it is absent or its shard is not served here.

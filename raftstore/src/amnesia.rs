@@ -2,6 +2,7 @@
 //! copy, or has dropped the replica that cast the votes.
 
 mod cell;
+pub(crate) mod cluster_id;
 pub(crate) mod disk_reset;
 mod disk_rollback;
 pub(crate) mod formation;

@@ -3,6 +3,7 @@
 //! Owns the startup order (disk, transport, groups) and the shutdown order (leadership transfer, groups, transport, disk). A
 //! failure in any of them fails the host for good: a node stops rather than guesses.
 
+mod cluster_id;
 mod dispatcher;
 mod formation;
 mod links;
@@ -26,7 +27,8 @@ use crate::runtime::WallClockSource;
 use crate::services::PeerRequestHandler;
 use crate::storage::{NodeIdentity, NodeStorage, StorageStats};
 use crate::transport::{
-    CallError, HandshakeError, LaneStats, PeerTransport, TransportConfig, TransportServer, TransportStats,
+    AdoptedCluster, CallError, HandshakeError, LaneStats, PeerTransport, TransportConfig, TransportServer,
+    TransportStats,
 };
 use bytes::Bytes;
 use dispatcher::InboundDispatcher;
@@ -66,6 +68,7 @@ pub struct Host {
     replicas: Arc<ReplicaRegistry>,
     dispatcher: Arc<InboundDispatcher>,
     generations: tokio::sync::Mutex<ReplicaGenerationTable>,
+    saved_cluster: tokio::sync::Mutex<Option<AdoptedCluster>>,
     continuity: Arc<DiskRollbackDetector>,
     /// Background tasks that run until the host stops.
     tasks: [AbortHandle; 5],
@@ -117,6 +120,7 @@ impl Host {
         let dispatcher = InboundDispatcher::new(formation, witness, transport.clone());
         let replicas = dispatcher.replicas.clone();
         let generations = tokio::sync::Mutex::new(ReplicaGenerationTable::load(&disk).await?);
+        let saved_cluster = cluster_id::load_identity(&disk, transport.identity()).await?.into();
         let server = transport.start_server(&config.listen, dispatcher.clone()).await.map_err(|error| {
             FatalNodeError::Listen { address: config.listen.clone(), why: error.to_string() }
         })?;
@@ -143,6 +147,7 @@ impl Host {
             replicas,
             dispatcher,
             generations,
+            saved_cluster,
             continuity,
             tasks,
             allows_quiescence,

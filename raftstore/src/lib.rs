@@ -93,6 +93,7 @@
 //! consensus/   between openraft and the machine: entries are made and applied, reads confirmed, the log compacted
 //! failover/    an election at once when a leader's process has crashed
 //! amnesia/     what keeps a node whose disk has forgotten something from voting as if it had not
+//! offline      replays the replicas of a stopped node, without a quorum
 //! storage/     log/ and snapshot/ of all groups, one writer for both
 //! capacity/    running short of disk or memory: the reserve, write admission, flow control
 //! transport/   frames between nodes, on lanes
@@ -124,6 +125,7 @@ mod locks;
 mod machine;
 pub mod mutation;
 mod network;
+mod offline;
 mod pause;
 mod probe;
 mod replicas;
@@ -133,6 +135,7 @@ mod storage;
 mod transport;
 mod types;
 
+pub use amnesia::cluster_id::stored_cluster_id;
 pub use amnesia::disk_reset::reset_disk;
 pub use amnesia::formation::has_formed;
 pub use capacity::admission::{ScarceResourceKind, WriteAdmissionGate};
@@ -151,6 +154,7 @@ pub use machine::{ApplyContext, LoadError, Machine, MachineCopyId, SnapshotChunk
 pub use network::{
     LinkConfig, LinkCounters, Listener, Network, SimulatedNetwork, Stream, TcpNetwork, WriteObserver,
 };
+pub use offline::{OfflineDisk, OfflineReplica, OfflineVoters};
 pub use pause::{ProcessPauseStopwatch, spawn_pause_detector};
 pub use probe::PeerAddressProbe;
 pub use replicas::ReplicaClaimGuard;

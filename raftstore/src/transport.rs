@@ -26,6 +26,7 @@ mod batch;
 mod call;
 mod chunk_call;
 mod chunk_limits;
+mod cluster_identity;
 mod commit_notice;
 mod config;
 mod crash_probe;
@@ -65,6 +66,7 @@ mod window;
 pub(crate) use append::ReplicationLogFloor;
 pub use call::CallError;
 pub use chunk_limits::CHUNK_MESSAGE_BYTES_MAX;
+pub(crate) use cluster_identity::{AdoptedCluster, ClusterClaim, ClusterIdentity};
 pub use config::TransportConfig;
 pub(crate) use crossed_pre_votes::CrossedPreVotes;
 pub use dissector::{RaftDissector, RaftMessage};
@@ -136,6 +138,7 @@ impl PeerTransport {
         let local = LocalNodeContext {
             node,
             cluster,
+            identity: Arc::default(),
             network,
             config: Arc::new(config),
             addresses: Arc::default(),
@@ -304,6 +307,10 @@ impl PeerTransport {
     fn request_lane(&self, peer: NodeId) -> Option<Arc<LaneCallQueue>> {
         let peer = lock_mutex(&self.peers).known.get(&peer)?.clone();
         Some(peer.lane_queue(&self.local, LaneKind::Request))
+    }
+
+    pub(crate) fn identity(&self) -> &ClusterIdentity {
+        &self.local.identity
     }
 
     pub(crate) fn round_trips(&self) -> &Arc<PeerRoundTrips> {

@@ -36,7 +36,7 @@ impl RestoreWriter {
         Self { taken_ms, in_flight: on_the_way, bytes: 0, last: None, noted }
     }
 
-    /// Starts writing a key to `client`'s space, subject to `expect`.
+    /// Starts writing a key to `client`'s space, subject to `expect`, and bringing it to at least `version`.
     ///
     /// # Errors
     /// If an earlier write failed.
@@ -44,7 +44,7 @@ impl RestoreWriter {
         &mut self,
         client: &Client,
         place: EntrySortKey,
-        held: ValueWithExpiry,
+        (held, version): (ValueWithExpiry, u64),
         expect: WritePrecondition,
     ) -> Result<(), Failure> {
         let bytes = place.key.len() + held.0.len();
@@ -54,7 +54,8 @@ impl RestoreWriter {
         self.bytes += bytes;
         let (client, key, taken_ms) = (client.clone(), place.key.clone(), self.taken_ms);
         self.in_flight.push(Box::pin(async move {
-            restore_key(&client, &key, held, expect, taken_ms).await.map(|()| bytes)
+            restore_key(&client, &key, held, expect, taken_ms).await?;
+            raise_version(&client, &key, version).await.map(|()| bytes)
         }));
         self.last = Some(place);
         Ok(())
@@ -90,6 +91,18 @@ impl RestoreWriter {
         self.noted = Instant::now();
         Ok(place)
     }
+}
+
+/// Appends nothing to a key until it has `version`.
+async fn raise_version(client: &Client, key: &[u8], version: u64) -> Result<(), Error> {
+    if version > 1
+        && let Some(found) = client.get(key).await?
+    {
+        for _ in found.version.0..version {
+            client.append_if(key, b"", WritePrecondition::Present).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn restore_key(

@@ -144,6 +144,14 @@ impl RecentEventBuffer {
         self.trim_history(HISTORY_BYTES_MAX);
     }
 
+    /// Skips to `revision` if that is ahead, and forgets all events. A copy learns the revision from its event, which no watch sees.
+    pub(super) fn skip_to(&mut self, revision: Revision) {
+        if revision > self.shard_revision() {
+            *self = Self { floor: revision.0 - 1, ..Self::default() };
+            self.push_event(KeyEventKind::Deleted, SpaceId::SYSTEM, b"");
+        }
+    }
+
     fn encode_oldest_block(&mut self) {
         let oldest = self.unencoded_events_after(Revision(0)).take(BLOCK_EVENTS);
         let block = FrontCodedBlock::encode(oldest.map(|event| ((event.change, event.space), event.key)));

@@ -16,6 +16,7 @@ use super::records::{
     LeaseTimer, encode_space_key, lease_lock_key, lease_record_key, parse_be_u64, parse_space_key,
     transaction_record_key,
 };
+use super::revision_floor::lease_number_floor;
 use super::shard::Shard;
 use super::system_writes::set_system_record;
 use super::{KvMachine, execute_write};
@@ -131,7 +132,8 @@ pub(super) fn execute_lease_operation(
     let mut left = FREED_PER_COMMAND_MAX;
     match word {
         LeaseCommand::Grant { ttl_ms } => {
-            let number = shard.system_record(&[COUNTER]).and_then(parse_be_u64).unwrap_or(0) + 1;
+            let last = shard.system_record(&[COUNTER]).and_then(parse_be_u64).unwrap_or(0);
+            let number = last.max(lease_number_floor(shard)) + 1;
             let (lease, term) = (LeaseId::new(id, number), renewed(ttl_ms.clamp(1, LEASE_TTL_MS_MAX)));
             set_system_record(id, shard, &[COUNTER], Some(&number.to_be_bytes()), copies);
             set_system_record(

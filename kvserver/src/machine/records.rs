@@ -16,7 +16,7 @@ use proto::{
 pub(super) const PREPARED: u8 = b'p';
 /// Followed by the transaction id. The value is a [`TransactionDecisionRecord`].
 pub(super) const DECIDED: u8 = b'd';
-/// How many leases were granted.
+/// The number of the last lease that was granted.
 pub(super) const COUNTER: u8 = b'n';
 /// Followed by the lease id. The value is a [`LeaseTimer`].
 pub(super) const ALIVE: u8 = b'l';
@@ -103,7 +103,7 @@ pub(super) fn transaction_record_key(kind: u8, transaction: TransactionId) -> [u
     key
 }
 
-fn parse_transaction_id(key: &[u8]) -> Option<TransactionId> {
+pub(super) fn parse_transaction_id(key: &[u8]) -> Option<TransactionId> {
     let id = key.get(1..)?.try_into().ok()?;
     Some(TransactionId(u128::from_le_bytes(id)))
 }

@@ -7,6 +7,7 @@ mod format;
 mod leases;
 mod lifecycle;
 mod reads;
+mod revision_floor;
 mod sessions;
 mod spaces;
 mod transactions;

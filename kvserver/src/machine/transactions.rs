@@ -18,6 +18,7 @@ use super::records::{
     decode_prepared_step, encode_prepared_record, parse_be_u64, scheduled_action, sequence_counter_key,
     transaction_record_key,
 };
+use super::revision_floor::raise_shard_revision;
 use super::shard::Shard;
 use super::system_writes::set_system_record;
 use super::{KvMachine, execute_write, leases};
@@ -384,6 +385,10 @@ fn apply_transaction_part(
     }
     part.ties.iter().for_each(|tie| leases::record_attached_shard(id, shard, tie, copies));
     for tally in &part.tallies {
+        if tally.space == SpaceId::SYSTEM {
+            raise_shard_revision(id, shard, Revision(tally.next), copies);
+            continue;
+        }
         let number = tally.next.to_be_bytes();
         set_system_record(
             id,

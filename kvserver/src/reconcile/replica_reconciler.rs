@@ -12,7 +12,7 @@ use crate::startup::known_peers::PersistedPeerList;
 use crate::startup::voter_readiness::VoterRecoveryReadinessGate;
 use proto::{ClusterMap, Epoch, GroupId, GroupView, Incarnation, NodeId, ShardId, ShardSet};
 use raftstore::{Disk, FatalNodeError, Group, Host, Member, RaftMemberAddresses, RaftRole};
-use shardctrler::{ControllerHandle, ControllerMachine};
+use shardctrler::{ControllerHandle, ControllerLineage, ControllerMachine};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,11 +91,15 @@ impl ReplicaReconciler {
         let node = self.host.node();
         if self.controller.was_removed() {
             let why = format!(
-                "{node} was removed from the cluster; to have it join again, start it with an empty data directory"
+                "{node} was removed from the cluster; to have it join again, give --data a new directory, and keep \
+                 this one until `flotilla status` shows that no data is lost"
             );
             return Err(FatalNodeError::Config(why));
         }
         check_cluster_shape(self.initial_shape, map)?;
+        if let Err(error) = self.host.save_cluster_id().await {
+            tracing::warn!(%node, %error, "cannot store the cluster's id; the next map retries");
+        }
         // The next write makes the disk no longer new, so its waiting state must be stored first.
         self.voter_readiness.save_waiting_flag(&self.disk).await?;
         let before = self.known_peers.as_ref();
@@ -147,15 +151,36 @@ impl ReplicaReconciler {
         let stored = self.host.stored_groups().into_iter().filter(|group| *group != GroupId::CONTROLLER);
         let held: BTreeSet<GroupId> = stored.chain(open).collect();
         for group in held.difference(&wanted) {
-            done &= self.drop_replica_if_safe(map, *group).await;
+            // The attributes are never older than the map.
+            let is_given_up = self.controller.attributes().borrow().given_up.contains_key(group);
+            done &= if is_given_up {
+                self.close_replica(*group).await
+            } else {
+                self.drop_replica_if_safe(map, *group).await
+            };
         }
         done
+    }
+
+    /// Stops a replica of a group that is given up; returns whether it did. Its data may be the last copy, and stays.
+    async fn close_replica(&self, group: GroupId) -> bool {
+        if self.replicas.remove_replica(group).is_some() {
+            tracing::warn!(%group, "the group is given up; its replica stays on the disk until `flotilla group forget {group}`");
+        }
+        self.host.close_group(group).await.is_ok()
     }
 
     /// Opens the controller's replica as a learner, or drops it; returns whether nothing is left to do. Its initial members
     /// open theirs at startup, and no other node opens one until the map knows the group.
     async fn reconcile_controller_replica(&self, map: &ClusterMap) -> bool {
         let Some(view) = map.groups.iter().find(|view| view.group == GroupId::CONTROLLER) else {
+            return true;
+        };
+        let Some(_alone) = self.controller.lock_replica(ControllerLineage::of(map.shard_map.epoch)).await
+        else {
+            tracing::warn!(
+                "a rebuild of the controller is unfinished: if it has ended, run `flotilla controller rebuild` again"
+            );
             return true;
         };
         let is_open = self.controller.group().is_some();

@@ -4,7 +4,7 @@
 //! raftstore keeps such a disk's replicas silent. Their data may still be the last copy, for example if several directories
 //! were restored or other nodes were lost. It is therefore wiped only once every group stored here has a leader confirmed by
 //! a quorum without this node. The node then stops, and wipes the directory at its next start. The others may be lost by
-//! then, so it first asks them again, from an in-memory host.
+//! then, so it first asks them again, from an in-memory host. The leaders of another cluster of the same name do not count.
 //!
 //! ```text
 //! flag "renewal"                  "due" until the directory is emptied
@@ -14,9 +14,9 @@
 use super::disk_cell::{DurableFlag, decode_checksummed, encode_checksummed, run_disk_task};
 use super::known_peers::PersistedPeerList;
 use crate::replica::LocalReplicas;
-use proto::{Epoch, GroupId, NodeId};
+use proto::{ClusterId, Epoch, GroupId, NodeId};
 use raftstore::{Disk, FatalNodeError, Host, HostConfig, Network, SimulatedDisk, WallClockSource};
-use shardctrler::{ControllerHandle, fetch_cluster_map, has_other_leader};
+use shardctrler::{ControllerHandle, fetch_extended_map, has_other_leader};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -47,9 +47,10 @@ pub(crate) async fn recheck_pending_wipe(
         return Ok(());
     }
     let known = PersistedPeerList::load(disk).await?.unwrap_or_default();
+    let cluster = raftstore::stored_cluster_id(disk).await?;
     let (memory, network, clock) = (Arc::new(SimulatedDisk::new()), network.clone(), clock.clone());
     let host = Host::start(config.clone(), memory, network, clock).await?;
-    let leaderless = leaderless_groups(&host, &known, groups).await;
+    let leaderless = leaderless_groups(&host, cluster, &known, groups).await;
     host.shutdown().await?;
     if leaderless.is_empty() {
         // From here on, the remains of an interrupted wipe are useless.
@@ -60,12 +61,21 @@ pub(crate) async fn recheck_pending_wipe(
     DUE.store_flag(disk, false).await
 }
 
-/// Those of `groups` that have no leader among the known nodes, even after waiting for an election.
-async fn leaderless_groups(host: &Host, known: &PersistedPeerList, mut groups: Vec<GroupId>) -> Vec<GroupId> {
+/// Those of `groups` that have no leader among the known nodes of `cluster`, even after waiting for an election.
+async fn leaderless_groups(
+    host: &Host,
+    cluster: Option<ClusterId>,
+    known: &PersistedPeerList,
+    mut groups: Vec<GroupId>,
+) -> Vec<GroupId> {
     let until = Instant::now() + CONFIRM_TIMEOUT;
     loop {
         for address in known.peers.values() {
-            let Ok(map) = fetch_cluster_map(host, address).await else { continue };
+            let Ok((map, extension)) = fetch_extended_map(host, address).await else { continue };
+            if cluster.is_none() || map.cluster_id() != cluster || !host.adopt_cluster(&map, extension.level)
+            {
+                continue;
+            }
             let mut left = Vec::new();
             for group in groups {
                 if !has_other_leader(host, &map, group).await {
@@ -200,6 +210,48 @@ mod tests {
         assert!(!wipe_if_pending(&disk, NodeId(1)).await.unwrap());
     }
 
+    fn host_config() -> HostConfig {
+        HostConfig {
+            cluster: "test".into(),
+            node: NodeId(1),
+            listen: "a:1".into(),
+            raft: RaftConfig::default(),
+            storage: StorageConfig::default(),
+            transport: TransportConfig::default(),
+        }
+    }
+
+    /// The leaders of another cluster of the same name justify no wipe, although they answer at a known address.
+    #[tokio::test(start_paused = true)]
+    async fn another_cluster_causes_no_wipe() {
+        let (world, clock) = (SimulatedNetwork::new(), Arc::new(SystemClock) as Arc<dyn WallClockSource>);
+        let (here, there) = (world.host("a"), world.host("10.0.0.2"));
+        let address = raftstore::RaftMemberAddresses { peer: "10.0.0.2:1".into(), http: "10.0.0.2:2".into() };
+        let config = crate::NodeConfig::founder("test", NodeId(2), [(NodeId(2), address.clone())].into());
+        let successor = crate::Node::start_within(
+            config,
+            Arc::new(SimulatedDisk::new()),
+            there.clone(),
+            there,
+            clock.clone(),
+        );
+        let successor = successor.await.unwrap();
+        successor.ready(Duration::from_secs(60)).await.unwrap();
+
+        let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
+        let old = Host::start(host_config(), disk.clone(), here.clone(), clock.clone()).await.unwrap();
+        old.form(&[(NodeId(1), Default::default())].into()).await.unwrap();
+        old.shutdown().await.unwrap();
+        PersistedPeerList { named: Epoch(7), peers: [(NodeId(2), address.peer)].into() }
+            .save(&disk)
+            .await
+            .unwrap();
+        save_wipe_groups(&disk, vec![GroupId(1)]).await.unwrap();
+        DUE.store_flag(&disk, true).await.unwrap();
+        recheck_pending_wipe(&disk, &host_config(), &here, &clock).await.unwrap();
+        assert!(!DUE.is_set(&disk).await.unwrap());
+    }
+
     /// A pending wipe is cancelled if no node confirms that the groups work without the disk, and proceeds unchecked if that
     /// was confirmed before.
     #[tokio::test(start_paused = true)]
@@ -207,14 +259,7 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::new());
         let peers = BTreeMap::from([(NodeId(2), "b:1".to_owned())]);
         PersistedPeerList { named: Epoch(7), peers }.save(&disk).await.unwrap();
-        let config = HostConfig {
-            cluster: "test".into(),
-            node: NodeId(1),
-            listen: "a:1".into(),
-            raft: RaftConfig::default(),
-            storage: StorageConfig::default(),
-            transport: TransportConfig::default(),
-        };
+        let config = host_config();
         let (network, clock) =
             (SimulatedNetwork::new().host("a"), Arc::new(SystemClock) as Arc<dyn WallClockSource>);
         for (groups, is_due) in [(vec![GroupId(1)], false), (vec![], true)] {

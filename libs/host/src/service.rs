@@ -76,6 +76,12 @@ pub trait Service: Send + Sync + 'static {
         true
     }
 
+    /// The prefix of the keys, in the space of its name, whose versions it shows as numbers of its own. A restore brings such a key
+    /// to the version that it had, with one write for each; all other keys start at version 1.
+    fn version_numbered_prefix(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Declares its parts. Called once at each node start, before the node serves.
     fn parts(&self, host: &Host) -> Parts;
 }

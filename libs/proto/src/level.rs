@@ -38,6 +38,12 @@ impl FormatLevel {
     /// Redis keys, members and values that exceed one record of the store.
     pub const LARGE_REDIS_DATA: Self = Self(4);
 
+    /// The cluster's id in the handshake between nodes.
+    pub const CLUSTER_ID: Self = Self(4);
+
+    /// Raising a shard's revision to a floor.
+    pub const REVISION_FLOOR: Self = Self(4);
+
     /// The highest that this build reads.
     pub const LATEST: Self = Self::CLUSTER_SETTINGS;
 }

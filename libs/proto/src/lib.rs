@@ -17,6 +17,7 @@
 mod access;
 mod address;
 mod batch;
+mod cluster_id;
 mod codec;
 mod compat;
 mod controller;
@@ -32,6 +33,7 @@ mod lifecycle;
 mod limits;
 mod operation;
 mod optimistic;
+mod rate_limit;
 pub mod request;
 mod settings;
 mod shard;
@@ -46,6 +48,7 @@ mod transaction_status;
 pub use access::{Caller, Right, SpaceAccessMode, permit};
 pub use address::{split_address, strip_url_scheme};
 pub use batch::{BatchReply, BatchRequest, Consistency, Item};
+pub use cluster_id::ClusterId;
 pub use codec::{DecodeError, VERSION, decode, decode_part, encode, encode_into};
 pub use controller::{
     AddGroupsSpec, BootstrapConfig, ClusterMap, ClusterSettings, ControllerChange, ControllerCommand,
@@ -72,6 +75,7 @@ pub use optimistic::{
     ConditionalSequenceAdvance, OptimisticTransactionReply, RangeAndSequenceDependenciesRef, RangeCondition,
     RangeDigest, SCANNED_KEYS_MAX, SequenceCounterState, numbered_key,
 };
+pub use rate_limit::{RateLimitSubject, rate_limit_delay};
 pub use settings::{SettingDescriptor, SettingOutOfRangeError, SettingRange, SettingVisitor};
 pub use shard::{
     SHARDS_DEFAULT, SHARDS_MAX, ShardSet, hashed_part, keys_of_shards, shard_of, shard_of_prefix,

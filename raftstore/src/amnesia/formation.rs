@@ -27,7 +27,7 @@ use crate::disk::Disk;
 use crate::error::FatalNodeError;
 use crate::runtime::random;
 use bytes::{BufMut, Bytes, BytesMut};
-use proto::{Incarnation, NodeId};
+use proto::{ClusterId, Incarnation, NodeId};
 use rand::Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,9 +44,14 @@ pub(crate) struct IncarnationAndInitialMembers {
 }
 
 impl IncarnationAndInitialMembers {
+    /// Loads the record, if the disk has one.
+    pub(crate) async fn load(disk: &Arc<dyn Disk>) -> Result<Option<Self>, FatalNodeError> {
+        CELL.load_cell(disk, Self::decode_cell).await
+    }
+
     /// Loads the record, or creates a new incarnation on a disk that has none.
     pub(crate) async fn load_or_create(disk: &Arc<dyn Disk>) -> Result<Self, FatalNodeError> {
-        if let Some(formation) = CELL.load_cell(disk, Self::decode_cell).await? {
+        if let Some(formation) = Self::load(disk).await? {
             return Ok(formation);
         }
         let formation = Self { incarnation: random_incarnation(), members: None };
@@ -110,8 +115,15 @@ impl IncarnationAndInitialMembers {
 /// # Errors
 /// [`FatalNodeError::Storage`] if the disk fails or its cell is damaged.
 pub async fn has_formed(disk: &Arc<dyn Disk>) -> Result<bool, FatalNodeError> {
-    let formation = CELL.load_cell(disk, IncarnationAndInitialMembers::decode_cell).await?;
-    Ok(formation.is_some_and(|formation| formation.members.is_some()))
+    Ok(load_founded_cluster(disk).await?.is_some())
+}
+
+/// The cluster that `disk` has founded, if any.
+pub(crate) async fn load_founded_cluster(disk: &Arc<dyn Disk>) -> Result<Option<ClusterId>, FatalNodeError> {
+    let formation = IncarnationAndInitialMembers::load(disk).await?;
+    Ok(formation
+        .and_then(|formation| formation.members)
+        .map(|members| ClusterId::from_founders(members.values())))
 }
 
 fn random_incarnation() -> Incarnation {

@@ -4,10 +4,11 @@ use super::Host;
 use crate::amnesia::formation::IncarnationAndInitialMembers;
 use crate::error::FatalNodeError;
 use crate::services;
+use crate::transport::ClusterClaim;
 use crate::types::RaftMemberAddresses;
 use bytes::Bytes;
 use futures_util::future::join_all;
-use proto::{Incarnation, NodeId};
+use proto::{ClusterId, Incarnation, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -120,11 +121,13 @@ impl Host {
         &self,
         members: BTreeMap<NodeId, Incarnation>,
     ) -> Result<(), FatalNodeError> {
+        let id = ClusterId::from_founders(members.values());
         let formation = IncarnationAndInitialMembers {
             members: Some(members),
             ..self.dispatcher.incarnation_and_initial_members()
         };
         formation.save(&self.disk).await?;
+        self.transport.identity().set_initial_claim(ClusterClaim::Id(id));
         self.dispatcher.set_incarnation_and_members(formation);
         Ok(())
     }

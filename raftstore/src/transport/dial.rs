@@ -4,6 +4,7 @@
 //! A name may resolve to several addresses, some unreachable or belonging to another node. They are tried in turn, the next
 //! as soon as one has failed or has taken [`HEAD_START`], and the first that completes the handshake is used.
 
+use super::cluster_identity::ClusterClaim;
 use super::frame::FrameReader;
 use super::handshake::{self, HELLO_BYTES_MAX, HelloMessage};
 use super::handshake_error::HandshakeError;
@@ -23,6 +24,7 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// A connection that has completed the handshake.
 pub(super) struct PeerConnection {
     pub(super) peer: NodeId,
+    pub(super) claim: Option<ClusterClaim>,
     pub(super) reader: FrameReader<ReadHalf<Box<dyn Stream>>>,
     pub(super) writer: WriteHalf<Box<dyn Stream>>,
 }
@@ -84,13 +86,19 @@ pub(super) async fn perform_handshake(
 ) -> Result<PeerConnection, HandshakeError> {
     let (from, mut writer) = tokio::io::split(stream);
     let mut reader = FrameReader::new(from, HELLO_BYTES_MAX);
-    let (limit, sent) = (local.config.connect_timeout(), Instant::now());
-    let greeted = timeout(limit, handshake::perform_client_handshake(hello, &mut reader, &mut writer)).await;
+    let (limit, mut hello) = (local.config.connect_timeout(), hello.clone());
     let late =
         |_| HandshakeError::Unreached(format!("no answer to the greeting within {} ms", limit.as_millis()));
-    let peer = greeted.map_err(late)??;
-    local.round_trips.record(peer, sent.elapsed().min(limit));
-    Ok(PeerConnection { peer, reader, writer })
+    loop {
+        let sent = Instant::now();
+        let greeting = handshake::perform_client_handshake(&hello, &mut reader, &mut writer);
+        if let Some((peer, claim)) = timeout(limit, greeting).await.map_err(late)?? {
+            local.identity.check_peer(local.node, peer, claim)?;
+            local.round_trips.record(peer, sent.elapsed().min(limit));
+            return Ok(PeerConnection { peer, claim, reader, writer });
+        }
+        hello.claim = Some(local.identity.claim());
+    }
 }
 
 fn unreached(error: io::Error) -> HandshakeError {

@@ -2,8 +2,8 @@
 //! any of that is wrong.
 //!
 //! ```text
-//! hello    magic "flotilla" · protocol u16 · lane u8 · from u64 · to u64 · cluster text · at text
-//! welcome  protocol u16 · node u64
+//! hello    magic "flotilla" · protocol u16 · lane u8 · from u64 · to u64 · cluster text · at text · [claim]
+//! welcome  protocol u16 · node u64 · [claim, if the hello had one]
 //! refused  code u8 · text
 //! text     length u16 · UTF-8
 //! ```
@@ -14,7 +14,11 @@
 //! `to` is the intended node. A node that answers at another's address (a swapped disk, a stale DNS record) must never be
 //! mistaken for it: it would vote and acknowledge in its name. `to` 0 asks which node is there: the welcome names it, and
 //! the connection ends. `at` is the sender's advertised address, empty if it has none.
+//!
+//! A node that requires a [claim](super::cluster_identity) refuses a hello without one with the code [`CLAIM_REQUIRED`], and waits
+//! for a second hello. An earlier release logs the text instead, and disconnects.
 
+use super::cluster_identity::ClusterClaim;
 use super::frame::{FrameError, FrameKind, FrameReader, ReceivedFrame, encode_frame};
 use super::handshake_error::{HandshakeError, HandshakeRejection};
 use super::lane_kind::LaneKind;
@@ -42,6 +46,9 @@ pub(crate) const ADDRESS_BYTES_MAX: usize = 255;
 /// The target of a hello that asks which node is there.
 pub(crate) const ANY_NODE: NodeId = NodeId(0);
 
+/// The code of the refusal that asks for a hello with a claim.
+const CLAIM_REQUIRED: u8 = 7;
+
 /// The first message of the connecting node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HelloMessage {
@@ -52,13 +59,15 @@ pub(crate) struct HelloMessage {
     pub(crate) cluster: String,
     /// The sender's advertised address; empty if it has none.
     pub(crate) at: String,
+    pub(crate) claim: Option<ClusterClaim>,
 }
 
 impl HelloMessage {
     /// The hello that `local` sends to `to`.
     pub(crate) fn new(local: &LocalNodeContext, lane: LaneKind, to: NodeId) -> Self {
         let at = local.addresses.own_address();
-        Self { protocol: PROTOCOL, lane, from: local.node, to, cluster: local.cluster.clone(), at }
+        let claim = local.identity.requires_claims().then(|| local.identity.claim());
+        Self { protocol: PROTOCOL, lane, from: local.node, to, cluster: local.cluster.clone(), at, claim }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -70,6 +79,9 @@ impl HelloMessage {
             into.put_u64_le(self.to.0);
             encode_truncated_text(into, &self.cluster);
             encode_truncated_text(into, &self.at);
+            if let Some(claim) = self.claim {
+                claim.encode_into(into);
+            }
         })
     }
 
@@ -99,7 +111,8 @@ impl HelloMessage {
         if at.len() > ADDRESS_BYTES_MAX {
             return Err(DecodeError { what, why: "address is too long" });
         }
-        expect_end(&from, what, Ok(Self { protocol, lane, from: sender, to, cluster, at }))
+        let claim = ClusterClaim::decode_optional(&mut from)?;
+        expect_end(&from, what, Ok(Self { protocol, lane, from: sender, to, cluster, at, claim }))
     }
 
     /// Checks that `node` of `cluster` is the sender's intended peer.
@@ -123,7 +136,8 @@ impl HelloMessage {
     }
 }
 
-/// Performs the connecting side of the handshake; returns the node that answered.
+/// Performs the connecting side of the handshake; returns the node that answered and its claim, or `None` if it asks
+/// for a hello with a claim.
 ///
 /// # Errors
 /// [`HandshakeError`].
@@ -131,7 +145,7 @@ pub(crate) async fn perform_client_handshake<R, W>(
     hello: &HelloMessage,
     reader: &mut FrameReader<R>,
     writer: &mut W,
-) -> Result<NodeId, HandshakeError>
+) -> Result<Option<(NodeId, Option<ClusterClaim>)>, HandshakeError>
 where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin,
@@ -145,12 +159,15 @@ where
     let mut answer = answer.ok_or_else(|| failed(&"connection ended before it was welcome"))?;
     match answer.kind {
         FrameKind::Welcome => {
-            let node = decode_welcome(answer.payload)?;
+            let (node, claim) = decode_welcome(answer.payload)?;
             if hello.to == ANY_NODE || hello.to == node {
-                return Ok(node);
+                return Ok(Some((node, claim)));
             }
             Err(HandshakeRejection::Node(format!("{} was looked for, and welcome by {node}", hello.to))
                 .into())
+        }
+        FrameKind::Refused if hello.claim.is_none() && answer.payload.first() == Some(&CLAIM_REQUIRED) => {
+            Ok(None)
         }
         FrameKind::Refused => {
             let code = take_u8(&mut answer.payload, "refusal")?;
@@ -160,7 +177,7 @@ where
     }
 }
 
-fn decode_welcome(mut from: Bytes) -> Result<NodeId, DecodeError> {
+fn decode_welcome(mut from: Bytes) -> Result<(NodeId, Option<ClusterClaim>), DecodeError> {
     let what = "welcome";
     let (protocol, node) = (take_u16(&mut from, what)?, NodeId(take_u64(&mut from, what)?));
     if protocol != PROTOCOL {
@@ -169,7 +186,8 @@ fn decode_welcome(mut from: Bytes) -> Result<NodeId, DecodeError> {
     if node == ANY_NODE {
         return Err(DecodeError { what, why: "names no node" });
     }
-    expect_end(&from, what, node)
+    let claim = ClusterClaim::decode_optional(&mut from)?;
+    expect_end(&from, what, (node, claim))
 }
 
 fn rejection_from_code(code: u8, why: String) -> HandshakeRejection {
@@ -208,10 +226,13 @@ where
 }
 
 /// The frame with which `node` accepts a connection.
-pub(crate) fn encode_welcome(node: NodeId) -> Bytes {
+pub(crate) fn encode_welcome(node: NodeId, claim: Option<ClusterClaim>) -> Bytes {
     encode_frame(FrameKind::Welcome, GroupId(0), 0, 10, |into| {
         into.put_u16_le(PROTOCOL);
         into.put_u64_le(node.0);
+        if let Some(claim) = claim {
+            claim.encode_into(into);
+        }
     })
 }
 
@@ -230,6 +251,15 @@ pub(crate) fn encode_handshake_rejection(why: &HandshakeRejection) -> Bytes {
         return Bytes::from(format!("{head}\r\ncontent-length: {length}\r\n\r\n{problem}"));
     }
     let (code, text) = why.code_and_text();
+    encode_refusal(code, text)
+}
+
+/// The frame that asks for a hello with a claim; `text` is for a peer that cannot send one.
+pub(crate) fn encode_claim_request(text: &str) -> Bytes {
+    encode_refusal(CLAIM_REQUIRED, text)
+}
+
+fn encode_refusal(code: u8, text: &str) -> Bytes {
     encode_frame(FrameKind::Refused, GroupId(0), 0, 64, |into| {
         into.put_u8(code);
         encode_truncated_text(into, text);
@@ -249,6 +279,7 @@ mod tests {
             to: NodeId(2),
             cluster: "c".into(),
             at: "a:1".into(),
+            claim: None,
         }
     }
 
@@ -263,6 +294,7 @@ mod tests {
             &mut tokio::io::sink(),
         )
         .await
+        .map(|welcome| welcome.expect("no claim is required").0)
     }
 
     fn framed(kind: FrameKind, payload: &[u8]) -> Bytes {
@@ -277,7 +309,7 @@ mod tests {
             0, 0, 0, 1, 0, b'c', 3, 0, b'a', b':', b'1',
         ];
         assert_eq!(&hello().encode()[HEADER..], want);
-        assert_eq!(&encode_welcome(NodeId(258))[HEADER..], [2, 0, 2, 1, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(&encode_welcome(NodeId(258), None)[HEADER..], [2, 0, 2, 1, 0, 0, 0, 0, 0, 0]);
         let refusals: [fn(String) -> HandshakeRejection; 6] = [
             HandshakeRejection::Protocol,
             HandshakeRejection::Cluster,
@@ -289,6 +321,28 @@ mod tests {
         for (code, why) in (1..).zip(refusals) {
             assert_eq!(&encode_handshake_rejection(&why("no".into()))[HEADER..], [code, 2, 0, b'n', b'o']);
         }
+    }
+
+    /// Claims keep their layout, and one that is cut or of an unknown kind is malformed.
+    #[tokio::test]
+    async fn golden_claims() {
+        let plain = hello().encode().slice(HEADER..);
+        for (claim, start) in [
+            (ClusterClaim::Unassigned, [0, 0, 0]),
+            (ClusterClaim::Id(proto::ClusterId(258)), [1, 2, 1]),
+            (ClusterClaim::MemberDisk(proto::Incarnation(3)), [2, 3, 0]),
+        ] {
+            let (golden, hello) =
+                ([&start[..], &[0; 14]].concat(), HelloMessage { claim: Some(claim), ..hello() });
+            assert_eq!(hello.encode()[HEADER + plain.len()..], golden);
+            assert_eq!(encode_welcome(NodeId(2), Some(claim))[HEADER + 10..], golden);
+            assert_eq!(judge(&hello.encode()).await, Ok(hello));
+            for bad in (1..golden.len()).map(|length| &golden[..length]).chain([&[3; 17][..]]) {
+                let judged = judge(&framed(FrameKind::Hello, &[&plain[..], bad].concat())).await;
+                assert!(matches!(judged, Err(HandshakeRejection::Malformed(_))), "{bad:?}");
+            }
+        }
+        assert_eq!(encode_claim_request("no")[HEADER..], [7, 2, 0, b'n', b'o']);
     }
 
     /// The longest names fit a hello.
@@ -341,9 +395,9 @@ mod tests {
     #[tokio::test]
     async fn the_welcome_names_the_node() {
         let anybody = HelloMessage { to: ANY_NODE, ..hello() };
-        assert_eq!(answered(&anybody, &encode_welcome(NodeId(17))).await, Ok(NodeId(17)));
-        assert_eq!(answered(&hello(), &encode_welcome(NodeId(2))).await, Ok(NodeId(2)));
-        let other = answered(&hello(), &encode_welcome(NodeId(17))).await;
+        assert_eq!(answered(&anybody, &encode_welcome(NodeId(17), None)).await, Ok(NodeId(17)));
+        assert_eq!(answered(&hello(), &encode_welcome(NodeId(2), None)).await, Ok(NodeId(2)));
+        let other = answered(&hello(), &encode_welcome(NodeId(17), None)).await;
         assert!(matches!(other, Err(HandshakeError::Refused(HandshakeRejection::Node(_)))), "{other:?}");
     }
 
@@ -385,14 +439,14 @@ mod tests {
         let unreached = async |answer: &[u8]| {
             matches!(answered(&anybody, answer).await, Err(HandshakeError::Unreached(_)))
         };
-        let welcomed = encode_welcome(NodeId(17));
+        let welcomed = encode_welcome(NodeId(17), None);
         for length in 0..welcomed.len() - HEADER {
             assert!(unreached(&framed(FrameKind::Welcome, &welcomed[HEADER..][..length])).await, "{length}");
             assert!(unreached(&welcomed[..HEADER + length]).await, "{length}");
         }
         assert!(unreached(&framed(FrameKind::Welcome, &[&welcomed[HEADER..], &[0]].concat())).await);
         assert!(unreached(&framed(FrameKind::Welcome, &[1, 0, 17, 0, 0, 0, 0, 0, 0, 0])).await);
-        assert!(unreached(&encode_welcome(ANY_NODE)).await);
+        assert!(unreached(&encode_welcome(ANY_NODE, None)).await);
         assert!(unreached(&framed(FrameKind::Pong, &welcomed[HEADER..])).await);
         for cut in [&[][..], &[3], &[3, 2], &[3, 2, 0, b'n'], &[3, 1, 0, 0xff]] {
             assert!(unreached(&framed(FrameKind::Refused, cut)).await, "{cut:?}");

@@ -2,6 +2,9 @@
 
 use crate::codec::DecodeError;
 
+/// How a rejection over the cluster's id begins. It shares its code with one over the name, which earlier releases can print.
+const OTHER_CLUSTER_ID: &str = "two clusters have the same name";
+
 /// Why a node rejects a connection, each with a readable reason.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum HandshakeRejection {
@@ -46,6 +49,18 @@ impl From<DecodeError> for HandshakeError {
 }
 
 impl HandshakeRejection {
+    pub(super) fn other_cluster_id(evidence: &str) -> Self {
+        Self::Cluster(format!(
+            "{OTHER_CLUSTER_ID}: {evidence}; stop the nodes of the old one, and keep their data directories, which may be \
+             the last copy"
+        ))
+    }
+
+    /// Whether the two nodes belong to different clusters of the same name.
+    pub fn is_other_cluster_id(&self) -> bool {
+        matches!(self, Self::Cluster(why) if why.starts_with(OTHER_CLUSTER_ID))
+    }
+
     /// The code and the text that cross the wire.
     pub(super) fn code_and_text(&self) -> (u8, &str) {
         match self {

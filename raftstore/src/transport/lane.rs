@@ -110,6 +110,9 @@ impl LaneConnectionTask {
                 self.queue.fail_frontend_calls(&error.to_string());
                 self.local.addresses.record_failure(self.peer, address);
                 self.local.reachability.record_connect_failure(self.peer, address, error);
+                if matches!(error, HandshakeError::Refused(why) if why.is_other_cluster_id()) {
+                    self.local.identity.record_foreign_node(self.peer, address);
+                }
             }
         }
         let mut connection = dialled?;
@@ -119,7 +122,7 @@ impl LaneConnectionTask {
 
     /// Uses the connection until it ends; returns why, and whether it ever carried a reply.
     async fn drive_connection(&self, connection: PeerConnection) -> (String, bool) {
-        let PeerConnection { mut reader, mut writer, .. } = connection;
+        let PeerConnection { mut reader, mut writer, claim, .. } = connection;
         let received = reader.received_counter();
         let answered = AtomicBool::new(false);
         let write_bytes = self.local.config.write_bytes;
@@ -132,6 +135,7 @@ impl LaneConnectionTask {
             error = write => format!("connection lost: {error}"),
             reason = read_replies(&mut reader, queue, &answered) => reason,
             reason = monitor_liveness(&self.local.config, queue, &received) => reason,
+            reason = self.local.identity.wait_until_foreign(claim) => reason,
         };
         add_to_counter(&queue.lane_counters().connections_lost, 1);
         tracing::debug!(node = %self.local.node, lane = %queue.name, "{reason}");

@@ -1,6 +1,7 @@
 //! The local side of every connection: this node's identity, its configuration, and what it knows of the other nodes.
 
 use super::address_book::AddressBook;
+use super::cluster_identity::ClusterIdentity;
 use super::config::TransportConfig;
 use super::reachability::ReachabilityTracker;
 use super::round_trips::PeerRoundTrips;
@@ -15,6 +16,7 @@ use std::sync::atomic::AtomicU64;
 pub(crate) struct LocalNodeContext {
     pub(crate) node: NodeId,
     pub(crate) cluster: String,
+    pub(crate) identity: Arc<ClusterIdentity>,
     pub(crate) network: Arc<dyn Network>,
     pub(crate) config: Arc<TransportConfig>,
     pub(crate) addresses: Arc<AddressBook>,

@@ -5,6 +5,7 @@
 //! not use: a peer that resolves several addresses for this node may handshake at each, and continues on the first that
 //! answers.
 
+use super::cluster_identity::ClusterClaim;
 use super::frame::FrameReader;
 use super::handshake::{self, ANY_NODE, HELLO_BYTES_MAX, HelloMessage};
 use super::handshake_error::HandshakeRejection;
@@ -20,7 +21,7 @@ use proto::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tokio::io::{AsyncWriteExt, WriteHalf};
+use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 
@@ -145,14 +146,15 @@ impl TransportServerState {
         let (from, mut into) = tokio::io::split(stream);
         let mut reader = FrameReader::new(from, HELLO_BYTES_MAX);
         let (local, timeout) = (&self.local, self.local.config.connect_timeout());
-        let hello = handshake::receive_hello(&mut reader, local.node, &local.cluster);
-        let greeted = tokio::time::timeout(timeout, hello).await;
-        let greeted =
-            greeted.unwrap_or_else(|_| Err(HandshakeRejection::Malformed("no hello in time".into())));
-        match greeted {
+        match self.admit_peer(&mut reader, &mut into).await {
             Ok(hello) => {
-                let welcome = write_frame(&mut into, handshake::encode_welcome(local.node), timeout).await;
-                local.addresses.update_from_hello(hello.from, &hello.at);
+                let own_claim = hello.claim.map(|_| local.identity.claim());
+                let welcome =
+                    write_frame(&mut into, handshake::encode_welcome(local.node, own_claim), timeout).await;
+                // A node without an id cannot check the claim, and keeps to the addresses that it was given.
+                if matches!(own_claim, None | Some(ClusterClaim::Id(_))) {
+                    local.addresses.update_from_hello(hello.from, &hello.at);
+                }
                 local.reachability.notify_connected(hello.from);
                 // A peer that only asks which node is here gets the welcome, and does not displace a lane's connection.
                 if welcome && hello.to != ANY_NODE {
@@ -170,13 +172,51 @@ impl TransportServerState {
         }
     }
 
+    /// Returns the peer's hello, unless the peer belongs to another cluster.
+    async fn admit_peer(
+        &self,
+        reader: &mut FrameReader<ReadHalf<Box<dyn Stream>>>,
+        writer: &mut WriteHalf<Box<dyn Stream>>,
+    ) -> Result<HelloMessage, HandshakeRejection> {
+        let LocalNodeContext { node, identity, config, .. } = &*self.local;
+        let mut hello = self.receive_hello(reader).await?;
+        let (peer, address) = (hello.from, hello.at.clone());
+        let refuse = |why| {
+            identity.record_foreign_node(peer, &address);
+            why
+        };
+        // A probe, or a node that looks for a cluster to join, has no address and only asks.
+        if hello.claim.is_none() && !address.is_empty() && identity.requires_claims() {
+            let why = format!(
+                "{peer} at {address} sends no cluster id, which the cluster of {node} requires: it runs an earlier release, and \
+                 may belong to an older cluster of the same name; stop it, and keep its data directory"
+            );
+            let is_asked =
+                write_frame(writer, handshake::encode_claim_request(&why), config.connect_timeout()).await;
+            let second =
+                self.receive_hello(reader).await.ok().filter(|hello| is_asked && hello.claim.is_some());
+            hello = second.ok_or_else(|| refuse(HandshakeRejection::Cluster(why)))?;
+        }
+        identity.check_peer(*node, hello.from, hello.claim).map_err(refuse)?;
+        Ok(hello)
+    }
+
+    async fn receive_hello(
+        &self,
+        reader: &mut FrameReader<ReadHalf<Box<dyn Stream>>>,
+    ) -> Result<HelloMessage, HandshakeRejection> {
+        let hello = handshake::receive_hello(reader, self.local.node, &self.local.cluster);
+        let greeted = tokio::time::timeout(self.local.config.connect_timeout(), hello).await;
+        greeted.unwrap_or_else(|_| Err(HandshakeRejection::Malformed("no hello in time".into())))
+    }
+
     async fn serve_handshaken_connection(
         &self,
         hello: HelloMessage,
-        mut reader: FrameReader<tokio::io::ReadHalf<Box<dyn Stream>>>,
+        mut reader: FrameReader<ReadHalf<Box<dyn Stream>>>,
         writer: WriteHalf<Box<dyn Stream>>,
     ) {
-        let (from, lane) = (hello.from, hello.lane);
+        let HelloMessage { from, lane, claim, .. } = hello;
         let _counted = self.local.reachability.count_inbound_connection(from);
         add_to_counter(&self.local.counters.lane_counters(lane).accepted, 1);
         let idle = self.local.config.idle_timeout() * IDLE_FACTOR;
@@ -189,6 +229,7 @@ impl TransportServerState {
         let reason = tokio::select! {
             biased;
             _ = superseded => "peer connected again".to_owned(),
+            reason = self.local.identity.wait_until_foreign(claim) => reason,
             reason = session.serve_connection(reader, writer) => reason,
         };
         tracing::debug!(node = %self.local.node, peer = %from, lane = lane.name(), "connection ended: {reason}");

@@ -81,6 +81,10 @@ impl Service for BalancerService {
         SPACE
     }
 
+    fn version_numbered_prefix(&self) -> Option<&'static str> {
+        Some(store::CONFIG)
+    }
+
     fn description(&self) -> &'static str {
         "Balances requests and connections over the instances in the registry. `listen` is the HTTP port, or \
          http=host:port,tcp1=host:port and so on up to tcp8 to forward TCP too."

@@ -90,6 +90,10 @@ impl Service for WebService {
         SPACE
     }
 
+    fn version_numbered_prefix(&self) -> Option<&'static str> {
+        Some(sites::SITES)
+    }
+
     fn description(&self) -> &'static str {
         "Serves the web sites that are published in the cluster."
     }

@@ -117,7 +117,7 @@ async fn hostile_connections_end() {
     let hello = |protocol| {
         let (from, to) = (NodeId(1), NodeId(2));
         let (cluster, at) = ("test".into(), String::new());
-        HelloMessage { protocol, lane: LaneKind::Heartbeat, from, to, cluster, at }.encode()
+        HelloMessage { protocol, lane: LaneKind::Heartbeat, from, to, cluster, at, claim: None }.encode()
     };
     let refused = send_raw_bytes(&pair, b"SSH-2.0-client\r\n").await;
     assert_eq!(refused[9], FrameKind::Refused as u8);

@@ -3,6 +3,7 @@
 mod addresses;
 mod calls;
 mod chunk_calls;
+mod cluster_ids;
 mod lanes;
 mod names;
 mod reconnect;

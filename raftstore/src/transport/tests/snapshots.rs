@@ -151,7 +151,7 @@ async fn a_silent_sender_is_not_waited_for() {
     let hello = {
         let (from, to) = (NodeId(1), NodeId(2));
         let (cluster, at) = ("test".into(), String::new());
-        HelloMessage { protocol: PROTOCOL, lane: LaneKind::Bulk, from, to, cluster, at }.encode()
+        HelloMessage { protocol: PROTOCOL, lane: LaneKind::Bulk, from, to, cluster, at, claim: None }.encode()
     };
     let begins = encode_frame(FrameKind::SnapshotBegin, GROUP, 1, 128, |into| {
         encode_snapshot_begin(into, &Vote::new_committed(4, 1), &SnapshotMeta::default());

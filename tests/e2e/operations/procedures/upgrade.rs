@@ -48,6 +48,9 @@ pub async fn open_fixture() -> (Installation, Ledger) {
     installation.credentials = Credentials { token, s3_key: S3Key { id, secret } };
     installation.shift_clocks(written_ms + FIXTURE_AGE_MS - installation.now_ms());
     installation.start_nodes().await;
+    let identity = || installation.get_json("/v1/cluster/identity");
+    let [first, second] = [identity().await, identity().await];
+    assert!(first["cluster_id"].is_string() && first == second, "the nodes get one id: {first}, {second}");
     (installation, Ledger::from_json(ledger))
 }
 

@@ -1,0 +1,61 @@
+//! `POST /v1/revisions`: raises the revisions of all shards, as `flotilla restore` does before it writes.
+
+use crate::api::controller;
+use crate::api::error_responses::{GROUP_ERRORS, MAP_CONFLICT};
+use crate::api::parameters::TIMEOUT;
+use crate::http::context::RequestContext;
+use crate::http::problem;
+use crate::http::response::{self, Response};
+use crate::http::route::{POST, Route, limited_handler};
+use crate::json_integer::deserialize_integer;
+use crate::machine::{REVISION_FLOOR_MAX, REVISION_FLOOR_MIN};
+use http_routes::RoutePermission::Cluster;
+use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
+use hyper::StatusCode;
+use proto::{Code, ControllerError, Error, FormatLevel, Revision, Right};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::new(POST, "/v1/revisions", Cluster(Right::Admin), limited_handler(raise_revisions)).with_doc(
+            RouteDoc::new("raiseRevisions", "Make all revisions and lease ids continue above a floor")
+                .with_details(
+                    "Watches of a shard that was below the floor get `compacted`. It cannot be undone. Repeating the \
+                     request is safe.",
+                )
+                .with_parameters(&[TIMEOUT])
+                .with_required_body(BodyContentDoc::json_request_body::<RaiseRevisionsRequest>())
+                .with_responses(&[ResponseDoc::new(204, "Every shard has reached the floor."), MAP_CONFLICT])
+                .with_responses(GROUP_ERRORS),
+        ),
+    ]
+}
+
+/// The revision that every shard must reach.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "RevisionFloor")]
+struct RaiseRevisionsRequest {
+    #[serde(deserialize_with = "deserialize_integer")]
+    #[schemars(range(min = REVISION_FLOOR_MIN, max = REVISION_FLOOR_MAX))]
+    floor: u64,
+}
+
+async fn raise_revisions(mut context: RequestContext<'_>) -> Result<Response, Problem> {
+    context.deadline()?;
+    let RaiseRevisionsRequest { floor } = controller::parse_body(&mut context).await?;
+    if !(REVISION_FLOOR_MIN..=REVISION_FLOOR_MAX).contains(&floor) {
+        let why = format!("floor must be from {REVISION_FLOOR_MIN} to {REVISION_FLOOR_MAX}: {floor}");
+        return Err(Error::new(Code::BadRequest, why).into());
+    }
+    let node = &context.server.service;
+    // A node without a map does not know the level yet.
+    node.cluster_map()?;
+    let (level, needed) = (node.level(), FormatLevel::REVISION_FLOOR);
+    if level < needed {
+        return Err(problem::from_controller_error(&ControllerError::LevelTooLow { level, needed }));
+    }
+    node.raise_revisions(Revision(floor), context.deadline()?).await?;
+    Ok(response::empty_response(StatusCode::NO_CONTENT))
+}
