@@ -16,6 +16,7 @@ mod sled;
 
 pub use self::simulated::{DiskCounters, DiskFault, InterruptedOperationOutcome, SimulatedDisk};
 pub use self::sled::SledDisk;
+pub(crate) use self::sled::scratch_copy::{copy_to_scratch, lock_for_reading};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;

@@ -13,10 +13,10 @@
 
 mod identity;
 pub(crate) mod log;
-mod manifest;
+pub(crate) mod manifest;
 pub(crate) mod shared;
 pub(crate) mod snapshot;
-mod snapshot_tables;
+pub(crate) mod snapshot_tables;
 mod stats;
 
 #[cfg(test)]

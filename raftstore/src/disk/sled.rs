@@ -36,6 +36,7 @@ mod inode_ballast;
 mod journal;
 mod journal_pair;
 mod registry;
+pub(super) mod scratch_copy;
 mod syncer;
 mod table;
 

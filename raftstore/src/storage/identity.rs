@@ -56,6 +56,14 @@ impl NodeIdentity {
         Ok(disk.write_cell(CELL, &self.encode())?)
     }
 
+    /// The owner of a disk that a node has used.
+    pub(crate) fn load(disk: &dyn Disk) -> Result<Self, StorageError> {
+        Self::decode(
+            disk.read_cell(CELL)?
+                .ok_or_else(|| DiskError::damaged(format!("cell {CELL}"), "it is missing"))?,
+        )
+    }
+
     fn encode(&self) -> Vec<u8> {
         let mut rest = Vec::new();
         rest.put_u64_le(self.node.0);

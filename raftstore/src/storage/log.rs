@@ -4,11 +4,12 @@
 //! once the node's log writer has synced their record. See [`record`] for the format, [`writer`] for writing, [`recovery`]
 //! for replay, and [`relocate_live_entries`] for reclaiming disk space.
 
-mod index;
+pub(crate) mod index;
 pub(crate) mod queue;
 pub(crate) mod record;
 pub(crate) mod recovery;
 mod relocation;
+pub(crate) mod salvage;
 pub(crate) mod segment;
 pub(crate) mod state;
 mod tail;

@@ -4,6 +4,7 @@ mod conformance;
 mod crash;
 mod faults;
 mod groups;
+mod offline;
 mod real;
 mod segments;
 mod snapshots;
