@@ -43,7 +43,7 @@ impl RecoveryKey {
         sealed.split_once(':').map(|(id, _)| id)
     }
 
-    pub(super) fn seal(&self, secret: [u8; SECRET_BYTES]) -> Result<String, Error> {
+    pub(crate) fn seal(&self, secret: [u8; SECRET_BYTES]) -> Result<String, Error> {
         let mut sealed = secret.to_vec();
         let nonce = self.cipher().seal_in_place_append_tag(Aad::from(PURPOSE), &mut sealed);
         let nonce = nonce.map_err(|_| Error::new(Code::Internal, "cannot encrypt the signing key"))?;

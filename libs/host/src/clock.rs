@@ -17,7 +17,7 @@ mod restore;
 pub use anchor::{CLOCK_KEY, CLOCK_SPACE};
 pub use majority::CLOCK_SKEW_MS_MAX;
 pub use monitor::{CLOCK_PATH, NodeClockResponse, SharedClockSkew};
-pub use restore::{cluster_time_of_backup_ms, set_cluster_time};
+pub use restore::{cluster_time_of_backup_ms, set_cluster_time, unix_time_of_stopped_clock_ms};
 
 use crate::pause::{PauseDetector, WallClock};
 use anchor::{AnchorReadResult, AnchorStore, ClockLeaseAnchorRecord};

@@ -29,10 +29,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The key's value, as JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ClockLeaseAnchorRecord {
-    lease: u64,
+    pub(super) lease: u64,
     ttl_ms: u64,
     /// The cluster time at which the lease ends.
-    end_ms: u64,
+    pub(super) end_ms: u64,
     /// The Unix time minus the cluster time.
     pub(super) wall_offset_ms: i64,
     /// Set during an upgrade, while nodes without cluster time compare stored deadlines with their wall clocks.

@@ -3,7 +3,8 @@
 use super::anchor::{AnchorStore, ClockLeaseAnchorRecord};
 use super::estimate::{ClusterClockSample, REGRESSION_MS_MAX, VALIDITY};
 use crate::restore_plan::RestoreTarget;
-use client::Error;
+use client::{Error, LeaseId};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
@@ -15,6 +16,19 @@ const ATTEMPTS_MAX: u32 = 5;
 pub fn cluster_time_of_backup_ms(clock_value: &[u8], unix_ms: u64) -> Option<u64> {
     let anchor: ClockLeaseAnchorRecord = serde_json::from_slice(clock_value).ok()?;
     Some(unix_ms.saturating_add_signed(anchor.wall_offset_ms.saturating_neg()))
+}
+
+/// The time of day at which a cluster stopped, from its value of [`CLOCK_KEY`](super::CLOCK_KEY) and the time that its leases had
+/// left; `None` if the value is damaged or its lease is lost.
+pub fn unix_time_of_stopped_clock_ms(
+    clock_value: &[u8],
+    leases_left_ms: &BTreeMap<LeaseId, u64>,
+) -> Option<u64> {
+    let anchor: ClockLeaseAnchorRecord = serde_json::from_slice(clock_value).ok()?;
+    anchor
+        .end_ms
+        .checked_sub(*leases_left_ms.get(&LeaseId(anchor.lease))?)?
+        .checked_add_signed(anchor.wall_offset_ms)
 }
 
 /// Sets the cluster time to about `time_ms`, and returns when no node uses the previous one. The time of day stays.

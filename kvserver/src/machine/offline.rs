@@ -1,0 +1,117 @@
+//! Reads and completes a machine that was loaded from a stopped node's disk.
+//!
+//! These calls ignore the shards' states, because a frozen shard may be the last copy, and change the machine outside its log. A
+//! node must never use them.
+
+use super::records::{
+    ALIVE, DECIDED, LeaseTimer, PREPARED, TransactionDecisionRecord, decode_prepared_step, parse_be_u64,
+    parse_transaction_id,
+};
+use super::{KvMachine, author, execute_write};
+use proto::{
+    Command, LeaseId, Operation, Record, ShardId, SpaceId, TransactionId, TransactionResolutionMessage,
+    TransactionStep,
+};
+use std::ops::Bound;
+
+/// What one shard shows of a transaction across groups.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TransactionTrace {
+    pub(crate) transaction: TransactionId,
+    pub(crate) shard: ShardId,
+    pub(crate) phase: TransactionPhase,
+}
+
+/// How far two-phase commit had come in a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum TransactionPhase {
+    Prepared {
+        decider: ShardId,
+    },
+    Decided {
+        committed: bool,
+        others: Vec<ShardId>,
+    },
+    /// Only the log shows this: the shard keeps no record.
+    Finished {
+        committed: bool,
+    },
+}
+
+impl TransactionTrace {
+    /// The trace of a log command that ends a transaction.
+    pub(crate) fn from_command(command: &[u8]) -> Option<Self> {
+        let (Command::Write(write) | Command::WriteIn { write, .. }) = author::decode_entry(command).ok()?.1
+        else {
+            return None;
+        };
+        let Operation::Conclude { transaction, word, .. } = write.operation else { return None };
+        let committed = match word {
+            TransactionResolutionMessage::Ask => return None,
+            TransactionResolutionMessage::Finish { committed } => committed,
+            // The record of an abort expires instead.
+            TransactionResolutionMessage::Forget => true,
+        };
+        let transaction = TransactionId(u128::from_le_bytes(transaction));
+        Some(Self { transaction, shard: write.shard, phase: TransactionPhase::Finished { committed } })
+    }
+
+    fn from_record(shard: ShardId, key: &[u8], record: &[u8]) -> Option<Self> {
+        let phase = match decode_prepared_step(key, record) {
+            Some(TransactionStep::Prepare { decider, .. }) => TransactionPhase::Prepared { decider },
+            _ => {
+                let TransactionDecisionRecord { committed, others, .. } = proto::decode(record).ok()?;
+                TransactionPhase::Decided { committed, others }
+            }
+        };
+        Some(Self { transaction: parse_transaction_id(key)?, shard, phase })
+    }
+}
+
+impl KvMachine {
+    /// The prepared parts and the decisions in all shards.
+    pub(crate) fn transaction_traces(&self) -> impl Iterator<Item = TransactionTrace> {
+        self.shards.iter().flat_map(|(id, shard)| {
+            let records =
+                shard.system_records_under(&[PREPARED]).chain(shard.system_records_under(&[DECIDED]));
+            records.filter_map(move |(key, record)| TransactionTrace::from_record(*id, key, record))
+        })
+    }
+
+    /// Executes a write that cannot fail, in a shard that the machine knows.
+    pub(crate) fn write_offline(&mut self, id: ShardId, space: SpaceId, operation: &Operation<'_>) {
+        let now_ms = self.time_ms;
+        self.update_shard(id, |shard, copies| execute_write(id, shard, space, operation, (now_ms, copies)));
+    }
+
+    /// The spaces in which any shard has keys or sequences, with repetitions.
+    pub(crate) fn spaces_in_use(&self) -> impl Iterator<Item = SpaceId> {
+        let spaces = self
+            .shards
+            .values()
+            .flat_map(|shard| shard.spaces.keys().copied().chain(shard.derived.referenced_spaces()));
+        spaces.filter(|space| ![SpaceId::DEFAULT, SpaceId::SYSTEM].contains(space))
+    }
+
+    /// A shard's keys under `prefix`, in order.
+    pub(crate) fn records_under<'a>(
+        &'a self,
+        shard: ShardId,
+        space: SpaceId,
+        prefix: &'a [u8],
+    ) -> impl Iterator<Item = Record<'a>> {
+        let keys = self.shards.get(&shard).and_then(|shard| shard.keys_in_space(space));
+        let entries = keys.into_iter().flat_map(move |keys| {
+            keys.entries().range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded))
+        });
+        entries.take_while(move |(key, _)| key.starts_with(prefix)).map(|(key, entry)| entry.to_record(key))
+    }
+
+    /// A shard's leases, each with the milliseconds that it has left.
+    pub(crate) fn lease_times_left(&self, shard: ShardId) -> impl Iterator<Item = (LeaseId, u64)> {
+        self.records_under(shard, SpaceId::SYSTEM, &[ALIVE]).filter_map(|record| {
+            let timer: LeaseTimer = proto::decode(record.value).ok()?;
+            Some((LeaseId(parse_be_u64(&record.key[1..])?), timer.expires_ms.saturating_sub(self.time_ms)))
+        })
+    }
+}

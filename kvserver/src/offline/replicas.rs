@@ -1,0 +1,96 @@
+//! Chooses among the replicas of a group on stopped nodes.
+
+use super::directories::StoppedNode;
+use super::error::OfflineError;
+use crate::machine::{KvMachine, ShardSummary, TransactionTrace};
+use crate::startup::stored_map::load_stored_map;
+use proto::{GroupId, NodeId, ShardId};
+use raftstore::{OfflineReplica, StorageError};
+use shardctrler::{AttributedMap, ControllerMachine};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The replica that a group is read from.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct GroupSource {
+    /// Its position among the readable directories.
+    pub directory: usize,
+    /// The group's voters.
+    pub voters: BTreeSet<NodeId>,
+    /// Whether it has every write that the group acknowledged: each quorum includes an intact disk that has no more.
+    pub is_complete: bool,
+    /// The shards that it knows.
+    pub shards: BTreeMap<ShardId, ShardSummary>,
+}
+
+/// Loads the readable replica that would win an election among those on `nodes` (Raft, section 5.4.1).
+pub(super) async fn load_most_advanced(
+    nodes: &[StoppedNode],
+    group: GroupId,
+    problems: &mut Vec<String>,
+) -> Result<Option<(GroupSource, KvMachine, Vec<TransactionTrace>)>, OfflineError> {
+    let position = |replica: &OfflineReplica| (replica.term, replica.last_index);
+    let mut replicas = Vec::from_iter(replicas_of(nodes, group));
+    replicas.sort_by_key(|(_, replica)| Reverse(position(replica)));
+    for &(directory, replica) in &replicas {
+        let (mut machine, mut traces) = (KvMachine::new(), Vec::new());
+        let mut observe = |command: &[u8]| traces.extend(TransactionTrace::from_command(command));
+        let voters = match nodes[directory].disk.replay(group, &mut machine, &mut observe).await {
+            Ok(voters) => voters,
+            Err(error) => {
+                problems.push(describe_damage(&nodes[directory], group, error)?);
+                continue;
+            }
+        };
+        let no_further = replicas.iter().filter(|(_, other)| position(other) <= position(&replica));
+        let intact = no_further.map(|(at, _)| &nodes[*at].disk).filter(|disk| disk.damage.is_empty());
+        let is_complete =
+            voters.intersect_every_quorum(&intact.filter_map(|disk| disk.incarnation).collect());
+        let shards = machine.shards().map(|summary| (summary.shard, summary)).collect();
+        traces.extend(machine.transaction_traces());
+        return Ok(Some((
+            GroupSource { directory, voters: voters.nodes(), is_complete, shards },
+            machine,
+            traces,
+        )));
+    }
+    Ok(None)
+}
+
+/// The maps that `nodes` have stored, and those of their controller's replicas.
+pub(super) async fn load_maps(
+    nodes: &[StoppedNode],
+    problems: &mut Vec<String>,
+) -> Result<Vec<AttributedMap>, OfflineError> {
+    let mut maps = Vec::new();
+    for node in nodes {
+        match load_stored_map(node.disk.scratch_copy()).await {
+            Ok(map) => maps.extend(map),
+            Err(error) => problems.push(format!("{}: {error}", node.directory.display())),
+        }
+    }
+    for (directory, OfflineReplica { group, .. }) in replicas_of(nodes, GroupId::CONTROLLER) {
+        let mut machine = ControllerMachine::new();
+        match nodes[directory].disk.replay(group, &mut machine, &mut |_| ()).await {
+            Ok(_) => maps.extend(machine.controller().attributed_map()),
+            Err(error) => problems.push(describe_damage(&nodes[directory], group, error)?),
+        }
+    }
+    Ok(maps)
+}
+
+fn replicas_of(nodes: &[StoppedNode], group: GroupId) -> impl Iterator<Item = (usize, OfflineReplica)> {
+    nodes
+        .iter()
+        .enumerate()
+        .filter_map(move |(at, node)| Some((at, node.disk.replicas().find(|it| it.group == group)?)))
+}
+
+/// Fails if the replica is not to blame.
+fn describe_damage(node: &StoppedNode, group: GroupId, error: StorageError) -> Result<String, OfflineError> {
+    match error.is_full() {
+        true => Err(OfflineError::Io(error)),
+        false => Ok(format!("{}: its replica of {group} is left out: {error}", node.directory.display())),
+    }
+}
