@@ -171,15 +171,20 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
 
 /// The file comes first, so that no backup depends on a recovery key that was never stored.
 async fn seal_signing_key(admin: &AdminConnectionArgs, file: &Path) -> Result<(), Failure> {
+    let key = read_or_create_recovery_key(file)?;
+    let asking = AdminRequest::put("/v1/signing-key", json!({"recovery_key": key.reveal()}));
+    let done = format!("later backups need the recovery key {}, which is in {}", key.id(), file.display());
+    admin::request_and_confirm(admin, asking, &done).await
+}
+
+/// The recovery key in `file`, which gets a new one if it is missing.
+pub(crate) fn read_or_create_recovery_key(file: &Path) -> Result<RecoveryKey, Failure> {
     if !file.try_exists().map_err(|error| Failure::on_path("read", file, error))? {
         let text = format!("{}\n", RecoveryKey::random().reveal());
         let written = AtomicFile::create_replacement(file, SECRET).and_then(|it| it.append_and_commit(&text));
         written.map_err(|error| Failure::on_path("write", file, error))?;
     }
-    let key = read_recovery_key(file)?;
-    let asking = AdminRequest::put("/v1/signing-key", json!({"recovery_key": key.reveal()}));
-    let done = format!("later backups need the recovery key {}, which is in {}", key.id(), file.display());
-    admin::request_and_confirm(admin, asking, &done).await
+    read_recovery_key(file)
 }
 
 /// Reads the file of `flotilla token recovery-key`.

@@ -11,5 +11,6 @@
 
 mod cluster;
 mod gate;
+mod recovery;
 mod steps;
 mod transactions;

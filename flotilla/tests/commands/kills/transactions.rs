@@ -5,14 +5,14 @@ use kvserver::moves::failpoint::Failpoint;
 use tokio::time::Instant;
 
 /// The steps, and whether the transaction has taken effect by then.
-const STEPS: [(Failpoint, bool); 3] = [
+pub(super) const STEPS: [(Failpoint, bool); 3] = [
     (Failpoint::TransactionPrepared, false),
     (Failpoint::TransactionCommitted, true),
     (Failpoint::TransactionTold, true),
 ];
 
 /// Keys of shards in different groups, in the order of their shards, and the last of these: it decides.
-fn keys_apart(map: &client::ClusterTopology) -> ([String; 2], u64) {
+pub(super) fn keys_apart(map: &client::ClusterTopology) -> ([String; 2], u64) {
     let first = "k0".to_owned();
     let group = |key: &String| map.group_of(map.shard_of(key));
     let other = (1..).map(|number| format!("k{number}")).find(|key| group(key) != group(&first));
