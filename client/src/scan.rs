@@ -2,14 +2,15 @@
 //! but no key appears twice and no key that exists throughout is missed.
 
 use crate::operation::{AnyBatchOperation, AnyOperationReply, Operation, copy_to_bytes};
+use crate::partial_scan::PartialScanState;
 use crate::scan_meter::metered;
 use crate::sync::SyncBoxFuture;
 use crate::{Client, Error};
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::stream::try_unfold;
-use proto::Code;
 use proto::request::item::{self, Record};
+use proto::{Code, ShardSet};
 
 /// The default maximum number of records per page.
 pub const PAGE_RECORDS: u32 = 1000;
@@ -64,7 +65,7 @@ pub struct Page {
 impl Client {
     /// Lists the keys of `range` in byte order, page by page.
     pub fn scan(&self, range: Range) -> Scan {
-        Scan { client: self.clone(), range, ended: false }
+        Scan { client: self.clone(), range, ended: false, partial: None }
     }
 
     /// Reads the last `limit` keys with `prefix` in descending order, only those below `before` if it is given. The keys
@@ -123,9 +124,27 @@ pub struct Scan {
     client: Client,
     range: Range,
     ended: bool,
+    partial: Option<Box<PartialScanState>>,
 }
 
 impl Scan {
+    /// Goes on without the shards whose groups do not answer; see [`missing_shards`](Self::missing_shards). A page then has at most
+    /// 1,000 records, and the node limits its bytes. Keys that are locked by a transaction with such a group show their
+    /// earlier values.
+    #[must_use]
+    pub fn allow_partial(mut self) -> Self {
+        let next = self.range.after.as_ref().map(|after| [&after[..], &[0]].concat());
+        let start = next.unwrap_or_default().max(self.range.start.to_vec());
+        self.partial
+            .get_or_insert_with(|| Box::new(PartialScanState { start, ..PartialScanState::default() }));
+        self
+    }
+
+    /// The shards that any page so far has left out.
+    pub fn missing_shards(&self) -> ShardSet {
+        self.partial.as_ref().map(|partial| partial.missing.clone()).unwrap_or_default()
+    }
+
     /// The next page; `None` after the last one.
     ///
     /// # Errors
@@ -142,11 +161,20 @@ impl Scan {
         if limit == 0 {
             return Err(Error::rejected(Code::BadRequest, "page_records must be at least 1: 0"));
         }
-        let bytes_max = self.client.clamp_page_bytes(page_bytes);
-        let scan = item::Operation::Scan { prefix, start, after, limit, bytes_max };
-        let page = self.client.read_page(bytes_max, is_kept, AnyBatchOperation::Item(scan)).await?;
+        let (page, node_cursor) = if let Some(partial) = &mut self.partial {
+            let (records, node_cursor) = Box::pin(partial.read_page(&self.client, &prefix, limit)).await?;
+            let cursor = records.last().filter(|_| node_cursor.is_some()).map(|record| record.key.clone());
+            (Page { records, cursor }, node_cursor)
+        } else {
+            let bytes_max = self.client.clamp_page_bytes(page_bytes);
+            let scan = item::Operation::Scan { prefix, start, after, limit, bytes_max };
+            (self.client.read_page(bytes_max, is_kept, AnyBatchOperation::Item(scan)).await?, None)
+        };
         if !self.page_follows_cursor(&page.records) {
             return Err(Error::unavailable("page is out of order"));
+        }
+        if let Some(partial) = &mut self.partial {
+            partial.cursor = node_cursor;
         }
         self.ended = page.cursor.is_none();
         self.range.after.clone_from(&page.cursor);

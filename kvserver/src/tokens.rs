@@ -10,12 +10,14 @@
 //! disk.
 
 mod leases;
+mod loaded;
 mod recovery_key;
 mod signing;
 mod store;
 mod sync;
 
 pub(crate) use leases::LeaseOwnerKeyBuilder;
+pub(crate) use loaded::LoadedTokens;
 pub use recovery_key::RecoveryKey;
 pub use signing::SEALED_SIGNING_KEY;
 pub(crate) use store::{IssuedToken, StoredAuditEntry, TokenStore};

@@ -2,9 +2,10 @@
 
 mod target;
 
+use super::partial::{AllowPartialFlag, check_complete};
 use super::progress::progress_bar;
 use clap::Args;
-use client::{Client, Range, Record};
+use client::{Client, Range, Record, Scan};
 use key_files::{ExportFormatter, KvFileFormat};
 use serde_json::json;
 use service_cli::Failure;
@@ -40,29 +41,35 @@ pub(crate) struct ExportArgs {
     /// Write bytes unescaped, for tsv and lines; import such a file with --raw
     #[arg(long)]
     raw: bool,
+    #[command(flatten)]
+    partial: AllowPartialFlag,
 }
 
 pub(crate) async fn run(client: &Client, output: OutputFormat, args: ExportArgs) -> Result<(), Failure> {
-    let ExportArgs { file, prefix, format, raw } = args;
+    let ExportArgs { file, prefix, format, raw, partial } = args;
     let format = format.map_or_else(|| format_from_extension(&file), Ok)?;
     if raw && !format.supports_raw() {
         return Err(Failure::Usage("--raw is for --format tsv and --format lines".into()));
     }
-    let (prefix, rendering) = (prefix.into_encoded_bytes(), ExportFormatter::new(format, raw));
+    let range =
+        Range { page_bytes: 1 << 20, page_records: 10_000, ..Range::prefix(prefix.as_encoded_bytes()) };
+    let (mut scan, rendering) = (partial.scan(client, range), ExportFormatter::new(format, raw));
     if file.as_os_str() == "-" {
-        return export_keys(client, ExportSink::stdout(), &prefix, format, rendering).await.map(drop);
+        export_keys(&mut scan, ExportSink::stdout(), format, rendering).await?;
+        return check_complete(&scan);
     }
     // Only a file needs cleanup. Catch signals before creating it.
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let target = ExportSink::create_file(&file)?;
     let keys = tokio::select! {
-        keys = export_keys(client, target, &prefix, format, rendering) => keys?,
+        keys = export_keys(&mut scan, target, format, rendering) => keys?,
         signal = signals.recv() => {
             let message = format!("export was ended by {signal}, nothing was written: {}", file.display());
             return Err(Failure::Interrupted(signal, message));
         }
     };
-    Ok(output.write_text_or_json(format!("{keys} keys exported"), json!({"keys": keys}))?)
+    output.write_text_or_json(format!("{keys} keys exported"), json!({"keys": keys}))?;
+    check_complete(&scan)
 }
 
 /// The format that the file's extension implies.
@@ -80,14 +87,12 @@ fn format_from_extension(file: &Path) -> Result<KvFileFormat, Failure> {
 
 /// Writes all keys to `target`, completes it, and returns the key count.
 async fn export_keys(
-    client: &Client,
+    scan: &mut Scan,
     mut target: ExportSink,
-    prefix: &[u8],
     format: KvFileFormat,
     mut rendering: ExportFormatter,
 ) -> Result<u64, Failure> {
     let progress = progress_bar(None, "keys");
-    let range = Range { page_bytes: 1 << 20, page_records: 10_000, ..Range::prefix(prefix) };
     target.write(rendering.header_line())?;
     let mut line = Vec::new();
     let mut write_record = |key: &[u8], value: &[u8]| {
@@ -95,7 +100,7 @@ async fn export_keys(
         rendering.append_record(key, value, &mut line).map_err(Failure::Failed)?;
         target.write(&line)
     };
-    let (mut scan, mut keys) = (client.scan(range), 0);
+    let mut keys = 0;
     // The lines format is buffered, to be sorted by line number.
     let mut numbered = Vec::new();
     while let Some(page) = scan.next_page().await? {

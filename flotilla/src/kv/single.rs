@@ -1,5 +1,6 @@
 //! The single-key commands, and `scan`.
 
+use super::partial::{AllowPartialFlag, check_complete};
 use clap::Args;
 use client::{Client, Deleted, LeaseId, Range, Record, Transaction, Version, WritePrecondition, Written};
 use key_files::KeyValueLineJson;
@@ -165,13 +166,13 @@ pub(crate) async fn delete(
 pub(crate) async fn print_scan(
     client: &Client,
     output: OutputFormat,
-    range: Range,
+    (range, partial): (Range, AllowPartialFlag),
     limit: Option<u64>,
     keys_only: bool,
 ) -> Result<(), Failure> {
     let mut left = limit.unwrap_or(u64::MAX);
     let page_records = range.page_records.min(u32::try_from(left).unwrap_or(u32::MAX)).max(1);
-    let mut scan = client.scan(Range { page_records, ..range });
+    let mut scan = partial.scan(client, Range { page_records, ..range });
     while left > 0
         && let Some(page) = scan.next_page().await?
     {
@@ -182,10 +183,15 @@ pub(crate) async fn print_scan(
         }
         write_bytes(&lines)?;
     }
-    Ok(())
+    check_complete(&scan)
 }
 
-fn append_formatted_record(output: OutputFormat, record: &Record, keys_only: bool, lines: &mut Vec<u8>) {
+pub(crate) fn append_formatted_record(
+    output: OutputFormat,
+    record: &Record,
+    keys_only: bool,
+    lines: &mut Vec<u8>,
+) {
     match output {
         OutputFormat::Text => {
             lines.extend_from_slice(&escape_field(&record.key));
@@ -206,7 +212,7 @@ fn append_formatted_record(output: OutputFormat, record: &Record, keys_only: boo
     lines.push(b'\n');
 }
 
-pub(super) fn record_json(key: &[u8], value: &[u8], version: Version, revision: client::Revision) -> Json {
+pub(crate) fn record_json(key: &[u8], value: &[u8], version: Version, revision: client::Revision) -> Json {
     let KeyValueLineJson { key, value, b64 } = KeyValueLineJson::new(key, value);
     json!({"key": key, "value": value, "b64": b64, "version": version.0, "revision": revision.0})
 }

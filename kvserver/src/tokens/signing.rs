@@ -19,11 +19,6 @@ const SIGNING_LEVEL: FormatLevel = FormatLevel::AUDIT;
 pub const SEALED_SIGNING_KEY: &str = "sealed-signing-key";
 
 impl TokenStore {
-    /// The signing key, or `None` if no S3 key was ever issued.
-    pub(super) async fn read_signing_key(&self, deadline: Instant) -> Result<Option<SigningKey>, Error> {
-        Ok(self.read_secret(deadline).await?.map(SigningKey::new))
-    }
-
     /// Returns the signing key, and creates it if there is none.
     pub(crate) async fn ensure_signing_key(&self, deadline: Instant) -> Result<SigningKey, Error> {
         Ok(SigningKey::new(self.ensure_secret(random_secret, deadline).await?))
@@ -73,7 +68,8 @@ impl TokenStore {
         self.service.execute_operation(SPACE, put, deadline, random_request_id()).await.map(drop)
     }
 
-    async fn read_secret(&self, deadline: Instant) -> Result<Option<[u8; SECRET_BYTES]>, Error> {
+    /// `None` if no S3 key was ever issued.
+    pub(super) async fn read_secret(&self, deadline: Instant) -> Result<Option<[u8; SECRET_BYTES]>, Error> {
         let get = Operation::Get { key: Bytes::from_static(SIGNING_KEY_NAME) };
         let malformed = || Error::new(Code::Internal, "the cluster's signing key is malformed");
         match self.service.execute_operation(SIGNING_SPACE, get, deadline, random_request_id()).await {

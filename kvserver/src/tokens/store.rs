@@ -207,16 +207,17 @@ impl TokenStore {
         }
     }
 
-    /// Imports an operator's first token once; it can be revoked like any other. Returns whether this call imported it.
+    /// Imports an operator's first token once; it can be revoked like any other. Returns whether this call imported it;
+    /// `None` if its name is in use.
     pub(super) async fn import_first_token(
         &self,
         token: &Token,
         grant: Grant,
         deadline: Instant,
-    ) -> Result<bool, Error> {
+    ) -> Result<Option<bool>, Error> {
         match self.execute_operation(Operation::Get { key: imported_marker_key(token) }, deadline).await {
             Err(error) if error.code == Code::NotFound => {}
-            found => return found.map(|_| false),
+            found => return found.map(|_| Some(false)),
         }
         let record = self.new_token_record(token, grant, None);
         let is_new = match self
@@ -231,7 +232,7 @@ impl TokenStore {
                 let known = self.read_token_record(token.name(), deadline).await?.0;
                 if known.secrets.iter().all(|known| known.sha256 != record.secrets[0].sha256) {
                     tracing::warn!(token = token.name(), "first token was not imported: its name is in use");
-                    return Ok(false);
+                    return Ok(None);
                 }
                 false
             }
@@ -242,7 +243,7 @@ impl TokenStore {
             value: Bytes::new(),
             expect: WritePrecondition::Any,
         };
-        self.execute_operation(put, deadline).await.map(|_| is_new)
+        self.execute_operation(put, deadline).await.map(|_| Some(is_new))
     }
 
     /// Marks a new admin secret as imported, so that a first-token file cannot restore it after it is revoked.
@@ -369,7 +370,7 @@ fn unexpected_reply_error() -> Error {
 }
 
 /// The key that marks a secret as imported.
-fn imported_marker_key(token: &Token) -> Bytes {
+pub(super) fn imported_marker_key(token: &Token) -> Bytes {
     let digest = serde_json::to_string(&token.digest()).expect("a digest is text");
     prefixed_key(IMPORTED_PREFIX, digest.trim_matches('"'))
 }

@@ -1,18 +1,21 @@
 //! Keeps this node's token cache in sync with the cluster.
 
+use super::loaded::{LoadedTokens, save_changes};
 use super::store::{TOKENS, TokenStore};
 use crate::service::{WatchNotification, WatchOptions, WatchStream, WatchTarget};
 use access::{
-    AdminAuditEvent, Authenticator, Grant, Role, SIGNING_SPACE, SPACE, Token, TokenMode, TokenRecord,
+    AdminAuditEvent, Authenticator, Grant, Role, SIGNING_SPACE, SPACE, SigningKey, Token, TokenMode,
+    TokenRecord,
 };
 use bytes::Bytes;
 use proto::request::Request;
 use proto::{Error, FormatLevel};
-use raftstore::sleep_aligned;
+use raftstore::{Disk, sleep_aligned};
 use shardctrler::ControllerHandle;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The timeout of each request to the cluster.
@@ -20,6 +23,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The delay after a failed request.
 const PAUSE: Duration = Duration::from_millis(250);
+
+/// How long a node that starts tries to read the tokens before it uses those on its disk. It covers several elections.
+const FALLBACK_DELAY: Duration = Duration::from_secs(10);
 
 /// How often all tokens are reloaded without a change event.
 const REFRESH: Duration = Duration::from_secs(600);
@@ -50,11 +56,14 @@ pub(crate) struct TokenSyncTask {
     pub(crate) first: Option<Token>,
     /// Reports whether the cluster has admitted this node.
     pub(crate) controller: Arc<ControllerHandle>,
+    pub(crate) loaded: watch::Sender<LoadedTokens>,
 }
 
 impl TokenSyncTask {
     /// Runs until it is dropped.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(self, disk: Arc<dyn Disk>) {
+        let saved = LoadedTokens::read(&disk).await;
+        self.loaded.send_replace(saved.clone());
         let deeds = self.authenticator.deeds();
         let noting = async {
             let Some(mut deeds) = deeds else { return };
@@ -66,11 +75,32 @@ impl TokenSyncTask {
         };
         tokio::join!(
             self.sync_with_retry(),
+            self.fall_back_on_saved_tokens(),
+            save_changes(&disk, saved, self.loaded.subscribe(), self.controller.level()),
             self.load_signing_key(),
             self.expire_secrets(),
             self.warn_if_no_admin(),
             noting
         );
+    }
+
+    /// Uses the tokens of the last run if the cluster's cannot be read. Not before: one may have been revoked meanwhile.
+    async fn fall_back_on_saved_tokens(&self) {
+        let Some(saved) = self.loaded.borrow().records() else { return };
+        let is_loaded = || self.authenticator.knows_admin().is_ok();
+        let mut failing_since = Instant::now();
+        while !is_loaded() {
+            if failing_since.elapsed() >= FALLBACK_DELAY {
+                tracing::warn!(
+                    "the group that holds the tokens does not answer: until it does, those of this node's last run are valid"
+                );
+                return self.authenticator.learn(saved, self.store.majority_wall_clock_ms());
+            }
+            sleep(PAUSE).await;
+            if !is_loaded() && self.store.list(request_deadline()).await.is_ok() {
+                failing_since = Instant::now();
+            }
+        }
     }
 
     /// Reads the signing key until it exists. It is apart from the tokens' sync, so that its failure affects only S3 keys.
@@ -80,8 +110,15 @@ impl TokenSyncTask {
         loop {
             changes.mark_unchanged();
             let has_space = spaces.borrow_and_update().named(SIGNING_SPACE).is_some();
-            match self.store.read_signing_key(request_deadline()).await {
-                Ok(key @ Some(_)) => return self.authenticator.learn_signing_key(key),
+            // It never changes.
+            let saved = self.loaded.borrow().signing_secret;
+            let secret =
+                if saved.is_some() { Ok(saved) } else { self.store.read_secret(request_deadline()).await };
+            match secret {
+                Ok(secret @ Some(_)) => {
+                    self.loaded.send_modify(|loaded| loaded.signing_secret = secret);
+                    return self.authenticator.learn_signing_key(secret.map(SigningKey::new));
+                }
                 Ok(None) => self.authenticator.learn_signing_key(None),
                 Err(error) => {
                     tracing::debug!(%error, "reading the signing key failed, retrying");
@@ -158,6 +195,7 @@ impl TokenSyncTask {
                 );
                 is_written = false;
             }
+            self.loaded.send_modify(|loaded| loaded.set_records(&records));
             self.authenticator.learn(records, self.store.majority_wall_clock_ms());
             if !is_written {
                 map.mark_unchanged();
@@ -192,8 +230,14 @@ impl TokenSyncTask {
         if let Some(own) = own.filter(|_| is_member) {
             self.store.register_node_token(own, Grant::everything(Role::Write), request_deadline()).await?;
         }
-        let Some(first) = &self.first else { return Ok(is_member) };
-        if self.store.import_first_token(first, Grant::everything(Role::Admin), request_deadline()).await? {
+        // Its marker may be in a group that is down, or was given up.
+        let first = self.first.as_ref().filter(|first| !self.loaded.borrow().is_imported(first));
+        let Some(first) = first else { return Ok(is_member) };
+        let imported =
+            self.store.import_first_token(first, Grant::everything(Role::Admin), request_deadline()).await?;
+        let Some(is_new) = imported else { return Ok(is_member) };
+        self.loaded.send_modify(|loaded| loaded.set_imported(first));
+        if is_new {
             let who = own.map_or("a node", Token::name).to_owned();
             let what = format!("access.first_token_file: {} --role {}", first.name(), Role::Admin);
             let deed = AdminAuditEvent { who, what, status: IMPORTED_STATUS };

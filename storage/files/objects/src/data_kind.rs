@@ -8,10 +8,10 @@ use crate::record::{self, ObjectRecord, PartRecord, UploadRecord, UploadState};
 use crate::restore::FileRestorePlan;
 use crate::{Error, ObjectPath, Objects, SPACE, UploadId, keys};
 use chunks::Blob;
-use client::Record;
+use client::{Client, Range, Record};
 use futures_util::future::BoxFuture;
-use proto::Code;
-use service_host::{DamagedKey, DataKind, DataSpace, Host, RestorePlan};
+use proto::{Code, IntoError};
+use service_host::{DamagedKey, DataKind, DataSpace, Host, LostShards, RestorePlan};
 
 /// The kind of data `files`, which all file interfaces share.
 #[derive(Clone, Copy, Debug, Default)]
@@ -58,6 +58,26 @@ impl DataKind for FileData {
             }
             _ => key.escape_ascii().to_string(),
         }
+    }
+
+    /// Only the operator knows how a bucket was protected, so none is created here.
+    fn repair_lost_shards<'a>(
+        &'a self,
+        client: &'a Client,
+        _lost: &'a LostShards,
+    ) -> BoxFuture<'a, Result<Vec<String>, proto::Error>> {
+        Box::pin(async move {
+            let missing = match find_missing_buckets(&client.space(SPACE)).await {
+                Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => Vec::new(),
+                found => found.map_err(IntoError::into_error)?,
+            };
+            Ok(missing
+                .iter()
+                .map(|name| {
+                    format!("the bucket {name} is missing: create it again to reach its remaining files")
+                })
+                .collect())
+        })
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
@@ -137,6 +157,21 @@ impl Objects {
 /// Its client creates no space, in case the files were removed meanwhile.
 fn existing_objects(host: &Host) -> Result<Objects, proto::Error> {
     Ok(Objects::new(host.client().clone(), host.chunks()?.clone()))
+}
+
+/// The buckets that have files and no record.
+async fn find_missing_buckets(client: &Client) -> Result<Vec<String>, client::Error> {
+    let (mut range, mut missing) = (Range { page_records: 1, ..Range::prefix(keys::OBJECTS) }, Vec::new());
+    while let Some(page) = client.scan(range.clone()).next_page().await?
+        && let Some(path) = page.records.first().and_then(|record| keys::parse_object(&record.key))
+    {
+        if client.get(keys::bucket(path.bucket())).await?.is_none() {
+            missing.push(path.bucket().to_owned());
+        }
+        // `0` follows the slash that ends the bucket's name.
+        range.start = format!("{}{}0", keys::OBJECTS, path.bucket()).into();
+    }
+    Ok(missing)
 }
 
 fn into_store_error(error: Error) -> proto::Error {

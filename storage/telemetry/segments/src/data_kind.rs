@@ -3,12 +3,13 @@
 use crate::keys::{SPACE, StoreKeys};
 use crate::restore::StoreRestorePlan;
 use crate::segment::Segment;
+use crate::snapshot::skip_lost_sequences;
 use crate::store::SegmentStore;
 use chunks::Blob;
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use proto::Error;
-use service_host::{DamagedKey, DataKind, DataSpace, Host, RestorePlan};
+use service_host::{CentralKey, DamagedKey, DataKind, DataSpace, Host, RestorePlan};
 use std::ops::RangeInclusive;
 
 /// Reads a segment's summary: what it holds, as a plural, and the Unix times in ms of the first and the last of these.
@@ -69,6 +70,11 @@ impl DataKind for SegmentData {
 
     fn expires_by_settings(&self, space: &str, key: &[u8]) -> bool {
         space == SPACE && key.starts_with(self.root.as_bytes())
+    }
+
+    fn central_keys(&self) -> Vec<CentralKey> {
+        let sealed = CentralKey::new(SPACE, StoreKeys::new(self.name).sealed(), format!("all {}", self.name));
+        vec![sealed.rewritten_by(skip_lost_sequences)]
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {

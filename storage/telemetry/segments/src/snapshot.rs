@@ -4,7 +4,7 @@ use crate::access::StoreContext;
 use crate::entry::JournalEntry;
 use crate::keys::WriterId;
 use crate::segment::Segment;
-use crate::state::StoreState;
+use crate::state::{SealProgress, StoreState};
 use client::Range;
 use proto::{Code, Error, IntoError, Revision};
 use service_recipes::scan_prefix;
@@ -22,6 +22,9 @@ const SEQUENCES_PER_MS: u64 = 1_000_000;
 /// An entry that is at most this much older than the one before it takes that one's time: two nodes' commits have crossed. An even
 /// older one comes from a backup.
 const TIME_ADJUSTMENT_MS_MAX: u64 = 60_000;
+
+/// The sequences leap by at least this when the store's shard is recreated.
+const SEQUENCE_LEAP_MIN: u64 = 1 << 32;
 
 const PAGE_BYTES: u32 = 2 << 20;
 
@@ -87,6 +90,8 @@ struct SnapshotCache {
     /// The last finished read, with its number.
     last: Option<(u64, Result<Snapshot, Error>)>,
     generation: Option<u64>,
+    /// The first unsealed sequence when the entries were read.
+    first_sequence: u64,
     segments: Arc<[Arc<Segment>]>,
     /// By writer and number. The numbers of a writer have no gaps.
     entries: BTreeMap<(WriterId, u64), (Revision, JournalEntry)>,
@@ -131,6 +136,10 @@ impl SnapshotCache {
 
     /// Makes the cached entries those of `state`. Returns false if some have been sealed since.
     async fn read_entries(&mut self, access: &StoreContext, state: &StoreState) -> Result<bool, Error> {
+        let before = std::mem::replace(&mut self.first_sequence, state.sealed.next_sequence);
+        if before.abs_diff(self.first_sequence) >= SEQUENCE_LEAP_MIN {
+            self.entries.clear();
+        }
         self.entries.retain(|(writer, number), _| {
             state.heads.contains_key(writer) && *number > state.sealed.number_of(*writer)
         });
@@ -161,7 +170,8 @@ impl SnapshotCache {
 
     fn assemble(&self, state: StoreState) -> Snapshot {
         let mut ordered: Vec<_> = self.entries.iter().collect();
-        ordered.sort_by_key(|(_, (revision, _))| *revision);
+        // The entries of a recreated shard share one revision.
+        ordered.sort_by_key(|(_, (revision, entry))| (*revision, entry.time_ms));
         let (entry_keys, mut entries): (Vec<_>, Vec<_>) =
             ordered.into_iter().map(|(key, (_, entry))| (*key, entry.clone())).unzip();
         let (mut next_sequence, mut last_time_ms) = (state.sealed.next_sequence, state.sealed.last_time_ms);
@@ -183,6 +193,14 @@ impl SnapshotCache {
             state: Arc::new(state),
         }
     }
+}
+
+/// The key `sealed` of a recreated shard. Caches and cursors name entries by their sequences, so none may come twice.
+pub(crate) fn skip_lost_sequences(stored: Option<&[u8]>, now_ms: u64) -> Vec<u8> {
+    let mut sealed: SealProgress = stored.and_then(|value| proto::decode(value).ok()).unwrap_or_default();
+    let reached = sealed.next_sequence.max(now_ms.saturating_mul(SEQUENCES_PER_MS));
+    sealed.next_sequence = reached.saturating_add(2 * SEQUENCE_LEAP_MIN);
+    proto::encode(&sealed)
 }
 
 async fn read_segments(access: &StoreContext) -> Result<Arc<[Arc<Segment>]>, Error> {

@@ -103,8 +103,12 @@ fn check_partition_count(partitions: u32) -> Result<(), Error> {
     Ok(())
 }
 
-/// A transaction that creates the partitions of `topic` from `first` on.
-async fn create_partitions(store: &LogStore, topic: &Arc<Topic>, first: u32) -> Result<Transaction, Error> {
+/// A transaction that creates these partitions of `topic`.
+pub(crate) async fn create_partitions(
+    store: &LogStore,
+    topic: &Topic,
+    partitions: Vec<Partition>,
+) -> Result<Transaction, Error> {
     let key = keys::deleted(&topic.name);
     let deleted = store.client.get(&key).await?;
     let deleted_ms = deleted.as_ref().map(|value| decode(&key, &value.bytes)).transpose()?.unwrap_or(0);
@@ -114,7 +118,7 @@ async fn create_partitions(store: &LogStore, topic: &Arc<Topic>, first: u32) -> 
     let create = |transaction: Transaction, partition: Partition| {
         transaction.put(keys::head(&partition), &head).put(keys::tail(&partition), &tail)
     };
-    Ok(topic.all_partitions().skip(first as usize).fold(store.client.transaction(), create))
+    Ok(partitions.into_iter().fold(store.client.transaction(), create))
 }
 
 /// Creates a topic as `wanted`, with a new id.
@@ -125,7 +129,9 @@ pub(crate) async fn create_topic(store: &LogStore, wanted: Topic) -> Result<Arc<
     let topic = Arc::new(Topic { id: (store.random() >> 11).max(1), has_group_index, ..wanted });
     let name = &topic.name;
     let key = keys::topic(name);
-    let transaction = create_partitions(store, &topic, 0).await?.when(&key, WritePrecondition::Absent);
+    let transaction = create_partitions(store, &topic, topic.all_partitions().collect())
+        .await?
+        .when(&key, WritePrecondition::Absent);
     let held = transaction.put(&key, encode_topic(&topic)).commit().await?.held;
     store.topic_cache.lock().remove(name);
     if held { Ok(topic) } else { Err(Error::TopicExists(name.to_owned())) }
@@ -142,7 +148,8 @@ pub(crate) async fn change_topic(
         let (old, unchanged) = read_topic(store, name).await?;
         let new = Arc::new(change(&old)?);
         check_partition_count(new.partitions)?;
-        let transaction = create_partitions(store, &new, old.partitions).await?.when(&key, unchanged);
+        let added = new.all_partitions().skip(old.partitions as usize).collect();
+        let transaction = create_partitions(store, &new, added).await?.when(&key, unchanged);
         if transaction.put(&key, encode_topic(&new)).commit().await?.held {
             store.topic_cache.lock().remove(name);
             return Ok(new);

@@ -3,11 +3,16 @@
 use crate::entry::Entry;
 use crate::keys::{self, SPACE};
 use crate::log::Log;
+use crate::lost_shards;
 use crate::restore::TopicRestorePlan;
+use crate::store::LogStore;
 use chunks::Blob;
+use client::Client;
 use futures_util::future::BoxFuture;
 use proto::Error;
-use service_host::{DamagedKey, DataKind, DataSpace, Host, RestorePlan};
+use service_host::{
+    CentralKey, DamagedKey, DataKind, DataSpace, Host, LostShards, RequestMemory, RestorePlan,
+};
 
 /// The protected space of Kafka's consumer groups and transactions.
 pub const KAFKA_SPACE: &str = "flotilla-kafka";
@@ -56,6 +61,19 @@ impl DataKind for TopicData {
         };
         let (first, last) = (header.base_offset, header.end_offset.saturating_sub(1));
         format!("{}, partition {}, offsets {first} to {last}", partition.topic.name, partition.index)
+    }
+
+    fn central_keys(&self) -> Vec<CentralKey> {
+        vec![CentralKey::new(SPACE, keys::TOPICS, "the settings of all topics")]
+    }
+
+    fn repair_lost_shards<'a>(
+        &'a self,
+        client: &'a Client,
+        lost: &'a LostShards,
+    ) -> BoxFuture<'a, Result<Vec<String>, Error>> {
+        let store = LogStore::new(client, client, None, rand::make_rng(), RequestMemory::default());
+        Box::pin(async move { Ok(lost_shards::repair(&store, lost).await?) })
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {

@@ -56,6 +56,12 @@ pub(crate) fn head(partition: &Partition) -> String {
     format!("{HEADS}{}/{:016x}", partition.routing_key(), partition.topic.id)
 }
 
+/// The partition of a head's key. Of its topic, only the name and the id are known.
+pub(crate) fn parse_head(key: &[u8]) -> Option<Partition> {
+    let (tag, topic_id) = str::from_utf8(key).ok()?.strip_prefix(HEADS)?.rsplit_once('/')?;
+    Partition::from_routing_key(u64::from_str_radix(topic_id, 16).ok()?, tag)
+}
+
 pub(crate) fn tail(partition: &Partition) -> String {
     format!("{TAILS}{}", partition.routing_key())
 }

@@ -47,6 +47,7 @@ mod group_index;
 mod group_quota;
 mod keys;
 mod log;
+mod lost_shards;
 mod maintenance;
 mod producer;
 mod purge;

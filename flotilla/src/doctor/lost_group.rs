@@ -1,0 +1,41 @@
+//! Recognises a data group without a quorum beside a controller that has one, and what is left to do after giving it up.
+
+use super::finding::DoctorFinding;
+use cluster_health::ClusterHealth;
+use kvserver::service::{ControllerMapJson, GivenUpGroupJson};
+
+/// Without the controller, no group can be given up.
+pub(super) fn check_lost_groups(
+    health: &ClusterHealth,
+    map: Option<&ControllerMapJson>,
+    given_up: &[GivenUpGroupJson],
+) -> Vec<DoctorFinding> {
+    let is_served = |id| health.groups.iter().any(|group| group.id == id && group.is_serving());
+    let groups = map.into_iter().flat_map(|map| &map.groups).map(|group| group.id);
+    let lost = groups.filter(|id| is_served(0) && !is_served(*id)).map(|id| {
+        let advice = format!(
+            "if most of its disks are lost for good, `flotilla group give-up g{id}` shows what replacing it would cost: see \"A \
+             group is lost\" in docs/disasters.md; --allow-partial lists and backs up the other groups"
+        );
+        DoctorFinding::bad("lost group", format!("g{id} has no quorum, and the controller has"), advice)
+    });
+    lost.chain(given_up.iter().map(check_given_up)).collect()
+}
+
+fn check_given_up(GivenUpGroupJson { id, finished, .. }: &GivenUpGroupJson) -> DoctorFinding {
+    if *finished {
+        let advice = format!("once you need nothing from them, `flotilla group forget g{id}` deletes them");
+        return DoctorFinding::warning(
+            "lost group",
+            format!("g{id} is given up, and nodes keep any replicas of it"),
+            advice,
+        );
+    }
+    let advice =
+        format!("if the command has ended, run `flotilla group give-up g{id}` again, with the same --from");
+    DoctorFinding::bad(
+        "lost group",
+        format!("g{id} is given up, but its shards or their chunks are not recreated yet"),
+        advice,
+    )
+}

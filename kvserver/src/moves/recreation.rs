@@ -1,0 +1,90 @@
+//! Recreates the shards of a group that is given up, at the leader of its successor.
+//!
+//! They arrive by the steps of a move, with `flotilla group give-up` in the place of the source. So none serves before it is whole:
+//! a service that saw half a shard would act on it, and delete the chunks that seem to have no record.
+
+use super::{STEPS_IN_FLIGHT_MAX, propose_steps};
+use crate::machine::{KvMachine, recreation_piece};
+use crate::rejection::{from_propose_error, from_read_error, not_leader_error};
+use crate::replica::{LocalReplicas, Replica};
+use crate::service::{RecreationRequest, RecreationStep};
+use bytes::Bytes;
+use proto::{
+    AfterChunkAction, Code, Error, GroupId, MoveCommand, MoveStep, MoveStepError, ShardId, ShardSet,
+    ShardState,
+};
+use raftstore::CallRejection;
+use shardctrler::{ControllerHandle, GivenUpGroup};
+
+/// The peer service for a [`RecreationRequest`]; the reply is a `Result<ShardSet, Error>`.
+pub(crate) const RECREATION_SERVICE: u8 = 47;
+
+pub(crate) async fn serve_recreation(
+    replicas: &LocalReplicas,
+    controller: &ControllerHandle,
+    body: &[u8],
+) -> Result<Bytes, CallRejection> {
+    let request = proto::decode(body).map_err(|error| CallRejection::Unsupported(error.to_string()))?;
+    Ok(proto::encode(&execute(replicas, controller, request).await).into())
+}
+
+/// The error is retryable, because this node's map may be late.
+pub(crate) fn given_up_group(controller: &ControllerHandle, group: GroupId) -> Result<GivenUpGroup, Error> {
+    let given_up = controller.attributes().borrow().given_up.get(&group).cloned();
+    given_up.ok_or_else(|| Error::new(Code::Unavailable, format!("{group} is not given up")))
+}
+
+async fn execute(
+    replicas: &LocalReplicas,
+    controller: &ControllerHandle,
+    RecreationRequest { group, copy, step }: RecreationRequest,
+) -> Result<ShardSet, Error> {
+    let given_up = given_up_group(controller, group)?;
+    let replica =
+        replicas.get(given_up.successor).ok_or_else(|| not_leader_error(given_up.successor, None))?;
+    let (waiting, piece) = (waiting_shards(&replica, &given_up).await?, &mut Vec::new());
+    let (shards, step): (Vec<ShardId>, _) = match step {
+        RecreationStep::Begin => (waiting.iter().collect(), MoveStep::ImportBegin { from: group, copy }),
+        RecreationStep::Load { shard, .. } if !waiting.contains(shard) => return Err(superseded_error()),
+        RecreationStep::Load { shard, number, entries, is_last } => {
+            if let Some(why) = replica.group.shortage().filter(|_| !entries.is_empty()) {
+                return Err(Error::new(Code::InsufficientStorage, why.to_string()));
+            }
+            *piece = recreation_piece(shard, &entries, given_up.revision_floor, is_last);
+            let end = if is_last { AfterChunkAction::Last } else { AfterChunkAction::More };
+            (vec![shard], MoveStep::ImportPiece { copy, number, end, bytes: piece })
+        }
+        RecreationStep::Activate => (waiting.iter().collect(), MoveStep::Activate { copy }),
+        RecreationStep::Finish => return Ok(waiting),
+    };
+    for shards in shards.chunks(STEPS_IN_FLIGHT_MAX) {
+        let commands = Vec::from_iter(shards.iter().map(|&shard| MoveCommand {
+            shard,
+            epoch: given_up.epoch,
+            step: step.clone(),
+        }));
+        for reply in propose_steps(&replica, commands.into_iter()).await {
+            reply.map_err(from_propose_error)?.map_err(|refusal| match refusal {
+                MoveStepError::Copy { .. } | MoveStepError::Active => superseded_error(),
+                refusal => Error::new(Code::BadRequest, refusal.to_string()),
+            })?;
+        }
+    }
+    waiting_shards(&replica, &given_up).await
+}
+
+/// The shards that the successor has never served.
+async fn waiting_shards(replica: &Replica, given_up: &GivenUpGroup) -> Result<ShardSet, Error> {
+    let waiting = |machine: &KvMachine| {
+        let is_waiting = |shard: &ShardId| match machine.lifecycle(*shard) {
+            ShardState::Importing { epoch, .. } => epoch == given_up.epoch,
+            state => state == ShardState::Absent,
+        };
+        given_up.shards.iter().filter(is_waiting).collect()
+    };
+    replica.group.read(waiting).await.map_err(from_read_error)
+}
+
+fn superseded_error() -> Error {
+    Error::new(Code::BadRequest, "another `flotilla group give-up` has taken over")
+}

@@ -1,0 +1,129 @@
+//! The part of `flotilla group give-up` that the node which receives its requests does.
+
+use super::frontend::NodeService;
+use crate::machine::{KvMachine, revision_floor};
+use crate::moves::recreation::{RECREATION_SERVICE, given_up_group, serve_recreation};
+use crate::routing::routes::RoutingTable;
+use crate::service::{NodeApi, RecreationRequest, RecreationStep};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use proto::{Code, Error, GroupId, NodeId, Revision, ShardSet, SpaceId};
+use raftstore::CallError;
+use shardctrler::ClusterChange;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// How long a group's leader has to show that a quorum follows it.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl NodeService {
+    /// See [`NodeApi::check_group_is_lost`].
+    pub(super) async fn confirm_loss(&self, group: GroupId) -> Result<Revision, Error> {
+        if self.has_confirmed_leader(group).await? {
+            return Err(Error::new(Code::BadRequest, format!("{group} has a quorum, and is not given up")));
+        }
+        let highest = |machine: &KvMachine| machine.shards().map(|shard| shard.revision).max();
+        let local = self
+            .router
+            .replicas
+            .all()
+            .into_iter()
+            .filter_map(|replica| replica.group.try_read_stale(highest)?);
+        let earlier = self.attributes().given_up.values().map(|earlier| earlier.revision_floor).max();
+        let now_ms = self.router.authenticator.corrected_time_ms(self.router.host.clock_ms());
+        Ok(revision_floor(local.chain(earlier).max().unwrap_or(Revision(0)), now_ms, now_ms))
+    }
+
+    /// The controller judges by heartbeats and reported members, and both may be out of date.
+    async fn has_confirmed_leader(&self, group: GroupId) -> Result<bool, Error> {
+        let (map, own) = (self.router.routes.cluster_map()?, self.router.host.node());
+        let members = map
+            .nodes
+            .iter()
+            .map(|view| view.node)
+            .filter(|node| RoutingTable::is_group_member(&map, group, *node));
+        let leads = |node: NodeId| async move {
+            if node != own {
+                return self.controller.is_member(group, own, [node].iter(), PROBE_TIMEOUT).await.is_some();
+            }
+            let Some(replica) = self.router.replicas.get(group) else { return false };
+            matches!(timeout(PROBE_TIMEOUT, replica.group.confirmed_members()).await, Ok(Some(_)))
+        };
+        let probes = Vec::from_iter(members.map(leads));
+        Ok(join_all(probes).await.contains(&true))
+    }
+
+    /// See [`NodeApi::recreate_shards`].
+    pub(super) async fn forward_recreation(
+        &self,
+        mut request: RecreationRequest,
+        deadline: Instant,
+    ) -> Result<ShardSet, Error> {
+        let (group, shards) = (request.group, self.router.shards);
+        let given_up = given_up_group(&self.controller, group)?;
+        let (tokens, signing) =
+            (self.lookup_space_id(access::SPACE), self.lookup_space_id(access::SIGNING_SPACE));
+        if !request.has_valid_entries(shards, |space| space == SpaceId::SYSTEM || Some(space) == signing) {
+            return Err(Error::new(
+                Code::BadRequest,
+                "a key belongs to another shard, or to a space that callers cannot write",
+            ));
+        }
+        if let RecreationStep::Load { shard, entries, is_last, .. } = &mut request.step {
+            let loaded = self.loaded_tokens.borrow();
+            entries.retain(|entry| Some(entry.space) != tokens || !loaded.replaces(&entry.key));
+            if *is_last {
+                entries.extend(loaded.entries(tokens, signing, |key| proto::shard_of(key, shards) == *shard));
+            }
+        }
+        if matches!(request.step, RecreationStep::Begin | RecreationStep::Finish) {
+            let reverted = given_up.reverted_shards.iter().map(|shard| shard.0).collect();
+            let raised = self
+                .coordinator
+                .raise_shards(reverted, given_up.revision_floor, Instant::now() + PROBE_TIMEOUT)
+                .await;
+            // Their source may be lost too, which must not hold up the other shards.
+            if request.step == RecreationStep::Finish {
+                raised?;
+            }
+        }
+        let waiting =
+            self.call_successor(given_up.successor, proto::encode(&request).into(), deadline).await?;
+        if request.step == RecreationStep::Finish && waiting.is_empty() {
+            let finished = self.change_cluster(None, ClusterChange::FinishGiveUp { group }, deadline).await;
+            finished.map_err(|error| Error::new(Code::Unavailable, error.to_string()))?;
+        }
+        Ok(waiting)
+    }
+
+    /// Asks each member of `group` once, the likely leader first.
+    async fn call_successor(
+        &self,
+        group: GroupId,
+        request: Bytes,
+        deadline: Instant,
+    ) -> Result<ShardSet, Error> {
+        let (router, map) = (&self.router, self.router.routes.cluster_map()?);
+        let (mut tried, mut why) = (BTreeSet::new(), "it is not on the map".to_owned());
+        while let Some(node) = router.routes.next_node_to_try(&map, group, &tried) {
+            tried.insert(node);
+            let reply = if node == router.host.node() {
+                serve_recreation(&router.replicas, &self.controller, &request).await.map_err(CallError::from)
+            } else {
+                let address = RoutingTable::peer_address(&map, node).unwrap_or_default();
+                let time = deadline.saturating_duration_since(Instant::now());
+                router.host.call(node, &address, RECREATION_SERVICE, request.clone(), time).await
+            };
+            why = match reply.map(|reply| proto::decode::<Result<ShardSet, Error>>(&reply)) {
+                Ok(Ok(Err(error))) if !matches!(error.code, Code::BadRequest | Code::InsufficientStorage) => {
+                    error.message
+                }
+                Ok(Ok(result)) => return result,
+                Ok(Err(error)) => error.to_string(),
+                Err(error) => error.to_string(),
+            };
+        }
+        Err(Error::new(Code::Unavailable, format!("{group} does not answer: {why}")))
+    }
+}
