@@ -1,5 +1,6 @@
 //! `/v1/cluster/identity`: the cluster that this node belongs to.
 
+use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
@@ -22,12 +23,13 @@ pub(super) fn routes() -> Vec<Route> {
                 "clusterIdentity",
                 "The cluster's id, and the nodes that are refused for having another",
             )
+            .with_parameters(&[TIMEOUT])
             .with_json_response::<ClusterIdentityJson>(200, "As this node knows them; it needs no quorum."),
         ),
     ]
 }
 
 async fn get_identity(context: RequestContext<'_>) -> Result<Response, Problem> {
-    context.parse_query()?;
+    context.deadline()?;
     Ok(json::json_response(&context.server.service.cluster_identity()))
 }
