@@ -1,17 +1,27 @@
 //! `flotilla shard …`: shows the shard map, and plans and controls moves.
 
+pub(crate) mod list;
+
 use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
 use clap::{Args, Subcommand};
 use kvserver::service::{ControllerMapJson, MoveFailureJson, MovePlanJson, ShardMapJson};
+use list::{ShardOrder, format_shard_list};
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::arguments::{parse_bytes, parse_group, parse_shard, parse_wait};
 use service_cli::terminal::format_table;
+use shardctrler::bounds::MOVES_PER_SIDE_MAX;
 use std::time::Duration;
 
 /// The subcommand.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ShardCommand {
+    /// Show each shard's size and request rates, and each node's share
+    List {
+        /// The order of the table; the largest or busiest shard comes first
+        #[arg(long, value_enum, default_value = "id")]
+        sort: ShardOrder,
+    },
     /// Show which group serves each shard, and the moves in progress
     Map {
         /// Show the assignment at this epoch
@@ -46,13 +56,19 @@ pub(crate) enum ShardCommand {
     },
     /// Rebalance all shards, including those moved by hand
     Rebalance,
+    /// Turn the automatic balancing of bytes and requests on or off
+    Balancer {
+        /// `on` also allows new groups again after `flotilla group remove`
+        #[arg(value_parser = ["on", "off"])]
+        state: String,
+    },
     /// Pause shard copying; a move that is about to complete still does
     Pause,
     /// Resume shard copying
     Resume,
     /// Limit how fast shards move
     Throttle {
-        /// Maximum concurrent moves
+        /// Maximum concurrent moves in the cluster; each group also sends at most two shards at once, and receives at most two
         #[arg(long, value_name = "COUNT")]
         moves_max: u32,
         /// Maximum bytes per second for all copies on one node; omit it for no limit (a new cluster has 8 MiB per second)
@@ -77,6 +93,14 @@ pub(crate) struct ShardPlanArgs {
 pub(crate) async fn run_shard_command(args: AdminCommandArgs<ShardCommand>) -> Result<(), Failure> {
     let AdminCommandArgs { admin, command } = args;
     match command {
+        ShardCommand::List { sort } => {
+            let asking = AdminRequest::new_get("/v1/cluster/shards");
+            admin::request_and_print(&admin, asking, |list| format_shard_list(list, sort)).await
+        }
+        ShardCommand::Balancer { state } => {
+            let asking = AdminRequest::put("/v1/cluster/shards", json!({ "balancing": state == "on" }));
+            admin::request_map_change(&admin, asking, &format!("the balancer is {state}")).await
+        }
         ShardCommand::Map { epoch: None } => {
             admin::request_and_print(&admin, AdminRequest::new_get("/v1/cluster/map"), format_shard_map).await
         }
@@ -118,7 +142,11 @@ pub(crate) async fn run_shard_command(args: AdminCommandArgs<ShardCommand>) -> R
         ShardCommand::Resume => update_move_settings(&admin, json!({ "paused": false }), "moves go on").await,
         ShardCommand::Throttle { moves_max, copy_bytes_per_second } => {
             let body = json!({ "moves_max": moves_max, "copy_bytes_per_second": copy_bytes_per_second });
-            update_move_settings(&admin, body, "moves are limited").await
+            let per_group = moves_max.min(MOVES_PER_SIDE_MAX);
+            let done = format!(
+                "moves are limited to {moves_max} at once, and to {per_group} from and {per_group} to each group"
+            );
+            update_move_settings(&admin, body, &done).await
         }
     }
 }

@@ -42,7 +42,7 @@ const COMMANDS: [(&str, &[&str], &[&str]); 61] = [
     ("kv", &["transaction", "multi"], &["kv txn"]),
     ("kv", &["rpush", "push", "enqueue"], &["kv next"]),
     ("", &["lease"], &["kv lease"]),
-    ("shard", &["list", "ls", "show", "status"], &["shard map"]),
+    ("shard", &["ls", "show", "status"], &["shard list", "shard map"]),
     ("shard", &["balance"], &["shard rebalance"]),
     ("shard", &["abort", "stop"], &["shard cancel"]),
     ("group", &["create", "new"], &["group add"]),

@@ -40,6 +40,7 @@ struct MoveSettingsRequest {
     #[serde(default, deserialize_with = "deserialize_nullable")]
     #[schemars(range(min = 1))]
     copy_bytes_per_second: Option<Option<u64>>,
+    /// For the whole cluster. Each group also sends at most two shards at once, and receives at most two.
     #[serde(default, deserialize_with = "deserialize_optional_integer")]
     #[schemars(range(min = 1, max = MOVES_MAX))]
     moves_max: Option<u32>,

@@ -1,16 +1,18 @@
 //! Gives work to a node that holds no data, or logs how to.
 //!
 //! The controller spreads existing replicas over new nodes by itself, but a cluster with few groups has too few
-//! replicas for all nodes. A node that has just joined such a cluster adds a group. It uses the operator's own command,
+//! replicas for all nodes. From level 4 on, the [`ShardBalancer`] adds groups, and this task only logs.
+//!
+//! Below that level, a node that has just joined such a cluster adds a group. It uses the operator's own command,
 //! which every build executes alike, on condition of the epoch that it examined: of several new nodes one succeeds, and
 //! a repeated or delayed request changes nothing.
 
 use proto::{
-    AddGroupsSpec, ClusterMap, ControllerChange, ControllerError, Epoch, GroupId, GroupState, GroupView,
+    AddGroupsSpec, ClusterMap, ControllerChange, ControllerError, Epoch, FormatLevel, GroupId, GroupView,
     NodeId, NodeState,
 };
 use raftstore::sleep_aligned;
-use shardctrler::{ControllerHandle, ExecuteError};
+use shardctrler::{ControllerHandle, ExecuteError, ShardBalancer, growth_obstacle};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,10 +20,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How long the map must stay unchanged before a group is added. An operator who replaces a machine drains the old one
-/// in this time.
-const QUIET_TIME: Duration = Duration::from_secs(30);
 
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -52,7 +50,7 @@ impl IdleNodeWorkAssigner {
             let since = unchanged.filter(|(seen, _)| *seen == epoch).map_or_else(Instant::now, |(_, at)| at);
             unchanged = Some((epoch, since));
             let obstacle = match self.add_group_blocker(&map) {
-                None if since.elapsed() >= QUIET_TIME => {
+                None if since.elapsed() >= ShardBalancer::QUIET_TIME && !self.has_balancer() => {
                     unchanged = None;
                     match self.try_add_group(&map).await {
                         Ok(Some(obstacle)) => Some(obstacle),
@@ -73,10 +71,17 @@ impl IdleNodeWorkAssigner {
         }
     }
 
+    fn has_balancer(&self) -> bool {
+        *self.controller.level().borrow() >= FormatLevel::CLUSTER_SETTINGS
+    }
+
     fn log_idle_node(&self, obstacle: Option<&str>) {
         let outlook = match obstacle {
-            Some(obstacle) => format!("it adds no group by itself because {obstacle}"),
-            None => format!("it adds a group by itself after {} s without changes", QUIET_TIME.as_secs()),
+            Some(obstacle) => format!("no group is added for it because {obstacle}"),
+            None => format!(
+                "groups are added as needed after {} s without changes",
+                ShardBalancer::QUIET_TIME.as_secs()
+            ),
         };
         tracing::info!(
             node = %self.node,
@@ -88,19 +93,15 @@ impl IdleNodeWorkAssigner {
     /// Why no group is added at this map, if none is.
     fn add_group_blocker(&self, map: &ClusterMap) -> Option<&'static str> {
         let groups = data_groups(map).count();
-        let is_changing =
-            |view: &GroupView| view.state == GroupState::Leaving || view.voters != view.replicas;
-        let is_moving = map.shard_map.runs.iter().any(|run| run.owner != run.target) || !map.moves.is_empty();
         let obstacles = [
             (!self.spread_groups.load(Ordering::Relaxed), "spread_groups is off"),
-            (!self.is_newcomer, "it has not just joined the cluster"),
+            (!self.is_newcomer && !self.has_balancer(), "it has not just joined the cluster"),
             (groups >= map.shard_map.shards as usize, "every group has only one shard"),
             (groups >= map.nodes.len(), "there are as many groups as nodes; check its weight and zone"),
-            (map.settings.moves_paused, "moves are paused; `flotilla shard resume` resumes them"),
-            (map.nodes.iter().any(|view| view.state != NodeState::Up), "a node is dead or draining"),
-            (is_moving || map.groups.iter().any(is_changing), "shards or replicas are moving"),
         ];
-        obstacles.into_iter().find_map(|(applies, obstacle)| applies.then_some(obstacle))
+        let own = obstacles.into_iter().find_map(|(applies, obstacle)| applies.then_some(obstacle));
+        let attributes = self.controller.attributes().borrow().clone();
+        own.or_else(|| growth_obstacle(map, &attributes.balancer))
     }
 
     /// Adds one group, unless that would undo an operator's decision; then it returns that obstacle.

@@ -9,6 +9,9 @@ use std::collections::BTreeMap;
 /// The fraction by which a node's number of replicas may differ from its share.
 const TOLERANCE: f64 = 0.1;
 
+/// Of a share, relative to it.
+const ROUNDING_ERROR_MAX: f64 = 1e-6;
+
 /// Every group costs memory and heartbeats, and moves of shards make up for the remaining difference.
 const GROUPS_PER_NODE_MAX: usize = 4;
 
@@ -21,11 +24,17 @@ pub(super) fn missing_groups(map: &ClusterMap, birth: &BootstrapConfig, load: &C
         || map.settings.replicas < birth.replicas
         || load.shards.iter().map(|shard| shard.bytes).fold(0, u64::saturating_add) >= SMALL_CLUSTER_BYTES;
     let (groups, zones) = (data_groups(map).count(), shares_by_zone(map.nodes.iter(), map.settings.replicas));
-    let lacks_replicas = |(node, share): (&NodeId, &f64)| {
+    // How far each node's number of replicas is above its share, as a fraction of it.
+    let deviations = zones.iter().flatten().map(|(node, share)| {
         let held = data_groups(map).filter(|view| view.replicas.contains_key(node)).count();
-        load.spreading_nodes.contains(node) && (held as f64) < (1.0 - TOLERANCE) * share * groups as f64
-    };
-    if !has_outgrown_founding || !zones.iter().flatten().any(lacks_replicas) {
+        (node, held as f64 / (share * groups as f64) - 1.0)
+    });
+    let is_uneven = deviations.clone().any(|(_, deviation)| deviation.abs() > TOLERANCE);
+    let mut underfilled = deviations.filter(|(_, deviation)| *deviation < -ROUNDING_ERROR_MAX);
+    if !has_outgrown_founding
+        || !is_uneven
+        || !underfilled.any(|(node, _)| load.spreading_nodes.contains(node))
+    {
         return 0;
     }
     let most = (GROUPS_PER_NODE_MAX * map.nodes.len()).min(GROUPS_MAX).min(map.shard_map.shards as usize);

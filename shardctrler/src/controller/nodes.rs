@@ -4,9 +4,9 @@ use super::bootstrap::{check_in_range, invalid_error};
 use super::state::{CONTROLLER_GROUP_ID, ClusterState, GroupRecord, NodeRecord};
 use crate::bounds::{FORMER_MAX, NODES_MAX};
 use crate::membership::has_quorum;
-use crate::placement::{self, LeaderCandidates, PlacementNode};
+use crate::placement::{self, PlacementNode};
 use proto::{ControllerError, Epoch, GroupId, Incarnation, NodeId, NodeSpec};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 impl NodeRecord {
     pub(super) fn new(spec: NodeSpec, since: Epoch) -> Self {
@@ -195,33 +195,6 @@ impl ClusterState {
                 let incarnation = |node: NodeId| Some((node, nodes.get(&node)?.spec.incarnation));
                 group.replicas = replicas.into_iter().filter_map(incarnation).collect();
             }
-        }
-    }
-
-    /// Chooses each data group's preferred leader: among its live voters that will stay, else its desired replicas, else
-    /// those on draining nodes. The controller's group has none.
-    pub(super) fn choose_preferred_leaders(&mut self) {
-        let candidates = |group: &GroupRecord| {
-            let (voters, _) = group.voters_and_learners();
-            let replicas = || group.replicas.keys().copied();
-            let votes =
-                |node: &NodeId| voters.get(node).is_some_and(|disk| group.replicas.get(node) == Some(disk));
-            let fit = |node: &NodeId| self.nodes.get(node).is_some_and(NodeRecord::accepts_replicas);
-            let live = |node: &NodeId| self.nodes.get(node).is_some_and(|node| !node.dead);
-            let choices: [BTreeSet<NodeId>; 3] = [
-                replicas().filter(|node| fit(node) && votes(node)).collect(),
-                replicas().filter(fit).collect(),
-                replicas().filter(live).collect(),
-            ];
-            choices.into_iter().find(|nodes| !nodes.is_empty())
-        };
-        let groups = self.data_groups().map(|(&id, group)| {
-            let nodes = candidates(group).unwrap_or_default();
-            (id, LeaderCandidates { current: group.preferred, nodes })
-        });
-        let leaders = placement::balance_leaders(&groups.collect::<BTreeMap<GroupId, _>>());
-        for (id, group) in &mut self.groups {
-            group.preferred = leaders.get(id).copied();
         }
     }
 }

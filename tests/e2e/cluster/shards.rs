@@ -1,6 +1,6 @@
 //! Groups and shards as operators change them, with the binary's own commands, while the cluster is used.
 
-use crate::support::{Cli, ClusterExt, RunExt, WordList};
+use crate::support::{Cli, ClusterExt, RunExt, WordList, until};
 use serde_json::Value;
 use std::cell::Cell;
 use tests::{Cluster, Shape, owner_and_target, rounds};
@@ -134,7 +134,8 @@ async fn impossible_changes_are_rejected() {
 async fn moves_are_directed() {
     let (_cluster, cli) = start(2).await;
     cli.json("shard pause").await;
-    cli.json("shard throttle --moves-max 3 --copy-bytes-per-second 1000000").await;
+    let limited = cli.run("shard throttle --moves-max 3 --copy-bytes-per-second 1000000").await.all_text();
+    assert!(limited.contains("to 3 at once, and to 2 from and 2 to each group"), "{limited}");
     let from = owner(&cli.json("shard map").await, 7);
     let to = 3 - from;
     cli.json(&["shard", "move", "7", "--to", &to.to_string()]).await;
@@ -151,6 +152,16 @@ async fn moves_are_directed() {
     let epoch = map["epoch"].to_string();
     let then = cli.json(&["shard", "map", "--epoch", &epoch]).await;
     assert_eq!(owner(&then, 7), from);
+    for state in ["off", "on"] {
+        cli.json(&["shard", "balancer", state]).await;
+        until("the list shows the pinned shard, all sizes and the balancer's state", async || {
+            let list = cli.run("shard list --sort size").await.all_text();
+            list.contains("pinned")
+                && !list.contains('?')
+                && list.contains(&format!("the balancer is {state}"))
+        })
+        .await;
+    }
     cli.json("shard rebalance").await;
     settle(&cli).await;
     assert_eq!(owned(&cli.json("shard map").await), [(1, 128), (2, 128)].into());

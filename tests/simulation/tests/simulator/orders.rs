@@ -4,10 +4,15 @@
 mod batches;
 mod cluster;
 mod fairness;
+mod growth;
 mod hangs;
+mod leader_location;
 mod leadership;
+mod lost_controller;
 mod membership;
 mod partial_failures;
+mod prefix_deletion;
+mod rate_limits;
 mod session;
 mod time;
 

@@ -146,10 +146,10 @@ async fn data_groups_after(cluster: &Cluster, seconds: u64) -> Vec<GroupMembers>
     groups
 }
 
-/// Two new nodes add one group between them, but only once moves are no longer paused.
+/// With two new nodes, each node holds three of five groups, but only once moves are no longer paused.
 #[tokio::test(start_paused = true)]
-async fn new_nodes_get_a_group() {
-    let mut cluster = Cluster::settled().await;
+async fn new_nodes_get_their_share() {
+    let mut cluster = Cluster::start(ClusterShape { shards: 5, ..ClusterShape::default() }).await;
     cluster.ask(Method::PUT, "/v1/cluster/moves", r#"{"paused":true}"#).await;
     for node in [4, 5] {
         cluster.start_node(node).await;
@@ -158,7 +158,8 @@ async fn new_nodes_get_a_group() {
     assert_eq!(data_groups_after(&cluster, 40).await.len(), 1);
     cluster.ask(Method::PUT, "/v1/cluster/moves", r#"{"paused":false}"#).await;
     let groups = data_groups_after(&cluster, 40).await;
-    assert!(groups.len() == 2 && groups[1].voters.is_superset(&[4, 5].into()), "{groups:?}");
+    let held = |node| groups.iter().filter(|group| group.voters.contains(&node)).count();
+    assert!(groups.len() == 5 && (1..=5).all(|node| held(node) == 3), "{groups:?}");
 }
 
 /// A new node does not bring back a group that the operator removed.
@@ -172,18 +173,17 @@ async fn a_removed_group_stays_removed() {
     assert_eq!(data_groups_after(&cluster, 40).await.len(), 1);
 }
 
-/// A shard that the operator moved stays where it is until `shard rebalance` releases it.
+/// A shard that the operator moved stays where it is while groups are added, until `shard rebalance` releases it.
 #[tokio::test(start_paused = true)]
 async fn a_shard_placed_by_hand_stays() {
-    // The weights keep all replicas on the founders, so n4 stays idle.
-    let configure =
-        |config: &mut kvserver::NodeConfig| config.weight = if config.node.0 < 4 { 100 } else { 1 };
-    let shape = ClusterShape { groups: 2, shards: 4, configure, ..ClusterShape::default() };
-    let mut cluster = Cluster::start(shape).await;
+    let mut cluster = Cluster::start(ClusterShape { groups: 2, shards: 4, ..ClusterShape::default() }).await;
     assert_eq!(cluster.ask(Method::POST, "/v1/cluster/shards/0/move", r#"{"to":2}"#).await.0, 200);
     cluster.start_node(4).await;
     cluster.node(4).enable_group_spreading();
-    assert_eq!(data_groups_after(&cluster, 40).await.len(), 2);
+    let target = async || {
+        cluster.ask(Method::GET, "/v1/cluster/shards", "").await.1["shards"][0]["target"].as_u64().unwrap()
+    };
+    assert_eq!((data_groups_after(&cluster, 45).await.len(), target().await), (4, 2));
     cluster.ask(Method::POST, "/v1/cluster/rebalance", "").await;
-    assert_eq!(data_groups_after(&cluster, 40).await.len(), 3);
+    assert_ne!(target().await, 2);
 }

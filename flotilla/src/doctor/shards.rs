@@ -1,0 +1,55 @@
+//! Names the shards that no move can help, and the nodes that hold far more than their share.
+
+use super::finding::DoctorFinding;
+use crate::shard::list::describe_unplaceable_shard;
+use kvserver::service::{NodeShareJson, ShardListJson};
+use service_cli::terminal::format_bytes;
+
+/// A node is named if it exceeds its share by a quarter, and by this much.
+const EXCESS_BYTES_MIN: u64 = 16 << 20;
+
+const SPLIT_ADVICE: &str = "a shard cannot be split: spread its data over more keys or {tags}; `flotilla top` shows the hottest keys";
+
+pub(super) fn check_shard_balance(list: &ShardListJson) -> Vec<DoctorFinding> {
+    let unplaceable = list.shards.iter().filter_map(describe_unplaceable_shard);
+    let mut findings: Vec<DoctorFinding> =
+        unplaceable.map(|saw| DoctorFinding::warning("placement", saw, SPLIT_ADVICE)).collect();
+    let is_overfull = |node: &&NodeShareJson| {
+        node.bytes.saturating_sub(node.share_bytes) > (node.share_bytes / 4).max(EXCESS_BYTES_MIN)
+    };
+    findings.extend(list.nodes.iter().filter(is_overfull).map(|node| {
+        let saw = format!(
+            "n{} holds {}, and its share is {}",
+            node.id,
+            format_bytes(node.bytes),
+            format_bytes(node.share_bytes)
+        );
+        let advice = "if this lasts, look for large or pinned shards in `flotilla shard list --sort size`";
+        DoctorFinding::warning("placement", saw, list.growth_obstacle.as_deref().unwrap_or(advice))
+    }));
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    /// An oversized shard and an overfull node are named, the node with what keeps the balancer from acting.
+    #[test]
+    fn imbalance_is_named() {
+        let node = |id: u64, mib: u64| json!({"id": id, "bytes": mib << 20, "share_bytes": 100 << 20});
+        let list = json!({"epoch": 7, "growth_obstacle": "it is off", "nodes": [node(1, 120), node(2, 130)],
+            "shards": [{"id": 3, "group": 1, "target": 1, "bytes": 120 << 20, "reads_per_second": 0, "writes_per_second": 0,
+                "pinned": false, "too_large": true, "too_hot": false}]});
+        let found = check_shard_balance(&serde_json::from_value(list).unwrap());
+        assert!(
+            found.len() == 2 && found[0].saw.starts_with("no move can help shard 3: its 120"),
+            "{found:?}"
+        );
+        assert!(
+            found[1].saw.starts_with("n2 holds 130") && found[1].advice.as_deref() == Some("it is off"),
+            "{found:?}"
+        );
+    }
+}

@@ -1,0 +1,93 @@
+//! The tables of `flotilla shard list`.
+
+use kvserver::service::{ShardListJson, ShardLoadJson};
+use service_cli::terminal::{format_bytes, format_table};
+use std::cmp::Reverse;
+
+/// The order of the table's rows.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub(crate) enum ShardOrder {
+    Id,
+    Size,
+    Rate,
+}
+
+pub(super) fn format_shard_list(list: &ShardListJson, order: ShardOrder) -> String {
+    let mut shards: Vec<&ShardLoadJson> = list.shards.iter().collect();
+    let rate = |shard: &ShardLoadJson| shard.reads_per_second + shard.writes_per_second;
+    match order {
+        ShardOrder::Id => {}
+        ShardOrder::Size => shards.sort_by_key(|shard| Reverse(shard.bytes)),
+        ShardOrder::Rate => shards.sort_by(|one, other| rate(other).total_cmp(&rate(one))),
+    }
+    let heads = ["SHARD", "GROUP", "KEYS", "SIZE", "READS/S", "WRITES/S", "NOTE"];
+    let mut text = format_table(&heads, shards.into_iter().map(shard_row));
+    if !list.nodes.is_empty() {
+        let rows = list
+            .nodes
+            .iter()
+            .map(|it| vec![format!("n{}", it.id), format_bytes(it.bytes), format_bytes(it.share_bytes)]);
+        text += &format!("\n{}", format_table(&["NODE", "ASSIGNED", "SHARE"], rows));
+    }
+    text += &match (&list.balancing_obstacle, &list.growth_obstacle) {
+        (Some(obstacle), _) => format!("\nnot balancing: {obstacle}\n"),
+        (None, Some(obstacle)) => format!("\nthe balancer is on, but adds no group: {obstacle}\n"),
+        (None, None) => "\nthe balancer is on\n".to_owned(),
+    };
+    for problem in list.shards.iter().filter_map(describe_unplaceable_shard) {
+        text += &format!("{problem}\n");
+    }
+    text
+}
+
+/// Says so if `shard` overloads whichever node has it.
+pub(crate) fn describe_unplaceable_shard(shard: &ShardLoadJson) -> Option<String> {
+    let size = shard.bytes.filter(|_| shard.too_large).map(format_bytes);
+    let rate = shard
+        .too_hot
+        .then(|| format!("{:.0} operations per second", shard.reads_per_second + shard.writes_per_second));
+    let excess = Vec::from_iter(size.into_iter().chain(rate)).join(" and ");
+    (!excess.is_empty())
+        .then(|| format!("no move can help shard {}: its {excess} exceed a node's share", shard.id))
+}
+
+fn shard_row(shard: &ShardLoadJson) -> Vec<String> {
+    let moving = format!("moves to g{}", shard.target);
+    let notes = [
+        (shard.target != shard.group, &*moving),
+        (shard.pinned, "pinned"),
+        (shard.too_large, "too large"),
+        (shard.too_hot, "too hot"),
+    ];
+    let notes: Vec<&str> = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
+    vec![
+        shard.id.to_string(),
+        format!("g{}", shard.group),
+        shard.keys.map_or_else(|| "?".to_owned(), |keys| keys.to_string()),
+        shard.bytes.map_or_else(|| "?".to_owned(), format_bytes),
+        format!("{:.1}", shard.reads_per_second),
+        format!("{:.1}", shard.writes_per_second),
+        if notes.is_empty() { "-".to_owned() } else { notes.join(", ") },
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The busiest shard comes first and is named, and an unknown size does not pass for zero.
+    #[test]
+    fn the_list_as_text() {
+        let mut list = ShardListJson::default();
+        list.shards = vec![ShardLoadJson::default(); 2];
+        let hot = &mut list.shards[1];
+        (hot.id, hot.target, hot.reads_per_second, hot.too_hot) = (1, 2, 900.0, true);
+        let text = format_shard_list(&list, ShardOrder::Rate);
+        let first: Vec<&str> = text.lines().nth(1).unwrap().split_whitespace().collect();
+        assert_eq!(first.join(" "), "1 g0 ? ? 900.0 0.0 moves to g2, too hot");
+        assert!(
+            text.ends_with("no move can help shard 1: its 900 operations per second exceed a node's share\n"),
+            "{text}"
+        );
+    }
+}
