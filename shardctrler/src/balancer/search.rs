@@ -81,7 +81,8 @@ impl<'a> ReliefSearch<'a> {
         Some(self.plan)
     }
 
-    /// Takes steps for the most loaded of `sources`, until each is at its low watermark or has no step left.
+    /// Takes steps for the most loaded of `sources`, until each is at its low watermark or has no step left. If that moved
+    /// anything, the other nodes follow; otherwise those just below the high watermark would cross it one by one.
     fn relieve(
         &mut self,
         resource: Resource,
@@ -89,23 +90,32 @@ impl<'a> ReliefSearch<'a> {
         find_step: impl Fn(&Self, usize) -> Option<BalanceStep>,
     ) {
         let nodes = &self.layout.nodes;
-        let mut sources: BTreeSet<usize> =
-            (0..nodes.len()).filter(|node| sources.contains(&nodes[*node].view.node)).collect();
+        let all: BTreeSet<usize> = (0..nodes.len()).collect();
+        let overloaded =
+            all.iter().copied().filter(|node| sources.contains(&nodes[*node].view.node)).collect();
         let mut steps = 0;
-        while steps < STEPS_MAX {
-            let usages = sources.iter().map(|&node| (node, self.layout.nodes[node].usage(resource)));
-            let above = usages.filter(|(_, usage)| usage.used > usage.low_watermark);
-            let Some((node, _)) = above.max_by(|(_, one), (_, other)| one.ratio().total_cmp(&other.ratio()))
-            else {
+        for mut pending in [overloaded, all] {
+            while steps < STEPS_MAX
+                && let Some(node) = self.most_loaded(resource, &pending)
+            {
+                if let Some(step) = find_step(self, node) {
+                    self.take_step(step);
+                    steps += 1;
+                } else {
+                    pending.remove(&node);
+                }
+            }
+            if steps == 0 {
                 return;
-            };
-            if let Some(step) = find_step(self, node) {
-                self.take_step(step);
-                steps += 1;
-            } else {
-                sources.remove(&node);
             }
         }
+    }
+
+    /// The most loaded of those `nodes` that are above their low watermark.
+    fn most_loaded(&self, resource: Resource, nodes: &BTreeSet<usize>) -> Option<usize> {
+        let usages = nodes.iter().map(|&node| (node, self.layout.nodes[node].usage(resource)));
+        let above = usages.filter(|(_, usage)| usage.used > usage.low_watermark);
+        above.max_by(|(_, one), (_, other)| one.ratio().total_cmp(&other.ratio())).map(|(node, _)| node)
     }
 
     fn take_step(&mut self, step: BalanceStep) {
