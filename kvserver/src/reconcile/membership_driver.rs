@@ -15,8 +15,8 @@ use raftstore::{
     Group, GroupStatus, Machine, Member, MemberError, RaftMemberAddresses, RaftRole, sleep_aligned,
 };
 use shardctrler::{
-    ControllerHandle, ControllerMachine, MembershipStep, NodeIncarnationStatus, ReportedGroupMembership,
-    next_membership_step,
+    ControllerHandle, ControllerLineage, ControllerMachine, MembershipStep, NodeIncarnationStatus,
+    ReportedGroupMembership, next_membership_step,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -77,6 +77,7 @@ impl MembershipDriver {
         let mut logged_refusals: BTreeMap<GroupId, String> = BTreeMap::new();
         // The sleeping groups that needed no action, with the map's epoch and their applied index then.
         let mut at_rest: BTreeMap<GroupId, (Epoch, u64)> = BTreeMap::new();
+        let mut reported_to = ControllerLineage::default();
         loop {
             for (group, outcome) in in_flight.take_finished() {
                 match outcome {
@@ -93,6 +94,11 @@ impl MembershipDriver {
             }
             let known = map.borrow().clone();
             if let Some(map) = known {
+                // A rebuilt controller has received none of the reports.
+                let lineage = ControllerLineage::of(map.shard_map.epoch);
+                if std::mem::replace(&mut reported_to, lineage) != lineage {
+                    (in_flight, reported, lost) = Default::default();
+                }
                 for held in self.local_groups() {
                     let group = held.group_id();
                     if !held.is_leader() {
@@ -393,6 +399,7 @@ fn next_action(
                 replacing.map(|replaced| voters.remove(&replaced));
                 ConfChange::ChangeVoters(voters)
             }
+            MembershipStep::RemoveVoter { node } if is_needed_for_commits(status, node) => return None,
             MembershipStep::RemoveVoter { node } | MembershipStep::RemoveLearner { node } => {
                 ConfChange::Remove(node)
             }
@@ -407,6 +414,18 @@ fn next_action(
         && voters.contains_key(&preferred)
         && caught_up.is_some_and(|matched| matched + LAG_ENTRIES_MAX >= last);
     ready.then_some(MembershipAction::TransferLeader(preferred))
+}
+
+/// Whether `voter` has caught up and a majority of the others has not. Removing it would stall writes until they have, which a
+/// follower without room never does.
+fn is_needed_for_commits(status: &GroupStatus, voter: NodeId) -> bool {
+    let has_caught_up = |node: &NodeId| {
+        let matched = status.matched.get(node).copied().flatten().filter(|_| status.heard.contains(node));
+        *node == status.node
+            || matched.is_some_and(|matched| matched + LAG_ENTRIES_MAX >= status.last_index.unwrap_or(0))
+    };
+    let others = || status.voters.iter().filter(|node| **node != voter);
+    has_caught_up(&voter) && 2 * others().filter(|node| has_caught_up(node)).count() <= others().count()
 }
 
 /// A member's new address, if the group knows another. It does not matter that a different disk may be there: the group
@@ -492,13 +511,13 @@ mod tests {
         NodeSpec { peer, http, zone: String::new(), weight: 1, incarnation: Incarnation(node.into()) }
     }
 
-    /// The next action of n1 for g1, which it leads and whose initial members it has reported.
-    fn due(controller: &Controller) -> Option<MembershipAction> {
+    /// g1 as its leader n1 sees it.
+    fn leader_status() -> GroupStatus {
         let members = NODES.map(|node| {
             let NodeSpec { peer, http, .. } = spec(node);
             (NodeId(node), RaftMemberAddresses { peer, http })
         });
-        let status = GroupStatus {
+        GroupStatus {
             group: GroupId(1),
             node: NodeId(1),
             role: RaftRole::Leader,
@@ -522,7 +541,12 @@ mod tests {
             heard: BTreeSet::new(),
             lag: Some(Duration::ZERO),
             recovered: true,
-        };
+        }
+    }
+
+    /// The next action of n1 for g1, whose initial members it has reported.
+    fn due(controller: &Controller) -> Option<MembershipAction> {
+        let status = leader_status();
         let voters: BTreeMap<NodeId, Incarnation> = status.incarnations.clone();
         let (group, learners, leader) = (status.group, BTreeMap::new(), Some(NodeId(1)));
         let heard = MembersReport { group, term: 2, index: 7, voters, learners, leader };
@@ -552,6 +576,22 @@ mod tests {
         assert_eq!(join(NodeSpec { peer: "m3:1".into(), ..spec(3) }), there("m3:1", "n3:2"));
         assert_eq!(join(NodeSpec { http: "m3:2".into(), ..spec(3) }), there("n3:1", "m3:2"));
         assert_eq!(join(spec(3)), None);
+    }
+
+    /// A shrinking group keeps a voter while those that would remain lag; one that lags itself may always go.
+    #[test]
+    fn shrinking_waits_for_the_remaining_voters() {
+        let needed = |matched_by_third| {
+            let matched = [(NodeId(2), Some(5_000)), (NodeId(3), Some(matched_by_third))].into();
+            let status = GroupStatus {
+                matched,
+                heard: NODES.map(NodeId).into(),
+                last_index: Some(5_000),
+                ..leader_status()
+            };
+            NODES.map(|node| is_needed_for_commits(&status, NodeId(node)))
+        };
+        assert_eq!((needed(7), needed(4_990)), ([true, true, false], [false; 3]));
     }
 
     /// A group whose step panicked is checked again, even while other groups' steps run.
