@@ -91,20 +91,39 @@ pub(crate) struct AdminRequest {
     method: Method,
     path: String,
     query: String,
+    /// Whether the route takes the parameter `timeout`.
+    sends_timeout: bool,
     body: Option<Value>,
 }
 
 impl AdminRequest {
     pub(crate) fn new_get(path: impl Into<String>) -> Self {
-        Self { method: Method::GET, path: path.into(), query: String::new(), body: None }
+        Self { method: Method::GET, path: path.into(), query: String::new(), sends_timeout: true, body: None }
     }
 
     pub(crate) fn new_post(path: impl Into<String>, body: impl Into<Option<Value>>) -> Self {
-        Self { method: Method::POST, path: path.into(), query: String::new(), body: body.into() }
+        Self {
+            method: Method::POST,
+            path: path.into(),
+            query: String::new(),
+            sends_timeout: true,
+            body: body.into(),
+        }
     }
 
     pub(crate) fn put(path: impl Into<String>, body: Value) -> Self {
-        Self { method: Method::PUT, path: path.into(), query: String::new(), body: Some(body) }
+        Self {
+            method: Method::PUT,
+            path: path.into(),
+            query: String::new(),
+            sends_timeout: true,
+            body: Some(body),
+        }
+    }
+
+    /// For a route that takes no parameters.
+    pub(crate) fn without_timeout(self) -> Self {
+        Self { sends_timeout: false, ..self }
     }
 
     /// Adds a query parameter.
@@ -113,7 +132,13 @@ impl AdminRequest {
     }
 
     pub(crate) fn delete(path: impl Into<String>) -> Self {
-        Self { method: Method::DELETE, path: path.into(), query: String::new(), body: None }
+        Self {
+            method: Method::DELETE,
+            path: path.into(),
+            query: String::new(),
+            sends_timeout: true,
+            body: None,
+        }
     }
 }
 
@@ -284,7 +309,10 @@ async fn send_to_first_reachable(
     let nodes = AnyNode::new(ready_node_first(&http, args.nodes.seed_addresses()?, args.timeout).await);
     let (http, credentials) = (&http, &credentials);
     let attempt = |node| async move {
-        let target = format!("{}?timeout={}{}", asking.path, args.timeout.as_millis(), asking.query);
+        let target = match asking.sends_timeout {
+            true => format!("{}?timeout={}{}", asking.path, args.timeout.as_millis(), asking.query),
+            false => asking.path.clone(),
+        };
         let mut request = http.request(asking.method.clone(), credentials.url(node, &target));
         if let Some(epoch) = args.expect {
             request = request.header("if-match", format!("\"{epoch}\""));

@@ -119,7 +119,8 @@ async fn fetch_progress(admin: &AdminConnectionArgs) -> Result<(ControllerMapJso
     if let Some(why) = pending_groups(&map) {
         return Ok((map, Some(why)));
     }
-    let storage = admin::get_if_served(admin, AdminRequest::new_get("/v1/services/chunks")).await?;
+    let storage =
+        admin::get_if_served(admin, AdminRequest::new_get("/v1/services/chunks").without_timeout()).await?;
     let report = admin::get_if_served::<DataReport>(admin, AdminRequest::new_get(DataReport::PATH)).await?;
     let pending =
         report.and_then(|report| pending_chunks(&map, &storage.unwrap_or_default(), &report.chunks));
