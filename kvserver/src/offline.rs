@@ -100,6 +100,10 @@ impl StoppedCluster {
         for (shard, source) in (0..).map(ShardId).zip(&mut cluster.shards) {
             *source = shards::choose_source(shard, &cluster.groups, cluster.map.as_ref().map(|it| &it.map));
         }
+        let given_up = cluster.map.iter().flat_map(|it| it.attributes.given_up.keys());
+        cluster.problems.extend(given_up.filter(|group| cluster.groups.contains_key(group)).map(|group| {
+            format!("{group} was given up: its shards are passed over where a directory has their successors")
+        }));
         cluster.transactions = transactions::resolve(traces, &cluster.shards);
         Ok(cluster)
     }

@@ -13,7 +13,7 @@ use super::{print_summary, summarize_backup, write_snapshot};
 use crate::offline::{OfflineArgs, OfflineReport, check_outside, to_failure};
 use crate::token::read_or_create_recovery_key;
 use kvserver::machine::KvMachine;
-use kvserver::offline::StoppedCluster;
+use kvserver::offline::{StaleReason, StoppedCluster};
 use proto::{ShardCopyId, SpaceId};
 use raftstore::CHUNKS_FOLDER;
 use serde_json::json;
@@ -35,7 +35,7 @@ Exit codes:
   0  the backup has every shard and chunk, though shards may be stale
   1  failed
   2  the command line is wrong
-  3  the backup restores, but lacks shards, chunks or the names of spaces
+  3  the backup restores, but lacks shards, chunks, the names of spaces, or damaged writes
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
 /// Turn the data directories of stopped nodes into a backup, without a quorum.
@@ -129,6 +129,14 @@ fn print_report(
     (json["taken"], json["report"]) = (json!(manifest.taken), json!(report));
     let text = format!("{report}\n\nas of {}, {text}", manifest.taken);
     print_summary(args.offline.output, text, json, manifest, manifest.damage.clone())?;
+    let damaged =
+        cluster.shards_where(|source| source.is_some_and(|it| it.stale == Some(StaleReason::Damage)));
+    if !damaged.is_empty() {
+        return Err(Failure::Exit(
+            EXIT_CODE,
+            format!("the backup restores, but damage may have cost shards {damaged} their later writes"),
+        ));
+    }
     match cluster.unnamed_spaces().count() {
         0 => Ok(()),
         count => Err(Failure::Exit(

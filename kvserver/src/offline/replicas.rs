@@ -20,6 +20,8 @@ pub struct GroupSource {
     pub voters: BTreeSet<NodeId>,
     /// Whether it has every write that the group acknowledged: each quorum includes an intact disk that has no more.
     pub is_complete: bool,
+    /// Whether damage may have cost it entries that one of the directories had.
+    pub is_damaged: bool,
     /// The shards that it knows.
     pub shards: BTreeMap<ShardId, ShardSummary>,
 }
@@ -32,7 +34,7 @@ pub(super) async fn load_most_advanced(
 ) -> Result<Option<(GroupSource, KvMachine, Vec<TransactionTrace>)>, OfflineError> {
     let position = |replica: &OfflineReplica| (replica.term, replica.last_index);
     let mut replicas = Vec::from_iter(replicas_of(nodes, group));
-    replicas.sort_by_key(|(_, replica)| Reverse(position(replica)));
+    replicas.sort_by_key(|(at, replica)| Reverse((position(replica), nodes[*at].disk.damage.is_empty())));
     for &(directory, replica) in &replicas {
         let (mut machine, mut traces) = (KvMachine::new(), Vec::new());
         let mut observe = |command: &[u8]| traces.extend(TransactionTrace::from_command(command));
@@ -47,10 +49,15 @@ pub(super) async fn load_most_advanced(
         let intact = no_further.map(|(at, _)| &nodes[*at].disk).filter(|disk| disk.damage.is_empty());
         let is_complete =
             voters.intersect_every_quorum(&intact.filter_map(|disk| disk.incarnation).collect());
+        let had_more = |other: &OfflineReplica| {
+            position(other) > position(&replica) || other.committed_index > replica.last_index
+        };
+        let is_damaged =
+            !nodes[directory].disk.damage.is_empty() || replicas.iter().any(|(_, other)| had_more(other));
         let shards = machine.shards().map(|summary| (summary.shard, summary)).collect();
         traces.extend(machine.transaction_traces());
         return Ok(Some((
-            GroupSource { directory, voters: voters.nodes(), is_complete, shards },
+            GroupSource { directory, voters: voters.nodes(), is_complete, is_damaged, shards },
             machine,
             traces,
         )));

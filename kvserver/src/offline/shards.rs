@@ -21,6 +21,8 @@ pub struct ShardSource {
 pub enum StaleReason {
     /// A quorum of its group could commit without the intact directories.
     Minority,
+    /// A directory had later entries of its group, or may have had.
+    Damage,
     /// This other group may have served it later.
     Moved(GroupId),
 }
@@ -29,6 +31,7 @@ impl fmt::Display for StaleReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Minority => write!(f, "the group's other voters may have committed later writes"),
+            Self::Damage => write!(f, "damage may have cost later writes"),
             Self::Moved(group) => write!(f, "{group} may have served them later"),
         }
     }
@@ -58,9 +61,10 @@ pub(super) fn choose_source(
     let moved = later_owner
         .or(partner.filter(is_incomplete))
         .or(without_group.and_then(|map| map.shard_map.owner_of(shard)));
+    let own_reason = if groups[&group].is_damaged { StaleReason::Damage } else { StaleReason::Minority };
     Some(ShardSource {
         group,
-        stale: moved.map(StaleReason::Moved).or(is_incomplete(&group).then_some(StaleReason::Minority)),
+        stale: moved.map(StaleReason::Moved).or(is_incomplete(&group).then_some(own_reason)),
     })
 }
 

@@ -1,6 +1,7 @@
 //! `flotilla recover` and `flotilla inspect`, on the directories of stopped nodes.
 
 use crate::support::{ClusterExt, RunExt, flotilla, one_node, output, until};
+use reqwest::Method;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
@@ -82,6 +83,9 @@ async fn damage_is_passed_over_and_foreign_directories_are_refused() {
     let keys = fs::read_to_string(format!("{GOLDEN}/v1/export.jsonl")).unwrap();
     assert_eq!(new.cli().text("kv export --format jsonl -").await, keys);
 
+    fs::remove_file(old.directory().join("n3/mark")).unwrap();
+    assert!(expect(&old, 3, "recover n3 --to doubtful").await.stderr.contains("damage may have cost"));
+
     let mixed = format!("recover n2 {}/n1 --to mixed", new.directory().display());
     assert!(expect(&old, 1, &mixed).await.stderr.contains("a node is running"));
     new.kill_all().await;
@@ -105,6 +109,11 @@ async fn a_stopped_node_shows_its_keys_and_its_missing_shards() {
     let (kept, lost, billing) = (key_in(1).unwrap(), key_in(2).unwrap(), client.space("billing"));
     until("g0 and g2 have snapshots", async || {
         billing.put(&lost, vec![b'v'; 8192]).await.unwrap();
+        for keys_max in 100..120 {
+            cluster
+                .change(Method::PATCH, "/v1/spaces/billing", &format!(r#"{{"keys_max":{keys_max}}}"#))
+                .await;
+        }
         let status = cluster.nodes()[0].get_json("/v1/status").await.unwrap();
         status["groups"]
             .as_array()
