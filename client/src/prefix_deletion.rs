@@ -28,6 +28,9 @@ pub struct PrefixDeletion {
     deleted: u64,
     /// Whether this client scans and deletes the keys itself.
     is_paged: bool,
+    /// Where the next request or the next page continues, so that a writer behind it cannot prolong the deletion.
+    node_cursor: Option<String>,
+    page_cursor: Option<Bytes>,
 }
 
 /// A deletion of a prefix that ended early. Calling it again continues it.
@@ -46,6 +49,7 @@ struct DeletionReportJson {
     deleted: u64,
     unknown: u64,
     complete: bool,
+    cursor: Option<String>,
     #[serde(default)]
     detail: String,
 }
@@ -69,7 +73,14 @@ impl Client {
     pub fn deletion_of_all_keys(&self) -> PrefixDeletion {
         // Only batches carry a service's caller to the write audit, and update the writes that a client's reads must see.
         let is_paged = self.core.shared.local.is_some() || self.options.following.is_some();
-        PrefixDeletion { client: self.clone(), prefix: None, deleted: 0, is_paged }
+        PrefixDeletion {
+            client: self.clone(),
+            prefix: None,
+            deleted: 0,
+            is_paged,
+            node_cursor: None,
+            page_cursor: None,
+        }
     }
 }
 
@@ -117,17 +128,24 @@ impl PrefixDeletion {
             .prefix
             .as_ref()
             .map_or("all=true".to_owned(), |prefix| format!("prefix={}", url_escape(prefix)));
+        let from = &self
+            .node_cursor
+            .as_ref()
+            .map(|cursor| format!("&cursor={}", url_escape(cursor)))
+            .unwrap_or_default();
         let response = client.run_with_failover(retry, deadline, |lane| async move {
             let timing = client.prepare_attempt_timing(&lane, retry, deadline).await?;
             let timeout =
                 timing.deadline.duration_since(Instant::now()).min(REQUEST_TIME_MAX).as_millis().max(1);
-            let path =
-                format!("/v1/spaces/{space}/delete-prefix?{keys}&limit={REQUEST_KEYS_MAX}&timeout={timeout}");
+            let path = format!(
+                "/v1/spaces/{space}/delete-prefix?{keys}{from}&limit={REQUEST_KEYS_MAX}&timeout={timeout}"
+            );
             lane.call_http_route(&path, Some(Bytes::new()), client.options.trace(), timing).await
         });
-        let DeletionReportJson { deleted, unknown, complete, detail } =
+        let DeletionReportJson { deleted, unknown, complete, cursor, detail } =
             serde_json::from_slice(&response.await?).map_err(Error::malformed_reply)?;
         self.deleted = self.deleted.saturating_add(deleted);
+        self.node_cursor = cursor;
         match unknown {
             // If an error has ended this request and lasts, the next one fails with it.
             0 => Ok(!complete),
@@ -140,10 +158,9 @@ impl PrefixDeletion {
     }
 
     async fn delete_page(&mut self) -> Result<bool, Error> {
-        let (reader, range) = (
-            self.client.with_consistency(Consistency::Linearizable),
-            Range::prefix(self.prefix.as_deref().unwrap_or_default()),
-        );
+        let reader = self.client.with_consistency(Consistency::Linearizable);
+        let prefix = self.prefix.clone().unwrap_or_default();
+        let range = Range { prefix, after: self.page_cursor.clone(), ..Range::default() };
         let Some(page) = reader.scan(range).next_page().await? else { return Ok(false) };
         let deletes = Vec::from_iter(
             page.records.iter().map(|record| Operation::delete(&record.key, WritePrecondition::Any)),
@@ -152,8 +169,8 @@ impl PrefixDeletion {
         self.deleted += replies.iter().flatten().count() as u64;
         // A missing key was deleted by another client.
         let errors = replies.into_iter().filter_map(Result::err).filter(|error| *error != Error::NotFound);
-        errors
-            .max_by_key(|error| error.outcome() == FailureOutcome::Unknown)
-            .map_or(Ok(page.cursor.is_some()), Err)
+        errors.max_by_key(|error| error.outcome() == FailureOutcome::Unknown).map_or(Ok(()), Err)?;
+        self.page_cursor = page.cursor;
+        Ok(self.page_cursor.is_some())
     }
 }

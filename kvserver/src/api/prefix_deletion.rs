@@ -3,6 +3,7 @@
 //! The deletes are ordinary ones under the caller's name, so permissions, audit, watches, transactions' locks and shard moves need
 //! nothing special, and no log entry is large. Once a key may be gone, the answer is a report and never a problem.
 
+use crate::api::cursor::CursorScope;
 use crate::api::error_responses::GROUP_ERRORS;
 use crate::api::keys::check_existing_key;
 use crate::api::listing::string_schema;
@@ -16,6 +17,7 @@ use access::{PermissionTarget, Reservation, display_key};
 use bytes::Bytes;
 use http_routes::RoutePermission::Keys;
 use http_routes::{ParameterDoc, Problem, RouteDoc};
+use hyper::StatusCode;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use proto::request::SessionlessBatch;
 use proto::{Code, DEFAULT_SPACE, FailureOutcome, Right, WritePrecondition, rate_limit_delay};
@@ -42,7 +44,7 @@ pub(super) fn routes() -> Vec<Route> {
                 "Deletes in byte order, not atomically. Check `complete`, and repeat the request to continue. After an error \
                  status, no key was deleted.",
             )
-            .with_parameters(&[PREFIX, ALL, LIMIT, TIMEOUT])
+            .with_parameters(&[PREFIX, ALL, LIMIT, CURSOR, TIMEOUT])
             .with_json_response::<DeletionReportJson>(200, "What was deleted, also if the request ended early.")
             .with_responses(GROUP_ERRORS)
     };
@@ -61,6 +63,8 @@ const ALL: ParameterDoc = ParameterDoc::optional_query(
     "Deletes every key of the space.",
     || json!({"type": "boolean", "default": false}),
 );
+const CURSOR: ParameterDoc =
+    ParameterDoc::optional_query("cursor", "An earlier report's cursor, for the same prefix.", string_schema);
 const LIMIT: ParameterDoc =
     ParameterDoc::optional_query("limit", "The most keys to delete.", || json::integer_schema(1..=LIMIT_MAX));
 const TIMEOUT: ParameterDoc = ParameterDoc::optional_query(
@@ -79,6 +83,10 @@ struct DeletionReportJson {
     unknown: u64,
     /// Whether it reached the end of the prefix, and not its limit, its timeout or an error.
     complete: bool,
+    /// Continues after the last whole step, and so spares keys that were written again behind it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    cursor: Option<String>,
     /// The code of the error that ended it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
@@ -105,21 +113,25 @@ async fn delete_prefix(context: RequestContext<'_>) -> Result<Response, Problem>
         }
     };
     check_existing_key(&prefix)?;
+    let scope =
+        CursorScope { cluster: &context.server.cluster, space: context.space(), prefix: &prefix, start: b"" };
+    let after = query.param_bytes("cursor").map(|cursor| scope.decode_cursor(cursor)).transpose();
+    let bad_cursor = |detail| Problem::new_with_code(StatusCode::BAD_REQUEST, "bad_cursor", detail);
+    let mut after = after.map_err(bad_cursor)?.map(Bytes::from);
     let timeout_ms_max = context.server.config.timeout_ms_max;
     let time = Duration::from_millis(query.number("timeout", 1, timeout_ms_max)?.unwrap_or(timeout_ms_max));
     let (deadline, limit) =
         (Instant::now() + time, query.number("limit", 1, LIMIT_MAX)?.unwrap_or(LIMIT_MAX));
     let last_step_at = deadline - STEP_TIME.min(time / 2);
-    let (deleter, mut report) = (
-        PrefixDeleter { context: &context, space, prefix, last_step_at, deadline },
-        DeletionReportJson::default(),
-    );
+    let deleter = PrefixDeleter { context: &context, space, prefix: prefix.clone(), last_step_at, deadline };
+    let mut report = DeletionReportJson::default();
     context.admit_operations(&[(space, 1)])?;
-    match deleter.delete_up_to(limit, &mut report).await {
+    match deleter.delete_up_to(limit, &mut after, &mut report).await {
         Ok(()) => {}
         Err(problem) if report.deleted + report.unknown == 0 => return Err(problem),
         Err(problem) => (report.code, report.detail) = (Some(problem.code), Some(problem.detail)),
     }
+    report.cursor = after.filter(|_| !report.complete).map(|last| scope.encode_cursor(&last));
     Ok(json::json_response(&report))
 }
 
@@ -132,19 +144,25 @@ struct PrefixDeleter<'a> {
 }
 
 impl PrefixDeleter<'_> {
-    async fn delete_up_to(&self, limit: u64, report: &mut DeletionReportJson) -> Result<(), Problem> {
-        let (context, mut after) = (self.context, None);
+    /// Moves `after` past each whole step.
+    async fn delete_up_to(
+        &self,
+        limit: u64,
+        after: &mut Option<Bytes>,
+        report: &mut DeletionReportJson,
+    ) -> Result<(), Problem> {
+        let context = self.context;
         loop {
             // A step takes at most a second of a rate limit.
             let rate =
                 context.rate_limiter().and_then(|limiter| limiter.lowest_limit(&context.caller, self.space));
             let count = (limit - report.deleted).min(rate.unwrap_or(u32::MAX).min(STEP_KEYS_MAX).into());
-            let (keys, more, _memory) = self.scan_keys(after.take(), count as u32).await?;
+            let (keys, more, _memory) = self.scan_keys(after.clone(), count as u32).await?;
             if let Some(last) = keys.last() {
-                after = Some(last.clone());
                 self.wait_for_rate_limit(keys.len() as u32).await?;
                 context.server.check_not_revoked(&context.caller)?;
                 self.delete_keys(&keys, report).await?;
+                *after = Some(last.clone());
             }
             report.complete = !more;
             if report.complete || report.deleted >= limit || Instant::now() >= self.last_step_at {

@@ -65,12 +65,13 @@ async fn an_early_end_is_accounted_for() {
         assert_eq!(delete(query).await.0, 400, "{query}");
     }
     assert_eq!(client.delete_prefix("").await.unwrap_err().deleted, 0);
-    assert_eq!(
-        delete("?prefix=a/&limit=302").await.1,
-        json!({"deleted": 302, "unknown": 0, "complete": false})
-    );
+    let (_, report) = delete("?prefix=a/&limit=302").await;
+    assert_eq!(report, json!({"deleted": 302, "unknown": 0, "complete": false, "cursor": report["cursor"]}));
     let (report, left) = (delete("?prefix=a/&timeout=200").await.1, count_keys(&client).await);
-    assert_eq!(report, json!({"deleted": 1_700 - left, "unknown": 0, "complete": false}));
+    assert_eq!(
+        report,
+        json!({"deleted": 1_700 - left, "unknown": 0, "complete": false, "cursor": report["cursor"]})
+    );
 
     (1..=3).for_each(|node| cluster.disk(node).set_sync_delay(Duration::from_secs(1)));
     let (_, report) = delete("?prefix=a/&timeout=500").await;
@@ -107,10 +108,19 @@ impl Transport for EarlierReleaseTransport {
     }
 }
 
-/// If no node has the route, the client deletes page by page.
+/// The client never returns to a key that it has passed, also if no node has the route and it deletes page by page.
 #[tokio::test(start_paused = true)]
-async fn the_client_falls_back_on_pages() {
-    let (cluster, _) = start_with_keys(1_100).await;
-    let client = cluster.connect_through(2, Arc::new(EarlierReleaseTransport(cluster.http(2)))).await;
-    assert_eq!((client.delete_prefix("a/").await, count_keys(&client).await), (Ok(1_100), 2));
+async fn each_step_continues_after_the_last() {
+    for has_route in [true, false] {
+        let (cluster, client) = start_with_keys(1_500).await;
+        let deleter = match has_route {
+            true => client.with_deadline(Duration::from_millis(200)).unwrap(),
+            false => cluster.connect_through(2, Arc::new(EarlierReleaseTransport(cluster.http(2)))).await,
+        };
+        let mut deletion = deleter.prefix_deletion("a/");
+        assert_eq!(deletion.step().await, Ok(true));
+        client.put("a/0", "again").await.unwrap();
+        assert_eq!((deletion.finish().await, count_keys(&client).await), (Ok(1_500), 3));
+        cluster.stop().await;
+    }
 }
