@@ -149,7 +149,7 @@ impl BackupManifest {
         self.damage.as_ref().map_or(0, |damage| damage.chunks)
     }
 
-    /// What an encrypted backup shows without its passphrase: no name of a user's space or file.
+    /// What an encrypted backup shows without its passphrase: no name of a user's space, token or file.
     pub(super) fn public_part(&self, header: EncryptionHeader) -> Self {
         let bulk = self.spaces.iter().filter(|space| names_blobs(&space.name));
         Self {
@@ -158,6 +158,7 @@ impl BackupManifest {
                 .map(|space| SpaceJson { name: space.name.clone(), ..SpaceJson::default() })
                 .collect(),
             damage: self.damage.clone().map(|damage| BackupDamage { names: Vec::new(), ..damage }),
+            rate_limits: RateLimitsJson::default(),
             encryption: Some(header),
             ..self.clone()
         }

@@ -1,6 +1,7 @@
 //! `/v1/cluster/backups`: the backup schedule, and the record of the last good backup.
 
 use crate::api::controller::{self, MapChangeOptions, map_change_doc};
+use crate::api::parameters::TIMEOUT;
 use crate::http::context::RequestContext;
 use crate::http::json::json_response;
 use crate::http::response::Response;
@@ -19,6 +20,7 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(GET_AND_HEAD, status, Cluster(Right::Read), unlimited_handler(get_status)).with_doc(
             RouteDoc::new("getBackups", "Show the backup schedule and the last good backup")
+                .with_parameters(&[TIMEOUT])
                 .with_responses(&[ResponseDoc::json::<BackupStatusJson>(200, "As far as this node knows.")]),
         ),
         // The handler checks more.
@@ -51,7 +53,7 @@ struct BackupRecordJson {
 }
 
 async fn get_status(context: RequestContext<'_>) -> Result<Response, Problem> {
-    context.parse_query()?;
+    context.server.request_deadline(&context.parse_query()?)?;
     let node = &context.server.service;
     Ok(json_response(&BackupStatusJson::new(&node.attributes().backups, node.majority_time_ms())))
 }

@@ -10,6 +10,7 @@ async fn an_encrypted_backup_needs_its_passphrase() {
     let shell = Shell::new(cluster.directory(), &cluster.seeds()[0]);
     let script = r#"
         flotilla space add payroll; flotilla kv --space payroll put a first; flotilla backup plain
+        flotilla rate-limit set --space payroll 1000
         printf 'open sesame\r\n' > right; echo other > wrong
         flotilla backup all --dated --passphrase-file right
         flotilla kv --space payroll put b second
