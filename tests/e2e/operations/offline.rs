@@ -110,9 +110,7 @@ async fn a_stopped_node_shows_its_keys_and_its_missing_shards() {
     until("g0 and g2 have snapshots", async || {
         billing.put(&lost, vec![b'v'; 8192]).await.unwrap();
         for keys_max in 100..120 {
-            cluster
-                .change(Method::PATCH, "/v1/spaces/billing", &format!(r#"{{"keys_max":{keys_max}}}"#))
-                .await;
+            cluster.change(Method::PUT, "/v1/spaces/billing", &format!(r#"{{"keys_max":{keys_max}}}"#)).await;
         }
         let status = cluster.nodes()[0].get_json("/v1/status").await.unwrap();
         status["groups"]
