@@ -13,7 +13,7 @@ use http_routes::{BodyContentDoc, Problem, ResponseDoc, RouteDoc};
 use proto::Right;
 use schemars::JsonSchema;
 use serde::Deserialize;
-use shardctrler::{BackupChange, BackupRecord, ClusterChange};
+use shardctrler::{BackupChange, BackupRecord, BackupSchedule, BackupState, ClusterChange};
 
 pub(super) fn routes() -> Vec<Route> {
     let (status, schedule) = (BackupStatusJson::PATH, BackupScheduleJson::PATH);
@@ -32,11 +32,46 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(PUT, schedule, Cluster(Right::Admin), limited_handler(set_schedule)).with_doc(
             map_change_doc("setBackupSchedule", "Set the backup schedule")
                 .with_details("A new or changed schedule takes its first backup at once.")
-                .with_required_body(BodyContentDoc::json_request_body::<BackupScheduleJson>()),
+                .with_required_body(BodyContentDoc::json_request_body::<NewBackupScheduleJson>()),
         ),
         Route::new(DELETE, schedule, Cluster(Right::Admin), limited_handler(remove_schedule))
             .with_doc(map_change_doc("removeBackupSchedule", "Remove the backup schedule")),
     ]
+}
+
+/// The schedule to set.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "NewBackupSchedule")]
+struct NewBackupScheduleJson {
+    /// An absolute path or an `s3://` address. The backups go to a subfolder named after the cluster's id.
+    #[schemars(length(max = BackupState::TEXT_CHARS_MAX), regex(pattern = "^(/|s3://)"))]
+    destination: String,
+    /// The time between two backups.
+    #[serde(deserialize_with = "deserialize_integer")]
+    #[schemars(range(min = *BackupSchedule::INTERVAL_MS.start(), max = *BackupSchedule::INTERVAL_MS.end()))]
+    interval_ms: u64,
+    /// Backups are due this long after each multiple of the interval since 1970.
+    #[serde(default, deserialize_with = "deserialize_integer")]
+    #[schemars(range(max = u64::MAX))]
+    offset_ms: u64,
+    /// How many backups stay, besides those that they build on.
+    #[serde(deserialize_with = "deserialize_integer")]
+    #[schemars(range(min = 1, max = u32::MAX))]
+    keep: u32,
+    /// Whether the backups leave out files, topics, logs and metrics.
+    #[serde(default)]
+    without_files: bool,
+}
+
+impl NewBackupScheduleJson {
+    fn into_schedule(self) -> BackupSchedule {
+        let mut schedule = BackupSchedule::default();
+        (schedule.destination, schedule.keep, schedule.without_files) =
+            (self.destination, self.keep, self.without_files);
+        (schedule.interval_ms, schedule.offset_ms) = (self.interval_ms, self.offset_ms);
+        schedule
+    }
 }
 
 /// A backup that lacks nothing.
@@ -76,8 +111,8 @@ async fn remove_schedule(context: RequestContext<'_>) -> Result<Response, Proble
     MapChangeOptions::from_context(&context)?.send_cluster_change(schedule_change(&context, None)).await
 }
 
-fn schedule_change(context: &RequestContext<'_>, schedule: Option<BackupScheduleJson>) -> ClusterChange {
+fn schedule_change(context: &RequestContext<'_>, schedule: Option<NewBackupScheduleJson>) -> ClusterChange {
     let (schedule, now_ms) =
-        (schedule.map(BackupScheduleJson::into_schedule), context.server.service.majority_time_ms());
+        (schedule.map(NewBackupScheduleJson::into_schedule), context.server.service.majority_time_ms());
     ClusterChange::Backup(BackupChange::Schedule { schedule, now_ms })
 }

@@ -1,7 +1,6 @@
 //! The JSON of `/v1/cluster/backups`, and the metrics of backups.
 
 use super::metrics::{MetricKind, MetricsText};
-use crate::json_integer::deserialize_integer;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use shardctrler::{BackupSchedule, BackupState};
@@ -33,27 +32,18 @@ pub struct BackupStatusJson {
 
 /// Where and how often the nodes take backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 #[schemars(rename = "BackupSchedule")]
 #[non_exhaustive]
 pub struct BackupScheduleJson {
     /// An absolute path or an `s3://` address. The backups go to a subfolder named after the cluster's id.
-    #[schemars(length(max = BackupState::TEXT_CHARS_MAX), regex(pattern = "^(/|s3://)"))]
     pub destination: String,
     /// The time between two backups.
-    #[serde(deserialize_with = "deserialize_integer")]
-    #[schemars(range(min = *BackupSchedule::INTERVAL_MS.start(), max = *BackupSchedule::INTERVAL_MS.end()))]
     pub interval_ms: u64,
     /// Backups are due this long after each multiple of the interval since 1970.
-    #[serde(default, deserialize_with = "deserialize_integer")]
-    #[schemars(range(max = u64::MAX))]
     pub offset_ms: u64,
     /// How many backups stay, besides those that they build on.
-    #[serde(deserialize_with = "deserialize_integer")]
-    #[schemars(range(min = 1, max = u32::MAX))]
     pub keep: u32,
     /// Whether the backups leave out files, topics, logs and metrics.
-    #[serde(default)]
     pub without_files: bool,
 }
 
@@ -82,14 +72,6 @@ impl BackupStatusJson {
 impl BackupScheduleJson {
     /// The route that sets and removes it.
     pub const PATH: &str = "/v1/cluster/backups/schedule";
-
-    pub(crate) fn into_schedule(self) -> BackupSchedule {
-        let mut schedule = BackupSchedule::default();
-        (schedule.destination, schedule.keep, schedule.without_files) =
-            (self.destination, self.keep, self.without_files);
-        (schedule.interval_ms, schedule.offset_ms) = (self.interval_ms, self.offset_ms);
-        schedule
-    }
 }
 
 fn age_limit_ms(state: &BackupState) -> u64 {
