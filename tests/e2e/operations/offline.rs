@@ -120,6 +120,11 @@ async fn a_stopped_node_shows_its_keys_and_its_missing_shards() {
             .all(|group| group["id"] == 1 || !group["snapshot"].is_null())
     })
     .await;
+    let stored_map = cluster.directory().join("n1/cells/map");
+    until("the map is stored", async || {
+        fs::read(&stored_map).is_ok_and(|map| String::from_utf8_lossy(&map).contains("billing"))
+    })
+    .await;
     billing.put(&kept, "last").await.unwrap();
     cluster.kill_all().await;
 
@@ -137,7 +142,7 @@ async fn a_stopped_node_shows_its_keys_and_its_missing_shards() {
     let with_map = report(&cluster, 0, "inspect n1").await;
     assert_eq!(states(&with_map), ["complete", "missing"]);
     let id = with_map["spaces"].as_array().unwrap().iter().position(|name| name == "billing").unwrap();
-    fs::remove_file(cluster.directory().join("n1/cells/map")).unwrap();
+    fs::remove_file(stored_map).unwrap();
     assert_eq!(
         expect(&cluster, 0, &format!("inspect n1 get {kept} --space space-{id}")).await.text(),
         "last"
