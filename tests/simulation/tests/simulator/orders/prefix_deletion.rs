@@ -86,9 +86,13 @@ async fn an_early_end_is_accounted_for() {
 /// Nodes whose disks are too full for new data still delete a prefix.
 #[tokio::test(start_paused = true)]
 async fn full_nodes_delete_a_prefix() {
-    let (cluster, client) = start_with_keys(600).await;
-    (1..=3).for_each(|node| cluster.disk(node).set_capacity(64 << 20));
-    sleep(Duration::from_secs(5)).await;
+    let (mut cluster, client) = start_with_keys(600).await;
+    for node in 1..=3 {
+        // A node watches only a disk that has a size when it starts.
+        cluster.disk(node).set_capacity(64 << 20);
+        cluster.restart_node(node).await;
+    }
+    sleep(Duration::from_secs(10)).await;
     for node in 1..=3 {
         cluster.disk(node).fill(u64::MAX);
     }
