@@ -117,6 +117,8 @@ pub mod log;
 mod multi_get;
 mod operation;
 mod outage;
+mod partial_scan;
+mod prefix_deletion;
 mod principal;
 mod random;
 mod read_your_writes;
@@ -154,12 +156,13 @@ pub use http::hyper_pool::Http;
 pub use http::reqwest_pool::Http;
 pub use lease::{Lease, LeaseTimeLeft};
 pub use operation::{Deleted, Operation, Reply, Value, Written};
+pub use prefix_deletion::{PrefixDeletion, PrefixDeletionError};
 pub use principal::AuditPrincipal;
 pub use proto::request::item::Record;
 pub use proto::request::{ClusterTopology, LastWriterRecord, TopologyGroup, TopologyNode};
 pub use proto::{
     Code, Consistency, FailureOutcome, GroupId, LeaseId, Limits, NodeId, Revision, SCANNED_KEYS_MAX, ShardId,
-    Version, WritePrecondition,
+    ShardSet, Version, WritePrecondition,
 };
 pub use recipes::{Election, Held, HolderInfo, Lock};
 pub use retry_limit::RetryLimit;

@@ -1,8 +1,9 @@
 //! `flotilla group …`: manages the groups that serve the shards.
 
 use crate::admin::{self, AdminCommandArgs, AdminRequest};
+use crate::give_up::{self, GiveUpArgs};
 use clap::Subcommand;
-use kvserver::service::{LeaderTransferResultJson, MapChangeResponseJson};
+use kvserver::service::{LeaderTransferResultJson, LeaderZoneJson, MapChangeResponseJson};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_group, parse_node};
@@ -50,6 +51,31 @@ pub(crate) enum GroupCommand {
         #[arg(value_parser = parse_node)]
         node: u64,
     },
+    /// Make the leaders of data groups prefer a zone
+    ///
+    /// A group without a healthy voter in that zone is led from elsewhere. Without a preference, leaders stay near their quorum.
+    PreferZone {
+        /// The setting `zone` of at least one node
+        #[arg(required_unless_present = "none")]
+        zone: Option<String>,
+        /// Remove the preference
+        #[arg(long, conflicts_with = "zone")]
+        none: bool,
+    },
+    /// Replace a group that has lost its quorum for good, and recreate its shards, empty or from a backup
+    ///
+    /// It first shows what will be lost, and refuses a group that has a quorum. Make sure that the group's lost nodes do not run.
+    /// Its shards serve again when they are complete. If the command is interrupted, run it again.
+    GiveUp(GiveUpArgs),
+    /// Delete the replicas that nodes have kept of a group that is given up
+    Forget {
+        /// The group, as g2 or 2
+        #[arg(value_parser = parse_group)]
+        group: u64,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
     /// Move all shards off a group, then remove it
     Remove {
         /// The group, as g2 or 2
@@ -87,6 +113,19 @@ pub(crate) async fn run(args: AdminCommandArgs<GroupCommand>) -> Result<(), Fail
             };
             admin::request_and_print(&admin, request, text).await.map_err(explain_unknown_route)
         }
+        GroupCommand::PreferZone { zone: Some(zone), none: false } => {
+            let request = AdminRequest::put(LeaderZoneJson::PATH, json!({ "zone": zone }));
+            let done = format!("leaders prefer the zone {zone}");
+            admin::request_map_change(&admin, request, &done).await.map_err(explain_unknown_route)
+        }
+        GroupCommand::PreferZone { .. } => {
+            let request = AdminRequest::delete(LeaderZoneJson::PATH);
+            admin::request_map_change(&admin, request, "leaders prefer no zone")
+                .await
+                .map_err(explain_unknown_route)
+        }
+        GroupCommand::GiveUp(args) => give_up::run(&admin, args).await,
+        GroupCommand::Forget { group, yes } => give_up::forget(&admin, group, yes).await,
         GroupCommand::Remove { group } => {
             let asking = AdminRequest::delete(format!("/v1/cluster/groups/{group}"));
             admin::request_map_change(
@@ -99,7 +138,7 @@ pub(crate) async fn run(args: AdminCommandArgs<GroupCommand>) -> Result<(), Fail
     }
 }
 
-/// Nodes of earlier builds do not have the route for transfers.
+/// Nodes of earlier builds do not have the newer routes.
 fn explain_unknown_route(failure: Failure) -> Failure {
     match failure {
         Failure::Failed(why) if why.starts_with("nothing is served under this path") => Failure::Failed(

@@ -9,6 +9,7 @@
 
 mod envelope;
 mod forward;
+mod partial_scan;
 mod scan;
 mod space_admission;
 #[cfg(test)]
@@ -443,7 +444,9 @@ impl GroupRequestRouter {
         let shards: Vec<Option<ShardId>> =
             items.iter().map(|item| shard_of(&item.operation, self.shards)).collect();
         for (item, shard) in items.iter().zip(&shards) {
-            shard.iter().for_each(|shard| self.traffic.record_operation(*shard, item.operation.is_read()));
+            shard
+                .iter()
+                .for_each(|shard| self.traffic.record_operation(terms.space, *shard, &item.operation));
         }
         let is_expected = |shard: &ShardId| self.routes.group_of_shard(map, *shard) == Some(group);
         if !self.routes.any_shard_moving(map) && shards.iter().flatten().all(is_expected) {
