@@ -67,7 +67,8 @@ async fn run_crowd(cluster: &Cluster, workloads: &Workloads, clients_per_pace: u
     let (mut counts, mut disconnects) = (BTreeMap::<_, BTreeMap<_, usize>>::new(), 0);
     for client in join_all(prompt.into_iter().chain(slow).chain(stalled)).await {
         let (name, pace, outcome) = client.expect("a valid response");
-        disconnects += u64::from(outcome == ReadOutcome::Evicted);
+        // Kafka has a timeout of its own.
+        disconnects += u64::from(outcome == ReadOutcome::Evicted && name != "kafka fetch");
         *counts.entry(name).or_default().entry((pace, outcome)).or_default() += 1;
     }
     assert!(disconnects <= evictions(cluster).await - evictions_before, "{counts:?}");

@@ -83,9 +83,9 @@ async fn promptly(what: &str, check: impl AsyncFn() -> Option<bool>) {
     eventually(what, async || timeout(PROMPT, check()).await.ok()??.then_some(())).await;
 }
 
-/// Consumers that have asked for far more than the node's memory for responses, and do not read, delay no other.
+/// Consumers that have asked for far more than the node's memory for responses, and do not read, make room for one that reads.
 #[tokio::test]
-async fn busy_consumers_delay_nobody() {
+async fn busy_consumers_give_way() {
     let shape = one_node().with(&["memory_bytes_max=1073741824"]);
     let mut brokers = Brokers::start(shape, &["backlog", "live"]).await;
     let mut producer = brokers.connect(1).await;
@@ -101,16 +101,10 @@ async fn busy_consumers_delay_nobody() {
         consumer.send(&fetch_request("backlog", [500, 1, 50 << 20], &[(0, 1 << 20)]).frame(1, 4, 1)).await;
         busy.push(consumer);
     }
+    let names_budget =
+        |log: String, line| log.lines().any(|it| it.contains(line) && it.contains("request memory"));
     let node = &*brokers.cluster.node(1);
-    for line in ["requests wait", "closing the connections"] {
-        let is_logged = |it: &str| it.contains(line) && it.contains("request memory");
-        until("the node names the budget", async || node.log().lines().any(is_logged)).await;
-    }
-    // The timeout for writes would free the memory too, but only after a minute.
-    // Either the listener or the blocked write notices the eviction first.
-    let lines = ["closing a slow client's connection", "client disconnected: connection aborted"];
-    let is_evicted = async || lines.iter().any(|line| node.log().contains(line));
-    until("a busy consumer loses its connection", is_evicted).await;
+    until("the node names the budget", async || names_budget(node.log(), "requests wait")).await;
     for topic in ["live", "backlog"] {
         promptly("a consumer that reads is served", async || {
             let request = fetch_request(topic, [500, 1, 50 << 20], &[(0, 1 << 20)]);
@@ -118,6 +112,13 @@ async fn busy_consumers_delay_nobody() {
         })
         .await;
     }
+    let node = &*brokers.cluster.node(1);
+    until("the node names the evictions", async || names_budget(node.log(), "closing the connections")).await;
+    // The timeout for writes would free the memory too, but only after a minute.
+    // Either the listener or the blocked write notices the eviction first.
+    let lines = ["closing a slow client's connection", "client disconnected: connection aborted"];
+    let is_evicted = async || lines.iter().any(|line| node.log().contains(line));
+    until("a busy consumer loses its connection", is_evicted).await;
 }
 
 /// A service that refuses connections at its limit says so.

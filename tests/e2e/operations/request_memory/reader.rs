@@ -18,6 +18,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(480);
 /// How long a reader may pause, and how long a response may wait for it in all.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 const RESPONSE_GRACE: Duration = Duration::from_secs(120);
+const KAFKA_RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Kafka's `REQUEST_TIMED_OUT`, `NOT_LEADER_OR_FOLLOWER` and `KAFKA_STORAGE_ERROR`.
 const KAFKA_RETRYABLE_CODES: [i16; 3] = [7, 6, 56];
@@ -68,6 +69,8 @@ impl HeavyReader {
     pub async fn run(&self, pace: ClientPace, mut is_over: watch::Receiver<bool>) -> ReadOutcome {
         let throttle = ReadThrottle { pace, is_over: is_over.clone(), has_overslept: AtomicBool::new(false) };
         let began = Instant::now();
+        let is_kafka = matches!(*self.request, ReadRequest::KafkaFetch { .. });
+        let time_max = if is_kafka { KAFKA_RESPONSE_TIMEOUT } else { RESPONSE_GRACE };
         let read = async {
             match &*self.request {
                 ReadRequest::Http(request) => {
@@ -81,7 +84,7 @@ impl HeavyReader {
         };
         tokio::select! {
             read = timeout(READ_TIMEOUT, read) => read.expect(self.name).unwrap_or_else(|error| {
-                let is_late = throttle.has_overslept.load(Ordering::Relaxed) || began.elapsed() >= RESPONSE_GRACE;
+                let is_late = throttle.has_overslept.load(Ordering::Relaxed) || began.elapsed() >= time_max;
                 assert!(is_late, "{} ({pace:?}) was cut after {:?}: {error:?}", self.name, began.elapsed());
                 ReadOutcome::Evicted
             }),
