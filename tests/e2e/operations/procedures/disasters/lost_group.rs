@@ -1,17 +1,16 @@
-//! The runbook "A group is lost". Of six nodes, the first three hold the controller and g1, and the others g2.
+//! The runbook "A group is lost". The first half of the nodes holds the controller and g1, and the second g2.
 
 use super::super::installation::{Installation, send_until};
 use super::super::ledger::Ledger;
 use super::load::{BackgroundLoad, missing_keys};
 use super::runbook::Runbook;
 use crate::support::{RunExt, until};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tests::Shape;
+use tests::{Shape, rounds};
 
 const TITLE: &str = "A group is lost";
 pub(super) const SHARDS: u32 = 16;
-const LOST_NODES: [u64; 3] = [4, 5, 6];
 
 /// Keys in the shards on which whole services depend.
 const CENTRAL_KEYS: [&[u8]; 6] = [b"tokens", b"clock", b"logs", b"metrics", b"topics", b"nodes/placement"];
@@ -28,14 +27,15 @@ struct Scenario {
     installation: Installation,
     ledger: Ledger,
     runbook: Runbook,
+    lost_nodes: Vec<u64>,
     lost_shards: BTreeSet<u32>,
 }
 
 impl Scenario {
-    async fn start() -> Self {
-        let settings = vec![format!("shards={SHARDS}")];
+    async fn start(replicas: u16) -> Self {
+        let settings = vec![format!("shards={SHARDS}"), format!("replicas={replicas}")];
         let installation =
-            Installation::start(Shape { nodes: 6, groups: 2, settings, ..Shape::default() }).await;
+            Installation::start(Shape { nodes: 2 * replicas, groups: 2, settings, ..Shape::default() }).await;
         // A slow node must not change the layout.
         installation.command(&["node", "dead-after", "1m"]).await;
         installation.command(&["shard", "balancer", "off"]).await;
@@ -47,7 +47,13 @@ impl Scenario {
         }
         installation.command(&["shard", "wait"]).await;
         let ledger = Ledger::begin(&installation).await;
-        Self { installation, ledger, runbook: Runbook::open(TITLE), lost_shards }
+        let mut kept_nodes = installation.node_ids();
+        let lost_nodes = kept_nodes.split_off(replicas.into());
+        until("the controller has left the nodes of g2", async || {
+            installation.get_json("/v1/cluster/map").await["controller"]["voters"] == json!(kept_nodes)
+        })
+        .await;
+        Self { installation, ledger, lost_nodes, runbook: Runbook::open(TITLE), lost_shards }
     }
 
     fn is_lost(&self, key: &str) -> bool {
@@ -67,15 +73,15 @@ impl Scenario {
 
     /// Kills the nodes of g2, and waits until they count as dead.
     async fn lose_group(&mut self) -> Vec<tests::Node> {
-        let mut nodes = Vec::from(LOST_NODES.map(|id| self.installation.cluster.take(id)));
+        let mut nodes = Vec::from_iter(self.lost_nodes.iter().map(|id| self.installation.cluster.take(*id)));
         futures_util::future::join_all(nodes.iter_mut().map(tests::Node::kill)).await;
-        self.installation.command(&["node", "dead-after", "5s"]).await;
+        self.installation.command(&["node", "dead-after", "10s"]).await;
         until("exactly the nodes of g2 are dead", async || {
             let map = self.installation.get_json("/v1/cluster/map").await;
-            (0..6).all(|index| (map["nodes"][index]["state"] == "dead") == (index >= 3))
+            (0..2 * nodes.len())
+                .all(|index| (map["nodes"][index]["state"] == "dead") == (index >= nodes.len()))
         })
         .await;
-        self.installation.command(&["node", "dead-after", "1m"]).await;
         self.runbook = Runbook::open(TITLE);
         nodes
     }
@@ -89,7 +95,7 @@ impl Scenario {
     }
 
     async fn remove_lost_nodes(&self) {
-        for node in LOST_NODES.map(|id| format!("n{id}")) {
+        for node in self.lost_nodes.iter().map(|id| format!("n{id}")) {
             until("the chunks of a dead node are copied", async || {
                 self.runbook
                     .try_run(&self.installation, "flotilla node remove n4", &[("n4", &node)])
@@ -106,7 +112,7 @@ impl Scenario {
 /// every kind of data, but no revoked token, lease or revision.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_refills_a_lost_group() {
-    let mut scenario = Scenario::start().await;
+    let mut scenario = Scenario::start(3).await;
     let (kept, lost, backup) = (scenario.key(false), scenario.key(true), scenario.path("monday"));
     let refused = scenario.installation.try_command(&["group", "give-up", "g2", "--yes"]).await;
     assert!(
@@ -171,9 +177,18 @@ async fn a_backup_refills_a_lost_group() {
 /// interrupted. The group's nodes return without reviving it, and keep its replicas until it is forgotten.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_replica_refills_a_lost_group() {
-    let mut scenario = Scenario::start().await;
+    let mut scenario = Scenario::start(rounds(3, 1)).await;
     let load = BackgroundLoad::start(&scenario.installation).await;
-    let (acknowledged, survivor) = (load.acknowledged(), scenario.installation.cluster.leader(2).await);
+    let (acknowledged, survivor) = (load.acknowledged(), scenario.lost_nodes[0]);
+    until("the survivor leads, and so has caught up", async || {
+        scenario
+            .installation
+            .try_command(&["group", "lead", "g2", &survivor.to_string()])
+            .await
+            .status
+            .success()
+    })
+    .await;
     let mut old_nodes = scenario.lose_group().await;
     load.stop();
     let (Scenario { installation, runbook, .. }, disk, backup) =
@@ -210,8 +225,8 @@ async fn the_last_replica_refills_a_lost_group() {
 /// Without a backup the command names the damage, clients keep their credentials, and every kind of data can be written.
 #[tokio::test(flavor = "multi_thread")]
 async fn services_work_on_empty_shards() {
-    let mut scenario = Scenario::start().await;
-    scenario.installation.create("/v1/topics", &serde_json::json!({"name": "wide", "partitions": 32})).await;
+    let mut scenario = Scenario::start(rounds(3, 1)).await;
+    scenario.installation.create("/v1/topics", &json!({"name": "wide", "partitions": 32})).await;
     scenario.lose_group().await;
     let given_up = scenario.installation.try_command(&["group", "give-up", "g2", "--yes"]).await;
     assert!(
