@@ -86,7 +86,8 @@ impl<'a> CatchUpChunkFetcher<'a> {
     /// Doubles the rate if a pass ends with over three quarters of its initial bytes `left`; otherwise the copy might hit
     /// its limit before finishing.
     fn adjust_rate(&mut self, left: u64) {
-        if self.bytes < self.pass.end {
+        // A pass ends early if the copy falls behind.
+        if self.bytes < self.pass.end && left <= self.pass.initial_bytes / 4 * 5 {
             return;
         }
         if left > self.pass.initial_bytes / 4 * 3 {
@@ -165,11 +166,13 @@ mod tests {
         remaining: u64,
         written_per_second: u64,
         asked: Instant,
+        /// One such replica makes a round take time, and with that the rest after it.
+        is_slow: bool,
     }
 
     impl Replica {
         fn new(remaining: u64, written_per_second: u64) -> Self {
-            Self { remaining, written_per_second, asked: Instant::now() }
+            Self { remaining, written_per_second, asked: Instant::now(), is_slow: false }
         }
     }
 
@@ -183,7 +186,9 @@ mod tests {
         }
 
         async fn fetch_chunk(&mut self, bytes_max: u32) -> Result<usize, BackupCopyError> {
-            tokio::time::sleep(Duration::from_millis(30)).await;
+            if self.is_slow {
+                tokio::time::sleep(Duration::from_millis(30)).await;
+            }
             let silence = std::mem::replace(&mut self.asked, Instant::now()).elapsed();
             if silence >= Duration::from_secs(60) {
                 return Err(BackupCopyError::Transient(format!("no request has arrived for {silence:?}")));
@@ -196,6 +201,7 @@ mod tests {
     }
 
     async fn copy(rate: Option<u64>, mut replicas: Vec<Replica>) -> Result<(), BackupCopyError> {
+        replicas.iter_mut().max_by_key(|replica| replica.remaining).unwrap().is_slow = true;
         let mut pace = rate.map_or_else(BackupPacer::for_busy_cluster, BackupPacer::at_rate);
         CatchUpChunkFetcher::new(&mut pace, ProgressBar::hidden()).copy_until_nearly_done(&mut replicas).await
     }

@@ -7,7 +7,7 @@ use super::error::BackupCopyError;
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
 use client::Client;
 use futures_util::future::join_all;
-use kvserver::service::{ClusterRoutingView, SpaceJson, SpacesJson};
+use kvserver::service::{ControllerMapJson, SpaceJson, SpacesJson};
 use proto::{GroupKnownSpaces, SpaceId};
 use service_cli::{Failure, NodesFlag};
 use std::cell::Cell;
@@ -45,9 +45,9 @@ impl<'a> SpaceListFetcher<'a> {
         }
         let epochs = node_addresses(client, self.named).await?.into_iter().map(|node| async {
             let asking = AdminConnectionArgs::for_nodes(node.into(), NODE_TIMEOUT);
-            let view: ClusterRoutingView =
-                admin::get_from_any_node(&asking, AdminRequest::new_get("/v1/cluster")).await.ok()?;
-            Some((view.epoch, asking))
+            let map: ControllerMapJson =
+                admin::get_from_any_node(&asking, AdminRequest::new_get("/v1/cluster/map")).await.ok()?;
+            Some((map.shard_map.epoch, asking))
         });
         let latest = join_all(epochs).await.into_iter().flatten().max_by_key(|(epoch, _)| *epoch);
         let (_, asking) =

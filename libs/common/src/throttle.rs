@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Callers that know their bytes beforehand [`acquire`](Self::acquire) them; the others [`charge`](Self::charge) them afterwards.
+/// A rate that concurrent callers share.
 #[derive(Debug)]
 pub struct ByteThrottle {
     bytes_per_second: u64,
@@ -18,12 +18,6 @@ impl ByteThrottle {
         Self { bytes_per_second, due: Mutex::new(Instant::now()) }
     }
 
-    /// Doubles the rate, and returns it.
-    pub fn double_rate(&mut self) -> u64 {
-        self.bytes_per_second = self.bytes_per_second.saturating_mul(2);
-        self.bytes_per_second
-    }
-
     /// Waits until the bytes before these have had their time.
     pub async fn acquire(&self, bytes: u64) {
         let start = {
@@ -35,25 +29,6 @@ impl ByteThrottle {
         if start > Instant::now() {
             sleep_until(start).await;
         }
-    }
-
-    /// Delays the next bytes by what is left of the time of `bytes`, which have been processed.
-    pub fn charge(&mut self, bytes: u64) {
-        let (time, due) = (self.time_of(bytes), self.due.get_mut());
-        *due = (*due + time).max(Instant::now());
-    }
-
-    /// Charges `bytes` and waits until the next are due.
-    pub async fn charge_and_wait(&mut self, bytes: u64) {
-        self.charge(bytes);
-        sleep_until(*self.due.get_mut()).await;
-    }
-
-    /// Waits at most `timeout` for the next bytes to be due; returns whether they are.
-    pub async fn wait_until_due(&self, timeout: Duration) -> bool {
-        let (due, until) = (*self.due.lock(), Instant::now() + timeout);
-        sleep_until(due.min(until)).await;
-        due <= until
     }
 
     fn time_of(&self, bytes: u64) -> Duration {
@@ -75,21 +50,5 @@ mod tests {
             began.elapsed().as_secs()
         };
         assert_eq!(tokio::join!(biased; start(2_000), start(1_000), start(1)), (10, 12, 13));
-    }
-
-    /// Fast work is delayed, and slow work earns no burst.
-    #[tokio::test(start_paused = true)]
-    async fn no_burst_follows_a_pause() {
-        let began = Instant::now();
-        let mut pace = ByteThrottle::new(1_000);
-        // Timers are exact to a millisecond.
-        let is_after = |ms: u128| (ms..ms + 5).contains(&began.elapsed().as_millis());
-        pace.charge_and_wait(500).await;
-        assert!(is_after(500));
-        tokio::time::sleep(Duration::from_secs(9)).await;
-        pace.charge_and_wait(500).await;
-        assert!(is_after(9_500));
-        pace.charge_and_wait(2_000).await;
-        assert!(is_after(11_500));
     }
 }

@@ -71,6 +71,17 @@ impl MachineHarness {
     }
 }
 
+/// A backup waits for a prepared transaction, unless the shard that decides it is lost.
+#[test]
+fn a_partial_backup_does_not_wait_for_a_lost_decider() {
+    let mut rig = MachineHarness::new();
+    rig.prepare(ID, part(&[], &[set(b"a", b"1")])).unwrap();
+    let may_pause = |lost: Option<u32>| {
+        rig.machine.served_shards_if_unlocked(&lost.map(ShardId).into_iter().collect()).is_some()
+    };
+    assert_eq!([None, Some(8), Some(9)].map(may_pause), [false, false, true]);
+}
+
 /// The leader does not abort a bulk transaction while its coordinator may still be preparing other shards.
 #[test]
 fn a_bulk_transaction_has_time_to_prepare() {
