@@ -16,10 +16,12 @@
 
 mod destination;
 pub mod failpoint;
+pub(crate) mod fence;
 mod import;
 mod message;
 mod pipeline;
 pub mod progress;
+pub(crate) mod recreation;
 mod source;
 mod source_client;
 #[cfg(feature = "watch")]
@@ -35,6 +37,9 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use proto::{Command, GroupId, MoveCommand, ShardLifecycleResult};
 use raftstore::ProposeError;
+
+/// The most steps that wait in the group's queue at once.
+const STEPS_IN_FLIGHT_MAX: usize = 256;
 
 /// Proposes a move step in a replica's group.
 async fn propose_step(

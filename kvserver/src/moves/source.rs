@@ -5,6 +5,7 @@
 //! the successor of a leader that did not log one. Must never drop or thaw based on a map that is older than the move.
 
 use super::failpoint::{Failpoint, hit_failpoint};
+use super::fence::fence_served_shards;
 use super::message::{CHUNK_BYTES, MoveSourceReply, MoveSourceRequest, WINDOW_CHUNKS};
 use super::propose_step;
 use crate::machine::{CopyResumePoint, KvMachine, ShardCopyRefused};
@@ -14,6 +15,7 @@ use futures_util::future::join_all;
 use proto::{ClusterMap, Epoch, GroupId, MoveCommand, MoveStep, MoveView, ShardCopyId, ShardId, ShardState};
 use raftstore::mutation::{Mutation, is_on};
 use raftstore::{CallRejection, ProposeError, RaftRole};
+use shardctrler::ControllerLineage;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -306,6 +308,11 @@ pub(crate) async fn resolve_frozen_shards(replicas: &LocalReplicas, map: &Cluste
 
 async fn resolve_frozen_in_group(replica: Arc<Replica>, map: &ClusterMap) {
     let group = replica.group.id();
+    // For the groups that missed the controller's rebuild, and the shards that were frozen then.
+    let fence = ControllerLineage::of(map.shard_map.epoch).fence();
+    if timeout(STEP_TIMEOUT, fence_served_shards(&replica, fence)).await.is_err() {
+        return;
+    }
     let endings: Vec<MoveCommand<'static>> = replica.group.read_stale(|machine| {
         machine.shards().filter_map(|view| final_source_step(map, group, view.shard, view.state)).collect()
     });

@@ -285,7 +285,8 @@ async fn controller_errors_have_distinct_codes() {
         stand.fake.fail_controller(ExecuteError::Unreached(why()));
         assert_eq!(refused(&stand.ask(line, &[], body).await), none(503, "unavailable"), "{line}");
         stand.fake.fail_controller(ExecuteError::Unknown(why()));
-        let outcome = if line.ends_with("/plan") { "none" } else { "unknown" };
+        // Without `confirm`, a rebuild is only planned.
+        let outcome = if line.ends_with("/plan") || line.ends_with("/rebuild") { "none" } else { "unknown" };
         let lost = (504, "timeout".to_owned(), outcome.to_owned());
         assert_eq!(refused(&stand.ask(line, &[], body).await), lost, "{line}");
     }

@@ -9,8 +9,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const SHARDS: u32 = 4;
-const KEYS: u32 = 16;
-const VALUE: [u8; 4_000] = [7; 4_000];
+/// Enough that a throttled move takes minutes.
+const KEYS: u32 = 96;
+const VALUE: [u8; 15_000] = [7; 15_000];
 
 async fn await_map(cluster: &Cluster, node: u64, is_awaited: impl Fn(&ControllerMapJson) -> bool) {
     let until = Instant::now() + Duration::from_secs(120);
@@ -102,7 +103,7 @@ async fn check_data(cluster: &Cluster) {
 async fn moves_and_restarts_outlast_the_controller() {
     let mut cluster = start().await;
     assert_eq!(rebuild(&cluster, 4).await.0, 400);
-    change(&cluster, 1, Method::PUT, "cluster/moves", r#"{"copy_bytes_per_second":100}"#).await;
+    change(&cluster, 1, Method::PUT, "cluster/moves", r#"{"copy_bytes_per_second":100,"moves_max":4}"#).await;
     change(&cluster, 1, Method::DELETE, "cluster/groups/2", "").await;
     lose_controller(&mut cluster).await;
     for node in 4..=9 {
@@ -117,27 +118,40 @@ async fn moves_and_restarts_outlast_the_controller() {
     check_data(&cluster).await;
     let (status, plan) = rebuild(&cluster, 7).await;
     assert!(status == 200 && plan["moving_shards"] != "", "{plan}");
-    change(&cluster, 5, Method::PUT, "cluster/moves", r#"{"copy_bytes_per_second":1000000}"#).await;
+    change(&cluster, 5, Method::PUT, "cluster/moves", r#"{"copy_bytes_per_second":1000000,"moves_max":4}"#)
+        .await;
     await_map(&cluster, 5, is_settled).await;
     check_data(&cluster).await;
     let added = change(&cluster, 5, Method::POST, "cluster/groups", r#"{"count":1}"#).await;
     assert!(added["groups"][0].as_u64() > Some(10_000), "{added}");
 }
 
-/// Rebuilds that obstruct each other are completed by another, and so is one whose founder dies. That founder and the first
+/// A rebuild can be repeated after a node stalled in it, beside another, and after its founder died. That founder and the first
 /// controller return with their quorums, and give way.
 #[tokio::test(start_paused = true)]
 async fn replaced_controllers_give_way() {
     let mut cluster = start().await;
     lose_controller(&mut cluster).await;
-    let (one, other) = tokio::join!(biased; rebuild(&cluster, 4), rebuild(&cluster, 8));
-    assert!(one.1["outcome"] == "unknown" && other.1["outcome"] == "unknown", "{one:?} {other:?}");
-    assert_eq!(rebuild(&cluster, 9).await.0, 200);
-    cluster.stop_node(9).await;
+    cluster.disk(5).set_sync_delay(Duration::from_secs(15));
+    let (_, interrupted) = rebuild(&cluster, 6).await;
+    assert_eq!(interrupted["outcome"], "unknown", "{interrupted}");
+    cluster.disk(5).set_sync_delay(Duration::ZERO);
+    sleep(Duration::from_secs(40)).await;
+    let founder = match tokio::join!(biased; rebuild(&cluster, 8), rebuild(&cluster, 9)) {
+        (one, other) if one.0 == 200 || other.0 == 200 => {
+            8 + u64::from(one.1["epoch"].as_u64() < other.1["epoch"].as_u64())
+        }
+        _ => {
+            assert_eq!(rebuild(&cluster, 9).await.0, 200);
+            9
+        }
+    };
+    cluster.stop_node(founder).await;
+    sleep(Duration::from_secs(5)).await;
     let (status, plan) = rebuild(&cluster, 4).await;
     assert_eq!(status, 200, "{plan}");
     // The old controller has a leader before it can hear of the new one.
-    for node in [9, 1, 2, 3] {
+    for node in [founder, 1, 2, 3] {
         cluster.start_node(node).await;
     }
     let distant =
