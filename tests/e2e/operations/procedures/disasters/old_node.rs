@@ -85,7 +85,12 @@ async fn lose_cluster(cluster: &mut Cluster, old_data: &str) -> Node {
 async fn restored_clusters_never_repeat_themselves() {
     let folder = tempfile::tempdir().unwrap();
     let backup = folder.path().join("backup").display().to_string();
-    let one_node = || Cluster::start(Shape { nodes: 1, groups: 2, ..Shape::default() });
+    let one_node = async || {
+        let mut cluster = Cluster::prepare(&Shape { nodes: 1, groups: 2, ..Shape::default() });
+        cluster.enable("web");
+        cluster.start_all().await;
+        cluster
+    };
     let mut cluster = one_node().await;
     let mut client = cluster.connect().await;
     let mut stale = client.put("config", "monday").await.unwrap();
