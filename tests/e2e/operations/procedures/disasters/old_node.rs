@@ -4,7 +4,7 @@ use super::super::installation::Installation;
 use super::super::ledger::Ledger;
 use super::load::{BackgroundLoad, missing_keys};
 use super::runbook::Runbook;
-use crate::support::{ClusterExt, RunExt, until};
+use crate::support::{ClusterExt, RunExt, start_with_service, until};
 use client::{Error, WatchTarget, WritePrecondition};
 use tests::{Cluster, Member, Node, Shape};
 
@@ -85,12 +85,8 @@ async fn lose_cluster(cluster: &mut Cluster, old_data: &str) -> Node {
 async fn restored_clusters_never_repeat_themselves() {
     let folder = tempfile::tempdir().unwrap();
     let backup = folder.path().join("backup").display().to_string();
-    let one_node = async || {
-        let mut cluster = Cluster::prepare(&Shape { nodes: 1, groups: 2, ..Shape::default() });
-        cluster.enable("web");
-        cluster.start_all().await;
-        cluster
-    };
+    let one_node =
+        async || start_with_service(Shape { nodes: 1, groups: 2, ..Shape::default() }, "web").await.0;
     let mut cluster = one_node().await;
     let mut client = cluster.connect().await;
     let mut stale = client.put("config", "monday").await.unwrap();
