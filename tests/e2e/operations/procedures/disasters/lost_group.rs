@@ -2,6 +2,7 @@
 
 use super::super::installation::{Installation, send_until};
 use super::super::ledger::Ledger;
+use super::super::nodes;
 use super::load::{BackgroundLoad, missing_keys};
 use super::runbook::Runbook;
 use crate::support::{RunExt, until};
@@ -25,7 +26,6 @@ pub(super) fn shard_of(key: &[u8]) -> u32 {
 /// A cluster whose g2 has all central shards.
 struct Scenario {
     installation: Installation,
-    ledger: Ledger,
     runbook: Runbook,
     lost_nodes: Vec<u64>,
     lost_shards: BTreeSet<u32>,
@@ -34,26 +34,30 @@ struct Scenario {
 impl Scenario {
     async fn start(replicas: u16) -> Self {
         let settings = vec![format!("shards={SHARDS}"), format!("replicas={replicas}")];
-        let installation =
-            Installation::start(Shape { nodes: 2 * replicas, groups: 2, settings, ..Shape::default() }).await;
+        // The nodes of g2 join later, because any founder may end up with the controller.
+        let mut installation =
+            Installation::start(Shape { nodes: replicas, settings, ..Shape::default() }).await;
         // A slow node must not change the layout.
         installation.command(&["node", "dead-after", "1m"]).await;
         installation.command(&["shard", "balancer", "off"]).await;
-        let mut lost_shards = BTreeSet::from_iter(SHARDS / 2..SHARDS);
+        let lost_nodes = Vec::from_iter((replicas + 1..=2 * replicas).map(u64::from));
+        for id in &lost_nodes {
+            nodes::add(&mut installation, *id).await;
+        }
+        installation.command(&["group", "add"]).await;
+        installation.command(&["shard", "wait"]).await;
+        let map = installation.get_json("/v1/cluster/map").await;
+        assert_eq!(map["groups"][1]["voters"], json!(lost_nodes));
+        let runs: Vec<[u32; 4]> = serde_json::from_value(map["shard_runs"].clone()).expect("runs");
+        let runs = runs.into_iter().filter(|[_, _, owner, _]| *owner == 2);
+        let mut lost_shards = BTreeSet::from_iter(runs.flat_map(|[first, last, ..]| first..=last));
         for shard in CENTRAL_KEYS.map(shard_of) {
             if lost_shards.insert(shard) {
                 installation.send(&format!("POST /v1/cluster/shards/{shard}/move"), r#"{"to":2}"#).await;
             }
         }
         installation.command(&["shard", "wait"]).await;
-        let ledger = Ledger::begin(&installation).await;
-        let mut kept_nodes = installation.node_ids();
-        let lost_nodes = kept_nodes.split_off(replicas.into());
-        until("the controller has left the nodes of g2", async || {
-            installation.get_json("/v1/cluster/map").await["controller"]["voters"] == json!(kept_nodes)
-        })
-        .await;
-        Self { installation, ledger, lost_nodes, runbook: Runbook::open(TITLE), lost_shards }
+        Self { installation, lost_nodes, runbook: Runbook::open(TITLE), lost_shards }
     }
 
     fn is_lost(&self, key: &str) -> bool {
@@ -113,6 +117,7 @@ impl Scenario {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_refills_a_lost_group() {
     let mut scenario = Scenario::start(3).await;
+    let mut ledger = Ledger::begin(&scenario.installation).await;
     let (kept, lost, backup) = (scenario.key(false), scenario.key(true), scenario.path("monday"));
     let refused = scenario.installation.try_command(&["group", "give-up", "g2", "--yes"]).await;
     assert!(
@@ -170,7 +175,7 @@ async fn a_backup_refills_a_lost_group() {
     assert!(scenario.json(&grant).await["lease"].as_u64() > Some(lease));
     let resumed = format!("GET /v1/watch?key={lost}&wait=1000&from={}", position.as_str().expect("a token"));
     until("an old watch is compacted", async || scenario.json(&resumed).await["compacted"] == true).await;
-    scenario.ledger.verify_and_write(&scenario.installation, "giving up a group").await;
+    ledger.verify_and_write(&scenario.installation, "giving up a group").await;
 }
 
 /// What `flotilla recover` reads from the last disk of a group brings back all that was acknowledged, also if the command was
@@ -178,6 +183,7 @@ async fn a_backup_refills_a_lost_group() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_replica_refills_a_lost_group() {
     let mut scenario = Scenario::start(rounds(3, 1)).await;
+    let ledger = Ledger::begin(&scenario.installation).await;
     let load = BackgroundLoad::start(&scenario.installation).await;
     let (acknowledged, survivor) = (load.acknowledged(), scenario.lost_nodes[0]);
     until("the survivor leads, and so has caught up", async || {
@@ -209,7 +215,7 @@ async fn the_last_replica_refills_a_lost_group() {
     .await;
     runbook.run(installation, "flotilla group give-up g2 --from monday --yes", &[("monday", &backup)]).await;
     assert_eq!(missing_keys(installation, &acknowledged).await, [""; 0]);
-    scenario.ledger.compare(installation, "giving up a group").await;
+    ledger.compare(installation, "giving up a group").await;
 
     let has_dropped = |node: &tests::Node| {
         node.log().lines().any(|line| line.contains("replica is dropped") && line.contains("g2"))
@@ -226,6 +232,7 @@ async fn the_last_replica_refills_a_lost_group() {
 #[tokio::test(flavor = "multi_thread")]
 async fn services_work_on_empty_shards() {
     let mut scenario = Scenario::start(rounds(3, 1)).await;
+    Ledger::default().write(&scenario.installation).await;
     scenario.installation.create("/v1/topics", &json!({"name": "wide", "partitions": 32})).await;
     scenario.lose_group().await;
     let given_up = scenario.installation.try_command(&["group", "give-up", "g2", "--yes"]).await;
