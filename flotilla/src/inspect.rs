@@ -45,6 +45,7 @@ enum InspectCommand {
     /// List keys in order, with their values
     Scan {
         /// Only keys that begin with this
+        #[arg(long)]
         prefix: Option<OsString>,
         /// Leave out the values
         #[arg(long)]

@@ -132,7 +132,7 @@ async fn a_stopped_node_shows_its_keys_and_its_missing_shards() {
     assert_eq!(expect(&cluster, 0, &format!("inspect n1 get {kept} --space billing")).await.text(), "last");
     expect(&cluster, 3, &format!("inspect n1 get {kept}")).await;
     assert_eq!(
-        expect(&cluster, 0, "inspect n1 scan k --keys-only --space billing").await.text(),
+        expect(&cluster, 0, "inspect n1 scan --prefix k --keys-only --space billing").await.text(),
         format!("{kept}\n{lost}\n")
     );
 
@@ -151,5 +151,5 @@ async fn a_stopped_node_shows_its_keys_and_its_missing_shards() {
     expect(&cluster, 3, "backup check backup").await;
     let new = Cluster::start(one_node()).await;
     new.cli().text(&format!("restore {}/backup", cluster.directory().display())).await;
-    assert_eq!(new.cli().text("kv --space billing scan k").await, format!("{kept}\tlast\n"));
+    assert_eq!(new.cli().text("kv --space billing scan").await, format!("{kept}\tlast\n"));
 }

@@ -326,6 +326,6 @@ fn chunk_in(slot: Slot, file_name: &str) -> Option<ChunkId> {
     ChunkId::from_file_name(file_name).filter(|chunk| chunk.slot() == slot)
 }
 
-fn path_of(chunk: ChunkId) -> String {
+pub(crate) fn path_of(chunk: ChunkId) -> String {
     format!("{}/{chunk}", chunk.slot())
 }
