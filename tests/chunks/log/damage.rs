@@ -6,7 +6,12 @@ use bytes::Bytes;
 use chunks::Blob;
 use client::Range;
 use futures_util::TryStreamExt;
-use service_partitions::{Error, Isolation, Partition, Producer, Record, RecordBatch, SPACE, TransactionId};
+use proto::ShardId;
+use service_host::{DataKind, LostShards};
+use service_partitions::{
+    Error, Isolation, Partition, Producer, Record, RecordBatch, SPACE, TOPIC_KEY_PREFIX, TopicData,
+    TransactionId,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -236,6 +241,19 @@ async fn consumers_continue_behind_records_that_were_given_up() {
     topic.append("d", Some(10)).await;
     assert_eq!(topic.fetch().await, [6, 9]);
     topic.nodes.check_nothing_remains().await;
+}
+
+/// A topic whose partitions come back keeps its records, although the list of topics comes back without it.
+#[tokio::test(start_paused = true)]
+async fn recreated_partitions_outlive_a_lost_list_of_topics() {
+    let topic = TestPartition::new(&[]).await;
+    topic.append("a", Some(10)).await;
+    let client = topic.nodes.cluster.client(1);
+    client.space(SPACE).delete(format!("{TOPIC_KEY_PREFIX}orders")).await.unwrap();
+    let everything = LostShards::new([ShardId(0)].into_iter().collect(), 1);
+    TopicData::default().repair_lost_shards(&client, &everything).await.unwrap();
+    topic.nodes.log(2).fresh_topic("orders").await.unwrap();
+    assert_eq!(topic.read().await, (vec![0], vec![]));
 }
 
 /// Under unlimited retention, aborted transactions keep a bounded number of keys. A reader that has fetched their batches before

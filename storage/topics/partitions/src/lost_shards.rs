@@ -1,5 +1,5 @@
 //! Makes the list of topics and their partitions agree again, after some shards were recreated empty or from a backup. The side
-//! that was not lost is right.
+//! that was not lost is right. If both were, the records stay: the list may come from an older backup, or from none.
 
 use crate::catalog::{create_partitions, decode_listed_topic, encode_topic};
 use crate::config::TopicConfig;
@@ -31,7 +31,15 @@ pub(crate) async fn repair(store: &LogStore, lost: &LostShards) -> Result<Vec<St
             catalog.get(&partition.topic.name).is_some_and(|(topic, _)| is_whole(topic))
         };
         for partitions in heads.values().filter(|partitions| !is_settled(&partitions[0])) {
-            notes.extend(list_again(store, lost, &catalog, partitions).await?);
+            let name = &partitions[0].topic.name;
+            let is_name_free = || {
+                !catalog.contains_key(name)
+                    && heads.values().filter(|other| other[0].topic.name == *name).count() == 1
+            };
+            let survivor = partitions.iter().find(|it| !lost.contain(keys::head(it)));
+            if let Some(survivor) = survivor.or_else(|| partitions.first().filter(|_| is_name_free())) {
+                notes.extend(list_again(store, &catalog, survivor, partitions).await?);
+            }
         }
     }
     for (topic, unchanged) in read_catalog(store).await?.into_values() {
@@ -85,14 +93,13 @@ async fn read_catalog(store: &LogStore) -> Result<Catalog, Error> {
     scan_prefix(&store.reader, keys::TOPICS).await?.iter().map(entry).collect()
 }
 
-/// Lists the topic of these `partitions` with all of them, if one has survived.
+/// Lists the topic of these `partitions` with all of them, unless the `survivor` among them is deleted meanwhile.
 async fn list_again(
     store: &LogStore,
-    lost: &LostShards,
     catalog: &Catalog,
+    survivor: &Partition,
     partitions: &[Partition],
 ) -> Result<Option<String>, Error> {
-    let Some(survivor) = partitions.iter().find(|it| !lost.contain(keys::head(it))) else { return Ok(None) };
     let (name, id) = (&survivor.topic.name, survivor.topic.id);
     let (count, listed) =
         (partitions.iter().fold(0, |count, it| (it.index + 1).max(count)), catalog.get(name));
