@@ -291,6 +291,8 @@ fn final_source_step(
     }
     let step = match map.shard_map.owner_of(shard)? == group {
         true => MoveStep::Thaw,
+        // A group that is given up has handed nothing over, and may hold the last copy.
+        false if map.groups.iter().all(|view| view.group != group) => return None,
         false => MoveStep::Drop,
     };
     Some(MoveCommand { shard, epoch, step })
@@ -343,14 +345,29 @@ async fn resolve_frozen_in_group(replica: Arc<Replica>, map: &ClusterMap) {
 mod tests {
     use super::*;
     use crate::test_map::{SHARD, map};
+    use proto::{GroupState, GroupView};
 
     /// A frozen shard is dropped once it is elsewhere, thaws once the move is aborted, and stays while the move runs or the
-    /// map is older than it.
+    /// map is older than it. A group that is given up keeps it.
     #[test]
     fn maps_say_how_moves_end() {
         let state = ShardState::Frozen { to: GroupId(2), epoch: Epoch(7), since: Epoch(1) };
-        let step =
-            |map: ClusterMap| final_source_step(&map, GroupId(1), SHARD, state).map(|command| command.step);
+        let source = GroupView {
+            group: GroupId(1),
+            state: GroupState::Serving,
+            weight: 1,
+            first: BTreeMap::new(),
+            replicas: BTreeMap::new(),
+            voters: BTreeMap::new(),
+            learners: BTreeMap::new(),
+            leader: None,
+            preferred: None,
+        };
+        let step = |map: ClusterMap| {
+            let map = ClusterMap { groups: vec![source.clone()], ..map };
+            final_source_step(&map, GroupId(1), SHARD, state).map(|command| command.step)
+        };
+        assert_eq!(final_source_step(&map(8, 3, None), GroupId(1), SHARD, state), None);
         assert_eq!(step(map(6, 1, None)), None);
         assert_eq!(step(map(6, 2, None)), None);
         assert_eq!(step(map(8, 1, Some(7))), None);

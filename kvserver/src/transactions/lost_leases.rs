@@ -3,9 +3,10 @@
 use super::InternalShardClient;
 use crate::machine::KvMachine;
 use futures_util::{StreamExt, stream};
-use proto::{LeaseId, ShardId};
+use proto::{GroupId, LeaseId, ShardId};
 use raftstore::sleep_aligned;
-use shardctrler::ClusterAttributes;
+use shardctrler::{ClusterAttributes, GivenUpGroup};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -22,18 +23,21 @@ pub(crate) async fn release_lost_leases(
     shards: InternalShardClient,
     mut attributes: watch::Receiver<Arc<ClusterAttributes>>,
 ) {
-    while let Ok(known) =
-        attributes.wait_for(|known| !known.given_up.is_empty()).await.map(|known| known.clone())
-    {
-        let is_lost = |(lease, _): &(LeaseId, ShardId)| {
-            known.given_up.values().any(|group| group.has_lost_lease(*lease))
-        };
+    // A group may be forgotten before all keys are deleted.
+    let mut groups = BTreeMap::<GroupId, GivenUpGroup>::new();
+    while !groups.is_empty() || attributes.wait_for(|known| !known.given_up.is_empty()).await.is_ok() {
+        groups.extend(attributes.borrow().given_up.clone());
+        let is_lost =
+            |(lease, _): &(LeaseId, ShardId)| groups.values().any(|group| group.has_lost_lease(*lease));
         let find = |machine: &KvMachine| {
             Vec::from_iter(machine.leases_with_keys().filter(is_lost).take(ROUND_LEASES_MAX))
         };
         let lost = Vec::from_iter(
             shards.router.replicas.leading_replicas().flat_map(|replica| replica.group.read_stale(find)),
         );
+        if lost.is_empty() {
+            groups.clear();
+        }
         let shards = &shards;
         let release =
             |(lease, shard)| async move { drop(shards.clean_up_ended_lease(lease, &[shard], false).await) };
