@@ -5,8 +5,9 @@ mod report;
 pub(crate) use report::OfflineReport;
 
 use kvserver::offline::{OfflineError, StoppedCluster};
-use proto::{SpaceId, is_space_name};
+use proto::{GroupId, SpaceId, is_space_name};
 use service_cli::Failure;
+use service_cli::arguments::parse_group;
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,9 @@ pub(crate) struct OfflineArgs {
     /// The name of a space that the report lists as unnamed; may be repeated
     #[arg(long, value_name = "ID=NAME", global = true, value_parser = parse_space_name)]
     space_name: Vec<(SpaceId, String)>,
+    /// Read only this data group, such as one that is given up
+    #[arg(long, value_name = "GROUP", global = true, value_parser = parse_group)]
+    group: Option<u64>,
     /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     pub(crate) output: OutputFormat,
@@ -39,7 +43,8 @@ impl OfflineArgs {
         let scratch =
             tempfile::Builder::new().prefix(".flotilla-scratch.").suffix(".partial").tempdir_in(parent);
         let scratch = scratch.map_err(|error| Failure::on_path("make a folder in", parent, error))?;
-        let opening = StoppedCluster::open(directories, scratch.path(), &self.space_name);
+        let opening =
+            StoppedCluster::open(directories, scratch.path(), &self.space_name, self.group.map(GroupId));
         tokio::select! {
             done = async { work(opening.await.map_err(to_failure)?).await } => done,
             signal = signals.recv() => Err(Failure::Interrupted(signal, format!("ended by {signal}, nothing was written"))),

@@ -62,7 +62,8 @@ pub struct RecoveredGroup {
 }
 
 impl StoppedCluster {
-    /// Reads `directories` through copies in the folder `scratch`. `space_names` is for the spaces that no map names.
+    /// Reads `directories` through copies in the folder `scratch`. `space_names` is for the spaces that no map names. With
+    /// `only_group`, the other data groups count as lost.
     ///
     /// # Errors
     /// [`OfflineError`]. A damaged directory beside a readable one is only among the [problems](Self::problems).
@@ -70,6 +71,7 @@ impl StoppedCluster {
         directories: &[PathBuf],
         scratch: &Path,
         space_names: &[(SpaceId, String)],
+        only_group: Option<GroupId>,
     ) -> Result<Self, OfflineError> {
         let mut problems = Vec::new();
         let mut nodes = directories::open_all(directories, scratch, &mut problems).await?;
@@ -96,13 +98,13 @@ impl StoppedCluster {
             sealed_signing_key: None,
         };
         space_names.iter().try_for_each(|(id, name)| cluster.name_space(*id, name))?;
-        let traces = cluster.survey_groups().await?;
+        let traces = cluster.survey_groups(only_group).await?;
         for (shard, source) in (0..).map(ShardId).zip(&mut cluster.shards) {
             *source = shards::choose_source(shard, &cluster.groups, cluster.map.as_ref().map(|it| &it.map));
         }
         let given_up = cluster.map.iter().flat_map(|it| it.attributes.given_up.keys());
         cluster.problems.extend(given_up.filter(|group| cluster.groups.contains_key(group)).map(|group| {
-            format!("{group} was given up: its shards are passed over where a directory has their successors")
+            format!("{group} was given up: without --group {group}, the successors of its shards come first")
         }));
         cluster.transactions = transactions::resolve(traces, &cluster.shards);
         Ok(cluster)
@@ -199,11 +201,16 @@ impl StoppedCluster {
     }
 
     /// Chooses each group's replica, and collects its spaces and the traces of its transactions.
-    async fn survey_groups(&mut self) -> Result<Vec<(GroupId, TransactionTrace)>, OfflineError> {
+    async fn survey_groups(
+        &mut self,
+        only_group: Option<GroupId>,
+    ) -> Result<Vec<(GroupId, TransactionTrace)>, OfflineError> {
         let groups: BTreeSet<GroupId> =
             self.nodes.iter().flat_map(|node| node.disk.replicas()).map(|it| it.group).collect();
         let (mut all_traces, mut used_spaces) = (Vec::new(), BTreeSet::new());
-        for group in groups.into_iter().filter(|group| *group != GroupId::CONTROLLER) {
+        let is_wanted =
+            |group: &GroupId| *group != GroupId::CONTROLLER && only_group.is_none_or(|only| only == *group);
+        for group in groups.into_iter().filter(is_wanted) {
             let best = replicas::load_most_advanced(&self.nodes, group, &mut self.problems).await?;
             let Some((source, machine, traces)) = best else { continue };
             self.groups.insert(group, source);

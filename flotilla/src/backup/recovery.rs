@@ -102,7 +102,9 @@ async fn write_backup(
     let folders = Vec::from_iter(args.directories.iter().map(|directory| directory.join(CHUNKS_FOLDER)));
     let (name, shards) = (cluster.nodes[0].disk.identity.cluster.clone(), cluster.shards.len() as u32);
     let rate_limits = cluster.map.as_ref().map(|map| (&map.attributes).into()).unwrap_or_default();
-    let known = BackupManifest { rate_limits, cluster: name, shards, ..BackupManifest::default() };
+    let cluster_id = cluster.nodes.iter().find_map(|node| node.cluster_id).map(|id| id.to_string());
+    let known =
+        BackupManifest { cluster_id, rate_limits, cluster: name, shards, ..BackupManifest::default() };
     let manifest = write_snapshot(
         (snapshot, ChunkSource::Folders(&folders)),
         known,

@@ -71,6 +71,18 @@ async fn directories_of_every_release_are_recovered_unchanged() {
     }
 }
 
+/// One group can be read without the others. Its backup names the cluster, so that it refills no other of the same name.
+#[tokio::test]
+async fn one_group_is_recovered_with_the_cluster_id() {
+    let cluster = unpack("v1/nodes.tar.gz");
+    let rows = report(&cluster, 0, "inspect n1 --group g1").await["shards"].take();
+    assert!(rows.as_array().unwrap().iter().all(|row| (row["group"] == 1) == (row["state"] != "missing")));
+    expect(&cluster, 1, "recover n1 --group g99 --to nothing").await;
+    let id = report(&cluster, 0, "recover n1 --to backup").await["report"]["cluster_id"].take();
+    let manifest = fs::read_to_string(cluster.directory().join("backup/manifest.json")).unwrap();
+    assert!(manifest.contains(id.as_str().unwrap()), "{manifest}");
+}
+
 /// A damaged directory is named and costs nothing beside a good one. A running node and another cluster of the same name are refused.
 #[tokio::test]
 async fn damage_is_passed_over_and_foreign_directories_are_refused() {
