@@ -1,7 +1,7 @@
 //! Makes the list of topics and their partitions agree again, after some shards were recreated empty or from a backup. The side
 //! that was not lost is right. If both were, the records stay: the list may come from an older backup, or from none.
 
-use crate::catalog::{create_partitions, decode_listed_topic, encode_topic};
+use crate::catalog::{ATTEMPTS_MAX, create_partitions, decode_listed_topic, encode_topic};
 use crate::config::TopicConfig;
 use crate::error::Error;
 use crate::keys;
@@ -19,8 +19,19 @@ type Catalog = BTreeMap<String, (Arc<Topic>, WritePrecondition)>;
 
 /// Returns a sentence for each topic that it has changed. It can be repeated.
 pub(crate) async fn repair(store: &LogStore, lost: &LostShards) -> Result<Vec<String>, Error> {
+    let mut notes = Vec::new();
+    for _ in 0..ATTEMPTS_MAX {
+        if try_repair(store, lost, &mut notes).await? {
+            return Ok(notes);
+        }
+    }
+    Err(Error::unavailable("others keep changing the topics that have lost partitions"))
+}
+
+/// Returns false if a topic has changed meanwhile. The nodes change one that is listed again, to index its groups.
+async fn try_repair(store: &LogStore, lost: &LostShards, notes: &mut Vec<String>) -> Result<bool, Error> {
     // Before the catalog, so that a topic that is created meanwhile does not look unlisted.
-    let (mut heads, mut notes) = (read_heads(store).await?, Vec::new());
+    let (mut heads, mut is_done) = (read_heads(store).await?, true);
     if lost.contain(keys::TOPICS) {
         let catalog = read_catalog(store).await?;
         let is_whole = |topic: &Topic| {
@@ -58,9 +69,11 @@ pub(crate) async fn repair(store: &LogStore, lost: &LostShards) -> Result<Vec<St
                 "the topic {} has lost its partitions {indexes:?}, which start again at offset 0",
                 topic.name
             ));
+        } else {
+            is_done = false;
         }
     }
-    for partitions in heads.values() {
+    for partitions in heads.values().filter(|_| is_done) {
         let name = &partitions[0].topic.name;
         if lost.contain(keys::TOPICS) && partitions.iter().any(|it| !lost.contain(keys::head(it))) {
             notes.push(format!(
@@ -71,7 +84,7 @@ pub(crate) async fn repair(store: &LogStore, lost: &LostShards) -> Result<Vec<St
             notes.push(format!("the topic {name} was deleted after the backup, and does not come back"));
         }
     }
-    Ok(notes)
+    Ok(is_done)
 }
 
 /// The partitions that have a head, by topic id.
