@@ -317,7 +317,7 @@ fn decode_cluster(response: Response) -> Decoded {
 }
 
 /// The bytes of a JSON string, which is base64 if `b64` says so.
-fn decode_json_bytes(text: String, b64: bool) -> Result<Bytes, base64::DecodeError> {
+pub(crate) fn decode_json_bytes(text: String, b64: bool) -> Result<Bytes, base64::DecodeError> {
     Ok(if b64 { STANDARD.decode(text)?.into() } else { text.into() })
 }
 

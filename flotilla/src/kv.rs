@@ -6,8 +6,9 @@ mod delete;
 mod export;
 mod import;
 mod lease;
+mod partial;
 pub(crate) mod progress;
-mod single;
+pub(crate) mod single;
 mod transaction;
 mod watch;
 mod who;
@@ -28,6 +29,7 @@ const EXIT_CODES: &str = "Exit codes:
   3  the key does not exist
   4  the key is at another version, or the conditions of the transaction did not hold
   5  a write may or may not have happened: read before trying again
+  6  scan or export with --allow-partial has left out shards
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
 /// Read and write keys.
@@ -116,6 +118,8 @@ enum KvCommand {
         /// Omit the values
         #[arg(long)]
         keys_only: bool,
+        #[command(flatten)]
+        partial: partial::AllowPartialFlag,
     },
     /// Run a transaction
     #[command(long_about = transaction::ABOUT)]
@@ -176,12 +180,12 @@ pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
             single::compare_and_set(&client, output, &argument_bytes(key), version, value).await
         }
         KvCommand::Del(args) => delete::run(&client, output, args).await,
-        KvCommand::Scan { prefix, start, limit, keys_only } => {
+        KvCommand::Scan { prefix, start, limit, keys_only, partial } => {
             let range = client::Range {
                 start: argument_bytes(start).into(),
                 ..client::Range::prefix(argument_bytes(prefix))
             };
-            single::print_scan(&client, output, range, limit, keys_only).await
+            single::print_scan(&client, output, (range, partial), limit, keys_only).await
         }
         KvCommand::Watch(args) => watch::run(&client, output, args).await,
         KvCommand::Who { key } => {

@@ -60,7 +60,7 @@ pub(crate) fn spaces_naming_blobs() -> impl Iterator<Item = &'static str> {
 }
 
 /// The kinds whose keys in `space` may own blobs.
-pub(super) fn blob_owners(space: &str) -> &'static [&'static dyn DataKind] {
+pub(crate) fn blob_owners(space: &str) -> &'static [&'static dyn DataKind] {
     BLOB_OWNERS.get(space).map_or(&[], Vec::as_slice)
 }
 

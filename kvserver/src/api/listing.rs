@@ -10,6 +10,7 @@ use crate::http::json;
 use crate::http::reply_memory::ReplyBound;
 use crate::http::response::Response;
 use crate::http::route::{GET_AND_HEAD, Route, limited_handler};
+use crate::partial_scan::PartialScan;
 use crate::service::{Operation, Record, Reply};
 use bytes::Bytes;
 use http_routes::RoutePermission::Keys;
@@ -31,7 +32,18 @@ pub(super) fn routes() -> Vec<Route> {
     vec![
         Route::new(GET_AND_HEAD, "/v1/kv", Keys(Right::Read), limited_handler(list_keys)).with_doc(
             RouteDoc::new("list", "List keys in byte order")
-                .with_parameters(&[PREFIX, START, LIMIT, CURSOR, KEYS_ONLY, CONSISTENCY, MAX_LAG, TIMEOUT])
+                .with_parameters(&[
+                    PREFIX,
+                    START,
+                    LIMIT,
+                    CURSOR,
+                    KEYS_ONLY,
+                    CONSISTENCY,
+                    MAX_LAG,
+                    TIMEOUT,
+                    PARTIAL,
+                    SKIP_SHARDS,
+                ])
                 .with_responses(&[page])
                 .with_responses(GROUP_ERRORS),
         ),
@@ -63,6 +75,16 @@ const CURSOR: ParameterDoc = ParameterDoc::optional_query(
 );
 const KEYS_ONLY: ParameterDoc =
     ParameterDoc::optional_query("keys-only", "", || json!({"type": "boolean", "default": false}));
+const PARTIAL: ParameterDoc = ParameterDoc::optional_query(
+    "partial",
+    "Leave out the shards whose groups do not answer, and name them.",
+    || json!({"type": "boolean", "default": false}),
+);
+const SKIP_SHARDS: ParameterDoc = ParameterDoc::optional_query(
+    "skip-shards",
+    "With `partial`: do not wait for these shards, which an earlier page has missed. In ascending order, as in `0-3,7`.",
+    string_schema,
+);
 
 pub(super) fn string_schema() -> Value {
     json!({"type": "string"})
@@ -75,6 +97,10 @@ struct KeyPageJson<'a> {
     keys: Vec<KeyValueJson<'a>>,
     /// For the next page; null on the last.
     cursor: Option<String>,
+    /// With `partial`: the shards whose keys this page lacks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<u32>")]
+    missing_shards: Option<Vec<u32>>,
 }
 
 /// A listed key with its value and version.
@@ -140,7 +166,16 @@ async fn read_page(context: &RequestContext<'_>) -> Result<Response, Problem> {
         answer_bytes_max: server.config.answer_bytes_max,
         ..SessionlessBatch::new(vec![scan])
     };
-    let mut answers = context.execute_items(deadline, items).await?;
+    let skipped = String::from_utf8_lossy(query.param_bytes("skip-shards").unwrap_or_default())
+        .parse::<proto::ShardSet>();
+    let (skipped, scanning) =
+        (skipped.map_err(Problem::bad_request)?, context.execute_items(deadline, items));
+    let (mut answers, missing_shards) = if query.parse_bool_param("partial")? {
+        let (answers, missing) = Box::pin(PartialScan::allow(skipped, deadline, scanning)).await;
+        (answers?, Some(missing.iter().map(|shard| shard.0).collect()))
+    } else {
+        (scanning.await?, None)
+    };
     let (records, more) = match answers.answers.pop() {
         Some(Ok(Reply::Page { records, more })) => (records, more),
         Some(Err(error)) => return Err(error.into()),
@@ -148,7 +183,7 @@ async fn read_page(context: &RequestContext<'_>) -> Result<Response, Problem> {
     };
     let cursor = records.last().filter(|_| more).map(|last| listing.encode_cursor(&last.key));
     let keys = records.iter().map(|record| KeyValueJson::from_record(record, keys_only)).collect();
-    let mut response = json::json_response(&KeyPageJson { keys, cursor });
+    let mut response = json::json_response(&KeyPageJson { keys, cursor, missing_shards });
     parameters::add_lag_headers(&mut response, consistency, &answers);
     Ok(response)
 }

@@ -20,6 +20,18 @@ fn merge_scan_pages<'a>(
     shares: &'a [EncodedReply],
     shards: u32,
 ) -> Result<Reply<'a>, Error> {
+    let (page, covered) = merge_shares(scan, shares)?;
+    if let Some(missing) = (0..shards).map(ShardId).find(|shard| !covered.contains(*shard)) {
+        return Err(shard_moving_error(missing, "no group"));
+    }
+    Ok(page)
+}
+
+/// The page of these shares, and the shards that it covers.
+pub(crate) fn merge_shares<'a>(
+    scan: &Operation<'_>,
+    shares: &'a [EncodedReply],
+) -> Result<(Reply<'a>, ShardSet), Error> {
     let Operation::Scan { limit, bytes_max, .. } = *scan else {
         return Err(Error::new(Code::BadRequest, "only scans have pages"));
     };
@@ -41,15 +53,12 @@ fn merge_scan_pages<'a>(
         }
         all.extend(records);
     }
-    if let Some(missing) = (0..shards).map(ShardId).find(|shard| !covered.contains(*shard)) {
-        return Err(shard_moving_error(missing, "no group"));
-    }
     all.sort_unstable_by(|a, b| a.key.cmp(b.key));
     let received = all.len();
     all.retain(|record| complete_to.is_none_or(|last| record.key <= last));
     all.truncate(count_fitting_records(&all, limit as usize, bytes_max as usize));
     let more = complete_to.is_some() || all.len() < received;
-    Ok(Reply::Page { records: all, more })
+    Ok((Reply::Page { records: all, more }, covered))
 }
 
 /// The error for a shard that is not in exactly one share.

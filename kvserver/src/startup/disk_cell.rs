@@ -14,7 +14,7 @@ const VERSION: u8 = 1;
 const OVER: &[u8] = b"over";
 
 /// Runs `work` where disk I/O may block.
-pub(super) async fn run_disk_task<T: Send + 'static>(
+pub(crate) async fn run_disk_task<T: Send + 'static>(
     disk: &Arc<dyn Disk>,
     work: impl FnOnce(&dyn Disk) -> Result<T, DiskError> + Send + 'static,
 ) -> Result<T, FatalNodeError> {
@@ -26,13 +26,13 @@ pub(super) async fn run_disk_task<T: Send + 'static>(
 }
 
 /// Encodes `message` as a checksummed cell.
-pub(super) fn encode_checksummed(message: &impl Encode) -> Vec<u8> {
+pub(crate) fn encode_checksummed(message: &impl Encode) -> Vec<u8> {
     let message = proto::encode(message);
     [&crc32fast::hash(&message).to_le_bytes()[..], &message].concat()
 }
 
 /// Verifies and decodes the checksummed cell `name`.
-pub(super) fn decode_checksummed<M: for<'a> BorrowDecode<'a, ()>>(
+pub(crate) fn decode_checksummed<M: for<'a> BorrowDecode<'a, ()>>(
     name: &str,
     cell: &[u8],
 ) -> Result<M, DiskError> {

@@ -124,10 +124,12 @@ async fn every_status_of_every_route() {
     use_leases(&stand, &document, &mut served).await;
     back_up(&stand, &document, &mut served).await;
     give_up_group(&stand, &document, &mut served).await;
+    raise_revisions(&stand, &document, &mut served).await;
     administer(&stand, &document, &mut served).await;
     for path in [
         "/v1/cluster",
         "/v1/cluster/backups",
+        "/v1/cluster/identity",
         "/v1/status",
         "/healthz",
         "/readyz",
@@ -198,15 +200,36 @@ async fn give_up_group(stand: &Stand, document: &Value, served: &mut Served) {
     let (line, binary) = ("POST /v1/cluster/recreation", ("content-type", "application/octet-stream"));
     let body =
         &proto::encode(&RecreationRequest::new(GroupId(2), proto::ShardCopyId(1), RecreationStep::Begin))[..];
-    refuse(stand, document, served, (line, &[binary], body), [Code::Unavailable, Code::InsufficientStorage])
-        .await;
-    note(document, served, line, &stand.ask(line, &[binary], body).await);
+    post(stand, document, served, (line, binary, body), [Code::Unavailable, Code::InsufficientStorage]).await;
+}
+
+/// The route that a restore begins with, with success and every error.
+async fn raise_revisions(stand: &Stand, document: &Value, served: &mut Served) {
+    let (line, json, body) =
+        ("POST /v1/revisions", ("content-type", "application/json"), br#"{"floor":100000000000000}"#);
+    post(stand, document, served, (line, json, body), [Code::Unavailable]).await;
+    note(document, served, line, &stand.ask(line, &[GZIP], body).await);
+    stand.fake.state.lock().unwrap().level = Some(proto::FormatLevel::FIRST);
+    note(document, served, line, &stand.ask(line, &[json], body).await);
+    stand.fake.state.lock().unwrap().level = None;
+}
+
+/// A request that succeeds, fails with each of `codes`, and has a body of another type, a stalled one and a large one.
+async fn post(
+    stand: &Stand,
+    document: &Value,
+    served: &mut Served,
+    (line, header, body): (&str, (&str, &str), &[u8]),
+    codes: impl IntoIterator<Item = Code>,
+) {
+    refuse(stand, document, served, (line, &[header], body), codes).await;
+    note(document, served, line, &stand.ask(line, &[header], body).await);
     note(document, served, line, &stand.ask(line, &[("content-type", "text/plain")], body).await);
     for length in [9, 1 << 30] {
         let mut wire = Wire::connect(stand.address).await;
         wire.send(format!(
             "{line} HTTP/1.1\r\nhost: test\r\ncontent-type: {}\r\ncontent-length: {length}\r\n\r\n",
-            binary.1
+            header.1
         ))
         .await;
         note(document, served, line, &wire.answer(false).await);

@@ -478,6 +478,18 @@ impl NodeApi for Fake {
         })
     }
 
+    fn raise_revisions(&self, _floor: Revision, _deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async { self.state.lock().unwrap().failure.clone().map_or(Ok(()), Err) })
+    }
+
+    fn shard_list(
+        &self,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<kvserver::service::ShardListJson, Error>> {
+        let list = self.controller(|_| Ok(Default::default()));
+        list.map(|list| list.map_err(|error| Error::new(Code::Unavailable, error.to_string()))).boxed()
+    }
+
     fn rebuild_controller(
         &self,
         expect: Option<Epoch>,

@@ -7,14 +7,17 @@
 //! | `status`, `doctor` | [`findings`](DataKind::findings) |
 //! | `damage list`, `damage give-up` | [`blobs_of`](DataKind::blobs_of), [`describe`](DataKind::describe), [`give_up`](DataKind::give_up) |
 //! | backup, restore | [`spaces`](DataKind::spaces), [`blobs_of`](DataKind::blobs_of), [`describe`](DataKind::describe), [`restore_plan`](DataKind::restore_plan) |
+//! | `group give-up` | [`central_keys`](DataKind::central_keys), [`blobs_of`](DataKind::blobs_of), [`repair_lost_shards`](DataKind::repair_lost_shards) |
 //! | space removal | [`spaces`](DataKind::spaces), then [`blobs_of`](DataKind::blobs_of) to find what has lost its owner |
 //!
 //! A kind that keeps its bytes in blobs answers only what chunk storage cannot know: which key owns a blob, and what its users
 //! call that. Chunk storage is a kind too, and answers for the copies of all blobs.
 
 use crate::host::Host;
+use crate::lost_shards::{CentralKey, LostShards};
 use crate::restore_plan::RestorePlan;
 use chunks::Blob;
+use client::Client;
 use futures_util::future::BoxFuture;
 use proto::request::item::Record;
 use proto::{Code, Error, NodeId};
@@ -56,6 +59,21 @@ pub trait DataKind: Send + Sync + 'static {
     /// How its keys are restored, if their order matters or they hold times. Without a plan they follow their blobs as they are.
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
         None
+    }
+
+    /// The keys whose shards hold more than their share of this kind.
+    fn central_keys(&self) -> Vec<CentralKey> {
+        Vec::new()
+    }
+
+    /// Makes its keys agree again once the `lost` shards serve, empty or from a backup, and names the damage in sentences. The
+    /// nodes run meanwhile, and the call may be repeated.
+    fn repair_lost_shards<'a>(
+        &'a self,
+        _client: &'a Client,
+        _lost: &'a LostShards,
+    ) -> BoxFuture<'a, Result<Vec<String>, Error>> {
+        Box::pin(ready(Ok(Vec::new())))
     }
 
     /// Whether a key's blobs have passed to another key, and it only waits to be deleted. Damage is listed under the other.

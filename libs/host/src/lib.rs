@@ -67,6 +67,7 @@ mod http;
 mod http_client;
 mod listener;
 mod log_tail;
+mod lost_shards;
 mod methods;
 mod metrics;
 mod pause;
@@ -103,7 +104,7 @@ pub use auth::{ConnectionAuth, NodeAccessConfig};
 pub use builtin_kinds::all_data_kinds;
 pub use chunks::{self, RESTORE_SPACE};
 pub use clock::{CLOCK_KEY, CLOCK_PATH, CLOCK_SKEW_MS_MAX, CLOCK_SPACE, NodeClockResponse, SharedClockSkew};
-pub use clock::{cluster_time_of_backup_ms, set_cluster_time};
+pub use clock::{cluster_time_of_backup_ms, set_cluster_time, unix_time_of_stopped_clock_ms};
 pub use cluster_settings::{
     ClusterSettingList, ClusterSettingState, ClusterSettings, NodeSettingValue, SETTINGS_SPACE,
     SettingsRestorePlan,
@@ -125,6 +126,7 @@ pub use http_routes::{
 };
 pub use listener::{Datagram, Listener};
 pub use log_tail::{LogLine, LogTail, UnrecordedLogLines};
+pub use lost_shards::{CentralKey, LostShards, ValueRewrite};
 pub use maud::Markup;
 pub use metrics::{BatchCounts, OperationMetrics, OperationName};
 pub use pause::{PausedError, WallClock};

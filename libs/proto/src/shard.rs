@@ -2,6 +2,8 @@
 
 use crate::ShardId;
 use bincode::{Decode, Encode};
+use std::fmt;
+use std::str::FromStr;
 
 /// The default number of shards in a new cluster.
 pub const SHARDS_DEFAULT: u32 = 256;
@@ -80,6 +82,11 @@ impl ShardSet {
         self.words.get(word).is_some_and(|word| word & bit != 0)
     }
 
+    /// Whether it has no shard.
+    pub fn is_empty(&self) -> bool {
+        self.words.iter().all(|word| *word == 0)
+    }
+
     /// Its shards, in order.
     pub fn iter(&self) -> impl Iterator<Item = ShardId> + '_ {
         // No message is long enough for more words than ids have.
@@ -106,6 +113,39 @@ impl FromIterator<ShardId> for ShardSet {
     }
 }
 
+/// Numbers and ranges, as in `0-3,7`.
+impl fmt::Display for ShardSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let shards = Vec::from_iter(self.iter().map(|shard| shard.0));
+        let runs = shards.chunk_by(|shard, next| shard + 1 == *next).map(|run| match run {
+            [first, .., last] => format!("{first}-{last}"),
+            _ => run[0].to_string(),
+        });
+        f.write_str(&Vec::from_iter(runs).join(","))
+    }
+}
+
+/// Reads what `Display` writes.
+impl FromStr for ShardSet {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let mut shards = Vec::new();
+        for run in text.split_terminator(',') {
+            let (first, last) = run.split_once('-').unwrap_or((run, run));
+            match (first.parse::<u32>(), last.parse()) {
+                (Ok(first), Ok(last))
+                    if shards.last() < Some(&first) && (first..SHARDS_MAX).contains(&last) =>
+                {
+                    shards.extend(first..=last)
+                }
+                _ => return Err("shards are numbers and ranges in ascending order, as in 0-3,7"),
+            }
+        }
+        Ok(shards.into_iter().map(ShardId).collect())
+    }
+}
+
 /// A shard's word in a set, and its bit there.
 fn bit_position(shard: ShardId) -> (usize, u64) {
     ((shard.0 / u64::BITS) as usize, 1 << (shard.0 % u64::BITS))
@@ -114,6 +154,17 @@ fn bit_position(shard: ShardId) -> (usize, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A set's text round-trips, and no text names more shards than a cluster can have.
+    #[test]
+    fn sets_as_text() {
+        for text in ["", "5", "0-3,7,63-64"] {
+            assert_eq!(text.parse::<ShardSet>().unwrap().to_string(), text);
+        }
+        for text in ["x", "3-1", "1,1", "0-65536", ","] {
+            assert!(text.parse::<ShardSet>().is_err(), "{text}");
+        }
+    }
 
     /// A set holds what was put into it, in order, whatever the order in which it came.
     #[test]

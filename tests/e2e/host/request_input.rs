@@ -6,7 +6,7 @@ use crate::support::permission_table::{Endpoint, cases, example_path};
 use std::collections::BTreeSet;
 
 /// Routes whose body is not JSON: a value, a message, a file, a form or a format of their own.
-const OTHER_BODIES: [&str; 35] = [
+const OTHER_BODIES: [&str; 36] = [
     "PUT /v1/kv/{key}",
     "POST /v1/kv/{key}",
     "POST /v1/sequences/{key}",
@@ -14,6 +14,7 @@ const OTHER_BODIES: [&str; 35] = [
     "POST /v1/spaces/{space}/kv/{key}",
     "POST /v1/spaces/{space}/sequences/{key}",
     "POST /v1/backup",
+    "POST /v1/cluster/recreation",
     "POST /v1/bus/feeds/{feed}",
     "PUT /v1/files/{bucket}/{*key}",
     "PUT /v1/files/-/uploads/{id}",

@@ -3,6 +3,7 @@
 use super::{GroupRequestRouter, reply_limit_error, unmapped_shard_error};
 use crate::encoded::{ANSWER_OVERHEAD, EncodedReply};
 use crate::gathering;
+use crate::partial_scan::PartialScan;
 use crate::request::{BatchRoutingOptions, RoutedReplies};
 use crate::routing::merge;
 use futures_util::future::join_all;
@@ -48,7 +49,11 @@ impl GroupRequestRouter {
     ) -> (EncodedReply, Duration) {
         let item = &self.cap_scan_reply_size(item);
         let Operation::Scan { prefix, .. } = item.operation else { unreachable!("only scans have no key") };
-        if let Some(shard) = proto::shard_of_prefix(prefix, self.shards) {
+        let only = proto::shard_of_prefix(prefix, self.shards);
+        if let Some(partial) = PartialScan::current() {
+            return Box::pin(self.route_partial_scan(map, (item, only), terms, &partial)).await;
+        }
+        if let Some(shard) = only {
             let Some(group) = self.routes.group_of_shard(map, shard) else {
                 return (EncodedReply::from_error(unmapped_shard_error(shard)), Duration::ZERO);
             };

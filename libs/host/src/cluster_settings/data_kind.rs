@@ -2,10 +2,11 @@
 //! operator may expect.
 
 use super::Survey;
-use super::records::SETTINGS_SPACE;
+use super::records::{ROOT, SETTINGS_SPACE};
 use super::state::{ClusterSettingState, format_nodes};
 use crate::data_kind::{DataFinding, DataKind, DataSpace};
 use crate::host::Host;
+use crate::lost_shards::CentralKey;
 use futures_util::future::BoxFuture;
 use proto::Error;
 use std::collections::BTreeSet;
@@ -20,6 +21,14 @@ impl DataKind for SettingsData {
     fn spaces(&self) -> Vec<DataSpace> {
         let why = "it says how long data is kept; `flotilla setting unset NAME` removes a value";
         vec![DataSpace::new(SETTINGS_SPACE).required(why)]
+    }
+
+    fn central_keys(&self) -> Vec<CentralKey> {
+        vec![CentralKey::new(
+            SETTINGS_SPACE,
+            ROOT,
+            "the values of `flotilla setting set`, without which the nodes' own retention applies at once",
+        )]
     }
 
     fn findings<'a>(&'a self, host: &'a Host) -> BoxFuture<'a, Result<Vec<DataFinding>, Error>> {

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 /// The protected space of the cluster-wide settings.
 pub const SETTINGS_SPACE: &str = "flotilla-settings";
 
-const ROOT: &str = "{settings}/";
+pub(super) const ROOT: &str = "{settings}/";
 
 /// The value that keeps everything.
 pub(super) const UNLIMITED: u64 = 0;

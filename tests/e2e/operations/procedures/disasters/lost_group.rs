@@ -232,12 +232,13 @@ async fn the_last_replica_refills_a_lost_group() {
 #[tokio::test(flavor = "multi_thread")]
 async fn services_work_on_empty_shards() {
     let mut scenario = Scenario::start(rounds(3, 1)).await;
+    // So many that both groups have some.
+    scenario.installation.create("/v1/topics", &json!({"name": "orders", "partitions": 32})).await;
     Ledger::default().write(&scenario.installation).await;
-    scenario.installation.create("/v1/topics", &json!({"name": "wide", "partitions": 32})).await;
     scenario.lose_group().await;
     let given_up = scenario.installation.try_command(&["group", "give-up", "g2", "--yes"]).await;
     assert!(
-        given_up.status.success() && given_up.all_text().contains("the topic wide has lost its partitions"),
+        given_up.status.success() && given_up.all_text().contains("the topic orders has lost its partitions"),
         "{}",
         given_up.all_text()
     );
