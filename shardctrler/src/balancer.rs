@@ -22,10 +22,10 @@ use crate::balance_plan::{BalancePlan, BalancerState};
 use crate::cluster_change::{ClusterChange, ClusterCommand};
 use crate::controller::Controller;
 use crate::load::ClusterLoad;
-use layout::{LoadLayout, Resource};
+use layout::{LoadLayout, Resource, ResourceUsage};
 use proto::{ClusterMap, GroupId, GroupView, NodeId, ShardId};
 use search::ReliefSearch;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -49,6 +49,8 @@ pub struct ShardBalancer {
     /// When each shard and each group's leader moved because of requests, within the [`COOLDOWN`].
     moved_shards: BTreeMap<ShardId, Instant>,
     moved_leaders: BTreeMap<GroupId, Instant>,
+    /// Whether a relief from requests may be unfinished, because a plan has a limited size and must respect the [`COOLDOWN`].
+    is_relieving: bool,
 }
 
 impl ShardBalancer {
@@ -89,6 +91,12 @@ impl ShardBalancer {
         Some(plan)
     }
 
+    /// Lifts the cooldowns of the plan that was made at `planned`, because the controller has refused it.
+    pub fn forget_plan(&mut self, planned: Instant) {
+        self.moved_shards.retain(|_, moved| *moved != planned);
+        self.moved_leaders.retain(|_, moved| *moved != planned);
+    }
+
     fn plan_for_requests(
         &mut self,
         now: Instant,
@@ -98,14 +106,26 @@ impl ShardBalancer {
     ) -> Option<BalancePlan> {
         let mut search = new_search(controller, map, load);
         let since = |node| (node, self.overloaded_since.get(&node).copied().unwrap_or(now));
-        self.overloaded_since = search.layout.overloaded_nodes(Resource::Requests).map(since).collect();
+        let needs_relief = if self.is_relieving {
+            ResourceUsage::is_nearly_overloaded
+        } else {
+            ResourceUsage::is_overloaded
+        };
+        self.overloaded_since =
+            search.layout.nodes_where(Resource::Requests, needs_relief).map(since).collect();
         let lasting = self.overloaded_since.iter().filter(|(_, since)| now >= **since + OVERLOAD_TIME);
         self.moved_shards.retain(|_, moved| now < *moved + COOLDOWN);
         self.moved_leaders.retain(|_, moved| now < *moved + COOLDOWN);
         search.fixed_shards.extend(self.moved_shards.keys());
         let mut candidates = controller.leader_candidates();
         candidates.retain(|group, _| !self.moved_leaders.contains_key(group));
-        let plan = search.relieve_requests(&lasting.map(|(node, _)| *node).collect(), candidates)?;
+        let sources: BTreeSet<NodeId> = lasting.map(|(node, _)| *node).collect();
+        let Some(plan) = search.relieve_requests(&sources, candidates) else {
+            let is_cooling_down = !self.moved_shards.is_empty() || !self.moved_leaders.is_empty();
+            self.is_relieving &= is_cooling_down || sources.len() < self.overloaded_since.len();
+            return None;
+        };
+        self.is_relieving = true;
         self.moved_shards.extend(plan.targets.keys().map(|shard| (*shard, now)));
         let is_moved =
             |view: &&GroupView| plan.leaders.get(&view.group).is_some_and(|to| Some(*to) != view.preferred);
@@ -127,7 +147,16 @@ fn plan_new_groups(controller: &Controller, map: &ClusterMap, load: &ClusterLoad
     let change = ClusterChange::Balance(BalancePlan { new_groups, ..BalancePlan::default() });
     let mut grown = controller.clone();
     grown.execute_cluster_command(&ClusterCommand::new(None, change)).ok()?;
-    let corrections = new_search(&grown, &grown.cluster_map().ok()?, load).relieve_bytes(false);
+    let grown_map = grown.cluster_map().ok()?;
+    // Placement by count may also move the replicas of the old groups, which come first on the map.
+    let burdens_full_node = |(old, new): (&GroupView, &GroupView)| {
+        load.full_nodes.iter().any(|node| new.replicas.contains_key(node) && !old.replicas.contains_key(node))
+    };
+    if shares::data_groups(map).zip(shares::data_groups(&grown_map)).any(burdens_full_node) {
+        return None;
+    }
+    let search = new_search(&grown, &grown_map, load).without_blocked_moves(&map.shard_map)?;
+    let corrections = search.relieve_bytes(false);
     Some(BalancePlan { new_groups, ..corrections.unwrap_or_default() })
 }
 

@@ -33,7 +33,8 @@ pub(super) fn missing_groups(map: &ClusterMap, birth: &BootstrapConfig, load: &C
     let mut underfilled = deviations.filter(|(_, deviation)| *deviation < -ROUNDING_ERROR_MAX);
     if !has_outgrown_founding
         || !is_uneven
-        || !underfilled.any(|(node, _)| load.spreading_nodes.contains(node))
+        || !underfilled
+            .any(|(node, _)| load.spreading_nodes.contains(node) && !load.full_nodes.contains(node))
     {
         return 0;
     }

@@ -89,6 +89,11 @@ impl ResourceUsage {
     pub(super) fn is_overloaded(self) -> bool {
         self.used > self.high_watermark
     }
+
+    /// Whether noise alone may overload the node. Noise does not bring a relieved one this far.
+    pub(super) fn is_nearly_overloaded(self) -> bool {
+        self.used > f64::midpoint(self.low_watermark, self.high_watermark)
+    }
 }
 
 pub(super) struct LayoutNode<'a> {
@@ -197,8 +202,20 @@ impl<'a> LoadLayout<'a> {
         }
     }
 
-    pub(super) fn overloaded_nodes(&self, resource: Resource) -> impl Iterator<Item = NodeId> {
-        self.nodes.iter().filter(move |node| node.usage(resource).is_overloaded()).map(|node| node.view.node)
+    pub(super) fn nodes_where(
+        &self,
+        resource: Resource,
+        matches: fn(ResourceUsage) -> bool,
+    ) -> impl Iterator<Item = NodeId> {
+        self.nodes.iter().filter(move |node| matches(node.usage(resource))).map(|node| node.view.node)
+    }
+
+    /// Whether a move between these groups would give a full node more data, or could not be committed without one.
+    pub(super) fn is_blocked_by_full_nodes(&self, from: usize, to: usize) -> bool {
+        let receivers = &self.groups[to].replicas;
+        let mut full = receivers.iter().filter(|node| self.nodes[**node].is_full);
+        2 * full.clone().count() >= receivers.len()
+            || full.any(|node| !self.groups[from].replicas.contains(node))
     }
 
     /// By how much `step` would change the usage of each node that it concerns.

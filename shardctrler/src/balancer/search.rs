@@ -4,9 +4,9 @@
 //! its resource, and a step for requests never raises that of bytes. With steady statistics no layout can therefore recur, and the
 //! balancer comes to rest.
 
-use super::layout::{BalanceStep, LayoutGroup, LoadLayout, Resource};
+use super::layout::{BalanceStep, LayoutGroup, LoadLayout, Resource, ResourceUsage};
 use crate::balance_plan::BalancePlan;
-use proto::{GroupId, NodeId, ShardId};
+use proto::{GroupId, NodeId, ShardId, ShardMap};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most steps in one plan. It bounds the time to plan, and how far a plan runs ahead of its statistics.
@@ -37,10 +37,30 @@ impl<'a> ReliefSearch<'a> {
         Self { layout, fixed_shards, plan: BalancePlan::default() }
     }
 
+    /// Returns to their owners on `before` the shards whose moves full nodes block. `None` if they block every move.
+    pub(super) fn without_blocked_moves(mut self, before: &ShardMap) -> Option<Self> {
+        let groups = &self.layout.groups;
+        let indexes: BTreeMap<GroupId, usize> =
+            groups.iter().map(|group| group.view.group).zip(0..).collect();
+        let (mut returns, mut has_open_move) = (Vec::new(), false);
+        for (target, group) in groups.iter().enumerate() {
+            for &shard in &group.shards {
+                let owner = *indexes.get(&before.owner_of(shard)?)?;
+                if owner != target && self.layout.is_blocked_by_full_nodes(owner, target) {
+                    returns.push(BalanceStep::MoveShard { shard, from: target, to: owner });
+                } else {
+                    has_open_move |= owner != target;
+                }
+            }
+        }
+        returns.iter().for_each(|step| self.take_step(*step));
+        (has_open_move || returns.is_empty()).then_some(self)
+    }
+
     /// Moves shards off the nodes with too many bytes, and swaps replicas where no group is placed well enough for that.
     pub(super) fn relieve_bytes(mut self, may_swap: bool) -> Option<BalancePlan> {
         let resource = Resource::Bytes;
-        let sources = self.layout.overloaded_nodes(resource).collect();
+        let sources = self.layout.nodes_where(resource, ResourceUsage::is_overloaded).collect();
         self.relieve(resource, &sources, |search, node| {
             let swap = || search.best_step(resource, node, search.replica_swaps(node));
             search
@@ -185,7 +205,11 @@ impl<'a> ReliefSearch<'a> {
         let destinations = indexes_by_ascending(groups.iter().map(pressure));
         let mut steps = Vec::new();
         for (from, group) in self.groups_on(source) {
-            let is_peer = |to: &&usize| **to != from && groups[**to].view.weight == group.view.weight;
+            let is_peer = |to: &&usize| {
+                **to != from
+                    && groups[**to].view.weight == group.view.weight
+                    && !self.layout.is_blocked_by_full_nodes(from, **to)
+            };
             // A group may have thousands of shards, and one for each power of two represents them well enough.
             let magnitude =
                 |shard: &ShardId| (shards[shard.0 as usize].amount(resource, true) as u64).checked_ilog2();

@@ -2,17 +2,19 @@
 //!
 //! A plan is fenced by the epoch of the state that it was made from. It is never resent: the next round plans afresh.
 
-use super::{ATTEMPT_TIME_MAX, ControllerHandle, has_leader_contact};
+use super::{ATTEMPT_TIME_MAX, ControllerHandle, ExecuteError, has_leader_contact};
 use crate::api::{ControllerRpcRequest, ControllerRpcResponse};
 use crate::balance_plan::BalancePlan;
 use crate::balancer::ShardBalancer;
 use crate::cluster_change::ClusterChange;
+use crate::controller::Controller;
 use crate::load::{ClusterLoad, NodeLoadReport};
 use futures_util::future::join_all;
-use proto::{ClusterMap, Epoch, FormatLevel, NodeState};
+use proto::{ClusterMap, FormatLevel, NodeState};
 use raftstore::sleep_aligned;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -64,15 +66,41 @@ impl ControllerHandle {
             }
             let load = self.collect_load(&map, ATTEMPT_TIME_MAX).await;
             // Planning on a copy does not hold up the controller's commands.
-            if let Some(controller) = group.try_read_stale(|machine| machine.controller().clone())
-                && let Some(plan) = balancer.plan(Instant::now(), &controller, &load)
-            {
-                self.submit_balance_plan(controller.epoch(), plan).await;
+            if let Some(controller) = group.try_read_stale(|machine| machine.controller().clone()) {
+                self.run_balancer_round(&mut balancer, controller, load).await;
             }
         }
     }
 
-    async fn submit_balance_plan(&self, epoch: Epoch, plan: BalancePlan) {
+    /// Plans on a blocking thread: in a large cluster it would hold up the heartbeats of an async worker.
+    async fn plan_balance(
+        &self,
+        mut balancer: ShardBalancer,
+        now: Instant,
+        controller: Controller,
+        load: ClusterLoad,
+    ) -> (ShardBalancer, Option<BalancePlan>) {
+        let (done, result) = oneshot::channel();
+        let planning = async move {
+            let plan = balancer.plan(now, &controller, &load);
+            // The node may be stopping.
+            drop(done.send((balancer, plan)));
+        };
+        self.host.offload(Box::pin(planning)).await;
+        result.await.unwrap_or_default()
+    }
+
+    async fn run_balancer_round(
+        &self,
+        balancer: &mut ShardBalancer,
+        controller: Controller,
+        load: ClusterLoad,
+    ) {
+        let (began, epoch) = (Instant::now(), controller.epoch());
+        let (updated, plan) = self.plan_balance(std::mem::take(balancer), began, controller, load).await;
+        *balancer = updated;
+        let Some(plan) = plan else { return };
+        let planning_ms = began.elapsed().as_millis();
         let (new_groups, shard_moves, replica_swaps) =
             (plan.new_groups, plan.targets.len(), plan.swaps.len());
         let resource = if plan.leaders.is_empty() { "bytes" } else { "requests" };
@@ -81,9 +109,15 @@ impl ControllerHandle {
                 new_groups,
                 shard_moves,
                 replica_swaps,
+                planning_ms,
                 "the balancer spreads {resource} over the nodes"
             ),
-            Err(error) => tracing::info!(%error, "the balancer's plan was not confirmed; it plans again"),
+            Err(error) => {
+                if !matches!(error, ExecuteError::Unknown(_)) {
+                    balancer.forget_plan(began);
+                }
+                tracing::info!(%error, planning_ms, "the balancer's plan was not confirmed; it plans again");
+            }
         }
     }
 }

@@ -133,6 +133,30 @@ fn obstacles_stop_the_balancer() {
     }
 }
 
+/// New groups give a full node no further shard, and take shards only where a majority has room. Full nodes are still relieved.
+#[test]
+fn growth_avoids_full_nodes() {
+    for (nodes, full, is_relieved) in
+        [(4, 4..=4, false), (4, 1..=3, false), (4, 1..=1, true), (5, 4..=4, true), (6, 1..=3, true)]
+    {
+        let mut model = ClusterModel::new(1, 3, 1, 1, 60);
+        model.shards.iter_mut().for_each(|shard| shard.bytes = MIB);
+        (4..=nodes).for_each(|node| model.join(node, 1));
+        full.clone().for_each(|node| model.reports.get_mut(&NodeId(node)).unwrap().is_full = true);
+        model.converge();
+        let (map, held) = (model.map(), model.sum_by_node(|_, _| 1));
+        assert_eq!(held[..3] != [60; 3], is_relieved, "{full:?} of {nodes}: {held:?}");
+        assert!(!full.contains(&4) || held[3] == 0, "{full:?} of {nodes}: {held:?}");
+        for run in map.shard_map.runs.iter().filter(|run| run.owner != GroupId(1)) {
+            let holders = map.groups[run.owner.0 as usize - 1].replicas.keys();
+            assert!(holders.filter(|node| full.contains(&node.0)).count() <= 1, "{full:?} of {nodes}");
+        }
+        model.reports.values_mut().for_each(|report| report.is_full = false);
+        model.converge();
+        assert!(model.byte_skew() <= 1.25, "{full:?} of {nodes}");
+    }
+}
+
 /// Shards that an operator placed stay while the cluster grows, and a group with a weight of its own keeps its shards.
 #[test]
 fn an_operators_placement_is_respected() {
@@ -154,7 +178,7 @@ fn an_operators_placement_is_respected() {
     assert_eq!(runs.iter().filter(|run| run.owner == GroupId(1)).map(|run| run.count).sum::<u32>(), 20);
 }
 
-/// Lasting load moves leaders, and shards if one group has all of it. A burst moves nothing.
+/// Lasting load moves leaders, and shards if one group has all of it. A burst moves nothing, and a refused plan starts no cooldown.
 #[test]
 fn lasting_load_moves_leaders_before_shards() {
     for (groups, moves_shards) in [(9, false), (3, true)] {
@@ -169,6 +193,7 @@ fn lasting_load_moves_leaders_before_shards() {
             model.shards.clone_from(shards);
             assert_eq!(model.run_minutes(1), []);
         }
+        model.refuses_plan = true;
         let plans = model.converge();
         assert_eq!((plans.len(), !plans[0].targets.is_empty()), (1, moves_shards));
         assert!(model.read_skew() < 1.3, "{groups} groups: {}", model.read_skew());

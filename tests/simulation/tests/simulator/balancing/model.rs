@@ -26,6 +26,8 @@ pub struct ClusterModel {
     pub reports: BTreeMap<NodeId, NodeLoadReport>,
     pub random: StdRng,
     pub balancer: ShardBalancer,
+    /// Whether the controller refuses the next plan, as after a change of the epoch.
+    pub refuses_plan: bool,
     controller: Controller,
     zones: u64,
     now: Instant,
@@ -39,6 +41,7 @@ impl ClusterModel {
             reports: BTreeMap::new(),
             random: StdRng::seed_from_u64(seed),
             balancer: ShardBalancer::default(),
+            refuses_plan: false,
             controller: Controller::new(),
             zones,
             now: Instant::now(),
@@ -110,6 +113,10 @@ impl ClusterModel {
             self.now += Duration::from_secs(30);
             let load = self.measure();
             if let Some(plan) = self.balancer.plan(self.now, &self.controller, &load) {
+                if std::mem::take(&mut self.refuses_plan) {
+                    self.balancer.forget_plan(self.now);
+                    continue;
+                }
                 self.change(ClusterChange::Balance(plan.clone()));
                 self.complete_moves();
                 plans.push(plan);
