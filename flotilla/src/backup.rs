@@ -79,6 +79,7 @@ use service_cli::terminal::format_bytes;
 use service_cli::{Failure, NodesFlag};
 use shardctrler::BackupRecord;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 pub(crate) use storage::StorageArgs;
 pub(crate) use stored_files::StoredFiles;
@@ -301,11 +302,11 @@ async fn take_backup(
     };
     let place = draft.final_path().clone();
     let (client, chunks) = (source.client.clone(), ChunkClient::new(&source.client, &args.nodes).await?);
-    let chunks = chunks.skipping_unavailable(args.allow_partial);
-    let writing = Box::pin(write_backup_contents(args, (source, &chunks), draft, position, base));
+    let chunks = Arc::new(chunks.skipping_unavailable(args.allow_partial));
+    let writing = Box::pin(write_backup_contents(args, (source, chunks.as_ref()), draft, position, base));
     let manifest = match args.without_files {
         true => writing.await?,
-        false => CollectionHold::run_while_held(&client, &chunks, writing).await?,
+        false => CollectionHold::run_while_held(client, chunks.clone(), writing).await?,
     };
     Ok((place, manifest))
 }
@@ -408,7 +409,12 @@ async fn write_backup_contents(
     };
     let manifest =
         write_snapshot((copied, ChunkSource::Cluster(chunk_client)), known, draft, base, pace).await?;
-    if manifest.lacks_signing_key() {
+    let key_shard = proto::shard_of(kvserver::SEALED_SIGNING_KEY.as_bytes(), manifest.shards);
+    if manifest.lacks_signing_key() && manifest.missing_shards.contains(&key_shard.0) {
+        tracing::warn!(
+            "S3 keys will not work in a new cluster that is restored from this backup: the signing key is in a missing shard"
+        );
+    } else if manifest.lacks_signing_key() {
         tracing::warn!(
             "S3 keys will not work in a new cluster that is restored from this backup: run `flotilla token recovery-key --to \
              FILE` once with an admin's token, and keep that file apart from the backups"

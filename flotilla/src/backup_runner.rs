@@ -14,7 +14,7 @@ use proto::{NodeId, NodeState};
 use shardctrler::{BackupChange, BackupRecord, BackupState, ClusterChange};
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How often the node looks at its own copy of the schedule.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -23,6 +23,9 @@ const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a node leaves a run to the node before it.
 const TURN_DELAY: Duration = Duration::from_secs(2);
+
+/// A run may hang, as on a dead network mount. Its time grows after failures, so that a very large backup still completes.
+const RUN_TIMEOUTS: Backoff = Backoff::new(Duration::from_secs(86_400), Duration::from_secs(16 * 86_400));
 
 const RETRY_DELAYS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(900));
 
@@ -97,7 +100,7 @@ impl BackupRunner<'_> {
             return BackupOutcome::failed("the node does not know the cluster's map".into());
         };
         tracing::info!(node = %self.id, destination = schedule.destination, "scheduled backup starts");
-        self.launcher.run_backup_process(schedule, &map, self.id).await.unwrap_or_else(BackupOutcome::failed)
+        run_with_timeout(state.failures, self.launcher.run_backup_process(schedule, &map, self.id)).await
     }
 
     /// Repeats the report until the state moves on.
@@ -124,6 +127,15 @@ impl BackupRunner<'_> {
     }
 }
 
+async fn run_with_timeout(
+    failures: u32,
+    run: impl Future<Output = Result<BackupOutcome, String>>,
+) -> BackupOutcome {
+    let time = RUN_TIMEOUTS.delay_after(failures);
+    let overdue = |_| Err(format!("the backup was cancelled after {} hours", time.as_secs() / 3_600));
+    timeout(time, run).await.unwrap_or_else(overdue).unwrap_or_else(BackupOutcome::failed)
+}
+
 /// How long `node` waits before it claims a run that is due; `None` if it must not. `live` is sorted. The node that wrote the last
 /// backup goes first, and after a failure the next one, so that every node gets its turn.
 fn claim_delay(state: &BackupState, node: NodeId, live: &[NodeId]) -> Option<Duration> {
@@ -145,6 +157,14 @@ fn claim_delay(state: &BackupState, node: NodeId, live: &[NodeId]) -> Option<Dur
 mod tests {
     use super::*;
     use shardctrler::BackupSchedule;
+
+    /// A run that hangs fails, and the next one gets more time.
+    #[tokio::test(start_paused = true)]
+    async fn a_hanging_run_fails() {
+        for (failures, time) in [(0, "24 hours"), (1, "48 hours")] {
+            assert!(run_with_timeout(failures, std::future::pending()).await.error.unwrap().ends_with(time));
+        }
+    }
 
     /// A run stays with its live node, the next node follows a failure, and the node that succeeded goes first again.
     #[test]

@@ -8,9 +8,10 @@ use super::random_u64;
 use client::Client;
 use kvserver::service::SpacesJson;
 use service_host::chunks;
-use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// How long the hold outlives a command that is killed.
@@ -21,33 +22,30 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One command's hold on collection.
-pub(super) struct CollectionHold<'a> {
-    client: &'a Client,
-    chunks: &'a ChunkClient,
+pub(super) struct CollectionHold {
+    client: Client,
+    chunks: Arc<ChunkClient>,
     holder: String,
     /// Whether the cluster is known to store chunks. Until then nothing is written to it.
     is_needed: AtomicBool,
 }
 
-impl<'a> CollectionHold<'a> {
+impl CollectionHold {
     /// Runs `work` while collection is held.
     pub(super) async fn run_while_held<T>(
-        client: &'a Client,
-        chunks: &'a ChunkClient,
+        client: Client,
+        chunks: Arc<ChunkClient>,
         work: impl Future<Output = T>,
     ) -> T {
         let holder = format!("backup-{:016x}", random_u64());
-        let hold = Self { client, chunks, holder, is_needed: AtomicBool::new(false) };
+        let hold = Arc::new(Self { client, chunks, holder, is_needed: AtomicBool::new(false) });
         hold.renew().await;
-        let output = tokio::select! {
-            output = work => output,
-            never = hold.renew_forever() => match never {},
-        };
+        let output = run_with_renewal(work, hold.clone().renew_forever()).await;
         hold.release().await;
         output
     }
 
-    async fn renew_forever(&self) -> Infallible {
+    async fn renew_forever(self: Arc<Self>) {
         loop {
             sleep(RENEWAL_INTERVAL).await;
             self.renew().await;
@@ -81,5 +79,33 @@ impl<'a> CollectionHold<'a> {
         if !matches!(released, Ok(Ok(()))) {
             tracing::debug!("the hold on deleted files ends when it expires");
         }
+    }
+}
+
+/// `renewal` gets a task of its own, because a slow store blocks the thread of `work` for minutes.
+async fn run_with_renewal<T>(
+    work: impl Future<Output = T>,
+    renewal: impl Future<Output = ()> + Send + 'static,
+) -> T {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(renewal);
+    let output = work.await;
+    tasks.shutdown().await;
+    output
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The hold is renewed while the backup blocks its thread.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn blocking_work_does_not_delay_renewal() {
+        let (sender, renewed) = std::sync::mpsc::channel();
+        let renewal = async move {
+            sleep(Duration::from_millis(1)).await;
+            sender.send(()).unwrap();
+        };
+        run_with_renewal(async { renewed.recv_timeout(TTL) }, renewal).await.unwrap();
     }
 }

@@ -133,15 +133,26 @@ impl DatedBackupsFolder {
                 .map_err(|error| self.io_failure(&error))?;
         }
         let made = StoredBackup::open_backup(made)?;
+        // Its base may have gone since it was verified.
+        if !made.has_all_files() {
+            return Err(Failure::Failed(format!(
+                "no old backup was removed, because files that {} needs cannot be found: run `flotilla backup check`",
+                made.folder.display()
+            )));
+        }
         // `timeline` has already warned of those that cannot be read.
-        let readable = names
-            .iter()
-            .filter(|name| !name.starts_with('.'))
-            .filter_map(|name| StoredBackup::open_backup(self.folder.join(name)).ok());
+        let (inaccessible, others): (Vec<&String>, Vec<_>) =
+            names.iter().filter(|name| !name.starts_with('.')).partition(|name| self.is_inaccessible(name));
+        let readable =
+            others.iter().filter_map(|name| StoredBackup::open_backup(self.folder.join(name)).ok());
         let (dated, mut staying): (Vec<_>, Vec<_>) = readable.partition(|backup| {
             is_dated_name(&backup.folder_name())
                 && !backup.manifest.is_of_other_cluster(made.manifest.cluster_id.as_deref())
         });
+        // Each may be intact, and build on the one before it.
+        for name in inaccessible {
+            staying.extend(dated.iter().find(|backup| backup.folder_name() < *name).cloned());
+        }
         let (mut old, mut left) = (Vec::new(), keep - 1);
         let timeline = SortedBackupList::new(&dated, &made.folder_name());
         for RankedBackup { backup, is_order_unknown, .. } in timeline.newest_first() {
@@ -172,6 +183,14 @@ impl DatedBackupsFolder {
         old.retain(|backup| !needed.contains(&backup.manifest.id));
         old.iter()
             .try_for_each(|backup| self.remove_unless_in_use(backup).map_err(|error| self.io_failure(&error)))
+    }
+
+    /// Whether the store refuses or fails to return a dated backup's manifest.
+    fn is_inaccessible(&self, name: &str) -> bool {
+        let may_exist = |error: io::Error| {
+            !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+        };
+        is_dated_name(name) && self.folder.join(name).join(MANIFEST).read_plain_file().is_err_and(may_exist)
     }
 
     /// Opens the named backup. An unreadable one is left alone, since its value is unknown.
@@ -344,6 +363,19 @@ mod tests {
         let made = put(path, &day(5), Some(&day(4)));
         DatedBackupsFolder::new(path, Some(1)).prune_old_backups(&made).expect("tidy");
         assert_eq!(names(path), [&day(2), &day(3), &day(4), &day(5), "before-the-move"]);
+    }
+
+    /// A manifest that cannot be read for now does not cost its chain the base, and a new backup without its base displaces none.
+    #[test]
+    fn a_broken_chain_costs_no_other_backup() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, shelf) = (folder.path(), DatedBackupsFolder::new(folder.path(), Some(1)));
+        put(path, &day(1), None);
+        put(path, &day(2), None);
+        std::fs::create_dir_all(path.join(day(3)).join(MANIFEST)).unwrap();
+        shelf.prune_old_backups(&put(path, &day(4), None)).unwrap();
+        shelf.prune_old_backups(&put(path, &day(5), Some("lost"))).unwrap_err();
+        assert_eq!(names(path), [2, 3, 4, 5].map(day));
     }
 
     /// Pruning keeps a backup and its ancestors while another command, such as a restore,
