@@ -1,7 +1,7 @@
 //! `DELETE /v1/kv?prefix=`: deletes all keys with a prefix, in steps of one scan and one batch.
 //!
 //! The deletes are ordinary ones under the caller's name, so permissions, audit, watches, transactions' locks and shard moves need
-//! nothing special, and no log entry is large. Once a key may be gone, the answer is a report and never a problem.
+//! nothing special, and no log entry is large. Only a caller that pages with `limit` ever gets 200 for an unfinished deletion.
 
 use crate::api::cursor::CursorScope;
 use crate::api::error_responses::GROUP_ERRORS;
@@ -20,7 +20,7 @@ use http_routes::{ParameterDoc, Problem, RouteDoc};
 use hyper::StatusCode;
 use hyper::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use proto::request::SessionlessBatch;
-use proto::{Code, DEFAULT_SPACE, FailureOutcome, Right, WritePrecondition, rate_limit_delay};
+use proto::{Code, DEFAULT_SPACE, Error, FailureOutcome, Right, WritePrecondition, rate_limit_delay};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
@@ -41,11 +41,11 @@ pub(super) fn routes() -> Vec<Route> {
     let doc = |id, summary| {
         RouteDoc::new(id, summary)
             .with_details(
-                "Deletes in byte order, not atomically. Check `complete`, and repeat the request to continue. After an error \
-                 status, no key was deleted.",
+                "Deletes in byte order, not atomically. Without `limit`, an early end is an error, whose `outcome` says whether keys \
+                 may be gone. With `limit`, check `complete`; after an error status, no key was deleted.",
             )
             .with_parameters(&[PREFIX, ALL, LIMIT, CURSOR, TIMEOUT])
-            .with_json_response::<DeletionReportJson>(200, "What was deleted, also if the request ended early.")
+            .with_json_response::<DeletionReportJson>(200, "What was deleted; with `limit`, also after an early end.")
             .with_responses(GROUP_ERRORS)
     };
     vec![
@@ -120,19 +120,33 @@ async fn delete_prefix(context: RequestContext<'_>) -> Result<Response, Problem>
     let mut after = after.map_err(bad_cursor)?.map(Bytes::from);
     let timeout_ms_max = context.server.config.timeout_ms_max;
     let time = Duration::from_millis(query.number("timeout", 1, timeout_ms_max)?.unwrap_or(timeout_ms_max));
-    let (deadline, limit) =
-        (Instant::now() + time, query.number("limit", 1, LIMIT_MAX)?.unwrap_or(LIMIT_MAX));
+    let (deadline, limit) = (Instant::now() + time, query.number("limit", 1, LIMIT_MAX)?);
     let last_step_at = deadline - STEP_TIME.min(time / 2);
     let deleter = PrefixDeleter { context: &context, space, prefix: prefix.clone(), last_step_at, deadline };
     let mut report = DeletionReportJson::default();
     context.admit_operations(&[(space, 1)])?;
-    match deleter.delete_up_to(limit, &mut after, &mut report).await {
-        Ok(()) => {}
+    match deleter.delete_up_to(limit.unwrap_or(LIMIT_MAX), &mut after, &mut report).await {
+        Ok(()) if report.complete || limit.is_some() => {}
+        Ok(()) => {
+            let timeout = Error::new(Code::Timeout, "too little time is left for another step");
+            return Err(early_end_problem(&report, timeout.into()));
+        }
         Err(problem) if report.deleted + report.unknown == 0 => return Err(problem),
+        Err(problem) if limit.is_none() => return Err(early_end_problem(&report, problem)),
         Err(problem) => (report.code, report.detail) = (Some(problem.code), Some(problem.detail)),
     }
     report.cursor = after.filter(|_| !report.complete).map(|last| scope.encode_cursor(&last));
     Ok(json::json_response(&report))
+}
+
+/// Adds what was deleted to the `cause` of an early end. The status is never 429, which would deny any effect.
+fn early_end_problem(report: &DeletionReportJson, mut cause: Problem) -> Problem {
+    cause.detail = format!(
+        "{} keys were deleted, and {} more may be; repeat the request to continue: {}",
+        report.deleted, report.unknown, cause.detail
+    );
+    cause.outcome = FailureOutcome::Unknown;
+    cause.retried_with_503()
 }
 
 struct PrefixDeleter<'a> {

@@ -67,20 +67,54 @@ async fn an_early_end_is_accounted_for() {
     assert_eq!(client.delete_prefix("").await.unwrap_err().deleted, 0);
     let (_, report) = delete("?prefix=a/&limit=302").await;
     assert_eq!(report, json!({"deleted": 302, "unknown": 0, "complete": false, "cursor": report["cursor"]}));
-    let (report, left) = (delete("?prefix=a/&timeout=200").await.1, count_keys(&client).await);
+    let (report, left) = (delete("?prefix=a/&limit=9999&timeout=200").await.1, count_keys(&client).await);
     assert_eq!(
         report,
         json!({"deleted": 1_700 - left, "unknown": 0, "complete": false, "cursor": report["cursor"]})
     );
 
     (1..=3).for_each(|node| cluster.disk(node).set_sync_delay(Duration::from_secs(1)));
-    let (_, report) = delete("?prefix=a/&timeout=500").await;
+    let (_, report) = delete("?prefix=a/&limit=9999&timeout=500").await;
     assert_eq!((&report["deleted"], &report["code"]), (&json!(0), &json!("timeout")), "{report}");
     (1..=3).for_each(|node| cluster.disk(node).set_sync_delay(Duration::ZERO));
     sleep(Duration::from_secs(5)).await;
     let rest = client.deletion_of_all_keys().finish().await.unwrap();
     assert!((1..=report["unknown"].as_u64().unwrap()).contains(&(left - rest)), "{report}");
     assert_eq!(count_keys(&client).await, 0);
+}
+
+/// Without `limit`, a request that its timeout or stalled disks end is an error that admits its effect.
+#[tokio::test(start_paused = true)]
+async fn an_early_end_is_no_success() {
+    let (cluster, client) = start_with_keys(1_500).await;
+    let delete = async || {
+        let (status, problem) = cluster.ask(Method::DELETE, "/v1/kv?prefix=a/&timeout=200", "").await;
+        assert_eq!((status, &problem["outcome"]), (504, &json!("unknown")), "{problem}");
+        problem["detail"].as_str().unwrap().to_owned()
+    };
+    let (detail, deleted) = (delete().await, 1_502 - count_keys(&client).await);
+    assert!(detail.starts_with(&format!("{deleted} keys were deleted, and 0 more")), "{detail}");
+    (1..=3).for_each(|node| cluster.disk(node).set_sync_delay(Duration::from_secs(1)));
+    delete().await;
+}
+
+/// Whenever a transaction across groups locks the keys, the deletion waits for it and skips none.
+#[tokio::test(start_paused = true)]
+async fn locked_keys_are_deleted() {
+    let (cluster, client) = start_with_keys(0).await;
+    let write_all = async || {
+        let puts = (0..20).fold(client.transaction(), |all, number| all.put(format!("a/{number}"), "v"));
+        puts.commit().await.unwrap();
+    };
+    for delay_ms in (0..150).step_by(10) {
+        write_all().await;
+        let delete = async {
+            sleep(Duration::from_millis(delay_ms)).await;
+            cluster.ask(Method::DELETE, "/v1/kv?prefix=a/", "").await
+        };
+        let ((), answer) = tokio::join!(write_all(), delete);
+        assert_eq!(answer, (200, json!({"deleted": 20, "unknown": 0, "complete": true})), "{delay_ms} ms");
+    }
 }
 
 /// Nodes whose disks are too full for new data still delete a prefix.
