@@ -49,10 +49,14 @@ impl ReplicaTickerTask {
     pub(crate) async fn run(self) {
         let mut server = self.raft.server_metrics();
         let (mut has_led, mut led_until) = (false, None);
+        let mut last_won_term = server.borrow_watched().vote.leader_id().term;
         loop {
             let (leads, term, is_sole_voter) = {
                 let metrics = server.borrow_and_update();
                 let is_sole_voter = metrics.membership_config.membership().voter_ids().eq([metrics.id]);
+                if metrics.vote.is_committed() {
+                    last_won_term = metrics.vote.leader_id().term;
+                }
                 (metrics.state == ServerState::Leader, metrics.vote.leader_id().term, is_sole_voter)
             };
             if std::mem::replace(&mut has_led, leads) && !leads {
@@ -65,7 +69,7 @@ impl ReplicaTickerTask {
                     return;
                 },
                 () = self.lead(term, is_sole_voter), if leads => return,
-                () = self.follow(is_sole_voter, led_until), if !leads => return,
+                () = self.follow(is_sole_voter, led_until, term.saturating_sub(last_won_term)), if !leads => return,
             }
         }
     }
@@ -110,14 +114,21 @@ impl ReplicaTickerTask {
         Some(silence)
     }
 
-    async fn follow(&self, is_sole_voter: bool, led_until: Option<Instant>) {
+    async fn follow(&self, is_sole_voter: bool, led_until: Option<Instant>, leaderless_terms: u64) {
         // The next term that this replica leads begins with another lease.
         self.lease.set_lease_expired(false);
         if self.may_campaign.clone().wait_for(|may| *may).await.is_err() {
             return;
         }
         let Self { raft, config, quiescence, transport, .. } = self;
-        let timer = ElectionTimer { raft, config, quiescence: &quiescence.follower, transport, led_until };
+        let timer = ElectionTimer {
+            raft,
+            config,
+            quiescence: &quiescence.follower,
+            transport,
+            led_until,
+            leaderless_terms,
+        };
         if is_sole_voter { timer.elect_sole_voter().await } else { timer.run().await }
     }
 }

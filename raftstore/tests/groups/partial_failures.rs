@@ -65,6 +65,23 @@ async fn slow_links_keep_and_replace_a_leader() {
     }
 }
 
+/// A leader is elected although the syncs of a vote take longer than the longest election timeout.
+#[tokio::test(start_paused = true)]
+async fn slow_disks_elect_a_leader() {
+    for seed in 0..rounds(30, 3) {
+        let mut cluster = Cluster::start(Settings::new(3, seed)).await;
+        let leader = cluster.leader().await;
+        cluster.write_all().await;
+        cluster.kill_by(leader, Death::Silent);
+        for node in cluster.up() {
+            cluster.rack.disk(node).set_sync_delay(500 * MS);
+        }
+        assert!(timeout(30 * SECOND, write_at_any(&cluster, &cluster.up())).await.is_ok(), "seed {seed}");
+        cluster.check();
+        cluster.end().await;
+    }
+}
+
 /// A cluster on links of 500 ms with a log that takes four probes to bisect, and a leader that has just been elected.
 async fn new_leader_of_long_log() -> (Cluster, u64) {
     let mut cluster = Cluster::start(Settings::new(3, 1)).await;

@@ -9,7 +9,8 @@
 //! it follows a leader, so it counts only after a restart, a transfer or a failed election.
 //!
 //! A pre-vote changes no term, and replies count for whichever round is open when they arrive. So attempts may follow each
-//! other faster than a round trip, and slow links need no longer timeouts.
+//! other faster than a round trip, and slow links need no longer timeouts. A vote waits for two disks, however, and the next
+//! election voids it. So the timeouts grow from the third term without a leader on.
 //!
 //! A former leader abstains until the others have had time to elect one of themselves. Its log is usually the longest, so it
 //! would win back what it could not serve.
@@ -32,6 +33,9 @@ const SOLE_VOTER_TIMEOUT: Duration = Duration::from_secs(60);
 /// For how many of the longest election timeouts a former leader abstains: its lease, and an election with a split vote.
 const ABSTENTION_TIMEOUTS: u32 = 3;
 
+/// By how much failed elections can lengthen the timeouts.
+const BACKOFF_MAX: u64 = 4;
+
 /// See the [module](self).
 pub(super) struct ElectionTimer<'a> {
     pub(super) raft: &'a Raft,
@@ -40,6 +44,8 @@ pub(super) struct ElectionTimer<'a> {
     pub(super) transport: &'a PeerTransport,
     /// When this replica last ceased to lead.
     pub(super) led_until: Option<Instant>,
+    /// How many terms have begun since the last one whose leader it knew.
+    pub(super) leaderless_terms: u64,
 }
 
 impl ElectionTimer<'_> {
@@ -93,7 +99,8 @@ impl ElectionTimer<'_> {
 
     fn draw_timeout(&self) -> Duration {
         let shortest = Duration::from_millis(self.config.election_timeout_ms_min);
-        random().random_range(shortest..self.config.election_timeout_max())
+        let backoff = self.leaderless_terms.saturating_sub(1).clamp(1, BACKOFF_MAX) as u32;
+        random().random_range(shortest..self.config.election_timeout_max()) * backoff
     }
 
     /// Uses the rest of the lease for the two round trips that a connection takes: followers rarely have one to each other.
