@@ -121,6 +121,20 @@ impl NodeApi for Node {
         async move { done }.boxed()
     }
 
+    fn change_cluster(
+        &self,
+        expect: Option<Epoch>,
+        change: shardctrler::ClusterChange,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<ControllerReply, ExecuteError>> {
+        let done = self.controller(move |controller| {
+            let raise = ControllerChange::Raise { level: self.level() };
+            controller.execute(&ControllerCommand { expect, change: raise })?;
+            controller.execute_cluster_command(&shardctrler::ClusterCommand::new(None, change))
+        });
+        async move { done }.boxed()
+    }
+
     fn plan(
         &self,
         expect: Option<Epoch>,
@@ -223,7 +237,7 @@ pub fn samples() -> Vec<Vec<u8>> {
         with("POST /v1/cluster/plan", json, br#"{"add_groups":1}"#),
         with("PUT /v1/cluster/moves", json, br#"{"paused":true}"#),
         with("PUT /v1/cluster/replicas", json, br#"{"replicas":5}"#),
-        with("PUT /v1/cluster/leader-zone", json, br#"{"zone":"east"}"#),
+        with("PUT /v1/cluster/leader-zone", json, br#"{"zone":null}"#),
         with("PUT /v1/cluster/rate-limits", json, br#"{"token":"t","per_second":5}"#),
         with("DELETE /v1/kv?prefix=a&limit=2", "", b""),
         with("PUT /v1/cluster/nodes", json, br#"{"dead_after_ms":5000}"#),

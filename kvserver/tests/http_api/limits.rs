@@ -255,7 +255,7 @@ async fn small_requests_need_no_memory() {
     assert_eq!(stand.fake.memory.usage(), before);
 }
 
-/// An unsent response is counted until its client reads or disconnects. One that has not read for a second gives way.
+/// An unsent response is counted until its client reads or disconnects. One that has not read for 11 s gives way.
 #[tokio::test]
 async fn answer_bytes_in_flight() {
     let router = axum::Router::new().route("/service", axum::routing::get(async || vec![7_u8; 16 << 20]));
@@ -279,7 +279,7 @@ async fn answer_bytes_in_flight() {
     assert_eq!(deaf.pop().unwrap().answer(false).await.body.len(), 16 << 20);
     holds(32 << 20).await;
     let _others = exhaust(&stand, MemoryClass::Read);
-    advance(Duration::from_secs(2)).await;
+    advance(Duration::from_secs(12)).await;
     assert_eq!(stand.ask("GET /v1/kv/medium", &[], b"").await.status, 200);
     holds(16 << 20).await;
     drop(deaf);

@@ -163,7 +163,10 @@ impl AllServicesNode {
         let body =
             case.body.unwrap_or(if method == Method::PUT || method == Method::POST { "?" } else { "" });
         let url = format!("http://{address}{}", case.target.replace("$CALLER", caller));
-        http_result(send(method, &url, token, body.replace("$ADMIN", &self.node.admin)).await).await
+        http_result(
+            send(method, &url, token, body.replace("$ADMIN", &self.node.admin).replace("$EMPTY", "")).await,
+        )
+        .await
     }
 }
 

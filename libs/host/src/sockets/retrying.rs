@@ -95,16 +95,18 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::time::timeout;
 
-    /// A write goes on once the client has read a fifth of what the kernel holds.
+    /// A write goes on once the client has read an eighth of what the kernel holds.
     #[tokio::test]
     async fn a_little_room_is_noticed() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        // Otherwise reading enlarges the client's buffer, which then takes half of the server's.
+        SockRef::from(&client).set_recv_buffer_size(1 << 16).unwrap();
         let (mut server, mut sent) = (RetryingStream::new(listener.accept().await.unwrap().0), 0);
         while let Ok(written) = timeout(RETRY_INTERVAL / 4, server.write(&[7; 1 << 16])).await {
             sent += written.unwrap();
         }
-        client.read_exact(&mut vec![0; sent / 5]).await.unwrap();
+        client.read_exact(&mut vec![0; sent / 8]).await.unwrap();
         timeout(30 * RETRY_INTERVAL, server.write_all(b"more")).await.unwrap().unwrap();
     }
 }

@@ -1,6 +1,7 @@
 //! Runs only commands that the page gives.
 
 use crate::operations::procedures::installation::Installation;
+use crate::support::RunExt;
 use std::cell::Cell;
 use std::io::Write;
 use std::time::Duration;
