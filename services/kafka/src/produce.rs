@@ -132,11 +132,6 @@ impl ProducePipeline {
                         .topic
                         .authorize_append(&context.caller)
                         .map_err(|_| ErrorCode::TopicAuthorizationFailed)?;
-                    // The cluster may have fewer replicas than when the topic was configured.
-                    if let Some(view) = context.broker.view().filter(|_| request.acks == -1) {
-                        let checked = partition.topic.config.check_write_quorum(&view.topology);
-                        checked.map_err(|_| ErrorCode::NotEnoughReplicas)?;
-                    }
                     self.admit(&context.broker.log, partition)
                 });
                 batches.push(partition.map(|partition| (partition, records.clone().unwrap_or_default())));

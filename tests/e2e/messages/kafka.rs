@@ -2,7 +2,7 @@
 
 use crate::support::kafka::{
     EncodedFields, RawClient, batch, fetch_request, fetch_result, produce_request, produce_result,
-    skip_to_partition_error, take_string,
+    skip_to_partition_error,
 };
 use crate::support::{ClusterExt, SecuredCluster, ShapeExt, until_some};
 use bytes::Buf;
@@ -16,13 +16,11 @@ const CORRUPT_MESSAGE: i16 = 2;
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 const MESSAGE_TOO_LARGE: i16 = 10;
 const INVALID_TOPIC: i16 = 17;
-const NOT_ENOUGH_REPLICAS: i16 = 19;
 const INVALID_REQUIRED_ACKS: i16 = 21;
 const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
 const INVALID_TIMESTAMP: i16 = 32;
 const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
 const UNSUPPORTED_VERSION: i16 = 35;
-const INVALID_CONFIG: i16 = 40;
 const SASL_AUTHENTICATION_FAILED: i16 = 58;
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
 const INVALID_RECORD: i16 = 87;
@@ -70,37 +68,6 @@ impl KafkaTestCluster {
         let mut client = self.client(1).await;
         assert_eq!(client.metadata(&[topic]).await.topics, [(topic.to_owned(), 0)]);
         client
-    }
-}
-
-/// Creates a topic that is named after its one setting, and returns the error code.
-async fn create_topic_with(client: &mut RawClient, setting: &str, value: &str) -> i16 {
-    let topic = EncodedFields::default().i32(1).string(setting).i32(1).i16(-1).i32(0);
-    let mut response =
-        client.call(19, 4, topic.i32(1).string(setting).string(value).i32(60_000).raw(&[0])).await;
-    // The throttle time and the number of topics.
-    response.advance(8);
-    assert_eq!(take_string(&mut response), setting);
-    response.get_i16()
-}
-
-/// A topic cannot ask for more copies than a write waits for, and refuses `acks=all` once the cluster has too few.
-#[tokio::test(flavor = "multi_thread")]
-async fn topics_promise_no_more_copies_than_a_quorum() {
-    let (brokers, topic, record) =
-        (KafkaTestCluster::start().await, "min.insync.replicas", batch(b"value", 1, 1));
-    let mut client = brokers.client(1).await;
-    assert_eq!(create_topic_with(&mut client, topic, "3").await, INVALID_CONFIG);
-    assert_eq!(create_topic_with(&mut client, topic, "2").await, 0);
-    assert_eq!(client.produce(topic, &record).await, (0, 0));
-    brokers.secured.cli().text("replicas set 1 --wait").await;
-    for (acks, expected) in [(-1, NOT_ENOUGH_REPLICAS), (1, 0)] {
-        until_some("the broker knows that one replica is left", async || {
-            let response =
-                brokers.client(1).await.call(0, 3, produce_request(topic, acks, 60_000, &record)).await;
-            (produce_result(response).0 == expected).then_some(())
-        })
-        .await;
     }
 }
 
@@ -167,7 +134,16 @@ async fn bad_batches_get_their_error_codes(brokers: &KafkaTestCluster) {
         ("message.timestamp.before.max.ms", "1000", INVALID_TIMESTAMP),
         ("cleanup.policy", "compact", INVALID_RECORD),
     ] {
-        create_topic_with(&mut client, setting, value).await;
+        let topic = EncodedFields::default()
+            .i32(1)
+            .string(setting)
+            .i32(1)
+            .i16(-1)
+            .i32(0)
+            .i32(1)
+            .string(setting)
+            .string(value);
+        client.call(19, 4, topic.i32(60_000).raw(&[0])).await;
         assert_eq!(
             client.produce(setting, &good).await.0,
             error_code,

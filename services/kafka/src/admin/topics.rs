@@ -135,9 +135,6 @@ async fn create(
     let settings = describe_topic(&config).into_iter().map(to_created).collect();
     if validate_only {
         broker.log.check_supported()?;
-        if let Some(view) = broker.view() {
-            config.check_write_quorum(&view.topology).map_err(LogError::InvalidConfig)?;
-        }
         match broker.log.fresh_topic(name).await {
             Ok(_) => return Err(LogError::TopicExists(name.clone()).into()),
             Err(LogError::UnknownTopic(_)) => {}

@@ -103,14 +103,6 @@ fn check_partition_count(partitions: u32) -> Result<(), Error> {
     Ok(())
 }
 
-/// Refuses to raise `min.insync.replicas` above what the cluster gives.
-async fn check_write_quorum(store: &LogStore, old: &TopicConfig, new: &TopicConfig) -> Result<(), Error> {
-    if new.min_insync_replicas() <= old.min_insync_replicas() {
-        return Ok(());
-    }
-    new.check_write_quorum(&store.reader.cluster().await?).map_err(Error::InvalidConfig)
-}
-
 /// A transaction that creates these partitions of `topic`.
 pub(crate) async fn create_partitions(
     store: &LogStore,
@@ -133,7 +125,6 @@ pub(crate) async fn create_partitions(
 pub(crate) async fn create_topic(store: &LogStore, wanted: Topic) -> Result<Arc<Topic>, Error> {
     check_name_length(&wanted.name)?;
     check_partition_count(wanted.partitions)?;
-    check_write_quorum(store, &TopicConfig::default(), &wanted.config).await?;
     let has_group_index = store.has_group_charges()?;
     let topic = Arc::new(Topic { id: (store.random() >> 11).max(1), has_group_index, ..wanted });
     let name = &topic.name;
@@ -157,7 +148,6 @@ pub(crate) async fn change_topic(
         let (old, unchanged) = read_topic(store, name).await?;
         let new = Arc::new(change(&old)?);
         check_partition_count(new.partitions)?;
-        check_write_quorum(store, &old.config, &new.config).await?;
         let added = new.all_partitions().skip(old.partitions as usize).collect();
         let transaction = create_partitions(store, &new, added).await?.when(&key, unchanged);
         if transaction.put(&key, encode_topic(&new)).commit().await?.held {

@@ -3,7 +3,6 @@
 //! Tools such as Kafka Streams and Connect send settings that tune Kafka's own storage. Those whose promise
 //! the log keeps anyway are accepted, and their descriptions say so. All others are refused.
 
-use client::ClusterTopology;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -168,23 +167,6 @@ impl TopicConfig {
         self.value("min.cleanable.dirty.ratio")
     }
 
-    pub(crate) fn min_insync_replicas(&self) -> usize {
-        self.value("min.insync.replicas")
-    }
-
-    /// Checks that a write in `cluster` waits for `min.insync.replicas` copies. The error is a sentence for the user.
-    pub fn check_write_quorum(&self, cluster: &ClusterTopology) -> Result<(), String> {
-        let wanted @ 2.. = self.min_insync_replicas() else { return Ok(()) };
-        // A replica that is just being added does not know its group's members yet.
-        let known = cluster.groups.iter().filter(|group| !group.replicas.is_empty());
-        match known.map(|group| group.replicas.len() / 2 + 1).min() {
-            Some(quorum) if quorum < wanted => Err(format!(
-                "min.insync.replicas must be at most {quorum}, a majority of this cluster's replicas: {wanted}"
-            )),
-            _ => Ok(()),
-        }
-    }
-
     /// The default takes the place of a stored value that this release cannot parse.
     fn value<T: FromStr>(&self, name: &str) -> T {
         let overridden = self.overrides.get(name).and_then(|value| value.parse().ok());
@@ -341,8 +323,8 @@ static DEFINITIONS: &[SettingDefinition] = {
         define(
             "min.insync.replicas",
             "1",
-            Int { min: 1, max: 4 },
-            "At most a majority of the replicas, which always has a write before it is acknowledged.",
+            Int { min: 1, max: 2 },
+            "A majority of the replicas always has a write before it is acknowledged.",
         ),
         define("preallocate", "false", Boolean(&["true", "false"]), NO_FILES),
         define(
