@@ -40,6 +40,9 @@ const OVERLOAD_TIME: Duration = Duration::from_secs(60);
 /// How long a shard or leader that moved because of requests is not moved for that reason again.
 const COOLDOWN: Duration = Duration::from_secs(600);
 
+/// A relief from requests begins only with this much more margin, so that noise permits no step that the last one just declined.
+const START_MARGIN: f64 = 0.05;
+
 /// Plans the moves that give each node its share of bytes and requests.
 #[derive(Debug, Default)]
 pub struct ShardBalancer {
@@ -116,6 +119,7 @@ impl ShardBalancer {
         let lasting = self.overloaded_since.iter().filter(|(_, since)| now >= **since + OVERLOAD_TIME);
         self.moved_shards.retain(|_, moved| now < *moved + COOLDOWN);
         self.moved_leaders.retain(|_, moved| now < *moved + COOLDOWN);
+        search.start_margin = if self.is_relieving { 0.0 } else { START_MARGIN };
         search.fixed_shards.extend(self.moved_shards.keys());
         let mut candidates = controller.leader_candidates();
         candidates.retain(|group, _| !self.moved_leaders.contains_key(group));

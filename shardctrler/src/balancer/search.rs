@@ -29,12 +29,14 @@ pub(super) struct ReliefSearch<'a> {
     pub(super) layout: LoadLayout<'a>,
     /// The shards that must stay.
     pub(super) fixed_shards: BTreeSet<ShardId>,
+    /// Added to the margin of the plan's first step.
+    pub(super) start_margin: f64,
     plan: BalancePlan,
 }
 
 impl<'a> ReliefSearch<'a> {
     pub(super) fn new(layout: LoadLayout<'a>, fixed_shards: BTreeSet<ShardId>) -> Self {
-        Self { layout, fixed_shards, plan: BalancePlan::default() }
+        Self { layout, fixed_shards, start_margin: 0.0, plan: BalancePlan::default() }
     }
 
     /// Returns to their owners on `before` the shards whose moves full nodes block. `None` if they block every move.
@@ -139,6 +141,7 @@ impl<'a> ReliefSearch<'a> {
     }
 
     fn take_step(&mut self, step: BalanceStep) {
+        self.start_margin = 0.0;
         self.layout.apply(step);
         let LoadLayout { nodes, groups, .. } = &self.layout;
         match step {
@@ -166,7 +169,7 @@ impl<'a> ReliefSearch<'a> {
     fn gain(&self, resource: Resource, source: usize, step: BalanceStep) -> Option<f64> {
         let relieved = self.layout.nodes[source].usage(resource);
         let relief_min = RELIEF_FRACTION_MIN * (relieved.high_watermark - relieved.share);
-        let ratio_max = (1.0 - resource.thresholds().margin) * relieved.ratio();
+        let ratio_max = (1.0 - resource.thresholds().margin - self.start_margin) * relieved.ratio();
         let mut gain = 0.0;
         for (index, change) in self.layout.usage_changes(step, resource) {
             let node = &self.layout.nodes[index];
