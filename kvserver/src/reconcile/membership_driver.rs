@@ -8,15 +8,15 @@
 use crate::leadership::transfer::LeaderTransferHandler;
 use crate::replica::{LocalReplicas, Replica};
 use proto::{
-    ClusterMap, ControllerChange, Epoch, GroupId, GroupView, Incarnation, MembersReport, NodeId, NodeSpec,
-    NodeState,
+    ClusterMap, ControllerChange, ControllerReply, Epoch, GroupId, GroupView, Incarnation, MembersReport,
+    NodeId, NodeSpec, NodeState,
 };
 use raftstore::{
     Group, GroupStatus, Machine, Member, MemberError, RaftMemberAddresses, RaftRole, sleep_aligned,
 };
 use shardctrler::{
-    ControllerHandle, ControllerLineage, ControllerMachine, MembershipStep, NodeIncarnationStatus,
-    ReportedGroupMembership, next_membership_step,
+    ControllerHandle, ControllerLineage, ControllerMachine, ExecuteError, MembershipStep,
+    NodeIncarnationStatus, ReportedGroupMembership, next_membership_step,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -291,7 +291,14 @@ impl LocalGroupHandle {
                 }
                 execute_action(controller, &replica.group, duty).await
             }
-            Self::Controller(group) => execute_action(controller, group, duty).await,
+            Self::Controller(group) => match duty {
+                // A rebuilt controller counts its terms anew, so a report of the old one would outrank all of its own.
+                MembershipAction::Report(report) => {
+                    let change = ControllerChange::MembersReport(report.clone());
+                    report_result(report, controller.execute_on_replica(group, change, REPORT_TIMEOUT).await)
+                }
+                duty => execute_action(controller, group, duty).await,
+            },
         }
     }
 }
@@ -439,6 +446,19 @@ fn changed_address(
     (!address.peer.is_empty() && address != *known).then_some((node, address))
 }
 
+fn report_result(
+    report: MembersReport,
+    reply: Result<ControllerReply, ExecuteError>,
+) -> MembershipActionResult {
+    match reply {
+        Ok(_) => MembershipActionResult::Reported(report),
+        Err(error) => {
+            tracing::debug!(group = %report.group, %error, "members were not reported");
+            MembershipActionResult::Postponed
+        }
+    }
+}
+
 async fn execute_action<M: Machine>(
     controller: &ControllerHandle,
     group: &Group<M>,
@@ -447,13 +467,7 @@ async fn execute_action<M: Machine>(
     let taken = match &duty {
         MembershipAction::Report(report) => {
             let change = ControllerChange::MembersReport(report.clone());
-            return match controller.execute(None::<Epoch>, change, REPORT_TIMEOUT).await {
-                Ok(_) => MembershipActionResult::Reported(report.clone()),
-                Err(error) => {
-                    tracing::debug!(group = %group.id(), %error, "members were not reported");
-                    MembershipActionResult::Postponed
-                }
-            };
+            return report_result(report.clone(), controller.execute(None, change, REPORT_TIMEOUT).await);
         }
         MembershipAction::Step(ConfChange::AddLearner(node, member)) => {
             group.add_learner(*node, member, STEP_TIMEOUT).await

@@ -179,7 +179,7 @@ impl GroupRecord {
 }
 
 /// Rejects a data group operation on the controller's own group.
-fn reject_controller_group(id: GroupId) -> Result<(), ControllerError> {
+pub(super) fn reject_controller_group(id: GroupId) -> Result<(), ControllerError> {
     match id {
         CONTROLLER_GROUP_ID => {
             Err(invalid_error(format!("{id} is the controller's own: it serves no shards and never leaves")))

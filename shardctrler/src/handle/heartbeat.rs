@@ -175,10 +175,14 @@ impl ControllerHandle {
 
     /// Submits the liveness changes that are due.
     async fn submit_liveness_changes(&self, map: &ClusterMap) {
-        for change in self.liveness_changes(map) {
+        let (group, changes) = (self.group(), self.liveness_changes(map));
+        let Some(group) = group else { return };
+        for change in changes {
             // The previous change may have been slow, and this node may have lost leadership.
-            if self.liveness_changes(map).contains(&change) {
-                self.submit_change_best_effort(change).await;
+            if self.liveness_changes(map).contains(&change)
+                && let Err(error) = self.execute_on_replica(&group, change.clone(), ATTEMPT_TIME_MAX).await
+            {
+                tracing::debug!(?change, %error, "failed to submit a change to the controller");
             }
         }
     }
@@ -194,12 +198,6 @@ impl ControllerHandle {
             return Vec::new();
         }
         liveness.get_or_insert_with(|| NodeFailureDetector::new(now)).changes_to_submit(now, map)
-    }
-
-    async fn submit_change_best_effort(&self, change: ControllerChange) {
-        if let Err(error) = self.execute(None, change.clone(), ATTEMPT_TIME_MAX).await {
-            tracing::debug!(?change, %error, "failed to submit a change to the controller");
-        }
     }
 
     pub(super) fn lock_liveness(&self) -> std::sync::MutexGuard<'_, Option<NodeFailureDetector>> {

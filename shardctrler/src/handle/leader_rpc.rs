@@ -15,8 +15,8 @@ use crate::liveness::NodeFailureDetector;
 use crate::machine::ControllerMachine;
 use bytes::Bytes;
 use proto::{
-    ControllerChange, ControllerCommand, ControllerError, ControllerResult, GroupId, NodeId, NodeState,
-    PlannedMove,
+    ControllerChange, ControllerCommand, ControllerError, ControllerReply, ControllerResult, GroupId, NodeId,
+    NodeState, PlannedMove,
 };
 use raftstore::{CallError, Group, ProposeError, ReadError};
 use std::sync::PoisonError;
@@ -84,6 +84,29 @@ impl ControllerHandle {
             | ControllerRpcRequest::Build => {
                 unreachable!("not for the controller's leader alone")
             }
+        }
+    }
+
+    /// Executes a change that this node has decided as the leader of `group`, its replica of the controller. Unlike
+    /// [`execute`](Self::execute), it tries no other leader, which may be that of a rebuilt controller.
+    ///
+    /// # Errors
+    /// [`ExecuteError`] says whether it may have been executed.
+    pub async fn execute_on_replica(
+        &self,
+        group: &Group<ControllerMachine>,
+        change: ControllerChange,
+        deadline: Duration,
+    ) -> Result<ControllerReply, ExecuteError> {
+        if !(group.leads() && has_leader_contact(group)) {
+            return Err(ExecuteError::Unreached("this node does not lead a quorum".to_owned()));
+        }
+        let command = ControllerCommand { expect: None, change };
+        match timeout_at(Instant::now() + deadline, self.execute_as_leader(group, &command)).await {
+            Ok(ControllerRpcResponse::Executed(answer)) => Ok(answer?),
+            Ok(ControllerRpcResponse::Unknown(why)) => Err(ExecuteError::Unknown(why)),
+            Ok(refusal) => Err(ExecuteError::Unreached(format!("{refusal:?}"))),
+            Err(late) => Err(ExecuteError::Unknown(late.to_string())),
         }
     }
 

@@ -177,3 +177,36 @@ async fn replaced_controllers_give_way() {
     await_map(&cluster, 1, |map| is_settled(map) && map.controller.iter().all(|it| it.voters == [1, 2, 3]))
         .await;
 }
+
+/// An old controller that returns with a higher term does not pass its members off as those of the rebuilt one.
+#[tokio::test(start_paused = true)]
+async fn an_old_controller_does_not_report_to_the_new_one() {
+    let mut cluster =
+        Cluster::start(ClusterShape { groups: 3, shards: SHARDS, ..ClusterShape::default() }).await;
+    change(&cluster, 1, Method::PUT, "cluster/replicas", r#"{"replicas":1}"#).await;
+    await_map(&cluster, 1, |map| {
+        let mut groups = map.groups.iter().chain(&map.controller);
+        map.controller.is_some() && groups.all(|it| it.voters.len() == 1 && it.voters == it.replicas)
+    })
+    .await;
+    sleep(Duration::from_secs(10)).await;
+    let map = change(&cluster, 1, Method::GET, "cluster/map", "").await;
+    let old = map["controller"]["voters"][0].as_u64().unwrap();
+    let founder = old % 3 + 1;
+    // Each start raises the term.
+    for _ in 0..3 {
+        cluster.restart_node(old).await;
+    }
+    cluster.stop_node(old).await;
+    let (status, plan) = rebuild(&cluster, founder).await;
+    assert_eq!(status, 200, "{plan}");
+    // The old replica leads on while its node stores the new map.
+    cluster.disk(old).set_sync_delay(Duration::from_millis(400));
+    cluster.start_node(old).await;
+    sleep(Duration::from_secs(20)).await;
+    let map = change(&cluster, founder, Method::GET, "cluster/map", "").await;
+    assert_eq!(map["controller"]["voters"][0], founder, "{map}");
+    cluster.disk(old).set_sync_delay(Duration::ZERO);
+    change(&cluster, founder, Method::PUT, "cluster/replicas", r#"{"replicas":3}"#).await;
+    await_map(&cluster, founder, is_settled).await;
+}
