@@ -401,6 +401,12 @@ async fn read_response(
         RequestFailureCause { why: detail, remedy: ConnectionAdvice::for_status(status) }.with_advice();
     let failure = match problem["outcome"].as_str() {
         Some("none") if status == StatusCode::BAD_REQUEST => Failure::Usage(detail),
+        // A service that is off has the same code, and says so itself.
+        Some("none") if problem["code"] == UNKNOWN_PATH && asking.path.starts_with("/v1/cluster/") => {
+            Failure::Failed(format!(
+                "{node} runs an earlier build: upgrade it, or name an upgraded node in --nodes"
+            ))
+        }
         Some("none") => Failure::Failed(detail),
         _ => unknown_outcome_failure(asking, format!("answered {status}: {detail}")),
     };

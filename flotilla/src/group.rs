@@ -111,18 +111,16 @@ pub(crate) async fn run(args: AdminCommandArgs<GroupCommand>) -> Result<(), Fail
             let text = |led: &LeaderTransferResultJson| {
                 format!("n{} leads g{} (term {})\n", led.leader, led.group, led.term)
             };
-            admin::request_and_print(&admin, request, text).await.map_err(explain_unknown_route)
+            admin::request_and_print(&admin, request, text).await
         }
         GroupCommand::PreferZone { zone: Some(zone), none: false } => {
             let request = AdminRequest::put(LeaderZoneJson::PATH, json!({ "zone": zone }));
             let done = format!("leaders prefer the zone {zone}");
-            admin::request_map_change(&admin, request, &done).await.map_err(explain_unknown_route)
+            admin::request_map_change(&admin, request, &done).await
         }
         GroupCommand::PreferZone { .. } => {
             let request = AdminRequest::delete(LeaderZoneJson::PATH);
-            admin::request_map_change(&admin, request, "leaders prefer no zone")
-                .await
-                .map_err(explain_unknown_route)
+            admin::request_map_change(&admin, request, "leaders prefer no zone").await
         }
         GroupCommand::GiveUp(args) => give_up::run(&admin, args).await,
         GroupCommand::Forget { group, yes } => give_up::forget(&admin, group, yes).await,
@@ -135,16 +133,6 @@ pub(crate) async fn run(args: AdminCommandArgs<GroupCommand>) -> Result<(), Fail
             )
             .await
         }
-    }
-}
-
-/// Nodes of earlier builds do not have the newer routes.
-fn explain_unknown_route(failure: Failure) -> Failure {
-    match failure {
-        Failure::Failed(why) if why.starts_with("nothing is served under this path") => Failure::Failed(
-            "the node that was asked runs an earlier build; name an upgraded one in --nodes".into(),
-        ),
-        other => other,
     }
 }
 

@@ -32,7 +32,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(PUT, schedule, Cluster(Right::Admin), limited_handler(set_schedule)).with_doc(
             map_change_doc("setBackupSchedule", "Set the backup schedule")
                 .with_details("A new or changed schedule takes its first backup at once.")
-                .with_required_body(BodyContentDoc::json_request_body::<NewBackupScheduleJson>()),
+                .with_required_body(BodyContentDoc::json_request_body::<BackupScheduleRequestJson>()),
         ),
         Route::new(DELETE, schedule, Cluster(Right::Admin), limited_handler(remove_schedule))
             .with_doc(map_change_doc("removeBackupSchedule", "Remove the backup schedule")),
@@ -42,8 +42,8 @@ pub(super) fn routes() -> Vec<Route> {
 /// The schedule to set.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(rename = "NewBackupSchedule")]
-struct NewBackupScheduleJson {
+#[schemars(rename = "BackupScheduleRequest")]
+struct BackupScheduleRequestJson {
     /// An absolute path or an `s3://` address. The backups go to a subfolder named after the cluster's id.
     #[schemars(length(max = BackupState::TEXT_CHARS_MAX), regex(pattern = "^(/|s3://)"))]
     destination: String,
@@ -64,7 +64,7 @@ struct NewBackupScheduleJson {
     without_files: bool,
 }
 
-impl NewBackupScheduleJson {
+impl BackupScheduleRequestJson {
     fn into_schedule(self) -> BackupSchedule {
         let mut schedule = BackupSchedule::default();
         (schedule.destination, schedule.keep, schedule.without_files) =
@@ -103,7 +103,9 @@ async fn record_backup(mut context: RequestContext<'_>) -> Result<Response, Prob
 
 async fn set_schedule(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let changing = MapChangeOptions::from_context(&context)?;
-    let schedule = controller::parse_body(&mut context).await?;
+    let schedule: BackupScheduleRequestJson = controller::parse_body(&mut context).await?;
+    let BackupScheduleRequestJson { destination, interval_ms, keep, .. } = &schedule;
+    context.add_audit_detail(&format!(" every {interval_ms} ms, keep {keep}, to {destination}"));
     changing.send_cluster_change(schedule_change(&context, Some(schedule))).await
 }
 
@@ -111,8 +113,11 @@ async fn remove_schedule(context: RequestContext<'_>) -> Result<Response, Proble
     MapChangeOptions::from_context(&context)?.send_cluster_change(schedule_change(&context, None)).await
 }
 
-fn schedule_change(context: &RequestContext<'_>, schedule: Option<NewBackupScheduleJson>) -> ClusterChange {
+fn schedule_change(
+    context: &RequestContext<'_>,
+    schedule: Option<BackupScheduleRequestJson>,
+) -> ClusterChange {
     let (schedule, now_ms) =
-        (schedule.map(NewBackupScheduleJson::into_schedule), context.server.service.majority_time_ms());
+        (schedule.map(BackupScheduleRequestJson::into_schedule), context.server.service.majority_time_ms());
     ClusterChange::Backup(BackupChange::Schedule { schedule, now_ms })
 }

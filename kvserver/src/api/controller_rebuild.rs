@@ -45,6 +45,7 @@ async fn rebuild_controller(context: RequestContext<'_>) -> Result<Response, Pro
     let (query, expect) = (context.parse_query()?, condition::parse_expected_epoch(&context.head.headers)?);
     let (deadline, is_confirmed) =
         (context.server.request_deadline(&query)?, query.parse_bool_param("confirm")?);
+    context.add_audit_detail(if is_confirmed { " confirmed" } else { " preview" });
     let unanswered = if is_confirmed { FailureOutcome::Unknown } else { FailureOutcome::None };
     let plan = await_controller(
         deadline,

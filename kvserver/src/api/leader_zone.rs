@@ -50,6 +50,7 @@ async fn get_leader_zone(context: RequestContext<'_>) -> Result<Response, Proble
 async fn set_leader_zone(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let changing = MapChangeOptions::from_context(&context)?;
     let LeaderZoneRequest { zone } = controller::parse_body(&mut context).await?;
+    context.add_audit_detail(&format!(" {zone}"));
     changing.send_cluster_change(ClusterChange::SetLeaderZone { zone: Some(zone) }).await
 }
 

@@ -57,7 +57,7 @@ async fn set_rate_limit(mut context: RequestContext<'_>) -> Result<Response, Pro
     let RateLimitRequest { space, token, per_second } = controller::parse_body(&mut context).await?;
     let subject = parse_subject(space, token).map_err(Problem::bad_request)?;
     let rate = per_second.map_or("unlimited".to_owned(), |rate| format!("{rate} per second"));
-    context.add_audit_detail(&format!("{subject}: {rate}"));
+    context.add_audit_detail(&format!(" {subject}: {rate}"));
     changing.send_cluster_change(ClusterChange::SetRateLimit { subject, per_second }).await
 }
 

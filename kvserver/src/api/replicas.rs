@@ -36,5 +36,6 @@ struct ReplicationFactorJson {
 async fn set_replicas(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let changing = MapChangeOptions::from_context(&context)?;
     let ReplicationFactorJson { replicas } = controller::parse_body(&mut context).await?;
+    context.add_audit_detail(&format!(" {replicas}"));
     changing.send_cluster_change(ClusterChange::SetReplicas { replicas }).await
 }

@@ -71,6 +71,7 @@ async fn list_shards(context: RequestContext<'_>) -> Result<Response, Problem> {
 async fn set_balancing(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let changing = MapChangeOptions::from_context(&context)?;
     let BalancingRequest { balancing } = controller::parse_body(&mut context).await?;
+    context.add_audit_detail(if balancing { " on" } else { " off" });
     changing.send_cluster_change(ClusterChange::SetBalancing { is_on: balancing }).await
 }
 

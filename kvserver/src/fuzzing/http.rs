@@ -237,7 +237,7 @@ pub fn samples() -> Vec<Vec<u8>> {
         with("POST /v1/cluster/plan", json, br#"{"add_groups":1}"#),
         with("PUT /v1/cluster/moves", json, br#"{"paused":true}"#),
         with("PUT /v1/cluster/replicas", json, br#"{"replicas":5}"#),
-        with("PUT /v1/cluster/leader-zone", json, br#"{"zone":null}"#),
+        with("DELETE /v1/cluster/leader-zone", json, b""),
         with("PUT /v1/cluster/rate-limits", json, br#"{"token":"t","per_second":5}"#),
         with("DELETE /v1/kv?prefix=a&limit=2", "", b""),
         with("PUT /v1/cluster/nodes", json, br#"{"dead_after_ms":5000}"#),
