@@ -17,3 +17,22 @@ impl fmt::Display for PanicError {
 }
 
 impl std::error::Error for PanicError {}
+
+/// The error of a console page whose object does not exist. The console shows the message with status 404.
+#[derive(Debug)]
+pub struct PageNotFound(String);
+
+impl PageNotFound {
+    /// `message` names what is missing.
+    pub fn new(message: impl Into<String>) -> Self {
+        Self(message.into())
+    }
+}
+
+impl fmt::Display for PageNotFound {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for PageNotFound {}

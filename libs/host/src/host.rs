@@ -1,8 +1,10 @@
 //! What a node provides to a service: a client, access to other nodes, the log and the shutdown signal.
 
 mod page;
+mod page_reports;
 
 pub use page::{ConsolePage, ConsolePageRequest, ServiceConsolePage};
+pub use page_reports::{HealthProblem, NavGroup, SearchHit, SearchRequest, SearchResults};
 
 use crate::auth::{ListenerAccessPolicy, NodeAccessConfig, OWN_NAME};
 use crate::clock::ClusterClock;

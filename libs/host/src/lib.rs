@@ -93,11 +93,11 @@ mod task;
 mod unread_input;
 mod websocket_close;
 
-pub use access::TopicScope;
 pub use access::{
     BudgetHolder, COOKIE, Caller, ExhaustionLog, FairBudget, MemoryAccount, MemoryClass, MemoryError, Meter,
     MeterCharge, RequestMemory, Reservation, StreamQuota, StreamQuotaKey, TransferPace, is_protected_space,
 };
+pub use access::{PermissionTarget, TopicScope};
 pub use adapter::JsonBody;
 pub use aligned_sleep::sleep_aligned;
 pub use auth::{ConnectionAuth, NodeAccessConfig};
@@ -114,9 +114,10 @@ pub use connection::Connection;
 pub use data_kind::{DamagedKey, DataFinding, DataKind, DataSpace};
 pub use descriptors::{ConnectionKind, descriptor_reserve};
 pub use environment::HostEnvironment;
-pub use error::{Failure, root_cause};
+pub use error::{Failure, PageNotFound, root_cause};
 pub use guard::Guard;
 pub use host::{ConsolePage, ConsolePageRequest, Host, NodeContext, ServiceConsolePage};
+pub use host::{HealthProblem, NavGroup, SearchHit, SearchRequest, SearchResults};
 pub use http::{HttpPeer, ListenerRoutes};
 pub use http_client::external_http_client;
 pub use http_routes::{

@@ -82,7 +82,7 @@ fn render_job(id: &str, seen: Option<&JobStatus>, tasks: &[TaskInfo]) -> Markup 
         @for note in skipped_files(tasks).describe(&seen.counters) { p { (note) } }
         (render_phase_progress("Map tasks", seen.maps))
         (render_phase_progress("Reduce tasks", seen.reduces))
-        div.deeds { (post_button(&format!("/v1/{SPACE}/jobs/{}/{path}", url_encode(id)), word)) }
+        div.actions { (post_button(&format!("/v1/{SPACE}/jobs/{}/{path}", url_encode(id)), word)) }
         @if !seen.counters.is_empty() {
             h2 { "Counters" }
             dl.facts { @for (name, amount) in &seen.counters { div { dt { (name) } dd { (amount) } } } }

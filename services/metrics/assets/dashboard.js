@@ -134,7 +134,7 @@ export class DashboardView {
       this.#header,
       this.#isEditing ? titleEditor(title, "Dashboard title", rename) : html("h2", {}, html("bdi", {}, title)),
       this.#isEditing ? button("Delete", () => this.#confirmDeletion()) : button("Copy", () => this.#copy(), { "data-key": "copy" }),
-      this.#name !== BUILT_IN && button(this.#isEditing ? "Done" : "Edit", toggleEditing, { "data-key": "edit", class: this.#isEditing && "main-act" }),
+      this.#name !== BUILT_IN && button(this.#isEditing ? "Done" : "Edit", toggleEditing, { "data-key": "edit", class: this.#isEditing && "primary" }),
     );
   }
 

@@ -24,7 +24,7 @@ export function openDialog({ title, content, action, submit }) {
     }
     form.removeAttribute("aria-busy");
   };
-  const buttons = html("div", { class: "deeds" }, html("button", { class: "main-act" }, action), button("Cancel", () => dialog.close()));
+  const buttons = html("div", { class: "actions" }, html("button", { class: "primary" }, action), button("Cancel", () => dialog.close()));
   const form = html("form", { onsubmit }, html("h2", {}, title), content, problem, buttons);
   const dialog = html("dialog", { "aria-label": title, onclose: () => dialog.remove() }, form);
   document.getElementById("graphs").append(dialog);

@@ -22,14 +22,14 @@ export class Explorer {
   element = html(
     "div",
     { class: "explorer" },
-    html("header", {}, this.#title, this.#unit, button("Save to dashboard", () => openSaveDialog(currentView()), { class: "main-act" })),
+    html("header", {}, this.#title, this.#unit, button("Save to dashboard", () => openSaveDialog(currentView()), { class: "primary" })),
     html("div", { class: "card" }, this.#panel.element),
     html(
       "form",
       { onsubmit: (event) => this.#run(event) },
       html("h3", {}, "PromQL"),
       this.#editors,
-      html("div", { class: "deeds" }, html("button", {}, "Run"), this.#add),
+      html("div", { class: "actions" }, html("button", {}, "Run"), this.#add),
       html("p", { class: "remark" }, "Drag across the chart to zoom. $__rate_interval follows the zoom, and a trailing # comment names a line."),
     ),
   );

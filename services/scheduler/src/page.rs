@@ -136,7 +136,7 @@ fn render_schedule(
             div { dt { "next" } dd { (format_next_time(known)) } }
             @if let Some(warning) = warning { div { dt { "warning" } dd { (warning) } } }
         }
-        div.deeds {
+        div.actions {
             (action_button(&format!("{name}/runs"), "Run now"))
             @if state.is_paused { (action_button(&format!("{name}/resume"), "Resume")) } @else { (action_button(&format!("{name}/pause"), "Pause")) }
             details.ask {

@@ -67,7 +67,7 @@ fn render_job(StreamJobResults { glance, columns, results, has_more, .. }: &Stre
         h2 { (name) }
         p { a href="/stream" { "All jobs" } }
         p { (state) ", " (pace) @if let Some(why) = why { ": " (why) } }
-        div.deeds {
+        div.actions {
             @if state == "running" || state == "waiting" { (action_button(name, "stop", "Stop")) }
             @else { (action_button(name, "go-on", "Go on")) (action_button(name, "remove", "Remove")) }
         }

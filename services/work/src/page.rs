@@ -32,7 +32,7 @@ pub fn render_output(output: &AttemptOutput) -> Markup {
 fn action_buttons(job: &str, task: Option<&str>, deeds: &[(&str, &str)]) -> Markup {
     let task = task.map(|task| format!("/tasks/{}", url_encode(task))).unwrap_or_default();
     let base = format!("/v1/{SPACE}/jobs/{}{task}", url_encode(job));
-    html! { div.deeds { @for (path, word) in deeds { (post_button(&format!("{base}/{path}"), word)) } } }
+    html! { div.actions { @for (path, word) in deeds { (post_button(&format!("{base}/{path}"), word)) } } }
 }
 
 /// Renders `/work` in the console: one job with `?job=…`, and one task with `&task=…`.

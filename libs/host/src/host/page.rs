@@ -1,5 +1,6 @@
 //! A service's console page: the markup between the console's header and footer.
 
+use super::page_reports::{HealthProblem, NavGroup, SearchRequest, SearchResults};
 use super::{Host, ServiceState};
 use crate::error::Failure;
 use crate::scan_memory::count_scans;
@@ -10,14 +11,18 @@ use proto::Right;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-type Render = dyn Fn(Host, ConsolePageRequest) -> BoxFuture<'static, Result<Markup, Failure>> + Send + Sync;
+type Callback<A, T> = Arc<dyn Fn(Host, A) -> BoxFuture<'static, Result<T, Failure>> + Send + Sync>;
 
 /// A service's page, at `/<name>` in the console.
 #[derive(Clone)]
 pub struct ConsolePage {
     title: &'static str,
     pub(crate) name: Option<&'static str>,
-    render: Arc<Render>,
+    group: NavGroup,
+    parent: Option<&'static str>,
+    render: Callback<ConsolePageRequest, Markup>,
+    search: Option<Callback<SearchRequest, SearchResults>>,
+    problems: Option<Callback<Caller, Vec<HealthProblem>>>,
 }
 
 /// A request for a console page.
@@ -46,7 +51,48 @@ impl ConsolePage {
         F: Fn(Host, ConsolePageRequest) -> R + Send + Sync + 'static,
         R: Future<Output = Result<Markup, Failure>> + Send + 'static,
     {
-        Self { title, name: None, render: Arc::new(move |host, request| Box::pin(render(host, request))) }
+        Self {
+            title,
+            name: None,
+            group: NavGroup::default(),
+            parent: None,
+            render: into_callback(render),
+            search: None,
+            problems: None,
+        }
+    }
+
+    /// Lists the page in this group of the navigation.
+    #[must_use]
+    pub fn in_group(self, group: NavGroup) -> Self {
+        Self { group, ..self }
+    }
+
+    /// Makes the page a tab of the page `parent`, at `/<parent>/<name>`, to which `/<name>` redirects. If the parent's service does
+    /// not run, the page takes its place in the navigation, at the same address.
+    #[must_use]
+    pub fn tab_of(self, parent: &'static str) -> Self {
+        Self { parent: Some(parent), ..self }
+    }
+
+    /// Answers the console's search box.
+    #[must_use]
+    pub fn with_search<F, R>(self, search: F) -> Self
+    where
+        F: Fn(Host, SearchRequest) -> R + Send + Sync + 'static,
+        R: Future<Output = Result<SearchResults, Failure>> + Send + 'static,
+    {
+        Self { search: Some(into_callback(search)), ..self }
+    }
+
+    /// Reports what is wrong, as far as the caller may see it. An open Overview asks every few seconds.
+    #[must_use]
+    pub fn with_problems<F, R>(self, problems: F) -> Self
+    where
+        F: Fn(Host, Caller) -> R + Send + Sync + 'static,
+        R: Future<Output = Result<Vec<HealthProblem>, Failure>> + Send + 'static,
+    {
+        Self { problems: Some(into_callback(problems)), ..self }
     }
 
     /// Serves the page at `/<name>`: a further page, or that of a service whose own name is one of the node's paths.
@@ -63,7 +109,7 @@ impl ConsolePage {
             let (account, page) = (host.memory().account(account, MemoryClass::Read), render(host, request));
             async move { count_scans(&account, page).await.0 }
         };
-        Self { name: self.name, ..Self::new(self.title, counted) }
+        Self { render: into_callback(counted), ..self }
     }
 
     /// Binds the page to the service of `host`.
@@ -88,6 +134,16 @@ impl ServiceConsolePage {
         self.page.title
     }
 
+    /// The page's group in the navigation.
+    pub fn group(&self) -> NavGroup {
+        self.page.group
+    }
+
+    /// The name of the page of which this is a tab.
+    pub fn parent(&self) -> Option<&'static str> {
+        self.page.parent
+    }
+
     /// Refuses a reader who may not use the service.
     ///
     /// # Errors
@@ -101,7 +157,39 @@ impl ServiceConsolePage {
     /// # Errors
     /// The service's error, for display.
     pub async fn render(&self, host: &Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
-        let host = Host { node: host.node.clone(), service: self.service.clone() };
-        (self.page.render)(host, request).await
+        (self.page.render)(self.own_host(host), request).await
     }
+
+    /// What the service finds for `request`; nothing if the caller may not use it.
+    ///
+    /// # Errors
+    /// The service's error, for display.
+    pub async fn search(&self, host: &Host, request: SearchRequest) -> Result<SearchResults, Failure> {
+        match &self.page.search {
+            Some(search) if self.admit(&request.caller).is_ok() => search(self.own_host(host), request).await,
+            _ => Ok(SearchResults::default()),
+        }
+    }
+
+    /// What is wrong in the service; nothing if `caller` may not use it.
+    ///
+    /// # Errors
+    /// The service's error, for display.
+    pub async fn problems(&self, host: &Host, caller: Caller) -> Result<Vec<HealthProblem>, Failure> {
+        match &self.page.problems {
+            Some(problems) if self.admit(&caller).is_ok() => problems(self.own_host(host), caller).await,
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    fn own_host(&self, other: &Host) -> Host {
+        Host { node: other.node.clone(), service: self.service.clone() }
+    }
+}
+
+fn into_callback<A, T, R>(function: impl Fn(Host, A) -> R + Send + Sync + 'static) -> Callback<A, T>
+where
+    R: Future<Output = Result<T, Failure>> + Send + 'static,
+{
+    Arc::new(move |host, argument| Box::pin(function(host, argument)))
 }

@@ -294,8 +294,8 @@ impl KeyEditorPage<'_> {
                     }
                     // HTML parsers drop a leading newline.
                     textarea #value name="value" rows=(rows) spellcheck="false" autocapitalize="none" { "\n" (self.written) }
-                    div.deeds {
-                        button.main-act name="do" value="save" {
+                    div.actions {
+                        button.primary name="do" value="save" {
                             @if self.has_conflict { "Save it all the same" } @else if self.base.is_none() { "Create" } @else { "Save" }
                         }
                         @if let CurrentKeyValue::Value(_) = self.holds { (self.render_notation_links()) }

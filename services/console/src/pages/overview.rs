@@ -180,7 +180,7 @@ fn render_cluster_table(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
                     }
                 }
                 @if fleet.nodes.iter().any(|node| node.playground_state.is_some()) {
-                    tbody.deeds-of-nodes { tr { th scope="row" { "what if" } @for node in &fleet.nodes { td { (render_node_buttons(node)) } } } }
+                    tbody.node-actions { tr { th scope="row" { "what if" } @for node in &fleet.nodes { td { (render_node_buttons(node)) } } } }
                 }
                 tbody.groups { @for group in &fleet.groups { (render_group_row(fleet, group)) } }
             }

@@ -81,7 +81,7 @@ pub(crate) fn render_page(host: &Host) -> Markup {
                 p.soft { (PROVENANCE) " A run cuts one node off for a few seconds, and then heals the cluster." }
                 div.cap-buttons {
                     @for reads in [CapReadConsistency::Linearizable, CapReadConsistency::Stale].map(CapReadConsistency::name) {
-                        form method="post" action={ "/v1/lab/cap?reads=" (reads) } { button.main-act { "Run with " (reads) " reads" } }
+                        form method="post" action={ "/v1/lab/cap?reads=" (reads) } { button.primary { "Run with " (reads) " reads" } }
                     }
                 }
             } @else {

@@ -40,7 +40,7 @@ pub(super) fn render_form(
                         }
                     }))
                 }
-                p.lab-submit { button.main-act { "Run" } a href={ "/lab/" (demonstration.name) } { "Defaults" } }
+                p.lab-submit { button.primary { "Run" } a href={ "/lab/" (demonstration.name) } { "Defaults" } }
             }
         }
     }

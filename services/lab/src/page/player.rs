@@ -18,7 +18,7 @@ pub(super) fn render_player(
     let last = playback.frame_count() - 1;
     let button = |id: &str, label: &str, target: usize, icon: &str| {
         html! {
-            a.button.main-act[id == "next"] id={ "lab-" (id) } href=(url(target)) aria-label=(label) title=(label)
+            a.button.primary[id == "next"] id={ "lab-" (id) } href=(url(target)) aria-label=(label) title=(label)
                 aria-disabled=(target == frame) {
                 svg viewBox="0 0 16 16" aria-hidden="true" { path d=(icon) {} }
             }

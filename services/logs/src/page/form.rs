@@ -19,7 +19,7 @@ pub(super) fn render_form(filter: &LineFilter, sources: &LineSources) -> Markup 
         form.logs-filter action="/logs" role="search" autocapitalize="none" spellcheck="false" {
             div.words {
                 input type="search" name="q" value=(filter.q) aria-label="Words" placeholder="words, \"a phrase\", prefix*, -excluded";
-                button.main-act { "Search" }
+                button.primary { "Search" }
             }
             (render_source_field("Host", "host", &filter.host, &sources.hosts))
             (render_source_field("Program", "program", &filter.program, &sources.programs))

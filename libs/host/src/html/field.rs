@@ -1,0 +1,169 @@
+//! An input of an [action's](super::ActionForm) dialog: its control, and where its value goes in the request and the command.
+
+use maud::{Markup, Render, html};
+
+/// A field of an [`ActionForm`](super::ActionForm). Its value replaces `{name}` in the action's path and goes wherever the `in_…`
+/// methods say. An empty value goes nowhere.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct FormField {
+    name: &'static str,
+    label: &'static str,
+    control: Control,
+    value: String,
+    hint: Option<String>,
+    is_required: bool,
+    /// How `fields.js` converts the text for the request.
+    conversion: Option<&'static str>,
+    destination: Option<String>,
+    command_role: Option<&'static str>,
+}
+
+#[derive(Clone, Debug)]
+enum Control {
+    Line,
+    Lines { shows_diff: bool },
+    Select(Vec<(String, String)>),
+    Checkbox,
+}
+
+impl FormField {
+    /// One line of text.
+    pub fn text(name: &'static str, label: &'static str) -> Self {
+        Self {
+            name,
+            label,
+            control: Control::Line,
+            value: String::new(),
+            hint: None,
+            is_required: false,
+            conversion: None,
+            destination: None,
+            command_role: None,
+        }
+    }
+
+    /// Several lines of text.
+    pub fn textarea(name: &'static str, label: &'static str) -> Self {
+        Self { control: Control::Lines { shows_diff: false }, ..Self::text(name, label) }
+    }
+
+    /// Several lines of text, above a diff against the initial value.
+    pub fn editor(name: &'static str, label: &'static str) -> Self {
+        Self { control: Control::Lines { shows_diff: true }, ..Self::text(name, label) }
+    }
+
+    /// A choice among values, each with its label.
+    pub fn select<V: ToString, L: ToString>(
+        name: &'static str,
+        label: &'static str,
+        options: impl IntoIterator<Item = (V, L)>,
+    ) -> Self {
+        let options = options.into_iter().map(|(value, label)| (value.to_string(), label.to_string()));
+        Self { control: Control::Select(options.collect()), ..Self::text(name, label) }
+    }
+
+    /// `true` if checked, otherwise empty. Its [`flag`](Self::flag) takes no value.
+    pub fn checkbox(name: &'static str, label: &'static str) -> Self {
+        Self { control: Control::Checkbox, conversion: Some("json"), ..Self::text(name, label) }
+    }
+
+    /// The initial value.
+    pub fn value(self, value: impl Into<String>) -> Self {
+        Self { value: value.into(), ..self }
+    }
+
+    /// An explanation or example below the control.
+    pub fn hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
+    }
+
+    /// The field must not be empty.
+    pub fn required(self) -> Self {
+        Self { is_required: true, ..self }
+    }
+
+    /// Sends the value as a whole number.
+    pub fn number(self) -> Self {
+        Self { conversion: Some("number"), ..self }
+    }
+
+    /// Sends a duration such as `90s` or `7d` in milliseconds.
+    pub fn duration_ms(self) -> Self {
+        Self { conversion: Some("duration"), ..self }
+    }
+
+    /// Sends a size such as `10MiB` in bytes.
+    pub fn bytes(self) -> Self {
+        Self { conversion: Some("bytes"), ..self }
+    }
+
+    /// Sends a comma-separated list as an array; the command repeats the flag for each item.
+    pub fn list(self) -> Self {
+        Self { conversion: Some("list"), ..self }
+    }
+
+    /// Sets this JSON pointer of the body, such as `/check/url`. Missing parents become objects.
+    pub fn in_json(self, pointer: &str) -> Self {
+        Self { destination: Some(format!("json:{pointer}")), ..self }
+    }
+
+    /// Adds a query parameter of the field's name.
+    pub fn in_query(self) -> Self {
+        Self { destination: Some("query".to_owned()), ..self }
+    }
+
+    /// Sends the text as the whole body.
+    pub fn in_body(self) -> Self {
+        Self { destination: Some("body".to_owned()), ..self }
+    }
+
+    /// Appends `flag`, such as `--ttl` or `-- sh -c`, and the text to the command. A flag that ends in `=` is joined to the text.
+    pub fn flag(self, flag: &'static str) -> Self {
+        Self { command_role: Some(flag), ..self }
+    }
+
+    /// Appends the text to the command as one argument.
+    pub fn argument(self) -> Self {
+        self.flag("")
+    }
+
+    /// Passes the text to the command's standard input.
+    pub fn stdin(self) -> Self {
+        self.flag("<")
+    }
+}
+
+impl Render for FormField {
+    fn render(&self) -> Markup {
+        // One dialog is open at a time, so the ids are unique.
+        let id = format!("field-{}", self.name);
+        let hint_id = self.hint.as_ref().map(|_| format!("{id}-hint"));
+        html! {
+            div.field data-conversion=[self.conversion] data-destination=[&self.destination] data-flag=[self.command_role] {
+                label for=(id) { (self.label) }
+                @match &self.control {
+                    Control::Line => {
+                        input id=(id) name=(self.name) value=(self.value) required[self.is_required] aria-describedby=[&hint_id]
+                            autocomplete="off" autocapitalize="off" spellcheck="false";
+                    }
+                    Control::Lines { shows_diff } => {
+                        // HTML drops a textarea's first line feed.
+                        textarea id=(id) name=(self.name) rows=(if *shows_diff { 14 } else { 4 }) required[self.is_required]
+                            aria-describedby=[&hint_id] spellcheck="false" { "\n" (self.value) }
+                        @if *shows_diff { pre.diff tabindex="0" role="region" aria-label="Changes" {} }
+                    }
+                    Control::Select(options) => {
+                        select id=(id) name=(self.name) required[self.is_required] aria-describedby=[&hint_id] {
+                            @for (value, label) in options { option value=(value) selected[*value == self.value] { (label) } }
+                        }
+                    }
+                    Control::Checkbox => {
+                        input type="checkbox" id=(id) name=(self.name) value="true" checked[!self.value.is_empty()] aria-describedby=[&hint_id];
+                    }
+                }
+                @if let Some(hint) = &self.hint { p.small.soft id=[&hint_id] { (hint) } }
+            }
+        }
+    }
+}
