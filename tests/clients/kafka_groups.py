@@ -220,6 +220,18 @@ def permissions(cluster: Cluster) -> None:
     assert owner.offsets() == {0: 3}
 
 
+def offset_reset(cluster: Cluster) -> None:
+    """A reset is refused while the group has a member, and the next member finds the new offset."""
+    member = Member(cluster, "rewound", cluster.create_topic("rewound"))
+    reset = ("topic", "group", "reset", "rewound", "rewound", "--to", "start")
+    member.join_alone()
+    assert member.commit({0: 5}) == {0}
+    assert "group_active" in cluster.try_command(*reset).stderr
+    assert (member.offsets(), member.leave()) == ({0: 5}, 0)
+    cluster.command(*reset)
+    assert member.offsets() == {0: 0}
+
+
 def paused_coordinator(cluster: Cluster) -> None:
     """A coordinator that sleeps through a session timeout neither evicts the member nor accepts a commit of the old generation."""
     member, session_s = Member(cluster, "paused", cluster.create_topic("paused")), 6
@@ -245,4 +257,4 @@ def paused_coordinator(cluster: Cluster) -> None:
     wait_for("the paused node", cluster.is_ready)
 
 
-CHECKS = [every_version, limits, permissions]
+CHECKS = [every_version, limits, permissions, offset_reset]

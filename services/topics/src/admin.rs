@@ -12,6 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Caller, Host, JsonBody, MemoryClass, Problem, Right};
 use service_partitions::{Error, Log, PARTITIONS_MAX, Topic, TopicConfig, check_topic_name};
+use service_recipes::missing_space_as_empty;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -120,7 +121,7 @@ pub(crate) async fn list_topics(
     visible_topics(&host, &caller, &query.after.unwrap_or_default()).await.map(Json)
 }
 
-pub(crate) async fn visible_topics(host: &Host, caller: &Caller, after: &str) -> Result<TopicList, Problem> {
+async fn visible_topics(host: &Host, caller: &Caller, after: &str) -> Result<TopicList, Problem> {
     let all = Log::of(host).list_topics().await.map_err(to_problem)?;
     let is_listed = |name: &str| name > after && caller.may_access_topic(Right::Read, name).is_ok();
     let mut listed = all.iter().filter(|topic| is_listed(&topic.name)).map(|topic| TopicSummary {
@@ -167,11 +168,7 @@ pub(crate) async fn describe_topic(
     describe(&host, &topic, has_details).await.map(Json)
 }
 
-pub(crate) async fn describe(
-    host: &Host,
-    topic: &Arc<Topic>,
-    has_details: bool,
-) -> Result<TopicDescription, Problem> {
+async fn describe(host: &Host, topic: &Arc<Topic>, has_details: bool) -> Result<TopicDescription, Problem> {
     // A program describes a topic before it uses it in a transaction, and may not create the space that it then writes.
     let space = host.space().space(client::log::SPACE);
     space.get(client::log::OFFSETS_PREFIX).await?;
@@ -181,8 +178,7 @@ pub(crate) async fn describe(
         let account = host.memory().account("topics descriptions", MemoryClass::Read);
         let _memory = account.reserve(DETAILS_BYTES).await.map_err(proto::Error::from)?;
         let (groups, has_more_groups) = list_groups(&Log::of(host), topic, &bounds).await?;
-        let undelivered = Range { page_records: 1, ..Range::prefix(undelivered_prefix(&topic.name)) };
-        let has_undelivered = !space.scan(undelivered).collect(1).await?.is_empty();
+        let has_undelivered = has_undelivered(host, &topic.name).await?;
         let defaults = topic.config.describe().into_iter().filter(|setting| !setting.is_overridden);
         let defaults = defaults.map(|setting| (setting.name.to_owned(), setting.value)).collect();
         details = Some(TopicDetails { groups, has_more_groups, has_undelivered, defaults });
@@ -201,6 +197,13 @@ pub(crate) async fn describe(
         requires_keys: topic.config.compacts(),
         details,
     })
+}
+
+/// Whether the topic has refused records of a transaction.
+pub(crate) async fn has_undelivered(host: &Host, name: &str) -> Result<bool, Problem> {
+    let undelivered = Range { page_records: 1, ..Range::prefix(undelivered_prefix(name)) };
+    let found = host.client().space(client::log::SPACE).scan(undelivered).collect(1).await;
+    Ok(!missing_space_as_empty(found)?.is_empty())
 }
 
 /// Settings and partitions change in two commits, so both changes are checked before the first.

@@ -3,22 +3,24 @@
 
 mod api;
 mod consume;
+mod group;
 mod produce;
 
 use crate::admin::{TopicChange, TopicDescription, TopicList};
-use api::{change, get_json, group_path, topic_path};
+use crate::routes::topic_path;
+use api::{change, get_json, get_topic_json, send};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
+use group::{DeleteGroupsArgs, GroupCommand};
+use service_cli::arguments::parse_timeout;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_bytes, format_table, print_note, print_text};
 use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
 use service_host::html::url_encode;
 use service_recipes::to_json;
 use std::collections::BTreeMap;
-
-const EXIT_CODES: &str =
-    "Exit codes: 0 done, 1 failed, 2 wrong command line, 5 a write may have taken effect.";
+use std::time::Duration;
 
 pub(crate) fn commands() -> Vec<CliCommand> {
     vec![CliCommand::new(
@@ -31,10 +33,12 @@ pub(crate) fn commands() -> Vec<CliCommand> {
 
 /// Manage, write and read the topics of the partitioned log, which Kafka clients also use.
 #[derive(Debug, Args)]
-#[command(after_help = EXIT_CODES)]
 struct TopicArgs {
     #[command(flatten)]
     nodes: NodesFlag,
+    /// Timeout for one request, including retries
+    #[arg(long, global = true, value_name = "TIME", default_value = "30s", value_parser = parse_timeout)]
+    timeout: Duration,
     /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -45,6 +49,9 @@ struct TopicArgs {
 #[derive(Debug, Subcommand)]
 enum TopicCommand {
     /// Create a topic; an identical one may exist
+    #[command(
+        after_long_help = "Example:\n  flotilla topic create orders --partitions 3 retention.ms=86400000"
+    )]
     Create {
         /// The topic's name: letters, digits, dots, underscores and dashes
         topic: String,
@@ -56,13 +63,19 @@ enum TopicCommand {
         settings: Vec<(String, String)>,
     },
     /// List the topics
-    Ls,
+    #[command(visible_alias = "ls")]
+    #[command(after_long_help = "Example:\n  flotilla topic list")]
+    List,
     /// Show a topic's partitions, and the lag of its consumer groups
-    Describe {
+    #[command(visible_alias = "describe")]
+    #[command(after_long_help = "Example:\n  flotilla topic show orders")]
+    Show {
         /// The topic's name
         topic: String,
     },
     /// Show a topic's settings, change them, or add partitions
+    #[command(after_long_help = "Examples:\n  flotilla topic config orders\n  \
+        flotilla topic config orders retention.ms=3600000")]
     Config {
         /// The topic's name
         topic: String,
@@ -77,37 +90,45 @@ enum TopicCommand {
         partitions: Option<u32>,
     },
     /// Delete a topic and its records
-    Rm {
-        /// The topic's name
-        topic: String,
-        /// Delete it even if it holds records
-        #[arg(long)]
-        yes: bool,
-    },
-    /// Delete consumer groups' offsets in a topic
-    RmGroup {
-        /// The topic's name
-        topic: String,
-        /// The groups' names
-        #[arg(value_name = "GROUP", required = true)]
-        groups: Vec<String>,
-    },
+    #[command(after_long_help = "Example:\n  flotilla topic delete orders --yes")]
+    Delete(DeleteArgs),
+    /// As delete, but exits with 1 if the topic does not exist
+    #[command(hide = true)]
+    Rm(DeleteArgs),
+    /// List, show, reset and delete consumer groups; a group's first commit creates it
+    #[command(subcommand)]
+    Group(GroupCommand),
+    /// As group delete, but exits with 1 if a group does not exist
+    #[command(hide = true)]
+    RmGroup(DeleteGroupsArgs),
     /// Append a record, or one record per line of standard input
+    #[command(after_long_help = "Example:\n  flotilla topic produce orders 'two tins of paint' --key ada")]
     Produce(produce::ProduceArgs),
     /// Print the values of a topic's records, one per line
+    #[command(after_long_help = "Examples:\n  flotilla topic consume orders --from end --follow\n  \
+        flotilla topic consume orders --group billing --count 10")]
     Consume(consume::ConsumeArgs),
 }
 
-async fn run(TopicArgs { nodes, output, command }: TopicArgs) -> Result<(), Failure> {
-    let client = &nodes.connect().await?;
+#[derive(Debug, Args)]
+struct DeleteArgs {
+    /// The topic's name
+    topic: String,
+    /// Delete it even if it holds records
+    #[arg(long)]
+    yes: bool,
+}
+
+async fn run(TopicArgs { nodes, timeout, output, command }: TopicArgs) -> Result<(), Failure> {
+    let client = &nodes.connect_with_timeout(timeout).await?;
     match command {
         TopicCommand::Create { topic, partitions, settings } => {
             let config: Vec<_> =
                 settings.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
             Ok(client.create_topic(&topic, partitions, &config).await.map(drop)?)
         }
-        TopicCommand::Ls => list(client, output).await,
-        TopicCommand::Describe { topic } => describe(client, &topic, output).await,
+        TopicCommand::List => list(client, output).await,
+        TopicCommand::Show { topic } => show(client, &topic, output).await,
         TopicCommand::Config { topic, settings, reset, partitions } => {
             if let Some((name, _)) = settings.iter().find(|(name, _)| reset.contains(name)) {
                 return Err(Failure::Usage(format!("a setting cannot be both changed and reset: {name}")));
@@ -120,20 +141,11 @@ async fn run(TopicArgs { nodes, output, command }: TopicArgs) -> Result<(), Fail
             change(client, Method::PATCH, &topic_path(&topic), to_json(&TopicChange { partitions, config }))
                 .await
         }
-        TopicCommand::Rm { topic, yes } => {
-            let partitions = client.describe_topic(&topic).await?.partitions;
-            if !yes && partitions.iter().any(|partition| partition.start_offset < partition.end_offset) {
-                return Err(Failure::from_error(format!(
-                    "the topic {topic} holds records; --yes deletes them"
-                )));
-            }
-            change(client, Method::DELETE, &topic_path(&topic), String::new()).await
-        }
-        TopicCommand::RmGroup { topic, groups } => {
-            for group in groups {
-                change(client, Method::DELETE, &group_path(&topic, &group), String::new()).await?;
-            }
-            Ok(())
+        TopicCommand::Delete(args) => delete(client, args).await,
+        TopicCommand::Rm(args) => delete(client, args).await.map_err(|failure| failure.or_exit_code(1)),
+        TopicCommand::Group(command) => group::run(client, command, output).await,
+        TopicCommand::RmGroup(args) => {
+            group::run(client, GroupCommand::Delete(args), output).await.map_err(Failure::missing_as_failed)
         }
         TopicCommand::Produce(args) => produce::produce(client, args, output).await,
         TopicCommand::Consume(args) => consume::consume(client, args, output).await,
@@ -157,8 +169,8 @@ async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
     print_text(&format_table(&["TOPIC", "PARTITIONS", "SETTINGS"], rows))
 }
 
-async fn describe(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
-    let topic: TopicDescription = get_json(client, &topic_path(name)).await?;
+async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
+    let topic: TopicDescription = get_topic_json(client, name, &topic_path(name)).await?;
     if output == OutputFormat::Json {
         return Ok(write_line(&to_json(&topic))?);
     }
@@ -168,14 +180,8 @@ async fn describe(client: &Client, name: &str, output: OutputFormat) -> Result<(
     });
     print_text(&format_table(&["PARTITION", "START", "END", "SIZE"], rows))?;
     let details = topic.details.unwrap_or_default();
-    let rows = details.groups.iter().flat_map(|group| {
-        let offsets = group.offsets.iter();
-        offsets.map(|at| {
-            vec![group.group.clone(), at.partition.to_string(), at.offset.to_string(), at.lag.to_string()]
-        })
-    });
     if !details.groups.is_empty() {
-        print_text(&format!("\n{}", format_table(&["GROUP", "PARTITION", "OFFSET", "LAG"], rows)))?;
+        print_text(&format!("\n{}", group::format_offsets(&details.groups)))?;
     }
     if details.has_more_groups {
         print_note("further groups are not shown");
@@ -190,7 +196,7 @@ async fn describe(client: &Client, name: &str, output: OutputFormat) -> Result<(
 }
 
 async fn show_config(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
-    let topic: TopicDescription = get_json(client, &topic_path(name)).await?;
+    let topic: TopicDescription = get_topic_json(client, name, &topic_path(name)).await?;
     let mut settings = topic.details.unwrap_or_default().defaults;
     settings.extend(topic.config.clone());
     if output == OutputFormat::Json {
@@ -201,6 +207,16 @@ async fn show_config(client: &Client, name: &str, output: OutputFormat) -> Resul
         vec![name, value, source.to_owned()]
     });
     print_text(&format_table(&["SETTING", "VALUE", "SOURCE"], rows))
+}
+
+async fn delete(client: &Client, DeleteArgs { topic, yes }: DeleteArgs) -> Result<(), Failure> {
+    let path = topic_path(&topic);
+    let TopicDescription { partitions, .. } =
+        get_topic_json(client, &topic, &format!("{path}?groups=false")).await?;
+    if !yes && partitions.iter().any(|partition| partition.start_offset < partition.end_offset) {
+        return Err(Failure::from_error(format!("the topic {topic} holds records; --yes deletes them")));
+    }
+    send(client, Method::DELETE, &path, String::new()).await.map(drop)
 }
 
 fn parse_setting(text: &str) -> Result<(String, String), String> {

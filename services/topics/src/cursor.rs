@@ -115,8 +115,12 @@ impl TopicCursor {
 
     /// The `from` that continues after the last page.
     pub(crate) fn position(&self) -> String {
-        let indexes = self.partitions.iter().map(|partition| partition.index);
-        ReadStart::Offsets(indexes.zip(self.offsets.iter().copied()).collect::<BTreeMap<_, _>>()).to_string()
+        ReadStart::Offsets(self.next_offsets()).to_string()
+    }
+
+    /// Where the cursor continues, by partition.
+    pub(crate) fn next_offsets(&self) -> BTreeMap<u32, u64> {
+        self.partitions.iter().map(|partition| partition.index).zip(self.offsets.iter().copied()).collect()
     }
 
     pub(crate) fn empty_page(&self) -> TopicRecordPage {

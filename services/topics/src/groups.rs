@@ -11,6 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::{Caller, Host, JsonBody, Problem, Right};
 use service_partitions::{Log, Partition, PartitionBounds, Topic, encode_expiring_offset};
+use std::collections::BTreeMap;
 
 /// A topic's description starts no further group after this many offsets.
 const LISTED_OFFSETS_MAX: usize = 10_000;
@@ -45,6 +46,25 @@ pub(crate) struct OffsetCommit {
     pub(crate) next: String,
     /// Refuses the commit unless the topic has this id.
     pub(crate) topic_id: Option<u64>,
+}
+
+impl GroupOffsets {
+    /// `offsets` and `bounds` are by partition.
+    pub(crate) fn new(group: &str, offsets: BTreeMap<u32, u64>, bounds: &[PartitionBounds]) -> Self {
+        let offsets = Vec::from_iter(offsets.into_iter().filter_map(|(partition, offset)| {
+            Some(PartitionOffset {
+                partition,
+                offset,
+                lag: offset_lag(offset, bounds.get(partition as usize)?),
+            })
+        }));
+        Self { group: group.to_owned(), lag: offsets.iter().map(|offset| offset.lag).sum(), offsets }
+    }
+}
+
+/// How many retained offsets a group at `offset` has yet to read.
+pub(crate) fn offset_lag(offset: u64, bounds: &PartitionBounds) -> u64 {
+    bounds.end_offset.saturating_sub(offset.max(bounds.start_offset))
 }
 
 /// The groups with offsets in `topic`, and whether some were left out.
@@ -132,13 +152,15 @@ pub(crate) async fn delete_offsets(
     let topic = open_topic(&log, &caller, Right::Write, &name).await?;
     match log.groups().delete(&topic, &group).await.map_err(to_problem)? {
         true => Ok(NoContent),
-        false => {
-            Err(Problem::not_found(format!("the topic has no offsets of the group {}", group.escape_debug())))
-        }
+        false => Err(unknown_group(&group)),
     }
 }
 
-fn check_group_name(group: &str) -> Result<(), Problem> {
+pub(crate) fn unknown_group(group: &str) -> Problem {
+    Problem::not_found(format!("the topic has no offsets of the group {}", group.escape_debug()))
+}
+
+pub(crate) fn check_group_name(group: &str) -> Result<(), Problem> {
     match group.len() {
         1..=GROUP_BYTES_MAX => Ok(()),
         bytes => {
@@ -153,15 +175,5 @@ async fn read_group(
     bounds: &[PartitionBounds],
     group: &str,
 ) -> Result<GroupOffsets, Problem> {
-    let with_lag = |(partition, offset): (u32, u64)| {
-        let bounds = bounds.get(partition as usize)?;
-        Some(PartitionOffset {
-            partition,
-            offset,
-            lag: bounds.end_offset.saturating_sub(offset.max(bounds.start_offset)),
-        })
-    };
-    let offsets = log.groups().offsets(topic, group).await.map_err(to_problem)?;
-    let offsets: Vec<_> = offsets.into_iter().filter_map(with_lag).collect();
-    Ok(GroupOffsets { group: group.to_owned(), lag: offsets.iter().map(|offset| offset.lag).sum(), offsets })
+    Ok(GroupOffsets::new(group, log.groups().offsets(topic, group).await.map_err(to_problem)?, bounds))
 }

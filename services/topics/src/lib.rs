@@ -21,16 +21,19 @@ mod cursor;
 mod group_expiry;
 mod groups;
 mod inbox;
+mod lag;
 mod lines;
 mod lookup;
 mod page;
 mod produce;
+mod rate;
 mod record;
+mod reset;
 mod routes;
 mod socket;
 
 use service_cli::CliCommand;
-use service_host::{ConsolePage, CustomSetting, DataKind, Host, Parts, Service, Task};
+use service_host::{CustomSetting, DataKind, Host, Parts, Service, Task};
 use service_partitions::{Log, TopicData};
 
 /// Makes the service for the binary's catalog.
@@ -72,6 +75,6 @@ impl Service for TopicsService {
             .task(Log::maintenance_task())
             .task(Task::on_every_node("deliver-inboxes", inbox::deliver_inboxes))
             .task(Task::on_every_node("maintain-groups", group_expiry::maintain_groups))
-            .page(ConsolePage::new("Topics", page::render))
+            .page(page::page())
     }
 }

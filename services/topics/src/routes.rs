@@ -1,8 +1,9 @@
 //! The routes under `/v1/topics`.
 
-use crate::{admin, consume, groups, produce, socket};
+use crate::{admin, consume, groups, produce, reset, socket};
 use serde_json::json;
 use service_host::Right::{Read, Write};
+use service_host::html::url_encode;
 use service_host::{BodyContentDoc, BodyFormats, ParameterDoc, Routes};
 
 /// The body limit of a request that produces. It holds records of the default size limit several times, also in base64.
@@ -84,4 +85,20 @@ pub(crate) fn routes() -> Routes {
             "deleteOffsets",
             "Delete a group's offsets",
         )
+        .route(
+            "POST /{topic}/groups/{group}/reset",
+            Write,
+            reset::reset_offsets,
+            "resetOffsets",
+            "Move a group to another position",
+        )
+}
+
+/// What follows `/v1/topics` in a topic's URL.
+pub(crate) fn topic_path(topic: &str) -> String {
+    format!("/{}", url_encode(topic))
+}
+
+pub(crate) fn group_path(topic: &str, group: &str) -> String {
+    format!("{}/groups/{}", topic_path(topic), url_encode(group))
 }

@@ -76,7 +76,8 @@ async fn records_keep_their_bytes_and_order(nodes: &SecuredCluster) {
     let groups = nodes.admin_json(3, "GET /v1/topics/mixed", "").await["details"]["groups"].take();
     assert_eq!((&groups[0]["group"], &groups[0]["lag"]), (&json!("a/b"), &json!(2)));
     let html = nodes.api(1).call(&format!("GET /topics?topic=mixed&partition={partition}"), "").await.text();
-    assert!(html.contains("&lt;b&gt;one") && html.contains("a/b") && !html.contains("<b>one"), "{html}");
+    assert!(html.contains("&lt;b&gt;one") && !html.contains("<b>one"), "{html}");
+    assert!(nodes.api(1).page("/topics?topic=mixed&view=groups").await.contains("a/b"));
 
     // Neither the offsets nor the readers of a deleted topic carry over to its successor.
     nodes.api(1).call("DELETE /v1/topics/mixed", "").await;
@@ -181,6 +182,9 @@ async fn scopes_limit_tokens(nodes: &SecuredCluster) {
         (&writer, "GET /v1/topics/team2/events", "", 403),
         (&writer, "GET /v1/topics/team2/groups/g", "", 403),
         (&writer, "PUT /v1/topics/team2/groups/g", commit, 403),
+        (&writer, "POST /v1/topics/team2/groups/g/reset", r#"{"to":"end"}"#, 403),
+        (&reader, "POST /v1/topics/team/groups/g/reset", r#"{"to":"end"}"#, 403),
+        (&writer, "POST /v1/topics/team/groups/g/reset", r#"{"to":"end"}"#, 200),
     ] {
         assert_eq!(nodes.api_as(1, token).send(line, body).await.status, expected, "{line}");
     }
@@ -206,6 +210,15 @@ async fn the_command_produces_and_consumes(nodes: &SecuredCluster) {
     topic("produce shell 2 --key b", 0).await;
     assert_eq!(topic("consume shell --group g --count 1 --key-separator :", 0).await, "a:1\n");
     assert_eq!(topic("consume shell --group g", 0).await, "2\n");
+    topic("group reset shell g --to 1", 0).await;
+    topic("group reset shell g --to start --dry-run", 0).await;
+    topic("group reset shell g --to 0:3", 1).await;
+    assert_eq!(topic("consume shell --group g", 0).await, "2\n");
+    topic("group delete shell g", 0).await;
+    for missing in ["show absent", "delete absent", "group show shell g", "group reset shell g --to end"] {
+        topic(missing, 3).await;
+    }
+    topic("rm absent", 1).await;
     topic("config shell --reset retention.ms --partitions 2", 0).await;
     assert!(
         topic("ls --output json", 0).await.contains(r#"{"name":"shell","partition_count":2,"config":{}}"#)

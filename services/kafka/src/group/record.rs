@@ -141,4 +141,16 @@ mod tests {
         assert_eq!(proto::encode(&record), golden);
         assert_eq!(proto::decode(golden), Ok(record));
     }
+
+    /// A reset of offsets reads from the record whether the group has members.
+    #[test]
+    fn the_log_reads_the_state() {
+        for state in [GroupState::Empty, GroupState::PreparingRebalance, GroupState::Stable] {
+            let summary = GroupSummary { state, ..GroupSummary::default() };
+            let record =
+                proto::encode(&GroupRecord { written_ms: 1 << 40, summary, ..GroupRecord::default() });
+            let has_members = service_partitions::KafkaMembership::record_has_members(&record).unwrap();
+            assert_eq!(has_members, state != GroupState::Empty);
+        }
+    }
 }

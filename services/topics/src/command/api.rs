@@ -4,16 +4,7 @@ use axum::http::Method;
 use client::Client;
 use serde::de::DeserializeOwned;
 use service_cli::Failure;
-use service_host::html::url_encode;
 use service_host::send_change;
-
-pub(super) fn topic_path(topic: &str) -> String {
-    format!("/{}", url_encode(topic))
-}
-
-pub(super) fn group_path(topic: &str, group: &str) -> String {
-    format!("{}/groups/{}", topic_path(topic), url_encode(group))
-}
 
 pub(super) async fn get_json<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
     let answer = client.get_from_any_node(&format!("/v1/topics{path}")).await?;
@@ -21,8 +12,35 @@ pub(super) async fn get_json<T: DeserializeOwned>(client: &Client, path: &str) -
         .map_err(|error| Failure::from_error(format!("cannot read the node's answer: {error}")))
 }
 
-pub(super) async fn change(client: &Client, method: Method, path: &str, body: String) -> Result<(), Failure> {
-    let if_unknown = "`flotilla topic describe` shows whether the change took effect";
+/// As [`get_json`] for a path of `topic`, which may not exist.
+pub(super) async fn get_topic_json<T: DeserializeOwned>(
+    client: &Client,
+    topic: &str,
+    path: &str,
+) -> Result<T, Failure> {
+    get_json(client, path).await.map_err(|failure| match failure {
+        Failure::NotFound => Failure::Missing(format!("the topic {} does not exist", topic.escape_debug())),
+        other => other,
+    })
+}
+
+/// Sends a change once, and returns the response.
+pub(super) async fn send(
+    client: &Client,
+    method: Method,
+    path: &str,
+    body: String,
+) -> Result<serde_json::Value, Failure> {
+    let if_unknown = "`flotilla topic show` tells whether the change took effect";
     let answer = send_change(client, (method, "topics", path), body.into_bytes(), if_unknown).await;
-    answer.map(drop).map_err(Failure::from_error)
+    answer.map_err(|error| match service_cli::escape::escape_line(error.to_string()) {
+        message if message.ends_with(if_unknown) => Failure::Unknown(message),
+        message if message.starts_with("not_found:") => Failure::Missing(message),
+        message => Failure::Failed(message),
+    })
+}
+
+/// As [`send`], for the verbs that exit with 1 after any failed change.
+pub(super) async fn change(client: &Client, method: Method, path: &str, body: String) -> Result<(), Failure> {
+    send(client, method, path, body).await.map(drop).map_err(|failure| failure.or_exit_code(1))
 }

@@ -1,8 +1,9 @@
 //! `flotilla topic consume`. With a group, it commits each page after printing it, so a record is printed at least once.
 
-use super::api::{change, get_json, group_path};
+use super::api::{change, get_json};
 use crate::groups::{GroupOffsets, OffsetCommit};
 use crate::record::{StoredRecord, to_log_record};
+use crate::routes::group_path;
 use axum::http::Method;
 use clap::Args;
 use client::Client;

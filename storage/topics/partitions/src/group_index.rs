@@ -175,6 +175,11 @@ impl GroupIndex {
             .collect())
     }
 
+    /// Whether all offsets of `group` in `topic` are [expiring ones](encode_expiring_offset).
+    pub async fn has_expiring_offsets(&self, topic: &Topic, group: &str) -> Result<bool, Error> {
+        Ok(self.read(&TopicGroup::new(topic, group)).await?.offsets.values().all(|offset| offset.expires))
+    }
+
     /// Deletes all offsets of `group` in `topic`, atomically. Returns whether it had any.
     pub async fn delete(&self, topic: &Topic, group: &str) -> Result<bool, Error> {
         self.remove(&TopicGroup::new(topic, group), topic.partitions).await

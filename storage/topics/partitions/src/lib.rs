@@ -25,7 +25,7 @@
 //! ```
 //!
 //! # What is missing
-//! Callers check permissions. This crate knows no group's members. Appends to one partition at several nodes take turns; they
+//! Callers check permissions. This crate coordinates no group. Appends to one partition at several nodes take turns; they
 //! are not forwarded to one node.
 
 mod abort_removal;
@@ -45,6 +45,7 @@ mod entry;
 mod error;
 mod group_index;
 mod group_quota;
+mod kafka_membership;
 mod keys;
 mod log;
 mod lost_shards;
@@ -70,6 +71,7 @@ pub use data_kind::{KAFKA_GROUPS, KAFKA_SPACE, TopicData, kafka_group_key};
 pub use error::Error;
 pub use group_index::{GroupIndex, encode_expiring_offset};
 pub use group_quota::{GroupCharge, GroupQuota};
+pub use kafka_membership::KafkaMembership;
 pub use keys::{SPACE, TOPICS as TOPIC_KEY_PREFIX};
 pub use log::Log;
 pub use producer::TransactionId;
