@@ -365,6 +365,12 @@ impl Bus {
         all
     }
 
+    /// Whether [`subscriber_counts`](Self::subscriber_counts) includes another node.
+    pub fn counts_subscribers_of(&self, node: NodeId) -> bool {
+        let state = self.state.lock();
+        state.feeds.values().any(|feed| feed.listener == Some(node) && state.is_counted(feed))
+    }
+
     /// Returns the local subscriber count of each topic, and the number of pattern subscriptions.
     pub fn topics(&self) -> (BTreeMap<Bytes, usize>, usize) {
         let state = self.state.lock();

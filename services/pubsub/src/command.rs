@@ -5,71 +5,224 @@ mod messages;
 use crate::overview::{TopicSummary, TopicsOverview};
 use crate::setting::{TopicRetentionSetting, validate_topic_name};
 use axum::http::Method;
+use clap::{Args, Subcommand};
 use client::Client;
 use jiff::SignedDuration;
-use service_cli::{CliCommand, CommandHelpGroup};
+use serde_json::json;
+use service_cli::arguments::{parse_bytes, parse_duration, to_millis};
+use service_cli::escape::escape_line;
+use service_cli::output::{OutputFormat, write_line};
+use service_cli::terminal::print_text;
+use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
 use service_host::html::url_encode;
-use service_host::{Command, Failure, send_change};
+use service_host::send_change;
+use service_recipes::to_json;
+use std::collections::BTreeSet;
+use std::time::Duration;
 
-const ABOUT: &str =
-    "List and configure persistent topics\n\n`TOPIC` shows one; `keep TOPIC` makes a topic persistent.";
+const EXIT_CODES: &str = "Exit codes: 0 done, 1 refused or failed, 2 wrong command line, 3 delete found no setting (show exits with 1 \
+                          for a live topic), 5 a change may have taken effect.";
 
 pub(crate) fn cli_commands() -> Vec<CliCommand> {
     vec![
         CliCommand::new("pub", CommandHelpGroup::Services, "Publish messages on a topic", messages::publish),
         CliCommand::new("sub", CommandHelpGroup::Services, "Print a topic's messages", messages::subscribe),
-        pubsub_command().into_cli("pubsub"),
+        CliCommand::new("pubsub", CommandHelpGroup::Services, "List and configure persistent topics", run),
     ]
 }
 
-pub(crate) fn pubsub_command() -> Command {
-    Command::new(ABOUT, run).option(
-        "ack-timeout",
-        "TIME",
-        "With `keep`: how long a group member may hold a message unacknowledged, as 5m; default 30s",
-    )
+/// List and configure the persistent topics of pub/sub. Without a command it lists them, and with only a topic it shows that one.
+#[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
+struct PubSubArgs {
+    #[command(flatten)]
+    nodes: NodesFlag,
+    /// Timeout for one request, including retries
+    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    timeout: Duration,
+    /// Output format
+    #[arg(long, global = true, value_enum, default_value_t)]
+    output: OutputFormat,
+    /// The option of create, which may also precede that word
+    #[arg(long, value_name = "TIME")]
+    ack_timeout: Vec<String>,
+    /// A topic to show; after `--`, also the verbs show and keep
+    #[arg(hide = true)]
+    words: Vec<String>,
+    #[command(subcommand)]
+    command: Option<PubSubCommand>,
 }
 
-async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
-    let ack_timeout = words.iter().rev().find_map(|word| word.strip_prefix("--ack-timeout="));
-    let words = words.iter().map(String::as_str).filter(|word| !word.starts_with("--ack-timeout="));
-    let overview = TopicsOverview::fetch(&client).await?;
-    match (words.collect::<Vec<_>>().as_slice(), ack_timeout) {
-        ([], None) => {
-            let is_empty = |name: &String| overview.kept.iter().all(|kept| kept.topic != *name);
-            let empty = overview.settings.iter().filter(|(name, _)| is_empty(name));
-            Ok(overview
-                .kept
-                .iter()
-                .map(format_summary)
-                .chain(empty.map(|(name, setting)| format_setting(name, setting)))
-                .collect())
+#[derive(Debug, Subcommand)]
+enum PubSubCommand {
+    /// List the persistent topics, and the settings of patterns
+    #[command(after_long_help = "Example:\n  flotilla pubsub list")]
+    List,
+    /// Show a topic's size, and the setting that applies to it
+    #[command(after_long_help = "Example:\n  flotilla pubsub show bills")]
+    Show {
+        /// The topic or pattern
+        topic: String,
+    },
+    /// Make a topic or pattern persistent, or change the named fields of its setting
+    #[command(
+        after_long_help = "Example:\n  flotilla pubsub create 'orders.*' --max-age 7d --ack-timeout 5m"
+    )]
+    Create(CreateArgs),
+    /// As create, but exits with 1 after any failure
+    #[command(hide = true)]
+    Keep(CreateArgs),
+    /// Delete the setting of a topic or pattern; stored messages stay
+    #[command(after_long_help = "Example:\n  flotilla pubsub delete 'orders.*'")]
+    Delete {
+        /// The topic or pattern
+        topic: String,
+    },
+}
+
+#[derive(Debug, Default, Args)]
+struct CreateArgs {
+    /// The topic, or a pattern such as orders.*
+    topic: String,
+    /// Retain at most this many messages
+    #[arg(long, value_name = "COUNT")]
+    max_messages: Option<u64>,
+    /// Retain at most this size, such as 100MiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    max_bytes: Option<u64>,
+    /// Retain a message for at most this long, such as 7d
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    max_age: Option<Duration>,
+    /// How long a group member may hold a message unacknowledged, such as 5m; default 30s
+    #[arg(long, value_name = "TIME")]
+    ack_timeout: Vec<String>,
+    /// Drop the fields that this command does not name
+    #[arg(long)]
+    replace: bool,
+}
+
+async fn run(
+    PubSubArgs { nodes, timeout, output, ack_timeout, words, command }: PubSubArgs,
+) -> Result<(), Failure> {
+    let mut command = match (command, Vec::from_iter(words.iter().map(String::as_str)).as_slice()) {
+        (command, []) => command.unwrap_or(PubSubCommand::List),
+        (None, [topic] | ["show", topic]) => PubSubCommand::Show { topic: topic.to_string() },
+        (None, ["keep", topic]) => {
+            PubSubCommand::Keep(CreateArgs { topic: topic.to_string(), ..CreateArgs::default() })
         }
-        (["keep", topic], _) => {
-            validate_topic_name(topic, true)?;
-            let mut setting =
-                overview.find_setting(topic).map(|(_, setting)| setting.clone()).unwrap_or_default();
-            setting.ack_timeout_ms = ack_timeout.map(parse_ms).transpose()?.or(setting.ack_timeout_ms);
-            let path = format!("/settings/{}", url_encode(topic));
-            let route = (Method::PUT, "pubsub", path.as_str());
-            send_change(&client, route, serde_json::to_vec(&setting)?, "run the command again").await?;
-            Ok(format_setting(topic, &setting))
+        _ => {
+            return Err(Failure::Usage("expected list, show TOPIC, create TOPIC or delete TOPIC".to_owned()));
         }
-        ([topic] | ["show", topic], None) => {
-            let kept = overview.kept.iter().find(|kept| kept.topic == *topic);
-            match (kept, overview.find_setting(topic)) {
-                (kept, Some((name, setting))) => {
-                    Ok(kept.map(format_summary).unwrap_or_default() + &format_setting(name, setting))
-                }
-                (Some(kept), None) if kept.partitions.is_some() => Ok(format_summary(kept)),
-                (Some(kept), None) => Ok(format_summary(kept) + "the topic is live: it has no setting\n"),
-                (None, None) => {
-                    Err(format!("{topic} is not kept; `flotilla pubsub` lists the topics that are").into())
-                }
-            }
-        }
-        _ => Err("expected no argument, TOPIC, or keep TOPIC [--ack-timeout TIME]".into()),
+    };
+    if let PubSubCommand::Create(args) | PubSubCommand::Keep(args) = &mut command {
+        args.ack_timeout.splice(..0, ack_timeout);
+    } else if !ack_timeout.is_empty() {
+        return Err(Failure::Usage("--ack-timeout is an option of `flotilla pubsub create`".to_owned()));
     }
+    let client = &nodes.connect_with_timeout(timeout).await?;
+    let overview = &TopicsOverview::fetch(client).await.map_err(Failure::from_error)?;
+    match command {
+        PubSubCommand::List => list(overview, output),
+        PubSubCommand::Show { topic } => show(overview, &topic, output),
+        PubSubCommand::Create(args) => create(client, overview, args, output).await,
+        PubSubCommand::Keep(args) => {
+            create(client, overview, args, output).await.map_err(|failure| failure.or_exit_code(1))
+        }
+        PubSubCommand::Delete { topic } if overview.settings.contains_key(&topic) => {
+            change_setting(client, Method::DELETE, &topic, String::new()).await
+        }
+        PubSubCommand::Delete { topic } => {
+            Err(Failure::Missing(format!("{} has no setting of its own", escape_line(topic))))
+        }
+    }
+}
+
+fn list(overview: &TopicsOverview, output: OutputFormat) -> Result<(), Failure> {
+    let stored = BTreeSet::from_iter(overview.kept.iter().map(|kept| &kept.topic));
+    let mut empty = overview.settings.iter().filter(|(name, _)| !stored.contains(name));
+    if output == OutputFormat::Text {
+        let settings = empty.map(|(name, setting)| format_setting(name, setting));
+        return print_text(&String::from_iter(overview.kept.iter().map(format_summary).chain(settings)));
+    }
+    overview
+        .kept
+        .iter()
+        .try_for_each(|kept| print_json(&kept.topic, Some(kept), overview.find_setting(&kept.topic)))?;
+    empty.try_for_each(|(name, setting)| print_json(name, None, Some((name, setting))))
+}
+
+fn show(overview: &TopicsOverview, topic: &str, output: OutputFormat) -> Result<(), Failure> {
+    let (kept, setting) =
+        (overview.kept.iter().find(|kept| kept.topic == topic), overview.find_setting(topic));
+    let summary = kept.map(format_summary).unwrap_or_default();
+    match (kept, setting) {
+        (None, None) => Err(Failure::from_error(format!(
+            "{topic} is not kept; `flotilla pubsub list` lists the topics that are"
+        ))),
+        _ if output == OutputFormat::Json => print_json(topic, kept, setting),
+        (_, Some((name, setting))) => print_text(&(summary + &format_setting(name, setting))),
+        (Some(kept), None) if kept.partitions.is_some() => print_text(&summary),
+        (Some(_), None) => print_text(&(summary + "the topic is live: it has no setting\n")),
+    }
+}
+
+async fn create(
+    client: &Client,
+    overview: &TopicsOverview,
+    args: CreateArgs,
+    output: OutputFormat,
+) -> Result<(), Failure> {
+    let topic = &args.topic;
+    validate_topic_name(topic, true).map_err(Failure::from_error)?;
+    let earlier = overview
+        .find_setting(topic)
+        .filter(|_| !args.replace)
+        .map(|(_, setting)| setting.clone())
+        .unwrap_or_default();
+    let ack_timeout_ms =
+        args.ack_timeout.last().map(|time| parse_ms(time)).transpose().map_err(Failure::from_error)?;
+    let setting = TopicRetentionSetting {
+        count_max: args.max_messages.or(earlier.count_max),
+        bytes_max: args.max_bytes.or(earlier.bytes_max),
+        age_ms_max: args.max_age.map(to_millis).or(earlier.age_ms_max),
+        ack_timeout_ms: ack_timeout_ms.or(earlier.ack_timeout_ms),
+    };
+    change_setting(client, Method::PUT, topic, to_json(&setting)).await?;
+    match output {
+        OutputFormat::Text => print_text(&format_setting(topic, &setting)),
+        OutputFormat::Json => print_json(topic, None, Some((topic, &setting))),
+    }
+}
+
+async fn change_setting(client: &Client, method: Method, topic: &str, body: String) -> Result<(), Failure> {
+    send(client, method, &format!("/settings/{}", url_encode(topic)), body, "run the command again").await
+}
+
+/// Sends a change once. `path` follows `/v1/pubsub`.
+async fn send(
+    client: &Client,
+    method: Method,
+    path: &str,
+    body: String,
+    if_unknown: &str,
+) -> Result<(), Failure> {
+    let answer = send_change(client, (method, "pubsub", path), body.into_bytes(), if_unknown).await;
+    answer.map(drop).map_err(|error| match escape_line(error.to_string()) {
+        message if message.ends_with(if_unknown) => Failure::Unknown(message),
+        message => Failure::Failed(message),
+    })
+}
+
+/// `setting_of` names the topic or pattern whose setting applies.
+fn print_json(
+    topic: &str,
+    kept: Option<&TopicSummary>,
+    setting: Option<(&String, &TopicRetentionSetting)>,
+) -> Result<(), Failure> {
+    let mut line = kept.map_or_else(|| json!({"topic": topic}), |kept| json!(kept));
+    let (name, setting) = setting.unzip();
+    (line["setting_of"], line["setting"]) = (json!(name), json!(setting));
+    Ok(write_line(&line.to_string())?)
 }
 
 fn format_summary(TopicSummary { topic, messages, bytes, partitions }: &TopicSummary) -> String {
@@ -92,5 +245,6 @@ fn format_setting(name: &str, setting: &TopicRetentionSetting) -> String {
 fn parse_ms(time: &str) -> Result<u64, String> {
     let duration = time.parse().map(SignedDuration::from_secs).or_else(|_| time.parse());
     let ms = duration.ok().and_then(|duration| u64::try_from(duration.as_millis()).ok());
-    ms.ok_or_else(|| format!("--ack-timeout takes a time such as 90s, 5m or 1h: {time}"))
+    ms.or_else(|| parse_duration(time).ok().map(to_millis))
+        .ok_or_else(|| format!("--ack-timeout takes a time such as 90s, 5m or 1h: {time}"))
 }

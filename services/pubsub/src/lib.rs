@@ -41,8 +41,8 @@ mod window;
 
 use service_cli::CliCommand;
 use service_host::{
-    Command, ConsolePage, DataKind, Host, Listener, Parts, RequiredSpace, RestorePlan, Right, Service,
-    Settings, Task, with_state,
+    ConnectHint, DataKind, Host, Listener, Parts, RequiredSpace, RestorePlan, Right, Service, Settings, Task,
+    with_state,
 };
 use std::sync::Arc;
 use topics::TopicBroker;
@@ -81,22 +81,22 @@ impl Service for PubSubService {
         settings
     }
 
-    fn command(&self) -> Option<Command> {
-        Some(command::pubsub_command())
-    }
-
     fn commands(&self) -> Vec<CliCommand> {
         command::cli_commands()
     }
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         let why = "it holds the retention of persistent topics, whose messages are in the partitioned log; \
-                   `flotilla topic rm` deletes a topic";
+                   `flotilla topic delete` deletes a topic";
         vec![Box::new(RequiredSpace::new("subscriptions", self.name(), why))]
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
         Some(Box::new(restore::PubSubRestorePlan::new(self.name())))
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("lines", "Pub/sub", |at| at.send_line("PUB example hello"))]
     }
 
     fn parts(&self, host: &Host) -> Parts {
@@ -120,6 +120,6 @@ impl Service for PubSubService {
             .task(writes)
             .task(sweep)
             .task(Task::on_one_node("trim", trim))
-            .page(ConsolePage::new("Pub/sub", page::render_topics_page))
+            .page(page::page(&topics))
     }
 }

@@ -3,6 +3,7 @@
 //! A topic that pub/sub has created is its *own*: the settings decide whether it is persistent and what it retains. Any other topic is
 //! always persistent.
 
+mod backlog;
 mod group;
 mod keys;
 mod restore;

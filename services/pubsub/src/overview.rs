@@ -1,4 +1,4 @@
-//! The response to `GET /v1/pubsub`, which the console and the command line also read.
+//! The response to `GET /v1/pubsub`, which the command line also reads.
 
 use crate::setting::{TopicRetentionSetting, find_applicable_setting};
 use client::Client;

@@ -1,29 +1,139 @@
-//! Topics in the console.
+//! The Pub/sub tab of the console's Topics page. It shows what the log does not know: live topics, subscribers, retained messages
+//! and retention settings. The size and the records of a persistent topic are on the Topics page.
 
-use crate::overview::{TopicSummary, TopicsOverview};
+mod actions;
+mod live;
+
+use crate::setting::TopicRetentionSetting;
+use crate::topics::TopicBroker;
 use maud::html;
-use serde_json::json;
-use service_host::html::render_table;
-use service_host::{ConsolePageRequest, Failure, Host, Markup};
+use service_cli::escape::escape_line;
+use service_cli::terminal::{format_bytes, format_duration_ms};
+use service_host::html::{Listing, Tone, badge, live_region, render_table, url_encode};
+use service_host::{
+    Caller, ConsolePage, ConsolePageRequest, Failure, Markup, NavGroup, Right, SearchHit, SearchRequest,
+    SearchResults,
+};
+use std::sync::{Arc, Weak};
 
-/// `/pubsub` in the console.
-pub(crate) async fn render_topics_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
-    let TopicsOverview { kept, settings } =
-        TopicsOverview::fetch(host.client()).await?.visible_to(&request.caller);
+const PATH: &str = "/topics/pubsub";
+
+pub(crate) fn page(broker: &Arc<TopicBroker>) -> ConsolePage {
+    // The broker holds the host, which owns the page.
+    let (for_page, for_search) = (Arc::downgrade(broker), Arc::downgrade(broker));
+    ConsolePage::new("Pub/sub", move |_, request| render(for_page.clone(), request))
+        .count_scans("pubsub listings")
+        .in_group(NavGroup::Messaging)
+        .tab_of("topics")
+        .with_search(move |_, request| search(for_search.clone(), request))
+}
+
+async fn render(broker: Weak<TopicBroker>, request: ConsolePageRequest) -> Result<Markup, Failure> {
+    let broker = broker.upgrade().ok_or("the node is stopping")?;
+    let (caller, listing) = (&request.caller, Listing::new(PATH, &request));
+    let live = live::render_live_topics(&broker, caller, listing).await?;
+    let consumers = render_consumers(&broker, caller, listing).await?;
+    let settings = render_settings(&broker, caller, listing).await?;
     Ok(html! {
-        @if settings.is_empty() && kept.iter().all(|kept| kept.partitions.is_none()) {
-            p.soft { "All topics are live. " code { "PUT /v1/pubsub/settings/{topic}" } " makes a topic persistent." }
+        div.toolbar { (listing.filter_form("Filter topics")) (actions::publish(caller)) (actions::set_retention(caller)) }
+        (live_region("live-topics", live))
+        (live_region("consumers", consumers))
+        (live_region("retention", settings))
+    })
+}
+
+async fn search(broker: Weak<TopicBroker>, request: SearchRequest) -> Result<SearchResults, Failure> {
+    let broker = broker.upgrade().ok_or("the node is stopping")?;
+    let (topics, omission) = live::list_live_topics(&broker, &request.caller).await?;
+    let names = topics
+        .into_iter()
+        .map(|topic| topic.name)
+        .filter(|name| request.matches(name) && !is_in_log(&broker, name));
+    let hits =
+        names.map(|name| SearchHit::new("live topic", &name, format!("{PATH}?filter={}", url_encode(&name))));
+    let mut results = SearchResults::from_iter(hits.take(request.limit));
+    results.omission = omission;
+    Ok(results)
+}
+
+async fn render_consumers(
+    broker: &TopicBroker,
+    caller: &Caller,
+    listing: Listing<'_>,
+) -> Result<Markup, Failure> {
+    let (all, is_truncated) = broker.store.logs.list_consumers(caller).await?;
+    let (consumers, pager) = listing.select(all, |consumer| &consumer.partition.topic.name);
+    let backlogs = broker.store.logs.read_backlogs(&consumers).await;
+    let rows = html! {
+        @for (consumer, backlog) in consumers.iter().zip(backlogs) {
+            @let partition = &consumer.partition;
+            tr {
+                td { span.bytes { (escape_line(&consumer.name)) } @if consumer.is_group { " " span.small.soft { "group" } } }
+                td { @match backlog {
+                    None => (badge(Tone::Neutral, "unknown")),
+                    Some(0) => (badge(Tone::Good, "caught up")),
+                    Some(_) => (badge(Tone::Active, "behind")),
+                } }
+                td { (render_name(broker, &partition.topic.name)) @if partition.topic.partitions > 1 { "/" (partition.index) } }
+                td.number { @if let Some(backlog) = backlog { (backlog) } }
+                td.number { @if consumer.is_group { (consumer.pending) } }
+            }
         }
-        @if !kept.is_empty() {
-            (render_table("Persistent topics", &["topic", "messages", "bytes"], html! {
-                @for TopicSummary { topic, messages, bytes, .. } in &kept {
-                    tr { td { (topic) } td { (messages) } td { @if let Some(bytes) = bytes { (bytes) } } }
-                }
-            }))
+    };
+    Ok(html! {
+        @if !consumers.is_empty() {
+            h2 { "Named subscribers and groups" }
+            (render_table("Named subscribers and groups", &["name", "state", "topic", "lag", "in flight"], rows))
+            (pager)
         }
+        @if is_truncated { p.below { "There are too many subscribers and pending messages to list all." } }
+    })
+}
+
+async fn render_settings(
+    broker: &TopicBroker,
+    caller: &Caller,
+    listing: Listing<'_>,
+) -> Result<Markup, Failure> {
+    let mut all = broker.settings.all_settings().await?;
+    all.retain(|name, _| caller.may_access_topic(Right::Read, name).is_ok());
+    let (settings, pager) = listing.select(Vec::from_iter(all), |(name, _)| name);
+    let rows = html! {
+        @for (name, setting) in &settings {
+            tr data-name=(name) {
+                td { (render_name(broker, name)) }
+                td { (format_limits(setting)) }
+                td { (format_duration_ms(setting.ack_timeout_ms())) }
+                td { (actions::delete_setting(caller, name)) }
+            }
+        }
+    };
+    Ok(html! {
         @if !settings.is_empty() {
             h2 { "Retention settings" }
-            ul { @for (name, setting) in &settings { li { code { (name) } " " (json!(setting)) } } }
+            (render_table("Retention settings", &["topic or pattern", "retains", "ack timeout", ""], rows))
+            (pager)
         }
     })
+}
+
+fn format_limits(setting: &TopicRetentionSetting) -> String {
+    let count = setting.count_max.map(|count| format!("{count} messages"));
+    let limits = [count, setting.bytes_max.map(format_bytes), setting.age_ms_max.map(format_duration_ms)];
+    match Vec::from_iter(limits.into_iter().flatten()).as_slice() {
+        [] => "no limit".to_owned(),
+        limits => format!("at most {}", limits.join(", ")),
+    }
+}
+
+/// A topic's name, which links to its records if it has any.
+fn render_name(broker: &TopicBroker, name: &str) -> Markup {
+    match is_in_log(broker, name) {
+        true => html! { a.bytes href={ "/topics?topic=" (url_encode(name)) } { (name) } },
+        false => html! { span.bytes { (escape_line(name)) } },
+    }
+}
+
+fn is_in_log(broker: &TopicBroker, name: &str) -> bool {
+    broker.store.logs.catalog.get_possibly_stale(name).is_some()
 }

@@ -31,7 +31,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 pub(crate) struct TopicStore {
     settings: Arc<TopicSettingCache>,
-    logs: Arc<LogStore>,
+    pub(crate) logs: Arc<LogStore>,
     streams: LegacyStreams,
 }
 

@@ -63,8 +63,13 @@ pub(crate) struct PublishRequest {
     pub(crate) retain: bool,
 }
 
-fn retained_message_key(topic: &str) -> String {
+pub(crate) fn retained_message_key(topic: &str) -> String {
     format!("last:{{{topic}}}")
+}
+
+/// The topic of a [`retained_message_key`].
+pub(crate) fn parse_retained_message_key(key: &[u8]) -> Option<String> {
+    Some(str::from_utf8(key).ok()?.strip_prefix("last:{")?.strip_suffix('}')?.to_owned())
 }
 
 impl TopicBroker {

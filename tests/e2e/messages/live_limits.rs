@@ -81,7 +81,7 @@ async fn scopes_hold_over_http(node: &PubsubTestNode, shop: &str) {
     ] {
         assert_eq!(api.send(line, "").await.status, 403, "{line}");
     }
-    for listing in ["/v1/pubsub", "/pubsub"] {
+    for listing in ["/v1/pubsub", "/topics/pubsub"] {
         assert!(node.secured.api(1).page(listing).await.contains("hr.kept"));
         assert!(!node.secured.api_as(1, shop).page(listing).await.contains("hr.kept"));
     }

@@ -272,4 +272,10 @@ async fn the_acknowledgement_timeout_is_a_setting() {
     assert_eq!(setting().await, Some(json!({"count_max": 9, "ack_timeout_ms": 1000})));
     nodes.keep("jobs.a", json!({})).await;
     eventually("the timeout is gone", async || (setting().await? == json!({})).then_some(())).await;
+
+    assert_eq!(pubsub(&["--ack-timeout", "2s", "create", "jobs.a", "--max-age", "1m"]).await.code(), Some(0));
+    assert_eq!(setting().await, Some(json!({"age_ms_max": 60_000, "ack_timeout_ms": 2000})));
+    for code in [0, 3] {
+        assert_eq!(pubsub(&["delete", "jobs.a"]).await.code(), Some(code));
+    }
 }

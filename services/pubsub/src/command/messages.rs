@@ -1,28 +1,44 @@
 //! `flotilla pub` and `flotilla sub`: topics on the command line.
 
+use axum::http::Method;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
-use client::MessageOrLoss;
+use client::{Message, MessageOrLoss};
 use common::text::TextLines;
-use service_cli::output::{escape_field, write_bytes, write_stderr};
+use serde_json::json;
+use service_cli::arguments::parse_timeout;
+use service_cli::output::{OutputFormat, escape_field, write_bytes, write_line, write_stderr};
 use service_cli::{Failure, NodesFlag};
+use service_host::html::url_encode;
 use std::io::stdin;
+use std::time::Duration;
 
 /// Far above what a node accepts.
 const LINE_BYTES_MAX: usize = 16 << 20;
 
 /// Publish a message to a topic, or one message per line of standard input.
 #[derive(Debug, Args)]
+#[command(after_long_help = "Example:\n  flotilla pub orders.new 'two tins of paint'")]
 pub(super) struct PubArgs {
     /// The topic, such as orders.new, or one of its partitions: orders/2
     topic: String,
     /// The message [default: each line of the standard input]
     message: Option<String>,
+    /// Also retain the message for later subscribers, in place of the previous one
+    #[arg(long, requires = "message")]
+    retain: bool,
+    /// Timeout for one request, including retries
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_timeout)]
+    timeout: Duration,
     #[command(flatten)]
     nodes: NodesFlag,
 }
 
 /// Print the messages of a topic, one per line.
 #[derive(Debug, Args)]
+#[command(
+    after_long_help = "Examples:\n  flotilla sub 'orders.*'\n  flotilla sub bills --name clerk --from 1"
+)]
 pub(super) struct SubArgs {
     /// The topic, one partition (orders/2), or a pattern (orders.*, orders.>)
     topic: String,
@@ -41,13 +57,23 @@ pub(super) struct SubArgs {
     /// Exit after this many messages
     #[arg(long, value_name = "COUNT")]
     count: Option<u64>,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    output: OutputFormat,
+    /// Timeout for one request, including retries
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_timeout)]
+    timeout: Duration,
     #[command(flatten)]
     nodes: NodesFlag,
 }
 
 pub(super) async fn publish(args: PubArgs) -> Result<(), Failure> {
-    let client = args.nodes.connect().await?;
+    let client = args.nodes.connect_with_timeout(args.timeout).await?;
     if let Some(message) = args.message {
+        if args.retain {
+            let path = format!("/topics/{}?keep", url_encode(&args.topic));
+            return super::send(&client, Method::POST, &path, message, "the message may be published").await;
+        }
         return Ok(client.publish(&args.topic, message.as_bytes(), None).await.map(drop)?);
     }
     let failed = |error| {
@@ -64,7 +90,7 @@ pub(super) async fn publish(args: PubArgs) -> Result<(), Failure> {
 }
 
 pub(super) async fn subscribe(args: SubArgs) -> Result<(), Failure> {
-    let client = args.nodes.connect().await?;
+    let client = args.nodes.connect_with_timeout(args.timeout).await?;
     let mut subscription = client.subscribe(&args.topic);
     if let Some(group) = &args.group {
         subscription = subscription.group(group);
@@ -95,11 +121,23 @@ pub(super) async fn subscribe(args: SubArgs) -> Result<(), Failure> {
             }
             _ => continue,
         };
-        write_bytes(&[&escape_field(&message.payload)[..], b"\n"].concat())?;
+        match args.output {
+            OutputFormat::Text => write_bytes(&[&escape_field(&message.payload)[..], b"\n"].concat())?,
+            OutputFormat::Json => write_line(&format_json(&message))?,
+        }
         if message.number.is_some() && (args.name.is_some() || args.group.is_some()) {
             subscription.done(&message).await?;
         }
         left -= 1;
     }
     Ok(())
+}
+
+/// As in the HTTP API, the payload is in `data`, or in `b64` if it is not UTF-8.
+fn format_json(Message { topic, payload, reply, number, .. }: &Message) -> String {
+    let (field, text) = match str::from_utf8(payload) {
+        Ok(text) => ("data", text.to_owned()),
+        Err(_) => ("b64", BASE64_STANDARD.encode(payload)),
+    };
+    json!({"topic": topic, "number": number, "reply": reply, field: text}).to_string()
 }

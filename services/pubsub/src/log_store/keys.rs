@@ -14,7 +14,7 @@
 use service_partitions::Partition;
 
 pub(super) const GROUPS: &str = "groups/";
-const POSITIONS: &str = "positions/";
+pub(super) const POSITIONS: &str = "positions/";
 const RETENTION: &str = "retention/";
 pub(super) const PREFIXES: [&str; 3] = [GROUPS, POSITIONS, RETENTION];
 
