@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { dev, servers } from "./cluster.js";
-import { HANGS_MS, open } from "./page.js";
+import { HANGS_MS, audit, open } from "./page.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -52,6 +52,23 @@ test("people talk at different nodes, and text stays text", { timeout: HANGS_MS 
   await bob.page.getByRole("button", { name: "Rooms and people" }).click();
   await bob.page.getByRole("button", { name: "@ann" }).click();
   await bob.page.getByText("for you alone").waitFor();
+
+  // A name with a space is refused as a whole, in the form and as a command.
+  const rooms = () => ann.page.locator("#rooms button").allTextContents();
+  await ann.page.getByLabel("Another room").fill("my room!");
+  await ann.page.keyboard.press("Enter");
+  await ann.page.getByRole("alert").getByText(/without spaces.*my room!/).waitFor();
+  assert.equal(await ann.page.getByLabel("Another room").inputValue(), "my room!");
+  await audit(ann.page, "chat");
+  await ann.page.getByLabel("Another room").fill("my-room!");
+  await ann.page.keyboard.press("Enter");
+  await ann.page.getByRole("heading", { name: "my-room!" }).waitFor();
+  await say(ann.page, "/join your room");
+  await ann.page.getByRole("status").getByText(/without spaces.*your room/).waitFor();
+  assert.deepEqual(await rooms(), ["lobby", "@bob", "my-room!"]);
+
+  await ann.page.getByRole("link", { name: "Console" }).click();
+  await ann.page.waitForURL(`${cluster.url(1)}/`);
   assert.deepEqual([...ann.faults, ...bob.faults], []);
 });
 

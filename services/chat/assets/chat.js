@@ -15,6 +15,8 @@ const store = {
 };
 
 const others = document.body.dataset.nodes.split(" ").filter((node) => node && node !== location.host);
+// Tells a join that the user asked for from those that follow a reconnect.
+const JOIN_ID = "join";
 const rooms = new Map();
 const unsent = new Map();
 let current = "lobby";
@@ -81,7 +83,7 @@ function onMessage(message) {
   if (message.number !== undefined && message.kind) return onEvent(message);
   if (message.here) { room(message.here).people = message.people; return drawPeople(); }
   if (message.typing) return typing(message);
-  if (message.joined) { room(message.joined).topic = message.topic; return drawHead(); }
+  if (message.joined) return onJoined(message);
   if (message.history) return onHistory(message);
   if (message.found) return onSearchResults(message);
   if (message.private) {
@@ -93,6 +95,22 @@ function onMessage(message) {
   if (message.banned) { rooms.delete(message.banned); remember(); show("lobby"); }
   if (message.said !== undefined && message.id) unsent.delete(message.id);
   if (message.error) onError(message);
+}
+
+// A room is listed only when the node has accepted its name.
+function join(name) {
+  $("join-error").textContent = "";
+  const command = { do: "join", room: name, after: rooms.get(name)?.last ?? undefined, id: JOIN_ID };
+  unsent.set(JOIN_ID, { command });
+  send(command);
+}
+
+function onJoined({ joined, topic, id }) {
+  room(joined).topic = topic;
+  if (id !== JOIN_ID) return drawHead();
+  unsent.delete(id);
+  $("join").reset();
+  show(joined);
 }
 
 function onError({ error, id }) {
@@ -116,7 +134,7 @@ function onError({ error, id }) {
     if (command.do === "say" && !$("say").text.value) $("say").text.value = command.text;
     drawMessages();
   }
-  $("status").textContent = text;
+  $(id === JOIN_ID && $("join").room.value ? "join-error" : "status").textContent = text;
 }
 
 function welcome(message) {
@@ -352,8 +370,8 @@ function speak(text) {
   if (!name) say({ do: "say", room: current, text });
   else if (name === "msg" && more) say({ do: "tell", who, text: more });
   else if (["me", "topic"].includes(name)) say({ do: name, room: current, text: rest });
-  else if (["mute", "unmute", "ban", "unban"].includes(name)) send({ do: name, room: current, who });
-  else if (name === "join" && who) { room(who); send({ do: "join", room: who }); show(who); }
+  else if (["mute", "unmute", "ban", "unban"].includes(name)) send({ do: name, room: current, who: rest });
+  else if (name === "join" && rest) join(rest);
   else if (name === "leave") { send({ do: "leave", room: current }); rooms.delete(current); show("lobby"); }
   else $("status").textContent = "There are /me, /topic, /msg, /join, /leave, /mute, /unmute, /ban and /unban.";
 }
@@ -391,9 +409,7 @@ $("say").text.oninput = ({ target }) => {
 };
 $("join").onsubmit = (event) => {
   event.preventDefault();
-  const name = event.target.room.value.trim();
-  event.target.reset();
-  speak(`/join ${name}`);
+  join(event.target.room.value.trim());
 };
 $("search").onsubmit = (event) => {
   event.preventDefault();

@@ -23,8 +23,8 @@ mod socket;
 
 use rooms::RoomStore;
 use service_host::{
-    ConsolePage, DataKind, Host, Listener, Parts, RequiredSpace, Right, Routes, Service, Settings, Task,
-    with_state,
+    ConnectHint, ConsolePage, DataKind, Host, Listener, NavGroup, Parts, RequiredSpace, Right, Routes,
+    Service, Settings, Task, with_state,
 };
 use std::sync::Arc;
 
@@ -67,6 +67,10 @@ impl Service for ChatService {
         vec![Box::new(RequiredSpace::new("rooms", self.name(), why))]
     }
 
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("lines", "Chat", |at| at.send_line("guest"))]
+    }
+
     fn parts(&self, host: &Host) -> Parts {
         let rooms = Arc::new(RoomStore::new(host));
         let follow = with_state(&rooms, async |rooms, _| Err(rooms.presence.sync_mirror().await.into()));
@@ -101,6 +105,6 @@ impl Service for ChatService {
             .task(Task::on_every_node("presence", be_there).survive_pauses())
             .task(writes)
             .task(sweep)
-            .page(ConsolePage::new("Chat", page::render_console_link))
+            .page(ConsolePage::new("Chat", page::render_console_link).in_group(NavGroup::Messaging))
     }
 }

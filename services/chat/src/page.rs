@@ -33,6 +33,7 @@ pub(crate) async fn serve_page(State(host): State<Host>) -> Response {
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'{others}; \
          base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
+    let console_link = html! { a.console href="./" { "← Console" } };
     let page = html! {
         (DOCTYPE)
         html lang="en" {
@@ -53,14 +54,17 @@ pub(crate) async fn serve_page(State(host): State<Host>) -> Response {
                     input #nick name="nick" required maxlength="30" autocomplete="nickname" autocapitalize="none" spellcheck="false";
                     button { "Come in" }
                     p.trouble role="alert" {}
+                    (console_link)
                 }
                 div #chat hidden {
                     nav #side aria-label="Rooms" {
+                        (console_link)
                         ul #rooms {}
                         form #join {
                             input name="room" placeholder="Another room" aria-label="Another room" required maxlength="30" autocapitalize="none";
                             button { "Join" }
                         }
+                        p #join-error .trouble role="alert" {}
                         h2 { "Here" }
                         ul #people {}
                     }
@@ -72,7 +76,7 @@ pub(crate) async fn serve_page(State(host): State<Host>) -> Response {
                                 input name="text" type="search" placeholder="Search" aria-label="Search this room";
                             }
                         }
-                        ol #messages tabindex="0" role="log" aria-label="Messages" {}
+                        ol #messages tabindex="0" aria-live="polite" aria-label="Messages" {}
                         button #newest type="button" hidden { "Newest messages" }
                         p #status role="status" {}
                         form #say {
