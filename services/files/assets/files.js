@@ -1,4 +1,4 @@
-// The console's Files page: uploads files with tus, and deletes files. Names reach the page only as text.
+// The console's Files page: uploads files with tus. Names reach the page only as text.
 
 // How many files upload at once.
 const PARALLEL_MAX = 3;
@@ -18,7 +18,6 @@ const status = document.getElementById("files-status");
 // The uploads that wait for their turn, and those that run.
 const queue = [];
 const running = new Set();
-let latestRefresh = 0;
 
 class Refusal extends Error {
   constructor(code, body) {
@@ -29,6 +28,11 @@ class Refusal extends Error {
   // After a 409 the node reports another offset.
   get isTransient() {
     return [0, 408, 409, 429, 500, 502, 503, 504].includes(this.code);
+  }
+
+  // The name or the size is wrong, so resuming cannot help.
+  get isFinal() {
+    return [400, 413].includes(this.code);
   }
 }
 
@@ -66,6 +70,14 @@ function unlessMissing(error) {
 
 const base64 = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)));
 const fileUrl = (path) => new URL(path.split("/").map(encodeURIComponent).join("/"), FILES);
+
+// Lists one key, because a refused HEAD has no body that could say why.
+async function exists(path, signal) {
+  const [bucket, ...key] = path.split("/");
+  const url = `${fileUrl(bucket)}?${new URLSearchParams({ prefix: key.join("/"), limit: 1 })}`;
+  const listed = await send("GET", url, { signal }).catch(unlessMissing);
+  return listed !== null && JSON.parse(listed.responseText).files[0]?.path === path;
+}
 
 // The URLs of unfinished uploads outlive the page, so that choosing a file again resumes it. A browser may deny storage.
 function remember(key, url) {
@@ -144,6 +156,7 @@ class Upload {
         if (this.offset > offsetBefore) failures = 0;
         if (!error.isTransient || failures === RETRY_DELAYS_MS.length) {
           status.textContent = `${this.path} failed: ${error.message}`;
+          this.action.hidden = error.isFinal === true;
           return this.pause(`Failed: ${error.message}`);
         }
         this.state.textContent = `Retrying: ${error.message}`;
@@ -153,9 +166,11 @@ class Upload {
   }
 
   async attempt(signal) {
-    const head = this.url && (await send("HEAD", this.url, { signal }).catch(unlessMissing));
+    // As a POST, so that a refusal has a body.
+    const asHead = { "X-HTTP-Method-Override": "HEAD" };
+    const head = this.url && (await send("POST", this.url, { headers: asHead, signal }).catch(unlessMissing));
     if (!head) {
-      if (!this.mayReplace && (await send("HEAD", fileUrl(this.path), { signal }).catch(unlessMissing))) return this.askToReplace();
+      if (!this.mayReplace && (await exists(this.path, signal))) return this.askToReplace();
       const headers = { "Upload-Length": this.file.size, "Upload-Metadata": `path ${base64(this.path)}` };
       const created = await send("POST", TUS, { headers, signal });
       this.url = new URL(created.getResponseHeader("Location"), TUS).href;
@@ -201,7 +216,6 @@ function startQueued() {
     upload.run(signal).finally(() => {
       running.delete(signal);
       startQueued();
-      if (queue.length === 0) refreshListing();
     });
   }
 }
@@ -221,61 +235,29 @@ async function uploadEntry(entry, target) {
   }
 }
 
-// The node renders the listing, as it does when the page loads.
-async function refreshListing() {
-  const refresh = ++latestRefresh;
-  const page = await fetch(location.href).then((response) => response.text(), () => "");
-  const listing = new DOMParser().parseFromString(page, "text/html").getElementById("files-listing");
-  if (listing && refresh === latestRefresh) document.getElementById("files-listing").replaceChildren(...listing.childNodes);
-}
-
-picker?.addEventListener("change", () => {
+picker.addEventListener("change", () => {
   if (folder.reportValidity()) for (const file of picker.files) upload(file, file.name, folder.value);
   picker.value = "";
 });
 
 // The whole page takes a drop: a near miss would otherwise open the file and end the running uploads.
-if (dropZone) {
-  addEventListener("dragover", (event) => {
-    if (!event.dataTransfer.types.includes("Files")) return;
-    event.preventDefault();
-    dropZone.classList.add("over");
-  });
-  addEventListener("dragleave", () => dropZone.classList.remove("over"));
-  addEventListener("drop", (event) => {
-    if (!event.dataTransfer.types.includes("Files")) return;
-    event.preventDefault();
-    dropZone.classList.remove("over");
-    if (!folder.reportValidity()) return;
-    for (const item of event.dataTransfer.items) {
-      const [entry, file] = [item.webkitGetAsEntry(), item.getAsFile()];
-      const onError = (error) => (status.textContent = `${entry.name} cannot be read: ${error.message}`);
-      if (entry?.isDirectory) uploadEntry(entry, folder.value).catch(onError);
-      else if (file) upload(file, file.name, folder.value);
-    }
-  });
-}
-
-document.addEventListener("submit", async (event) => {
-  const { deletes } = event.target.dataset;
-  if (deletes === undefined) return;
+addEventListener("dragover", (event) => {
+  if (!event.dataTransfer.types.includes("Files")) return;
   event.preventDefault();
-  try {
-    await send("DELETE", event.target.action).catch(unlessMissing);
-    // A name without a slash is the bucket that this page shows.
-    if (!deletes.includes("/")) return location.assign(location.pathname);
-    await refreshListing();
-    status.textContent = `Deleted ${deletes}.`;
-    document.getElementById("files-listing").focus();
-  } catch (error) {
-    status.textContent = `${deletes} was not deleted: ${error.message}`;
-  }
+  dropZone.classList.add("over");
 });
-
-document.addEventListener("reset", ({ target }) => {
-  const question = target.closest("details");
-  question?.removeAttribute("open");
-  question?.querySelector("summary").focus();
+addEventListener("dragleave", () => dropZone.classList.remove("over"));
+addEventListener("drop", (event) => {
+  if (!event.dataTransfer.types.includes("Files")) return;
+  event.preventDefault();
+  dropZone.classList.remove("over");
+  if (!folder.reportValidity()) return;
+  for (const item of event.dataTransfer.items) {
+    const [entry, file] = [item.webkitGetAsEntry(), item.getAsFile()];
+    const onError = (error) => (status.textContent = `${entry.name} cannot be read: ${error.message}`);
+    if (entry?.isDirectory) uploadEntry(entry, folder.value).catch(onError);
+    else if (file) upload(file, file.name, folder.value);
+  }
 });
 
 addEventListener("beforeunload", (event) => {

@@ -1,18 +1,38 @@
-//! Lists buckets and their files, and deletes empty buckets. A caller sees only what its token covers.
+//! Lists, creates and deletes buckets, and lists their files. A caller sees only what its token covers.
 
 use crate::file::file_info;
 use crate::wire::{BucketInfo, BucketList, FileList, LIST_LIMIT_MAX, ListQuery};
 use axum::extract::{Path, Query, State};
 use axum::response::NoContent;
 use axum::{Extension, Json};
-use service_host::{Caller, Host, Problem, Right};
-use service_objects::{Bucket, ListRequest, Objects, check_bucket_name};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use service_host::{Caller, Host, JsonBody, Problem, Right};
+use service_objects::{Bucket, Error, ListRequest, Objects, check_bucket_name};
+
+/// A bucket to create.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewBucket {
+    /// 3 to 63 lowercase letters, digits, dots and hyphens.
+    pub(crate) name: String,
+}
+
+pub(crate) async fn create(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    JsonBody(request): JsonBody<NewBucket>,
+) -> Result<Json<BucketInfo>, Problem> {
+    caller.may_create_file(&request.name)?;
+    let Bucket { name, created_ms, .. } = Objects::of(&host)?.create_bucket(&request.name).await?;
+    Ok(Json(BucketInfo { name, created_ms }))
+}
 
 pub(crate) async fn list_buckets(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<BucketList>, Problem> {
-    Ok(Json(BucketList { buckets: visible_buckets(&host, &caller, "", usize::MAX).await? }))
+    Ok(Json(BucketList { buckets: visible_buckets(&Objects::of(&host)?, &caller).await? }))
 }
 
 pub(crate) async fn list_files(
@@ -34,17 +54,12 @@ pub(crate) async fn delete(
     Ok(NoContent)
 }
 
-/// Returns the first `limit` buckets after the name `after` that `caller` may see.
-pub(crate) async fn visible_buckets(
-    host: &Host,
-    caller: &Caller,
-    after: &str,
-    limit: usize,
-) -> Result<Vec<BucketInfo>, Problem> {
+/// Returns the buckets that `caller` may see. The node's memory budget bounds the list.
+pub(crate) async fn visible_buckets(objects: &Objects, caller: &Caller) -> Result<Vec<BucketInfo>, Error> {
     let if_visible = |Bucket { name, created_ms, .. }| {
         caller.may_see_bucket(&name).is_ok().then_some(BucketInfo { name, created_ms })
     };
-    Ok(Objects::of(host)?.find_buckets(after, limit, if_visible).await?)
+    objects.find_buckets("", usize::MAX, if_visible).await
 }
 
 /// Returns one page of a bucket, if `caller` may read every file with the query's prefix.

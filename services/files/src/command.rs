@@ -6,6 +6,7 @@
 mod api;
 mod code;
 mod connection;
+mod create;
 mod digest;
 mod download;
 mod error;
@@ -15,6 +16,8 @@ mod partial_file;
 mod remote_path;
 mod remove;
 mod report;
+mod share;
+mod show;
 mod sources;
 mod transfer;
 mod upload;
@@ -84,14 +87,41 @@ enum FileCommand {
   flotilla file get docs/src.tar - | tar x\n\n{EXIT_CODES}"))]
     Get(download::GetArgs),
     /// List buckets, or the files in a bucket or folder
-    Ls(list::ListArgs),
+    #[command(visible_alias = "ls")]
+    #[command(after_long_help = format!("Examples:
+  flotilla file list
+  flotilla file list --recursive docs/2026\n\n{EXIT_CODES}"))]
+    List(list::ListArgs),
+    /// Show a file's size and checksums, or count the files and bytes of a bucket or folder
+    #[command(after_long_help = format!("Examples:
+  flotilla file show docs/report.pdf
+  flotilla file show docs\n\n{EXIT_CODES}"))]
+    Show(show::ShowArgs),
+    /// Create an empty bucket
+    #[command(after_long_help = format!("Example:
+  flotilla file create docs\n\n{EXIT_CODES}"))]
+    Create(create::CreateArgs),
     /// Delete files, folders and buckets
-    Rm(remove::RemoveArgs),
+    #[command(visible_alias = "rm")]
+    #[command(after_long_help = format!("Examples:
+  flotilla file delete docs/report.pdf
+  flotilla file delete --recursive docs\n\n{EXIT_CODES}"))]
+    Delete(remove::RemoveArgs),
+    /// Print a link that reads a file without a token
+    ///
+    /// The link works at every node, until it expires or the token that made it is revoked.
+    #[command(after_long_help = format!("Example:
+  flotilla file share docs/report.pdf --ttl 2h\n\n{EXIT_CODES}"))]
+    Share(share::ShareArgs),
     /// Store files for `receive` on another machine, and print their code
     ///
     /// The files expire after 24 hours. Anyone who may list the bucket `transfers` can read them without the code.
+    #[command(after_long_help = format!("Example:
+  flotilla file send photos\n\n{EXIT_CODES}"))]
     Send(transfer::SendArgs),
     /// Fetch the files of a `send`, then delete them from the cluster
+    #[command(after_long_help = format!("Example:
+  flotilla file receive fox-owl-frog-tiger-wolf-swan inbox\n\n{EXIT_CODES}"))]
     Receive(transfer::ReceiveArgs),
 }
 
@@ -141,8 +171,11 @@ async fn run(args: FileArgs) -> Result<(), Failure> {
     match args.command {
         FileCommand::Put(args) => upload::put(context, args).await,
         FileCommand::Get(args) => download::get(context, args).await,
-        FileCommand::Ls(args) => list::list(context, args).await,
-        FileCommand::Rm(args) => remove::remove(context, args).await,
+        FileCommand::List(args) => list::list(context, args).await,
+        FileCommand::Show(args) => show::show(context, args).await,
+        FileCommand::Create(args) => create::create(context, args).await,
+        FileCommand::Share(args) => share::share(context, args).await,
+        FileCommand::Delete(args) => remove::remove(context, args).await,
         FileCommand::Send(args) => transfer::send(context, args).await,
         FileCommand::Receive(args) => transfer::receive(context, args).await,
     }

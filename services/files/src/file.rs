@@ -71,7 +71,7 @@ pub(crate) async fn put(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, Problem> {
-    caller.may_create_file(&format!("{}/{}", url.bucket, url.key))?;
+    caller.may_create_file(&url.path())?;
     let objects = objects_for(&host, &caller)?.with_holder(Some(&holder));
     let path = ObjectPath::new(&url.bucket, &url.key)?;
     let mut body = BodyReader::new(&headers, body, u64::MAX)?;
@@ -154,8 +154,13 @@ pub(crate) async fn delete(
 }
 
 impl FileUrl {
+    /// `BUCKET/KEY`.
+    pub(crate) fn path(&self) -> String {
+        format!("{}/{}", self.bucket, self.key)
+    }
+
     fn authorize(&self, caller: &Caller, needs: Right) -> Result<ObjectPath, Problem> {
-        caller.may_access_file(needs, &format!("{}/{}", self.bucket, self.key))?;
+        caller.may_access_file(needs, &self.path())?;
         Ok(ObjectPath::new(&self.bucket, &self.key)?)
     }
 }

@@ -17,6 +17,7 @@
 //! - The node sends no CORS headers, so a browser's tus client must reach it through the page's own origin.
 //! - tus's concatenation copies the bytes, and its extensions `checksum-trailer` and `concatenation-unfinished` are absent.
 
+mod archive;
 mod bucket;
 mod command;
 mod compat;
@@ -27,13 +28,15 @@ mod page;
 mod parallel;
 mod request;
 mod routes;
+mod share;
 #[cfg(test)]
 mod testing;
 mod tus;
+mod usage;
 pub mod wire;
 
 use service_cli::CliCommand;
-use service_host::{ConsolePage, CustomSetting, DataKind, Host, Parts, Service, Task};
+use service_host::{CustomSetting, DataKind, Host, Parts, Service, Task};
 use service_objects::{FileData, Objects};
 
 /// Makes the service for the binary's catalog.
@@ -73,6 +76,6 @@ impl Service for Files {
             .routes(routes::routes())
             .task(Objects::sweeper_task())
             .task(Task::on_every_node("expire-transfers", expiry::expire_transfers))
-            .page(ConsolePage::new("Files", page::render))
+            .page(page::console_page())
     }
 }

@@ -25,7 +25,7 @@ pub(crate) fn guess(path: &str) -> &'static str {
 /// Returns the headers that describe the file at `path` to a browser. Its writer chose `stored_type`.
 pub(crate) fn download_headers(path: &str, stored_type: Option<&str>) -> [(HeaderName, HeaderValue); 4] {
     let stored_type = stored_type.unwrap_or_else(|| guess(path));
-    let essence = stored_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    let essence = essence(stored_type);
     // Browsers take the last type of a list, so a comma could hide another type.
     let is_code = essence.contains("script") || essence == "text/css" || stored_type.contains(',');
     let served_type = HeaderValue::from_str(stored_type).ok().filter(|_| !is_code);
@@ -41,6 +41,17 @@ pub(crate) fn download_headers(path: &str, stored_type: Option<&str>) -> [(Heade
         (CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'")),
         (X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     ]
+}
+
+/// Whether browsers show this type in an `img` element, where not even SVG runs scripts.
+pub(crate) fn is_image(content_type: &str) -> bool {
+    let essence = essence(content_type);
+    essence == "image/svg+xml" || (essence.starts_with("image/") && PASSIVE_TYPES.contains(&essence.as_str()))
+}
+
+/// The type without its parameters, in lowercase.
+fn essence(content_type: &str) -> String {
+    content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }
 
 fn file_name(path: &str) -> &str {

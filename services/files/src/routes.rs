@@ -5,7 +5,7 @@
 
 use crate::file::FileUrl;
 use crate::wire::{FileInfo, PartInfo, PartQuery};
-use crate::{bucket, file, page, parallel, tus};
+use crate::{archive, bucket, file, page, parallel, share, tus};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
@@ -36,11 +36,44 @@ const DISK_FULL: ResponseDoc = ResponseDoc::problem(507, "The disks have no room
 pub(crate) fn routes() -> Routes {
     let routes = Routes::new()
         .route("GET /", Read, bucket::list_buckets, "listBuckets", "List the buckets")
+        .route("POST /", Write, bucket::create, "createBucket", "Create a bucket")
+        .with_success_status(201)
+        .extend_route_doc(|doc| doc.with_responses(&[ResponseDoc::problem(409, "The bucket exists.")]))
+        .admit_add_only()
         .route("GET /{bucket}", Read, bucket::list_files, "list", "List the files of a bucket")
         .route("DELETE /{bucket}", Write, bucket::delete, "deleteBucket", "Delete an empty bucket")
-        .route("GET /-/files.js", Read, page::script, "getScript", "The script of the console's page")
+        .route(
+            "GET /-/archive",
+            Read,
+            archive::download,
+            "getArchive",
+            "Read files and folders as a ZIP archive",
+        )
+        .route("GET /-/files.js", Read, page::upload_script, "getScript", "The console's script for uploads")
+        .with_response_doc(BodyContentDoc::text("text/javascript"))
+        .route(
+            "GET /-/selection.js",
+            Read,
+            page::selection_script,
+            "getSelectionScript",
+            "The console's script for selected files",
+        )
         .with_response_doc(BodyContentDoc::text("text/javascript"));
-    with_tus_routes(with_parallel_routes(with_file_routes(routes)))
+    with_tus_routes(with_parallel_routes(with_link_routes(with_file_routes(routes))))
+}
+
+fn with_link_routes(routes: Routes) -> Routes {
+    let no_key = ResponseDoc::problem(409, "The cluster has no signing key.");
+    let download = RouteDoc::new("getShared", "Read a file through a share link")
+        .with_path_type::<FileUrl>()
+        .with_query_type::<share::LinkQuery>()
+        .with_responses(&[ResponseDoc::problem(403, "The link is invalid or has expired.")]);
+    routes
+        .route("POST /-/links", Read, share::create, "createLink", "Sign a share link for a file")
+        .extend_route_doc(|doc| doc.with_responses(&[no_key]))
+        .get(&format!("/-/links{FILE}"), Read, share::download)
+        .extend_route_doc(|_| download)
+        .open()
 }
 
 fn with_file_routes(routes: Routes) -> Routes {

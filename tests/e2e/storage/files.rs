@@ -1,6 +1,7 @@
 //! `/v1/files` on one cluster that requires tokens: whole files, parallel writers, tus and scopes.
 
 mod api;
+mod links;
 mod tus;
 
 use crate::support::{Reply, SecuredCluster, ShapeExt, Shell, until};
@@ -32,6 +33,7 @@ async fn files_are_written_and_read_at_any_node() {
         scopes_confine_a_token(&cluster, &one),
         an_append_token_only_adds(&cluster, &one),
         transfers_expire(&one),
+        links::links_follow_their_token(&cluster),
         tus::bad_requests_change_nothing(&one),
         tus::the_newest_request_wins(&one, &two, &data),
         tus::head_completes_a_full_upload(&one, &two, &data[..1 << 20]),

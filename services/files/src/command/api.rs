@@ -3,10 +3,13 @@
 use super::connection::{FailoverClient, Request, RequestBody};
 use super::error::Error;
 use super::remote_path::RemotePath;
+use crate::bucket::NewBucket;
+use crate::share::{LINKS_URL, NewShareLink, ShareLink};
 use crate::wire::{self, BucketInfo, BucketList, FileInfo, FileList, NewUpload, Sha256Digest, UploadInfo};
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt, stream};
 use reqwest::{Method, StatusCode};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use service_cli::Failure;
 use std::ops::Range;
@@ -113,16 +116,33 @@ impl FilesApi {
         self.delete_if_present(file_request(Method::DELETE, path)?).await
     }
 
+    /// Returns `false` if the bucket existed. It looks first, because a retry after a lost reply conflicts with its own bucket.
+    pub(super) async fn create_bucket(&self, name: &str) -> Result<bool, Error> {
+        match self.connection.send(&Request::new(Method::GET, wire::bucket_url(name) + "?limit=1")).await {
+            Err(error) if error.has_status(StatusCode::NOT_FOUND) => {}
+            listed => return listed.map(|_| false),
+        }
+        match self.connection.send(&post_json(wire::ROOT_URL, &NewBucket { name: name.to_owned() })).await {
+            Err(error) if !error.has_status(StatusCode::CONFLICT) => Err(error),
+            _ => Ok(true),
+        }
+    }
+
+    /// Returns a link whose URL is absolute.
+    pub(super) async fn share(&self, file: &NewShareLink) -> Result<ShareLink, Error> {
+        let request = post_json(LINKS_URL, file);
+        let (reply, origin) = self.connection.send_with_origin(&request).await?;
+        let link: ShareLink = parse_reply(&request, &reply)?;
+        Ok(ShareLink { url: origin + &link.url, ..link })
+    }
+
     pub(super) async fn delete_bucket(&self, bucket: &str) -> Result<(), Error> {
         self.delete_if_present(Request::new(Method::DELETE, wire::bucket_url(bucket))).await
     }
 
     /// Creates the upload, or returns the one that has its name.
     pub(super) async fn open_upload(&self, upload: &NewUpload) -> Result<UploadInfo, Error> {
-        let body =
-            RequestBody::Memory(serde_json::to_vec(upload).expect("strings and numbers serialize").into());
-        let headers = vec![("content-type", "application/json".to_owned())];
-        self.json(Request { headers, body, ..Request::new(Method::POST, wire::UPLOADS_URL.to_owned()) }).await
+        self.json(post_json(wire::UPLOADS_URL, upload)).await
     }
 
     pub(super) async fn put_part(
@@ -171,10 +191,20 @@ impl FilesApi {
     }
 
     async fn json<T: DeserializeOwned>(&self, request: Request) -> Result<T, Error> {
-        serde_json::from_slice(&self.connection.send(&request).await?).map_err(|error| {
-            Error::Fatal(Failure::from_error(format!("the reply to {} is malformed: {error}", request.url)))
-        })
+        parse_reply(&request, &self.connection.send(&request).await?)
     }
+}
+
+fn post_json(url: &str, body: &impl Serialize) -> Request {
+    let body = RequestBody::Memory(serde_json::to_vec(body).expect("strings and numbers serialize").into());
+    let headers = vec![("content-type", "application/json".to_owned())];
+    Request { headers, body, ..Request::new(Method::POST, url.to_owned()) }
+}
+
+fn parse_reply<T: DeserializeOwned>(request: &Request, reply: &[u8]) -> Result<T, Error> {
+    serde_json::from_slice(reply).map_err(|error| {
+        Error::Fatal(Failure::from_error(format!("the reply to {} is malformed: {error}", request.url)))
+    })
 }
 
 fn list_url(prefix: &RemotePath) -> String {

@@ -104,12 +104,17 @@ impl FailoverClient {
 
     /// Returns the body of a successful reply. Gives up once every node has failed and the timeout has passed.
     pub(super) async fn send(&self, request: &Request) -> Result<Bytes, Error> {
+        Ok(self.send_with_origin(request).await?.0)
+    }
+
+    /// As [`send`](Self::send), and also returns the scheme and address of the node that replied.
+    pub(super) async fn send_with_origin(&self, request: &Request) -> Result<(Bytes, String), Error> {
         let policy = RetryPolicy::lasting(self.timeout);
         let policy = if self.has_connected { policy } else { policy.unless(|round| round.all(Unreachable)) };
         let is_unreadable = &AtomicBool::new(false);
         let attempt = |node| async move {
             match self.attempt(node, request).await {
-                Ok(body) => Ok(Ok(body)),
+                Ok(body) => Ok(Ok((body, self.credentials.url(node, "")))),
                 Err(AttemptError::Final(error)) => Ok(Err(error)),
                 Err(AttemptError::Unreachable(cause)) => Err(Unreachable.because(cause)),
                 Err(AttemptError::Unavailable(cause)) => Err(Unavailable.because(cause)),

@@ -1,4 +1,4 @@
-//! `flotilla file ls`. It prints page by page, so a listing of any length needs little memory.
+//! `flotilla file list`. It prints page by page, so a listing of any length needs little memory.
 
 use super::CommandContext;
 use super::api::ListDepth;
@@ -92,7 +92,7 @@ impl<'a> ListRow<'a> {
         format!("{time:<20}  {size:>10}  {}", escape_line(self.path))
     }
 
-    /// Unlike the other commands, `ls` stops when its reader has gone.
+    /// Unlike the other commands, `list` stops when its reader has gone.
     fn print(&self, context: &CommandContext) -> Result<(), Failure> {
         Ok(context.report.format.write_text_or_json(self.text(), &self.json)?)
     }

@@ -1,4 +1,4 @@
-//! `flotilla file rm`.
+//! `flotilla file delete`.
 
 use super::api::ListDepth;
 use super::error::{Error, not_found};

@@ -18,7 +18,7 @@
 //! | staging | `stage`, `stage_stream` | `staging.rs` |
 //! | writes | `put`, `put_bytes`, `copy`, `set_attributes`, `delete` | `write.rs` |
 //! | reads | `get`, `download`, `read`, `read_all` | `read.rs` |
-//! | listings | `list`, `list_uploads` | `listing.rs` |
+//! | listings | `list`, `list_uploads`, `visit_paths` | `listing.rs` |
 //! | uploads | `create_upload`, `upload`, `set_upload_size`, `abort_upload` | `upload_lifecycle.rs` |
 //! | parts | `put_part`, `put_part_at`, `parts` | `parts.rs` |
 //! | completion | `complete_parts`, `complete`, `concatenate` | `completion.rs` |

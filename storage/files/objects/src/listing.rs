@@ -104,6 +104,23 @@ impl Objects {
         Ok(try_join(self.bucket(bucket), listing).await?.1)
     }
 
+    /// Calls `visit` with the `BUCKET/KEY` of the first `limit` objects of all buckets. Returns whether there are no others.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub async fn visit_paths(&self, mut limit: usize, mut visit: impl FnMut(String)) -> Result<bool, Error> {
+        let _memory = self.reserve(ReservationPurpose::Listing, SCAN_COST_BYTES).await?;
+        let mut scan = self.client.scan(Range { page_bytes: PAGE_BYTES, ..Range::prefix(keys::OBJECTS) });
+        while let Some(page) = scan.next_page().await? {
+            for record in page.records.iter().take(limit) {
+                visit(keys::unescape(&record.key[keys::OBJECTS.len()..]));
+            }
+            let Some(rest) = limit.checked_sub(page.records.len()) else { return Ok(false) };
+            limit = rest;
+        }
+        Ok(true)
+    }
+
     /// Lists open uploads of all kinds. The numbered uploads of one key are in the order of their creation. With `after_id`,
     /// the page starts with the later uploads of the key [`ListRequest::after`]: pass the last entry's id if its key is
     /// [`Listing::next`].
