@@ -11,14 +11,17 @@
 //! A host can also show a folder of the cluster's files, `files://BUCKET/FOLDER/`. Such a site has no manifest and changes file
 //! by file.
 
+mod blob_uploader;
 mod blobs;
 mod body;
 mod cluster_files;
 mod cluster_folder;
+mod command;
 mod compat;
 mod conditions;
 mod content_type;
 mod egress;
+mod error;
 mod folder;
 mod forwarding;
 mod garbage;
@@ -31,8 +34,10 @@ mod proxy;
 mod public_folders;
 mod publish;
 mod redirects;
+mod reports;
 mod request_path;
 mod response;
+mod routes;
 mod routing;
 mod rule_file;
 mod rules;
@@ -43,23 +48,25 @@ mod sites;
 mod target;
 #[cfg(test)]
 mod tests;
+mod traffic;
+mod upload;
 mod versions;
 mod walk;
 mod warnings;
 
-use axum::Json;
-use axum::extract::State;
 use body::ConnectionMemory;
+use client::Client;
 use egress::{EgressPolicy, PrivateOriginAllowlist};
 use proxy::Proxy;
-use publish::SitePublisher;
 use serve::{ConnectionPeer, SiteSource, WebConnection};
+use service_cli::CliCommand;
 use service_host::{
-    Command, Connection, ConsolePage, CustomSetting, Failure, Host, Listener, OperationMetrics, Parts,
-    Problem, Right, Routes, Service, Settings, Task, with_state,
+    ConnectHint, Connection, CustomSetting, Failure, Host, Listener, OperationMetrics, Parts, Right, Service,
+    Settings, Task, with_state,
 };
 use sites::SiteCache;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use tokio::io::AsyncReadExt;
 
@@ -69,6 +76,15 @@ pub use compat::*;
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
     WebService
+}
+
+/// Publishes `folder` as `flotilla web publish` does: for `hosts`, or for every host if there is none. It reads the folder on the
+/// calling thread, and returns the text that the command prints.
+///
+/// # Errors
+/// If the folder cannot be read, a host's name is invalid, or the cluster refuses.
+pub async fn publish_folder(client: &Client, folder: &Path, hosts: &[String]) -> Result<String, Failure> {
+    Ok(publish::publish_as_client(client, folder, hosts).await?.to_string())
 }
 
 /// The service.
@@ -102,18 +118,16 @@ impl Service for WebService {
         Settings::listening("127.0.0.1:8081")
     }
 
-    fn command(&self) -> Option<Command> {
-        let command = Command::new(page::ABOUT, page::run_command);
-        let command = command.option(
-            "host",
-            "NAME",
-            "The host that shows the site; may be given several times [default: all]",
-        );
-        Some(command.alone(page::serve_folder))
+    fn commands(&self) -> Vec<CliCommand> {
+        vec![command::command()]
     }
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
         vec![PROXY_ALLOW]
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("http", "Web server", |at| at.curl("/"))]
     }
 
     fn parts(&self, host: &Host) -> Parts {
@@ -127,34 +141,20 @@ impl Service for WebService {
         let follow =
             with_state(&sites, async |sites, host| Err(sites.watch_sites(&host.space()).await.into()));
         let keep = with_state(&sites, async |sites, _| sites.reload_on_change().await);
-        let (source, counted) = (SiteSource::Cluster(sites.clone()), answered.clone());
+        let source = SiteSource::Cluster(sites.clone());
         let listener = Listener::tcp("http", Right::Read, move |host, connection| {
             let memory = ConnectionMemory::new(host.memory(), connection.holder().clone());
-            serve_connection(source.clone(), proxy.clone(), counted.clone(), memory, connection)
+            serve_connection(source.clone(), proxy.clone(), answered.clone(), memory, connection)
         });
         Parts::new()
-            .routes(
-                Routes::new()
-                    .route("GET /", Right::Read, list_sites, "listSites", "List the published sites")
-                    .route(
-                        "POST /folders",
-                        Right::Write,
-                        public_folders::allow_folder,
-                        "allowFolder",
-                        "Allow sites to show a folder of files",
-                    ),
-            )
+            .routes(routes::routes(&sites))
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("sites", keep))
             .task(Task::on_one_node("garbage", garbage::run_gc_loop))
             .listener(listener.for_the_public().serve_while_cut_off())
             .ready_when(move || loading.is_loaded())
-            .page(ConsolePage::new("Web", move |_, _| page::render_page(sites.clone(), answered.clone())))
+            .page(page::console_page(&sites))
     }
-}
-
-async fn list_sites(State(host): State<Host>) -> Result<Json<Vec<publish::SiteSummary>>, Problem> {
-    Ok(Json(SitePublisher::new(host.space()).list_sites().await?))
 }
 
 async fn serve_connection(

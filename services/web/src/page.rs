@@ -1,147 +1,130 @@
-//! The console page and the `flotilla web` command.
+//! The console's Web page: `/web` lists the sites, and `/web?site=HOST` shows one. `assets/publish.js` uploads a folder.
 
-use crate::body::ConnectionMemory;
-use crate::egress::{EgressPolicy, PrivateOriginAllowlist};
-use crate::folder::FolderSite;
-use crate::proxy::Proxy;
-use crate::publish::{SitePublisher, SiteSummary};
-use crate::serve::{ConnectionPeer, SiteSource, WebConnection};
-use crate::sites::{ANY, SiteCache, SiteRecord};
-use crate::warnings::BoundedWarnings;
-use client::Client;
-use futures_util::future::BoxFuture;
-use maud::html;
-use service_host::{Failure, LinePrinter, Markup, ensure_service_space};
-use service_host::{OperationMetrics, html::render_table};
-use std::path::Path;
+mod details;
+
+use crate::blob_uploader::IN_MEMORY_BYTES_MAX;
+use crate::reports::SiteVersion;
+use crate::sites::{ANY, SITE_KEYS, SiteCache, SiteStatus};
+use crate::traffic::ClusterTraffic;
+use axum::http::HeaderName;
+use axum::http::header::CONTENT_TYPE;
+use maud::{Markup, html};
+use service_host::html::{
+    Listing, Tone, badge, copyable, empty_state, live_region, render_table, url_encode,
+};
+use service_host::{
+    Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, NavGroup, Right, SearchHit,
+    SearchRequest, SearchResults,
+};
+use std::future::ready;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
 
-pub(crate) const ABOUT: &str = "Publish and list web sites\n\n`publish FOLDER`, `back HOST` and `remove HOST` change a site; \
-                                `serve FOLDER` serves it from this machine. `publish files://BUCKET/FOLDER` shows \
-                                a folder of the cluster's files and follows its changes.";
+const INTRODUCTION: &str =
+    "Every node serves the static sites that you publish, and keeps their last versions for a rollback.";
 
-/// The default address for serving a folder.
-const LISTEN: &str = "127.0.0.1:8000";
-
-/// The connection limit and connection lifetime when serving a folder.
-const CONNECTIONS_MAX: usize = 1_024;
-const CONNECTION_LIFETIME: Duration = Duration::from_secs(3_600);
-
-/// `flotilla web`, `flotilla web publish ./site --host example.test`, and so on.
-pub(crate) async fn run_command(client: Client, words: Vec<String>) -> Result<String, Failure> {
-    let (hosts, words): (Vec<&str>, Vec<&str>) =
-        words.iter().map(String::as_str).partition(|word| word.starts_with("--host="));
-    let mut hosts: Vec<String> = hosts.iter().map(|host| host["--host=".len()..].to_owned()).collect();
-    if hosts.is_empty() {
-        hosts.push(ANY.to_owned());
-    }
-    let publisher = SitePublisher::new(client.space(crate::SPACE));
-    match *words {
-        [] => {
-            let line = |SiteSummary { host, version, files, bytes, folder }| {
-                let content = folder.unwrap_or_else(|| format!("{files} files  {bytes} bytes"));
-                format!("{host}  version {version}  {content}\n")
-            };
-            Ok(publisher.list_sites().await?.into_iter().map(line).collect())
-        }
-        ["publish", folder] => {
-            ensure_service_space(&client, crate::SPACE).await?;
-            publisher.publish(Path::new(folder), &hosts).await
-        }
-        ["back"] => publisher.roll_back(&hosts[0], None).await,
-        ["back", host] => publisher.roll_back(host, None).await,
-        ["back", host, version] => {
-            let version = version.parse().map_err(|_| format!("a version is a number, not {version}"))?;
-            publisher.roll_back(host, Some(version)).await
-        }
-        ["remove", host] => publisher.remove_site(host).await,
-        _ => {
-            Err("say nothing, publish FOLDER, back HOST [VERSION], remove HOST, or serve FOLDER [ADDRESS]"
-                .into())
-        }
-    }
+pub(crate) fn console_page(sites: &Arc<SiteCache>) -> ConsolePage {
+    let (rendered, searched, checked) = (sites.clone(), sites.clone(), sites.clone());
+    ConsolePage::new("Web", move |host, request| render(rendered.clone(), host, request))
+        .in_group(NavGroup::Traffic)
+        .with_search(move |_, request| ready(Ok(search(&searched, &request))))
+        .with_problems(move |_, _| ready(Ok(problems(&checked))))
 }
 
-/// `flotilla web serve ./site` needs no cluster.
-pub(crate) fn serve_folder(
-    words: &[String],
-    print_line: LinePrinter,
-) -> Option<BoxFuture<'static, Result<String, Failure>>> {
-    let (folder, listen) = match words {
-        [word, folder] if word == "serve" => (folder.clone(), LISTEN.to_owned()),
-        [word, folder, listen] if word == "serve" => (folder.clone(), listen.clone()),
-        _ => return None,
+pub(crate) async fn script() -> ([(HeaderName, &'static str); 1], String) {
+    ([(CONTENT_TYPE, "text/javascript; charset=utf-8")], include_str!("../assets/publish.js").to_owned())
+}
+
+fn search(sites: &SiteCache, request: &SearchRequest) -> SearchResults {
+    let hosts = sites.hosts_with_versions().into_keys().filter(|host| request.matches(host));
+    hosts.take(request.limit).map(|host| SearchHit::new("site", &host, site_url(&host))).collect()
+}
+
+fn problems(sites: &SiteCache) -> Vec<HealthProblem> {
+    let problem = |(host, reason): (String, String)| {
+        HealthProblem::new(Tone::Critical, format!("Site {host} cannot be loaded: {reason}"), site_url(&host))
     };
-    Some(Box::pin(async move {
-        let mut warnings = BoundedWarnings::default();
-        let source = SiteSource::Folder(Arc::new(FolderSite::open(Path::new(&folder), &mut warnings)?));
-        warnings.to_string().lines().for_each(|warning| print_line(warning));
-        let listener = TcpListener::bind(&listen)
-            .await
-            .map_err(|error| format!("cannot listen on {listen}: {error}"))?;
-        print_line(&format!("{folder} is at http://{}/", listener.local_addr()?));
-        // On loopback only local users can connect, and they can reach this machine's other ports anyway.
-        let is_local = listener.local_addr()?.ip().is_loopback();
-        let allow = if is_local {
-            PrivateOriginAllowlist::loopback_allowlist()
-        } else {
-            PrivateOriginAllowlist::default()
-        };
-        let proxy = Arc::new(Proxy::new(EgressPolicy::new(allow, None)));
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-        loop {
-            let place = places.clone().acquire_owned().await?;
-            let Ok((stream, address)) = listener.accept().await else {
-                // The system cannot accept another connection.
-                sleep(Duration::from_millis(100)).await;
-                continue;
-            };
-            let (source, proxy) = (source.clone(), proxy.clone());
-            let peer = ConnectionPeer { address: address.ip(), is_encrypted: false };
-            tokio::spawn(async move {
-                let answered = OperationMetrics::default();
-                // Limit the lifetime, because browsers keep idle connections open.
-                match timeout(
-                    CONNECTION_LIFETIME,
-                    WebConnection::new(&source, &proxy, &answered, stream, peer, ConnectionMemory::default())
-                        .run(),
-                )
-                .await
-                {
-                    Ok(Ok(())) => {}
-                    Ok(Err(error)) => tracing::debug!(%error, "client disconnected"),
-                    Err(_) => tracing::debug!("connection reached its maximum lifetime"),
-                }
-                drop(place);
-            });
-        }
-    }))
+    sites.load_failures().into_iter().map(problem).collect()
 }
 
-/// `/web` in the console.
-pub(crate) async fn render_page(
-    sites: Arc<SiteCache>,
-    answered: OperationMetrics,
-) -> Result<Markup, Failure> {
-    let hosts = sites.hosts_with_versions();
+async fn render(sites: Arc<SiteCache>, host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
+    if let Some(name) = request.query.get("site") {
+        return details::render(&sites, &host, &request.caller, name).await;
+    }
+    let listing = Listing::new("/web", &request);
+    let content = render_sites(&sites, &host, listing).await?;
     Ok(html! {
-        @if hosts.is_empty() {
-            p.soft { "No site is published. " code { "flotilla web publish ./site" } " publishes one." }
-        } @else {
-            (render_table("Published sites", &["host", "version", "files", "bytes"], html! {
-                @for (host, (version, SiteRecord { files, bytes, folder, .. })) in &hosts {
-                    tr {
-                        td { (host) } td { (version) }
-                        @if let Some(folder) = folder { td colspan="2" { (folder) } }
-                        @else { td { (files) } td { (bytes) } }
-                    }
-                }
-            }))
-            p.soft { "This node has answered " (answered.requests()) " requests since it started." }
-        }
+        (render_publisher(&request.caller, ANY))
+        div.toolbar { (listing.filter_form("Filter sites")) }
+        (live_region("sites", content))
     })
+}
+
+async fn render_sites(sites: &SiteCache, host: &Host, listing: Listing<'_>) -> Result<Markup, Failure> {
+    let published = Vec::from_iter(sites.hosts_with_versions());
+    if published.is_empty() {
+        return Ok(match sites.is_loaded() {
+            true => empty_state(INTRODUCTION, copyable("flotilla web publish ./site")),
+            false => html! { p.soft { "This node has not read the list of sites yet." } },
+        });
+    }
+    let (shown, pager) = listing.select(published, |(name, _)| name);
+    let traffic = ClusterTraffic::collect(host.client(), &host.nodes().await?, None).await;
+    let rows = html! {
+        @for (name, (version, record)) in shown {
+            @let counts = traffic.of_site(&name);
+            tr data-name=(name) {
+                td { a.bytes href=(site_url(&name)) { (site_title(&name)) } }
+                td { (render_status(&sites.status(&name, version))) }
+                td.number { (version) }
+                td { (SiteVersion::new(version, record).describe_content()) }
+                td.number { (counts.requests) }
+                td.number { (counts.not_found) }
+            }
+        }
+    };
+    let table = render_table("Sites", &["host", "state", "version", "content", "requests", "404s"], rows);
+    Ok(html! { (table) (pager) (render_traffic_scope(&traffic)) })
+}
+
+fn render_status(status: &SiteStatus) -> Markup {
+    match status {
+        SiteStatus::Serving => badge(Tone::Good, "serving"),
+        SiteStatus::Loading => badge(Tone::Active, "loading"),
+        SiteStatus::Failed(_) => badge(Tone::Critical, "failed"),
+    }
+}
+
+fn render_traffic_scope(traffic: &ClusterTraffic) -> Markup {
+    html! {
+        p.below { "Requests are those of all nodes, since each node started." }
+        @for node in &traffic.omitted_nodes { p.below { (badge(Tone::Warning, "not counted")) " " (node) } }
+    }
+}
+
+fn render_publisher(caller: &Caller, host: &str) -> Markup {
+    html! {
+        @if caller.may(Right::Write, SITE_KEYS).is_ok() {
+            div.drop.scripted #web-drop data-file-bytes-max=(IN_MEMORY_BYTES_MAX) {
+                div.asks {
+                    div.grows {
+                        label for="web-host" { "Publish for host" }
+                        input #web-host value=(host) required spellcheck="false" autocomplete="off" autocapitalize="off";
+                    }
+                    div { label for="web-picker" { "Choose a folder" } input #web-picker type="file" webkitdirectory; }
+                }
+                p.below { "Or drop the site's folder here. The host " code { (ANY) } " stands for all hosts without a site." }
+            }
+            p.below #web-status role="status" {}
+            pre.output #web-warnings tabindex="0" role="region" aria-label="Warnings" hidden {}
+            script type="module" src="/v1/web/publish.js" {}
+        }
+    }
+}
+
+fn site_title(host: &str) -> &str {
+    if host == ANY { "* (any host)" } else { host }
+}
+
+fn site_url(host: &str) -> String {
+    format!("/web?site={}", url_encode(host))
 }

@@ -1,7 +1,7 @@
 //! Which folders of the cluster's files may be served as sites.
 //!
 //! Any token that may publish can store any site record, and nodes read files with their own rights. So a record's word is not
-//! enough: a node serves a folder only if a key in a protected space says that it is public. Only the route here writes that key,
+//! enough: a node serves a folder only if a key in a protected space says that it is public. Only this module writes that key,
 //! after it has checked that its caller may read the folder.
 
 use crate::blobs::CachedBlobReader;
@@ -41,6 +41,25 @@ pub(crate) struct PublicFolderResponse {
     pub(crate) warnings: String,
 }
 
+/// Whose permission makes a folder public.
+#[derive(Clone, Copy)]
+pub(crate) enum FolderAuthorizer<'a> {
+    /// A command, which asks a node with its client's token.
+    Remote(&'a Client),
+    /// The caller of a route. The node's own client would be allowed every folder.
+    Local(&'a Host, &'a Caller),
+}
+
+impl FolderAuthorizer<'_> {
+    /// Returns the warnings about the folder's rules.
+    pub(crate) async fn make_public(self, folder: &str) -> Result<String, Failure> {
+        match self {
+            Self::Remote(client) => request_permission(client, folder).await,
+            Self::Local(host, caller) => Ok(grant_permission(host, caller, folder).await?),
+        }
+    }
+}
+
 /// The hash keeps the key short however long the folder's name is.
 fn public_folder_key(folder: &str) -> String {
     format!("{PUBLIC_FOLDERS}{}", hex::encode(&Sha256::digest(folder)))
@@ -52,22 +71,27 @@ pub(crate) async fn allow_folder(
     Extension(caller): Extension<Caller>,
     JsonBody(request): JsonBody<PublicFolderRequest>,
 ) -> Result<Json<PublicFolderResponse>, Problem> {
-    let folder = FileUrl::parse(&request.folder).map_err(Problem::bad_request)?;
+    Ok(Json(PublicFolderResponse { warnings: grant_permission(&host, &caller, &request.folder).await? }))
+}
+
+/// Makes `folder` public if `caller` may read it. Returns the warnings about its rules.
+async fn grant_permission(host: &Host, caller: &Caller, folder: &str) -> Result<String, Problem> {
+    let folder = FileUrl::parse(folder).map_err(Problem::bad_request)?;
     let folder = folder.ok_or_else(|| Problem::bad_request("folder must start with files://"))?.to_folder();
     caller.may(Right::Read, PermissionTarget::Service("files"))?;
     caller.may_access_file(Right::Read, &folder.path())?;
     host.chunks()?.check_supported()?;
-    let files = ClusterFileReader::new(&host, Arc::new(CachedBlobReader::new(host.space())));
+    let files = ClusterFileReader::new(host, Arc::new(CachedBlobReader::new(host.space())));
     let site = ClusterFolderSite::new(Arc::new(files), folder.clone(), 0);
     let mut warnings = BoundedWarnings::default();
     site.check(&mut warnings).await?;
     let folder = folder.to_string();
     host.space().space(service_objects::SPACE).put(public_folder_key(&folder), &folder).await?;
-    Ok(Json(PublicFolderResponse { warnings: warnings.to_string() }))
+    Ok(warnings.to_string())
 }
 
 /// Asks a node to allow `folder`, with the token of `client`. Returns the warnings about its rules.
-pub(crate) async fn request_permission(client: &Client, folder: &str) -> Result<String, Failure> {
+async fn request_permission(client: &Client, folder: &str) -> Result<String, Failure> {
     let body = serde_json::to_vec(&PublicFolderRequest { folder: folder.to_owned() })?;
     let response =
         send_change(client, (Method::POST, crate::SPACE, "/folders"), body, "no site has changed").await?;

@@ -1,33 +1,28 @@
-//! Publishes, rolls back and removes sites. File chunks are uploaded first; one transaction then switches all hosts.
+//! Publishes, rolls back and deletes sites. File chunks are uploaded first; one transaction then switches all hosts.
 
-use crate::blobs::{CHUNK_BYTES, CachedBlobReader, chunk_key, hex_digest, store_blob};
-use crate::content_type::{COMPRESSED_MIN, content_type_of, gzip_compress, is_compressible};
-use crate::folder::mtime_seconds;
-use crate::public_folders::request_permission;
+use crate::SPACE;
+use crate::blob_uploader::BlobUploader;
+use crate::blobs::CachedBlobReader;
+use crate::error::SiteError;
+use crate::public_folders::FolderAuthorizer;
+use crate::reports::{PublishReport, RollbackReport, SiteSummary};
 use crate::rules::SiteRules;
-use crate::site::{CompressedBlob, ManifestEntry, SiteManifest};
+use crate::site::SiteManifest;
 use crate::sites::{ANY, SITES, SiteRecord, decode_site_record};
-use crate::versions::{HostPublishResult, SiteVersionStore};
+use crate::versions::SiteVersionStore;
 use crate::walk::list_site_files;
 use crate::warnings::BoundedWarnings;
 use client::files::FileUrl;
-use client::{Client, Error, Range};
-use schemars::JsonSchema;
-use serde::Serialize;
-use service_host::Failure;
+use client::recipes::Held;
+use client::{Client, Code, Error, Range};
+use service_host::{Failure, ensure_service_space};
 use service_recipes::{RwLock, scan_prefix};
-use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::fs::{self, File};
-use std::io::{self, Read};
 use std::path::Path;
 use std::time::Duration;
 
 /// The lock that publishers share and garbage collection takes exclusively.
 pub(crate) const PUBLISHING: &str = "publishing";
-
-/// A file up to this many bytes is read into memory, and compressed if that helps.
-const IN_MEMORY_BYTES_MAX: u64 = 32 << 20;
 
 /// The TTL of a publisher's lock.
 const LOCK_TTL: Duration = Duration::from_secs(30);
@@ -36,85 +31,34 @@ const LOCK_TTL: Duration = Duration::from_secs(30);
 ///
 /// # Errors
 /// If the name is invalid.
-fn normalize_host(name: &str) -> Result<String, Failure> {
+pub(crate) fn normalize_host(name: &str) -> Result<String, Failure> {
     let is_of_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
     let is_port = name.rsplit_once(':').is_some_and(|(host, _)| !host.contains(':') && !host.contains('['));
     match name == ANY || (!name.is_empty() && name.bytes().all(is_of_name) && !is_port) {
         true => Ok(name.to_lowercase()),
-        false => Err(format!("a host is a name or an address, without its port: {name}").into()),
+        false => {
+            Err(SiteError::Invalid(format!("a host is a name or an address, without its port: {name}"))
+                .into())
+        }
     }
 }
 
-/// Uploads file contents to the cluster.
-struct BlobUploader<'a> {
-    client: &'a Client,
-    /// Hashes that are already stored.
-    known: HashSet<String>,
-    uploaded_bytes: u64,
+/// Publishes `folder` from outside the cluster: for `hosts`, or for every host if there is none.
+pub(crate) async fn publish_as_client(
+    client: &Client,
+    folder: &Path,
+    hosts: &[String],
+) -> Result<PublishReport, Failure> {
+    ensure_service_space(client, SPACE).await?;
+    let any = [ANY.to_owned()];
+    SitePublisher::new(client.space(SPACE)).publish(folder, if hosts.is_empty() { &any } else { hosts }).await
 }
 
-impl BlobUploader<'_> {
-    async fn upload_blob(&mut self, bytes: &[u8]) -> Result<String, Error> {
-        let hash = hex_digest(Sha256::new_with_prefix(bytes));
-        if self.known.contains(&hash) {
-            return Ok(hash);
-        }
-        store_blob(self.client, &hash, bytes).await?;
-        self.known.insert(hash.clone());
-        self.uploaded_bytes += bytes.len() as u64;
-        Ok(hash)
-    }
-
-    /// Uploads a file too large for memory. It is read twice and must not change meanwhile.
-    async fn upload_large_file(&mut self, place: &Path) -> Result<String, Failure> {
-        let (mut hasher, mut file) = (Sha256::new(), File::open(place)?);
-        while let Some(piece) = read_next_chunk(&mut file)? {
-            hasher.update(&piece);
-        }
-        let hash = hex_digest(hasher);
-        if self.known.contains(&hash) {
-            return Ok(hash);
-        }
-        let (mut hasher, mut file) = (Sha256::new(), File::open(place)?);
-        for number in 0.. {
-            let Some(piece) = read_next_chunk(&mut file)? else { break };
-            hasher.update(&piece);
-            self.client.put(chunk_key(&hash, number), &piece).await?;
-            self.uploaded_bytes += piece.len() as u64;
-        }
-        match hex_digest(hasher) == hash {
-            true => Ok(hash),
-            false => Err("it changed while it was being published".into()),
-        }
-    }
-
-    async fn upload_file(&mut self, path: &str, place: &Path) -> Result<ManifestEntry, Failure> {
-        let metadata = fs::metadata(place)?;
-        let modified = mtime_seconds(&metadata);
-        if metadata.len() > IN_MEMORY_BYTES_MAX {
-            let hash = self.upload_large_file(place).await?;
-            return Ok(ManifestEntry { hash, bytes: metadata.len(), modified, gzip: None });
-        }
-        let bytes = fs::read(place)?;
-        let hash = self.upload_blob(&bytes).await?;
-        let gzip = match is_compressible(&content_type_of(path)) && bytes.len() >= COMPRESSED_MIN {
-            true => Some(gzip_compress(&bytes)?).filter(|smaller| smaller.len() < bytes.len() / 10 * 9),
-            false => None,
-        };
-        let gzip = match gzip {
-            Some(gzip) => {
-                Some(CompressedBlob { hash: self.upload_blob(&gzip).await?, bytes: gzip.len() as u64 })
-            }
-            None => None,
-        };
-        Ok(ManifestEntry { hash, bytes: bytes.len() as u64, modified, gzip })
-    }
-}
-
-fn read_next_chunk(file: &mut File) -> io::Result<Option<Vec<u8>>> {
-    let mut piece = Vec::with_capacity(CHUNK_BYTES);
-    file.take(CHUNK_BYTES as u64).read_to_end(&mut piece)?;
-    Ok((!piece.is_empty()).then_some(piece))
+/// A version whose files are being uploaded. Dropping it changes no site.
+pub(crate) struct SiteDraft<'a> {
+    pub(crate) uploader: BlobUploader<'a>,
+    /// Protects chunks that no site references yet from garbage collection.
+    lock: Held,
 }
 
 /// Manages published sites through a client of their space.
@@ -127,8 +71,8 @@ impl SitePublisher {
         Self { client }
     }
 
-    /// Atomically publishes the folder `root` for `hosts`, and returns a summary.
-    pub(crate) async fn publish(&self, root: &Path, hosts: &[String]) -> Result<String, Failure> {
+    /// Atomically publishes the folder `root` for `hosts`.
+    async fn publish(&self, root: &Path, hosts: &[String]) -> Result<PublishReport, Failure> {
         let hosts =
             hosts.iter().map(|name| normalize_host(name)).collect::<Result<BTreeSet<String>, Failure>>()?;
         if let Some(folder) = root.to_str().map_or(Ok(None), FileUrl::parse)? {
@@ -140,23 +84,36 @@ impl SitePublisher {
         if files.is_empty() && rules.redirects.to_text().is_empty() {
             return Err(format!("{} has no files to publish", root.display()).into());
         }
-        // The lock protects chunks that no site references yet from garbage collection.
-        let held = RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await?;
-        let mut carrier =
-            BlobUploader { client: &self.client, known: self.stored_hashes().await?, uploaded_bytes: 0 };
+        let mut draft = self.begin_draft().await?;
         let mut manifest = SiteManifest { files: BTreeMap::new(), rules: rules.to_stored(), folder: None };
         for (path, place) in files {
-            let entry = carrier
+            let entry = draft
+                .uploader
                 .upload_file(&path, &place)
                 .await
                 .map_err(|why| format!("cannot publish {path}: {why}"))?;
             manifest.files.insert(path, entry);
         }
-        let versions = SiteVersionStore::new(&self.client).publish(&hosts, &manifest, held.lease()).await?;
-        held.release().await?;
-        let (files, bytes, shown) =
-            (manifest.files.len(), carrier.uploaded_bytes, describe_versions(&hosts, &versions));
-        Ok(format!("{warnings}{files} files, {bytes} bytes of them new\n{shown}"))
+        self.commit_draft(draft, &hosts, &manifest, &warnings).await
+    }
+
+    pub(crate) async fn begin_draft(&self) -> Result<SiteDraft<'_>, Failure> {
+        let lock = RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await?;
+        Ok(SiteDraft { uploader: BlobUploader::new(&self.client, self.stored_hashes().await?), lock })
+    }
+
+    /// Switches `hosts` to `manifest`, whose files `draft` has uploaded.
+    pub(crate) async fn commit_draft(
+        &self,
+        draft: SiteDraft<'_>,
+        hosts: &BTreeSet<String>,
+        manifest: &SiteManifest,
+        warnings: &BoundedWarnings,
+    ) -> Result<PublishReport, Failure> {
+        let hosts = SiteVersionStore::new(&self.client).publish(hosts, manifest, draft.lock.lease()).await?;
+        draft.lock.release().await?;
+        let (files, new_bytes) = (manifest.files.len(), draft.uploader.uploaded_bytes);
+        Ok(PublishReport { hosts, files, new_bytes, folder: None, warnings: warnings.to_string() })
     }
 
     /// Makes `hosts` show a folder of the cluster's files, now and after it changes.
@@ -164,18 +121,20 @@ impl SitePublisher {
         &self,
         folder: &FileUrl,
         hosts: &BTreeSet<String>,
-    ) -> Result<String, Failure> {
+    ) -> Result<PublishReport, Failure> {
         // Without the lock, garbage collection could withdraw the permission before a site uses it.
         let held = RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await?;
         let published = async {
-            let warnings = request_permission(&self.client, &folder.to_string()).await?;
+            let warnings = FolderAuthorizer::Remote(&self.client).make_public(&folder.to_string()).await?;
             let manifest = SiteManifest { folder: Some(folder.to_string()), ..SiteManifest::default() };
-            let versions =
-                SiteVersionStore::new(&self.client).publish(hosts, &manifest, held.lease()).await?;
-            let shown = describe_versions(hosts, &versions);
-            Ok::<_, Failure>(format!(
-                "{warnings}the files in {folder} are public, including later ones\n{shown}"
-            ))
+            let hosts = SiteVersionStore::new(&self.client).publish(hosts, &manifest, held.lease()).await?;
+            Ok::<_, Failure>(PublishReport {
+                hosts,
+                files: 0,
+                new_bytes: 0,
+                folder: manifest.folder,
+                warnings,
+            })
         };
         let published = published.await;
         held.release().await?;
@@ -195,29 +154,45 @@ impl SitePublisher {
     }
 
     /// Rolls a host back to `version`, or to the latest version with different content.
-    pub(crate) async fn roll_back(&self, name: &str, version: Option<u64>) -> Result<String, Failure> {
+    pub(crate) async fn roll_back(
+        &self,
+        name: &str,
+        version: Option<u64>,
+        authorizer: FolderAuthorizer<'_>,
+    ) -> Result<RollbackReport, Failure> {
         let (host, versions) = (normalize_host(name)?, SiteVersionStore::new(&self.client));
         // Without the lock, the version could be dropped and its files collected while this process is paused.
-        let held = RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await?;
+        let held = match RwLock::new(&self.client, PUBLISHING).ttl(LOCK_TTL).read().await {
+            Err(Error::Rejected { code: Code::UnknownSpace, .. }) => {
+                return Err(SiteError::no_site(&host).into());
+            }
+            held => held?,
+        };
         let restored = async {
-            let (before, manifest) = versions.find_rollback_target(&host, version).await?;
+            let (restored_version, manifest) = versions.find_rollback_target(&host, version).await?;
             if let Some(folder) = &manifest.folder {
-                request_permission(&self.client, folder).await?;
+                authorizer.make_public(folder).await?;
             }
             let shown = versions.publish(&BTreeSet::from([host.clone()]), &manifest, held.lease()).await?;
-            Ok::<_, Failure>(format!("{host} shows version {}, which is {before} again\n", shown[0].number))
+            Ok::<_, Failure>(RollbackReport {
+                host: host.clone(),
+                version: shown[0].version,
+                restored_version,
+            })
         };
         let restored = restored.await;
         held.release().await?;
         restored
     }
 
-    /// Removes a host's site.
-    pub(crate) async fn remove_site(&self, name: &str) -> Result<String, Failure> {
+    /// Deletes a host's site, and returns the host's normalized name.
+    pub(crate) async fn delete_site(&self, name: &str) -> Result<String, Failure> {
         let host = normalize_host(name)?;
         match self.client.delete(format!("{SITES}{host}")).await {
-            Ok(_) => Ok(format!("{host} has no site any more\n")),
-            Err(Error::NotFound) => Err(format!("{host} has no site").into()),
+            Ok(_) => Ok(host),
+            Err(Error::NotFound | Error::Rejected { code: Code::UnknownSpace, .. }) => {
+                Err(SiteError::no_site(&host).into())
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -232,27 +207,6 @@ impl SitePublisher {
         });
         Ok(shown.collect())
     }
-}
-
-/// A host's published site.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
-#[schemars(rename = "Site")]
-pub(crate) struct SiteSummary {
-    pub(crate) host: String,
-    pub(crate) version: u64,
-    pub(crate) files: u64,
-    pub(crate) bytes: u64,
-    /// The folder of the cluster's files that the host shows. Its files and bytes are not counted.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) folder: Option<String>,
-}
-
-fn describe_versions(hosts: &BTreeSet<String>, versions: &[HostPublishResult]) -> String {
-    let line = |(host, version): (&String, &HostPublishResult)| {
-        let unchanged = if version.is_new { "" } else { ", which has the same content" };
-        format!("{host} shows version {}{unchanged}\n", version.number)
-    };
-    hosts.iter().zip(versions).map(line).collect()
 }
 
 /// All hashes of a site, including its manifest's; `None` if the manifest is missing.

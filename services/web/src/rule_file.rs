@@ -24,6 +24,13 @@ pub(crate) fn is_rule_file(name: &str) -> bool {
     name.eq_ignore_ascii_case(REDIRECTS) || name.eq_ignore_ascii_case(HEADERS)
 }
 
+/// Warns if the file `found` in a site's root is the rule file `name` with the extension that an editor has added.
+pub(crate) fn warn_if_misnamed(found: &str, name: &str, warnings: &mut BoundedWarnings) {
+    if found.eq_ignore_ascii_case(&format!("{name}.txt")) {
+        warnings.add(format!("{found} is served as a public file; to apply its rules, name it {name}"));
+    }
+}
+
 /// The text of the rule file `name`; empty if the folder has none.
 ///
 /// # Errors
@@ -34,8 +41,8 @@ pub(crate) fn read(root: &Path, name: &str, warnings: &mut BoundedWarnings) -> i
         let found = entry?.file_name().to_string_lossy().into_owned();
         if found.eq_ignore_ascii_case(name) {
             spellings.push(found);
-        } else if found.eq_ignore_ascii_case(&format!("{name}.txt")) {
-            warnings.add(format!("{found} is served as a public file; to apply its rules, name it {name}"));
+        } else {
+            warn_if_misnamed(&found, name, warnings);
         }
     }
     // The lowercase spelling sorts last.

@@ -8,6 +8,7 @@ use crate::response::{ResponseBodyRange, write_head, write_rejection};
 use crate::routing::{ResponseSource, RoutingDecision};
 use crate::site_request::SiteRequest;
 use crate::sites::{SiteCache, SiteResolution};
+use crate::traffic::TrafficCounters;
 use service_host::OperationMetrics;
 use service_http1::{BufferedStream, Framing, HttpRejection, Request, empty_header_slots};
 use std::io;
@@ -45,7 +46,7 @@ enum NextConnectionStep {
     /// The request with this head must be resolved in the folder first.
     ResolveInFolder(Arc<FolderSite>, Vec<u8>),
     /// The same for a folder of the cluster's files.
-    ResolveInClusterFolder(Arc<ClusterFolderSite>, Vec<u8>),
+    ResolveInClusterFolder(Arc<ClusterFolderSite>, Arc<TrafficCounters>, Vec<u8>),
     /// Another origin answers. The request's body is still to be read.
     Proxy(Box<OriginRequestHead>),
     ReadMore,
@@ -128,8 +129,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
                     resolved = Some(resolve_in_folder(folder, head, self.peer).await?);
                     continue;
                 }
-                NextConnectionStep::ResolveInClusterFolder(folder, head) => {
-                    resolved = Some(Box::pin(resolve_in_cluster_folder(&folder, &head, self.peer)).await?);
+                NextConnectionStep::ResolveInClusterFolder(folder, traffic, head) => {
+                    resolved =
+                        Some(Box::pin(resolve_in_cluster_folder(&folder, &traffic, &head, self.peer)).await?);
                     continue;
                 }
                 NextConnectionStep::Respond(part, goes_on) => {
@@ -175,9 +177,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin + Send> WebConnection<'a, S> {
             (Some(resolved), _) => resolved,
             (None, SiteSource::Cluster(sites)) => match sites.resolve_request(&visitor) {
                 SiteResolution::Decided(resolved) => resolved,
-                SiteResolution::InFolder(folder) => {
+                SiteResolution::InFolder(folder, traffic) => {
                     return NextConnectionStep::ResolveInClusterFolder(
                         folder,
+                        traffic,
                         self.reader.arrived()[..end].to_vec(),
                     );
                 }
@@ -260,6 +263,7 @@ async fn resolve_in_folder(
 /// Resolves the request with this head in a folder of the cluster's files.
 async fn resolve_in_cluster_folder(
     folder: &ClusterFolderSite,
+    traffic: &TrafficCounters,
     head: &[u8],
     peer: ConnectionPeer,
 ) -> io::Result<RoutingDecision> {
@@ -267,7 +271,9 @@ async fn resolve_in_cluster_folder(
     let read = Request::read(head, &mut room).map_err(io::Error::other)?;
     let (request, _) = read.ok_or(io::ErrorKind::UnexpectedEof)?;
     let visitor = SiteRequest::new(&request, peer.is_encrypted).map_err(io::Error::other)?;
-    Ok(folder.resolve_request(&visitor).await)
+    let decision = folder.resolve_request(&visitor).await;
+    traffic.record(&visitor.path.decoded, &decision);
+    Ok(decision)
 }
 
 /// Refuses a request that a file cannot answer.

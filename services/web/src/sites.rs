@@ -8,12 +8,13 @@ use crate::routing::{ResponseSource, RoutingDecision, route_request};
 use crate::rules::SiteRules;
 use crate::site::{ContentLocation, SiteFile, SiteManifest};
 use crate::site_request::SiteRequest;
+use crate::traffic::{NodeTraffic, TrafficCounters};
 use crate::warnings::BoundedWarnings;
 use client::files::FileUrl;
 use client::{Client, Error, Record};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use service_host::{Failure, Host};
+use service_host::{Failure, Host, PermissionTarget};
 use service_http1::strip_port;
 use service_recipes::Mirror;
 use std::collections::{BTreeMap, HashMap};
@@ -23,6 +24,9 @@ use tokio::time::sleep;
 
 /// The key prefix of each host's site. A key's version is the site's version number.
 pub(crate) const SITES: &str = "{web}/sites/";
+
+/// The keys that a caller must be allowed to write to change a site.
+pub(crate) const SITE_KEYS: PermissionTarget<'static> = PermissionTarget::Keys(crate::SPACE, &[]);
 
 /// The fallback host for hosts without a site.
 pub(crate) const ANY: &str = "*";
@@ -63,11 +67,27 @@ enum SiteContent {
     Folder(Arc<ClusterFolderSite>),
 }
 
+/// What a node serves for one host.
+#[derive(Clone, Debug)]
+struct ServedHost {
+    site: Arc<LoadedSite>,
+    version: u64,
+    traffic: Arc<TrafficCounters>,
+}
+
+/// Whether this node serves a version of a site.
+pub(crate) enum SiteStatus {
+    Serving,
+    Loading,
+    /// With the reason. The node serves the previous version, if it has loaded one.
+    Failed(String),
+}
+
 /// The result of resolving a request from memory.
 pub(crate) enum SiteResolution {
     Decided(RoutingDecision),
-    /// The host shows this folder, which must be asked.
-    InFolder(Arc<ClusterFolderSite>),
+    /// The host shows this folder, which must be asked. The request has not been counted yet.
+    InFolder(Arc<ClusterFolderSite>, Arc<TrafficCounters>),
 }
 
 /// A node's cache of published sites.
@@ -77,7 +97,9 @@ pub(crate) struct SiteCache {
     client: Client,
     cluster_files: Arc<ClusterFileReader>,
     published: Mirror<(u64, SiteRecord)>,
-    sites: RwLock<Arc<HashMap<String, Arc<LoadedSite>>>>,
+    sites: RwLock<Arc<HashMap<String, ServedHost>>>,
+    /// Why the current version of each of these hosts is not served.
+    load_failures: RwLock<BTreeMap<String, String>>,
 }
 
 /// Decodes a host's record and its version.
@@ -94,6 +116,7 @@ impl SiteCache {
             client: host.client().clone(),
             published: Mirror::new(decode_site_record),
             sites: RwLock::default(),
+            load_failures: RwLock::default(),
         }
     }
 
@@ -116,15 +139,36 @@ impl SiteCache {
         hosts
     }
 
+    pub(crate) fn load_failures(&self) -> BTreeMap<String, String> {
+        self.load_failures.read().clone()
+    }
+
+    pub(crate) fn status(&self, host: &str, version: u64) -> SiteStatus {
+        if self.sites.read().get(host).is_some_and(|served| served.version == version) {
+            return SiteStatus::Serving;
+        }
+        self.load_failures.read().get(host).cloned().map_or(SiteStatus::Loading, SiteStatus::Failed)
+    }
+
+    /// The totals of all sites, or the totals and missing paths of the host `only`.
+    pub(crate) fn traffic(&self, only: Option<&str>) -> NodeTraffic {
+        let sites = self.sites.read().clone();
+        let read = if only.is_some() { TrafficCounters::totals_and_paths } else { TrafficCounters::totals };
+        let selected = sites.iter().filter(|(host, _)| only.is_none_or(|only| only == host.as_str()));
+        let counts = selected.map(|(host, served)| (host.clone(), read(&served.traffic)));
+        NodeTraffic { sites: counts.filter(|(_, traffic)| traffic.requests > 0).collect() }
+    }
+
     /// Loads each published site and switches to it atomically.
     pub(crate) async fn reload_on_change(&self) -> Result<(), Failure> {
         let mut changes = self.published.changes();
         loop {
             changes.borrow_and_update();
             let before = self.sites.read().clone();
-            let (mut sites, mut is_whole) = (HashMap::new(), true);
+            let (mut sites, mut failures) = (HashMap::new(), BTreeMap::new());
             for (host, (version, published)) in self.hosts_with_versions() {
-                let known = before.values().find(|site| site.published == published);
+                let known =
+                    before.values().map(|served| &served.site).find(|site| site.published == published);
                 let site = match known {
                     Some(site) => Some(site.clone()),
                     None => self.load_site(&published).await?.map(Arc::new),
@@ -132,12 +176,23 @@ impl SiteCache {
                 if known.is_none() {
                     tracing::info!(host, version, is_there = site.is_some(), "a site was published");
                 }
-                // The previous version is served until the new one has loaded.
-                is_whole &= site.is_some();
-                if let Some(site) = site.or_else(|| before.get(&host).cloned()) {
-                    sites.insert(host, site);
-                }
+                let previous = before.get(&host).cloned();
+                let Some(site) = site else {
+                    let reason = if published.folder.is_some() {
+                        "its folder is not public"
+                    } else {
+                        "its list of files is missing"
+                    };
+                    failures.insert(host.clone(), format!("{reason}; publish it again"));
+                    // The previous version is served until the new one has loaded.
+                    sites.extend(previous.map(|previous| (host, previous)));
+                    continue;
+                };
+                let traffic = previous.map(|previous| previous.traffic).unwrap_or_default();
+                sites.insert(host, ServedHost { site, version, traffic });
             }
+            let is_whole = failures.is_empty();
+            *self.load_failures.write() = failures;
             *self.sites.write() = Arc::new(sites);
             match is_whole {
                 true => changes.changed().await?,
@@ -187,12 +242,16 @@ impl SiteCache {
     pub(crate) fn resolve_request(&self, visitor: &SiteRequest<'_>) -> SiteResolution {
         let sites = self.sites.read().clone();
         let named = sites.get(strip_port(visitor.request.host)).or_else(|| sites.get(&*visitor.host));
-        match named.or_else(|| sites.get(ANY)).map(|site| &site.content) {
-            Some(SiteContent::Manifest { files, rules }) => {
-                SiteResolution::Decided(route_request(rules, visitor, &|path| files.get(path).cloned()))
+        let Some(ServedHost { site, traffic, .. }) = named.or_else(|| sites.get(ANY)) else {
+            return SiteResolution::Decided(ResponseSource::StatusOnly(404).into());
+        };
+        match &site.content {
+            SiteContent::Manifest { files, rules } => {
+                let decision = route_request(rules, visitor, &|path| files.get(path).cloned());
+                traffic.record(&visitor.path.decoded, &decision);
+                SiteResolution::Decided(decision)
             }
-            Some(SiteContent::Folder(folder)) => SiteResolution::InFolder(folder.clone()),
-            None => SiteResolution::Decided(ResponseSource::StatusOnly(404).into()),
+            SiteContent::Folder(folder) => SiteResolution::InFolder(folder.clone(), traffic.clone()),
         }
     }
 }

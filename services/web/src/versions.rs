@@ -1,14 +1,17 @@
-//! Each host's version history: detects new content, selects the version that `back` restores, and dates the files.
+//! Each host's version history: detects new content, selects the version that a rollback restores, and dates the files.
 //!
 //! A cache may know a file by its date alone, and build tools give different contents the same date, or an earlier one. So a
 //! host's first version keeps the files' own dates, and after that a file is dated by the version in which it changed. Going back
 //! is a change like any other.
 
 use crate::blobs::{CachedBlobReader, hex_digest, store_blob};
+use crate::error::SiteError;
+use crate::reports::{HostPublishResult, SiteVersion};
 use crate::site::SiteManifest;
 use crate::sites::{ANY, SITES, SiteRecord, decode_site_record};
 use client::{Client, Error, LeaseId, Range, Record, Value};
 use service_host::Failure;
+use service_recipes::missing_space_as_empty;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -27,14 +30,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct SiteVersionStore<'a> {
     client: &'a Client,
     blobs: CachedBlobReader,
-}
-
-/// The version that a host shows after [`SiteVersionStore::publish`].
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct HostPublishResult {
-    pub(crate) number: u64,
-    /// False if the host showed this content already.
-    pub(crate) is_new: bool,
 }
 
 impl<'a> SiteVersionStore<'a> {
@@ -63,7 +58,8 @@ impl<'a> SiteVersionStore<'a> {
                 let next =
                     self.prepare_next_version(host, found.as_ref(), manifest, &mut now, &mut stored).await?;
                 versions.push(HostPublishResult {
-                    number: before + u64::from(next.is_some()),
+                    host: host.clone(),
+                    version: before + u64::from(next.is_some()),
                     is_new: next.is_some(),
                 });
                 let Some(next) = next else { continue };
@@ -91,8 +87,7 @@ impl<'a> SiteVersionStore<'a> {
         host: &str,
         version: Option<u64>,
     ) -> Result<(u64, SiteManifest), Failure> {
-        let (current, shown) =
-            self.current_version(host).await?.ok_or_else(|| format!("{host} has no site"))?;
+        let (current, shown) = self.current_version(host).await?.ok_or_else(|| SiteError::no_site(host))?;
         let shown = self.load_manifest(&shown).await?;
         for (number, published) in self.retained_versions(host).await?.into_iter().rev() {
             if version.map_or(number < current, |version| number == version)
@@ -103,10 +98,22 @@ impl<'a> SiteVersionStore<'a> {
                 return Ok((number, manifest));
             }
         }
-        Err(match version {
-            Some(_) => format!("{host} has no such version any more").into(),
-            None => format!("{host} has no earlier version with other content").into(),
-        })
+        let message = match version {
+            Some(_) => format!("{host} has no such version any more"),
+            None => format!("{host} has no earlier version with other content"),
+        };
+        Err(SiteError::Missing(message).into())
+    }
+
+    /// The current version, and then the earlier ones, newest first.
+    pub(crate) async fn history(&self, host: &str) -> Result<Vec<SiteVersion>, Failure> {
+        let current = missing_space_as_empty(self.current_version(host).await)?;
+        let current = current.ok_or_else(|| SiteError::no_site(host))?;
+        let mut versions = self.retained_versions(host).await?;
+        // Higher numbers belong to a deleted site of this host.
+        versions.retain(|(number, _)| *number < current.0);
+        versions.push(current);
+        Ok(versions.into_iter().rev().map(|(number, record)| SiteVersion::new(number, record)).collect())
     }
 
     /// The record that replaces `current`, with its manifest stored; `None` if the host shows this content already. `stored`

@@ -8,7 +8,7 @@ use std::fs::{self, DirEntry};
 use std::path::{Path, PathBuf};
 
 /// The most files, and the most folders, of a site.
-const FILES_MAX: usize = 100_000;
+pub(crate) const FILES_MAX: usize = 100_000;
 
 /// The suffixes of the backup, swap and recovery files of editors and merge tools.
 const BACKUP_ENDINGS: [&str; 10] =

@@ -209,6 +209,14 @@ async fn check_permissions(fixture: &Fixture) {
     fixture.run("flotilla web publish local").await;
     fixture.await_page("/", 200, "local").await;
     assert_eq!(fixture.visit("/_draft", &[("host", "books.test")]).await.status, 404);
+
+    // A rollback publishes a folder again, so its caller must be allowed to read that folder.
+    fixture
+        .run(&format!("for site in {other} local; do flotilla web publish $site --host back.test; done"))
+        .await;
+    let rollback = "POST /v1/web/sites/back.test/rollback";
+    fixture.secured.api_as(1, &token).send(rollback, "").await.expect(403);
+    fixture.secured.api(1).send(rollback, "").await.expect(200);
 }
 
 /// Each record counts once and each result is written once, although a node and the worker are restarted.

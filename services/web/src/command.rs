@@ -1,0 +1,197 @@
+//! `flotilla web`. It reads and writes the keys of the space `web` itself, with its own token.
+
+mod preview;
+mod show;
+
+use crate::SPACE;
+use crate::error::into_command_failure;
+use crate::public_folders::FolderAuthorizer;
+use crate::publish::{SitePublisher, publish_as_client};
+use crate::sites::ANY;
+use clap::{Args, Subcommand};
+use client::Client;
+use serde::Serialize;
+use serde_json::json;
+use service_cli::arguments::parse_duration;
+use service_cli::output::OutputFormat;
+use service_cli::terminal::{print_data, print_text};
+use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::time::Duration;
+
+pub(crate) fn command() -> CliCommand {
+    CliCommand::new("web", CommandHelpGroup::Services, "Publish and list web sites", run)
+}
+
+/// Publish and list web sites.
+///
+/// A site belongs to a host name. The site of the host '*' serves every host that has none of its own.
+#[derive(Debug, Args)]
+struct WebArgs {
+    #[command(flatten)]
+    options: SharedOptions,
+    /// The same as --host after `publish`
+    #[arg(long = "host", value_name = "NAME")]
+    hosts: Vec<String>,
+    #[command(subcommand)]
+    command: Option<WebCommand>,
+}
+
+#[derive(Debug, Args)]
+struct SharedOptions {
+    #[command(flatten)]
+    nodes: NodesFlag,
+    /// Timeout for one request, including retries
+    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    timeout: Duration,
+    /// Output format
+    #[arg(long, global = true, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+#[derive(Debug, Subcommand)]
+enum WebCommand {
+    /// List the sites
+    #[command(after_long_help = "Example:\n  flotilla web list")]
+    List,
+    /// Show a site's versions, requests and most frequent missing paths
+    #[command(after_long_help = "Example:\n  flotilla web show example.test")]
+    Show {
+        /// The site's host
+        #[arg(default_value = ANY)]
+        host: String,
+    },
+    /// Publish a folder as a site, or as its next version
+    ///
+    /// All hosts switch at once, after every file is stored. Hidden files and editors' backups are skipped.
+    #[command(
+        visible_alias = "publish",
+        after_long_help = "Examples:
+  flotilla web create ./site --host example.test
+  flotilla web publish files://docs/manual"
+    )]
+    Create {
+        /// A local folder, or files://BUCKET/FOLDER to follow a folder of the cluster's files
+        folder: PathBuf,
+        /// The host that shows the site; may be given several times [default: all]
+        #[arg(long = "host", value_name = "NAME")]
+        hosts: Vec<String>,
+    },
+    /// Publish an earlier version of a site again
+    #[command(
+        after_long_help = "Examples:\n  flotilla web rollback example.test\n  flotilla web rollback example.test 3"
+    )]
+    Rollback(RollbackArgs),
+    /// Delete a host's site
+    #[command(after_long_help = "Example:\n  flotilla web delete example.test")]
+    Delete {
+        /// The site's host
+        host: String,
+    },
+    /// Serve a local folder from this machine, without a cluster
+    #[command(after_long_help = "Example:\n  flotilla web serve ./site 127.0.0.1:8000")]
+    Serve {
+        /// The site's folder
+        folder: PathBuf,
+        /// The address to listen at
+        #[arg(default_value = "127.0.0.1:8000")]
+        address: String,
+        #[command(flatten)]
+        _ignored: HiddenHostFlag,
+    },
+    /// As `rollback`, but every failure exits with 1
+    #[command(hide = true)]
+    Back(RollbackArgs),
+    /// As `delete`, but every failure exits with 1
+    #[command(hide = true)]
+    Remove {
+        /// The site's host
+        host: String,
+        #[command(flatten)]
+        _ignored: HiddenHostFlag,
+    },
+}
+
+#[derive(Debug, Args)]
+struct RollbackArgs {
+    /// The site's host [default: *]
+    host: Option<String>,
+    /// The version to restore [default: the latest one with other content]
+    #[arg(value_name = "VERSION")]
+    number: Option<u64>,
+    #[command(flatten)]
+    flag: HiddenHostFlag,
+}
+
+// Scripts may pass `--host` after every released verb.
+#[derive(Debug, Args)]
+struct HiddenHostFlag {
+    /// The site's host
+    #[arg(long = "host", value_name = "NAME", hide = true)]
+    hosts: Vec<String>,
+}
+
+async fn run(WebArgs { options, mut hosts, command }: WebArgs) -> Result<(), Failure> {
+    match command.unwrap_or(WebCommand::List) {
+        WebCommand::List => {
+            let sites = SitePublisher::new(options.connect().await?).list_sites().await?;
+            sites.iter().try_for_each(|site| options.print(site, site))
+        }
+        WebCommand::Show { host } => {
+            let details =
+                show::read_details(&options.connect().await?, &host).await.map_err(into_command_failure)?;
+            options.print(&details, &details)
+        }
+        WebCommand::Create { folder, hosts: more } => {
+            hosts.extend(more);
+            let report =
+                publish_as_client(&options.connect().await?, &folder, &hosts).await.map_err(into_exit_1)?;
+            options.print(&report, &report)
+        }
+        WebCommand::Rollback(args) => roll_back(&options, hosts, args, into_command_failure).await,
+        WebCommand::Back(args) => roll_back(&options, hosts, args, into_exit_1).await,
+        WebCommand::Delete { host } => delete(&options, &host, into_command_failure).await,
+        WebCommand::Remove { host, .. } => delete(&options, &host, into_exit_1).await,
+        WebCommand::Serve { folder, address, .. } => {
+            preview::serve(&options, &folder, &address).await.map_err(into_exit_1)
+        }
+    }
+}
+
+type FailureMapping = fn(service_host::Failure) -> Failure;
+
+fn into_exit_1(error: service_host::Failure) -> Failure {
+    Failure::Failed(error.to_string())
+}
+
+async fn roll_back(
+    options: &SharedOptions,
+    hosts: Vec<String>,
+    args: RollbackArgs,
+    into_failure: FailureMapping,
+) -> Result<(), Failure> {
+    let host = args.host.iter().chain(&hosts).chain(&args.flag.hosts).next().map_or(ANY, String::as_str);
+    let client = options.connect().await?;
+    let (publisher, authorizer) = (SitePublisher::new(client.clone()), FolderAuthorizer::Remote(&client));
+    let report = publisher.roll_back(host, args.number, authorizer).await.map_err(into_failure)?;
+    options.print(&report, &report)
+}
+
+async fn delete(options: &SharedOptions, host: &str, into_failure: FailureMapping) -> Result<(), Failure> {
+    let host = SitePublisher::new(options.connect().await?).delete_site(host).await.map_err(into_failure)?;
+    options.print(format!("{host} has no site any more\n"), &json!({ "status": "deleted", "host": host }))
+}
+
+impl SharedOptions {
+    async fn connect(&self) -> Result<Client, Failure> {
+        Ok(self.nodes.connect_with_timeout(self.timeout).await?.space(SPACE))
+    }
+
+    fn print(&self, text: impl Display, json: &impl Serialize) -> Result<(), Failure> {
+        match self.output {
+            OutputFormat::Text => print_text(&text.to_string()),
+            OutputFormat::Json => print_data(&format!("{}\n", json!(json))),
+        }
+    }
+}
