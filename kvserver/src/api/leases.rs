@@ -6,7 +6,9 @@ use crate::http::context::RequestContext;
 use crate::http::json;
 use crate::http::response::Response;
 use crate::http::route::{DELETE, GET, POST, Route, limited_handler};
-use crate::service::{LeaseRequest, LeaseTtlStatus};
+use crate::service::{LeaseRequest, LeaseTtlStatus, QualifiedKey};
+use crate::tokens::LeaseOwnerKeyBuilder;
+use access::PermissionTarget;
 use bytes::Bytes;
 use http_routes::RoutePermission::Anything;
 use http_routes::{ParameterDoc, Problem, RouteDoc};
@@ -40,8 +42,11 @@ pub(super) fn routes() -> Vec<Route> {
                 .with_parameters(&[TTL, NEAR, TIMEOUT])
                 .with_responses(&[INSUFFICIENT_STORAGE]),
         ),
-        Route::new(GET, "/v1/leases/{lease}", Anything(Right::Read), limited_handler(get_lease))
-            .with_doc(of_lease("getLease", "Get a lease's remaining time").with_details(fencing)),
+        Route::new(GET, "/v1/leases/{lease}", Anything(Right::Read), limited_handler(get_lease)).with_doc(
+            of_lease("getLease", "Get a lease's remaining time")
+                .with_parameters(&[KEYS])
+                .with_details(fencing),
+        ),
         Route::new(DELETE, "/v1/leases/{lease}", Anything(Right::Write), limited_handler(revoke_lease))
             .with_doc(revoke_doc("revokeLease")),
         Route::new(
@@ -78,6 +83,14 @@ const NEAR: ParameterDoc = ParameterDoc::optional_query(
     || json!({"type": "string"}),
 );
 
+const LISTED_KEYS_MAX: u64 = 1_000;
+
+const KEYS: ParameterDoc = ParameterDoc::optional_query(
+    "keys",
+    "Also lists up to this many attached keys, within 1 MiB. It asks every group, and needs a token that reads all keys.",
+    || json::integer_schema(1..=LISTED_KEYS_MAX),
+);
+
 /// A lease.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Lease")]
@@ -87,6 +100,21 @@ struct LeaseJson {
     ttl_ms: u64,
     /// The remaining time in milliseconds; 0 if the lease has ended.
     left_ms: u64,
+    /// The attached keys, if the request asks for them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<AttachedKeyJson>")]
+    keys: Option<Vec<AttachedKeyJson>>,
+}
+
+/// A key that is deleted when its lease ends.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "AttachedKey")]
+struct AttachedKeyJson {
+    space: String,
+    key: String,
+    /// The key is base64, because it is not UTF-8.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    b64: bool,
 }
 
 async fn grant_lease(context: RequestContext<'_>) -> Result<Response, Problem> {
@@ -97,7 +125,35 @@ async fn grant_lease(context: RequestContext<'_>) -> Result<Response, Problem> {
 }
 
 async fn get_lease(context: RequestContext<'_>) -> Result<Response, Problem> {
-    execute_lease_request(&context, LeaseRequest::Look(parse_path_lease(&context)?)).await
+    let lease = parse_path_lease(&context)?;
+    let keys_max = context.parse_query()?.number("keys", 1, LISTED_KEYS_MAX)?;
+    let mut response = send_lease_request(&context, LeaseRequest::Look(lease)).await?;
+    if let Some(limit) = keys_max {
+        response.keys = Some(list_attached_keys(&context, lease, limit as u32).await?);
+    }
+    Ok(json::json_response(&response))
+}
+
+/// Omits the keys of spaces that only admins may read, unless the caller is one.
+async fn list_attached_keys(
+    context: &RequestContext<'_>,
+    lease: LeaseId,
+    limit: u32,
+) -> Result<Vec<AttachedKeyJson>, Problem> {
+    context.caller.may(Right::Read, PermissionTarget::AllKeys)?;
+    // One of the keys may be the owner record.
+    let request =
+        context.build_request(context.deadline()?, Operation::LeaseKeys { lease, limit: limit + 1 });
+    let mut keys: Vec<QualifiedKey<String>> = context.server.service.send_typed(request).await?;
+    keys.retain(|attached| {
+        let target = PermissionTarget::Key(&attached.space, &attached.key);
+        !LeaseOwnerKeyBuilder::is_owner_record(attached) && context.caller.may(Right::Read, target).is_ok()
+    });
+    let listed = keys.into_iter().take(limit as usize).map(|QualifiedKey { space, key }| {
+        let b64 = json::needs_base64(&[&key]);
+        AttachedKeyJson { space, key: json::encode_bytes(&key, b64).into_owned(), b64 }
+    });
+    Ok(listed.collect())
 }
 
 async fn renew_lease(context: RequestContext<'_>) -> Result<Response, Problem> {
@@ -113,7 +169,11 @@ fn parse_path_lease(context: &RequestContext<'_>) -> Result<LeaseId, Problem> {
 }
 
 async fn execute_lease_request(context: &RequestContext<'_>, ask: LeaseRequest) -> Result<Response, Problem> {
+    Ok(json::json_response(&send_lease_request(context, ask).await?))
+}
+
+async fn send_lease_request(context: &RequestContext<'_>, ask: LeaseRequest) -> Result<LeaseJson, Problem> {
     let request = context.build_request(context.deadline()?, Operation::Lease(ask));
     let LeaseTtlStatus { lease, ttl_ms, left_ms } = context.authorize_and_send(request).await?;
-    Ok(json::json_response(&LeaseJson { lease: lease.0, ttl_ms, left_ms }))
+    Ok(LeaseJson { lease: lease.0, ttl_ms, left_ms, keys: None })
 }

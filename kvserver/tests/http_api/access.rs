@@ -144,6 +144,21 @@ async fn a_narrow_token_opens_nothing_else() {
     assert_eq!(stand.fake.calls(), 0);
 }
 
+/// A lease's keys are listed only for callers who read all keys, and those of a secret space only for admins.
+#[tokio::test]
+async fn attached_keys_follow_the_callers_rights() {
+    let stand = Stand::asking(authenticator()).await;
+    let attached = |space: &str| kvserver::service::QualifiedKey { space: space.to_owned(), key: "k".into() };
+    stand.fake.state.lock().unwrap().leased = vec![attached("s")];
+    let line = "GET /v1/leases/7?keys=5";
+    assert_eq!(stand.ask_as("app", line, b"").await.status, 403);
+    stand.fake.state.lock().unwrap().leased.push(attached("flotilla-metrics"));
+    for (caller, count) in [("reader", 1), ("admin", 2)] {
+        let lease: Value = stand.ask_as(caller, line, b"").await.json();
+        assert_eq!(lease["keys"].as_array().map(Vec::len), Some(count), "{caller}: {lease}");
+    }
+}
+
 /// Every key of a request is authorized, wherever it appears.
 #[tokio::test]
 async fn every_key_is_authorized() {
