@@ -1,6 +1,7 @@
 //! URL-encoded form and query parameters. Names and values are bytes, because keys are.
 
 use crate::notation::ByteNotation;
+use axum::http::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
 /// The characters that must be percent-encoded in a query.
@@ -19,6 +20,11 @@ impl FormFields {
             (url_decode(&pair[..end]), url_decode(pair.get(end + 1..).unwrap_or_default()))
         };
         Self(pairs.map(split).collect())
+    }
+
+    /// The query of `uri`.
+    pub(crate) fn from_uri(uri: &Uri) -> Self {
+        Self::parse(uri.query().unwrap_or_default())
     }
 
     /// The raw bytes of field `name`.

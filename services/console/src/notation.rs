@@ -8,6 +8,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use common::hex;
 use maud::{Markup, html};
 
+/// The notations that a user can choose.
+pub(crate) const NOTATIONS: [ByteNotation; 3] = [ByteNotation::Text, ByteNotation::Hex, ByteNotation::Base64];
+
 /// The text representation of bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ByteNotation {
@@ -75,6 +78,11 @@ impl ByteNotation {
             Self::Base64 => BASE64.decode(dense()).map_err(|error| format!("This is not base64: {error}.")),
         }
     }
+}
+
+/// `bytes` as text, if a user could type them into one line.
+pub(crate) fn as_single_line(bytes: &[u8]) -> Option<&str> {
+    str::from_utf8(bytes).ok().filter(|text| !text.contains(char::is_control))
 }
 
 /// `bytes` as text, if all of it is printable.

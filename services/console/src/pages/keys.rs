@@ -1,175 +1,123 @@
-//! The list of keys, page by page.
+//! The routes of the Keys page: the list of spaces, a space's folders, and the editor of one key.
+//!
+//! The console reads and writes with its node's client, so each handler checks the caller's right to the keys itself.
 
-use crate::form::{FormFields, build_url_in_space};
-use crate::format;
-use crate::notation::{self, ByteNotation};
-use client::{Client, Page, Range};
-use maud::{Markup, html};
+mod actions;
+mod browser;
+mod editor;
+mod folders;
+mod key_search;
+mod space_list;
+mod spaces;
+
+pub(crate) use key_search::search;
+pub(crate) use spaces::{SpaceKind, list_spaces, register_service_spaces};
+
+use crate::context::ConsoleContext;
+use crate::form::FormFields;
+use crate::page_response::page_request;
+use actions::KeyActions;
+use axum::Extension;
+use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Redirect, Response};
+use bytes::Bytes;
+use editor::{KeyPageContext, KeyPageResponse};
+use maud::html;
 use proto::DEFAULT_SPACE;
+use service_host::Right::{Read, Write};
+use service_host::{BodyContentDoc, Caller, PermissionTarget, Problem, Routes, relative_url};
 
-/// Keys on a page.
-const KEYS: u32 = 50;
+const TITLE: &str = "Keys";
 
-/// How many characters of a key and of a value the list shows.
-const KEY_LETTERS: usize = 80;
-const VALUE_LETTERS: usize = 120;
+pub(crate) fn add_routes(routes: Routes) -> Routes {
+    routes
+        .route("GET /keys", Read, list_keys, "getKeys", "The spaces, or a folder of keys")
+        .count_scans("console reads")
+        .route("GET /keys/key", Read, show_key, "getKey", "One key and its value")
+        .route("POST /keys/key", Write, change_key, "changeKey", "The form that writes or deletes a key")
+        .route("GET /keys/value", Read, download_value, "downloadValue", "A value as a file")
+        .with_response_doc(BodyContentDoc::BYTES)
+}
 
-/// The notations in which a user can enter a key.
-pub(crate) const NOTATIONS: [ByteNotation; 3] = [ByteNotation::Text, ByteNotation::Hex, ByteNotation::Base64];
-
-/// Renders the key list that `fields` request; `spaces` names all spaces.
-pub(crate) async fn render_page(client: &Client, spaces: &[String], fields: &FormFields) -> Markup {
-    let listed = match fields.decode_field("prefix") {
-        Ok(prefix) => list_keys(client, prefix, fields.field_bytes("after")).await,
-        Err(why) => Err(why),
-    };
-    html! {
-        section.opening {
-            h1 { "Keys" }
-            @if let Some(key) = fields.field_bytes("deleted") { p.below role="status" { "Deleted: " (notation::render_preview(key, KEY_LETTERS)) } }
-            form.asks.next method="get" action="/keys" {
-                (render_space_selector(spaces, fields))
-                div.grows {
-                    label for="prefix" { "That start with" }
-                    input #prefix type="search" name="prefix" value=(fields.field_text("prefix")) autocapitalize="none" spellcheck="false";
-                }
-                (render_notation_selector("prefix-as", fields))
-                button { "Show" }
-            }
-            (render_add_key_form(fields))
+async fn list_keys(
+    desk: Extension<ConsoleContext>,
+    uri: Uri,
+    Extension(caller): Extension<Caller>,
+) -> Response {
+    let content = async {
+        let fields = FormFields::from_uri(&uri);
+        if ["space", "prefix", "after", "deleted"].iter().all(|name| fields.field_bytes(name).is_none()) {
+            return Ok(space_list::render_page(&desk.host, &page_request(caller, "", &uri)).await?);
         }
-        section {
-            @match &listed {
-                Ok(listed) if listed.records.is_empty() => { (render_empty_list(fields)) }
-                Ok(listed) => { (render_key_table(listed, fields.field_text("space"))) (render_next_page_link(listed, fields)) }
-                Err(why) => { p role="alert" { span.trouble { "Not listed" } " " (why) } }
-            }
-        }
-    }
-}
-
-async fn list_keys(client: &Client, prefix: Vec<u8>, after: Option<&[u8]>) -> Result<Page, String> {
-    let after = after.map(|after| after.to_vec().into());
-    let range = Range { after, page_records: KEYS, ..Range::prefix(prefix) };
-    let page = client.scan(range).next_page().await.map_err(|error| error.to_string())?;
-    Ok(page.unwrap_or(Page { records: Vec::new(), cursor: None }))
-}
-
-fn render_key_table(listed: &Page, space: &str) -> Markup {
-    html! {
-        div.wide tabindex="0" role="region" aria-label="Keys" {
-            table.rows.keys {
-                thead { tr { th { "key" } th { "value" } th.number { "size" } th.number { "version" } } }
-                tbody {
-                    @for record in &listed.records {
-                        tr {
-                            td { a href=(build_url_in_space(space, "/keys/key", &[("key", &record.key)])) { (notation::render_preview(&record.key, KEY_LETTERS)) } }
-                            td.cut { (notation::render_preview(&record.value, VALUE_LETTERS)) }
-                            td.number { (format::format_bytes(record.value.len() as u64)) }
-                            td.number { (format::format_count(record.version.0)) }
-                        }
-                    }
-                }
-            }
-        }
-    }
-}
-
-fn render_next_page_link(listed: &Page, fields: &FormFields) -> Markup {
-    let more = |after: &[u8]| {
-        let (prefix, notation) = (fields.field_text("prefix").as_bytes(), fields.field_text("as").as_bytes());
-        build_url_in_space(
-            fields.field_text("space"),
-            "/keys",
-            &[("prefix", prefix), ("as", notation), ("after", after)],
-        )
-    };
-    html! { @if let Some(cursor) = &listed.cursor { p.next { a.button href=(more(cursor)) { "Next keys" } } } }
-}
-
-fn render_empty_list(fields: &FormFields) -> Markup {
-    html! {
-        div.empty {
-            @if fields.field_text("prefix").is_empty() && fields.field_bytes("after").is_none() {
-                h2 { "There are no keys yet" }
-                p.soft { "Add one above, or from the command line:" }
-                pre { code { "flotilla kv put greeting hello" } }
-            } @else {
-                h2 { "No key starts so" }
-                p.soft { "Keys are compared byte by byte: " code { "Notes/" } " and " code { "notes/" } " are two beginnings." }
-            }
-        }
-    }
-}
-
-/// The form only opens the new key's page, where the user enters its value.
-fn render_add_key_form(fields: &FormFields) -> Markup {
-    html! {
-        details.next {
-            summary { "Add a key" }
-            form.asks method="get" action="/keys/key" {
-                @if !fields.field_text("space").is_empty() { input type="hidden" name="space" value=(fields.field_text("space")); }
-                div.grows {
-                    label for="key" { "Key" }
-                    input #key name="key" required autocapitalize="none" autocomplete="off" spellcheck="false";
-                }
-                (render_notation_selector("key-as", &FormFields::default()))
-                button { "Go on to its value" }
-            }
-        }
-    }
-}
-
-/// The space selector, if there are several spaces. A link without a space means `default`.
-fn render_space_selector(spaces: &[String], fields: &FormFields) -> Markup {
-    let selected_space = fields.field_text("space");
-    let others = || spaces.iter().filter(|name| *name != DEFAULT_SPACE);
-    html! {
-        @if others().next().is_some() || !selected_space.is_empty() {
-            div {
-                label for="space" { "In space" }
-                select #space name="space" {
-                    option value="" { (DEFAULT_SPACE) }
-                    @for name in others() { option value=(name) selected[name == selected_space] { (name) } }
-                }
-            }
-        }
-    }
-}
-
-fn render_notation_selector(id: &str, fields: &FormFields) -> Markup {
-    html! {
-        div {
-            label for=(id) { "Written as" }
-            select id=(id) name="as" {
-                @for notation in NOTATIONS {
-                    option value=(notation.name()) selected[notation.name() == fields.field_text("as")] { (notation.name()) }
-                }
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use client::{Record, Revision, Version};
-
-    /// The list escapes all keys and values, and each link leads to its key.
-    #[test]
-    fn any_bytes_are_listed() {
-        let record = |key: &'static [u8], value: &'static [u8]| Record {
-            key: key.into(),
-            value: value.into(),
-            version: Version(3),
-            revision: Revision(9),
-        };
-        let records = vec![record(b"<script>&", b"\"><img src=x>"), record(b"\xff\0", b"")];
-        let page = render_key_table(&Page { records, cursor: None }, "").into_string();
-        assert!(!page.contains("<script") && !page.contains("<img"), "{page}");
-        assert!(
-            page.contains("/keys/key?key=%3Cscript%3E%26\"") && page.contains("/keys/key?key=%FF%00\""),
-            "{page}"
+        let actions = KeyActions::new(
+            &desk.host,
+            &desk.cluster_snapshot().await.fleet,
+            &caller,
+            requested_space(&fields),
         );
-    }
+        Ok(browser::render_page(&desk.host, &actions, &fields).await?)
+    };
+    desk.respond(&uri, TITLE, Box::pin(content)).await
+}
+
+async fn show_key(
+    desk: Extension<ConsoleContext>,
+    uri: Uri,
+    Extension(caller): Extension<Caller>,
+) -> Response {
+    let (scene, fields) = (desk.cluster_snapshot().await, FormFields::from_uri(&uri));
+    let (space, fleet) = (requested_space(&fields), &scene.fleet);
+    let context = KeyPageContext { fleet, actions: KeyActions::new(&desk.host, fleet, &caller, space) };
+    let content = async { Ok(editor::show_key(&desk.host.client().space(space), &context, &fields).await?) };
+    desk.respond(&uri, TITLE, Box::pin(content)).await
+}
+
+async fn change_key(
+    desk: Extension<ConsoleContext>,
+    uri: Uri,
+    Extension(caller): Extension<Caller>,
+    sent: Bytes,
+) -> Response {
+    let (scene, fields, sent) =
+        (desk.cluster_snapshot().await, FormFields::from_uri(&uri), FormFields::parse(sent));
+    let (space, fleet) = (requested_space(&fields), &scene.fleet);
+    let context = KeyPageContext { fleet, actions: KeyActions::new(&desk.host, fleet, &caller, space) };
+    let verb = if sent.field_text("do") == "delete" { "delete" } else { "put" };
+    let (client, key) = (desk.host.client().space(space), fields.field_bytes("key").unwrap_or_default());
+    let change = editor::save_or_delete_key(&client, &context, key, &sent);
+    let audit_status = |answer: &Result<KeyPageResponse, Problem>| match answer {
+        Ok(KeyPageResponse::Page(status, _)) => *status,
+        Ok(KeyPageResponse::Redirect(_)) => StatusCode::OK,
+        Err(problem) => problem.status,
+    };
+    let answer = desk.host.write_for(&caller, (verb, space, key), change, audit_status).await;
+    let (status, content) = match answer.unwrap_or_else(|refusal| Err(refusal.into())) {
+        Ok(KeyPageResponse::Page(status, content)) => (status, content),
+        Ok(KeyPageResponse::Redirect(address)) => {
+            return Redirect::to(&relative_url(uri.path(), &address)).into_response();
+        }
+        Err(problem) => (problem.status, html! { p.error role="alert" { (problem.detail) } }),
+    };
+    (status, desk.respond(&uri, TITLE, Box::pin(async { Ok(content) })).await).into_response()
+}
+
+/// Serves a value as an attachment, so that the browser never renders it.
+async fn download_value(
+    desk: Extension<ConsoleContext>,
+    uri: Uri,
+    Extension(caller): Extension<Caller>,
+) -> Result<Response, Problem> {
+    let fields = FormFields::from_uri(&uri);
+    let (space, key) = (requested_space(&fields), fields.field_bytes("key").unwrap_or_default());
+    caller.may(Read, PermissionTarget::Key(space, key))?;
+    let value = desk.host.client().space(space).get(key).await?;
+    let value = value.ok_or_else(|| Problem::not_found("key does not exist"))?;
+    let headers =
+        [(CONTENT_TYPE, "application/octet-stream"), (CONTENT_DISPOSITION, "attachment; filename=\"value\"")];
+    Ok((headers, value.bytes).into_response())
+}
+
+fn requested_space(fields: &FormFields) -> &str {
+    Some(fields.field_text("space")).filter(|space| !space.is_empty()).unwrap_or(DEFAULT_SPACE)
 }

@@ -1,15 +1,19 @@
 //! The page of one key: its value and an edit form. A conflicting edit is rejected, and the page shows the current value
 //! beside the user's input.
 
+use super::actions::KeyActions;
+use super::browser::render_breadcrumbs;
+use super::folders::parent_folder;
 use crate::cluster_view::ClusterView;
 use crate::form::{FormFields, build_url, build_url_in_space};
 use crate::format;
-use crate::notation::{self, ByteNotation};
-use crate::pages::keys::NOTATIONS;
+use crate::notation::{ByteNotation, NOTATIONS};
 use axum::http::StatusCode;
 use client::{Client, Error, FailureOutcome, Revision, Value, Version, WritePrecondition};
 use maud::{Markup, html};
 use proto::{GroupId, shard_of};
+use service_host::html::{Tone, badge, live_region};
+use service_host::{PermissionTarget, Problem, Right};
 
 /// Longer values are shown truncated and offered as a download: they are too large for a form.
 const EDITED_BYTES_MAX: usize = 64_000;
@@ -20,28 +24,23 @@ const SAVED: &str = "Saved";
 /// How much of a long value is shown.
 const SHOWN_BYTES: usize = 2 << 10;
 
-/// The response to a request about a key.
-pub(crate) enum KeyPageResponse {
+/// The response to a submitted form.
+pub(super) enum KeyPageResponse {
     /// A page.
     Page(StatusCode, Markup),
     /// A redirect.
     Redirect(String),
 }
 
-impl KeyPageResponse {
-    /// The status for the audit log: a redirect follows a successful change.
-    pub(crate) fn audit_status(&self) -> StatusCode {
-        match self {
-            Self::Page(status, _) => *status,
-            Self::Redirect(_) => StatusCode::OK,
-        }
-    }
+/// What a key's page needs beside the key.
+pub(super) struct KeyPageContext<'a> {
+    pub(super) fleet: &'a ClusterView,
+    pub(super) actions: KeyActions<'a>,
 }
 
 /// A key's page: its current value and the user's edit.
 struct KeyEditorPage<'a> {
-    /// The space that the key is in; empty for `default`.
-    space: &'a str,
+    context: &'a KeyPageContext<'a>,
     key: &'a [u8],
     holds: CurrentKeyValue<'a>,
     /// The key's version when the form was rendered; only that version is overwritten or deleted. `None` if the key did not
@@ -68,68 +67,40 @@ enum CurrentKeyValue<'a> {
 }
 
 impl<'a> CurrentKeyValue<'a> {
-    fn from_value(value: Option<&'a Value>) -> Self {
-        value.map_or(Self::Nothing, Self::Value)
-    }
-
     fn value_bytes(self) -> &'a [u8] {
         match self {
             Self::Value(value) => &value.bytes,
             Self::Nothing | Self::Unknown => &[],
         }
     }
-
-    fn base_version(self) -> Option<(Version, Revision)> {
-        match self {
-            Self::Value(value) => Some((value.version, value.revision)),
-            Self::Nothing | Self::Unknown => None,
-        }
-    }
 }
 
 /// Shows the key that `fields` name.
-pub(crate) async fn show_key(client: &Client, fleet: &ClusterView, fields: &FormFields) -> KeyPageResponse {
-    let key = match fields.decode_field("key") {
-        Ok(key) if !key.is_empty() => key,
-        Ok(_) => return bad_request_page("A key has at least one byte."),
-        Err(why) => return bad_request_page(&why),
-    };
-    match client.get(&key).await {
-        Ok(value) => {
-            let word =
-                fields.field_number("saved").map(|version| (SAVED, format!("That made version {version}.")));
-            let holds = CurrentKeyValue::from_value(value.as_ref());
-            let (notation, written) =
-                encode_for_form(holds.value_bytes(), ByteNotation::from_name(fields.field_text("show")));
-            let base = holds.base_version();
-            let space = fields.field_text("space");
-            let sheet = KeyEditorPage {
-                space,
-                key: &key,
-                holds,
-                base,
-                notation,
-                written,
-                notice: word,
-                has_conflict: false,
-            };
-            KeyPageResponse::Page(StatusCode::OK, sheet.render(fleet))
-        }
-        Err(error) => error_page("Not read", &error),
-    }
+pub(super) async fn show_key(
+    client: &Client,
+    context: &KeyPageContext<'_>,
+    fields: &FormFields,
+) -> Result<Markup, Problem> {
+    let key = fields.decode_field("key").map_err(Problem::bad_request)?;
+    check_not_empty(&key)?;
+    context.actions.caller.may(Right::Read, PermissionTarget::Key(context.actions.space, &key))?;
+    let value = client.get(&key).await?;
+    let mut page =
+        KeyEditorPage::new(context, &key, value.as_ref(), ByteNotation::from_name(fields.field_text("show")));
+    page.notice =
+        fields.field_number("saved").map(|version| (SAVED, format!("That made version {version}.")));
+    Ok(page.render())
 }
 
-/// Executes the submitted form for the key named in `asked`: saves its value or deletes it.
-pub(crate) async fn save_or_delete_key(
+/// Executes the submitted form: saves the key's value or deletes it.
+pub(super) async fn save_or_delete_key(
     client: &Client,
-    fleet: &ClusterView,
-    form: &FormFields,
+    context: &KeyPageContext<'_>,
+    key: &[u8],
     sent: &FormFields,
-) -> KeyPageResponse {
-    let Some(key) = form.field_bytes("key").filter(|key| !key.is_empty()) else {
-        return bad_request_page("A key has at least one byte.");
-    };
-    let space = form.field_text("space");
+) -> Result<KeyPageResponse, Problem> {
+    check_not_empty(key)?;
+    let space = context.actions.space;
     let base = sent.field_number("version").map(Version).zip(sent.field_number("revision").map(Revision));
     let expect = base.map_or(WritePrecondition::Absent, |(version, revision)| WritePrecondition::Exactly {
         version,
@@ -137,44 +108,42 @@ pub(crate) async fn save_or_delete_key(
     });
     if sent.field_text("do") == "delete" {
         return match client.delete_if(key, expect).await {
-            Ok(_) | Err(Error::NotFound) => {
-                KeyPageResponse::Redirect(build_url_in_space(space, "/keys", &[("deleted", key)]))
-            }
-            Err(Error::VersionMismatch { .. }) => conflict_page(client, fleet, (space, key), None).await,
-            Err(error) => error_page(failure_label("Not deleted", &error), &error),
+            Ok(_) | Err(Error::NotFound) => Ok(KeyPageResponse::Redirect(url_after_deletion(space, key))),
+            Err(Error::VersionMismatch { .. }) => conflict_page(client, context, key, None).await,
+            Err(error) => Err(labelled_problem(failure_label("Not deleted", &error), error)),
         };
     }
     let notation = ByteNotation::from_name(sent.field_text("as")).unwrap_or(ByteNotation::Text);
-    let Some(written) = sent.field_bytes("value").and_then(|value| str::from_utf8(value).ok()) else {
-        return bad_request_page("The form has no value, or one that is not UTF-8 text.");
+    let Some(written) = sent.field_bytes("value").and_then(|value| String::from_utf8(value.to_vec()).ok())
+    else {
+        return Err(Problem::bad_request("The form has no value, or one that is not UTF-8 text."));
     };
-    let written = written.to_owned();
-    let word = match notation.decode(&written) {
+    let notice = Some(match notation.decode(&written) {
         Ok(value) => match client.put_if(key, &value, expect).await {
             Ok(written) => {
                 let (version, show) = (written.version.0.to_string(), notation.name());
                 let fields = [("key", key), ("saved", version.as_bytes()), ("show", show.as_bytes())];
-                return KeyPageResponse::Redirect(build_url_in_space(space, "/keys/key", &fields));
+                return Ok(KeyPageResponse::Redirect(build_url_in_space(space, "/keys/key", &fields)));
             }
             Err(Error::VersionMismatch { .. }) => {
-                return conflict_page(client, fleet, (space, key), Some((notation, written))).await;
+                return conflict_page(client, context, key, Some((notation, written))).await;
             }
             Err(error) => (failure_label("Not saved", &error), error.to_string()),
         },
         Err(why) => ("Not saved", why),
-    };
+    });
     // Keep the user's input, and keep the save conditional on the original version.
-    let sheet = KeyEditorPage {
-        space,
-        key,
-        holds: CurrentKeyValue::Unknown,
-        base,
-        notation,
-        written,
-        notice: Some(word),
-        has_conflict: false,
-    };
-    KeyPageResponse::Page(StatusCode::UNPROCESSABLE_ENTITY, sheet.render(fleet))
+    let holds = CurrentKeyValue::Unknown;
+    let page = KeyEditorPage { context, key, holds, base, notation, written, notice, has_conflict: false };
+    Ok(KeyPageResponse::Page(StatusCode::UNPROCESSABLE_ENTITY, page.render()))
+}
+
+fn check_not_empty(key: &[u8]) -> Result<(), Problem> {
+    if key.is_empty() { Err(Problem::bad_request("A key has at least one byte.")) } else { Ok(()) }
+}
+
+fn url_after_deletion(space: &str, key: &[u8]) -> String {
+    build_url_in_space(space, "/keys", &[("prefix", parent_folder(key)), ("deleted", key)])
 }
 
 /// Encodes `content` for the form, in the `wished` notation unless that would not round-trip.
@@ -191,70 +160,60 @@ fn failure_label(not_done: &'static str, error: &Error) -> &'static str {
 /// The page for a version conflict: the current value beside the user's input.
 async fn conflict_page(
     client: &Client,
-    fleet: &ClusterView,
-    (space, key): (&str, &[u8]),
+    context: &KeyPageContext<'_>,
+    key: &[u8],
     typed: Option<(ByteNotation, String)>,
-) -> KeyPageResponse {
-    let value = match client.get(key).await {
-        Ok(value) => value,
-        Err(error) => return error_page("Not changed: another client wrote first", &error),
-    };
+) -> Result<KeyPageResponse, Problem> {
+    let value =
+        client.get(key).await.map_err(|error| labelled_problem("Another client wrote first", error))?;
     let what = if value.is_some() { "changed" } else { "deleted" };
-    let word = Some(("Not done", format!("The key was {what} by another client in the meantime.")));
-    let (is_overtaken, holds) = (typed.is_some(), CurrentKeyValue::from_value(value.as_ref()));
-    let (notation, written) = typed.unwrap_or_else(|| encode_for_form(holds.value_bytes(), None));
-    let sheet = KeyEditorPage {
-        space,
-        key,
-        holds,
-        base: holds.base_version(),
-        notation,
-        written,
-        notice: word,
-        has_conflict: is_overtaken,
-    };
-    KeyPageResponse::Page(StatusCode::CONFLICT, sheet.render(fleet))
+    let mut page = KeyEditorPage::new(context, key, value.as_ref(), None);
+    page.notice = Some(("Not done", format!("The key was {what} by another client in the meantime.")));
+    if let Some(typed) = typed {
+        ((page.notation, page.written), page.has_conflict) = (typed, true);
+    }
+    Ok(KeyPageResponse::Page(StatusCode::CONFLICT, page.render()))
 }
 
-/// The page for a change that the reader's token does not allow.
-pub(crate) fn forbidden_page(why: &str) -> KeyPageResponse {
-    let page = html! { section.opening { h1 { "Not allowed" } p.below role="alert" { (why) } } };
-    KeyPageResponse::Page(StatusCode::FORBIDDEN, page)
+fn labelled_problem(label: &str, error: Error) -> Problem {
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, format!("{label}: {error}"))
 }
 
-fn bad_request_page(why: &str) -> KeyPageResponse {
-    let page = html! {
-        section.opening { h1 { "No such key" } p.below { (why) } p.next { a.button href="/keys" { "All keys" } } }
-    };
-    KeyPageResponse::Page(StatusCode::BAD_REQUEST, page)
-}
+impl<'a> KeyEditorPage<'a> {
+    fn new(
+        context: &'a KeyPageContext<'a>,
+        key: &'a [u8],
+        value: Option<&'a Value>,
+        wished: Option<ByteNotation>,
+    ) -> Self {
+        let holds = value.map_or(CurrentKeyValue::Nothing, CurrentKeyValue::Value);
+        let base = value.map(|value| (value.version, value.revision));
+        let (notation, written) = encode_for_form(holds.value_bytes(), wished);
+        Self { context, key, holds, base, notation, written, notice: None, has_conflict: false }
+    }
 
-fn error_page(what: &str, error: &Error) -> KeyPageResponse {
-    let page = html! { section.opening { h1 { (what) } p.below role="alert" { (error.to_string()) } } };
-    KeyPageResponse::Page(StatusCode::SERVICE_UNAVAILABLE, page)
-}
-
-impl KeyEditorPage<'_> {
-    fn render(&self, fleet: &ClusterView) -> Markup {
+    /// Only the metadata is live: the form keeps the user's input and the version that it is based on.
+    fn render(&self) -> Markup {
         let is_long = self.holds.value_bytes().len() > EDITED_BYTES_MAX;
         html! {
-            section.opening {
-                p.soft.above {
-                    a href=(build_url_in_space(self.space, "/keys", &[])) { "Keys" @if !self.space.is_empty() { " in " (self.space) } }
-                }
-                h1.key-name { (notation::render_preview(self.key, 400)) }
-                (self.render_metadata(fleet))
-                @if let Some((what, why)) = &self.notice { p.next role="status" { span class=(if *what == SAVED { "done" } else { "trouble" }) { (what) } " " (why) } }
+            (render_breadcrumbs(self.context.actions.space, self.key))
+            (live_region("metadata", self.render_metadata(self.context.fleet)))
+            @if let Some((what, why)) = &self.notice {
+                p.below role="status" { (badge(if *what == SAVED { Tone::Good } else { Tone::Critical }, what)) " " (why) }
             }
             @if is_long && !self.has_conflict { (self.render_large_value()) } @else { (self.render_editor()) }
-            @if let CurrentKeyValue::Value(value) = self.holds { (self.render_delete_form(value)) }
+            @if let CurrentKeyValue::Value(value) = self.holds { (self.render_delete_action(value)) }
         }
     }
 
     /// A link to a route for this key.
     fn key_route_url(&self, path: &str, more: &[(&str, &[u8])]) -> String {
         let key = [("key", self.key)];
-        build_url_in_space(self.space, path, &key.iter().chain(more).copied().collect::<Vec<_>>())
+        build_url_in_space(
+            self.context.actions.space,
+            path,
+            &key.iter().chain(more).copied().collect::<Vec<_>>(),
+        )
     }
 
     fn render_metadata(&self, fleet: &ClusterView) -> Markup {
@@ -282,8 +241,11 @@ impl KeyEditorPage<'_> {
 
     fn render_editor(&self) -> Markup {
         let rows = self.written.lines().count().clamp(4, 24);
+        let KeyActions { caller, space, .. } = self.context.actions;
+        let refusal =
+            caller.may(Right::Write, PermissionTarget::Key(space, self.key)).err().map(|error| error.message);
         html! {
-            section {
+            div.below {
                 @if self.has_conflict { (self.render_current_value()) }
                 form method="post" action=(self.key_route_url("/keys/key", &[])) data-keeps {
                     (self.render_version_fields())
@@ -294,9 +256,10 @@ impl KeyEditorPage<'_> {
                     }
                     // HTML parsers drop a leading newline.
                     textarea #value name="value" rows=(rows) spellcheck="false" autocapitalize="none" { "\n" (self.written) }
+                    @if self.base.is_some() { p.small.soft { "Saving removes the key's TTL or lease, if it has one." } }
                     div.actions {
-                        button.primary name="do" value="save" {
-                            @if self.has_conflict { "Save it all the same" } @else if self.base.is_none() { "Create" } @else { "Save" }
+                        button.primary name="do" value="save" disabled[refusal.is_some()] title=[&refusal] {
+                            @if self.has_conflict { "Overwrite" } @else if self.base.is_none() { "Create" } @else { "Save" }
                         }
                         @if let CurrentKeyValue::Value(_) = self.holds { (self.render_notation_links()) }
                     }
@@ -359,17 +322,24 @@ impl KeyEditorPage<'_> {
         }
     }
 
-    fn render_delete_form(&self, value: &Value) -> Markup {
+    /// A dialog, or a plain form where that cannot work.
+    fn render_delete_action(&self, value: &Value) -> Markup {
+        let actions = &self.context.actions;
+        let form = html! {
+            details.ask {
+                summary { "Delete …" }
+                form method="post" action=(self.key_route_url("/keys/key", &[])) {
+                    (self.render_version_fields())
+                    span { "Delete this key and version " (value.version.0) " of its value?" }
+                    button.danger name="do" value="delete" { "Delete" }
+                }
+            }
+        };
         html! {
-            section {
-                details.ask {
-                    summary { "Delete …" }
-                    form method="post" action=(self.key_route_url("/keys/key", &[])) {
-                        (self.render_version_fields())
-                        span { "Delete this key and version " (value.version.0) " of its value?" }
-                        button name="do" value="delete" { "Delete" }
-                        a href=(self.key_route_url("/keys/key", &[])) { "Keep it" }
-                    }
+            div.below {
+                @match actions.delete_key(self.key, value.version, value.revision) {
+                    Some(action) => { (action.then_open(url_after_deletion(actions.space, self.key))) noscript { (form) } }
+                    None => { (form) }
                 }
             }
         }
@@ -386,20 +356,14 @@ mod tests {
             version: Version(5),
             revision: Revision(41),
         });
-        let holds = CurrentKeyValue::from_value(value.as_ref());
-        let (notation, written) = encode_for_form(holds.value_bytes(), None);
-        let (written, is_overtaken) = (typed.map_or(written, str::to_owned), typed.is_some());
-        let sheet = KeyEditorPage {
-            space: "",
-            key: b"</h1><a b>",
-            holds,
-            base: holds.base_version(),
-            notation,
-            written,
-            notice: None,
-            has_conflict: is_overtaken,
-        };
-        sheet.render(&ClusterView::default()).into_string()
+        let actions =
+            KeyActions { caller: &service_host::Caller::Anybody, space: "s", origin: String::new() };
+        let context = KeyPageContext { fleet: &ClusterView::default(), actions };
+        let mut page = KeyEditorPage::new(&context, b"<h1><a b>", value.as_ref(), None);
+        if let Some(typed) = typed {
+            (page.written, page.has_conflict) = (typed.to_owned(), true);
+        }
+        page.render().into_string()
     }
 
     /// The form holds any value unchanged, and escapes markup in it.
@@ -407,7 +371,7 @@ mod tests {
     fn values_stay_text() {
         let page = view(Some(b"\n</textarea><script>alert(1)</script>"), None);
         assert!(page.contains(">\n\n&lt;/textarea&gt;&lt;script&gt;"), "{page}");
-        assert!(!page.contains("<script") && page.matches("</h1>").count() == 1, "{page}");
+        assert!(!page.contains("<script") && !page.contains("<h1>"), "{page}");
         assert!(
             page.contains("name=\"version\" value=\"5\"") && page.contains("name=\"revision\" value=\"41\"")
         );
