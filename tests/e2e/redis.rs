@@ -6,5 +6,6 @@ mod redis_limits;
 mod redis_outages;
 mod redis_ranges;
 mod redis_scripts;
+mod redis_slow_log;
 mod redis_transactions;
 mod redis_upgrade;

@@ -3,17 +3,18 @@
 //! Job queues find their workers by `CLIENT LIST`, so it queries every node, as does `CLIENT KILL`. The result omits nodes that
 //! time out.
 
-use crate::clients::{ClientRegistry, ConnectedClient};
+use crate::clients::{ClientRegistry, ConnectedClient, is_id_of_node};
 use crate::context::ConnectionContext;
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Path, State};
+use axum::response::NoContent;
 use bytes::Bytes;
 use client::Request;
 use futures_util::future::join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::Write;
-use service_host::{Failure, Host, JsonBody, Routes};
+use service_host::{Failure, Host, JsonBody, Problem, Routes};
 use service_keyspace::{
     CommandError, CommandResult, Reply, is_keyword, parse_integer, reject_command, syntax_error,
     unknown_subcommand_error,
@@ -40,15 +41,33 @@ struct ClientConnectionFilter {
     kill: bool,
 }
 
-/// `POST /v1/redis/clients`, by which nodes query each other. It needs the same permission as the Redis port.
-pub(crate) fn peer_query_routes() -> Routes {
-    Routes::new().route(
-        "POST /clients",
-        Write,
-        handle_peer_query,
-        "queryClients",
-        "Between nodes: run CLIENT",
-    )
+/// The routes that query and close connections. They need the same permission as the Redis port.
+pub(crate) fn client_routes() -> Routes {
+    Routes::new()
+        .route("POST /clients", Write, handle_peer_query, "queryClients", "Between nodes: run CLIENT")
+        .route("DELETE /clients/{id}", Write, close_client, "closeClient", "Close a connection at any node")
+}
+
+/// Unlike `CLIENT KILL`, it fails if the connection's node does not answer.
+async fn close_client(State(host): State<Host>, Path(id): Path<u64>) -> Result<NoContent, Problem> {
+    let query =
+        ClientConnectionFilter { ids: Some(vec![id]), kill: true, ..ClientConnectionFilter::default() };
+    if !query.run_locally(&host.shared::<ClientRegistry>()).is_empty() {
+        return Ok(NoContent);
+    }
+    let mut nodes = host.nodes().await?;
+    nodes.retain(|node| node.id != host.node() && is_id_of_node(id, node.id));
+    for node in nodes {
+        let closed = query.run_on_peer(&host, &node.http, Instant::now() + PEER_TIMEOUT).await;
+        let unanswered = |error| client::Error::Indeterminate {
+            attempts: 1,
+            last: format!("node {}: {error}", node.id.0),
+        };
+        if !closed.map_err(unanswered)?.is_empty() {
+            return Ok(NoContent);
+        }
+    }
+    Err(Problem::not_found(format!("client {id} is not connected")))
 }
 
 async fn handle_peer_query(

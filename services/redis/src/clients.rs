@@ -30,7 +30,7 @@ pub(crate) struct ConnectedClient {
     pub(crate) id: u64,
     pub(crate) peer: SocketAddr,
     local: Option<SocketAddr>,
-    since: Instant,
+    pub(crate) since: Instant,
     attributes: Mutex<ClientAttributes>,
     /// Notified to close the connection.
     pub(crate) kill: Notify,
@@ -52,6 +52,11 @@ pub(crate) struct ClientAttributes {
     /// The numbers of subscribed channels and patterns.
     pub(crate) channels: (usize, usize),
     pub(crate) last: Option<Instant>,
+}
+
+/// Whether `node` gives out the connection ID `id`.
+pub(crate) fn is_id_of_node(id: u64, node: NodeId) -> bool {
+    id / IDS_PER_NODE == node.0 % ID_RANGES
 }
 
 impl ClientAttributes {

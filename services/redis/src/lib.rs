@@ -6,29 +6,33 @@
 //!                                        └──▶ service_bus: channels
 //! ```
 
+mod activity;
+mod api;
 mod client_command;
 mod clients;
+mod command_rate;
 mod compat;
+mod config_command;
 mod context;
 mod disconnect;
 mod listener;
 mod memory;
 mod multi;
 mod node;
+mod pages;
 mod request;
 mod script_endpoint;
 mod server_commands;
 mod session;
+mod slow_log;
 mod subscriptions;
 
 pub use service_keyspace::{InProcessRedisClient, KeyWatcher, Reply, build_command, reply_to_problem};
 pub use service_recipes::now_ms;
 
-use maud::html;
 use node::RedisNodeState;
 use service_host::{
-    ConsolePage, ConsolePageRequest, Failure, Host, Listener, ListenerSettings, Markup, Parts, RestorePlan,
-    Right, Service, Settings,
+    ConnectHint, Host, Listener, ListenerSettings, Parts, RestorePlan, Right, Service, Settings,
 };
 use service_keyspace::{DATABASES, RedisRestorePlan, sweep_task};
 use std::sync::Arc;
@@ -75,26 +79,25 @@ impl Service for RedisService {
         Some(Box::new(RedisRestorePlan::new(self.name())))
     }
 
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("redis", "Redis", |at| {
+            let options = at.options(r#"--tls --cacert "$FLOTILLA_CA_FILE""#, r#"-a "$FLOTILLA_TOKEN""#);
+            format!("redis-cli -h {} -p {}{options} ping", at.host, at.port)
+        })]
+    }
+
     fn parts(&self, host: &Host) -> Parts {
         let node = Arc::new(RedisNodeState::new(host));
         script_endpoint::register(&node);
         let writes = node.engine.writer_task();
+        let parts = Parts::new()
+            .routes(api::routes(&node))
+            .page(pages::endpoint_page())
+            .page(pages::keys_page(&node));
         let listener = Listener::tcp("redis", Right::Write, move |_, connection| {
             listener::serve_connection(node.clone(), connection)
         })
         .asking_itself();
-        Parts::new()
-            .routes(client_command::peer_query_routes().serve_while_cut_off())
-            .listener(listener)
-            .task(writes)
-            .task(sweep_task(DATABASES))
-            .page(ConsolePage::new("Redis", render_console_page))
+        parts.listener(listener).task(writes).task(sweep_task(DATABASES))
     }
-}
-
-/// `/redis` in the console.
-async fn render_console_page(_host: Host, _request: ConsolePageRequest) -> Result<Markup, Failure> {
-    Ok(html! {
-        p { "Redis' clients are served here: " code { "redis-cli -p 6379" } "." }
-    })
 }

@@ -1,9 +1,15 @@
 //! The state that all connections of a node share.
 
 use crate::clients::ClientRegistry;
+use crate::command_rate::CommandRate;
+use crate::slow_log::SlowLog;
+use client::Client;
 use service_bus::Bus;
-use service_host::Host;
-use service_keyspace::{CommandEngine, DATABASES, ScriptCache};
+use service_host::{BudgetHolder, Host, Problem, TopicScope};
+use service_keyspace::{
+    CommandEngine, DATABASES, KeyLayout, Reply, ReplyMemory, ScriptCache, ValidatedCommand, build_command,
+    execute_read_batch, execute_write_batch, find_command, reply_to_problem,
+};
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -14,6 +20,8 @@ pub(crate) struct RedisNodeState {
     pub(crate) engine: Arc<CommandEngine>,
     pub(crate) scripts: ScriptCache,
     pub(crate) clients: Arc<ClientRegistry>,
+    pub(crate) command_rate: CommandRate,
+    pub(crate) slow_log: SlowLog,
     /// Channels are topics on the node's bus.
     pub(crate) bus: Arc<Bus>,
     pub(crate) started_at: Instant,
@@ -26,8 +34,35 @@ impl RedisNodeState {
             engine: Arc::new(CommandEngine::new(host, DATABASES)),
             scripts: ScriptCache::default(),
             clients: host.shared(),
+            command_rate: CommandRate::new(Instant::now()),
+            slow_log: SlowLog::default(),
             bus: Bus::of(host),
             started_at: Instant::now(),
+        }
+    }
+
+    /// A client that does not create the space of an unused database; `None` if `db` is out of range.
+    pub(crate) fn browsing_client(&self, db: u16) -> Option<Client> {
+        (db < DATABASES).then(|| self.host.client().space(self.engine.space_name(db)))
+    }
+
+    /// Executes a valid data command for a route or a page.
+    pub(crate) async fn execute(&self, db: u16, words: &[&[u8]]) -> Result<Reply, Problem> {
+        let spec = find_command(words[0]).expect("routes and pages send only valid commands");
+        let (words, channels) = (build_command(words), TopicScope::default());
+        let command = ValidatedCommand { db, spec, words, channels, layout: KeyLayout::Digested };
+        let memory = ReplyMemory::new(self.host.memory(), &BudgetHolder::default());
+        let mut replies = match command.is_read_only() {
+            true => memory.scope(Box::pin(execute_read_batch(&self.engine, &[command]))).await,
+            false => {
+                memory
+                    .scope(Box::pin(execute_write_batch(&self.engine, vec![command], &Arc::default())))
+                    .await
+            }
+        };
+        match replies.pop().unwrap_or(Reply::Nothing) {
+            failure @ (Reply::Error(_) | Reply::Nothing) => Err(reply_to_problem(&failure)),
+            reply => Ok(reply),
         }
     }
 }

@@ -1,19 +1,20 @@
-//! Server and connection commands, such as `HELLO`, `AUTH`, `INFO`, `CONFIG` and `COMMAND`.
+//! Server and connection commands, such as `HELLO`, `AUTH`, `INFO`, `SLOWLOG` and `COMMAND`.
 
 use crate::client_command::{self, set_name};
+use crate::config_command;
 use crate::context::ConnectionContext;
 use crate::node::RedisNodeState;
 use crate::subscriptions;
 use bytes::Bytes;
-use service_bus::matches;
 use service_host::TopicScope;
 use service_keyspace::{
     COMMANDS, CommandEffect, CommandError, CommandResult, CommandSpec, DATABASES, REDIS_VERSION as VERSION,
-    Reply, check_pattern, count_keys, error_text, find_command, invalid_subcommand_error, is_keyword,
-    matches_arity, parse_integer, reject_command, syntax_error, unknown_subcommand_error,
+    Reply, count_keys, error_text, find_command, invalid_subcommand_error, is_keyword, matches_arity,
+    parse_integer, reject_command, unknown_subcommand_error,
 };
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
+use tokio::time::Instant;
 
 const DEFAULT_USER: &[u8] = b"default";
 
@@ -63,25 +64,6 @@ const SERVER_COMMANDS: &[&str] = &[
     "watch",
     "lolwut",
 ];
-
-/// The settings that clients read with `CONFIG GET`.
-const SETTINGS: [(&str, &str); 12] = [
-    ("appendfsync", "always"),
-    ("appendonly", "yes"),
-    ("databases", "16"),
-    ("list-max-listpack-size", "128"),
-    ("maxmemory", "0"),
-    ("maxmemory-policy", "noeviction"),
-    ("notify-keyspace-events", ""),
-    ("proto-max-bulk-len", "16777216"),
-    ("save", ""),
-    ("slowlog-log-slower-than", "-1"),
-    ("slowlog-max-len", "0"),
-    ("timeout", "0"),
-];
-
-const SETTINGS_ARE_FIXED: &str =
-    "ERR settings are those of flotilla's nodes: see `flotilla server --sample-config`";
 
 pub(crate) fn is_server_command(name: &[u8]) -> bool {
     find_server_command(name).is_some()
@@ -142,7 +124,11 @@ pub(crate) async fn execute_server_command(
         ("auth", [token]) => authenticate(caller, DEFAULT_USER, token).map(|()| Reply::OK),
         ("auth", [user, token]) => authenticate(caller, user, token).map(|()| Reply::OK),
         ("client", [subcommand, rest @ ..]) => client_command::execute(caller, subcommand, rest).await,
-        ("config", [_, ..]) => config(caller, arguments),
+        ("config", [set, pairs @ ..]) if is_keyword(set, "SET") => match pairs.as_chunks::<2>() {
+            (pairs @ [_, ..], []) => config_command::set(&caller.node, pairs),
+            _ => Ok(wrong_arity_error(b"config|set")),
+        },
+        ("config", [_, ..]) => config_command::execute(&caller.node, arguments),
         // Acknowledged writes are already on a quorum's disks.
         ("save", []) => Ok(Reply::OK),
         ("bgsave", _) => Ok(Reply::Simple("Background saving started".into())),
@@ -185,9 +171,7 @@ pub(crate) async fn execute_node_command(
         ("lastsave", []) => {
             wall_ms(node).await.map(|now| Reply::Integer(i64::try_from(now / 1_000).unwrap_or(i64::MAX)))
         }
-        ("slowlog", [get, ..]) if is_keyword(get, "GET") => Ok(Reply::Array(Vec::new())),
-        ("slowlog", [length]) if is_keyword(length, "LEN") => Ok(Reply::Integer(0)),
-        ("slowlog", [reset]) if is_keyword(reset, "RESET") => Ok(Reply::OK),
+        ("slowlog", [subcommand, rest @ ..]) => slowlog(node, channels, subcommand, rest).await,
         ("lolwut", _) => Ok(Reply::Text(format!("flotilla, for callers of Redis ver. {VERSION}\n"))),
         _ => return None,
     })
@@ -313,48 +297,29 @@ fn handle_command_subcommand(arguments: &[Bytes]) -> CommandResult {
     }
 }
 
-fn config(caller: &ConnectionContext, arguments: &[Bytes]) -> CommandResult {
-    match arguments {
-        [what, patterns @ ..] if is_keyword(what, "GET") && !patterns.is_empty() => {
-            patterns.iter().try_for_each(|pattern| check_pattern(pattern))?;
-            let wanted = |name: &str| {
-                patterns.iter().any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
-            };
-            let found = SETTINGS.into_iter().filter(|(name, _)| wanted(name));
-            Ok(Reply::Map(
-                found
-                    .map(|(name, value)| (Reply::bulk_from_text(name), Reply::bulk_from_text(value)))
-                    .collect(),
-            ))
+async fn slowlog(
+    node: &RedisNodeState,
+    channels: &TopicScope,
+    subcommand: &[u8],
+    arguments: &[Bytes],
+) -> CommandResult {
+    const COUNT_DEFAULT: usize = 10;
+    let count = match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
+        (b"len", []) => return Ok(Reply::integer_from_count(node.slow_log.entry_count())),
+        (b"reset", []) => {
+            node.slow_log.reset();
+            return Ok(Reply::OK);
         }
-        [what] if is_keyword(what, "RESETSTAT") => {
-            caller.node.clients.commands.store(0, Relaxed);
-            Ok(Reply::OK)
-        }
-        [what, pairs @ ..] if is_keyword(what, "SET") => match pairs.as_chunks::<2>() {
-            (pairs @ [_, ..], []) => pairs
-                .iter()
-                .try_for_each(|[name, value]| reject_config_change(name, value))
-                .map(|()| Reply::OK),
-            _ => Ok(wrong_arity_error(b"config|set")),
+        (b"get", []) => COUNT_DEFAULT,
+        (b"get", [count]) => match parse_integer(count) {
+            Ok(count @ -1..) => usize::try_from(count).unwrap_or(usize::MAX),
+            _ => return reject_command("ERR count should be greater than or equal to -1"),
         },
-        [what, ..] if is_keyword(what, "REWRITE") => reject_command(SETTINGS_ARE_FIXED),
-        [what, ..] => invalid_subcommand_error("CONFIG", what),
-        [] => syntax_error(),
-    }
-}
-
-/// `CONFIG SET` accepts only the value that a setting has already.
-fn reject_config_change(name: &[u8], value: &[u8]) -> Result<(), CommandError> {
-    if SETTINGS.iter().any(|(known, current)| is_keyword(name, known) && is_keyword(value, current)) {
-        Ok(())
-    } else if is_keyword(name, "notify-keyspace-events") {
-        reject_command(
-            "ERR CONFIG SET failed: flotilla does not send keyspace notifications (notify-keyspace-events)",
-        )
-    } else {
-        reject_command(SETTINGS_ARE_FIXED)
-    }
+        _ => return invalid_subcommand_error("SLOWLOG", subcommand),
+    };
+    let entries = node.slow_log.latest(count);
+    let now_ms = if entries.is_empty() { 0 } else { wall_ms(node).await? };
+    Ok(Reply::Array(entries.iter().map(|entry| entry.to_reply(now_ms, channels)).collect()))
 }
 
 async fn info(node: &RedisNodeState, sections: &[Bytes]) -> String {
@@ -412,7 +377,13 @@ async fn info(node: &RedisNodeState, sections: &[Bytes]) -> String {
             ("aof_enabled", "1".into()),
         ],
     );
-    add("Stats", &[("total_commands_processed", node.clients.commands.load(Relaxed).to_string())]);
+    add(
+        "Stats",
+        &[
+            ("total_commands_processed", node.clients.commands.load(Relaxed).to_string()),
+            ("instantaneous_ops_per_sec", node.command_rate.history(Instant::now())[0].to_string()),
+        ],
+    );
     add("Replication", &[("role", "master".into()), ("connected_slaves", "0".into())]);
     add("Cluster", &[("cluster_enabled", "0".into())]);
     // Counting keys takes linear time, so it needs an explicit `keyspace` or `everything`.

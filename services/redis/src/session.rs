@@ -6,6 +6,7 @@ use crate::memory::{ConnectionMemory, memory_error_reply};
 use crate::multi::MultiCommandQueue;
 use crate::node::RedisNodeState;
 use crate::server_commands;
+use crate::slow_log::CommandExcerpt;
 use crate::subscriptions::{ChannelSubscriptions, is_subscription_command, publish};
 use bytes::Bytes;
 use client::{AuditPrincipal, Error};
@@ -131,7 +132,9 @@ impl RedisSession {
             }
         }
         let step = self.execute_commands(commands, out, begun + FLUSH_INTERVAL).await;
-        self.caller.registered.clients.commands.fetch_add((count - commands.len()) as u64, Relaxed);
+        let executed = (count - commands.len()) as u64;
+        self.caller.registered.clients.commands.fetch_add(executed, Relaxed);
+        self.caller.node.command_rate.record(begun, executed);
         step
     }
 
@@ -221,8 +224,12 @@ impl RedisSession {
         out: &mut Vec<u8>,
     ) -> Option<ConnectionNextStep> {
         let (name, start, began) = (operation_name(&command[0]), out.len(), Instant::now());
-        let record =
-            |session: &mut Self, out: &[u8]| session.record_reply(name, &out[start..], Some(began.elapsed()));
+        let excerpt = CommandExcerpt::new(name, &command);
+        let record = |session: &mut Self, out: &[u8]| {
+            let latency = began.elapsed();
+            session.record_reply(name, &out[start..], Some(latency));
+            session.caller.node.slow_log.record(&session.caller.registered.client, latency, 1, || excerpt);
+        };
         let command = match self.resolve_script(command).await {
             Ok(command) => command,
             Err(refusal) => {
@@ -286,12 +293,16 @@ impl RedisSession {
         let (name, host) = (batch[0].spec.name, &self.caller.node.host);
         let (names, began) = (Vec::from_iter(batch.iter().map(|command| command.spec.name)), Instant::now());
         let is_read_only = batch[0].is_read_only();
+        // Writes consume their commands. Reads need an excerpt only if they turn out slow.
+        let excerpt = (!is_read_only).then(|| CommandExcerpt::new(name, &batch[0].words));
         let replies = if is_read_only {
             host.traced(name, pin!(execute_read_batch(self.engine(), &batch))).await
         } else {
             host.traced(name, pin!(self.execute_writes(std::mem::take(&mut batch)))).await
         };
         let (mut written, latency) = (0, began.elapsed());
+        let excerpt = || excerpt.unwrap_or_else(|| CommandExcerpt::new(name, &batch[0].words));
+        self.caller.node.slow_log.record(&self.caller.registered.client, latency, names.len(), excerpt);
         for reply in replies {
             let start = out.len();
             self.write_reply(&reply, out);

@@ -24,29 +24,31 @@ const EXTRA_RECORDS: u32 = 32;
 const LISTED_KEY_OVERHEAD_BYTES: usize = 64;
 
 /// Iterates over keys in store order, skipping collections' items.
-struct KeyIterator<'a> {
+pub(crate) struct KeyIterator<'a> {
     keys: &'a Client,
     starting_at: Vec<u8>,
     /// The length of the next page. It doubles up to [`PAGE_RECORDS`].
     page_records: u32,
     is_over: bool,
     /// Read when the first deadline is met, so before all later pages.
-    time: Option<ClusterTime>,
+    pub(crate) time: Option<ClusterTime>,
 }
 
 impl<'a> KeyIterator<'a> {
-    fn starting_at(keys: &'a Client, from: Vec<u8>) -> Self {
+    pub(crate) fn starting_at(keys: &'a Client, from: Vec<u8>) -> Self {
         Self { keys, starting_at: from, page_records: PAGE_RECORDS, is_over: false, time: None }
     }
 
     /// Limits the first page to little more than `count` keys.
-    fn with_expected_count(self, count: usize) -> Self {
+    pub(crate) fn with_expected_count(self, count: usize) -> Self {
         let records = u32::try_from(count).unwrap_or(u32::MAX).saturating_add(EXTRA_RECORDS);
         Self { page_records: records.min(PAGE_RECORDS), ..self }
     }
 
     /// The next page of keys, possibly empty; `None` at the end.
-    async fn next_page(&mut self) -> Result<Option<Vec<(Vec<u8>, KeyHeadRecord, Vec<u8>)>>, Error> {
+    pub(crate) async fn next_page(
+        &mut self,
+    ) -> Result<Option<Vec<(Vec<u8>, KeyHeadRecord, Vec<u8>)>>, Error> {
         if self.is_over {
             return Ok(None);
         }

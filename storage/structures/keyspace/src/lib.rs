@@ -34,6 +34,7 @@ mod gc_marker;
 mod hashes;
 mod head;
 mod key_layout;
+mod key_summary;
 mod keys;
 mod keyspace;
 mod lane;
@@ -89,6 +90,7 @@ pub use error::{
     unknown_subcommand_error,
 };
 pub use key_layout::KeyLayout;
+pub use key_summary::KeySummary;
 pub use keys::{DATABASES, parse_db_index};
 pub use keyspace::{
     count_keys, find_matching_keys, is_keyspace_command, random_key, remove_all_keys, scan_page,

@@ -1,0 +1,77 @@
+//! The routes below `/v1/redis`.
+
+use crate::activity::NodeActivity;
+use crate::client_command;
+use crate::node::RedisNodeState;
+use axum::extract::Query;
+use axum::response::NoContent;
+use axum::{Extension, Json};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use service_host::Right::{Read, Write};
+use service_host::{Caller, JsonBody, PermissionTarget, Problem, Routes};
+use service_keyspace::{KeySummary, Reply};
+use std::sync::Arc;
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ActivityQuery {
+    /// Lists only the clients whose address, name or library contains this text.
+    #[serde(default)]
+    filter: String,
+}
+
+/// The key to delete.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct KeyDeletion {
+    /// The database, from 0 to 15.
+    #[serde(default)]
+    db: u16,
+    key: String,
+    /// Whether `key` is in hexadecimal.
+    #[serde(default)]
+    hex: bool,
+}
+
+pub(crate) fn routes(node: &Arc<RedisNodeState>) -> Routes {
+    client_command::client_routes()
+        .route(
+            "GET /activity",
+            Read,
+            get_activity,
+            "getActivity",
+            "This node's clients, command rate and slow commands",
+        )
+        .serve_while_cut_off()
+        .route("POST /delete-key", Write, delete_key, "deleteKey", "Delete a Redis key of any type")
+        .with_handler_extension(node)
+}
+
+async fn get_activity(
+    Extension(node): Extension<Arc<RedisNodeState>>,
+    Extension(caller): Extension<Caller>,
+    Query(query): Query<ActivityQuery>,
+) -> Result<Json<NodeActivity>, Problem> {
+    // Slow commands show keys, values and messages.
+    caller.may(Read, PermissionTarget::AllKeys)?;
+    Ok(Json(NodeActivity::of(&node, &query.filter)))
+}
+
+async fn delete_key(
+    Extension(node): Extension<Arc<RedisNodeState>>,
+    Extension(caller): Extension<Caller>,
+    JsonBody(KeyDeletion { db, key, hex }): JsonBody<KeyDeletion>,
+) -> Result<NoContent, Problem> {
+    let key = if hex { common::hex::decode(&key) } else { Some(key.into_bytes()) };
+    let key = key.ok_or_else(|| Problem::bad_request("the key is not hexadecimal"))?;
+    let client = node.browsing_client(db).ok_or_else(|| Problem::bad_request("db must be from 0 to 15"))?;
+    node.host.authenticator().rate_limiter().admit(&caller, &[(node.engine.space_name(db), 1)])?;
+    // The read keeps `DEL` from creating the space of an unused database.
+    if KeySummary::read(&client, &key).await?.is_none()
+        || node.execute(db, &[b"DEL", &key]).await? == Reply::Integer(0)
+    {
+        return Err(Problem::not_found("the key does not exist"));
+    }
+    Ok(NoContent)
+}
