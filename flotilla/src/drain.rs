@@ -2,7 +2,7 @@
 //! no file depends on it, and reports what blocks the drain.
 
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
-use crate::status::tolerance::critical_zones;
+use cluster_doctor::critical_zones;
 use kvserver::service::{ControllerMapJson, GroupJson, MapChangeResponseJson};
 use serde::Deserialize;
 use serde_json::json;
@@ -132,7 +132,7 @@ async fn wait_until_drained(
         }
         sleep(CHUNK_POLL_INTERVAL).await;
     };
-    let text = format!("n{node} is drained; `flotilla node remove n{node}` removes it (epoch {epoch})\n");
+    let text = format!("n{node} is drained; `flotilla node delete n{node}` removes it (epoch {epoch})\n");
     admin::print_response(admin, &json!({ "epoch": epoch }).to_string(), || Ok(text))
 }
 
@@ -150,7 +150,7 @@ fn node_state(map: &ControllerMapJson, node: u64) -> Option<&str> {
     map.nodes.iter().find(|view| view.id == node).map(|view| view.state.as_str())
 }
 
-/// The groups that keep `flotilla node remove` from succeeding, the controller's among them.
+/// The groups that keep `flotilla node delete` from succeeding, the controller's among them.
 fn remaining_groups(map: &ControllerMapJson, node: u64) -> Vec<&GroupJson> {
     let involves = |group: &&GroupJson| {
         [&group.replicas, &group.voters, &group.learners].iter().any(|nodes| nodes.contains(&node))

@@ -1,19 +1,18 @@
 //! `flotilla status`: a cluster overview. `survey` queries the nodes, and `summary` prints the result.
 
 pub(crate) mod backups;
-pub(crate) mod chunk_storage;
+mod chunk_storage;
 mod leader_zone;
-pub(crate) mod quorum_reader;
 mod request_memory;
-pub(crate) mod stored_data;
+mod stored_data;
 pub(crate) mod summary;
 pub(crate) mod survey;
 pub(crate) mod tolerance;
 
+use cluster_doctor::{QuorumReader, fetch_chunk_storage, fetch_released_blobs};
 use cluster_health::NodeHttpFetcher;
 use kvserver::service::{BackupStatusJson, ClusterIdentityJson, LeaderZoneJson, SpacesJson};
 use leader_zone::LeaderZoneStatus;
-use quorum_reader::QuorumReader;
 use request_memory::RequestMemoryStatus;
 use service_cli::arguments::parse_timeout;
 use service_cli::output::OutputFormat;
@@ -53,10 +52,10 @@ pub(crate) struct StatusArgs {
 /// Runs the command.
 pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let surveyor = ClusterStatusCollector::new(&args.nodes, args.timeout)?;
-    let (reader, survey) = (&surveyor.reader, surveyor.collect_reports().await?);
+    let (reader, survey) = (&surveyor.timed_reader()?, surveyor.collect_reports().await?);
     let metrics = survey.query_each_node(|at| reader.fetch_metrics(at)).await;
     let metrics = || metrics.iter().map(|(node, page)| (*node, page));
-    let quorum = QuorumReader::new(&survey, metrics(), args.timeout)?;
+    let quorum = QuorumReader::new(reader, &survey, metrics());
     let first = &quorum.addresses[0];
     let (backups, identity, leaders, spaces, map, clock_skew_ms, chunk_storage, stored_data) = tokio::join!(
         reader.get_json::<BackupStatusJson>(first, BackupStatusJson::PATH),
@@ -68,9 +67,10 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         survey.query_each_node(|at| async move {
             Some(reader.get_json::<NodeClockResponse>(at, CLOCK_PATH).await.ok()?.skew_ms)
         }),
-        chunk_storage::fetch(reader, &survey),
-        stored_data::fetch(&quorum)
+        fetch_chunk_storage(reader, &survey),
+        quorum.fetch_stored_data()
     );
+    let stored_data = stored_data.unwrap_or_default();
     let running = metrics().filter(|(_, page)| !page.is_cut_off()).map(|(node, _)| node).collect();
     let tolerance = map
         .as_ref()
@@ -90,7 +90,7 @@ pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
         request_memory: metrics()
             .filter_map(|(node, page)| Some((node, RequestMemoryStatus::from_metrics(page)?)))
             .collect(),
-        released_blobs: chunk_storage::fetch_released(&quorum.reader, first, &chunk_storage).await,
+        released_blobs: fetch_released_blobs(&quorum.reader, first, &chunk_storage).await,
         chunk_storage,
         stored_data,
         ..ClusterStatusSummary::from_survey(survey)

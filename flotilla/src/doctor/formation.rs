@@ -1,11 +1,11 @@
 //! Diagnoses why a cluster does not form, from its nodes' `/readyz`, which needs no token, or by probing the peers of a
 //! configuration from this machine.
 
-use super::finding::{DoctorFinding, FindingSeverity};
 use crate::config::Config;
 use crate::ownership::NEW_ID_ADVICE;
 use crate::peer_check::{LIKELY_MISTAKE, NOT_FORMED, PeerCheckContext, PeerProber};
 use crate::tls_network::TlsNetwork;
+use cluster_doctor::{DoctorFinding, FindingSeverity};
 use proto::{NodeId, split_address};
 use raftstore::{SledDisk, TcpNetwork};
 use std::io::ErrorKind;

@@ -1,12 +1,11 @@
 //! Checks this machine for the configured node, before its first start or while it runs. Leaves no files behind.
 
-use super::certificates;
-use super::finding::{DoctorFinding, FindingSeverity};
 use super::formation::OwnAddressValidity;
 use crate::config::Config;
 use crate::node_access::read_first_token;
 use crate::ownership;
 use crate::trace_export;
+use cluster_doctor::{DoctorFinding, FindingSeverity, certificate_expiry_finding};
 use kvserver::memory_bound;
 use kvserver::service::NodeStatus;
 use proto::{NodeId, split_address};
@@ -229,8 +228,7 @@ fn check_tls_files(config: &Config, own_address: OwnAddressValidity) -> Option<D
         Ok(tls) => {
             let now = SystemClock.now_ms() as f64 / 1e3;
             let (expires, not_before) = (tls.expires()? as f64, tls.not_before()? as f64);
-            let lasting =
-                certificates::certificate_expiry_finding("the node", expires - now, expires - not_before);
+            let lasting = certificate_expiry_finding("the node", expires - now, expires - not_before);
             Some(if expires < now {
                 lasting
             } else {

@@ -1,8 +1,8 @@
 //! Checks that the systemd unit's user can access the node's files. It compares owners and modes, since root can access any file.
 
-use super::finding::DoctorFinding;
 use crate::config::{Config, SystemdUnitSettings};
 use crate::ownership;
+use cluster_doctor::DoctorFinding;
 use proto::NodeId;
 use service_cli::Failure;
 use std::os::unix::fs::MetadataExt;

@@ -1,5 +1,6 @@
 //! The tables of `flotilla shard list`.
 
+use cluster_doctor::describe_unplaceable_shard;
 use kvserver::service::{ShardListJson, ShardLoadJson};
 use service_cli::terminal::{format_bytes, format_table};
 use std::cmp::Reverse;
@@ -20,8 +21,7 @@ pub(super) fn format_shard_list(list: &ShardListJson, order: ShardOrder) -> Stri
         ShardOrder::Size => shards.sort_by_key(|shard| Reverse(shard.bytes)),
         ShardOrder::Rate => shards.sort_by(|one, other| rate(other).total_cmp(&rate(one))),
     }
-    let heads = ["SHARD", "GROUP", "KEYS", "SIZE", "READS/S", "WRITES/S", "NOTE"];
-    let mut text = format_table(&heads, shards.into_iter().map(shard_row));
+    let mut text = format_shard_loads(&shards);
     if !list.nodes.is_empty() {
         let rows = list
             .nodes
@@ -34,21 +34,20 @@ pub(super) fn format_shard_list(list: &ShardListJson, order: ShardOrder) -> Stri
         (None, Some(obstacle)) => format!("\nthe balancer is on, but adds no group: {obstacle}\n"),
         (None, None) => "\nthe balancer is on\n".to_owned(),
     };
-    for problem in list.shards.iter().filter_map(describe_unplaceable_shard) {
+    for problem in list.shards.iter().filter_map(describe_overload) {
         text += &format!("{problem}\n");
     }
     text
 }
 
-/// Says so if `shard` overloads whichever node has it.
-pub(crate) fn describe_unplaceable_shard(shard: &ShardLoadJson) -> Option<String> {
-    let size = shard.bytes.filter(|_| shard.too_large).map(format_bytes);
-    let rate = shard
-        .too_hot
-        .then(|| format!("{:.0} operations per second", shard.reads_per_second + shard.writes_per_second));
-    let excess = Vec::from_iter(size.into_iter().chain(rate)).join(" and ");
-    (!excess.is_empty())
-        .then(|| format!("no move can help shard {}: its {excess} exceed a node's share", shard.id))
+fn describe_overload(shard: &ShardLoadJson) -> Option<String> {
+    let rate = shard.too_hot.then_some(shard.reads_per_second + shard.writes_per_second);
+    describe_unplaceable_shard(shard.id, shard.bytes.filter(|_| shard.too_large), rate)
+}
+
+pub(super) fn format_shard_loads(shards: &[&ShardLoadJson]) -> String {
+    let heads = ["SHARD", "GROUP", "KEYS", "SIZE", "READS/S", "WRITES/S", "NOTE"];
+    format_table(&heads, shards.iter().copied().map(shard_row))
 }
 
 fn shard_row(shard: &ShardLoadJson) -> Vec<String> {

@@ -1,23 +1,6 @@
-//! What the kinds of stored data report about the whole cluster, as `flotilla status` and `doctor` show it.
+//! What the kinds of stored data report about the whole cluster, as `flotilla status` shows it.
 
-use super::quorum_reader::QuorumReader;
-use client::any_node::{AnyNode, FailureKind, RetryPolicy};
-use cluster_health::NodeHttpFetcher;
-use futures_util::TryFutureExt;
 use service_host::DataReport;
-
-/// The report of the first node that has one; empty if all run an earlier release.
-pub(crate) async fn fetch(nodes: &QuorumReader) -> DataReport {
-    let path = format!("{}?timeout={}", DataReport::PATH, nodes.timeout.as_millis());
-    let any_node = AnyNode::new(nodes.addresses.clone());
-    let report = any_node.request(RetryPolicy::ONE_ROUND, |address| {
-        nodes
-            .reader
-            .get_json(address, &path)
-            .map_err(|cause| FailureKind::Unavailable.because(cause.to_string()))
-    });
-    report.await.unwrap_or_default()
-}
 
 /// The chunks by their copies, if any were counted, then a line for each finding.
 pub(super) fn to_text(report: &DataReport) -> String {

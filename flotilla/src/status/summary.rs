@@ -1,25 +1,22 @@
-//! Prints a cluster's health for `flotilla status`, as tables or JSON. `top` and `doctor` share its words for groups.
+//! Prints a cluster's health for `flotilla status`, as tables or JSON. `top` shares its words for groups.
 
 use super::backups::describe_backups;
-use super::chunk_storage::{self, ChunkStorageByNode};
+use super::chunk_storage;
 use super::leader_zone::LeaderZoneStatus;
 use super::request_memory::{self, RequestMemoryStatus};
 use super::stored_data;
-use super::survey::{ClusterStatusReports, NodeStatusReport};
 use super::tolerance::FailureTolerance;
-use cluster_health::status::{MoveStatus, NodeStatus, Role};
-use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ReplicaHealth, ResourceShortage};
+use cluster_doctor::{
+    ChunkStorageByNode, ClusterStatusReports, IDLE, IDLE_ADVICE, NodeStatusReport, describe_lagging_replicas,
+};
+use cluster_health::status::{MoveStatus, NodeStatus};
+use cluster_health::{ClusterHealth, GroupAvailability, GroupHealth, ResourceShortage};
 use kvserver::service::{BackupStatusJson, SpaceJson};
 use serde::Serialize;
 use service_cli::terminal::{format_bytes, format_duration_ms, format_table};
 use service_host::chunks::ReleasedBlobs;
 use service_host::{DataReport, SharedClockSkew};
 use std::collections::BTreeMap;
-
-/// The description of an idle node, and advice for it.
-pub(crate) const IDLE: &str = "holds no data and only forwards requests";
-pub(crate) const IDLE_ADVICE: &str =
-    "`flotilla group add` gives it a share, and `flotilla node drain` moves another node's replicas to it";
 
 const CUT_OFF: &str =
     "is cut off: it reaches no group's leader and sends its clients away; run `flotilla doctor`";
@@ -82,7 +79,7 @@ impl ClusterStatusSummary {
     /// Tables of nodes and groups, plus spaces besides `default`, file storage and moves if there are any.
     pub(super) fn to_text(&self) -> String {
         let header = ["NODE", "ADDRESS", "VERSION", "UPTIME", "DISK", "MEMORY", "REPLICAS", "LEADS"];
-        let nodes = format_table(&header, self.nodes.iter().map(NodeStatusReport::table_row));
+        let nodes = format_table(&header, self.nodes.iter().map(node_row));
         let mut words: String = self.health.shortages.iter().map(shortage_lines).collect();
         words.extend(self.cut_off_nodes.iter().map(|node| format!("n{node} {CUT_OFF}\n")));
         words.extend(self.low_inodes.iter().map(|(node, what)| format!("n{node}: {what}\n")));
@@ -120,12 +117,6 @@ fn has_no_kinds(report: &DataReport) -> bool {
 pub(crate) fn groups_table(health: &ClusterHealth) -> String {
     let header = ["GROUP", "STATE", "LEADER", "TERM", "COMMITTED", "KEYS", "BYTES", "LOG", "LAGGING"];
     format_table(&header, health.groups.iter().map(group_row))
-}
-
-/// The lagging or unreachable replicas of `group`, as `n2 by 7, n3 (unreachable)`; `None` if all are healthy.
-pub(crate) fn describe_lagging_replicas(group: &GroupHealth) -> Option<String> {
-    let complaints: Vec<String> = group.replicas.iter().filter_map(describe_replica_problem).collect();
-    (!complaints.is_empty()).then(|| complaints.join(", "))
 }
 
 /// `g0 g1`, or `-` for none.
@@ -183,29 +174,14 @@ fn group_row(group: &GroupHealth) -> Vec<String> {
     ]
 }
 
-/// What is wrong with `replica`. An unreachable one is named even without lag: it may have lost its data since.
-fn describe_replica_problem(replica: &ReplicaHealth) -> Option<String> {
-    let behind =
-        replica.lag_entries.filter(|lag| *lag > 0).map(|lag| format!(" by {lag}")).unwrap_or_default();
-    let away = match replica.role {
-        None => " (unreachable)",
-        Some(Role::Stopped) => " (stopped)",
-        Some(_) => "",
-    };
-    let is_well = behind.is_empty() && away.is_empty();
-    (!is_well).then(|| format!("n{}{behind}{away}", replica.node))
-}
-
-impl NodeStatusReport {
-    fn table_row(&self) -> Vec<String> {
-        match &self.status {
-            None => vec![
-                self.id.map_or("?".into(), |id| format!("n{id}")),
-                self.address.clone(),
-                format!("unreachable: {}", self.error.as_ref().map_or("no answer", |error| &error.why)),
-            ],
-            Some(status) => status_row(&self.address, status),
-        }
+fn node_row(report: &NodeStatusReport) -> Vec<String> {
+    match &report.status {
+        None => vec![
+            report.id.map_or("?".into(), |id| format!("n{id}")),
+            report.address.clone(),
+            format!("unreachable: {}", report.error.as_ref().map_or("no answer", |error| &error.why)),
+        ],
+        Some(status) => status_row(&report.address, status),
     }
 }
 
@@ -226,7 +202,7 @@ fn status_row(address: &str, status: &NodeStatus) -> Vec<String> {
 mod tests {
     use super::*;
     use cluster_health::status::{
-        ClusterRoutingView, ClusterViewGroup, DiskSpaceStatus, FollowerStatus, GroupReplicaStatus,
+        ClusterRoutingView, ClusterViewGroup, DiskSpaceStatus, FollowerStatus, GroupReplicaStatus, Role,
     };
 
     const CONTROLLER: u64 = 0;

@@ -1,10 +1,10 @@
 //! Collects node reports for `status`, `doctor` and `top`. Queries all nodes concurrently with a timeout, which bounds the
 //! cost of a dead node.
 
-use cluster_health::status::{ClusterRoutingView, NodeStatus};
-use cluster_health::{ClusterHealth, NodeHttpFetcher};
+use cluster_doctor::{ClusterStatusReports, NodeStatusReport, TimedFetcher};
+use cluster_health::NodeHttpFetcher;
+use cluster_health::status::ClusterRoutingView;
 use futures_util::future::join_all;
-use serde::Serialize;
 use serde_json::Value;
 use service_cli::cause::RequestFailureCause;
 use service_cli::nodes::NO_ANSWER_ADVICE;
@@ -24,65 +24,20 @@ const OTHER_SEEDS_WAIT: Duration = Duration::from_millis(250);
 /// Maximum response size.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 
-/// The cluster, and one report for each of its nodes, by id.
-pub(crate) struct ClusterStatusReports {
-    pub(crate) cluster: ClusterRoutingView,
-    pub(crate) reports: Vec<NodeStatusReport>,
-}
-
-/// One node's status, or why there is none.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct NodeStatusReport {
-    /// The node's id, from its status or else from the cluster's map.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) id: Option<u64>,
-    pub(crate) address: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) status: Option<NodeStatus>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) error: Option<RequestFailureCause>,
-}
-
-impl ClusterStatusReports {
-    pub(crate) fn health(&self) -> ClusterHealth {
-        ClusterHealth::from_statuses(
-            self.statuses(),
-            self.cluster.groups.iter().map(|it| (it.id, &it.replicas[..])),
-        )
-    }
-
-    pub(crate) fn statuses(&self) -> impl Iterator<Item = &NodeStatus> {
-        self.reports.iter().filter_map(|report| report.status.as_ref())
-    }
-
-    /// Calls `read` concurrently for each node that answered, and returns the results by node.
-    pub(crate) async fn query_each_node<'a, T, F: Future<Output = Option<T>>>(
-        &'a self,
-        read: impl Fn(&'a str) -> F,
-    ) -> BTreeMap<u64, T> {
-        let reads = self.reports.iter().filter_map(|it| Some((it.status.as_ref()?.id, read(&it.address))));
-        let (nodes, reads): (Vec<u64>, Vec<F>) = reads.unzip();
-        nodes
-            .into_iter()
-            .zip(join_all(reads).await)
-            .filter_map(|(node, found)| Some((node, found?)))
-            .collect()
-    }
-}
-
 /// Surveys the cluster that `seeds` belong to.
 pub(crate) struct ClusterStatusCollector {
     pub(crate) reader: ReqwestNodeFetcher,
     pub(crate) seeds: BTreeSet<String>,
+    timeout: Duration,
 }
 
 impl ClusterStatusCollector {
     /// Uses `nodes`, or those of `flotilla dev`, as seeds, with `timeout` per request.
     pub(crate) fn new(nodes: &NodesFlag, timeout: Duration) -> Result<Self, Failure> {
-        let reader = ReqwestNodeFetcher::with_timeout(timeout)?;
+        let reader = ReqwestNodeFetcher::build(credentials::process_credentials().http().timeout(timeout))?;
         let seeds = BTreeSet::from_iter(nodes.seed_addresses()?);
         match seeds.len() {
-            ..=NODES_MAX => Ok(Self { reader, seeds }),
+            ..=NODES_MAX => Ok(Self { reader, seeds, timeout }),
             more => Err(Failure::Usage(format!("--nodes names more than {NODES_MAX} nodes: {more}"))),
         }
     }
@@ -90,9 +45,9 @@ impl ClusterStatusCollector {
     /// Asks the seeds for the members, and then all of them for their status. Fails if none answers.
     pub(crate) async fn collect_reports(&self) -> Result<ClusterStatusReports, Failure> {
         let cluster = fetch_latest_view(&self.reader, &self.seeds).await;
-        let reports = addresses_to_query(&cluster, &self.seeds)
-            .into_iter()
-            .map(|(address, id)| self.fetch_report(address, id));
+        let reports = addresses_to_query(&cluster, &self.seeds).into_iter().map(|(address, id)| async move {
+            NodeStatusReport::new(id, &address, self.reader.fetch_status(&address).await)
+        });
         let reports = dedup_reports(&cluster, join_all(reports).await);
         let Some(unreachable) = all_unreachable_message(&reports) else {
             return Ok(ClusterStatusReports { cluster, reports });
@@ -101,13 +56,13 @@ impl ClusterStatusCollector {
         Err(Failure::Failed(unready.unwrap_or_else(|| format!("no node answered: {unreachable}"))))
     }
 
-    async fn fetch_report(&self, address: String, id: Option<u64>) -> NodeStatusReport {
-        match self.reader.fetch_status(&address).await {
-            Ok(status) => {
-                NodeStatusReport { id: Some(status.id), address, status: Some(status), error: None }
-            }
-            Err(error) => NodeStatusReport { id, address, status: None, error: Some(error) },
-        }
+    /// A reader with the same timeout, which a check can extend.
+    pub(crate) fn timed_reader(&self) -> Result<TimedFetcher, Failure> {
+        let reader = ReqwestNodeFetcher::build(credentials::process_credentials().http())?;
+        Ok(TimedFetcher::new(self.timeout, move |address, path| {
+            let reader = reader.clone();
+            async move { reader.get_bytes(&address, &path).await.map_err(|cause| cause.why) }
+        }))
     }
 }
 
@@ -116,9 +71,8 @@ impl ClusterStatusCollector {
 pub(crate) struct ReqwestNodeFetcher(pub(crate) reqwest::Client);
 
 impl ReqwestNodeFetcher {
-    pub(super) fn with_timeout(timeout: Duration) -> Result<Self, Failure> {
-        let http = credentials::process_credentials().http().timeout(timeout).build();
-        http.map(Self).map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))
+    fn build(http: reqwest::ClientBuilder) -> Result<Self, Failure> {
+        http.build().map(Self).map_err(|error| Failure::Failed(format!("cannot make HTTP requests: {error}")))
     }
 }
 
@@ -228,7 +182,7 @@ fn all_unreachable_message(reports: &[NodeStatusReport]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kvserver::service::ClusterNodeAddress;
+    use kvserver::service::{ClusterNodeAddress, NodeStatus};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 

@@ -2,12 +2,13 @@
 //!
 //! It must never promise more than the cluster survives, so a node that has not answered counts as failed already.
 
+use cluster_doctor::{needed_groups, nodes_by_zone};
 use cluster_health::ClusterHealth;
 use cluster_health::status::Role;
 use kvserver::service::{ControllerMapJson, GroupJson};
 use serde::Serialize;
 use service_host::chunks::ChunkCensus;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt;
 
 /// The further failures that the cluster survives. Its JSON is part of `flotilla status --output json`.
@@ -111,36 +112,6 @@ impl fmt::Display for FailureTolerance {
         }
         Ok(())
     }
-}
-
-/// The zones without which some groups lack a majority of their `members`, with those groups.
-pub(crate) fn critical_zones(
-    map: &ControllerMapJson,
-    members: fn(&GroupJson) -> &[u64],
-) -> BTreeMap<&str, Vec<u64>> {
-    let groups = Vec::from_iter(needed_groups(map));
-    let dependents = nodes_by_zone(map).into_iter().map(|(zone, nodes)| {
-        let needs_zone =
-            |members: &[u64]| 2 * members.iter().filter(|node| nodes.contains(node)).count() >= members.len();
-        (zone, Vec::from_iter(groups.iter().filter(|group| needs_zone(members(group))).map(|group| group.id)))
-    });
-    dependents.filter(|(_, groups)| !groups.is_empty()).collect()
-}
-
-/// The controller's group, and those that own or are about to own a shard.
-fn needed_groups(map: &ControllerMapJson) -> impl Iterator<Item = &GroupJson> {
-    let owners = BTreeSet::from_iter(
-        map.shard_map.shard_runs.iter().flat_map(|&(_, _, owner, target)| [owner, target]),
-    );
-    map.controller.iter().chain(map.groups.iter().filter(move |group| owners.contains(&group.id)))
-}
-
-fn nodes_by_zone(map: &ControllerMapJson) -> BTreeMap<&str, BTreeSet<u64>> {
-    let mut zones = BTreeMap::<_, BTreeSet<_>>::new();
-    for node in map.nodes.iter().filter(|node| !node.zone.is_empty()) {
-        zones.entry(node.zone.as_str()).or_default().insert(node.id);
-    }
-    zones
 }
 
 /// The fewest copies that a chunk may have left, given the nodes that are `down` since the census; `None` without chunks. Lost

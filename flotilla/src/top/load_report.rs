@@ -2,7 +2,7 @@
 
 use super::hot_keys::hot_keys_table;
 use crate::status::summary::{format_group_names, groups_table};
-use crate::status::survey::{ClusterStatusReports, NodeStatusReport};
+use cluster_doctor::{ClusterStatusReports, NodeStatusReport};
 use cluster_health::{LatencyHistogram, MetricSample, ScrapedMetrics};
 use kvserver::service::HotKeyJson;
 use serde::Serialize;

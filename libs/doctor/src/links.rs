@@ -1,8 +1,8 @@
 //! Finds broken and slow links between nodes, from each node's round trips to its peers.
 
-use super::finding::DoctorFinding;
+use crate::finding::DoctorFinding;
 use cluster_health::ScrapedMetrics;
-use kvserver::service::ControllerMapJson;
+use cluster_health::map::ControllerMapJson;
 use std::collections::BTreeMap;
 
 const BROKEN_ADVICE: &str = "let the nodes reach each other's peer_listen, both ways: check firewalls, port forwards and \
@@ -10,7 +10,7 @@ const BROKEN_ADVICE: &str = "let the nodes reach each other's peer_listen, both 
                              and transport.connect_timeout_ms";
 
 /// The problems of the links between the nodes that have metrics; none if all work.
-pub(super) fn check_links<'a>(
+pub(crate) fn check_links<'a>(
     metrics: impl Iterator<Item = (u64, &'a ScrapedMetrics)>,
     map: Option<&ControllerMapJson>,
 ) -> Vec<DoctorFinding> {

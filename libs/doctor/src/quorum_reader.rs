@@ -1,9 +1,11 @@
 //! Reads what a node can answer only with the help of leaders. A node that is cut off cannot, and on slow links every node needs
 //! longer than for its own status.
 
-use super::survey::{ClusterStatusReports, ReqwestNodeFetcher};
-use cluster_health::ScrapedMetrics;
-use service_cli::Failure;
+use crate::fetcher::TimedFetcher;
+use crate::survey::ClusterStatusReports;
+use client::any_node::{AnyNode, FailureKind, RetryPolicy};
+use cluster_health::{NodeHttpFetcher, ScrapedMetrics};
+use service_host::DataReport;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -11,40 +13,53 @@ use std::time::Duration;
 const ROUND_TRIPS_PER_REQUEST: u32 = 6;
 
 /// Whom to ask, and how long to wait.
-pub(crate) struct QuorumReader {
-    pub(crate) reader: ReqwestNodeFetcher,
+#[non_exhaustive]
+pub struct QuorumReader {
+    /// Waits long enough for the slowest link.
+    pub reader: TimedFetcher,
     /// The nodes that answered the survey, those that are cut off last. Never empty.
-    pub(crate) addresses: Vec<String>,
-    pub(crate) timeout: Duration,
+    pub addresses: Vec<String>,
 }
 
 impl QuorumReader {
-    /// Adds the round trips in the nodes' `metrics` to `timeout`.
-    pub(crate) fn new<'a>(
+    /// Adds the round trips in the nodes' `metrics` to the timeout of `reader`.
+    pub fn new<'a>(
+        reader: &TimedFetcher,
         survey: &ClusterStatusReports,
         metrics: impl Iterator<Item = (u64, &'a ScrapedMetrics)>,
-        timeout: Duration,
-    ) -> Result<Self, Failure> {
+    ) -> Self {
         let metrics = BTreeMap::from_iter(metrics);
         let round_trips =
             metrics.values().flat_map(|page| page.samples_named("flotilla_peer_round_trip_seconds"));
         // That of a broken link is infinite.
         let slowest = round_trips.filter_map(|sample| Duration::try_from_secs_f64(sample.value).ok()).max();
-        let timeout =
-            timeout.saturating_add(slowest.unwrap_or_default().saturating_mul(ROUND_TRIPS_PER_REQUEST));
+        let reader = reader.extended_by(slowest.unwrap_or_default().saturating_mul(ROUND_TRIPS_PER_REQUEST));
         let mut nodes = Vec::from_iter(
             survey.reports.iter().filter_map(|it| Some((it.status.as_ref()?.id, &it.address))),
         );
         nodes.sort_by_key(|(node, _)| metrics.get(node).is_some_and(|page| page.is_cut_off()));
         let addresses = nodes.into_iter().map(|(_, address)| address.clone()).collect();
-        Ok(Self { reader: ReqwestNodeFetcher::with_timeout(timeout)?, addresses, timeout })
+        Self { reader, addresses }
+    }
+
+    /// The state of the stored data, from the first node that reports it.
+    pub async fn fetch_stored_data(&self) -> Option<DataReport> {
+        let path = &format!("{}?timeout={}", DataReport::PATH, self.reader.timeout.as_millis());
+        let any_node = AnyNode::new(self.addresses.clone());
+        let report = any_node.request(RetryPolicy::ONE_ROUND, |address| async move {
+            self.reader
+                .get_json(address, path)
+                .await
+                .map_err(|cause| FailureKind::Unavailable.because(cause.why))
+        });
+        report.await.ok()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::survey::NodeStatusReport;
+    use crate::survey::NodeStatusReport;
     use cluster_health::status::NodeStatus;
 
     /// A node that is cut off is asked last, and only a link that works prolongs the wait.
@@ -63,8 +78,9 @@ mod tests {
             "flotilla_cut_off 0\nflotilla_peer_round_trip_seconds{peer=\"n3\"} 0.5\n",
         ];
         let pages = pages.map(ScrapedMetrics::parse_prometheus_text);
-        let reader = QuorumReader::new(&survey, (1..).zip(&pages), Duration::from_secs(2)).expect("a client");
-        assert_eq!(reader.addresses, ["n2", "n3", "n1"]);
-        assert_eq!(reader.timeout, Duration::from_secs(5));
+        let reader = TimedFetcher::new(Duration::from_secs(2), |_, _| std::future::pending());
+        let quorum = QuorumReader::new(&reader, &survey, (1..).zip(&pages));
+        assert_eq!(quorum.addresses, ["n2", "n3", "n1"]);
+        assert_eq!(quorum.reader.timeout, Duration::from_secs(5));
     }
 }

@@ -1,14 +1,27 @@
 //! Recognises a data group without a quorum beside a controller that has one, and what is left to do after giving it up.
 
-use super::finding::DoctorFinding;
+use crate::finding::DoctorFinding;
 use cluster_health::ClusterHealth;
-use kvserver::service::{ControllerMapJson, GivenUpGroupJson};
+use cluster_health::map::ControllerMapJson;
+use serde::Deserialize;
+
+/// From `/v1/cluster/given-up`.
+#[derive(Default, Deserialize)]
+pub(crate) struct GivenUpGroups {
+    groups: Vec<GivenUpGroup>,
+}
+
+#[derive(Deserialize)]
+struct GivenUpGroup {
+    id: u64,
+    finished: bool,
+}
 
 /// Without the controller, no group can be given up.
-pub(super) fn check_lost_groups(
+pub(crate) fn check_lost_groups(
     health: &ClusterHealth,
     map: Option<&ControllerMapJson>,
-    given_up: &[GivenUpGroupJson],
+    given_up: &GivenUpGroups,
 ) -> Vec<DoctorFinding> {
     let is_served = |id| health.groups.iter().any(|group| group.id == id && group.is_serving());
     let groups = map.into_iter().flat_map(|map| &map.groups).map(|group| group.id);
@@ -19,10 +32,10 @@ pub(super) fn check_lost_groups(
         );
         DoctorFinding::bad("lost group", format!("g{id} has no quorum, and the controller has"), advice)
     });
-    lost.chain(given_up.iter().map(check_given_up)).collect()
+    lost.chain(given_up.groups.iter().map(check_given_up)).collect()
 }
 
-fn check_given_up(GivenUpGroupJson { id, finished, .. }: &GivenUpGroupJson) -> DoctorFinding {
+fn check_given_up(GivenUpGroup { id, finished }: &GivenUpGroup) -> DoctorFinding {
     if *finished {
         let advice = format!("once you need nothing from them, `flotilla group forget g{id}` deletes them");
         return DoctorFinding::warning(

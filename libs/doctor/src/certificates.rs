@@ -1,6 +1,6 @@
 //! Checks for certificates that are about to expire.
 
-use super::finding::DoctorFinding;
+use crate::finding::DoctorFinding;
 use service_cli::terminal::format_duration_ms;
 
 /// Seconds before expiry at which to warn, and to report as bad; the same as the alerts in `deploy/`.
@@ -13,8 +13,8 @@ const VERY_SOON_PART: f64 = 0.1;
 
 const ADVICE: &str = "make new ones, for example with flotilla cert, and replace the old files: they take effect within seconds, without a restart";
 
-/// The finding for `whom`'s first certificate to expire, with `left` seconds of its `lifetime` (infinite if unknown).
-pub(super) fn certificate_expiry_finding(subject: &str, left: f64, lifetime: f64) -> DoctorFinding {
+/// The finding for `subject`'s first certificate to expire, with `left` seconds of its `lifetime` (infinite if unknown).
+pub fn certificate_expiry_finding(subject: &str, left: f64, lifetime: f64) -> DoctorFinding {
     let time = format_duration_ms((left.abs() * 1e3) as u64);
     let saw = match left > 0.0 {
         true => format!("{subject} shows a certificate that is good for {time}"),
@@ -31,8 +31,8 @@ pub(super) fn certificate_expiry_finding(subject: &str, left: f64, lifetime: f64
 
 #[cfg(test)]
 mod tests {
-    use super::super::finding::FindingSeverity;
     use super::*;
+    use crate::finding::FindingSeverity;
 
     /// Severity rises towards expiry, by days and by the fraction of the lifetime left.
     #[test]

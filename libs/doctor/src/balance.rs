@@ -1,11 +1,16 @@
 //! Compares the nodes with each other: which one is much slower than the rest, and which has no work.
 
-use super::finding::DoctorFinding;
-use crate::status::summary::{IDLE, IDLE_ADVICE};
+use crate::finding::DoctorFinding;
 use cluster_health::ScrapedMetrics;
-use kvserver::service::{ControllerMapJson, GroupJson};
+use cluster_health::map::{ControllerMapJson, GroupJson};
 use std::collections::BTreeMap;
 use std::fmt;
+
+/// The description of an idle node.
+pub const IDLE: &str = "holds no data and only forwards requests";
+/// The advice for an idle node.
+pub const IDLE_ADVICE: &str =
+    "`flotilla group add` gives it a share, and `flotilla node drain` moves another node's replicas to it";
 
 /// A node is slow at this multiple of the others' latency, and at least [`EXCESS_MS_MIN`] above it. That is half the
 /// excess at which a leader steps down, so the doctor also names nodes that keep leading.
@@ -57,7 +62,7 @@ impl fmt::Display for NodeLatency {
 }
 
 /// The findings on latency and idle nodes, from each node's metrics.
-pub(super) fn check_latency_and_idleness<'a>(
+pub(crate) fn check_latency_and_idleness<'a>(
     metrics: impl Iterator<Item = (u64, &'a ScrapedMetrics)>,
     map: Option<&ControllerMapJson>,
 ) -> Vec<DoctorFinding> {
@@ -108,8 +113,8 @@ fn check_slow_node(
 
 #[cfg(test)]
 mod tests {
-    use super::super::finding::FindingSeverity;
     use super::*;
+    use crate::finding::FindingSeverity;
 
     /// The warnings for three nodes with these milliseconds of disk, CPU and network; n1 leads, and `spare` is n4's state.
     fn warnings(nodes: [[f64; 3]; 3], spare: &str) -> Vec<DoctorFinding> {

@@ -1,8 +1,8 @@
 //! Recognises a cluster that has lost most of its disks, whether their nodes are down or run again with empty ones.
 
-use super::finding::DoctorFinding;
+use crate::finding::DoctorFinding;
+use cluster_health::status::NodeStatus;
 use cluster_health::{ClusterHealth, GroupHealth};
-use kvserver::service::NodeStatus;
 use std::collections::BTreeSet;
 
 const CHECK: &str = "disks";
@@ -11,7 +11,7 @@ const RECOVERY: &str = "stop all nodes and keep every directory; `flotilla recov
                         ones into a backup for a new cluster (docs/disasters.md)";
 
 /// A finding if no group of data serves, for lack of replicas. While one does, the cluster can be repaired in place.
-pub(super) fn check_lost_majority(health: &ClusterHealth, statuses: &[NodeStatus]) -> Option<DoctorFinding> {
+pub(crate) fn check_lost_majority(health: &ClusterHealth, statuses: &[NodeStatus]) -> Option<DoctorFinding> {
     let has_entries = |node: u64, group: u64| {
         let mut replicas =
             statuses.iter().filter(|status| status.id == node).flat_map(|status| &status.groups);
@@ -45,7 +45,7 @@ pub(super) fn check_lost_majority(health: &ClusterHealth, statuses: &[NodeStatus
 }
 
 /// A finding if nodes run but none reports its status. With tokens that is all that a lost majority shows after a restart.
-pub(super) fn check_without_status(unready: &[(String, String)]) -> Option<DoctorFinding> {
+pub fn check_without_status(unready: &[(String, String)]) -> Option<DoctorFinding> {
     let reasons = Vec::from_iter(unready.iter().map(|(address, why)| format!("{address}: {why}"))).join("; ");
     let advice = format!("start the nodes that are down. If most disks are lost, {RECOVERY}");
     (!unready.is_empty())

@@ -1,8 +1,7 @@
 //! Names the shards that no move can help, and the nodes that hold far more than their share.
 
-use super::finding::DoctorFinding;
-use crate::shard::list::describe_unplaceable_shard;
-use kvserver::service::{NodeShareJson, ShardListJson};
+use crate::finding::DoctorFinding;
+use serde::Deserialize;
 use service_cli::terminal::format_bytes;
 
 /// A node is named if it exceeds its share by a quarter, and by this much.
@@ -10,11 +9,47 @@ const EXCESS_BYTES_MIN: u64 = 16 << 20;
 
 const SPLIT_ADVICE: &str = "a shard cannot be split: spread its data over more keys or {tags}; `flotilla top` shows the hottest keys";
 
-pub(super) fn check_shard_balance(list: &ShardListJson) -> Vec<DoctorFinding> {
-    let unplaceable = list.shards.iter().filter_map(describe_unplaceable_shard);
+/// From `/v1/cluster/shards`.
+#[derive(Deserialize)]
+pub(crate) struct ShardList {
+    shards: Vec<ShardLoad>,
+    nodes: Vec<NodeShare>,
+    growth_obstacle: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct ShardLoad {
+    id: u32,
+    bytes: Option<u64>,
+    reads_per_second: f64,
+    writes_per_second: f64,
+    too_large: bool,
+    too_hot: bool,
+}
+
+#[derive(Deserialize)]
+struct NodeShare {
+    id: u64,
+    bytes: u64,
+    share_bytes: u64,
+}
+
+/// Says that `shard` overloads whichever node has it. Give its size and its operations per second only if they exceed a node's share.
+pub fn describe_unplaceable_shard(shard: u32, bytes: Option<u64>, rate: Option<f64>) -> Option<String> {
+    let rate = rate.map(|rate| format!("{rate:.0} operations per second"));
+    let excess = Vec::from_iter(bytes.map(format_bytes).into_iter().chain(rate)).join(" and ");
+    (!excess.is_empty())
+        .then(|| format!("no move can help shard {shard}: its {excess} exceed a node's share"))
+}
+
+pub(crate) fn check_shard_balance(list: &ShardList) -> Vec<DoctorFinding> {
+    let unplaceable = list.shards.iter().filter_map(|shard| {
+        let rate = shard.too_hot.then_some(shard.reads_per_second + shard.writes_per_second);
+        describe_unplaceable_shard(shard.id, shard.bytes.filter(|_| shard.too_large), rate)
+    });
     let mut findings: Vec<DoctorFinding> =
         unplaceable.map(|saw| DoctorFinding::warning("placement", saw, SPLIT_ADVICE)).collect();
-    let is_overfull = |node: &&NodeShareJson| {
+    let is_overfull = |node: &&NodeShare| {
         node.bytes.saturating_sub(node.share_bytes) > (node.share_bytes / 4).max(EXCESS_BYTES_MIN)
     };
     findings.extend(list.nodes.iter().filter(is_overfull).map(|node| {

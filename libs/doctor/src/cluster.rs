@@ -1,11 +1,13 @@
 //! Evaluates a running cluster from its nodes' reports. Does no I/O.
 
-use super::finding::DoctorFinding;
-use super::{balance, certificates, links};
-use crate::status::summary::describe_lagging_replicas;
-use crate::status::survey::{ClusterStatusReports, NodeStatusReport};
+use crate::finding::DoctorFinding;
+use crate::groups::check_groups;
+use crate::node_probe::{MeasuredClockOffset, NodeDiagnosticData};
+use crate::survey::{ClusterStatusReports, NodeStatusReport};
+use crate::{balance, certificates, links};
+use cluster_health::map::ControllerMapJson;
+use cluster_health::status::{NodeStatus, RequestByteLimits};
 use cluster_health::{ClusterHealth, ResourceShortage, ScrapedMetrics};
-use kvserver::service::{ControllerMapJson, NodeStatus, RequestByteLimits};
 use service_cli::ConnectionAdvice;
 use service_cli::terminal::format_bytes;
 use service_host::{CLOCK_SKEW_MS_MAX, SharedClockSkew};
@@ -18,32 +20,17 @@ const SYNC_TIME_MAX: Duration = Duration::from_millis(100);
 /// Warn above this fraction of the open-file limit.
 const FILES_SHARE_MAX: f64 = 0.9;
 
-/// A node's clock offset from this machine's, with its error bound.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MeasuredClockOffset {
-    pub(crate) ms: i64,
-    pub(crate) within_ms: i64,
-}
-
-/// A node's data beyond its status.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct NodeDiagnosticData {
-    /// `None` if the node reports no time.
-    pub(crate) clock: Option<MeasuredClockOffset>,
-    pub(crate) metrics: ScrapedMetrics,
-    pub(crate) limits: Option<RequestByteLimits>,
-}
-
 /// All findings for a cluster; `answers` is keyed by node.
 pub(crate) fn evaluate_cluster(
     survey: &ClusterStatusReports,
+    health: &ClusterHealth,
     map: Option<&ControllerMapJson>,
     answers: &BTreeMap<u64, NodeDiagnosticData>,
 ) -> Vec<DoctorFinding> {
     let mut findings = check_reachability(&survey.reports, map);
     let statuses: Vec<NodeStatus> = survey.statuses().cloned().collect();
     let links = links::check_links(answers.iter().map(|(node, answers)| (*node, &answers.metrics)), map);
-    let groups = check_groups(&survey.health(), !links.is_empty());
+    let groups = check_groups(health, !links.is_empty());
     findings.extend(links);
     findings.push(groups);
     findings.extend(balance::check_latency_and_idleness(
@@ -107,28 +94,6 @@ fn check_peer_connectivity(reports: &[NodeStatusReport], map: Option<&Controller
         return DoctorFinding::bad("ports", saw, advice);
     }
     DoctorFinding::ok("ports", format!("{} nodes answer", reports.len()))
-}
-
-/// Checks that every group serves reads and writes and has all its replicas.
-fn check_groups(ClusterHealth { groups, .. }: &ClusterHealth, has_bad_links: bool) -> DoctorFinding {
-    let failing: Vec<String> =
-        groups.iter().filter(|it| !it.is_serving()).map(|it| format!("g{}", it.id)).collect();
-    if !failing.is_empty() {
-        let remedy = if has_bad_links { "repair the links" } else { "start the nodes that are down" };
-        let advice =
-            format!("{remedy}: a group needs a majority of its replicas; wipe no directory meanwhile");
-        return DoctorFinding::bad("groups", format!("not served: {}", failing.join(", ")), advice);
-    }
-    let behind: Vec<String> = groups
-        .iter()
-        .filter_map(|it| Some(format!("g{}: {}", it.id, describe_lagging_replicas(it)?)))
-        .collect();
-    if !behind.is_empty() {
-        let advice =
-            "a replica that catches up needs no help; one that is away leaves its group without a spare";
-        return DoctorFinding::warning("groups", format!("behind: {}", behind.join("; ")), advice);
-    }
-    DoctorFinding::ok("groups", "all are served, and no replica is behind")
 }
 
 /// How far each clock is ahead of those of a majority of `node_count` nodes, in milliseconds, for the clocks that are not among them.
@@ -208,7 +173,7 @@ fn check_inodes(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
 fn check_sync_latency(node: u64, metrics: &ScrapedMetrics) -> Option<DoctorFinding> {
     let times = metrics.merged_histogram("flotilla_log_sync_seconds", |_| true);
     let (usual, slowest) = (times.quantile(0.5)?, times.quantile(0.99)?);
-    let saw = format!("n{node}'s syncs take {usual:.1?}, 1 of 100 more than {slowest:.1?}");
+    let saw = format!("n{node}'s syncs take {usual:.1?} (p50) and {slowest:.1?} (p99)");
     Some(match slowest > SYNC_TIME_MAX {
         true => {
             let advice = "every write waits for a majority of disks: check what else writes to this disk, or replace it";
@@ -286,15 +251,16 @@ fn format_values(values: &BTreeMap<String, Vec<u64>>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::finding::FindingSeverity;
     use super::*;
-    use kvserver::service::DiskSpaceStatus;
+    use crate::finding::FindingSeverity;
+    use cluster_health::status::DiskSpaceStatus;
     use service_cli::cause::RequestFailureCause;
 
     fn answers(ms: i64, page: &str) -> NodeDiagnosticData {
         let clock = Some(MeasuredClockOffset { ms, within_ms: 5 });
         NodeDiagnosticData {
             clock,
+            has_metrics: true,
             metrics: ScrapedMetrics::parse_prometheus_text(page),
             limits: Some(RequestByteLimits::default()),
         }

@@ -1,0 +1,90 @@
+//! Collects the data of all checks, and runs them.
+
+use crate::chunk_storage::{chunk_storage_problems, fetch_chunk_storage, fetch_released_blobs};
+use crate::fetcher::TimedFetcher;
+use crate::finding::DoctorFinding;
+use crate::lost_group::GivenUpGroups;
+use crate::node_probe::probe_node;
+use crate::quorum_reader::QuorumReader;
+use crate::shards::ShardList;
+use crate::survey::ClusterStatusReports;
+use crate::{cluster, foreign_nodes, lost_controller, lost_group, lost_majority, shards, zones};
+use cluster_health::{ClusterHealth, NodeHttpFetcher};
+use service_host::KindFinding;
+use std::collections::BTreeSet;
+use tokio::time::Instant;
+
+/// The result of [`examine_cluster`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ClusterDiagnosis {
+    /// Includes the checks that passed.
+    pub findings: Vec<DoctorFinding>,
+    /// The subjects on which the nodes did not report, as those of an earlier release may not.
+    pub unchecked: Vec<&'static str>,
+}
+
+/// Examines the cluster of `survey`. The nodes at `addresses` must all belong to it. A replica counts as behind if it lacks at least
+/// `lag_entries_min` entries.
+///
+/// # Panics
+/// If no node has answered the survey.
+pub async fn examine_cluster(
+    reader: &TimedFetcher,
+    survey: &ClusterStatusReports,
+    addresses: &BTreeSet<String>,
+    lag_entries_min: u64,
+) -> ClusterDiagnosis {
+    let origin = Instant::now();
+    let answers =
+        survey.query_each_node(|at| async move { Some(probe_node(reader, at, origin).await) }).await;
+    let quorum = QuorumReader::new(reader, survey, answers.iter().map(|(node, it)| (*node, &it.metrics)));
+    let first = &quorum.addresses[0];
+    let (foreign, map, given_up, shard_list, storage, data) = tokio::join!(
+        foreign_nodes::check_cluster_ids(reader, addresses),
+        reader.fetch_first_map(quorum.addresses.clone()),
+        reader.get_json::<GivenUpGroups>(first, "/v1/cluster/given-up"),
+        quorum.reader.get_json::<ShardList>(first, "/v1/cluster/shards"),
+        fetch_chunk_storage(reader, survey),
+        quorum.fetch_stored_data(),
+    );
+    let released = fetch_released_blobs(&quorum.reader, first, &storage).await;
+    let subjects = [
+        ("the nodes' metrics", answers.values().all(|it| it.has_metrics)),
+        ("zones", map.is_some()),
+        ("given-up groups", given_up.is_ok()),
+        ("shard balance", shard_list.is_ok()),
+        ("stored data", data.is_some()),
+    ];
+    let unchecked = subjects.into_iter().filter(|(_, is_known)| !is_known).map(|(name, _)| name).collect();
+
+    let health = without_small_lags(survey.health(), lag_entries_min);
+    let mut findings = Vec::from_iter(foreign);
+    findings.extend(cluster::evaluate_cluster(survey, &health, map.as_ref(), &answers));
+    if survey.cluster.epoch > 0 {
+        findings
+            .extend(lost_majority::check_lost_majority(&health, &Vec::from_iter(survey.statuses().cloned())));
+    }
+    findings.extend(lost_controller::check_lost_controller(&health));
+    findings.extend(lost_group::check_lost_groups(&health, map.as_ref(), &given_up.unwrap_or_default()));
+    findings.extend(map.iter().flat_map(zones::check_zones));
+    findings.extend(shard_list.iter().flat_map(shards::check_shard_balance));
+    let problems = chunk_storage_problems(&storage, released);
+    findings.extend(problems.map(|(saw, advice)| DoctorFinding::warning("chunks", saw, advice)));
+    findings.extend(data.unwrap_or_default().findings.into_iter().map(data_finding));
+    ClusterDiagnosis { findings, unchecked }
+}
+
+fn without_small_lags(mut health: ClusterHealth, lag_entries_min: u64) -> ClusterHealth {
+    for replica in health.groups.iter_mut().flat_map(|group| &mut group.replicas) {
+        replica.lag_entries = replica.lag_entries.filter(|lag| *lag >= lag_entries_min);
+    }
+    health
+}
+
+fn data_finding(KindFinding { finding, .. }: KindFinding) -> DoctorFinding {
+    match finding.is_loss {
+        true => DoctorFinding::bad("data", finding.problem, finding.advice),
+        false => DoctorFinding::warning("data", finding.problem, finding.advice),
+    }
+}
