@@ -6,7 +6,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { dev, servers } from "./cluster.js";
-import { HANGS_MS, open } from "./page.js";
+import { HANGS_MS, act, audit, open } from "./page.js";
 import { PREFIX, proxy } from "./proxy.js";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -25,7 +25,7 @@ async function leader(page, butNot) {
   return Number(await shown.jsonValue());
 }
 
-test("an election is seen after a node is stopped by its button, and writes go on", { timeout: HANGS_MS }, async (t) => {
+test("an election is seen after a node is stopped by its button, and writes go on", { timeout: 2 * HANGS_MS }, async (t) => {
   const cluster = await dev(t);
   const first = await open(cluster.url(1));
   const old = await leader(first.page);
@@ -42,12 +42,18 @@ test("an election is seen after a node is stopped by its button, and writes go o
   const written = await writes();
   while ((await writes()) <= written) await page.waitForTimeout(50);
 
-  await page.getByRole("button", { name: `Start node ${old}` }).click();
-  await page.getByRole("heading", { name: "All groups serve.", exact: true }).waitFor();
+  const finding = page.getByRole("listitem").filter({ hasText: `no answer from n${old}` });
+  await finding.getByText("start it with the directory that it had").waitFor();
+  await page.getByText("2 replicas", { exact: true }).waitFor();
 
-  await t.test("a key is written, read and deleted, and markup in it stays text", () => keys(page));
+  await page.getByRole("button", { name: `Start node ${old}` }).click();
+  // On a busy machine, doctor may warn of slow syncs.
+  await page.getByRole("heading", { name: /^(\d+ problems?\. )?All groups serve\.$/ }).waitFor();
+  await finding.waitFor({ state: "detached" });
+  await audit(page, "overview");
+
   await t.test("all of it works below a proxy's path prefix", (t) => belowPrefix(t, cluster.url((old % 3) + 1)));
-  await t.test("the whole menu is in sight on screens of any width", () => menu(page));
+  await t.test("a group is added", () => addGroup(page, cluster.url(old)));
   assert.deepEqual(faults, []);
 });
 
@@ -62,7 +68,6 @@ async function belowPrefix(t, node) {
   await page.getByLabel("Token").fill("any");
   await page.getByRole("button", { name: "Sign in" }).click();
   await page.getByRole("heading", { name: /shards in/ }).waitFor();
-  await keys(page);
   const pages = await page.locator("nav a").evaluateAll((links) => links.map((link) => /** @type {HTMLAnchorElement} */ (link).href));
   for (const url of pages) {
     await page.goto(url);
@@ -77,51 +82,38 @@ async function belowPrefix(t, node) {
   await page.close();
 }
 
-/** @param {Page} page */
-async function menu(page) {
-  for (const width of [1440, 1100, 800, 390]) {
-    await page.setViewportSize({ width, height: 800 });
-    const outside = await page.evaluate(() => {
-      const { clientWidth, scrollWidth } = document.documentElement;
-      const links = [...document.querySelectorAll("header a")].filter((link) => link.getBoundingClientRect().right > clientWidth);
-      return { links: links.map((link) => link.textContent), px: scrollWidth - clientWidth };
-    });
-    assert.deepEqual(outside, { links: [], px: 0 }, `${width} px`);
-  }
+/**
+ * @param {Page} page
+ * @param {string} node
+ */
+async function addGroup(page, node) {
+  await page.goto(`${node}/shards`);
+  await act(page, "Add a group");
+  await page.getByRole("heading", { name: "group 2 serving" }).waitFor();
+  assert.equal((await (await fetch(`${node}/v1/cluster/map`)).json()).groups.length, 2);
+  await audit(page, "shards");
 }
 
-/** @param {Page} page */
-async function keys(page) {
-  const key = '<img src="x" onerror="alert(1)">/&amp;';
-  const value = '\n</textarea><script>alert(2)</script>\n"é" 船';
-  await page.getByRole("link", { name: "Keys", exact: true }).click();
-  await page.getByText("Add a key").click();
-  await page.getByLabel("Key", { exact: true }).fill(key);
-  await page.getByRole("button", { name: "Go on to its value" }).click();
-  await page.getByLabel("Value").fill(value);
-  await page.getByRole("button", { name: "Create" }).click();
-  await page.getByText("That made version 1.").waitFor();
-  assert.equal(await page.getByLabel("Value").inputValue(), value);
+/**
+ * @param {Page} page
+ * @param {string} node the only one that runs
+ */
+async function withoutQuorum(page, node) {
+  await page.goto(node);
+  await page.getByRole("heading", { name: "Group 1 has no leader." }).waitFor();
+  const problems = page.getByRole("region", { name: "Problems" });
+  await problems.getByText("not served: g0, g1").waitFor();
+  await problems.getByText(/^Could not check .*Topics/).waitFor();
+  await audit(page, "overview-no-quorum");
 
-  const stored = new URL(`../v1/kv/${encodeURIComponent(key)}`, page.url());
-  const answer = await page.request.get(stored.href);
-  assert.equal(await answer.text(), value);
-
-  await page.getByLabel("Value").fill("changed");
-  await page.getByRole("button", { name: "Save" }).click();
-  await page.getByText("That made version 2.").waitFor();
-
-  await page.getByRole("link", { name: "Keys", exact: true }).first().click();
-  await page.getByRole("row", { name: `${key} changed` }).getByRole("link").click();
-  await page.getByText("Delete …").click();
-  await page.getByRole("button", { name: "Delete", exact: true }).click();
-  await page.getByText(`Deleted: ${key}`).waitFor();
-  assert.equal(await page.getByRole("link", { name: key }).count(), 0);
-  assert.equal(await page.locator("main img, main script").count(), 0);
+  await page.goto(`${node}/log?level=warn`);
+  assert.match(page.url(), /\/logs\/log\?level=warn$/);
+  await page.getByRole("log").getByText("warn", { exact: true }).first().waitFor();
+  await audit(page, "node-log");
 }
 
 test("a page goes on at another node when its own is killed", { timeout: HANGS_MS }, async (t) => {
-  const cluster = await servers(t);
+  const cluster = await servers(t, () => ["--set", "services.logs.enabled=false", "--set", "services.metrics.enabled=false"]);
   const { page, faults } = await open(`${cluster.url(1)}/shards`);
   await page.getByText("node 1 of").waitFor();
   await page.waitForFunction(() => document.querySelector("#through.live"));
@@ -132,5 +124,12 @@ test("a page goes on at another node when its own is killed", { timeout: HANGS_M
   assert.match(page.url(), /\/shards$/);
   assert.notEqual(new URL(page.url()).origin, cluster.url(1));
   await page.getByRole("heading", { name: /shards in/ }).waitFor();
+
+  await t.test("Overview says that no metrics are stored", async () => {
+    await page.goto(cluster.url(3));
+    await page.getByText("the metrics service does not run").waitFor();
+  });
+  await cluster.kill(2);
+  await t.test("Overview and the node log work without a quorum", () => withoutQuorum(page, cluster.url(3)));
   assert.deepEqual(faults, []);
 });

@@ -1,32 +1,41 @@
-//! Charts of the last two minutes, drawn by the node, so that a page without a script has them, too.
+//! Charts of requests and their latency, drawn by the node, so that a page without a script has them, too.
 //!
 //! Charts advance once a second, not every frame, because the browser may share its CPUs with a local cluster.
 
 use crate::format;
-use crate::history::{TrafficPoint, WINDOW_MS};
+use crate::history::TrafficPoint;
 use maud::{Markup, html};
 
 /// The width of the drawing; its height is 100.
 const WIDTH: f64 = 1200.0;
 
-/// Points further apart are not joined: no samples were taken in between.
-const GAP_MS: u64 = 3_500;
+/// The latency beside a chart's title comes from one of this many last points.
+const FIGURE_POINTS_MAX: usize = 10;
 
 /// The lowest latency of the scale, in µs, and how many tenfold steps are above it.
 const LATENCY_MIN_US: f64 = 100.0;
 const LATENCY_STEPS: f64 = 5.0;
 
+/// The time that a chart spans.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimeAxis {
+    pub(crate) end_ms: u64,
+    pub(crate) range_ms: u64,
+    /// Points further apart are not joined: no samples were taken in between.
+    pub(crate) gap_ms: u64,
+}
+
 /// Chart of requests per second.
 pub(crate) fn render_rate_chart<'a>(
     points: impl Iterator<Item = &'a TrafficPoint> + Clone,
-    now_ms: u64,
+    axis: TimeAxis,
 ) -> Markup {
     let peak = points.clone().map(|point| point.per_second).fold(0.0, f64::max);
     let top = round_axis_max(peak);
     let lines =
-        build_polylines(points.clone().map(|point| (point.at_ms, Some(point.per_second / top))), now_ms);
+        build_polylines(points.clone().map(|point| (point.at_ms, Some(point.per_second / top))), axis);
     let now = points.last().map_or(0.0, |point| point.per_second);
-    let figure = format::format_count(now.round() as u64);
+    let figure = if now < 10.0 { format!("{now:.1}") } else { format::format_count(now.round() as u64) };
     let scale = [top, top / 2.0, 0.0].map(|value| format::format_count(value as u64));
     let drawing = html! {
         path.area d=(lines.iter().map(|line| line.svg_area_path()).collect::<String>()) {}
@@ -34,7 +43,8 @@ pub(crate) fn render_rate_chart<'a>(
     };
     let figures = html! { span.figure { b { (figure) } } };
     render_chart(
-        "Requests a second",
+        "Requests per second",
+        axis,
         &figures,
         &scale,
         &format!("{figure} now, {} at most", format::format_count(peak as u64)),
@@ -45,31 +55,33 @@ pub(crate) fn render_rate_chart<'a>(
 /// Chart of p50 and p99 request latency.
 pub(crate) fn render_latency_chart<'a>(
     points: impl DoubleEndedIterator<Item = &'a TrafficPoint> + Clone,
-    now_ms: u64,
+    axis: TimeAxis,
 ) -> Markup {
     let height = |us: Option<u64>| us.map(|us| (us as f64 / LATENCY_MIN_US).log10() / LATENCY_STEPS);
     let path = |latency: fn(&TrafficPoint) -> Option<u64>| -> String {
         let heights = points.clone().map(|point| (point.at_ms, height(latency(point))));
-        build_polylines(heights, now_ms).iter().map(Polyline::svg_path).collect()
+        build_polylines(heights, axis).iter().map(Polyline::svg_path).collect()
     };
-    let last = points.clone().rev().find_map(|point| Some((point.p50_us?, point.p99_us?)));
+    let last =
+        points.clone().rev().take(FIGURE_POINTS_MAX).find_map(|point| Some((point.p50_us?, point.p99_us?)));
     let words =
         last.map_or(["–".into(), "–".into()], |(half, most)| [half, most].map(format::format_latency));
     let scale = ["10 s", "1 s", "100 ms", "10 ms", "1 ms", "0.1 ms"].map(str::to_owned);
     let figures = html! {
-        span.figure { span.key-line {} b { (words[0]) } span.soft { " for half" } }
-        span.figure { span.key-line.second {} b { (words[1]) } span.soft { " for 99 of 100" } }
+        span.figure { span.key-line {} b { (words[0]) } span.soft { " p50" } }
+        span.figure { span.key-line.second {} b { (words[1]) } span.soft { " p99" } }
     };
     let drawing = html! {
         path.line.second d=(path(|point| point.p99_us)) {}
         path.line d=(path(|point| point.p50_us)) {}
     };
-    let description = format!("half of the requests within {}, 99 of 100 within {}", words[0], words[1]);
-    render_chart("Latency", &figures, &scale, &description, &drawing)
+    let description = format!("p50 {}, p99 {}", words[0], words[1]);
+    render_chart("Latency", axis, &figures, &scale, &description, &drawing)
 }
 
 fn render_chart(
     title: &str,
+    axis: TimeAxis,
     figures: &Markup,
     scale: &[String],
     description: &str,
@@ -84,7 +96,7 @@ fn render_chart(
                     (drawing)
                 }
             }
-            p.ends aria-hidden="true" { span { "2 min ago" } span { "now" } }
+            p.ends aria-hidden="true" { span { (axis.range_ms / 60_000) " min ago" } span { "now" } }
         }
     }
 }
@@ -111,17 +123,17 @@ impl Polyline {
 }
 
 /// Splits timestamped `heights` (0 at the bottom, 1 at the top) into connected runs.
-fn build_polylines(heights: impl Iterator<Item = (u64, Option<f64>)>, now_ms: u64) -> Vec<Polyline> {
+fn build_polylines(heights: impl Iterator<Item = (u64, Option<f64>)>, axis: TimeAxis) -> Vec<Polyline> {
     let (mut lines, mut last_ms) = (Vec::<Polyline>::new(), None);
     for (at_ms, height) in heights {
-        let place = (at_ms + WINDOW_MS).checked_sub(now_ms);
+        let place = (at_ms + axis.range_ms).checked_sub(axis.end_ms);
         let (Some(place_ms), Some(height)) = (place, height) else {
             last_ms = None;
             continue;
         };
-        let point = (place_ms as f64 / WINDOW_MS as f64 * WIDTH, 100.0 - 100.0 * height.clamp(0.0, 1.0));
+        let point = (place_ms as f64 / axis.range_ms as f64 * WIDTH, 100.0 - 100.0 * height.clamp(0.0, 1.0));
         match (last_ms, lines.last_mut()) {
-            (Some(last_ms), Some(line)) if at_ms - last_ms <= GAP_MS => line.0.push(point),
+            (Some(last_ms), Some(line)) if at_ms - last_ms <= axis.gap_ms => line.0.push(point),
             _ => lines.push(Polyline(vec![point])),
         }
         last_ms = Some(at_ms);
@@ -149,7 +161,10 @@ mod tests {
     #[test]
     fn lines_have_gaps() {
         let heights = [(1_000, Some(0.0)), (2_000, Some(1.0)), (60_000, Some(0.5)), (61_000, None)];
-        let lines = build_polylines(heights.into_iter(), 121_000);
+        let lines = build_polylines(
+            heights.into_iter(),
+            TimeAxis { end_ms: 121_000, range_ms: 120_000, gap_ms: 3_500 },
+        );
         let paths: Vec<String> = lines.iter().map(Polyline::svg_path).collect();
         assert_eq!(paths, ["M0,100.0L10,0.0h0.1", "M590,50.0h0.1"]);
         assert_eq!(lines[1].svg_area_path(), "M590,50.0h0.1L590,100L590,100Z");

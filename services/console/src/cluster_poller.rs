@@ -7,6 +7,7 @@ use crate::cluster_view::ClusterView;
 use crate::history::TrafficHistory;
 use crate::on_demand::{PollResultSender, Poller};
 use crate::recent_events::RecentClusterEvents;
+use crate::stored_traffic::QUERY_ROUTE;
 use crate::write_probe::{WriteProbe, WriteProbeTimeline};
 use cluster_health::map::ControllerMapJson;
 use cluster_health::status::NodeStatus;
@@ -246,7 +247,10 @@ async fn poll_target(
         }
         PollTarget::Status(node) => PollResponse::Status(reader.fetch_status(address(node)?).await.ok()?),
         PollTarget::Traffic(node) => {
-            PollResponse::Traffic(reader.fetch_metrics(address(node)?).await?.request_latencies())
+            let metrics = reader.fetch_metrics(address(node)?).await?;
+            let queries = metrics
+                .merged_histogram("flotilla_http_request_seconds", |it| it.label("route") == QUERY_ROUTE);
+            PollResponse::Traffic(metrics.request_latencies().delta_since(&queries))
         }
         PollTarget::ChunkStorage(node) => {
             PollResponse::ChunkStorage(reader.get_json(address(node)?, ChunkStorageStatus::PATH).await.ok()?)

@@ -9,6 +9,9 @@ use service_host::{NodeState, PlaygroundNode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// Followers always lag a little; a lag of at least this many entries is shown.
+pub(crate) const LAG_ENTRIES_MIN: u64 = 100;
+
 /// See the [module](self).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ClusterView {

@@ -1,23 +1,26 @@
-//! State shared by all console pages of a node: the cluster snapshot, the log and the page layout.
+//! State shared by all console pages of a node: the cluster snapshot, the log and the health checks.
 
-use crate::cluster_poller::{ClusterPoller, ClusterViewSnapshot, PeerNodeReader};
-use crate::form::{FormFields, build_url};
-use crate::layout::{self, PageLayout};
-use crate::log_collector::{LogCollector, MergedLogLine};
+use crate::checks::{CallerChecks, OverviewChecks};
+use crate::cluster_poller::{ClusterPoller, ClusterViewSnapshot};
+use crate::form::FormFields;
+use crate::layout;
+use crate::log_collector::LogCollector;
 use crate::on_demand::OnDemandPoller;
-use crate::pages::{log, overview, shards};
+use crate::pages::overview::{self, ChartSource};
+use crate::pages::shards;
 use crate::write_probe::WriteProbe;
-use client::Client;
-use cluster_health::NodeHttpFetcher;
 use maud::{Markup, html};
 use proto::ShardId;
-use service_host::Host;
+use service_host::{Caller, Host};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// How long a form submission without JavaScript waits for its effect to become visible.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the overview waits for its checks, from the request on. Later results arrive as live updates.
+const FIRST_CHECKS_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// See the [module](self). Clones share their state.
 #[derive(Clone)]
@@ -25,16 +28,16 @@ pub(crate) struct ConsoleContext {
     pub(crate) host: Host,
     pub(crate) poller: Arc<OnDemandPoller<ClusterPoller>>,
     pub(crate) logs: Arc<OnDemandPoller<LogCollector>>,
+    pub(crate) checks: Arc<OverviewChecks>,
 }
 
 /// The live-updating part of a page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum LiveView {
-    Overview,
+    Overview(ChartSource),
     Shards {
         sought: Option<ShardId>,
     },
-    Log(log::LogLineFilter),
     /// The page has no live content.
     Static,
 }
@@ -45,12 +48,12 @@ impl LiveView {
         let (path, query) = address.split_once('?').unwrap_or((address, ""));
         let fields = FormFields::parse(query);
         match path {
-            "/" => Self::Overview,
+            "/" if fields.field_text("charts") == "live" => Self::Overview(ChartSource::Live),
+            "/" => Self::Overview(ChartSource::Stored),
             "/shards" => {
                 let sought = fields.field_number("shard").and_then(|shard| u32::try_from(shard).ok());
                 Self::Shards { sought: sought.map(ShardId) }
             }
-            "/log" => Self::Log(log::LogLineFilter::from_fields(&fields)),
             _ => Self::Static,
         }
     }
@@ -63,6 +66,7 @@ impl ConsoleContext {
             host: host.clone(),
             poller: lookout,
             logs: OnDemandPoller::new(LogCollector::new(host.clone())),
+            checks: OverviewChecks::new(host.clone()),
         }
     }
 
@@ -82,53 +86,6 @@ impl ConsoleContext {
         }
     }
 
-    /// A client for the space named in `fields`, or for `default`.
-    pub(crate) fn space_client(&self, fields: &FormFields) -> Client {
-        match fields.field_text("space") {
-            "" => self.host.client().clone(),
-            space => self.host.client().space(space),
-        }
-    }
-
-    /// The names of all spaces; empty if this node does not report them.
-    pub(crate) async fn space_names(&self, scene: &ClusterViewSnapshot) -> Vec<String> {
-        let own = scene.fleet.nodes.iter().find(|node| node.id == self.host.node());
-        let Some(own) = own else { return Vec::new() };
-        match PeerNodeReader(self.host.clone()).get_json::<serde_json::Value>(&own.http, "/v1/spaces").await {
-            Ok(list) => {
-                let spaces = list["spaces"].as_array().into_iter().flatten();
-                spaces.filter_map(|space| Some(space["name"].as_str()?.to_owned())).collect()
-            }
-            Err(error) => {
-                tracing::debug!(%error, "spaces are not known");
-                Vec::new()
-            }
-        }
-    }
-
-    /// The frame of a page called `title`, at `address` with its query.
-    pub(crate) fn page_layout(
-        &self,
-        scene: &ClusterViewSnapshot,
-        title: &str,
-        address: &str,
-        fields: &FormFields,
-    ) -> PageLayout {
-        let (path, _) = address.split_once('?').unwrap_or((address, ""));
-        let part = path.get(1..).and_then(|path| path.split('/').next()).unwrap_or_default();
-        PageLayout {
-            title: title.to_owned(),
-            path: path.to_owned(),
-            nav_section: format!("/{part}"),
-            live: build_url("/console/live", &[("at", address.as_bytes())]),
-            node: self.host.node(),
-            cluster: scene.fleet.cluster.clone(),
-            nodes: layout::failover_nodes(&scene.fleet),
-            services: self.host.pages().iter().map(|page| (page.name(), page.title())).collect(),
-            instead_of: fields.field_number("instead-of").filter(|node| *node != self.host.node().0),
-        }
-    }
-
     /// The URL of another node's overview, for a browser without JavaScript whose node is about to stop.
     pub(crate) async fn failover_url(&self) -> Option<String> {
         let own = self.host.node();
@@ -137,17 +94,38 @@ impl ConsoleContext {
         Some(format!("//{address}/?instead-of={}", own.0))
     }
 
-    /// Renders the current content of `view`.
+    /// The first content of the live page at `address`, and the snapshot that it shows.
+    pub(crate) async fn render_live_page(
+        &self,
+        address: &str,
+        caller: &Caller,
+    ) -> (Arc<ClusterViewSnapshot>, Markup) {
+        let (view, checks) = (LiveView::from_url(address), self.checks.for_caller(caller));
+        let deadline = Instant::now() + FIRST_CHECKS_TIMEOUT;
+        let scene = self.cluster_snapshot().await;
+        if matches!(view, LiveView::Overview(_)) {
+            checks.refresh();
+            if timeout_at(deadline, checks.wait_for_results()).await.is_err() {
+                tracing::debug!("health checks are still running; rendering the page without them");
+            }
+        }
+        let content = self.render_live_view(&view, &scene, &checks);
+        (scene, content)
+    }
+
+    /// Renders the current content of `view`, and starts the checks that it needs next.
     pub(crate) fn render_live_view(
         &self,
         view: &LiveView,
         scene: &ClusterViewSnapshot,
-        entries: &[MergedLogLine],
+        checks: &CallerChecks,
     ) -> Markup {
         match view {
-            LiveView::Overview => overview::render_overview(scene, self.host.node()),
+            LiveView::Overview(charts) => {
+                checks.refresh();
+                overview::render_overview(scene, checks, *charts, self.host.node())
+            }
             LiveView::Shards { sought } => shards::render_shard_map(scene, *sought),
-            LiveView::Log(filter) => log::render_log_lines(entries, filter),
             LiveView::Static => html! {},
         }
     }
@@ -160,13 +138,10 @@ mod tests {
     /// A page's URL selects its live view.
     #[test]
     fn views_by_address() {
-        assert_eq!(LiveView::from_url("/"), LiveView::Overview);
+        assert_eq!(LiveView::from_url("/"), LiveView::Overview(ChartSource::Stored));
         assert_eq!(LiveView::from_url("/shards?shard=17"), LiveView::Shards { sought: Some(ShardId(17)) });
         assert_eq!(LiveView::from_url("/shards?shard=-1"), LiveView::Shards { sought: None });
-        assert_eq!(
-            LiveView::from_url("/log?words=x"),
-            LiveView::Log(log::LogLineFilter::from_fields(&FormFields::parse("words=x")))
-        );
+        assert_eq!(LiveView::from_url("/?charts=live"), LiveView::Overview(ChartSource::Live));
         assert_eq!(
             [LiveView::from_url(""), LiveView::from_url("/keys"), LiveView::from_url("/rooms/a?b")],
             [const { LiveView::Static }; 3]

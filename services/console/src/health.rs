@@ -5,6 +5,7 @@ use crate::cluster_view::{ClusterView, GroupView};
 use crate::format;
 use cluster_health::{ChunkStorageProblem, ResourceShortage};
 use proto::GroupId;
+use service_host::html::Tone;
 
 /// More names than this are counted instead.
 const NAMED_MAX: usize = 4;
@@ -14,7 +15,7 @@ const NAMED_MAX: usize = 4;
 pub(crate) struct HealthSummary {
     /// The problem that needs attention, if any.
     pub(crate) trouble: Option<String>,
-    /// What still works.
+    /// What still works; empty in an outage.
     pub(crate) rest: String,
     /// The consequence.
     pub(crate) meaning: String,
@@ -34,6 +35,11 @@ impl HealthSummary {
             .or_else(|| check_resource_shortages(fleet))
             .or_else(|| check_chunk_storage(fleet))
             .unwrap_or_else(|| healthy_summary(fleet))
+    }
+
+    /// How serious the trouble is: critical in an outage.
+    pub(crate) fn tone(&self) -> Tone {
+        if self.rest.is_empty() { Tone::Critical } else { Tone::Warning }
     }
 
     fn new_outage(trouble: impl Into<String>, meaning: impl Into<String>) -> Self {
@@ -75,7 +81,7 @@ fn check_unavailable_nodes(fleet: &ClusterView) -> Option<HealthSummary> {
     let trouble = match nodes.as_slice() {
         [] => return None,
         [(node, absence)] => format!("Node {node} {absence}."),
-        nodes => format!("{} take no part.", format_id_list("Node", nodes.iter().map(|(node, _)| *node))),
+        nodes => format!("{} are unavailable.", format_id_list("Node", nodes.iter().map(|(node, _)| *node))),
     };
     let at_risk = fleet
         .data_groups()
@@ -141,7 +147,7 @@ fn check_chunk_storage(fleet: &ClusterView) -> Option<HealthSummary> {
 fn healthy_summary(fleet: &ClusterView) -> HealthSummary {
     let moving = match fleet.map.moves.len() as u64 {
         0 => String::new(),
-        moving => format!(" {} on the move.", format::format_count_with_noun(moving, "shard")),
+        moving => format!(" {} moving.", format::format_count_with_noun(moving, "shard")),
     };
     let copying = match fleet.chunk_storage.values().map(|status| status.missing_chunks).sum() {
         0 => String::new(),

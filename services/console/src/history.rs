@@ -3,13 +3,13 @@
 use cluster_health::LatencyHistogram;
 use std::collections::{BTreeMap, VecDeque};
 
-/// How far the charts reach back.
+/// How far the live charts reach back.
 pub(crate) const WINDOW_MS: u64 = 120_000;
 
 /// Samples of a node that are further apart yield no rate.
 const APART_MAX_MS: u64 = 5_000;
 
-/// One second of cluster-wide traffic. Times are relative to an arbitrary origin.
+/// The cluster-wide traffic at one time. Times are relative to an arbitrary origin.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct TrafficPoint {
     pub(crate) at_ms: u64,

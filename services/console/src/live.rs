@@ -1,18 +1,18 @@
 //! The event stream of an open page: its view after each change and heartbeats otherwise, so that the page can detect a dead
 //! node.
 
+use crate::checks::CallerChecks;
 use crate::cluster_poller::ClusterViewSnapshot;
 use crate::context::{ConsoleContext, LiveView};
 use crate::form::FormFields;
 use crate::layout;
-use crate::log_collector::MergedLogLine;
 use axum::Extension;
 use axum::http::Uri;
 use axum::response::Sse;
 use axum::response::sse::Event;
 use futures_util::Stream;
 use futures_util::stream::unfold;
-use service_host::with_relative_urls;
+use service_host::{Caller, with_relative_urls};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -26,8 +26,7 @@ struct PageEventStream {
     address: String,
     view: LiveView,
     scenes: Receiver<Option<Arc<ClusterViewSnapshot>>>,
-    /// Only for the log page.
-    entries: Option<Receiver<Option<Arc<Vec<MergedLogLine>>>>>,
+    checks: CallerChecks,
     /// A hash of the content that was last sent to the page, so that an open page holds no copy.
     shown: u64,
     nodes: String,
@@ -37,18 +36,16 @@ struct PageEventStream {
 /// The events for the page whose address is in the parameter `at`.
 pub(crate) async fn stream_page_events(
     Extension(desk): Extension<ConsoleContext>,
+    Extension(caller): Extension<Caller>,
     uri: Uri,
 ) -> Sse<impl Stream<Item = Result<Event, Infallible>>> {
     let address = FormFields::parse(uri.query().unwrap_or_default()).field_text("at").to_owned();
     let view = LiveView::from_url(&address);
     let mut scenes = desk.poller.subscribe().await;
     scenes.mark_changed();
-    let entries = match &view {
-        LiveView::Log(_) => Some(desk.logs.subscribe().await),
-        _ => None,
-    };
+    let checks = desk.checks.for_caller(&caller);
     let (shown, nodes, events) = Default::default();
-    let watcher = PageEventStream { desk, address, view, scenes, entries, shown, nodes, events };
+    let watcher = PageEventStream { desk, address, view, scenes, checks, shown, nodes, events };
     Sse::new(unfold(watcher, |mut watcher| async {
         let event = watcher.next().await?;
         Some((Ok(event), watcher))
@@ -72,9 +69,8 @@ impl PageEventStream {
             self.events.push_back(Event::default().event("nodes").data(&nodes));
             self.nodes = nodes;
         }
-        let entries = self.entries.as_ref().and_then(|entries| entries.borrow().clone()).unwrap_or_default();
         let shown =
-            with_relative_urls(&self.address, &self.desk.render_live_view(&self.view, scene, &entries).0);
+            with_relative_urls(&self.address, &self.desk.render_live_view(&self.view, scene, &self.checks).0);
         let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(&shown);
         if hash != self.shown {
             // JSON-encoded, because a newline ends an event's data line.

@@ -84,7 +84,7 @@ async fn status_doctor_and_console_agree() {
     let mut cluster = Cluster::start(Shape::default().with_fast_elections()).await;
     let first = &cluster.nodes()[0].http().to_owned();
     for (killed, status_code, doctor_says, console_says) in [
-        (None, 0, "all are served", "<h1>All groups serve."),
+        (None, 0, "all are served", "All groups serve.</h1><p class=\"below\">3 nodes"),
         (Some(3), 0, "behind: g0: n3", "Node 3 does not answer.</span> All groups serve."),
         (Some(2), 1, "not served: g0, g1", "Group 1 has no leader."),
     ] {

@@ -1,9 +1,16 @@
 //! The nodes' last log lines, the newest first.
 
-use crate::form::{FormFields, build_url};
-use crate::log_collector::MergedLogLine;
+use crate::context::ConsoleContext;
+use crate::form::build_url;
+use crate::log_collector::{LogCollector, MergedLogLine};
+use crate::on_demand::OnDemandPoller;
 use maud::{Markup, html};
+use service_host::html::{Tone, badge, live_region};
+use service_host::{ConsolePage, ConsolePageRequest, Failure, NavGroup};
+use std::sync::{Arc, Weak};
 use tracing::Level;
+
+const PATH: &str = "/logs/log";
 
 /// How many lines a page shows.
 const SHOWN: usize = 300;
@@ -13,16 +20,15 @@ const LEVELS: [Level; 5] = [Level::ERROR, Level::WARN, Level::INFO, Level::DEBUG
 
 /// Which lines are shown.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct LogLineFilter {
+struct LogLineFilter {
     /// Lowercased, for case-insensitive matching.
     words: String,
     level: Level,
 }
 
 impl LogLineFilter {
-    pub(crate) fn from_fields(fields: &FormFields) -> Self {
-        let level = fields.field_text("level").parse().unwrap_or(Level::TRACE);
-        Self { words: fields.field_text("words").to_lowercase(), level }
+    fn new(words: &str, level: &str) -> Self {
+        Self { words: words.to_lowercase(), level: level.parse().unwrap_or(Level::TRACE) }
     }
 
     fn matches(&self, entry: &MergedLogLine) -> bool {
@@ -31,37 +37,55 @@ impl LogLineFilter {
     }
 }
 
-/// The filter form. It is not live-updated, so typing is not interrupted.
-pub(crate) fn render_filter_form(fields: &FormFields) -> Markup {
-    let filter = LogLineFilter::from_fields(fields);
+/// The tab of the Logs page.
+pub(crate) fn page(context: &ConsoleContext) -> ConsolePage {
+    // The collector holds the host, which owns the page.
+    let collector = Arc::downgrade(&context.logs);
+    let page = ConsolePage::new("Node log", move |_, request| render_page(collector.clone(), request));
+    page.named("log").tab_of("logs").in_group(NavGroup::Observability)
+}
+
+async fn render_page(
+    collector: Weak<OnDemandPoller<LogCollector>>,
+    request: ConsolePageRequest,
+) -> Result<Markup, Failure> {
+    let collector = collector.upgrade().ok_or("this node is stopping")?;
+    let entries =
+        collector.subscribe().await.borrow().clone().ok_or("the nodes did not send their lines in time")?;
+    let [words, level] = ["words", "level"].map(|name| request.query.get(name).map_or("", String::as_str));
+    let filter = LogLineFilter::new(words, level);
+    Ok(html! {
+        p.soft { "The latest lines in the memory of the nodes that answer. They can be read without a quorum. Times are in UTC." }
+        (render_filter_form(words, filter.level))
+        (live_region("node-log", render_log_lines(&entries, &filter)))
+    })
+}
+
+fn render_filter_form(words: &str, selected: Level) -> Markup {
     html! {
-        section.opening {
-            h1 { "Node log" }
-            form.asks.next method="get" action="/log" {
-                div.grows {
-                    label for="words" { "Lines with" }
-                    input #words type="search" name="words" value=(fields.field_text("words"));
-                }
-                div {
-                    label for="level" { "At least" }
-                    select #level name="level" {
-                        @for level in LEVELS.into_iter().rev() {
-                            option value=(level_name(level)) selected[level == filter.level] { (level_name(level)) }
-                        }
+        form.asks.next method="get" action=(PATH) {
+            div.grows {
+                label for="words" { "Text" }
+                input #words type="search" name="words" value=(words);
+            }
+            div {
+                label for="level" { "Minimum level" }
+                select #level name="level" {
+                    @for level in LEVELS.into_iter().rev() {
+                        option value=(level_name(level)) selected[level == selected] { (level_name(level)) }
                     }
                 }
-                button { "Show" }
-                @if *fields != FormFields::default() { a.button href="/log" { "All" } }
             }
+            button { "Filter" }
         }
     }
 }
 
 /// The lines that pass `filter`.
-pub(crate) fn render_log_lines(entries: &[MergedLogLine], filter: &LogLineFilter) -> Markup {
+fn render_log_lines(entries: &[MergedLogLine], filter: &LogLineFilter) -> Markup {
     let mut shown = entries.iter().rev().filter(|entry| filter.matches(entry)).take(SHOWN).peekable();
     html! {
-        section {
+        div.next {
             @if shown.peek().is_some() {
                 div role="log" aria-label="Log lines, the newest first" {
                     ol.log { @for entry in shown { (render_log_line(entry)) } }
@@ -79,13 +103,17 @@ pub(crate) fn render_log_lines(entries: &[MergedLogLine], filter: &LogLineFilter
 }
 
 fn render_log_line(entry: &MergedLogLine) -> Markup {
-    let is_trouble = entry.level <= Level::WARN;
+    let level = match entry.level {
+        Level::ERROR => badge(Tone::Critical, "error"),
+        Level::WARN => badge(Tone::Warning, "warn"),
+        other => html! { (level_name(other)) },
+    };
     html! {
         li data-name=(entry.id) {
             span.soft { (time_of_day(entry.time_ms)) }
-            span.level { span.trouble[is_trouble] { (level_name(entry.level)) } }
+            span.level { (level) }
             span.text {
-                @if let Some(node) = &entry.node { a.soft href=(build_url("/log", &[("words", node.as_bytes())])) { (node) } " " }
+                @if let Some(node) = &entry.node { a.soft href=(build_url(PATH, &[("words", node.as_bytes())])) { (node) } " " }
                 (entry.text)
             }
         }
@@ -121,8 +149,7 @@ mod tests {
     fn lines_stay_text() {
         let usual = entry(1, Level::INFO, "kvserver: <b>key</b> a=1");
         let other = entry(2, Level::WARN, "thread panicked at x");
-        let page = render_log_lines(&[usual, other], &LogLineFilter::from_fields(&FormFields::default()))
-            .into_string();
+        let page = render_log_lines(&[usual, other], &LogLineFilter::new("", "")).into_string();
         assert!(page.contains("&lt;b&gt;key") && !page.contains("<b>"), "{page}");
         assert!(page.contains("01:02:03.004"), "{page}");
         assert!(page.find("panicked") < page.find("kvserver"), "the newest comes first");
@@ -132,8 +159,8 @@ mod tests {
     #[test]
     fn filters() {
         let line = entry(1, Level::WARN, "a node is SLOW");
-        let passes = |query: &str| LogLineFilter::from_fields(&FormFields::parse(query)).matches(&line);
-        assert!(passes("") && passes("words=N2") && passes("words=slow&level=warn") && passes("level=info"));
-        assert!(!passes("words=fast") && !passes("level=error"));
+        let passes = |words, level| LogLineFilter::new(words, level).matches(&line);
+        assert!(passes("", "") && passes("N2", "") && passes("slow", "warn") && passes("", "info"));
+        assert!(!passes("fast", "") && !passes("", "error"));
     }
 }

@@ -1,19 +1,21 @@
-//! The overview page: health, group leaders and traffic.
+//! The overview page: what is wrong, the group leaders and the traffic.
 
+mod problems;
+mod traffic;
+
+pub(crate) use traffic::ChartSource;
+
+use crate::checks::CallerChecks;
 use crate::cluster_poller::ClusterViewSnapshot;
-use crate::cluster_view::{ClusterView, GroupView, NodeView, ReplicaDisplayRole};
-use crate::health::HealthSummary;
+use crate::cluster_view::{ClusterView, GroupView, LAG_ENTRIES_MIN, NodeView, ReplicaDisplayRole};
+use crate::format;
 use crate::write_probe::{self, WINDOW_MS, WriteProbeTimeline};
-use crate::{chart, format};
 use cluster_health::ResourceShortage;
 use maud::{Markup, html};
 use proto::{GroupId, NodeId, shard_of};
 use service_host::NodeState;
 use std::cmp::Reverse;
 use std::time::Duration;
-
-/// Followers always lag a little; a lag of at least this many entries is shown.
-const BEHIND_MIN: u64 = 100;
 
 /// The width of a gap's label on a phone, as time on the write probe's timeline.
 const LABEL_WIDTH_MS: u64 = WINDOW_MS / 6;
@@ -35,20 +37,22 @@ fn node_actions(state: NodeState) -> &'static [(&'static str, &'static str)] {
 }
 
 /// The page's content, for node `own`.
-pub(crate) fn render_overview(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
-    let fleet = &scene.fleet;
-    let health = HealthSummary::from_cluster(fleet);
+pub(crate) fn render_overview(
+    scene: &ClusterViewSnapshot,
+    checks: &CallerChecks,
+    charts: ChartSource,
+    own: NodeId,
+) -> Markup {
+    let (fleet, report) = (&scene.fleet, checks.report());
     html! {
-        section.opening.health {
-            h1 { @if let Some(trouble) = health.trouble { span.alarm { (trouble) } " " } (health.rest) }
-            p.below { (health.meaning) }
-        }
+        (problems::render_headline(fleet, &report))
+        (problems::render_problems(&report))
         @if let Some(strokes) = &scene.write_probe { (render_write_timeline(fleet, strokes)) }
         section { (render_cluster_table(scene, own)) }
-        section { (render_charts(scene, own)) }
+        section { (traffic::render_traffic(scene, checks.stored_traffic(), charts, own)) }
         @if scene.events.newest_first().next().is_some() {
             section.moments {
-                h2 { "What happened" }
+                h2 { "Recent events" }
                 ol {
                     @for moment in scene.events.newest_first() {
                         li {
@@ -72,14 +76,14 @@ fn render_write_timeline(fleet: &ClusterView, strokes: &WriteProbeTimeline) -> M
     let named = labelled_gaps(strokes);
     html! {
         section.pulse {
-            h2 { "A small writer at work" }
+            h2 { "Write probe" }
             p.soft {
                 @if let Some(group) = group {
-                    "It writes to group " (group.id.0) " all the time. Stop, pause or cut off that group’s leader, "
+                    "A test client writes to group " (group.id.0) " all the time. Stop, pause or cut off that group’s leader, "
                     b { @if let Some(leader) = group.leader { "node " (leader.0) } @else { "now none" } }
                     ", and the line breaks until the others have elected another."
                 } @else {
-                    "It writes all the time, and its line breaks where nothing could be written."
+                    "A test client writes all the time, and its line breaks where nothing could be written."
                 }
             }
             svg role="img" aria-label=(format_write_summary(strokes, longest)) {
@@ -119,7 +123,7 @@ fn labelled_gaps(strokes: &WriteProbeTimeline) -> Vec<(u64, u64)> {
 }
 
 fn format_write_summary(strokes: &WriteProbeTimeline, longest: Option<u64>) -> String {
-    let once = if strokes.is_exact && strokes.writes > 1 { ", each carried out once" } else { "" };
+    let once = if strokes.is_exact && strokes.writes > 1 { ", each applied exactly once" } else { "" };
     let gap =
         longest.map(|ms| format!(", longest gap {}", format::format_latency(ms * 1000))).unwrap_or_default();
     format!("{}{once}{gap}", format::format_count_with_noun(strokes.writes as u64, "write"))
@@ -141,10 +145,14 @@ fn render_cluster_table(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
             fleet.data_groups().filter(|group| group.leader == Some(node.id)).count() as u64
         ))
     };
+    let is_one_process = fleet.nodes.iter().any(|node| node.playground_state.is_some());
     let is_long = fleet.groups.len() > GROUPS_MAX;
     let mut rows = vec![
-        ("requests a second", cells_for(&rate)),
-        ("memory", cells_for(&|node| Some(format::format_bytes(node.report.as_ref()?.memory_rss_bytes)))),
+        ("requests/s", cells_for(&rate)),
+        (
+            if is_one_process { "process memory" } else { "memory" },
+            cells_for(&|node| Some(format::format_bytes(node.report.as_ref()?.memory_rss_bytes))),
+        ),
         ("disk", cells_for(&|node| Some(format::format_bytes(node.report.as_ref()?.disk_bytes)))),
         (
             "disk left",
@@ -179,11 +187,14 @@ fn render_cluster_table(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
                         tr { th scope="row" { (name) } @for value in values { td { (value) } } }
                     }
                 }
-                @if fleet.nodes.iter().any(|node| node.playground_state.is_some()) {
-                    tbody.node-actions { tr { th scope="row" { "what if" } @for node in &fleet.nodes { td { (render_node_buttons(node)) } } } }
+                @if is_one_process {
+                    tbody.node-actions { tr { th scope="row" { "inject a fault" } @for node in &fleet.nodes { td { (render_node_buttons(node)) } } } }
                 }
                 tbody.groups { @for group in &fleet.groups { (render_group_row(fleet, group)) } }
             }
+        }
+        @if is_one_process {
+            p.small.soft.below { "The nodes of " code { "flotilla dev" } " are one process, so each shows the memory of all." }
         }
     }
 }
@@ -221,7 +232,7 @@ fn render_node_buttons(node: &NodeView) -> Markup {
 
 fn render_group_row(fleet: &ClusterView, group: &GroupView) -> Markup {
     let holds = match group.id {
-        GroupId::CONTROLLER => "the map".into(),
+        GroupId::CONTROLLER => "controller".into(),
         _ => format::format_count_with_noun(group.keys, "key"),
     };
     html! {
@@ -241,7 +252,7 @@ fn render_replica_badge(group: GroupId, replica: ReplicaDisplayRole) -> Markup {
         }
         ReplicaDisplayRole::UnconfirmedLeader => ("former", "old leader".into()),
         ReplicaDisplayRole::Follower { behind } | ReplicaDisplayRole::Learner { behind }
-            if behind >= BEHIND_MIN =>
+            if behind >= LAG_ENTRIES_MIN =>
         {
             ("", format!("{} behind", format::format_count(behind)))
         }
@@ -249,24 +260,7 @@ fn render_replica_badge(group: GroupId, replica: ReplicaDisplayRole) -> Markup {
         ReplicaDisplayRole::Learner { .. } => ("learner", "learner".into()),
         ReplicaDisplayRole::Candidate => ("candidate", "candidate".into()),
         ReplicaDisplayRole::Stopped => ("silent", "stopped".into()),
-        ReplicaDisplayRole::Unreachable => ("silent", "silent".into()),
+        ReplicaDisplayRole::Unreachable => ("silent", "no answer".into()),
     };
     html! { span.raft.(class) { (word) } }
-}
-
-fn render_charts(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
-    let points = scene.history.points();
-    if scene.history.has_no_traffic() {
-        let own = scene.fleet.nodes.iter().find(|node| node.id == own);
-        return html! {
-            div.empty {
-                h2 { "No requests yet" }
-                p.soft { "Their number and latency appear here as soon as there are some. Any program that speaks HTTP will do:" }
-                @if let Some(node) = own {
-                    pre { code { "curl -X PUT -d 'hello' http://" (node.http) "/v1/kv/greeting\ncurl http://" (node.http) "/v1/kv/greeting" } }
-                }
-            }
-        };
-    }
-    html! { div.charts { (chart::render_rate_chart(points.clone(), scene.at_ms)) (chart::render_latency_chart(points, scene.at_ms)) } }
 }

@@ -7,6 +7,8 @@ use cluster_health::map::MoveJson;
 use cluster_health::status::MoveStatus;
 use maud::{Markup, html};
 use proto::ShardId;
+use serde_json::json;
+use service_host::html::{ActionForm, Tone, badge, progress_bar, render_table};
 
 /// Beyond this many shards, each square represents several.
 const SQUARES_MAX: u32 = 2_048;
@@ -18,8 +20,8 @@ pub(crate) fn render_shard_map(scene: &ClusterViewSnapshot, sought: Option<Shard
         section.opening {
             h1 { (format_headline(fleet)) }
             p.below {
-                "A key’s hash says in which of the " (format::format_count(fleet.map.shard_map.shards.into())) " shards it lives, and the map says "
-                "which group serves that shard. It is served while it moves, too."
+                "A key’s hash selects one of " (format::format_count(fleet.map.shard_map.shards.into())) " shards, and the shard map "
+                "assigns that shard to a Raft group. A shard stays available while it moves."
             }
         }
         section.waters { @for group in fleet.data_groups() { (render_group_shards(fleet, group, sought)) } }
@@ -43,10 +45,10 @@ fn format_headline(fleet: &ClusterView) -> String {
             format!("{} to move once moves resume.", format::format_count_with_noun(left, "shard"))
         }
         (0, left) => format!("{} to move.", format::format_count_with_noun(left, "shard")),
-        (moving, 0) => format!("{} on the move.", format::format_count_with_noun(moving, "shard")),
+        (moving, 0) => format!("{} moving.", format::format_count_with_noun(moving, "shard")),
         (moving, left) => {
             format!(
-                "{} on the move, {} to follow.",
+                "{} moving, {} queued.",
                 format::format_count_with_noun(moving, "shard"),
                 format::format_count(left)
             )
@@ -66,18 +68,20 @@ fn render_group_shards(fleet: &ClusterView, group: &GroupView, sought: Option<Sh
         _ if shards.iter().any(|shard| leaves(*shard)) => "leaving",
         _ => "",
     };
+    let (tone, state) = match group.leader {
+        None => (Tone::Critical, "no leader"),
+        Some(_) if group.present < group.voters => (Tone::Warning, "under-replicated"),
+        Some(_) => (Tone::Good, "serving"),
+    };
     html! {
         div {
-            h2 { "group " (group.id.0) }
+            h2 { "group " (group.id.0) " " (badge(tone, state)) }
             p.small.soft {
                 (format::format_count_with_noun(own.len() as u64, "shard"))
-                @match group.leader {
-                    Some(leader) => { ", led by node " (leader.0) }
-                    None => { ", without a leader" }
-                }
+                @if let Some(leader) = group.leader { ", led by node " (leader.0) }
                 @if each > 1 { ". A square stands for " (each) }
             }
-            div.shards aria-hidden="true" {
+            div.shards.(tone.class()) aria-hidden="true" {
                 @for shards in own.chunks(each) {
                     i class=(class(shards)) data-moves=(format!("shard-{}", shards[0])) title=(shard_tooltip(shards)) {}
                 }
@@ -94,28 +98,18 @@ fn shard_tooltip(shards: &[u32]) -> String {
     }
 }
 
-fn render_moves(fleet: &ClusterView) -> Markup {
+/// The shard moves in progress.
+pub(crate) fn render_moves(fleet: &ClusterView) -> Markup {
     let reports =
         || fleet.nodes.iter().filter_map(|node| node.report.as_ref()).flat_map(|report| &report.moves);
     let report = |mv: &MoveJson| reports().find(|report| report.shard == mv.shard);
-    html! {
-        section {
-            h2 { "On the move" }
-            div.wide tabindex="0" role="region" aria-label="Shards on the move" {
-                table.rows.moves {
-                    thead { tr { th { "shard" } th { "from group" } th { "to group" } th { "phase" } th { "copied" } } }
-                    tbody {
-                        @for mv in &fleet.map.moves {
-                            tr {
-                                td { (mv.shard) } td { (mv.from) } td { (mv.to) }
-                                (render_move_progress(report(mv)))
-                            }
-                        }
-                    }
-                }
-            }
+    let rows = html! {
+        @for mv in &fleet.map.moves {
+            tr data-name=(mv.shard) { td { (mv.shard) } (render_move_progress(report(mv))) td { (mv.from) } td { (mv.to) } }
         }
-    }
+    };
+    let columns = ["shard", "phase", "copied", "from group", "to group"];
+    html! { section { h2 { "Shard moves" } (render_table("Shard moves", &columns, rows)) } }
 }
 
 fn render_move_progress(report: Option<&MoveStatus>) -> Markup {
@@ -127,45 +121,39 @@ fn render_move_progress(report: Option<&MoveStatus>) -> Markup {
         0 => "–".into(),
         _ => format!("{} of {}", format::format_bytes(*copied_bytes), format::format_bytes(total_bytes)),
     };
+    let tone = match phase.as_str() {
+        "waiting" | "paused" => Tone::Neutral,
+        "giving up" => Tone::Warning,
+        _ => Tone::Active,
+    };
     html! {
-        td { (phase) }
-        td {
-            span.small { (label) }
-            svg.bar aria-hidden="true" { rect width="100%" height="100%" {} rect.done width=(format!("{share:.0}%")) height="100%" {} }
-        }
+        td { (badge(tone, phase)) }
+        td { div { span.small { (label) } (progress_bar(tone, share as usize)) } }
     }
 }
 
 /// Failed shard moves that are being retried.
-fn render_failed_moves(fleet: &ClusterView) -> Markup {
-    html! {
-        section {
-            h2 { "Tried again" }
-            table.rows {
-                thead { tr { th { "shard" } th { "failed" } th { "why" } } }
-                tbody {
-                    @for setback in &fleet.map.setbacks {
-                        tr { td { (setback.shard) } td { (format::format_count_with_noun(setback.count.into(), "time")) } td { (setback.why) } }
-                    }
-                }
-            }
+pub(crate) fn render_failed_moves(fleet: &ClusterView) -> Markup {
+    let rows = html! {
+        @for setback in &fleet.map.setbacks {
+            tr { td { (setback.shard) } td { (badge(Tone::Warning, "retrying")) } td { (setback.count) } td { (setback.why) } }
         }
-    }
+    };
+    let columns = ["shard", "state", "failures", "last error"];
+    html! { section { h2 { "Failed moves" } (render_table("Failed moves", &columns, rows)) } }
 }
 
-/// The form of `flotilla dev` that adds a group to trigger moves. The page's script calls the node's API.
+/// The form of `flotilla dev` that adds a group to trigger moves.
 fn render_add_group_form(fleet: &ClusterView) -> Markup {
     let is_alone = fleet.data_groups().count() == 1;
+    let action = ActionForm::new("Add a group", "POST", "/v1/cluster/groups")
+        .json(json!({"count": 1}))
+        .command(["flotilla", "group", "add"]);
     html! {
         section {
             h2 { @if is_alone { "Watch them move" } @else { "Move more shards" } }
-            p.soft.below {
-                "Add a group, and it takes over its share of the shards while everything goes on. From the command line that is "
-                code { "flotilla group add" } "."
-            }
-            form.scripted.next method="post" action="/v1/cluster/groups" data-stays data-json="{\"count\":1}" {
-                button { "Add a group" }
-            }
+            p.soft.below { "A new group takes over its share of the shards, while reads and writes continue." }
+            p.next { (action) }
         }
     }
 }

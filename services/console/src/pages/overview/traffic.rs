@@ -1,0 +1,72 @@
+//! The overview's charts. They show the stored metrics, or else the console's own samples, which need no quorum.
+
+use crate::cached_check::CheckResult;
+use crate::chart::{TimeAxis, render_latency_chart, render_rate_chart};
+use crate::cluster_poller::ClusterViewSnapshot;
+use crate::history::{TrafficPoint, WINDOW_MS};
+use crate::stored_traffic::{RANGE_MS, STEP_MS, StoredTraffic};
+use maud::{Markup, html};
+use proto::NodeId;
+use service_host::html::{copyable, empty_state};
+
+/// A young cluster's charts grow by this much at a time.
+const RANGE_STEP_MS: u64 = 600_000;
+
+/// Live samples are taken each second, but may be late.
+const LIVE_GAP_MS: u64 = 3_500;
+
+/// Which samples the user asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChartSource {
+    Stored,
+    Live,
+}
+
+pub(super) fn render_traffic(
+    scene: &ClusterViewSnapshot,
+    stored: Option<CheckResult<StoredTraffic>>,
+    source: ChartSource,
+    own: NodeId,
+) -> Markup {
+    let remark = match (source, stored) {
+        (ChartSource::Live, _) => html! { a href="/#traffic" { "Show the last hour" } },
+        (_, None) => html! { "Loading the stored metrics." },
+        (_, Some(Err(why))) => html! { "No stored metrics: " (why) "." },
+        (_, Some(Ok(stored))) => {
+            let is_idle =
+                scene.history.has_no_traffic() && stored.points.iter().all(|point| point.per_second == 0.0);
+            return if is_idle { render_first_step(scene, own) } else { render_stored_charts(&stored) };
+        }
+    };
+    let axis = TimeAxis { end_ms: scene.at_ms, range_ms: WINDOW_MS, gap_ms: LIVE_GAP_MS };
+    html! {
+        @if scene.history.has_no_traffic() { (render_first_step(scene, own)) } @else { (render_charts(scene.history.points(), axis)) }
+        p.small.soft.below { "HTTP API requests, sampled each second while a page is open. " (remark) }
+    }
+}
+
+fn render_stored_charts(StoredTraffic { points, end_ms }: &StoredTraffic) -> Markup {
+    let stored_ms = points.first().map_or(0, |first| end_ms.saturating_sub(first.at_ms));
+    let range_ms = stored_ms.next_multiple_of(RANGE_STEP_MS).clamp(RANGE_STEP_MS, RANGE_MS);
+    html! {
+        (render_charts(points.iter(), TimeAxis { end_ms: *end_ms, range_ms, gap_ms: STEP_MS }))
+        p.small.soft.below { "HTTP API requests, from the stored metrics. " a href="/?charts=live#traffic" { "Show each second" } }
+    }
+}
+
+fn render_charts<'a>(
+    points: impl DoubleEndedIterator<Item = &'a TrafficPoint> + Clone,
+    axis: TimeAxis,
+) -> Markup {
+    html! { div.charts #traffic { (render_rate_chart(points.clone(), axis)) (render_latency_chart(points, axis)) } }
+}
+
+fn render_first_step(scene: &ClusterViewSnapshot, own: NodeId) -> Markup {
+    let own = scene.fleet.nodes.iter().find(|node| node.id == own);
+    let command =
+        own.map(|node| copyable(&format!("curl -X PUT -d hello http://{}/v1/kv/greeting", node.http)));
+    empty_state(
+        "No requests yet. Their rate and latency appear here after the first:",
+        command.unwrap_or_default(),
+    )
+}
