@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, open } from "./page.js";
+import { HANGS_MS, audit, open } from "./page.js";
 
 const DAY_MS = 86_400_000;
 const HOSTILE = "<img src=x onerror=alert(1)>";
@@ -24,13 +24,14 @@ function exposition() {
 }
 
 test("a metric is found, zoomed, compared and shared, and its labels stay text", { timeout: HANGS_MS }, async (t) => {
-  const cluster = await dev(t);
+  const cluster = await dev(t, ["--only", "metrics,console"]);
   const imported = await fetch(`${cluster.url(3)}/v1/metrics/import`, { method: "POST", body: exposition() });
   assert(imported.ok, await imported.text());
   const { page, faults } = await open(`${cluster.url(1)}/graphs`);
   const button = (/** @type {string} */ name, on = page) => on.getByRole("button", { name, exact: true });
   const parameter = (/** @type {string} */ name) => new URL(page.url()).searchParams.get(name);
   await page.getByRole("article").filter({ hasText: "Memory" }).getByRole("button", { name: "node-1" }).waitFor();
+  await audit(page, "graphs");
 
   await page.getByRole("combobox", { name: "Find a metric" }).fill("shopq");
   await page.keyboard.press("Enter");
@@ -88,5 +89,9 @@ test("a metric is found, zoomed, compared and shared, and its labels stay text",
   await page.getByRole("dialog").getByRole("button", { name: "Delete" }).click();
   await page.getByRole("heading", { name: "flotilla", exact: true }).waitFor();
   assert.equal((await fetch(`${cluster.url(3)}/v1/metrics/dashboards/shop`)).status, 404);
+
+  await page.getByRole("link", { name: "Sources" }).click();
+  await page.getByText("No scrape target is configured.").waitFor();
+  await audit(page, "graphs-sources");
   assert.deepEqual([faults, other.faults], [[], []]);
 });

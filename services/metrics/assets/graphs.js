@@ -40,7 +40,7 @@ function renderTabs() {
   replaceKeepingFocus(
     tabs,
     dashboards.map(({ name, title }) => tab(`dashboard/${name}`, { dashboard: name === BUILT_IN ? null : name }, title)),
-    tab("status", { view: "status" }, "Alerts and sources"),
+    tab("status", { view: "status" }, "Sources"),
   );
 }
 

@@ -30,22 +30,13 @@ export class SearchBox {
   #summary = html("p", { role: "status" });
   // A click in the list must not take the focus, which would close it.
   #popup = html("div", { class: "matches", hidden: true, onmousedown: (event) => event.preventDefault() }, this.#list, this.#summary);
-  element = html("div", { class: "search", role: "search" }, this.#input, html("kbd", { "aria-hidden": "true" }, "/"), this.#popup);
+  element = html("div", { class: "search", role: "search" }, this.#input, this.#popup);
   #matches = [];
   #active = 0;
   #isSearching = false;
   #isWanted = false;
   // Set if Enter was pressed before the matches for the text had arrived.
   #earlyChoice;
-
-  constructor() {
-    addEventListener("keydown", (event) => {
-      if (event.key !== "/" || event.ctrlKey || event.metaKey || event.target.closest("input, textarea, select")) return;
-      event.preventDefault();
-      this.#input.select();
-      this.#input.focus();
-    });
-  }
 
   // One request at a time: responses cannot overtake each other, and fast typing does not queue work at the node.
   async #search() {

@@ -1,4 +1,4 @@
-// Alerts, scrape targets and senders: a view of its own, and a banner on the other views while something is wrong.
+// Scrape targets and senders: a view of its own. The other views get a banner while they or the alerts show something wrong.
 
 import { get } from "./api.js";
 import { html, replaceKeepingFocus } from "./dom.js";
@@ -11,7 +11,6 @@ const BANNER_INTERVAL_MS = 15 * SECOND;
 const ROWS_MAX = 200;
 
 const SECTIONS = [
-  { path: "alerts", title: "Alerts", render: renderAlerts },
   { path: "targets", title: "Scrape targets", render: renderTargets },
   { path: "senders", title: "Senders", render: renderSenders },
 ];
@@ -37,7 +36,8 @@ export class Status {
   async refresh() {
     if (this.#isLoading || (!this.element.isConnected && performance.now() - this.#loadedAt < BANNER_INTERVAL_MS)) return;
     this.#isLoading = true;
-    const replies = await Promise.all(SECTIONS.map(({ path }) => get(path).catch((error) => ({ failure: error.message }))));
+    const paths = ["alerts", ...SECTIONS.map(({ path }) => path)];
+    const [alerts, ...replies] = await Promise.all(paths.map((path) => get(path).catch((error) => ({ failure: error.message }))));
     this.#isLoading = false;
     this.#loadedAt = performance.now();
     for (const [index, reply] of replies.entries()) {
@@ -47,7 +47,7 @@ export class Status {
       this.#rendered[index] = json;
       replaceKeepingFocus(this.#contents[index], reply.failure ? html("p", {}, trouble("Unknown"), " ", reply.failure) : SECTIONS[index].render(reply));
     }
-    replaceKeepingFocus(this.banner, bannerLinks(...replies));
+    replaceKeepingFocus(this.banner, bannerLinks(alerts, ...replies));
   }
 }
 
@@ -57,34 +57,21 @@ function bannerLinks({ alerts = [], problems = [], failure }, { targets = [] }, 
   const down = targets.flatMap(({ endpoints }) => endpoints).filter(({ health }) => health === "down");
   const dropped = senders.reduce((sum, sender) => sum + droppedTotal(sender), 0);
   const link = (key, kind, text) => viewLink(showOnly({ view: "status" }), { class: kind, "data-key": key }, text);
+  const alertsLink = (key, kind, text) => html("a", { href: "alerts", class: kind, "data-key": key }, text);
   return [
-    firing.length > 0 && link("firing", "trouble", `${count(firing.length, "alert")} firing: ${rules.slice(0, 3).join(", ")}${rules.length > 3 ? ", …" : ""}`),
-    failure !== undefined && link("unknown", "done", "The state of alerts is unknown"),
-    problems.length > 0 && link("problems", "trouble", `${count(problems.length, "problem")} with alert rules`),
+    firing.length > 0 && alertsLink("firing", "trouble", `${count(firing.length, "alert")} firing: ${rules.slice(0, 3).join(", ")}${rules.length > 3 ? ", …" : ""}`),
+    failure !== undefined && alertsLink("unknown", "done", "The state of alerts is unknown"),
+    problems.length > 0 && alertsLink("problems", "trouble", `${count(problems.length, "problem")} with alert rules`),
     down.length > 0 && link("down", "trouble", `${count(down.length, "scrape target")} down`),
     dropped > 0 && link("dropped", "done", `${count(dropped, "sample")} dropped`),
   ];
-}
-
-function renderAlerts({ alerts, problems }) {
-  const firingFirst = alerts.toSorted((left, right) => (right.state === "firing") - (left.state === "firing"));
-  const rows = [
-    ...problems.map(({ rule, error }) => [trouble("problem"), rule, error, ""]),
-    ...firingFirst.map(({ state, rule, query, summary, description, since_ms }, index) => [
-      state === "firing" ? trouble(state) : state,
-      viewLink(showOnly({ q: query }), { "data-key": index }, rule),
-      [summary && html("p", {}, summary), html("span", { class: summary && "soft" }, description)],
-      formatMoment(since_ms),
-    ]),
-  ];
-  return table("Alerts", ["State", "Rule", "What", "Since"], rows, "No alert is pending or firing.");
 }
 
 function renderTargets({ targets }) {
   const unresolved = targets.filter(({ endpoints }) => endpoints.length === 0).map(({ name }) => ["–", name, "no instances", "", ""]);
   const downFirst = targets.flatMap(({ endpoints }) => endpoints).sort((left, right) => (right.health === "down") - (left.health === "down"));
   const rows = downFirst.map(({ health, job, instance, last_error, samples, duration_ms, last_scrape_ms }, index) => [
-    health === "down" ? trouble(health) : health,
+    health === "down" ? badge("critical", health) : badge(health === "up" ? "good" : "neutral", health),
     job,
     viewLink(showOnly({ q: `up{job=${JSON.stringify(job)}, instance=${JSON.stringify(instance)}}` }), { "data-key": index }, instance),
     last_error ?? (health === "up" && `${count(samples, "sample")} in ${formatValue(duration_ms, "milliseconds")}`),
@@ -114,6 +101,7 @@ function table(label, columns, rows, emptyText) {
   ];
 }
 
+const badge = (tone, word) => html("span", { class: `badge tone-${tone}` }, word);
 const trouble = (text) => html("span", { class: "trouble" }, text);
 const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
 const droppedTotal = ({ dropped }) => Object.values(dropped).reduce((sum, items) => sum + items, 0);

@@ -12,11 +12,13 @@
 //! Silences, inhibition, routing by label, recording rules, and headers for webhooks.
 
 mod delivery;
+mod draft;
 mod driver;
 mod evaluation;
 mod machine;
 mod message;
 mod outbox;
+mod page;
 mod prometheus;
 mod records;
 mod report;
@@ -25,7 +27,9 @@ mod rule;
 mod status;
 mod summary;
 
+pub(crate) use draft::DraftReport;
 pub(crate) use driver::run_alerts;
-pub(crate) use report::{AlertList, AlertPhase};
+pub(crate) use page::console_page;
+pub(crate) use report::{ActiveAlert, AlertList, AlertPhase};
 pub(crate) use routes::{RuleList, TestReport, add_routes};
 pub(crate) use rule::{Rule, RuleDuration};

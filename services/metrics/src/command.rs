@@ -8,13 +8,16 @@ mod target;
 use api::get_json;
 use clap::{Args, Subcommand};
 use client::Client;
+use service_cli::arguments::parse_timeout;
+use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_table, print_note, print_text};
 use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
 use service_recipes::to_json;
 use service_segments::ClusterSenders;
+use std::time::Duration;
 
-const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed, 2 wrong command line.";
+const LATE_CHANGE: &str = "no answer within --timeout; the request may have taken effect";
 
 pub(crate) fn commands() -> Vec<CliCommand> {
     let summary = "Query metrics, and manage alert rules and scrape targets";
@@ -23,7 +26,6 @@ pub(crate) fn commands() -> Vec<CliCommand> {
 
 /// Query the stored metrics, and manage alert rules and scrape targets.
 #[derive(Args)]
-#[command(after_help = EXIT_CODES)]
 struct MetricsArgs {
     #[command(flatten)]
     nodes: NodesFlag,
@@ -33,6 +35,9 @@ struct MetricsArgs {
     /// Short for --output json
     #[arg(long, global = true)]
     json: bool,
+    /// How long to wait for the cluster: 500ms, 2s, 1m; at most 1m [default: 30s, and 1m for a query]
+    #[arg(long, global = true, value_name = "TIME", value_parser = parse_timeout)]
+    timeout: Option<Duration>,
     #[command(subcommand)]
     command: MetricsCommand,
 }
@@ -40,6 +45,9 @@ struct MetricsArgs {
 #[derive(Subcommand)]
 enum MetricsCommand {
     /// Evaluate a PromQL expression; times are in UTC
+    #[command(after_long_help = "Examples:
+  flotilla metrics query up
+  flotilla metrics query 'sum(rate(flotilla_http_requests_total[5m]))' --since 1h")]
     Query(query::QueryArgs),
     /// Manage alert rules
     #[command(subcommand)]
@@ -48,13 +56,30 @@ enum MetricsCommand {
     #[command(subcommand)]
     Target(target::TargetCommand),
     /// Show how many samples of each sender were stored and dropped since the nodes started
+    #[command(after_long_help = "Example:
+  flotilla metrics senders")]
     Senders,
 }
 
-async fn run(MetricsArgs { nodes, output, json, command }: MetricsArgs) -> Result<(), Failure> {
-    let (client, output) = (&nodes.connect().await?, if json { OutputFormat::Json } else { output });
+async fn run(MetricsArgs { nodes, output, json, timeout, command }: MetricsArgs) -> Result<(), Failure> {
+    let client = nodes.connect_with_timeout(timeout.unwrap_or(REQUEST_TIMEOUT)).await?;
+    let late = match &command {
+        MetricsCommand::Alert(command) if command.is_change() => Failure::Unknown(LATE_CHANGE.to_owned()),
+        MetricsCommand::Target(command) if command.is_change() => Failure::Unknown(LATE_CHANGE.to_owned()),
+        _ => Failure::from_error("no answer within --timeout"),
+    };
+    let running = execute(&client, &nodes, command, if json { OutputFormat::Json } else { output });
+    tokio::time::timeout(timeout.unwrap_or(Duration::MAX), running).await.unwrap_or(Err(late))
+}
+
+async fn execute(
+    client: &Client,
+    nodes: &NodesFlag,
+    command: MetricsCommand,
+    output: OutputFormat,
+) -> Result<(), Failure> {
     match command {
-        MetricsCommand::Query(args) => query::run(client, &nodes, args, output).await,
+        MetricsCommand::Query(args) => query::run(client, nodes, args, output).await,
         MetricsCommand::Alert(command) => alert::run(client, command, output).await,
         MetricsCommand::Target(command) => target::run(client, command, output).await,
         MetricsCommand::Senders => list_senders(client, output).await,

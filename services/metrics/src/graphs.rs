@@ -17,7 +17,7 @@ mod trace;
 mod window;
 
 use service_host::Right::Read;
-use service_host::{BodyContentDoc, ConsolePage, Routes};
+use service_host::{BodyContentDoc, ConsolePage, NavGroup, Routes};
 
 pub(crate) fn add_routes(routes: Routes) -> Routes {
     routes
@@ -41,5 +41,5 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
 
 /// `/metrics` is the node's own exposition, so the page has another name than its service.
 pub(crate) fn console_page() -> ConsolePage {
-    ConsolePage::new("Graphs", page::render_page).named("graphs")
+    ConsolePage::new("Graphs", page::render_page).named("graphs").in_group(NavGroup::Observability)
 }

@@ -31,7 +31,9 @@ mod settings;
 mod slot;
 
 use service_cli::CliCommand;
-use service_host::{CustomSetting, DataKind, DataSpace, Host, Parts, Routes, Service, Task, with_state};
+use service_host::{
+    ConnectHint, CustomSetting, DataKind, DataSpace, Host, Parts, Routes, Service, Task, with_state,
+};
 use service_series::SeriesStore;
 use service_series::intake::SampleQueue;
 
@@ -70,6 +72,12 @@ impl Service for MetricsService {
         vec![Box::new(SeriesStore::data_kind().with_space(DataSpace::new(SPACE)))]
     }
 
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_routes("/v1/metrics", "Prometheus API", |at| {
+            at.curl("/v1/metrics/api/v1/query?query=up")
+        })]
+    }
+
     fn parts(&self, host: &Host) -> Parts {
         let routes = Routes::new();
         let routes = push::add_routes(routes);
@@ -82,7 +90,8 @@ impl Service for MetricsService {
         let routes = dashboards::add_routes(routes);
         ingestion_parts(host)
             .routes(routes)
-            .page(graphs::console_page())
+            .page(graphs::console_page().with_problems(|host, _| scrape::find_problems(host)))
+            .page(alerts::console_page())
             .task(Task::on_every_node("alerts", alerts::run_alerts))
             .task(service_partitions::Log::maintenance_task())
     }

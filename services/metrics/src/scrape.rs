@@ -20,5 +20,5 @@ mod target;
 pub(crate) use assignment::run_scraper;
 pub(crate) use fetch::FetchedPage;
 pub(crate) use recorder::ScrapeRecorder;
-pub(crate) use routes::add_routes;
+pub(crate) use routes::{add_routes, find_problems};
 pub(crate) use schedule::ScrapeSchedule;

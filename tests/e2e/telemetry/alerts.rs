@@ -69,6 +69,13 @@ async fn bad_rules_are_refused(cluster: &AlertCluster) {
         assert!(status == 400 && text.contains(field), "{rule}: {text}");
     }
     assert!(cluster.command("alert remove bad", 1).await.contains("no such alert rule"));
+    assert!(
+        cluster.command("alert create bad vector(2) --max 1 --dry-run", 0).await.contains("is 2, above 1")
+    );
+    cluster.command("alert create bad load --if-revision 7", 4).await;
+    for missing in ["alert show bad", "alert delete bad", "target show bad", "target delete bad"] {
+        cluster.command(missing, 3).await;
+    }
 }
 
 async fn a_notification_waits_for_its_receiver(cluster: &AlertCluster) {

@@ -28,7 +28,7 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// A series store that does not answer within this time has an outage.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One permit for each rule whose query may be compiled and run at once. No request takes them.
+/// One permit for each rule whose query may be compiled and run at once. Drafts take at most one.
 static RULE_SLOTS: Semaphore = Semaphore::const_new(4);
 
 /// Since when the series store has answered this node without a break. Before that, samples may be missing through no fault of
@@ -92,7 +92,11 @@ fn parse_query(rule: &Rule) -> Result<(Query, bool), QueryError> {
 }
 
 /// The series that a rule's query gives at a time, and whether the query covers `absent_for`.
-async fn run_query(host: &Host, rule: &Rule, unix_ms: u64) -> Result<(Vec<(Labels, f64)>, bool), Failure> {
+pub(super) async fn run_query(
+    host: &Host,
+    rule: &Rule,
+    unix_ms: u64,
+) -> Result<(Vec<(Labels, f64)>, bool), Failure> {
     let reader = &SeriesStore::of(host).reader().await?;
     let acquiring = timeout(QUERY_TIMEOUT, BlockingWorkPermit::acquire(&RULE_SLOTS));
     let (rule, slot) =

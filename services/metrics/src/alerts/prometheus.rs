@@ -85,7 +85,7 @@ impl RuleFilter {
 }
 
 fn group_json(status: &RuleStatus, alerts_max: usize) -> Value {
-    let RuleStatus { name, rule, is_evaluated, alerts, problems } = status;
+    let RuleStatus { name, rule, is_evaluated, alerts, problems, .. } = status;
     let state = match alerts.iter().any(|alert| alert.state == AlertPhase::Firing) {
         true => "firing",
         false if alerts.is_empty() => "inactive",

@@ -39,6 +39,15 @@ pub(crate) enum AlertPhase {
     Firing,
 }
 
+impl AlertPhase {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Firing => "firing",
+        }
+    }
+}
+
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RuleProblem {
     /// The rule's name.

@@ -1,6 +1,7 @@
 //! The routes for rules and alerts. Rules make nodes send requests, so only admins write and test them.
 
 use super::delivery::{append_to_topic, ensure_topic, post_to_webhook};
+use super::draft::{DraftReport, evaluate_draft};
 use super::machine::{Alert, AlertCause, AlertEvent, ResolveReason, RuleState};
 use super::outbox::Notification;
 use super::prometheus;
@@ -10,10 +11,11 @@ use super::rule::{Destination, Rule};
 use super::status::read_statuses;
 use crate::SPACE;
 use crate::listing::RecordListing;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
 use axum::response::NoContent;
 use axum::{Extension, Json};
-use client::ClusterTime;
+use client::{ClusterTime, Value, WritePrecondition};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use service_host::Right::{Admin, Read, Write};
@@ -40,6 +42,17 @@ pub(crate) struct RuleList {
 pub(crate) struct NamedRule {
     pub(crate) name: String,
     pub(crate) rule: Rule,
+    /// Changes with every write, and never repeats.
+    #[serde(default)]
+    pub(crate) revision: String,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RulePrecondition {
+    /// Answers 412 unless the rule has this revision; 0 means that it must not exist. With it, a `webhook` as responses show it
+    /// keeps the stored URL.
+    if_revision: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -69,6 +82,14 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
             "Delete a rule and resolve its alerts",
         )
         .route("POST /rules/{name}/test", Admin, test_rule, "testRule", "Send a test alert and resolve it")
+        .route(
+            "POST /rules/{name}/evaluate",
+            Admin,
+            evaluate_rule,
+            "evaluateRule",
+            "Evaluate a draft of a rule, without saving it or notifying",
+        )
+        .json_body::<Rule>()
         .route("GET /alerts", Read, list_alerts, "listAlerts", "List pending and firing alerts")
         .route(
             "GET /api/v1/rules",
@@ -94,6 +115,7 @@ async fn list_rules(State(host): State<Host>) -> Result<Json<RuleList>, Problem>
     let rules = records.iter().map(|record| NamedRule {
         name: String::from_utf8_lossy(&record.key[RULES.len()..]).into_owned(),
         rule: from_json::<Rule>(&record.value).unwrap_or_default().redacted(),
+        revision: record.revision.0.to_string(),
     });
     Ok(Json(RuleList { rules: rules.collect() }))
 }
@@ -118,15 +140,11 @@ async fn put_rule(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
+    Query(RulePrecondition { if_revision }): Query<RulePrecondition>,
     JsonBody(body): JsonBody<serde_json::Value>,
 ) -> Result<NoContent, Problem> {
     let key = rule_key(&name)?;
-    let invalid = |why: String| Problem::bad_request(format!("invalid rule: {why}"));
-    // Serde's own errors do not name the field that has the wrong type.
-    let rule: Rule = serde_path_to_error::deserialize(body).map_err(|error| invalid(error.to_string()))?;
-    if let Some(why) = rule.find_mistake().await? {
-        return Err(invalid(why));
-    }
+    let (rule, condition) = check_submitted_rule(&host, &name, body, if_revision).await?;
     SeriesStore::of(&host).check_supported()?;
     let mut others = 0;
     RecordListing::start(&host)
@@ -143,8 +161,59 @@ async fn put_rule(
         // Consumers can then subscribe before the first alert.
         ensure_topic(&Log::of(&host), topic).await.map_err(proto::Error::from)?;
     }
-    host.space().space(SPACE).put(key, to_json(&rule)).await?;
-    Ok(NoContent)
+    match host.space().space(SPACE).put_if(key, to_json(&rule), condition).await {
+        Ok(_) => Ok(NoContent),
+        Err(client::Error::VersionMismatch { .. } | client::Error::NotFound) => {
+            Err(conflict(&name, if_revision))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn evaluate_rule(
+    State(host): State<Host>,
+    Path(name): Path<String>,
+    Query(RulePrecondition { if_revision }): Query<RulePrecondition>,
+    JsonBody(body): JsonBody<serde_json::Value>,
+) -> Result<Json<DraftReport>, Problem> {
+    let (rule, _) = check_submitted_rule(&host, &name, body, if_revision).await?;
+    Ok(Json(evaluate_draft(&host, &name, rule).await?))
+}
+
+/// The valid rule in `body`, and the condition under which to store it.
+async fn check_submitted_rule(
+    host: &Host,
+    name: &str,
+    body: serde_json::Value,
+    if_revision: Option<u64>,
+) -> Result<(Rule, WritePrecondition), Problem> {
+    let (key, mut condition) = (rule_key(name)?, WritePrecondition::Any);
+    let invalid = |why: String| Problem::bad_request(format!("invalid rule: {why}"));
+    // Serde's own errors do not name the field that has the wrong type.
+    let mut rule: Rule =
+        serde_path_to_error::deserialize(body).map_err(|error| invalid(error.to_string()))?;
+    if let Some(expected) = if_revision {
+        let found = missing_space_as_empty(existing_space(host).get(key).await)?;
+        if found.as_ref().map_or(0, |found| found.revision.0) != expected {
+            return Err(conflict(name, if_revision));
+        }
+        condition = Value::unchanged(found.as_ref());
+        rule.keep_hidden_webhook(found.and_then(|found| from_json(&found.bytes)).unwrap_or_default());
+    }
+    match rule.find_mistake().await? {
+        Some(why) => Err(invalid(why)),
+        None => Ok((rule, condition)),
+    }
+}
+
+fn conflict(name: &str, if_revision: Option<u64>) -> Problem {
+    let why = match if_revision {
+        Some(0) => format!("an alert rule of this name exists already: {name}"),
+        _ => {
+            format!("the alert rule {name} has been changed or deleted: load it again and repeat the change")
+        }
+    };
+    Problem::new(StatusCode::PRECONDITION_FAILED, why)
 }
 
 async fn delete_rule(State(host): State<Host>, Path(name): Path<String>) -> Result<NoContent, Problem> {

@@ -136,6 +136,35 @@ impl Rule {
         parts.into_iter().flatten().collect::<Vec<_>>().join(" or ")
     }
 
+    /// Takes the webhook of `stored`, if this rule has it as readers see it.
+    pub(super) fn keep_hidden_webhook(&mut self, stored: Self) {
+        if self.webhook == stored.webhook.as_deref().map(redact_url) {
+            self.webhook = stored.webhook;
+        }
+    }
+
+    /// The name and value of each setting that the rule has, for people.
+    pub(crate) fn describe_settings(&self) -> Vec<(&'static str, String)> {
+        let destinations = Vec::from_iter(self.destinations().iter().map(ToString::to_string));
+        let duration = |duration: Option<RuleDuration>| duration.map(String::from).unwrap_or_default();
+        let mut settings = vec![
+            ("condition", self.describe_condition()),
+            ("for", duration(self.pending_for)),
+            ("interval", self.interval().to_string()),
+            ("repeat", duration(self.repeat)),
+            ("labels", self.label_pairs().join(", ")),
+            ("summary", self.summary.clone()),
+            ("notifies", destinations.join(", ")),
+        ];
+        settings.retain(|(_, value)| !value.is_empty());
+        settings
+    }
+
+    /// Each label as `NAME=VALUE`.
+    pub(super) fn label_pairs(&self) -> Vec<String> {
+        self.labels.iter().map(|(name, value)| format!("{name}={value}")).collect()
+    }
+
     /// The rule as readers may see it.
     pub(super) fn redacted(&self) -> Self {
         Self { webhook: self.webhook.as_deref().map(redact_url), ..self.clone() }
@@ -274,6 +303,21 @@ mod tests {
         let webhook =
             Destination::Webhook("https://ann:secret@127.0.0.1:8443/secret?secret#secret".to_owned());
         assert_eq!(webhook.to_string(), "webhook https://127.0.0.1:8443/…");
+    }
+
+    /// A hidden path is kept only for the same origin, so an edit cannot send it elsewhere.
+    #[test]
+    fn a_hidden_webhook_stays_at_its_origin() {
+        let rule = |url: &str| Rule { webhook: Some(url.to_owned()), ..Rule::default() };
+        for (given, kept) in [
+            ("http://a/…", "http://a/secret"),
+            ("http://b/…", "http://b/…"),
+            ("http://a/new", "http://a/new"),
+        ] {
+            let mut edited = rule(given);
+            edited.keep_hidden_webhook(rule("http://a/secret"));
+            assert_eq!(edited.webhook.as_deref(), Some(kept));
+        }
     }
 
     /// A stored duration reads back exactly.

@@ -20,6 +20,7 @@ pub(super) struct RuleStatus {
     pub(super) name: String,
     /// Redacted; empty if the key does not hold a rule.
     pub(super) rule: Rule,
+    pub(super) revision: u64,
     pub(super) is_evaluated: bool,
     pub(super) alerts: Vec<ActiveAlert>,
     pub(super) problems: Vec<String>,
@@ -39,7 +40,7 @@ pub(super) async fn read_statuses(listing: &mut RecordListing<'_>) -> Result<Vec
     let mut statuses = Vec::new();
     for record in &rules {
         let state = states.get(&record.key[RULES.len()..]).and_then(|state| from_json(state));
-        let mut status = RuleStatus::new(&record.key, &record.value, state).await;
+        let mut status = RuleStatus::new(&record.key, &record.value, record.revision.0, state).await;
         status.problems.extend(delivery_problems.remove(&status.name).unwrap_or_default());
         // Each alert repeats its rule's query, labels and summary.
         listing
@@ -51,7 +52,7 @@ pub(super) async fn read_statuses(listing: &mut RecordListing<'_>) -> Result<Vec
 }
 
 impl RuleStatus {
-    async fn new(key: &[u8], value: &[u8], state: Option<RuleState>) -> Self {
+    async fn new(key: &[u8], value: &[u8], revision: u64, state: Option<RuleState>) -> Self {
         let name = String::from_utf8_lossy(&key[RULES.len()..]).into_owned();
         let rule = from_json::<Rule>(value);
         // The state of an earlier version of the rule is about to be resolved.
@@ -68,11 +69,12 @@ impl RuleStatus {
             alerts: state.iter().flat_map(|state| active_alerts(&name, state)).collect(),
             problems: invalid.into_iter().chain(state.as_ref().and_then(describe_state)).collect(),
             name,
+            revision,
         }
     }
 }
 
-fn active_alerts(name: &str, state: &RuleState) -> Vec<ActiveAlert> {
+pub(super) fn active_alerts(name: &str, state: &RuleState) -> Vec<ActiveAlert> {
     let alerts = state.series.iter().filter_map(|series| Some((&series.labels, series.alert.as_ref()?)));
     let alerts = alerts.map(|(series, alert)| {
         let AlertText { labels, summary, description } = AlertText::new(name, &state.rule, series, alert);
@@ -90,7 +92,7 @@ fn active_alerts(name: &str, state: &RuleState) -> Vec<ActiveAlert> {
     alerts.collect()
 }
 
-fn describe_state(state: &RuleState) -> Option<String> {
+pub(super) fn describe_state(state: &RuleState) -> Option<String> {
     let truncated = || {
         let limits = format!("{SERIES_MAX} series with {} KiB of labels", LABELS_BYTES_MAX >> 10);
         format!(
@@ -120,7 +122,7 @@ mod tests {
         let (key, json) = (format!("{RULES}a"), to_json(&rule));
         for (rule_digest, problems) in [(digest(json.as_bytes()), 0), (0, 1)] {
             let state = RuleState::new(rule.clone(), rule_digest, 0);
-            let status = RuleStatus::new(key.as_bytes(), json.as_bytes(), Some(state)).await;
+            let status = RuleStatus::new(key.as_bytes(), json.as_bytes(), 1, Some(state)).await;
             assert_eq!(status.problems.len(), problems);
         }
     }

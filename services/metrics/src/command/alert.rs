@@ -1,14 +1,16 @@
 //! `flotilla metrics alert`.
 
 use super::api::{change, get_json, parse_label, unreadable_answer};
-use crate::alerts::{AlertList, AlertPhase, Rule, RuleDuration, RuleList, TestReport};
+use crate::alerts::{
+    ActiveAlert, AlertList, AlertPhase, DraftReport, Rule, RuleDuration, RuleList, TestReport,
+};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::{OutputFormat, write_line};
-use service_cli::terminal::{format_lines, format_table, print_note, print_text};
+use service_cli::terminal::{format_columns, format_lines, format_table, print_note, print_text};
 use service_host::html::{format_time, url_encode};
 use service_recipes::to_json;
 
@@ -16,24 +18,46 @@ const IF_UNKNOWN: &str = "`flotilla metrics alert list` shows whether the change
 
 #[derive(Subcommand)]
 pub(super) enum AlertCommand {
-    /// Add or replace a rule
+    /// List the rules, their alerts and their problems
+    #[command(
+        visible_alias = "ls",
+        after_long_help = "Example:
+  flotilla metrics alert list"
+    )]
+    List,
+    /// Show a rule, its revision and its alerts
+    #[command(after_long_help = "Example:
+  flotilla metrics alert show busy")]
+    Show(RuleName),
+    /// Create or replace a rule
     ///
     /// Without --min, --max and --absent-for, every series that the query returns is an alert.
-    Add(Box<RuleArgs>),
-    /// List the rules, their alerts and their problems
-    #[command(visible_alias = "ls")]
-    List,
+    #[command(after_long_help = "Examples:
+  flotilla metrics alert create busy load --max 4 --for 5m --topic pages
+  flotilla metrics alert create down 'up == 0' --dry-run")]
+    Create(Box<RuleArgs>),
     /// Delete a rule and resolve its alerts
-    #[command(visible_alias = "rm")]
-    Remove {
-        /// The rule's name
-        name: String,
-    },
+    #[command(after_long_help = "Example:
+  flotilla metrics alert delete busy")]
+    Delete(RuleName),
     /// Send a test alert to a rule's webhook and topic, and resolve it
-    Test {
-        /// The rule's name
-        name: String,
-    },
+    #[command(after_long_help = "Example:
+  flotilla metrics alert test busy
+
+Exit codes: 0 delivered, 1 not delivered or no such rule, 2 wrong command line, 5 no answer within --timeout.")]
+    Test(RuleName),
+    /// As create, but every failure exits with 1
+    #[command(hide = true)]
+    Add(Box<RuleArgs>),
+    /// As delete, but every failure exits with 1
+    #[command(hide = true, visible_alias = "rm")]
+    Remove(RuleName),
+}
+
+#[derive(Args)]
+pub(super) struct RuleName {
+    /// The rule's name
+    name: String,
 }
 
 #[derive(Args)]
@@ -72,20 +96,42 @@ pub(super) struct RuleArgs {
     /// Append notifications to this topic
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
+    /// Only if the rule has this revision, which `show` prints; 0: only if it does not exist. --webhook then also takes the
+    /// shortened URL of `show`, and keeps the stored one
+    #[arg(long, value_name = "REVISION")]
+    if_revision: Option<u64>,
+    /// Print the alerts that the rule would raise now; save nothing and send nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl AlertCommand {
+    pub(super) fn is_change(&self) -> bool {
+        match self {
+            Self::List | Self::Show(_) => false,
+            Self::Create(args) | Self::Add(args) => !args.dry_run,
+            Self::Delete(_) | Self::Remove(_) | Self::Test(_) => true,
+        }
+    }
 }
 
 pub(super) async fn run(client: &Client, command: AlertCommand, output: OutputFormat) -> Result<(), Failure> {
     match command {
-        AlertCommand::Add(args) => add(client, *args).await,
         AlertCommand::List => list(client, output).await,
-        AlertCommand::Remove { name } => {
-            change(client, (Method::DELETE, &rule_path(&name)), String::new(), IF_UNKNOWN).await.map(drop)
-        }
-        AlertCommand::Test { name } => test(client, &name, output).await,
+        AlertCommand::Show(rule) => show(client, &rule.name, output).await,
+        AlertCommand::Create(args) => create(client, *args, output).await,
+        AlertCommand::Delete(rule) => delete(client, &rule.name).await,
+        AlertCommand::Test(rule) => test(client, &rule.name, output).await.map_err(|it| it.or_exit_code(1)),
+        AlertCommand::Add(args) => create(client, *args, output).await.map_err(|it| it.or_exit_code(1)),
+        AlertCommand::Remove(rule) => delete(client, &rule.name).await.map_err(|it| it.or_exit_code(1)),
     }
 }
 
-async fn add(client: &Client, args: RuleArgs) -> Result<(), Failure> {
+async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
+    change(client, (Method::DELETE, &rule_path(name)), String::new(), IF_UNKNOWN).await.map(drop)
+}
+
+async fn create(client: &Client, args: RuleArgs, output: OutputFormat) -> Result<(), Failure> {
     let RuleArgs {
         name,
         query,
@@ -99,11 +145,17 @@ async fn add(client: &Client, args: RuleArgs) -> Result<(), Failure> {
         summary,
         webhook,
         topic,
+        if_revision,
+        dry_run,
     } = args;
     let (labels, summary) = (labels.into_iter().collect(), summary.unwrap_or_default());
     let rule =
         Rule { query, min, max, absent_for, pending_for, interval, repeat, labels, summary, webhook, topic };
-    change(client, (Method::PUT, &rule_path(&name)), to_json(&rule), IF_UNKNOWN).await?;
+    let condition = if_revision.map(|revision| format!("?if_revision={revision}")).unwrap_or_default();
+    if dry_run {
+        return evaluate(client, &format!("{}/evaluate{condition}", rule_path(&name)), &rule, output).await;
+    }
+    change(client, (Method::PUT, &(rule_path(&name) + &condition)), to_json(&rule), IF_UNKNOWN).await?;
     if rule.webhook.is_none() && rule.topic.is_none() {
         print_note("the rule notifies nobody; --webhook and --topic name receivers");
     }
@@ -136,15 +188,58 @@ async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
         .concat()
     });
     print_text(&format_table(&["RULE", "FIRING", "PENDING", "QUERY", "CONDITION", "NOTIFIES"], rows))?;
-    let rows = alerts.iter().map(|alert| {
-        let state = if alert.state == AlertPhase::Firing { "firing" } else { "pending" };
-        vec![alert.rule.clone(), state.to_owned(), format_time(alert.since_ms), alert.description.clone()]
-    });
-    if !alerts.is_empty() {
-        print_text(&format!("\n{}", format_table(&["RULE", "STATE", "SINCE (UTC)", "ALERT"], rows)))?;
-    }
+    print_alerts(&alerts)?;
     problems.iter().for_each(|problem| print_note(&format!("warning: {}: {}", problem.rule, problem.error)));
     Ok(())
+}
+
+async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
+    let (RuleList { rules }, AlertList { mut alerts, problems }) =
+        tokio::try_join!(get_json(client, "/rules"), get_json(client, "/alerts"))?;
+    let missing = || Failure::Missing(format!("no such alert rule: {name}"));
+    let named = rules.into_iter().find(|named| named.name == name).ok_or_else(missing)?;
+    alerts.retain(|alert| alert.rule == name);
+    let errors = Vec::from_iter(problems.into_iter().filter(|it| it.rule == name).map(|it| it.error));
+    if output == OutputFormat::Json {
+        let line = json!({"name": name, "revision": named.revision, "rule": named.rule, "alerts": alerts, "problems": errors});
+        return Ok(write_line(&line.to_string())?);
+    }
+    let mut fields =
+        vec![("name", named.name), ("revision", named.revision), ("query", named.rule.query.clone())];
+    fields.extend(named.rule.describe_settings());
+    fields.extend(errors.into_iter().map(|error| ("problem", error)));
+    let rows = Vec::from_iter(fields.into_iter().map(|(field, value)| vec![field.to_owned(), value]));
+    print_text(&format_columns(&rows))?;
+    print_alerts(&alerts)
+}
+
+async fn evaluate(client: &Client, path: &str, rule: &Rule, output: OutputFormat) -> Result<(), Failure> {
+    let answer = change(client, (Method::POST, path), to_json(rule), "nothing was saved").await;
+    let report: DraftReport =
+        serde_json::from_value(answer.map_err(|it| it.or_exit_code(1))?).map_err(unreadable_answer)?;
+    if output == OutputFormat::Json {
+        write_line(&to_json(&report))?;
+    } else if report.problem.is_none() {
+        print_text(&format_lines([report.describe_counts()]))?;
+        print_alerts(&report.alerts)?;
+    }
+    report.problem.map_or(Ok(()), |problem| Err(Failure::from_error(problem)))
+}
+
+/// Prints an empty line and a table, if there are alerts.
+fn print_alerts(alerts: &[ActiveAlert]) -> Result<(), Failure> {
+    if alerts.is_empty() {
+        return Ok(());
+    }
+    let rows = alerts.iter().map(|alert| {
+        vec![
+            alert.rule.clone(),
+            alert.state.name().to_owned(),
+            format_time(alert.since_ms),
+            alert.description.clone(),
+        ]
+    });
+    print_text(&format!("\n{}", format_table(&["RULE", "STATE", "SINCE (UTC)", "ALERT"], rows)))
 }
 
 async fn test(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {

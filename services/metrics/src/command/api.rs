@@ -21,7 +21,7 @@ pub(super) async fn change(
 ) -> Result<Value, Failure> {
     send_change(client, (method, "metrics", path), body.into_bytes(), if_unknown)
         .await
-        .map_err(Failure::from_error)
+        .map_err(|error| error.downcast::<Failure>().map_or_else(Failure::from_error, |failure| *failure))
 }
 
 pub(super) fn unreadable_answer(error: serde_json::Error) -> Failure {

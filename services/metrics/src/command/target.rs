@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::{OutputFormat, write_line};
-use service_cli::terminal::{format_table, print_text};
+use service_cli::terminal::{format_columns, format_table, print_text};
 use service_host::html::url_encode;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,17 +22,44 @@ const TOKEN_FILE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Subcommand)]
 pub(super) enum TargetCommand {
-    /// Add or replace a target: a list of URLs, or a service of the registry
-    Add(Box<TargetArgs>),
     /// List the targets, and the last scrape of each address
-    #[command(visible_alias = "ls")]
+    #[command(
+        visible_alias = "ls",
+        after_long_help = "Example:
+  flotilla metrics target list"
+    )]
     List,
+    /// Show a target's definition, and the last scrape of each address
+    #[command(after_long_help = "Example:
+  flotilla metrics target show shop")]
+    Show(TargetName),
+    /// Create or replace a target: a list of URLs, or a service of the registry
+    #[command(after_long_help = "Examples:
+  flotilla metrics target create shop http://127.0.0.1:9100/metrics
+  flotilla metrics target create web --service web --interval 30s")]
+    Create(Box<TargetArgs>),
     /// Stop scraping a target; its samples stay
-    #[command(visible_alias = "rm")]
-    Remove {
-        /// The target's name
-        name: String,
-    },
+    #[command(after_long_help = "Example:
+  flotilla metrics target delete shop")]
+    Delete(TargetName),
+    /// As create, but every failure exits with 1
+    #[command(hide = true)]
+    Add(Box<TargetArgs>),
+    /// As delete, but every failure exits with 1
+    #[command(hide = true, visible_alias = "rm")]
+    Remove(TargetName),
+}
+
+impl TargetCommand {
+    pub(super) fn is_change(&self) -> bool {
+        !matches!(self, Self::List | Self::Show(_))
+    }
+}
+
+#[derive(Args)]
+pub(super) struct TargetName {
+    /// The target's name
+    name: String,
 }
 
 #[derive(Args)]
@@ -90,12 +117,27 @@ pub(super) async fn run(
     command: TargetCommand,
     output: OutputFormat,
 ) -> Result<(), Failure> {
-    let (method, name, body) = match command {
-        TargetCommand::Add(args) => (Method::PUT, args.name.clone(), to_definition(*args)?.to_string()),
-        TargetCommand::Remove { name } => (Method::DELETE, name, String::new()),
-        TargetCommand::List => return list(client, output).await,
-    };
-    change(client, (method, &format!("/targets/{}", url_encode(&name))), body, IF_UNKNOWN).await.map(drop)
+    match command {
+        TargetCommand::List => list(client, output).await,
+        TargetCommand::Show(target) => show(client, &target.name, output).await,
+        TargetCommand::Create(args) => create(client, *args).await,
+        TargetCommand::Delete(target) => delete(client, &target.name).await,
+        TargetCommand::Add(args) => create(client, *args).await.map_err(|it| it.or_exit_code(1)),
+        TargetCommand::Remove(target) => delete(client, &target.name).await.map_err(|it| it.or_exit_code(1)),
+    }
+}
+
+async fn create(client: &Client, args: TargetArgs) -> Result<(), Failure> {
+    let path = target_path(&args.name);
+    change(client, (Method::PUT, &path), to_definition(args)?.to_string(), IF_UNKNOWN).await.map(drop)
+}
+
+async fn delete(client: &Client, name: &str) -> Result<(), Failure> {
+    change(client, (Method::DELETE, &target_path(name)), String::new(), IF_UNKNOWN).await.map(drop)
+}
+
+fn target_path(name: &str) -> String {
+    format!("/targets/{}", url_encode(name))
 }
 
 fn to_definition(args: TargetArgs) -> Result<Value, Failure> {
@@ -120,6 +162,26 @@ async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
     if output == OutputFormat::Json {
         return Ok(targets.iter().try_for_each(|target| write_line(&target.to_string()))?);
     }
+    print_endpoints(targets)
+}
+
+/// Reads the list, because a 404 for one target could also mean that the service does not run.
+async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
+    let TargetPage { targets } = get_json(client, "/targets").await?;
+    let missing = || Failure::Missing(format!("no target has this name: {name}"));
+    let target = targets.into_iter().find(|target| target["name"] == name).ok_or_else(missing)?;
+    if output == OutputFormat::Json {
+        return Ok(write_line(&target.to_string())?);
+    }
+    let fields = target["definition"].as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+    let rows = fields.map(|(field, value)| {
+        vec![field.clone(), value.as_str().map_or_else(|| value.to_string(), str::to_owned)]
+    });
+    print_text(&(format_columns(&Vec::from_iter(rows)) + "\n"))?;
+    print_endpoints(vec![target])
+}
+
+fn print_endpoints(targets: Vec<Value>) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for target in targets {
         let ListedTarget { name, endpoints } = serde_json::from_value(target).map_err(unreadable_answer)?;

@@ -86,7 +86,7 @@ fn render_frame(query: &str, table: &Markup) -> Markup {
                     }
                 }
                 p.next {
-                    "As JSON: " a href="/v1/metrics/alerts" { "alerts" } ", " a href="/v1/metrics/targets" { "scrape targets" }
+                    "As JSON: " a href="/v1/metrics/targets" { "scrape targets" }
                     ", " a href="/v1/metrics/senders" { "senders" } ", " a href="/v1/metrics/dashboards" { "dashboards" } "."
                 }
             }

@@ -1,6 +1,6 @@
 //! The routes that define targets and show their health. Any node answers: it asks the others about the endpoints they scrape.
 
-use super::status::{EndpointStatus, LocalStatuses};
+use super::status::{EndpointHealth, EndpointStatus, LocalStatuses};
 use super::target::{ScrapeTarget, TARGETS};
 use crate::SPACE;
 use crate::listing::RecordListing;
@@ -11,7 +11,8 @@ use axum::response::NoContent;
 use futures_util::future::{join_all, try_join_all};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_host::{Host, JsonBody, Problem, Right, Routes};
+use service_host::html::Tone;
+use service_host::{Failure, HealthProblem, Host, JsonBody, Problem, Right, Routes};
 use service_recipes::{from_json, missing_space_as_empty, to_json};
 use service_registry::Registry;
 use std::collections::BTreeMap;
@@ -83,6 +84,22 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
             "listScrapes",
             "List the endpoints that this node scrapes",
         )
+}
+
+/// The endpoints whose last scrape failed, for the console's Overview.
+pub(crate) async fn find_problems(host: Host) -> Result<Vec<HealthProblem>, Failure> {
+    let mut has_targets = false;
+    RecordListing::start(&host).await?.visit(TARGETS, |_| has_targets = true).await?;
+    if !has_targets {
+        return Ok(Vec::new());
+    }
+    let down = collect_statuses(&host).await?.into_values().filter(|it| it.health == EndpointHealth::Down);
+    let to_problem = |EndpointStatus { job, instance, last_error, .. }| {
+        let summary =
+            format!("Scrape target {job} is down at {instance}: {}", last_error.unwrap_or_default());
+        HealthProblem::new(Tone::Warning, summary, "/graphs?view=status")
+    };
+    Ok(down.map(to_problem).collect())
 }
 
 async fn list_targets(State(host): State<Host>) -> Result<Json<TargetList>, Problem> {
