@@ -4,10 +4,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, open } from "./page.js";
+import { HANGS_MS, audit, open } from "./page.js";
 
 test("lines are searched, paged and followed, and stay text", { timeout: HANGS_MS }, async (t) => {
-  const cluster = await dev(t);
+  const cluster = await dev(t, ["--only", "logs,console"]);
   const push = async (/** @type {string} */ body) => {
     assert((await fetch(`${cluster.url(2)}/v1/logs?program=shop`, { method: "POST", body })).ok);
   };
@@ -23,7 +23,7 @@ test("lines are searched, paged and followed, and stay text", { timeout: HANGS_M
   assert.equal(await follow("Older"), "order 49 paid");
   assert.equal(await follow("Newer"), "order 149 paid");
   await page.getByLabel("Words").fill("120");
-  await page.getByRole("button", { name: "Search" }).click();
+  await page.getByRole("main").getByRole("button", { name: "Search" }).click();
   await page.waitForURL(/q=120/);
   await page.locator(".logs-histogram a").click();
   await page.waitForURL(/until=2/);
@@ -40,5 +40,11 @@ test("lines are searched, paged and followed, and stay text", { timeout: HANGS_M
   }
   assert.deepEqual(await live.page.locator(".message").allTextContents(), [markup, "refund one"]);
   assert(await live.page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), "the page fits a phone");
+  await audit(live.page, "logs");
+
+  await live.page.getByRole("main").getByRole("link", { name: "Node log" }).click();
+  await live.page.getByLabel("Text", { exact: true }).fill(markup);
+  await live.page.getByRole("button", { name: "Filter" }).click();
+  await live.page.getByText(/passes the filter|logged nothing/).waitFor();
   assert.deepEqual(live.faults, []);
 });

@@ -7,7 +7,7 @@ use crate::filter::{LineFilter, parse_severity, parse_time};
 use clap::Args;
 use client::Client;
 use reader::{LogReader, get_json};
-use service_cli::arguments::parent_folder;
+use service_cli::arguments::{parent_folder, parse_timeout};
 use service_cli::output::{OutputFormat, write_bytes, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::{format_table, print_note, print_text};
@@ -80,12 +80,15 @@ struct LogsArgs {
     /// Show how many lines of each sender the nodes have accepted and dropped since they started
     #[arg(long, conflicts_with_all = ["words", "follow", "since", "until", "from", "program", "severity", "lines", "raw", "export"])]
     senders: bool,
+    /// How long to wait for each page of lines: 500ms, 2s, 1m; at most 1m [default: 1m, then 30s of retries]
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout, conflicts_with = "follow")]
+    timeout: Option<Duration>,
     #[command(flatten)]
     nodes: NodesFlag,
 }
 
 async fn run(args: LogsArgs) -> Result<(), Failure> {
-    let client = args.nodes.connect_with_timeout(REQUEST_TIMEOUT).await?;
+    let client = args.nodes.connect_with_timeout(args.timeout.unwrap_or(REQUEST_TIMEOUT)).await?;
     let is_json = args.json || args.output == OutputFormat::Json;
     if args.senders {
         return show_senders(&client, is_json).await;
@@ -97,6 +100,7 @@ async fn run(args: LogsArgs) -> Result<(), Failure> {
     };
     let last = args.lines.or((args.follow && args.since.is_none()).then_some(FOLLOW_LINES_DEFAULT));
     let mut reader = LogReader::open(client, args.filter(), format, args.follow).await?;
+    reader.retries = args.timeout.is_none();
     if let Some(last) = last {
         reader.skip_to_last(last).await?;
     }

@@ -35,7 +35,9 @@ mod search;
 mod settings;
 
 use service_cli::CliCommand;
-use service_host::{ConsolePage, CustomSetting, DataKind, Failure, Host, Parts, Service, Task};
+use service_host::{
+    ConnectHint, ConsolePage, CustomSetting, DataKind, Failure, Host, NavGroup, Parts, Service, Task,
+};
 use service_lines::LineStore;
 
 /// Makes the service for the binary's catalog.
@@ -71,12 +73,18 @@ impl Service for LogsService {
         vec![Box::new(LineStore::data_kind())]
     }
 
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_routes("/v1/logs", "Logs and Loki push", |at| {
+            format!("{} -d hello", at.curl("/v1/logs?program=example"))
+        })]
+    }
+
     fn parts(&self, host: &Host) -> Parts {
         LineStore::of(host).configure(settings::store_config(host));
         let parts = Parts::new()
             .routes(routes::routes())
             .task(Task::on_every_node("maintain-lines", maintain_lines))
-            .page(ConsolePage::new("Logs", page::render));
+            .page(ConsolePage::new("Logs", page::render).in_group(NavGroup::Observability));
         match host.custom_setting(&settings::RECORD_OWN) {
             true => parts.task(Task::on_every_node("record-own-log", own_log::record).survive_pauses()),
             false => parts,

@@ -23,6 +23,8 @@ pub(super) struct LogReader {
     filter: LineFilter,
     format: &'static str,
     follows: bool,
+    /// Whether a request is repeated after the client has given up.
+    pub(super) retries: bool,
     /// Empty before the oldest line.
     cursor: String,
     /// The log's end when the command started.
@@ -52,7 +54,16 @@ impl LogReader {
             get_json(&client, &format!("/tail?{}", filter.to_url_query(&[]))).await?;
         let [since, until, end] = [start.since, start.until, start.cursor].map(Option::unwrap_or_default);
         let filter = LineFilter { since, until, ..filter };
-        Ok(Self { client, filter, format, follows, cursor: String::new(), end, has_reached_end: false })
+        Ok(Self {
+            client,
+            filter,
+            format,
+            follows,
+            retries: true,
+            cursor: String::new(),
+            end,
+            has_reached_end: false,
+        })
     }
 
     /// Moves the cursor to the matching line before the last `count`. Reading them twice keeps the memory bounded.
@@ -110,7 +121,8 @@ impl LogReader {
                 Err(error) => error,
             };
 
-            if !error.retryable()
+            if !self.retries
+                || !error.retryable()
                 || !self.follows
                     && failing_since.is_some_and(|since: Instant| since.elapsed() > RETRY_TIMEOUT)
             {
