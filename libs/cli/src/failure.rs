@@ -21,6 +21,9 @@ pub enum Failure {
     /// The key does not exist.
     #[error("key does not exist")]
     NotFound,
+    /// The resource that the command line names does not exist; the message says which.
+    #[error("{0}")]
+    Missing(String),
     /// The key is at another version, 0 for absent.
     #[error("key is at another version: {0}")]
     VersionMismatch(client::Version),
@@ -70,13 +73,22 @@ impl Failure {
         }
     }
 
+    /// Turns [`Missing`](Self::Missing) into [`Failed`](Self::Failed), for a verb that exits with 1 for an unknown name.
+    #[must_use]
+    pub fn missing_as_failed(self) -> Self {
+        match self {
+            Self::Missing(message) => Self::Failed(message),
+            other => other,
+        }
+    }
+
     /// The codes that `--help` lists.
     pub fn exit_code(&self) -> ExitCode {
         ExitCode::from(match self {
             Self::ClosedPipe => 0,
             Self::Failed(_) | Self::Full(_) | Self::Outdated(_) => 1,
             Self::Usage(_) => 2,
-            Self::NotFound | Self::Permanent(_) => 3,
+            Self::NotFound | Self::Missing(_) | Self::Permanent(_) => 3,
             Self::VersionMismatch(_) | Self::NotHeld => 4,
             Self::Unknown(_) => 5,
             Self::Interrupted(signal, _) => return signal.exit_code(),

@@ -5,9 +5,10 @@ use crate::error::{Failure, root_cause};
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 use client::{Client, Error};
 use futures_util::future::BoxFuture;
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use serde_json::Value;
 use service_cli::arguments::parse_duration;
+use service_cli::escape::escape_line;
 use service_cli::terminal::{print_data, print_text};
 use service_cli::{CliCommand, CommandHelpGroup, NodesFlag, block_on};
 use std::process::ExitCode;
@@ -168,7 +169,8 @@ impl Command {
 /// JSON. `path` follows `/v1/<service>`. The request is never repeated, since that could undo another admin's change.
 ///
 /// # Errors
-/// The node's refusal; or a message that ends in `if_unknown`, if the change may have taken effect.
+/// The node's refusal; or a message that ends in `if_unknown`, if the change may have taken effect. Both downcast to a
+/// [`service_cli::Failure`] with the standard exit code.
 pub async fn send_change(
     client: &Client,
     (method, service, path): (Method, &str, &str),
@@ -178,9 +180,10 @@ pub async fn send_change(
     let (node, credentials) = (serving_node(client, service).await?, client.credentials());
     let url = credentials.url(&node, &format!("/v1/{service}{path}"));
     let request = credentials.http().timeout(CHANGE_TIMEOUT).build()?.request(method, url);
+    let unknown = |why: String| service_cli::Failure::Unknown(escape_line(format!("{why}; {if_unknown}")));
     let unanswered = |error: reqwest::Error| match error.is_connect() {
-        true => format!("cannot connect to {node}: {}", root_cause(&error)),
-        false => format!("{node} did not answer: {}; {if_unknown}", root_cause(&error)),
+        true => service_cli::Failure::from_error(format!("cannot connect to {node}: {}", root_cause(&error))),
+        false => unknown(format!("{node} did not answer: {}", root_cause(&error))),
     };
     let response =
         request.header("content-type", "application/json").body(body).send().await.map_err(unanswered)?;
@@ -190,8 +193,18 @@ pub async fn send_change(
     let text = |member: &str| answer[member].as_str().unwrap_or_default();
     match text("outcome") {
         _ if status.is_success() => Ok(answer),
-        "none" => Err(format!("{}: {}", text("code"), text("detail")).into()),
-        _ => Err(format!("{node} answered {status}: {}; {if_unknown}", text("detail")).into()),
+        "none" => Err(refusal_failure(status, text("code"), text("detail")).into()),
+        _ => Err(unknown(format!("{node} answered {status}: {}", text("detail"))).into()),
+    }
+}
+
+fn refusal_failure(status: StatusCode, code: &str, detail: &str) -> service_cli::Failure {
+    let message = escape_line(format!("{code}: {detail}"));
+    match status {
+        // A node that lacks the route says nothing about the resource.
+        StatusCode::NOT_FOUND if code != "unknown_path" => service_cli::Failure::Missing(message),
+        StatusCode::PRECONDITION_FAILED => service_cli::Failure::Exit(4, message),
+        _ => service_cli::Failure::Failed(message),
     }
 }
 
