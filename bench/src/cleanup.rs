@@ -161,7 +161,7 @@ pub(crate) async fn run_with_cleanup<S>(
 }
 
 fn cleanup_hint(own: &[RunKeys]) -> String {
-    let commands = own.iter().map(|own| format!("flotilla kv del --prefix '{}'", own.prefix));
+    let commands = own.iter().map(|own| format!("flotilla kv delete --prefix '{}'", own.prefix));
     format!("keys of this run may be left, remove them with {}", commands.collect::<Vec<_>>().join(" and "))
 }
 

@@ -1,13 +1,14 @@
 //! Benchmarks coordination: transactions compared with puts, lease renewals and sequences.
 
 use crate::cleanup::{BenchOutcome, GatedClient, RunKeys, run_with_cleanup};
-use crate::print_result;
+use crate::report::OutputFormat;
 use crate::tally::LatencyStats;
 use crate::tasks::join_tasks;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use client::{Client, ClusterTopology, Lease, WritePrecondition};
 use futures_util::future::try_join_all;
+use serde_json::json;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -30,6 +31,9 @@ pub struct CoordinationArgs {
     /// Duration of each throughput measurement, in seconds.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
+    /// Output format.
+    #[arg(long, value_enum, default_value_t)]
+    output: OutputFormat,
 }
 
 /// Benchmarks the cluster of `nodes` and removes its own keys afterwards.
@@ -106,12 +110,14 @@ async fn compare_latencies(
         }
     }
     let [put, together, apart] = tallies.map(|tally| tally.quantile_ms(0.5));
-    print_result(&format!(
+    let text = format!(
         "one by one: a put takes {put:.2} ms, a transaction in one shard {together:.2} ms ({:.2} times as long), in two \
          shards {apart:.2} ms ({:.2} times)",
         together / put,
         apart / put
-    ))
+    );
+    let object = json!({"kind": "latency", "put_ms": put, "one_shard_ms": together, "two_shards_ms": apart});
+    args.output.print(&text, object)
 }
 
 /// What one caller repeats. Those with an index have keys of their own.
@@ -166,5 +172,7 @@ async fn measure_throughput(
         });
     }
     let done: u64 = join_tasks(tasks).await?.into_iter().sum();
-    print_result(&format!("{} callers: {} {what} a second", args.callers, done / args.seconds))
+    let (callers, rate) = (args.callers, done / args.seconds);
+    let object = json!({"kind": "throughput", "name": what, "callers": callers, "per_second": rate});
+    args.output.print(&format!("{callers} callers: {rate} {what} a second"), object)
 }

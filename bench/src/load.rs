@@ -29,7 +29,7 @@ const IN_FLIGHT: [u32; 3] = [1, 64, 256];
 const IN_FLIGHT_AT_RATE: [u32; 1] = [256];
 
 /// The hint for removing the keys that `--fill` wrote.
-const REMOVAL: &str = "flotilla kv del --prefix bench/ removes them";
+const REMOVAL: &str = "flotilla kv delete --prefix bench/ removes them";
 
 /// The number of concurrent writers during a fill.
 pub(crate) const FILLERS: u32 = 256;

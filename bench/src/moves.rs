@@ -3,27 +3,27 @@
 
 mod interval;
 mod shard;
+mod totals;
 
 use crate::cleanup::{BenchOutcome, GatedClient, OperationGate, RunKeys, run_with_cleanup};
 use crate::load::has_keys;
-use crate::print_result;
+use crate::report::OutputFormat;
 use crate::table::format_number;
-use crate::tally::LatencyStats;
 use crate::tasks::{join_tasks, lock};
 use crate::workload::put_batch;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use interval::{
-    IntervalStats, MoveOperationKind, SharedIntervalStats, monitor_scheduler_delay, wait_for_write_gap,
-};
+use interval::{MoveOperationKind, SharedIntervalStats, monitor_scheduler_delay, wait_for_write_gap};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
+use serde_json::json;
 use shard::{MovingShard, POLL_INTERVAL};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use totals::{MoveTotals, in_millis};
 
 /// The tag of the keys that move.
 const MOVING: &str = "bench-move";
@@ -68,6 +68,9 @@ pub struct MoveArgs {
     /// Reuses and keeps the keys of an earlier --keep run with the same sizes. Writes them if they are missing.
     #[arg(long)]
     filled: bool,
+    /// Output format.
+    #[arg(long, value_enum, default_value_t)]
+    output: OutputFormat,
 }
 
 impl MoveArgs {
@@ -125,7 +128,10 @@ async fn measure_moves(
 ) -> Result<()> {
     let cluster = client.cluster().await?;
     let shard = MovingShard::new(cluster.shard_of(moving_key(0)).0, nodes)?;
-    ensure!(shard.map_entry().await?.other.is_some(), "moves need two groups: `flotilla group add` adds one");
+    ensure!(
+        shard.map_entry().await?.other.is_some(),
+        "moves need two groups: `flotilla group create` adds one"
+    );
     let is_elsewhere = |tag: &u32| cluster.shard_of(other_key(*tag, 0)).0 != shard.id;
     let tags: Vec<u32> = (0..TAGS_MAX).filter(is_elsewhere).take(OTHER_TAGS).collect();
     ensure!(!tags.is_empty(), "there is only one shard");
@@ -175,20 +181,7 @@ async fn measure(
     };
     let rest = begin();
     sleep(Duration::from_secs(args.rest_seconds)).await;
-    print_result(&format!(
-        "shard {}, {} keys of {} bytes, {} clients on it, {} on other shards",
-        shard.id,
-        args.keys(),
-        args.value_bytes,
-        args.clients,
-        args.others
-    ))?;
-    print_result(
-        "                                             longest ms       ms between writes   pause  held up",
-    )?;
-    print_result(
-        "move      from   to  seconds  writes/s    write     read    longest  at switch      ms       ms",
-    )?;
+    print_setup(shard.id, args)?;
     let mut totals = MoveTotals::default();
     begin();
     for number in 1..=args.moves {
@@ -206,11 +199,18 @@ async fn measure(
             None => None,
         };
         begin();
-        let row = {
+        let (row, object) = {
             let seen = lock(&moving);
             let pause = switch.map(|switch| switch.served_at - switch.freeze_requested_at);
             totals.add(&seen, pause, gap)?;
-            format!(
+            let object = json!({
+                "kind": "move", "number": number, "from": at.owner, "to": to, "seconds": took.as_secs_f64(),
+                "writes": seen.writes.operations(), "write_max_ms": seen.writes.quantile_ms(1.0),
+                "read_max_ms": seen.reads.quantile_ms(1.0), "gap_max_ms": in_millis(seen.longest_gap),
+                "switch_gap_ms": gap.map(in_millis), "pause_ms": pause.map(in_millis),
+                "scheduler_delay_ms": in_millis(seen.scheduler_delay),
+            });
+            let row = format!(
                 "{number:<8}  {:>4}  {:>3}  {:>7.2}  {:>8.0}  {:>7.1}  {:>7.1}  {:>9.1}  {:>9}  {:>6}  {:>7.1}",
                 format!("g{}", at.owner),
                 format!("g{to}"),
@@ -222,64 +222,28 @@ async fn measure(
                 format_number(gap.map(in_millis), 1),
                 format_number(pause.map(in_millis), 1),
                 in_millis(seen.scheduler_delay),
-            )
+            );
+            (row, object)
         };
-        print_result(&row)?;
+        args.output.print(&row, object)?;
         // Like an operator, the next move does not wait for the source to drop the shard.
         sleep(POLL_INTERVAL).await;
     }
-    totals.print(&lock(&rest), args.rest_seconds)
+    totals.print(args.output, &lock(&rest), args.rest_seconds)
 }
 
-/// Statistics of all moves together.
-#[derive(Default)]
-struct MoveTotals {
-    pauses: LatencyStats,
-    gaps_at_switches: LatencyStats,
-    longest_gaps: LatencyStats,
-    writes: LatencyStats,
-    others: LatencyStats,
-}
-
-impl MoveTotals {
-    /// Adds a move, with its pause and the write gap at its cutover if those are known.
-    fn add(&mut self, seen: &IntervalStats, pause: Option<Duration>, gap: Option<Duration>) -> Result<()> {
-        if let Some((pause, gap)) = pause.zip(gap) {
-            self.pauses.record(pause, 0)?;
-            self.gaps_at_switches.record(gap, 0)?;
-        }
-        self.longest_gaps.record(seen.longest_gap, 0)?;
-        self.writes.merge(&seen.writes)?;
-        self.others.merge(&seen.others)
-    }
-
-    /// Prints them beside the baseline.
-    fn print(&self, rest: &IntervalStats, rest_seconds: u64) -> Result<()> {
-        print_result("")?;
-        print_quantiles("pause: asked to freeze until served", &self.pauses)?;
-        print_quantiles("gap between writes at the switch", &self.gaps_at_switches)?;
-        print_quantiles("longest gap between writes of a move", &self.longest_gaps)?;
-        let (gap, held_up) = (in_millis(rest.longest_gap), in_millis(rest.scheduler_delay));
-        print_result(&format!(
-            "longest gap between writes at rest, in {rest_seconds} s: {gap:.1} ms, held up for {held_up:.1} ms at most"
-        ))?;
-        print_quantiles("writes at rest", &rest.writes)?;
-        print_quantiles("writes during moves", &self.writes)?;
-        print_quantiles("reads of other shards at rest", &rest.others)?;
-        print_quantiles("reads of other shards during moves", &self.others)?;
-        let ratio = self.others.quantile_ms(0.99) / rest.others.quantile_ms(0.99).max(0.001);
-        print_result(&format!("reads of other shards, p99 during moves / at rest: {ratio:.2}"))
-    }
-}
-
-fn in_millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e3
-}
-
-fn print_quantiles(name: &str, of: &LatencyStats) -> Result<()> {
-    let [p50, p99, max] = [0.5, 0.99, 1.0].map(|quantile| of.quantile_ms(quantile));
-    let count = of.operations();
-    print_result(&format!("{name:<38}  p50 {p50:>7.1} ms  p99 {p99:>7.1} ms  max {max:>7.1} ms  of {count}"))
+/// Prints what is measured, and the heading of the table of moves.
+fn print_setup(shard: u32, args: &MoveArgs) -> Result<()> {
+    let (keys, MoveArgs { value_bytes, clients, others, .. }) = (args.keys(), args);
+    let text = format!(
+        "shard {shard}, {keys} keys of {value_bytes} bytes, {clients} clients on it, {others} on other shards
+                                             longest ms       ms between writes   pause  held up
+move      from   to  seconds  writes/s    write     read    longest  at switch      ms       ms"
+    );
+    let object = json!({
+        "kind": "setup", "shard": shard, "keys": keys, "value_bytes": value_bytes, "clients": clients, "others": others,
+    });
+    args.output.print(&text, object)
 }
 
 /// A client that uses the cluster, one operation after the other.
@@ -367,7 +331,8 @@ async fn fill_shard(nodes: &[String], args: &MoveArgs, gate: &OperationGate, tag
         });
     }
     join_tasks(tasks).await?;
-    print_result(&format!("filled in {:.1} s", began.elapsed().as_secs_f64()))
+    let seconds = began.elapsed().as_secs_f64();
+    args.output.print(&format!("filled in {seconds:.1} s"), json!({"kind": "fill", "seconds": seconds}))
 }
 
 #[cfg(test)]

@@ -18,9 +18,20 @@ use std::path::{Path, PathBuf};
 pub(crate) enum OutputFormat {
     /// A human-readable table.
     #[default]
+    #[value(alias = "text")]
     Table,
     /// One JSON object per line.
     Json,
+}
+
+impl OutputFormat {
+    /// Prints `text` or `object`.
+    pub(crate) fn print(self, text: &str, object: impl Display) -> Result<()> {
+        match self {
+            Self::Table => print_result(text),
+            Self::Json => print_result(&object.to_string()),
+        }
+    }
 }
 
 /// The results of one run.
@@ -44,8 +55,7 @@ impl Report {
 
     /// Prints `text` or `object`, whichever the output format calls for.
     pub(crate) fn print(&self, text: &str, object: impl Display) -> Result<()> {
-        self.print_text(text)?;
-        self.print_json(object)
+        self.output.print(text, object)
     }
 
     /// Prints nothing in JSON format.

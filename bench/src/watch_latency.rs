@@ -1,14 +1,14 @@
 //! Measures watch delivery latency and the memory cost of idle watchers.
 
 use crate::cleanup::{BenchOutcome, GatedClient, RunKeys, run_with_cleanup};
-use crate::print_result;
+use crate::report::OutputFormat;
 use crate::tally::LatencyStats;
 use crate::tasks::{join_tasks, lock};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::Response;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -41,6 +41,9 @@ pub struct WatchArgs {
     /// Duration in seconds.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
+    /// Output format.
+    #[arg(long, value_enum, default_value_t)]
+    output: OutputFormat,
 }
 
 /// When each change was sent, by its number.
@@ -67,7 +70,8 @@ async fn measure(nodes: &[String], args: &WatchArgs, client: &GatedClient) -> Re
         open_watches(&http, prefix_watch_urls(std::slice::from_ref(first), args.idle, "idle/")).await?;
     if !idle.is_empty() {
         let each = resident_bytes(&http, first).await?.saturating_sub(before) / idle.len() as u64;
-        print_result(&format!("{} idle watchers: {each} bytes of {first}'s memory each", idle.len()))?;
+        let text = format!("{} idle watchers: {each} bytes of {first}'s memory each", idle.len());
+        args.output.print(&text, json!({"kind": "idle", "watchers": idle.len(), "bytes_each": each}))?;
     }
     let (sent, mut hearing) = (SendTimes::default(), JoinSet::new());
     let count = args.rate as usize * usize::try_from(args.seconds)?;
@@ -90,11 +94,15 @@ async fn measure(nodes: &[String], args: &WatchArgs, client: &GatedClient) -> Re
     heard.into_iter().flatten().try_for_each(|latency| all.record(latency, 0))?;
     drop(idle);
     let [median, most, last] = [0.5, 0.99, 1.0].map(|quantile| all.quantile_ms(quantile));
-    print_result(&format!(
+    let text = format!(
         "{} watchers, {} changes a second: heard {median:.1} ms after a change was sent, 99 % within {most:.1} ms, all \
          within {last:.1} ms",
         args.watchers, args.rate
-    ))
+    );
+    let object = json!({
+        "kind": "latency", "watchers": args.watchers, "rate": args.rate, "p50_ms": median, "p99_ms": most, "max_ms": last,
+    });
+    args.output.print(&text, object)
 }
 
 /// The URLs of `count` watches, each at the next node, of the keys that continue with `more`.
