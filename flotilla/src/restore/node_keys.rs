@@ -33,6 +33,8 @@ impl NodeKeyFilter {
             // Its key is restored apart from the others.
             CLOCK_SPACE => true,
             chunks::SPACE => key.starts_with(b"nodes/"),
+            // Running workers register here, such as those of `flotilla dev`.
+            "work" if key.starts_with(b"workers/") => true,
             _ => self.0.contains(space) && NODE_KEY_PREFIXES.iter().any(|own| key.starts_with(own)),
         }
     }
@@ -65,6 +67,8 @@ mod tests {
         for (space, key, is_own) in [
             ("redis", "tasks/run", true),
             ("redis", "jobs/nightly", false),
+            ("work", "workers/n1", true),
+            ("work", "jobs/{a}", false),
             ("default", "tasks/run", false),
             ("topics", "tasks/run", false),
             ("kafka", "tasks/run", false),
