@@ -100,7 +100,10 @@ impl RegistryCache {
         self.snapshot_of(targets)
     }
 
-    fn snapshot_of(&self, targets: impl IntoIterator<Item = InstanceOrMachineName>) -> RegistrySnapshot {
+    pub(crate) fn snapshot_of(
+        &self,
+        targets: impl IntoIterator<Item = InstanceOrMachineName>,
+    ) -> RegistrySnapshot {
         let mut gathering = RegistrySnapshotBuilder::default();
         for (service, of) in targets {
             let subject = service
@@ -151,6 +154,19 @@ impl RegistryCache {
             }
         }
         Some(changed)
+    }
+
+    /// The services and names of the instances whose health may have changed after `cursor`, which moves past the changes. `None`
+    /// means any instance, as after a change of a machine's check.
+    pub(crate) fn changed_instances(&self, cursor: &mut MirrorCursor) -> Option<Vec<(String, String)>> {
+        let mut changed = BTreeSet::new();
+        for key in self.mirror.changed_keys(cursor)? {
+            changed.extend(match CheckId::from_store_key(&key) {
+                Some(check) => Some((check.service?, check.target)),
+                None => parse_instance_key(&key),
+            });
+        }
+        Some(Vec::from_iter(changed))
     }
 
     /// Whether `service` or a machine may have changed after `cursor`, which moves past the changes.

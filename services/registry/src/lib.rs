@@ -1,7 +1,8 @@
 //! The service registry: which instances provide a service, and where. A registration is a key attached to a lease, so the
 //! cluster itself removes an instance when its heartbeats stop. There is no local agent that could fail in its place.
 //!
-//! Nodes keep no state of their own, and each serves all of it: `/v1/registry`, `flotilla registry` and the console's page.
+//! Each node serves all of it: `/v1/registry`, `flotilla registry` and the console's page. Only the last hour's health history
+//! lives in the nodes' memory.
 
 mod assignment;
 mod catalogue;
@@ -14,16 +15,20 @@ mod check_writes;
 mod checker;
 mod command;
 mod compat;
+mod history;
+mod history_recorder;
 mod instance;
 mod keys;
 mod machine;
 mod name_index;
+mod page;
 mod probe;
 mod probe_tls;
 mod registration;
 mod registry;
 mod routes;
 mod snapshot;
+mod timeline;
 
 pub use catalogue::RegistryCache;
 pub use check::{Check, CheckResult, CheckWithResult, HealthStatus};
@@ -38,12 +43,9 @@ pub use registry::{Registry, is_owner_conflict};
 pub use service_recipes::MirrorCursor;
 pub use snapshot::{InstanceWithHealth, RegisteredMachine, RegistrySnapshot};
 
-use maud::html;
+use history::SharedHealthHistory;
 use service_cli::CliCommand;
-use service_host::html::render_table;
-use service_host::{
-    Command, ConsolePage, ConsolePageRequest, Failure, Host, Markup, Parts, Service, Task, with_state,
-};
+use service_host::{Host, Parts, Service, Task, with_state};
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -70,10 +72,6 @@ impl Service for RegistryService {
         "Serves the service registry under /v1/registry."
     }
 
-    fn command(&self) -> Option<Command> {
-        Some(command::list_command())
-    }
-
     fn commands(&self) -> Vec<CliCommand> {
         command::cli_commands()
     }
@@ -84,37 +82,15 @@ impl Service for RegistryService {
         let follow = with_state(&catalogue, async |catalogue, host| {
             Err(catalogue.follow(&host.client().space(SPACE)).await.into())
         });
+        let history = SharedHealthHistory::default();
+        let record = with_state(&(catalogue.clone(), history.clone()), async |(catalogue, history), host| {
+            history_recorder::record_history(&host, &catalogue, &history).await
+        });
         Parts::new()
-            .routes(routes::routes(&catalogue).count_scans(routes::READS))
+            .routes(routes::routes(&catalogue, &history).count_scans(routes::READS))
             .task(Task::on_every_node("follow", follow))
             .task(Task::on_every_node("checks", move |host| checker::run_checker(host, catalogue.clone())))
-            .page(ConsolePage::new("Registry", render_registry_page).count_scans(routes::READS))
+            .task(Task::on_every_node("history", record))
+            .page(page::console_page(&history).count_scans(routes::READS))
     }
-}
-
-/// `/registry` in the console.
-async fn render_registry_page(host: Host, _request: ConsolePageRequest) -> Result<Markup, Failure> {
-    let found = routes::registry_client(&host).snapshot().await?.programs;
-    Ok(html! {
-        @if found.is_empty() {
-            p.soft { "No program is registered. " code { "PUT /v1/registry/{service}/{instance}" } " registers one." }
-        } @else {
-            (render_table("Registered instances", &["service", "instance", "address", "tags", "health"], html! {
-                @for InstanceWithHealth { instance: Instance { service, instance, registration, .. }, health, checks, .. } in &found {
-                    tr {
-                        td { (service) }
-                        td { (instance) }
-                        td { (registration.endpoint()) }
-                        td { @for tag in &registration.tags { (tag) " " } }
-                        td {
-                            (health)
-                            @for (name, checked) in checks.iter().filter(|(_, checked)| checked.finding.status == *health) {
-                                div.soft { (name) ": " (checked.finding.output) }
-                            }
-                        }
-                    }
-                }
-            }))
-        }
-    })
 }

@@ -1,5 +1,7 @@
 //! The registry over HTTP: `/v1/registry/{service}/{instance}`.
 
+use crate::history::{HealthHistory, SharedHealthHistory};
+use crate::history_recorder::HISTORY_PATH;
 use crate::instance::validate_printable;
 use crate::{
     Check, CheckOptions, CheckResult, CheckSubject, HealthStatus, Instance, InstanceWithHealth, Registration,
@@ -82,7 +84,7 @@ impl OwnerQueryParams {
     }
 }
 
-pub(crate) fn routes(catalogue: &Arc<RegistryCache>) -> Routes {
+pub(crate) fn routes(catalogue: &Arc<RegistryCache>, history: &SharedHealthHistory) -> Routes {
     Routes::new()
         .route("GET /", Read, list_services, "listServices", "List the services with their tags")
         .route("GET /{service}", Read, list_instances, "listInstances", "List or watch a service's instances")
@@ -117,10 +119,16 @@ pub(crate) fn routes(catalogue: &Arc<RegistryCache>) -> Routes {
             "Report a check's result",
         )
         .body_bytes_max(BODY_BYTES_MAX)
+        .route(&format!("GET {HISTORY_PATH}"), Read, get_history, "getHistory", "Show the last hour's health")
         .with_handler_extension(catalogue)
+        .with_handler_extension(history)
 }
 
-pub(crate) fn registry_client(host: &Host) -> Registry {
+async fn get_history(Extension(history): Extension<SharedHealthHistory>) -> Json<HealthHistory> {
+    Json(history.lock().clone())
+}
+
+fn registry_client(host: &Host) -> Registry {
     Registry::new(host.space())
 }
 

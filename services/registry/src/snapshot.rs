@@ -1,6 +1,6 @@
 //! Assembles the registry's keys into instances with their checks and health.
 
-use crate::check::{CheckWithResult, HealthStatus, StoredCheck};
+use crate::check::{CheckResult, CheckWithResult, HealthStatus, StoredCheck};
 use crate::check_id::CheckId;
 use crate::instance::{Instance, StoredInstance};
 use crate::keys::{CHECKERS, CHECKS, MACHINES, PREFIX, REPORTS, split_key, unescape};
@@ -57,6 +57,19 @@ pub struct RegistrySnapshot {
     pub machines: BTreeMap<String, RegisteredMachine>,
     /// The nodes that run checks.
     pub checkers: BTreeSet<NodeId>,
+}
+
+impl RegistrySnapshot {
+    /// The checks that decide the health of `instance`, with names for display: its own, then its machine's.
+    pub(crate) fn check_results<'a>(
+        &'a self,
+        instance: &'a InstanceWithHealth,
+    ) -> Vec<(String, &'a CheckResult)> {
+        let machine = instance.machine_name();
+        let shared = self.machines.get(&machine).into_iter().flat_map(|machine| &machine.checks);
+        let shared = shared.map(|(name, check)| (format!("{name} of machine {machine}"), &check.finding));
+        instance.checks.iter().map(|(name, check)| (name.clone(), &check.finding)).chain(shared).collect()
+    }
 }
 
 /// The decoded value of a registry key.

@@ -39,7 +39,10 @@ const SCRIPT: &str = "script";
 /// The delay before retrying the cluster or the program's port.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-const HELP: &str = "Environment of the program:
+const HELP: &str = "Example:
+  flotilla run --service web --port 8080 --drain 2s -- ./web
+
+Environment of the program:
   FLOTILLA_SERVICE, FLOTILLA_INSTANCE  its names in the registry
 
 Exit codes, beside those of the program:

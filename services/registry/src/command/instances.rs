@@ -1,0 +1,247 @@
+//! `flotilla registry`: lists, shows, registers and deregisters instances.
+
+use crate::SPACE;
+use crate::check::HealthStatus;
+use crate::instance::{Instance, Registration};
+use crate::registry::{Registry, is_owner_conflict};
+use crate::snapshot::InstanceWithHealth;
+use clap::{Args, Subcommand};
+use serde_json::json;
+use service_cli::arguments::{parse_duration, to_millis};
+use service_cli::output::{OutputFormat, write_line};
+use service_cli::terminal::{format_columns, format_duration_ms, format_table, print_text};
+use service_cli::{Failure, NodesFlag};
+use std::time::Duration;
+
+/// List, register and deregister the instances of services.
+#[derive(Debug, Args)]
+#[command(disable_help_subcommand = true)]
+pub(super) struct RegistryArgs {
+    #[command(subcommand)]
+    action: Option<RegistryAction>,
+    /// Without a command: print one line for each instance of these services, or of all; put -- before a service that has a
+    /// command's name
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+    /// Output format
+    #[arg(long, global = true, value_enum, default_value_t)]
+    output: OutputFormat,
+    /// Timeout for one request, including retries
+    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    nodes: NodesFlag,
+}
+
+#[derive(Debug, Subcommand)]
+enum RegistryAction {
+    /// List instances with their health
+    #[command(
+        alias = "ls",
+        after_long_help = "Examples:\n  flotilla registry list\n  flotilla registry list web --output json"
+    )]
+    List {
+        /// Only the instances of these services
+        #[arg(value_name = "SERVICE")]
+        services: Vec<String>,
+    },
+    /// Show a service's instances with the output of their checks
+    #[command(after_long_help = "Example:\n  flotilla registry show web")]
+    Show {
+        /// The service's name
+        service: String,
+        /// Only this instance
+        instance: Option<String>,
+    },
+    /// Register an instance, or replace its registration
+    #[command(
+        after_long_help = "Example:\n  flotilla registry create web 7 --address 10.0.0.7 --port 8080 --tag v2"
+    )]
+    Create(CreateArgs),
+    /// Deregister an instance and delete its checks
+    #[command(alias = "rm", after_long_help = "Example:\n  flotilla registry delete web 7")]
+    Delete {
+        /// The service's name
+        service: String,
+        /// The instance's name
+        instance: String,
+        /// Deregister it even if a program owns the registration
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+struct CreateArgs {
+    /// The service's name
+    service: String,
+    /// The instance's name, unique within the service
+    instance: String,
+    /// The IP address or host name that clients connect to
+    #[arg(long, value_name = "HOST")]
+    address: String,
+    /// The port that clients connect to
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    port: u16,
+    /// A tag that clients can filter by; may be given several times
+    #[arg(long = "tag", value_name = "WORD")]
+    tags: Vec<String>,
+    /// Metadata, such as weight=3; may be given several times
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_meta)]
+    meta: Vec<(String, String)>,
+    /// How long the registration lasts without a heartbeat [default: until it is deleted]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    ttl: Option<Duration>,
+}
+
+fn parse_meta(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("expected NAME=VALUE")
+}
+
+pub(super) async fn run_registry_command(args: RegistryArgs) -> Result<(), Failure> {
+    let RegistryArgs { action, services, output, timeout, nodes } = args;
+    if action.is_some() && !services.is_empty() {
+        return Err(Failure::Usage("the command must come before the service's name".to_owned()));
+    }
+    let registry = Registry::new(nodes.connect_with_timeout(timeout).await?.space(SPACE));
+    match action {
+        None => list(&registry, &services, output, format_plain_lines).await,
+        Some(RegistryAction::List { services }) => {
+            list(&registry, &services, output, format_instance_table).await
+        }
+        Some(RegistryAction::Show { service, instance }) => {
+            show(&registry, &service, instance.as_deref(), output).await
+        }
+        Some(RegistryAction::Create(args)) => create(&registry, args, output).await,
+        Some(RegistryAction::Delete { service, instance, force }) => {
+            let removed = match force {
+                true => registry.force_deregister(&service, &instance).await,
+                false => registry.deregister(&service, &instance).await,
+            };
+            if !removed.map_err(write_failure)? {
+                return Err(not_registered(&service, Some(&instance)));
+            }
+            let json = json!({"service": service, "instance": instance});
+            Ok(output.write_text_or_json(format!("deregistered {instance} of {service}"), json)?)
+        }
+    }
+}
+
+async fn list(
+    registry: &Registry,
+    services: &[String],
+    output: OutputFormat,
+    format: fn(&[InstanceWithHealth]) -> String,
+) -> Result<(), Failure> {
+    let mut found = if services.is_empty() { registry.snapshot().await?.programs } else { Vec::new() };
+    for service in services {
+        found.extend(registry.programs(service).await?);
+    }
+    print_instances(&found, output, format)
+}
+
+async fn show(
+    registry: &Registry,
+    service: &str,
+    instance: Option<&str>,
+    output: OutputFormat,
+) -> Result<(), Failure> {
+    let mut snapshot = registry.service_snapshot(service).await?;
+    snapshot.programs.retain(|found| instance.is_none_or(|name| found.instance.instance == name));
+    if snapshot.programs.is_empty() {
+        return Err(not_registered(service, instance));
+    }
+    let describe = |found: &InstanceWithHealth| {
+        let registration = &found.instance.registration;
+        let mut fields = vec![
+            ("instance", found.instance.instance.clone()),
+            ("health", found.health.to_string()),
+            ("address", registration.endpoint()),
+        ];
+        fields.extend((registration.ttl_ms > 0).then(|| ("ttl", format_duration_ms(registration.ttl_ms))));
+        fields.extend(registration.tags.iter().map(|tag| ("tag", tag.clone())));
+        fields.extend(registration.meta.iter().map(|(name, value)| ("meta", format!("{name}={value}"))));
+        let checks = snapshot.check_results(found).into_iter();
+        fields.extend(
+            checks.map(|(name, result)| ("check", format!("{name}: {}  {}", result.status, result.output))),
+        );
+        format_columns(&Vec::from_iter(fields.into_iter().map(|(name, value)| vec![name.to_owned(), value])))
+    };
+    print_instances(&snapshot.programs, output, |found| Vec::from_iter(found.iter().map(describe)).join("\n"))
+}
+
+async fn create(registry: &Registry, args: CreateArgs, output: OutputFormat) -> Result<(), Failure> {
+    let CreateArgs { service, instance, address, port, tags, meta, ttl } = args;
+    let (tags, meta) = (tags.into_iter().collect(), meta.into_iter().collect());
+    let registration = Registration { address, port, tags, meta, ttl_ms: ttl.map_or(0, to_millis) };
+    let registered = registry.register(&service, &instance, &registration).await.map_err(write_failure)?;
+    Ok(output.write_text_or_json(format!("registered {instance} of {service}"), json!(registered))?)
+}
+
+fn write_failure(error: client::Error) -> Failure {
+    match is_owner_conflict(&error) {
+        true => Failure::Exit(
+            4,
+            "a program owns this instance; `flotilla registry delete --force` deregisters it".to_owned(),
+        ),
+        false => error.into(),
+    }
+}
+
+fn not_registered(service: &str, instance: Option<&str>) -> Failure {
+    Failure::Missing(match instance {
+        Some(instance) => format!("{instance} of {service} is not registered"),
+        None => format!("service {service} is not registered"),
+    })
+}
+
+fn print_instances(
+    instances: &[InstanceWithHealth],
+    output: OutputFormat,
+    format: impl FnOnce(&[InstanceWithHealth]) -> String,
+) -> Result<(), Failure> {
+    match output {
+        OutputFormat::Text => print_text(&format(instances)),
+        OutputFormat::Json => {
+            Ok(instances.iter().try_for_each(|instance| write_line(&json!(instance).to_string()))?)
+        }
+    }
+}
+
+fn format_instance_table(instances: &[InstanceWithHealth]) -> String {
+    let rows = instances.iter().map(|found| {
+        let Instance { service, instance, registration, .. } = &found.instance;
+        let tags = Vec::from_iter(registration.tags.iter().map(String::as_str)).join(",");
+        vec![service.clone(), instance.clone(), found.health.to_string(), registration.endpoint(), tags]
+    });
+    format_table(&["SERVICE", "INSTANCE", "HEALTH", "ADDRESS", "TAGS"], rows)
+}
+
+/// The output without a subcommand, which scripts parse.
+fn format_plain_lines(instances: &[InstanceWithHealth]) -> String {
+    let lines = instances.iter().map(|found| {
+        let Instance { service, instance, registration, .. } = &found.instance;
+        let health = (found.health != HealthStatus::Passing).then(|| found.health.to_string());
+        let words = Vec::from_iter(registration.tags.iter().cloned().chain(health)).join(",");
+        escape_controls(format!("{service}  {instance}  {}  {words}", registration.endpoint()).trim_end())
+            + "\n"
+    });
+    lines.collect()
+}
+
+/// Names registered through Consul's API may contain control characters.
+fn escape_controls(text: &str) -> String {
+    let escape = |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };
+    text.chars().map(escape).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Listings escape control characters, so a registration cannot inject lines or terminal commands.
+    #[test]
+    fn control_characters_are_escaped() {
+        assert_eq!(escape_controls("wéb\n\x1b[2J\u{9b}"), r"wéb\n\u{1b}[2J\u{9b}");
+    }
+}

@@ -1,0 +1,192 @@
+//! The registry in the console: the list of services, search and problems. All three read the node's memory.
+
+mod service;
+
+use crate::SPACE;
+use crate::check::HealthStatus::{self, Critical, Passing, Warning};
+use crate::history::{HealthHistory, SharedHealthHistory};
+use crate::history_recorder::confirm_available;
+use crate::timeline::{HealthTimeline, MINUTE_MS, MINUTES, MinuteHealth};
+use maud::html;
+use serde_json::json;
+use service_host::html::{
+    ActionForm, FormField, HistoryBar, Listing, Tone, badge, copyable, empty_state, facts, history_bars,
+    live_region, render_table, url_encode,
+};
+use service_host::{
+    Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, NavGroup,
+    PermissionTarget, Right, SearchHit, SearchRequest, SearchResults,
+};
+use std::cmp::Reverse;
+use std::future::ready;
+
+const PATH: &str = "/registry";
+
+const STATUSES: [HealthStatus; 3] = [Critical, Warning, Passing];
+
+struct ServiceRow {
+    name: String,
+    /// The number of instances for each of [`STATUSES`].
+    counts: [usize; 3],
+    timeline: HealthTimeline,
+}
+
+pub(crate) fn console_page(history: &SharedHealthHistory) -> ConsolePage {
+    let (for_page, for_search, for_problems) = (history.clone(), history.clone(), history.clone());
+    ConsolePage::new("Registry", move |host, request| render_page(host, request, for_page.clone()))
+        .in_group(NavGroup::Traffic)
+        .with_search(move |_, request| ready(Ok(search(&for_search.lock(), &request))))
+        .with_problems(move |_, _| ready(Ok(problems(&for_problems.lock()))))
+}
+
+async fn render_page(
+    host: Host,
+    request: ConsolePageRequest,
+    history: SharedHealthHistory,
+) -> Result<Markup, Failure> {
+    if let Some(name) = request.query.get("service") {
+        return service::render_service(&host, &request, &history, name).await;
+    }
+    let minute = confirm_available(&host).await? / MINUTE_MS;
+    let (listing, rows) = (Listing::new(PATH, &request), service_rows(&history.lock(), minute));
+    Ok(html! {
+        div.toolbar { (listing.filter_form("Filter services")) (register_action(&request.caller, "")) }
+        (live_region("services", render_services(&listing, rows)))
+    })
+}
+
+/// The least healthy first.
+fn service_rows(history: &HealthHistory, minute: u64) -> Vec<ServiceRow> {
+    let mut rows = Vec::from_iter(history.services.iter().map(|(name, service)| ServiceRow {
+        name: name.clone(),
+        counts: STATUSES.map(|status| service.count(status)),
+        timeline: service.timeline.shifted(history.minute, minute),
+    }));
+    rows.sort_by_cached_key(|row| Reverse(present_counts(row.counts).next().map(|(status, _)| status)));
+    rows
+}
+
+fn render_services(listing: &Listing<'_>, rows: Vec<ServiceRow>) -> Markup {
+    if rows.is_empty() {
+        return empty_state(
+            "The registry lists the instances of your services and their health, for clients, DNS and the load balancer. \
+             Register an instance, or let flotilla register a server while it runs:",
+            copyable("flotilla run --service web --port 8080 -- ./web"),
+        );
+    }
+    let totals: [usize; 3] = std::array::from_fn(|index| rows.iter().map(|row| row.counts[index]).sum());
+    let services = rows.iter().filter(|row| row.counts != [0; 3]).count();
+    let (rows, pager) = listing.select(rows, |row| &row.name);
+    html! {
+        (facts(&[("services", html! { (services) }), ("instances", render_counts(totals))]))
+        (render_table("Services", &["service", "instances", "last hour"], html! {
+            @for row in &rows {
+                tr data-name=(row.name) {
+                    td { a href=(service_url(&row.name)) { (row.name) } }
+                    td { (render_counts(row.counts)) }
+                    td { (render_timeline(row.timeline)) }
+                }
+            }
+        }))
+        (pager)
+        (timeline_legend())
+    }
+}
+
+fn present_counts(counts: [usize; 3]) -> impl Iterator<Item = (HealthStatus, usize)> {
+    STATUSES.into_iter().zip(counts).filter(|(_, count)| *count > 0)
+}
+
+fn render_counts(counts: [usize; 3]) -> Markup {
+    html! { span {
+        @if counts == [0; 3] { (badge(Tone::Neutral, "none registered")) }
+        @for (status, count) in present_counts(counts) {
+            @let (tone, word, _) = appearance(MinuteHealth::Registered(status));
+            (badge(tone, &format!("{count} {word}"))) " "
+        }
+    } }
+}
+
+/// The colour, the word and the height of a bar. Heights differ for readers who cannot tell the colours apart.
+fn appearance(health: MinuteHealth) -> (Tone, &'static str, f64) {
+    match health {
+        MinuteHealth::Unknown => (Tone::Neutral, "unknown", 0.0),
+        MinuteHealth::Unregistered => (Tone::Neutral, "not registered", 2.0),
+        MinuteHealth::Registered(Passing) => (Tone::Good, "passing", 3.0),
+        MinuteHealth::Registered(Warning) => (Tone::Warning, "warning", 4.0),
+        MinuteHealth::Registered(Critical) => (Tone::Critical, "critical", 5.0),
+    }
+}
+
+fn render_timeline(timeline: HealthTimeline) -> Markup {
+    let bars = timeline.0.iter().zip((0..MINUTES).rev()).map(|(health, age)| {
+        let (tone, word, height) = appearance(*health);
+        HistoryBar::new(tone, height, format!("{age} min ago: {word}"))
+    });
+    let periods = timeline
+        .0
+        .chunk_by(PartialEq::eq)
+        .map(|period| format!("{} min {}", period.len(), appearance(period[0]).1));
+    history_bars(&Vec::from_iter(periods).join(", then "), &Vec::from_iter(bars))
+}
+
+fn timeline_legend() -> Markup {
+    html! { p.small.soft.below { "Each bar is the worst health in one minute. Grey: not registered. Flat: unknown." } }
+}
+
+fn register_action(caller: &Caller, service: &str) -> ActionForm {
+    let ttl = FormField::text("ttl", "TTL")
+        .hint("Such as 30s: the instance must then send heartbeats. Without a TTL it stays until it is deregistered.");
+    ActionForm::new("Register", "PUT", "/v1/registry/{service}/{instance}")
+        .title("Register an instance")
+        .description("It replaces an instance of the same name.")
+        .primary()
+        .requires(caller, Right::Write, PermissionTarget::Service(SPACE))
+        .command(["flotilla", "registry", "create"])
+        .json(json!({"ttl_ms": 0}))
+        .field(FormField::text("service", "Service").value(service).required().argument())
+        .field(FormField::text("instance", "Instance").required().argument())
+        .field(FormField::text("address", "Address").required().in_json("/address").flag("--address"))
+        .field(FormField::text("port", "Port").required().number().in_json("/port").flag("--port"))
+        .field(
+            FormField::text("tags", "Tags")
+                .hint("Separated by commas.")
+                .list()
+                .in_json("/tags")
+                .flag("--tag"),
+        )
+        .field(ttl.duration_ms().in_json("/ttl_ms").flag("--ttl"))
+}
+
+fn service_url(name: &str) -> String {
+    format!("{PATH}?service={}", url_encode(name))
+}
+
+/// Services first, then instances.
+fn search(history: &HealthHistory, request: &SearchRequest) -> SearchResults {
+    let services = history.services.keys().filter(|name| request.matches(name));
+    let services = services.map(|name| SearchHit::new("service", name, service_url(name)));
+    let instances = history.services.iter().flat_map(|(service, known)| {
+        let found = known
+            .instances
+            .iter()
+            .filter(|(name, instance)| instance.health.is_some() && request.matches(name));
+        found.map(move |(name, _)| {
+            let url = format!("{}&filter={}", service_url(service), url_encode(name));
+            SearchHit::new("instance", format!("{service}/{name}"), url)
+        })
+    });
+    services.chain(instances).take(request.limit).collect()
+}
+
+fn problems(history: &HealthHistory) -> Vec<HealthProblem> {
+    let problems = history.services.iter().filter_map(|(name, service)| {
+        let counts = STATUSES.map(|status| service.count(status));
+        let (status, count) = present_counts(counts).find(|(status, _)| *status != Passing)?;
+        let (tone, word, _) = appearance(MinuteHealth::Registered(status));
+        let summary =
+            format!("Service {name}: {count} of {} instances {word}.", counts.iter().sum::<usize>());
+        Some(HealthProblem::new(tone, summary, service_url(name)))
+    });
+    problems.collect()
+}
