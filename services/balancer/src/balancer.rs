@@ -2,7 +2,9 @@
 
 use crate::backlog::BacklogMemory;
 use crate::document::ConfigDocument;
+use crate::drain::{DRAINED, DrainedUpstreams, parse_drain};
 use crate::limit::RetryBudget;
+use crate::route_traffic::SLICE;
 use crate::store::{ActiveConfig, CONFIG};
 use crate::table::RoutingTable;
 use client::Error;
@@ -27,6 +29,7 @@ pub(crate) struct BalancerState {
     pub(crate) host: Host,
     table: RwLock<Arc<RoutingTable>>,
     kept: Mirror<ActiveConfig>,
+    drains: Mirror<(String, String)>,
     catalogue: RegistryCache,
     pub(crate) budget: RetryBudget,
     pub(crate) backlog: BacklogMemory,
@@ -42,6 +45,7 @@ impl BalancerState {
             host: host.clone(),
             table: RwLock::default(),
             kept: Mirror::new(ActiveConfig::from_record),
+            drains: Mirror::new(parse_drain),
             catalogue: RegistryCache::default(),
             budget: RetryBudget::default(),
             backlog: BacklogMemory::new(host.memory()),
@@ -75,9 +79,13 @@ impl BalancerState {
         self.connections.fetch_add(1, Relaxed);
     }
 
-    /// Watches the configuration.
+    /// Watches the configuration and the drained upstreams.
     pub(crate) async fn follow_config(&self) -> Error {
-        self.kept.follow(&self.host.space(), CONFIG).await
+        let space = self.host.space();
+        tokio::select! {
+            error = self.kept.follow(&space, CONFIG) => error,
+            error = self.drains.follow(&space, DRAINED) => error,
+        }
     }
 
     /// Watches the registry's instances.
@@ -85,22 +93,24 @@ impl BalancerState {
         self.catalogue.follow(&self.host.client().space(service_registry::SPACE)).await
     }
 
-    /// Rebuilds the table after each change of the configuration or the registry.
+    /// Rebuilds the table after each change of the configuration, the drains or the registry.
     pub(crate) async fn maintain_table(&self) -> Result<(), Failure> {
         let (mut configs, mut programs) = (self.kept.changes(), self.catalogue.changes());
-        let mut readable = None;
+        let (mut drains, mut readable) = (self.drains.changes(), None);
         loop {
             configs.borrow_and_update();
+            drains.borrow_and_update();
             programs.borrow_and_update();
             // With a configuration that cannot be read, the previous one still has to follow the registry.
             readable = self.kept.get(CONFIG).or(readable);
             // Until the registry is known its pools would be empty.
             if self.catalogue.is_known()
+                && self.drains.is_known()
                 && let Some(ActiveConfig { revision, config }) = &readable
             {
                 let before = self.routing_table();
                 let serve = |service: &str| self.catalogue.programs(service).unwrap_or_default();
-                let table = RoutingTable::new(*revision, config, &before, serve);
+                let table = RoutingTable::new(*revision, config, self.drained_upstreams(), &before, serve);
                 if *revision != before.revision {
                     tracing::info!(node = %self.host.node(), revision, "balancer follows a new configuration");
                 }
@@ -108,9 +118,27 @@ impl BalancerState {
             }
             tokio::select! {
                 changed = configs.changed() => changed?,
+                changed = drains.changed() => changed?,
                 changed = programs.changed() => changed?,
             }
             sleep(DEBOUNCE_TIME).await;
+        }
+    }
+
+    fn drained_upstreams(&self) -> DrainedUpstreams {
+        let mut drained = DrainedUpstreams::new();
+        self.drains.each(DRAINED, |_, entry| {
+            let (pool, address) = entry.value.clone();
+            drained.entry(pool).or_default().insert(address);
+        });
+        drained
+    }
+
+    /// Moves the window of the routes' figures.
+    pub(crate) async fn age_traffic(&self) -> Result<(), Failure> {
+        loop {
+            sleep(SLICE).await;
+            self.routing_table().traffic.values().for_each(|(_, traffic)| traffic.close_slice());
         }
     }
 

@@ -1,56 +1,185 @@
 //! `flotilla balancer`. Changes go through the service's routes and never to its keys, so the command needs the routes' permission
 //! and leaves their audit entry.
 
-use crate::document::ConfigDocument;
-use crate::store::ConfigRevisionStore;
-use client::Client;
-use common::text::read_text_file;
-use reqwest::Method;
-use service_host::{Failure, send_change};
+mod reports;
 
-pub(crate) const ABOUT: &str = "Show and change the load balancer's configuration\n\n`set FILE` replaces it; `back REVISION` restores an earlier one.";
+use crate::SPACE;
+use crate::document::ConfigDocument;
+use clap::{Args, Subcommand};
+use client::Client;
+use common::text::{read_text, read_text_file};
+use reqwest::Method;
+use serde_json::{Value, json};
+use service_cli::arguments::parse_duration;
+use service_cli::escape::escape_line;
+use service_cli::output::OutputFormat;
+use service_cli::{Failure, NodesFlag};
+use service_host::html::url_encode;
+use service_host::send_change;
+use std::time::Duration;
 
 /// Far above what a node accepts.
 const FILE_BYTES_MAX: usize = 16 << 20;
 
 const OUTCOME_UNKNOWN: &str =
-    "the change may have taken effect: `flotilla balancer` shows the current configuration";
+    "the change may have taken effect: `flotilla balancer show` prints the current configuration";
 
-/// `flotilla balancer`, `flotilla balancer set balancer.json`, and `flotilla balancer back 7`.
-pub(crate) async fn run(client: Client, words: Vec<String>) -> Result<String, Failure> {
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    let (revision, what) = match *words {
-        [] => return show_config(&client).await,
-        ["set", file] => {
-            let json = read_text_file(file, FILE_BYTES_MAX)
-                .map_err(|error| format!("cannot read {file}: {error}"))?;
-            ConfigDocument::parse_and_validate(json.as_bytes())?;
-            (submit_change(&client, Method::PUT, "", json.into()).await?, file)
+const SET_HELP: &str = "Examples:
+  flotilla balancer set balancer.json
+  flotilla balancer set balancer.json --if-revision 7
+
+Exit codes: 0 done, 1 refused or outcome unknown, 2 wrong command line, 4 another revision is active.";
+
+/// Inspect and configure the load balancer.
+///
+/// Without a command, it prints the configuration and its revision.
+#[derive(Debug, Args)]
+pub(crate) struct BalancerArgs {
+    #[command(subcommand)]
+    action: Option<BalancerAction>,
+    /// Output format
+    #[arg(long, global = true, value_enum, default_value_t)]
+    output: OutputFormat,
+    /// Timeout for one request, including retries
+    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    nodes: NodesFlag,
+}
+
+#[derive(Debug, Subcommand)]
+enum BalancerAction {
+    /// List the routes with their requests, errors and latency in the last 5 minutes, over all nodes
+    #[command(after_long_help = "Example:\n  flotilla balancer list")]
+    List,
+    /// List the upstreams with their health and load, over all nodes
+    #[command(after_long_help = "Example:\n  flotilla balancer upstreams")]
+    Upstreams,
+    /// Print the configuration
+    #[command(after_long_help = "Examples:\n  flotilla balancer show\n  flotilla balancer show 7")]
+    Show {
+        /// An earlier revision [default: the active one]
+        revision: Option<u64>,
+    },
+    /// Validate a configuration and apply it on all nodes
+    #[command(alias = "create", after_long_help = SET_HELP)]
+    Set {
+        /// A JSON file, or - for standard input
+        file: String,
+        #[command(flatten)]
+        condition: RevisionCondition,
+    },
+    /// List the configuration's revisions, the newest first
+    #[command(after_long_help = "Example:\n  flotilla balancer history")]
+    History,
+    /// Apply an earlier configuration again, as a new revision
+    #[command(after_long_help = "Example:\n  flotilla balancer rollback 7")]
+    Rollback(RollbackArgs),
+    /// Like rollback, but every failure exits with 1
+    #[command(hide = true)]
+    Back(RollbackArgs),
+    /// Send an upstream no new requests; those in flight finish
+    #[command(after_long_help = "Example:\n  flotilla balancer drain web 10.0.0.7:8080")]
+    Drain(UpstreamArgs),
+    /// Send requests to a drained upstream again
+    #[command(after_long_help = "Example:\n  flotilla balancer undrain web 10.0.0.7:8080")]
+    Undrain(UpstreamArgs),
+}
+
+#[derive(Debug, Args)]
+struct RevisionCondition {
+    /// Change nothing unless this revision is active; 0 means no configuration
+    #[arg(long, value_name = "REVISION")]
+    if_revision: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+struct RollbackArgs {
+    /// The revision to return to
+    revision: u64,
+    #[command(flatten)]
+    condition: RevisionCondition,
+}
+
+#[derive(Debug, Args)]
+struct UpstreamArgs {
+    /// The pool's name
+    pool: String,
+    /// The upstream, as host:port
+    address: String,
+}
+
+impl RevisionCondition {
+    fn query(&self) -> String {
+        self.if_revision.map(|revision| format!("?if_revision={revision}")).unwrap_or_default()
+    }
+}
+
+pub(crate) async fn run_balancer_command(args: BalancerArgs) -> Result<(), Failure> {
+    let (client, output) = (&args.nodes.connect_with_timeout(args.timeout).await?, args.output);
+    let Some(action) = args.action else { return reports::show_with_revision(client, output).await };
+    match action {
+        BalancerAction::List => reports::list_routes(client, output).await,
+        BalancerAction::Upstreams => reports::list_upstreams(client, output).await,
+        BalancerAction::Show { revision } => reports::show_config(client, revision, output).await,
+        BalancerAction::History => reports::list_revisions(client, output).await,
+        BalancerAction::Set { file, condition } => {
+            set_config(client, &file, &condition, output).await.map_err(|failure| failure.or_exit_code(1))
         }
-        ["back", revision] => {
-            let number: u64 =
-                revision.parse().map_err(|_| format!("a revision is a number, not {revision}"))?;
-            (
-                submit_change(&client, Method::POST, &format!("/revisions/{number}"), Vec::new()).await?,
-                revision,
-            )
+        BalancerAction::Rollback(args) => roll_back(client, args, output).await,
+        BalancerAction::Back(args) => {
+            roll_back(client, args, output).await.map_err(|failure| failure.or_exit_code(1))
         }
-        _ => return Err("expected no arguments, set FILE, or back REVISION".into()),
+        BalancerAction::Drain(upstream) => set_drained(client, upstream, true, output).await,
+        BalancerAction::Undrain(upstream) => set_drained(client, upstream, false, output).await,
+    }
+}
+
+async fn set_config(
+    client: &Client,
+    file: &str,
+    condition: &RevisionCondition,
+    output: OutputFormat,
+) -> Result<(), Failure> {
+    let json = if file == "-" {
+        read_text(std::io::stdin(), FILE_BYTES_MAX)
+    } else {
+        read_text_file(file, FILE_BYTES_MAX)
     };
-    Ok(format!("revision {revision}: {what}\n"))
+    let json = json.map_err(|error| Failure::from_error(format!("cannot read {file}: {error}")))?;
+    ConfigDocument::parse_and_validate(json.as_bytes()).map_err(Failure::from_error)?;
+    let answer =
+        send_change(client, (Method::PUT, SPACE, &condition.query()), json.into(), OUTCOME_UNKNOWN).await;
+    print_revision(&answer.map_err(change_failure)?, &escape_line(file), output)
 }
 
-async fn show_config(client: &Client) -> Result<String, Failure> {
-    Ok(match ConfigRevisionStore::new(client.space(crate::SPACE)).current().await? {
-        Some((revision, json)) => {
-            format!("{}\nrevision {revision}\n", String::from_utf8_lossy(&json).trim_end())
-        }
-        None => "nothing is configured\n".to_owned(),
-    })
+async fn roll_back(client: &Client, args: RollbackArgs, output: OutputFormat) -> Result<(), Failure> {
+    let path = format!("/revisions/{}{}", args.revision, args.condition.query());
+    let answer = send_change(client, (Method::POST, SPACE, &path), Vec::new(), OUTCOME_UNKNOWN).await;
+    print_revision(&answer.map_err(change_failure)?, &args.revision.to_string(), output)
 }
 
-/// Returns the new revision.
-async fn submit_change(client: &Client, method: Method, path: &str, body: Vec<u8>) -> Result<u64, Failure> {
-    let answer = send_change(client, (method, crate::SPACE, path), body, OUTCOME_UNKNOWN).await?;
-    Ok(answer["revision"].as_u64().ok_or(format!("the answer names no revision; {OUTCOME_UNKNOWN}"))?)
+async fn set_drained(
+    client: &Client,
+    UpstreamArgs { pool, address }: UpstreamArgs,
+    is_drained: bool,
+    output: OutputFormat,
+) -> Result<(), Failure> {
+    let (method, done) = if is_drained { (Method::PUT, "drained") } else { (Method::DELETE, "undrained") };
+    let path = format!("/pools/{}/drained/{}", url_encode(&pool), url_encode(&address));
+    send_change(client, (method, SPACE, &path), Vec::new(), "it is safe to repeat the command")
+        .await
+        .map_err(change_failure)?;
+    let json = json!({"pool": pool, "address": address, "drained": is_drained});
+    Ok(output.write_text_or_json(format!("{done} {address} in pool {pool}"), json)?)
+}
+
+fn print_revision(answer: &Value, source: &str, output: OutputFormat) -> Result<(), Failure> {
+    let unknown = || Failure::Unknown(format!("the answer names no revision; {OUTCOME_UNKNOWN}"));
+    let revision = answer["revision"].as_u64().ok_or_else(unknown)?;
+    Ok(output.write_text_or_json(format!("revision {revision}: {source}"), answer)?)
+}
+
+fn change_failure(error: service_host::Failure) -> Failure {
+    error.downcast::<Failure>().map_or_else(Failure::from_error, |failure| *failure)
 }

@@ -8,6 +8,7 @@ use crate::forward::{ForwardOutcome, forward, send_rejection};
 use crate::http2_body::{Http2BodySink, Http2BodySource};
 use crate::http2_head::{self, HEADER_LIST_BYTES_MAX};
 use crate::measured_responder::MeasuredResponder;
+use crate::route_traffic::RouteTraffic;
 use crate::routed_request::RoutedRequest;
 use axum::http::{Method, Request, Response, request};
 use bytes::Bytes;
@@ -97,16 +98,17 @@ async fn handle_request(
     balancer: &BalancerState,
     caller: &ClientInfo,
     request: Request<RecvStream>,
-    responder: &mut impl Responder,
+    responder: &mut MeasuredResponder<'_, Http2Responder>,
 ) -> io::Result<()> {
     let (head, mut stream) = request.into_parts();
     let to_head = head.method == Method::HEAD;
-    let mut plan = match route_request(balancer, caller, &head, stream.is_end_stream()) {
-        Ok(plan) => plan,
-        Err(HttpRejection { status, why }) => {
-            return send_rejection(balancer, responder, (status, why), to_head).await;
-        }
-    };
+    let mut plan =
+        match route_request(balancer, caller, &head, stream.is_end_stream(), &mut responder.traffic) {
+            Ok(plan) => plan,
+            Err(HttpRejection { status, why }) => {
+                return send_rejection(balancer, responder, (status, why), to_head).await;
+            }
+        };
     // A client that has begun its body waits for no 100.
     plan.request.expects_continue &= stream.flow_control().used_capacity() == 0;
     let (mut source, timer) = (Http2BodySource { stream, is_request: true }, pin!(sleep(Duration::ZERO)));
@@ -125,11 +127,12 @@ fn route_request<'a>(
     caller: &'a ClientInfo,
     head: &request::Parts,
     has_ended: bool,
+    traffic: &mut Option<Arc<RouteTraffic>>,
 ) -> Result<RoutedRequest<'a>, HttpRejection> {
     let (text, mut headers) = (http2_head::to_http1(head, has_ended)?, Vec::new());
     let read = service_http1::Request::read_as_proxy(&text, &mut headers)?;
     let (request, _) = read.expect("the head was written to its end");
-    RoutedRequest::new(&balancer.routing_table(), caller, &request)
+    RoutedRequest::new(&balancer.routing_table(), caller, &request, traffic)
 }
 
 struct Http2Responder {

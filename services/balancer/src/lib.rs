@@ -20,6 +20,7 @@ mod command;
 mod compat;
 mod config;
 mod document;
+mod drain;
 mod failure_kind;
 mod forward;
 mod health;
@@ -34,10 +35,13 @@ mod limit;
 mod measured_responder;
 mod page;
 mod proxy_protocol;
+mod route_traffic;
 mod routed_request;
 mod routes;
 mod selection;
+mod status;
 mod store;
+mod summary;
 mod table;
 mod tcp;
 mod trusts;
@@ -48,8 +52,9 @@ pub use store::ConfigRevisionStore;
 use balancer::BalancerState;
 use client_info::ClientInfo;
 use proxy_protocol::{ProxyHeaderParseResult, parse_proxy_header};
+use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{
-    Connection, ConsolePage, DataKind, Failure, Host, Listener, Parts, RequiredSpace, Right, Service,
+    ConnectHint, Connection, DataKind, Failure, Host, Listener, Parts, RequiredSpace, Right, Service,
     Settings, Task, with_state,
 };
 use service_http1::BufferedStream;
@@ -98,13 +103,18 @@ impl Service for BalancerService {
         Settings::listening("127.0.0.1:8080")
     }
 
-    fn command(&self) -> Option<service_host::Command> {
-        Some(service_host::Command::new(command::ABOUT, command::run).with_data_output(<[String]>::is_empty))
+    fn commands(&self) -> Vec<CliCommand> {
+        let summary = "Inspect and configure the load balancer";
+        vec![CliCommand::new(SPACE, CommandHelpGroup::Services, summary, command::run_balancer_command)]
     }
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         let why = "the nodes would keep serving its last routes; `flotilla balancer set` with the document {} removes them";
         vec![Box::new(RequiredSpace::new("routes", SPACE, why))]
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("http", "Load balancer", |at| at.curl("/"))]
     }
 
     fn parts(&self, host: &Host) -> Parts {
@@ -114,6 +124,7 @@ impl Service for BalancerService {
             with_state(&balancer, async |balancer, _| Err(balancer.follow_registry().await.into()));
         let table = with_state(&balancer, async |balancer, _| balancer.maintain_table().await);
         let checks = with_state(&balancer, async |balancer, _| balancer.run_health_checks().await);
+        let traffic = with_state(&balancer, async |balancer, _| balancer.age_traffic().await);
         let serving = balancer.clone();
         let http = Listener::tcp("http", Right::Read, move |_, connection| {
             serve_http_connection(serving.clone(), connection)
@@ -124,6 +135,7 @@ impl Service for BalancerService {
             .task(Task::on_every_node("programs", programs))
             .task(Task::on_every_node("table", table))
             .task(Task::on_every_node("checks", checks))
+            .task(Task::on_every_node("traffic", traffic).survive_pauses())
             .listener(http.serve_while_cut_off().for_the_public());
         for port in PORTS.into_iter().filter(|port| host.names_door(port)) {
             let balancer = balancer.clone();
@@ -133,10 +145,7 @@ impl Service for BalancerService {
             });
             parts = parts.listener(listener.for_the_public().serve_while_cut_off());
         }
-        let seen = Arc::downgrade(&balancer);
-        parts
-            .ready_when(move || balancer.is_loaded())
-            .page(ConsolePage::new("Balancer", move |_, _| page::render_page(seen.clone())))
+        parts.page(page::console_page(&balancer)).ready_when(move || balancer.is_loaded())
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::backend::Backend;
 use crate::client_info::ClientInfo;
 use crate::config::AffinityKey;
+use crate::route_traffic::RouteTraffic;
 use crate::table::{CompiledRoute, RoutingTable};
 use service_http1::proxy::{ExchangeError, ProxyOptions, ProxyRequest, Responder, ResponseForwarder};
 use service_http1::{FORWARDED_FOR, Framing, HttpRejection, Request, split_header_list};
@@ -30,11 +31,13 @@ pub(crate) struct RoutedRequest<'a> {
 }
 
 impl<'a> RoutedRequest<'a> {
-    /// Finds the route of `request`, counts the request against its limit, and writes the head to forward.
+    /// Finds the route of `request`, counts the request against its limit, and writes the head to forward. `traffic` receives the
+    /// route's counters, also if the limit rejects the request.
     pub(crate) fn new(
         table: &RoutingTable,
         caller: &'a ClientInfo,
         request: &Request<'_, '_>,
+        traffic: &mut Option<Arc<RouteTraffic>>,
     ) -> Result<Self, HttpRejection> {
         // A backend that answers 2xx to it would stop reading the connection as HTTP.
         if request.method == "CONNECT" {
@@ -43,6 +46,7 @@ impl<'a> RoutedRequest<'a> {
         let target = request.origin_form();
         let route = table.find_route(request.host, &target).cloned();
         let route = route.ok_or(HttpRejection { status: 404, why: "no route matches this host and path" })?;
+        *traffic = Some(route.traffic.clone());
         let behind = caller.forwarded_client(request.headers_of(FORWARDED_FOR));
         let address = behind.unwrap_or(caller.address);
         if route.limit.as_ref().is_some_and(|limit| !limit.try_admit(address)) {

@@ -1,26 +1,31 @@
-//! `/v1/balancer`: the configuration, its revisions and this node's status.
+//! `/v1/balancer`: the configuration, its revisions, drains and the status.
 
 use crate::balancer::BalancerState;
-use crate::document::{FORMAT, RawConfigJson};
+use crate::document::RawConfigJson;
+use crate::status::{BackendState, BackendStatus, BalancerStatus};
 use crate::store::ConfigRevisionStore;
-use crate::table::BackendPool;
+use crate::summary::BalancerSummary;
 use axum::body::Bytes;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::header::{CONTENT_TYPE, ETAG, HeaderMap, HeaderName, IF_MATCH};
-use axum::response::{IntoResponse, Response};
+use axum::response::{IntoResponse, NoContent, Response};
 use axum::{Extension, Json};
 use client::{Code, Error};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use service_host::Right::{Admin, Read};
 use service_host::{BodyContentDoc, Host, Problem, Routes};
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::sleep;
 
 /// The largest configuration, in bytes; it is stored as one value.
 const BODY_BYTES_MAX: usize = 1 << 20;
+
+/// The routing table may not have an upstream yet that the caller has just added, so a drain looks for it repeatedly.
+const LOOKUPS_MAX: usize = 10;
+const LOOKUP_DELAY: Duration = Duration::from_millis(50);
 
 const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -45,6 +50,9 @@ pub(crate) fn routes(balancer: &Arc<BalancerState>) -> Routes {
         .with_response_doc(CONFIG)
         .route("POST /revisions/{revision}", Admin, roll_back, "rollBack", "Restore a stored configuration")
         .route("GET /status", Read, get_status, "getStatus", "Show this node's view of the backends")
+        .route("GET /summary", Read, get_summary, "getSummary", "Show routes and upstreams over all nodes")
+        .route("PUT /pools/{pool}/drained/{address}", Admin, drain, "drain", "Drain an upstream")
+        .route("DELETE /pools/{pool}/drained/{address}", Admin, undrain, "undrain", "Undrain an upstream")
         .route("GET /metrics", Read, get_metrics, "getMetrics", "The status as Prometheus metrics")
         .with_handler_extension(balancer)
 }
@@ -53,6 +61,28 @@ pub(crate) fn routes(balancer: &Arc<BalancerState>) -> Routes {
 #[schemars(rename = "Revision")]
 struct ConfigRevisionResponse {
     revision: u64,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RevisionConditionQuery {
+    /// Answers 412 unless this revision is active; 0 means no configuration.
+    if_revision: Option<u64>,
+}
+
+async fn store_config(
+    host: &Host,
+    json: &[u8],
+    expected: Option<u64>,
+) -> Result<Json<ConfigRevisionResponse>, Problem> {
+    let stored = revision_store(host).set(json, expected).await.map_err(|error| match error {
+        Error::VersionMismatch { current } => Error::Rejected {
+            code: Code::VersionMismatch { current },
+            message: format!("the configuration has changed: revision {} is active", current.0),
+        },
+        other => other,
+    });
+    Ok(Json(ConfigRevisionResponse { revision: stored? }))
 }
 
 fn revision_store(host: &Host) -> ConfigRevisionStore {
@@ -70,6 +100,7 @@ async fn get_config(State(host): State<Host>) -> Result<Response, Problem> {
 
 async fn put_config(
     State(host): State<Host>,
+    Query(query): Query<RevisionConditionQuery>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<ConfigRevisionResponse>, Problem> {
@@ -78,8 +109,10 @@ async fn put_config(
         number
             .ok_or_else(|| Problem::bad_request("if-match must be the revision that GET returned, as \"7\""))
     });
-    let revision = revision_store(&host).set(&body, expected.transpose()?).await?;
-    Ok(Json(ConfigRevisionResponse { revision }))
+    if expected.is_some() && query.if_revision.is_some() {
+        return Err(Problem::bad_request("give either if-match or if_revision"));
+    }
+    store_config(&host, &body, expected.transpose()?.or(query.if_revision)).await
 }
 
 async fn list_revisions(State(host): State<Host>) -> Result<Json<Vec<u64>>, Problem> {
@@ -98,83 +131,48 @@ async fn get_revision(State(host): State<Host>, Path(revision): Path<u64>) -> Re
 async fn roll_back(
     State(host): State<Host>,
     Path(revision): Path<u64>,
+    Query(query): Query<RevisionConditionQuery>,
 ) -> Result<Json<ConfigRevisionResponse>, Problem> {
-    let kept = revision_store(&host);
-    let json = kept.get(revision).await?.ok_or_else(|| unknown_revision(revision))?;
-    Ok(Json(ConfigRevisionResponse { revision: kept.set(&json, None).await? }))
+    let json = revision_store(&host).get(revision).await?.ok_or_else(|| unknown_revision(revision))?;
+    store_config(&host, &json, query.if_revision).await
 }
 
 async fn get_status(balancer: Extension<Arc<BalancerState>>) -> Json<BalancerStatus> {
     Json(BalancerStatus::from_balancer(&balancer))
 }
 
-/// The state of one node's balancer.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Status")]
-pub(crate) struct BalancerStatus {
-    /// The revision of the active configuration.
-    pub(crate) revision: u64,
-    /// The newest format of configurations that it reads.
-    format: u64,
-    pub(crate) connections: u64,
-    /// Responses generated by the balancer, by status.
-    #[schemars(with = "BTreeMap<String, u64>")]
-    pub(crate) refused: BTreeMap<u16, u64>,
-    pub(crate) pools: BTreeMap<String, Vec<BackendStatus>>,
+async fn get_summary(balancer: Extension<Arc<BalancerState>>) -> Result<Json<BalancerSummary>, Problem> {
+    Ok(Json(BalancerSummary::gather(&balancer.host, &balancer.routing_table()).await?))
 }
 
-/// One node's view of a backend.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Backend")]
-pub(crate) struct BackendStatus {
-    pub(crate) backend: String,
-    pub(crate) weight: u16,
-    /// `ready`, `unwell`, `resting` after failures, or `drained`.
-    pub(crate) state: &'static str,
-    pub(crate) at_work: u32,
-    pub(crate) requests: u64,
-    pub(crate) failures: u64,
-    /// The output of its health check, while that fails.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    check: Option<String>,
-    /// How a request or connection last failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    last_failure: Option<String>,
+async fn drain(
+    balancer: Extension<Arc<BalancerState>>,
+    Path((pool, address)): Path<(String, String)>,
+) -> Result<NoContent, Problem> {
+    require_upstream(&balancer, &pool, &address).await?;
+    revision_store(&balancer.host).drain(&pool, &address).await?;
+    Ok(NoContent)
 }
 
-impl BalancerStatus {
-    pub(crate) fn from_balancer(balancer: &BalancerState) -> Self {
+async fn undrain(
+    balancer: Extension<Arc<BalancerState>>,
+    Path((pool, address)): Path<(String, String)>,
+) -> Result<NoContent, Problem> {
+    require_upstream(&balancer, &pool, &address).await?;
+    revision_store(&balancer.host).undrain(&pool, &address).await?;
+    Ok(NoContent)
+}
+
+/// Refuses an unknown upstream, so that a typing error does not pass for a drain.
+async fn require_upstream(balancer: &BalancerState, pool: &str, address: &str) -> Result<(), Problem> {
+    for _ in 0..LOOKUPS_MAX {
         let table = balancer.routing_table();
-        Self {
-            revision: table.revision,
-            format: FORMAT,
-            connections: balancer.connections.load(Relaxed),
-            refused: balancer.rejection_counts(),
-            pools: table.pools.iter().map(|(name, pool)| (name.clone(), backend_statuses(pool))).collect(),
+        if table.is_drained(pool, address) || table.backends(pool).any(|backend| backend.address == address) {
+            return Ok(());
         }
+        sleep(LOOKUP_DELAY).await;
     }
-}
-
-fn backend_statuses(pool: &BackendPool) -> Vec<BackendStatus> {
-    let member = |member: &crate::selection::WeightedBackend| {
-        let backend = &member.backend;
-        BackendStatus {
-            backend: backend.address.clone(),
-            weight: member.weight,
-            state: match () {
-                () if member.weight == 0 => "drained",
-                () if !backend.is_healthy() => "unwell",
-                () if backend.is_ejected() => "resting",
-                () => "ready",
-            },
-            at_work: backend.in_flight(),
-            requests: backend.requests.load(Relaxed),
-            failures: backend.failures.load(Relaxed),
-            check: backend.last_check_output(),
-            last_failure: backend.last_failure().map(|symptom| symptom.to_string()),
-        }
-    };
-    pool.members.iter().map(member).collect()
+    Err(Problem::not_found(format!("pool {pool} has no upstream {address}")))
 }
 
 async fn get_metrics(balancer: Extension<Arc<BalancerState>>) -> ([(HeaderName, &'static str); 1], String) {
@@ -182,7 +180,7 @@ async fn get_metrics(balancer: Extension<Arc<BalancerState>>) -> ([(HeaderName, 
     type Figure = fn(&BackendStatus) -> u64;
     let families: [(&str, &str, &str, Figure); 4] = [
         ("up", "gauge", "Whether the backend receives requests.", |member| {
-            u64::from(member.state == "ready")
+            u64::from(member.state == BackendState::Healthy)
         }),
         ("at_work", "gauge", "Requests and connections in flight.", |member| member.at_work.into()),
         ("requests_total", "counter", "Requests and connections sent to the backend.", |member| {

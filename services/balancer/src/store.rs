@@ -1,9 +1,13 @@
 //! Stores the configuration and its history. Each change or rollback is one transaction.
 
 use crate::document::{ConfigDocument, FORMAT};
-use client::{Client, Code, Error, Range, Value};
+use crate::drain::drain_key;
+use client::{Client, Error, Range, Value};
 use futures_util::future::join_all;
-use service_recipes::missing_space_as_empty;
+use serde::{Deserialize, Serialize};
+use service_host::html::format_time;
+use service_recipes::{bad_request, from_json, missing_space_as_empty, scan_prefix, to_json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -13,6 +17,12 @@ pub(crate) const CONFIG: &str = "{balancer}/config";
 
 /// The prefix of stored configurations, by revision.
 const REVISIONS: &str = "{balancer}/revisions/";
+
+/// The prefix of a ring of [`HistoryEntry`] records, by revision modulo [`REVISIONS_KEPT`].
+const HISTORY: &str = "{balancer}/history/";
+
+/// A change does not wait longer for the cluster's time, which may be unavailable during an outage.
+const TIME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How many revisions are retained.
 const REVISIONS_KEPT: u64 = 100;
@@ -25,6 +35,23 @@ const FORMAT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct ActiveConfig {
     pub(crate) revision: u64,
     pub(crate) config: Arc<ConfigDocument>,
+}
+
+/// What the history says about a revision. An earlier release recorded no details.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct HistoryEntry {
+    pub(crate) revision: u64,
+    unix_ms: Option<u64>,
+    routes: Option<usize>,
+    pools: Option<usize>,
+}
+
+impl HistoryEntry {
+    /// The time, and the numbers of routes and pools.
+    pub(crate) fn details(&self) -> [String; 3] {
+        let [routes, pools] = [self.routes, self.pools].map(|count| count.map(|count| count.to_string()));
+        [self.unix_ms.map(format_time), routes, pools].map(|text| text.unwrap_or_else(|| "-".to_owned()))
+    }
 }
 
 /// Reads and writes configuration revisions.
@@ -55,14 +82,20 @@ impl ConfigRevisionStore {
     /// [`Error::VersionMismatch`] after a concurrent change; [`Error::Rejected`] if the document is invalid, or a node's
     /// balancer is too old to read it.
     pub async fn set(&self, json: &[u8], expected: Option<u64>) -> Result<u64, Error> {
-        let rejected = |message| Error::Rejected { code: Code::BadRequest, message };
-        if let Some(field) = ConfigDocument::parse_and_validate(json).map_err(rejected)?.format_2_field
-            && let Some(node) = self.find_outdated_balancer().await?
+        let ConfigDocument { config, format_2_field, .. } =
+            ConfigDocument::parse_and_validate(json).map_err(bad_request)?;
+        // A balancer that cannot read the document would stop following the registry, and have no routes after a restart.
+        if let Some(field) = format_2_field
+            && let Some(node) =
+                self.find_outdated_balancer(|status| status["format"].as_u64().unwrap_or(1) < FORMAT).await?
         {
-            return Err(rejected(format!(
+            return Err(bad_request(format!(
                 "{field}: the balancer at {node} cannot read this setting; upgrade that node first"
             )));
         }
+        let time = timeout(TIME_TIMEOUT, self.client.time()).await.ok().and_then(Result::ok);
+        let (unix_ms, routes, pools) =
+            (time.map(|time| time.agreed_unix_ms()), Some(config.routes.len()), Some(config.pools.len()));
         let mut retries = self.client.idempotent_retries("store the balancer's configuration");
         loop {
             retries.begin_attempt().await?;
@@ -79,6 +112,8 @@ impl ConfigRevisionStore {
             let mut write = self.client.transaction().when(CONFIG, Value::unchanged(found.as_ref()));
             write = write.put(CONFIG, json);
             write = write.put(revision_key(revision), json);
+            let entry = to_json(&HistoryEntry { revision, unix_ms, routes, pools });
+            write = write.put(format!("{HISTORY}{}", revision % REVISIONS_KEPT), entry);
             if let Some(old) = revision.checked_sub(REVISIONS_KEPT).filter(|old| *old > 0) {
                 write = write.delete(revision_key(old));
             }
@@ -91,9 +126,40 @@ impl ConfigRevisionStore {
         }
     }
 
-    /// The address of a node whose balancer reads only an older format. It would stop following the registry, and have no routes
-    /// after a restart. A node that runs no balancer or does not answer is no obstacle: a change must be possible during an outage.
-    async fn find_outdated_balancer(&self) -> Result<Option<String>, Error> {
+    /// The revisions up to `current` that are kept, the newest first. It reads none of their documents.
+    pub(crate) async fn history(&self, current: u64) -> Result<Vec<HistoryEntry>, Error> {
+        let records = scan_prefix(&self.client, HISTORY).await?;
+        let entries = records.iter().filter_map(|record| from_json::<HistoryEntry>(&record.value));
+        let mut entries = BTreeMap::from_iter(entries.map(|entry| (entry.revision, entry)));
+        let revisions = (current.saturating_sub(REVISIONS_KEPT) + 1..=current).rev();
+        Ok(revisions
+            .map(|revision| {
+                entries.remove(&revision).unwrap_or(HistoryEntry { revision, ..HistoryEntry::default() })
+            })
+            .collect())
+    }
+
+    /// Drains an upstream, unless a balancer would ignore that.
+    pub(crate) async fn drain(&self, pool: &str, address: &str) -> Result<(), Error> {
+        // The release that reads drains is the first whose status has `routes`.
+        if let Some(node) = self.find_outdated_balancer(|status| status["routes"].is_null()).await? {
+            return Err(bad_request(format!(
+                "the balancer at {node} cannot drain upstreams; upgrade that node first"
+            )));
+        }
+        self.client.transaction().put(drain_key(pool, address), "").commit().await.map(drop)
+    }
+
+    pub(crate) async fn undrain(&self, pool: &str, address: &str) -> Result<(), Error> {
+        self.client.transaction().delete(drain_key(pool, address)).commit().await.map(drop)
+    }
+
+    /// The address of a node whose balancer's status `is_outdated`. A node that runs no balancer or does not answer is no obstacle: a
+    /// change must be possible during an outage.
+    async fn find_outdated_balancer(
+        &self,
+        is_outdated: fn(&serde_json::Value) -> bool,
+    ) -> Result<Option<String>, Error> {
         let nodes = self.client.cluster().await?.nodes;
         let looks = nodes.into_iter().map(|node| async move {
             let status = timeout(FORMAT_TIMEOUT, self.client.look(&node.http, "/v1/balancer/status"))
@@ -101,7 +167,7 @@ impl ConfigRevisionStore {
                 .ok()?
                 .ok()?;
             let status: serde_json::Value = serde_json::from_slice(&status).ok()?;
-            (status["format"].as_u64().unwrap_or(1) < FORMAT).then_some(node.http)
+            is_outdated(&status).then_some(node.http)
         });
         Ok(join_all(looks).await.into_iter().flatten().next())
     }

@@ -4,9 +4,11 @@
 use crate::backend::{Backend, InflightGuard};
 use crate::config::{Pool as PoolConfig, Route as RouteConfig, parse_weight};
 use crate::document::ConfigDocument;
+use crate::drain::DrainedUpstreams;
 use crate::failure_kind::{BackendFailureKind, summarize_failures};
 use crate::health::HealthCheckConfig;
 use crate::limit::RateLimiter;
+use crate::route_traffic::RouteTraffic;
 use crate::selection::{BackendSelector, WeightedBackend};
 use crate::trusts::TrustedIpRange;
 use service_http1::strip_port;
@@ -25,7 +27,13 @@ pub(crate) struct RoutingTable {
     domains: Vec<(String, Vec<Arc<CompiledRoute>>)>,
     anywhere: Vec<Arc<CompiledRoute>>,
     pub(crate) pools: BTreeMap<String, Arc<BackendPool>>,
-    pub(crate) ports: BTreeMap<String, Arc<BackendPool>>,
+    /// For each pool, the backends that only the status shows, with the reason. They are kept outside the pool, so that a check's
+    /// changing output does not rebuild its selector.
+    pub(crate) excluded: BTreeMap<String, Vec<(WeightedBackend, String)>>,
+    drained: DrainedUpstreams,
+    pub(crate) ports: BTreeMap<String, (Arc<BackendPool>, Arc<RouteTraffic>)>,
+    /// The pool's name and the counters, by a route's host and path or a port's name.
+    pub(crate) traffic: BTreeMap<String, (String, Arc<RouteTraffic>)>,
     pub(crate) trusts: Vec<TrustedIpRange>,
     /// By the name of their pool.
     pub(crate) checks: BTreeMap<String, HealthCheckConfig>,
@@ -36,6 +44,7 @@ pub(crate) struct CompiledRoute {
     pub(crate) config: RouteConfig,
     pub(crate) pool: Arc<BackendPool>,
     pub(crate) limit: Option<Arc<RateLimiter>>,
+    pub(crate) traffic: Arc<RouteTraffic>,
 }
 
 #[derive(Debug)]
@@ -48,43 +57,47 @@ pub(crate) struct BackendPool {
     chooser: BackendSelector,
 }
 
+/// What the configuration or the registry offers a pool.
+#[derive(Default)]
+struct PoolUpstreams {
+    /// Weights by address.
+    usable: BTreeMap<String, u16>,
+    /// The weight and the reason, by address.
+    excluded: BTreeMap<String, (u16, String)>,
+    critical: Vec<BackendFailureKind>,
+}
+
 impl RoutingTable {
-    /// Builds the table of `document`; `serve` lists a service's instances. Backend and rate limiter state carries over from
+    /// Builds the table of `document`; `serve` lists a service's instances. Backend, traffic and rate limiter state carries over from
     /// `before`.
     pub(crate) fn new(
         revision: u64,
         document: &ConfigDocument,
+        drained: DrainedUpstreams,
         before: &Self,
         serve: impl Fn(&str) -> Vec<InstanceWithHealth>,
     ) -> Self {
         let ConfigDocument { config, trusts, checks, .. } = document;
-        let mut table = Self { revision, trusts: trusts.clone(), checks: checks.clone(), ..Self::default() };
+        let mut table =
+            Self { revision, drained, trusts: trusts.clone(), checks: checks.clone(), ..Self::default() };
         for (name, pool) in &config.pools {
-            let (backends, critical) = match &pool.service {
-                Some(service) => registry_backends(serve(service), pool.tag.as_ref()),
-                None => (pool.backends.clone(), Vec::new()),
+            let upstreams = match &pool.service {
+                Some(service) => registry_upstreams(serve(service), pool.tag.as_ref()),
+                None => PoolUpstreams { usable: pool.backends.clone(), ..PoolUpstreams::default() },
             };
-            let known = before.pools.get(name);
-            let known = |address: &str| {
-                let members = known.into_iter().flat_map(|pool| &pool.members);
-                members.map(|member| &member.backend).find(|backend| backend.address == address).cloned()
-            };
-            let member = |(address, weight): (String, u16)| {
-                let backend = known(&address).unwrap_or_else(|| Arc::new(Backend::new(address)));
-                WeightedBackend { backend, weight }
-            };
-            let members: Vec<WeightedBackend> = backends.into_iter().map(member).collect();
-            let same = before.pools.get(name).filter(|known| {
-                known.config == *pool && known.has_members(&members) && known.critical == critical
-            });
-            let pool = same.cloned().unwrap_or_else(|| {
-                let chooser = BackendSelector::new(pool.choose, &members);
-                Arc::new(BackendPool { name: name.clone(), config: pool.clone(), members, critical, chooser })
-            });
-            table.pools.insert(name.clone(), pool);
+            table.add_pool(name, pool, upstreams, before);
         }
+        let mut traffic_of = |name: String, pool: &String| {
+            let traffic = before.traffic.get(&name).map(|(_, traffic)| traffic.clone()).unwrap_or_default();
+            table.traffic.insert(name, (pool.clone(), traffic.clone()));
+            traffic
+        };
         let pool = |name: &String| table.pools[name].clone();
-        table.ports = config.ports.iter().map(|(port, to)| (port.clone(), pool(to))).collect();
+        table.ports = config
+            .ports
+            .iter()
+            .map(|(port, to)| (port.clone(), (pool(to), traffic_of(port.clone(), to))))
+            .collect();
         let mut domains = BTreeMap::<String, Vec<Arc<CompiledRoute>>>::new();
         for route in &config.routes {
             let limit = route.per_second.map(|per_second| {
@@ -92,7 +105,9 @@ impl RoutingTable {
                 same.and_then(|known| known.limit.clone())
                     .unwrap_or_else(|| Arc::new(RateLimiter::new(per_second)))
             });
-            let route = Arc::new(CompiledRoute { config: route.clone(), pool: pool(&route.pool), limit });
+            let traffic = traffic_of(route.host.clone().unwrap_or_default() + &route.path, &route.pool);
+            let route =
+                Arc::new(CompiledRoute { config: route.clone(), pool: pool(&route.pool), limit, traffic });
             match route.config.host.as_deref().map(canonical_name) {
                 None => table.anywhere.push(route),
                 Some(host) => match host.strip_prefix('*') {
@@ -108,6 +123,60 @@ impl RoutingTable {
             routes.sort_by_key(|route| std::cmp::Reverse(route.config.path.len()));
         }
         table
+    }
+
+    fn add_pool(&mut self, name: &str, config: &PoolConfig, upstreams: PoolUpstreams, before: &Self) {
+        let PoolUpstreams { usable, mut excluded, critical } = upstreams;
+        // A drain outlasts a restart of its upstream, and must stay visible meanwhile.
+        for address in self.drained.get(name).into_iter().flatten() {
+            excluded.entry(address.clone()).or_insert_with(|| (0, "not in the pool".to_owned()));
+        }
+        excluded.retain(|address, _| !usable.contains_key(address));
+        let weighted = |known: &HashMap<&str, &Arc<Backend>>, address: String, weight: u16| WeightedBackend {
+            weight: if self.is_drained(name, &address) { 0 } else { weight },
+            backend: known
+                .get(address.as_str())
+                .copied()
+                .cloned()
+                .unwrap_or_else(|| Arc::new(Backend::new(address))),
+        };
+        let members = before.pools.get(name).into_iter().flat_map(|pool| &pool.members);
+        let mut known =
+            HashMap::from_iter(members.map(|member| (member.backend.address.as_str(), &member.backend)));
+        let members =
+            Vec::from_iter(usable.into_iter().map(|(address, weight)| weighted(&known, address, weight)));
+        // An excluded backend keeps its counts. It returns as a new one, which no earlier ejection holds back.
+        known.extend(before.backends(name).map(|backend| (backend.address.as_str(), backend)));
+        let excluded = excluded
+            .into_iter()
+            .map(|(address, (weight, why))| (weighted(&known, address, weight), why))
+            .collect();
+        let same = before.pools.get(name).filter(|known| {
+            known.config == *config && known.has_members(&members) && known.critical == critical
+        });
+        let pool = same.cloned().unwrap_or_else(|| {
+            let chooser = BackendSelector::new(config.choose, &members);
+            Arc::new(BackendPool {
+                name: name.to_owned(),
+                config: config.clone(),
+                members,
+                critical,
+                chooser,
+            })
+        });
+        self.pools.insert(name.to_owned(), pool);
+        self.excluded.insert(name.to_owned(), excluded);
+    }
+
+    /// A pool's members and excluded backends.
+    pub(crate) fn backends(&self, pool: &str) -> impl Iterator<Item = &Arc<Backend>> {
+        let members = self.pools.get(pool).into_iter().flat_map(|pool| &pool.members);
+        let excluded = self.excluded.get(pool).into_iter().flatten().map(|(member, _)| member);
+        members.chain(excluded).map(|member| &member.backend)
+    }
+
+    pub(crate) fn is_drained(&self, pool: &str, address: &str) -> bool {
+        self.drained.get(pool).is_some_and(|addresses| addresses.contains(address))
     }
 
     fn routes(&self) -> impl Iterator<Item = &Arc<CompiledRoute>> {
@@ -147,28 +216,34 @@ fn is_path_under(path: &str, above: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || above.ends_with('/') || rest.starts_with('/'))
 }
 
-/// The addresses and weights of usable instances, and the symptoms of critical ones.
-fn registry_backends(
-    programs: Vec<InstanceWithHealth>,
-    tag: Option<&String>,
-) -> (BTreeMap<String, u16>, Vec<BackendFailureKind>) {
-    let selected = programs.into_iter().filter(|program| {
+fn registry_upstreams(programs: Vec<InstanceWithHealth>, tag: Option<&String>) -> PoolUpstreams {
+    let mut upstreams = PoolUpstreams::default();
+    for program in programs {
         let registration = &program.instance.registration;
-        tag.is_none_or(|tag| registration.tags.contains(tag)) && registration.port != 0
-    });
-    let (critical, usable): (Vec<_>, Vec<_>) =
-        selected.partition(|program| program.health == HealthStatus::Critical);
-    let symptoms = critical.iter().map(|program| {
-        let failed = program.checks.values().find(|checked| checked.finding.status == HealthStatus::Critical);
-        failed.map_or(BackendFailureKind::Other, |failed| {
-            BackendFailureKind::from_check(&failed.check, &failed.finding)
-        })
-    });
-    let placed = usable.into_iter().map(|program| {
-        let registration = program.instance.registration;
-        (registration.endpoint(), parse_weight(registration.meta.get("weight")))
-    });
-    (placed.collect(), symptoms.collect())
+        if registration.port == 0 || tag.is_some_and(|tag| !registration.tags.contains(tag)) {
+            continue;
+        }
+        let (address, weight) = (registration.endpoint(), parse_weight(registration.meta.get("weight")));
+        if program.health != HealthStatus::Critical {
+            upstreams.usable.insert(address, weight);
+            continue;
+        }
+        let failed =
+            program.checks.iter().find(|(_, checked)| checked.finding.status == HealthStatus::Critical);
+        let (symptom, output) = match failed {
+            Some((name, failed)) => (
+                BackendFailureKind::from_check(&failed.check, &failed.finding),
+                format!("{name}: {}", failed.finding.output),
+            ),
+            None => (
+                BackendFailureKind::Other,
+                format!("a check of machine {} is critical", program.machine_name()),
+            ),
+        };
+        upstreams.critical.push(symptom);
+        upstreams.excluded.insert(address, (weight, output));
+    }
+    upstreams
 }
 
 impl BackendPool {
@@ -214,6 +289,9 @@ impl BackendPool {
              their limit",
             resting().count()
         );
+        if let drained @ 1.. = self.members.iter().filter(|member| member.weight == 0).count() {
+            why += &format!(", {drained} are drained");
+        }
         let checks = summarize_failures(
             backends().filter_map(Backend::last_check_failure).chain(self.critical.iter().copied()),
         );
@@ -245,74 +323,4 @@ impl BackendPool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn table(json: &str) -> RoutingTable {
-        RoutingTable::new(
-            1,
-            &ConfigDocument::parse_and_validate(json.as_bytes()).unwrap(),
-            &RoutingTable::default(),
-            |_| Vec::new(),
-        )
-    }
-
-    #[test]
-    fn the_most_particular_route_counts() {
-        let pools: String = ["a", "b", "c", "d", "e"]
-            .map(|name| format!(r#""{name}": {{"backends": {{"{name}:1": 1}}}}"#))
-            .join(",");
-        let table = table(&format!(
-            r#"{{"routes": [
-                {{"pool": "a"}}, {{"pool": "b", "path": "/api"}}, {{"pool": "c", "host": "Shop.test"}},
-                {{"pool": "d", "host": "*.test"}}, {{"pool": "e", "host": "*.eu.test.", "path": "/x/"}}
-            ], "pools": {{{pools}}}}}"#
-        ));
-        let pool =
-            |host: &str, target: &str| table.find_route(host, target).map(|route| route.pool.name.as_str());
-        for (host, target, wanted) in [
-            ("", "/", "a"),
-            ("other", "/api?x=/y", "b"),
-            ("other", "/api/x", "b"),
-            ("other", "/apis", "a"),
-            ("shop.TEST:80", "/api", "c"),
-            ("www.test", "/", "d"),
-            ("www.eu.test", "/x/y", "e"),
-            ("www.eu.test", "/x", "d"),
-            ("test", "/", "a"),
-            ("shop.test.", "/", "c"),
-            ("shop.test.:80", "*", "c"),
-            ("www.eu.test.", "/x/y", "e"),
-            ("other", "/api#x", "b"),
-        ] {
-            assert_eq!(pool(host, target), Some(wanted), "{host}{target}");
-        }
-        assert!(RoutingTable::default().find_route("a", "/").is_none());
-    }
-
-    /// A pool explains why no backend is available, and ejects at most half of them.
-    #[tokio::test(start_paused = true)]
-    async fn unavailable_pool_is_explained() {
-        let json =
-            r#"{"pools": {"web": {"backends": {"a:1": 1, "b:1": 1, "c:1": 0}, "connections_max": 1}}}"#;
-        let table = table(json);
-        let pool = &table.pools["web"];
-        let (one, _work) = pool.choose_backend(0, &[]).unwrap();
-        let (other, work) = pool.choose_backend(0, &[one]).unwrap();
-        let why = pool.choose_backend(0, &[]).unwrap_err();
-        assert!(why.contains("of 3") && why.contains("2 are at their limit"), "{why}");
-        drop(work);
-        assert_eq!(pool.choose_backend(0, &[]).ok().map(|(chosen, _)| chosen), Some(other));
-        (0..20).for_each(|_| pool.record_failure(one, BackendFailureKind::Status(503)));
-        (0..20).for_each(|_| pool.record_failure(other, BackendFailureKind::Refused));
-        let rest: Vec<bool> = pool.members.iter().map(|member| member.backend.is_ejected()).collect();
-        assert_eq!(rest.iter().filter(|rests| **rests).count(), 1);
-        let why = pool.choose_backend(0, &[other]).unwrap_err();
-        assert!(why.ends_with("; last requests: 1 answered 503 Service Unavailable"), "{why}");
-        // Backend state survives a configuration change.
-        let config = ConfigDocument::parse_and_validate(json.as_bytes()).unwrap();
-        let next = RoutingTable::new(2, &config, &table, |_| Vec::new());
-        let same = next.pools["web"].members.iter().map(|member| member.backend.is_ejected());
-        assert_eq!(same.collect::<Vec<_>>(), rest);
-    }
-}
+mod tests;

@@ -4,11 +4,13 @@ use crate::backend::InflightGuard;
 use crate::balancer::BalancerState;
 use crate::client_info::ClientInfo;
 use crate::failure_kind::BackendFailureKind;
+use crate::table::BackendPool;
 use service_host::{Connection, Failure};
 use std::io;
 use std::net::SocketAddr;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
+use tokio::time::Instant;
 
 /// Forwards a connection at `port` to a backend of its pool.
 pub(crate) async fn proxy_connection(
@@ -27,7 +29,7 @@ pub(crate) async fn proxy_connection(
     }
 }
 
-/// Tries the backends of the pool at `port` until one accepts.
+/// Connects to a backend of the pool at `port`, and counts the result.
 async fn connect_to_backend(
     balancer: &BalancerState,
     port: &str,
@@ -35,10 +37,20 @@ async fn connect_to_backend(
     local: SocketAddr,
 ) -> Result<(TcpStream, InflightGuard), Failure> {
     let table = balancer.routing_table();
-    let Some(pool) = table.ports.get(port) else {
+    let Some((pool, traffic)) = table.ports.get(port) else {
         return Err(format!("no pool is configured for {port}").into());
     };
-    let caller = ClientInfo::new(peer, local, &table.trusts);
+    let began = Instant::now();
+    let connected = try_backends(pool, &ClientInfo::new(peer, local, &table.trusts)).await;
+    traffic.record(connected.is_err(), began.elapsed());
+    connected
+}
+
+/// Tries the pool's backends until one accepts.
+async fn try_backends(
+    pool: &BackendPool,
+    caller: &ClientInfo,
+) -> Result<(TcpStream, InflightGuard), Failure> {
     let mut tried = Vec::new();
     loop {
         let (member, work) = pool.choose_backend(caller.key, &tried)?;
