@@ -8,6 +8,7 @@
 //! A member is down only when its key expires: cluster time decides, not one node's view of the network.
 
 mod arrival;
+mod command;
 mod compat;
 mod events;
 mod gossip;
@@ -30,8 +31,10 @@ use heartbeats::{Heartbeat, HeartbeatTracker};
 use parking_lot::Mutex;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use service_cli::{CliCommand, CommandHelpGroup};
 use service_host::{
-    ConsolePage, Datagram, Failure, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
+    ConnectHint, ConsolePage, Datagram, Failure, Host, Listener, NavGroup, Parts, Right, Service, Settings,
+    Task, with_state,
 };
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -97,6 +100,17 @@ impl Service for Membership {
         Settings::listening("127.0.0.1:7400")
     }
 
+    fn commands(&self) -> Vec<CliCommand> {
+        let summary = "List the programs that send heartbeats";
+        vec![CliCommand::new(SPACE, CommandHelpGroup::Services, summary, command::run_members_command)]
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("udp", "Heartbeats", |at| {
+            format!(r#"echo '{{"id":"example","seq":1}}' | nc -u -w 1 {} {}"#, at.host, at.port)
+        })]
+    }
+
     fn parts(&self, host: &Host) -> Parts {
         let backlog = Mutex::new(DatagramTimestamper::new(host.pause_count()));
         let ear = Arc::new(MembershipServiceState {
@@ -119,8 +133,11 @@ impl Service for Membership {
                     .survive_pauses(),
             )
             .page(
-                ConsolePage::new("Members", move |host, _| page::render_members_page(host, ear.clone()))
-                    .count_scans("members reads"),
+                ConsolePage::new("Members", move |host, request| {
+                    page::render_members_page(host, request, ear.clone())
+                })
+                .in_group(NavGroup::Traffic)
+                .count_scans("members reads"),
             )
     }
 }

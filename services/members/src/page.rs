@@ -1,49 +1,102 @@
-//! The console's `/members` page: heartbeat and gossip status side by side.
+//! The console's `/members` page: the senders of heartbeats, and this node's gossip peers.
 
 use crate::routes::gossip_members;
-use crate::swim::GossipPeerState;
-use crate::{MembershipServiceState, list_members};
+use crate::swim::{GossipPeerState, Members};
+use crate::{HeartbeatMemberRecord, MembershipServiceState, advertised_address, list_members};
 use maud::html;
-use service_host::html::render_table;
-use service_host::{Failure, Host, Markup};
-use std::collections::{BTreeMap, BTreeSet};
+use service_host::html::{
+    Listing, Tone, badge, copyable, empty_state, format_age, live_region, render_table,
+};
+use service_host::{ConsolePageRequest, Failure, Host, Markup, PageNotFound};
 use std::sync::Arc;
-use std::time::Duration;
+
+const HEARTBEATS_PATH: &str = "/members";
+const GOSSIP_PATH: &str = "/members/gossip";
 
 pub(crate) async fn render_members_page(
     host: Host,
-    ear: Arc<MembershipServiceState>,
+    request: ConsolePageRequest,
+    state: Arc<MembershipServiceState>,
 ) -> Result<Markup, Failure> {
-    let beats: BTreeMap<_, _> = list_members(&host.space()).await?.into_iter().collect();
-    let gossip = gossip_members(&ear);
-    let names: BTreeSet<&String> = beats.keys().chain(gossip.keys()).collect();
-    let standing = |name: &String| match gossip.get(name) {
-        None => "",
-        Some((_, GossipPeerState::Alive)) => "alive",
-        Some((_, GossipPeerState::Suspected)) => "suspected",
-        Some((_, GossipPeerState::Gone)) => "gone",
+    let path = match request.path.as_str() {
+        "" => HEARTBEATS_PATH,
+        "gossip" => GOSSIP_PATH,
+        other => return Err(Box::new(PageNotFound::new(format!("page {other} does not exist")))),
+    };
+    let listing = Listing::new(path, &request);
+    let content = match path {
+        GOSSIP_PATH => render_gossip(&listing, gossip_members(&state)),
+        _ => render_heartbeats(&host, &listing).await?,
     };
     Ok(html! {
-        @if names.is_empty() {
-            p.soft { "No heartbeats have arrived." code { r#"echo '{"id":"me"}' > /dev/udp/127.0.0.1/7400"# } " is enough." }
-        } @else {
-            (render_table("Who is alive", &["name", "alive for", "received", "lost", "jitter", "by gossip"], html! {
-                @for name in names {
-                    tr {
-                        td { (name) }
-                        @if let Some(noted) = beats.get(name) {
-                            td { (format!("{:?}", Duration::from_secs(noted.heard.for_ms / 1_000))) }
-                            td { (noted.heard.received) }
-                            td { (noted.heard.lost) }
-                            td { (format!("{:.1} ms", noted.heard.jitter_ms)) }
-                        } @else {
-                            td colspan="4" {}
-                        }
-                        td { (standing(name)) }
-                    }
-                }
-            }))
-            p.soft { "A member is removed when its heartbeats stop. The gossip state is this node's view, and only a hint." }
+        nav.tabs aria-label="Members" {
+            @for (title, url) in [("Heartbeats", HEARTBEATS_PATH), ("Gossip", GOSSIP_PATH)] {
+                a href=(url) aria-current=[(url == path).then_some("page")] { (title) }
+            }
         }
+        div.toolbar { (listing.filter_form("Filter members")) }
+        (live_region("members", content))
     })
+}
+
+async fn render_heartbeats(host: &Host, listing: &Listing<'_>) -> Result<Markup, Failure> {
+    let members = list_members(&host.space()).await?;
+    if members.is_empty() {
+        let address = advertised_address(host).await?;
+        return Ok(empty_state(
+            "A program is a member while it sends UDP heartbeats to any node. Send one from bash:",
+            copyable(&format!(
+                r#"echo '{{"id":"me","seq":1}}' >/dev/udp/{}/{}"#,
+                address.ip(),
+                address.port()
+            )),
+        ));
+    }
+    let (members, pager) = listing.select(members, |(name, _)| name);
+    Ok(html! {
+        (render_table("Members", &["member", "state", "uptime", "heartbeats", "lost", "jitter", "received by"], html! {
+            @for (name, HeartbeatMemberRecord { node, heard }) in &members {
+                tr data-name=(name) {
+                    td { (name) }
+                    td { (badge(Tone::Good, "alive")) }
+                    td { (format_age(heard.for_ms)) }
+                    td.number { (heard.received) }
+                    td.number { (heard.lost) }
+                    td.number { (format!("{:.1} ms", heard.jitter_ms)) }
+                    td { "n" (node) }
+                }
+            }
+        }))
+        (pager)
+        p.small.soft.below { "The cluster removes a member when its heartbeats stop." }
+    })
+}
+
+fn render_gossip(listing: &Listing<'_>, peers: Members) -> Markup {
+    if peers.is_empty() {
+        return empty_state(
+            "Nodes probe each other by gossip. This node has no peer yet; enable the service on another node:",
+            copyable("services.members.enabled = true"),
+        );
+    }
+    let mut peers = Vec::from_iter(peers);
+    peers.sort_by_key(|(_, (_, state))| *state == GossipPeerState::Alive);
+    let (peers, pager) = listing.select(peers, |(name, _)| name);
+    html! {
+        (render_table("Gossip peers", &["peer", "state", "address"], html! {
+            @for (name, (address, state)) in &peers {
+                tr data-name=(name) { td { (name) } td { (peer_badge(*state)) } td { (address) } }
+            }
+        }))
+        (pager)
+        p.small.soft.below { "This is one node's view, and only a hint: gossip removes no member." }
+    }
+}
+
+fn peer_badge(state: GossipPeerState) -> Markup {
+    match state {
+        GossipPeerState::Alive => badge(Tone::Good, "alive"),
+        GossipPeerState::Suspected => badge(Tone::Warning, "suspected"),
+        GossipPeerState::Gone => badge(Tone::Critical, "gone"),
+    }
 }
