@@ -26,6 +26,7 @@ pub(crate) const EXIT_CODES: &str = "Exit codes:
   0  done
   1  refused or failed, without effect
   2  the command line is wrong, or contains an invalid value
+  3  `show` or `delete`: the resource does not exist
   5  the change may or may not have happened: look at `flotilla shard map` before trying again";
 
 /// Extra wait beyond the node's own timeout, since its response has the outcome.
@@ -93,32 +94,38 @@ pub(crate) struct AdminRequest {
     query: String,
     /// Whether the route takes the parameter `timeout`.
     sends_timeout: bool,
+    /// Whether 404 becomes [`Failure::Missing`].
+    reports_missing: bool,
     body: Option<Value>,
 }
 
 impl AdminRequest {
     pub(crate) fn new_get(path: impl Into<String>) -> Self {
-        Self { method: Method::GET, path: path.into(), query: String::new(), sends_timeout: true, body: None }
+        Self {
+            method: Method::GET,
+            path: path.into(),
+            query: String::new(),
+            sends_timeout: true,
+            reports_missing: false,
+            body: None,
+        }
     }
 
     pub(crate) fn new_post(path: impl Into<String>, body: impl Into<Option<Value>>) -> Self {
-        Self {
-            method: Method::POST,
-            path: path.into(),
-            query: String::new(),
-            sends_timeout: true,
-            body: body.into(),
-        }
+        Self { method: Method::POST, body: body.into(), ..Self::new_get(path) }
     }
 
     pub(crate) fn put(path: impl Into<String>, body: Value) -> Self {
-        Self {
-            method: Method::PUT,
-            path: path.into(),
-            query: String::new(),
-            sends_timeout: true,
-            body: Some(body),
-        }
+        Self { method: Method::PUT, body: Some(body), ..Self::new_get(path) }
+    }
+
+    pub(crate) fn delete(path: impl Into<String>) -> Self {
+        Self { method: Method::DELETE, ..Self::new_get(path) }
+    }
+
+    /// Fails with [`Failure::Missing`] if the resource does not exist.
+    pub(crate) fn reporting_missing(self) -> Self {
+        Self { reports_missing: true, ..self }
     }
 
     /// For a route that takes no parameters.
@@ -129,16 +136,6 @@ impl AdminRequest {
     /// Adds a query parameter.
     pub(crate) fn with_param(self, name: &str, value: impl Display) -> Self {
         Self { query: format!("{}&{name}={value}", self.query), ..self }
-    }
-
-    pub(crate) fn delete(path: impl Into<String>) -> Self {
-        Self {
-            method: Method::DELETE,
-            path: path.into(),
-            query: String::new(),
-            sends_timeout: true,
-            body: None,
-        }
     }
 }
 
@@ -158,6 +155,11 @@ pub(crate) async fn get_from_any_node<T: DeserializeOwned>(
     asking: AdminRequest,
 ) -> Result<T, Failure> {
     parse_json_response(&asking, &send_admin_request(args, &asking).await?)
+}
+
+/// The controller's map, as the first reachable node knows it.
+pub(crate) async fn fetch_map(args: &AdminConnectionArgs) -> Result<ControllerMapJson, Failure> {
+    get_from_any_node(args, AdminRequest::new_get("/v1/cluster/map")).await
 }
 
 /// As [`get_from_any_node`]; `None` if the node runs an earlier release, which lacks the route.
@@ -241,8 +243,7 @@ pub(crate) async fn wait_for_map_or(
     let until = Instant::now() + time_max;
     loop {
         let check = async {
-            let map: ControllerMapJson =
-                get_from_any_node(args, AdminRequest::new_get("/v1/cluster/map")).await?;
+            let map = fetch_map(args).await?;
             let why = match missing(&map) {
                 None if !has_later_map(args, map.shard_map.epoch).await? => return Ok(map),
                 None => "the node is behind the controller's map".to_owned(),
@@ -406,6 +407,13 @@ async fn read_response(
             Failure::Failed(format!(
                 "{node} runs an earlier build: upgrade it, or name an upgraded node in --nodes"
             ))
+        }
+        Some("none")
+            if asking.reports_missing
+                && status == StatusCode::NOT_FOUND
+                && problem["code"] != UNKNOWN_PATH =>
+        {
+            Failure::Missing(detail)
         }
         Some("none") => Failure::Failed(detail),
         _ => unknown_outcome_failure(asking, format!("answered {status}: {detail}")),

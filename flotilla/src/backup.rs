@@ -118,12 +118,20 @@ Exit codes:
   3  the backup restores, but lacks the shards, or chunks of the items, that are named
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
-/// Back up a running cluster.
+/// Back up a running cluster; `flotilla backup FOLDER` is short for `flotilla backup create FOLDER`.
 #[derive(Debug, Args)]
 #[command(after_help = HELP, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-// `check` and `list` read only files.
+// `check`, `list` and `show` read only files.
 #[command(mut_arg("nodes", |nodes| nodes.global(false)))]
-pub(crate) struct BackupArgs {
+pub(crate) struct BackupCommandArgs {
+    #[command(flatten)]
+    create: BackupArgs,
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+}
+
+#[derive(Debug, Args)]
+struct BackupArgs {
     /// The folder to create, or s3://BUCKET/PATH
     #[arg(required = true)]
     folder: Option<PathBuf>,
@@ -156,13 +164,25 @@ pub(crate) struct BackupArgs {
     /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
-    #[command(subcommand)]
-    command: Option<BackupCommand>,
 }
 
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
+    /// Back up a running cluster
+    #[command(after_help = HELP)]
+    #[command(after_long_help = "Examples:
+  flotilla backup create backups/monday
+  backup create s3://backups/flotilla --dated --since last --keep 7")]
+    Create(BackupArgs),
+    /// Show a backup's time, size and base, without verifying it
+    #[command(after_help = listing::EXIT_CODES)]
+    #[command(after_long_help = "Example:\n  flotilla backup show backups/monday")]
+    Show {
+        /// The backup's folder, or s3://BUCKET/PATH
+        folder: PathBuf,
+    },
     /// Verify a backup and those it builds on, and list damaged or missing files
+    #[command(after_long_help = "Example:\n  flotilla backup check backups/monday")]
     Check {
         /// The backup's folder, or s3://BUCKET/PATH
         folder: PathBuf,
@@ -170,6 +190,8 @@ enum BackupCommand {
         storage: StorageArgs,
     },
     /// List a folder's dated backups in the order taken, newest last
+    #[command(after_help = listing::EXIT_CODES)]
+    #[command(after_long_help = "Example:\n  flotilla backup list s3://backups/flotilla")]
     List {
         /// The folder that was given with --dated
         folder: PathBuf,
@@ -194,19 +216,20 @@ pub(crate) fn lower_priority() {
 }
 
 /// Runs the command.
-pub(crate) async fn run(args: BackupArgs) -> Result<(), Failure> {
-    match (&args.command, &args.folder) {
-        (Some(BackupCommand::Check { folder, storage }), _) => {
+pub(crate) async fn run(args: BackupCommandArgs) -> Result<(), Failure> {
+    let output = args.create.output;
+    match args.command.unwrap_or(BackupCommand::Create(args.create)) {
+        BackupCommand::Create(args) => {
+            run_backup_command(&args, args.folder.as_deref().expect("clap demands a folder")).await
+        }
+        BackupCommand::Show { folder } => listing::print_backup(&storage::resolve_address(&folder)?, output),
+        BackupCommand::Check { folder, storage } => {
             let (mut signals, folder) =
-                (ShutdownSignalReceiver::install_handlers()?, storage.resolve(folder)?.interruptible()?);
-            run_until_signal(&mut signals, check_backup(&folder, args.output), NOTHING_WRITTEN).await
+                (ShutdownSignalReceiver::install_handlers()?, storage.resolve(&folder)?.interruptible()?);
+            run_until_signal(&mut signals, check_backup(&folder, output), NOTHING_WRITTEN).await
         }
-        (Some(BackupCommand::List { folder }), _) => {
-            listing::print_backups(&storage::resolve_address(folder)?, args.output)
-        }
-        (Some(BackupCommand::Schedule(args)), _) => schedule::run_schedule_command(args).await,
-        (None, Some(folder)) => run_backup_command(&args, folder).await,
-        (None, None) => unreachable!("clap demands a folder"),
+        BackupCommand::List { folder } => listing::print_backups(&storage::resolve_address(&folder)?, output),
+        BackupCommand::Schedule(args) => schedule::run_schedule_command(&args).await,
     }
 }
 

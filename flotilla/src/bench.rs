@@ -59,12 +59,15 @@ enum BenchCommand {
     Load(bench::LoadArgs),
     /// Move a shard back and forth under load: client wait times, and the effect on other shards
     #[command(after_help = format!("{EXIT_CODES}\n  {SIGNAL_EXIT_KEYS}"))]
+    #[command(after_long_help = "Example:\n  flotilla bench move --shard-mib 64 --moves 4 --rest-seconds 10")]
     Move(bench::MoveArgs),
     /// Run many watchers on changing keys: notification latency
     #[command(after_help = format!("{EXIT_CODES}\n  {SIGNAL_EXIT_KEYS}"))]
+    #[command(after_long_help = "Example:\n  flotilla bench watch --watchers 100 --rate 50")]
     Watch(bench::WatchArgs),
     /// Measure transactions alongside puts, lease renewals and sequences
     #[command(after_help = format!("{EXIT_CODES}\n  {SIGNAL_EXIT_KEYS}"))]
+    #[command(after_long_help = "Example:\n  flotilla bench agree --callers 16 --output json")]
     Agree(bench::CoordinationArgs),
     /// Start flotilla, etcd and Redis on this machine and benchmark each in turn; ignores --nodes
     #[command(after_help = format!("{PEERS_EXAMPLES}\n\n{EXIT_CODES}\n  {SIGNAL_EXIT_SERVERS}"))]

@@ -14,8 +14,10 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::parse_duration;
+use service_cli::output::OutputFormat;
 use service_cli::terminal::print_text;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -50,6 +52,9 @@ pub(crate) struct CertArgs {
     /// Validity period of the certificates: 90d, 2160h
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse_duration)]
     lasts: Duration,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    output: OutputFormat,
 }
 
 #[derive(Clone, Debug)]
@@ -73,7 +78,7 @@ fn parse_node_cert_spec(text: &str) -> Result<NodeCertSpec, String> {
 pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
     let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make a certificate: {error}"));
     fs::create_dir_all(&args.folder).map_err(|error| Failure::on_path("write", &args.folder, error))?;
-    let authority = load_or_create_authority(&args.folder)?;
+    let authority = load_or_create_authority(&args.folder, args.output)?;
     for node in &args.nodes {
         let key = KeyPair::generate().map_err(failed)?;
         let mut params = CertificateParams::new(node.hosts.clone())
@@ -91,7 +96,7 @@ pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
         );
         write_pem(&key_path, &key.serialize_pem(), SECRET)?;
         write_pem(&path, &certificate.pem(), OPEN)?;
-        print_text(&format!("{} and {}\n", path.display(), key_path.display()))?;
+        print_written(args.output, &path, &key_path)?;
     }
     if let Some(node) = args.nodes.first() {
         print_required_owner("a node's key", Path::new(&format!("{}-key.pem", node.name)))?;
@@ -100,7 +105,10 @@ pub(crate) fn run(args: &CertArgs) -> Result<ExitCode, Failure> {
 }
 
 /// Loads the folder's authority, or creates one.
-fn load_or_create_authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, Failure> {
+fn load_or_create_authority(
+    folder: &Path,
+    output: OutputFormat,
+) -> Result<Issuer<'static, KeyPair>, Failure> {
     let failed = |error: rcgen::Error| Failure::Failed(format!("cannot make an authority: {error}"));
     let (path, key_path) = (folder.join("authority.pem"), folder.join("authority-key.pem"));
     let mut params = CertificateParams::default();
@@ -123,7 +131,7 @@ fn load_or_create_authority(folder: &Path) -> Result<Issuer<'static, KeyPair>, F
             let key = KeyPair::generate().map_err(failed)?;
             write_pem(&key_path, &key.serialize_pem(), SECRET)?;
             write_pem(&path, &params.self_signed(&key).map_err(failed)?.pem(), OPEN)?;
-            print_text(&format!("{} and {}\n", path.display(), key_path.display()))?;
+            print_written(output, &path, &key_path)?;
             key
         }
         Err(error) => return Err(Failure::on_path("read", &key_path, error)),
@@ -179,6 +187,14 @@ fn set_validity(params: &mut CertificateParams, lasts: Duration) {
     params.not_after = moment(after(SignedDuration::try_from(lasts).unwrap_or(SignedDuration::MAX)));
 }
 
+fn print_written(output: OutputFormat, certificate: &Path, key: &Path) -> Result<(), Failure> {
+    let [certificate, key] = [certificate, key].map(Path::to_string_lossy);
+    print_text(&match output {
+        OutputFormat::Text => format!("{certificate} and {key}\n"),
+        OutputFormat::Json => format!("{}\n", json!({"certificate": certificate, "key": key})),
+    })
+}
+
 fn write_pem(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let written = AtomicFile::create_replacement(path, mode).and_then(|file| file.append_and_commit(text));
     written.map_err(|error| Failure::on_path("write", path, error))
@@ -194,13 +210,15 @@ mod tests {
         let folders = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
         let [own, other] = folders.each_ref().map(|folder| folder.path());
         for folder in [own, other, own] {
-            load_or_create_authority(folder).expect("an authority");
+            load_or_create_authority(folder, OutputFormat::Text).expect("an authority");
         }
         let both = [other, own].map(|folder| fs::read_to_string(folder.join("authority.pem")).expect("read"));
         fs::write(own.join("authority.pem"), both.concat()).expect("written");
-        load_or_create_authority(own).expect("one of two");
+        load_or_create_authority(own, OutputFormat::Text).expect("one of two");
         fs::copy(other.join("authority.pem"), own.join("authority.pem")).expect("copied");
-        let Err(refused) = load_or_create_authority(own) else { panic!("it is another's") };
+        let Err(refused) = load_or_create_authority(own, OutputFormat::Text) else {
+            panic!("it is another's")
+        };
         let refused = refused.to_string();
         assert!(refused.contains("does not belong"), "{refused}");
     }

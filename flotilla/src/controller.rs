@@ -33,6 +33,7 @@ pub(crate) struct ControllerArgs {
 #[derive(Debug, clap::Subcommand)]
 enum ControllerSubcommand {
     /// Replace a controller that has lost its quorum for good, from what the groups know; shows the plan first
+    #[command(after_long_help = "Example:\n  flotilla controller rebuild --nodes 10.0.0.3:7101")]
     Rebuild {
         /// Do not ask for confirmation
         #[arg(long)]

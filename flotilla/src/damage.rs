@@ -31,11 +31,13 @@ pub(crate) enum DamageCommand {
         visible_alias = "ls",
         after_help = "Exit codes:\n  0  nothing is damaged\n  1  something is, or the request failed\n  2  the command line is wrong"
     )]
+    #[command(after_long_help = "Example:\n  flotilla damage list --kind files")]
     List(DamageFilter),
     /// Delete damaged data for good, so that the rest works again
     ///
     /// A file is deleted whole, a topic loses the listed offsets, and logs and metrics lose one segment. Nothing is deleted while a
     /// node that may have a copy does not answer.
+    #[command(after_long_help = "Example:\n  flotilla damage give-up --kind logs")]
     GiveUp {
         #[command(flatten)]
         filter: DamageFilter,

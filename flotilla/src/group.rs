@@ -1,12 +1,16 @@
 //! `flotilla group …`: manages the groups that serve the shards.
 
-use crate::admin::{self, AdminCommandArgs, AdminRequest};
+use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
 use crate::give_up::{self, GiveUpArgs};
 use clap::Subcommand;
-use kvserver::service::{LeaderTransferResultJson, LeaderZoneJson, MapChangeResponseJson};
-use serde_json::json;
+use kvserver::service::{
+    ControllerMapJson, GroupJson, LeaderTransferResultJson, LeaderZoneJson, MapChangeResponseJson,
+};
+use proto::{ShardId, ShardSet};
+use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::arguments::{parse_group, parse_node};
+use service_cli::terminal::format_table;
 
 const LEAD_EXIT_CODES: &str = "Exit codes:
   0  the node leads
@@ -17,8 +21,18 @@ const LEAD_EXIT_CODES: &str = "Exit codes:
 /// The subcommand.
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
+    /// List the groups with their leaders, members and numbers of shards; g0 is the controller
+    ///
+    /// This is the controller's map. `flotilla status` asks the replicas themselves whether they serve.
+    #[command(after_long_help = "Example:\n  flotilla group list")]
+    List,
+    /// Show a group's leader, members and shards
+    #[command(after_long_help = "Example:\n  flotilla group show g1")]
+    Show(GroupArg),
     /// Add groups, which then take over their share of the shards
-    Add {
+    #[command(visible_alias = "add")]
+    #[command(after_long_help = "Example:\n  flotilla group create --count 2")]
+    Create {
         /// Number of groups to add [default: 1]
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         count: Option<u32>,
@@ -30,6 +44,7 @@ pub(crate) enum GroupCommand {
         weight: u32,
     },
     /// Change a group's relative share of the shards
+    #[command(after_long_help = "Example:\n  flotilla group weight g2 3")]
     Weight {
         /// The group, as g2 or 2
         #[arg(value_parser = parse_group)]
@@ -43,6 +58,7 @@ pub(crate) enum GroupCommand {
     /// Balancing leaves the group there until its next election. Naming the node that the map prefers returns the group to
     /// balancing.
     #[command(after_help = LEAD_EXIT_CODES)]
+    #[command(after_long_help = "Example:\n  flotilla group lead g1 n2")]
     Lead {
         /// The group, as g2 or 2; g0 is the controller
         #[arg(value_parser = parse_group)]
@@ -54,6 +70,9 @@ pub(crate) enum GroupCommand {
     /// Make the leaders of data groups prefer a zone
     ///
     /// A group without a healthy voter in that zone is led from elsewhere. Without a preference, leaders stay near their quorum.
+    #[command(after_long_help = "Examples:
+  flotilla group prefer-zone eu-west-1a
+  flotilla group prefer-zone --none")]
     PreferZone {
         /// The setting `zone` of at least one node
         #[arg(required_unless_present = "none")]
@@ -66,8 +85,10 @@ pub(crate) enum GroupCommand {
     ///
     /// It first shows what will be lost, and refuses a group that has a quorum. Make sure that the group's lost nodes do not run.
     /// Its shards serve again when they are complete. If the command is interrupted, run it again.
+    #[command(after_long_help = "Example:\n  flotilla group give-up g2 --from backups/monday")]
     GiveUp(GiveUpArgs),
     /// Delete the replicas that nodes have kept of a group that is given up
+    #[command(after_long_help = "Example:\n  flotilla group forget g2")]
     Forget {
         /// The group, as g2 or 2
         #[arg(value_parser = parse_group)]
@@ -76,19 +97,28 @@ pub(crate) enum GroupCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// Move all shards off a group, then remove it
-    Remove {
-        /// The group, as g2 or 2
-        #[arg(value_parser = parse_group)]
-        group: u64,
-    },
+    /// Move all shards off a group, then delete it
+    #[command(after_long_help = "Example:\n  flotilla group delete g2")]
+    Delete(GroupArg),
+    /// As `delete`, but exits with 1 if the group does not exist
+    #[command(hide = true)]
+    Remove(GroupArg),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct GroupArg {
+    /// The group, as g2 or 2
+    #[arg(value_parser = parse_group)]
+    group: u64,
 }
 
 /// Runs the command.
 pub(crate) async fn run(args: AdminCommandArgs<GroupCommand>) -> Result<(), Failure> {
     let AdminCommandArgs { admin, command } = args;
     match command {
-        GroupCommand::Add { count, ids, weight } => {
+        GroupCommand::List => list_groups(&admin).await,
+        GroupCommand::Show(GroupArg { group }) => show_group(&admin, group).await,
+        GroupCommand::Create { count, ids, weight } => {
             let body = match ids {
                 Some(ids) => json!({ "ids": ids, "weight": weight }),
                 None => json!({ "count": count.unwrap_or(1), "weight": weight }),
@@ -124,16 +154,78 @@ pub(crate) async fn run(args: AdminCommandArgs<GroupCommand>) -> Result<(), Fail
         }
         GroupCommand::GiveUp(args) => give_up::run(&admin, args).await,
         GroupCommand::Forget { group, yes } => give_up::forget(&admin, group, yes).await,
-        GroupCommand::Remove { group } => {
-            let asking = AdminRequest::delete(format!("/v1/cluster/groups/{group}"));
-            admin::request_map_change(
-                &admin,
-                asking,
-                &format!("g{group} is handing over its shards and will then be removed"),
-            )
-            .await
+        GroupCommand::Delete(GroupArg { group }) => delete_group(&admin, group).await,
+        GroupCommand::Remove(GroupArg { group }) => {
+            delete_group(&admin, group).await.map_err(Failure::missing_as_failed)
         }
     }
+}
+
+/// The controller, then the data groups.
+pub(crate) fn all_groups(map: &ControllerMapJson) -> impl Iterator<Item = &GroupJson> {
+    map.controller.iter().chain(&map.groups)
+}
+
+/// A table of some of the groups of `map`.
+pub(crate) fn format_groups<'a>(
+    map: &ControllerMapJson,
+    groups: impl IntoIterator<Item = &'a GroupJson>,
+) -> String {
+    let names = |nodes: &[u64]| match nodes {
+        [] => "-".to_owned(),
+        _ => Vec::from_iter(nodes.iter().map(|node| format!("n{node}"))).join(" "),
+    };
+    let row = |group: &GroupJson| {
+        vec![
+            format!("g{}", group.id),
+            group.state.clone(),
+            names(group.leader.as_slice()),
+            names(&group.voters),
+            names(&group.learners),
+            group.weight.to_string(),
+            owned_shards(map, group.id).count().to_string(),
+        ]
+    };
+    format_table(
+        &["GROUP", "STATE", "LEADER", "VOTERS", "LEARNERS", "WEIGHT", "SHARDS"],
+        groups.into_iter().map(row),
+    )
+}
+
+async fn list_groups(admin: &AdminConnectionArgs) -> Result<(), Failure> {
+    let map = admin::fetch_map(admin).await?;
+    let groups = Vec::from_iter(all_groups(&map).map(|group| group_json(&map, group)));
+    let json = json!({"epoch": map.shard_map.epoch, "groups": groups});
+    admin::print_response(admin, &json.to_string(), || Ok(format_groups(&map, all_groups(&map))))
+}
+
+async fn show_group(admin: &AdminConnectionArgs, id: u64) -> Result<(), Failure> {
+    let map = admin::fetch_map(admin).await?;
+    let group = all_groups(&map).find(|group| group.id == id);
+    let group = group.ok_or_else(|| Failure::Missing(format!("there is no group g{id}")))?;
+    let (mut text, shards) =
+        (format_groups(&map, [group]), ShardSet::from_iter(owned_shards(&map, id).map(ShardId)));
+    if !shards.is_empty() {
+        text += &format!("\nshards: {shards}\n");
+    }
+    admin::print_response(admin, &group_json(&map, group).to_string(), || Ok(text))
+}
+
+async fn delete_group(admin: &AdminConnectionArgs, group: u64) -> Result<(), Failure> {
+    let request = AdminRequest::delete(format!("/v1/cluster/groups/{group}")).reporting_missing();
+    let done = format!("g{group} is handing over its shards and will then be removed");
+    admin::request_map_change(admin, request, &done).await
+}
+
+fn owned_shards(map: &ControllerMapJson, group: u64) -> impl Iterator<Item = u32> {
+    let runs = map.shard_map.shard_runs.iter().filter(move |(_, _, owner, _)| *owner == group);
+    runs.flat_map(|(first, last, ..)| *first..=*last)
+}
+
+fn group_json(map: &ControllerMapJson, group: &GroupJson) -> Value {
+    let mut json = json!(group);
+    json["shards"] = owned_shards(map, group.id).collect();
+    json
 }
 
 fn format_added_groups(changed: &MapChangeResponseJson) -> String {

@@ -23,6 +23,7 @@ const PAGE_RECORDS: usize = 64;
 #[command(
     after_help = "Exit codes: 0 done, 1 failed, or the key's shard is not there, 2 wrong command line, 3 no such key."
 )]
+#[command(after_long_help = "Example:\n  flotilla inspect /var/lib/flotilla")]
 pub(crate) struct InspectArgs {
     /// The node's data directory
     directory: PathBuf,
@@ -38,12 +39,16 @@ pub(crate) struct InspectArgs {
 #[derive(Debug, clap::Subcommand)]
 enum InspectCommand {
     /// Print a key's value
+    #[command(visible_alias = "show")]
+    #[command(after_long_help = "Example:\n  inspect /var/lib/flotilla get greeting")]
     Get {
         /// The key
         key: OsString,
     },
     /// List keys in order, with their values
-    Scan {
+    #[command(visible_alias = "scan")]
+    #[command(after_long_help = "Example:\n  inspect /var/lib/flotilla list --prefix users/ --keys-only")]
+    List {
         /// Only keys that begin with this
         #[arg(long)]
         prefix: Option<OsString>,
@@ -68,7 +73,7 @@ pub(crate) async fn run(args: InspectArgs, temporary: PathBuf) -> Result<(), Fai
             id.ok_or_else(|| Failure::Failed(format!("the directory knows no space of this name: {space}")))?;
         match command {
             InspectCommand::Get { key } => print_value(&cluster, id, key.as_encoded_bytes(), output).await,
-            InspectCommand::Scan { prefix, keys_only } => {
+            InspectCommand::List { prefix, keys_only } => {
                 print_keys(&cluster, id, prefix.unwrap_or_default().as_encoded_bytes(), keys_only, output)
                     .await
             }

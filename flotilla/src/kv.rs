@@ -24,12 +24,12 @@ use std::time::Duration;
 
 const EXIT_CODES: &str = "Exit codes:
   0  done
-  1  failed, without effect (or, for import, export and del --prefix, incomplete)
+  1  failed, without effect (or, for import, export and delete --prefix, incomplete)
   2  the command line is wrong
   3  the key does not exist
   4  the key is at another version, or the conditions of the transaction did not hold
   5  a write may or may not have happened: read before trying again
-  6  scan or export with --allow-partial has left out shards
+  6  list or export with --allow-partial has left out shards
   129, 130, 143  SIGHUP, Ctrl-C or SIGTERM ended it";
 
 /// Read and write keys.
@@ -55,6 +55,10 @@ pub(crate) struct KvArgs {
 #[derive(Debug, Subcommand)]
 enum KvCommand {
     /// Print the value of a key
+    #[command(visible_alias = "show")]
+    #[command(after_long_help = "Examples:
+  flotilla kv get greeting
+  flotilla kv get invoice --space billing --output json")]
     Get {
         /// The key
         #[arg(value_parser = key_parser())]
@@ -65,6 +69,9 @@ enum KvCommand {
         token: Option<String>,
     },
     /// Set a key's value
+    #[command(after_long_help = "Examples:
+  flotilla kv put greeting hello
+  flotilla kv put session/7 --file session.json --ttl 30m")]
     Put {
         /// The key
         #[arg(value_parser = key_parser())]
@@ -74,7 +81,17 @@ enum KvCommand {
         #[command(flatten)]
         stay: single::ExpiryArgs,
     },
+    /// Set a key only if it does not exist; otherwise exit with 4
+    #[command(after_long_help = "Example:\n  flotilla kv create owner alice")]
+    Create {
+        /// The key
+        #[arg(value_parser = key_parser())]
+        key: OsString,
+        #[command(flatten)]
+        value: single::ValueSourceArgs,
+    },
     /// Write a value under a prefix and its next sequence number, such as jobs/0000000042, and print the key
+    #[command(after_long_help = "Example:\n  flotilla kv next jobs/ resize")]
     Next {
         /// The key prefix, such as jobs/
         #[arg(value_parser = key_parser())]
@@ -83,6 +100,7 @@ enum KvCommand {
         value: single::ValueSourceArgs,
     },
     /// Append to a value; a missing key counts as empty
+    #[command(after_long_help = "Example:\n  flotilla kv append basket ',apple'")]
     Append {
         /// The key
         #[arg(value_parser = key_parser())]
@@ -91,6 +109,7 @@ enum KvCommand {
         value: single::ValueSourceArgs,
     },
     /// Set a key only if it has a given version (compare and set)
+    #[command(after_long_help = "Example:\n  flotilla kv cas greeting --version 1 hi")]
     Cas {
         /// The key
         #[arg(value_parser = key_parser())]
@@ -103,9 +122,12 @@ enum KvCommand {
     },
     /// Delete a key, or all keys with a prefix
     #[command(after_help = delete::HELP)]
-    Del(delete::DeleteArgs),
+    #[command(visible_alias = "del")]
+    Delete(delete::DeleteArgs),
     /// List keys and values in byte order: key, tab, value
-    Scan {
+    #[command(visible_alias = "scan")]
+    #[command(after_long_help = "Example:\n  flotilla kv list --prefix users/ --keys-only --limit 20")]
+    List {
         /// Only keys with this prefix
         #[arg(long, default_value = "")]
         prefix: OsString,
@@ -123,15 +145,18 @@ enum KvCommand {
     },
     /// Run a transaction
     #[command(long_about = transaction::ABOUT)]
+    #[command(after_long_help = "Example:\n  flotilla kv txn --file transfer.json")]
     Txn(single::ValueSourceArgs),
     /// Grant leases, and keep them alive
-    #[command(subcommand)]
+    #[command(subcommand, after_help = crate::help::STANDARD_EXIT_CODES)]
     Lease(lease::LeaseCommand),
     /// Print changes as they happen
     #[command(long_about = watch::ABOUT)]
+    #[command(after_long_help = "Example:\n  flotilla kv watch --prefix users/")]
     Watch(watch::KvWatchArgs),
     /// Show who last changed a key, and when
     #[command(long_about = who::ABOUT)]
+    #[command(after_long_help = "Example:\n  flotilla kv who invoice --space billing")]
     Who {
         /// The key
         #[arg(value_parser = key_parser())]
@@ -139,9 +164,11 @@ enum KvCommand {
     },
     /// Import keys and values from a file
     #[command(long_about = import::ABOUT)]
+    #[command(after_long_help = "Example:\n  flotilla kv import users.csv --header")]
     Import(import::ImportArgs),
     /// Export keys and values to a file
     #[command(long_about = export::ABOUT)]
+    #[command(after_long_help = "Example:\n  flotilla kv export users.jsonl --prefix users/")]
     Export(export::ExportArgs),
 }
 
@@ -156,7 +183,7 @@ fn key_parser() -> impl TypedValueParser<Value = OsString> {
 /// Runs the command.
 pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
     let KvArgs { nodes, output, timeout, space, command } = args;
-    if let KvCommand::Del(args) = &command {
+    if let KvCommand::Delete(args) = &command {
         args.check_can_confirm()?;
     }
     let client = nodes.connect_with_timeout(timeout).await?.space(&space);
@@ -168,19 +195,24 @@ pub(crate) async fn run(args: KvArgs) -> Result<(), Failure> {
         KvCommand::Put { key, value, stay } => {
             single::put(&client, output, &argument_bytes(key), (value, stay)).await
         }
+        KvCommand::Create { key, value } => {
+            single::create(&client, output, &argument_bytes(key), value).await
+        }
         KvCommand::Next { prefix, value } => {
             single::put_next(&client, output, &argument_bytes(prefix), value).await
         }
         KvCommand::Txn(text) => transaction::run(&client, output, (&space, text)).await,
-        KvCommand::Lease(command) => lease::run_lease_command(&client, output, command).await,
+        KvCommand::Lease(command) => {
+            lease::run_lease_command(&client, (&nodes, timeout), output, command).await
+        }
         KvCommand::Append { key, value } => {
             single::append_to_key(&client, output, &argument_bytes(key), value).await
         }
         KvCommand::Cas { key, version, value } => {
             single::compare_and_set(&client, output, &argument_bytes(key), version, value).await
         }
-        KvCommand::Del(args) => delete::run(&client, output, args).await,
-        KvCommand::Scan { prefix, start, limit, keys_only, partial } => {
+        KvCommand::Delete(args) => delete::run(&client, output, args).await,
+        KvCommand::List { prefix, start, limit, keys_only, partial } => {
             let range = client::Range {
                 start: argument_bytes(start).into(),
                 ..client::Range::prefix(argument_bytes(prefix))

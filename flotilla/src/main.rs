@@ -86,9 +86,9 @@ fn all_commands() -> Vec<CliCommand> {
         CliCommand::new_standalone("server", Cluster, "Run one node", run_server),
         CliCommand::new("ready", Cluster, "Wait until nodes are ready", ready::run),
         CliCommand::new("top", Cluster, "Watch requests and latencies live", top::run),
-        CliCommand::new("node", Cluster, "List, drain and remove nodes", node_command::run),
+        CliCommand::new("node", Cluster, "List, drain and delete nodes", node_command::run),
         CliCommand::new("replicas", Cluster, "Show and set the number of replicas", replicas::run),
-        CliCommand::new("group", Cluster, "Add and remove Raft groups", group::run),
+        CliCommand::new("group", Cluster, "List, create and delete Raft groups", group::run),
         CliCommand::new("shard", Cluster, "Show and move shards", shard::run_shard_command),
         CliCommand::new("controller", Cluster, "Rebuild a lost controller", controller::run),
         CliCommand::new("setting", Cluster, "Show and set the cluster's retention", setting::run),
@@ -101,7 +101,7 @@ fn all_commands() -> Vec<CliCommand> {
         CliCommand::new("rate-limit", Cluster, "Limit the rates of spaces and tokens", rate_limit::run),
         CliCommand::new("audit", Cluster, "Show what admins did", token::run_audit),
         CliCommand::new("kv", Keys, "Read and write keys", kv::run),
-        CliCommand::new("space", Keys, "Create, limit and remove key spaces", space::run),
+        CliCommand::new("space", Keys, "Create, limit and delete key spaces", space::run),
         CliCommand::new_standalone("backup", Keys, "Back up a running cluster", |args, invocation| {
             init_client_process(&invocation)?;
             backup::lower_priority();

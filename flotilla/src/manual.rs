@@ -10,7 +10,9 @@ use std::path::PathBuf;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   flotilla completions bash > /usr/share/bash-completion/completions/flotilla
-  source <(flotilla completions bash)             in this shell alone")]
+  source <(flotilla completions bash)             in this shell alone
+
+Exit codes: 0 done, 2 wrong command line.")]
 pub(crate) struct CompletionsArgs {
     /// The shell.
     #[arg(value_enum)]
@@ -21,7 +23,9 @@ pub(crate) struct CompletionsArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   mkdir -p ~/.local/share/man/man1 && flotilla man ~/.local/share/man/man1
-  man flotilla-kv-put")]
+  man flotilla-kv-put
+
+Exit codes: 0 done, 1 a file cannot be written, 2 wrong command line.")]
 pub(crate) struct ManArgs {
     /// The output directory, which must exist.
     #[arg(value_name = "DIR")]

@@ -1,9 +1,10 @@
-//! `flotilla node …`: lists, drains and removes nodes.
+//! `flotilla node …`: lists, shows, drains and deletes nodes.
 
-use crate::admin::{self, AdminCommandArgs, AdminRequest};
+use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
 use crate::drain;
+use crate::group::{all_groups, format_groups};
 use clap::Subcommand;
-use kvserver::service::ControllerMapJson;
+use kvserver::service::{ControllerMapJson, GroupJson, NodeJson};
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_duration, parse_node, parse_wait, to_millis};
@@ -15,8 +16,17 @@ use std::time::Duration;
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// List the nodes with their addresses and states
+    #[command(after_long_help = "Example:\n  flotilla node list")]
     List,
+    /// Show a node's addresses and state, and the groups that have a replica on it
+    #[command(after_long_help = "Example:\n  flotilla node show n2")]
+    Show {
+        /// The node, as n2 or 2
+        #[arg(value_parser = parse_node)]
+        node: u64,
+    },
     /// Move all replicas, and the chunks of files, off a node
+    #[command(after_long_help = "Example:\n  flotilla node drain n3 --wait")]
     Drain {
         /// The node, as n2 or 2
         #[arg(value_parser = parse_node)]
@@ -29,26 +39,35 @@ pub(crate) enum NodeCommand {
         time_max: Duration,
     },
     /// Cancel a drain
+    #[command(after_long_help = "Example:\n  flotilla node undrain n3")]
     Undrain {
         /// The node, as n2 or 2
         #[arg(value_parser = parse_node)]
         node: u64,
     },
     /// Remove a node that holds no replica
-    Remove {
-        /// The node, as n2 or 2
-        #[arg(value_parser = parse_node)]
-        node: u64,
-        /// Remove it even if files still depend on it. A file is lost if only this node has one of its chunks
-        #[arg(long)]
-        discard_chunks: bool,
-    },
+    #[command(after_long_help = "Example:\n  flotilla node delete n3")]
+    Delete(DeleteNodeArgs),
+    /// As `delete`, but exits with 1 if the node does not exist
+    #[command(hide = true)]
+    Remove(DeleteNodeArgs),
     /// Set how long a node may be silent before it counts as dead and its replicas are rebuilt elsewhere
+    #[command(after_long_help = "Example:\n  flotilla node dead-after 10m")]
     DeadAfter {
         /// The timeout: 30s (or 30), 10m; at least 5s
         #[arg(value_parser = parse_dead_after)]
         time: Duration,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteNodeArgs {
+    /// The node, as n2 or 2
+    #[arg(value_parser = parse_node)]
+    node: u64,
+    /// Remove it even if files still depend on it. A file is lost if only this node has one of its chunks
+    #[arg(long)]
+    discard_chunks: bool,
 }
 
 fn parse_dead_after(text: &str) -> Result<Duration, String> {
@@ -72,6 +91,7 @@ pub(crate) async fn run(args: AdminCommandArgs<NodeCommand>) -> Result<(), Failu
             )
             .await;
         }
+        NodeCommand::Show { node } => return show_node(&admin, node).await,
         NodeCommand::Drain { node, wait, time_max } => {
             return drain::run(&admin, node, wait.then_some(time_max)).await;
         }
@@ -79,10 +99,9 @@ pub(crate) async fn run(args: AdminCommandArgs<NodeCommand>) -> Result<(), Failu
             let asking = AdminRequest::new_post(format!("/v1/cluster/nodes/{node}/undrain"), None);
             (asking, format!("n{node} keeps its replicas"))
         }
-        NodeCommand::Remove { node, discard_chunks } => {
-            let asking = AdminRequest::delete(format!("/v1/cluster/nodes/{node}"));
-            let asking = if discard_chunks { asking.with_param("discard-chunks", true) } else { asking };
-            (asking, format!("n{node} is forgotten"))
+        NodeCommand::Delete(args) => return delete_node(&admin, args).await,
+        NodeCommand::Remove(args) => {
+            return delete_node(&admin, args).await.map_err(Failure::missing_as_failed);
         }
         NodeCommand::DeadAfter { time } => {
             let ms = to_millis(time);
@@ -93,18 +112,41 @@ pub(crate) async fn run(args: AdminCommandArgs<NodeCommand>) -> Result<(), Failu
     admin::request_map_change(&admin, asking, &done).await
 }
 
+async fn show_node(admin: &AdminConnectionArgs, id: u64) -> Result<(), Failure> {
+    let map = admin::fetch_map(admin).await?;
+    let node = map.nodes.iter().find(|node| node.id == id);
+    let node = node.ok_or_else(|| Failure::Missing(format!("there is no node n{id}")))?;
+    let has_replica = |group: &&GroupJson| group.voters.contains(&id) || group.learners.contains(&id);
+    let groups = Vec::from_iter(all_groups(&map).filter(has_replica));
+    let mut json = json!(node);
+    json["groups"] = json!(groups);
+    let text = format!("{}\n{}", format_nodes(std::slice::from_ref(node)), format_groups(&map, groups));
+    admin::print_response(admin, &json.to_string(), || Ok(text))
+}
+
+async fn delete_node(admin: &AdminConnectionArgs, args: DeleteNodeArgs) -> Result<(), Failure> {
+    let DeleteNodeArgs { node, discard_chunks } = args;
+    let request = AdminRequest::delete(format!("/v1/cluster/nodes/{node}")).reporting_missing();
+    let request = if discard_chunks { request.with_param("discard-chunks", true) } else { request };
+    admin::request_map_change(admin, request, &format!("n{node} is forgotten")).await
+}
+
 /// Formats in milliseconds unless the time is whole seconds.
 fn format_dead_after(ms: u64) -> String {
     if ms.is_multiple_of(1_000) { format_duration_ms(ms) } else { format!("{ms}ms") }
 }
 
-fn format_node_table(map: &ControllerMapJson) -> String {
+fn format_nodes(nodes: &[NodeJson]) -> String {
     let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
-    let rows = map.nodes.iter().map(|of| {
+    let rows = nodes.iter().map(|of| {
         let (id, weight) = (format!("n{}", of.id), of.weight.to_string());
         vec![id, of.state.clone(), or_dash(&of.http), or_dash(&of.peer), or_dash(&of.zone), weight]
     });
-    let nodes = format_table(&["NODE", "STATE", "ADDRESS", "PEER ADDRESS", "ZONE", "WEIGHT"], rows);
+    format_table(&["NODE", "STATE", "ADDRESS", "PEER ADDRESS", "ZONE", "WEIGHT"], rows)
+}
+
+fn format_node_table(map: &ControllerMapJson) -> String {
+    let nodes = format_nodes(&map.nodes);
     let (epoch, dead_after) = (map.shard_map.epoch, format_dead_after(map.settings.dead_after_ms));
     format!("epoch {epoch}, a node counts as dead after {dead_after} of silence\n\n{nodes}")
 }

@@ -13,23 +13,32 @@ use service_cli::{Failure, NodesFlag};
 #[derive(Debug, Subcommand)]
 pub(crate) enum RateLimitCommand {
     /// List the limits
+    #[command(after_long_help = "Example:\n  flotilla rate-limit list")]
     List,
+    /// Show the limit of a space or a token
+    #[command(after_long_help = "Example:\n  flotilla rate-limit show --token ci")]
+    Show(SubjectArgs),
     /// Limit the operations per second of a space or a token, in the whole cluster
     ///
     /// Each item of a batch counts. Requests above the limit get 429 with Retry-After. Tokens with the role admin or backup are never
-    /// limited.
-    Set {
+    /// limited. The new limit replaces an existing one.
+    #[command(visible_alias = "set")]
+    #[command(after_long_help = "Examples:
+  flotilla rate-limit create --space default 5000
+  flotilla rate-limit create --token ci 100")]
+    Create {
         #[command(flatten)]
         subject: SubjectArgs,
         /// Operations per second
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         per_second: u32,
     },
-    /// Remove a limit
-    Unset {
-        #[command(flatten)]
-        subject: SubjectArgs,
-    },
+    /// Delete a limit
+    #[command(after_long_help = "Example:\n  flotilla rate-limit delete --token ci")]
+    Delete(SubjectArgs),
+    /// As `delete`, but succeeds if there is no limit
+    #[command(hide = true)]
+    Unset(SubjectArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -56,9 +65,16 @@ pub(crate) async fn run(
 ) -> Result<(), Failure> {
     match command {
         RateLimitCommand::List => {
-            admin::request_and_print(&admin, AdminRequest::new_get(RateLimitsJson::PATH), format_limits).await
+            let text = |limits: &RateLimitsJson| format_limits(limits.by_subject());
+            admin::request_and_print(&admin, AdminRequest::new_get(RateLimitsJson::PATH), text).await
         }
-        RateLimitCommand::Set { subject, per_second } => {
+        RateLimitCommand::Show(subject) => {
+            let subject = subject.into_subject();
+            let per_second = fetch_limit(&admin, &subject).await?;
+            let json = json!({ (subject.kind()): subject.name, "per_second": per_second });
+            admin::print_response(&admin, &json.to_string(), || Ok(format_limits([(subject, per_second)])))
+        }
+        RateLimitCommand::Create { subject, per_second } => {
             let subject = subject.into_subject();
             let done = format!("{subject} is limited to {per_second} operations per second");
             admin::request_map_change(&admin, change_request(&subject, Some(per_second)), &done).await?;
@@ -67,15 +83,12 @@ pub(crate) async fn run(
             }
             Ok(())
         }
-        RateLimitCommand::Unset { subject } => {
+        RateLimitCommand::Delete(subject) => {
             let subject = subject.into_subject();
-            admin::request_map_change(
-                &admin,
-                change_request(&subject, None),
-                &format!("{subject} has no rate limit"),
-            )
-            .await
+            fetch_limit(&admin.without_expect_flag(), &subject).await?;
+            delete_limit(&admin, &subject).await
         }
+        RateLimitCommand::Unset(subject) => delete_limit(&admin, &subject.into_subject()).await,
     }
 }
 
@@ -92,11 +105,25 @@ pub(crate) fn change_request(subject: &RateLimitSubject, per_second: Option<u32>
     )
 }
 
-fn format_limits(limits: &RateLimitsJson) -> String {
+async fn fetch_limit(admin: &AdminConnectionArgs, subject: &RateLimitSubject) -> Result<u32, Failure> {
+    let limits: RateLimitsJson =
+        admin::get_from_any_node(admin, AdminRequest::new_get(RateLimitsJson::PATH)).await?;
+    limits
+        .by_subject()
+        .remove(subject)
+        .ok_or_else(|| Failure::Missing(format!("{subject} has no rate limit")))
+}
+
+async fn delete_limit(admin: &AdminConnectionArgs, subject: &RateLimitSubject) -> Result<(), Failure> {
+    let done = format!("{subject} has no rate limit");
+    admin::request_map_change(admin, change_request(subject, None), &done).await
+}
+
+fn format_limits(limits: impl IntoIterator<Item = (RateLimitSubject, u32)>) -> String {
     let row = |(subject, rate): (RateLimitSubject, u32)| {
         vec![subject.kind().to_owned(), subject.name, rate.to_string()]
     };
-    format_table(&["KIND", "NAME", "OPERATIONS/S"], limits.by_subject().into_iter().map(row))
+    format_table(&["KIND", "NAME", "OPERATIONS/S"], limits.into_iter().map(row))
 }
 
 /// `None` also if the cluster does not say.

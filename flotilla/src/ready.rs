@@ -1,7 +1,9 @@
 //! `flotilla ready`: polls `/readyz` until all nodes are ready or the timeout expires, and reports the result as an exit
 //! code.
 
+use serde_json::json;
 use service_cli::arguments::parse_wait;
+use service_cli::output::OutputFormat;
 use service_cli::readyz::{http_client, probe};
 use service_cli::terminal::print_text;
 use service_cli::{Failure, NodesFlag};
@@ -29,6 +31,9 @@ pub(crate) struct ReadyArgs {
     /// How long to wait: 500ms, 2s (or 2), 10m
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_wait)]
     timeout: Duration,
+    /// Output format
+    #[arg(long, value_enum, default_value_t)]
+    output: OutputFormat,
 }
 
 /// Runs the command.
@@ -47,7 +52,10 @@ pub(crate) async fn run(args: ReadyArgs) -> Result<ExitCode, Failure> {
     if !missing.is_empty() {
         return Err(Failure::Failed(missing.join("; ")));
     }
-    print_text(&format!("ready: {}\n", nodes.join(" ")))?;
+    print_text(&match args.output {
+        OutputFormat::Text => format!("ready: {}\n", nodes.join(" ")),
+        OutputFormat::Json => format!("{}\n", json!({ "ready": nodes })),
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -103,7 +111,11 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_starts_is_waited_for() {
         let node = node(vec![LEADERLESS, LEADERLESS, READY]).await;
-        let args = ReadyArgs { nodes: NodesFlag::from(node), timeout: Duration::from_secs(60) };
+        let args = ReadyArgs {
+            nodes: NodesFlag::from(node),
+            timeout: Duration::from_secs(60),
+            output: OutputFormat::Text,
+        };
         assert_eq!(run(args).await.expect("it is ready"), ExitCode::SUCCESS);
     }
 
@@ -111,7 +123,11 @@ mod tests {
     #[tokio::test]
     async fn every_node_counts() {
         let (well, ill) = (node(vec![READY]).await, node(vec![LEADERLESS]).await);
-        let args = ReadyArgs { nodes: NodesFlag::from(format!("{well},{ill}")), timeout: POLL_INTERVAL };
+        let args = ReadyArgs {
+            nodes: NodesFlag::from(format!("{well},{ill}")),
+            timeout: POLL_INTERVAL,
+            output: OutputFormat::Text,
+        };
         let why = run(args).await.expect_err("one is not ready").to_string();
         assert_eq!(why, format!("{ill} is not ready: g1 has no leader"));
     }

@@ -33,7 +33,11 @@ pub(crate) struct ReplicasArgs {
 
 #[derive(Debug, Subcommand)]
 enum ReplicasCommand {
+    /// Show the number, and what a change still waits for; the default
+    #[command(after_long_help = "Example:\n  flotilla replicas show")]
+    Show,
     /// Set the number for the controller, the data groups and chunks. Lowering it deletes copies
+    #[command(after_long_help = "Example:\n  flotilla replicas set 5 --wait")]
     Set {
         /// From 1 to 7. With 1 no node may fail, with 3 one, with 5 two, with 7 three
         #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(REPLICATION_FACTOR_MAX)))]
@@ -115,7 +119,7 @@ async fn wait_until_replicated(
 
 /// The map, and what does not have its number of replicas yet.
 async fn fetch_progress(admin: &AdminConnectionArgs) -> Result<(ControllerMapJson, Option<String>), Failure> {
-    let map = admin::get_from_any_node(admin, AdminRequest::new_get("/v1/cluster/map")).await?;
+    let map = admin::fetch_map(admin).await?;
     if let Some(why) = pending_groups(&map) {
         return Ok((map, Some(why)));
     }

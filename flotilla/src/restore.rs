@@ -82,6 +82,9 @@ Exit codes:
 /// Restore a backup into a cluster.
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
+#[command(after_long_help = "Examples:
+  flotilla restore backups/monday
+  flotilla restore backups/monday --space billing --as billing-monday")]
 pub(crate) struct RestoreArgs {
     /// The backup's folder, or s3://BUCKET/PATH
     folder: PathBuf,

@@ -13,8 +13,16 @@ const PATH: &str = "/v1/services/settings";
 #[derive(Debug, Subcommand)]
 pub(crate) enum SettingCommand {
     /// List the cluster-wide settings, their values and where these come from
+    #[command(after_long_help = "Example:\n  flotilla setting list")]
     List,
+    /// Show one setting's value and where it comes from
+    #[command(after_long_help = "Example:\n  flotilla setting show services.logs.retention_days")]
+    Show {
+        /// The setting, as services.logs.retention_days
+        name: String,
+    },
     /// Set a value for the whole cluster; a lower one deletes data within seconds
+    #[command(after_long_help = "Example:\n  flotilla setting set services.logs.retention_days 30")]
     Set {
         /// The setting, as services.logs.retention_days
         #[arg(value_parser = parse_name)]
@@ -23,6 +31,7 @@ pub(crate) enum SettingCommand {
         value: u64,
     },
     /// Return to the longest value that a node has; a lower one deletes data within seconds
+    #[command(after_long_help = "Example:\n  flotilla setting unset services.logs.retention_days")]
     Unset {
         /// The settings
         #[arg(required = true, value_name = "NAME", value_parser = parse_name)]
@@ -36,6 +45,14 @@ pub(crate) async fn run(args: AdminCommandArgs<SettingCommand>) -> Result<(), Fa
     match command {
         SettingCommand::List => {
             admin::request_and_print(&admin, AdminRequest::new_get(PATH), format_list).await
+        }
+        SettingCommand::Show { name } => {
+            let mut list: ClusterSettingList =
+                admin::get_from_any_node(&admin, AdminRequest::new_get(PATH)).await?;
+            list.settings.retain(|setting| setting.name == name);
+            let missing = || Failure::Missing(format!("there is no cluster-wide setting {name}"));
+            let setting = list.settings.first().ok_or_else(missing)?;
+            admin::print_response(&admin, &json!(setting).to_string(), || Ok(format_list(&list)))
         }
         SettingCommand::Set { name, value } => {
             let request = AdminRequest::put(format!("{PATH}/{name}"), json!({"value": value}));

@@ -4,8 +4,8 @@ pub(crate) mod list;
 
 use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
 use clap::{Args, Subcommand};
-use kvserver::service::{ControllerMapJson, MoveFailureJson, MovePlanJson, ShardMapJson};
-use list::{ShardOrder, format_shard_list};
+use kvserver::service::{ControllerMapJson, MoveFailureJson, MovePlanJson, ShardListJson, ShardMapJson};
+use list::{ShardOrder, format_shard_list, format_shard_loads};
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::arguments::{parse_bytes, parse_group, parse_shard, parse_wait};
@@ -17,23 +17,34 @@ use std::time::Duration;
 #[derive(Debug, Subcommand)]
 pub(crate) enum ShardCommand {
     /// Show each shard's size and request rates, and each node's share
+    #[command(after_long_help = "Example:\n  flotilla shard list --sort rate")]
     List {
         /// The order of the table; the largest or busiest shard comes first
         #[arg(long, value_enum, default_value = "id")]
         sort: ShardOrder,
     },
+    /// Show one shard's group, size and request rates
+    #[command(after_long_help = "Example:\n  flotilla shard show s7")]
+    Show {
+        /// The shard, as s7 or 7
+        #[arg(value_parser = parse_shard)]
+        shard: u32,
+    },
     /// Show which group serves each shard, and the moves in progress
+    #[command(after_long_help = "Example:\n  flotilla shard map")]
     Map {
         /// Show the assignment at this epoch
         #[arg(long, value_name = "EPOCH")]
         epoch: Option<u64>,
     },
     /// Show which shards a change of groups would move, without changing anything
+    #[command(after_long_help = "Example:\n  flotilla shard plan --add-groups 2")]
     Plan {
         #[command(flatten)]
         of: ShardPlanArgs,
     },
     /// Move a shard to another group; it stays there until the next rebalance
+    #[command(after_long_help = "Example:\n  flotilla shard move s7 --to g2")]
     Move {
         /// The shard, as s7 or 7
         #[arg(value_parser = parse_shard)]
@@ -43,30 +54,39 @@ pub(crate) enum ShardCommand {
         to: u64,
     },
     /// Cancel a shard's move, even if it has begun
+    #[command(after_long_help = "Example:\n  flotilla shard cancel s7")]
     Cancel {
         /// The shard, as s7 or 7
         #[arg(value_parser = parse_shard)]
         shard: u32,
     },
     /// Wait until no shard moves are pending and no group is leaving
+    #[command(after_long_help = "Example:\n  flotilla shard wait --for 30m")]
     Wait {
         /// How long to wait: 30s (or 30), 10m; at most 1440m
         #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = parse_wait)]
         time_max: Duration,
     },
     /// Rebalance all shards, including those moved by hand
+    #[command(after_long_help = "Example:\n  flotilla shard rebalance")]
     Rebalance,
     /// Turn the automatic balancing of bytes and requests on or off
+    #[command(after_long_help = "Example:\n  flotilla shard balancer off")]
     Balancer {
-        /// `on` also allows new groups again after `flotilla group remove`
+        /// `on` also allows new groups again after `flotilla group delete`
         #[arg(value_parser = ["on", "off"])]
         state: String,
     },
     /// Pause shard copying; a move that is about to complete still does
+    #[command(after_long_help = "Example:\n  flotilla shard pause")]
     Pause,
     /// Resume shard copying
+    #[command(after_long_help = "Example:\n  flotilla shard resume")]
     Resume,
     /// Limit how fast shards move
+    #[command(
+        after_long_help = "Example:\n  flotilla shard throttle --moves-max 2 --copy-bytes-per-second 32MiB"
+    )]
     Throttle {
         /// Maximum concurrent moves in the cluster; each group also sends at most two shards at once, and receives at most two
         #[arg(long, value_name = "COUNT")]
@@ -97,6 +117,7 @@ pub(crate) async fn run_shard_command(args: AdminCommandArgs<ShardCommand>) -> R
             let asking = AdminRequest::new_get("/v1/cluster/shards");
             admin::request_and_print(&admin, asking, |list| format_shard_list(list, sort)).await
         }
+        ShardCommand::Show { shard } => show_shard(&admin, shard).await,
         ShardCommand::Balancer { state } => {
             let asking = AdminRequest::put("/v1/cluster/shards", json!({ "balancing": state == "on" }));
             admin::request_map_change(&admin, asking, &format!("the balancer is {state}")).await
@@ -149,6 +170,14 @@ pub(crate) async fn run_shard_command(args: AdminCommandArgs<ShardCommand>) -> R
             update_move_settings(&admin, body, &done).await
         }
     }
+}
+
+async fn show_shard(admin: &AdminConnectionArgs, id: u32) -> Result<(), Failure> {
+    let list: ShardListJson =
+        admin::get_from_any_node(admin, AdminRequest::new_get("/v1/cluster/shards")).await?;
+    let shard = list.shards.iter().find(|shard| shard.id == id);
+    let shard = shard.ok_or_else(|| Failure::Missing(format!("there is no shard {id}")))?;
+    admin::print_response(admin, &json!(shard).to_string(), || Ok(format_shard_loads(&[shard])))
 }
 
 async fn update_move_settings(admin: &AdminConnectionArgs, body: Value, done: &str) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
 //! `flotilla space …`: manages named keyspaces with their own limits and permissions.
 
-use crate::admin::{self, AdminCommandArgs, AdminRequest};
+use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest};
 use crate::kv::{ask_confirmation, require_terminal};
 use clap::{Subcommand, ValueEnum};
 use kvserver::service::{AccessJson, NewSpaceJson, SpaceChangeJson, SpaceJson, SpacesJson};
@@ -13,29 +13,48 @@ use service_cli::terminal::{self, format_bytes};
 #[derive(Debug, Subcommand)]
 pub(crate) enum SpaceCommand {
     /// List the spaces and their sizes
+    #[command(after_long_help = "Example:\n  flotilla space list")]
     List,
+    /// Show a space's size, access and limits
+    #[command(after_long_help = "Example:\n  flotilla space show billing")]
+    Show {
+        /// The space's name
+        name: String,
+    },
     /// Create a space
-    Add {
+    #[command(visible_alias = "add")]
+    #[command(
+        after_long_help = "Example:\n  flotilla space create billing --keys-max 1000 --bytes-max 64MiB"
+    )]
+    Create {
         /// The name: lowercase letters, digits, dashes, dots and underscores
         name: String,
         #[command(flatten)]
         rules: SpaceRuleArgs,
     },
     /// Change a space's limits or access; omitted options stay unchanged
+    #[command(after_long_help = "Example:\n  flotilla space set billing --access read-only --keys-max none")]
     Set {
         /// The space's name
         name: String,
         #[command(flatten)]
         rules: SpaceRuleArgs,
     },
-    /// Remove a space with all its keys
-    Remove {
-        /// The space's name
-        name: String,
-        /// Skip the confirmation; required without a terminal
-        #[arg(long)]
-        yes: bool,
-    },
+    /// Delete a space with all its keys
+    #[command(after_long_help = "Example:\n  flotilla space delete billing --yes")]
+    Delete(DeleteSpaceArgs),
+    /// As `delete`, but exits with 1 if the space does not exist
+    #[command(hide = true)]
+    Remove(DeleteSpaceArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteSpaceArgs {
+    /// The space's name
+    name: String,
+    /// Skip the confirmation; required without a terminal
+    #[arg(long)]
+    yes: bool,
 }
 
 /// A space's access and limits.
@@ -120,7 +139,8 @@ pub(crate) async fn run(args: AdminCommandArgs<SpaceCommand>) -> Result<(), Fail
             })
             .await
         }
-        SpaceCommand::Add { name, rules } => {
+        SpaceCommand::Show { name } => show_space(&admin, &name).await,
+        SpaceCommand::Create { name, rules } => {
             let done = format!("{name} is there");
             admin::request_map_change(
                 &admin,
@@ -133,16 +153,26 @@ pub(crate) async fn run(args: AdminCommandArgs<SpaceCommand>) -> Result<(), Fail
             let asking = AdminRequest::put(space_path(&name)?, json!(rules.into_change()));
             admin::request_map_change(&admin, asking, &format!("{name} keeps to its new rules")).await
         }
-        SpaceCommand::Remove { name, yes } => {
-            let asking = AdminRequest::delete(space_path(&name)?);
-            if !yes {
-                require_terminal(format!("every key in {name}"))?;
-                ask_confirmation(format!("Remove the space {name} with all its keys? [y/N] ")).await?;
-            }
-            admin::request_map_change(&admin, asking, &format!("{name} is gone, its keys are being freed"))
-                .await
-        }
+        SpaceCommand::Delete(args) => delete_space(&admin, args).await,
+        SpaceCommand::Remove(args) => delete_space(&admin, args).await.map_err(Failure::missing_as_failed),
     }
+}
+
+async fn show_space(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failure> {
+    let listed: SpacesJson = admin::get_from_any_node(admin, AdminRequest::new_get("/v1/spaces")).await?;
+    let space = listed.spaces.into_iter().find(|space| space.name == name);
+    let space = space.ok_or_else(|| Failure::Missing(format!("there is no space {name}")))?;
+    admin::print_response(admin, &json!(space).to_string(), || Ok(format_spaces(&[space])))
+}
+
+async fn delete_space(admin: &AdminConnectionArgs, args: DeleteSpaceArgs) -> Result<(), Failure> {
+    let DeleteSpaceArgs { name, yes } = args;
+    let request = AdminRequest::delete(space_path(&name)?).reporting_missing();
+    if !yes {
+        require_terminal(format!("every key in {name}"))?;
+        ask_confirmation(format!("Remove the space {name} with all its keys? [y/N] ")).await?;
+    }
+    admin::request_map_change(admin, request, &format!("{name} is gone, its keys are being freed")).await
 }
 
 /// The API path of a space. Rejects invalid names, which could form another path.

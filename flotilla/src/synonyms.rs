@@ -1,6 +1,9 @@
 //! Suggests flotilla's names for commands and flags known from other programs. clap's own suggestions go by spelling and
 //! would offer `get` for `set`. These words are not aliases: using one is still an error.
+//!
+//! A tip stays within the resource that the user has named: following it must never change something else of the same name.
 
+use crate::help::VERBS;
 use crate::suggestion::closest_match;
 use clap::ArgMatches;
 use clap::builder::StyledStr;
@@ -9,13 +12,12 @@ use service_cli::{escape, terminal};
 use std::ffi::OsString;
 
 /// The parent command, the foreign words, and our equivalents.
-const COMMANDS: [(&str, &[&str], &[&str]); 61] = [
+const COMMANDS: &[(&str, &[&str], &[&str])] = &[
     ("", &["start", "up", "launch"], &["dev", "server"]),
     ("", &["serve", "daemon", "agent", "join"], &["server"]),
     ("", &["get", "read"], &["kv get"]),
     ("", &["put", "set", "write"], &["kv put"]),
-    ("", &["del", "delete", "rm"], &["kv del"]),
-    ("", &["scan", "list", "ls", "keys"], &["kv scan"]),
+    ("", &["scan", "keys"], &["kv list"]),
     ("", &["import", "load"], &["kv import"]),
     ("", &["export", "dump"], &["kv export"]),
     ("", &["snapshot", "save"], &["backup"]),
@@ -25,43 +27,38 @@ const COMMANDS: [(&str, &[&str], &[&str]); 61] = [
     ("", &["learn", "tutorial"], &["lab learn"]),
     ("", &["raft"], &["lab raft"]),
     ("lab", &["list", "ls"], &["lab"]),
-    ("", &["nodes", "member", "members"], &["node list"]),
-    ("", &["groups"], &["group"]),
+    ("", &["nodes", "member"], &["node list"]),
+    ("", &["groups"], &["group list"]),
     ("", &["shards"], &["shard map"]),
     ("", &["tokens", "auth", "acl", "login"], &["token list"]),
-    ("token", &["new", "add"], &["token create"]),
-    ("token", &["delete", "del", "rm", "remove"], &["token revoke"]),
     ("", &["config", "init"], &["server --sample-config"]),
     ("", &["version"], &["--version"]),
-    ("kv", &["set", "write", "update", "create"], &["kv put"]),
-    ("kv", &["list", "ls", "keys", "range"], &["kv scan"]),
-    ("kv", &["delete", "rm", "remove", "unset"], &["kv del"]),
-    ("kv", &["read", "cat", "show"], &["kv get"]),
+    ("kv", &["set", "write", "update"], &["kv put"]),
+    ("kv", &["keys", "range"], &["kv list"]),
+    ("kv", &["unset"], &["kv delete"]),
+    ("kv", &["read", "cat"], &["kv get"]),
     ("kv", &["load", "restore"], &["kv import"]),
     ("kv", &["dump", "save", "backup"], &["kv export"]),
     ("kv", &["transaction", "multi"], &["kv txn"]),
     ("kv", &["rpush", "push", "enqueue"], &["kv next"]),
     ("", &["lease"], &["kv lease"]),
-    ("shard", &["ls", "show", "status"], &["shard list", "shard map"]),
+    ("shard", &["status"], &["shard list", "shard map"]),
     ("shard", &["balance"], &["shard rebalance"]),
     ("shard", &["abort", "stop"], &["shard cancel"]),
-    ("group", &["create", "new"], &["group add"]),
-    ("group", &["delete", "del", "rm"], &["group remove"]),
-    ("group", &["list", "ls", "show"], &["status"]),
-    ("", &["spaces", "namespace", "bucket"], &["space list"]),
-    ("space", &["create", "new"], &["space add"]),
-    ("space", &["delete", "del", "rm", "drop"], &["space remove"]),
-    ("node", &["ls", "show", "status"], &["node list"]),
-    ("node", &["add", "join"], &["server --join"]),
-    ("node", &["delete", "del", "rm", "forget"], &["node remove"]),
+    ("", &["spaces", "namespace"], &["space list"]),
+    ("", &["bucket", "buckets"], &["file list"]),
+    ("space", &["drop"], &["space delete"]),
+    ("node", &["status"], &["node list"]),
+    ("node", &["create", "add", "join"], &["server --join"]),
+    ("node", &["forget"], &["node delete"]),
     ("node", &["evict", "cordon"], &["node drain"]),
     ("", &["upload", "download", "cp"], &["file put", "file get"]),
     ("", &["send", "receive"], &["file send", "file receive"]),
-    ("file", &["upload", "mb"], &["file put"]),
+    ("file", &["upload"], &["file put"]),
+    ("file", &["mb"], &["file create"]),
     ("file", &["download", "cat"], &["file get"]),
     ("file", &["cp", "copy", "sync"], &["file put", "file get"]),
-    ("file", &["list", "stat"], &["file ls"]),
-    ("file", &["delete", "del", "remove", "rb"], &["file rm"]),
+    ("file", &["rb"], &["file delete"]),
     ("bench", &["run", "put", "get"], &["bench load"]),
     ("", &["tail", "grep", "journal"], &["logs"]),
     ("", &["logger"], &["send-logs"]),
@@ -69,8 +66,8 @@ const COMMANDS: [(&str, &[&str], &[&str]); 61] = [
     ("", &["alert", "alerts", "rules"], &["metrics alert list"]),
     ("metrics", &["rule", "rules", "alerts"], &["metrics alert list"]),
     ("metrics", &["scrape", "targets"], &["metrics target list"]),
-    ("metrics", &["create", "new", "put"], &["metrics alert add", "metrics target add"]),
-    ("metrics", &["delete", "del"], &["metrics alert remove", "metrics target remove"]),
+    ("metrics", &["create", "new", "put"], &["metrics alert create", "metrics target create"]),
+    ("metrics", &["delete", "del"], &["metrics alert delete", "metrics target delete"]),
 ];
 
 /// Whether the command is `server`, the foreign flags, and our equivalent.
@@ -128,30 +125,64 @@ fn add_suggestions(error: &mut clap::Error, words: &[&str], top: &clap::Command)
             error.remove(ContextKind::Suggested);
             error.insert(ContextKind::SuggestedArg, ContextValue::String(flag.to_owned()));
         }
-    } else if let Some(commands) = suggest_commands(&word, words) {
+        return;
+    }
+    let (path, parent) = find_parent_command(words, top);
+    let commands = suggest_commands(&word, words, &path, top);
+    if !commands.is_empty() {
         error.remove(ContextKind::SuggestedSubcommand);
         let commands: Vec<String> = commands.iter().map(|command| format!("'flotilla {command}'")).collect();
         let tip = StyledStr::from(format!("that is {} here", commands.join(" or ")));
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
     } else if error.get(ContextKind::SuggestedSubcommand).is_none() {
         // clap misses transposed letters in short words.
-        let of = top.find_subcommand(expected_parent_command(&word, words)).unwrap_or(top);
-        if let Some(near) = closest_match(&word, of.get_subcommands().map(clap::Command::get_name)) {
+        let visible = parent.get_subcommands().filter(|command| !command.is_hide_set());
+        if let Some(near) = closest_match(&word, visible.map(clap::Command::get_name)) {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::String(near.to_owned()));
         }
     }
 }
 
-/// The command of which `word` should be a subcommand; empty for the first one.
-fn expected_parent_command<'a>(word: &str, words: &[&'a str]) -> &'a str {
-    let is_parent = |word: &&str| COMMANDS.iter().any(|(parent, ..)| parent == word);
-    words.iter().copied().take_while(|before| *before != word).find(is_parent).unwrap_or_default()
+/// The deepest command that `words` name, and its path, which is empty for `top`.
+fn find_parent_command<'a>(words: &[&str], top: &'a clap::Command) -> (String, &'a clap::Command) {
+    let (mut path, mut parent, mut words) = (Vec::new(), top, words.iter());
+    while let Some(word) = words.next() {
+        if let Some(flag) = word.strip_prefix("--") {
+            // Parsing has copied the global options to each command on the path.
+            if parent.get_arguments().any(|it| it.get_long() == Some(flag) && it.get_action().takes_values())
+            {
+                words.next();
+            }
+        } else if *word != "help" {
+            let Some(command) = parent.find_subcommand(word) else { break };
+            path.push(command.get_name());
+            parent = command;
+        }
+    }
+    (path.join(" "), parent)
 }
 
-fn suggest_commands(word: &str, words: &[&str]) -> Option<&'static [&'static str]> {
-    let parent = expected_parent_command(word, words);
-    let known = COMMANDS.iter().find(|(of, known, _)| *of == parent && known.contains(&word));
-    known.map(|(_, _, ours)| *ours)
+/// Our commands for the unknown subcommand `word` of the command at `path`.
+fn suggest_commands(word: &str, words: &[&str], path: &str, top: &clap::Command) -> Vec<String> {
+    if path.is_empty()
+        && let Some(command) = suggest_resource_first(word, words, top)
+    {
+        return vec![command];
+    }
+    let known = COMMANDS.iter().filter(|(parent, known, _)| *parent == path && known.contains(&word));
+    known.flat_map(|(_, _, ours)| ours.iter().map(ToString::to_string)).collect()
+}
+
+/// The command for a line that begins with its verb, as kubectl's do.
+fn suggest_resource_first(word: &str, words: &[&str], top: &clap::Command) -> Option<String> {
+    let verb = VERBS.iter().find(|(verb, aliases)| *verb == word || aliases.contains(&word));
+    let next = words.iter().skip_while(|before| **before != word).nth(1).copied().unwrap_or_default();
+    let resource = top.find_subcommand(next).or_else(|| top.find_subcommand(next.strip_suffix('s')?));
+    let Some(resource) = resource.filter(|resource| resource.find_subcommand("list").is_some()) else {
+        return verb.map(|(verb, _)| format!("RESOURCE {verb}"));
+    };
+    let subcommand = resource.find_subcommand(verb.map_or(word, |(verb, _)| verb));
+    Some(format!("{} {}", resource.get_name(), subcommand.map_or("--help", clap::Command::get_name)))
 }
 
 fn suggest_flag(word: &str, words: &[&str]) -> Option<&'static str> {
@@ -183,11 +214,14 @@ mod tests {
     #[test]
     fn words_lead_to_ours() {
         for (line, ours) in [
-            ("flotilla kv delete k", "'flotilla kv del'"),
-            ("flotilla kv rm k", "'flotilla kv del'"),
             ("flotilla kv set k v", "'flotilla kv put'"),
-            ("flotilla kv --nodes a:1 ls", "'flotilla kv scan'"),
-            ("flotilla kv list", "'flotilla kv scan'"),
+            ("flotilla kv --nodes a:1 keys", "'flotilla kv list'"),
+            ("flotilla kv --space lease set k v", "'flotilla kv put'"),
+            ("flotilla kv lease lsit", "'list'"),
+            ("flotilla delete topic orders", "'flotilla topic delete'"),
+            ("flotilla ls spaces", "'flotilla space list'"),
+            ("flotilla get nodes", "'flotilla node --help'"),
+            ("flotilla rm orders", "'flotilla RESOURCE delete'"),
             ("flotilla kv gte k", "'get'"),
             ("flotilla set k v", "'flotilla kv put'"),
             ("flotilla start", "'flotilla server'"),
@@ -196,14 +230,12 @@ mod tests {
             ("flotilla stauts", "'status'"),
             ("flotilla help serve", "server"),
             ("flotilla --help srever", "server"),
-            ("flotilla node rm 2", "'flotilla node remove'"),
             ("flotilla kv get --node a:1 k", "'--nodes'"),
             ("flotilla kv get k --endpoints a:1", "'--nodes'"),
             ("flotilla status --node a:1", "'--nodes'"),
             ("flotilla server --data-dir d", "'--data'"),
             ("flotilla server --port 1", "'--http-listen'"),
             ("flotilla kv --verbose get k", "'--log'"),
-            ("flotilla metrics alert delete busy", "'flotilla metrics alert remove'"),
         ] {
             let told = told(line);
             assert!(told.contains(ours), "{line}: {told}");
@@ -214,7 +246,7 @@ mod tests {
     #[test]
     fn what_is_proposed_exists() {
         let top = top();
-        for (parent, words, ours) in COMMANDS {
+        for &(parent, words, ours) in COMMANDS {
             let of = if parent.is_empty() { Some(&top) } else { top.find_subcommand(parent) };
             let of = of.expect(parent);
             assert!(words.iter().all(|word| of.find_subcommand(word).is_none()), "{parent} {words:?}");
@@ -225,6 +257,28 @@ mod tests {
                 }
             }
         }
+    }
+
+    /// Whichever known word follows a resource, the tip names only that resource's commands.
+    #[test]
+    fn tips_stay_within_their_resource() {
+        let mut top = top();
+        top.build();
+        let verbs = VERBS.iter().flat_map(|(verb, aliases)| aliases.iter().chain([verb]));
+        let known = Vec::from_iter(COMMANDS.iter().flat_map(|(_, words, _)| *words).chain(verbs).copied());
+        for (path, command) in crate::help::tests::visible_commands(&top) {
+            for word in known.iter().copied().filter(|word| command.find_subcommand(word).is_none()) {
+                let words = Vec::from_iter(path.split(' ').chain([word, "kv"]));
+                let (parent, _) = find_parent_command(&words, &top);
+                assert_eq!(parent, path);
+                for tip in suggest_commands(word, &words, &parent, &top) {
+                    // A node is created by starting it.
+                    let starts_node = path == "node" && tip == "server --join";
+                    assert!(tip.starts_with(&path) || starts_node, "{path} {word}: {tip}");
+                }
+            }
+        }
+        assert!(!told("flotilla topic scan").contains("kv"));
     }
 
     /// Every way to ask for a command's help works.

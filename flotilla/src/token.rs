@@ -31,6 +31,9 @@ pub(crate) struct TokenOutputArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
     /// Create a token and print it; it is shown only once
+    #[command(after_long_help = "Examples:
+  flotilla token create ci --role write --keys default/builds/ --lasts 90d --to ci-token
+  flotilla token create photos --role read --keys files/photos/ --s3")]
     Create {
         /// The token's name: lowercase letters, digits and dashes
         #[arg(value_parser = parse_token_name)]
@@ -56,17 +59,23 @@ pub(crate) enum TokenCommand {
         goal: TokenOutputArgs,
     },
     /// List the tokens and what each reaches, without their secrets
+    #[command(after_long_help = "Example:\n  flotilla token list")]
     List,
-    /// Revoke a token on all nodes
-    Revoke {
-        /// The token's name; a node's token can be revoked only after the node is removed
+    /// Show what a token reaches and when it expires, without its secret
+    #[command(after_long_help = "Example:\n  flotilla token show ci")]
+    Show {
+        /// The token's name
         #[arg(value_parser = parse_any_name)]
         name: String,
-        /// Revoke even the last admin token, after which no tokens can be created
-        #[arg(long)]
-        yes: bool,
     },
+    /// Revoke a token on all nodes
+    #[command(after_long_help = "Example:\n  flotilla token delete ci")]
+    Delete(DeleteTokenArgs),
+    /// As `delete`, but exits with 1 if the token does not exist
+    #[command(after_long_help = "Example:\n  flotilla token revoke ci")]
+    Revoke(DeleteTokenArgs),
     /// Give a token a new secret and print it; it is shown only once
+    #[command(after_long_help = "Example:\n  flotilla token rotate ci --keep 1h --to ci-token")]
     Rotate {
         /// The token's name
         #[arg(value_parser = parse_token_name)]
@@ -84,12 +93,14 @@ pub(crate) enum TokenCommand {
         goal: TokenOutputArgs,
     },
     /// Let later backups carry the signing key of S3 keys, encrypted under a recovery key that `flotilla restore` then needs
+    #[command(after_long_help = "Example:\n  flotilla token recovery-key --to recovery-key")]
     RecoveryKey {
         /// The file with the recovery key, which is created if it is missing; keep it apart from the backups
         #[arg(long, value_name = "FILE")]
         to: PathBuf,
     },
     /// Generate the first admin token for access.first_token_file, without contacting a node
+    #[command(after_long_help = "Example:\n  flotilla token first --to first-token")]
     First {
         /// The token's name
         #[arg(value_parser = parse_token_name, default_value = "first")]
@@ -99,6 +110,16 @@ pub(crate) enum TokenCommand {
     },
 }
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteTokenArgs {
+    /// The token's name; a node's token can be revoked only after the node is removed
+    #[arg(value_parser = parse_any_name)]
+    name: String,
+    /// Revoke even the last admin token, after which no tokens can be created
+    #[arg(long)]
+    yes: bool,
+}
+
 /// Show the audit log of admin actions: time, caller, request and response status.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXIT_CODES)]
@@ -106,8 +127,17 @@ pub(crate) struct AuditArgs {
     #[command(flatten)]
     pub(crate) admin: AdminConnectionArgs,
     /// Number of latest entries to show
-    #[arg(long, value_name = "COUNT", default_value_t = 100)]
+    #[arg(long, global = true, value_name = "COUNT", default_value_t = 100)]
     limit: u64,
+    #[command(subcommand)]
+    command: Option<AuditCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum AuditCommand {
+    /// List the latest entries; the default
+    #[command(after_long_help = "Example:\n  flotilla audit list --limit 20")]
+    List,
 }
 
 fn parse_token_name(name: &str) -> Result<String, String> {
@@ -137,12 +167,9 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
         TokenCommand::List => {
             admin::request_and_print(&admin, AdminRequest::new_get("/v1/tokens"), format_tokens).await
         }
-        TokenCommand::Revoke { name, yes } => {
-            let asking = AdminRequest::delete(format!("/v1/tokens/{name}"));
-            // Earlier builds do not know this parameter.
-            let asking = if yes { asking.with_param("last-admin", true) } else { asking };
-            admin::request_and_confirm(&admin, asking, &format!("{name} is refused from now on")).await
-        }
+        TokenCommand::Show { name } => show_token(&admin, &name).await,
+        TokenCommand::Delete(args) => delete_token(&admin, args).await,
+        TokenCommand::Revoke(args) => delete_token(&admin, args).await.map_err(Failure::missing_as_failed),
         TokenCommand::Rotate { name, keep, lasts, s3, goal } => {
             let asking = AdminRequest::new_post(format!("/v1/tokens/{name}/rotate"), None)
                 .with_param("keep", to_millis(keep));
@@ -156,17 +183,41 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
         TokenCommand::First { name, goal } => {
             let token = format!("{}\n", fresh_token(&name).reveal());
             match goal.to {
-                None => print_text(&token),
+                None => {
+                    let json = json!({"name": name, "token": token.trim_end()});
+                    admin::print_response(&admin, &json.to_string(), || Ok(token))
+                }
                 Some(file) => {
                     let written = AtomicFile::create_replacement(&file, SECRET)
                         .and_then(|place| place.append_and_commit(&token));
                     written.map_err(|error| token_write_failure(&file, &error))?;
-                    print_text(&format!("{name} is in {}\n", file.display()))?;
+                    let json = json!({"name": name, "file": file.to_string_lossy()});
+                    let text = format!("{name} is in {}\n", file.display());
+                    admin::print_response(&admin, &json.to_string(), || Ok(text))?;
                     print_required_owner("this file", &file)
                 }
             }
         }
     }
+}
+
+async fn show_token(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failure> {
+    let mut list: TokenListJson =
+        admin::get_from_any_node(admin, AdminRequest::new_get("/v1/tokens")).await?;
+    list.listed.tokens.retain(|token| token.name == name);
+    let token =
+        list.listed.tokens.first().ok_or_else(|| Failure::Missing(format!("there is no token {name}")))?;
+    let mut json = json!(token);
+    json["reach"] = json!(reach_of(token, list.reach.get(name)));
+    admin::print_response(admin, &json.to_string(), || Ok(format_tokens(&list)))
+}
+
+async fn delete_token(admin: &AdminConnectionArgs, args: DeleteTokenArgs) -> Result<(), Failure> {
+    let DeleteTokenArgs { name, yes } = args;
+    let request = AdminRequest::delete(format!("/v1/tokens/{name}")).reporting_missing();
+    // Earlier builds do not know this parameter.
+    let request = if yes { request.with_param("last-admin", true) } else { request };
+    admin::request_and_confirm(admin, request, &format!("{name} is refused from now on")).await
 }
 
 /// The file comes first, so that no backup depends on a recovery key that was never stored.
@@ -258,6 +309,7 @@ fn token_write_failure(file: &Path, error: &io::Error) -> Failure {
 
 /// Runs `flotilla audit`.
 pub(crate) async fn run_audit(args: AuditArgs) -> Result<(), Failure> {
+    let (None | Some(AuditCommand::List)) = args.command;
     let asking = AdminRequest::new_get("/v1/audit").with_param("limit", args.limit);
     admin::request_and_print(&args.admin, asking, |response: &AuditLogJson| format_audit_log(&response.deeds))
         .await

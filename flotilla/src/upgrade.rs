@@ -20,14 +20,18 @@ pub(crate) struct UpgradeArgs {
 
 #[derive(Debug, Subcommand)]
 enum UpgradeCommand {
+    /// Show the nodes' builds and the next step; the default
+    #[command(after_long_help = "Example:\n  flotilla upgrade show")]
+    Show,
     /// Enable all features of the nodes' builds; no node can be downgraded afterwards
+    #[command(after_long_help = "Example:\n  flotilla upgrade finish")]
     Finish,
 }
 
 /// Runs the command.
 pub(crate) async fn run_upgrade_command(args: UpgradeArgs) -> Result<(), Failure> {
     match args.command {
-        None => {
+        None | Some(UpgradeCommand::Show) => {
             admin::request_and_print(&args.admin, AdminRequest::new_get(PATH), format_upgrade_status).await
         }
         Some(UpgradeCommand::Finish) => {

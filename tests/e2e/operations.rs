@@ -21,3 +21,4 @@ mod restore;
 mod rolling;
 mod traces;
 mod upgrade;
+mod verbs;

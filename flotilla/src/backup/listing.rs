@@ -1,32 +1,56 @@
-//! `flotilla backup list`: the dated backups of a folder, in the order in which they were taken.
+//! `flotilla backup list` and `show`: what the manifests say about a folder's dated backups, or about one backup.
 
+use super::manifest::StoredBackup;
 use super::order::RankedBackup;
-use super::path::BackupPath;
+use super::path::{BackupPath, MANIFEST};
 use super::retention::DatedBackupsFolder;
 use raftstore::{SystemClock, WallClockSource};
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
-use service_cli::terminal::{format_bytes, format_table};
+use service_cli::terminal::{format_bytes, format_columns, format_table};
+use std::io::ErrorKind;
+
+pub(super) const EXIT_CODES: &str =
+    "Exit codes: 0 done, 1 failed, 2 wrong command line, 3 `show` finds no backup.";
+
+const COLUMNS: [&str; 7] =
+    ["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON", "DAMAGED ITEMS", "MISSING SHARDS"];
 
 /// Prints the backups, the newest last. Those whose place is unknown come first.
 pub(super) fn print_backups(folder: &BackupPath, output: OutputFormat) -> Result<(), Failure> {
     let timeline = DatedBackupsFolder::new(folder, None).list_in_order(SystemClock.now_ms())?;
     let mut backups: Vec<&RankedBackup> = timeline.newest_first().rev().collect();
     backups.sort_by_key(|ranked| !ranked.is_order_unknown);
-    let text = format_table(
-        &["BACKUP", "NUMBER", "KEYS", "BYTES", "BUILDS ON", "DAMAGED ITEMS", "MISSING SHARDS"],
-        backups.iter().copied().map(backup_row),
-    );
-    Ok(output.write_text_or_json(
-        text.trim_end(),
-        json!({"backups": backups.into_iter().map(backup_json).collect::<Vec<_>>()}),
-    )?)
+    let rows = backups.iter().map(|ranked| backup_row(&ranked.backup, ranked.is_order_unknown));
+    let text = format_table(&COLUMNS, rows);
+    let listed = Vec::from_iter(backups.iter().map(|ranked| backup_json(&ranked.backup)));
+    Ok(output.write_text_or_json(text.trim_end(), json!({"backups": listed}))?)
 }
 
-fn backup_row(RankedBackup { backup, is_order_unknown, .. }: &RankedBackup) -> Vec<String> {
+/// Prints the backup in `folder`. An encrypted one needs no passphrase for this.
+pub(super) fn print_backup(folder: &BackupPath, output: OutputFormat) -> Result<(), Failure> {
+    let backup = StoredBackup::open_backup(folder).map_err(|failure| {
+        match folder.join(MANIFEST).read_plain_file() {
+            Err(error) if error.kind() == ErrorKind::NotFound => Failure::Missing(failure.to_string()),
+            _ => failure,
+        }
+    })?;
+    let is_encrypted = backup.manifest.encryption.is_some();
+    let details = [
+        ("TAKEN", backup.manifest.taken.clone()),
+        ("ENCRYPTED", if is_encrypted { "yes" } else { "no" }.to_owned()),
+    ];
+    let fields = COLUMNS.into_iter().zip(backup_row(&backup, false)).chain(details);
+    let rows = Vec::from_iter(fields.map(|(name, value)| vec![name.to_lowercase(), value]));
+    let mut json = backup_json(&backup);
+    json["encrypted"] = is_encrypted.into();
+    Ok(output.write_text_or_json(format_columns(&rows).trim_end(), json)?)
+}
+
+fn backup_row(backup: &StoredBackup, is_order_unknown: bool) -> Vec<String> {
     let manifest = &backup.manifest;
-    let unnumbered = if *is_order_unknown { "unknown" } else { "-" };
+    let unnumbered = if is_order_unknown { "unknown" } else { "-" };
     vec![
         backup.folder.display().to_string(),
         backup.number().map_or_else(|| unnumbered.to_owned(), |number| number.to_string()),
@@ -38,7 +62,7 @@ fn backup_row(RankedBackup { backup, is_order_unknown, .. }: &RankedBackup) -> V
     ]
 }
 
-fn backup_json(RankedBackup { backup, .. }: &RankedBackup) -> Value {
+fn backup_json(backup: &StoredBackup) -> Value {
     let manifest = &backup.manifest;
     let listed = json!({
         "folder": backup.folder.display().to_string(),

@@ -41,6 +41,7 @@ Exit codes:
 /// Turn the data directories of stopped nodes into a backup, without a quorum.
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
+#[command(after_long_help = "Example:\n  flotilla recover disks/n1 disks/n2 --to recovered")]
 pub(crate) struct RecoverArgs {
     /// The data directories, or copies of them
     #[arg(required = true, value_name = "DIRECTORY")]

@@ -28,8 +28,17 @@ pub(super) struct BackupScheduleArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum BackupScheduleCommand {
+    /// Show the schedule and the last good backup; the default
+    #[command(after_long_help = "Example:\n  flotilla backup schedule show")]
+    Show,
     /// Have the nodes take backups, the first at once. They read their secrets from the settings backup.*
-    Set {
+    ///
+    /// A cluster has one schedule, which this replaces.
+    #[command(visible_alias = "set")]
+    #[command(
+        after_long_help = "Example:\n  backup schedule create s3://backups/flotilla --every 6h --keep 28"
+    )]
+    Create {
         /// s3://BUCKET/PATH, or an absolute path on the nodes. The backups go to a subfolder named after the cluster's id
         destination: String,
         /// The time between backups: 30m, 6h, 1d
@@ -46,21 +55,23 @@ enum BackupScheduleCommand {
         without_files: bool,
     },
     /// Stop taking backups; the existing ones stay
-    Remove,
+    #[command(visible_alias = "remove")]
+    #[command(after_long_help = "Example:\n  flotilla backup schedule delete")]
+    Delete,
 }
 
 pub(super) async fn run_schedule_command(
     BackupScheduleArgs { admin, command }: &BackupScheduleArgs,
 ) -> Result<(), Failure> {
     match command {
-        None => {
+        None | Some(BackupScheduleCommand::Show) => {
             let text = |status: &BackupStatusJson| {
                 describe_backups(status)
                     + if status.schedule.is_none() { "backup schedule: none\n" } else { "" }
             };
             admin::request_and_print(admin, AdminRequest::new_get(BackupStatusJson::PATH), text).await
         }
-        Some(BackupScheduleCommand::Set { destination, every, at, keep, without_files }) => {
+        Some(BackupScheduleCommand::Create { destination, every, at, keep, without_files }) => {
             if bucket_name(Path::new(destination))?.is_none() && !destination.starts_with('/') {
                 return Err(Failure::Usage(format!(
                     "the nodes write the backups, so the path must be absolute: {destination}"
@@ -72,7 +83,7 @@ pub(super) async fn run_schedule_command(
             let done = "backups are scheduled; `flotilla backup schedule` shows whether they succeed";
             admin::request_map_change(admin, AdminRequest::put(BackupScheduleJson::PATH, body), done).await
         }
-        Some(BackupScheduleCommand::Remove) => {
+        Some(BackupScheduleCommand::Delete) => {
             admin::request_map_change(
                 admin,
                 AdminRequest::delete(BackupScheduleJson::PATH),

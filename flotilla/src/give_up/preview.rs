@@ -25,7 +25,7 @@ pub(super) async fn check_not_served(
         client.with_deadline(PROBE_TIMEOUT)?.batch(Vec::from_iter(keys.map(client::Operation::get))).await;
     match replies.iter().all(Result::is_ok) {
         true => Err(Failure::Failed(format!(
-            "{group} has a quorum, and is not given up: `flotilla group remove` keeps its data"
+            "{group} has a quorum, and is not given up: `flotilla group delete` keeps its data"
         ))),
         false => Ok(()),
     }

@@ -1,4 +1,4 @@
-//! `flotilla kv del`: deletes one key, or all keys with a prefix.
+//! `flotilla kv delete`: deletes one key, or all keys with a prefix.
 //!
 //! A bulk delete needs confirmation on the terminal or `--yes`. It proceeds in steps; after a signal the current step is
 //! finished, so that the count is accurate.
@@ -16,9 +16,9 @@ use std::io::IsTerminal;
 use std::pin::pin;
 
 pub(crate) const HELP: &str = "Examples:
-  flotilla kv del greeting
-  flotilla kv del --prefix notes/                 previews the keys and asks
-  flotilla kv del --prefix notes/ --yes           for scripts
+  flotilla kv delete greeting
+  flotilla kv delete --prefix notes/                 previews the keys and asks
+  flotilla kv delete --prefix notes/ --yes           for scripts
 
 Exit codes:
   0  done

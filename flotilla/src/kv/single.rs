@@ -141,6 +141,21 @@ pub(crate) async fn compare_and_set(
     report_written(output, &client, written)
 }
 
+/// Writes a key that must not exist.
+pub(crate) async fn create(
+    client: &Client,
+    output: OutputFormat,
+    key: &[u8],
+    value: ValueSourceArgs,
+) -> Result<(), Failure> {
+    compare_and_set(client, output, key, 0, value).await.map_err(|failure| match failure {
+        Failure::VersionMismatch(version) => {
+            Failure::Exit(4, format!("key exists already, at version {version}"))
+        }
+        other => other,
+    })
+}
+
 /// Prints the write's result and the token of `client`, which has written nothing else.
 fn report_written(output: OutputFormat, client: &Client, written: Written) -> Result<(), Failure> {
     let Written { version, revision, length } = written;

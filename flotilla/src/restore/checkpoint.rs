@@ -113,7 +113,7 @@ pub(super) async fn read_checkpoint(
     if client.get(EARLIER_CHUNK_COUNT).await?.is_some() {
         return Err(Failure::Failed(format!(
             "an earlier release began to restore files here: resume with that release, or abandon the restore with `flotilla \
-             space remove {SPACE}`"
+             space delete {SPACE}`"
         )));
     }
     let before = match client.get(BEFORE).await? {
@@ -308,7 +308,7 @@ impl RestoreCheckpoint {
             if options.is_empty() { "for all spaces".to_owned() } else { format!("with {options}") };
         Err(Failure::Failed(format!(
             "the restore of {which} was begun here, {options}: resume that one, or abandon it half done with `flotilla space \
-             remove {SPACE}`"
+             delete {SPACE}`"
         )))
     }
 

@@ -129,7 +129,7 @@ pub(super) async fn restore_blobs(
         && has_record_of_any(client, files).await?
     {
         return Err(Failure::Failed(format!(
-            "the cluster has blobs of this backup that this restore has not written: abandon it with `flotilla space remove \
+            "the cluster has blobs of this backup that this restore has not written: abandon it with `flotilla space delete \
              {}`, and start it again",
             checkpoint::SPACE
         )));

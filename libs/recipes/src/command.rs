@@ -49,6 +49,9 @@ struct LockElectCommonArgs {
 /// Run a program while holding a lock.
 #[derive(Debug, Args)]
 #[command(after_help = format!("{HELP}\n\n{SIGNALS_HELP}"))]
+#[command(after_long_help = "Examples:
+  flotilla lock migration -- ./migrate.sh
+  flotilla lock report --now -- ./report.sh")]
 struct LockArgs {
     /// The name of the lock
     name: String,
@@ -67,6 +70,7 @@ struct LockArgs {
 /// If this process loses leadership, it stops the program, and restarts it after re-election.
 #[derive(Debug, Args)]
 #[command(after_help = format!("{HELP}\n\n{SIGNALS_HELP}"))]
+#[command(after_long_help = "Example:\n  flotilla elect billing --ttl 5s -- ./billing-server")]
 struct ElectArgs {
     /// The name of the election
     name: String,

@@ -38,6 +38,9 @@ const QUEUED_LINES_MAX: usize = 128;
 #[command(
     after_help = "Exit codes: 0 all lines are stored, 1 the nodes refused them, a line was too long or the input is damaged, 2 wrong command line."
 )]
+#[command(after_long_help = "Examples:
+  flotilla send-logs --program shop < shop.log
+  flotilla send-logs --journal --cursor-file /var/lib/flotilla-journal.cursor")]
 struct SendLogsArgs {
     #[command(flatten)]
     nodes: NodesFlag,

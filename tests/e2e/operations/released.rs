@@ -65,7 +65,22 @@ fn describe_commands(completions: &str) -> Vec<Promise> {
             |word: &&str| !word.starts_with(['<', '[']) && !["-h", "--help", "help"].contains(word);
         described.extend(words.filter(is_named).map(|word| (format!("command {command}"), word.to_owned())));
     }
+    for (alias, command) in describe_aliases(completions) {
+        let of_command = described.iter().filter(|(owner, _)| *owner == command);
+        let of_alias = Vec::from_iter(of_command.map(|(_, member)| (alias.clone(), member.clone())));
+        described.extend(of_alias);
+    }
     described
+}
+
+/// Each visible alias and its command, as owners. The script has `PARENT,WORD)`, and `cmd="COMMAND"` on the next line.
+fn describe_aliases(completions: &str) -> impl Iterator<Item = (String, String)> {
+    let owner = |name: &str| format!("command {}", name.replace("__subcmd__", " ").replace([',', '-'], " "));
+    completions.lines().zip(completions.lines().skip(1)).filter_map(move |(case, line)| {
+        let alias = owner(case.trim().strip_suffix(')').filter(|case| case.starts_with("flotilla"))?);
+        let command = owner(line.trim().strip_prefix("cmd=")?.trim_matches('"'));
+        (alias != command).then_some((alias, command))
+    })
 }
 
 /// Each setting with its default.

@@ -69,7 +69,7 @@ async fn the_groups_rebuild_the_controller() {
         installation.try_command(&["doctor"]).await.text().contains("flotilla controller rebuild")
     })
     .await;
-    runbook.run(&installation, "flotilla backup before", &[("before", &backup)]).await;
+    runbook.run(&installation, "flotilla backup create before", &[("before", &backup)]).await;
     installation.command(&["backup", "check", &backup]).await;
     let preview = runbook.try_run(&installation, "flotilla controller rebuild", &[]).await;
     assert!(preview.code() == Some(2) && preview.all_text().contains("0-15"), "{}", preview.all_text());
@@ -77,7 +77,7 @@ async fn the_groups_rebuild_the_controller() {
     let acknowledged = load.stop();
     for node in lost.iter().map(|id| format!("n{id}")) {
         until("the chunks of a dead node are copied", async || {
-            runbook.try_run(&installation, "flotilla node remove n1", &[("n1", &node)]).await.status.success()
+            runbook.try_run(&installation, "flotilla node delete n1", &[("n1", &node)]).await.status.success()
         })
         .await;
     }

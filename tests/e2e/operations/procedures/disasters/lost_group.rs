@@ -102,7 +102,7 @@ impl Scenario {
         for node in self.lost_nodes.iter().map(|id| format!("n{id}")) {
             until("the chunks of a dead node are copied", async || {
                 self.runbook
-                    .try_run(&self.installation, "flotilla node remove n4", &[("n4", &node)])
+                    .try_run(&self.installation, "flotilla node delete n4", &[("n4", &node)])
                     .await
                     .status
                     .success()
