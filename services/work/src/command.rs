@@ -2,13 +2,14 @@
 
 mod follow;
 mod printer;
+mod program;
 mod tasks;
 mod wait;
 mod words;
 mod work;
 mod worker;
 
-pub use printer::print_log;
+pub use printer::{print_log, print_log_as, print_task_logs};
 pub use wait::{DelayNoticePrinter, report_skipped, wait_or_cancel};
 pub(crate) use words::word_command;
 

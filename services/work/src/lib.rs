@@ -83,10 +83,10 @@ pub use executor::{AttemptError, ExecutorFactory, LOOPBACK, TaskExecutor, is_per
 pub use fence::WriteFence;
 pub use file_access::check_file_access;
 pub use full_disk::add_full_disk_path;
+pub use html::render_output;
 pub use job_watch::{JobChangeNotifier, JobSubscription};
 pub use log_chunk::OutputStream;
 pub use output::{AttemptOutput, LogLine, MissingOutputPart, OutputPosition};
-pub use page::render_output;
 pub use preferred_dir::WORKDIR_VARIABLE;
 pub use program::ProgramExecutor;
 pub use roster::{WaitReason, WorkerRoster, WorkerStatus};

@@ -1,138 +1,225 @@
 //! Jobs, tasks and workers in the console.
 
-use crate::html::{attempt_links, job_url, live_view, post_button, progress_bar, task_table};
-use crate::output::AttemptOutput;
-use crate::roster::WorkerRoster;
-use crate::task::TaskInfo;
+mod actions;
+mod problems;
+
+use crate::html::{featured_task, job_url, paged_task_table, task_badge, task_output, task_tone};
+use crate::roster::{WorkerRoster, WorkerStatus};
+use crate::task::{TaskInfo, TaskState};
 use crate::work_client::{JobSummary, WorkClient};
 use crate::{SPACE, summary};
+use client::Error;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use maud::html;
-use service_host::html::{render_table, url_encode};
-use service_host::{ConsolePageRequest, Failure, Host, Markup};
+use service_cli::escape::shell_quote;
+use service_host::html::{
+    HistoryBar, Listing, Tone, badge, breadcrumbs, copyable, empty_state, facts, format_age, format_time,
+    history_bars, live_region, progress_bar, render_table,
+};
+use service_host::{
+    Caller, ConsolePage, ConsolePageRequest, Failure, Host, Markup, NavGroup, PageNotFound, SearchHit,
+    SearchRequest, SearchResults,
+};
 
-/// A page shows only the latest jobs and lines.
-const JOBS_SHOWN: usize = 20;
-const LINES_SHOWN: usize = 500;
+/// The most jobs whose tasks are read at once.
+const CONCURRENT_READS_MAX: usize = 16;
 
-/// The last lines of an attempt's output for a console page, with notices about everything that it leaves out.
-pub fn render_output(output: &AttemptOutput) -> Markup {
-    let bytes = output.bytes(None);
-    let text = String::from_utf8_lossy(&bytes);
-    let hidden = text.lines().count().saturating_sub(LINES_SHOWN);
-    html! {
-        @for notice in output.truncation_notices() { p.soft { (notice) } }
-        @if hidden > 0 { p.soft { "This page shows the last " (LINES_SHOWN) " lines and leaves out " (hidden) "." } }
-        @if text.is_empty() { p.soft { "No output." } } @else {
-            pre.bytes { @for line in text.lines().skip(hidden) { (line) "\n" } }
-        }
-    }
-}
+/// How many of a job's latest tasks have a bar.
+const BARS_SHOWN: usize = 20;
 
-/// Renders buttons that post to paths below the job's or the task's.
-fn action_buttons(job: &str, task: Option<&str>, deeds: &[(&str, &str)]) -> Markup {
-    let task = task.map(|task| format!("/tasks/{}", url_encode(task))).unwrap_or_default();
-    let base = format!("/v1/{SPACE}/jobs/{}{task}", url_encode(job));
-    html! { div.actions { @for (path, word) in deeds { (post_button(&format!("{base}/{path}"), word)) } } }
+pub(crate) fn page() -> ConsolePage {
+    ConsolePage::new("Jobs", render_page)
+        .in_group(NavGroup::Jobs)
+        .with_search(search)
+        .with_problems(problems::find_problems)
+        .count_scans("work reads")
 }
 
 /// Renders `/work` in the console: one job with `?job=…`, and one task with `&task=…`.
-pub(crate) async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
-    let orders = WorkClient::new(host.client());
-    let roster = orders.fetch_worker_roster().await?;
-    let fresh = match (request.query.get("job"), request.query.get("task")) {
-        (None, _) => render_overview(&orders, &roster).await?,
-        (Some(job), None) => render_job(job, &orders.look(job).await?, &roster),
-        (Some(job), Some(task)) => {
-            let known = orders.one(job, task).await?;
-            let attempt = request.query.get("attempt").and_then(|attempt| attempt.parse().ok());
-            let attempt = attempt.or(known.as_ref().map(|known| known.attempt)).unwrap_or_default();
-            let output = match &known {
-                Some(known) => orders.read_attempt_output(known, attempt).await?,
-                None => AttemptOutput::default(),
-            };
-            render_task(job, task, known.as_ref(), attempt, &output, &roster)
+async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
+    let work = WorkClient::new(host.client());
+    let roster = work.fetch_worker_roster().await?;
+    let Some(job) = request.query.get("job") else { return render_overview(&work, &request, &roster).await };
+    let (details, task) = if let Some(name) = request.query.get("task") {
+        let task = work.one(job, name).await?;
+        let task = task.ok_or_else(|| PageNotFound::new(format!("job {job} has no task {name}")))?;
+        (render_task(&request.caller, &task, &roster), Some(task))
+    } else {
+        let tasks = work.look(job).await?;
+        if tasks.is_empty() && !work.has_job(job).await? {
+            return Err(PageNotFound::new(format!("job {job} does not exist")).into());
         }
+        (render_job(&request, job, &tasks, &roster), featured_task(&tasks).cloned())
     };
-    Ok(live_view("work", fresh))
+    let Some(task) = task else { return Ok(live_region("job", details)) };
+    let output = task_output(&work, &task, &job_url(SPACE, job, Some(&task.order.name)), &request).await?;
+    Ok(live_region(
+        "job",
+        html! { (details) section #output { h3 { "Output of " (task.order.name) } (output) } },
+    ))
 }
 
-async fn render_overview(orders: &WorkClient, roster: &WorkerRoster) -> Result<Markup, Failure> {
-    let (mut jobs, workers) = (orders.jobs().await?, roster.workers());
-    jobs.retain(|job| !summary::is_service_job(job));
-    let mut rows = Vec::new();
-    for JobSummary { name, .. } in jobs.iter().take(JOBS_SHOWN) {
-        rows.push((name, orders.look(name).await?));
-    }
+async fn search(host: Host, request: SearchRequest) -> Result<SearchResults, Failure> {
+    let jobs = list_own_jobs(&WorkClient::new(host.client())).await?;
+    let found = jobs.iter().filter(|job| request.matches(&job.name)).take(request.limit);
+    Ok(found.map(|job| SearchHit::new("job", &job.name, job_url(SPACE, &job.name, None))).collect())
+}
+
+/// The jobs that no other page shows, the latest first. MapReduce is the only service whose jobs' names have no slash.
+async fn list_own_jobs(work: &WorkClient) -> Result<Vec<JobSummary>, Error> {
+    let mut jobs = work.list_user_jobs().await?;
+    jobs.retain(|job| !job.name.starts_with("mapreduce "));
+    Ok(jobs)
+}
+
+async fn read_tasks(work: &WorkClient, jobs: &[JobSummary]) -> Result<Vec<Vec<TaskInfo>>, Error> {
+    let reads = Vec::from_iter(jobs.iter().map(|job| work.look(&job.name)));
+    stream::iter(reads).buffered(CONCURRENT_READS_MAX).try_collect().await
+}
+
+async fn render_overview(
+    work: &WorkClient,
+    request: &ConsolePageRequest,
+    roster: &WorkerRoster,
+) -> Result<Markup, Failure> {
+    let (listing, shows_all) = (Listing::new("/work", request), request.query.contains_key("all"));
+    let jobs = if shows_all { work.jobs().await? } else { list_own_jobs(work).await? };
+    let is_empty = jobs.is_empty();
+    let (jobs, pager) = listing.select(jobs, |job| &job.name);
+    let tasks = read_tasks(work, &jobs).await?;
+    let rows = html! { @for (job, tasks) in jobs.iter().zip(&tasks) {
+        tr data-name=(job.name) {
+            td { a href=(job_url(SPACE, &job.name, None)) { (job.name) } }
+            td { (render_job_state(tasks)) }
+            td { (render_progress(tasks, roster)) }
+            td { (render_history(tasks)) }
+            td.nowrap { (format_time(job.since_ms)) }
+        }
+    } };
     Ok(html! {
-        @if jobs.is_empty() {
-            p.soft { "No jobs have been submitted. " code { "flotilla work run greetings -- echo hello" } " has a worker run a program." }
-        } @else {
-            (render_table("Jobs", &["job", "tasks", "over"], html! { @for (name, tasks) in &rows {
-                tr { td { a href=(job_url(SPACE, name, None)) { (name) } } td { (summary::summarize_job(tasks, roster)) } td { (render_job_progress(tasks)) } }
-            } }))
-            @if jobs.len() > JOBS_SHOWN { p.soft { "And " (jobs.len() - JOBS_SHOWN) " older ones." } }
+        div.toolbar {
+            (listing.filter_form("Filter jobs"))
+            @if shows_all { a href="/work" { "Hide the jobs of services" } } @else { a href="/work?all=true" { "Show the jobs of services" } }
+            (actions::run_program(&request.caller))
         }
-        section {
-            h2 { "Workers" }
-            @if workers.is_empty() {
-                p.soft { "There is none. " code { "flotilla worker" } " starts one." }
+        (live_region("jobs", html! {
+            @if is_empty {
+                (empty_state(
+                    "A job is a set of tasks, such as programs, that workers run while the cluster keeps their output.",
+                    copyable("flotilla work run greetings -- echo hello"),
+                ))
             } @else {
-                ul { @for worker in workers {
-                    li { (worker.name) span.soft { " " (summary::summarize_worker(worker)) } }
-                } }
+                (render_table("Jobs", &["job", "state", "tasks", "history", "created (UTC)"], rows)) (pager)
             }
-        }
+        }))
+        h2 { "Workers" }
+        (live_region("workers", render_workers(roster.workers())))
     })
 }
 
-/// A progress bar of the tasks that have ended.
-fn render_job_progress(tasks: &[TaskInfo]) -> Markup {
-    let over = tasks.iter().filter(|task| task.state.is_over()).count();
-    progress_bar(100 * over / tasks.len().max(1))
+fn render_workers(workers: &[WorkerStatus]) -> Markup {
+    if workers.is_empty() {
+        return empty_state(
+            "No worker is running. Start one on each machine that should run tasks.",
+            copyable("flotilla worker"),
+        );
+    }
+    let rows = html! { @for WorkerStatus { name, slots, kinds, running } in workers {
+        tr data-name=(name) {
+            td { (name) }
+            td { @match running {
+                None => (badge(Tone::Good, "up")),
+                Some(0) => (badge(Tone::Good, "idle")),
+                Some(running) if running < slots => (badge(Tone::Active, "running")),
+                Some(_) => (badge(Tone::Warning, "full")),
+            } }
+            td { @if let Some(running) = running { (running) } @else { "?" } " of " (slots) }
+            td { (Vec::from_iter(kinds.iter().map(String::as_str)).join(", ")) }
+        }
+    } };
+    render_table("Workers", &["worker", "state", "slots in use", "task kinds"], rows)
 }
 
-fn render_job(job: &str, tasks: &[TaskInfo], roster: &WorkerRoster) -> Markup {
-    let is_over = tasks.iter().all(|task| task.state.is_over());
+/// The task whose state stands for the job's: a job is active until all its tasks have ended, and succeeds only if all do.
+fn decisive_task(tasks: &[TaskInfo]) -> Option<&TaskInfo> {
+    tasks.iter().min_by_key(|task| match task.state {
+        TaskState::Running { .. } => 0,
+        TaskState::Waiting => 1,
+        TaskState::Failed { .. } => 2,
+        TaskState::Cancelled => 3,
+        TaskState::Done { .. } => 4,
+    })
+}
+
+fn render_job_state(tasks: &[TaskInfo]) -> Markup {
+    decisive_task(tasks).map_or_else(|| badge(Tone::Neutral, "empty"), task_badge)
+}
+
+/// The number of tasks in each state, above a bar of those that have ended.
+fn render_progress(tasks: &[TaskInfo], roster: &WorkerRoster) -> Markup {
+    let ended = tasks.iter().filter(|task| task.state.is_over()).count();
+    html! { div {
+        (summary::count_states(tasks, "succeeded"))
+        (progress_bar(decisive_task(tasks).map_or(Tone::Neutral, task_tone), 100 * ended / tasks.len().max(1)))
+        @if let Some(reason) = summary::job_wait_reason(tasks, roster) { div.small.soft { (reason) } }
+    } }
+}
+
+/// The latest tasks that have ended, each as high as the time from its submission to its end.
+fn render_history(tasks: &[TaskInfo]) -> Markup {
+    let mut ended = Vec::from_iter(tasks.iter().filter_map(|task| Some((task.until_ms?, task))));
+    ended.sort_by_key(|(until_ms, _)| *until_ms);
+    let latest = &ended[ended.len().saturating_sub(BARS_SHOWN)..];
+    let bars = Vec::from_iter(latest.iter().map(|(until_ms, task)| {
+        let elapsed_ms = until_ms.saturating_sub(task.since_ms);
+        let description = format!(
+            "{}: {} {} after its submission",
+            task.order.name,
+            task.state.word(),
+            format_age(elapsed_ms)
+        );
+        HistoryBar::new(task_tone(task), elapsed_ms as f64, description)
+    }));
+    let failed = latest.iter().filter(|(_, task)| task.last_failure().is_some()).count();
+    html! { @if !bars.is_empty() { (history_bars(&format!("{failed} of the last {} tasks failed", bars.len()), &bars)) } }
+}
+
+fn render_job(request: &ConsolePageRequest, job: &str, tasks: &[TaskInfo], roster: &WorkerRoster) -> Markup {
     html! {
-        h2 { (job) }
-        p.above { a href="/work" { "All jobs" } }
-        @if tasks.is_empty() { p.soft { "There is no such job." } } @else {
-            p.above { (summary::summarize_job(tasks, roster)) }
-            (render_job_progress(tasks))
-            (action_buttons(job, None, if is_over { &[("again", "Run failed tasks again"), ("forget", "Forget")] } else { &[("cancel", "Cancel")] }))
-            section { (task_table(SPACE, job, tasks, |task| summary::summarize_task(task, roster))) }
-        }
+        (breadcrumbs(&[("Jobs", "/work")], job))
+        (facts(&[("state", render_job_state(tasks)), ("tasks", render_progress(tasks, roster)), ("history", render_history(tasks))]))
+        (actions::render_job_actions(&request.caller, job, tasks))
+        h3 { "Tasks" }
+        (paged_task_table(SPACE, job, request, tasks, |task| task_details(task, roster)))
     }
 }
 
-fn render_task(
-    job: &str,
-    task: &str,
-    known: Option<&TaskInfo>,
-    attempt: u32,
-    output: &AttemptOutput,
-    roster: &WorkerRoster,
-) -> Markup {
-    let download =
-        format!("/v1/{SPACE}/jobs/{}/tasks/{}/output?attempt={attempt}", url_encode(job), url_encode(task));
+fn task_details(task: &TaskInfo, roster: &WorkerRoster) -> String {
+    match &task.state {
+        TaskState::Done { result } if task.order.kind == "program" => {
+            result["note"].as_str().unwrap_or("exit code 0").to_owned()
+        }
+        _ => summary::summarize_task(task, roster),
+    }
+}
+
+fn render_task(caller: &Caller, task: &TaskInfo, roster: &WorkerRoster) -> Markup {
+    let job = &task.order.job;
+    let mut figures = vec![
+        ("state", task_badge(task)),
+        ("attempt", html! { (task.attempt) }),
+        ("kind", html! { (task.order.kind) }),
+        ("submitted (UTC)", html! { (format_time(task.since_ms)) }),
+    ];
+    figures.extend(task.until_ms.map(|until_ms| ("ended (UTC)", html! { (format_time(until_ms)) })));
     html! {
-        h2 { (task) }
-        p.above { a href=(job_url(SPACE, job, None)) { "All tasks of " (job) } }
-        @if let Some(known) = known {
-            dl.facts {
-                div { dt { "state" } dd { (known.state.word()) } }
-                div { dt { "attempt" } dd { (known.attempt) " of " (known.order.attempts_max) } }
-                div { dt { "kind" } dd { (known.order.kind) } }
-            }
-            p { (summary::summarize_task(known, roster)) }
-            (action_buttons(job, Some(task), if known.state.is_over() { &[("again", "Run again")] } else { &[("cancel", "Cancel")] }))
-            (attempt_links(SPACE, job, known))
-            section {
-                h2 { "Log of attempt " (attempt) }
-                (render_output(output))
-                @if !output.chunks.is_empty() { p { a href=(download) download { "Download the exact output" } } }
-            }
-        } @else { p.soft { "There is no such task." } }
+        (breadcrumbs(&[("Jobs", "/work"), (job, &job_url(SPACE, job, None))], &task.order.name))
+        (facts(&figures))
+        p { (task_details(task, roster)) }
+        @if let Some(words) = task.order.what["command"].as_array() {
+            (copyable(&Vec::from_iter(words.iter().filter_map(|word| word.as_str()).map(shell_quote)).join(" ")))
+        }
+        div.actions { (actions::task_action(caller, task)) }
     }
 }
 
@@ -140,8 +227,9 @@ fn render_task(
 mod tests {
     use super::*;
     use crate::log_chunk::OutputStream;
+    use crate::output::AttemptOutput;
     use crate::record::TaskRecord;
-    use crate::task::{TaskSpec, TaskState};
+    use crate::task::TaskSpec;
     use serde_json::json;
 
     fn task_info(name: &str, state: TaskState) -> TaskInfo {
@@ -159,8 +247,10 @@ mod tests {
         let task = task_info(bad, TaskState::Failed { why: bad.to_owned() });
         let output =
             AttemptOutput { chunks: vec![(OutputStream::Stdout, bad.into())], ..AttemptOutput::default() };
-        let job = render_job(bad, std::slice::from_ref(&task), &WorkerRoster::default()).into_string();
-        let page = render_task(bad, bad, Some(&task), 1, &output, &WorkerRoster::default()).into_string();
+        let (request, roster) = (ConsolePageRequest::default(), WorkerRoster::default());
+        let job = render_job(&request, bad, std::slice::from_ref(&task), &roster).into_string();
+        let page = render_task(&request.caller, &task, &roster).into_string()
+            + &crate::render_output(&output).into_string();
         for page in [job, page] {
             assert!(!page.contains("<img") && page.contains("%3Cimg%3E%2F%26%22"), "{page}");
         }

@@ -20,7 +20,8 @@ use std::collections::BTreeMap;
 /// The maximum size of a list of tasks, in bytes.
 const ORDERS_BYTES_MAX: usize = 8 << 20;
 
-const SCRIPT: &str = include_str!("../assets/live.js");
+/// For pages that load `/v1/work/live.js`: the console's own script refreshes them.
+const SCRIPT: &str = "import \"../../console/refresh.js\";\n";
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Overview")]
@@ -31,7 +32,7 @@ struct WorkOverviewResponse {
 
 /// A task with a description of its status.
 #[derive(Serialize, JsonSchema)]
-struct TaskStatusResponse {
+pub(crate) struct TaskStatusResponse {
     #[serde(flatten)]
     task: TaskInfo,
     status: String,
@@ -42,7 +43,7 @@ struct TaskStatusResponse {
 }
 
 impl TaskStatusResponse {
-    fn new(task: TaskInfo, roster: &WorkerRoster) -> Self {
+    pub(crate) fn new(task: TaskInfo, roster: &WorkerRoster) -> Self {
         Self {
             status: roster.describe_task(&task),
             waiting: roster.wait_reason(&task),
@@ -79,6 +80,23 @@ struct UploadQueryParams {
     executable: bool,
 }
 
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RunProgramRequest {
+    /// The program and its arguments.
+    command: Vec<String>,
+    /// The name of the only worker that may run it.
+    on: Option<String>,
+    /// Its time limit, in ms.
+    time_max_ms: Option<u64>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct RunProgramResponse {
+    /// The new task's name.
+    task: String,
+}
+
 /// The path of a job, or of one of its tasks.
 #[derive(Debug, Deserialize, JsonSchema)]
 struct TaskPathParams {
@@ -89,13 +107,7 @@ struct TaskPathParams {
 pub(crate) fn routes() -> Routes {
     Routes::new()
         .route("GET /", Read, get_overview, "getOverview", "List the jobs and the workers")
-        .route(
-            "GET /live.js",
-            Read,
-            get_script,
-            "getScript",
-            "The script that refreshes the console's job pages",
-        )
+        .route("GET /live.js", Read, get_script, "getScript", "Load the console's refresh script")
         .with_response_doc(BodyContentDoc::text("text/javascript"))
         .route("GET /workers/{worker}", Read, get_worker, "getWorker", "Show a worker")
         .route("POST /files/{*name}", Write, upload_file, "uploadFile", "Upload a file for tasks")
@@ -104,6 +116,13 @@ pub(crate) fn routes() -> Routes {
         .route("GET /jobs/{job}", Read, list_tasks, "listTasks", "List a job's tasks")
         .route("POST /jobs/{job}", Write, submit_tasks, "submitTasks", "Add tasks to a job")
         .body_bytes_max(ORDERS_BYTES_MAX)
+        .route(
+            "POST /jobs/{job}/programs",
+            Write,
+            run_program,
+            "runProgram",
+            "Run a program once, as a job's next task",
+        )
         .route("DELETE /jobs/{job}", Write, delete_job, "deleteJob", "Delete a job and its logs")
         .route("POST /jobs/{job}/cancel", Write, cancel_tasks, "cancelJob", "Cancel all tasks of a job")
         .route("POST /jobs/{job}/again", Write, retry_tasks, "retryJob", "Run a job's failed tasks again")
@@ -184,6 +203,21 @@ async fn submit_tasks(
     }
     WorkClient::new(host.client()).hand_in(&orders).await?;
     Ok(NoContent)
+}
+
+async fn run_program(
+    State(host): State<Host>,
+    Path(job): Path<String>,
+    JsonBody(RunProgramRequest { command, on, time_max_ms }): JsonBody<RunProgramRequest>,
+) -> Result<Json<RunProgramResponse>, Problem> {
+    if command.first().is_none_or(String::is_empty) {
+        return Err(Problem::bad_request("the command is empty"));
+    }
+    let (work, command) =
+        (WorkClient::new(host.client()), Vec::from_iter(command.iter().map(String::as_str)));
+    let spec = TaskSpec { on, time_max_ms, ..work.next_program_task(&job, &command).await? };
+    work.hand_in(std::slice::from_ref(&spec)).await?;
+    Ok(Json(RunProgramResponse { task: spec.name }))
 }
 
 async fn delete_job(State(host): State<Host>, Path(job): Path<String>) -> Result<NoContent, Problem> {

@@ -2,15 +2,26 @@
 
 use crate::environment::ProgramEnvironment;
 use crate::executor::{ExecutorFactory, LOOPBACK, TaskExecutor};
+use crate::key_layout::WORKERS;
 use crate::program::ProgramExecutor;
 use crate::worker::{Worker, WorkerConfig};
 use crate::{SPACE, command, page, routes};
 use service_cli::CliCommand;
-use service_host::{Command, ConsolePage, Failure, Host, Parts, Service, Task};
+use service_host::{Command, Failure, Host, Parts, Service, Task};
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// The number of slots of a node's worker in `flotilla dev`.
 const SLOTS: usize = 2;
+
+/// How often a node of `flotilla dev` checks at its start whether its worker has registered.
+const REGISTRATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long that may delay the node's readiness: a full cluster refuses the registration.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Creates the service for the binary's catalog.
 pub fn service() -> impl Service {
@@ -65,20 +76,44 @@ impl Service for WorkService {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let parts = Parts::new()
-            .routes(routes::routes().count_scans("work reads"))
-            .page(ConsolePage::new("Work", page::render_page).count_scans("work reads"));
+        let parts = Parts::new().routes(routes::routes().count_scans("work reads")).page(page::page());
         // Users' programs run only on machines that were started for that purpose.
         if host.playground().is_none() {
             return parts;
         }
         let this = *self;
+        let (state, deadline) = (host.shared::<DevWorkerState>(), Instant::now() + REGISTRATION_TIMEOUT);
+        let is_ready = move || state.has_started.load(Ordering::Relaxed) || Instant::now() >= deadline;
+        let worker =
+            Task::on_every_node("worker", move |host| run_dev_worker(host, this.build_executors(LOOPBACK)));
         // A restart would kill the worker's programs. Its leases decide whether it keeps its tasks after a pause.
-        parts.task(
-            Task::on_every_node("worker", move |host| run_dev_worker(host, this.build_executors(LOOPBACK)))
-                .survive_pauses(),
-        )
+        parts.task(worker.survive_pauses()).ready_when(is_ready)
     }
+}
+
+#[derive(Default)]
+struct DevWorkerState {
+    /// Whether the node's worker has registered, or cannot.
+    has_started: AtomicBool,
+}
+
+/// Creates the space in which the worker registers. This happens once for each start of the node, so a space that an admin removes
+/// stays removed until it is used again.
+async fn await_registration(host: &Host) -> Infallible {
+    let (state, key) = (host.shared::<DevWorkerState>(), format!("{WORKERS}{}", host.node()));
+    while !state.has_started.load(Ordering::Relaxed) {
+        match host.space().get(&key).await {
+            Ok(None) => sleep(REGISTRATION_POLL_INTERVAL).await,
+            Err(error) if error.retryable() => sleep(REGISTRATION_POLL_INTERVAL).await,
+            Ok(Some(_)) => break,
+            Err(error) => {
+                tracing::warn!(%error, "cannot create the space of tasks; the worker registers with the first job");
+                break;
+            }
+        }
+    }
+    state.has_started.store(true, Ordering::Relaxed);
+    std::future::pending().await
 }
 
 async fn run_dev_worker(host: Host, hands: Vec<Arc<dyn TaskExecutor>>) -> Result<(), Failure> {
@@ -90,5 +125,9 @@ async fn run_dev_worker(host: Host, hands: Vec<Arc<dyn TaskExecutor>>) -> Result
         let nodes: Vec<String> = playground.nodes().into_iter().map(|node| node.http).collect();
         environment.set("FLOTILLA_NODES", nodes.join(","));
     }
-    Worker::new(host.client(), config, hands).environment(environment).run(host.stopping()).await
+    let worker = Worker::new(host.client(), config, hands).environment(environment);
+    tokio::select! {
+        ended = worker.run(host.stopping()) => ended,
+        never = await_registration(&host) => match never {},
+    }
 }

@@ -15,6 +15,15 @@ pub(crate) fn is_service_job(job: &JobSummary) -> bool {
 
 /// How many of a job's tasks are in each state, and what keeps waiting ones from starting.
 pub(crate) fn summarize_job(tasks: &[TaskInfo], roster: &WorkerRoster) -> String {
+    let counts = count_states(tasks, "done");
+    match job_wait_reason(tasks, roster) {
+        Some(reason) => format!("{counts}  {reason}"),
+        None => counts,
+    }
+}
+
+/// How many tasks are in each state; `done` is the word for those that have succeeded.
+pub(crate) fn count_states(tasks: &[TaskInfo], done: &str) -> String {
     if tasks.is_empty() {
         return "no tasks".to_owned();
     }
@@ -25,10 +34,15 @@ pub(crate) fn summarize_job(tasks: &[TaskInfo], roster: &WorkerRoster) -> String
             (count, timed_out @ 1..) if *state == "failed" => {
                 Some(format!("{count} failed ({timed_out} timed out)"))
             }
+            (count, _) if *state == "done" => Some(format!("{count} {done}")),
             (count, _) => Some(format!("{count} {state}")),
         }
     };
-    let counts = STATES.iter().filter_map(count).collect::<Vec<_>>().join(", ");
+    STATES.iter().filter_map(count).collect::<Vec<_>>().join(", ")
+}
+
+/// What keeps a job's waiting tasks from starting.
+pub(crate) fn job_wait_reason(tasks: &[TaskInfo], roster: &WorkerRoster) -> Option<WaitReason> {
     let reasons = tasks.iter().filter_map(|task| roster.wait_reason(task));
     // Prefer a reason that does not resolve itself.
     let rank = |reason: &WaitReason| match reason {
@@ -37,10 +51,7 @@ pub(crate) fn summarize_job(tasks: &[TaskInfo], roster: &WorkerRoster) -> String
         WaitReason::Busy => 1,
         _ => 0,
     };
-    match reasons.min_by_key(rank) {
-        Some(reason) => format!("{counts}  {reason}"),
-        None => counts,
-    }
+    reasons.min_by_key(rank)
 }
 
 /// A task's details, without the name of its state.

@@ -1,10 +1,12 @@
 //! The client that submits, reads and cancels tasks.
 
+mod listing;
+
 use crate::SPACE;
 use crate::claim::{fail_lost_task, write_cancellation};
 use crate::fence::WriteFence;
 use crate::files;
-use crate::key_layout::{self, JOBS, TaskId, TaskKeyKind, WORKERS};
+use crate::key_layout::{self, TaskId, TaskKeyKind, WORKERS};
 use crate::output::{self, AttemptOutput, AttemptOutputState, LogLine, OutputPosition};
 use crate::queue::ClaimCandidate;
 use crate::record::{AttemptStartRecord, TaskOutcome, TaskQueueEntry, TaskRecord};
@@ -542,19 +544,15 @@ impl WorkClient {
         }
     }
 
-    /// All jobs, the latest first.
-    ///
-    /// # Errors
-    /// As any read.
-    pub async fn jobs(&self) -> Result<Vec<JobSummary>, Error> {
-        let job = |found: client::Record| {
-            let since_ms = str::from_utf8(&found.value).ok()?.parse().ok()?;
-            Some(JobSummary { name: key_layout::parse_job_key(&found.key)?, since_ms })
-        };
-        let mut jobs: Vec<JobSummary> =
-            scan_prefix(&self.space, JOBS).await?.into_iter().filter_map(job).collect();
-        jobs.sort_by_key(|job| std::cmp::Reverse(job.since_ms));
-        Ok(jobs)
+    /// Builds a task for one attempt at `command`, under the next number in its job.
+    pub(crate) async fn next_program_task(&self, job: &str, command: &[&str]) -> Result<TaskSpec, Error> {
+        // The random suffix separates concurrent submissions with the same number.
+        let number = self.look(job).await?.len() + 1;
+        let name = format!("{number:04}-{:04x}", rand::random::<u16>());
+        Ok(TaskSpec {
+            attempts_max: 1,
+            ..TaskSpec::new(job, name, "program", serde_json::json!({ "command": command }))
+        })
     }
 
     /// Whether [`jobs`](Self::jobs) lists this job, which it may do without any tasks.

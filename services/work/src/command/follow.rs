@@ -1,12 +1,13 @@
 //! Follows one task until it ends: prints its output as the worker stores it, and explains waits on stderr. It survives the
 //! loss of nodes, and prints no byte twice.
 
-use super::printer::OutputPrinter;
+use super::printer::{OutputPrinter, format_json_log};
 use crate::output::OutputPosition;
 use crate::roster::WaitReason;
 use crate::task::{TaskInfo, TaskSpec, TaskState};
 use crate::work_client::WorkClient;
 use client::{Error, FailureOutcome};
+use service_cli::output::OutputFormat;
 use service_cli::{Failure, escape};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -29,6 +30,9 @@ pub(super) struct OutputFollower<'a> {
     is_owner: bool,
     attempt: u32,
     position: OutputPosition,
+    format: OutputFormat,
+    /// The number of the attempt's last line that was printed as JSON.
+    last_line: u64,
     printer: OutputPrinter,
     waiting_since: Option<Instant>,
     /// The last notice about why the task waits.
@@ -56,18 +60,25 @@ pub(super) fn detach_advice(order: &TaskSpec) -> String {
 
 impl<'a> OutputFollower<'a> {
     /// Follows a task that this process submits.
-    pub(super) fn for_owner(orders: &'a WorkClient, order: &'a TaskSpec) -> Self {
-        Self { is_owner: true, ..Self::for_observer(orders, order, 1) }
+    pub(super) fn for_owner(orders: &'a WorkClient, order: &'a TaskSpec, format: OutputFormat) -> Self {
+        Self { is_owner: true, ..Self::for_observer(orders, order, 1, format) }
     }
 
     /// Follows any task from `attempt` on, and only reads.
-    pub(super) fn for_observer(orders: &'a WorkClient, order: &'a TaskSpec, attempt: u32) -> Self {
+    pub(super) fn for_observer(
+        orders: &'a WorkClient,
+        order: &'a TaskSpec,
+        attempt: u32,
+        format: OutputFormat,
+    ) -> Self {
         Self {
             work: orders,
             order,
             is_owner: false,
             attempt: attempt.max(1),
             position: OutputPosition::default(),
+            format,
+            last_line: 0,
             printer: OutputPrinter::default(),
             waiting_since: None,
             announced: None,
@@ -123,12 +134,18 @@ impl<'a> OutputFollower<'a> {
             let mut output = self.work.output_from(&task, self.attempt, self.position).await?;
             // Reported once, when the follower moves past this attempt.
             output.is_end_missing &= is_superseded || is_over;
+            if self.format == OutputFormat::Json && (is_superseded || is_over || !output.chunks.is_empty()) {
+                let lines =
+                    self.work.log(&self.order.job, &self.order.name, self.attempt, self.last_line).await?;
+                self.last_line = lines.last().map_or(self.last_line, |line| line.number);
+                output.chunks = format_json_log(&task, self.attempt, &lines);
+            }
             self.position = output.next;
             self.printer.print(output).await.map_err(PollError::Output)?;
             if !is_superseded {
                 break;
             }
-            (self.attempt, self.position) = (self.attempt + 1, OutputPosition::default());
+            (self.attempt, self.position, self.last_line) = (self.attempt + 1, OutputPosition::default(), 0);
             self.printer.print_notice_line(&format!("the output of attempt {} follows", self.attempt));
         }
         if task.state == TaskState::Waiting {

@@ -1,9 +1,11 @@
 //! Prints a remote program's output to this process's stdout and stderr, and keeps flotilla's own notices on lines of their own.
 
 use crate::log_chunk::OutputStream;
-use crate::output::AttemptOutput;
+use crate::output::{AttemptOutput, LogLine};
 use crate::task::TaskInfo;
 use crate::work_client::WorkClient;
+use serde_json::json;
+use service_cli::output::OutputFormat;
 use service_cli::terminal::{print_note, print_stderr};
 use service_cli::{Failure, output};
 use std::io::{self, IsTerminal};
@@ -76,10 +78,63 @@ impl OutputPrinter {
 
 /// Prints an attempt's stdout and stderr to the matching streams, and reports missing output on stderr.
 pub async fn print_log(orders: &WorkClient, task: &TaskInfo, attempt: u32) -> Result<(), Failure> {
-    let mut printer = OutputPrinter::default();
-    printer.print(orders.read_attempt_output(task, attempt).await?).await?;
+    print_log_as(orders, task, attempt, OutputFormat::Text).await
+}
+
+/// As [`print_log`]; in JSON, each line of either stream is an object on stdout.
+pub async fn print_log_as(
+    orders: &WorkClient,
+    task: &TaskInfo,
+    attempt: u32,
+    format: OutputFormat,
+) -> Result<(), Failure> {
+    let (mut printer, mut output) =
+        (OutputPrinter::default(), orders.read_attempt_output(task, attempt).await?);
+    if format == OutputFormat::Json {
+        output.chunks =
+            format_json_log(task, attempt, &orders.log(&task.order.job, &task.order.name, attempt, 0).await?);
+    }
+    printer.print(output).await?;
     printer.end_terminal_line();
     Ok(())
+}
+
+/// Prints the logs of all attempts at `tasks` on stdout, each line after its task's name and attempt.
+pub async fn print_task_logs(
+    orders: &WorkClient,
+    tasks: &[TaskInfo],
+    format: OutputFormat,
+) -> Result<(), Failure> {
+    for (task, attempt) in
+        tasks.iter().flat_map(|task| (1..=task.attempt).map(move |attempt| (task, attempt)))
+    {
+        if format == OutputFormat::Json {
+            print_log_as(orders, task, attempt, format).await?;
+            continue;
+        }
+        let (prefix, log) =
+            (format!("{} {attempt}: ", task.order.name), orders.read_attempt_output(task, attempt).await?);
+        for line in log.bytes(None).split_inclusive(|byte| *byte == b'\n') {
+            output::write_bytes(
+                &[prefix.as_bytes(), line.strip_suffix(b"\n").unwrap_or(line), b"\n"].concat(),
+            )?;
+        }
+        log.truncation_notices().iter().for_each(|notice| print_note(&format!("{prefix}{notice}")));
+    }
+    Ok(())
+}
+
+/// One chunk of JSON for each line.
+pub(super) fn format_json_log(
+    task: &TaskInfo,
+    attempt: u32,
+    lines: &[LogLine],
+) -> Vec<(OutputStream, Vec<u8>)> {
+    let chunks = lines.iter().map(|LogLine { number, at_ms, text }| {
+        let line = json!({ "task": task.order.name, "attempt": attempt, "number": number, "at_ms": at_ms, "text": text });
+        (OutputStream::Stdout, format!("{line}\n").into_bytes())
+    });
+    chunks.collect()
 }
 
 /// Prints one of flotilla's own lines on stderr.

@@ -1,14 +1,18 @@
-//! The actions of `flotilla work` that list, cancel, retry and forget jobs and tasks.
+//! The actions of `flotilla work` that list, cancel, retry and delete jobs and tasks.
 
 use crate::roster::WorkerStatus;
+use crate::routes::TaskStatusResponse;
 use crate::summary;
 use crate::task::{TaskInfo, TaskSpec, TaskState};
 use crate::work_client::WorkClient;
+use serde_json::json;
 use service_cli::escape;
+use service_cli::output::OutputFormat;
 use service_host::Failure;
+use std::collections::BTreeMap;
 
 const USAGE: &str = "expected nothing, JOB [TASK], WORKER, workers, run JOB -- COMMAND, log JOB [TASK], or show, cancel, again \
-                     or forget JOB";
+                     or delete JOB";
 
 /// The task with this name, or the only one whose name starts with it; without a name, the job's latest task.
 pub(super) async fn find_task(
@@ -37,10 +41,14 @@ pub(super) async fn find_task(
 }
 
 /// Executes the words of a command line, and returns the text to print.
-pub(super) async fn execute(orders: &WorkClient, words: &[&str]) -> Result<String, Failure> {
+pub(super) async fn execute(
+    orders: &WorkClient,
+    words: &[&str],
+    format: OutputFormat,
+) -> Result<String, Failure> {
     match *words {
-        [] => list_jobs(orders, false).await,
-        ["--all"] => list_jobs(orders, true).await,
+        [] => list_jobs(orders, false, format).await,
+        ["--all"] => list_jobs(orders, true, format).await,
         [action @ ("cancel" | "again"), job, ref task @ ..] if task.len() <= 1 => {
             let task = task.first().copied();
             require_exists(orders, job, task).await?;
@@ -52,17 +60,32 @@ pub(super) async fn execute(orders: &WorkClient, words: &[&str]) -> Result<Strin
             Ok(String::new())
         }
         ["forget", job] => Ok(orders.forget(job).await.map(|()| String::new())?),
-        ["show", name] | [name] => show_job_or_worker(orders, name).await,
+        ["show", name] | [name] => show_job_or_worker(orders, name, format).await,
         ["run", _] => Err("run needs a command: run JOB -- COMMAND".into()),
         ["show", job, task] | [job, task] => {
-            show_task(orders, &find_task(orders, job, Some(task)).await?).await
+            show_task(orders, &find_task(orders, job, Some(task)).await?, format).await
         }
         _ => Err(USAGE.into()),
     }
 }
 
+pub(super) async fn delete_job(orders: &WorkClient, job: &str) -> Result<(), service_cli::Failure> {
+    if !orders.has_job(job).await? && orders.look(job).await?.is_empty() {
+        return Err(service_cli::Failure::Missing(job_not_found(job).to_string()));
+    }
+    Ok(orders.forget(job).await?)
+}
+
+/// A worker's line in a list.
+pub(super) fn format_worker(worker: &WorkerStatus, format: OutputFormat) -> String {
+    match format {
+        OutputFormat::Text => escape_line(&format!("{}  {}", worker.name, summary::summarize_worker(worker))),
+        OutputFormat::Json => format!("{}\n", json!(worker)),
+    }
+}
+
 fn job_not_found(job: &str) -> Failure {
-    format!("there is no job {job}; `flotilla work --all` lists the jobs").into()
+    format!("there is no job {job}; `flotilla work list --all` lists the jobs").into()
 }
 
 fn task_not_found(job: &str, task: &str) -> Failure {
@@ -88,29 +111,44 @@ fn escape_line(text: &str) -> String {
     escape::escape_line(text.trim_end()) + "\n"
 }
 
-async fn list_jobs(orders: &WorkClient, with_services: bool) -> Result<String, Failure> {
+async fn list_jobs(
+    orders: &WorkClient,
+    with_services: bool,
+    format: OutputFormat,
+) -> Result<String, Failure> {
     let (roster, mut text) = (orders.fetch_worker_roster().await?, String::new());
-    let mut jobs = orders.jobs().await?;
-    jobs.retain(|job| with_services || !summary::is_service_job(job));
+    let jobs = if with_services { orders.jobs().await? } else { orders.list_user_jobs().await? };
     for job in jobs {
-        text += &escape_line(&format!(
-            "{}  {}",
-            job.name,
-            summary::summarize_job(&orders.look(&job.name).await?, &roster)
-        ));
+        let tasks = orders.look(&job.name).await?;
+        if format == OutputFormat::Text {
+            text += &escape_line(&format!("{}  {}", job.name, summary::summarize_job(&tasks, &roster)));
+            continue;
+        }
+        let mut counts = BTreeMap::<&str, usize>::new();
+        tasks.iter().for_each(|task| *counts.entry(task.state.word()).or_default() += 1);
+        let waiting = summary::job_wait_reason(&tasks, &roster);
+        text += &format!(
+            "{}\n",
+            json!({ "name": job.name, "since_ms": job.since_ms, "tasks": counts, "waiting": waiting })
+        );
     }
     Ok(text)
 }
 
 /// The tasks of the job with this name; failing that, the worker with this name, or all for `workers`.
-async fn show_job_or_worker(orders: &WorkClient, name: &str) -> Result<String, Failure> {
+async fn show_job_or_worker(
+    orders: &WorkClient,
+    name: &str,
+    format: OutputFormat,
+) -> Result<String, Failure> {
     let roster = orders.fetch_worker_roster().await?;
-    let worker_line = |worker: &WorkerStatus| {
-        escape_line(&format!("{}  {}", worker.name, summary::summarize_worker(worker)))
-    };
+    let worker_line = |worker: &WorkerStatus| format_worker(worker, format);
     let task_line = |task: &TaskInfo| {
         let (name, detail) = (&task.order.name, summary::summarize_task(task, &roster));
         match &task.state {
+            _ if format == OutputFormat::Json => {
+                format!("{}\n", json!(TaskStatusResponse::new(task.clone(), &roster)))
+            }
             TaskState::Waiting => escape_line(&format!("{name}  {detail}")),
             state => escape_line(&format!("{name}  {}  {detail}", state.word())),
         }
@@ -122,18 +160,22 @@ async fn show_job_or_worker(orders: &WorkClient, name: &str) -> Result<String, F
         // A worker's name need not be a valid job name.
         (_, Some(worker)) => Ok(worker_line(worker)),
         (Ok(None), None) => {
-            Err(format!("there is no job or worker {name}; `flotilla work --all` lists the jobs").into())
+            Err(format!("there is no job or worker {name}; `flotilla work list --all` lists the jobs").into())
         }
         (Err(error), None) => Err(error),
     }
 }
 
-async fn show_task(orders: &WorkClient, task: &TaskInfo) -> Result<String, Failure> {
+async fn show_task(orders: &WorkClient, task: &TaskInfo, format: OutputFormat) -> Result<String, Failure> {
+    let roster = orders.fetch_worker_roster().await?;
+    if format == OutputFormat::Json {
+        return Ok(format!("{}\n", json!(TaskStatusResponse::new(task.clone(), &roster))));
+    }
     let TaskSpec { job, name, kind, what, attempts_max, .. } = &task.order;
     let mut fields = vec![
         ("job", job.clone()),
         ("task", name.clone()),
-        ("status", orders.fetch_worker_roster().await?.describe_task(task)),
+        ("status", roster.describe_task(task)),
         ("attempt", format!("{} (limit {attempts_max})", task.attempt)),
         ("kind", kind.clone()),
         ("what", what.to_string()),

@@ -1,10 +1,11 @@
 //! `flotilla work` as a [`Command`], for programs that run it themselves: it returns the output instead of printing it.
 
+use super::program::{program_task, task_exit_result};
 use super::tasks;
-use super::work::{program_task, task_exit_result};
 use crate::task::{TaskInfo, TaskSpec};
 use crate::work_client::WorkClient;
 use client::Client;
+use service_cli::output::OutputFormat;
 use service_host::{Command, Failure};
 use std::path::PathBuf;
 
@@ -32,7 +33,7 @@ async fn execute(client: Client, words: Vec<String>) -> Result<String, Failure> 
             Ok(output)
         }
         ["log", job, task] => read_output(&queue, &tasks::find_task(&queue, job, Some(task)).await?).await,
-        _ => tasks::execute(&queue, &words).await,
+        _ => tasks::execute(&queue, &words, OutputFormat::Text).await,
     }
 }
 

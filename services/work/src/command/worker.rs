@@ -1,15 +1,19 @@
 //! `flotilla worker`: runs the cluster's tasks on this machine.
 
+use super::tasks::format_worker;
 use crate::SPACE;
 use crate::environment::ProgramEnvironment;
 use crate::executor::{LOOPBACK, TaskExecutor};
+use crate::work_client::WorkClient;
 use crate::worker::{Worker, WorkerConfig};
-use clap::Args;
+use clap::{Args, Subcommand};
 use client::{Client, Code, Error};
 use service_cli::arguments::parse_duration;
-use service_cli::nodes::{NO_ANSWER_ADVICE, REQUEST_TIMEOUT};
+use service_cli::nodes::NO_ANSWER_ADVICE;
+use service_cli::output::OutputFormat;
 use service_cli::program::EXIT_CLUSTER;
 use service_cli::signals::ShutdownSignalReceiver;
+use service_cli::terminal::print_data;
 use service_cli::{Failure, NodesFlag, credentials};
 use service_host::ensure_service_space;
 use std::path::{self, Path, PathBuf};
@@ -32,7 +36,10 @@ what that user can. Programs get the worker's --nodes and --ca-file as FLOTILLA_
 The worker waits for the cluster as long as no node answers, also at its start.
 
 After SIGTERM, SIGINT or SIGHUP the worker takes no more tasks. Tasks that still run after --drain get SIGTERM, with their
-children, and SIGKILL a second later; other workers retry them. A second signal ends the worker at once.";
+children, and SIGKILL a second later; other workers retry them. A second signal ends the worker at once.
+
+Example:
+  flotilla worker --name web1 --slots 4 --drain 1m";
 
 /// Run the cluster's tasks on this machine: programs, MapReduce jobs and streams.
 #[derive(Debug, Args)]
@@ -58,16 +65,58 @@ pub(super) struct WorkerArgs {
     environment: Vec<(String, Option<String>)>,
     #[command(flatten)]
     nodes: NodesFlag,
+    /// Timeout for one request, including retries
+    #[arg(long, global = true, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    timeout: Duration,
+    #[command(subcommand)]
+    command: Option<WorkerSubcommand>,
+}
+
+#[derive(Debug, Subcommand)]
+enum WorkerSubcommand {
+    /// List the cluster's workers and their load
+    #[command(after_long_help = "Example:\n  flotilla worker list")]
+    List {
+        /// The output format
+        #[arg(long, value_enum, default_value_t)]
+        output: OutputFormat,
+    },
+    /// Show a worker's load and the kinds of tasks that it runs
+    #[command(after_long_help = "Example:\n  flotilla worker show web1")]
+    Show {
+        /// The worker's name
+        name: String,
+        /// The output format
+        #[arg(long, value_enum, default_value_t)]
+        output: OutputFormat,
+    },
 }
 
 impl WorkerArgs {
+    async fn print_workers(&self, command: &WorkerSubcommand) -> Result<(), Failure> {
+        let client = self.nodes.connect_with_timeout(self.timeout).await?;
+        let roster = WorkClient::new(&client).fetch_worker_roster().await?;
+        let mut workers = roster.workers().iter();
+        match command {
+            WorkerSubcommand::List { output } => {
+                workers.try_for_each(|worker| print_data(&format_worker(worker, *output)))
+            }
+            WorkerSubcommand::Show { name, output } => match workers.find(|worker| worker.name == *name) {
+                Some(worker) => print_data(&format_worker(worker, *output)),
+                None => Err(Failure::Missing(format!(
+                    "there is no worker {name}; `flotilla worker list` lists them"
+                ))),
+            },
+        }
+    }
+
     async fn run_worker(
         self,
         hands: Vec<Arc<dyn TaskExecutor>>,
         stopping: impl Future<Output = ()>,
     ) -> Result<(), Failure> {
         let mut stopping = pin!(stopping);
-        let cluster = self.nodes.client_config(REQUEST_TIMEOUT)?;
+        let cluster = self.nodes.client_config(self.timeout)?;
         let environment =
             program_environment(self.nodes.explicit_list(), credentials::ca_file(), &self.environment)
                 .map_err(|error| Failure::Failed(format!("cannot make a file's path absolute: {error}")))?;
@@ -157,6 +206,9 @@ pub(super) async fn run(
     args: WorkerArgs,
     hands: impl FnOnce(&str) -> Vec<Arc<dyn TaskExecutor>>,
 ) -> Result<ExitCode, Failure> {
+    if let Some(command) = &args.command {
+        return args.print_workers(command).await.map(|()| ExitCode::SUCCESS);
+    }
     let mut signals =
         ShutdownSignalReceiver::install_handlers().map_err(|failure| failure.or_exit_code(EXIT_CLUSTER))?;
     // Dropping the sender stops the worker.

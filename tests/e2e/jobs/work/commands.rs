@@ -2,8 +2,8 @@
 
 use super::three_nodes;
 use crate::jobs::job_cluster::JobCluster;
-use crate::support::{ChildExt, ClusterExt, ScratchDir, one_node, until};
-use serde_json::json;
+use crate::support::{ChildExt, ClusterExt, DevCluster, ScratchDir, one_node, until};
+use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use tokio::process::Child;
 
@@ -170,4 +170,35 @@ async fn status_names_the_reason() {
     assert_eq!(site.at("d", "lost", "failed").await["failure"], failure);
     site.hand_in("d", "never", "\0", json!({})).await;
     assert_eq!(site.at("d", "never", "failed").await["attempt"], 1);
+}
+
+/// Options may precede their verb, every verb prints JSON on request, and a job that is named like a verb can still be shown.
+#[tokio::test(flavor = "multi_thread")]
+async fn verbs_and_verbless_forms_agree() {
+    let site = JobCluster::start(one_node()).await;
+    let (_worker, work) = (site.worker("one", 2), site.cli("work"));
+    let json =
+        async |line: &str| -> Value { serde_json::from_str(&work.text(line).await).expect("one object") };
+    assert_eq!(json("--on one run a --output json -- printf hello").await["text"], "hello");
+    assert_eq!(json("show a --output json").await["order"]["on"], "one");
+    assert_eq!(json("logs a --output json").await["text"], "hello");
+    assert_eq!(json("list --output json").await["tasks"], json!({"done": 1}));
+    assert_eq!(work.text("list").await, work.text("").await);
+    assert_eq!(work.text("-- run list echo -n hello").await, "hello");
+    assert_eq!(work.text("list").await, work.text("show list").await);
+    for (line, code) in
+        [("--on one show a", 2), ("delete a", 0), ("delete a", 3), ("forget a", 0), ("show a", 1)]
+    {
+        assert_eq!(work.run(line).await.code(), Some(code), "{line}");
+    }
+}
+
+/// The workers of a new `flotilla dev` are listed before its first job.
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_lists_its_workers() {
+    let mut cluster = DevCluster::start(&["--nodes", "1", "--only", "work"]).await;
+    let worker = cluster.cli(1).subcommand("worker");
+    assert!(worker.text("list").await.starts_with("n1  0 of 2 slots"));
+    assert_eq!(worker.run("show n2").await.code(), Some(3));
+    cluster.stop("TERM").await;
 }
