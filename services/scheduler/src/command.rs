@@ -8,26 +8,36 @@ mod options;
 mod report;
 mod target;
 
-use crate::page::format_outcome;
+use crate::describe::format_outcome;
 use crate::status::RunStatus;
 use crate::store::SchedulerClient;
 use add::ScheduleAddArgs;
 use clap::{Args, Subcommand};
 use client::Client;
 use import::CrontabImportArgs;
+use serde_json::json;
+use service_cli::arguments::parse_duration;
 use service_cli::output::OutputFormat;
 use service_cli::program::EXIT_CLUSTER;
-use service_cli::terminal::{print_note, print_text};
+use service_cli::terminal::print_note;
 use service_cli::{Failure, NodesFlag};
+use std::time::Duration;
+
+const EXIT_CODES: &str = "Exit codes: 0 done, 1 refused or failed, 2 wrong command line. `show`, `create` and `delete` exit with 3 if the schedule
+does not exist, 4 if --if-absent finds another one, and 5 if the outcome is unknown; the others with 125 if no node answers.";
 
 /// Run programs, HTTP requests and jobs at set times, like cron.
 #[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
 pub(crate) struct ScheduleArgs {
     #[command(flatten)]
     nodes: NodesFlag,
-    /// The format of list and history [default: text]
-    #[arg(long, global = true, value_enum)]
-    output: Option<OutputFormat>,
+    /// Timeout for one request, including retries
+    #[arg(long, global = true, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    timeout: Duration,
+    /// The output format
+    #[arg(long, global = true, value_enum, default_value_t)]
+    output: OutputFormat,
     #[command(subcommand)]
     command: Option<ScheduleCommand>,
 }
@@ -35,15 +45,23 @@ pub(crate) struct ScheduleArgs {
 #[derive(Debug, Subcommand)]
 enum ScheduleCommand {
     /// Create or change a schedule
+    Create(Box<ScheduleAddArgs>),
+    /// As create
+    #[command(hide = true)]
     Add(Box<ScheduleAddArgs>),
     /// Create a schedule for each job of a crontab
     Import(Box<CrontabImportArgs>),
     /// List the schedules' definitions; `flotilla schedule` alone adds their next time and last result
+    #[command(after_long_help = "Example:\n  flotilla schedule list --output json")]
     List,
+    /// Show a schedule's definition, next time and last result
+    #[command(after_long_help = "Example:\n  flotilla schedule show backup")]
+    Show(ScheduleNameArgs),
     /// `flotilla schedule` alone.
     #[command(skip)]
     Overview,
     /// Print the next times, and the effect of daylight saving changes
+    #[command(after_long_help = "Example:\n  flotilla schedule next backup --count 10")]
     Next {
         #[command(flatten)]
         of: ScheduleNameArgs,
@@ -52,25 +70,38 @@ enum ScheduleCommand {
         count: usize,
     },
     /// Print the runs in progress and the results of finished runs, latest first
+    #[command(after_long_help = "Example:\n  flotilla schedule history backup")]
     History(ScheduleNameArgs),
     /// Print the output of a run
+    #[command(visible_alias = "logs", after_long_help = "Example:\n  flotilla schedule log backup")]
     Log(RunSelectorArgs),
     /// Start a run now, and print its name
+    #[command(after_long_help = "Example:\n  flotilla schedule run backup")]
     Run(ScheduleNameArgs),
     /// Cancel runs in progress
+    #[command(after_long_help = "Example:\n  flotilla schedule cancel backup")]
     Cancel(RunSelectorArgs),
     /// Pause a schedule: skip its runs until `resume`
+    #[command(after_long_help = "Example:\n  flotilla schedule pause backup")]
     Pause(ScheduleNameArgs),
     /// Resume a paused schedule; skipped runs are not caught up
+    #[command(after_long_help = "Example:\n  flotilla schedule resume backup")]
     Resume(ScheduleNameArgs),
-    /// Remove a schedule with its history and logs, and cancel its runs in progress
-    Remove {
-        #[command(flatten)]
-        of: ScheduleNameArgs,
-        /// Remove it even if other schedules run after it
-        #[arg(long)]
-        force: bool,
-    },
+    /// Delete a schedule with its history and logs, and cancel its runs in progress
+    #[command(after_long_help = "Example:\n  flotilla schedule delete backup")]
+    Delete(ScheduleDeleteArgs),
+    /// As delete, but exit with 1 if the schedule does not exist
+    #[command(hide = true)]
+    Remove(ScheduleDeleteArgs),
+}
+
+#[derive(Debug, Args)]
+struct ScheduleDeleteArgs {
+    /// The schedule's name
+    name: String,
+    /// Delete it even if other schedules run after it
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Debug, Args)]
@@ -89,20 +120,21 @@ struct RunSelectorArgs {
 
 pub(crate) async fn run(args: ScheduleArgs) -> Result<(), Failure> {
     let command = args.command.unwrap_or(ScheduleCommand::Overview);
-    if args.output == Some(OutputFormat::Json)
-        && !matches!(command, ScheduleCommand::Overview | ScheduleCommand::List | ScheduleCommand::History(_))
-    {
-        return Err(Failure::Usage("only list and history have --output json".to_owned()));
-    }
-    let client = args.nodes.connect().await.map_err(|failure| failure.or_exit_code(EXIT_CLUSTER))?;
-    execute_subcommand(&client, command, args.output.unwrap_or_default()).await.map_err(|failure| {
-        match failure {
+    let has_standard_codes =
+        matches!(command, ScheduleCommand::Create(_) | ScheduleCommand::Show(_) | ScheduleCommand::Delete(_));
+    let client = match args.nodes.connect_with_timeout(args.timeout).await {
+        Err(failure) if !has_standard_codes => return Err(failure.or_exit_code(EXIT_CLUSTER)),
+        client => client?,
+    };
+    execute_subcommand(&client, command, args.output).await.map_err(|failure| {
+        let failure = match failure {
             // Only a schedule can be missing here.
             Failure::NotFound => {
-                Failure::from_error("there is no such schedule; `flotilla schedule` lists them")
+                Failure::Missing("there is no such schedule; `flotilla schedule list` lists them".to_owned())
             }
-            other => Failure::Failed(other.to_string()),
-        }
+            other => other,
+        };
+        if has_standard_codes { failure } else { Failure::Failed(failure.to_string()) }
     })
 }
 
@@ -113,21 +145,25 @@ async fn execute_subcommand(
 ) -> Result<(), Failure> {
     let schedules = SchedulerClient::new(client);
     match command {
-        ScheduleCommand::Add(args) => args.add_schedule(client).await,
-        ScheduleCommand::Import(args) => args.import_crontab(client).await,
+        ScheduleCommand::Create(args) | ScheduleCommand::Add(args) => args.add_schedule(client, output).await,
+        ScheduleCommand::Show(ScheduleNameArgs { name }) => {
+            report::print_schedule(&schedules.fetch_schedule_status(&name).await?, output)
+        }
+        ScheduleCommand::Import(args) => args.import_crontab(client, output).await,
         ScheduleCommand::List if output == OutputFormat::Text => report::print_definitions(&schedules).await,
         ScheduleCommand::List | ScheduleCommand::Overview => report::print_overview(&schedules, output).await,
         ScheduleCommand::Next { of: ScheduleNameArgs { name }, count } => {
-            report::print_next_times(&schedules, &name, count).await
+            report::print_next_times(&schedules, &name, count, output).await
         }
         ScheduleCommand::History(ScheduleNameArgs { name }) => {
             report::print_history(&schedules, &name, output).await
         }
         ScheduleCommand::Log(RunSelectorArgs { name, run }) => {
-            report::print_run_log(client, &name, run.as_deref()).await
+            report::print_run_log(client, &name, run.as_deref(), output).await
         }
         ScheduleCommand::Run(ScheduleNameArgs { name }) => {
-            print_text(&(schedules.run(&name).await? + "\n"))?;
+            let run = schedules.run(&name).await?;
+            output.write_text_or_json(&run, json!({ "run": run }))?;
             match schedules.get(&name).await? {
                 Some(known) => report::warn_if_no_worker(client, &known.schedule.target).await,
                 None => Ok(()),
@@ -138,9 +174,11 @@ async fn execute_subcommand(
         }
         ScheduleCommand::Pause(ScheduleNameArgs { name }) => Ok(schedules.pause(&name, true).await?),
         ScheduleCommand::Resume(ScheduleNameArgs { name }) => Ok(schedules.pause(&name, false).await?),
-        ScheduleCommand::Remove { of: ScheduleNameArgs { name }, force } => {
-            report::print_removal(&name, &schedules.delete_schedule(&name, force).await?)
-        }
+        ScheduleCommand::Delete(args) | ScheduleCommand::Remove(args) => report::print_removal(
+            &args.name,
+            &schedules.delete_schedule(&args.name, args.force).await?,
+            output,
+        ),
     }
 }
 

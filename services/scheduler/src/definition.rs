@@ -47,6 +47,17 @@ impl SchedulerClient {
     /// # Errors
     /// [`Error::Rejected`] with the reason if the schedule is invalid or refers to something that does not exist.
     pub async fn apply_schedule(&self, name: &str, schedule: &Schedule) -> Result<ApplyOutcome, Error> {
+        self.store_schedule(name, schedule, false).await
+    }
+
+    /// With `if_absent`, a different schedule of that name is a [`Code::VersionMismatch`]. An identical one is not, so a call can be
+    /// repeated after a lost reply.
+    pub(crate) async fn store_schedule(
+        &self,
+        name: &str,
+        schedule: &Schedule,
+        if_absent: bool,
+    ) -> Result<ApplyOutcome, Error> {
         check_name(name)?;
         let schedule = &Schedule { when: schedule.when.normalized(), ..schedule.clone() };
         let (holder, files) = (file_holder_name(name), schedule.target.files());
@@ -56,6 +67,10 @@ impl SchedulerClient {
             let found = self.load_schedule(name).await?;
             if found.as_ref().is_some_and(|found| found.schedule == *schedule) {
                 return Ok(ApplyOutcome::Unchanged);
+            }
+            if if_absent && let Some(found) = &found {
+                let code = Code::VersionMismatch { current: found.schedule_value.version };
+                return Err(Error::Rejected { code, message: format!("the schedule {name} already exists") });
             }
             let time = self.root.fetch_uncached_time().await?;
             // Unchanged times may be in the past.

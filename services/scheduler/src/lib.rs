@@ -27,6 +27,7 @@ mod command;
 mod compat;
 mod crontab;
 mod definition;
+mod describe;
 mod driver;
 mod executors;
 mod model;
@@ -42,8 +43,8 @@ mod times;
 
 pub use crontab::{CronJob, Crontab, CrontabDiagnostic, CrontabFormat};
 pub use definition::ApplyOutcome;
+pub use describe::{format_next_time, format_outcome, format_target, format_trigger};
 pub use model::{EndedRun, RunOutcome, ScheduleState, StopReason, UnfinishedRun};
-pub use page::{format_next_time, format_outcome, format_target, format_trigger};
 pub use preview::{ClockChangePreview, SchedulePreview};
 pub use schedule::{
     HttpTarget, MessageTarget, MissedRunPolicy, OverlapPolicy, ProgramTarget, RunTarget, Schedule,
@@ -53,7 +54,7 @@ pub use store::{SPACE, ScheduleWithState, SchedulerClient};
 pub use times::ScheduleTrigger;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{ConsolePage, DataKind, Host, Parts, RequiredSpace, Service, Task};
+use service_host::{DataKind, Host, Parts, RequiredSpace, Service, Task};
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -96,7 +97,7 @@ impl Service for SchedulerService {
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
         let why =
-            "the runs of its schedules would stay in the space work; `flotilla schedule remove` deletes both";
+            "the runs of its schedules would stay in the space work; `flotilla schedule delete` deletes both";
         vec![Box::new(RequiredSpace::new("schedules", SPACE, why))]
     }
 
@@ -110,6 +111,6 @@ impl Service for SchedulerService {
             .task(Task::on_every_node("runs", runs))
             // A restart would fail the requests in flight. The worker's leases decide whether it keeps them after a pause.
             .task(Task::on_every_node("requests", requests).survive_pauses())
-            .page(ConsolePage::new("Schedule", page::render_page).count_scans("schedule reads"))
+            .page(page::page())
     }
 }

@@ -39,6 +39,14 @@ struct PreviewQuery {
 
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+struct PutQuery {
+    /// Refuses to replace a different schedule of that name.
+    #[serde(default)]
+    if_absent: bool,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 struct RemoveQuery {
     /// Removes the schedule even if other schedules run after it.
     #[serde(default)]
@@ -125,13 +133,14 @@ async fn put_schedule(
     State(host): State<Host>,
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
+    Query(PutQuery { if_absent }): Query<PutQuery>,
     JsonBody(schedule): JsonBody<Schedule>,
 ) -> Result<NoContent, Problem> {
     // A worker submits each run with its own token.
     if let RunTarget::MapReduce(job) = &schedule.target {
         MapReduceClient::new(host.client()).on_behalf_of(caller).check_file_access(job).await?;
     }
-    scheduler_client(&host).put(&name, &schedule).await?;
+    scheduler_client(&host).store_schedule(&name, &schedule, if_absent).await?;
     Ok(NoContent)
 }
 

@@ -21,7 +21,7 @@ const TOPIC_BYTES_MAX: usize = 200;
 const SCHEDULE_BYTES_MAX: usize = 128 << 10;
 
 /// The minimum interval, in ms.
-const EVERY_MS_MIN: u64 = 1_000;
+pub(crate) const EVERY_MS_MIN: u64 = 1_000;
 
 /// The maximum number of retries of a run.
 const RETRIES_MAX: u32 = 100;

@@ -156,7 +156,7 @@ impl SchedulerClient {
         self.orders.read_attempt_output(&task, task.attempt).await.map(Some)
     }
 
-    async fn build_status(
+    pub(crate) async fn build_status(
         &self,
         known: ScheduleWithState,
         last: Option<EndedRun>,

@@ -1,4 +1,4 @@
-//! `flotilla schedule add`: builds a schedule from the command line.
+//! `flotilla schedule create`: builds a schedule from the command line.
 
 use super::options::{RunPolicyArgs, parse_variant};
 use super::{files, report, target};
@@ -9,19 +9,26 @@ use crate::schedule::{
 use crate::store::SchedulerClient;
 use crate::times::ScheduleTrigger;
 use clap::{ArgGroup, Args};
-use client::Client;
+use client::{Client, Code, Error};
 use service_cli::Failure;
 use service_cli::arguments::{parse_duration, to_millis};
+use service_cli::output::OutputFormat;
 use service_cli::terminal::print_note;
 use service_work::WorkClient;
 use std::path::PathBuf;
 use std::time::Duration;
 
+const EXIT_CONDITION_FAILED: u8 = 4;
+
 const ADD_HELP: &str = "A program that is named by a relative path, as ./backup.sh, is uploaded from this machine: workers need not have it.
 The program starts in the current directory on a worker that has that directory.
 
 When clocks go forward, a skipped time of day runs at the end of the gap; when they go back, a repeated one runs once.
-An expression with a * or a step in its seconds, minutes or hours follows elapsed time.";
+An expression with a * or a step in its seconds, minutes or hours follows elapsed time.
+
+Examples:
+  flotilla schedule create backup --cron '0 3 * * *' --zone Europe/Oslo -- ./backup.sh
+  flotilla schedule create ticks --every 30s --topic ticks --body tick";
 
 #[derive(Debug, Args)]
 #[command(after_help = ADD_HELP)]
@@ -72,6 +79,9 @@ pub(super) struct ScheduleAddArgs {
     /// How to catch up on times missed while the cluster was down: one run, one run for each, or none
     #[arg(long, value_name = "once|all|skip", default_value = "once", value_parser = parse_variant::<MissedRunPolicy>)]
     missed: MissedRunPolicy,
+    /// Refuse to change an existing schedule of that name
+    #[arg(long)]
+    if_absent: bool,
     #[command(flatten)]
     options: RunPolicyArgs,
     /// The program and its arguments, or one quoted command line for /bin/sh; a worker runs it
@@ -80,19 +90,25 @@ pub(super) struct ScheduleAddArgs {
 }
 
 impl ScheduleAddArgs {
-    pub(super) async fn add_schedule(&self, client: &Client) -> Result<(), Failure> {
+    pub(super) async fn add_schedule(&self, client: &Client, output: OutputFormat) -> Result<(), Failure> {
         let (schedules, name) = (SchedulerClient::new(client), &self.name);
         let schedule = self.options.apply_to(Schedule {
             overlap: self.overlap,
             missed: self.missed,
             ..Schedule::new(self.build_trigger(), self.build_target(&WorkClient::new(client)).await?)
         });
-        match schedules.apply_schedule(name, &schedule).await? {
+        let outcome = match schedules.store_schedule(name, &schedule, self.if_absent).await {
+            Err(Error::Rejected { code: Code::VersionMismatch { .. }, message }) => {
+                return Err(Failure::Exit(EXIT_CONDITION_FAILED, message));
+            }
+            outcome => outcome?,
+        };
+        match outcome {
             ApplyOutcome::Unchanged => print_note(&format!("the schedule {name} exists and is unchanged")),
             ApplyOutcome::Changed => print_note(&format!("the schedule {name} existed and was changed")),
             _ => {}
         }
-        report::print_next_times(&schedules, name, 1).await?;
+        report::print_next_times(&schedules, name, 1, output).await?;
         report::warn_if_no_worker(client, &schedule.target).await
     }
 

@@ -9,15 +9,17 @@ use super::options::{RunPolicyArgs, parse_variant};
 use super::report;
 use crate::crontab::{CronJob, Crontab, CrontabFormat};
 use crate::definition::ApplyOutcome;
-use crate::page::format_trigger;
+use crate::describe::format_trigger;
 use crate::schedule::{MissedRunPolicy, OverlapPolicy, RunTarget, Schedule};
 use crate::store::SchedulerClient;
 use clap::Args;
 use client::{Client, Code, Error};
 use common::hex;
 use jiff::tz::TimeZone;
-use service_cli::Failure;
-use service_cli::terminal::{format_lines, print_note, print_text};
+use serde_json::json;
+use service_cli::output::OutputFormat;
+use service_cli::terminal::print_note;
+use service_cli::{Failure, escape};
 use service_work::WORKDIR_VARIABLE;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,7 +76,7 @@ pub(super) struct CrontabImportArgs {
 }
 
 impl CrontabImportArgs {
-    pub(super) async fn import_crontab(&self, client: &Client) -> Result<(), Failure> {
+    pub(super) async fn import_crontab(&self, client: &Client, output: OutputFormat) -> Result<(), Failure> {
         let (schedules, accounts, prefix) =
             (SchedulerClient::new(client), HomeDirectories::read_etc_passwd(), self.schedule_name_prefix());
         let crontab = self.read_crontab(&accounts)?;
@@ -88,10 +90,13 @@ impl CrontabImportArgs {
             match self.store_schedule(&schedules, &name, &schedule, existing.get(&name)).await {
                 Ok(verb) => {
                     let when = format_trigger(&schedule.when);
-                    print_text(&format_lines([format!(
-                        "line {}: {verb} {name}  {when}  {}",
-                        job.line, job.command
-                    )]))?;
+                    output.write_text_or_json(
+                        escape::escape_line(format!(
+                            "line {}: {verb} {name}  {when}  {}",
+                            job.line, job.command
+                        )),
+                        json!({ "line": job.line, "action": verb, "name": name, "schedule": schedule }),
+                    )?;
                     target = Some(schedule.target);
                 }
                 Err(Error::Rejected { code: Code::BadRequest, message }) => {
@@ -106,7 +111,7 @@ impl CrontabImportArgs {
         // `crontab -l` failed than that the user removed all jobs.
         let prunes = self.prune && rejected == 0 && !names.is_empty();
         for name in existing.keys().filter(|name| !names.contains(*name) && is_imported_name(name, &prefix)) {
-            self.remove_or_report_stale(&schedules, name, prunes).await?;
+            self.remove_or_report_stale(&schedules, name, prunes, output).await?;
         }
         if let Some(target) = target {
             report::warn_if_no_worker(client, &target).await?;
@@ -246,10 +251,16 @@ impl CrontabImportArgs {
         schedules: &SchedulerClient,
         name: &str,
         prunes: bool,
+        output: OutputFormat,
     ) -> Result<(), Failure> {
         match (prunes, self.dry_run) {
-            (true, true) => print_text(&format!("would remove {name}\n"))?,
-            (true, false) => report::print_removal(name, &schedules.delete_schedule(name, false).await?)?,
+            (true, true) => output.write_text_or_json(
+                format!("would remove {name}"),
+                json!({ "action": "would remove", "name": name }),
+            )?,
+            (true, false) => {
+                report::print_removal(name, &schedules.delete_schedule(name, false).await?, output)?
+            }
             (false, _) => print_note(&format!(
                 "warning: {name} was imported before, is not in this crontab and still runs; --prune removes it if the crontab has \
                  jobs and no rejected line"

@@ -1,4 +1,4 @@
-//! The options that `schedule add` and `schedule import` share: limits on a run, and what happens when it fails.
+//! The options that `schedule create` and `schedule import` share: limits on a run, and what happens when it fails.
 
 use crate::schedule::{HttpTarget, MessageTarget, RunTarget, Schedule};
 use clap::Args;

@@ -1,17 +1,18 @@
 //! Prints schedules and their runs for the `schedule` commands.
 
+use crate::describe::{describe_settings, format_next_time, format_outcome, format_target, format_trigger};
 use crate::model::RunOutcome;
-use crate::page::{format_next_time, format_outcome, format_target, format_trigger};
 use crate::schedule::RunTarget;
 use crate::status::{ActiveRunStatus, RunPhase, RunStatus, ScheduleStatus};
 use crate::store::SchedulerClient;
 use crate::times::ScheduleTrigger;
 use client::{Client, Error};
 use serde::Serialize;
+use serde_json::json;
 use service_cli::Failure;
 use service_cli::output::OutputFormat;
-use service_cli::terminal::{format_columns_within, format_lines, print_note, print_text};
-use service_work::command::print_log;
+use service_cli::terminal::{format_columns, format_columns_within, format_lines, print_note, print_text};
+use service_work::command::print_log_as;
 use service_work::{WaitReason, WorkClient};
 
 /// A column is padded to at most this many characters; a longer cell moves the rest of its own line.
@@ -45,6 +46,27 @@ pub(super) async fn print_overview(schedules: &SchedulerClient, output: OutputFo
     Ok(())
 }
 
+/// One schedule's definition and status.
+pub(super) fn print_schedule(status: &ScheduleStatus, output: OutputFormat) -> Result<(), Failure> {
+    if output == OutputFormat::Json {
+        return print_text(&json_lines(&[status]));
+    }
+    let ScheduleStatus { known, active, last, warning } = status;
+    let mut fields = vec![
+        ("name", known.name.clone()),
+        ("trigger", format_trigger(&known.schedule.when)),
+        ("target", format_target(&known.schedule.target)),
+        ("next run", format_next_time(known)),
+    ];
+    fields.extend(last.iter().map(|run| ("last run", format!("{}  {}", run.id, format_outcome(run)))));
+    fields.extend(active.iter().map(|run| ("active run", format!("{}  {}", run.id, run.status))));
+    fields.extend(describe_settings(&known.schedule));
+    fields.extend(warning.clone().map(|warning| ("warning", warning)));
+    print_text(&format_columns(&Vec::from_iter(
+        fields.into_iter().map(|(label, value)| vec![label.to_owned(), value]),
+    )))
+}
+
 fn print_warnings(all: &[ScheduleStatus]) {
     let warning = |status: &ScheduleStatus| {
         Some(format!("warning: {}: {}", status.known.name, status.warning.as_ref()?))
@@ -73,9 +95,13 @@ pub(super) async fn print_next_times(
     schedules: &SchedulerClient,
     name: &str,
     count: usize,
+    output: OutputFormat,
 ) -> Result<(), Failure> {
     let known = schedules.get(name).await?.ok_or(Error::NotFound)?;
     let preview = known.preview(schedules.now_ms().await?, count);
+    if output == OutputFormat::Json {
+        return print_text(&json_lines(&[preview]));
+    }
     let mut lines = preview.times;
     match &known.schedule.when {
         _ if known.state.is_paused => print_note(&format!("{name} is paused: its times pass without a run")),
@@ -114,11 +140,18 @@ pub(super) async fn print_history(
 }
 
 /// Prints a run's exact output, and on stderr its status unless it has succeeded.
-pub(super) async fn print_run_log(client: &Client, name: &str, id: Option<&str>) -> Result<(), Failure> {
+pub(super) async fn print_run_log(
+    client: &Client,
+    name: &str,
+    id: Option<&str>,
+    output: OutputFormat,
+) -> Result<(), Failure> {
     let schedules = SchedulerClient::new(client);
     let run = schedules.run_status(name, id).await?;
     if let Some(task) = schedules.fetch_run_task(name, run.id()).await?.filter(|task| task.attempt > 0) {
-        print_log(&WorkClient::new(client), &task, task.attempt).await.map_err(Failure::from_error)?;
+        print_log_as(&WorkClient::new(client), &task, task.attempt, output)
+            .await
+            .map_err(Failure::from_error)?;
     }
     match &run {
         RunStatus::Active(run) => print_note(&format!("run {}: {}", run.id, run.status)),
@@ -131,7 +164,14 @@ pub(super) async fn print_run_log(client: &Client, name: &str, id: Option<&str>)
 }
 
 /// Prints what the removal of a schedule did to its runs.
-pub(super) fn print_removal(name: &str, runs: &[ActiveRunStatus]) -> Result<(), Failure> {
+pub(super) fn print_removal(
+    name: &str,
+    runs: &[ActiveRunStatus],
+    output: OutputFormat,
+) -> Result<(), Failure> {
+    if output == OutputFormat::Json {
+        return print_text(&json_lines(&[json!({ "action": "removed", "name": name, "cancelled": runs })]));
+    }
     let fate = |run: &ActiveRunStatus| match run.phase {
         RunPhase::Running => format!(
             "run {} was {} and is cancelled: a program gets SIGTERM, and SIGKILL a second later",

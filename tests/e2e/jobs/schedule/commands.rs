@@ -160,6 +160,11 @@ async fn references_are_checked() {
     }
     user.check("log backup yesterday", 1, &["no run yesterday"]).await;
     user.check("cancel backup yesterday", 1, &["no run yesterday"]).await;
+    user.check("show backup", 0, &["next run", "overlap"]).await;
+    user.check("create backup --if-absent --every 1h --topic ticks", 4, &["already exists"]).await;
+    for (line, code) in [("show nothing", 3), ("delete nothing", 3), ("remove nothing", 1)] {
+        user.check(line, code, &["no such schedule"]).await;
+    }
     user.check("remove backup", 1, &["report", "--force"]).await;
     user.check("remove backup --force", 0, &["no run was in progress"]).await;
     user.check("list", 0, &["report: never due: there is no schedule backup"]).await;
