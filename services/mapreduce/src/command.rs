@@ -1,4 +1,4 @@
-//! `flotilla mapreduce`: submits, shows and cancels jobs.
+//! `flotilla mapreduce`: submits, shows, cancels and deletes jobs.
 
 mod hadoop;
 mod job_files;
@@ -17,8 +17,10 @@ use client::Client;
 use hadoop::HadoopArgs;
 use progress::ProgressLine;
 use report::find_job;
+use serde_json::json;
 use service_cli::arguments::{parse_bytes, parse_duration, to_millis};
-use service_cli::output::write_text;
+use service_cli::nodes::REQUEST_TIMEOUT;
+use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, NodesFlag};
@@ -38,8 +40,12 @@ A mapper reads lines and writes KEY<TAB>VALUE lines; a reducer reads them sorted
 in this folder that a command names are uploaded with the job. Ctrl-C cancels the job.
 Exit codes: 0 done, 1 failed, cancelled or skipped input with --strict, 2 wrong command line, 130 Ctrl-C";
 
+const EXIT_CODES: &str = "Exit codes: 0 done, 1 refused, failed or no such job, 2 wrong command line. `delete` exits with 3 if the job does not
+exist, and with 5 if its outcome is unknown.";
+
 /// Count, search or sort text of any size on all workers, or process it with your own programs.
 #[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
 pub(crate) struct MapReduceArgs {
     #[command(flatten)]
     nodes: NodesFlag,
@@ -50,37 +56,74 @@ pub(crate) struct MapReduceArgs {
 #[derive(Debug, Subcommand)]
 enum MapReduceSubcommand {
     /// Run a job and wait for it to finish
-    #[command(after_help = EXAMPLES)]
+    #[command(visible_alias = "create", after_help = EXAMPLES)]
     Run(Box<RunJobArgs>),
     /// List jobs, the latest first
-    List,
-    /// Show a job, its tasks and counters
-    Show {
-        /// The job's id or name, as `list` shows it
-        id: String,
-    },
+    #[command(after_long_help = "Example:\n  flotilla mapreduce list")]
+    List(RequestOptions),
+    /// Show a job, the location of its output, its tasks and counters
+    #[command(after_long_help = "Example:\n  flotilla mapreduce show 7")]
+    Show(JobSelectorArgs),
     /// Cancel a job
-    Cancel {
-        /// The job's id or name, as `list` shows it
-        id: String,
-    },
+    #[command(after_long_help = "Example:\n  flotilla mapreduce cancel 7")]
+    Cancel(JobSelectorArgs),
     /// Resubmit a job under a new id and wait for it to finish
+    #[command(after_long_help = "Example:\n  flotilla mapreduce again 7")]
     Again {
-        /// The job's id or name, as `list` shows it
-        id: String,
+        #[command(flatten)]
+        of: JobSelectorArgs,
         /// Exit with 1 if the job skipped files, lines or words
         #[arg(long)]
         strict: bool,
     },
     /// Print the logs of a job's tasks
+    #[command(visible_alias = "log", after_long_help = "Example:\n  flotilla mapreduce logs 7 map")]
     Logs {
-        /// The job's id or name, as `list` shows it
-        id: String,
+        #[command(flatten)]
+        of: JobSelectorArgs,
         /// Show only this task, such as map/00007/1, with all its attempts
         task: Option<String>,
     },
+    /// Delete a job that has ended, with its logs; its output stays
+    #[command(after_long_help = "Example:\n  flotilla mapreduce delete 7")]
+    Delete(JobSelectorArgs),
     /// Emulate the `hadoop` command, for tools such as mrjob
+    #[command(after_long_help = "Example:\n  flotilla mapreduce hadoop fs -ls hdfs:///")]
     Hadoop(HadoopArgs),
+}
+
+// These cannot be global: `run` has other options of both names.
+#[derive(Debug, Args)]
+struct RequestOptions {
+    /// The output format
+    #[arg(long, value_enum, default_value_t)]
+    output: OutputFormat,
+    /// Timeout for one request, including retries
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    timeout: Duration,
+}
+
+#[derive(Debug, Args)]
+struct JobSelectorArgs {
+    /// The job's id or name, as `list` shows it
+    id: String,
+    #[command(flatten)]
+    options: RequestOptions,
+}
+
+impl MapReduceSubcommand {
+    fn output_and_timeout(&self) -> (OutputFormat, Duration) {
+        match self {
+            Self::Run(args) if args.json => (OutputFormat::Json, REQUEST_TIMEOUT),
+            Self::Run(_) | Self::Hadoop(_) => (OutputFormat::Text, REQUEST_TIMEOUT),
+            Self::List(options) => (options.output, options.timeout),
+            Self::Show(of)
+            | Self::Cancel(of)
+            | Self::Again { of, .. }
+            | Self::Logs { of, .. }
+            | Self::Delete(of) => (of.options.output, of.options.timeout),
+        }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -139,13 +182,22 @@ struct RunJobArgs {
     /// Print the job's id and return without waiting
     #[arg(long)]
     detach: bool,
+    /// Print the job as JSON when it has ended; with --detach, its id
+    #[arg(long)]
+    json: bool,
 }
 
 pub(crate) async fn run(args: MapReduceArgs) -> Result<(), Failure> {
+    let has_standard_codes = matches!(args.command, MapReduceSubcommand::Delete(_));
+    execute(args).await.map_err(|failure| if has_standard_codes { failure } else { failure.or_exit_code(1) })
+}
+
+async fn execute(args: MapReduceArgs) -> Result<(), Failure> {
     if let MapReduceSubcommand::Hadoop(hadoop) = args.command {
         return hadoop::run(hadoop, &args.nodes).await;
     }
-    let client = args.nodes.connect().await?;
+    let (output, timeout) = args.command.output_and_timeout();
+    let client = args.nodes.connect_with_timeout(timeout).await?;
     let jobs = MapReduceClient::new(&client);
     match args.command {
         MapReduceSubcommand::Run(args) => {
@@ -153,26 +205,30 @@ pub(crate) async fn run(args: MapReduceArgs) -> Result<(), Failure> {
             let job = args.build_job(&client).await?;
             check_workers(&client).await?;
             if detaches {
-                return Ok(write_text(&format!("{}\n", jobs.hand_in(None, &job).await?))?);
+                let id = jobs.hand_in(None, &job).await?;
+                return Ok(output.write_text_or_json(&id, json!({ "id": id }))?);
             }
             let signals = ShutdownSignalReceiver::install_handlers()?;
-            follow_job(&jobs, &jobs.hand_in(None, &job).await?, signals, is_strict).await
+            follow_job(&jobs, &jobs.hand_in(None, &job).await?, signals, is_strict, output).await
         }
-        MapReduceSubcommand::Again { id, strict } => {
-            let earlier = find_job(&jobs, &id).await?;
+        MapReduceSubcommand::Again { of, strict } => {
+            let earlier = find_job(&jobs, &of.id).await?;
             check_workers(&client).await?;
             let signals = ShutdownSignalReceiver::install_handlers()?;
-            follow_job(&jobs, &jobs.again(&earlier.id).await?, signals, strict).await
+            follow_job(&jobs, &jobs.again(&earlier.id).await?, signals, strict, output).await
         }
-        MapReduceSubcommand::List => report::print_jobs(&jobs).await,
-        MapReduceSubcommand::Show { id } => report::print_job(&client, &find_job(&jobs, &id).await?).await,
-        MapReduceSubcommand::Cancel { id } => {
-            print_note(&wait::cancel_job(&jobs, &find_job(&jobs, &id).await?.id).await?);
+        MapReduceSubcommand::List(_) => report::print_jobs(&jobs, output).await,
+        MapReduceSubcommand::Show(of) => {
+            report::print_job(&client, &find_job(&jobs, &of.id).await?, output).await
+        }
+        MapReduceSubcommand::Cancel(of) => {
+            print_note(&wait::cancel_job(&jobs, &find_job(&jobs, &of.id).await?.id).await?);
             Ok(())
         }
-        MapReduceSubcommand::Logs { id, task } => {
-            report::print_logs(&jobs, &find_job(&jobs, &id).await?.id, task.as_deref()).await
+        MapReduceSubcommand::Logs { of, task } => {
+            report::print_logs(&client, &find_job(&jobs, &of.id).await?.id, task.as_deref(), output).await
         }
+        MapReduceSubcommand::Delete(of) => Ok(jobs.delete(&find_job(&jobs, &of.id).await?.id).await?),
         MapReduceSubcommand::Hadoop(_) => unreachable!("it is answered above"),
     }
 }
@@ -183,13 +239,17 @@ async fn follow_job(
     id: &str,
     signals: ShutdownSignalReceiver,
     is_strict: bool,
+    output: OutputFormat,
 ) -> Result<(), Failure> {
     let mut progress = ProgressLine::new(id);
     let ended = wait::wait_for_job(jobs, id, signals, |seen| progress.show(seen)).await;
     progress.clear();
     let ended = ended?;
     // A closed stdout must not hide what was skipped.
-    let outcome = wait::report_outcome(&ended);
+    let outcome = match output {
+        OutputFormat::Text => wait::report_outcome(&ended),
+        OutputFormat::Json => wait::require_success(&ended).and(report::print_json(&ended, None)),
+    };
     if ended.state == JobState::Done {
         wait::report_skipped(jobs, &ended, is_strict).await?;
     }

@@ -1,5 +1,7 @@
 //! The client API for jobs, used by commands, routes, pages and other services.
 
+mod deletion;
+
 use crate::engine::keys::KeyFieldSettings;
 use crate::job::Job;
 use crate::pinned_input::JobFileResolver;

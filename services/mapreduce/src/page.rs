@@ -1,94 +1,162 @@
 //! `/mapreduce` in the console: all jobs, one with `?job=…`, and the log of a task with `&task=…`.
 
+mod actions;
+
 use crate::SPACE;
+use crate::job::Job;
 use crate::jobs::{JobStatus, MapReduceClient, PhaseProgress, skipped_files};
 use crate::record::JobState;
+use crate::store::JobStore;
 use maud::html;
-use service_host::html::{render_table, url_encode};
-use service_host::{ConsolePageRequest, Failure, Host, Markup};
-use service_work::html::{attempt_links, job_url, live_view, post_button, progress_bar, task_table};
-use service_work::{TaskInfo, TaskState as Task, render_output};
+use service_host::html::{
+    Listing, Tone, badge, breadcrumbs, copyable, empty_state, facts, format_age, format_time, live_region,
+    progress_bar, render_table,
+};
+use service_host::{
+    Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, NavGroup, PageNotFound,
+    SearchHit, SearchRequest, SearchResults,
+};
+use service_work::html::{featured_task, job_url, paged_task_table, task_badge, task_output};
+use service_work::{TaskInfo, TaskState as Task, WorkClient};
+use std::cmp::Reverse;
 
-/// The page shows only the latest jobs.
-const JOBS_SHOWN: usize = 30;
+/// A failed job stays failed, so it counts as a problem only for this long.
+const FAILURE_AGE_MS_MAX: u64 = 3_600_000;
 
-pub(crate) async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
+pub(crate) fn page() -> ConsolePage {
+    ConsolePage::new("MapReduce", render_page)
+        .in_group(NavGroup::Jobs)
+        .with_search(search)
+        .with_problems(find_problems)
+}
+
+async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     let jobs = MapReduceClient::new(host.client());
-    let fresh = match (request.query.get("job"), request.query.get("task")) {
-        (None, _) => render_job_list(&jobs.list().await?),
-        (Some(id), None) => render_job(id, jobs.look(id).await?.as_ref(), &jobs.tasks(id).await?),
-        (Some(id), Some(task)) => {
-            let tasks = jobs.tasks(id).await?;
-            let known = tasks.iter().find(|known| known.order.name == *task);
-            let attempt = request.query.get("attempt").and_then(|attempt| attempt.parse().ok());
-            let attempt = attempt.or(known.map(|known| known.attempt)).unwrap_or_default();
-            match known {
-                Some(known) => render_task(
-                    id,
-                    known,
-                    attempt,
-                    render_output(&jobs.read_attempt_output(known, attempt).await?),
-                ),
-                None => html! { p.soft { "There is no such task." } },
-            }
+    let Some(id) = request.query.get("job") else {
+        return Ok(render_job_list(&request, &jobs.list().await?));
+    };
+    let seen = jobs
+        .look(id)
+        .await?
+        .ok_or_else(|| PageNotFound::new(format!("MapReduce job {id} does not exist")))?;
+    let tasks = jobs.tasks(id).await?;
+    let (details, task) = match request.query.get("task") {
+        None => (
+            render_job(&request, &seen, &tasks),
+            featured_task(&tasks).filter(|_| seen.state != JobState::Done),
+        ),
+        Some(name) => {
+            let task = tasks.iter().find(|task| task.order.name == *name);
+            let task = task.ok_or_else(|| PageNotFound::new(format!("job {id} has no task {name}")))?;
+            (render_task(&seen, task), Some(task))
         }
     };
-    Ok(live_view("mapreduce", fresh))
+    let Some(task) = task else { return Ok(live_region("job", details)) };
+    let url = job_url(SPACE, id, Some(&task.order.name));
+    let log = task_output(&WorkClient::new(host.client()), task, &url, &request).await?;
+    Ok(live_region("job", html! { (details) section #output { h3 { "Log of " (task.order.name) } (log) } }))
 }
 
-fn render_job_list(jobs: &[JobStatus]) -> Markup {
+async fn search(host: Host, request: SearchRequest) -> Result<SearchResults, Failure> {
+    let mut jobs = JobStore::new(host.client()).list_jobs().await?;
+    jobs.sort_by_key(|(_, record)| Reverse(record.submission_order()));
+    let hits = jobs.iter().map(|(id, record)| {
+        SearchHit::new("MapReduce job", job_label(id, &record.job), job_url(SPACE, id, None))
+    });
+    Ok(hits.filter(|hit| request.matches(&hit.name)).take(request.limit).collect())
+}
+
+/// The jobs that have failed recently and have not been submitted again.
+async fn find_problems(host: Host, _caller: Caller) -> Result<Vec<HealthProblem>, Failure> {
+    let jobs = JobStore::new(host.client()).list_jobs().await?;
+    let since_ms = host.cluster_time().await?.agreed_unix_ms().saturating_sub(FAILURE_AGE_MS_MAX);
+    let problems = jobs.iter().filter_map(|(id, record)| {
+        let end = record.end.as_ref().filter(|end| end.state == JobState::Failed && end.at_ms > since_ms)?;
+        let is_repeated = jobs.iter().any(|(_, other)| {
+            other.submission_order() > record.submission_order() && other.job == record.job
+        });
+        let summary =
+            format!("MapReduce job {id} failed: {}", end.why.as_deref().unwrap_or("no reason was recorded"));
+        (!is_repeated).then(|| HealthProblem::new(Tone::Warning, summary, job_url(SPACE, id, None)))
+    });
+    Ok(problems.collect())
+}
+
+fn job_label(id: &str, job: &Job) -> String {
+    format!("{id}: {}", job.title())
+}
+
+fn job_state(seen: &JobStatus) -> (Tone, &'static str) {
+    match seen.state {
+        JobState::Running if seen.why.is_some() => (Tone::Warning, "waiting"),
+        JobState::Running => (Tone::Active, "running"),
+        JobState::Done => (Tone::Good, "succeeded"),
+        JobState::Failed => (Tone::Critical, "failed"),
+        JobState::Cancelled => (Tone::Neutral, "cancelled"),
+    }
+}
+
+fn render_duration(seen: &JobStatus) -> Option<Markup> {
+    seen.until_ms.map(|until_ms| html! { (format_age(until_ms.saturating_sub(seen.since_ms))) })
+}
+
+fn render_job_list(request: &ConsolePageRequest, jobs: &[JobStatus]) -> Markup {
+    let listing = Listing::new("/mapreduce", request);
+    let labelled = Vec::from_iter(jobs.iter().map(|seen| (job_label(&seen.id, &seen.job), seen)));
+    let (shown, pager) = listing.select(labelled, |(label, _)| label);
+    let rows = html! { @for (label, seen) in shown {
+        @let (tone, word) = job_state(seen);
+        tr data-name=(seen.id) {
+            td { a href=(job_url(SPACE, &seen.id, None)) { (label) } }
+            td { div { (badge(tone, word)) @if let Some(why) = &seen.why { div.small.soft { (why) } } } }
+            td { code { (seen.job.output_folder().display()) } }
+            td.nowrap { (format_time(seen.since_ms)) }
+            td.nowrap { (render_duration(seen).unwrap_or_default()) }
+        }
+    } };
     html! {
-        @if jobs.is_empty() {
-            p.soft {
-                "No jobs have been submitted. " code { "flotilla mapreduce run wordcount --input FOLDER --output FOLDER" } " counts words."
+        div.toolbar { (listing.filter_form("Filter jobs")) (actions::count_words(&request.caller)) }
+        (live_region("jobs", html! {
+            @if jobs.is_empty() {
+                (empty_state(
+                    "A MapReduce job counts, searches or sorts large text on all workers, or processes it with your own programs.",
+                    copyable("flotilla mapreduce run wordcount --input books --output counts"),
+                ))
+            } @else {
+                (render_table("Jobs", &["job", "state", "output", "submitted (UTC)", "duration"], rows)) (pager)
             }
-        } @else {
-            (render_table("Jobs", &["job", "what", "state", "output"], html! { @for seen in jobs.iter().take(JOBS_SHOWN) {
-                tr {
-                    td { a href=(job_url(SPACE, &seen.id, None)) { (seen.id) } }
-                    td { (seen.job.title()) }
-                    td { (seen.display_state()) }
-                    td { (seen.job.output.display()) }
-                }
-            } }))
-            @if jobs.len() > JOBS_SHOWN { p.soft { "And " (jobs.len() - JOBS_SHOWN) " older ones." } }
-        }
+        }))
     }
 }
 
-/// Renders a phase's progress bar.
-fn render_phase_progress(name: &str, share: Option<PhaseProgress>) -> Markup {
-    let Some(PhaseProgress { done, all, part }) = share else { return html! {} };
-    html! {
-        p { (name) " " (done) " of " (all) }
-        (progress_bar((100.0 * part) as usize))
-    }
+/// A phase that is not complete has the `tone` of its job.
+fn render_phase_progress(PhaseProgress { done, all, part }: PhaseProgress, tone: Tone) -> Markup {
+    html! { (done) " of " (all) (progress_bar(if done == all { Tone::Good } else { tone }, (100.0 * part) as usize)) }
 }
 
-fn render_job(id: &str, seen: Option<&JobStatus>, tasks: &[TaskInfo]) -> Markup {
-    let Some(seen) = seen else { return html! { p.soft { "There is no such job." } } };
-    let (path, word) =
-        if seen.state == JobState::Running { ("cancel", "Cancel") } else { ("again", "Run again") };
+fn render_job(request: &ConsolePageRequest, seen: &JobStatus, tasks: &[TaskInfo]) -> Markup {
+    let (tone, word) = job_state(seen);
+    let mut figures =
+        vec![("state", badge(tone, word)), ("submitted (UTC)", html! { (format_time(seen.since_ms)) })];
+    figures.extend(seen.maps.map(|phase| ("map tasks", render_phase_progress(phase, tone))));
+    figures.extend(seen.reduces.map(|phase| ("reduce tasks", render_phase_progress(phase, tone))));
+    figures.extend(render_duration(seen).map(|duration| ("duration", duration)));
+    figures.extend(seen.left_ms.map(|left_ms| ("time left", html! { (format_age(left_ms)) })));
+    let counters =
+        Vec::from_iter(seen.counters.iter().map(|(name, amount)| (name.as_str(), html! { (amount) })));
     html! {
-        h2 { (id) " " (seen.job.title()) }
-        p { a href=(format!("/{SPACE}")) { "All jobs" } }
-        dl.facts {
-            div { dt { "state" } dd { (seen.display_state()) } }
-            div { dt { "input" } dd { (seen.job.input.join(" ")) } }
-            div { dt { "output" } dd { (seen.job.output.display()) } }
-            @if let Some(left_ms) = seen.left_ms { div { dt { "time left" } dd { (left_ms / 1000) " s" } } }
+        (breadcrumbs(&[("MapReduce", "/mapreduce")], &job_label(&seen.id, &seen.job)))
+        (facts(&figures))
+        (actions::render_job_actions(&request.caller, seen))
+        div {
+            @if let Some(why) = &seen.why { p.error[seen.state == JobState::Failed] { (why) } }
+            @for note in skipped_files(tasks).describe(&seen.counters) { p.warning { (note) } }
+            h3 { "Input" } (copyable(&seen.job.input.join("\n")))
+            h3 { "Output" } (copyable(&seen.job.output_folder().to_string_lossy()))
+            @if !counters.is_empty() { h3 { "Counters" } (facts(&counters)) }
         }
-        @if let Some(why) = &seen.why { p { (why) } }
-        @for note in skipped_files(tasks).describe(&seen.counters) { p { (note) } }
-        (render_phase_progress("Map tasks", seen.maps))
-        (render_phase_progress("Reduce tasks", seen.reduces))
-        div.actions { (post_button(&format!("/v1/{SPACE}/jobs/{}/{path}", url_encode(id)), word)) }
-        @if !seen.counters.is_empty() {
-            h2 { "Counters" }
-            dl.facts { @for (name, amount) in &seen.counters { div { dt { (name) } dd { (amount) } } } }
-        }
-        h2 { "Tasks" }
-        (task_table(SPACE, id, tasks, task_detail))
+        h3 { "Tasks" }
+        (paged_task_table(SPACE, &seen.id, request, tasks, task_detail))
     }
 }
 
@@ -105,21 +173,19 @@ fn task_detail(task: &TaskInfo) -> String {
     }
 }
 
-fn render_task(id: &str, known: &TaskInfo, attempt: u32, log: Markup) -> Markup {
+fn render_task(seen: &JobStatus, task: &TaskInfo) -> Markup {
+    let (label, url) = (job_label(&seen.id, &seen.job), job_url(SPACE, &seen.id, None));
     html! {
-        h2 { (known.order.name) }
-        p { a href=(job_url(SPACE, id, None)) { "All tasks of job " (id) } }
-        p { (known.state.word()) " " (task_detail(known)) }
-        (attempt_links(SPACE, id, known))
-        h2 { "Log of attempt " (attempt) }
-        (log)
+        (breadcrumbs(&[("MapReduce", "/mapreduce"), (&label, &url)], &task.order.name))
+        (facts(&[("state", task_badge(task)), ("attempt", html! { (task.attempt) })]))
+        p { (task_detail(task)) }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::{Job, Map};
+    use crate::job::Map;
     use crate::record::Counters;
 
     /// Names, reasons and program output are HTML-escaped.
@@ -139,7 +205,9 @@ mod tests {
             reduces: None,
             left_ms: None,
         };
-        for page in [render_job_list(std::slice::from_ref(&seen)), render_job(bad, Some(&seen), &[])] {
+        let request = ConsolePageRequest::default();
+        for page in [render_job_list(&request, std::slice::from_ref(&seen)), render_job(&request, &seen, &[])]
+        {
             let page = page.into_string();
             assert!(!page.contains("<img") && page.contains("&lt;img&gt;"), "{page}");
         }

@@ -41,6 +41,13 @@ pub(crate) fn routes() -> Routes {
         .with_success_status(201)
         .route("GET /jobs/{id}", Read, get_job, "getJob", "Show a job and its progress")
         .route("PUT /jobs/{id}", Write, put_job, "putJob", "Submit a job under a chosen id; idempotent")
+        .route(
+            "DELETE /jobs/{id}",
+            Write,
+            delete_job,
+            "deleteJob",
+            "Delete a job that has ended; its output stays",
+        )
         .route("GET /jobs/{id}/tasks", Read, list_tasks, "listTasks", "List a job's tasks")
         .route("GET /jobs/{id}/log", Read, get_log, "getLog", "Read the log of one attempt at a task")
         .route("POST /jobs/{id}/cancel", Write, cancel_job, "cancelJob", "Cancel a job")
@@ -105,6 +112,14 @@ async fn get_log(
 async fn cancel_job(State(host): State<Host>, Path(id): Path<String>) -> Result<NoContent, Problem> {
     MapReduceClient::new(host.client()).cancel(&id).await?;
     Ok(NoContent)
+}
+
+async fn delete_job(State(host): State<Host>, Path(id): Path<String>) -> Result<NoContent, Problem> {
+    match MapReduceClient::new(host.client()).delete(&id).await {
+        Ok(()) => Ok(NoContent),
+        Err(client::Error::NotFound) => Err(Problem::not_found(format!("there is no job {id}"))),
+        Err(error) => Err(error.into()),
+    }
 }
 
 async fn rerun_job(

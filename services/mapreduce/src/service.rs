@@ -2,7 +2,7 @@
 
 use crate::{SPACE, command, coordinator, executor, page, routes};
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{ConsolePage, DataKind, Host, Parts, RequiredSpace, Service, Task};
+use service_host::{DataKind, Host, Parts, RequiredSpace, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
 
@@ -33,8 +33,12 @@ impl Service for MapReduceService {
     }
 
     fn commands(&self) -> Vec<CliCommand> {
-        let run = async |args| command::run(args).await.map_err(|failure| failure.or_exit_code(1));
-        vec![CliCommand::new("mapreduce", CommandHelpGroup::Jobs, "Count, search and sort large text", run)]
+        vec![CliCommand::new(
+            "mapreduce",
+            CommandHelpGroup::Jobs,
+            "Count, search and sort large text",
+            command::run,
+        )]
     }
 
     fn extension_for_dependency(&self) -> Option<Box<dyn Any>> {
@@ -50,6 +54,6 @@ impl Service for MapReduceService {
         Parts::new()
             .routes(routes::routes())
             .task(Task::on_every_node("coordinator", coordinator::run_coordinator))
-            .page(ConsolePage::new("MapReduce", page::render_page))
+            .page(page::page())
     }
 }

@@ -2,10 +2,12 @@
 
 use crate::jobs::{JobStatus, MapReduceClient};
 use client::{Client, Code, Error};
-use service_cli::output::write_bytes;
-use service_cli::terminal::{format_columns, format_duration_ms, format_lines, print_note, print_text};
+use serde_json::json;
+use service_cli::output::{OutputFormat, write_line};
+use service_cli::terminal::{format_columns, format_duration_ms, format_lines, print_text};
 use service_cli::{Failure, escape};
-use service_work::{TaskState as Task, WorkClient};
+use service_work::command::print_task_logs;
+use service_work::{TaskInfo, TaskState as Task, WorkClient};
 
 /// The job with this id, or with the name that `mapreduce list`, `work`, `hadoop jar` or a program's environment gives it.
 pub(super) async fn find_job(jobs: &MapReduceClient, name: &str) -> Result<JobStatus, Failure> {
@@ -31,10 +33,23 @@ pub(super) async fn find_job(jobs: &MapReduceClient, name: &str) -> Result<JobSt
             )));
         }
     };
-    found.ok_or_else(|| Failure::Failed(format!("there is no job {name}")))
+    found.ok_or_else(|| Failure::Missing(format!("there is no job {name}")))
 }
 
-pub(super) async fn print_jobs(jobs: &MapReduceClient) -> Result<(), Failure> {
+/// Prints a job as the HTTP API has it, with the absolute path or URL of its `output`.
+pub(super) fn print_json(seen: &JobStatus, tasks: Option<&[TaskInfo]>) -> Result<(), Failure> {
+    let mut job = json!(seen);
+    job["output"] = json!(seen.job.output_folder().to_string_lossy());
+    if let Some(tasks) = tasks {
+        job["tasks"] = json!(tasks);
+    }
+    Ok(write_line(&job.to_string())?)
+}
+
+pub(super) async fn print_jobs(jobs: &MapReduceClient, format: OutputFormat) -> Result<(), Failure> {
+    if format == OutputFormat::Json {
+        return jobs.list().await?.iter().try_for_each(|seen| print_json(seen, None));
+    }
     let mut rows = vec![["JOB", "STATE", "WHAT", "OUTPUT", "REASON"].map(str::to_owned).to_vec()];
     rows.extend(jobs.list().await?.into_iter().map(|seen| {
         let (status, output) = (seen.display_state().to_owned(), seen.job.output.display().to_string());
@@ -47,11 +62,19 @@ pub(super) async fn print_jobs(jobs: &MapReduceClient) -> Result<(), Failure> {
     print_text(&format_columns(&rows))
 }
 
-pub(super) async fn print_job(client: &Client, seen: &JobStatus) -> Result<(), Failure> {
+pub(super) async fn print_job(
+    client: &Client,
+    seen: &JobStatus,
+    format: OutputFormat,
+) -> Result<(), Failure> {
     let (jobs, id) = (MapReduceClient::new(client), &seen.id);
+    if format == OutputFormat::Json {
+        return print_json(seen, Some(&jobs.tasks(id).await?));
+    }
     let mut lines = vec![format!("job {id}: {}, {}", seen.job.title(), seen.display_state())];
     lines.extend(seen.why.clone());
     lines.extend(jobs.describe_skipped(seen).await?);
+    lines.push(format!("output: {}", seen.job.output_folder().display()));
     for (what, share) in [("mapped", seen.maps), ("reduced", seen.reduces)] {
         if let Some(share) = share {
             lines.push(format!("{what}: {} of {} tasks, {:.0}%", share.done, share.all, 100.0 * share.part));
@@ -79,11 +102,12 @@ pub(super) async fn print_job(client: &Client, seen: &JobStatus) -> Result<(), F
 
 /// Prints the logs of all tasks, or of those that `wanted` names: `map/00007/1`, `map/00007` or `map`.
 pub(super) async fn print_logs(
-    jobs: &MapReduceClient,
+    client: &Client,
     id: &str,
     wanted: Option<&str>,
+    format: OutputFormat,
 ) -> Result<(), Failure> {
-    let mut tasks = jobs.tasks(id).await?;
+    let mut tasks = MapReduceClient::new(client).tasks(id).await?;
     if let Some(wanted) = wanted {
         tasks.retain(|task| format!("{}/", task.order.name).starts_with(&format!("{wanted}/")));
         if tasks.is_empty() {
@@ -92,15 +116,5 @@ pub(super) async fn print_logs(
             )));
         }
     }
-    for task in tasks {
-        for attempt in 1..=task.attempt {
-            let (prefix, output) =
-                (format!("{} {attempt}: ", task.order.name), jobs.read_attempt_output(&task, attempt).await?);
-            for line in output.bytes(None).split_inclusive(|byte| *byte == b'\n') {
-                write_bytes(&[prefix.as_bytes(), line.strip_suffix(b"\n").unwrap_or(line), b"\n"].concat())?;
-            }
-            output.truncation_notices().iter().for_each(|notice| print_note(&format!("{prefix}{notice}")));
-        }
-    }
-    Ok(())
+    print_task_logs(&WorkClient::new(client), &tasks, format).await
 }

@@ -76,17 +76,17 @@ pub(super) async fn report_skipped(
 
 /// Prints the output folder, or returns the job's error.
 pub(super) fn report_outcome(ended: &JobStatus) -> Result<(), Failure> {
+    require_success(ended)?;
+    let seconds = ended.until_ms.unwrap_or(ended.since_ms).saturating_sub(ended.since_ms) as f64 / 1e3;
+    let (id, folder) = (&ended.id, ended.job.output_folder());
+    Ok(write_text(&format!("job {id} done in {seconds:.1}s, its output is in {}\n", folder.display()))?)
+}
+
+/// The error of a job that has failed or was cancelled.
+pub(super) fn require_success(ended: &JobStatus) -> Result<(), Failure> {
     let id = &ended.id;
     match ended.state {
-        JobState::Done => {
-            let seconds =
-                ended.until_ms.unwrap_or(ended.since_ms).saturating_sub(ended.since_ms) as f64 / 1e3;
-            let folder = ended.job.output_folder();
-            Ok(write_text(&format!(
-                "job {id} done in {seconds:.1}s, its output is in {}\n",
-                folder.display()
-            ))?)
-        }
+        JobState::Done => Ok(()),
         JobState::Cancelled => Err(Failure::Failed(format!("job {id} was cancelled"))),
         JobState::Failed | JobState::Running => {
             let why = escape::escape_line(ended.why.as_deref().unwrap_or("no reason was recorded"));
