@@ -5,7 +5,8 @@ mod batch;
 use crate::description::{OneOrManyNames, StreamJobDescription};
 use crate::fields::value_text;
 use crate::jobs::{
-    JobPartProgress, ProcessingMode, StreamJobClient, StreamJobError, StreamJobResults, StreamJobSummary,
+    JobPartProgress, ProcessingMode, StartJobResponse, StreamJobClient, StreamJobError, StreamJobResults,
+    StreamJobSummary,
 };
 use crate::plan::StreamJobPlan;
 use clap::{Args, Subcommand};
@@ -17,7 +18,7 @@ use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::print_note;
 use service_cli::{Failure, NodesFlag, escape};
-use service_work::command::report_skipped;
+use service_work::command::{print_task_logs, report_skipped};
 use service_work::{UploadedFile, WorkClient};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,11 +32,18 @@ const NOTICE_TIME: Duration = Duration::from_secs(2);
 /// How many results are printed when a batch ends.
 const RESULTS_SHOWN: usize = 100;
 
+const EXIT_CODES: &str = "Exit codes: 0 done, 1 refused, failed or no such job, 2 wrong command line or description, 130 Ctrl-C. `log`, `resume`,
+`again` and `delete` exit with 3 if the job does not exist, and with 5 if the outcome is unknown.";
+
 /// Run a job as one batch, at intervals, or record by record, all from the same description.
 #[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES)]
 pub(crate) struct StreamArgs {
     #[command(flatten)]
     nodes: NodesFlag,
+    /// Timeout for one request, including retries
+    #[arg(long, global = true, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    timeout: Duration,
     /// The output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -46,6 +54,10 @@ pub(crate) struct StreamArgs {
 #[derive(Debug, Subcommand)]
 enum StreamSubcommand {
     /// Start a job, or resume a stopped one
+    #[command(
+        visible_alias = "create",
+        after_long_help = "Example:\n  flotilla stream run sales.toml --every 5s"
+    )]
     Run {
         /// The job's description file, in TOML or JSON
         file: PathBuf,
@@ -60,14 +72,18 @@ enum StreamSubcommand {
         every: Option<Duration>,
     },
     /// Validate a description without starting the job
+    #[command(after_long_help = "Example:\n  flotilla stream check sales.toml")]
     Check {
         /// The description, in TOML or JSON
         file: PathBuf,
     },
     /// List the jobs
+    #[command(after_long_help = "Example:\n  flotilla stream list")]
     List,
     /// Print a job's results: those of its last batch, updated by later records
+    #[command(after_long_help = "Example:\n  flotilla stream show sales --group ada")]
     Show {
+        /// The job's name
         job: String,
         /// Print only the group with these values, such as ada or customer=ada
         #[arg(long, value_name = "VALUE")]
@@ -79,34 +95,61 @@ enum StreamSubcommand {
         #[arg(long)]
         late: bool,
     },
-    /// Stop a job; `run` resumes it
-    Stop { job: String },
-    /// Remove a job and its state; results already written to its sink are kept
-    Remove { job: String },
+    /// Print the logs of a job's parts
+    #[command(visible_alias = "logs", after_long_help = "Example:\n  flotilla stream log sales")]
+    Log(JobNameArgs),
+    /// Stop a job and keep its state
+    #[command(after_long_help = "Example:\n  flotilla stream stop sales")]
+    Stop(JobNameArgs),
+    /// Resume a stopped or failed job from its checkpoint
+    #[command(after_long_help = "Example:\n  flotilla stream resume sales")]
+    Resume(JobNameArgs),
+    /// Recompute a job's results in a new batch, and wait for them
+    #[command(after_long_help = "Example:\n  flotilla stream again sales")]
+    Again(JobNameArgs),
+    /// Delete a job and its state; results already written to its sink are kept
+    #[command(after_long_help = "Example:\n  flotilla stream delete sales")]
+    Delete(JobNameArgs),
+    /// As delete, but exit with 1 if the job does not exist
+    #[command(hide = true)]
+    Remove(JobNameArgs),
+}
+
+#[derive(Debug, Args)]
+struct JobNameArgs {
+    /// The job's name
+    job: String,
 }
 
 impl From<StreamJobError> for Failure {
     fn from(refusal: StreamJobError) -> Self {
         match refusal {
             StreamJobError::Failed(error) => error.into(),
-            other => Self::Failed(other.to_string()),
+            StreamJobError::Unknown(_) => Self::Missing(refusal.to_string()),
+            StreamJobError::Wrong(why) => Self::Failed(why),
         }
     }
 }
 
 pub(crate) async fn run(args: StreamArgs) -> Result<(), Failure> {
-    let StreamArgs { nodes, output, command } = args;
+    use StreamSubcommand::{Again, Delete, Log, Resume};
+    let has_standard_codes = matches!(args.command, Log(_) | Resume(_) | Again(_) | Delete(_));
+    execute(args).await.map_err(|failure| if has_standard_codes { failure } else { failure.or_exit_code(1) })
+}
+
+async fn execute(StreamArgs { nodes, timeout, output, command }: StreamArgs) -> Result<(), Failure> {
     if let StreamSubcommand::Check { file } = &command {
         return read_description(file).map(drop);
     }
-    let client = nodes.connect().await?;
+    let client = nodes.connect_with_timeout(timeout).await?;
     let jobs = StreamJobClient::new(&client);
     match command {
         StreamSubcommand::Run { file, batch: true, strict, .. } => {
             run_batch(&jobs, &file, strict, output).await
         }
         StreamSubcommand::Run { file, every, .. } => {
-            start_stream(&client, &file, every.map_or(ProcessingMode::Stream, ProcessingMode::Every)).await
+            start_stream(&client, &file, every.map_or(ProcessingMode::Stream, ProcessingMode::Every), output)
+                .await
         }
         StreamSubcommand::Check { .. } => Ok(()),
         StreamSubcommand::List => {
@@ -122,8 +165,16 @@ pub(crate) async fn run(args: StreamArgs) -> Result<(), Failure> {
         StreamSubcommand::Show { job, group, limit, .. } => {
             show_results(&jobs, &job, &group, limit, output).await
         }
-        StreamSubcommand::Stop { job } => Ok(jobs.stop(&job).await?),
-        StreamSubcommand::Remove { job } => Ok(jobs.remove(&job).await?),
+        StreamSubcommand::Log(of) => {
+            print_task_logs(&WorkClient::new(&client), &jobs.current_tasks(&of.job).await?, output).await
+        }
+        StreamSubcommand::Stop(of) => Ok(jobs.stop(&of.job).await?),
+        StreamSubcommand::Resume(of) => Ok(jobs.go_on(&of.job).await?),
+        StreamSubcommand::Again(of) => {
+            let signals = ShutdownSignalReceiver::install_handlers()?;
+            finish_batch(&jobs, &jobs.rerun_batch(&of.job).await?, signals, false, output).await
+        }
+        StreamSubcommand::Delete(of) | StreamSubcommand::Remove(of) => Ok(jobs.remove(&of.job).await?),
     }
 }
 
@@ -159,13 +210,19 @@ async fn upload_job_files(
 }
 
 /// Starts a stream. It stays queued in the cluster if no worker is available.
-async fn start_stream(client: &Client, file: &Path, pace: ProcessingMode) -> Result<(), Failure> {
+async fn start_stream(
+    client: &Client,
+    file: &Path,
+    pace: ProcessingMode,
+    output: OutputFormat,
+) -> Result<(), Failure> {
     let (jobs, description) = (StreamJobClient::new(client), read_description(file)?);
-    let name =
-        jobs.begin(&description, pace, &upload_job_files(&jobs, &description, file).await?).await?.name;
-    write_line(&format!(
+    let started = jobs.begin(&description, pace, &upload_job_files(&jobs, &description, file).await?).await?;
+    let name = &started.name;
+    let text = format!(
         "{name} started: `flotilla stream list` shows its progress, `flotilla stream show {name}` its results"
-    ))?;
+    );
+    output.write_text_or_json(text, json!(started))?;
     // In a new cluster, workers register once the first task is there.
     jobs.has_worker(NOTICE_TIME).await?;
     let kind = StreamJobPlan::compile(&description).map_err(Failure::Usage)?.task_kind();
@@ -195,8 +252,26 @@ async fn run_batch(
     }
     let files = upload_job_files(jobs, &description, file).await?;
     let signals = ShutdownSignalReceiver::install_handlers()?;
-    batch::wait_for_batch(jobs, &jobs.begin(&description, ProcessingMode::Batch, &files).await?, signals)
-        .await?;
+    finish_batch(
+        jobs,
+        &jobs.begin(&description, ProcessingMode::Batch, &files).await?,
+        signals,
+        is_strict,
+        output,
+    )
+    .await
+}
+
+/// Waits for a batch, and prints its results.
+async fn finish_batch(
+    jobs: &StreamJobClient,
+    started: &StartJobResponse,
+    signals: ShutdownSignalReceiver,
+    is_strict: bool,
+    output: OutputFormat,
+) -> Result<(), Failure> {
+    let name = &started.name;
+    batch::wait_for_batch(jobs, started, signals).await?;
     let skipped = jobs.describe_skipped(name).await?;
     // A closed stdout must not hide what was skipped.
     let printed = print_results(&jobs.show(name, &[], RESULTS_SHOWN).await?, output);

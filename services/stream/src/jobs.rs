@@ -1,5 +1,7 @@
 //! The client for stream jobs: start, inspect, stop and remove them. Any program with a cluster client can use it.
 
+mod listing;
+
 use crate::counts::RecordCounts;
 use crate::description::StreamJobDescription;
 use crate::executor::StreamTaskSpec;
@@ -418,16 +420,26 @@ impl StreamJobClient {
         self.orders.changed(&keys::task_job_name(name), seen).await
     }
 
-    /// The summaries of all jobs, by name.
-    ///
-    /// # Errors
-    /// As any read.
-    pub async fn list(&self) -> Result<Vec<StreamJobSummary>, StreamJobError> {
-        let mut all = Vec::new();
-        for job in self.list_job_records().await? {
-            all.push(self.summarize_job(&job).await?);
-        }
-        Ok(all)
+    /// Starts a new batch of an existing job, with the files of its last start.
+    pub(crate) async fn rerun_batch(&self, name: &str) -> Result<StartJobResponse, StreamJobError> {
+        let description = self.get_job_record(name).await?.description;
+        let last = self
+            .tasks(name)
+            .await?
+            .into_iter()
+            .max_by_key(|task| parse_task_name(task).map(|(_, number)| number));
+        self.begin(
+            &description,
+            ProcessingMode::Batch,
+            &last.map(|task| task.order.files).unwrap_or_default(),
+        )
+        .await
+    }
+
+    /// The tasks that determine a job's state, one for each part.
+    pub(crate) async fn current_tasks(&self, name: &str) -> Result<Vec<TaskInfo>, StreamJobError> {
+        self.get_job_record(name).await?;
+        Ok(current_start(&self.tasks(name).await?).1.into_iter().cloned().collect())
     }
 
     async fn list_job_records(&self) -> Result<Vec<StreamJobRecord>, Error> {

@@ -81,7 +81,7 @@ pub use jobs::{
 pub use routes::parse_interval_mode;
 
 use service_cli::{CliCommand, CommandHelpGroup};
-use service_host::{ConsolePage, DataKind, Host, Parts, RequiredSpace, Service, Task};
+use service_host::{DataKind, Host, Parts, RequiredSpace, Service, Task};
 use service_work::ExecutorFactory;
 use std::any::Any;
 use std::sync::Arc;
@@ -126,12 +126,11 @@ impl Service for StreamService {
     }
 
     fn commands(&self) -> Vec<CliCommand> {
-        let run = async |args| command::run(args).await.map_err(|failure| failure.or_exit_code(1));
         vec![CliCommand::new(
             "stream",
             CommandHelpGroup::Jobs,
             "Process records in batches or as they arrive",
-            run,
+            command::run,
         )]
     }
 
@@ -142,7 +141,7 @@ impl Service for StreamService {
     }
 
     fn data_kinds(&self) -> Vec<Box<dyn DataKind>> {
-        let why = "its jobs would keep running, with their state in the space work; `flotilla stream remove` deletes both";
+        let why = "its jobs would keep running, with their state in the space work; `flotilla stream delete` deletes both";
         vec![Box::new(RequiredSpace::new("streams", SPACE, why))]
     }
 
@@ -150,9 +149,6 @@ impl Service for StreamService {
         // Runs on every node: a singleton task would need the jobs' space, which a cluster without jobs does not have.
         let keep =
             |host: Host| async move { StreamJobClient::new(host.client()).reopen_exhausted_tasks().await };
-        Parts::new()
-            .routes(routes::routes())
-            .task(Task::on_every_node("keep", keep))
-            .page(ConsolePage::new("Streams", page::render_page))
+        Parts::new().routes(routes::routes()).task(Task::on_every_node("keep", keep)).page(page::page())
     }
 }

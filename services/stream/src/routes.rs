@@ -56,6 +56,13 @@ pub(crate) fn routes() -> Routes {
         )
         .route("POST /jobs/{job}/stop", Write, stop_job, "stopJob", "Stop a job and keep its state")
         .route("POST /jobs/{job}/go-on", Write, resume_job, "resumeJob", "Resume a stopped job")
+        .route(
+            "POST /jobs/{job}/again",
+            Write,
+            rerun_job,
+            "rerunJob",
+            "Recompute a job's results in a new batch",
+        )
         .route("POST /jobs/{job}/remove", Write, remove_job, "removeJob", "Remove a job, for HTML forms")
 }
 
@@ -143,6 +150,14 @@ async fn resume_job(
 ) -> Result<NoContent, Problem> {
     StreamJobClient::new(host.client()).on_behalf_of(caller).go_on(&job).await?;
     Ok(NoContent)
+}
+
+async fn rerun_job(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(job): Path<String>,
+) -> Result<Json<StartJobResponse>, Problem> {
+    Ok(Json(StreamJobClient::new(host.client()).on_behalf_of(caller).rerun_batch(&job).await?))
 }
 
 async fn remove_job(State(host): State<Host>, Path(job): Path<String>) -> Result<NoContent, Problem> {
