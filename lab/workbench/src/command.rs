@@ -1,6 +1,7 @@
 //! `flotilla lab test`: a subcommand for each workload, and a run from the parsed flags to the exit code.
 
 use crate::clients::ClientPool;
+use crate::data_directories::DataDirectories;
 use crate::network::Network;
 use crate::output::OutputFolder;
 use crate::phases::{self, RunDriver};
@@ -10,7 +11,7 @@ use crate::services::Services;
 use crate::settings::RunSettings;
 use crate::workload::WorkloadDefinition;
 use crate::workloads::WORKLOADS;
-use crate::{grading, program, schedule};
+use crate::{grading, program, scenario, schedule};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
@@ -24,7 +25,7 @@ use std::process::ExitCode;
 /// Random seeds stay short enough to type.
 const RANDOM_SEEDS: u64 = 1_000_000;
 
-/// Above this, the report of a run that is not correct points to the number of messages.
+/// Above this, the report points to the number of messages.
 const CHATTY_MESSAGES_PER_OPERATION: f64 = 500.0;
 
 const PROTOCOL_HELP: &str = r#"Protocol:
@@ -109,7 +110,7 @@ async fn test_and_report(args: TestArgs) -> Result<ExitCode, Failure> {
     }
     let report = test(&args, &settings).await?;
     report.write_files()?;
-    match settings.json {
+    match settings.prints_json() {
         true => terminal::print_data(&format!("{}\n", report.json()))?,
         false => terminal::print_text(&report.text())?,
     }
@@ -125,20 +126,25 @@ async fn test(args: &TestArgs, settings: &RunSettings) -> Result<RunReport, Fail
     let partitions = schedule::partitions(settings, seed);
     let network = Network::new(settings, seed, partitions.clone());
     let clients = ClientPool::new(phases::client_count(settings));
+    let step = workload.scenario();
+    let directories = step.map(|_| DataDirectories::create(settings.nodes)).transpose();
+    let directories =
+        directories.map_err(|error| Failure::Failed(format!("cannot create data directories: {error}")))?;
 
     // Nodes have their own process groups, so Ctrl-C reaches only this process, which must end them.
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let mut router = Router::start(settings, network, clients, Services::new(seed), &folder)?;
-    if !settings.json {
-        let (nodes, seconds) = (settings.nodes, settings.time_limit.as_secs_f64());
-        let plural = if nodes == 1 { "" } else { "s" };
-        terminal::print_note(&format!(
-            "Testing {name} on {nodes} node{plural} for {seconds} s with seed {seed}."
-        ));
-    }
+    announce(name, settings, seed, step.is_none());
     let mut driver = RunDriver::new(settings, seed, &mut router, workload.as_mut());
+    let mut stages = Vec::new();
+    let run = async {
+        match step.zip(directories.as_ref()) {
+            Some((step, directories)) => scenario::run(step, &mut driver, directories, &mut stages).await,
+            None => driver.run().await,
+        }
+    };
     let ending = tokio::select! {
-        result = driver.run() => Ok(result.err()),
+        result = run => Ok(result.err()),
         signal = signals.recv() => Err(signal),
     };
     let history = driver.into_history();
@@ -158,11 +164,11 @@ async fn test(args: &TestArgs, settings: &RunSettings) -> Result<RunReport, Fail
     // A busy machine slows a storm down, so that it stays below --message-rate-max and shows only as timeouts.
     let is_chatty =
         grade.score("messages_per_operation").is_some_and(|it| it > CHATTY_MESSAGES_PER_OPERATION);
-    if is_chatty && grade.is_correct != Some(true) {
+    if is_chatty {
         notes.push(format!("That is a lot of messages. {STORM_ADVICE}"));
     }
     let (command, points_max) = (repeat_command(args, settings, seed), settings.points);
-    Ok(RunReport {
+    let mut report = RunReport {
         workload: name,
         seed,
         command,
@@ -171,9 +177,24 @@ async fn test(args: &TestArgs, settings: &RunSettings) -> Result<RunReport, Fail
         history,
         messages,
         partitions,
+        stages,
+        warnings: Vec::new(),
         notes,
         folder,
-    })
+    };
+    if workload.spreads_values() {
+        report.trace_values();
+    }
+    Ok(report)
+}
+
+fn announce(workload: &str, settings: &RunSettings, seed: u64, has_time_limit: bool) {
+    if !settings.prints_json() {
+        let (nodes, seconds) = (settings.nodes, settings.time_limit.as_secs_f64());
+        let plural = if nodes == 1 { "" } else { "s" };
+        let time = if has_time_limit { format!(" for {seconds} s") } else { String::new() };
+        terminal::print_note(&format!("Testing {workload} on {nodes} node{plural}{time} with seed {seed}."));
+    }
 }
 
 fn usage(error: clap::Error) -> Failure {
@@ -185,7 +206,8 @@ fn subcommand(definition: &WorkloadDefinition) -> Command {
     let WorkloadDefinition { name, aliases, summary, messages, flags, .. } = *definition;
     let command = RunSettings::augment_args(Command::new(name)).next_help_heading("Workload");
     flags(command).visible_aliases(aliases).about(summary).long_about(None).after_help(format!(
-        "{PROTOCOL_HELP}\n\nRequests of {name}, and their replies (bodies only):\n{messages}\n\n{EXIT_CODES_HELP}"
+        "{PROTOCOL_HELP}\n\nRequests of {name}, and their replies (bodies only):\n{messages}\n\n\
+         Example:\n  flotilla lab test {name} -- python3 node.py\n\n{EXIT_CODES_HELP}"
     ))
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct History {
 /// One request and what came of it.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Operation {
-    /// Counts from 0. A client stays with its node, and keeps its number after a timeout.
+    /// Counts from 0. A client keeps its number after a timeout, and stays with its node except in a scenario.
     pub client: usize,
     /// Counts from 0.
     pub node: usize,
@@ -79,6 +79,11 @@ impl History {
     /// The operations whose request has the type `kind`, with their indexes.
     pub fn of_kind<'h>(&'h self, kind: &'h str) -> impl DoubleEndedIterator<Item = (usize, &'h Operation)> {
         self.operations.iter().enumerate().filter(move |(_, operation)| operation.kind() == kind)
+    }
+
+    /// The index of the operation that was invoked at this time.
+    pub fn index_of(&self, invoked: Duration) -> usize {
+        self.operations.partition_point(|operation| operation.invoked < invoked)
     }
 
     /// An event as a line of `history.jsonl`.

@@ -14,11 +14,13 @@
 //!             history ─▶ grading ─▶ report, diagram
 //! ```
 //!
-//! Only `process`, `router`, `phases` and `output` wait or do I/O.
+//! In the `raft-*` workloads a *scenario* takes the schedule's place: it cuts off whichever node leads, and restarts nodes.
+//!
+//! Only `process`, `router`, `phases`, `scenario`, `data_directories` and `output` wait or do I/O.
 //!
 //! # What is missing
 //!
-//! - Nodes are not killed, paused or restarted, and their clocks are the machine's.
+//! - Nodes are not paused, and their clocks are the machine's. Only scenarios restart them, and unsynced writes survive that.
 //! - Nodes run in real time. The seed fixes the schedule of requests and partitions and the fate of each link's n-th
 //!   message, but not which message is the n-th, nor a request that depends on earlier replies.
 //! - There is no sandbox. A node has the user's rights, and one that ignores the end of its input survives a `kill -9`
@@ -26,9 +28,11 @@
 
 mod clients;
 mod command;
+mod data_directories;
 mod diagram;
 mod grading;
 mod history;
+mod message_trace;
 mod network;
 mod output;
 mod phases;
@@ -37,6 +41,7 @@ mod program;
 mod protocol;
 mod report;
 mod router;
+mod scenario;
 mod schedule;
 mod seed;
 mod services;

@@ -45,6 +45,8 @@ pub(crate) struct Network {
     /// Faults end, and the network is healed, at this time.
     time_limit: Duration,
     partitions: Vec<Partition>,
+    /// The nodes that a scenario has cut off from all others.
+    pub isolated: Vec<usize>,
     streams: BTreeMap<u64, StdRng>,
     pub counts: MessageCounts,
 }
@@ -59,6 +61,7 @@ impl Network {
             distribution: settings.latency_distribution,
             time_limit: settings.time_limit,
             partitions,
+            isolated: Vec::new(),
             streams: BTreeMap::new(),
             counts: MessageCounts::default(),
         }
@@ -89,7 +92,9 @@ impl Network {
     pub fn admit(&mut self, link: Link, time: Option<Duration>) -> bool {
         let (Some((from, to)), Some(time)) = (link.between_nodes(), time) else { return true };
         let next = self.partitions.get(self.partitions.partition_point(|it| it.until <= time));
-        let is_cut = next.is_some_and(|it| it.from <= time && it.separates(from, to));
+        let is_cut = next.is_some_and(|it| it.from <= time && it.separates(from, to))
+            || self.isolated.contains(&from)
+            || self.isolated.contains(&to);
         self.counts.cut_off += u64::from(is_cut);
         !is_cut
     }
@@ -115,7 +120,7 @@ impl Endpoint {
 }
 
 impl Link {
-    fn between_nodes(self) -> Option<(usize, usize)> {
+    pub fn between_nodes(self) -> Option<(usize, usize)> {
         match (self.from, self.to) {
             (Endpoint::Node(from), Endpoint::Node(to)) if from != to => Some((from, to)),
             _ => None,

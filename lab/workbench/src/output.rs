@@ -40,6 +40,11 @@ impl OutputFolder {
         fs::write(&path, text).map_err(|error| Failure::on_path("write", &path, error))
     }
 
+    pub fn read(&self, name: &str) -> Result<String, Failure> {
+        let path = self.0.join(name);
+        fs::read_to_string(&path).map_err(|error| Failure::on_path("read", &path, error))
+    }
+
     pub fn create_log(&self, name: &str, bytes_max: usize) -> Result<BoundedLog, Failure> {
         let path = self.0.join(name);
         let file = File::create(&path).map_err(|error| Failure::on_path("create", &path, error))?;

@@ -1,6 +1,7 @@
 //! The course of a run: setup, requests under faults, and final reads on the healed network.
 
 use crate::clients::{Invocation, is_unanswered};
+use crate::data_directories::DataDirectories;
 use crate::history::{Completion, History, Operation, node_id};
 use crate::protocol::quote;
 use crate::router::Router;
@@ -21,12 +22,12 @@ const OPERATION_BYTES: usize = 100;
 
 /// Drives the clients. An error is the verdict of a run that ended early.
 pub(crate) struct RunDriver<'r> {
-    settings: &'r RunSettings,
+    pub settings: &'r RunSettings,
     seed: u64,
-    router: &'r mut Router,
-    workload: &'r mut dyn Workload,
+    pub router: &'r mut Router,
+    pub workload: &'r mut dyn Workload,
     /// In the order of completion until it is sorted.
-    history: History,
+    pub history: History,
     history_bytes: usize,
 }
 
@@ -47,8 +48,7 @@ impl<'r> RunDriver<'r> {
     }
 
     pub async fn run(&mut self) -> Result<(), Verdict> {
-        let ids: Vec<String> = (0..self.settings.nodes).map(node_id).collect();
-        self.set_up(|node| json!({"type": "init", "node_id": ids[node], "node_ids": ids})).await?;
+        self.initialize(None).await?;
         if let Some(request) = self.workload.setup() {
             self.set_up(|_| request.clone()).await?;
         }
@@ -57,14 +57,37 @@ impl<'r> RunDriver<'r> {
         self.read_until_converged().await
     }
 
-    /// The history so far. Requests that are still in flight have an unknown outcome.
+    /// Sends each node `init`.
+    pub async fn initialize(&mut self, directories: Option<&DataDirectories>) -> Result<(), Violation> {
+        let ids: Vec<String> = (0..self.settings.nodes).map(node_id).collect();
+        self.set_up(|node| {
+            let mut init = json!({"type": "init", "node_id": ids[node], "node_ids": ids});
+            if let Some(directories) = directories {
+                init["data_dir"] = json!(directories.path(node).to_string_lossy());
+            }
+            init
+        })
+        .await
+    }
+
+    /// The workload's request with this number.
+    pub fn generate_request(&mut self, number: u64, client: usize) -> Value {
+        let random = seed::stream(self.seed, "request", number);
+        self.workload.request(&mut RequestContext { number, client, random })
+    }
+
     pub fn into_history(mut self) -> History {
+        self.close_history();
+        self.history
+    }
+
+    /// Gives the requests in flight an unknown outcome, and sorts the history.
+    pub fn close_history(&mut self) {
         while let Some(operation) = self.router.clients.give_up(self.router.now()) {
             let is_setup = !operation.is_final && operation.client >= self.settings.clients();
             self.history.operations.extend((!is_setup).then_some(operation));
         }
         self.history.operations.sort_by_key(|operation| operation.invoked);
-        self.history
     }
 
     /// Sends each node a request that it must acknowledge.
@@ -107,9 +130,7 @@ impl<'r> RunDriver<'r> {
             while let Some(&(_, client)) = idle.first().filter(|(due, _)| *due <= self.router.now()) {
                 idle.pop_first();
                 let number = requests[client].pop_front().expect("an idle client has a next request").number;
-                let mut turn =
-                    RequestContext { number, client, random: seed::stream(self.seed, "request", number) };
-                let (node, request) = (client % self.settings.nodes, self.workload.request(&mut turn));
+                let (node, request) = (client % self.settings.nodes, self.generate_request(number, client));
                 self.router.invoke(Invocation { client, node, is_final: false, request, timeout })?;
             }
             let until = idle.first().map_or(time_limit, |(due, _)| *due);
@@ -158,7 +179,7 @@ impl<'r> RunDriver<'r> {
     }
 
     /// Adds the next operation that completes before `until` to the history.
-    async fn record_next(&mut self, until: Duration) -> Result<Option<&Operation>, Verdict> {
+    pub async fn record_next(&mut self, until: Duration) -> Result<Option<&Operation>, Verdict> {
         let Some(operation) = self.router.next_completion(until).await? else { return Ok(None) };
         self.history_bytes += OPERATION_BYTES;
         match &operation.completion {

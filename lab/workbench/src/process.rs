@@ -64,6 +64,26 @@ impl NodeProcess {
         log: BoundedLog,
         events: mpsc::Sender<(usize, StdoutEvent)>,
     ) -> io::Result<Self> {
+        Self::spawn(node, command, Arc::new(Mutex::new(StderrRecord { log, tail: Vec::new() })), events)
+    }
+
+    /// Replaces a stopped process with a new one, which continues its log.
+    pub fn restart(
+        &mut self,
+        node: usize,
+        command: &[OsString],
+        events: mpsc::Sender<(usize, StdoutEvent)>,
+    ) -> io::Result<()> {
+        *self = Self::spawn(node, command, self.stderr.clone(), events)?;
+        Ok(())
+    }
+
+    fn spawn(
+        node: usize,
+        command: &[OsString],
+        stderr: Arc<Mutex<StderrRecord>>,
+        events: mpsc::Sender<(usize, StdoutEvent)>,
+    ) -> io::Result<Self> {
         let (program, arguments) = command.split_first().expect("the command line requires a program");
         let mut command = Command::new(program);
         command.args(arguments).process_group(0).kill_on_drop(true);
@@ -71,7 +91,6 @@ impl NodeProcess {
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let group = ProcessGroupGuard::led_by(&child);
         let (stdin, lines) = mpsc::unbounded_channel();
-        let stderr = Arc::new(Mutex::new(StderrRecord { log, tail: Vec::new() }));
         tokio::spawn(write_stdin(child.stdin.take().expect("stdin is piped"), lines));
         tokio::spawn(read_stdout(child.stdout.take().expect("stdout is piped"), node, events));
         let task = tokio::spawn(read_stderr(child.stderr.take().expect("stderr is piped"), stderr.clone()));

@@ -3,6 +3,7 @@
 use crate::diagram;
 use crate::grading::RunGrade;
 use crate::history::History;
+use crate::message_trace;
 use crate::network::MessageCounts;
 use crate::output::{self, OutputFolder};
 use crate::schedule::Partition;
@@ -30,6 +31,10 @@ pub(crate) struct RunReport {
     pub history: History,
     pub messages: MessageCounts,
     pub partitions: Vec<Partition>,
+    /// What a scenario did, a line each.
+    pub stages: Vec<String>,
+    /// Flaws of the program that do not fail the run.
+    pub warnings: Vec<String>,
     /// Sentences on what did not decide the verdict but may explain it.
     pub notes: Vec<String>,
     pub folder: OutputFolder,
@@ -41,6 +46,19 @@ impl RunReport {
             Verdict::Pass => ExitCode::SUCCESS,
             Verdict::Fail(_) => ExitCode::FAILURE,
             Verdict::Undecided(_) => ExitCode::from(EXIT_UNDECIDED),
+        }
+    }
+
+    /// Adds what the log of messages reveals of lost values and endless forwarding.
+    pub fn trace_values(&mut self) {
+        let log = match self.folder.read(output::MESSAGES) {
+            Ok(log) => log,
+            Err(failure) => return self.notes.push(format!("Messages were not traced: {failure}.")),
+        };
+        self.warnings.extend(message_trace::find_endless_forwarding(&log));
+        if let Verdict::Fail(Violation { explanation, lost_value: Some(lost), .. }) = &mut self.grade.verdict
+        {
+            *explanation += &format!("\n\n{}", message_trace::explain_loss(&log, lost));
         }
     }
 
@@ -106,6 +124,7 @@ impl RunReport {
             "scores": scores, "thresholds": thresholds.collect::<Value>(),
             "requests": {"sent": grade.requests, "succeeded": grade.served}, "messages": self.messages,
             "nodes": self.history.nodes, "partitions": partitions.collect::<Value>(), "notes": self.notes,
+            "scenario": self.stages, "warnings": self.warnings,
             "seed": self.seed, "command": self.command, "output_folder": self.folder.path().to_string_lossy(),
         })
     }
@@ -120,6 +139,10 @@ impl RunReport {
     /// The figures of the run, and where to look next.
     fn facts(&self) -> Vec<(&'static str, String)> {
         let (grade, mut facts) = (&self.grade, Vec::new());
+        facts.extend(self.warnings.iter().map(|warning| ("Warning", warning.clone())));
+        if !self.stages.is_empty() {
+            facts.push(("Scenario", self.stages.join("\n")));
+        }
         if let Some(per_request) = grade.score("messages_per_operation") {
             facts.push(("Requests", format!("{} of {} succeeded", grade.served, grade.requests)));
             let MessageCounts { sent, lost, duplicated, cut_off } = self.messages;
@@ -157,7 +180,7 @@ impl RunReport {
             format!("{folder}: each node's stderr (n0.log, …), {}, {}", output::MESSAGES, output::HISTORY),
         ));
         facts.push(("Repeat", self.command.clone()));
-        if grade.verdict != Verdict::Pass && !self.history.operations.is_empty() {
+        if grade.verdict != Verdict::Pass && !self.history.operations.is_empty() && self.stages.is_empty() {
             facts.push(("", SEED_CAVEAT.to_owned()));
         }
         facts

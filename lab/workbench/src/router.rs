@@ -3,6 +3,7 @@
 
 use crate::clients::{ClientPool, Invocation};
 use crate::history::{Operation, client_id, node_id};
+use crate::message_trace::{self, MessageFate};
 use crate::network::{Endpoint, Link, Network};
 use crate::output::{self, BoundedLog, OutputFolder};
 use crate::process::{LINE_BYTES_MAX, NodeProcess, QueuedLine, StdoutEvent};
@@ -14,6 +15,8 @@ use crate::verdict::Violation;
 use futures_util::future::join_all;
 use service_cli::Failure;
 use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -171,9 +174,27 @@ impl Router {
 
     /// Kills and reaps all nodes, and returns a sentence for each log that is incomplete.
     pub async fn stop(&mut self) -> Vec<String> {
+        self.kill_all().await;
+        self.processes.iter().filter_map(NodeProcess::finish_log).chain(self.log.finish()).collect()
+    }
+
+    /// Kills all nodes and starts them again; they then need `init`. Messages on their way are lost.
+    pub async fn restart_all(&mut self, program: &[OsString]) -> io::Result<()> {
+        self.kill_all().await;
+        // A new channel, or the end of the old output would count as a crash.
+        let (events, stdout) = mpsc::channel(UNROUTED_LINES_MAX);
+        self.stdout = stdout;
+        self.in_transit.clear();
+        for (node, process) in self.processes.iter_mut().enumerate() {
+            self.held.insert(node, Vec::new());
+            process.restart(node, program, events.clone())?;
+        }
+        Ok(())
+    }
+
+    async fn kill_all(&mut self) {
         self.processes.iter_mut().for_each(NodeProcess::kill);
         join_all(self.processes.iter_mut().map(NodeProcess::stop)).await;
-        self.processes.iter().filter_map(NodeProcess::finish_log).chain(self.log.finish()).collect()
     }
 
     /// Checks a line that `node` printed, and sends it on its way.
@@ -226,7 +247,7 @@ impl Router {
     fn transmit(&mut self, link: Link, mut text: String) -> Result<(), Violation> {
         let delays = self.network.transmit(link, self.run_time());
         if delays.is_empty() {
-            self.log("lost", &text);
+            self.log(link, MessageFate::Lost, &text);
         }
         let bytes = u32::try_from(text.len() + MESSAGE_BYTES).unwrap_or(u32::MAX);
         let budget = self.budget.clone().try_acquire_many_owned(bytes).map_err(|_| {
@@ -249,10 +270,10 @@ impl Router {
         {
             let (link, line) = entry.remove();
             if !self.network.admit(link, self.run_time()) {
-                self.log("cut off", &line.text);
+                self.log(link, MessageFate::CutOff, &line.text);
                 continue;
             }
-            self.log("delivered", &line.text);
+            self.log(link, MessageFate::Delivered, &line.text);
             // Only the text is queued: its size is known, and a parsed message is many times larger.
             let parse = || Message::parse("a service", line.text.as_bytes());
             match link.to {
@@ -307,11 +328,10 @@ impl Router {
         self.is_set_up.then(|| self.now())
     }
 
-    fn log(&mut self, fate: &str, message: &str) {
+    fn log(&mut self, link: Link, fate: MessageFate, message: &str) {
         if self.log.is_open() {
-            let (ms, message) =
-                (self.run_time().unwrap_or_default().as_secs_f64() * 1000.0, message.trim_end());
-            let line = format!("{{\"time_ms\":{ms:.3},\"fate\":\"{fate}\",\"message\":{message}}}\n");
+            let time = self.run_time().unwrap_or_default();
+            let line = message_trace::log_line(time, fate, link.between_nodes(), message);
             self.log.append(line.as_bytes());
         }
     }

@@ -3,6 +3,7 @@
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, ValueEnum};
 use service_cli::arguments::parse_duration;
+use service_cli::output::OutputFormat;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,9 +32,12 @@ pub(crate) struct RunSettings {
     /// Decides the requests and the faults [default: random]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
-    /// Print the report as JSON
+    /// The format of the report
+    #[arg(long, value_name = "FORMAT", value_enum, default_value_t)]
+    output: OutputFormat,
+    /// Short for --output json
     #[arg(long)]
-    pub json: bool,
+    json: bool,
     /// Where logs and the diagram go, replacing the last run's [default: lab-results/WORKLOAD]
     #[arg(long, value_name = "FOLDER")]
     pub output_folder: Option<PathBuf>,
@@ -131,6 +135,10 @@ impl RunSettings {
             );
         }
         Ok(())
+    }
+
+    pub fn prints_json(&self) -> bool {
+        self.json || self.output == OutputFormat::Json
     }
 
     pub fn clients(&self) -> usize {

@@ -18,6 +18,15 @@ pub(crate) struct Violation {
     pub explanation: String,
     /// The smallest history that demonstrates the fault. The report draws it as text and as HTML.
     pub evidence: Vec<ViolationEvidence>,
+    /// What to look for in the log of messages.
+    pub lost_value: Option<LostValue>,
+}
+
+/// A value that did not reach every node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LostValue {
+    pub value: u64,
+    pub lacking_nodes: Vec<usize>,
 }
 
 /// An operation that helps to demonstrate a violation.
@@ -37,7 +46,7 @@ impl From<Violation> for Verdict {
 
 impl Violation {
     pub fn new(name: &'static str, explanation: impl Into<String>) -> Self {
-        Self { name, explanation: explanation.into(), evidence: Vec::new() }
+        Self { name, explanation: explanation.into(), evidence: Vec::new(), lost_value: None }
     }
 
     /// Adds an operation to the evidence, in any order.

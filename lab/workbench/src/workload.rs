@@ -34,8 +34,33 @@ pub(crate) struct RequestContext {
     pub random: StdRng,
 }
 
+/// A step on the way to a student's own Raft. Each has a scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RaftStep {
+    Election,
+    Log,
+    Persistence,
+    Compaction,
+    KeyValue,
+}
+
 /// Generates requests and judges the replies. Requests are bodies with a `type` and without a `msg_id`.
 pub(crate) trait Workload: Send + Sync {
+    /// The scenario that replaces the schedule and the final reads.
+    fn scenario(&self) -> Option<RaftStep> {
+        None
+    }
+
+    /// Whether `observe` has seen enough for `judge` to fail the run, which ends a scenario early.
+    fn has_failed(&self) -> bool {
+        false
+    }
+
+    /// Whether nodes pass the clients' numbers on to each other, so that the log of messages shows their way.
+    fn spreads_values(&self) -> bool {
+        false
+    }
+
     /// A request that every node must acknowledge after `init`, such as `topology`.
     fn setup(&self) -> Option<Value> {
         None

@@ -5,6 +5,7 @@ mod echo;
 mod final_reads;
 mod kafka;
 mod lin_kv;
+mod raft;
 mod set;
 #[cfg(test)]
 mod simulation;
@@ -24,5 +25,10 @@ pub(crate) const WORKLOADS: &[WorkloadDefinition] = &[
     kafka::DEFINITION,
     txn::REGISTERS,
     txn::LISTS,
+    raft::ELECTION,
+    raft::LOG,
+    raft::PERSISTENCE,
+    raft::COMPACTION,
+    raft::KEY_VALUE,
     lin_kv::DEFINITION,
 ];

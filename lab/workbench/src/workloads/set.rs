@@ -7,7 +7,7 @@ use crate::history::{History, Operation, node_id};
 use crate::protocol::quote;
 use crate::settings::parse_amount;
 use crate::topology::Topology;
-use crate::verdict::{Verdict, Violation};
+use crate::verdict::{LostValue, Verdict, Violation};
 use crate::workload::{RequestContext, Threshold, Workload, WorkloadDefinition};
 use clap::{Args, FromArgMatches as _};
 use rand::RngExt as _;
@@ -110,6 +110,10 @@ struct GrowOnlySet {
 }
 
 impl Workload for GrowOnlySet {
+    fn spreads_values(&self) -> bool {
+        true
+    }
+
     fn setup(&self) -> Option<Value> {
         self.setup.clone()
     }
@@ -238,7 +242,9 @@ impl GrowOnlySet {
             "{source} {verb} the {element} {value}, but {sink} still lacks it after {time} without faults.{others}\n\
              Does each node pass on what it learns, and send it again until the receiver confirms it?"
         );
-        let violation = Violation::new(self.words.lost, explanation).showing(add, "");
+        let mut violation = Violation::new(self.words.lost, explanation).showing(add, "");
+        let lacking_nodes = (0..reads.len()).filter(|node| !reads[*node].1.contains(&value)).collect();
+        violation.lost_value = Some(LostValue { value, lacking_nodes });
         let violation =
             if proof == add { violation } else { violation.showing(proof, format!("has {value}")) };
         Err(violation.showing(lacking, format!("{value} is missing")))

@@ -1,6 +1,7 @@
 //! Real programs on the workbench: correct ones pass under faults, and each broken one fails by the name of its fault.
 
 mod maelstrom;
+mod raft;
 mod stores;
 
 use clap::{Args as _, FromArgMatches as _};
@@ -77,6 +78,7 @@ async fn correct_nodes_pass() {
         let report = run_node(folder.path(), &format!("{flags} --convergence-timeout 60"), variant).await;
         assert_eq!(report["verdict"], "pass", "{report:#}");
         assert_eq!(report["scores"]["points"], 100.0);
+        assert_eq!(report["warnings"], serde_json::json!([]));
         for log in ["history.jsonl", "messages.jsonl"] {
             let lines = fs::read_to_string(folder.path().join(log)).unwrap();
             assert!(lines.lines().count() >= 20);
@@ -91,6 +93,7 @@ async fn correct_nodes_pass() {
 async fn broken_nodes_fail_by_name() {
     let cases = [
         ("broadcast --topology line --convergence-timeout 0.2", "neighbours-only", "lost message", "lacks"),
+        ("broadcast --loss 1 --convergence-timeout 0.2", "neighbours-only", "lost message", "  lost  {"),
         ("unique-ids", "same-ids", "duplicate id", "1267650600228229401496703205"),
         ("g-counter --convergence-timeout 0.2", "no-gossip", "stale read", "still reads"),
         ("echo", "crash", "crash", "RuntimeError: the disk is on fire"),
@@ -112,6 +115,15 @@ async fn broken_nodes_fail_by_name() {
         assert!(report["explanation"].as_str().unwrap().contains(words), "{report:#}");
     };
     stream::iter(cases).for_each_concurrent(LANES, check).await;
+}
+
+/// A node that forwards what it already knows is correct, but gets a warning.
+#[tokio::test]
+async fn endless_forwarding_gets_a_warning() {
+    let flags = "broadcast --nodes 2 --latency 10 --convergence-timeout 60 --message-rate-max 1000000";
+    let report = run_node(tempfile::tempdir().unwrap().path(), flags, Some("endless")).await;
+    assert_eq!(report["verdict"], "pass", "{report:#}");
+    assert!(report["warnings"][0].as_str().unwrap().contains("does not stop forwarding"), "{report:#}");
 }
 
 /// A program that cannot start is a mistake of the command line, with a remedy.

@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """A node for the simple workloads: node.py WORKLOAD [FAULT]. It is correct unless a fault is named."""
 
+import collections
 import itertools
 import json
 import os
@@ -18,6 +19,8 @@ values = set()
 additions = {}
 # For "seq-kv": what to do with the reply to each request of ours.
 callbacks = {}
+# For "endless": how often each value has arrived.
+hops = collections.Counter()
 
 
 def send(dest, body):
@@ -88,6 +91,11 @@ def handle(request):
         gossip()
     elif fault == "refuse":
         reply(request, type="error", code=10, text="not written yet")
+    elif kind == "gossip" and fault == "endless":
+        # The value appears only after many hops, so that no machine is too slow to show the loop.
+        hops.update(body["values"])
+        values.update(value for value in body["values"] if hops[value] > 30)
+        send(request["src"], body)
     elif kind == "gossip":
         values.update(body["values"])
         additions.update(body["additions"])
@@ -112,7 +120,7 @@ def handle(request):
     else:
         values.add(body.get("message", body.get("element")))
         reply(request)
-        if fault == "neighbours-only":
+        if fault in ("neighbours-only", "endless"):
             for peer in peers:
                 send(peer, {"type": "gossip", "values": [body["message"]], "additions": {}})
 

@@ -1,0 +1,264 @@
+//! What a scenario can do with the nodes: ask them, wait for them, cut them off and restart them.
+//!
+//! Every wait ends after `--convergence-timeout`, with an attempt that began after that time.
+
+use crate::clients::Invocation;
+use crate::data_directories::DataDirectories;
+use crate::history::{Operation, node_id};
+use crate::phases::RunDriver;
+use crate::verdict::{Verdict, Violation};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How many requests a leader gets at once. Three nodes have six clients, which leaves one for probes.
+const BATCH_REQUESTS: usize = 4;
+
+/// A probe stays open until the scenario gives it up.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+pub(super) struct RaftCluster<'d, 'r> {
+    driver: &'d mut RunDriver<'r>,
+    stages: &'d mut Vec<String>,
+    directories: &'d DataDirectories,
+    generated_requests: u64,
+}
+
+pub(super) fn term(status: &Operation) -> Option<u64> {
+    status.reply()?["term"].as_u64()
+}
+
+pub(super) fn is_leader(status: &Operation) -> bool {
+    status.reply().is_some_and(|reply| reply["is_leader"] == true)
+}
+
+impl<'d, 'r> RaftCluster<'d, 'r> {
+    pub async fn start(
+        driver: &'d mut RunDriver<'r>,
+        directories: &'d DataDirectories,
+        stages: &'d mut Vec<String>,
+    ) -> Result<Self, Verdict> {
+        let mut cluster = Self { driver, stages, directories, generated_requests: 0 };
+        cluster.driver.initialize(Some(directories)).await?;
+        cluster.driver.router.end_setup();
+        cluster.record_stage("started all nodes");
+        Ok(cluster)
+    }
+
+    pub fn now(&self) -> Duration {
+        self.driver.router.now()
+    }
+
+    /// The bytes in the largest data directory, and its node.
+    pub fn largest_directory(&self) -> (u64, usize) {
+        self.nodes().map(|node| (self.directories.stored_bytes(node), node)).max().unwrap_or_default()
+    }
+
+    /// Cuts off the leader, which it returns, and reconnects all others.
+    pub async fn isolate_leader(&mut self) -> Result<usize, Verdict> {
+        let leader = self.await_leader().await?;
+        self.isolate(vec![leader], &format!("cut off only the leader, {}", node_id(leader)));
+        Ok(leader)
+    }
+
+    /// Leaves the leader with the smallest majority.
+    pub async fn isolate_followers(&mut self) -> Result<(), Verdict> {
+        let leader = self.await_leader().await?;
+        let followers = self.nodes().filter(|node| *node != leader);
+        let minority = Vec::from_iter(followers.take((self.nodes().len() - 1) / 2));
+        let names = Vec::from_iter(minority.iter().copied().map(node_id)).join(" ");
+        self.isolate(minority, &format!("cut off {names}, while {} leads", node_id(leader)));
+        Ok(())
+    }
+
+    pub fn isolate_all(&mut self) {
+        self.isolate(self.nodes().collect(), "cut every node off from all others");
+    }
+
+    pub fn heal(&mut self) {
+        self.isolate(Vec::new(), "healed the network");
+    }
+
+    pub async fn restart_all(&mut self) -> Result<(), Verdict> {
+        self.record_stage("killed and restarted all nodes");
+        let restarted = self.driver.router.restart_all(&self.driver.settings.program).await;
+        restarted.map_err(|error| Verdict::Undecided(format!("Cannot restart the nodes: {error}.")))?;
+        Ok(self.driver.initialize(Some(self.directories)).await?)
+    }
+
+    /// Waits until the connected nodes are in one term, and one of them leads.
+    pub async fn await_leader(&mut self) -> Result<usize, Verdict> {
+        let isolated = self.driver.router.network.isolated.clone();
+        let problem = "The connected nodes, a majority, did not agree on a term with a leader. Does a follower start an election \
+                       after a random timeout, and does every node adopt a higher term?";
+        self.await_statuses(Violation::new("no leader", problem), |statuses| {
+            let mut connected = statuses.iter().filter(|status| !isolated.contains(&status.node));
+            let leader = connected.clone().find(|status| is_leader(status))?;
+            connected.all(|status| term(status) == term(leader)).then_some(leader.node)
+        })
+        .await
+    }
+
+    /// Waits until every node has reported its term.
+    pub async fn await_highest_term(&mut self) -> Result<u64, Verdict> {
+        let violation = Violation::new("no reply", "A node must answer status even while it is cut off.");
+        self.await_statuses(violation, |statuses| {
+            statuses.iter().try_fold(0, |highest, it| Some(term(it)?.max(highest)))
+        })
+        .await
+    }
+
+    pub async fn await_applied(&mut self, position: u64) -> Result<(), Verdict> {
+        let problem = format!(
+            "{position} commands are committed, but not every node has applied them. Does the leader announce its commit index, \
+             go back to where a follower's log matches, and send its snapshot if those entries are gone?"
+        );
+        let has_applied =
+            |status: &Operation| status.reply().is_some_and(|it| it["applied"].as_u64() >= Some(position));
+        let violation = Violation::new("follower left behind", problem);
+        self.await_statuses(violation, |statuses| statuses.iter().all(has_applied).then_some(())).await
+    }
+
+    pub async fn statuses(&mut self) -> Result<Vec<Operation>, Verdict> {
+        let requests = self.nodes().map(|node| (node, json!({"type": "status"}))).collect();
+        self.send_all(requests).await
+    }
+
+    pub fn next_request(&mut self) -> Value {
+        self.generated_requests += 1;
+        self.driver.generate_request(self.generated_requests, 0)
+    }
+
+    /// Sends the leader batches of new requests until it serves a whole one.
+    pub async fn commit_batch(&mut self) -> Result<Vec<Operation>, Verdict> {
+        self.send_until_served(|cluster| (0..BATCH_REQUESTS).map(|_| cluster.next_request()).collect()).await
+    }
+
+    /// Sends the leader the same request until it is served.
+    pub async fn execute(&mut self, request: Value) -> Result<Operation, Verdict> {
+        Ok(self.send_until_served(|_| vec![request.clone()]).await?.remove(0))
+    }
+
+    /// Sends a request to a node that is cut off, and lets the others commit a batch. Returns it if it was served meanwhile.
+    pub async fn probe_during_commit(
+        &mut self,
+        node: usize,
+        request: Value,
+    ) -> Result<Option<Operation>, Verdict> {
+        let client = self.driver.settings.clients() - 1;
+        self.driver.router.invoke(Invocation {
+            client,
+            node,
+            is_final: false,
+            request,
+            timeout: PROBE_TIMEOUT,
+        })?;
+        let committed = self.commit_batch().await;
+        self.driver.close_history();
+        let probe = self.driver.history.operations.iter().rfind(|operation| operation.client == client);
+        // A served probe is the cause of whatever else went wrong.
+        match probe.filter(|probe| self.driver.workload.is_served(probe)) {
+            Some(probe) => Ok(Some(probe.clone())),
+            None => committed.map(|_| None),
+        }
+    }
+
+    /// Routes messages for a moment.
+    pub async fn pause(&mut self) -> Result<(), Verdict> {
+        let until = self.now() + POLL_INTERVAL;
+        self.driver.record_next(until).await.map(drop)
+    }
+
+    /// The verdict that ends the run with `violation`.
+    pub fn fail<'o>(
+        &mut self,
+        violation: Violation,
+        evidence: impl IntoIterator<Item = &'o Operation>,
+    ) -> Verdict {
+        self.driver.close_history();
+        let indexes = evidence.into_iter().map(|shown| self.driver.history.index_of(shown.invoked));
+        indexes.fold(violation, |violation, index| violation.showing(index, "")).into()
+    }
+
+    fn nodes(&self) -> std::ops::Range<usize> {
+        0..self.driver.settings.nodes
+    }
+
+    fn isolate(&mut self, nodes: Vec<usize>, stage: &str) {
+        if self.driver.router.network.isolated != nodes {
+            self.driver.router.network.isolated = nodes;
+            self.record_stage(stage);
+        }
+    }
+
+    fn record_stage(&mut self, stage: &str) {
+        let line = format!("{:.3} s  {stage}", self.now().as_secs_f64());
+        self.stages.push(line);
+    }
+
+    async fn await_statuses<T>(
+        &mut self,
+        on_timeout: Violation,
+        find: impl Fn(&[Operation]) -> Option<T>,
+    ) -> Result<T, Verdict> {
+        let deadline = self.now() + self.driver.settings.convergence_timeout;
+        loop {
+            let is_last_round = self.now() >= deadline;
+            let statuses = self.statuses().await?;
+            match find(&statuses) {
+                Some(found) => return Ok(found),
+                None if is_last_round => return Err(self.time_out(on_timeout, &statuses)),
+                None => self.pause().await?,
+            }
+        }
+    }
+
+    async fn send_until_served(
+        &mut self,
+        requests: impl Fn(&mut Self) -> Vec<Value>,
+    ) -> Result<Vec<Operation>, Verdict> {
+        let deadline = self.now() + self.driver.settings.convergence_timeout;
+        loop {
+            let is_last_round = self.now() >= deadline;
+            let leader = self.await_leader().await?;
+            let requests = requests(self).into_iter().map(|request| (leader, request)).collect();
+            let operations = self.send_all(requests).await?;
+            if operations.iter().all(|operation| self.driver.workload.is_served(operation)) {
+                return Ok(operations);
+            }
+            if is_last_round {
+                let problem = format!(
+                    "{} leads and reaches a majority, but does not serve its requests.",
+                    node_id(leader)
+                );
+                return Err(self.time_out(Violation::new("no commit", problem), &operations));
+            }
+            self.pause().await?;
+        }
+    }
+
+    fn time_out(&mut self, mut violation: Violation, evidence: &[Operation]) -> Verdict {
+        let seconds = self.driver.settings.convergence_timeout.as_secs_f64();
+        violation.explanation += &format!("\nThe workbench waited {seconds} s (--convergence-timeout).");
+        self.fail(violation, evidence)
+    }
+
+    /// Sends each request to its node, all at once, and waits for them.
+    async fn send_all(&mut self, requests: Vec<(usize, Value)>) -> Result<Vec<Operation>, Verdict> {
+        let (count, timeout) = (requests.len(), self.driver.settings.request_timeout());
+        for (client, (node, request)) in requests.into_iter().enumerate() {
+            self.driver.router.invoke(Invocation { client, node, is_final: false, request, timeout })?;
+        }
+        let mut operations = Vec::new();
+        while operations.len() < count {
+            let operation = self.driver.record_next(Duration::MAX).await?;
+            operations.extend(operation.filter(|operation| operation.client < count).cloned());
+        }
+        if self.driver.workload.has_failed() {
+            self.driver.close_history();
+            return Err(self.driver.workload.judge(&self.driver.history));
+        }
+        Ok(operations)
+    }
+}

@@ -1,0 +1,100 @@
+//! The scenario of `raft-kv`. It repeats each write until it is acknowledged, so it always knows the key's value.
+
+use super::cluster::RaftCluster;
+use crate::history::{Operation, node_id};
+use crate::verdict::{Verdict, Violation};
+use serde_json::{Value, json};
+
+/// The workload's own writes, which only fill the log, use other keys.
+const KEY: u64 = 0;
+
+/// Enough for a node that passes `raft-compaction` to take a snapshot.
+const FILLING_BATCHES: usize = 15;
+
+const SESSION_ADVICE: &str =
+    "Keep each client's last sequence number and reply in the state machine, and in its snapshots.";
+
+pub(super) async fn check(cluster: &mut RaftCluster<'_, '_>) -> Result<(), Verdict> {
+    let write = |client: &str, sequence: u64, value: u64| json!({"type": "write", "key": KEY, "value": value, "client": client, "sequence": sequence});
+    let swap = json!({"type": "cas", "key": KEY, "from": 2, "to": 3, "client": "ben", "sequence": 1});
+    execute_and_read(cluster, write("ada", 1, 1), 1).await?;
+    let originals =
+        [execute_and_read(cluster, write("ada", 2, 2), 2).await?, execute_and_read(cluster, swap, 3).await?];
+
+    let old_leader = cluster.isolate_leader().await?;
+    let latest = execute_and_read(cluster, write("cy", 1, 4), 4).await?;
+    if let Some(stale) = cluster.probe_during_commit(old_leader, read_request()).await? {
+        let explanation = format!(
+            "{} answered a read after another leader had taken over. Put reads through the log too.",
+            node_id(old_leader)
+        );
+        return Err(cluster.fail(Violation::new("stale read", explanation), [&latest, &stale]));
+    }
+    check_retries(cluster, &originals, &latest).await?;
+
+    cluster.heal();
+    for _ in 0..FILLING_BATCHES {
+        cluster.commit_batch().await?;
+    }
+    cluster.restart_all().await?;
+    check_value(cluster, &latest, 4).await?;
+    check_retries(cluster, &originals, &latest).await
+}
+
+fn read_request() -> Value {
+    json!({"type": "read", "key": KEY})
+}
+
+fn value_of(read: &Operation) -> Option<u64> {
+    read.reply()?["value"].as_u64()
+}
+
+/// Executes a request that must succeed and leave `value` in the key.
+async fn execute_and_read(
+    cluster: &mut RaftCluster<'_, '_>,
+    request: Value,
+    value: u64,
+) -> Result<Operation, Verdict> {
+    let write = cluster.execute(request).await?;
+    if write.reply().is_none() {
+        let explanation = format!(
+            "A request was refused although its condition held when it was first sent. {SESSION_ADVICE}"
+        );
+        return Err(cluster.fail(Violation::new("request refused", explanation), [&write]));
+    }
+    check_value(cluster, &write, value).await?;
+    Ok(write)
+}
+
+async fn check_value(
+    cluster: &mut RaftCluster<'_, '_>,
+    write: &Operation,
+    value: u64,
+) -> Result<(), Verdict> {
+    let read = cluster.execute(read_request()).await?;
+    if value_of(&read) == Some(value) {
+        return Ok(());
+    }
+    let explanation =
+        format!("The last write set key {KEY} to {value}, but a later read did not find that value.");
+    Err(cluster.fail(Violation::new("lost write", explanation), [write, &read]))
+}
+
+/// Sends the `originals` again, as if their replies had been lost. They must succeed, and leave the `latest` write in place.
+async fn check_retries(
+    cluster: &mut RaftCluster<'_, '_>,
+    originals: &[Operation],
+    latest: &Operation,
+) -> Result<(), Verdict> {
+    for original in originals {
+        let retry = cluster.execute(original.request.clone()).await?;
+        let read = cluster.execute(read_request()).await?;
+        if retry.reply().is_none() || value_of(&read) != latest.request["value"].as_u64() {
+            let explanation =
+                format!("A retry must get the original's reply and change nothing. {SESSION_ADVICE}");
+            return Err(cluster
+                .fail(Violation::new("executed twice", explanation), [original, latest, &retry, &read]));
+        }
+    }
+    Ok(())
+}
