@@ -9,12 +9,14 @@ mod scenario;
 pub(crate) use page::{post_run, render_page};
 
 use crate::check::text::format_diagram;
+use crate::output_flags::{OutputFlags, print_json};
 use cluster::DevCluster;
 use report::{CapReadConsistency, CapReport};
 use scenario::StepListener;
+use service_cli::arguments::parse_timeout;
 use service_cli::escape::shell_quote;
 use service_cli::signals::ShutdownSignalReceiver;
-use service_cli::terminal::{print_data, print_text};
+use service_cli::terminal::print_text;
 use service_cli::{Failure, GlobalFlagsAndEnv, NodesFlag};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -24,12 +26,13 @@ pub(crate) const SUMMARY: &str = "What does a cluster give up in a partition: co
 
 const PROVENANCE: &str = "This is production code on your real cluster, so timings vary.";
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
 #[derive(clap::Args)]
 #[command(
     after_help = "It needs a running `flotilla dev`. It cuts one node off for a few seconds, and heals the cluster also after Ctrl-C.
-It saves cap.jsonl and cap.html, and replaces older ones. It exits with 0 whatever the checker's verdict is."
+It saves cap.jsonl and cap.html, and replaces older ones. It exits with 0 whatever the checker's verdict is.
+
+Example:
+  flotilla lab cap --reads stale"
 )]
 pub(crate) struct CapArgs {
     /// How the client at the cut-off node reads.
@@ -38,9 +41,11 @@ pub(crate) struct CapArgs {
     /// Save the history and the diagram in this directory, which is created if missing [default: the current one].
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Print the result as JSON.
-    #[arg(long)]
-    json: bool,
+    /// How long to wait for the cluster at the start.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_timeout)]
+    timeout: Duration,
+    #[command(flatten)]
+    output: OutputFlags,
     #[command(flatten)]
     nodes: NodesFlag,
 }
@@ -51,9 +56,8 @@ pub(crate) fn run(args: CapArgs, invocation: &GlobalFlagsAndEnv) -> Result<ExitC
 }
 
 async fn partition_and_report(args: CapArgs) -> Result<ExitCode, Failure> {
-    let topology = args.nodes.connect_with_timeout(CONNECT_TIMEOUT).await?.cluster().await?;
-    let cluster =
-        DevCluster::new(client::Http::new(&args.nodes.client_config(CONNECT_TIMEOUT)?)?, &topology)?;
+    let topology = args.nodes.connect_with_timeout(args.timeout).await?.cluster().await?;
+    let cluster = DevCluster::new(client::Http::new(&args.nodes.client_config(args.timeout)?)?, &topology)?;
     let mut signals = ShutdownSignalReceiver::install_handlers()?;
     let interrupted = async {
         Failure::Interrupted(
@@ -61,14 +65,14 @@ async fn partition_and_report(args: CapArgs) -> Result<ExitCode, Failure> {
             "interrupted; no partition and no key is left behind".to_owned(),
         )
     };
-    let on_step: StepListener = match args.json {
+    let on_step: StepListener = match args.output.is_json() {
         true => |_| Ok(()),
         false => |step| print_text(&format!("{:>5} ms  {}\n", step.time_ms, step.sentence)),
     };
     let report = scenario::run_scenario(&cluster, args.reads, on_step, interrupted).await?;
     let [history, diagram] = save(&report, args.out.unwrap_or_default())?;
-    if args.json {
-        print_data(&(serde_json::to_string(&report).map_err(Failure::from_error)? + "\n"))?;
+    if args.output.is_json() {
+        print_json(&report)?;
         return Ok(ExitCode::SUCCESS);
     }
     let other = if args.reads == CapReadConsistency::Stale {

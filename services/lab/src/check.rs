@@ -2,11 +2,12 @@
 
 pub(crate) mod text;
 
+use crate::output_flags::{OutputFlags, print_json};
 use checker::{Diagram, History, Limits, Verdict, html, jsonl};
 use common::text::TextReader;
 use serde::Serialize;
 use service_cli::escape::escape_line;
-use service_cli::terminal::{print_data, print_note, print_text};
+use service_cli::terminal::{print_note, print_text};
 use service_cli::{CliCommand, CommandHelpGroup, Failure};
 use std::fs::File;
 use std::io::{self, Read};
@@ -28,6 +29,9 @@ const EXIT_ERROR: u8 = 2;
 type is invoke, and later ok, fail (no effect) or info (unknown outcome). f is get, put, append, cas, delete or scan.
 `flotilla lab cap` records such a history; libs/checker/README.md has all fields.
 
+Example:
+  flotilla check history.jsonl --html failure.html
+
 Exit codes: 0 linearizable, 1 not linearizable, 2 wrong command line or file, 3 undecided within the limits."#)]
 struct CheckArgs {
     /// The history, as JSON Lines; - reads stdin.
@@ -35,9 +39,8 @@ struct CheckArgs {
     /// Draw the smallest failing part in this file.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    /// Print the verdict as JSON.
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    output: OutputFlags,
     /// Time limit for searching and for shrinking a failure, together.
     #[arg(long, value_name = "N", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
@@ -46,7 +49,7 @@ struct CheckArgs {
     memo_mib: u16,
 }
 
-/// What `--json` prints.
+/// What `--output json` prints.
 #[derive(Debug, Serialize)]
 struct CheckReport {
     /// `null` if the search reached a limit.
@@ -85,9 +88,9 @@ fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
     let history = history.map_err(|why| Failure::on_path("read", &args.history, escape_line(why)))?;
     let limits =
         Limits { time: Duration::from_secs(args.seconds), memo_bytes: usize::from(args.memo_mib) << 20 };
-    let (report, text, page) = judge(&history, &limits, args.json || args.html.is_some())?;
-    let printed = match args.json {
-        true => print_data(&(serde_json::to_string(&report).map_err(Failure::from_error)? + "\n")),
+    let (report, text, page) = judge(&history, &limits, args.output.is_json() || args.html.is_some())?;
+    let printed = match args.output.is_json() {
+        true => print_json(&report),
         false => print_text(&text),
     };
     // The exit code carries the verdict also when the reader has left, as `head` does.

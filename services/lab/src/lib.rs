@@ -7,7 +7,7 @@
 //!   flotilla lab NAME ──▶ experiment ─────────────┐                 ┌──▶ terminal
 //!   flotilla lab replay ──▶ validation ───────────┼──▶ playback ────┤
 //!   /lab/NAME ──▶ experiment ──▶ runner ──────────┘                 └──▶ page
-//!   docs/learn ──▶ build.rs ──▶ learn ──▶ /learn, flotilla lab learn
+//!   docs/learn ──▶ build.rs ──▶ learn ──▶ /lab/learn, flotilla lab learn
 //! ```
 //! The service has no port and no task, and stores nothing in the cluster. Only `cap` touches the cluster, on request.
 //!
@@ -22,6 +22,7 @@ mod command;
 mod exercises;
 mod experiment;
 mod learn;
+mod output_flags;
 mod page;
 mod playback;
 mod routes;
@@ -33,7 +34,7 @@ pub use learn::learn_page;
 
 use runner::DemonstrationRunner;
 use service_cli::CliCommand;
-use service_host::{ConsolePage, Host, Parts, Service};
+use service_host::{ConsolePage, Host, NavGroup, Parts, Service};
 use std::sync::Arc;
 
 /// Makes the service for the binary's catalog.
@@ -62,18 +63,16 @@ impl Service for LabService {
 
     fn parts(&self, host: &Host) -> Parts {
         let runner = Arc::new(DemonstrationRunner::new(host.memory()));
-        Parts::new().routes(routes::routes(&runner).serve_while_cut_off()).page(ConsolePage::new(
-            "Lab",
-            move |host, request| {
-                let runner = runner.clone();
-                async move {
-                    Ok(if request.path == "cap" {
-                        cap::render_page(&host)
-                    } else {
-                        page::render(&runner, &request).await
-                    })
+        let routes = routes::routes(&runner).serve_while_cut_off();
+        let page = ConsolePage::new("Lab", move |host, request| {
+            let runner = runner.clone();
+            async move {
+                match request.path.as_str() {
+                    "cap" => Ok(cap::render_page(&host)),
+                    _ => Ok(page::render(&runner, &request).await?),
                 }
-            },
-        ))
+            }
+        });
+        Parts::new().routes(routes).page(page.in_group(NavGroup::Cluster))
     }
 }

@@ -16,22 +16,27 @@ use crate::runner::DemonstrationRunner;
 use futures_util::future::try_join_all;
 use lab_timeline::Demonstration;
 use maud::{Markup, html};
-use service_host::ConsolePageRequest;
+use service_host::html::breadcrumbs;
+use service_host::{ConsolePageRequest, PageNotFound};
 use std::collections::BTreeMap;
 
 /// Parameters of the view, and those that the console adds when it fails over to another node.
 const VIEW_PARAMETERS: [&str; 4] = ["step", "beside", "instead-of", "down"];
 
-pub(crate) async fn render(runner: &DemonstrationRunner, request: &ConsolePageRequest) -> Markup {
+pub(crate) async fn render(
+    runner: &DemonstrationRunner,
+    request: &ConsolePageRequest,
+) -> Result<Markup, PageNotFound> {
     let content = match find_demonstration(&request.path) {
         Some(demonstration) => render_demonstration(runner, demonstration, &request.query).await,
-        None => index::render_index(&request.path),
+        None if request.path.is_empty() => index::render_index(),
+        None => return Err(PageNotFound::new(format!("demonstration {} does not exist", request.path))),
     };
-    html! {
+    Ok(html! {
         link rel="stylesheet" href="/v1/lab/assets/lab.css";
         script type="module" src="/v1/lab/assets/lab.js" {}
         (content)
-    }
+    })
 }
 
 async fn render_demonstration(
@@ -43,7 +48,7 @@ async fn render_demonstration(
     let others = Vec::from_iter(counterparts(demonstration).map(|other| other.name));
     html! {
         div.lab {
-            p.lab-crumbs { a href="/lab" { "Lab" } " / " (demonstration.name) }
+            (breadcrumbs(&[("Lab", "/lab")], demonstration.name))
             h2.lab-question { (demonstration.summary) }
             (form::render_form(demonstration, &others, query, run.is_err()))
             @match run {

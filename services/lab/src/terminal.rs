@@ -15,34 +15,37 @@ mod tests;
 pub(crate) use arguments::{DemonstrationArgs, ReplayArgs};
 
 use crate::experiment::{DemonstrationRequest, demonstrations, find_demonstration};
+use crate::output_flags::{OutputFlags, print_json};
 use crate::playback::Playback;
 use crate::validation::{TIMELINE_BYTES_MAX, parse_timeline};
 use arguments::ViewArgs;
 use common::text::read_text_file;
+use lab_timeline::Timeline;
 use line::{plain_text, text_width};
 use service_cli::escape::{escape_line, shell_quote};
-use service_cli::terminal::{format_columns, print_data, print_text};
+use service_cli::terminal::{format_columns, print_text};
 use service_cli::{Failure, block_on};
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 use std::sync::Arc;
 
 /// Prints the demonstrations, and the other subcommands of `lab`.
-pub(crate) fn print_list(lab: &clap::Command) -> Result<ExitCode, Failure> {
+pub(crate) fn print_list(lab: &clap::Command, output: OutputFlags) -> Result<ExitCode, Failure> {
     let row = |name: &str, summary: String| vec![format!("  {name:<13}"), summary];
     let shown = Vec::from_iter(demonstrations().map(|it| row(it.name, it.summary.to_owned())));
     let others = lab.get_subcommands().filter(|it| find_demonstration(it.get_name()).is_none());
     let others =
         others.map(|it| row(it.get_name(), it.get_about().map(ToString::to_string).unwrap_or_default()));
-    print_text(&format!(
+    let text = format!(
         "Demonstrations to step through; they need no cluster:\n{}\nOther commands:\n{}\n\
          Begin with:    flotilla lab raft\n\
          Its settings:  flotilla lab raft --help\n\
          In a browser:  flotilla dev, then http://127.0.0.1:7101/lab\n",
         format_columns(&shown),
         format_columns(&Vec::from_iter(others)),
-    ))?;
-    Ok(ExitCode::SUCCESS)
+    );
+    output
+        .print(&text, demonstrations().map(|it| serde_json::json!({"name": it.name, "summary": it.summary})))
 }
 
 pub(crate) fn run_demonstration(args: DemonstrationArgs) -> Result<ExitCode, Failure> {
@@ -53,11 +56,7 @@ pub(crate) fn run_demonstration(args: DemonstrationArgs) -> Result<ExitCode, Fai
     let experiments = experiment.with_counterpart(args.beside.as_deref()).map_err(Failure::Usage)?;
     let timelines: Result<Vec<_>, _> = experiments.iter().map(|it| it.run().map(Arc::new)).collect();
     let timelines = timelines.map_err(|why| Failure::Usage(escape_line(why)))?;
-    if args.json {
-        print_data(&(serde_json::to_string(&*timelines[0]).map_err(Failure::from_error)? + "\n"))?;
-        return Ok(ExitCode::SUCCESS);
-    }
-    show(&Playback::new(timelines), &origin, &args.view)
+    show(timelines, &origin, &args.view)
 }
 
 pub(crate) fn replay(args: &ReplayArgs) -> Result<ExitCode, Failure> {
@@ -66,11 +65,20 @@ pub(crate) fn replay(args: &ReplayArgs) -> Result<ExitCode, Failure> {
     let timeline = parse_timeline(json.as_bytes())
         .map_err(|why| Failure::on_path("replay", &args.file, escape_line(why)))?;
     let origin = format!("flotilla lab replay {}", shell_quote(&args.file.to_string_lossy()));
-    show(&Playback::new(vec![Arc::new(timeline)]), &origin, &args.view)
+    show(vec![Arc::new(timeline)], &origin, &args.view)
 }
 
 /// `origin` is the command that repeats the run.
-fn show(playback: &Playback, origin: &str, view: &ViewArgs) -> Result<ExitCode, Failure> {
+fn show(timelines: Vec<Arc<Timeline>>, origin: &str, view: &ViewArgs) -> Result<ExitCode, Failure> {
+    if view.output.is_json() {
+        if view.all || view.step.is_some() || timelines.len() > 1 {
+            return Err(Failure::Usage(
+                "JSON holds one whole timeline: omit --all, --step and --beside".to_owned(),
+            ));
+        }
+        return print_json(&*timelines[0]).map(|()| ExitCode::SUCCESS);
+    }
+    let playback = &Playback::new(timelines);
     let count = playback.frame_count();
     if view.step.is_some_and(|step| !(1..=count).contains(&step)) {
         return Err(Failure::Usage(format!("--step is out of range: this run has {count} steps")));

@@ -1,4 +1,4 @@
-//! The console's page `/learn`. The lab embeds and renders the pages; this service lets the settings turn them on and
+//! The console's tab `/lab/learn`. The lab embeds and renders the pages; this service lets the settings turn them on and
 //! off apart from `/lab`.
 
 use service_host::{Host, Parts, Service};
@@ -20,7 +20,7 @@ impl Service for LearnService {
     }
 
     fn description(&self) -> &'static str {
-        "Serves the pages on distributed systems at /learn. Their styles and demonstrations come from the service lab."
+        "Serves the pages on distributed systems at /lab/learn. Their styles and demonstrations come from the service lab."
     }
 
     fn required_services(&self) -> &'static [&'static str] {

@@ -36,6 +36,29 @@ async fn equal_seeds_give_equal_timelines() {
     }
 }
 
+/// The lab's commands print JSON on request, and `show` exits with 3 for an unknown name.
+#[tokio::test]
+async fn commands_print_json() {
+    for (command, field) in [
+        ("list", "summary"),
+        ("clocks", "title"),
+        ("learn list", "title"),
+        ("learn show raft", "markdown"),
+        ("exercise list", "task"),
+        ("exercise show raft", "usage"),
+    ] {
+        let lines = lab(&Vec::from_iter(command.split(' ').chain(["--output", "json"]))).await;
+        let first: Value = serde_json::from_str(lines.lines().next().unwrap()).unwrap();
+        assert!(first[field].is_string(), "{command}: {first}");
+    }
+    let verdict = lab(&["exercise", "--output", "json", "vector-clocks", "--writes", "8"]).await;
+    assert!(verdict.contains(r#""solved":true"#), "{verdict}");
+    for resource in ["learn", "exercise"] {
+        assert_eq!(run(["lab", resource, "show", "nothing"]).await.code(), Some(3));
+        assert_eq!(run(["lab", resource, "nothing"]).await.code(), Some(2));
+    }
+}
+
 /// A node returns the command's timeline, whether a child process or a thread computes it, and passes refusals on.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_serves_the_same_timelines() {

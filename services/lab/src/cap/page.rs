@@ -14,6 +14,7 @@ use checker::{Diagram, OperationFit};
 use maud::{Markup, html};
 use parking_lot::Mutex;
 use service_cli::Failure;
+use service_host::html::breadcrumbs;
 use service_host::{Host, Problem, relative_url};
 
 #[derive(Default)]
@@ -75,7 +76,7 @@ pub(crate) fn render_page(host: &Host) -> Markup {
         link rel="stylesheet" href="/v1/lab/assets/lab.css";
         link rel="stylesheet" href="/v1/lab/assets/cap.css";
         div.lab {
-            p.lab-crumbs { a href="/lab" { "Lab" } " / cap" }
+            (breadcrumbs(&[("Lab", "/lab")], "cap"))
             h2.lab-question { (SUMMARY) }
             @if host.playground().is_some() {
                 p.soft { (PROVENANCE) " A run cuts one node off for a few seconds, and then heals the cluster." }

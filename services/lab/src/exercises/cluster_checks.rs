@@ -12,6 +12,7 @@ use service_cli::{Failure, GlobalFlagsAndEnv, block_on};
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
+use std::time::Duration;
 
 const CHUNK_BYTES: u64 = 4 << 20;
 
@@ -114,14 +115,19 @@ impl ClusterExercise {
         format!("{} {}", self.name, self.argument).trim_end().to_owned()
     }
 
-    pub(super) fn check(&self, words: &[String], invocation: &GlobalFlagsAndEnv) -> CheckResult {
+    pub(super) fn check(
+        &self,
+        words: &[String],
+        timeout: Duration,
+        invocation: &GlobalFlagsAndEnv,
+    ) -> CheckResult {
         let answer = match (words, self.argument.is_empty()) {
             ([], true) => "",
             ([answer], false) => answer,
             _ => return Err(Failure::Usage(format!("usage: flotilla lab exercise {}", self.usage()))),
         };
         load_credentials(invocation)?;
-        block_on(1, async { (self.judge)(&LearnerCluster::connect().await?, answer).await })?
+        block_on(1, async { (self.judge)(&LearnerCluster::connect(timeout).await?, answer).await })?
     }
 }
 
@@ -147,7 +153,7 @@ async fn check_survivor(cluster: &LearnerCluster) -> CheckResult {
 }
 
 async fn check_retry(cluster: &LearnerCluster, key: &str) -> CheckResult {
-    let again = "Delete basket with `flotilla kv del`, and append apple with a new Idempotency-Key.";
+    let again = "Delete basket with `flotilla kv delete`, and append apple with a new Idempotency-Key.";
     match cluster.text("basket").await?.as_deref() {
         None => {
             return unsolved(
@@ -178,7 +184,7 @@ async fn check_stale_node(cluster: &LearnerCluster) -> CheckResult {
 async fn check_shared_group(cluster: &LearnerCluster) -> CheckResult {
     let topology = cluster.client.cluster().await?;
     if topology.groups.len() < 2 {
-        return unsolved("The cluster has one group. Add another with `flotilla group add`.");
+        return unsolved("The cluster has one group. Add another with `flotilla group create`.");
     }
     let [salt, pepper] = ["salt", "pepper"].map(|key| topology.shard_of(key));
     let hint = format!(

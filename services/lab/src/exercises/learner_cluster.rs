@@ -12,21 +12,20 @@ use std::time::Duration;
 /// How long one node may take to answer. Exercises pause nodes, so a check must not wait long for them.
 const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Long enough for an election. The client waits a fifth of it for a paused node.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-
 pub(super) struct LearnerCluster {
     pub(super) client: Client,
     http: reqwest::Client,
     /// Each node's HTTP address.
     addresses: Vec<String>,
+    /// For one request. The client waits a fifth of it for a paused node.
+    timeout: Duration,
 }
 
 impl LearnerCluster {
-    pub(super) async fn connect() -> Result<Self, Failure> {
-        let client = NodesFlag::default().connect_with_timeout(REQUEST_TIMEOUT).await?;
+    pub(super) async fn connect(timeout: Duration) -> Result<Self, Failure> {
+        let client = NodesFlag::default().connect_with_timeout(timeout).await?;
         let addresses = client.cluster().await?.nodes.into_iter().map(|node| node.http).collect();
-        Ok(Self { client, http: readyz::http_client()?, addresses })
+        Ok(Self { client, http: readyz::http_client()?, addresses, timeout })
     }
 
     /// A key's value as text.
@@ -36,7 +35,7 @@ impl LearnerCluster {
 
     /// The JSON at `path`, or null if the learner has not created the thing yet.
     pub(super) async fn json(&self, path: &str) -> Result<Value, Failure> {
-        match send_patiently(self.http.get(self.url_at_ready_node(path).await?)).await? {
+        match send_within(self.timeout, self.http.get(self.url_at_ready_node(path).await?)).await? {
             (StatusCode::OK, body) => serde_json::from_str(&body).map_err(Failure::from_error),
             (StatusCode::NOT_FOUND, _) => Ok(Value::Null),
             (_, body) => Err(Failure::Failed(format!("cannot read {path}: {}", problem_detail(&body)))),
@@ -59,7 +58,7 @@ impl LearnerCluster {
         body: &str,
     ) -> Result<(StatusCode, String), Failure> {
         let request = self.http.post(self.url_at_ready_node(path).await?);
-        send_patiently(request.header(name, value).body(body.to_owned())).await
+        send_within(self.timeout, request.header(name, value).body(body.to_owned())).await
     }
 
     /// An earlier exercise may have left a node paused or cut off.
@@ -78,10 +77,8 @@ pub(super) fn problem_detail(body: &str) -> String {
     escape_line(problem["detail"].as_str().unwrap_or(body))
 }
 
-async fn send_patiently(request: RequestBuilder) -> Result<(StatusCode, String), Failure> {
-    send(request.timeout(REQUEST_TIMEOUT))
-        .await
-        .map_err(|error| Failure::from_error(format_error_chain(error)))
+async fn send_within(timeout: Duration, request: RequestBuilder) -> Result<(StatusCode, String), Failure> {
+    send(request.timeout(timeout)).await.map_err(|error| Failure::from_error(format_error_chain(error)))
 }
 
 async fn send(request: RequestBuilder) -> reqwest::Result<(StatusCode, String)> {

@@ -78,7 +78,7 @@ fn render_link(destination: &str, inner: Vec<Event<'_>>) -> Markup {
     let (text, label) = (text_of(&inner), maud::PreEscaped(to_html(inner)));
     html! {
         @match LinkTarget::of(destination) {
-            LinkTarget::Page(name) => a href={ "/learn/" (name) } { (label) },
+            LinkTarget::Page(name) => a href={ "/lab/learn/" (name) } { (label) },
             LinkTarget::Url(url) => a href=(url) { (label) },
             LinkTarget::RepositoryFile(path) => {
                 (label)
@@ -106,9 +106,12 @@ mod tests {
     fn pages_become_markup_that_works_offline() {
         let page = "# Why `Raft`?\n<!-- not run -->\n\n[Paxos](paxos.md), [jobs](../jobs.md)\n\n```sh\nflotilla lab raft\n```\n";
         let html = render_html(page);
-        for part in
-            ["<h2 id=\"why-raft\">", "href=\"/learn/paxos\"", "<code>docs/jobs.md</code>", "/lab/raft?seed=1"]
-        {
+        for part in [
+            "<h2 id=\"why-raft\">",
+            "href=\"/lab/learn/paxos\"",
+            "<code>docs/jobs.md</code>",
+            "/lab/raft?seed=1",
+        ] {
             assert!(html.contains(part), "{part}: {html}");
         }
         assert!(!html.contains("not run"), "{html}");

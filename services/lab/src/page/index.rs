@@ -3,10 +3,8 @@
 use crate::experiment::{counterparts, demonstrations};
 use maud::{Markup, html};
 
-/// `unknown` is the name that the visitor has asked for in vain, or empty.
-pub(super) fn render_index(unknown: &str) -> Markup {
+pub(super) fn render_index() -> Markup {
     html! {
-        @if !unknown.is_empty() { p.lab-refusal role="alert" { "There is no demonstration " code { (unknown) } "." } }
         p.lab-lead {
             "Step through an algorithm, one sentence at a time. Each run is simulated from a seed, so you can repeat it, "
             "and it leaves this cluster alone."
@@ -31,7 +29,7 @@ pub(super) fn render_index(unknown: &str) -> Markup {
                 p { (crate::cap::SUMMARY) }
             }
             li {
-                h2 { a.lab-card-link href="/learn" { "Read and practise" } }
+                h2 { a.lab-card-link href="/lab/learn" { "Read and practise" } }
                 p { "Short pages, one concept each, with a command to try and an exercise." }
             }
             li {
@@ -39,8 +37,8 @@ pub(super) fn render_index(unknown: &str) -> Markup {
                 p { "Under " code { "flotilla dev" } ", the overview has buttons that stop, pause and cut off a node." }
             }
             li {
-                h2 { "Test your own program" }
-                p { "In any language, under seeded faults: " code { "flotilla lab test --help" } }
+                h2 { a.lab-card-link href="/lab/learn/own-raft" { "Write your own Raft" } }
+                p { "In any language, with a check for each step: " code { "flotilla lab test --help" } }
             }
         }
     }

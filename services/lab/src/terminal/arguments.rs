@@ -1,8 +1,9 @@
 //! The command lines of the demonstrations, built from their parameters, and that of `flotilla lab replay`.
 
 use crate::experiment::{SEED_DEFAULT, counterparts, demonstrations, find_demonstration};
+use crate::output_flags::OutputFlags;
 use clap::error::ErrorKind;
-use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, Subcommand};
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, Subcommand};
 use lab_timeline::{Demonstration, Parameter, ParameterKind};
 use std::path::PathBuf;
 
@@ -15,11 +16,13 @@ pub(super) struct ViewArgs {
     /// Begin at this step; without a terminal, print only this step
     #[arg(long, value_name = "N", conflicts_with = "all")]
     pub(super) step: Option<usize>,
+    #[command(flatten)]
+    pub(super) output: OutputFlags,
 }
 
 #[derive(Args)]
 pub(crate) struct ReplayArgs {
-    /// A timeline, as `--json` or the simulator's `--timeline` writes it
+    /// A timeline, as `--output json` or the simulator's `--timeline` writes it
     pub(super) file: PathBuf,
     #[command(flatten)]
     pub(super) view: ViewArgs,
@@ -31,7 +34,6 @@ pub(crate) struct DemonstrationArgs {
     /// The seed and the parameters that were given.
     pub(super) settings: Vec<(&'static str, String)>,
     pub(super) beside: Option<String>,
-    pub(super) json: bool,
     pub(super) view: ViewArgs,
 }
 
@@ -59,7 +61,6 @@ impl FromArgMatches for DemonstrationArgs {
             demonstration,
             settings: names.filter_map(|name| Some((name, value(name)?))).collect(),
             beside: counterparts(demonstration).next().and_then(|_| value("beside")),
-            json: matches.get_flag("json"),
             view: ViewArgs::from_arg_matches(matches)?,
         })
     }
@@ -73,10 +74,9 @@ impl FromArgMatches for DemonstrationArgs {
 fn define_command(demonstration: &'static Demonstration) -> Command {
     let seed =
         format!("Decides everything that is random; equal seeds give equal runs [default: {SEED_DEFAULT}]");
-    let json = Arg::new("json").long("json").action(ArgAction::SetTrue).conflicts_with_all(["all", "step"]);
     let others = Vec::from_iter(counterparts(demonstration).map(|other| other.name));
     let beside = (!others.is_empty()).then(|| {
-        let flag = Arg::new("beside").long("beside").value_name("NAME").conflicts_with("json");
+        let flag = Arg::new("beside").long("beside").value_name("NAME");
         flag.value_parser(others).help("Show another demonstration with the same settings beside this one")
     });
     let command = Command::new(demonstration.name)
@@ -84,9 +84,9 @@ fn define_command(demonstration: &'static Demonstration) -> Command {
         .args(demonstration.parameters.iter().map(define_flag))
         .arg(Arg::new("seed").long("seed").value_name("N").help(seed))
         .next_help_heading("Output")
-        .args(beside)
-        .arg(json.help("Print the timeline as JSON, for scripts and `flotilla lab replay`"));
-    ViewArgs::augment_args(command).about(demonstration.summary)
+        .args(beside);
+    let example = format!("Example:\n  flotilla lab {} --seed 2", demonstration.name);
+    ViewArgs::augment_args(command).about(demonstration.summary).after_long_help(example)
 }
 
 fn define_flag(parameter: &'static Parameter) -> Arg {
