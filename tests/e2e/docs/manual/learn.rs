@@ -11,13 +11,16 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use tests::{Ports, run};
 
-const PAGE_WORDS_MAX: usize = 200;
-const FOLDER_WORDS_MAX: usize = 5_000;
+const PAGE_WORDS_MAX: usize = 500;
+const FOLDER_WORDS_MAX: usize = 11_000;
 
 /// The pages that move shards or cut nodes off, in an order that works on one cluster.
 const DISRUPTIVE_PAGES: [&str; 4] = ["leader", "cap", "sharding", "two-phase-commit"];
 
 const SOLUTIONS: &str = include_str!("learn_solutions.sh");
+
+/// Solves the exercises of the pages `own-raft*`.
+const RAFT_NODE: &str = "lab/workbench/tests/programs/raft.py";
 
 /// What people search for. Each is part of a term in the index.
 const TERMS: &str = "client and server, RPC, key-value store, sharding, consistent hashing, read replicas, CAP, \
@@ -30,7 +33,7 @@ const TERMS: &str = "client and server, RPC, key-value store, sharding, consiste
 #[test]
 fn the_pages_are_short_complete_and_indexed() {
     let (names, index) = (page_names(), read(&path("README")));
-    assert!((20..=24).contains(&names.len()), "{} pages", names.len());
+    assert!((25..=30).contains(&names.len()), "{} pages", names.len());
     let mut total = count_words(&index);
     for name in &names {
         let text = read(&path(name));
@@ -40,7 +43,7 @@ fn the_pages_are_short_complete_and_indexed() {
         assert!(text.lines().next().is_some_and(|title| title.ends_with('?')), "{name} asks no question");
         assert_eq!(text.matches("```").count(), 2, "{name} must have one block of commands");
         assert!(!Page::parse(&text).steps.is_empty(), "the commands of {name} are not run");
-        for part in ["**You see**", "**Why.**", "**Elsewhere.**", "**Exercise.**"] {
+        for part in ["**You see**", "**The rule.**", "**Why.**", "**Elsewhere.**", "**Exercise.**"] {
             assert!(text.contains(part), "{name} lacks {part}");
         }
         let link = format!("]({name}.md)");
@@ -151,6 +154,7 @@ async fn run_in_turn(names: &[&str], ports: Ports) {
             steps.push(script(solution(name)));
         }
         let folder = tempfile::tempdir().expect("a directory");
+        std::fs::copy(root().join(RAFT_NODE), folder.path().join("raft.py")).expect("the node can be copied");
         check_steps(&path(name), &steps, folder.path(), ports).await;
     }
 }

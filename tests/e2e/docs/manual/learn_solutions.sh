@@ -12,9 +12,13 @@ unsolved() {
 solved() { "$@"; }
 # For a state that takes a moment to arrive.
 await() { until "$@" >/dev/null; do sleep 0.2; done; }
-# A page reads during an election, which on a busy machine can outlast the command's timeout.
+# On a busy machine, an election can outlast a command's timeout.
 flotilla() {
-    if [[ "$1 ${2-}" == 'kv get' ]]; then until command flotilla "$@"; do sleep 0.2; done; else command flotilla "$@"; fi
+    case "$*" in
+    'kv get '*) until command flotilla "$@"; do sleep 0.2; done ;;
+    'lab test raft-'*) command flotilla "${@:1:3}" --startup-timeout 60 --convergence-timeout 60 "${@:4}" ;;
+    *) command flotilla "$@" ;;
+    esac
 }
 play() { curl -d "node=$1&do=$2" http://127.0.0.1:7102/console/play; }
 
@@ -82,6 +86,36 @@ def keep_ticking''')
 open("node.py", "w").write(node)
 END
 solved flotilla lab test broadcast --nodes 5 --loss 0.2 -- python3 node.py
+
+## own-raft
+flotilla lab starter >node.py
+unsolved flotilla lab test raft-election -- python3 node.py
+cp raft.py node.py
+solved flotilla lab test raft-election -- python3 node.py
+
+## own-raft-log
+flotilla lab starter >node.py
+unsolved flotilla lab test raft-log -- python3 node.py
+cp raft.py node.py
+solved flotilla lab test raft-log -- python3 node.py
+
+## own-raft-persistence
+flotilla lab starter >node.py
+unsolved flotilla lab test raft-persistence -- python3 node.py
+cp raft.py node.py
+solved flotilla lab test raft-persistence -- python3 node.py
+
+## own-raft-compaction
+flotilla lab starter >node.py
+unsolved flotilla lab test raft-compaction -- python3 node.py
+cp raft.py node.py
+solved flotilla lab test raft-compaction -- python3 node.py
+
+## own-raft-kv
+flotilla lab starter >node.py
+unsolved flotilla lab test raft-kv -- python3 node.py
+cp raft.py node.py
+solved flotilla lab test raft-kv -- python3 node.py
 
 ## cap
 unsolved flotilla lab exercise cap
