@@ -207,10 +207,9 @@ async fn send(
     if_unknown: &str,
 ) -> Result<(), Failure> {
     let answer = send_change(client, (method, "pubsub", path), body.into_bytes(), if_unknown).await;
-    answer.map(drop).map_err(|error| match escape_line(error.to_string()) {
-        message if message.ends_with(if_unknown) => Failure::Unknown(message),
-        message => Failure::Failed(message),
-    })
+    answer
+        .map(drop)
+        .map_err(|error| error.downcast::<Failure>().map_or_else(Failure::from_error, |failure| *failure))
 }
 
 /// `setting_of` names the topic or pattern whose setting applies.

@@ -33,11 +33,7 @@ pub(super) async fn send(
 ) -> Result<serde_json::Value, Failure> {
     let if_unknown = "`flotilla topic show` tells whether the change took effect";
     let answer = send_change(client, (method, "topics", path), body.into_bytes(), if_unknown).await;
-    answer.map_err(|error| match service_cli::escape::escape_line(error.to_string()) {
-        message if message.ends_with(if_unknown) => Failure::Unknown(message),
-        message if message.starts_with("not_found:") => Failure::Missing(message),
-        message => Failure::Failed(message),
-    })
+    answer.map_err(|error| error.downcast::<Failure>().map_or_else(Failure::from_error, |failure| *failure))
 }
 
 /// As [`send`], for the verbs that exit with 1 after any failed change.
