@@ -2,14 +2,15 @@
 // Clusters for tests in a browser: `flotilla dev`, or three `flotilla server`, on ports of their own. Each ends with its test.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtemp, rm } from "node:fs/promises";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { dirname, join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as pause } from "node:timers/promises";
+import { promisify } from "node:util";
 
 /** @typedef {import("node:child_process").ChildProcess} ChildProcess */
 /** @typedef {import("node:test").TestContext} TestContext */
@@ -50,11 +51,12 @@ async function isFree(port) {
 /**
  * `flotilla dev`, once it is ready.
  * @param {TestContext} t
- * @returns {Promise<{ url: (node: number) => string }>}
+ * @param {string[]} [options] further options
+ * @param {string} [token] for `api` and `sh`
  */
-export async function dev(t) {
+export async function dev(t, options = [], token = "") {
   const port = await freePort();
-  const cluster = spawn(binary, ["dev", "--port", String(port)], { stdio: ["ignore", "pipe", "ignore"] });
+  const cluster = spawn(binary, ["dev", "--port", String(port), ...options], { stdio: ["ignore", "pipe", "ignore"] });
   t.after(() => end(cluster, "SIGTERM"));
   let isReady = false;
   for await (const line of createInterface({ input: cluster.stdout })) {
@@ -62,7 +64,43 @@ export async function dev(t) {
     if (isReady) break;
   }
   if (!isReady) throw new Error("flotilla dev ended before it was ready: see what it says on the command line");
-  return { url: (node) => `http://127.0.0.1:${port + node}` };
+  const url = (/** @type {number} */ node) => `http://127.0.0.1:${port + node}`;
+  return { url, port, ...clients(url(1), token) };
+}
+
+/**
+ * The HTTP API and the command line of a node.
+ * @param {string} url
+ * @param {string} token
+ */
+function clients(url, token) {
+  return {
+    /**
+     * The response's JSON or text. Throws unless the request succeeds.
+     * @param {string} method
+     * @param {string} path
+     * @param {any} [body] text, bytes or a JSON value
+     */
+    async api(method, path, body) {
+      const isJson = typeof body === "object" && !(body instanceof Uint8Array);
+      const headers = { ...(isJson && { "content-type": "application/json" }), ...(token && { authorization: `Bearer ${token}` }) };
+      const response = await fetch(url + path, { method, headers, body: isJson ? JSON.stringify(body) : body });
+      const text = await response.text();
+      assert(response.ok, `${method} ${path}: ${response.status} ${text}`);
+      return text && response.headers.get("content-type")?.startsWith("application/json") ? JSON.parse(text) : text;
+    },
+    /**
+     * The output of a shell command. Throws unless it succeeds.
+     * @param {string} command
+     */
+    async sh(command) {
+      const PATH = `${dirname(resolve(binary))}:${process.env.PATH}`;
+      const env = { ...process.env, PATH, FLOTILLA_NODES: new URL(url).host, FLOTILLA_TOKEN: token };
+      const running = promisify(execFile)("bash", ["--norc", "-c", command], { env });
+      running.child.stdin?.end();
+      return (await running).stdout;
+    },
+  };
 }
 
 /**

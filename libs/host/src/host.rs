@@ -2,12 +2,15 @@
 
 mod page;
 mod page_reports;
+mod survey;
 
 pub use page::{ConsolePage, ConsolePageRequest, ServiceConsolePage};
 pub use page_reports::{HealthProblem, NavGroup, SearchHit, SearchRequest, SearchResults};
+pub use survey::NodeSurvey;
 
 use crate::auth::{ListenerAccessPolicy, NodeAccessConfig, OWN_NAME};
 use crate::clock::ClusterClock;
+use crate::connect_hint::{ConnectHint, Endpoint};
 use crate::cut_off::CutOffSignal;
 use crate::descriptors::ConnectionKind;
 use crate::environment::HostEnvironment;
@@ -76,6 +79,7 @@ pub(crate) struct SharedNodeState {
     pub(crate) metrics: NodeMetrics,
     /// Set once all services have declared their parts.
     pages: OnceLock<Vec<ServiceConsolePage>>,
+    pub(crate) connect_hints: OnceLock<Vec<(&'static str, ConnectHint)>>,
     /// Values shared between services, by type.
     shared: Mutex<HashMap<TypeId, Arc<dyn Any + Send + Sync>>>,
 }
@@ -228,6 +232,18 @@ impl Host {
     /// The pages of all services, in start order; empty while services are still declaring their parts.
     pub fn pages(&self) -> &[ServiceConsolePage] {
         self.node.pages.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// The endpoints of all services of the binary, enabled or not, each with its service's name.
+    pub fn connect_hints(&self) -> &[(&'static str, ConnectHint)] {
+        self.node.connect_hints.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// [`Endpoint::new`], with the TLS and tokens that this node requires of a listener of `service`; `None` means its HTTP port.
+    pub fn endpoint(&self, service: Option<&str>, listen: &str, node_address: &str) -> Option<Endpoint> {
+        let is_public = self.node.context.access.public.iter().any(|name| Some(name.as_str()) == service);
+        let needs_token = self.authenticator().mode() == access::TokenMode::Required && !is_public;
+        Some(Endpoint { uses_tls: self.is_secure(), needs_token, ..Endpoint::new(listen, node_address)? })
     }
 
     /// The last lines of the process's log.
@@ -394,8 +410,8 @@ impl SharedNodeState {
         context.founder = context.founder.with_time_source(clock.clone());
         let chunks =
             environment.chunk_storage.take().map(|storage| Chunks::new(context.founder.clone(), storage));
-        let (metrics, pages, shared) = Default::default();
-        Arc::new(Self { context, environment, pauses, clock, chunks, metrics, pages, shared })
+        let (metrics, pages, connect_hints, shared) = Default::default();
+        Arc::new(Self { context, environment, pauses, clock, chunks, metrics, pages, connect_hints, shared })
     }
 
     pub(crate) fn chunks(&self) -> Option<&Chunks> {

@@ -52,6 +52,7 @@ mod clock;
 mod cluster_settings;
 mod command;
 mod compat;
+mod connect_hint;
 mod connection;
 mod cut_off;
 mod data_kind;
@@ -110,6 +111,7 @@ pub use cluster_settings::{
     SettingsRestorePlan,
 };
 pub use command::{Command, CommandOption, LinePrinter, ensure_service_space, send_change};
+pub use connect_hint::{ConnectHint, Endpoint};
 pub use connection::Connection;
 pub use data_kind::{DamagedKey, DataFinding, DataKind, DataSpace};
 pub use descriptors::{ConnectionKind, descriptor_reserve};
@@ -117,7 +119,7 @@ pub use environment::HostEnvironment;
 pub use error::{Failure, PageNotFound, root_cause};
 pub use guard::Guard;
 pub use host::{ConsolePage, ConsolePageRequest, Host, NodeContext, ServiceConsolePage};
-pub use host::{HealthProblem, NavGroup, SearchHit, SearchRequest, SearchResults};
+pub use host::{HealthProblem, NavGroup, NodeSurvey, SearchHit, SearchRequest, SearchResults};
 pub use http::{HttpPeer, ListenerRoutes};
 pub use http_client::external_http_client;
 pub use http_routes::{

@@ -1,6 +1,7 @@
 //! The trait that a service implements, and the parts that it declares.
 
 use crate::command::Command;
+use crate::connect_hint::ConnectHint;
 use crate::data_kind::DataKind;
 use crate::host::{ConsolePage, Host};
 use crate::listener::Listener;
@@ -80,6 +81,11 @@ pub trait Service: Send + Sync + 'static {
     /// to the version that it had, with one write for each; all other keys start at version 1.
     fn version_numbered_prefix(&self) -> Option<&'static str> {
         None
+    }
+
+    /// Its endpoints on the console's Connect page. A listener without a hint is listed there without a command.
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        Vec::new()
     }
 
     /// Declares its parts. Called once at each node start, before the node serves.

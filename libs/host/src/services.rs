@@ -136,6 +136,10 @@ impl Services {
         let services = Vec::from_iter(services);
         let declared_settings = DeclaredSettings::new(&environment, &services);
         let node = SharedNodeState::new(context, environment);
+        let hints = services
+            .iter()
+            .flat_map(|(service, _)| service.connect_hints().into_iter().map(|hint| (service.name(), hint)));
+        node.connect_hints.get_or_init(|| hints.collect());
         // A site at the root may take any path, but none of the API's.
         let mut table = vec![rejecting_route("/v1/{*path}".to_owned(), Problem::unknown_path())];
         let (mut list, mut pages) = (RouteList::default(), Vec::new());

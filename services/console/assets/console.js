@@ -1,6 +1,11 @@
 // Live updates for the console: applies the views that the node sends, animates moved elements,
 // and fails over to another node when its own is down. The node renders every view; this script never turns text into markup.
 
+import "./actions.js";
+import { ROOT } from "./api.js";
+import "./frame.js";
+import { patch } from "./patch.js";
+
 // The node sends an event at least every second; after this much silence it counts as down.
 const IDLE_TIMEOUT_MS = 3500;
 // A node that only dropped the connection is back within this time.
@@ -11,9 +16,6 @@ const NOTICE_MS = 1300;
 const SUBMIT_DELAY_MS = 500;
 // Failover skips a node that takes longer to respond.
 const PROBE_TIMEOUT_MS = 1500;
-
-// Where the node's paths begin: "/", or a proxy's prefix.
-const ROOT = new URL("..", import.meta.url).pathname;
 
 const page = document.body.dataset;
 const live = document.getElementById("live");
@@ -80,14 +82,17 @@ async function failOver() {
     if (now() - lostAt < RECONNECT_TIMEOUT_MS) continue;
     document.body.classList.add("lost");
     if (notice.hidden) showNotice(`Node ${page.node} does not answer.`);
-    const next = await firstToAnswer();
+    const [next, isRefused] = await Promise.all([firstToAnswer(), isSignedOut()]);
     if (lostAt === null || isLeaving) return;
-    if (next === null) {
+    if (isRefused) {
+      showNotice("This page is not updating: your token is no longer valid. Reload the page to sign in.");
+      await pause(IDLE_TIMEOUT_MS);
+    } else if (next === null) {
       const others = nodes.filter((node) => String(node.id) !== page.node).map((node) => node.http);
       const tried = others.length ? `, and from here neither does ${others.join(" or ")}` : "";
-      showNotice(`Node ${page.node} does not answer${tried}. This page tries on.`);
+      showNotice(`Node ${page.node} does not answer${tried}. This page is not updating, and keeps trying.`);
       await pause(NOTICE_MS);
-    } else if (isChanged) {
+    } else if (isChanged || document.querySelector("dialog[open]")) {
       showNotice(`Node ${page.node} does not answer. What you typed is only on this page: copy it, then `, next);
       await pause(NOTICE_MS);
     } else {
@@ -98,6 +103,13 @@ async function failOver() {
       location.replace(at(next));
     }
   }
+}
+
+// An event stream does not reveal its status. Other nodes would refuse the token too, and leaving would close a dialog that
+// may show the token's new secret.
+async function isSignedOut() {
+  const response = await fetch(`${ROOT}v1/spaces`, { signal: AbortSignal.timeout(PROBE_TIMEOUT_MS) }).catch(() => null);
+  return response?.status === 401;
 }
 
 // Cross-origin responses are opaque, so any response counts as healthy. Nodes earlier in the list
@@ -147,51 +159,10 @@ function show(html) {
   }
   const focused = document.activeElement;
   const form = focused?.closest("#live form");
-  renew(live, fresh.content);
+  patch(live, fresh.content);
   // If pressing a button removed it, focus its replacement.
   if (!focused?.isConnected) form?.querySelector("button")?.focus({ preventScroll: true });
   if (places.size > 0) animateMoves(places);
-}
-
-// Patches the children of `old` to match `fresh`. Reuses elements where possible, to preserve focus, selection,
-// scroll position and open state.
-function renew(old, fresh) {
-  const named = new Map();
-  for (const child of old.children) if (child.dataset.name) named.set(child.dataset.name, child);
-  let at = old.firstChild;
-  for (const next of [...fresh.childNodes]) {
-    const name = next.dataset?.name;
-    const same = name ? named.get(name) : at?.nodeName === next.nodeName && !at.dataset?.name ? at : undefined;
-    if (!same) {
-      old.insertBefore(next, at);
-      continue;
-    }
-    if (same === at) at = at.nextSibling;
-    else old.insertBefore(same, at);
-    if (same.nodeType === Node.ELEMENT_NODE) {
-      renewAttributes(same, next);
-      renew(same, next);
-    } else if (same.data !== next.data) {
-      same.data = next.data;
-    }
-  }
-  while (at) {
-    const gone = at;
-    at = at.nextSibling;
-    gone.remove();
-  }
-}
-
-// Attributes that the page sets itself.
-const OWN = ["open", "aria-busy"];
-
-function renewAttributes(old, fresh) {
-  for (const { name, value } of fresh.attributes) {
-    if (old.getAttribute(name) !== value) old.setAttribute(name, value);
-  }
-  for (const { name } of [...old.attributes]) {
-    if (!OWN.includes(name) && !fresh.hasAttribute(name)) old.removeAttribute(name);
-  }
 }
 
 // An item that a different element now shows has moved: animate it from its old position.
@@ -229,16 +200,6 @@ document.addEventListener("submit", async (event) => {
   await pause(SUBMIT_DELAY_MS);
   form.removeAttribute("aria-busy");
 });
-
-// When a section opens, focus its input field, or the link that cancels a deletion.
-
-document.addEventListener(
-  "toggle",
-  ({ target }) => {
-    if (target.open) target.querySelector("input:not([type=hidden]), a")?.focus();
-  },
-  true,
-);
 
 // Protects unsaved input: the browser asks for confirmation before leaving.
 

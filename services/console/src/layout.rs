@@ -4,18 +4,19 @@
 //! contact other nodes only to check that they are reachable.
 
 use crate::assets;
+use crate::cluster_poller::ClusterViewSnapshot;
 use crate::cluster_view::ClusterView;
+use crate::context::ConsoleContext;
+use crate::form::{FormFields, build_url};
+use crate::navigation::Navigation;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use proto::{NodeId, split_address};
 use serde_json::json;
+use service_host::html::ActionForm;
 use service_host::with_relative_urls;
-
-/// The console's own pages, in their order.
-const PAGES: [(&str, &str); 5] =
-    [("/", "Overview"), ("/shards", "Shards"), ("/keys", "Keys"), ("/held", "Held"), ("/log", "Node log")];
 
 /// A page without its content.
 #[derive(Clone, Debug, Default)]
@@ -23,8 +24,8 @@ pub(crate) struct PageLayout {
     pub(crate) title: String,
     /// The page's path, which its links are relative to.
     pub(crate) path: String,
-    /// Which entry of the navigation it belongs to.
-    pub(crate) nav_section: String,
+    /// What the search box contains.
+    pub(crate) search_text: String,
     /// The URL of its live updates.
     pub(crate) live: String,
     /// The node that serves the page.
@@ -32,10 +33,33 @@ pub(crate) struct PageLayout {
     pub(crate) cluster: String,
     /// The ids and addresses of the nodes that the page can fail over to.
     pub(crate) nodes: Vec<(NodeId, String)>,
-    /// Pages of other services: name and title.
-    pub(crate) services: Vec<(&'static str, &'static str)>,
+    pub(crate) navigation: Navigation,
     /// The node from which the browser failed over.
     pub(crate) instead_of: Option<u64>,
+}
+
+impl ConsoleContext {
+    /// The layout of a page called `title`, at `address` with its query.
+    pub(crate) fn page_layout(
+        &self,
+        snapshot: &ClusterViewSnapshot,
+        title: &str,
+        address: &str,
+        fields: &FormFields,
+    ) -> PageLayout {
+        let (path, _) = address.split_once('?').unwrap_or((address, ""));
+        PageLayout {
+            title: title.to_owned(),
+            path: path.to_owned(),
+            search_text: if path == "/search" { fields.field_text("q") } else { "" }.to_owned(),
+            live: build_url("/console/live", &[("at", address.as_bytes())]),
+            node: self.host.node(),
+            cluster: snapshot.fleet.cluster.clone(),
+            nodes: failover_nodes(&snapshot.fleet),
+            navigation: Navigation::new(self.host.pages()),
+            instead_of: fields.field_number("instead-of").filter(|node| *node != self.host.node().0),
+        }
+    }
 }
 
 impl PageLayout {
@@ -52,8 +76,6 @@ impl PageLayout {
     }
 
     fn render_page(&self, still: &Markup, live: &Markup) -> Markup {
-        let services = self.services.iter().map(|(name, title)| (format!("/{name}"), *title));
-        let pages = PAGES.iter().map(|(path, title)| ((*path).to_owned(), *title)).chain(services);
         html! {
             (DOCTYPE)
             html lang="en" {
@@ -68,24 +90,28 @@ impl PageLayout {
                 }
                 body data-node=(self.node.0) data-nodes=(nodes_json(&self.nodes)) data-live=(self.live) {
                     a.skip href="#main" { "To the content" }
-                    header.head {
+                    aside.sidebar {
                         a.mark href="/" { (logo_svg()) "flotilla" }
-                        nav aria-label="Pages" {
-                            ul.pages {
-                                @for (path, title) in pages {
-                                    li { a href=(path) aria-current=[(path == self.nav_section).then_some("page")] { (title) } }
-                                }
-                            }
+                        button #menu type="button" aria-expanded="false" aria-controls="pages" { "Menu" }
+                        (self.navigation.render_sidebar(&self.path))
+                    }
+                    header.head {
+                        form role="search" method="get" action="/search" {
+                            input #site-search type="search" name="q" value=(self.search_text) aria-label="Find in the cluster"
+                                aria-keyshortcuts="/" placeholder="Find keys, files, topics, services, jobs  ( / )";
                         }
                         p.through #through { "node " (self.node.0) @if !self.cluster.is_empty() { " of " (self.cluster) } }
                     }
-                    div role="status" { p.notice #notice hidden {} }
+                    div.notices role="status" { p.notice #stale hidden {} p.notice #notice hidden {} }
                     @if let Some(before) = self.instead_of { (self.failover_notice(before)) }
-                    main #main tabindex="-1" { (still) div #live { (live) } }
+                    main #main tabindex="-1" { (self.navigation.render_tabs(&self.path)) (still) div #live { (live) } }
+                    dialog #action aria-labelledby="action-title" {}
+                    // The blank form that `confirmAction` fills in.
+                    div #confirmation hidden { (ActionForm::new("", "", "").destructive("")) }
                     footer.foot {
                         a href="/openapi.json" { "API" }
                         a href="/metrics" { "Metrics" }
-                        noscript { span { "Without JavaScript this page does not update: reload it to see the current state." } }
+                        noscript { span { "Without JavaScript this page does not update, and offers no actions." } }
                     }
                 }
             }

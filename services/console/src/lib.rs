@@ -17,17 +17,22 @@
 //! and only inserts what it receives, so a page looks the same without it. The **log collector** polls the nodes' log lines,
 //! and the **write probe** draws the timeline of `flotilla dev` whose gaps are elections.
 //!
+//! All other pages are built from `service_host::html`. The browser fetches them again to update their live regions, and sends their
+//! actions to the HTTP API.
+//!
 //! # What it relies on
 //! - `maud` escapes text in markup. All keys, values, logs and settings pass through it.
 //! - The node rejects cross-site requests before they reach the console.
 //! - A page contacts other nodes only to check that they are reachable; it fails over through an ordinary link.
 //!
 //! # What is missing
-//! - Per-user visibility: every user with access to the console sees all of it.
+//! - A token for only some keys cannot use the console.
 //! - A node with an IPv6 address is shown, but pages do not fail over to it: a CSP cannot name it.
 
 mod assets;
+mod cached_check;
 mod chart;
+mod checks;
 mod cluster_poller;
 mod cluster_view;
 mod context;
@@ -38,12 +43,15 @@ mod history;
 mod layout;
 mod live;
 mod log_collector;
+mod navigation;
 mod notation;
 mod on_demand;
+mod page_response;
 mod pages;
 mod recent_events;
 mod routes;
 mod sign_in;
+mod stored_traffic;
 mod write_probe;
 
 use crate::context::ConsoleContext;
@@ -51,10 +59,13 @@ use crate::write_probe::WriteProbe;
 use service_host::{Host, NodeState, Parts, PlaygroundNode, Service, Task};
 use std::sync::{Arc, LazyLock};
 
+type ServiceList = fn() -> Vec<Box<dyn Service>>;
+
 /// The console service; see the [crate documentation](crate). Nodes of one process share clones of it.
 #[derive(Clone, Debug, Default)]
 pub struct Console {
     line: Arc<WriteProbe>,
+    all_services: Option<ServiceList>,
 }
 
 /// The console for the binary's catalog. The nodes of one process share it, so they show the same data.
@@ -76,10 +87,16 @@ impl Service for Console {
         true
     }
 
+    fn receive_service_list(&mut self, services: ServiceList) {
+        self.all_services = Some(services);
+    }
+
     fn parts(&self, host: &Host) -> Parts {
+        pages::keys::register_service_spaces(host, &self.all_services.map_or_else(Vec::new, |list| list()));
         let desk = ConsoleContext::new(host, self.line.clone());
         let parts = Parts::new()
             .routes(routes::api_routes(&desk).serve_while_cut_off())
+            .page(pages::log::page(&desk))
             .site(routes::page_routes(&desk));
         let Some(playground) = host.playground() else { return parts };
         let line = self.line.clone();

@@ -1,26 +1,20 @@
 //! The console's routes and the permissions they require.
 
-use crate::assets;
-use crate::context::{ConsoleContext, LiveView};
+use crate::assets::serve_asset;
+use crate::context::ConsoleContext;
 use crate::form::FormFields;
-use crate::layout::PageLayout;
-use crate::live;
-use crate::log_collector;
-use crate::pages::key::{self, KeyPageResponse};
-use crate::pages::{keys, locks, log};
-use crate::sign_in;
-use axum::extract::{Path, Query};
-use axum::http::header::{ACCEPT, CONTENT_DISPOSITION, CONTENT_TYPE};
+use crate::page_response::{redirect, show_service_page};
+use crate::pages::{access, connect, keys, locks, nodes, search};
+use crate::{live, log_collector, sign_in};
+use axum::extract::Query;
+use axum::http::header::ACCEPT;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Extension, Json};
 use bytes::Bytes;
-use maud::html;
-use proto::{DEFAULT_SPACE, NodeId};
-use service_host::Right::{Admin, Read, Write};
-use service_host::{
-    Action, BodyContentDoc, Caller, ConsolePageRequest, Problem, Routes, SIGN_IN, relative_url,
-};
+use proto::NodeId;
+use service_host::Right::{Admin, Read};
+use service_host::{Action, BodyContentDoc, Caller, Problem, Routes, SIGN_IN, relative_url};
 
 /// The route for actions on a node of `flotilla dev`.
 const PLAY: &str = "/console/play";
@@ -37,20 +31,31 @@ const ACTIONS: [(&str, Action); 6] = [
 
 /// The routes for browsers.
 pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
-    let view = |title: &'static str| {
-        move |desk: Extension<ConsoleContext>, uri: Uri| show_live_page(desk, title, uri)
+    let live_page = |title: &'static str| {
+        move |console: Extension<ConsoleContext>, uri: Uri, Extension(caller): Extension<Caller>| async move {
+            let address = uri.to_string();
+            let (snapshot, live) = console.render_live_page(&address, &caller).await;
+            let layout = console.page_layout(&snapshot, title, &address, &FormFields::from_uri(&uri));
+            layout.render_response(StatusCode::OK, &maud::html! {}, &live)
+        }
     };
-    Routes::new()
-        .route("GET /", Read, view("Overview"), "getOverview", "The cluster's nodes, groups and traffic")
-        .route("GET /shards", Read, view("Shards"), "getShards", "The shards and their moves")
-        .route("GET /log", Read, view("Node log"), "getLog", "The log lines of all nodes")
-        .route("GET /held", Read, show_locks, "getHeld", "Locks, leases and watches")
-        .route("GET /keys", Read, list_keys, "getKeys", "A list of keys")
-        .count_scans("console reads")
-        .route("GET /keys/key", Read, show_key, "getKey", "One key and its value")
-        .route("POST /keys/key", Write, change_key, "changeKey", "The form that writes or deletes a key")
-        .route("GET /keys/value", Read, download_value, "downloadValue", "A value as a file")
-        .with_response_doc(BodyContentDoc::BYTES)
+    let moved_to = |path: &'static str| move |uri: Uri| async move { redirect(&uri, path) };
+    let routes = Routes::new()
+        .route(
+            "GET /",
+            Read,
+            live_page("Overview"),
+            "getOverview",
+            "The cluster's problems, nodes, groups and traffic",
+        )
+        .route("GET /shards", Read, live_page("Shards"), "getShards", "The shards and their moves")
+        .route("GET /nodes", Read, nodes::show, "getNodes", "Zones, replicas and moves")
+        .route("GET /connect", Read, connect::show, "getConnect", "The addresses of all endpoints")
+        .route("GET /access", Read, access::show, "getAccess", "Tokens and the audit log, for admins")
+        .route("GET /search", Read, search::show, "getSearch", "Find things by name")
+        .route("GET /log", Read, moved_to("/logs/log"), "getLog", "Redirects to the nodes' log")
+        .route("GET /held", Read, moved_to("/locks"), "getHeld", "Redirects to locks and leases");
+    keys::add_routes(locks::add_routes(routes))
         .route("GET /{page}", Read, show_service_page, "getServicePage", "A service's page")
         .route(
             "GET /{page}/{*rest}",
@@ -105,149 +110,7 @@ pub(crate) fn api_routes(desk: &ConsoleContext) -> Routes {
 }
 
 async fn show_sign_in(uri: Uri) -> Response {
-    sign_in::sign_in_form(query_fields(&uri).field_text("to"), None)
-}
-
-async fn serve_asset(Path(name): Path<String>) -> Response {
-    assets::asset_response(&name)
-        .unwrap_or_else(|| Problem::not_found("no such part of the console").into_response())
-}
-
-/// Serves a live-updating page.
-async fn show_live_page(desk: Extension<ConsoleContext>, title: &'static str, uri: Uri) -> Response {
-    let (address, fields) = (uri.to_string(), query_fields(&uri));
-    let view = LiveView::from_url(&address);
-    let scene = desk.cluster_snapshot().await;
-    let (still, entries) = match &view {
-        LiveView::Log(_) => {
-            let entries = desk.logs.subscribe().await.borrow().clone();
-            (log::render_filter_form(&fields), entries.unwrap_or_default())
-        }
-        _ => Default::default(),
-    };
-    let live = desk.render_live_view(&view, &scene, &entries);
-    desk.page_layout(&scene, title, &address, &fields).render_response(StatusCode::OK, &still, &live)
-}
-
-async fn show_locks(desk: Extension<ConsoleContext>, uri: Uri) -> Response {
-    let (scene, fields) = (desk.cluster_snapshot().await, query_fields(&uri));
-    let page = locks::render_page(desk.host.client(), &scene.fleet).await;
-    desk.page_layout(&scene, "Held", &uri.to_string(), &fields).render_response(
-        StatusCode::OK,
-        &page,
-        &html! {},
-    )
-}
-
-async fn list_keys(desk: Extension<ConsoleContext>, uri: Uri) -> Response {
-    let fields = query_fields(&uri);
-    let scene = desk.cluster_snapshot().await;
-    let page = keys::render_page(&desk.space_client(&fields), &desk.space_names(&scene).await, &fields).await;
-    desk.page_layout(&scene, "Keys", &uri.to_string(), &fields).render_response(
-        StatusCode::OK,
-        &page,
-        &html! {},
-    )
-}
-
-async fn show_key(desk: Extension<ConsoleContext>, uri: Uri) -> Response {
-    let (scene, fields) = (desk.cluster_snapshot().await, query_fields(&uri));
-    let answer = key::show_key(&desk.space_client(&fields), &scene.fleet, &fields).await;
-    key_page_response(answer, &uri, &desk.page_layout(&scene, "Key", &uri.to_string(), &fields))
-}
-
-/// The console writes with its node's client, so the host checks and audits the write for `caller`.
-async fn change_key(
-    desk: Extension<ConsoleContext>,
-    uri: Uri,
-    Extension(caller): Extension<Caller>,
-    sent: Bytes,
-) -> Response {
-    let (scene, fields, sent) = (desk.cluster_snapshot().await, query_fields(&uri), FormFields::parse(sent));
-    let verb = if sent.field_text("do") == "delete" { "delete" } else { "put" };
-    let space = Some(fields.field_text("space")).filter(|space| !space.is_empty()).unwrap_or(DEFAULT_SPACE);
-    let (target, client) =
-        ((verb, space, fields.field_bytes("key").unwrap_or_default()), desk.space_client(&fields));
-    let change = key::save_or_delete_key(&client, &scene.fleet, &fields, &sent);
-    let answer = desk.host.write_for(&caller, target, change, KeyPageResponse::audit_status).await;
-    let answer = answer.unwrap_or_else(|refusal| key::forbidden_page(&refusal.message));
-    key_page_response(answer, &uri, &desk.page_layout(&scene, "Key", &uri.to_string(), &fields))
-}
-
-fn key_page_response(answer: KeyPageResponse, uri: &Uri, frame: &PageLayout) -> Response {
-    match answer {
-        KeyPageResponse::Page(status, page) => frame.render_response(status, &page, &html! {}),
-        KeyPageResponse::Redirect(address) => {
-            Redirect::to(&relative_url(uri.path(), &address)).into_response()
-        }
-    }
-}
-
-/// Serves a value as an attachment, so that the browser never renders it.
-async fn download_value(desk: Extension<ConsoleContext>, uri: Uri) -> Result<Response, Problem> {
-    let fields = query_fields(&uri);
-    let value = desk.space_client(&fields).get(fields.field_bytes("key").unwrap_or_default()).await?;
-    let value = value.ok_or_else(|| Problem::not_found("key does not exist"))?;
-    let headers =
-        [(CONTENT_TYPE, "application/octet-stream"), (CONTENT_DISPOSITION, "attachment; filename=\"value\"")];
-    Ok((headers, value.bytes).into_response())
-}
-
-/// Whether the request accepts HTML.
-fn accepts_html(headers: &HeaderMap) -> bool {
-    let kinds = headers.get(ACCEPT).and_then(|kinds| kinds.to_str().ok());
-    kinds.is_some_and(|kinds| kinds.contains("text/html"))
-}
-
-/// The page of another service, in the console's frame and below its title.
-async fn show_service_page(
-    desk: Extension<ConsoleContext>,
-    uri: Uri,
-    Extension(caller): Extension<Caller>,
-    headers: HeaderMap,
-) -> Result<Response, Problem> {
-    let (name, path) = uri.path()[1..].split_once('/').unwrap_or((&uri.path()[1..], ""));
-    let pages = desk.host.pages();
-    let page = pages.iter().find(|page| page.name() == name);
-    let fields = query_fields(&uri);
-    let Some(page) = page else {
-        return if accepts_html(&headers) {
-            Ok(not_found_page(&desk, &uri).await)
-        } else {
-            Err(Problem::unknown_path())
-        };
-    };
-    page.admit(&caller)?;
-    let request = ConsolePageRequest { caller, path: path.to_owned(), query: fields.text_pairs().collect() };
-    let (scene, content) = tokio::join!(desk.cluster_snapshot(), page.render(&desk.host, request));
-    let (status, content) = match content {
-        Ok(content) => {
-            (StatusCode::OK, html! { section.opening { h1 { (page.title()) } } section { (content) } })
-        }
-        Err(error) => {
-            tracing::warn!(service = name, %error, "page could not be shown");
-            let page = html! { section.opening { h1 { (page.title()) } p.below role="alert" { (error.to_string()) } } };
-            (StatusCode::INTERNAL_SERVER_ERROR, page)
-        }
-    };
-    Ok(desk.page_layout(&scene, page.title(), &uri.to_string(), &fields).render_response(
-        status,
-        &content,
-        &html! {},
-    ))
-}
-
-async fn not_found_page(desk: &ConsoleContext, uri: &Uri) -> Response {
-    let nothing = html! {
-        section.opening {
-            h1 { "No such page" }
-            p.below { "Nothing is served at " code { (uri.path()) } "." }
-            p.next { a.button href="/" { "Overview" } }
-        }
-    };
-    let scene = desk.cluster_snapshot().await;
-    let frame = desk.page_layout(&scene, "No such page", &uri.to_string(), &FormFields::default());
-    frame.render_response(StatusCode::NOT_FOUND, &nothing, &html! {})
+    sign_in::sign_in_form(FormFields::from_uri(&uri).field_text("to"), None)
 }
 
 /// Executes an action on a node of `flotilla dev`.
@@ -286,8 +149,4 @@ async fn run_playground_action(
         desk.wait_for_refresh().await;
     }
     Ok(Redirect::to(&relative_url(PLAY, next.as_deref().unwrap_or("/"))).into_response())
-}
-
-fn query_fields(uri: &Uri) -> FormFields {
-    FormFields::parse(uri.query().unwrap_or_default())
 }

@@ -45,7 +45,9 @@ mod waiters;
 use axum::http::Uri;
 use axum::middleware::from_fn_with_state;
 use axum::routing::any;
-use service_host::{Host, Listener, ListenerRoutes, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{
+    ConnectHint, Host, Listener, ListenerRoutes, Parts, Right, Service, Settings, Task, with_state,
+};
 use state::ConsulApiState;
 
 /// The idle timeout of a connection, in ms: longer than a blocking query can wait.
@@ -80,6 +82,10 @@ impl Service for Consul {
             listener_settings.idle_timeout_ms = IDLE_MS_MAX;
         }
         settings
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("http", "Consul", |at| at.curl("/v1/catalog/services"))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

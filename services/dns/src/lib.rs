@@ -14,7 +14,8 @@ mod query_name;
 mod zone;
 
 use service_host::{
-    Connection, Datagram, Failure, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
+    ConnectHint, Connection, Datagram, Failure, Host, Listener, Parts, Right, Service, Settings, Task,
+    with_state,
 };
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -47,6 +48,12 @@ impl Service for Dns {
 
     fn settings(&self) -> Settings {
         Settings::listening("127.0.0.1:8600")
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("udp", "DNS", |at| {
+            format!("dig @{} -p {} web.service.consul", at.host, at.port)
+        })]
     }
 
     fn parts(&self, _host: &Host) -> Parts {

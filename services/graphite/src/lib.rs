@@ -13,7 +13,7 @@ mod collected_batch;
 mod line;
 mod receiver;
 
-use service_host::{Host, Listener, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{ConnectHint, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
 use service_series::intake::{DatagramInbox, SampleQueue, line_listener_settings};
 
 /// Makes the service for the binary's catalog.
@@ -42,6 +42,10 @@ impl Service for GraphiteService {
 
     fn settings(&self) -> Settings {
         line_listener_settings("127.0.0.1:2003")
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("tcp", "Graphite", |at| at.send_line("example.load 0.25"))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

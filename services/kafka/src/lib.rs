@@ -43,7 +43,8 @@ mod transaction;
 use broker::Broker;
 use connection::{RequestBudget, serve_connection};
 use service_host::{
-    CustomSetting, Host, Listener, Parts, RestorePlan, Right, Service, Settings, Task, with_state,
+    ConnectHint, CustomSetting, Host, Listener, Parts, RestorePlan, Right, Service, Settings, Task,
+    with_state,
 };
 use service_partitions::{KAFKA_SPACE as SPACE, Log};
 use std::sync::Arc;
@@ -84,6 +85,20 @@ impl Service for KafkaService {
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
         Some(Box::new(restore::KafkaRestorePlan))
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener(settings::LISTENER, "Kafka", |at| {
+            let protocol = match (at.uses_tls, at.needs_token) {
+                (false, false) => "",
+                (true, false) => " -X security.protocol=SSL",
+                (false, true) => " -X security.protocol=SASL_PLAINTEXT",
+                (true, true) => " -X security.protocol=SASL_SSL",
+            };
+            let sasl = r#"-X sasl.mechanism=PLAIN -X sasl.username=token -X sasl.password="$FLOTILLA_TOKEN""#;
+            let options = at.options(r#"-X ssl.ca.location="$FLOTILLA_CA_FILE""#, sasl);
+            format!("kcat -b {}{protocol}{options} -L", at.address())
+        })]
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -51,7 +51,9 @@ mod xml;
 use dispatch::{Endpoint, handle};
 #[cfg(feature = "fuzzing")]
 pub use payload::fuzzing;
-use service_host::{CustomSetting, Host, Listener, ListenerRoutes, Parts, Right, Service, Settings};
+use service_host::{
+    ConnectHint, CustomSetting, Host, Listener, ListenerRoutes, Parts, Right, Service, Settings,
+};
 use service_objects::Objects;
 use std::sync::Arc;
 use target::VirtualHostDomain;
@@ -90,6 +92,13 @@ impl Service for S3Service {
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
         vec![DOMAIN, lock_folders::LOCK_FOLDERS]
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("http", "S3", |at| {
+            let signature = r#"--aws-sigv4 aws:amz:us-east-1:s3 -u "$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY" -H x-amz-content-sha256:UNSIGNED-PAYLOAD"#;
+            format!("curl{} {}", at.options(r#"--cacert "$FLOTILLA_CA_FILE""#, signature), at.url("/"))
+        })]
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -5,9 +5,8 @@ use axum::extract::State;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use client::{Client, Error, Version};
 use futures_util::{Stream, stream};
-use maud::html;
 use service_host::prometheus_client::metrics::counter::Counter;
-use service_host::{Command, Connection, ConsolePage, ConsolePageRequest, Failure, Host, Listener, Markup};
+use service_host::{Command, ConnectHint, Connection, Failure, Host, Listener};
 use service_host::{Parts, Problem, Right, Routes, Service, Settings, Task, with_state};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
@@ -47,6 +46,10 @@ impl Service for Sample {
         Some(Command::new("Show the notice board, or pin a notice", run_command).hidden())
     }
 
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("lines", "Sample notice board", |at| at.send_line("hello"))]
+    }
+
     fn parts(&self, host: &Host) -> Parts {
         let trimmed: Counter = Counter::default();
         host.register_metric("trimmed_notices", "Old notices that this node deleted", trimmed.clone());
@@ -59,7 +62,6 @@ impl Service for Sample {
             .routes(routes)
             .listener(Listener::tcp("lines", Right::Write, serve_connection))
             .task(Task::on_one_node("trim", with_state(&trimmed, trim_board)))
-            .page(ConsolePage::new("Notices", render_page))
     }
 }
 
@@ -140,10 +142,4 @@ async fn trim_board(trimmed: Counter, host: Host) -> Result<(), Failure> {
         }
         sleep(10 * POLL_INTERVAL).await;
     }
-}
-
-/// `/sample` in the console.
-async fn render_page(host: Host, _request: ConsolePageRequest) -> Result<Markup, Failure> {
-    let (text, _) = read_board(&host.space()).await?;
-    Ok(html! { ul { @for notice in text.lines().rev() { li { (notice) } } } })
 }

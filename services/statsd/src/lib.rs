@@ -18,7 +18,9 @@ mod receiver;
 
 use aggregator::{Aggregator, AggregatorConfig, AggregatorUsage};
 use receiver::StatsdReceiver;
-use service_host::{CustomSetting, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{
+    ConnectHint, CustomSetting, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
+};
 use service_series::intake::{DatagramInbox, line_listener_settings};
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -82,6 +84,10 @@ impl Service for StatsdService {
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
         vec![FLUSH_INTERVAL_MS, NAME_EXPIRY_MS, SENDER_NAMES_MAX, NAMES_MAX]
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("tcp", "StatsD", |at| at.send_line("example.orders:1|c"))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -30,7 +30,9 @@ mod test_sink;
 mod udp;
 
 use service_cli::CliCommand;
-use service_host::{Connection, Failure, Host, Listener, Parts, Right, Service, Settings, Task, with_state};
+use service_host::{
+    ConnectHint, Connection, Failure, Host, Listener, Parts, Right, Service, Settings, Task, with_state,
+};
 use service_lines::{LINE_BYTES_MAX, LineStore};
 use service_segments::sender_name;
 use session::{SessionMemory, SessionMetrics, TcpSession};
@@ -79,6 +81,10 @@ impl Service for SyslogService {
 
     fn commands(&self) -> Vec<CliCommand> {
         vec![send_logs::command()]
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("tcp", "Syslog", |at| at.send_line("<14>example: hello"))]
     }
 
     fn parts(&self, host: &Host) -> Parts {

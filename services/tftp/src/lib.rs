@@ -31,7 +31,7 @@ mod transfer_port;
 mod upload;
 
 use server::TftpServer;
-use service_host::{CustomSetting, Host, Listener, Parts, Right, Service, Settings};
+use service_host::{ConnectHint, CustomSetting, Host, Listener, Parts, Right, Service, Settings};
 use std::sync::Arc;
 
 /// Makes the service for the binary's catalog.
@@ -64,6 +64,12 @@ impl Service for Tftp {
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
         vec![settings::BUCKET, settings::WRITABLE]
+    }
+
+    fn connect_hints(&self) -> Vec<ConnectHint> {
+        vec![ConnectHint::for_listener("udp", "TFTP", |at| {
+            format!("curl tftp://{}/pxelinux.cfg/default", at.address())
+        })]
     }
 
     fn parts(&self, host: &Host) -> Parts {

@@ -6,7 +6,7 @@ use crate::support::permission_table::{Endpoint, cases, example_path};
 use std::collections::BTreeSet;
 
 /// Routes whose body is not JSON: a value, a message, a file, a form or a format of their own.
-const OTHER_BODIES: [&str; 36] = [
+const OTHER_BODIES: [&str; 37] = [
     "PUT /v1/kv/{key}",
     "POST /v1/kv/{key}",
     "POST /v1/sequences/{key}",
@@ -39,6 +39,7 @@ const OTHER_BODIES: [&str; 36] = [
     "POST /v1/sample",
     "PUT /v1/services/chunks/blobs/{blob}/{number}",
     "POST /v1/topics/{topic}/records",
+    "PUT /v1/web/sites/{host}",
     "POST /v1/work/files/{*name}",
     "POST /console/play",
     "POST /keys/key",

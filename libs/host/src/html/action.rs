@@ -37,6 +37,7 @@ struct RequestTemplate {
     command: String,
     preview: Option<String>,
     result: Option<&'static str>,
+    warnings: Option<&'static str>,
     next: Option<String>,
 }
 
@@ -89,6 +90,10 @@ impl ActionForm {
 
     /// Adds a field.
     pub fn field(mut self, field: FormField) -> Self {
+        if field.is_in_json() {
+            // The route expects a body even if all fields stay empty.
+            self.request.json.get_or_insert_with(|| serde_json::json!({}));
+        }
         self.fields.push(field);
         self
     }
@@ -115,6 +120,12 @@ impl ActionForm {
     /// Keeps the dialog open after a success, and shows this part of the response for copying: a JSON pointer, or `""` for all.
     pub fn show_result(mut self, pointer: &'static str) -> Self {
         self.request.result = Some(pointer);
+        self
+    }
+
+    /// Shows the response's array of texts at this JSON pointer below the [result](Self::show_result).
+    pub fn show_warnings(mut self, pointer: &'static str) -> Self {
+        self.request.warnings = Some(pointer);
         self
     }
 

@@ -83,9 +83,19 @@ impl FormField {
         Self { is_required: true, ..self }
     }
 
-    /// Sends the value as a whole number.
+    /// Sends the value as a whole number, and `none` as null.
     pub fn number(self) -> Self {
         Self { conversion: Some("number"), ..self }
+    }
+
+    /// Sends the value as any finite number.
+    pub fn decimal(self) -> Self {
+        Self { conversion: Some("decimal"), ..self }
+    }
+
+    /// Sends lines of `NAME=VALUE` as an object; the command repeats the flag for each line.
+    pub fn pairs(self) -> Self {
+        Self { conversion: Some("pairs"), ..self }
     }
 
     /// Sends a duration such as `90s` or `7d` in milliseconds.
@@ -93,7 +103,7 @@ impl FormField {
         Self { conversion: Some("duration"), ..self }
     }
 
-    /// Sends a size such as `10MiB` in bytes.
+    /// Sends a size such as `10MiB` in bytes, and `none` as null.
     pub fn bytes(self) -> Self {
         Self { conversion: Some("bytes"), ..self }
     }
@@ -131,6 +141,10 @@ impl FormField {
     /// Passes the text to the command's standard input.
     pub fn stdin(self) -> Self {
         self.flag("<")
+    }
+
+    pub(super) fn is_in_json(&self) -> bool {
+        self.destination.as_ref().is_some_and(|destination| destination.starts_with("json:"))
     }
 }
 

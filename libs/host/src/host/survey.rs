@@ -1,0 +1,57 @@
+//! Reads the same route from every node, for figures that each node keeps for itself.
+
+use super::Host;
+use client::TopologyNode;
+use futures_util::future::join_all;
+use maud::{Markup, html};
+use serde::de::DeserializeOwned;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// A page must not wait longer for a node that hangs.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of [`Host::survey_nodes`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeSurvey<T> {
+    /// The nodes that answered.
+    pub replies: Vec<(TopologyNode, T)>,
+    /// The others, each with the reason.
+    pub failures: Vec<(TopologyNode, String)>,
+}
+
+impl Host {
+    /// Gets the JSON at `path` from all nodes at once, with this node's token, and waits at most 2 s.
+    ///
+    /// # Errors
+    /// As [`nodes`](Self::nodes).
+    pub async fn survey_nodes<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<NodeSurvey<T>, client::Error> {
+        let nodes = self.nodes().await?;
+        let bodies =
+            join_all(nodes.iter().map(|node| timeout(NODE_TIMEOUT, self.look(&node.http, path)))).await;
+        let mut survey = NodeSurvey { replies: Vec::new(), failures: Vec::new() };
+        for (node, body) in nodes.into_iter().zip(bodies) {
+            let reply = match body {
+                Ok(Ok(body)) => serde_json::from_slice(&body).map_err(|error| error.to_string()),
+                Ok(Err(error)) => Err(error.to_string()),
+                Err(_) => Err(format!("no response within {} s", NODE_TIMEOUT.as_secs())),
+            };
+            match reply {
+                Ok(reply) => survey.replies.push((node, reply)),
+                Err(reason) => survey.failures.push((node, reason)),
+            }
+        }
+        Ok(survey)
+    }
+}
+
+impl<T> NodeSurvey<T> {
+    /// A warning for each node that is missing from a page's figures.
+    pub fn render_failures(&self) -> Markup {
+        html! { @for (node, reason) in &self.failures { p.warning { "Node " (node.id.0) " is not included: " (reason) } } }
+    }
+}

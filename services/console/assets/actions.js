@@ -1,0 +1,76 @@
+// Runs the actions that `ActionForm` in libs/host renders: opens the dialog, and sends one request to the HTTP API.
+
+import { describeFailure, nodeUrl, parseBody, parsePage } from "./api.js";
+import { openDialog } from "./dialog.js";
+import { showDiff } from "./diff.js";
+import { atPointer, buildCommand, buildRequest, fillUrl, readFields } from "./fields.js";
+import { patch } from "./patch.js";
+import { hasLiveRegions, refresh } from "./refresh.js";
+
+// Longer than the node's own timeouts, which give a better reason.
+const TIMEOUT_MS = 90_000;
+// A preview waits for this pause in typing.
+const PREVIEW_DELAY_MS = 250;
+
+document.addEventListener("click", ({ target }) => {
+  const template = target.closest(".action > button")?.nextElementSibling;
+  if (!template) return;
+  const form = openDialog(template, send);
+  const request = JSON.parse(form.dataset.request);
+  let preview;
+  const update = () => {
+    form.querySelector("[data-command] pre").textContent = buildCommand(request, readFields(form));
+    for (const box of form.querySelectorAll("textarea + .diff")) {
+      showDiff(box, box.previousElementSibling.defaultValue, box.previousElementSibling.value);
+    }
+    preview?.abort();
+    if (request.preview) showPreview(form, request.preview, (preview = new AbortController()).signal);
+  };
+  form.querySelector("[data-command]").hidden = request.command === "";
+  form.addEventListener("input", update);
+  update();
+});
+
+async function showPreview(form, url, signal) {
+  const box = form.querySelector("[data-preview]");
+  await new Promise((resolve) => setTimeout(resolve, PREVIEW_DELAY_MS));
+  try {
+    const response = await fetch(nodeUrl(fillUrl(url, readFields(form))), { headers: { accept: "text/html" }, signal });
+    if (!response.ok) throw new Error(await describeFailure(response));
+    patch(box, parsePage(await response.text()).getElementById("preview"));
+  } catch (error) {
+    if (!signal.aborted) box.textContent = `No preview: ${error.message}`;
+  }
+}
+
+// Returns true if the dialog shows a result.
+async function send(form) {
+  const [request, fields] = [JSON.parse(form.dataset.request), readFields(form)];
+  const { path, options } = buildRequest(request, fields);
+  const lost = () => {
+    throw new Error("The node did not respond. The action may have taken effect: check before you repeat it.");
+  };
+  const response = await fetch(nodeUrl(path), { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(lost);
+  if (!response.ok) throw new Error(await describeFailure(response));
+  const body = parseBody(await response.text().catch(lost));
+  if (request.result !== null) {
+    showResult(form, atPointer(body, request.result), request.warnings && atPointer(body, request.warnings));
+    return true;
+  }
+  if (request.next === null && hasLiveRegions()) return refresh();
+  if (request.next === null) location.reload();
+  else location.assign(nodeUrl(fillUrl(request.next, fields, body)));
+  // The dialog stays busy until the next page replaces this one, so that the action cannot be sent twice.
+  await new Promise((resolve) => addEventListener("pageshow", resolve, { once: true }));
+}
+
+function showResult(form, value, warnings) {
+  const text = typeof value === "string" ? value : JSON.stringify(value ?? null, null, 2);
+  const box = form.querySelector("[data-result]");
+  box.querySelector("pre").textContent = text.startsWith("/") ? location.origin + nodeUrl(text) : text;
+  for (const textContent of warnings ?? []) box.append(Object.assign(document.createElement("p"), { className: "warning", textContent }));
+  box.hidden = false;
+  for (const part of form.querySelectorAll(".field, [data-preview], [data-command], [type=submit]")) part.hidden = true;
+  form.querySelector("[data-close]").textContent = "Close";
+  box.querySelector("button").focus();
+}

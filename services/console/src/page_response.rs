@@ -1,0 +1,133 @@
+//! Turns a page's content or error into a response, and serves the pages of services.
+
+use crate::cluster_view::ClusterView;
+use crate::context::ConsoleContext;
+use crate::form::FormFields;
+use crate::health::HealthSummary;
+use crate::navigation::{page_path, path_below};
+use axum::Extension;
+use axum::http::header::ACCEPT;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::{IntoResponse, Redirect, Response};
+use futures_util::future::BoxFuture;
+use maud::{Markup, html};
+use service_host::html::live_region;
+use service_host::{Caller, ConsolePageRequest, Failure, PageNotFound, Problem, relative_url};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How long a page waits for data while no group has a leader: longer than an election, or a survey of nodes that hang.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl ConsoleContext {
+    /// The page at `uri`: `content` below its title, or the reason why it is missing.
+    pub(crate) async fn respond(
+        &self,
+        uri: &Uri,
+        title: &str,
+        content: BoxFuture<'_, Result<Markup, Failure>>,
+    ) -> Response {
+        let content = async {
+            tokio::select! {
+                content = content => content,
+                () = self.wait_for_outage() => Err("This page's data cannot be read.".into()),
+            }
+        };
+        let (snapshot, content) = tokio::join!(self.cluster_snapshot(), content);
+        let (status, content) = match content {
+            Ok(content) => (StatusCode::OK, content),
+            Err(error) => render_error(&error, &self.cluster_snapshot().await.fleet),
+        };
+        let page = html! { section.opening { h1 { (title) } } section.content { (content) } };
+        let layout = self.page_layout(&snapshot, title, &uri.to_string(), &FormFields::from_uri(uri));
+        layout.render_response(status, &page, &html! {})
+    }
+
+    async fn wait_for_outage(&self) {
+        loop {
+            sleep(OUTAGE_TIMEOUT).await;
+            let cluster = &self.cluster_snapshot().await.fleet;
+            if lacks_a_leader(cluster) && cluster.data_groups().all(|group| group.leader.is_none()) {
+                return;
+            }
+        }
+    }
+}
+
+/// The page of a service.
+pub(crate) async fn show_service_page(
+    console: Extension<ConsoleContext>,
+    uri: Uri,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
+    let pages = console.host.pages();
+    let matches = pages.iter().filter_map(|page| Some((page, path_below(&page_path(page), uri.path())?)));
+    let Some((page, path)) = matches.max_by_key(|(page, _)| page.parent().is_some()) else {
+        let tab = pages.iter().find(|page| path_below(page.name(), &uri.path()[1..]).is_some());
+        return match tab.and_then(|tab| tab.parent()) {
+            Some(parent) => Ok(redirect(&uri, &format!("/{parent}{}", uri.path()))),
+            None if uri.path() == "/sample" => Ok(redirect(&uri, "/connect")),
+            None if accepts_html(&headers) => {
+                let error = PageNotFound::new(format!("Nothing is served at {}.", uri.path()));
+                Ok(console.respond(&uri, "No such page", Box::pin(async { Err(error.into()) })).await)
+            }
+            None => Err(Problem::unknown_path()),
+        };
+    };
+    let admission = page.admit(&caller).map_err(Problem::from);
+    if !accepts_html(&headers) {
+        admission.clone()?;
+    }
+    let content = async {
+        admission?;
+        page.render(&console.host, page_request(caller, path, &uri)).await
+    };
+    Ok(console.respond(&uri, page.title(), Box::pin(content)).await)
+}
+
+/// The request for a page at `uri`, of which `path` is below the page's own.
+pub(crate) fn page_request(caller: Caller, path: &str, uri: &Uri) -> ConsolePageRequest {
+    ConsolePageRequest {
+        caller,
+        path: path.to_owned(),
+        query: FormFields::from_uri(uri).text_pairs().collect(),
+    }
+}
+
+/// Sends the browser from `uri` to `path`, with the same query.
+pub(crate) fn redirect(uri: &Uri, path: &str) -> Response {
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    Redirect::to(&relative_url(uri.path(), &format!("{path}{query}"))).into_response()
+}
+
+fn accepts_html(headers: &HeaderMap) -> bool {
+    let kinds = headers.get(ACCEPT).and_then(|kinds| kinds.to_str().ok());
+    kinds.is_some_and(|kinds| kinds.contains("text/html"))
+}
+
+fn lacks_a_leader(cluster: &ClusterView) -> bool {
+    cluster.data_groups().any(|group| group.leader.is_none())
+}
+
+/// The page keeps polling, and loads itself again once the error is gone.
+fn render_error(error: &Failure, cluster: &ClusterView) -> (StatusCode, Markup) {
+    let refusal =
+        error.downcast_ref::<Problem>().map(|problem| problem.status).filter(StatusCode::is_client_error);
+    let (status, cause) = if error.is::<PageNotFound>() {
+        (StatusCode::NOT_FOUND, None)
+    } else if let Some(status) = refusal {
+        (status, None)
+    } else if lacks_a_leader(cluster) {
+        (StatusCode::SERVICE_UNAVAILABLE, HealthSummary::from_cluster(cluster).trouble)
+    } else {
+        (StatusCode::INTERNAL_SERVER_ERROR, None)
+    };
+    let reason =
+        error.downcast_ref::<Problem>().map_or_else(|| error.to_string(), |problem| problem.detail.clone());
+    let content = html! {
+        p.error role="alert" { @if let Some(cause) = cause { (cause) " " } (reason) }
+        p.next { a.button href="/" { "Overview" } }
+    };
+    (status, if status == StatusCode::FORBIDDEN { content } else { live_region("page-error", content) })
+}

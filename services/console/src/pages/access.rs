@@ -1,0 +1,244 @@
+//! The Access page: tokens and the audit log. It reads them from the API with the caller's own token, never with the node's.
+
+use crate::context::ConsoleContext;
+use crate::page_response::page_request;
+use access::{NODE_PREFIX, TokenMode, token_from_headers};
+use axum::Extension;
+use axum::http::{HeaderMap, Method, Uri};
+use axum::response::Response;
+use maud::{Markup, html};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use service_host::html::{ActionForm, FormField, Listing, Tone};
+use service_host::html::{badge, empty_state, format_time, live_region, render_table, url_encode};
+use service_host::{Caller, ConsolePageRequest, Failure, Host, PermissionTarget, Right, SIGN_IN};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const AUDIT_ENTRIES_MAX: usize = 1000;
+const API_TIMEOUT: Duration = Duration::from_secs(15);
+/// A token that expires within this time is shown as expiring.
+const EXPIRY_WARNING_MS: u64 = 7 * 86_400_000;
+
+const ROLES: [(&str, &str); 6] = [
+    ("read", "read"),
+    ("write", "write"),
+    ("admin", "admin"),
+    ("backup", "backup: take backups, change nothing"),
+    ("send", "send: add logs, metrics and records, read nothing"),
+    ("append", "append: read and add, never delete or overwrite"),
+];
+
+/// The response to `GET /v1/tokens`.
+#[derive(Deserialize)]
+struct TokenList {
+    tokens: Vec<ListedToken>,
+    reach: BTreeMap<String, Reach>,
+}
+
+#[derive(Deserialize)]
+struct ListedToken {
+    name: String,
+    /// For each of its secrets; `None` never expires.
+    until_ms: Vec<Option<u64>>,
+}
+
+#[derive(Deserialize)]
+struct Reach {
+    role: String,
+    keys: Vec<String>,
+    services: Vec<String>,
+    files: Vec<String>,
+    topics: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// The response to `GET /v1/audit`.
+#[derive(Deserialize)]
+struct AuditLog {
+    #[serde(rename = "deeds")]
+    entries: Vec<AuditEntry>,
+}
+
+#[derive(Deserialize)]
+struct AuditEntry {
+    at_ms: u64,
+    who: String,
+    what: String,
+    status: u16,
+}
+
+pub(crate) async fn show(
+    console: Extension<ConsoleContext>,
+    uri: Uri,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Response {
+    let token =
+        token_from_headers(|name| headers.get(name).map(|value| value.as_bytes())).unwrap_or_default();
+    let request = page_request(caller, "", &uri);
+    console.respond(&uri, "Access", Box::pin(render_page(&console.host, &request, token))).await
+}
+
+async fn render_page(host: &Host, request: &ConsolePageRequest, token: &str) -> Result<Markup, Failure> {
+    let (caller, is_off) = (&request.caller, host.authenticator().mode() == TokenMode::Off);
+    let is_signed_in = matches!(caller, Caller::Holder(_));
+    let is_admin = is_signed_in && caller.may(Right::Admin, PermissionTarget::Cluster).is_ok();
+    let shows_audit = request.query.get("view").is_some_and(|view| view == "audit");
+    let listing = Listing::new("/access", request);
+    let content = if !(is_admin || is_off) {
+        let sign_in = html! { a.button href=(format!("{SIGN_IN}?to=/access")) { "Sign in" } };
+        empty_state("Only an admin token can see tokens and the audit log.", sign_in)
+    } else if shows_audit {
+        render_audit_log(
+            get_as_caller(host, token, &format!("/v1/audit?limit={AUDIT_ENTRIES_MAX}")).await?,
+            listing,
+        )
+    } else {
+        let now_ms = host.cluster_time().await?.agreed_unix_ms();
+        render_tokens(get_as_caller(host, token, "/v1/tokens").await?, listing, caller, now_ms)
+    };
+    Ok(html! {
+        @if is_signed_in {
+            form.toolbar method="post" action="/sign-out" { span { "Signed in as " b { (caller.name()) } } button { "Sign out" } }
+        }
+        @if host.authenticator().mode() != TokenMode::Required {
+            p.warning {
+                "This node does not require tokens: anyone who reaches it can change all data. The setting " code { "access.tokens" }
+                " turns them on."
+            }
+        }
+        nav.tabs aria-label="Tabs" {
+            a href="/access" aria-current=[(!shows_audit).then_some("page")] { "Tokens" }
+            a href="/access?view=audit" aria-current=[shows_audit.then_some("page")] { "Audit log" }
+        }
+        (content)
+    })
+}
+
+async fn get_as_caller<T: DeserializeOwned>(host: &Host, token: &str, path: &str) -> Result<T, Failure> {
+    let node = host.listed().await?.ok_or("the cluster does not list this node")?;
+    let response = host
+        .http()
+        .request(Method::GET, &node.http, path)
+        .bearer_auth(token)
+        .timeout(API_TIMEOUT)
+        .send()
+        .await?;
+    let (status, body) = (response.status(), response.bytes().await?);
+    if !status.is_success() {
+        let problem: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+        return Err(problem["detail"].as_str().unwrap_or(status.as_str()).into());
+    }
+    Ok(serde_json::from_slice(&body)?)
+}
+
+fn render_tokens(
+    TokenList { mut tokens, reach }: TokenList,
+    listing: Listing<'_>,
+    caller: &Caller,
+    now_ms: u64,
+) -> Markup {
+    let is_empty = tokens.is_empty();
+    tokens.sort_by_key(|token| token.name.starts_with(NODE_PREFIX));
+    let (tokens, pager) = listing.select(tokens, |token| &token.name);
+    let rows = html! { @for token in &tokens { @if let Some(reach) = reach.get(&token.name) { (render_token(token, reach, caller, now_ms)) } } };
+    let list = html! {
+        @if is_empty {
+            p.empty { "A token gives a person or a program a role, and can be limited to some keys and services. Create an admin token first." }
+        } @else {
+            (render_table("Tokens", &["token", "state", "role", "reaches", "expires (UTC)", ""], rows)) (pager)
+        }
+    };
+    html! { div.toolbar { (listing.filter_form("Filter tokens")) (create_action()) } (live_region("tokens", list)) }
+}
+
+fn render_token(token: &ListedToken, reach: &Reach, caller: &Caller, now_ms: u64) -> Markup {
+    let until_ms = token.until_ms.iter().map(|until_ms| until_ms.unwrap_or(u64::MAX)).max().unwrap_or(0);
+    let state = match until_ms.saturating_sub(now_ms) {
+        0 => badge(Tone::Critical, "expired"),
+        1..EXPIRY_WARNING_MS => badge(Tone::Warning, "expiring"),
+        _ => badge(Tone::Good, "valid"),
+    };
+    let scopes = [
+        ("keys", &reach.keys),
+        ("services", &reach.services),
+        ("files", &reach.files),
+        ("topics", &reach.topics),
+    ];
+    let scopes = scopes.iter().filter(|(_, names)| !names.is_empty()).map(|(kind, names)| match &names[..] {
+        [only] if only == "*" => format!("all {kind}"),
+        _ => format!("{kind} {}", names.join(", ")),
+    });
+    html! {
+        tr data-name=(token.name) {
+            td { (token.name) }
+            td { (state) }
+            td { (reach.role) }
+            td { (Vec::from_iter(scopes).join("; ")) @for warning in &reach.warnings { div.small.error { (warning) } } }
+            td.nowrap { @if until_ms == u64::MAX { "never" } @else { (format_time(until_ms)) } }
+            td.nowrap { @if !token.name.starts_with(NODE_PREFIX) { (token_actions(&token.name, token.name == caller.name())) } }
+        }
+    }
+}
+
+fn create_action() -> ActionForm {
+    let keys = FormField::text("keys", "Keys")
+        .hint("Comma-separated: SPACE, SPACE/PREFIX, files/BUCKET/, topics/PREFIX or *.");
+    let services = FormField::text("services", "Services")
+        .hint("Comma-separated. Without keys and services, the token reaches everything.");
+    let lifetime =
+        FormField::text("lasts", "Lifetime").hint("Such as 12h or 90d. Without one, it never expires.");
+    ActionForm::new("Create token", "POST", "/v1/tokens")
+        .primary()
+        .description("The secret is shown only once.")
+        .command(["flotilla", "token", "create"])
+        .field(FormField::text("name", "Name").required().in_json("/name").argument())
+        .field(FormField::select("role", "Role", ROLES).in_json("/role").flag("--role"))
+        .field(keys.list().in_json("/keys").flag("--keys"))
+        .field(services.list().in_json("/services").flag("--service"))
+        .field(lifetime.duration_ms().in_json("/lasts_ms").flag("--lasts"))
+        .show_result("/token")
+        .show_warnings("/reach/warnings")
+}
+
+fn token_actions(name: &str, is_own: bool) -> Markup {
+    let path = format!("/v1/tokens/{}", url_encode(name));
+    let own = if is_own { " You are signed in with this token." } else { "" };
+    let overlap = FormField::text("keep", "Keep the old secret for").value("1h").hint("0 ends it at once.");
+    let rotate = ActionForm::new("Rotate", "POST", format!("{path}/rotate"))
+        .title(format!("Rotate the token {name}"))
+        .description(format!("The new secret is shown only once.{own}"))
+        .command(["flotilla", "token", "rotate", name])
+        .field(overlap.duration_ms().in_query().flag("--keep"))
+        .show_result("/token");
+    let revoke = ActionForm::new("Revoke", "DELETE", path)
+        .title(format!("Revoke the token {name}"))
+        .destructive(format!("All nodes refuse it from now on, and close its connections.{own}"))
+        .command(["flotilla", "token", "revoke", name]);
+    html! { (rotate) (revoke) }
+}
+
+fn render_audit_log(AuditLog { entries }: AuditLog, listing: Listing<'_>) -> Markup {
+    let newest_first = entries.iter().rev().map(|entry| (format!("{} {}", entry.who, entry.what), entry));
+    let (shown, pager) = listing.select(newest_first.collect(), |(text, _)| text);
+    let rows = html! { @for (_, entry) in shown {
+        @let (tone, word) = match entry.status {
+            ..400 => (Tone::Good, "succeeded"),
+            400..500 => (Tone::Warning, "refused"),
+            _ => (Tone::Critical, "error"),
+        };
+        tr {
+            td.nowrap { (format_time(entry.at_ms)) }
+            td.nowrap { (badge(tone, word)) " " span.soft { (entry.status) } }
+            td { (entry.who) }
+            td { code.bytes { (entry.what) } }
+        }
+    } };
+    let log = html! {
+        @if entries.is_empty() { p.empty { "While tokens are on, the audit log records each admin action with its caller and result." } }
+        @else { (render_table("Audit log", &["time (UTC)", "result", "caller", "request"], rows)) (pager) }
+        @if entries.len() == AUDIT_ENTRIES_MAX { p.soft { "For older entries: " code { "flotilla audit --limit 10000" } } }
+    };
+    html! { div.toolbar { (listing.filter_form("Filter by caller or request")) } (live_region("audit", log)) }
+}
