@@ -15,7 +15,7 @@ use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::print_text;
 use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
 use service_host::html::url_encode;
-use service_host::send_change;
+use service_host::{Command, send_change};
 use service_recipes::to_json;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,6 +29,17 @@ pub(crate) fn cli_commands() -> Vec<CliCommand> {
         CliCommand::new("sub", CommandHelpGroup::Services, "Print a topic's messages", messages::subscribe),
         CliCommand::new("pubsub", CommandHelpGroup::Services, "List and configure persistent topics", run),
     ]
+}
+
+/// The forms of `flotilla pubsub` that take only words, for programs that run it with their own client.
+pub(crate) fn word_command() -> Command {
+    let about =
+        "List and configure persistent topics\n\n`TOPIC` shows one; `keep TOPIC` makes a topic persistent.";
+    Command::new(about, run_words).option(
+        "ack-timeout",
+        "TIME",
+        "With `keep`: how long a group member may hold a message unacknowledged, as 5m; default 30s",
+    )
 }
 
 /// List and configure the persistent topics of pub/sub. Without a command it lists them, and with only a topic it shows that one.
@@ -104,6 +115,31 @@ struct CreateArgs {
 async fn run(
     PubSubArgs { nodes, timeout, output, ack_timeout, words, command }: PubSubArgs,
 ) -> Result<(), Failure> {
+    let command = resolve_command(command, &words, ack_timeout)?;
+    let client = nodes.connect_with_timeout(timeout).await?;
+    let text = execute(&client, command, output).await?;
+    match output {
+        OutputFormat::Text => print_text(&text),
+        OutputFormat::Json => Ok(text.lines().try_for_each(write_line)?),
+    }
+}
+
+async fn run_words(client: Client, mut words: Vec<String>) -> Result<String, service_host::Failure> {
+    const OPTION: &str = "--ack-timeout=";
+    let ack_timeout =
+        Vec::from_iter(words.iter().filter_map(|word| word.strip_prefix(OPTION).map(str::to_owned)));
+    words.retain(|word| !word.starts_with(OPTION));
+    let command = resolve_command(None, &words, ack_timeout)
+        .map_err(|_| "expected no argument, TOPIC, or keep TOPIC [--ack-timeout TIME]")?;
+    Ok(execute(&client, command, OutputFormat::Text).await?)
+}
+
+/// The subcommand, or the one that bare words stand for.
+fn resolve_command(
+    command: Option<PubSubCommand>,
+    words: &[String],
+    ack_timeout: Vec<String>,
+) -> Result<PubSubCommand, Failure> {
     let mut command = match (command, Vec::from_iter(words.iter().map(String::as_str)).as_slice()) {
         (command, []) => command.unwrap_or(PubSubCommand::List),
         (None, [topic] | ["show", topic]) => PubSubCommand::Show { topic: topic.to_string() },
@@ -119,17 +155,21 @@ async fn run(
     } else if !ack_timeout.is_empty() {
         return Err(Failure::Usage("--ack-timeout is an option of `flotilla pubsub create`".to_owned()));
     }
-    let client = &nodes.connect_with_timeout(timeout).await?;
+    Ok(command)
+}
+
+/// Returns the text to print.
+async fn execute(client: &Client, command: PubSubCommand, output: OutputFormat) -> Result<String, Failure> {
     let overview = &TopicsOverview::fetch(client).await.map_err(Failure::from_error)?;
     match command {
-        PubSubCommand::List => list(overview, output),
+        PubSubCommand::List => Ok(list(overview, output)),
         PubSubCommand::Show { topic } => show(overview, &topic, output),
         PubSubCommand::Create(args) => create(client, overview, args, output).await,
         PubSubCommand::Keep(args) => {
             create(client, overview, args, output).await.map_err(|failure| failure.or_exit_code(1))
         }
         PubSubCommand::Delete { topic } if overview.settings.contains_key(&topic) => {
-            change_setting(client, Method::DELETE, &topic, String::new()).await
+            change_setting(client, Method::DELETE, &topic, String::new()).await.map(|()| String::new())
         }
         PubSubCommand::Delete { topic } => {
             Err(Failure::Missing(format!("{} has no setting of its own", escape_line(topic))))
@@ -137,21 +177,21 @@ async fn run(
     }
 }
 
-fn list(overview: &TopicsOverview, output: OutputFormat) -> Result<(), Failure> {
+fn list(overview: &TopicsOverview, output: OutputFormat) -> String {
     let stored = BTreeSet::from_iter(overview.kept.iter().map(|kept| &kept.topic));
-    let mut empty = overview.settings.iter().filter(|(name, _)| !stored.contains(name));
+    let empty = overview.settings.iter().filter(|(name, _)| !stored.contains(name));
     if output == OutputFormat::Text {
         let settings = empty.map(|(name, setting)| format_setting(name, setting));
-        return print_text(&String::from_iter(overview.kept.iter().map(format_summary).chain(settings)));
+        return overview.kept.iter().map(format_summary).chain(settings).collect();
     }
-    overview
+    let topics = overview
         .kept
         .iter()
-        .try_for_each(|kept| print_json(&kept.topic, Some(kept), overview.find_setting(&kept.topic)))?;
-    empty.try_for_each(|(name, setting)| print_json(name, None, Some((name, setting))))
+        .map(|kept| format_json(&kept.topic, Some(kept), overview.find_setting(&kept.topic)));
+    topics.chain(empty.map(|(name, setting)| format_json(name, None, Some((name, setting))))).collect()
 }
 
-fn show(overview: &TopicsOverview, topic: &str, output: OutputFormat) -> Result<(), Failure> {
+fn show(overview: &TopicsOverview, topic: &str, output: OutputFormat) -> Result<String, Failure> {
     let (kept, setting) =
         (overview.kept.iter().find(|kept| kept.topic == topic), overview.find_setting(topic));
     let summary = kept.map(format_summary).unwrap_or_default();
@@ -159,10 +199,10 @@ fn show(overview: &TopicsOverview, topic: &str, output: OutputFormat) -> Result<
         (None, None) => Err(Failure::from_error(format!(
             "{topic} is not kept; `flotilla pubsub list` lists the topics that are"
         ))),
-        _ if output == OutputFormat::Json => print_json(topic, kept, setting),
-        (_, Some((name, setting))) => print_text(&(summary + &format_setting(name, setting))),
-        (Some(kept), None) if kept.partitions.is_some() => print_text(&summary),
-        (Some(_), None) => print_text(&(summary + "the topic is live: it has no setting\n")),
+        _ if output == OutputFormat::Json => Ok(format_json(topic, kept, setting)),
+        (_, Some((name, setting))) => Ok(summary + &format_setting(name, setting)),
+        (Some(kept), None) if kept.partitions.is_some() => Ok(summary),
+        (Some(_), None) => Ok(summary + "the topic is live: it has no setting\n"),
     }
 }
 
@@ -171,7 +211,7 @@ async fn create(
     overview: &TopicsOverview,
     args: CreateArgs,
     output: OutputFormat,
-) -> Result<(), Failure> {
+) -> Result<String, Failure> {
     let topic = &args.topic;
     validate_topic_name(topic, true).map_err(Failure::from_error)?;
     let earlier = overview
@@ -189,8 +229,8 @@ async fn create(
     };
     change_setting(client, Method::PUT, topic, to_json(&setting)).await?;
     match output {
-        OutputFormat::Text => print_text(&format_setting(topic, &setting)),
-        OutputFormat::Json => print_json(topic, None, Some((topic, &setting))),
+        OutputFormat::Text => Ok(format_setting(topic, &setting)),
+        OutputFormat::Json => Ok(format_json(topic, None, Some((topic, &setting)))),
     }
 }
 
@@ -213,15 +253,15 @@ async fn send(
 }
 
 /// `setting_of` names the topic or pattern whose setting applies.
-fn print_json(
+fn format_json(
     topic: &str,
     kept: Option<&TopicSummary>,
     setting: Option<(&String, &TopicRetentionSetting)>,
-) -> Result<(), Failure> {
+) -> String {
     let mut line = kept.map_or_else(|| json!({"topic": topic}), |kept| json!(kept));
     let (name, setting) = setting.unzip();
     (line["setting_of"], line["setting"]) = (json!(name), json!(setting));
-    Ok(write_line(&line.to_string())?)
+    format!("{line}\n")
 }
 
 fn format_summary(TopicSummary { topic, messages, bytes, partitions }: &TopicSummary) -> String {

@@ -41,8 +41,8 @@ mod window;
 
 use service_cli::CliCommand;
 use service_host::{
-    ConnectHint, DataKind, Host, Listener, Parts, RequiredSpace, RestorePlan, Right, Service, Settings, Task,
-    with_state,
+    Command, ConnectHint, DataKind, Host, Listener, Parts, RequiredSpace, RestorePlan, Right, Service,
+    Settings, Task, with_state,
 };
 use std::sync::Arc;
 use topics::TopicBroker;
@@ -79,6 +79,10 @@ impl Service for PubSubService {
                 (1 << 20, 24 * 3_600_000);
         }
         settings
+    }
+
+    fn command(&self) -> Option<Command> {
+        Some(command::word_command())
     }
 
     fn commands(&self) -> Vec<CliCommand> {
