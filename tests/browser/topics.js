@@ -118,5 +118,18 @@ test("topics", { timeout: 4 * HANGS_MS }, async (t) => {
     await subscription.body?.cancel();
   });
 
+  await t.test("Overview lists the pub/sub consumers whose next message is old, until they catch up", async () => {
+    const records = ["a", "b"].map((value) => ({ value, timestamp_ms: Date.now() - 3_600_000 }));
+    await api("POST", "/v1/topics/events-10/batch", { records });
+    await sh("flotilla sub events-10 --name archiver --from 1 --count 1 && flotilla sub events-10 --group mailers --from 1 --count 1");
+    await visit("/");
+    await page.getByText(/Group mailers is \d+ min behind in topic events-10, with a lag of 1/).waitFor();
+    assert.equal(await page.getByText("Subscriber clerk").count(), 0);
+    await page.getByRole("link", { name: "Subscriber archiver is" }).click();
+    await row("archiver").getByText("lagging").waitFor();
+    await sh("flotilla sub events-10 --name archiver --count 1");
+    await row("archiver").getByText("caught up").waitFor();
+  });
+
   assert.deepEqual(faults, []);
 });

@@ -6,11 +6,13 @@
 mod backlog;
 mod group;
 mod keys;
+mod lag;
 mod restore;
 mod retention;
 
 pub(crate) use group::encode_pending;
 pub(crate) use keys::{GroupKeys, position_key};
+pub(crate) use lag::ConsumerLag;
 
 use crate::address::TopicAddress;
 use crate::catalog::TopicCatalog;

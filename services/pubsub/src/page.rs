@@ -4,28 +4,34 @@
 mod actions;
 mod live;
 
+use crate::log_store::ConsumerLag;
 use crate::setting::TopicRetentionSetting;
 use crate::topics::TopicBroker;
 use maud::html;
 use service_cli::escape::escape_line;
 use service_cli::terminal::{format_bytes, format_duration_ms};
-use service_host::html::{Listing, Tone, badge, live_region, render_table, url_encode};
+use service_host::html::{Listing, Tone, badge, format_age, live_region, render_table, url_encode};
 use service_host::{
-    Caller, ConsolePage, ConsolePageRequest, Failure, Markup, NavGroup, Right, SearchHit, SearchRequest,
-    SearchResults,
+    Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Markup, MemoryClass, NavGroup, Right,
+    SearchHit, SearchRequest, SearchResults, count_scans,
 };
 use std::sync::{Arc, Weak};
 
 const PATH: &str = "/topics/pubsub";
 
+const MEMORY_ACCOUNT: &str = "pubsub listings";
+
+const TRUNCATION_NOTICE: &str = "There are too many subscribers and pending messages to check all.";
+
 pub(crate) fn page(broker: &Arc<TopicBroker>) -> ConsolePage {
     // The broker holds the host, which owns the page.
-    let (for_page, for_search) = (Arc::downgrade(broker), Arc::downgrade(broker));
+    let [for_page, for_search, for_problems] = [broker; 3].map(Arc::downgrade);
     ConsolePage::new("Pub/sub", move |_, request| render(for_page.clone(), request))
-        .count_scans("pubsub listings")
+        .count_scans(MEMORY_ACCOUNT)
         .in_group(NavGroup::Messaging)
         .tab_of("topics")
         .with_search(move |_, request| search(for_search.clone(), request))
+        .with_problems(move |_, caller| find_problems(for_problems.clone(), caller))
 }
 
 async fn render(broker: Weak<TopicBroker>, request: ConsolePageRequest) -> Result<Markup, Failure> {
@@ -56,6 +62,40 @@ async fn search(broker: Weak<TopicBroker>, request: SearchRequest) -> Result<Sea
     Ok(results)
 }
 
+async fn find_problems(broker: Weak<TopicBroker>, caller: Caller) -> Result<Vec<HealthProblem>, Failure> {
+    let broker = broker.upgrade().ok_or("the node is stopping")?;
+    let account = broker.host.memory().account(MEMORY_ACCOUNT, MemoryClass::Read);
+    let (listed, _memory) = count_scans(&account, broker.store.logs.list_consumers(&caller)).await;
+    let (consumers, is_truncated) = listed?;
+    let lags = broker.store.logs.measure_lag(&consumers).await?;
+    let mut problems = Vec::new();
+    for (consumer, lag) in consumers.iter().zip(lags) {
+        let Some(lag) = lag.filter(ConsumerLag::is_lagging) else { continue };
+        let (topic, index) = (&consumer.partition.topic, consumer.partition.index);
+        let address =
+            if topic.partitions > 1 { format!("{}/{index}", topic.name) } else { topic.name.clone() };
+        let kind = if consumer.is_group { "Group" } else { "Subscriber" };
+        let (name, age) = (escape_line(&consumer.name), format_age(lag.age_ms));
+        let summary =
+            format!("{kind} {name} is {age} behind in topic {address}, with a lag of {}.", lag.messages);
+        let url = format!("{PATH}?filter={}", url_encode(&topic.name));
+        problems.push(HealthProblem::new(Tone::Warning, summary, url));
+    }
+    problems.extend(is_truncated.then(|| HealthProblem::new(Tone::Warning, TRUNCATION_NOTICE, PATH)));
+    Ok(problems)
+}
+
+fn render_lag_state(lag: Option<ConsumerLag>) -> Markup {
+    match lag {
+        None => badge(Tone::Neutral, "unknown"),
+        Some(lag) if lag.is_lagging() => {
+            html! { (badge(Tone::Warning, "lagging")) " " span.nowrap { (format_age(lag.age_ms)) } }
+        }
+        Some(ConsumerLag { messages: 0, .. }) => badge(Tone::Good, "caught up"),
+        Some(_) => badge(Tone::Active, "behind"),
+    }
+}
+
 async fn render_consumers(
     broker: &TopicBroker,
     caller: &Caller,
@@ -63,19 +103,15 @@ async fn render_consumers(
 ) -> Result<Markup, Failure> {
     let (all, is_truncated) = broker.store.logs.list_consumers(caller).await?;
     let (consumers, pager) = listing.select(all, |consumer| &consumer.partition.topic.name);
-    let backlogs = broker.store.logs.read_backlogs(&consumers).await;
+    let lags = broker.store.logs.measure_lag(&consumers).await?;
     let rows = html! {
-        @for (consumer, backlog) in consumers.iter().zip(backlogs) {
+        @for (consumer, lag) in consumers.iter().zip(lags) {
             @let partition = &consumer.partition;
             tr {
                 td { span.bytes { (escape_line(&consumer.name)) } @if consumer.is_group { " " span.small.soft { "group" } } }
-                td { @match backlog {
-                    None => (badge(Tone::Neutral, "unknown")),
-                    Some(0) => (badge(Tone::Good, "caught up")),
-                    Some(_) => (badge(Tone::Active, "behind")),
-                } }
+                td { (render_lag_state(lag)) }
                 td { (render_name(broker, &partition.topic.name)) @if partition.topic.partitions > 1 { "/" (partition.index) } }
-                td.number { @if let Some(backlog) = backlog { (backlog) } }
+                td.number { @if let Some(lag) = lag { (lag.messages) } }
                 td.number { @if consumer.is_group { (consumer.pending) } }
             }
         }
@@ -86,7 +122,7 @@ async fn render_consumers(
             (render_table("Named subscribers and groups", &["name", "state", "topic", "lag", "in flight"], rows))
             (pager)
         }
-        @if is_truncated { p.below { "There are too many subscribers and pending messages to list all." } }
+        @if is_truncated { p.below { (TRUNCATION_NOTICE) } }
     })
 }
 

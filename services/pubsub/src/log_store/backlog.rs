@@ -1,7 +1,7 @@
 //! Lists the named subscribers and consumer groups of persistent topics, from their stored positions.
 
+use super::LogStore;
 use super::keys::{GROUPS, POSITIONS, parse_topic};
-use super::{LogStore, message_bounds};
 use crate::message::parse_integer;
 use client::Range;
 use service_host::{Caller, Problem, Right};
@@ -17,9 +17,11 @@ pub(crate) struct StoredConsumer {
     pub(crate) name: String,
     pub(crate) is_group: bool,
     /// The last number that a subscriber has acknowledged, or a group has taken.
-    position: u64,
+    pub(super) position: u64,
     /// The messages that a group's members hold unacknowledged.
     pub(crate) pending: u64,
+    /// The lowest number among them.
+    pub(super) first_pending: Option<u64>,
 }
 
 impl LogStore {
@@ -33,8 +35,7 @@ impl LogStore {
             let records = self.client.scan(Range::prefix(prefix)).collect(LISTED_KEYS_MAX).await?;
             is_truncated |= records.len() >= LISTED_KEYS_MAX;
             for record in records {
-                let Some((partition, name, is_pending)) = self.parse_consumer_key(&record.key, is_group)
-                else {
+                let Some((partition, name, pending)) = self.parse_consumer_key(&record.key, is_group) else {
                     continue;
                 };
                 if caller.may_access_topic(Right::Read, &partition.topic.name).is_err() {
@@ -47,10 +48,14 @@ impl LogStore {
                     is_group,
                     position: 0,
                     pending: 0,
+                    first_pending: None,
                 });
-                match is_pending {
-                    true => consumer.pending += 1,
-                    false => consumer.position = parse_integer(&record.value).unwrap_or_default(),
+                match pending {
+                    Some(number) => {
+                        consumer.pending += 1;
+                        consumer.first_pending.get_or_insert(number);
+                    }
+                    None => consumer.position = parse_integer(&record.value).unwrap_or_default(),
                 }
             }
         }
@@ -61,27 +66,16 @@ impl LogStore {
         ))
     }
 
-    /// How many messages each consumer has yet to acknowledge; `None` if its partition did not answer.
-    pub(crate) async fn read_backlogs(&self, consumers: &[StoredConsumer]) -> Vec<Option<u64>> {
-        let partitions = Vec::from_iter(consumers.iter().map(|consumer| consumer.partition.clone()));
-        let bounds = self.log.available_bounds_of(&partitions).await;
-        let backlogs = consumers.iter().zip(bounds).map(|(consumer, bounds)| {
-            let bounds = message_bounds(bounds.ok()?);
-            Some(bounds.last.saturating_sub(consumer.position.max(bounds.removed)) + consumer.pending)
-        });
-        backlogs.collect()
-    }
-
-    /// The partition, the consumer's name, and whether the key is a pending message's. `None` if the topic was deleted.
-    fn parse_consumer_key(&self, key: &[u8], is_group: bool) -> Option<(Partition, String, bool)> {
+    /// The partition, the consumer's name, and the number if the key is a pending message's. `None` if the topic was deleted.
+    fn parse_consumer_key(&self, key: &[u8], is_group: bool) -> Option<(Partition, String, Option<u64>)> {
         let (topic, id) = parse_topic(key)?;
         let topic = self.catalog.get_possibly_stale(topic).filter(|topic| topic.id == id)?;
         let mut parts = str::from_utf8(key).ok()?.splitn(5, '/').skip(3);
         let (partition, rest) = (Partition::new(topic, parts.next()?.parse().ok()?).ok()?, parts.next()?);
         if !is_group {
-            return Some((partition, rest.to_owned(), false));
+            return Some((partition, rest.to_owned(), None));
         }
         let (group, item) = rest.split_once(':')?.1.rsplit_once('/')?;
-        Some((partition, group.to_owned(), item != "cursor"))
+        Some((partition, group.to_owned(), item.parse().ok()))
     }
 }
