@@ -31,7 +31,7 @@ async function publish(host, files) {
   // A blob refers to the files, so the browser reads them only while it sends them.
   const body = new Blob(files.flatMap(({ path, file }) => [`${JSON.stringify({ path, size: file.size })}\n`, file]));
   const upload = new AbortController();
-  document.querySelector("dialog[open]").addEventListener("close", () => upload.abort());
+  document.querySelector("dialog[open]").addEventListener("close", () => upload.abort(), { once: true });
   const url = `${ROOT}v1/web/sites/${encodeURIComponent(host)}`;
   const response = await fetch(url, { method: "PUT", body, signal: upload.signal }).catch(() => {
     status.textContent = "The upload was interrupted. The site changes only if the node has received every file; check its version.";

@@ -2,6 +2,9 @@
 
 mod preview;
 mod show;
+mod words;
+
+pub(crate) use words::word_command;
 
 use crate::SPACE;
 use crate::error::into_command_failure;
@@ -95,7 +98,7 @@ enum WebCommand {
         /// The site's folder
         folder: PathBuf,
         /// The address to listen at
-        #[arg(default_value = "127.0.0.1:8000")]
+        #[arg(default_value = preview::DEFAULT_ADDRESS)]
         address: String,
         #[command(flatten)]
         _ignored: HiddenHostFlag,
@@ -154,7 +157,12 @@ async fn run(WebArgs { options, mut hosts, command }: WebArgs) -> Result<(), Fai
         WebCommand::Delete { host } => delete(&options, &host, into_command_failure).await,
         WebCommand::Remove { host, .. } => delete(&options, &host, into_exit_1).await,
         WebCommand::Serve { folder, address, .. } => {
-            preview::serve(&options, &folder, &address).await.map_err(into_exit_1)
+            let announce = |text: String, json: serde_json::Value| {
+                if let Err(error) = options.print(text, &json) {
+                    tracing::debug!(%error, "the address was not printed");
+                }
+            };
+            preview::serve(&folder, &address, announce).await.map_err(into_exit_1)
         }
     }
 }
@@ -180,7 +188,11 @@ async fn roll_back(
 
 async fn delete(options: &SharedOptions, host: &str, into_failure: FailureMapping) -> Result<(), Failure> {
     let host = SitePublisher::new(options.connect().await?).delete_site(host).await.map_err(into_failure)?;
-    options.print(format!("{host} has no site any more\n"), &json!({ "status": "deleted", "host": host }))
+    options.print(describe_deletion(&host), &json!({ "status": "deleted", "host": host }))
+}
+
+fn describe_deletion(host: &str) -> String {
+    format!("{host} has no site any more\n")
 }
 
 impl SharedOptions {

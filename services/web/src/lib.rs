@@ -55,18 +55,16 @@ mod walk;
 mod warnings;
 
 use body::ConnectionMemory;
-use client::Client;
 use egress::{EgressPolicy, PrivateOriginAllowlist};
 use proxy::Proxy;
 use serve::{ConnectionPeer, SiteSource, WebConnection};
 use service_cli::CliCommand;
 use service_host::{
-    ConnectHint, Connection, CustomSetting, Failure, Host, Listener, OperationMetrics, Parts, Right, Service,
-    Settings, Task, with_state,
+    Command, ConnectHint, Connection, CustomSetting, Failure, Host, Listener, OperationMetrics, Parts, Right,
+    Service, Settings, Task, with_state,
 };
 use sites::SiteCache;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use tokio::io::AsyncReadExt;
 
@@ -76,15 +74,6 @@ pub use compat::*;
 /// Makes the service for the binary's catalog.
 pub fn service() -> impl Service {
     WebService
-}
-
-/// Publishes `folder` as `flotilla web publish` does: for `hosts`, or for every host if there is none. It reads the folder on the
-/// calling thread, and returns the text that the command prints.
-///
-/// # Errors
-/// If the folder cannot be read, a host's name is invalid, or the cluster refuses.
-pub async fn publish_folder(client: &Client, folder: &Path, hosts: &[String]) -> Result<String, Failure> {
-    Ok(publish::publish_as_client(client, folder, hosts).await?.to_string())
 }
 
 /// The service.
@@ -116,6 +105,10 @@ impl Service for WebService {
 
     fn settings(&self) -> Settings {
         Settings::listening("127.0.0.1:8081")
+    }
+
+    fn command(&self) -> Option<Command> {
+        Some(command::word_command())
     }
 
     fn commands(&self) -> Vec<CliCommand> {

@@ -1,13 +1,12 @@
 //! `flotilla web serve`: serves a local folder without a cluster.
 
-use super::SharedOptions;
 use crate::body::ConnectionMemory;
 use crate::egress::{EgressPolicy, PrivateOriginAllowlist};
 use crate::folder::FolderSite;
 use crate::proxy::Proxy;
 use crate::serve::{ConnectionPeer, SiteSource, WebConnection};
 use crate::warnings::BoundedWarnings;
-use serde_json::json;
+use serde_json::{Value, json};
 use service_host::{Failure, OperationMetrics};
 use std::path::Path;
 use std::sync::Arc;
@@ -16,20 +15,25 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+pub(super) const DEFAULT_ADDRESS: &str = "127.0.0.1:8000";
+
 /// The connection limit and connection lifetime when serving a folder.
 const CONNECTIONS_MAX: usize = 1_024;
 const CONNECTION_LIFETIME: Duration = Duration::from_secs(3_600);
 
-pub(super) async fn serve(options: &SharedOptions, folder: &Path, listen: &str) -> Result<(), Failure> {
+/// Once it listens, it calls `announce` with its address and warnings, as text and as JSON.
+pub(super) async fn serve(
+    folder: &Path,
+    listen: &str,
+    announce: impl FnOnce(String, Value),
+) -> Result<(), Failure> {
     let mut warnings = BoundedWarnings::default();
     let source = SiteSource::Folder(Arc::new(FolderSite::open(folder, &mut warnings)?));
     let listener =
         TcpListener::bind(listen).await.map_err(|error| format!("cannot listen on {listen}: {error}"))?;
     let url = format!("http://{}/", listener.local_addr()?);
     let text = format!("{warnings}{} is at {url}\n", folder.display());
-    if let Err(error) = options.print(text, &json!({ "url": url, "warnings": warnings.to_string() })) {
-        tracing::debug!(%error, "the address was not printed");
-    }
+    announce(text, json!({ "url": url, "warnings": warnings.to_string() }));
     // On loopback only local users can connect, and they can reach this machine's other ports anyway.
     let is_local = listener.local_addr()?.ip().is_loopback();
     let allow = if is_local {
