@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, act, audit, eventually, open } from "./page.js";
+import { HANGS_MS, act, audit, eventually, open, openAction } from "./page.js";
 
 const name = "<img src=x onerror=alert(1)>.html";
 
@@ -103,6 +103,24 @@ test("the Files page", { timeout: 3 * HANGS_MS }, async (t) => {
     await Promise.all([put("photos/2026/März/a"), put("photos/2026/big.bin")]);
     await sh(command);
     assert.equal(await remaining(), 1);
+  });
+
+  await t.test("a cancelled deletion stays stopped while another dialog is open", async () => {
+    await Promise.all([..."abcdef"].map((key) => put(`photos/old/${key}`)));
+    await page.goto(`${url(1)}/files?folder=photos/old`);
+    /** @type {import("playwright-core").Route[]} */
+    const held = [];
+    await page.route("**/v1/files/photos/*", (route) => void held.push(route));
+    await page.getByLabel("Select all").check();
+    await (await openAction(page, "Delete selected")).locator("[type=submit]").click();
+    await eventually(async () => assert.equal(held.length, 4));
+    await page.keyboard.press("Escape");
+    await openAction(page, "Share");
+    await Promise.all(held.map((route) => route.continue()));
+    await page.getByText("Deleted 4 files.").waitFor();
+    await eventually(async () => assert.equal(await page.locator("tbody tr").count(), 2));
+    assert.equal(held.length, 4);
+    await page.unrouteAll();
   });
 
   await t.test("buckets are created, and deleted once they are empty", async () => {

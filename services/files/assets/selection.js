@@ -58,13 +58,13 @@ async function* filesOf(paths) {
   }
 }
 
-// The workers share one generator, so the first failure stops them all. So does closing the dialog.
+// The workers share one generator, so the first failure stops them all. So does closing the dialog, which removes its form.
 async function deleteFiles(paths) {
-  const [files, dialog] = [filesOf(paths), document.querySelector("dialog[open]")];
+  const [files, form] = [filesOf(paths), document.querySelector("dialog[open] form")];
   let deleted = 0;
   const work = async () => {
     for await (const path of files) {
-      if (!dialog.open) return;
+      if (!form.isConnected) return;
       const response = await fetch(fileUrl(path), { method: "DELETE" });
       if (!response.ok && response.status !== 404) throw new Error(`${path}: ${await describeFailure(response)}`);
       status.textContent = `Deleted ${counted(++deleted, "file")}.`;
