@@ -3,6 +3,10 @@
 use crate::support::{Api, SecuredCluster, until};
 use serde_json::json;
 
+/// A link that was made while the cluster required no token. Its key is empty, so anyone can compute it.
+const ANONYMOUS_LINK: &str = "/v1/files/-/links/links/other?expires_ms=9999999999999\
+                              &signature=0ffc1e65431de4ac86c5740549f1a80bd9f2f80585d822889be40f848d5eec04";
+
 /// A link reads its one file without a token, at any node, until it expires or its token is revoked.
 pub async fn links_follow_their_token(cluster: &SecuredCluster) {
     for key in ["own/a", "own/b", "other"] {
@@ -31,6 +35,7 @@ pub async fn links_follow_their_token(cluster: &SecuredCluster) {
     for (from, to) in [("own/a", "own/b"), ("expires_ms=", "expires_ms=1"), ("&signer=sharer", "")] {
         visitor.get(&lasting.replace(from, to)).await.expect(403);
     }
+    visitor.get(ANONYMOUS_LINK).await.expect(401);
     until("the link has expired", async || visitor.get(&brief).await.text().contains("has expired")).await;
     cluster.cli().expect(0, "token revoke sharer").await;
     until("the link is revoked", async || visitor.get(&lasting).await.status == 403).await;
