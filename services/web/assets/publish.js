@@ -40,7 +40,7 @@ async function publish(host, files) {
   if (!response.ok) throw new Error(await describeFailure(response));
   const report = await response.json();
   const [shown] = report.hosts;
-  status.textContent = `${shown.host} shows version ${shown.version}${shown.is_new ? "" : ", which has the same content"}.`;
+  status.textContent = shown.is_new ? `Published version ${shown.version} of ${shown.host}.` : `Nothing changed: version ${shown.version} has the same content.`;
   warnings.textContent = report.warnings;
   warnings.hidden = report.warnings === "";
 }
