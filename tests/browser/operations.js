@@ -149,7 +149,7 @@ test("Nodes and Access, with tokens", { timeout: 3 * HANGS_MS }, async (t) => {
     await eventually(async () => {
       const { command } = await act(row("g0"), "Transfer leadership");
       const { groups } = await (await fetch(`${cluster.url(Number(command.at(-1)))}/v1/status`, { headers: { authorization: `Bearer ${admin}` } })).json();
-      assert.equal(groups.find((group) => group.group === 0).role, "leader");
+      assert.equal(groups.find((group) => group.id === 0).role, "leader");
       await cluster.sh(command);
     });
     const drained = await act(row(3), "Drain");

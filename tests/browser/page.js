@@ -116,6 +116,7 @@ export async function audit(page, name) {
     for (const colorScheme of /** @type {const} */ (["light", "dark"])) {
       await page.emulateMedia({ colorScheme });
       if (folder) {
+        await page.evaluate(() => scrollTo(0, 0));
         const clip = { x: 0, y: 0, width: size.width, height: 1800 };
         await page.screenshot({ path: `${folder}/${name}-${device}-${colorScheme}.png`, fullPage: true, clip, caret: "initial" });
       }

@@ -56,11 +56,12 @@ async fn render_page(host: &Host) -> Result<Markup, Failure> {
         }),
     ];
     let own = own.map(|hint| (host.name(), hint));
-    let (disabled, enabled): (Vec<_>, Vec<_>) = own
+    let (disabled, mut enabled): (Vec<_>, Vec<_>) = own
         .iter()
         .chain(host.connect_hints())
         .map(|(service, hint)| (service, hint, find_ports(host, nodes, service, hint.listener)))
         .partition(|(.., ports)| ports.is_empty());
+    enabled.sort_by_key(|(service, hint, _)| (**service != host.name(), hint.title));
     // TCP and UDP on one port are one endpoint.
     let ports = enabled.iter().flat_map(|(.., ports)| ports);
     let shown = BTreeSet::from_iter(ports.filter_map(|port| port.listener?.listen.as_ref()));
