@@ -172,7 +172,7 @@ enum BackupCommand {
     #[command(after_help = HELP)]
     #[command(after_long_help = "Examples:
   flotilla backup create backups/monday
-  backup create s3://backups/flotilla --dated --since last --keep 7")]
+  flotilla backup create s3://backups/flotilla --dated --since last --keep 7")]
     Create(BackupArgs),
     /// Show a backup's time, size and base, without verifying it
     #[command(after_help = listing::EXIT_CODES)]

@@ -3,13 +3,11 @@
 use crate::admin::{self, AdminConnectionArgs, AdminRequest};
 use crate::kv::{ask_confirmation, require_terminal};
 use kvserver::service::{ControllerMapJson, ControllerRebuildJson};
+use service_cli::arguments::parse_timeout;
 use service_cli::output::{OutputFormat, write_stderr};
 use service_cli::terminal::format_table;
 use service_cli::{Failure, NodesFlag};
 use std::time::Duration;
-
-/// The timeout of each step.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 const EXIT_CODES: &str = "Exit codes:
   0  done
@@ -26,6 +24,9 @@ pub(crate) struct ControllerArgs {
     /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
+    /// Timeout of each step; at most 1m
+    #[arg(long, global = true, value_name = "TIME", default_value = "1m", value_parser = parse_timeout)]
+    timeout: Duration,
     #[command(subcommand)]
     command: ControllerSubcommand,
 }
@@ -44,7 +45,7 @@ enum ControllerSubcommand {
 /// Runs the command.
 pub(crate) async fn run(args: ControllerArgs) -> Result<(), Failure> {
     let (ControllerSubcommand::Rebuild { yes }, admin) =
-        (args.command, &AdminConnectionArgs::for_nodes(args.nodes, TIMEOUT));
+        (args.command, &AdminConnectionArgs::for_nodes(args.nodes, args.timeout));
     let preview = describe_plan(&request_rebuild(admin, false).await?);
     write_stderr(&preview).map_err(Failure::from_error)?;
     if !yes {
@@ -60,7 +61,7 @@ pub(crate) async fn run(args: ControllerArgs) -> Result<(), Failure> {
         let is_whole = map.controller.as_ref().is_some_and(|group| group.voters == group.replicas);
         (map.shard_map.epoch < rebuilt.epoch || !is_whole).then(|| "it lacks replicas".to_owned())
     };
-    if let Err(why) = admin::wait_for_map(admin, TIMEOUT, missing).await {
+    if let Err(why) = admin::wait_for_map(admin, args.timeout, missing).await {
         tracing::warn!(
             "stop no node until `flotilla status` shows the new controller with all replicas: {why}"
         );

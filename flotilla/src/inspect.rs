@@ -40,14 +40,16 @@ pub(crate) struct InspectArgs {
 enum InspectCommand {
     /// Print a key's value
     #[command(visible_alias = "show")]
-    #[command(after_long_help = "Example:\n  inspect /var/lib/flotilla get greeting")]
+    #[command(after_long_help = "Example:\n  flotilla inspect /var/lib/flotilla get greeting")]
     Get {
         /// The key
         key: OsString,
     },
     /// List keys in order, with their values
     #[command(visible_alias = "scan")]
-    #[command(after_long_help = "Example:\n  inspect /var/lib/flotilla list --prefix users/ --keys-only")]
+    #[command(
+        after_long_help = "Example:\n  flotilla inspect /var/lib/flotilla list --prefix users/ --keys-only"
+    )]
     List {
         /// Only keys that begin with this
         #[arg(long)]

@@ -26,7 +26,6 @@ const COMMANDS: &[(&str, &[&str], &[&str])] = &[
     ("", &["demo", "demos", "simulate"], &["lab"]),
     ("", &["learn", "tutorial"], &["lab learn"]),
     ("", &["raft"], &["lab raft"]),
-    ("lab", &["list", "ls"], &["lab"]),
     ("", &["nodes", "member"], &["node list"]),
     ("", &["groups"], &["group list"]),
     ("", &["shards"], &["shard map"]),

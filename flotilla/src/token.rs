@@ -100,6 +100,8 @@ pub(crate) enum TokenCommand {
         to: PathBuf,
     },
     /// Generate the first admin token for access.first_token_file, without contacting a node
+    ///
+    /// It prints the content of a token file, so --output has no effect.
     #[command(after_long_help = "Example:\n  flotilla token first --to first-token")]
     First {
         /// The token's name
@@ -183,17 +185,12 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
         TokenCommand::First { name, goal } => {
             let token = format!("{}\n", fresh_token(&name).reveal());
             match goal.to {
-                None => {
-                    let json = json!({"name": name, "token": token.trim_end()});
-                    admin::print_response(&admin, &json.to_string(), || Ok(token))
-                }
+                None => print_text(&token),
                 Some(file) => {
                     let written = AtomicFile::create_replacement(&file, SECRET)
                         .and_then(|place| place.append_and_commit(&token));
                     written.map_err(|error| token_write_failure(&file, &error))?;
-                    let json = json!({"name": name, "file": file.to_string_lossy()});
-                    let text = format!("{name} is in {}\n", file.display());
-                    admin::print_response(&admin, &json.to_string(), || Ok(text))?;
+                    print_text(&format!("{name} is in {}\n", file.display()))?;
                     print_required_owner("this file", &file)
                 }
             }

@@ -36,7 +36,7 @@ enum BackupScheduleCommand {
     /// A cluster has one schedule, which this replaces.
     #[command(visible_alias = "set")]
     #[command(
-        after_long_help = "Example:\n  backup schedule create s3://backups/flotilla --every 6h --keep 28"
+        after_long_help = "Example:\n  flotilla backup schedule create s3://backups/flotilla --every 6h --keep 28"
     )]
     Create {
         /// s3://BUCKET/PATH, or an absolute path on the nodes. The backups go to a subfolder named after the cluster's id

@@ -8,28 +8,35 @@ const WITHOUT_VERBS: &[(&str, &str, &str)] = &[
     ("audit", "show create delete", "the nodes write the entries, which have no names"),
     ("backup", "delete", "other backups may build on one; --keep deletes them in a safe order"),
     ("backup schedule", "list", "a cluster has one"),
+    ("balancer", "delete", "a cluster has one configuration, which `set` replaces"),
     ("bench", ALL_VERBS, "its subcommands are benchmarks"),
     ("controller", ALL_VERBS, "it is the group g0"),
     ("damage", "show create delete", "`list` takes names, and `give-up` deletes the data, not the finding"),
     ("inspect", "create delete", "it only reads"),
-    ("lab", ALL_VERBS, "its subcommands are demonstrations"),
+    ("lab", "show create delete", "its subcommands are demonstrations"),
+    ("lab exercise", "create delete", "they are built in"),
+    ("lab learn", "create delete", "the pages are built in"),
     ("lab test", ALL_VERBS, "its subcommands are workloads"),
+    ("members", "create delete", "members come and go with their heartbeats"),
     ("metrics", ALL_VERBS, "its resources are `alert` and `target`"),
     ("node", "create", "a node joins when it starts"),
     ("replicas", "list create delete", "it is one number"),
     ("setting", "create delete", "the services define them"),
     ("shard", "create delete", "their number is fixed"),
+    ("topic group", "create", "its first consumer creates it"),
     ("upgrade", "list create delete", "it is a state of the cluster"),
+    ("worker", "create delete", "a worker is a running process"),
 ];
 
 const ALL_VERBS: &str = "list show create delete";
 
 /// Commands without JSON output, and why.
 const WITHOUT_JSON: &[(&[&str], &str)] = &[
-    (&["dev", "server", "worker"], "they run until stopped, and log"),
+    (&["dev", "server"], "they run until stopped, and log"),
     (&["lock", "elect", "run"], "the output is that of the user's program"),
-    (&["completions", "lab learn", "lab starter"], "they print a document"),
-    (&["man", "send-logs"], "they print nothing"),
+    (&["completions", "lab starter"], "they print a program"),
+    (&["mapreduce hadoop"], "it takes the arguments of Hadoop Streaming"),
+    (&["man", "pub", "send-logs"], "they print nothing"),
 ];
 
 /// Every command below `parent` that the help shows, with its path.

@@ -2,7 +2,7 @@
 
 use crate::status::survey::ClusterStatusCollector;
 use clap::Subcommand;
-use client::{Client, Code, Error, LeaseId};
+use client::{Client, Error, LeaseId};
 use serde::Deserialize;
 use serde_json::json;
 use service_cli::arguments::parse_duration;
@@ -184,7 +184,8 @@ async fn show_lease(
 fn lease_failure(lease: u64, error: Error) -> Failure {
     match error {
         Error::NotFound => Failure::Missing(format!("there is no lease {lease}: it has ended or never was")),
-        Error::Rejected { code: Code::NotFound, message } => Failure::Missing(message),
+        // The client has no code for a route's 404.
+        Error::Rejected { message, .. } if message.starts_with("status 404: ") => Failure::Missing(message),
         error => error.into(),
     }
 }

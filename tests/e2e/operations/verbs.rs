@@ -6,26 +6,34 @@ use tests::run;
 
 /// The arguments with which a resource's `show` and `delete` name something missing, where `nothing` is no valid name.
 const MISSING_NAMES: &[(&str, &str)] = &[
+    ("balancer", "99"),
     ("group", "g99"),
     ("kv lease", "99"),
     ("node", "n99"),
     ("rate-limit", "--space nothing"),
+    ("registry", "nothing nothing"),
     ("shard", "s9999"),
+    ("topic group", "orders nothing"),
 ];
+
+/// Resources whose `show` was released with exit code 1 for a missing name.
+const RELEASED_SHOW: &[&str] = &["mapreduce", "pubsub", "stream", "work"];
 
 /// Resources of which a cluster has exactly one.
 const SINGLETONS: &[&str] = &["backup schedule", "replicas", "upgrade"];
 
-/// Resources that are read from local files.
-const LOCAL: &[&str] = &["backup", "inspect"];
+/// Resources that need no cluster.
+const LOCAL: &[&str] = &["backup", "inspect", "lab", "lab exercise", "lab learn"];
 
 /// Every `list` prints JSON, and every `show` and `delete` of a missing name exits with 3.
 #[tokio::test(flavor = "multi_thread")]
 async fn all_resources_share_the_verbs() {
     let dev = DevCluster::start(&["--nodes", "1"]).await;
     let (cli, completions) = (dev.cli(1), run(["completions", "zsh"]).await.text());
+    cli.expect(0, "topic create orders").await;
     for resource in resources_with(&completions, "list") {
-        for line in cli.text(&format!("{resource} list --output json")).await.lines() {
+        let parent = if resource == "topic group" { "orders" } else { "" };
+        for line in cli.text(&format!("{resource} list {parent} --output json")).await.lines() {
             assert!(serde_json::from_str::<Value>(line).is_ok(), "{resource}: {line}");
         }
     }
@@ -38,7 +46,8 @@ async fn all_resources_share_the_verbs() {
                 MISSING_NAMES.iter().find(|(of, _)| *of == resource).map_or("nothing", |(_, name)| name);
             let asks = cli.text(&format!("{resource} {verb} -h")).await.contains("--yes");
             let line = format!("{resource} {verb} {name} {}", if asks { "--yes" } else { "" });
-            let refused = cli.expect(3, &line).await;
+            let code = if verb == "show" && RELEASED_SHOW.contains(&resource) { 1 } else { 3 };
+            let refused = cli.expect(code, &line).await;
             assert!(refused.stdout.is_empty() && !refused.stderr.is_empty(), "{line}");
         }
     }
