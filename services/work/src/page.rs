@@ -199,6 +199,7 @@ fn task_details(task: &TaskInfo, roster: &WorkerRoster) -> String {
         TaskState::Done { result } if task.order.kind == "program" => {
             result["note"].as_str().unwrap_or("exit code 0").to_owned()
         }
+        TaskState::Running { .. } => format!("on worker {}", summary::summarize_task(task, roster)),
         _ => summary::summarize_task(task, roster),
     }
 }

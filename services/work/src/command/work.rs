@@ -11,7 +11,8 @@ use service_cli::terminal::print_data;
 use service_cli::{Failure, NodesFlag};
 use std::time::Duration;
 
-const HELP: &str = "`flotilla work` alone is `list`, and `flotilla work JOB [TASK]` is `show`.
+const HELP: &str = "`flotilla work` alone is `list`, and `flotilla work JOB [TASK]` is `show`. `logs` is `log`. To show a job that is
+named like a verb, use `show`.
 
 Exit codes: 0 done, 1 the program failed, the cluster refused or a name is unknown, 2 wrong command line, 128 plus the number of
 the signal that interrupted `run`. `delete` exits with 3 if the job does not exist, and with 5 if its outcome is unknown.";
@@ -25,7 +26,7 @@ Examples:
 
 /// Run programs on workers, and show jobs, tasks, their output and workers.
 #[derive(Debug, Args)]
-#[command(after_help = HELP, mut_args = hide_unless_global)]
+#[command(after_help = HELP, mut_args = hide_unless_global, disable_help_subcommand = true)]
 pub(super) struct WorkArgs {
     #[command(flatten)]
     nodes: NodesFlag,
@@ -78,10 +79,19 @@ enum WorkSubcommand {
         command: Vec<String>,
     },
     /// Print the output of a task; by default of the job's latest
-    #[command(visible_alias = "logs", after_long_help = "Example:\n  flotilla work log reports --follow")]
+    #[command(after_long_help = "Example:\n  flotilla work log reports --follow")]
     Log {
         #[command(flatten)]
         of: TaskSelectorArgs,
+        #[command(flatten)]
+        options: LogOptions,
+    },
+    /// As log
+    #[command(hide = true)]
+    Logs {
+        /// The job, and optionally its task
+        #[arg(value_name = "NAME")]
+        names: Vec<String>,
         #[command(flatten)]
         options: LogOptions,
     },
@@ -144,6 +154,10 @@ pub(super) async fn run(mut args: WorkArgs) -> Result<(), Failure> {
             args.log_options.merge(options);
             of.to_words("log")
         }
+        Some(WorkSubcommand::Logs { names, options }) => {
+            args.log_options.merge(options);
+            ["logs"].into_iter().chain(names.iter().map(String::as_str)).collect()
+        }
         Some(WorkSubcommand::Cancel(of)) => of.to_words("cancel"),
         Some(WorkSubcommand::Again(of)) => of.to_words("again"),
         Some(WorkSubcommand::Delete(of)) => vec!["delete", of.job.as_str()],
@@ -157,6 +171,7 @@ pub(super) async fn run(mut args: WorkArgs) -> Result<(), Failure> {
 impl WorkArgs {
     /// Rejects flags that `verb` would ignore.
     fn check_flags(&self, verb: &str) -> Result<(), Failure> {
+        let verb = if verb == "logs" { "log" } else { verb };
         let flags = [
             ("--all", "list", self.all),
             ("--on", "run", self.run_options.on.is_some()),
@@ -179,16 +194,17 @@ impl WorkArgs {
             ["run", job, ref command @ ..] if !command.is_empty() => {
                 return self.run_options.run_program(client, job, command, self.output).await;
             }
-            ["log", job, ref task @ ..] if task.len() <= 1 => {
+            // `work JOB [TASK]` also shows a job that is called `logs`, `delete` or `list`.
+            [job @ ("logs" | "delete"), name]
+                if work.look(job).await?.iter().any(|task| task.order.name.starts_with(name)) =>
+            {
+                words
+            }
+            ["log" | "logs", job, ref task @ ..] if task.len() <= 1 => {
                 return self.log_options.print_task_log(&work, job, task.first().copied(), self.output).await;
             }
             _ if self.all => &["--all"],
-            // `work JOB [TASK]` also shows a job that is called `delete` or `list`.
-            ["delete", name]
-                if !work.look("delete").await?.iter().any(|task| task.order.name.starts_with(name)) =>
-            {
-                return tasks::delete_job(&work, name).await;
-            }
+            ["delete", name] => return tasks::delete_job(&work, name).await,
             ["list"] if !work.has_job("list").await? => &[],
             _ => words,
         };

@@ -1,21 +1,24 @@
 //! What Overview shows about jobs: tasks that no worker can run, and recent failures.
 
-use super::{list_own_jobs, read_tasks};
+use super::list_own_jobs;
 use crate::SPACE;
 use crate::html::job_url;
-use crate::key_layout::{QUEUE, parse_queue_key};
-use crate::record::TaskQueueEntry;
+use crate::key_layout::{QUEUE, TaskId, TaskKeyKind, parse_queue_key};
+use crate::record::{TaskQueueEntry, TaskRecord};
 use crate::roster::WaitReason;
+use crate::task::TaskState;
 use crate::work_client::WorkClient;
-use client::{Error, Range};
+use client::{Client, Error, Range};
+use futures_util::future::try_join_all;
 use service_host::html::Tone;
 use service_host::{Caller, Failure, HealthProblem, Host};
 use service_recipes::{from_json, missing_space_as_empty};
 use std::collections::{BTreeMap, HashSet};
 
-/// How many keys of the queue, and how many of the latest jobs, are examined.
+/// How many keys of the queue, how many of the latest jobs, and how many of each job's last tasks are examined.
 const QUEUE_KEYS_MAX: usize = 2_000;
 const JOBS_MAX: usize = 20;
+const TASKS_MAX: u32 = 100;
 
 /// A failed task stays failed, so it counts as a problem only for this long.
 const FAILURE_AGE_MS_MAX: u64 = 3_600_000;
@@ -60,11 +63,18 @@ async fn find_failed_jobs(host: &Host, work: &WorkClient) -> Result<Vec<HealthPr
     let mut jobs = list_own_jobs(work).await?;
     jobs.truncate(JOBS_MAX);
     let since_ms = host.cluster_time().await?.agreed_unix_ms().saturating_sub(FAILURE_AGE_MS_MAX);
-    let problems = read_tasks(work, &jobs).await?.into_iter().filter_map(|tasks| {
-        let mut recent = tasks.iter().filter(|task| task.until_ms > Some(since_ms));
-        let (spec, why) = recent.find_map(|task| Some((&task.order, task.last_failure()?)))?;
-        let summary = format!("Task {} of job {} failed: {why}", spec.name, spec.job);
-        Some(HealthProblem::new(Tone::Warning, summary, job_url(SPACE, &spec.job, None)))
-    });
-    Ok(problems.collect())
+    let space = host.client().space(SPACE);
+    let reads = Vec::from_iter(jobs.iter().map(|job| find_failed_task(&space, &job.name, since_ms)));
+    Ok(try_join_all(reads).await?.into_iter().flatten().collect())
+}
+
+async fn find_failed_task(space: &Client, job: &str, since_ms: u64) -> Result<Option<HealthProblem>, Error> {
+    let prefix = TaskId::new(job, "").state_key(TaskKeyKind::Record);
+    let page = space.last(prefix, None, TASKS_MAX).await?;
+    Ok(page.records.iter().find_map(|record| {
+        let TaskRecord { order, end, .. } = from_json(&record.value)?;
+        let TaskState::Failed { why } = end.filter(|end| end.at_ms > since_ms)?.state else { return None };
+        let summary = format!("Task {} of job {job} failed: {why}", order.name);
+        Some(HealthProblem::new(Tone::Warning, summary, job_url(SPACE, job, None)))
+    }))
 }
