@@ -428,12 +428,10 @@ impl StreamJobClient {
             .await?
             .into_iter()
             .max_by_key(|task| parse_task_name(task).map(|(_, number)| number));
-        self.begin(
-            &description,
-            ProcessingMode::Batch,
-            &last.map(|task| task.order.files).unwrap_or_default(),
-        )
-        .await
+        let last = last.ok_or_else(|| {
+            invalid_request(format!("{name} has no start to repeat; use `flotilla stream run FILE --batch`"))
+        })?;
+        self.begin(&description, ProcessingMode::Batch, &last.order.files).await
     }
 
     /// The tasks that determine a job's state, one for each part.
