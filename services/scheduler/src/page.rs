@@ -29,7 +29,7 @@ const CONCURRENT_READS_MAX: usize = 16;
 const BARS_SHOWN: usize = 20;
 
 /// The list shows this much of a target.
-const TARGET_CHARS_MAX: usize = 60;
+const TARGET_CHARS_MAX: usize = 40;
 
 pub(crate) fn page() -> ConsolePage {
     ConsolePage::new("Schedules", render_page)
@@ -84,10 +84,10 @@ async fn render_list(
     let rows = Vec::from_iter(names.iter().map(|name| render_row(schedules, name, &all, &roster)));
     let rows: Vec<Markup> = stream::iter(rows).buffered(CONCURRENT_READS_MAX).try_collect().await?;
     Ok(html! {
+        div.toolbar { (actions::render_create_actions(&request.caller)) }
         div.toolbar {
             (listing.filter_form("Filter schedules"))
             @if only_failing { a href="/schedule" { "Show all" } } @else { a href="/schedule?failing=true" { "Show only failing" } }
-            (actions::render_create_actions(&request.caller))
         }
         (live_region("schedules", html! {
             @if all.is_empty() {
