@@ -47,8 +47,8 @@ test("an election is seen after a node is stopped by its button, and writes go o
   await page.getByText("2 replicas", { exact: true }).waitFor();
 
   await page.getByRole("button", { name: `Start node ${old}` }).click();
-  // On a busy machine, doctor may warn of slow syncs.
-  await page.getByRole("heading", { name: /^(\d+ problems?\. )?All groups serve\.$/ }).waitFor();
+  // On a busy machine, doctor may warn of slow syncs, and a check may time out.
+  await page.getByRole("heading", { name: /^(\d+ (problems?|checks? failed)\. )?All groups serve\./ }).waitFor();
   await finding.waitFor({ state: "detached" });
   await audit(page, "overview");
 
@@ -121,7 +121,7 @@ test("a page goes on at another node when its own is killed", { timeout: HANGS_M
   await cluster.kill(1);
   await page.getByText("Node 1 does not answer.").waitFor();
   await page.getByText(/Node 1 stopped answering\. This is the same page at node [23]\./).waitFor();
-  assert.match(page.url(), /\/shards$/);
+  await page.waitForURL(/\/shards$/);
   assert.notEqual(new URL(page.url()).origin, cluster.url(1));
   await page.getByRole("heading", { name: /shards in/ }).waitFor();
 

@@ -12,7 +12,7 @@ use crate::stored_traffic::{self, StoredTraffic};
 use cluster_doctor::ClusterDiagnosis;
 use parking_lot::Mutex;
 use report::ServiceProblems;
-use service_host::{Caller, Failure, Host, PermissionTarget, Right};
+use service_host::{Caller, Failure, Host, MemoryClass, PermissionTarget, Right, count_scans};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +20,8 @@ use std::time::Duration;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `doctor` may wait for several silent nodes in a row.
-const DOCTOR_TIMEOUT: Duration = Duration::from_secs(20);
+/// `doctor` may wait for several silent nodes in a row, and the traffic takes several queries.
+const SLOW_CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The most callers whose results are kept. An open page keeps those of its own caller in any case.
 const CALLERS_MAX: usize = 32;
@@ -50,9 +50,9 @@ impl OverviewChecks {
     pub(crate) fn new(host: Host) -> Arc<Self> {
         Arc::new(Self {
             host,
-            doctor: CachedCheck::new(CHECK_INTERVAL, DOCTOR_TIMEOUT),
+            doctor: CachedCheck::new(CHECK_INTERVAL, SLOW_CHECK_TIMEOUT),
             backups: CachedCheck::new(CHECK_INTERVAL, CHECK_TIMEOUT),
-            traffic: CachedCheck::new(Duration::from_millis(stored_traffic::STEP_MS), CHECK_TIMEOUT),
+            traffic: CachedCheck::new(Duration::from_millis(stored_traffic::STEP_MS), SLOW_CHECK_TIMEOUT),
             by_caller: Mutex::default(),
         })
     }
@@ -100,7 +100,10 @@ impl CallerChecks {
         for (page, check) in shared.host.pages().iter().zip(self.services.iter()) {
             shared.refresh_check(check, |host| {
                 let (page, caller) = (page.clone(), self.caller.clone());
-                async move { page.problems(&host, caller).await.map(ServiceProblems::new) }
+                async move {
+                    let account = host.memory().account("console reads", MemoryClass::Read);
+                    count_scans(&account, page.problems(&host, caller)).await.0.map(ServiceProblems::new)
+                }
             });
         }
     }

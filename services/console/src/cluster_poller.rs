@@ -11,13 +11,14 @@ use crate::stored_traffic::QUERY_ROUTE;
 use crate::write_probe::{WriteProbe, WriteProbeTimeline};
 use cluster_health::map::ControllerMapJson;
 use cluster_health::status::NodeStatus;
-use cluster_health::{ChunkStorageStatus, LatencyHistogram, NodeHttpFetcher};
+use cluster_health::{ChunkStorageStatus, LatencyHistogram, NodeHttpFetcher, ScrapedMetrics};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use proto::NodeId;
 use service_host::{Host, PlaygroundNode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
@@ -65,6 +66,20 @@ pub(crate) struct ClusterPoller {
     in_flight: BTreeSet<PollTarget>,
 }
 
+/// Whether an overview has been rendered since the last traffic poll. No other page needs the nodes' metrics, which are costly.
+#[derive(Default)]
+pub(crate) struct TrafficDemand(AtomicBool);
+
+impl TrafficDemand {
+    pub(crate) fn renew(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    fn take(&self) -> bool {
+        self.0.swap(false, Ordering::Relaxed)
+    }
+}
+
 /// What a poll fetches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum PollTarget {
@@ -108,6 +123,12 @@ impl Poller for ClusterPoller {
                     }
                     if tick % pace == 0 {
                         self.poll_all_nodes(&looks, tick % TICKS_PER_SECOND == 0);
+                    }
+                    // Not at the first tick, for whose polls a page waits.
+                    if tick % TICKS_PER_SECOND == 2 && self.host.shared::<TrafficDemand>().take() {
+                        for node in &self.map.clone().nodes {
+                            self.start_poll(&looks, PollTarget::Traffic(NodeId(node.id)));
+                        }
                     }
                     tick += 1;
                 }
@@ -153,12 +174,11 @@ impl ClusterPoller {
         nodes.all(|node| self.reports.contains_key(&node) || self.failures.contains_key(&node))
     }
 
-    /// Polls the status of every node on the map, and its traffic and chunk storage if `and_traffic` is set.
-    fn poll_all_nodes(&mut self, looks: &InflightPolls, and_traffic: bool) {
+    /// Polls the status of every node on the map, and its chunk storage if `and_chunks` is set.
+    fn poll_all_nodes(&mut self, looks: &InflightPolls, and_chunks: bool) {
         for node in self.map.clone().nodes.iter().map(|place| NodeId(place.id)) {
             self.start_poll(looks, PollTarget::Status(node));
-            if and_traffic {
-                self.start_poll(looks, PollTarget::Traffic(node));
+            if and_chunks {
                 self.start_poll(looks, PollTarget::ChunkStorage(node));
             }
         }
@@ -247,15 +267,23 @@ async fn poll_target(
         }
         PollTarget::Status(node) => PollResponse::Status(reader.fetch_status(address(node)?).await.ok()?),
         PollTarget::Traffic(node) => {
-            let metrics = reader.fetch_metrics(address(node)?).await?;
-            let queries = metrics
-                .merged_histogram("flotilla_http_request_seconds", |it| it.label("route") == QUERY_ROUTE);
-            PollResponse::Traffic(metrics.request_latencies().delta_since(&queries))
+            let page = reader.get_bytes(address(node)?, "/metrics").await.ok()?;
+            PollResponse::Traffic(parse_traffic(str::from_utf8(&page).ok()?))
         }
         PollTarget::ChunkStorage(node) => {
             PollResponse::ChunkStorage(reader.get_json(address(node)?, ChunkStorageStatus::PATH).await.ok()?)
         }
     })
+}
+
+/// Parses only the lines that it needs; most of a page is the empty buckets of unused routes.
+fn parse_traffic(page: &str) -> LatencyHistogram {
+    let buckets =
+        Vec::from_iter(page.lines().filter(|line| line.starts_with("flotilla_http_request_seconds_bucket")));
+    let routes = buckets.split_inclusive(|line| line.contains("le=\"+Inf\""));
+    let is_used = |total: &&str| !total.ends_with(" 0") && !total.contains(QUERY_ROUTE);
+    let lines = Vec::from_iter(routes.filter(|route| route.last().is_some_and(is_used)).flatten().copied());
+    ScrapedMetrics::parse_prometheus_text(&lines.join("\n")).request_latencies()
 }
 
 /// The nodes on the `known` map, or else those that the client knows; this node first.

@@ -1,7 +1,7 @@
 //! State shared by all console pages of a node: the cluster snapshot, the log and the health checks.
 
 use crate::checks::{CallerChecks, OverviewChecks};
-use crate::cluster_poller::{ClusterPoller, ClusterViewSnapshot};
+use crate::cluster_poller::{ClusterPoller, ClusterViewSnapshot, TrafficDemand};
 use crate::form::FormFields;
 use crate::layout;
 use crate::log_collector::LogCollector;
@@ -123,6 +123,7 @@ impl ConsoleContext {
         match view {
             LiveView::Overview(charts) => {
                 checks.refresh();
+                self.host.shared::<TrafficDemand>().renew();
                 overview::render_overview(scene, checks, *charts, self.host.node())
             }
             LiveView::Shards { sought } => shards::render_shard_map(scene, *sought),

@@ -1,4 +1,4 @@
-//! Request rates and latencies of the last two minutes, sampled each second while a page is open.
+//! Request rates and latencies of the last two minutes, sampled each second while an overview is open.
 
 use cluster_health::LatencyHistogram;
 use std::collections::{BTreeMap, VecDeque};
@@ -69,9 +69,10 @@ impl TrafficHistory {
         rate.filter(|_| at_ms.saturating_sub(*received_ms) <= APART_MAX_MS)
     }
 
-    /// Whether no sampled node has served a request yet.
+    /// Whether nodes were sampled, and none has served a request yet.
     pub(crate) fn has_no_traffic(&self) -> bool {
-        self.nodes.values().all(|(_, traffic, _)| traffic.observation_count() == 0.0)
+        !self.nodes.is_empty()
+            && self.nodes.values().all(|(_, traffic, _)| traffic.observation_count() == 0.0)
     }
 
     pub(crate) fn points(&self) -> impl DoubleEndedIterator<Item = &TrafficPoint> + Clone {
@@ -106,6 +107,9 @@ mod tests {
         assert_eq!(history.points().count(), 1, "an hour's requests are not a second's");
         history.append_point(2_001 + WINDOW_MS);
         assert_eq!(history.points().count(), 0);
-        assert!(TrafficHistory::default().has_no_traffic() && !history.has_no_traffic());
+        let mut idle = TrafficHistory::default();
+        assert!(!idle.has_no_traffic() && !history.has_no_traffic());
+        idle.record_sample(1, 0, answered(0));
+        assert!(idle.has_no_traffic());
     }
 }

@@ -16,6 +16,11 @@ pub(crate) const STEP_MS: u64 = 15_000;
 
 pub(crate) const RANGE_MS: u64 = 3_600_000;
 
+const API_ROUTES: &str = "/v1/.*";
+
+/// A longer list of routes would not fit in a URL.
+const PATTERN_BYTES_MAX: usize = 2_000;
+
 /// A rate needs two samples in its window. The second window serves clusters with a long scrape interval.
 const RATE_WINDOWS: [&str; 2] = ["1m", "15m"];
 
@@ -45,47 +50,53 @@ struct RangeSeries {
 
 pub(crate) async fn fetch_traffic(host: Host) -> Result<StoredTraffic, Failure> {
     let end_ms = host.cluster_time().await?.agreed_unix_ms() / STEP_MS * STEP_MS;
-    let [start, end, step] = [end_ms.saturating_sub(RANGE_MS), end_ms, STEP_MS].map(|ms| ms / 1_000);
     for window in RATE_WINDOWS {
-        let path = format!(
-            "{QUERY_ROUTE}?query={}&start={start}&end={end}&step={step}",
-            url_encode(&traffic_query(window))
-        );
-        let body = match host.client().get_from_any_node(&path).await {
-            Err(client::Error::Rejected { code: Code::NotFound, .. }) => {
-                return Err("the metrics service does not run".into());
-            }
-            answer => answer?,
-        };
-        let points = to_points(&serde_json::from_slice(&body)?);
-        if !points.is_empty() {
-            return Ok(StoredTraffic { points, end_ms });
+        let requests = rate_query("count", API_ROUTES, window);
+        // The rate is 0 while nodes record metrics but serve no request.
+        let query =
+            format!(r#"sum by (route) ({requests}) > 0 or 0 * sum(delta(up{{job="flotilla"}}[{window}]))"#);
+        let rates = query_range(&host, &query, end_ms).await?;
+        if rates.is_empty() {
+            continue;
         }
+        let buckets = format!("sum by (le) ({})", rate_query("bucket", &used_routes(&rates), window));
+        let p50 = query_range(&host, &format!("histogram_quantile(0.5, {buckets})"), end_ms).await?;
+        let p99 = query_range(&host, &format!("histogram_quantile(0.99, {buckets})"), end_ms).await?;
+        return Ok(StoredTraffic { points: to_points([rates, p50, p99]), end_ms });
     }
     Err("the nodes have recorded none yet".into())
 }
 
-/// Three series, told apart by the label `line`. The rate is 0 while nodes record metrics but serve no request.
-fn traffic_query(window: &str) -> String {
-    let routes =
-        format!(r#"route=~"/v1/.*",route!~"/v1/(status|cluster|console|services|bus).*|{QUERY_ROUTE}""#);
-    let rate =
-        |part| format!(r#"rate(flotilla_http_request_seconds_{part}{{job="flotilla",{routes}}}[{window}])"#);
-    let quantile = |share: f64| format!("histogram_quantile({share}, sum by (le) ({}))", rate("bucket"));
-    let requests = format!(r#"sum({}) or 0 * sum(delta(up{{job="flotilla"}}[{window}]))"#, rate("count"));
-    let lines = [("rate", requests), ("p50", quantile(0.5)), ("p99", quantile(0.99))];
-    lines.map(|(name, query)| format!(r#"label_replace({query}, "line", "{name}", "line", "")"#)).join(" or ")
+async fn query_range(host: &Host, query: &str, end_ms: u64) -> Result<Vec<RangeSeries>, Failure> {
+    let [start, end, step] = [end_ms.saturating_sub(RANGE_MS), end_ms, STEP_MS].map(|ms| ms / 1_000);
+    let path = format!("{QUERY_ROUTE}?query={}&start={start}&end={end}&step={step}", url_encode(query));
+    match host.client().get_from_any_node(&path).await {
+        Err(client::Error::Rejected { code: Code::NotFound, .. }) => {
+            Err("the metrics service does not run".into())
+        }
+        answer => Ok(serde_json::from_slice::<RangeResponse>(&answer?)?.data.result),
+    }
 }
 
-fn to_points(response: &RangeResponse) -> Vec<TrafficPoint> {
-    let [rates, p50, p99] = ["rate", "p50", "p99"].map(|name| {
-        let series =
-            response.data.result.iter().filter(|it| it.metric.get("line").is_some_and(|line| line == name));
-        let values = series.flat_map(|series| &series.values).filter_map(|(seconds, value)| {
-            Some(((seconds * 1e3) as u64, value.parse::<f64>().ok().filter(|value| value.is_finite())?))
-        });
-        BTreeMap::from_iter(values)
-    });
+/// The rate of a part of the latency histogram, without the routes that inspect the cluster.
+fn rate_query(part: &str, routes: &str, window: &str) -> String {
+    let routes =
+        format!(r#"route=~"{routes}",route!~"/v1/(status|cluster|console|services|bus).*|{QUERY_ROUTE}""#);
+    format!(r#"rate(flotilla_http_request_seconds_{part}{{job="flotilla",{routes}}}[{window}])"#)
+}
+
+/// A pattern for the routes of `rates`. It spares the store the buckets of unused routes, which are most of its series.
+fn used_routes(rates: &[RangeSeries]) -> String {
+    let routes = rates.iter().filter_map(|series| series.metric.get("route"));
+    let patterns =
+        routes.map(|route| route.replace(|it: char| !it.is_ascii_alphanumeric() && it != '/', "."));
+    let pattern = Vec::from_iter(patterns).join("|");
+    if pattern.len() > PATTERN_BYTES_MAX { API_ROUTES.to_owned() } else { pattern }
+}
+
+/// Joins the rates by route, p50 and p99.
+fn to_points(results: [Vec<RangeSeries>; 3]) -> Vec<TrafficPoint> {
+    let [rates, p50, p99] = results.map(|series| sum_by_time(&series));
     let to_point = |(at_ms, per_second): (u64, f64)| {
         let [p50_us, p99_us] =
             [&p50, &p99].map(|line| line.get(&at_ms).map(|seconds| (seconds * 1e6) as u64));
@@ -94,17 +105,29 @@ fn to_points(response: &RangeResponse) -> Vec<TrafficPoint> {
     rates.into_iter().map(to_point).collect()
 }
 
+fn sum_by_time(series: &[RangeSeries]) -> BTreeMap<u64, f64> {
+    let mut sums = BTreeMap::<u64, f64>::new();
+    for (seconds, value) in series.iter().flat_map(|series| &series.values) {
+        if let Some(value) = value.parse::<f64>().ok().filter(|value| value.is_finite()) {
+            *sums.entry((seconds * 1e3) as u64).or_default() += value;
+        }
+    }
+    sums
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A step without requests has a rate, but no latency.
+    /// The routes' rates add up, and a step without requests has a rate but no latency.
     #[test]
     fn lines_are_joined_by_time() {
-        let json = r#"{"data":{"result":[{"metric":{"line":"p99"},"values":[[15,"NaN"],[30,"0.25"]]},
-            {"metric":{"line":"rate"},"values":[[15,"0"],[30,"2.5"]]}]}}"#;
-        let points = to_points(&serde_json::from_str(json).unwrap());
-        let points = Vec::from_iter(points.iter().map(|it| (it.at_ms, it.per_second, it.p99_us)));
+        let rates = r#"[{"metric":{},"values":[[15,"0"],[30,"0"]]}, {"metric":{"route":"/v1/kv"},"values":[[30,"2"]]},
+            {"metric":{"route":"/v1/kv/{key}"},"values":[[30,"0.5"]]}]"#;
+        let p99 = r#"[{"metric":{},"values":[[15,"NaN"],[30,"0.25"]]}]"#;
+        let results = [rates, "[]", p99].map(|json| serde_json::from_str::<Vec<RangeSeries>>(json).unwrap());
+        assert_eq!(used_routes(&results[0]), "/v1/kv|/v1/kv/.key.");
+        let points = Vec::from_iter(to_points(results).iter().map(|it| (it.at_ms, it.per_second, it.p99_us)));
         assert_eq!(points, [(15_000, 0.0, None), (30_000, 2.5, Some(250_000))]);
     }
 }

@@ -93,7 +93,8 @@ fn render_rule(status: &RuleStatus, request: &ConsolePageRequest) -> Markup {
     let mut alerts = Vec::from_iter(&status.alerts);
     alerts.sort_by_key(|alert| alert_tone(alert));
     let (alerts, pager) = Listing::new(&url, request).select(alerts, |alert| &alert.description);
-    let mut settings = vec![("state", render_state(status))];
+    let mut settings =
+        vec![("state", render_state(status)), ("query", html! { code.bytes { (rule.query) } })];
     settings.extend(rule.describe_settings().into_iter().map(|(name, value)| (name, html! { (value) })));
     let rows = html! {
         @for alert in &alerts {
@@ -112,7 +113,6 @@ fn render_rule(status: &RuleStatus, request: &ConsolePageRequest) -> Markup {
             @if !rule.destinations().is_empty() { (actions::send_test(&status.name, &request.caller)) }
             (actions::delete_rule(&status.name, &request.caller))
         }
-        p { code.bytes { (rule.query) } }
         (facts(&settings))
         @if rule.destinations().is_empty() { p.soft { "The rule has no webhook and no topic, so it sends no notifications." } }
         @for problem in &status.problems { p.error { (problem) } }

@@ -41,7 +41,7 @@ pub(super) fn render_traffic(
     let axis = TimeAxis { end_ms: scene.at_ms, range_ms: WINDOW_MS, gap_ms: LIVE_GAP_MS };
     html! {
         @if scene.history.has_no_traffic() { (render_first_step(scene, own)) } @else { (render_charts(scene.history.points(), axis)) }
-        p.small.soft.below { "HTTP API requests, sampled each second while a page is open. " (remark) }
+        p.small.soft.below { "HTTP API requests, sampled each second while this page is open. " (remark) }
     }
 }
 
