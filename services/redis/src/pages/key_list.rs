@@ -113,19 +113,17 @@ impl KeyFilter<'_> {
 
     fn render_form(&self) -> Markup {
         html! {
-            div.toolbar {
-                form.filter method="get" action=(PAGE_PATH) {
-                    input type="search" name="pattern" value=(self.pattern) aria-label="Pattern" placeholder="Pattern, such as user:*"
-                        autocapitalize="none" spellcheck="false";
-                    select name="type" aria-label="Type" {
-                        option value="" { "all types" }
-                        @for name in TYPES { option selected[name == self.type_name] { (name) } }
-                    }
-                    select name="db" aria-label="Database" {
-                        @for db in 0..DATABASES { option value=(db) selected[db == self.db] { "database " (db) } }
-                    }
-                    button { "Filter" }
+            form.toolbar method="get" action=(PAGE_PATH) {
+                input type="search" name="pattern" value=(self.pattern) aria-label="Pattern" placeholder="Pattern, such as user:*"
+                    size="28" autocapitalize="none" spellcheck="false";
+                select name="type" aria-label="Type" {
+                    option value="" { "all types" }
+                    @for name in TYPES { option selected[name == self.type_name] { (name) } }
                 }
+                select name="db" aria-label="Database" {
+                    @for db in 0..DATABASES { option value=(db) selected[db == self.db] { "database " (db) } }
+                }
+                button { "Filter" }
             }
         }
     }

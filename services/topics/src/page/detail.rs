@@ -88,8 +88,11 @@ fn render_partitions(request: &ConsolePageRequest, topic: &Topic, status: &Topic
 }
 
 fn render_settings(caller: &Caller, topic: &Topic) -> Markup {
+    // The settings that users change most come first.
+    let mut settings = topic.config.describe();
+    settings.sort_by_key(|setting| !setting.name.starts_with("retention."));
     let rows = html! {
-        @for setting in topic.config.describe() {
+        @for setting in settings {
             tr data-name=(setting.name) {
                 td { code { (setting.name) } }
                 td { @if setting.is_overridden { strong { (setting.value) } } @else { (setting.value) " " span.small.soft { "default" } } }

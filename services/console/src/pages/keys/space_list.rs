@@ -70,7 +70,10 @@ fn render_row(space: &SpaceSummary, kind: SpaceKind, epoch: u64, caller: &Caller
                 }
             }
             td { (render_state(space)) }
-            td.nowrap { (render_share(space.keys, space.keys_max, format_count)) }
+            td.nowrap {
+                (render_share(space.keys, space.keys_max, format_count))
+                @if matches!(kind, SpaceKind::Redis { .. }) { div.small.soft { "with items and metadata" } }
+            }
             td.nowrap { (render_share(space.bytes, space.bytes_max, format_bytes)) }
             td {
                 @if kind != SpaceKind::Internal && space.name != DEFAULT_SPACE {
