@@ -5,6 +5,8 @@ mod owner_file;
 mod run;
 mod script_check;
 
+pub(crate) use instances::word_command;
+
 use crate::SPACE;
 use service_cli::program::EXIT_CLUSTER;
 use service_cli::{CliCommand, CommandHelpGroup};

@@ -37,7 +37,6 @@ pub(super) struct RegistryArgs {
 enum RegistryAction {
     /// List instances with their health
     #[command(
-        alias = "ls",
         after_long_help = "Examples:\n  flotilla registry list\n  flotilla registry list web --output json"
     )]
     List {
@@ -59,7 +58,7 @@ enum RegistryAction {
     )]
     Create(CreateArgs),
     /// Deregister an instance and delete its checks
-    #[command(alias = "rm", after_long_help = "Example:\n  flotilla registry delete web 7")]
+    #[command(after_long_help = "Example:\n  flotilla registry delete web 7")]
     Delete {
         /// The service's name
         service: String,
@@ -127,17 +126,33 @@ pub(super) async fn run_registry_command(args: RegistryArgs) -> Result<(), Failu
     }
 }
 
+/// The listing without a subcommand, for programs that call [`Service::command`](service_host::Service::command).
+pub(crate) fn word_command() -> service_host::Command {
+    service_host::Command::new("List the registered instances, all or those of a service", run_words)
+}
+
+async fn run_words(client: client::Client, services: Vec<String>) -> Result<String, service_host::Failure> {
+    Ok(format_plain_lines(&read_instances(&Registry::new(client.space(SPACE)), &services).await?))
+}
+
 async fn list(
     registry: &Registry,
     services: &[String],
     output: OutputFormat,
     format: fn(&[InstanceWithHealth]) -> String,
 ) -> Result<(), Failure> {
+    print_instances(&read_instances(registry, services).await?, output, format)
+}
+
+async fn read_instances(
+    registry: &Registry,
+    services: &[String],
+) -> Result<Vec<InstanceWithHealth>, client::Error> {
     let mut found = if services.is_empty() { registry.snapshot().await?.programs } else { Vec::new() };
     for service in services {
         found.extend(registry.programs(service).await?);
     }
-    print_instances(&found, output, format)
+    Ok(found)
 }
 
 async fn show(
