@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use service_cli::arguments::parse_duration;
 use service_cli::escape::escape_line;
 use service_cli::output::OutputFormat;
+use service_cli::terminal::print_data;
 use service_cli::{Failure, NodesFlag};
 use service_host::html::url_encode;
 use service_host::send_change;
@@ -75,7 +76,7 @@ enum BalancerAction {
     /// Apply an earlier configuration again, as a new revision
     #[command(after_long_help = "Example:\n  flotilla balancer rollback 7")]
     Rollback(RollbackArgs),
-    /// Like rollback, but every failure exits with 1
+    /// Like rollback, but a missing revision or an unknown outcome exits with 1
     #[command(hide = true)]
     Back(RollbackArgs),
     /// Send an upstream no new requests; those in flight finish
@@ -123,16 +124,37 @@ pub(crate) async fn run_balancer_command(args: BalancerArgs) -> Result<(), Failu
         BalancerAction::Upstreams => reports::list_upstreams(client, output).await,
         BalancerAction::Show { revision } => reports::show_config(client, revision, output).await,
         BalancerAction::History => reports::list_revisions(client, output).await,
-        BalancerAction::Set { file, condition } => {
-            set_config(client, &file, &condition, output).await.map_err(|failure| failure.or_exit_code(1))
-        }
-        BalancerAction::Rollback(args) => roll_back(client, args, output).await,
+        BalancerAction::Set { file, condition } => print_data(
+            &set_config(client, &file, &condition, output)
+                .await
+                .map_err(|failure| failure.or_exit_code(1))?,
+        ),
+        BalancerAction::Rollback(args) => print_data(&roll_back(client, args, output).await?),
         BalancerAction::Back(args) => {
-            roll_back(client, args, output).await.map_err(|failure| failure.or_exit_code(1))
+            print_data(&roll_back(client, args, output).await.map_err(|failure| failure.or_exit_code(1))?)
         }
         BalancerAction::Drain(upstream) => set_drained(client, upstream, true, output).await,
         BalancerAction::Undrain(upstream) => set_drained(client, upstream, false, output).await,
     }
+}
+
+/// The configuration, `set` and `back`, for programs that call [`Service::command`](service_host::Service::command).
+pub(crate) fn word_command() -> service_host::Command {
+    let about = "Show and change the load balancer's configuration\n\n`set FILE` replaces it; `back REVISION` restores an earlier one.";
+    service_host::Command::new(about, run_words).with_data_output(<[String]>::is_empty)
+}
+
+async fn run_words(client: Client, words: Vec<String>) -> Result<String, service_host::Failure> {
+    let (condition, output) = (RevisionCondition { if_revision: None }, OutputFormat::Text);
+    Ok(match words.as_slice() {
+        [] => reports::config_with_revision(&client).await?,
+        [verb, file] if verb == "set" => set_config(&client, file, &condition, output).await?,
+        [verb, revision] if verb == "back" => {
+            let revision = revision.parse().map_err(|_| format!("a revision is a number, not {revision}"))?;
+            roll_back(&client, RollbackArgs { revision, condition }, output).await?
+        }
+        _ => return Err("expected no arguments, set FILE, or back REVISION".into()),
+    })
 }
 
 async fn set_config(
@@ -140,7 +162,7 @@ async fn set_config(
     file: &str,
     condition: &RevisionCondition,
     output: OutputFormat,
-) -> Result<(), Failure> {
+) -> Result<String, Failure> {
     let json = if file == "-" {
         read_text(std::io::stdin(), FILE_BYTES_MAX)
     } else {
@@ -150,13 +172,13 @@ async fn set_config(
     ConfigDocument::parse_and_validate(json.as_bytes()).map_err(Failure::from_error)?;
     let answer =
         send_change(client, (Method::PUT, SPACE, &condition.query()), json.into(), OUTCOME_UNKNOWN).await;
-    print_revision(&answer.map_err(change_failure)?, &escape_line(file), output)
+    format_revision(&answer.map_err(change_failure)?, &escape_line(file), output)
 }
 
-async fn roll_back(client: &Client, args: RollbackArgs, output: OutputFormat) -> Result<(), Failure> {
+async fn roll_back(client: &Client, args: RollbackArgs, output: OutputFormat) -> Result<String, Failure> {
     let path = format!("/revisions/{}{}", args.revision, args.condition.query());
     let answer = send_change(client, (Method::POST, SPACE, &path), Vec::new(), OUTCOME_UNKNOWN).await;
-    print_revision(&answer.map_err(change_failure)?, &args.revision.to_string(), output)
+    format_revision(&answer.map_err(change_failure)?, &args.revision.to_string(), output)
 }
 
 async fn set_drained(
@@ -174,10 +196,13 @@ async fn set_drained(
     Ok(output.write_text_or_json(format!("{done} {address} in pool {pool}"), json)?)
 }
 
-fn print_revision(answer: &Value, source: &str, output: OutputFormat) -> Result<(), Failure> {
+fn format_revision(answer: &Value, source: &str, output: OutputFormat) -> Result<String, Failure> {
     let unknown = || Failure::Unknown(format!("the answer names no revision; {OUTCOME_UNKNOWN}"));
     let revision = answer["revision"].as_u64().ok_or_else(unknown)?;
-    Ok(output.write_text_or_json(format!("revision {revision}: {source}"), answer)?)
+    Ok(match output {
+        OutputFormat::Text => format!("revision {revision}: {source}\n"),
+        OutputFormat::Json => format!("{answer}\n"),
+    })
 }
 
 fn change_failure(error: service_host::Failure) -> Failure {

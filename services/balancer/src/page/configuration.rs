@@ -31,9 +31,9 @@ pub(super) async fn render_configuration(
         Some(revision) => render_revision(&store, caller, revision, (current, &text)).await?,
         None if current == 0 => empty_state(INTRODUCTION, html! { (edit_action(caller, 0, EXAMPLE)) }),
         None => html! {
-            div.toolbar { h2 { "Revision " (current) } (edit_action(caller, current, &text)) }
+            div.toolbar { h3 { "Revision " (current) } (edit_action(caller, current, &text)) }
             pre.output tabindex="0" { (text) }
-            h2 { "History" }
+            h3 { "History" }
             (render_history(&store, request, current).await?)
         },
     };
