@@ -2,7 +2,6 @@
 //! the metrics service may be off, or not part of the binary.
 
 use crate::history::TrafficPoint;
-use proto::Code;
 use serde::Deserialize;
 use service_host::html::url_encode;
 use service_host::{Failure, Host};
@@ -71,8 +70,8 @@ async fn query_range(host: &Host, query: &str, end_ms: u64) -> Result<Vec<RangeS
     let [start, end, step] = [end_ms.saturating_sub(RANGE_MS), end_ms, STEP_MS].map(|ms| ms / 1_000);
     let path = format!("{QUERY_ROUTE}?query={}&start={start}&end={end}&step={step}", url_encode(query));
     match host.client().get_from_any_node(&path).await {
-        Err(client::Error::Rejected { code: Code::NotFound, .. }) => {
-            Err("the metrics service does not run".into())
+        Err(_) if !host.pages().iter().any(|page| page.service() == "metrics") => {
+            Err("the metrics service does not run on this node, and no other node provides them".into())
         }
         answer => Ok(serde_json::from_slice::<RangeResponse>(&answer?)?.data.result),
     }
