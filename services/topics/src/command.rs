@@ -8,7 +8,7 @@ mod produce;
 
 use crate::admin::{TopicChange, TopicDescription, TopicList};
 use crate::routes::topic_path;
-use api::{change, get_json, get_topic_json, send};
+use api::{change, get_json, get_resource, send};
 use axum::http::Method;
 use clap::{Args, Subcommand};
 use client::Client;
@@ -67,9 +67,14 @@ enum TopicCommand {
     #[command(after_long_help = "Example:\n  flotilla topic list")]
     List,
     /// Show a topic's partitions, and the lag of its consumer groups
-    #[command(visible_alias = "describe")]
     #[command(after_long_help = "Example:\n  flotilla topic show orders")]
     Show {
+        /// The topic's name
+        topic: String,
+    },
+    /// As show, but exits with 1 if the topic does not exist
+    #[command(hide = true)]
+    Describe {
         /// The topic's name
         topic: String,
     },
@@ -129,6 +134,9 @@ async fn run(TopicArgs { nodes, timeout, output, command }: TopicArgs) -> Result
         }
         TopicCommand::List => list(client, output).await,
         TopicCommand::Show { topic } => show(client, &topic, output).await,
+        TopicCommand::Describe { topic } => {
+            show(client, &topic, output).await.map_err(Failure::missing_as_failed)
+        }
         TopicCommand::Config { topic, settings, reset, partitions } => {
             if let Some((name, _)) = settings.iter().find(|(name, _)| reset.contains(name)) {
                 return Err(Failure::Usage(format!("a setting cannot be both changed and reset: {name}")));
@@ -170,7 +178,7 @@ async fn list(client: &Client, output: OutputFormat) -> Result<(), Failure> {
 }
 
 async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
-    let topic: TopicDescription = get_topic_json(client, name, &topic_path(name)).await?;
+    let topic: TopicDescription = get_resource(client, &topic_path(name)).await?;
     if output == OutputFormat::Json {
         return Ok(write_line(&to_json(&topic))?);
     }
@@ -196,7 +204,7 @@ async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), F
 }
 
 async fn show_config(client: &Client, name: &str, output: OutputFormat) -> Result<(), Failure> {
-    let topic: TopicDescription = get_topic_json(client, name, &topic_path(name)).await?;
+    let topic: TopicDescription = get_json(client, &topic_path(name)).await?;
     let mut settings = topic.details.unwrap_or_default().defaults;
     settings.extend(topic.config.clone());
     if output == OutputFormat::Json {
@@ -211,8 +219,7 @@ async fn show_config(client: &Client, name: &str, output: OutputFormat) -> Resul
 
 async fn delete(client: &Client, DeleteArgs { topic, yes }: DeleteArgs) -> Result<(), Failure> {
     let path = topic_path(&topic);
-    let TopicDescription { partitions, .. } =
-        get_topic_json(client, &topic, &format!("{path}?groups=false")).await?;
+    let TopicDescription { partitions, .. } = get_resource(client, &format!("{path}?groups=false")).await?;
     if !yes && partitions.iter().any(|partition| partition.start_offset < partition.end_offset) {
         return Err(Failure::from_error(format!("the topic {topic} holds records; --yes deletes them")));
     }

@@ -218,7 +218,9 @@ async fn the_command_produces_and_consumes(nodes: &SecuredCluster) {
     for missing in ["show absent", "delete absent", "group show shell g", "group reset shell g --to end"] {
         topic(missing, 3).await;
     }
-    topic("rm absent", 1).await;
+    for released in ["rm absent", "describe absent", "config absent"] {
+        topic(released, 1).await;
+    }
     topic("config shell --reset retention.ms --partitions 2", 0).await;
     assert!(
         topic("ls --output json", 0).await.contains(r#"{"name":"shell","partition_count":2,"config":{}}"#)

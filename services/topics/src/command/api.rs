@@ -1,27 +1,30 @@
 //! The requests of `flotilla topic` that the client has no method for. Paths follow `/v1/topics`.
 
 use axum::http::Method;
-use client::Client;
+use client::{Client, Code, Error};
 use serde::de::DeserializeOwned;
 use service_cli::Failure;
+use service_cli::escape::escape_line;
 use service_host::send_change;
 
+/// As [`get_resource`], for the verbs that exit with 1 if the topic does not exist.
 pub(super) async fn get_json<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
-    let answer = client.get_from_any_node(&format!("/v1/topics{path}")).await?;
-    serde_json::from_slice(&answer)
-        .map_err(|error| Failure::from_error(format!("cannot read the node's answer: {error}")))
+    get_resource(client, path).await.map_err(Failure::missing_as_failed)
 }
 
-/// As [`get_json`] for a path of `topic`, which may not exist.
-pub(super) async fn get_topic_json<T: DeserializeOwned>(
-    client: &Client,
-    topic: &str,
-    path: &str,
-) -> Result<T, Failure> {
-    get_json(client, path).await.map_err(|failure| match failure {
-        Failure::NotFound => Failure::Missing(format!("the topic {} does not exist", topic.escape_debug())),
-        other => other,
-    })
+/// Fails with [`Failure::Missing`] if the topic does not exist.
+pub(super) async fn get_resource<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
+    let answer = client.get_from_any_node(&format!("/v1/topics{path}")).await.map_err(|error| {
+        // The message begins otherwise if no node runs the service.
+        if let Error::Rejected { code: Code::NotFound, message } = &error
+            && let Some(reason) = message.strip_prefix("status 404: ")
+        {
+            return Failure::Missing(escape_line(reason));
+        }
+        Failure::from(error)
+    })?;
+    serde_json::from_slice(&answer)
+        .map_err(|error| Failure::from_error(format!("cannot read the node's answer: {error}")))
 }
 
 /// Sends a change once, and returns the response.

@@ -1,6 +1,6 @@
 //! `flotilla topic group`: the offsets of a topic's consumer groups.
 
-use super::api::{get_topic_json, send};
+use super::api::{get_resource, send};
 use crate::admin::TopicDescription;
 use crate::groups::{GroupOffsets, unknown_group};
 use crate::reset::OffsetReset;
@@ -63,7 +63,7 @@ pub(super) async fn run(client: &Client, command: GroupCommand, output: OutputFo
     match command {
         GroupCommand::List { topic } => list(client, &topic, output).await,
         GroupCommand::Show { topic, group } => {
-            let offsets: GroupOffsets = get_topic_json(client, &topic, &group_path(&topic, &group)).await?;
+            let offsets: GroupOffsets = get_resource(client, &group_path(&topic, &group)).await?;
             if offsets.offsets.is_empty() {
                 return Err(Failure::Missing(unknown_group(&group).detail));
             }
@@ -95,7 +95,7 @@ pub(super) fn format_offsets(groups: &[GroupOffsets]) -> String {
 }
 
 async fn list(client: &Client, topic: &str, output: OutputFormat) -> Result<(), Failure> {
-    let description: TopicDescription = get_topic_json(client, topic, &topic_path(topic)).await?;
+    let description: TopicDescription = get_resource(client, &topic_path(topic)).await?;
     let details = description.details.unwrap_or_default();
     if details.has_more_groups {
         print_note("further groups are not shown");
