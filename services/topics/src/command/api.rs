@@ -1,7 +1,7 @@
 //! The requests of `flotilla topic` that the client has no method for. Paths follow `/v1/topics`.
 
 use axum::http::Method;
-use client::{Client, Code, Error};
+use client::{Client, Error};
 use serde::de::DeserializeOwned;
 use service_cli::Failure;
 use service_cli::escape::escape_line;
@@ -15,8 +15,8 @@ pub(super) async fn get_json<T: DeserializeOwned>(client: &Client, path: &str) -
 /// Fails with [`Failure::Missing`] if the topic does not exist.
 pub(super) async fn get_resource<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
     let answer = client.get_from_any_node(&format!("/v1/topics{path}")).await.map_err(|error| {
-        // The message begins otherwise if no node runs the service.
-        if let Error::Rejected { code: Code::NotFound, message } = &error
+        // The client has no code for a route's 404. If no node runs the service, the message has another prefix.
+        if let Error::Rejected { message, .. } = &error
             && let Some(reason) = message.strip_prefix("status 404: ")
         {
             return Failure::Missing(escape_line(reason));
