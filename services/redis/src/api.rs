@@ -38,7 +38,7 @@ pub(crate) fn routes(node: &Arc<RedisNodeState>) -> Routes {
     client_command::client_routes()
         .route(
             "GET /activity",
-            Read,
+            Write,
             get_activity,
             "getActivity",
             "This node's clients, command rate and slow commands",
@@ -53,7 +53,7 @@ async fn get_activity(
     Extension(caller): Extension<Caller>,
     Query(query): Query<ActivityQuery>,
 ) -> Result<Json<NodeActivity>, Problem> {
-    // Slow commands show keys, values and messages.
+    // Slow commands show keys, values and messages. `SLOWLOG` at the port needs the right to write too.
     caller.may(Read, PermissionTarget::AllKeys)?;
     Ok(Json(NodeActivity::of(&node, &query.filter)))
 }
