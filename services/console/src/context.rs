@@ -3,7 +3,6 @@
 use crate::checks::{CallerChecks, OverviewChecks};
 use crate::cluster_poller::{ClusterPoller, ClusterViewSnapshot, TrafficDemand};
 use crate::form::FormFields;
-use crate::layout;
 use crate::log_collector::LogCollector;
 use crate::on_demand::OnDemandPoller;
 use crate::pages::overview::{self, ChartSource};
@@ -84,14 +83,6 @@ impl ConsoleContext {
         if timeout(REFRESH_TIMEOUT, seen.changed()).await.is_err() {
             tracing::debug!("cluster poll timed out; rendering the page from the previous snapshot");
         }
-    }
-
-    /// The URL of another node's overview, for a browser without JavaScript whose node is about to stop.
-    pub(crate) async fn failover_url(&self) -> Option<String> {
-        let own = self.host.node();
-        let nodes = layout::failover_nodes(&self.cluster_snapshot().await.fleet);
-        let (_, address) = nodes.iter().find(|(node, _)| *node != own)?;
-        Some(format!("//{address}/?instead-of={}", own.0))
     }
 
     /// The first content of the live page at `address`, and the snapshot that it shows.

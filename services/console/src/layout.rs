@@ -60,6 +60,14 @@ impl ConsoleContext {
             instead_of: fields.field_number("instead-of").filter(|node| *node != self.host.node().0),
         }
     }
+
+    /// The URL of another node's overview, for a browser without JavaScript whose node is about to stop.
+    pub(crate) async fn failover_url(&self) -> Option<String> {
+        let own = self.host.node();
+        let nodes = failover_nodes(&self.cluster_snapshot().await.fleet);
+        let (_, address) = nodes.iter().find(|(node, _)| *node != own)?;
+        Some(format!("//{address}/?instead-of={}", own.0))
+    }
 }
 
 impl PageLayout {

@@ -248,7 +248,8 @@ mod tests {
         let task = task_info(bad, TaskState::Failed { why: bad.to_owned() });
         let output =
             AttemptOutput { chunks: vec![(OutputStream::Stdout, bad.into())], ..AttemptOutput::default() };
-        let (request, roster) = (ConsolePageRequest::default(), WorkerRoster::default());
+        let request = ConsolePageRequest { caller: Caller::Anybody, ..ConsolePageRequest::default() };
+        let roster = WorkerRoster::default();
         let job = render_job(&request, bad, std::slice::from_ref(&task), &roster).into_string();
         let page = render_task(&request.caller, &task, &roster).into_string()
             + &crate::render_output(&output).into_string();
