@@ -125,7 +125,7 @@ async function openSaveDialog({ queries, unit, edit }) {
   const submit = async () => navigate(showOnly({ dashboard: (await save({ title: title.value.trim(), queries, unit })).name }));
   const isOutdated = edit && !source && html("p", { class: "soft" }, "The graph's dashboard has changed since you opened it, so it can only be added as a new panel.");
   const content = [isOutdated, field("Panel title", title), field("Dashboard", target), newField];
-  if (!document.querySelector("dialog")) openDialog({ title: "Save to dashboard", content, action: "Save", submit });
+  if (!document.querySelector("dialog[open]")) openDialog({ title: "Save to dashboard", content, action: "Save", submit });
 }
 
 // The panel that the graph came from, unless its dashboard has changed since.
