@@ -6,7 +6,7 @@
 use bincode::{Decode, Encode};
 use proto::Epoch;
 
-/// See the [module](self).
+/// The high half of an epoch, which rises with each rebuild of the controller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 #[non_exhaustive]
 pub struct ControllerLineage(pub(crate) u32);
