@@ -40,7 +40,7 @@ pub(crate) struct OverviewChecks {
 }
 
 /// The checks as one caller may see them.
-pub(crate) struct CallerChecks {
+pub(crate) struct CallerHealthChecks {
     shared: Arc<OverviewChecks>,
     caller: Caller,
     services: ServiceChecks,
@@ -57,7 +57,7 @@ impl OverviewChecks {
         })
     }
 
-    pub(crate) fn for_caller(self: &Arc<Self>, caller: &Caller) -> CallerChecks {
+    pub(crate) fn for_caller(self: &Arc<Self>, caller: &Caller) -> CallerHealthChecks {
         let mut by_caller = self.by_caller.lock();
         let known = by_caller.iter().find(|(known, _)| known == caller).map(|(_, checks)| checks.clone());
         let services = known.unwrap_or_else(|| {
@@ -67,7 +67,7 @@ impl OverviewChecks {
             by_caller.truncate(CALLERS_MAX);
             checks
         });
-        CallerChecks { shared: self.clone(), caller: caller.clone(), services }
+        CallerHealthChecks { shared: self.clone(), caller: caller.clone(), services }
     }
 
     /// A check holds the node's host, so it must end when the node stops.
@@ -88,7 +88,7 @@ impl OverviewChecks {
     }
 }
 
-impl CallerChecks {
+impl CallerHealthChecks {
     /// Starts the checks that are due.
     pub(crate) fn refresh(&self) {
         let shared = &self.shared;

@@ -1,6 +1,6 @@
 //! State shared by all console pages of a node: the cluster snapshot, the log and the health checks.
 
-use crate::checks::{CallerChecks, OverviewChecks};
+use crate::checks::{CallerHealthChecks, OverviewChecks};
 use crate::cluster_poller::{ClusterPoller, ClusterViewSnapshot, TrafficDemand};
 use crate::form::FormFields;
 use crate::log_collector::LogCollector;
@@ -109,7 +109,7 @@ impl ConsoleContext {
         &self,
         view: &LiveView,
         scene: &ClusterViewSnapshot,
-        checks: &CallerChecks,
+        checks: &CallerHealthChecks,
     ) -> Markup {
         match view {
             LiveView::Overview(charts) => {

@@ -1,7 +1,7 @@
 //! The event stream of an open page: its view after each change and heartbeats otherwise, so that the page can detect a dead
 //! node.
 
-use crate::checks::CallerChecks;
+use crate::checks::CallerHealthChecks;
 use crate::cluster_poller::ClusterViewSnapshot;
 use crate::context::{ConsoleContext, LiveView};
 use crate::form::FormFields;
@@ -26,7 +26,7 @@ struct PageEventStream {
     address: String,
     view: LiveView,
     scenes: Receiver<Option<Arc<ClusterViewSnapshot>>>,
-    checks: CallerChecks,
+    checks: CallerHealthChecks,
     /// A hash of the content that was last sent to the page, so that an open page holds no copy.
     shown: u64,
     nodes: String,

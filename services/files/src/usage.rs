@@ -28,7 +28,7 @@ pub(crate) struct Usage {
 
 /// What a node knows of one bucket's size.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct BucketCount {
+pub(crate) struct BucketUsageScan {
     /// The last complete count, and when it began.
     pub complete: Option<(Usage, Instant)>,
     /// The running count, up to the key `after`.
@@ -41,7 +41,7 @@ pub(crate) struct BucketCount {
 
 /// A node's counts, by each bucket's name and creation time.
 #[derive(Default)]
-pub(crate) struct UsageCache(Mutex<HashMap<(String, u64), BucketCount>>);
+pub(crate) struct UsageCache(Mutex<HashMap<(String, u64), BucketUsageScan>>);
 
 impl Usage {
     pub(crate) fn add_file(&mut self, size: u64) {
@@ -51,7 +51,7 @@ impl Usage {
 }
 
 impl UsageCache {
-    pub(crate) fn get(&self, bucket: &BucketInfo) -> BucketCount {
+    pub(crate) fn get(&self, bucket: &BucketInfo) -> BucketUsageScan {
         self.0.lock().get(&(bucket.name.clone(), bucket.created_ms)).cloned().unwrap_or_default()
     }
 
@@ -87,7 +87,7 @@ impl UsageCache {
         Ok(())
     }
 
-    fn store(&self, bucket: &BucketInfo, count: BucketCount) {
+    fn store(&self, bucket: &BucketInfo, count: BucketUsageScan) {
         let mut counts = self.0.lock();
         if counts.len() == BUCKETS_MAX {
             counts.clear();
@@ -96,7 +96,7 @@ impl UsageCache {
     }
 }
 
-impl BucketCount {
+impl BucketUsageScan {
     fn add_page(&mut self, sizes: impl IntoIterator<Item = u64>, next: Option<String>, now: Instant) {
         let began = *self.began.get_or_insert(now);
         sizes.into_iter().for_each(|size| self.partial.add_file(size));
@@ -117,7 +117,7 @@ mod tests {
     /// A total appears with the last page, and stays until the next count ends.
     #[test]
     fn only_a_finished_count_is_a_total() {
-        let mut count = BucketCount::default();
+        let mut count = BucketUsageScan::default();
         for (size, next, total) in
             [(1, Some("a"), None), (2, None, Some(3)), (4, Some("a"), Some(3)), (8, None, Some(12))]
         {

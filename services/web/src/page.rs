@@ -5,7 +5,7 @@ mod details;
 use crate::blob_uploader::IN_MEMORY_BYTES_MAX;
 use crate::reports::SiteVersion;
 use crate::sites::{ANY, SITE_KEYS, SiteCache, SiteStatus};
-use crate::traffic::ClusterTraffic;
+use crate::traffic::ClusterSiteTraffic;
 use axum::http::HeaderName;
 use axum::http::header::CONTENT_TYPE;
 use maud::{Markup, html};
@@ -68,7 +68,7 @@ async fn render_sites(sites: &SiteCache, host: &Host, listing: Listing<'_>) -> R
         });
     }
     let (shown, pager) = listing.select(published, |(name, _)| name);
-    let traffic = ClusterTraffic::collect(host.client(), &host.nodes().await?, None).await;
+    let traffic = ClusterSiteTraffic::collect(host.client(), &host.nodes().await?, None).await;
     let rows = html! {
         @for (name, (version, record)) in shown {
             @let counts = traffic.of_site(&name);
@@ -94,7 +94,7 @@ fn render_status(status: &SiteStatus) -> Markup {
     }
 }
 
-fn render_traffic_scope(traffic: &ClusterTraffic) -> Markup {
+fn render_traffic_scope(traffic: &ClusterSiteTraffic) -> Markup {
     html! {
         p.below { "Requests are those of all nodes, since each node started." }
         @for node in &traffic.omitted_nodes { p.below { (badge(Tone::Warning, "not counted")) " " (node) } }

@@ -53,7 +53,7 @@ pub(crate) struct NodeTraffic {
 
 /// The requests of all nodes that answered.
 #[derive(Debug, Default)]
-pub(crate) struct ClusterTraffic {
+pub(crate) struct ClusterSiteTraffic {
     sites: BTreeMap<String, SiteTraffic>,
     /// Each other node, with the reason.
     pub(crate) omitted_nodes: Vec<String>,
@@ -116,7 +116,7 @@ impl SiteTraffic {
     }
 }
 
-impl ClusterTraffic {
+impl ClusterSiteTraffic {
     /// Asks `nodes` for the totals of all sites, or for the totals and missing paths of `host`.
     pub(crate) async fn collect(client: &Client, nodes: &[TopologyNode], host: Option<&str>) -> Self {
         let query = host.map(|host| format!("?host={}", url_encode(host))).unwrap_or_default();

@@ -33,7 +33,7 @@ const ROLES: [(&str, &str); 6] = [
 #[derive(Deserialize)]
 struct TokenList {
     tokens: Vec<ListedToken>,
-    reach: BTreeMap<String, Reach>,
+    reach: BTreeMap<String, TokenReachJson>,
 }
 
 #[derive(Deserialize)]
@@ -44,7 +44,7 @@ struct ListedToken {
 }
 
 #[derive(Deserialize)]
-struct Reach {
+struct TokenReachJson {
     role: String,
     keys: Vec<String>,
     services: Vec<String>,
@@ -153,7 +153,7 @@ fn render_tokens(
     html! { div.toolbar { (listing.filter_form("Filter tokens")) (create_action()) } (live_region("tokens", list)) }
 }
 
-fn render_token(token: &ListedToken, reach: &Reach, caller: &Caller, now_ms: u64) -> Markup {
+fn render_token(token: &ListedToken, reach: &TokenReachJson, caller: &Caller, now_ms: u64) -> Markup {
     let until_ms = token.until_ms.iter().map(|until_ms| until_ms.unwrap_or(u64::MAX)).max().unwrap_or(0);
     let state = match until_ms.saturating_sub(now_ms) {
         0 => badge(Tone::Critical, "expired"),

@@ -15,12 +15,12 @@ use std::collections::BTreeSet;
 /// The response to `GET /v1/services`.
 #[derive(Deserialize)]
 struct NodeParts {
-    parts: Vec<Part>,
+    parts: Vec<ServicePartJson>,
 }
 
 /// A listener or, without an address, a task.
 #[derive(Deserialize)]
-struct Part {
+struct ServicePartJson {
     service: String,
     name: String,
     state: String,
@@ -33,7 +33,7 @@ struct NodePort<'a> {
     node: NodeId,
     endpoint: Endpoint,
     /// `None` for the node's HTTP port.
-    listener: Option<&'a Part>,
+    listener: Option<&'a ServicePartJson>,
 }
 
 impl NodePort<'_> {

@@ -5,7 +5,7 @@ mod traffic;
 
 pub(crate) use traffic::ChartSource;
 
-use crate::checks::CallerChecks;
+use crate::checks::CallerHealthChecks;
 use crate::cluster_poller::ClusterViewSnapshot;
 use crate::cluster_view::{ClusterView, GroupView, LAG_ENTRIES_MIN, NodeView, ReplicaDisplayRole};
 use crate::format;
@@ -39,7 +39,7 @@ fn node_actions(state: NodeState) -> &'static [(&'static str, &'static str)] {
 /// The page's content, for node `own`.
 pub(crate) fn render_overview(
     scene: &ClusterViewSnapshot,
-    checks: &CallerChecks,
+    checks: &CallerHealthChecks,
     charts: ChartSource,
     own: NodeId,
 ) -> Markup {

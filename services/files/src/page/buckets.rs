@@ -2,7 +2,7 @@
 
 use super::{folder_url, render_uploader};
 use crate::bucket::visible_buckets;
-use crate::usage::{BucketCount, UsageCache};
+use crate::usage::{BucketUsageScan, UsageCache};
 use crate::wire::{BucketInfo, ROOT_URL, bucket_url};
 use maud::{Markup, html};
 use serde_json::json;
@@ -66,7 +66,7 @@ async fn render_buckets(
     }
 }
 
-fn render_count(count: &BucketCount) -> Markup {
+fn render_count(count: &BucketUsageScan) -> Markup {
     html! {
         @if let Some((usage, began)) = count.complete {
             @let age_ms = to_millis(began.elapsed());

@@ -20,7 +20,7 @@ const CONCURRENT_READS_MAX: usize = 64;
 
 /// For each schedule that exists, why it was failing at a revision of its state, if it was.
 #[derive(Default)]
-struct FailureCache(Mutex<HashMap<String, (Revision, Option<String>)>>);
+struct FailingScheduleCache(Mutex<HashMap<String, (Revision, Option<String>)>>);
 
 pub(super) async fn find_problems(host: Host, _caller: Caller) -> Result<Vec<HealthProblem>, Failure> {
     let problems = find_failing(&host).await?.into_iter().map(|(name, why)| {
@@ -31,7 +31,7 @@ pub(super) async fn find_problems(host: Host, _caller: Caller) -> Result<Vec<Hea
 
 /// The reasons, by the schedules' names.
 pub(super) async fn find_failing(host: &Host) -> Result<BTreeMap<String, String>, Error> {
-    let (schedules, cache) = (SchedulerClient::new(host.client()), host.shared::<FailureCache>());
+    let (schedules, cache) = (SchedulerClient::new(host.client()), host.shared::<FailingScheduleCache>());
     let states = schedules.scan_records(STATES).await?.into_iter();
     let mut changed: HashMap<_, _> =
         states.filter_map(|state| Some((parse_key_name(&state.key, STATES)?, state))).collect();
@@ -50,7 +50,7 @@ pub(super) async fn find_failing(host: &Host) -> Result<BTreeMap<String, String>
     Ok(failing)
 }
 
-impl FailureCache {
+impl FailingScheduleCache {
     /// Returns the name and the reason if the schedule is failing. The entry stays even if the caller times out on others.
     async fn refresh(
         &self,

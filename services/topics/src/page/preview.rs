@@ -19,23 +19,24 @@ pub(super) struct RecordPreview {
     pub(super) partition: u32,
     pub(super) offset: u64,
     pub(super) timestamp_ms: i64,
-    key: Excerpt,
-    value: Excerpt,
-    headers: Vec<[Excerpt; 2]>,
+    key: RecordFieldExcerpt,
+    value: RecordFieldExcerpt,
+    headers: Vec<[RecordFieldExcerpt; 2]>,
     header_count: usize,
 }
 
 /// The first bytes of a field and its whole length, unless it is null.
 #[derive(Clone, Debug)]
-struct Excerpt(Option<(Vec<u8>, usize)>);
+struct RecordFieldExcerpt(Option<(Vec<u8>, usize)>);
 
 impl RecordPreview {
     pub(super) fn new(partition: u32, offset: u64, record: &Record) -> Self {
         let headers = record.headers.iter().take(HEADERS_MAX).map(|(name, value)| {
-            [Some(name.as_bytes()), value.as_deref()].map(|bytes| Excerpt::new(bytes, HEADER_BYTES_MAX))
+            [Some(name.as_bytes()), value.as_deref()]
+                .map(|bytes| RecordFieldExcerpt::new(bytes, HEADER_BYTES_MAX))
         });
-        let [key, value] =
-            [&record.key, &record.value].map(|bytes| Excerpt::new(bytes.as_deref(), FIELD_BYTES_MAX));
+        let [key, value] = [&record.key, &record.value]
+            .map(|bytes| RecordFieldExcerpt::new(bytes.as_deref(), FIELD_BYTES_MAX));
         let (timestamp_ms, header_count) = (record.timestamp_ms, record.headers.len());
         Self { partition, offset, timestamp_ms, key, value, headers: headers.collect(), header_count }
     }
@@ -59,13 +60,13 @@ impl Render for RecordPreview {
     }
 }
 
-impl Excerpt {
+impl RecordFieldExcerpt {
     fn new(bytes: Option<&[u8]>, bytes_max: usize) -> Self {
         Self(bytes.map(|bytes| (bytes[..bytes.len().min(bytes_max)].to_vec(), bytes.len())))
     }
 }
 
-impl Render for Excerpt {
+impl Render for RecordFieldExcerpt {
     fn render(&self) -> Markup {
         let Some((start, length)) = &self.0 else { return html! { span.soft { "null" } } };
         html! {

@@ -2,7 +2,7 @@
 
 use crate::publish::normalize_host;
 use crate::reports::SiteVersion;
-use crate::traffic::{ClusterTraffic, SiteTraffic};
+use crate::traffic::{ClusterSiteTraffic, SiteTraffic};
 use crate::versions::SiteVersionStore;
 use client::Client;
 use serde::Serialize;
@@ -24,7 +24,7 @@ pub(super) struct SiteDetails {
 pub(super) async fn read_details(client: &Client, host: &str) -> Result<SiteDetails, Failure> {
     let host = normalize_host(host)?;
     let versions = SiteVersionStore::new(client).history(&host).await?;
-    let traffic = ClusterTraffic::collect(client, &client.cluster().await?.nodes, Some(&host)).await;
+    let traffic = ClusterSiteTraffic::collect(client, &client.cluster().await?.nodes, Some(&host)).await;
     Ok(SiteDetails { traffic: traffic.of_site(&host), omitted_nodes: traffic.omitted_nodes, host, versions })
 }
 

@@ -4,7 +4,7 @@ use super::{render_publisher, render_status, render_traffic_scope, site_title};
 use crate::error::SiteError;
 use crate::reports::SiteVersion;
 use crate::sites::{SITE_KEYS, SiteCache, SiteStatus};
-use crate::traffic::{ClusterTraffic, SiteTraffic};
+use crate::traffic::{ClusterSiteTraffic, SiteTraffic};
 use crate::versions::SiteVersionStore;
 use maud::{Markup, html};
 use service_host::html::{
@@ -22,7 +22,7 @@ pub(super) async fn render(
         Err(error) if error.is::<SiteError>() => return Err(PageNotFound::new(error.to_string()).into()),
         versions => versions?,
     };
-    let traffic = ClusterTraffic::collect(host.client(), &host.nodes().await?, Some(name)).await;
+    let traffic = ClusterSiteTraffic::collect(host.client(), &host.nodes().await?, Some(name)).await;
     let (counts, status) = (traffic.of_site(name), sites.status(name, versions[0].version));
     let content = html! {
         (facts(&[
