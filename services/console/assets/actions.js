@@ -1,7 +1,7 @@
 // Runs the actions that `ActionForm` in libs/host renders: opens the dialog, and sends one request to the HTTP API.
 
 import { describeFailure, nodeUrl, parseBody, parsePage } from "./api.js";
-import { openDialog } from "./dialog.js";
+import { isShown, openDialog, showCommand } from "./dialog.js";
 import { showDiff } from "./diff.js";
 import { atPointer, buildCommand, buildRequest, fillUrl, readFields } from "./fields.js";
 import { patch } from "./patch.js";
@@ -19,14 +19,13 @@ document.addEventListener("click", ({ target }) => {
   const request = JSON.parse(form.dataset.request);
   let preview;
   const update = () => {
-    form.querySelector("[data-command] pre").textContent = buildCommand(request, readFields(form));
+    showCommand(form, buildCommand(request, readFields(form)));
     for (const box of form.querySelectorAll("textarea + .diff")) {
       showDiff(box, box.previousElementSibling.defaultValue, box.previousElementSibling.value);
     }
     preview?.abort();
     if (request.preview) showPreview(form, request.preview, (preview = new AbortController()).signal);
   };
-  form.querySelector("[data-command]").hidden = request.command === "";
   form.addEventListener("input", update);
   update();
 });
@@ -50,19 +49,30 @@ async function send(form) {
   const lost = () => {
     throw new Error("The node did not respond. The action may have taken effect: check before you repeat it.");
   };
+  // Closing the dialog does not cancel a request that is in flight.
+  const close = form.querySelector("[data-close]");
+  close.textContent = "Close";
   const response = await fetch(nodeUrl(path), { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(lost);
-  if (!response.ok) throw new Error(await describeFailure(response));
+  if (isProxyFailure(response)) lost();
+  if (!response.ok) {
+    close.textContent = "Cancel";
+    throw new Error(await describeFailure(response).catch(lost));
+  }
   const body = parseBody(await response.text().catch(lost));
   if (request.result !== null) {
     showResult(form, atPointer(body, request.result), request.warnings && atPointer(body, request.warnings));
     return true;
   }
-  if (request.next === null && hasLiveRegions()) return refresh();
+  // Leaving the page would discard whatever the user began after closing the dialog.
+  if (!isShown(form) || (request.next === null && hasLiveRegions())) return refresh();
   if (request.next === null) location.reload();
   else location.assign(nodeUrl(fillUrl(request.next, fields, body)));
   // The dialog stays busy until the next page replaces this one, so that the action cannot be sent twice.
   await new Promise((resolve) => addEventListener("pageshow", resolve, { once: true }));
 }
+
+// The node's own failures are JSON, and say whether they may have taken effect.
+const isProxyFailure = ({ status, headers }) => [502, 504].includes(status) && !headers.get("content-type")?.includes("json");
 
 function showResult(form, value, warnings) {
   const text = typeof value === "string" ? value : JSON.stringify(value ?? null, null, 2);
@@ -71,6 +81,5 @@ function showResult(form, value, warnings) {
   for (const textContent of warnings ?? []) box.append(Object.assign(document.createElement("p"), { className: "warning", textContent }));
   box.hidden = false;
   for (const part of form.querySelectorAll(".field, [data-preview], [data-command], [type=submit]")) part.hidden = true;
-  form.querySelector("[data-close]").textContent = "Close";
   box.querySelector("button").focus();
 }

@@ -32,11 +32,14 @@ let lastNotice = "";
 
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const now = () => performance.now();
+const hasUnsavedInput = () => isChanged || document.querySelector("dialog[open]") !== null;
 
 // The event stream from this page's node.
 
 function listen() {
   stream?.close();
+  // A browser has six connections per host, and tabs that were opened in the background would hold them all.
+  if (document.hidden) return;
   openedAt = now();
   const opened = (stream = new EventSource(page.live));
   opened.addEventListener("view", (event) => {
@@ -92,13 +95,14 @@ async function failOver() {
       const tried = others.length ? `, and from here neither does ${others.join(" or ")}` : "";
       showNotice(`Node ${page.node} does not answer${tried}. This page is not updating, and keeps trying.`);
       await pause(NOTICE_MS);
-    } else if (isChanged || document.querySelector("dialog[open]")) {
+    } else if (hasUnsavedInput()) {
       showNotice(`Node ${page.node} does not answer. What you typed is only on this page: copy it, then `, next);
       await pause(NOTICE_MS);
     } else {
       showNotice(`Node ${page.node} does not answer. Going on with node ${next.id} …`);
       await pause(NOTICE_MS);
       if (lostAt === null) return;
+      if (hasUnsavedInput()) continue;
       isLeaving = true;
       location.replace(at(next));
     }
@@ -220,7 +224,7 @@ addEventListener("beforeunload", (event) => {
 
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) {
-    stream.close();
+    stream?.close();
     if (lostAt !== null) onReconnect();
   } else {
     lastEventAt = now();
@@ -229,7 +233,7 @@ document.addEventListener("visibilitychange", () => {
 });
 addEventListener("pagehide", () => {
   isLeaving = true;
-  stream.close();
+  stream?.close();
 });
 addEventListener("pageshow", (event) => {
   if (!event.persisted) return;
@@ -251,6 +255,6 @@ lastEventAt = now();
 listen();
 setInterval(() => {
   if (document.hidden || lostAt !== null || now() - lastEventAt < IDLE_TIMEOUT_MS) return;
-  stream.close();
+  stream?.close();
   onDisconnect();
 }, 500);

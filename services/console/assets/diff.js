@@ -3,6 +3,8 @@
 const CONTEXT_LINES = 2;
 // Above this many pairs of lines, the changed part is shown as replaced.
 const TABLE_CELLS_MAX = 4_000_000;
+// The diff is drawn again after each key press.
+const SHOWN_LINES_MAX = 1000;
 const TAGS = { "-": "del", "+": "ins", " ": "span" };
 
 // Fills `box` with the changed lines and their context.
@@ -12,7 +14,9 @@ export function showDiff(box, before, after) {
   const append = (tag, textContent) => box.append(Object.assign(document.createElement(tag), { textContent }));
   box.replaceChildren();
   if (before === after) return append("span", "No changes.");
+  let shown = 0;
   for (const [index, [sign, text]] of lines.entries()) {
+    if (isShown(index) && ++shown > SHOWN_LINES_MAX) return append("span", `Only the first ${SHOWN_LINES_MAX} lines are shown.`);
     if (isShown(index)) append(TAGS[sign], `${sign} ${text}\n`);
     else if (index > 0 && isShown(index - 1)) append("span", "  …\n");
   }

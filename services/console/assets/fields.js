@@ -93,13 +93,25 @@ export function buildRequest(template, fields) {
 }
 
 export function buildCommand(template, fields) {
-  let command = template.command;
-  for (const { flag, text, conversion, isSwitch } of fields.filter((field) => field.flag !== undefined)) {
-    for (const word of (conversion in SEPARATORS ? split(text, conversion) : [text]).map(shellQuote)) {
-      if (flag === "<") command = `printf %s ${word} | ${command}`;
-      else if (isSwitch) command += ` ${flag}`;
-      else command += flag === "" || flag.endsWith("=") ? ` ${flag}${word}` : ` ${flag} ${word}`;
-    }
-  }
-  return command;
+  const values = fields
+    .filter((field) => field.flag !== undefined)
+    .flatMap((field) => (field.conversion in SEPARATORS ? split(field.text, field.conversion) : [field.text]).map((text) => ({ ...field, text })));
+  const pipe = values.filter(({ flag }) => flag === "<").map(({ text }) => `printf %s ${shellQuote(text)} |`);
+  const appended = values.filter(({ flag }) => flag !== "<");
+  const needsSeparator = !template.command.endsWith(" --") && appended.some(({ flag, text }) => flag === "" && text.startsWith("-"));
+  return [...pipe, template.command, ...(needsSeparator ? formatOptionsFirst(appended) : appended.map(formatValue))].join(" ");
+}
+
+const isOption = ({ flag }) => /^--?\w/.test(flag);
+
+// An argument that begins with a dash must follow `--`, and all options must precede that.
+function formatOptionsFirst(values) {
+  const positionals = values.filter((value) => !isOption(value)).map((value) => ({ ...value, flag: value.flag.replace(/^-- /, "") }));
+  return [...values.filter(isOption).map(formatValue), "--", ...positionals.map(formatValue)];
+}
+
+function formatValue({ flag, text, isSwitch }) {
+  if (isSwitch) return flag;
+  if (flag === "" || flag.endsWith("=")) return flag + shellQuote(text);
+  return flag + (isOption({ flag }) && text.startsWith("-") ? "=" : " ") + shellQuote(text);
 }
