@@ -9,7 +9,7 @@ use maud::{Markup, Render, html};
 pub struct FormField {
     name: &'static str,
     label: &'static str,
-    control: Control,
+    control: InputControl,
     value: String,
     hint: Option<String>,
     is_required: bool,
@@ -20,7 +20,7 @@ pub struct FormField {
 }
 
 #[derive(Clone, Debug)]
-enum Control {
+enum InputControl {
     Line,
     Lines { shows_diff: bool },
     Select(Vec<(String, String)>),
@@ -33,7 +33,7 @@ impl FormField {
         Self {
             name,
             label,
-            control: Control::Line,
+            control: InputControl::Line,
             value: String::new(),
             hint: None,
             is_required: false,
@@ -45,12 +45,12 @@ impl FormField {
 
     /// Several lines of text.
     pub fn textarea(name: &'static str, label: &'static str) -> Self {
-        Self { control: Control::Lines { shows_diff: false }, ..Self::text(name, label) }
+        Self { control: InputControl::Lines { shows_diff: false }, ..Self::text(name, label) }
     }
 
     /// Several lines of text, above a diff against the initial value.
     pub fn editor(name: &'static str, label: &'static str) -> Self {
-        Self { control: Control::Lines { shows_diff: true }, ..Self::text(name, label) }
+        Self { control: InputControl::Lines { shows_diff: true }, ..Self::text(name, label) }
     }
 
     /// A choice among values, each with its label.
@@ -60,12 +60,12 @@ impl FormField {
         options: impl IntoIterator<Item = (V, L)>,
     ) -> Self {
         let options = options.into_iter().map(|(value, label)| (value.to_string(), label.to_string()));
-        Self { control: Control::Select(options.collect()), ..Self::text(name, label) }
+        Self { control: InputControl::Select(options.collect()), ..Self::text(name, label) }
     }
 
     /// `true` if checked, otherwise empty. Its [`flag`](Self::flag) takes no value.
     pub fn checkbox(name: &'static str, label: &'static str) -> Self {
-        Self { control: Control::Checkbox, conversion: Some("json"), ..Self::text(name, label) }
+        Self { control: InputControl::Checkbox, conversion: Some("json"), ..Self::text(name, label) }
     }
 
     /// The initial value.
@@ -157,22 +157,22 @@ impl Render for FormField {
             div.field data-conversion=[self.conversion] data-destination=[&self.destination] data-flag=[self.command_role] {
                 label for=(id) { (self.label) }
                 @match &self.control {
-                    Control::Line => {
+                    InputControl::Line => {
                         input id=(id) name=(self.name) value=(self.value) required[self.is_required] aria-describedby=[&hint_id]
                             autocomplete="off" autocapitalize="off" spellcheck="false";
                     }
-                    Control::Lines { shows_diff } => {
+                    InputControl::Lines { shows_diff } => {
                         // HTML drops a textarea's first line feed.
                         textarea id=(id) name=(self.name) rows=(if *shows_diff { 14 } else { 4 }) required[self.is_required]
                             aria-describedby=[&hint_id] spellcheck="false" { "\n" (self.value) }
                         @if *shows_diff { pre.diff tabindex="0" role="region" aria-label="Changes" {} }
                     }
-                    Control::Select(options) => {
+                    InputControl::Select(options) => {
                         select id=(id) name=(self.name) required[self.is_required] aria-describedby=[&hint_id] {
                             @for (value, label) in options { option value=(value) selected[*value == self.value] { (label) } }
                         }
                     }
-                    Control::Checkbox => {
+                    InputControl::Checkbox => {
                         input type="checkbox" id=(id) name=(self.name) value="true" checked[!self.value.is_empty()] aria-describedby=[&hint_id];
                     }
                 }
