@@ -6,15 +6,19 @@
 use crate::wire::BucketInfo;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
+use service_host::Failure;
 use service_objects::{Error, ListRequest, Objects};
 use std::collections::HashMap;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// A view starts no listing after this time.
 const COUNTING_TIME: Duration = Duration::from_millis(120);
 const LISTINGS_IN_FLIGHT_MAX: usize = 4;
 const BUCKETS_MAX: usize = 4_096;
+
+/// A view abandons its listings after this time. The pages that it has counted stay counted.
+const COUNTING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A bucket is counted again after this long for each of its files, which bounds the load of an open page.
 const PAUSE_MS_PER_FILE: u64 = 2;
@@ -60,13 +64,12 @@ impl UsageCache {
         &self,
         objects: &Objects,
         mut buckets: Vec<&BucketInfo>,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Failure> {
         let deadline = Instant::now() + COUNTING_TIME;
         buckets.sort_by_cached_key(|bucket| self.get(bucket).due);
         let counts =
             Vec::from_iter(buckets.into_iter().map(|bucket| self.advance_bucket(objects, bucket, deadline)));
-        let results: Vec<_> = stream::iter(counts).buffer_unordered(LISTINGS_IN_FLIGHT_MAX).collect().await;
-        results.into_iter().filter(|result| !matches!(result, Err(Error::NoSuchBucket))).collect()
+        run_counts(counts).await
     }
 
     async fn advance_bucket(
@@ -110,6 +113,16 @@ impl BucketUsageScan {
     }
 }
 
+async fn run_counts(counts: Vec<impl Future<Output = Result<(), Error>>>) -> Result<(), Failure> {
+    let results = stream::iter(counts).buffer_unordered(LISTINGS_IN_FLIGHT_MAX).collect::<Vec<_>>();
+    let Ok(results) = timeout(COUNTING_TIMEOUT, results).await else {
+        return Err(format!("listing the files took over {} s", COUNTING_TIMEOUT.as_secs()).into());
+    };
+    let failure =
+        results.into_iter().filter_map(Result::err).find(|error| !matches!(error, Error::NoSuchBucket));
+    failure.map_or(Ok(()), |error| Err(error.into()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -124,5 +137,13 @@ mod tests {
             count.add_page([size], next.map(str::to_owned), Instant::now());
             assert_eq!(count.complete.map(|(usage, _)| usage.bytes), total);
         }
+    }
+
+    /// A listing that never answers does not block the page, and a deleted bucket is no failure.
+    #[tokio::test(start_paused = true)]
+    async fn a_stuck_listing_times_out() {
+        let failure = run_counts(vec![std::future::pending()]).await.unwrap_err();
+        assert_eq!(failure.to_string(), "listing the files took over 3 s");
+        run_counts(vec![std::future::ready(Err(Error::NoSuchBucket))]).await.unwrap();
     }
 }
