@@ -77,8 +77,12 @@ async fn render_list(
 ) -> Result<Markup, Failure> {
     let (listing, only_failing) = (Listing::new("/schedule", request), request.query.contains_key("failing"));
     let (all, roster) = tokio::try_join!(list_names(schedules), schedules.orders.fetch_worker_roster())?;
-    let names =
-        if only_failing { problems::find_failing(host).await?.into_keys().collect() } else { all.clone() };
+    let (warning, names) = if only_failing {
+        let report = problems::check_schedules(host).await?;
+        (report.warning(), report.failing.into_keys().collect())
+    } else {
+        (None, all.clone())
+    };
     let is_empty = names.is_empty();
     let (names, pager) = listing.select(names, |name| name);
     let rows = Vec::from_iter(names.iter().map(|name| render_row(schedules, name, &all, &roster)));
@@ -90,13 +94,14 @@ async fn render_list(
             @if only_failing { a href="/schedule" { "Show all" } } @else { a href="/schedule?failing=true" { "Show only failing" } }
         }
         (live_region("schedules", html! {
+            @if let Some(warning) = &warning { p.error { (warning) } }
             @if all.is_empty() {
                 (empty_state(
                     "A schedule runs a program, sends a request or publishes a message at set times, like a cron that survives the loss of a node.",
                     copyable("flotilla schedule create greeting --cron '0 3 * * *' -- echo hello"),
                 ))
             } @else if is_empty {
-                p.soft { "No schedule is failing." }
+                @if warning.is_none() { p.soft { "No schedule is failing." } }
             } @else {
                 (render_table("Schedules", &["schedule", "state", "history", "next run", "target"], html! { @for row in &rows { (row) } }))
                 (pager)

@@ -8,7 +8,7 @@ use super::schedule_url;
 use crate::model::{RunOutcome, ScheduleState};
 use crate::store::{STATES, SchedulerClient, parse_key_name};
 use client::{Error, Record, Revision};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use service_host::html::Tone;
 use service_host::{Caller, Failure, HealthProblem, Host};
@@ -22,46 +22,96 @@ const CONCURRENT_READS_MAX: usize = 64;
 #[derive(Default)]
 struct FailingScheduleCache(Mutex<HashMap<String, (Revision, Option<String>)>>);
 
-pub(super) async fn find_problems(host: Host, _caller: Caller) -> Result<Vec<HealthProblem>, Failure> {
-    let problems = find_failing(&host).await?.into_iter().map(|(name, why)| {
-        HealthProblem::new(Tone::Critical, format!("Schedule {name} is failing: {why}"), schedule_url(&name))
-    });
-    Ok(problems.collect())
+/// What a check of all schedules has found, by their names.
+#[derive(Default)]
+pub(super) struct ScheduleHealthReport {
+    /// Why each failing schedule fails.
+    pub(super) failing: BTreeMap<String, String>,
+    /// The schedules whose histories could not be read. The next check reads them again.
+    unchecked: BTreeMap<String, Error>,
 }
 
-/// The reasons, by the schedules' names.
-pub(super) async fn find_failing(host: &Host) -> Result<BTreeMap<String, String>, Error> {
+pub(super) async fn find_problems(host: Host, _caller: Caller) -> Result<Vec<HealthProblem>, Failure> {
+    let report = check_schedules(&host).await?;
+    let warning =
+        report.warning().map(|text| HealthProblem::new(Tone::Warning, text, "/schedule?failing=true"));
+    let problems = report.failing.into_iter().map(|(name, why)| {
+        HealthProblem::new(Tone::Critical, format!("Schedule {name} is failing: {why}"), schedule_url(&name))
+    });
+    Ok(problems.chain(warning).collect())
+}
+
+/// Fails only if the schedules cannot be listed.
+pub(super) async fn check_schedules(host: &Host) -> Result<ScheduleHealthReport, Error> {
     let (schedules, cache) = (SchedulerClient::new(host.client()), host.shared::<FailingScheduleCache>());
     let states = schedules.scan_records(STATES).await?.into_iter();
-    let mut changed: HashMap<_, _> =
+    let mut changed: BTreeMap<_, _> =
         states.filter_map(|state| Some((parse_key_name(&state.key, STATES)?, state))).collect();
-    let mut failing = BTreeMap::new();
+    let mut report = ScheduleHealthReport::default();
     cache.0.lock().retain(|name, (revision, why)| {
         let is_current = changed.get(name).is_some_and(|state| state.revision == *revision);
         if is_current {
             changed.remove(name);
-            failing.extend(why.clone().map(|why| (name.clone(), why)));
+            report.failing.extend(why.clone().map(|why| (name.clone(), why)));
         }
         is_current
     });
     let reads = Vec::from_iter(changed.iter().map(|(name, state)| cache.refresh(&schedules, name, state)));
-    let found: Vec<_> = stream::iter(reads).buffer_unordered(CONCURRENT_READS_MAX).try_collect().await?;
-    failing.extend(found.into_iter().flatten());
-    Ok(failing)
+    let results: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS_MAX).collect().await;
+    changed.into_keys().zip(results).for_each(|(name, result)| report.add(name, result));
+    Ok(report)
+}
+
+impl ScheduleHealthReport {
+    /// Says that the report is incomplete, if it is.
+    pub(super) fn warning(&self) -> Option<String> {
+        let (name, error) = self.unchecked.first_key_value()?;
+        Some(match self.unchecked.len() - 1 {
+            0 => format!("Schedule {name} cannot be checked: {error}"),
+            others => format!("Schedule {name} and {others} more cannot be checked: {error}"),
+        })
+    }
+
+    fn add(&mut self, name: String, result: Result<Option<String>, Error>) {
+        match result {
+            Ok(why) => self.failing.extend(why.map(|why| (name, why))),
+            Err(error) => {
+                self.unchecked.insert(name, error);
+            }
+        }
+    }
 }
 
 impl FailingScheduleCache {
-    /// Returns the name and the reason if the schedule is failing. The entry stays even if the caller times out on others.
+    /// Returns the reason if the schedule is failing. The entry stays even if the caller times out on others.
     async fn refresh(
         &self,
         schedules: &SchedulerClient,
         name: &str,
         state: &Record,
-    ) -> Result<Option<(String, String)>, Error> {
+    ) -> Result<Option<String>, Error> {
         let is_paused = from_json::<ScheduleState>(&state.value).is_some_and(|state| state.is_paused);
         let last = if is_paused { None } else { RecentRuns::read(schedules, name).await?.last_result() };
         let why = last.filter(|run| run.outcome == RunOutcome::Failed).map(|run| run.why);
         self.0.lock().insert(name.to_owned(), (state.revision, why.clone()));
-        Ok(why.map(|why| (name.to_owned(), why)))
+        Ok(why)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Unreadable histories make one warning, and hide no failing schedule.
+    #[test]
+    fn a_failed_read_hides_no_other_schedule() {
+        let mut report = ScheduleHealthReport::default();
+        report.add("a".into(), Ok(None));
+        assert_eq!(report.warning(), None);
+        report.add("b".into(), Err(Error::NotFound));
+        report.add("c".into(), Ok(Some("exit code 1".into())));
+        report.add("d".into(), Err(Error::NotFound));
+        assert_eq!(report.warning().unwrap(), "Schedule b and 1 more cannot be checked: key does not exist");
+        assert_eq!(Vec::from_iter(report.failing.into_keys()), ["c"]);
     }
 }
