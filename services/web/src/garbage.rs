@@ -1,6 +1,7 @@
 //! Deletes unreferenced chunks, on one node at a time. A lock makes collection and publishing mutually exclusive.
 
 use crate::blobs::{BLOBS, CachedBlobReader};
+use crate::deleted_sites::remove_orphaned_versions;
 use crate::public_folders::withdraw_unused;
 use crate::publish::{PUBLISHING, site_hashes};
 use crate::sites::{SITES, decode_site_record};
@@ -56,6 +57,7 @@ async fn collect_once(host: &Host) -> Result<usize, Failure> {
     let client = host.space();
     let held = RwLock::new(&client, PUBLISHING).write().await?;
     withdraw_unused(host.client(), &shown_folders(&client).await?, held.lease()).await?;
+    remove_orphaned_versions(&client, held.lease()).await?;
     let needed = referenced_hashes(&client).await?;
     let own = host.listed().await?.ok_or("this node is not in the cluster's node list")?;
     let (mut cursor, mut removed) = (None::<String>, 0);

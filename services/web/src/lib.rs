@@ -20,6 +20,7 @@ mod command;
 mod compat;
 mod conditions;
 mod content_type;
+mod deleted_sites;
 mod egress;
 mod error;
 mod folder;

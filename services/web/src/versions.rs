@@ -212,7 +212,7 @@ impl<'a> SiteVersionStore<'a> {
     }
 }
 
-fn version_key(host: &str, version: u64) -> String {
+pub(crate) fn version_key(host: &str, version: u64) -> String {
     format!("{VERSIONS}{host}/{version:010}")
 }
 
