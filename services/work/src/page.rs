@@ -2,19 +2,21 @@
 
 mod actions;
 mod problems;
+mod workers;
 
 use crate::html::{featured_task, job_url, paged_task_table, task_badge, task_output, task_tone};
-use crate::roster::{WorkerRoster, WorkerStatus};
+use crate::roster::WorkerRoster;
 use crate::task::{TaskInfo, TaskState};
-use crate::work_client::{JobSummary, WorkClient};
+use crate::work_client::{JobSummary, JobTaskOverview, WorkClient};
 use crate::{SPACE, summary};
 use client::Error;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use maud::html;
 use service_cli::escape::shell_quote;
+use service_cli::terminal::format_duration_ms;
 use service_host::html::{
-    HistoryBar, Listing, Tone, badge, breadcrumbs, copyable, empty_state, facts, format_age, format_time,
-    history_bars, live_region, progress_bar, render_table,
+    HistoryBar, Listing, Tone, badge, breadcrumbs, copyable, empty_state, facts, format_time, history_bars,
+    live_region, progress_bar, render_table,
 };
 use service_host::{
     Caller, ConsolePage, ConsolePageRequest, Failure, Host, Markup, NavGroup, PageNotFound, SearchHit,
@@ -23,6 +25,9 @@ use service_host::{
 
 /// The most jobs whose tasks are read at once.
 const CONCURRENT_READS_MAX: usize = 16;
+
+/// The most keys of tasks that the list of jobs reads. Its rows get equal shares.
+const LISTED_KEYS_MAX: usize = 20_000;
 
 /// How many of a job's latest tasks have a bar.
 const BARS_SHOWN: usize = 20;
@@ -39,6 +44,9 @@ pub(crate) fn page() -> ConsolePage {
 async fn render_page(host: Host, request: ConsolePageRequest) -> Result<Markup, Failure> {
     let work = WorkClient::new(host.client());
     let roster = work.fetch_worker_roster().await?;
+    if request.query.contains_key("workers") {
+        return Ok(workers::render_list(&request, roster.workers()));
+    }
     let Some(job) = request.query.get("job") else { return render_overview(&work, &request, &roster).await };
     let (details, task) = if let Some(name) = request.query.get("task") {
         let task = work.one(job, name).await?;
@@ -72,8 +80,10 @@ async fn list_own_jobs(work: &WorkClient) -> Result<Vec<JobSummary>, Error> {
     Ok(jobs)
 }
 
-async fn read_tasks(work: &WorkClient, jobs: &[JobSummary]) -> Result<Vec<Vec<TaskInfo>>, Error> {
-    let reads = Vec::from_iter(jobs.iter().map(|job| work.look(&job.name)));
+async fn read_tasks(work: &WorkClient, jobs: &[JobSummary]) -> Result<Vec<JobTaskOverview>, Error> {
+    let reads = Vec::from_iter(
+        jobs.iter().map(|job| work.read_task_overview(&job.name, LISTED_KEYS_MAX / jobs.len())),
+    );
     stream::iter(reads).buffered(CONCURRENT_READS_MAX).try_collect().await
 }
 
@@ -90,9 +100,7 @@ async fn render_overview(
     let rows = html! { @for (job, tasks) in jobs.iter().zip(&tasks) {
         tr data-name=(job.name) {
             td { a href=(job_url(SPACE, &job.name, None)) { (job.name) } }
-            td { (render_job_state(tasks)) }
-            td { (render_progress(tasks, roster)) }
-            td { (render_history(tasks)) }
+            (render_task_cells(tasks, roster))
             td.nowrap { (format_time(job.since_ms)) }
         }
     } };
@@ -113,31 +121,21 @@ async fn render_overview(
             }
         }))
         h2 { "Workers" }
-        (live_region("workers", render_workers(roster.workers())))
+        (live_region("workers", workers::render_first(roster.workers())))
     })
 }
 
-fn render_workers(workers: &[WorkerStatus]) -> Markup {
-    if workers.is_empty() {
-        return empty_state(
-            "No worker is running. Start one on each machine that should run tasks.",
-            copyable("flotilla worker"),
-        );
-    }
-    let rows = html! { @for WorkerStatus { name, slots, kinds, running } in workers {
-        tr data-name=(name) {
-            td { (name) }
-            td { @match running {
-                None => (badge(Tone::Good, "up")),
-                Some(0) => (badge(Tone::Good, "idle")),
-                Some(running) if running < slots => (badge(Tone::Active, "running")),
-                Some(_) => (badge(Tone::Warning, "full")),
-            } }
-            td { @if let Some(running) = running { (running) } @else { "?" } " of " (slots) }
-            td { (Vec::from_iter(kinds.iter().map(String::as_str)).join(", ")) }
+/// A row's state, tasks and history.
+fn render_task_cells(overview: &JobTaskOverview, roster: &WorkerRoster) -> Markup {
+    let state = match overview {
+        JobTaskOverview::Complete(tasks) => {
+            return html! { td { (render_job_state(tasks)) } td { (render_progress(tasks, roster)) } td { (render_history(tasks)) } };
         }
-    } };
-    render_table("Workers", &["worker", "state", "slots in use", "task kinds"], rows)
+        JobTaskOverview::TooLarge { has_unfinished: false, .. } => badge(Tone::Neutral, "ended"),
+        JobTaskOverview::TooLarge { has_running: true, .. } => badge(Tone::Active, "running"),
+        JobTaskOverview::TooLarge { .. } => badge(Tone::Warning, "waiting"),
+    };
+    html! { td { (state) } td.soft { "too many to count here; open the job" } td {} }
 }
 
 /// The task whose state stands for the job's: a job is active until all its tasks have ended, and succeeds only if all do.
@@ -176,7 +174,7 @@ fn render_history(tasks: &[TaskInfo]) -> Markup {
             "{}: {} {} after its submission",
             task.order.name,
             task.state.word(),
-            format_age(elapsed_ms)
+            format_duration_ms(elapsed_ms)
         );
         HistoryBar::new(task_tone(task), elapsed_ms as f64, description)
     }));

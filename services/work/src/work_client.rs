@@ -2,6 +2,8 @@
 
 mod listing;
 
+pub(crate) use listing::JobTaskOverview;
+
 use crate::SPACE;
 use crate::claim::{fail_lost_task, write_cancellation};
 use crate::fence::WriteFence;

@@ -54,6 +54,22 @@ fn lines(path: &Path) -> usize {
     std::fs::read_to_string(path).map_or(0, |text| text.lines().count())
 }
 
+/// A full page of jobs does not read all tasks of a large job, and still shows its state.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_list_of_jobs_reads_a_bounded_number_of_tasks() {
+    let site = JobCluster::start(one_node()).await;
+    for batch in 0..49 {
+        site.hand_in(&format!("small{batch}"), "only", "true", json!({})).await;
+        let task = |number| json!({"name": format!("t{batch}-{number}"), "kind": "program", "what": {"command": ["true"]}});
+        site.jobs().send("POST large", Value::from_iter((0..9).map(task)).to_string()).await.expect(204);
+    }
+    for (path, count) in [("/work", "too many to count"), ("/work?filter=large", "441 waiting")] {
+        let page = site.cluster.api(1).page(path).await;
+        let row = page.split("<tr").find(|row| row.contains(r#"data-name="large""#)).expect("the job's row");
+        assert!(row.contains(count) && row.contains("waiting"), "{row}");
+    }
+}
+
 /// A killed worker loses its task to another, which runs it once. So does a paused worker, whose report after it resumes has
 /// no effect.
 #[tokio::test(flavor = "multi_thread")]

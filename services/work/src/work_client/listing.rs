@@ -1,7 +1,7 @@
 //! Reads many jobs at once.
 
 use super::{JobSummary, WorkClient};
-use crate::key_layout::{self, JOBS};
+use crate::key_layout::{self, JOBS, TaskId, TaskKeyKind};
 use crate::summary::is_service_job;
 use crate::task::TaskInfo;
 use crate::task_cache::CachedJobTasks;
@@ -9,6 +9,16 @@ use client::{Error, Range, Record};
 use service_recipes::{missing_space_as_empty, scan_prefix};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+
+/// What a bounded read finds of a job's tasks.
+pub(crate) enum JobTaskOverview {
+    Complete(Vec<TaskInfo>),
+    /// The job has too many to read.
+    TooLarge {
+        has_running: bool,
+        has_unfinished: bool,
+    },
+}
 
 impl WorkClient {
     /// All jobs, the latest first.
@@ -36,6 +46,28 @@ impl WorkClient {
         }
         jobs.sort_by_key(|job| Reverse(job.since_ms));
         Ok(jobs)
+    }
+
+    /// Reads a job's tasks if they have at most `keys_max` keys. Each has one to four.
+    pub(crate) async fn read_task_overview(
+        &self,
+        job: &str,
+        keys_max: usize,
+    ) -> Result<JobTaskOverview, Error> {
+        let records =
+            self.space.scan(Range::prefix(key_layout::states_prefix(job))).collect(keys_max + 1).await?;
+        if records.len() <= keys_max {
+            return Ok(JobTaskOverview::Complete(CachedJobTasks::from_scan(job, &records).task_infos()));
+        }
+        let any_task = TaskId::new(job, "");
+        let (running, open) = tokio::try_join!(
+            self.space.last(any_task.state_key(TaskKeyKind::Running), None, 1),
+            self.space.last(any_task.open_key(), None, 1),
+        )?;
+        Ok(JobTaskOverview::TooLarge {
+            has_running: !running.records.is_empty(),
+            has_unfinished: !open.records.is_empty(),
+        })
     }
 
     /// The tasks of all jobs whose names begin with `prefix`, by the rest of the job's name, from one scan.
