@@ -1,5 +1,6 @@
 //! The kinds of data. To add one, implement [`Kind`] and list it in [`ALL`]: every procedure then covers it.
 
+mod balancer;
 mod documents;
 mod files;
 mod keys;
@@ -26,5 +27,5 @@ pub const ALL: [&dyn Kind; 13] = [
     &documents::BATCHES,
     &documents::STREAMS,
     &documents::SUBSCRIPTIONS,
-    &documents::ROUTES,
+    &balancer::Balancer,
 ];

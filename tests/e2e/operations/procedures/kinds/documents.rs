@@ -46,11 +46,17 @@ pub const SUBSCRIPTIONS: Documents = Documents {
     mark_pointer: "/count_max",
 };
 
+/// Nothing connects to them: their pool has no health check and gets no request.
+pub const UPSTREAMS: [&str; 4] = ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", "127.0.0.1:4"];
+
 pub const ROUTES: Documents = Documents {
     names: &["routes"],
     spaces: &["balancer"],
     write: "PUT /v1/balancer",
-    body: |_, mark| json!({"routes": [{"pool": "api", "path": mark}], "pools": {"api": {"service": "api"}}}),
+    body: |_, mark| {
+        let backends = Value::from_iter(UPSTREAMS.map(|address| (address, 1)));
+        json!({"routes": [{"pool": "api", "path": mark}], "pools": {"api": {"backends": backends}}})
+    },
     read: "GET /v1/balancer",
     mark: |round| json!(format!("/v{round}")),
     mark_pointer: "/routes/0/path",
