@@ -27,7 +27,7 @@ mod rule;
 mod status;
 mod summary;
 
-pub(crate) use draft::DraftReport;
+pub(crate) use draft::RuleDryRunReport;
 pub(crate) use driver::run_alerts;
 pub(crate) use page::console_page;
 pub(crate) use report::{ActiveAlert, AlertList, AlertPhase};

@@ -15,7 +15,7 @@ static DRAFT_SLOTS: Semaphore = Semaphore::const_new(1);
 
 /// What a rule would do if it were saved now.
 #[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct DraftReport {
+pub(crate) struct RuleDryRunReport {
     /// How many series the query returns.
     pub(crate) series: usize,
     /// The alerts that would fire or be pending.
@@ -24,7 +24,7 @@ pub(crate) struct DraftReport {
     pub(crate) problem: Option<String>,
 }
 
-impl DraftReport {
+impl RuleDryRunReport {
     pub(crate) fn describe_counts(&self) -> String {
         let plural = if self.alerts.len() == 1 { "" } else { "s" };
         format!(
@@ -36,7 +36,7 @@ impl DraftReport {
 }
 
 /// `rule` must be valid.
-pub(super) async fn evaluate_draft(host: &Host, name: &str, rule: Rule) -> Result<DraftReport, Problem> {
+pub(super) async fn evaluate_draft(host: &Host, name: &str, rule: Rule) -> Result<RuleDryRunReport, Problem> {
     let _slot = DRAFT_SLOTS.acquire().await.expect("the semaphore is never closed");
     let time = host.cluster_time().await?;
     let (mut state, mut count) = (RuleState::new(rule, 0, 0), 0);
@@ -47,5 +47,9 @@ pub(super) async fn evaluate_draft(host: &Host, name: &str, rule: Rule) -> Resul
         }
         Err(error) => state.fail(&error.to_string(), time),
     }
-    Ok(DraftReport { series: count, alerts: active_alerts(name, &state), problem: describe_state(&state) })
+    Ok(RuleDryRunReport {
+        series: count,
+        alerts: active_alerts(name, &state),
+        problem: describe_state(&state),
+    })
 }

@@ -1,7 +1,7 @@
 //! The routes for rules and alerts. Rules make nodes send requests, so only admins write and test them.
 
 use super::delivery::{append_to_topic, ensure_topic, post_to_webhook};
-use super::draft::{DraftReport, evaluate_draft};
+use super::draft::{RuleDryRunReport, evaluate_draft};
 use super::machine::{Alert, AlertCause, AlertEvent, ResolveReason, RuleState};
 use super::outbox::Notification;
 use super::prometheus;
@@ -175,7 +175,7 @@ async fn evaluate_rule(
     Path(name): Path<String>,
     Query(RulePrecondition { if_revision }): Query<RulePrecondition>,
     JsonBody(body): JsonBody<serde_json::Value>,
-) -> Result<Json<DraftReport>, Problem> {
+) -> Result<Json<RuleDryRunReport>, Problem> {
     let (rule, _) = check_submitted_rule(&host, &name, body, if_revision).await?;
     Ok(Json(evaluate_draft(&host, &name, rule).await?))
 }

@@ -2,7 +2,7 @@
 
 use super::api::{change, get_json, parse_label, unreadable_answer};
 use crate::alerts::{
-    ActiveAlert, AlertList, AlertPhase, DraftReport, Rule, RuleDuration, RuleList, TestReport,
+    ActiveAlert, AlertList, AlertPhase, Rule, RuleDryRunReport, RuleDuration, RuleList, TestReport,
 };
 use axum::http::Method;
 use clap::{Args, Subcommand};
@@ -215,7 +215,7 @@ async fn show(client: &Client, name: &str, output: OutputFormat) -> Result<(), F
 
 async fn evaluate(client: &Client, path: &str, rule: &Rule, output: OutputFormat) -> Result<(), Failure> {
     let answer = change(client, (Method::POST, path), to_json(rule), "nothing was saved").await;
-    let report: DraftReport =
+    let report: RuleDryRunReport =
         serde_json::from_value(answer.map_err(|it| it.or_exit_code(1))?).map_err(unreadable_answer)?;
     if output == OutputFormat::Json {
         write_line(&to_json(&report))?;

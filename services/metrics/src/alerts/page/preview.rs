@@ -1,7 +1,7 @@
 //! Tests the draft in a rule's dialog while the user types.
 
 use super::render_phase;
-use crate::alerts::draft::{DraftReport, evaluate_draft};
+use crate::alerts::draft::{RuleDryRunReport, evaluate_draft};
 use crate::alerts::rule::Rule;
 use maud::{Markup, html};
 use service_host::{ConsolePageRequest, Failure, Host, PermissionTarget, Right};
@@ -21,7 +21,7 @@ pub(super) async fn render_preview(host: &Host, request: &ConsolePageRequest) ->
         div #preview {
             @match result {
                 Ok(None) => p.soft { "A query is tested here as you type. The test saves and sends nothing." },
-                Ok(Some(DraftReport { problem: Some(problem), .. })) => p.error { "Test: " (problem) },
+                Ok(Some(RuleDryRunReport { problem: Some(problem), .. })) => p.error { "Test: " (problem) },
                 Ok(Some(report)) => {
                     p { "Test: " (report.describe_counts()) "." }
                     @for alert in report.alerts.iter().take(SHOWN_ALERTS_MAX) {
@@ -35,7 +35,7 @@ pub(super) async fn render_preview(host: &Host, request: &ConsolePageRequest) ->
 }
 
 /// `None` while the draft has no query.
-async fn test_draft(host: &Host, request: &ConsolePageRequest) -> Result<Option<DraftReport>, Failure> {
+async fn test_draft(host: &Host, request: &ConsolePageRequest) -> Result<Option<RuleDryRunReport>, Failure> {
     request.caller.may(Right::Admin, PermissionTarget::Service(host.name()))?;
     let Some(query) = parse_parameter(request, QUERY_PARAMETER)? else { return Ok(None) };
     let rule = Rule {
