@@ -8,9 +8,10 @@ use crate::jobs::{JobStatus, MapReduceClient, PhaseProgress, skipped_files};
 use crate::record::JobState;
 use crate::store::JobStore;
 use maud::html;
+use service_cli::terminal::format_duration_ms;
 use service_host::html::{
-    Listing, Tone, badge, breadcrumbs, copyable, empty_state, facts, format_age, format_time, live_region,
-    progress_bar, render_table,
+    Listing, Tone, badge, breadcrumbs, copyable, empty_state, facts, format_time, live_region, progress_bar,
+    render_table,
 };
 use service_host::{
     Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, NavGroup, PageNotFound,
@@ -97,7 +98,7 @@ fn job_state(seen: &JobStatus) -> (Tone, &'static str) {
 }
 
 fn render_duration(seen: &JobStatus) -> Option<Markup> {
-    seen.until_ms.map(|until_ms| html! { (format_age(until_ms.saturating_sub(seen.since_ms))) })
+    seen.until_ms.map(|until_ms| html! { (format_duration_ms(until_ms.saturating_sub(seen.since_ms))) })
 }
 
 fn render_job_list(request: &ConsolePageRequest, jobs: &[JobStatus]) -> Markup {
@@ -141,7 +142,7 @@ fn render_job(request: &ConsolePageRequest, seen: &JobStatus, tasks: &[TaskInfo]
     figures.extend(seen.maps.map(|phase| ("map tasks", render_phase_progress(phase, tone))));
     figures.extend(seen.reduces.map(|phase| ("reduce tasks", render_phase_progress(phase, tone))));
     figures.extend(render_duration(seen).map(|duration| ("duration", duration)));
-    figures.extend(seen.left_ms.map(|left_ms| ("time left", html! { (format_age(left_ms)) })));
+    figures.extend(seen.left_ms.map(|left_ms| ("time left", html! { (format_duration_ms(left_ms)) })));
     let counters =
         Vec::from_iter(seen.counters.iter().map(|(name, amount)| (name.as_str(), html! { (amount) })));
     html! {

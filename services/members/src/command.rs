@@ -7,7 +7,6 @@ use service_cli::arguments::parse_timeout;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_duration_ms, format_table, print_text};
 use service_cli::{Failure, NodesFlag};
-use service_host::html::format_age;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -64,7 +63,7 @@ pub(crate) async fn run_members_command(args: MembersArgs) -> Result<(), Failure
 fn table_row((id, HeartbeatMemberRecord { node, heard }): (String, HeartbeatMemberRecord)) -> Vec<String> {
     vec![
         id,
-        format_age(heard.for_ms),
+        format_duration_ms(heard.for_ms),
         heard.received.to_string(),
         heard.lost.to_string(),
         format!("{:.1} ms", heard.jitter_ms),

@@ -4,9 +4,8 @@ use crate::routes::gossip_members;
 use crate::swim::{GossipPeerState, Members};
 use crate::{HeartbeatMemberRecord, MembershipServiceState, advertised_address, list_members};
 use maud::html;
-use service_host::html::{
-    Listing, Tone, badge, copyable, empty_state, format_age, live_region, render_table,
-};
+use service_cli::terminal::format_duration_ms;
+use service_host::html::{Listing, Tone, badge, copyable, empty_state, live_region, render_table};
 use service_host::{ConsolePageRequest, Failure, Host, Markup, PageNotFound};
 use std::sync::Arc;
 
@@ -59,7 +58,7 @@ async fn render_heartbeats(host: &Host, listing: &Listing<'_>) -> Result<Markup,
                 tr data-name=(name) {
                     td { (name) }
                     td { (badge(Tone::Good, "alive")) }
-                    td { (format_age(heard.for_ms)) }
+                    td { (format_duration_ms(heard.for_ms)) }
                     td.number { (heard.received) }
                     td.number { (heard.lost) }
                     td.number { (format!("{:.1} ms", heard.jitter_ms)) }

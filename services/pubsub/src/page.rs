@@ -10,7 +10,7 @@ use crate::topics::TopicBroker;
 use maud::html;
 use service_cli::escape::escape_line;
 use service_cli::terminal::{format_bytes, format_duration_ms};
-use service_host::html::{Listing, Tone, badge, format_age, live_region, render_table, url_encode};
+use service_host::html::{Listing, Tone, badge, live_region, render_table, url_encode};
 use service_host::{
     Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Markup, MemoryClass, NavGroup, Right,
     SearchHit, SearchRequest, SearchResults, count_scans,
@@ -75,7 +75,7 @@ async fn find_problems(broker: Weak<TopicBroker>, caller: Caller) -> Result<Vec<
         let address =
             if topic.partitions > 1 { format!("{}/{index}", topic.name) } else { topic.name.clone() };
         let kind = if consumer.is_group { "Group" } else { "Subscriber" };
-        let (name, age) = (escape_line(&consumer.name), format_age(lag.age_ms));
+        let (name, age) = (escape_line(&consumer.name), format_duration_ms(lag.age_ms));
         let summary =
             format!("{kind} {name} is {age} behind in topic {address}, with a lag of {}.", lag.messages);
         let url = format!("{PATH}?filter={}", url_encode(&topic.name));
@@ -89,7 +89,7 @@ fn render_lag_state(lag: Option<ConsumerLag>) -> Markup {
     match lag {
         None => badge(Tone::Neutral, "unknown"),
         Some(lag) if lag.is_lagging() => {
-            html! { (badge(Tone::Warning, "lagging")) " " span.nowrap { (format_age(lag.age_ms)) } }
+            html! { (badge(Tone::Warning, "lagging")) " " span.nowrap { (format_duration_ms(lag.age_ms)) } }
         }
         Some(ConsumerLag { messages: 0, .. }) => badge(Tone::Good, "caught up"),
         Some(_) => badge(Tone::Active, "behind"),

@@ -13,7 +13,8 @@ use crate::lag::{SCANNED_OFFSETS_MAX, measure_lag, scan_positions};
 use crate::lookup::to_problem;
 use axum::http::StatusCode;
 use service_cli::escape::escape_line;
-use service_host::html::{Tone, format_age, url_encode};
+use service_cli::terminal::format_duration_ms;
+use service_host::html::{Tone, url_encode};
 use service_host::{
     Caller, ConsolePage, ConsolePageRequest, Failure, HealthProblem, Host, Markup, MemoryClass, NavGroup,
     PageNotFound, Problem, Reservation, Right, SearchHit, SearchRequest, SearchResults, count_scans,
@@ -59,7 +60,7 @@ async fn find_problems(host: Host, caller: Caller) -> Result<Vec<HealthProblem>,
     let mut problems = Vec::new();
     for (topic, groups) in measure_lag(&host, positions).await? {
         for (group, lag) in groups.iter().filter(|(_, lag)| lag.is_lagging()) {
-            let (name, age) = (escape_line(group), format_age(lag.age_ms));
+            let (name, age) = (escape_line(group), format_duration_ms(lag.age_ms));
             let summary = format!(
                 "Consumer group {name} is {age} behind in topic {topic}, with a lag of {}.",
                 lag.offsets

@@ -4,8 +4,9 @@ use super::cluster::BackupStatus;
 use crate::cached_check::CheckResult;
 use crate::format::format_count_with_noun;
 use cluster_doctor::{ClusterDiagnosis, DoctorFinding, FindingSeverity};
+use common::units::format_duration_ms;
 use service_host::HealthProblem;
-use service_host::html::{Tone, format_age};
+use service_host::html::Tone;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -92,7 +93,9 @@ impl ProblemReport {
         self.backups = self.record_result("backups", result);
         let Some(status) = &self.backups else { return };
         let overdue = status.is_overdue.then(|| match status.last_good_age_ms() {
-            Some(age_ms) => format!("A backup is overdue: the last good one is {} old.", format_age(age_ms)),
+            Some(age_ms) => {
+                format!("A backup is overdue: the last good one is {} old.", format_duration_ms(age_ms))
+            }
             None => "A backup is overdue: the schedule has not made a good one yet.".to_owned(),
         });
         let failing = status.last_failure.as_ref().filter(|_| status.failures > 0).map(|why| {

@@ -8,11 +8,9 @@ use axum::Extension;
 use axum::http::Uri;
 use axum::response::Response;
 use cluster_health::map::{GroupJson, NodeJson};
-use common::units::format_bytes;
+use common::units::{format_bytes, format_duration_ms};
 use maud::{Markup, html};
-use service_host::html::{
-    ActionForm, FormField, Listing, Tone, badge, facts, format_age, live_region, render_table,
-};
+use service_host::html::{ActionForm, FormField, Listing, Tone, badge, facts, live_region, render_table};
 use service_host::{Caller, ConsolePageRequest, PermissionTarget, Right};
 use std::collections::BTreeSet;
 
@@ -81,7 +79,7 @@ fn render_node(cluster: &ClusterView, node: &NodeJson, view: &NodeView, caller: 
             td { (cluster.groups.iter().filter(|group| group.leader == Some(view.id)).count()) }
             @match &view.report {
                 Some(status) => {
-                    td.nowrap { (format_bytes(status.disk_bytes)) } td.nowrap { (format_age(status.uptime_ms)) } td { (status.version) }
+                    td.nowrap { (format_bytes(status.disk_bytes)) } td.nowrap { (format_duration_ms(status.uptime_ms)) } td { (status.version) }
                 }
                 None => { td {} td {} td {} }
             }

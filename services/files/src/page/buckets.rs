@@ -7,9 +7,9 @@ use crate::wire::{BucketInfo, ROOT_URL, bucket_url};
 use maud::{Markup, html};
 use serde_json::json;
 use service_cli::arguments::to_millis;
-use service_cli::terminal::format_bytes;
+use service_cli::terminal::{format_bytes, format_duration_ms};
 use service_host::html::{
-    ActionForm, FormField, Listing, copyable, empty_state, format_age, format_time, live_region, render_table,
+    ActionForm, FormField, Listing, copyable, empty_state, format_time, live_region, render_table,
 };
 use service_host::{Caller, ConsolePageRequest, Host, PermissionTarget, Problem, Right};
 use service_objects::Objects;
@@ -71,7 +71,7 @@ fn render_count(count: &BucketUsageScan) -> Markup {
         @if let Some((usage, began)) = count.complete {
             @let age_ms = to_millis(began.elapsed());
             td.number { (format_bytes(usage.bytes)) }
-            td.number { (usage.files) @if age_ms > FRESH_MS_MAX { span.small.soft { " (" (format_age(age_ms)) " ago)" } } }
+            td.number { (usage.files) @if age_ms > FRESH_MS_MAX { span.small.soft { " (" (format_duration_ms(age_ms)) " ago)" } } }
         } @else if count.partial.files > 0 {
             td.number { "at least " (format_bytes(count.partial.bytes)) }
             td.number { "at least " (count.partial.files) }

@@ -8,9 +8,8 @@ use futures_util::TryFutureExt;
 use futures_util::future::try_join_all;
 use maud::{Markup, html};
 use service_cli::escape::{escape_line, shell_quote};
-use service_host::html::{
-    Listing, Tone, badge, copyable, empty_state, format_age, live_region, render_table,
-};
+use service_cli::terminal::format_duration_ms;
+use service_host::html::{Listing, Tone, badge, copyable, empty_state, live_region, render_table};
 use service_host::{ConsolePageRequest, Host, Problem};
 use service_partitions::{Log, Topic};
 use std::sync::Arc;
@@ -90,7 +89,7 @@ pub(super) async fn render_reset_preview(
 fn render_state(lag: &GroupLag) -> Markup {
     match lag {
         _ if lag.is_lagging() => {
-            html! { (badge(Tone::Warning, "lagging")) " " span.nowrap { (format_age(lag.age_ms)) } }
+            html! { (badge(Tone::Warning, "lagging")) " " span.nowrap { (format_duration_ms(lag.age_ms)) } }
         }
         GroupLag { is_partial: true, .. } => badge(Tone::Neutral, "unknown"),
         GroupLag { offsets: 0, .. } => badge(Tone::Good, "caught up"),

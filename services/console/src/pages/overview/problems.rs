@@ -4,8 +4,9 @@ use crate::checks::{BackupStatus, ListedProblem, ProblemReport};
 use crate::cluster_view::ClusterView;
 use crate::format::format_count_with_noun;
 use crate::health::HealthSummary;
+use common::units::format_duration_ms;
 use maud::{Markup, html};
-use service_host::html::{Tone, badge, facts, format_age};
+use service_host::html::{Tone, badge, facts};
 
 /// The cluster's own trouble comes first: it is the fresher, and causes most other problems.
 pub(super) fn render_headline(fleet: &ClusterView, report: &ProblemReport) -> Markup {
@@ -86,7 +87,7 @@ fn render_missing_copies(fleet: &ClusterView) -> Markup {
 
 fn render_backup_age(status: Option<&BackupStatus>) -> Markup {
     let Some(status) = status else { return badge(Tone::Neutral, "unknown") };
-    match (status.last_good_age_ms().map(format_age), status.is_overdue) {
+    match (status.last_good_age_ms().map(format_duration_ms), status.is_overdue) {
         (Some(age), false) => badge(Tone::Good, &format!("{age} ago")),
         (Some(age), true) => badge(Tone::Warning, &format!("{age} ago, overdue")),
         (None, false) => badge(Tone::Neutral, "never"),
