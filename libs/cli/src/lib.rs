@@ -34,6 +34,7 @@ pub mod output;
 pub mod program;
 pub mod readyz;
 mod remedy;
+mod resource_flags;
 pub mod signals;
 pub mod terminal;
 
@@ -42,3 +43,4 @@ pub use failure::{Failure, ShutdownSignal};
 pub use invocation::GlobalFlagsAndEnv;
 pub use nodes::NodesFlag;
 pub use remedy::ConnectionAdvice;
+pub use resource_flags::ResourceFlags;

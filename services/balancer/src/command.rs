@@ -10,14 +10,12 @@ use client::Client;
 use common::text::{read_text, read_text_file};
 use reqwest::Method;
 use serde_json::{Value, json};
-use service_cli::arguments::parse_duration;
 use service_cli::escape::escape_line;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::print_data;
-use service_cli::{Failure, NodesFlag};
+use service_cli::{Failure, ResourceFlags};
 use service_host::html::url_encode;
 use service_host::send_change;
-use std::time::Duration;
 
 /// Far above what a node accepts.
 const FILE_BYTES_MAX: usize = 16 << 20;
@@ -38,14 +36,8 @@ Exit codes: 0 done, 1 refused or outcome unknown, 2 wrong command line, 4 anothe
 pub(crate) struct BalancerArgs {
     #[command(subcommand)]
     action: Option<BalancerAction>,
-    /// Output format
-    #[arg(long, global = true, value_enum, default_value_t)]
-    output: OutputFormat,
-    /// Timeout for one request, including retries
-    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
-    timeout: Duration,
     #[command(flatten)]
-    nodes: NodesFlag,
+    flags: ResourceFlags,
 }
 
 #[derive(Debug, Subcommand)]
@@ -117,7 +109,7 @@ impl RevisionCondition {
 }
 
 pub(crate) async fn run_balancer_command(args: BalancerArgs) -> Result<(), Failure> {
-    let (client, output) = (&args.nodes.connect_with_timeout(args.timeout).await?, args.output);
+    let (client, output) = (&args.flags.connect().await?, args.flags.output);
     let Some(action) = args.action else { return reports::show_with_revision(client, output).await };
     match action {
         BalancerAction::List => reports::list_routes(client, output).await,

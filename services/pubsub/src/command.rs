@@ -13,7 +13,7 @@ use service_cli::arguments::{parse_bytes, parse_duration, to_millis};
 use service_cli::escape::escape_line;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::print_text;
-use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
+use service_cli::{CliCommand, CommandHelpGroup, Failure, ResourceFlags};
 use service_host::html::url_encode;
 use service_host::{Command, send_change};
 use service_recipes::to_json;
@@ -44,16 +44,10 @@ pub(crate) fn word_command() -> Command {
 
 /// List and configure the persistent topics of pub/sub. Without a command it lists them, and with only a topic it shows that one.
 #[derive(Debug, Args)]
-#[command(after_help = EXIT_CODES)]
+#[command(after_help = EXIT_CODES, disable_help_subcommand = true)]
 struct PubSubArgs {
     #[command(flatten)]
-    nodes: NodesFlag,
-    /// Timeout for one request, including retries
-    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
-    timeout: Duration,
-    /// Output format
-    #[arg(long, global = true, value_enum, default_value_t)]
-    output: OutputFormat,
+    flags: ResourceFlags,
     /// The option of create, which may also precede that word
     #[arg(long, value_name = "TIME")]
     ack_timeout: Vec<String>,
@@ -112,13 +106,11 @@ struct CreateArgs {
     replace: bool,
 }
 
-async fn run(
-    PubSubArgs { nodes, timeout, output, ack_timeout, words, command }: PubSubArgs,
-) -> Result<(), Failure> {
+async fn run(PubSubArgs { flags, ack_timeout, words, command }: PubSubArgs) -> Result<(), Failure> {
     let command = resolve_command(command, &words, ack_timeout)?;
-    let client = nodes.connect_with_timeout(timeout).await?;
-    let text = execute(&client, command, output).await?;
-    match output {
+    let client = flags.connect().await?;
+    let text = execute(&client, command, flags.output).await?;
+    match flags.output {
         OutputFormat::Text => print_text(&text),
         OutputFormat::Json => Ok(text.lines().try_for_each(write_line)?),
     }

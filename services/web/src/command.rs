@@ -15,13 +15,11 @@ use clap::{Args, Subcommand};
 use client::Client;
 use serde::Serialize;
 use serde_json::json;
-use service_cli::arguments::parse_duration;
 use service_cli::output::OutputFormat;
 use service_cli::terminal::{print_data, print_text};
-use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
+use service_cli::{CliCommand, CommandHelpGroup, Failure, ResourceFlags};
 use std::fmt::Display;
 use std::path::PathBuf;
-use std::time::Duration;
 
 pub(crate) fn command() -> CliCommand {
     CliCommand::new("web", CommandHelpGroup::Services, "Publish and list web sites", run)
@@ -44,13 +42,7 @@ struct WebArgs {
 #[derive(Debug, Args)]
 struct SharedOptions {
     #[command(flatten)]
-    nodes: NodesFlag,
-    /// Timeout for one request, including retries
-    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
-    timeout: Duration,
-    /// Output format
-    #[arg(long, global = true, value_enum, default_value_t)]
-    output: OutputFormat,
+    flags: ResourceFlags,
 }
 
 #[derive(Debug, Subcommand)]
@@ -197,11 +189,11 @@ fn describe_deletion(host: &str) -> String {
 
 impl SharedOptions {
     async fn connect(&self) -> Result<Client, Failure> {
-        Ok(self.nodes.connect_with_timeout(self.timeout).await?.space(SPACE))
+        Ok(self.flags.connect().await?.space(SPACE))
     }
 
     fn print(&self, text: impl Display, json: &impl Serialize) -> Result<(), Failure> {
-        match self.output {
+        match self.flags.output {
             OutputFormat::Text => print_text(&text.to_string()),
             OutputFormat::Json => print_data(&format!("{}\n", json!(json))),
         }

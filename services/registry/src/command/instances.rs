@@ -10,7 +10,7 @@ use serde_json::json;
 use service_cli::arguments::{parse_duration, to_millis};
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::terminal::{format_columns, format_duration_ms, format_table, print_text};
-use service_cli::{Failure, NodesFlag};
+use service_cli::{Failure, ResourceFlags};
 use std::time::Duration;
 
 /// List, register and deregister the instances of services.
@@ -23,14 +23,8 @@ pub(super) struct RegistryArgs {
     /// command's name
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
-    /// Output format
-    #[arg(long, global = true, value_enum, default_value_t)]
-    output: OutputFormat,
-    /// Timeout for one request, including retries
-    #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
-    timeout: Duration,
     #[command(flatten)]
-    nodes: NodesFlag,
+    flags: ResourceFlags,
 }
 
 #[derive(Debug, Subcommand)]
@@ -98,11 +92,12 @@ fn parse_meta(text: &str) -> Result<(String, String), &'static str> {
 }
 
 pub(super) async fn run_registry_command(args: RegistryArgs) -> Result<(), Failure> {
-    let RegistryArgs { action, services, output, timeout, nodes } = args;
+    let RegistryArgs { action, services, flags } = args;
+    let output = flags.output;
     if action.is_some() && !services.is_empty() {
         return Err(Failure::Usage("the command must come before the service's name".to_owned()));
     }
-    let registry = Registry::new(nodes.connect_with_timeout(timeout).await?.space(SPACE));
+    let registry = Registry::new(flags.connect().await?.space(SPACE));
     match action {
         None => list(&registry, &services, output, format_plain_lines).await,
         Some(RegistryAction::List { services }) => {
