@@ -34,6 +34,7 @@ mod rate_limit;
 mod readiness;
 mod ready;
 mod reexec;
+mod released_forms;
 mod reload;
 mod replicas;
 mod restore;

@@ -4,6 +4,7 @@
 //! A tip stays within the resource that the user has named: following it must never change something else of the same name.
 
 use crate::help::VERBS;
+use crate::released_forms::{parse_any_form, takes_value};
 use crate::suggestion::closest_match;
 use clap::ArgMatches;
 use clap::builder::StyledStr;
@@ -86,7 +87,7 @@ const LOG_FLAGS: [&str; 6] = ["--verbose", "--quiet", "--debug", "--log-level", 
 /// Parses the command line, or exits with an error and suggestions.
 pub(crate) fn parse_command_line(mut top: clap::Command, arguments: Vec<OsString>) -> ArgMatches {
     let arguments = rewrite_help_topic(arguments);
-    top.try_get_matches_from_mut(&arguments).unwrap_or_else(|mut error| {
+    parse_any_form(&mut top, &arguments).unwrap_or_else(|mut error| {
         let words: Vec<&str> = arguments.iter().skip(1).filter_map(|argument| argument.to_str()).collect();
         add_suggestions(&mut error, &words, &top);
         // clap would repeat the argument as it is, and a script may have taken it from another user's data.
@@ -147,9 +148,7 @@ fn find_parent_command<'a>(words: &[&str], top: &'a clap::Command) -> (String, &
     let (mut path, mut parent, mut words) = (Vec::new(), top, words.iter());
     while let Some(word) = words.next() {
         if let Some(flag) = word.strip_prefix("--") {
-            // Parsing has copied the global options to each command on the path.
-            if parent.get_arguments().any(|it| it.get_long() == Some(flag) && it.get_action().takes_values())
-            {
+            if takes_value(parent, flag) {
                 words.next();
             }
         } else if *word != "help" {
@@ -278,6 +277,35 @@ mod tests {
             }
         }
         assert!(!told("flotilla topic scan").contains("kv"));
+    }
+
+    /// Released lines reach their verb, and incomplete ones stay errors.
+    #[test]
+    fn released_forms_parse() {
+        let verb_of = |line: &str| {
+            let words = Vec::from_iter(["flotilla"].into_iter().chain(line.split(' ')).map(OsString::from));
+            let matches = parse_any_form(&mut top(), &words).ok()?;
+            Some(matches.subcommand()?.1.subcommand_name().unwrap_or_default().to_owned())
+        };
+        for (line, verb) in [
+            ("web -- publish -site", "create"),
+            ("--log warn web --host publish --token-file web -- back", "back"),
+            ("balancer --timeout=1s -- set -file", "set"),
+            ("pubsub keep --timeout 1s", "show"),
+            ("pubsub help", ""),
+            ("work delete", "show"),
+            ("work run", "show"),
+            ("work list 0001", "show"),
+            ("work -d run job -- ls -l", "run"),
+            ("registry -- delete", ""),
+        ] {
+            assert_eq!(verb_of(line).as_deref(), Some(verb), "{line}");
+        }
+        for line in
+            ["web -- publish", "work run job", "work delete -h", "pubsub delete a b", "registry delete web"]
+        {
+            assert_eq!(verb_of(line), None, "{line}");
+        }
     }
 
     /// Every way to ask for a command's help works.
