@@ -26,6 +26,7 @@ mod packs;
 mod parts;
 mod path;
 pub(crate) mod recovery;
+mod removal;
 mod retention;
 mod s3;
 mod schedule;
@@ -72,7 +73,7 @@ use raftstore::{SystemClock, WallClockSource};
 use retention::DatedBackupsFolder;
 use rustix::process::{getpriority_process, setpriority_process};
 use serde_json::{Value, json};
-use service_cli::arguments::parse_bytes;
+use service_cli::arguments::{parse_bytes, parse_timeout};
 use service_cli::output::OutputFormat;
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::format_bytes;
@@ -84,7 +85,7 @@ use std::time::Duration;
 pub(crate) use storage::StorageArgs;
 pub(crate) use stored_files::StoredFiles;
 
-/// Timeout of one request to a replica. Other replicas drop their copies after a minute without requests.
+/// Default timeout of one request to a replica. Other replicas drop their copies after a minute without requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The command's `nice` value. Not higher, because writes wait while it copies the last changes.
@@ -121,7 +122,7 @@ Exit codes:
 /// Back up a running cluster; `flotilla backup FOLDER` is short for `flotilla backup create FOLDER`.
 #[derive(Debug, Args)]
 #[command(after_help = HELP, args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-// `check`, `list` and `show` read only files.
+// `check`, `list`, `show` and `delete` use no cluster.
 #[command(mut_arg("nodes", |nodes| nodes.global(false)))]
 pub(crate) struct BackupCommandArgs {
     #[command(flatten)]
@@ -161,6 +162,9 @@ struct BackupArgs {
     storage: StorageArgs,
     #[command(flatten)]
     nodes: NodesFlag,
+    /// Timeout for connecting and for one request for keys; at most 1m [default: 30s and 10s]
+    #[arg(long, value_name = "TIME", value_parser = parse_timeout)]
+    timeout: Option<Duration>,
     /// Output format
     #[arg(long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -196,6 +200,13 @@ enum BackupCommand {
         /// The folder that was given with --dated
         folder: PathBuf,
     },
+    /// Delete a backup, unless another one in the same folder builds on it
+    #[command(after_help = removal::HELP)]
+    #[command(after_long_help = "Example:\n  flotilla backup delete backups/monday")]
+    Delete {
+        /// The backup's folder, or s3://BUCKET/PATH
+        folder: PathBuf,
+    },
     /// Show the last good backup, and set the schedule by which the nodes take backups
     Schedule(schedule::BackupScheduleArgs),
 }
@@ -229,6 +240,11 @@ pub(crate) async fn run(args: BackupCommandArgs) -> Result<(), Failure> {
             run_until_signal(&mut signals, check_backup(&folder, output), NOTHING_WRITTEN).await
         }
         BackupCommand::List { folder } => listing::print_backups(&storage::resolve_address(&folder)?, output),
+        BackupCommand::Delete { folder } => {
+            removal::delete_backup(&storage::resolve_address(&folder)?)?;
+            let json = json!({"status": "deleted", "folder": folder.to_string_lossy()});
+            Ok(output.write_text_or_json(format!("deleted {}", folder.display()), json)?)
+        }
         BackupCommand::Schedule(args) => schedule::run_schedule_command(&args).await,
     }
 }
@@ -258,8 +274,9 @@ struct SourceCluster {
 }
 
 impl SourceCluster {
-    async fn connect_to_source(nodes: &NodesFlag) -> Result<Self, Failure> {
-        let client = nodes.connect().await?;
+    async fn connect_to_source(nodes: &NodesFlag, timeout: Option<Duration>) -> Result<Self, Failure> {
+        let client =
+            nodes.connect_with_timeout(timeout.unwrap_or(service_cli::nodes::REQUEST_TIMEOUT)).await?;
         let cluster = client.cluster().await?;
         let clock_offset_ms = clock::cluster_clock_offset_ms(&client, &cluster.nodes).await?;
         let cluster_id = crate::cluster_identity::fetch_cluster_id(nodes).await?;
@@ -306,7 +323,7 @@ async fn take_backup(
     let named = args.since.as_deref().filter(|_| !is_since_last).map(open_base).transpose()?;
     // Before contacting the cluster, so that an existing folder is reported at once.
     let undated = (!args.dated).then(|| PartialBackupGuard::new(folder)).transpose()?;
-    let source = SourceCluster::connect_to_source(&args.nodes).await?;
+    let source = SourceCluster::connect_to_source(&args.nodes, args.timeout).await?;
     let (draft, position, base) = match undated {
         Some(draft) => (draft, None, named),
         None => {
@@ -408,7 +425,7 @@ async fn write_backup_contents(
     let folder = draft.temporary_folder();
     let progress = progress_bar(Some(0), "bytes");
     let copying = ClusterCopier {
-        client: &client.with_deadline(REQUEST_TIMEOUT)?,
+        client: &client.with_deadline(args.timeout.unwrap_or(REQUEST_TIMEOUT))?,
         spaces: space_list::SpaceListFetcher::new(&args.nodes),
         shards: cluster.shards,
         folder,

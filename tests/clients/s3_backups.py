@@ -144,6 +144,23 @@ def check_refusals(operator, store):
     assert store.objects("") == ["foreign/notes"]
 
 
+def check_deletion(operator, store):
+    """`backup delete` spares a base, a backup that is being read, and foreign objects."""
+    full, incremental = "s3://backups/chain/full", "s3://backups/chain/next"
+    operator.run("backup", full, "--without-files")
+    operator.run("backup", incremental, "--since", full, "--without-files")
+    assert "builds on it" in operator.run("backup", "delete", full, code=1)
+    for other in ("s3://backups/chain", "s3://backups/foreign"):
+        assert "no backup" in operator.run("backup", "delete", other, code=3)
+    store.put("chain/next/lock-read-1", json.dumps({"ttl_ms": 600_000, "uploads": {}}))
+    assert "is reading it" in operator.run("backup", "delete", incremental, code=1)
+    store.put("chain/next/lock-read-1", json.dumps({"ttl_ms": 0, "uploads": {}}))
+    operator.run("backup", "delete", incremental)
+    operator.run("backup", "delete", full)
+    assert store.objects("chain/") == []
+    assert store.objects("foreign/") == ["foreign/notes"]
+
+
 def check_retention(operator, store):
     """--keep deletes whole chains, but no backup that is being read and nothing foreign. `check` finds damage."""
     folder = "s3://backups/night ly/é+"
@@ -234,6 +251,7 @@ def main(binary, weed):
         old.run("kv", "put", "greeting", "hello")
         check_refusals(old, store)
         check_retention(old, store)
+        check_deletion(old, store)
         check_restore(old, new, store)
         check_interruptions(old, store)
         check_schedule(old, new)

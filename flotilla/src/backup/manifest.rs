@@ -170,7 +170,7 @@ impl BackupManifest {
     }
 
     /// The names of its parts and packs.
-    fn data_file_names(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn data_file_names(&self) -> impl Iterator<Item = &String> {
         self.parts.iter().chain(self.pack_names())
     }
 }

@@ -4,6 +4,7 @@ use super::base::{BaseBackup, warn_full_backup};
 use super::manifest::{CHAIN_MAX, StoredBackup};
 use super::order::{RankedBackup, SortedBackupList, is_dated_name};
 use super::path::{BackupPath, MANIFEST};
+use super::removal::{REMOVED, is_absent, remove_unless_in_use};
 use super::s3::S3Folder;
 use jiff::Timestamp;
 use service_cli::Failure;
@@ -18,9 +19,6 @@ const NAME: &str = "%Y-%m-%dT%H-%M-%SZ";
 
 /// Maximum chain length without `--keep`.
 const CHAIN_DEFAULT: u32 = 30;
-
-/// Suffix of a backup that is being removed; its name also starts with a dot.
-const REMOVED: &str = ".removed";
 
 /// Formats a time in UTC.
 pub(super) fn format_utc(ms: u64, format: &str) -> Result<String, Failure> {
@@ -181,15 +179,18 @@ impl DatedBackupsFolder {
         let chains = staying.into_iter().flat_map(|backup| backup.available_chain().0);
         let needed: BTreeSet<String> = chains.map(|backup| backup.manifest.id).collect();
         old.retain(|backup| !needed.contains(&backup.manifest.id));
-        old.iter()
-            .try_for_each(|backup| self.remove_unless_in_use(backup).map_err(|error| self.io_failure(&error)))
+        for backup in old {
+            if !remove_unless_in_use(backup, || Ok(()))? {
+                let name = backup.folder_name();
+                tracing::info!("{name} is being read and stays until the next backup is made");
+            }
+        }
+        Ok(())
     }
 
     /// Whether the store refuses or fails to return a dated backup's manifest.
     fn is_inaccessible(&self, name: &str) -> bool {
-        let may_exist = |error: io::Error| {
-            !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
-        };
+        let may_exist = |error: io::Error| !is_absent(&error);
         is_dated_name(name) && self.folder.join(name).join(MANIFEST).read_plain_file().is_err_and(may_exist)
     }
 
@@ -199,26 +200,6 @@ impl DatedBackupsFolder {
         found
             .inspect_err(|why| tracing::warn!("{name} is skipped, and --keep does not remove it: {why}"))
             .ok()
-    }
-
-    /// Removes a backup, unless another command is reading it; then the next backup removes it.
-    fn remove_unless_in_use(&self, backup: &StoredBackup) -> io::Result<()> {
-        let name = backup.folder_name();
-        let is_removed = if let Some(folder) = backup.folder.s3_folder() {
-            folder.remove_unless_locked()?
-        } else if let Some(_lock) = backup.lock_to_remove()? {
-            // Rename first, so that an interruption leaves no partial backup.
-            let aside = self.folder.address.join(format!(".{name}{REMOVED}"));
-            std::fs::rename(&backup.folder.address, &aside)?;
-            std::fs::remove_dir_all(&aside)?;
-            true
-        } else {
-            false
-        };
-        if !is_removed {
-            tracing::info!("{name} is being read and stays until the next backup is made");
-        }
-        Ok(())
     }
 }
 

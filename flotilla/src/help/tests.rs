@@ -6,7 +6,6 @@ use clap::{Arg, Command};
 /// Commands with subcommands that lack some of the four verbs: the command, those verbs, and why they do not apply.
 const WITHOUT_VERBS: &[(&str, &str, &str)] = &[
     ("audit", "show create delete", "the nodes write the entries, which have no names"),
-    ("backup", "delete", "other backups may build on one; --keep deletes them in a safe order"),
     ("backup schedule", "list", "a cluster has one"),
     ("balancer", "delete", "a cluster has one configuration, which `set` replaces"),
     ("bench", ALL_VERBS, "its subcommands are benchmarks"),

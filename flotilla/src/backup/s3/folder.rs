@@ -94,6 +94,15 @@ impl S3Folder {
         })
     }
 
+    /// Whether a command is using the backup.
+    pub(crate) fn is_locked(&self) -> io::Result<bool> {
+        self.bucket.run_blocking(async { self.has_live_lock(&self.file_names().await?).await })
+    }
+
+    pub(crate) fn is_lock_name(name: &str) -> bool {
+        name.starts_with(WRITE_LOCK) || name.starts_with(READ_LOCK)
+    }
+
     /// Removes the backup; `false` if a command is using it.
     pub(crate) fn remove_unless_locked(&self) -> io::Result<bool> {
         self.bucket.run_blocking(async {
@@ -183,8 +192,7 @@ impl S3Folder {
     /// A lock that has gone since the listing counts as live: its writer may have just committed.
     async fn has_live_lock(&self, names: &[String]) -> io::Result<bool> {
         for name in names {
-            let is_lock = name.starts_with(WRITE_LOCK) || name.starts_with(READ_LOCK);
-            if is_lock && self.read_lock(name).await?.is_none_or(|(_, is_live)| is_live) {
+            if Self::is_lock_name(name) && self.read_lock(name).await?.is_none_or(|(_, is_live)| is_live) {
                 return Ok(true);
             }
         }

@@ -1,0 +1,176 @@
+//! Removes one backup, for `flotilla backup delete` and for `--keep`. An interruption leaves nothing that passes for a backup.
+
+use super::manifest::{SEALED_MANIFEST, SUMS, StoredBackup};
+use super::path::{BackupPath, MANIFEST};
+use super::s3::S3Folder;
+use service_cli::Failure;
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::path::PathBuf;
+
+pub(super) const HELP: &str = "The command also refuses a backup that is being read, or whose folder holds other files. It cannot see an incremental
+backup that is stored in another folder. If it is interrupted, run it again.
+
+Exit codes: 0 done, 1 refused or failed, 2 wrong command line, 3 there is no backup.";
+
+/// Suffix of a backup that is being removed; its name also starts with a dot.
+pub(super) const REMOVED: &str = ".removed";
+
+/// Deletes the backup in `folder`. An encrypted one needs no passphrase.
+pub(super) fn delete_backup(folder: &BackupPath) -> Result<(), Failure> {
+    // A trailing slash would hide a link.
+    let plain_path = folder.address.components().as_path();
+    if folder.bucket.is_none() && (plain_path.file_name().is_none() || plain_path.is_symlink()) {
+        return Err(folder.io_failure("delete", "name the folder itself, not a link to it"));
+    }
+    finish_interrupted_removal(folder).map_err(|error| folder.io_failure("delete", error))?;
+    if lacks_file(folder, MANIFEST) {
+        return Err(Failure::Missing(format!("there is no backup in {}", folder.display())));
+    }
+    let backup = StoredBackup::open_backup(folder)?;
+    check_has_only_own_files(&backup)?;
+    match remove_unless_in_use(&backup, || check_is_no_base(&backup))? {
+        true => Ok(()),
+        false => Err(folder.io_failure("delete", "another command is reading it")),
+    }
+}
+
+/// Removes a backup if `check` passes; `false` if another command is reading it. The lock is tested before `check`, because an
+/// incremental backup holds its base until it becomes visible itself.
+pub(super) fn remove_unless_in_use(
+    backup: &StoredBackup,
+    check: impl FnOnce() -> Result<(), Failure>,
+) -> Result<bool, Failure> {
+    let failure = |error: io::Error| backup.folder.io_failure("delete", error);
+    if let Some(remote) = backup.folder.s3_folder() {
+        if remote.is_locked().map_err(failure)? {
+            return Ok(false);
+        }
+        check()?;
+        return remote.remove_unless_locked().map_err(failure);
+    }
+    let Some(_lock) = backup.lock_to_remove().map_err(failure)? else { return Ok(false) };
+    check()?;
+    let aside = path_during_removal(&backup.folder);
+    std::fs::rename(&backup.folder.address, &aside).map_err(failure)?;
+    std::fs::remove_dir_all(&aside).map_err(failure)?;
+    Ok(true)
+}
+
+/// Whether the error proves that a path does not exist.
+pub(super) fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+fn lacks_file(folder: &BackupPath, name: &str) -> bool {
+    folder.join(name).read_plain_file().is_err_and(|error| is_absent(&error))
+}
+
+fn path_during_removal(folder: &BackupPath) -> PathBuf {
+    folder.parent().address.join(format!(".{}{REMOVED}", folder.file_name()))
+}
+
+fn finish_interrupted_removal(folder: &BackupPath) -> io::Result<()> {
+    match folder.s3_folder() {
+        Some(remote) => remote.remove_if_abandoned(),
+        None => std::fs::remove_dir_all(path_during_removal(folder))
+            .or_else(|error| if is_absent(&error) { Ok(()) } else { Err(error) }),
+    }
+}
+
+fn check_has_only_own_files(StoredBackup { folder, manifest, .. }: &StoredBackup) -> Result<(), Failure> {
+    let data = manifest.data_file_names().map(String::as_str);
+    let own = BTreeSet::from_iter(data.chain([MANIFEST, SEALED_MANIFEST, SUMS]));
+    let names = folder.entry_names().map_err(|error| folder.io_failure("list", error))?;
+    match names.iter().find(|name| !own.contains(name.as_str()) && !S3Folder::is_lock_name(name)) {
+        Some(name) => Err(folder.io_failure("delete", format!("{name:?} is not part of the backup"))),
+        None => Ok(()),
+    }
+}
+
+/// Fails if a backup beside `base` builds on it, or cannot be read.
+fn check_is_no_base(base: &StoredBackup) -> Result<(), Failure> {
+    let parent = base.folder.parent();
+    let names = parent.entry_names().map_err(|error| parent.io_failure("list", error))?;
+    // Only root may read the `lost+found` of a backup disk.
+    let is_leftover = |name: &str| name == "lost+found" || (name.starts_with('.') && name.ends_with(REMOVED));
+    for name in names.iter().filter(|name| !is_leftover(name)) {
+        let sibling = parent.join(name);
+        let why = match StoredBackup::open_backup(&sibling).map(|backup| backup.manifest.since) {
+            Ok(Some(since)) if since.id == base.manifest.id => {
+                format!("{name:?} builds on it; delete that backup first")
+            }
+            Err(why) if !lacks_file(&sibling, MANIFEST) && !lacks_file(&sibling, SUMS) => {
+                format!("{name:?} may build on it: {why}")
+            }
+            _ => continue,
+        };
+        return Err(base.folder.io_failure("delete", why));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::draft::PartialBackupGuard;
+    use super::super::manifest::{BackupManifest, BaseBackupRef, FORMAT};
+    use super::*;
+    use tempfile::TempDir;
+
+    /// A folder with the backup `full`, and `next`, which builds on it.
+    fn chain_of_two() -> (TempDir, [BackupPath; 2]) {
+        let folder = tempfile::tempdir().unwrap();
+        let base = BaseBackupRef { id: "full".into(), folder: "full".into() };
+        let paths = [("full", None), ("next", Some(base))].map(|(name, since)| {
+            let path = BackupPath::from(folder.path()).join(name);
+            let manifest = BackupManifest { format: FORMAT, id: name.into(), since, ..Default::default() };
+            PartialBackupGuard::new(&path).unwrap().commit_backup(&manifest, vec![]).unwrap();
+            path
+        });
+        (folder, paths)
+    }
+
+    fn assert_refused(path: &BackupPath, reason: &str) {
+        let why = delete_backup(path).unwrap_err().to_string();
+        assert!(why.contains(reason) && path.address.exists(), "{why}");
+    }
+
+    /// A chain is deleted from its newest backup on, once nothing reads it.
+    #[test]
+    fn a_base_goes_last() {
+        let (_folder, [full, next]) = chain_of_two();
+        assert_refused(&full, "\"next\" builds on it");
+        let reader = std::fs::File::open(next.address.join(MANIFEST)).unwrap();
+        reader.lock_shared().unwrap();
+        assert_refused(&next, "is reading it");
+        reader.unlock().unwrap();
+        delete_backup(&next).unwrap();
+        delete_backup(&full).unwrap();
+        assert!(full.parent().entry_names().unwrap().is_empty());
+    }
+
+    /// Other folders, links, a user's files and the possible base of a damaged backup stay.
+    #[test]
+    fn only_backups_are_deleted() {
+        let (folder, [full, next]) = chain_of_two();
+        assert_refused(&full.parent(), "there is no backup");
+        std::fs::write(next.address.join("notes"), "").unwrap();
+        assert_refused(&next, "\"notes\" is not part");
+        assert_refused(&next.join("notes"), "there is no backup");
+        std::os::unix::fs::symlink("full", folder.path().join("link")).unwrap();
+        assert_refused(&full.parent().join("link/"), "not a link");
+        std::fs::write(next.address.join(MANIFEST), "{}").unwrap();
+        assert_refused(&next, "is damaged");
+        assert_refused(&full, "may build on it");
+    }
+
+    /// What an interrupted deletion leaves holds no base, and goes when the command is repeated.
+    #[test]
+    fn an_interrupted_deletion_is_finished() {
+        let (_folder, [full, next]) = chain_of_two();
+        std::fs::rename(&next.address, path_during_removal(&next)).unwrap();
+        delete_backup(&full).unwrap();
+        assert!(matches!(delete_backup(&next), Err(Failure::Missing(_))));
+        assert!(full.parent().entry_names().unwrap().is_empty());
+    }
+}
