@@ -31,6 +31,7 @@ use kvserver::service::SpaceJson;
 use puts::RestoreWriter;
 use selection::SpaceSelection;
 use serde_json::json;
+use service_cli::arguments::parse_duration;
 use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::output::{OutputFormat, write_line};
 use service_cli::signals::ShutdownSignalReceiver;
@@ -110,6 +111,9 @@ pub(crate) struct RestoreArgs {
     storage: backup::StorageArgs,
     #[command(flatten)]
     nodes: NodesFlag,
+    /// Timeout for connecting and for one read or write of keys, including retries
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    timeout: Duration,
     /// Output format
     #[arg(long, value_enum, default_value_t)]
     output: OutputFormat,
@@ -220,7 +224,7 @@ async fn restore_until_last_step(
     let mut wanted: Vec<&SpaceJson> = selected.iter().filter(is_wanted).collect();
     backup::check_features(&wanted)?;
     let mut contents = RestoreContents::read(&chain, &wanted).await?;
-    let client = rate_limits::connect_unlimited(&args.nodes).await?;
+    let client = rate_limits::connect_unlimited(&args.nodes, args.timeout).await?;
     contents.compare_with_cluster(&client).await?;
     let sealed = contents.sealed_signing_key.take();
     let restore_signing_key = async || match &recovery {

@@ -8,12 +8,13 @@ use kvserver::service::SpaceJson;
 use proto::RateLimitSubject;
 use service_cli::nodes::REQUEST_TIMEOUT;
 use service_cli::{Failure, NodesFlag};
+use std::time::Duration;
 
 /// A client that no limit applies to: it has an admin's token, or else nodes believe its mark.
-pub(super) async fn connect_unlimited(nodes: &NodesFlag) -> Result<Client, Failure> {
-    let credentials = nodes.connect().await?.credentials().clone().mark_as_node_service();
+pub(super) async fn connect_unlimited(nodes: &NodesFlag, timeout: Duration) -> Result<Client, Failure> {
+    let credentials = nodes.connect_with_timeout(timeout).await?.credentials().clone().mark_as_node_service();
     Ok(Client::builder()
-        .config(client::Config { credentials, ..nodes.client_config(REQUEST_TIMEOUT)? })
+        .config(client::Config { credentials, ..nodes.client_config(timeout)? })
         .connect()
         .await?)
 }

@@ -37,6 +37,9 @@ Exit codes, beside those of the program:
 struct LockElectCommonArgs {
     #[command(flatten)]
     nodes: NodesFlag,
+    /// Timeout for one request, including retries; it limits neither the wait for another holder nor the program
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    timeout: Duration,
     /// The lock's TTL, such as 500ms, 10s or 2m. If renewals fail, the program gets SIGTERM when a quarter of the TTL is left,
     /// and SIGKILL at expiry, but at least a second later
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_duration)]
@@ -105,7 +108,8 @@ async fn run_lock_command(args: LockArgs) -> Result<ExitCode, Failure> {
     let daemons = if keep_daemons { DaemonizedChildPolicy::Keep } else { DaemonizedChildPolicy::Terminate };
     let mut signals = ForwardedSignalReceiver::install_handlers()?;
     let acquired = async {
-        let lock = Lock::new(&common.nodes.connect().await?, &name).ttl(common.ttl);
+        let lock =
+            Lock::new(&common.nodes.connect_with_timeout(common.timeout).await?, &name).ttl(common.ttl);
         if !now {
             return Ok(lock.acquire().await?);
         }
@@ -132,7 +136,7 @@ async fn run_elect_command(args: ElectArgs) -> Result<ExitCode, Failure> {
     let mut signals = ForwardedSignalReceiver::install_handlers()?;
     let candidate = candidate.unwrap_or_else(default_holder_name);
     let client = tokio::select! {
-        client = common.nodes.connect() => client?,
+        client = common.nodes.connect_with_timeout(common.timeout) => client?,
         code = signals.wait_for_termination() => return Ok(code),
     };
     let election = Election::new(&client, &name, &candidate).ttl(common.ttl);

@@ -15,12 +15,13 @@ use cursor_file::CursorFile;
 use input::{InputLine, read_text};
 use journal::JournalReader;
 use poster::LogPoster;
+use service_cli::arguments::parse_wait;
 use service_cli::{CliCommand, CommandHelpGroup, Failure, NodesFlag};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// A batch of this size takes no further line, so a request stays below 1 MiB.
 const BATCH_BYTES: usize = 512 << 10;
@@ -36,7 +37,8 @@ const QUEUED_LINES_MAX: usize = 128;
 /// twice, unless it is a journal entry or JSON with a field `seq`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit codes: 0 all lines are stored, 1 the nodes refused them, a line was too long or the input is damaged, 2 wrong command line."
+    after_help = "Exit codes: 0 all lines are stored, 1 the nodes refused them, a line was too long or the input is damaged, 2 wrong command line,\n\
+                  5 --timeout has passed, and the last batch may or may not be stored."
 )]
 #[command(after_long_help = "Examples:
   flotilla send-logs --program shop < shop.log
@@ -44,6 +46,9 @@ const QUEUED_LINES_MAX: usize = 128;
 struct SendLogsArgs {
     #[command(flatten)]
     nodes: NodesFlag,
+    /// Timeout for storing one batch of lines, including retries [default: none]
+    #[arg(long, value_name = "TIME", value_parser = parse_wait)]
+    timeout: Option<Duration>,
     /// The program of lines that name none
     #[arg(long, value_name = "NAME")]
     program: Option<String>,
@@ -86,7 +91,13 @@ async fn run(args: SendLogsArgs) -> Result<(), Failure> {
         None => tokio::task::spawn_blocking(move || read_text(std::io::stdin().lock(), &sender)),
     };
     while let Some((body, cursor)) = next_batch(&mut lines).await {
-        poster.post(body.into()).await?;
+        let posting = poster.post(body.into());
+        match args.timeout {
+            Some(limit) => timeout(limit, posting).await.map_err(|_| {
+                Failure::Unknown(format!("no node acknowledged a batch of lines within {limit:?}"))
+            })??,
+            None => posting.await?,
+        }
         if let (Some(file), Some(cursor)) = (&cursor_file, cursor) {
             file.save(&cursor)?;
         }

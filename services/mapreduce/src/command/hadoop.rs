@@ -11,6 +11,7 @@ use crate::jobs::{JobStatus, MapReduceClient};
 use crate::record::JobState;
 use clap::Args;
 use files::HdfsRoot;
+use service_cli::arguments::parse_duration;
 use service_cli::output::{write_stderr, write_text};
 use service_cli::signals::ShutdownSignalReceiver;
 use service_cli::terminal::{print_note, print_stderr};
@@ -18,6 +19,7 @@ use service_cli::{Failure, NodesFlag};
 use service_work::command::DelayNoticePrinter;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 use streaming::StreamingOptions;
 
 /// Callers choose names and options by this version.
@@ -34,6 +36,9 @@ pub(super) struct HadoopArgs {
     /// Exit with 1 if a job skipped files or lines
     #[arg(long)]
     strict: bool,
+    /// Timeout for one request, including retries; it does not limit the job
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    timeout: Duration,
     /// Hadoop's arguments: version, fs …, jar …
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGS")]
     words: Vec<String>,
@@ -51,7 +56,7 @@ pub(super) async fn run(args: HadoopArgs, nodes: &NodesFlag) -> Result<(), Failu
         ["jar", _, ref words @ ..] => {
             let streaming = StreamingOptions::parse(words).map_err(Failure::Usage)?;
             streaming.settings.notes.iter().for_each(|line| print_note(&format!("note: {line}")));
-            let client = nodes.connect().await?;
+            let client = nodes.connect_with_timeout(args.timeout).await?;
             check_workers(&client).await?;
             let job = streaming.build_job(&root, &client).await?;
             let jobs = MapReduceClient::new(&client);

@@ -83,6 +83,9 @@ pub(super) struct RunArgs {
     drain: Duration,
     #[command(flatten)]
     nodes: NodesFlag,
+    /// Timeout for one request, including retries; it does not limit the program
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    timeout: Duration,
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -119,7 +122,7 @@ impl RunArgs {
     }
 
     async fn build_registrar(&self) -> Result<InstanceRegistrar, Failure> {
-        let client = self.nodes.connect().await?;
+        let client = self.nodes.connect_with_timeout(self.timeout).await?;
         let address = match &self.address {
             Some(address) => without_brackets(address).to_owned(),
             None => detect_own_address(&client).await?,
