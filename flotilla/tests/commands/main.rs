@@ -5,6 +5,9 @@ mod command_line;
 mod growth;
 mod import_export;
 mod kills;
+mod timeouts;
+#[cfg(all(feature = "discovery", feature = "messaging"))]
+mod word_commands;
 
 use std::process::Command;
 use tests::{Program, Run};
