@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { dev, servers } from "./cluster.js";
-import { HANGS_MS, audit, open } from "./page.js";
+import { BOUNDED, allowFailover, audit, eventually, open } from "./page.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -17,7 +17,12 @@ import { HANGS_MS, audit, open } from "./page.js";
 async function enter(node, name, options) {
   const { page, faults } = await open(`${node}/chat`, options);
   await page.getByLabel("Your name here").fill(name);
-  await page.getByRole("button", { name: "Come in" }).click();
+  // While the cluster is unavailable, the form shows an error and waits for the user.
+  await eventually(async () => {
+    await page.getByRole("button", { name: "Come in" }).click();
+    await page.locator("#chat:not([hidden]), #hello .trouble:not(:empty)").first().waitFor({ state: "attached" });
+    assert.equal(await page.locator("#hello .trouble").textContent(), "");
+  });
   await page.getByLabel("Message", { exact: true }).waitFor();
   return { page, faults };
 }
@@ -31,7 +36,7 @@ async function say(page, text) {
   await page.keyboard.press("Enter");
 }
 
-test("people talk at different nodes, and text stays text", { timeout: HANGS_MS }, async (t) => {
+test("people talk at different nodes, and text stays text", BOUNDED, async (t) => {
   const cluster = await dev(t);
   const ann = await enter(cluster.url(1), "ann");
   const bob = await enter(cluster.url(2), "bob", { viewport: { width: 390, height: 780 }, colorScheme: "dark" });
@@ -43,13 +48,17 @@ test("people talk at different nodes, and text stays text", { timeout: HANGS_MS 
   // The up arrow edits the last message.
   await say(bob.page, "a mistkae");
   await ann.page.getByText("a mistkae").waitFor();
+  await bob.page.locator("#messages li:not(.waiting)", { hasText: "a mistkae" }).waitFor();
   await bob.page.keyboard.press("ArrowUp");
   await say(bob.page, "a mistake");
   await ann.page.getByText("a mistake").waitFor();
   await ann.page.getByText("(edited)").waitFor();
 
   await say(ann.page, "/msg bob for you alone");
+  await ann.page.getByRole("heading", { name: "@bob" }).waitFor();
   await bob.page.getByRole("button", { name: "Rooms and people" }).click();
+  // The message's arrival replaces the buttons.
+  await bob.page.getByLabel("1 for you").waitFor();
   await bob.page.getByRole("button", { name: "@ann" }).click();
   await bob.page.getByText("for you alone").waitFor();
 
@@ -63,6 +72,8 @@ test("people talk at different nodes, and text stays text", { timeout: HANGS_MS 
   await ann.page.getByLabel("Another room").fill("my-room!");
   await ann.page.keyboard.press("Enter");
   await ann.page.getByRole("heading", { name: "my-room!" }).waitFor();
+  // The end of a typing notice clears the status line.
+  await ann.page.getByText("is writing").waitFor({ state: "hidden" });
   await say(ann.page, "/join your room");
   await ann.page.getByRole("status").getByText(/without spaces.*your room/).waitFor();
   assert.deepEqual(await rooms(), ["lobby", "@bob", "my-room!"]);
@@ -72,19 +83,20 @@ test("people talk at different nodes, and text stays text", { timeout: HANGS_MS 
   assert.deepEqual([...ann.faults, ...bob.faults], []);
 });
 
-test("a room goes on at another node when its own is killed, with all that was said", { timeout: HANGS_MS }, async (t) => {
+test("a room goes on at another node when its own is killed, with all that was said", BOUNDED, async (t) => {
   const cluster = await servers(t, (port) => ["--set", "services.chat.enabled=true", "--set", `services.chat.listen=127.0.0.1:${port}`]);
   const ann = await enter(cluster.url(1), "ann");
   const bob = await enter(cluster.url(2), "bob");
   await say(ann.page, "before");
   await bob.page.getByText("before").waitFor();
   await cluster.kill(1);
+  await allowFailover(ann.page);
   await say(bob.page, "meanwhile");
   await ann.page.getByText("meanwhile").waitFor();
   await say(ann.page, "afterwards");
   await bob.page.getByText("afterwards").waitFor();
   const seen = (/** @type {Page} */ page) => page.locator("#messages li[data-number]").evaluateAll((lines) => lines.map((line) => line.getAttribute("data-number")));
   assert.notEqual(new URL(ann.page.url()).origin, cluster.url(1));
-  assert.deepEqual(await seen(ann.page), ["1", "2", "3"]);
-  assert.deepEqual(await seen(bob.page), ["1", "2", "3"]);
+  await eventually(async () => assert.deepEqual(await seen(ann.page), ["1", "2", "3"]));
+  await eventually(async () => assert.deepEqual(await seen(bob.page), ["1", "2", "3"]));
 });

@@ -11,6 +11,7 @@ import { dirname, join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { setTimeout as pause } from "node:timers/promises";
 import { promisify } from "node:util";
+import { NOT_APPLIED, repeatAfter } from "./overload.js";
 
 /** @typedef {import("node:child_process").ChildProcess} ChildProcess */
 /** @typedef {import("node:test").TestContext} TestContext */
@@ -22,6 +23,8 @@ assert(binary, "the flotilla binary's path is missing");
 const PORTS = { first: 20_000, last: 31_000 };
 // Above its base port, `flotilla dev` takes a block of ten for HTTP, for the peers and for each listener.
 const PORT_BLOCKS = Array.from({ length: 17 }, (_, block) => 10 * block);
+// How much of its log a failed start reports.
+const LOG_LENGTH_MAX = 4000;
 
 /**
  * A base port above which three nodes' ports are free; `FLOTILLA_TEST_PORT` overrides it.
@@ -55,17 +58,28 @@ async function isFree(port) {
  * @param {string} [token] for `api` and `sh`
  */
 export async function dev(t, options = [], token = "") {
-  const port = await freePort();
-  const cluster = spawn(binary, ["dev", "--port", String(port), ...options], { stdio: ["ignore", "pipe", "ignore"] });
-  t.after(() => end(cluster, "SIGTERM"));
-  let isReady = false;
-  for await (const line of createInterface({ input: cluster.stdout })) {
-    isReady = line.startsWith("ready: ");
-    if (isReady) break;
-  }
-  if (!isReady) throw new Error("flotilla dev ended before it was ready: see what it says on the command line");
+  const port = await repeatAfter(/is not ready after/, () => startDev(t, options));
   const url = (/** @type {number} */ node) => `http://127.0.0.1:${port + node}`;
   return { url, port, ...clients(url(1), token) };
+}
+
+/**
+ * Returns the base port. `flotilla dev` exits if its nodes are not ready within 30 s.
+ * @param {TestContext} t
+ * @param {string[]} options
+ */
+async function startDev(t, options) {
+  const port = await freePort();
+  const cluster = spawn(binary, ["dev", "--port", String(port), ...options], { stdio: ["ignore", "pipe", "pipe"] });
+  t.after(() => end(cluster, "SIGTERM"));
+  const closed = once(cluster, "close");
+  let log = "";
+  cluster.stderr.on("data", (chunk) => (log = (log + chunk).slice(-LOG_LENGTH_MAX)));
+  for await (const line of createInterface({ input: cluster.stdout })) {
+    if (line.startsWith("ready: ")) return port;
+  }
+  await closed;
+  throw new Error(`flotilla dev ended before it was ready: ${log}`);
 }
 
 /**
@@ -84,10 +98,12 @@ function clients(url, token) {
     async api(method, path, body) {
       const isJson = typeof body === "object" && !(body instanceof Uint8Array);
       const headers = { ...(isJson && { "content-type": "application/json" }), ...(token && { authorization: `Bearer ${token}` }) };
-      const response = await fetch(url + path, { method, headers, body: isJson ? JSON.stringify(body) : body });
-      const text = await response.text();
-      assert(response.ok, `${method} ${path}: ${response.status} ${text}`);
-      return text && response.headers.get("content-type")?.startsWith("application/json") ? JSON.parse(text) : text;
+      return repeatAfter(NOT_APPLIED, async () => {
+        const response = await fetch(url + path, { method, headers, body: isJson ? JSON.stringify(body) : body });
+        const text = await response.text();
+        assert(response.ok, `${method} ${path}: ${response.status} ${text}`);
+        return text && response.headers.get("content-type")?.startsWith("application/json") ? JSON.parse(text) : text;
+      });
     },
     /**
      * The output of a shell command. Throws unless it succeeds.

@@ -6,7 +6,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { dev, servers } from "./cluster.js";
-import { HANGS_MS, act, audit, open } from "./page.js";
+import { BOUNDED, act, allowFailover, audit, eventually, loadUntil, open } from "./page.js";
 import { PREFIX, proxy } from "./proxy.js";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -25,34 +25,49 @@ async function leader(page, butNot) {
   return Number(await shown.jsonValue());
 }
 
-test("an election is seen after a node is stopped by its button, and writes go on", { timeout: 2 * HANGS_MS }, async (t) => {
-  const cluster = await dev(t);
-  const first = await open(cluster.url(1));
-  const old = await leader(first.page);
-  // The page must not navigate.
-  const { page, faults } = await open(cluster.url((old % 3) + 1));
-  await leader(page);
+/**
+ * Uses the keyboard, because the button moves whenever a problem appears above it. A busy form ignores input.
+ * @param {Page} page
+ * @param {string} name
+ */
+async function pressNodeButton(page, name) {
+  await page.locator("form:not([aria-busy])").getByRole("button", { name }).press("Enter");
+}
 
-  await page.getByRole("button", { name: `Stop node ${old}` }).click();
+test("an election is seen after a node is stopped by its button, and writes go on", BOUNDED, async (t) => {
+  const cluster = await dev(t);
+  const { page, faults } = await open(cluster.url(1));
+  // The page's node must survive, and must itself have seen the old leader. The balancer may move the leadership meanwhile.
+  let own = 1;
+  let old = await leader(page);
+  while (old === own) {
+    own = (own % 3) + 1;
+    await page.goto(cluster.url(own));
+    old = await leader(page);
+  }
+
+  await pressNodeButton(page, `Stop node ${old}`);
+  await eventually(async () => {
+    const next = await leader(page, old);
+    assert.match(await page.locator(".moments").innerText(), new RegExp(`Node ${next} leads group 1, in term \\d+`));
+  });
   await page.getByRole("heading", { name: `Node ${old} is stopped. All groups serve.` }).waitFor();
-  const next = await leader(page, old);
-  await page.getByText(new RegExp(`Node ${next} leads group 1, in term \\d+`)).waitFor();
 
   const writes = async () => Number((await page.getByText(/^[\d,]+ writes/).innerText()).replace(/ .*|,/g, ""));
   const written = await writes();
-  while ((await writes()) <= written) await page.waitForTimeout(50);
+  await eventually(async () => assert((await writes()) > written));
 
-  const finding = page.getByRole("listitem").filter({ hasText: `no answer from n${old}` });
+  const finding = page.getByRole("listitem").filter({ hasText: `no answer from n${old}` }).first();
   await finding.getByText("start it with the directory that it had").waitFor();
   await page.getByText("2 replicas", { exact: true }).waitFor();
 
-  await page.getByRole("button", { name: `Start node ${old}` }).click();
+  await pressNodeButton(page, `Start node ${old}`);
   // On a busy machine, doctor may warn of slow syncs, and a check may time out.
   await page.getByRole("heading", { name: /^(\d+ (problems?|checks? failed)\. )?All groups serve\./ }).waitFor();
   await finding.waitFor({ state: "detached" });
   await audit(page, "overview");
 
-  await t.test("all of it works below a proxy's path prefix", (t) => belowPrefix(t, cluster.url((old % 3) + 1)));
+  await t.test("all of it works below a proxy's path prefix", (t) => belowPrefix(t, cluster.url(own)));
   await t.test("a group is added", () => addGroup(page, cluster.url(old)));
   assert.deepEqual(faults, []);
 });
@@ -69,17 +84,25 @@ async function belowPrefix(t, node) {
   await page.getByRole("button", { name: "Sign in" }).click();
   await page.getByRole("heading", { name: /shards in/ }).waitFor();
   const pages = await page.locator("nav a").evaluateAll((links) => links.map((link) => /** @type {HTMLAnchorElement} */ (link).href));
+  await page.context().close();
+  // Each gets its own tab: after an election an error page reloads itself, which would abort a navigation to the next.
   for (const url of pages) {
-    await page.goto(url);
-    if (url.endsWith("/chat")) continue;
-    await page.waitForFunction(() => document.querySelector("#through.live"));
-    const targets = await page.evaluate(() =>
-      [...document.querySelectorAll("[href], [action]")].map((element) => new URL(element.getAttribute("href") ?? element.getAttribute("action") ?? "", location.href).href),
-    );
-    assert.deepEqual(targets.filter((target) => target.startsWith(new URL(url).origin) && !target.includes(`${PREFIX}/`)), [], url);
+    const tab = await open(url);
+    if (!url.endsWith("/chat")) {
+      await tab.page.locator("#through.live").waitFor({ state: "attached" });
+      const targets = await eventually(() => tab.page.evaluate(linkTargets));
+      assert.deepEqual(targets.filter((target) => target.startsWith(new URL(url).origin) && !target.includes(`${PREFIX}/`)), [], url);
+    }
+    faults.push(...tab.faults);
+    await tab.page.context().close();
   }
   assert.deepEqual([front.strays, faults], [[], []]);
-  await page.close();
+}
+
+/** Runs in the page. */
+function linkTargets() {
+  const elements = [...document.querySelectorAll("[href], [action]")];
+  return elements.map((element) => new URL(element.getAttribute("href") ?? element.getAttribute("action") ?? "", location.href).href);
 }
 
 /**
@@ -90,7 +113,7 @@ async function addGroup(page, node) {
   await page.goto(`${node}/shards`);
   await act(page, "Add a group");
   await page.getByRole("heading", { name: "group 2 serving" }).waitFor();
-  assert.equal((await (await fetch(`${node}/v1/cluster/map`)).json()).groups.length, 2);
+  await eventually(async () => assert.equal((await (await fetch(`${node}/v1/cluster/map`)).json()).groups.length, 2));
   await audit(page, "shards");
 }
 
@@ -103,7 +126,7 @@ async function withoutQuorum(page, node) {
   await page.getByRole("heading", { name: "Group 1 has no leader." }).waitFor();
   const problems = page.getByRole("region", { name: "Problems" });
   await problems.getByText("not served: g0, g1").waitFor();
-  await problems.getByText(/^Could not check .*Topics/).waitFor();
+  await problems.getByText(/^Could not check .*Topics/).first().waitFor();
   await audit(page, "overview-no-quorum");
 
   await page.goto(`${node}/log?level=warn`);
@@ -112,14 +135,16 @@ async function withoutQuorum(page, node) {
   await audit(page, "node-log");
 }
 
-test("a page goes on at another node when its own is killed", { timeout: HANGS_MS }, async (t) => {
+test("a page goes on at another node when its own is killed", BOUNDED, async (t) => {
   const cluster = await servers(t, () => ["--set", "services.logs.enabled=false", "--set", "services.metrics.enabled=false"]);
   const { page, faults } = await open(`${cluster.url(1)}/shards`);
-  await page.getByText("node 1 of").waitFor();
+  // A page may contact only the nodes that were known when it was rendered.
+  await loadUntil(page.url(), page.getByText("node 1 of"));
   await page.waitForFunction(() => document.querySelector("#through.live"));
 
   await cluster.kill(1);
-  await page.getByText("Node 1 does not answer.").waitFor();
+  await page.locator("#notice").getByText("Node 1 does not answer").waitFor();
+  await allowFailover(page);
   await page.getByText(/Node 1 stopped answering\. This is the same page at node [23]\./).waitFor();
   await page.waitForURL(/\/shards$/);
   assert.notEqual(new URL(page.url()).origin, cluster.url(1));
@@ -129,6 +154,8 @@ test("a page goes on at another node when its own is killed", { timeout: HANGS_M
     await page.goto(cluster.url(3));
     await page.getByText("the metrics service does not run").waitFor();
   });
+  // Node 3 must have read the map before the quorum is lost.
+  await leader(page, 1);
   await cluster.kill(2);
   await t.test("Overview and the node log work without a quorum", () => withoutQuorum(page, cluster.url(3)));
   assert.deepEqual(faults, []);

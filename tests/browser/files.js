@@ -5,11 +5,11 @@ import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, act, audit, eventually, open, openAction } from "./page.js";
+import { BOUNDED, act, audit, eventually, loadUntil, open, openAction } from "./page.js";
 
 const name = "<img src=x onerror=alert(1)>.html";
 
-test("the Files page", { timeout: 3 * HANGS_MS }, async (t) => {
+test("the Files page", BOUNDED, async (t) => {
   const { url, api, sh } = await dev(t, ["--only", "files,console"]);
   const { page, faults } = await open(`${url(1)}/files`);
   const stored = (/** @type {string} */ path) => fetch(`${url(2)}/v1/files/${path}`);
@@ -54,12 +54,14 @@ test("the Files page", { timeout: 3 * HANGS_MS }, async (t) => {
     await link(name).waitFor();
     await drop("<script>alert(1)</script>");
     await uploads.getByRole("button", { name: "Replace" }).click();
+    // The listing can show the file before the upload has its reply, and until then the page asks before leaving.
+    await uploads.getByRole("link", { name }).nth(1).waitFor();
     await page.getByRole("cell", { name: "25 B", exact: true }).waitFor();
   });
 
   await t.test("text and images are previewed, and never run", async () => {
     await link(name).click();
-    assert.equal(await page.getByRole("region", { name: "Preview" }).textContent(), "<script>alert(1)</script>");
+    await eventually(async () => assert.equal(await page.getByRole("region", { name: "Preview" }).textContent(), "<script>alert(1)</script>"));
     await audit(page, "files-text");
     await Promise.all([page.waitForEvent("download"), page.getByRole("link", { name: "Download" }).click()]);
     const shapes = '<circle cx="90" cy="90" r="80" fill="teal"/><script>alert(1)</script>';
@@ -138,12 +140,12 @@ test("the Files page", { timeout: 3 * HANGS_MS }, async (t) => {
 
   await t.test("buckets and files are counted, paged and searched", async () => {
     const numbers = Array.from({ length: 60 }, (_, index) => 10 + index);
-    await Promise.all(numbers.flatMap((number) => [put(`logs/old/Day-${number}`), api("POST", "/v1/files", { name: `team-${number}` })]));
+    for (const number of numbers) await Promise.all([put(`logs/old/Day-${number}`), api("POST", "/v1/files", { name: `team-${number}` })]);
     await page.getByRole("row", { name: "logs 60 B 60" }).waitFor();
     await audit(page, "files");
     for (const [query, last] of [["", "team-69"], ["folder=logs/old", "Day-69"], ["folder=logs&filter=dAY", "old/Day-69"]]) {
       await page.goto(`${url(1)}/files?${query}`);
-      assert.equal(await page.locator("tbody tr").count(), 50);
+      await eventually(async () => assert.equal(await page.locator("tbody tr").count(), 50));
       await page.getByRole("link", { name: "Next" }).click();
       await link(last).waitFor();
     }
@@ -154,8 +156,7 @@ test("the Files page", { timeout: 3 * HANGS_MS }, async (t) => {
     await act(page, "Delete selected");
     await page.getByText("No file matches.").waitFor();
     assert.equal((await api("GET", "/v1/files/logs")).files.length, 50);
-    await page.goto(`${url(1)}/search?q=day-69`);
-    await page.getByRole("link", { name: "logs/old/Day-69" }).waitFor();
+    await loadUntil(`${url(1)}/search?q=day-69`, page.getByRole("link", { name: "logs/old/Day-69" }));
   });
 
   assert.deepEqual(faults, []);

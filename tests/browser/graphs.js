@@ -4,14 +4,17 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, audit, open } from "./page.js";
+import { BOUNDED, audit, open } from "./page.js";
 
 const DAY_MS = 86_400_000;
+const RANGE_MS = 15 * 60_000;
 const HOSTILE = "<img src=x onerror=alert(1)>";
 
-/** Ten minutes of two queues, with a gap, and one sample from yesterday for each of those minutes. */
-function exposition() {
-  const now = Date.now();
+/**
+ * Ten minutes of two queues, with a gap, and one sample from yesterday for each of those minutes.
+ * @param {number} now
+ */
+function exposition(now) {
   const lines = [1, 2, 3, 7, 8, 9, 10].flatMap((minutes) => {
     const time = now - minutes * 60_000;
     return [
@@ -23,9 +26,10 @@ function exposition() {
   return `${lines.join("\n")}\n`;
 }
 
-test("a metric is found, zoomed, compared and shared, and its labels stay text", { timeout: HANGS_MS }, async (t) => {
+test("a metric is found, zoomed, compared and shared, and its labels stay text", BOUNDED, async (t) => {
   const cluster = await dev(t, ["--only", "metrics,console"]);
-  const imported = await fetch(`${cluster.url(3)}/v1/metrics/import`, { method: "POST", body: exposition() });
+  const importedAt = Date.now();
+  const imported = await fetch(`${cluster.url(3)}/v1/metrics/import`, { method: "POST", body: exposition(importedAt) });
   assert(imported.ok, await imported.text());
   const { page, faults } = await open(`${cluster.url(1)}/graphs`);
   const button = (/** @type {string} */ name, on = page) => on.getByRole("button", { name, exact: true });
@@ -43,7 +47,9 @@ test("a metric is found, zoomed, compared and shared, and its labels stay text",
   const chart = page.getByRole("application");
   const box = await chart.boundingBox();
   assert(box);
-  await page.mouse.move(box.x + box.width * 0.7, box.y + 50);
+  // The drag starts in the middle of the gap, which moves left as time passes.
+  const gapAgeMs = Date.now() - importedAt + 5 * 60_000;
+  await page.mouse.move(box.x + box.width * (1 - gapAgeMs / RANGE_MS), box.y + 50);
   await page.mouse.down();
   await page.mouse.move(box.x + box.width, box.y + 50);
   await page.mouse.up();
@@ -51,7 +57,7 @@ test("a metric is found, zoomed, compared and shared, and its labels stay text",
   await page.goBack();
   await row.waitFor();
   for (const key of ["End", "Shift+Home", "Enter"]) await chart.press(key);
-  assert.equal(Number(parameter("to")) - Number(parameter("from")), 15 * 60_000);
+  assert.equal(Number(parameter("to")) - Number(parameter("from")), RANGE_MS);
 
   await page.getByLabel("Compare with").selectOption("vs. yesterday");
   await page.getByRole("cell", { name: "42 kB" }).waitFor();

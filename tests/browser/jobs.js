@@ -7,11 +7,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, act, audit, eventually, open, openAction } from "./page.js";
+import { BOUNDED, act, audit, eventually, loadUntil, open, openAction } from "./page.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
-test("jobs in the console", { timeout: 5 * HANGS_MS }, async (t) => {
+test("jobs in the console", BOUNDED, async (t) => {
   const { url, api, sh } = await dev(t, ["--nodes", "1", "--only", "schedule,stream,pubsub,console"]);
   const folder = await mkdtemp(join(tmpdir(), "flotilla-jobs-"));
   t.after(() => rm(folder, { recursive: true, force: true }));
@@ -35,7 +35,7 @@ test("jobs in the console", { timeout: 5 * HANGS_MS }, async (t) => {
   }
 
   await t.test("a new cluster lists its worker, and empty pages offer a first step", async () => {
-    assert.match(await sh("flotilla work workers"), /^n1 /);
+    await eventually(async () => assert.match(await sh("flotilla work workers"), /^n1 /));
     await shows("#workers .badge", "idle");
     for (const path of ["/work", "/mapreduce", "/stream", "/schedule"]) {
       await visit(path);
@@ -91,7 +91,7 @@ test("jobs in the console", { timeout: 5 * HANGS_MS }, async (t) => {
     await visit("/");
     await shows("main", "Schedule backup is failing: ended with code 3");
     await visit("/schedule?failing=true");
-    assert.deepEqual(await page.locator("#schedules tbody a").allTextContents(), ["backup"]);
+    await eventually(async () => assert.deepEqual(await page.locator("#schedules tbody a").allTextContents(), ["backup"]));
 
     await writeFile(join(folder, "code"), "0");
     await api("POST", "/v1/schedule/backup/runs");
@@ -207,9 +207,8 @@ test("jobs in the console", { timeout: 5 * HANGS_MS }, async (t) => {
     for (const text of ["job backup-check failed", "none is named gpu", "MapReduce job backup failed", "Stream job backups failed"]) {
       await shows("main", text);
     }
-    await visit("/search?q=backup");
     for (const target of ["schedule?name", "work?job", "mapreduce?job", "stream?job"]) {
-      await page.locator(`main a[href*="${target}=backup"]`).waitFor();
+      await loadUntil(`${url(1)}/search?q=backup`, page.locator(`main a[href*="${target}=backup"]`));
     }
   });
 
@@ -217,17 +216,17 @@ test("jobs in the console", { timeout: 5 * HANGS_MS }, async (t) => {
     const names = Array.from({ length: 60 }, (_, number) => `many-${number}`);
     const tasks = names.map((name) => ({ name, kind: "none", what: null }));
     await api("POST", "/v1/work/jobs/wide", tasks);
-    await Promise.all(
-      names.flatMap((name) => [
+    for (const name of names) {
+      await Promise.all([
         api("PUT", `/v1/schedule/${name}`, { when: { cron: "@yearly" }, do: { message: { topic: "ticks" } } }),
         api("POST", `/v1/work/jobs/${name}`, [tasks[0]]),
         api("POST", "/v1/stream/jobs", { name, on: "gpu", source: { keys: "in/" }, aggregate: { all: "count" }, sink: { keys: "out/" } }),
         api("PUT", `/v1/mapreduce/jobs/${name}`, { map: "words", input: [join(folder, "missing")], output: join(folder, name) }),
-      ]),
-    );
+      ]);
+    }
     for (const path of ["/schedule?filter=many", "/work?filter=many", "/work?job=wide", "/stream?filter=many", "/mapreduce?filter=many"]) {
       await visit(path);
-      assert.equal(await page.locator("tr[data-name^=many]").count(), 50, path);
+      await eventually(async () => assert.equal(await page.locator("tr[data-name^=many]").count(), 50, path));
       await follow("Next");
       await shows(".pager", "51 to 60 of 60");
     }

@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { connect } from "node:net";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, act, audit, eventually, open, openAction } from "./page.js";
+import { BOUNDED, act, audit, eventually, loadUntil, open, openAction } from "./page.js";
 import { proxy } from "./proxy.js";
 
 /** @typedef {import("playwright-core").Page} Page */
@@ -19,7 +19,7 @@ const row = (/** @type {Page} */ page, /** @type {string} */ text) => page.getBy
 const link = (/** @type {Page} */ page, /** @type {string} */ name) => page.locator("main").getByRole("link", { name, exact: true });
 const redisPort = (/** @type {Cluster} */ cluster, node = 1) => cluster.port + 70 + node;
 
-test("keys, locks and Redis in the console", { timeout: 3 * HANGS_MS }, async (t) => {
+test("keys, locks and Redis in the console", BOUNDED, async (t) => {
   const cluster = await dev(t, ["--only", "console,redis,registry"]);
   const { page, faults } = await open(`${cluster.url(1)}/keys`);
   await t.test("a space is created, limited and deleted, and internal ones are folded away", () => spaces(page, cluster));
@@ -36,8 +36,7 @@ test("keys, locks and Redis in the console", { timeout: 3 * HANGS_MS }, async (t
   await t.test("another node's Redis client and slow command appear, and the client is closed", () => redisClients(page, cluster));
   await t.test("the search finds spaces, keys and Redis keys", async () => {
     for (const [text, hit] of [["sho", "shop"], ["orders/159/b", "orders/159/b (in shop)"], ["ANNER", "banner (in shop)"], ["my:zs", "my:zset"]]) {
-      await page.goto(`${cluster.url(1)}/search?q=${text}`);
-      await link(page, hit).waitFor();
+      await loadUntil(`${cluster.url(1)}/search?q=${text}`, link(page, hit));
     }
   });
   assert.deepEqual(faults, []);
@@ -71,7 +70,7 @@ async function spaces(page, { api, sh }) {
   const deleted = await act(row(page, "shop"), "Delete");
   assert.equal(await space(), undefined);
   await sh([created, deleted, created, limited].map(({ command }) => command).join(" && "));
-  assert.equal((await space()).keys_max, 5000);
+  await eventually(async () => assert.equal((await space()).keys_max, 5000));
 
   await api("PUT", "/v1/registry/pay/a", { address: "127.0.0.1", port: 1, ttl_ms: 600_000 });
   await page.locator('details [data-name="registry"]').waitFor({ state: "attached" });
@@ -149,7 +148,7 @@ async function editor(page, { api, sh }) {
 async function locks(page, { api, sh, url }) {
   await page.goto(`${url(1)}/held`);
   await page.getByText("No lock is held.").waitFor();
-  const holder = sh(`flotilla lock '${MARKUP}' -- sleep 100`).then(() => "finished", () => "lost");
+  const holder = sh(`flotilla lock '${MARKUP}' -- sleep 1200`).then(() => "finished", () => "lost");
   const { lease } = await api("POST", "/v1/leases?ttl=600000");
   await api("PUT", `/v1/spaces/shop/kv/session?lease=${lease}`, "ada");
   assert.deepEqual((await api("GET", `/v1/leases/${lease}?keys=5`)).keys, [{ space: "shop", key: "session" }]);
@@ -196,9 +195,10 @@ async function redisKeys(page, cluster) {
   assert.equal(await cluster.sh(command), "1\n");
   await page.getByLabel("Pattern").fill("<img*");
   await page.getByRole("button", { name: "Filter" }).click();
+  await page.waitForURL(/img/);
   assert.deepEqual(await readAllPages(page), [MARKUP]);
   await row(page, " min").getByRole("link").click();
-  assert.equal(await page.getByRole("region", { name: "Value" }).textContent(), MARKUP);
+  await eventually(async () => assert.equal(await page.getByRole("region", { name: "Value" }).textContent(), MARKUP));
 
   assert.equal((await page.goto(`${list}?db=9&key=absent`))?.status(), 404);
   await assert.rejects(cluster.api("POST", "/v1/redis/delete-key", { db: 9, key: "absent" }), /: 404/);

@@ -4,9 +4,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, audit, open } from "./page.js";
+import { BOUNDED, audit, open } from "./page.js";
 
-test("the lab", { timeout: 3 * HANGS_MS }, async (t) => {
+test("the lab", BOUNDED, async (t) => {
   const cluster = await dev(t, ["--only", "console,lab,learn"]);
 
   await t.test("a demonstration steps with and without its script, and pages lead to it", async () => {

@@ -4,9 +4,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, audit, open } from "./page.js";
+import { BOUNDED, audit, open } from "./page.js";
 
-test("lines are searched, paged and followed, and stay text", { timeout: HANGS_MS }, async (t) => {
+test("lines are searched, paged and followed, and stay text", BOUNDED, async (t) => {
   const cluster = await dev(t, ["--only", "logs,console"]);
   const push = async (/** @type {string} */ body) => {
     assert((await fetch(`${cluster.url(2)}/v1/logs?program=shop`, { method: "POST", body })).ok);

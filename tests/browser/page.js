@@ -6,11 +6,14 @@ import { after } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
+import { NOT_APPLIED, repeatAfter } from "./overload.js";
 
 /** A wait that takes longer counts as hung. */
 export const HANGS_MS = 120_000;
 /** `TEST_HANGS_MS` shortens single waits, to see a failure sooner. */
 const WAIT_MS = Number(process.env.TEST_HANGS_MS ?? HANGS_MS);
+/** The options of a test. Its timeout covers all subtests, so it only ends a wait that has no limit of its own. */
+export const BOUNDED = { timeout: 10 * HANGS_MS };
 
 /** @typedef {import("playwright-core").Page} Page */
 /** @typedef {import("playwright-core").Locator} Locator */
@@ -20,13 +23,15 @@ const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, ch
 after(() => browser.close());
 
 /**
- * Opens a page that must not load external resources or run scripts other than the console's.
+ * Opens a page that must not load external resources or run scripts other than the console's. It stays at its node until
+ * `allowFailover`: on a busy machine a node can be silent for long enough that the page would leave in the middle of a test.
  * @param {string} url
  * @param {import("playwright-core").BrowserContextOptions} [options]
  */
 export async function open(url, options) {
   const context = await browser.newContext(options);
   context.setDefaultTimeout(WAIT_MS);
+  await context.addInitScript(blockFailoverProbes);
   const page = await context.newPage();
   /** @type {string[]} */
   const faults = [];
@@ -43,6 +48,35 @@ export async function open(url, options) {
   });
   await page.goto(url);
   return { page, faults };
+}
+
+/** Runs in the page. */
+function blockFailoverProbes() {
+  const send = fetch;
+  globalThis.fetch = (url, options) => {
+    const isBlocked = String(url).endsWith("/healthz") && !("mayFailOver" in globalThis);
+    return isBlocked ? Promise.reject(new TypeError("the test blocks failover")) : send(url, options);
+  };
+}
+
+/**
+ * Lets the page's current document move to another node.
+ * @param {Page} page
+ */
+export async function allowFailover(page) {
+  await page.evaluate(() => void Object.assign(globalThis, { mayFailOver: true }));
+}
+
+/**
+ * Loads `url` until it shows `target`. For content that is not live, and that the node omits if a read is slow.
+ * @param {string} url
+ * @param {Locator} target
+ */
+export async function loadUntil(url, target) {
+  await eventually(async () => {
+    await target.page().goto(url);
+    assert(await target.isVisible(), `${url} does not show ${target}`);
+  });
 }
 
 /**
@@ -67,9 +101,13 @@ export async function eventually(check) {
  */
 export async function openAction(scope, label) {
   const button = scope.getByRole("button", { name: label, exact: true }).first();
-  await button.click();
   const dialog = button.page().locator("#action");
-  await dialog.waitFor();
+  // A click does nothing before the page's scripts have run, or if a live update moves the button between press and release.
+  await eventually(async () => {
+    await button.page().waitForLoadState();
+    await button.click();
+    assert(await dialog.isVisible(), `${label} opens no dialog`);
+  });
   return dialog;
 }
 
@@ -80,6 +118,15 @@ export async function openAction(scope, label) {
  * @param {Record<string, string | number | boolean>} [values] by the fields' labels
  */
 export async function act(scope, label, values = {}) {
+  return repeatAfter(NOT_APPLIED, () => actOnce(scope, label, values));
+}
+
+/**
+ * @param {Page | Locator} scope
+ * @param {string} label
+ * @param {Record<string, string | number | boolean>} values
+ */
+async function actOnce(scope, label, values) {
   const dialog = await openAction(scope, label);
   for (const [name, value] of Object.entries(values)) {
     const control = dialog.getByLabel(name, { exact: true });
@@ -108,9 +155,7 @@ export async function act(scope, label, values = {}) {
 export async function audit(page, name) {
   const [folder, original] = [process.env.SCREENSHOTS, page.viewportSize()];
   const devices = { desktop: { width: 1280, height: 900 }, phone: { width: 390, height: 844 } };
-  const faults = [];
   await page.waitForLoadState();
-  await page.evaluate(axe.source);
   for (const [device, size] of Object.entries(devices)) {
     await page.setViewportSize(size);
     for (const colorScheme of /** @type {const} */ (["light", "dark"])) {
@@ -120,12 +165,17 @@ export async function audit(page, name) {
         const clip = { x: 0, y: 0, width: size.width, height: 1800 };
         await page.screenshot({ path: `${folder}/${name}-${device}-${colorScheme}.png`, fullPage: true, clip, caret: "initial" });
       }
-      if ((device === "phone") === (colorScheme === "dark")) faults.push(...(await page.evaluate(findFaults)).map((fault) => `${device}: ${fault}`));
+      if ((device === "phone") !== (colorScheme === "dark")) continue;
+      // A live update can change the page while axe-core reads it.
+      await eventually(async () => {
+        if (!(await page.evaluate(() => "axe" in globalThis))) await page.evaluate(axe.source);
+        const faults = await page.evaluate(findFaults);
+        assert.deepEqual(faults, [], `${name}, ${device}: ${faults.join("\n")}`);
+      });
     }
   }
   await page.emulateMedia({ colorScheme: "light" });
   if (original) await page.setViewportSize(original);
-  assert.deepEqual(faults, [], `${name}: ${faults.join("\n")}`);
 }
 
 /** Runs in the page. */

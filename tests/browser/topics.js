@@ -4,11 +4,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, act, audit, eventually, open, openAction } from "./page.js";
+import { BOUNDED, act, audit, eventually, loadUntil, open, openAction } from "./page.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
-test("topics", { timeout: 4 * HANGS_MS }, async (t) => {
+test("topics", BOUNDED, async (t) => {
   const { url, api, sh } = await dev(t, ["--only", "topics,pubsub,console"]);
   const { page, faults } = await open(`${url(1)}/topics`);
   const visit = (/** @type {string} */ path) => page.goto(url(1) + path);
@@ -41,6 +41,7 @@ test("topics", { timeout: 4 * HANGS_MS }, async (t) => {
     await page.getByLabel("Partition to show").selectOption("1");
     await page.getByLabel("From position").fill("start");
     await page.keyboard.press("Enter");
+    await page.waitForURL(/=start/);
     await follow("Next");
     await eventually(async () => assert.equal((await values())[0], "order 53"));
   });
@@ -85,12 +86,12 @@ test("topics", { timeout: 4 * HANGS_MS }, async (t) => {
   });
 
   await t.test("many topics are paged and found", async () => {
-    await Promise.all(Array.from({ length: 60 }, (_, n) => api("POST", "/v1/topics", { name: `events-${n + 10}` })));
+    for (let n = 10; n < 70; n++) await api("POST", "/v1/topics", { name: `events-${n}` });
     await visit("/topics");
-    assert.equal(await row("events-").count(), 50);
+    await eventually(async () => assert.equal(await row("events-").count(), 50));
     await follow("Next");
     await row("events-69").waitFor();
-    await visit("/search?q=NTS-68");
+    await loadUntil(`${url(1)}/search?q=NTS-68`, page.getByRole("link", { name: "events-68", exact: true }));
     await follow("events-68");
     await page.getByText("This topic has no records").waitFor();
   });
@@ -107,14 +108,14 @@ test("topics", { timeout: 4 * HANGS_MS }, async (t) => {
     await row("news.us").getByText(MARKUP).waitFor();
 
     const { command } = await act(page, "Set retention", { "Topic or pattern": "bills", "Maximum messages": 100, "Maximum age": "1d" });
-    assert.deepEqual(await api("GET", "/v1/pubsub/settings/bills"), { count_max: 100, age_ms_max: 86_400_000 });
+    await eventually(async () => assert.deepEqual(await api("GET", "/v1/pubsub/settings/bills"), { count_max: 100, age_ms_max: 86_400_000 }));
     await sh(`${command} && seq 3 | flotilla pub bills && flotilla sub bills --group payers --from 1 --count 2`);
     assert.equal(JSON.parse(await sh("flotilla sub bills --name clerk --from 1 --count 1 --output json")).data, "1");
     await eventually(async () => assert.deepEqual([(await cells("clerk"))[3], (await cells("payers"))[3]], ["2", "1"]));
     assert.equal(await row("events-").count(), 0);
     await audit(page, "topics-pubsub");
     await act(page.locator("#retention"), "Delete");
-    await assert.rejects(api("GET", "/v1/pubsub/settings/bills"));
+    await eventually(() => assert.rejects(api("GET", "/v1/pubsub/settings/bills")));
     await subscription.body?.cancel();
   });
 
@@ -125,7 +126,9 @@ test("topics", { timeout: 4 * HANGS_MS }, async (t) => {
     await visit("/");
     await page.getByText(/Group mailers is \d+ min behind in topic events-10, with a lag of 1/).waitFor();
     assert.equal(await page.getByText("Subscriber clerk").count(), 0);
-    await page.getByRole("link", { name: "Subscriber archiver is" }).click();
+    // A problem that appears during a click would take this link's place.
+    const href = await page.getByRole("link", { name: "Subscriber archiver is" }).getAttribute("href");
+    await page.goto(new URL(href ?? "", page.url()).href);
     await row("archiver").getByText("lagging").waitFor();
     await sh("flotilla sub events-10 --name archiver --count 1");
     await row("archiver").getByText("caught up").waitFor();

@@ -7,7 +7,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { act, audit, eventually, open, openAction } from "./page.js";
+import { BOUNDED, act, audit, eventually, open, openAction } from "./page.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 // Above the base port of `flotilla dev`.
@@ -27,7 +27,7 @@ async function startUpstream(t) {
   return /** @type {import("node:net").AddressInfo} */ (server.address()).port;
 }
 
-test("traffic", async (t) => {
+test("traffic", BOUNDED, async (t) => {
   const { url, port, api, sh } = await dev(t, ["--only", "balancer,members,console"]);
   const [first, second] = [await startUpstream(t), await startUpstream(t)];
   const { page, faults } = await open(`${url(1)}/registry`);
@@ -104,16 +104,16 @@ test("traffic", async (t) => {
     }
     await visit("/balancer");
     await row("/pay").getByText("no healthy upstream").waitFor();
-    const cells = await row("/").locator("td").allTextContents();
-    assert.match(cells.join("|"), /^\/\|2 of 2 healthy\|web\|6\|[\d.]+\/s\|0\|3\|[\d.]+ m?s\|[\d.]+ m?s$/);
+    const cells = () => row("/").locator("td").allTextContents();
+    await eventually(async () => assert.match((await cells()).join("|"), /^\/\|2 of 2 healthy\|web\|6\|[\d.]+\/s\|0\|3\|[\d.]+ m?s\|[\d.]+ m?s$/));
     await audit(page, "balancer");
-    assert.match(await sh("flotilla balancer list"), /2 of 2 healthy +web +6 /);
+    await eventually(async () => assert.match(await sh("flotilla balancer list"), /2 of 2 healthy +web +6 /));
   });
 
   await t.test("an unhealthy upstream is in the status, the search and the overview", async () => {
     const [upstream] = (await api("GET", "/v1/balancer/status")).pools[MARKUP];
     assert.deepEqual([upstream.state, upstream.check], ["unwell", `db: connection pool exhausted ${MARKUP}`]);
-    assert.match(await api("GET", "/search?q=pay"), /registry\?service=pay/);
+    await eventually(async () => assert.match(await api("GET", "/search?q=pay"), /registry\?service=pay/));
     await visit("/");
     await page.getByText("Service pay: 1 of 1 instances critical").waitFor();
     await page.getByText(`Pool ${MARKUP} has no healthy upstream`).waitFor();
@@ -130,6 +130,9 @@ test("traffic", async (t) => {
     await shows("not in the pool").waitFor();
     await register("web/a");
     await shows("not in the pool").waitFor({ state: "detached" });
+    for (const node of [1, 2, 3]) {
+      await eventually(async () => assert.match(await (await fetch(`${url(node)}/v1/balancer/status`)).text(), /"state":\s*"drained"/));
+    }
     for (const node of [1, 1, 2, 2, 3, 3]) assert.equal(await proxy(node), String(second));
     await audit(page, "balancer-upstreams");
     const undrain = await act(upstream, "Undrain");
@@ -168,14 +171,21 @@ test("traffic", async (t) => {
   await t.test("members appear while the page is open", async (t) => {
     await visit("/members");
     const command = await page.locator(".empty pre").innerText();
-    await eventually(async () => assert.match(await sh(`${command}; flotilla members show me`), /^me /m));
-    await row("me").getByText("alive").waitFor();
+    // One heartbeat may expire before the page's next update.
+    await eventually(async () => {
+      assert.match(await sh(`${command}; flotilla members show me`), /^me /m);
+      assert(await row("me").getByText("alive").isVisible());
+    });
     assert.equal(await exitCode("members show none"), 3);
     await audit(page, "members");
     const socket = createSocket("udp4");
     t.after(() => void socket.close());
-    for (const id of [MARKUP, ...SIXTY]) socket.send(JSON.stringify({ id, ttl_ms: 600_000 }), port + PORTS.members + 1, "127.0.0.1");
-    await row(MARKUP).waitFor();
+    // Datagrams may be dropped.
+    await eventually(async () => {
+      for (const id of [MARKUP, ...SIXTY]) socket.send(JSON.stringify({ id, ttl_ms: 600_000 }), port + PORTS.members + 1, "127.0.0.1");
+      assert.match(await api("GET", "/members?filter=many"), /1 to 50 of 60/);
+      assert(await row(MARKUP).isVisible());
+    });
     await checkPaging("/members");
     await page.getByRole("link", { name: "Gossip" }).click();
     await row("n2").getByText("alive").waitFor();
@@ -183,7 +193,7 @@ test("traffic", async (t) => {
   });
 
   await t.test("long lists have pages", async () => {
-    await Promise.all(SIXTY.map((name) => register(`${name}/a`)));
+    for (const name of SIXTY) await register(`${name}/a`);
     await api("PUT", "/v1/balancer", {
       routes: SIXTY.map((pool) => ({ path: `/${pool}`, pool })),
       pools: Object.fromEntries(SIXTY.map((service) => [service, { service }])),

@@ -7,11 +7,11 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, act, audit, eventually, open } from "./page.js";
+import { BOUNDED, act, audit, eventually, loadUntil, open } from "./page.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
-test("the Web page", { timeout: 3 * HANGS_MS }, async (t) => {
+test("the Web page", BOUNDED, async (t) => {
   const { url, port, api, sh } = await dev(t, ["--only", "web,console"]);
   const { page, faults } = await open(`${url(1)}/web`);
   const dialog = page.getByRole("dialog");
@@ -78,8 +78,11 @@ test("the Web page", { timeout: 3 * HANGS_MS }, async (t) => {
     for (const node of [1, 2, 3]) await visit(`/${MARKUP}?node=${node}`, node);
     await visit("/favicon.ico");
     await page.getByRole("row", { name: MARKUP }).getByRole("cell", { name: "3", exact: true }).waitFor();
-    const shown = JSON.parse(await sh("flotilla web show --output json"));
-    assert.deepEqual([shown.not_found, shown.missing_paths], [4, { [`/${MARKUP}`]: 3, "/favicon.ico": 1 }]);
+    // The sums omit a node that is slow to respond.
+    await eventually(async () => {
+      const shown = JSON.parse(await sh("flotilla web show --output json"));
+      assert.deepEqual([shown.not_found, shown.missing_paths], [4, { [`/${MARKUP}`]: 3, "/favicon.ico": 1 }]);
+    });
     await audit(page, "web-site");
   });
 
@@ -93,15 +96,14 @@ test("the Web page", { timeout: 3 * HANGS_MS }, async (t) => {
     await page.getByRole("link", { name: "site69.test" }).waitFor();
     await page.goto(url(1));
     await page.getByText("Site broken.test cannot be loaded").waitFor();
-    await page.goto(`${url(1)}/search?q=SITE69`);
-    await page.getByRole("link", { name: "site69.test" }).waitFor();
+    await loadUntil(`${url(1)}/search?q=SITE69`, page.getByRole("link", { name: "site69.test" }));
   });
 
   await t.test("a site is deleted", async () => {
     await page.goto(`${url(1)}/web?site=site69.test`);
     const { command } = await act(page, "Delete site");
-    assert.doesNotMatch(await sh("flotilla web"), /site69/);
-    await assert.rejects(api("GET", "/web?site=site69.test"), /: 404 /);
+    await eventually(async () => assert.doesNotMatch(await sh("flotilla web"), /site69/));
+    await eventually(() => assert.rejects(api("GET", "/web?site=site69.test"), /: 404 /));
     await assert.rejects(sh(command), { code: 3 });
     await assert.rejects(sh("flotilla web remove site69.test"), { code: 1 });
     await sh(command.replace("69", "68"));
