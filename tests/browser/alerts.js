@@ -101,7 +101,8 @@ test("alert rules are managed in the console, and Overview says what is wrong", 
     await page.goto(url(2));
     await page.getByRole("link", { name: `Alert busy is firing: ${HOSTILE} is busy` }).waitFor();
     await page.getByRole("heading", { name: /^\d+ problems?\./ }).waitFor();
-    await page.getByRole("img", { name: /^Requests per second: .* 1,00\d at most/ }).waitFor();
+    // The test's own requests add to the imported rate.
+    await page.getByRole("img", { name: /^Requests per second: .* 1,0\d\d at most/ }).waitFor();
     await page.getByRole("img", { name: /^Latency: p50 \d/ }).waitFor();
     await page.getByText("never", { exact: true }).waitFor();
     const folder = await mkdtemp(join(tmpdir(), "flotilla-backup-"));

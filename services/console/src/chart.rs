@@ -47,7 +47,7 @@ pub(crate) fn render_rate_chart<'a>(
         axis,
         &figures,
         &scale,
-        &format!("{figure} now, {} at most", format::format_count(peak as u64)),
+        &format!("{figure} now, {} at most", format::format_count(peak.round() as u64)),
         &drawing,
     )
 }
@@ -168,6 +168,14 @@ mod tests {
         let paths: Vec<String> = lines.iter().map(Polyline::svg_path).collect();
         assert_eq!(paths, ["M0,100.0L10,0.0h0.1", "M590,50.0h0.1"]);
         assert_eq!(lines[1].svg_area_path(), "M590,50.0h0.1L590,100L590,100Z");
+    }
+
+    /// PromQL's `rate` of a steady counter can be a rounding error short.
+    #[test]
+    fn the_peak_is_rounded_like_the_current_rate() {
+        let point = TrafficPoint { at_ms: 0, per_second: 999.999_999, p50_us: None, p99_us: None };
+        let chart = render_rate_chart([point].iter(), TimeAxis { end_ms: 0, range_ms: 120_000, gap_ms: 1 });
+        assert!(chart.into_string().contains("1,000 now, 1,000 at most"));
     }
 
     /// A scale ends in a round number, whatever the peak.
