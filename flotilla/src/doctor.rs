@@ -59,7 +59,7 @@ pub(crate) struct DoctorArgs {
 /// Examines a cluster.
 pub(crate) async fn check_cluster(args: DoctorArgs) -> Result<ExitCode, Failure> {
     let surveyor = ClusterStatusCollector::new(&args.nodes, args.timeout)?;
-    let (reader, survey) = (surveyor.timed_reader()?, surveyor.collect_reports().await);
+    let (reader, survey) = (surveyor.timed_reader()?, surveyor.collect_settled_reports().await);
     let members = survey.iter().flat_map(|survey| &survey.cluster.nodes).map(|node| node.http.clone());
     let addresses: BTreeSet<String> = members.chain(surveyor.seeds.iter().cloned()).collect();
     let examining = async {

@@ -52,7 +52,7 @@ pub(crate) struct StatusArgs {
 /// Runs the command.
 pub(crate) async fn run(args: StatusArgs) -> Result<ExitCode, Failure> {
     let surveyor = ClusterStatusCollector::new(&args.nodes, args.timeout)?;
-    let (reader, survey) = (&surveyor.timed_reader()?, surveyor.collect_reports().await?);
+    let (reader, survey) = (&surveyor.timed_reader()?, surveyor.collect_settled_reports().await?);
     let metrics = survey.query_each_node(|at| reader.fetch_metrics(at)).await;
     let metrics = || metrics.iter().map(|(node, page)| (*node, page));
     let quorum = QuorumReader::new(reader, &survey, metrics());

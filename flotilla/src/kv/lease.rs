@@ -119,7 +119,7 @@ pub(super) async fn run_lease_command(
 
 /// Prints the leases that the groups' leaders report, and says if there may be more.
 async fn list_leases(collector: &ClusterStatusCollector, output: OutputFormat) -> Result<(), Failure> {
-    let reports = collector.collect_reports().await?;
+    let reports = collector.collect_settled_reports().await?;
     let leases = reports.statuses().flat_map(|status| &status.leases);
     // During a change of leader, two nodes may report a lease.
     let leases = BTreeMap::from_iter(leases.map(|lease| (lease.lease, lease)));

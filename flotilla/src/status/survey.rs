@@ -13,13 +13,18 @@ use service_cli::{ConnectionAdvice, Failure, NodesFlag, credentials};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Maximum nodes to query.
 const NODES_MAX: usize = 1 << 10;
 
 /// How long to wait for other seeds after the first responds, since one may know a later map.
 const OTHER_SEEDS_WAIT: Duration = Duration::from_millis(250);
+
+/// How long a group may lack a leader before a report says so. A transfer of leadership takes a few round trips and syncs.
+const LEADER_TRANSFER_WAIT: Duration = Duration::from_secs(1);
+
+const SURVEY_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maximum response size.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -54,6 +59,18 @@ impl ClusterStatusCollector {
         };
         let unready = first_unready_reason(self.seeds.clone()).await?;
         Err(Failure::Failed(unready.unwrap_or_else(|| format!("no node answered: {unreachable}"))))
+    }
+
+    /// Like [`Self::collect_reports`], but waits out a transfer of leadership, which a healthy cluster makes at any time.
+    pub(crate) async fn collect_settled_reports(&self) -> Result<ClusterStatusReports, Failure> {
+        let deadline = Instant::now() + LEADER_TRANSFER_WAIT.min(self.timeout);
+        loop {
+            let survey = self.collect_reports().await?;
+            if survey.health().are_all_groups_serving() || Instant::now() >= deadline {
+                return Ok(survey);
+            }
+            sleep(SURVEY_RETRY_INTERVAL).await;
+        }
     }
 
     /// A reader with the same timeout, which a check can extend.
