@@ -87,7 +87,9 @@ impl Endpoint {
         let auth = self.options("", r#""auth $FLOTILLA_TOKEN""#);
         let client = match self.uses_tls {
             true => {
-                format!(r#"openssl s_client -brief -CAfile "$FLOTILLA_CA_FILE" -connect {}"#, self.address())
+                // openssl quits at the end of its input, without waiting for the reply.
+                let options = r#"-brief -verify_return_error -CAfile "$FLOTILLA_CA_FILE""#;
+                format!("(cat; sleep 1) | openssl s_client {options} -connect {}", self.address())
             }
             false => format!("nc -w 1 {} {}", self.host, self.port),
         };

@@ -20,6 +20,7 @@ mod memory;
 mod multi;
 mod node;
 mod pages;
+mod redis_cli;
 mod request;
 mod script_endpoint;
 mod server_commands;
@@ -81,8 +82,7 @@ impl Service for RedisService {
 
     fn connect_hints(&self) -> Vec<ConnectHint> {
         vec![ConnectHint::for_listener("redis", "Redis", |at| {
-            let options = at.options(r#"--tls --cacert "$FLOTILLA_CA_FILE""#, r#"-a "$FLOTILLA_TOKEN""#);
-            format!("redis-cli -h {} -p {}{options} ping", at.host, at.port)
+            redis_cli::RedisCli::new(at).command(&["ping"])
         })]
     }
 

@@ -4,7 +4,6 @@ mod endpoint;
 mod key_list;
 mod key_reference;
 mod key_value;
-mod redis_cli;
 
 use crate::node::RedisNodeState;
 use service_host::{ConsolePage, ConsolePageRequest, Failure, NavGroup, SearchRequest};

@@ -83,8 +83,13 @@ impl ActionForm {
     }
 
     /// The words of the equal command. Fields append theirs, in their order.
-    pub fn command<'a>(mut self, words: impl IntoIterator<Item = &'a str>) -> Self {
-        self.request.command = Vec::from_iter(words.into_iter().map(shell_quote)).join(" ");
+    pub fn command<'a>(self, words: impl IntoIterator<Item = &'a str>) -> Self {
+        self.command_line(Vec::from_iter(words.into_iter().map(shell_quote)).join(" "))
+    }
+
+    /// Like [`Self::command`], for a command with shell variables. The caller quotes its words.
+    pub fn command_line(mut self, line: String) -> Self {
+        self.request.command = line;
         self
     }
 

@@ -84,7 +84,7 @@ async fn render_page(host: &Host) -> Result<Markup, Failure> {
     Ok(html! {
         p.soft {
             "A client can use any of an endpoint's addresses."
-            @if host.authenticator().mode() == access::TokenMode::Required { " The commands read a token from " code { "FLOTILLA_TOKEN" } "." }
+            @if host.authenticator().mode() == access::TokenMode::Required { " The commands read a token from " code { "FLOTILLA_TOKEN" } "; " code { "flotilla token create NAME --s3" } " prints the variables for S3." }
             @if host.is_secure() { " " code { "FLOTILLA_CA_FILE" } " must name the CA's certificate." }
         }
         (live_region("endpoints", endpoints))

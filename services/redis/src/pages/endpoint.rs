@@ -1,12 +1,13 @@
 //! The Redis page: the addresses, command rates, clients and slow commands of all nodes.
 
-use super::redis_cli::RedisCli;
 use crate::activity::{ClientState, ClientSummary, LISTED_CLIENTS_MAX, NodeActivity};
+use crate::redis_cli::RedisCli;
 use client::{NodeId, TopologyNode};
 use maud::{Markup, html};
+use service_cli::terminal::format_duration_ms;
 use service_host::html::{
-    ActionForm, HistoryBar, Listing, ROWS_PER_PAGE, Tone, badge, copyable, facts, format_age, history_bars,
-    live_region, render_table, url_encode,
+    ActionForm, HistoryBar, Listing, ROWS_PER_PAGE, Tone, badge, copyable, facts, history_bars, live_region,
+    render_table, url_encode,
 };
 use service_host::{Caller, ConsolePageRequest, Endpoint, Failure, Host, PermissionTarget, Right};
 
@@ -33,7 +34,7 @@ pub(super) async fn render_page(host: Host, request: ConsolePageRequest) -> Resu
             "Redis clients can connect to any node, and all see the same " a href="/keys/redis-keys" { "keys" } "."
             @if matches!(request.caller, Caller::Holder(_)) { " The password is a token: set " code { "REDISCLI_AUTH" } "." }
         }
-        (copyable(&cli.command(&[]).join(" ")))
+        (copyable(&cli.command(&[])))
         (live_region("redis-nodes", html! { (totals) (survey.render_failures()) (render_table("Nodes", &columns, rows)) }))
         h2 { "Clients" }
         div.toolbar { (listing.filter_form("Filter clients")) }
@@ -110,15 +111,15 @@ fn render_client(node: NodeId, client: &ClientSummary, cli: &RedisCli, caller: &
         .title(format!("Close the client {}", client.label))
         .destructive("It loses its subscriptions and its open transaction. Most clients reconnect.")
         .requires(caller, Right::Write, PermissionTarget::Service("redis"))
-        .command(cli.command(&["client", "kill", "id", &client.id.to_string()]));
+        .command_line(cli.command(&["client", "kill", "id", &client.id.to_string()]));
     html! {
         tr data-name=(client.id) {
             td { (client.label) }
             td { (state) }
             td { (node.0) }
             td { (client.db) }
-            td { @if !client.command.is_empty() { span { code { (client.command) } span.soft { " " (format_age(client.idle_seconds * 1_000)) " ago" } } } }
-            td.nowrap { (format_age(client.age_seconds * 1_000)) }
+            td { @if !client.command.is_empty() { span { code { (client.command) } span.soft { " " (format_duration_ms(client.idle_seconds * 1_000)) " ago" } } } }
+            td.nowrap { (format_duration_ms(client.age_seconds * 1_000)) }
             td { (close) }
         }
     }
@@ -136,7 +137,7 @@ fn render_slow_commands(answers: &[(NodeId, &NodeActivity)]) -> Markup {
             tr {
                 td { span { bdi.bytes { (slow.command) } @if slow.batch_commands > 1 { span.soft { " and " (slow.batch_commands - 1) " pipelined" } } } }
                 td.nowrap { (format_us(slow.duration_us)) }
-                td.nowrap { (format_age(slow.age_ms)) " ago" }
+                td.nowrap { (format_duration_ms(slow.age_ms)) " ago" }
                 td { (node.0) }
                 td { (slow.client) }
             }

@@ -3,8 +3,8 @@
 use super::key_reference::{
     KeyReference, PAGE_PATH, database_url, format_size, format_ttl, requested_database,
 };
-use super::redis_cli::RedisCli;
 use crate::node::RedisNodeState;
+use crate::redis_cli::RedisCli;
 use client::{Client, Error};
 use futures_util::future::join_all;
 use maud::{Markup, html};
@@ -40,7 +40,7 @@ pub(super) async fn render_page(
         @if !keys.is_empty() {
             (render_table("Redis keys", &["key", "type", "size", "TTL", ""], rows))
         } @else if is_whole && filter.pattern.is_empty() && filter.type_name.is_empty() {
-            @let command = cli.command(&["-n", &db.to_string(), "set", "greeting", "hello"]).join(" ");
+            @let command = cli.command(&["-n", &db.to_string(), "set", "greeting", "hello"]);
             (empty_state("This database is empty. Redis clients keep strings, hashes, lists, sets and streams here.", copyable(&command)))
         } @else {
             p.soft { "No key matches" @if !is_whole { " in this part of the database" } "." }

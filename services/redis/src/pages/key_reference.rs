@@ -1,13 +1,13 @@
 //! What the list of keys and a key's page share: how URLs, commands and tables name and describe a key.
 
-use super::redis_cli::RedisCli;
 use crate::activity::preview;
 use crate::node::RedisNodeState;
+use crate::redis_cli::RedisCli;
 use client::Client;
 use common::hex;
-use common::units::format_bytes;
+use common::units::{format_bytes, format_duration_ms};
 use serde_json::json;
-use service_host::html::{ActionForm, format_age, url_encode};
+use service_host::html::{ActionForm, url_encode};
 use service_host::{Caller, ConsolePageRequest, PageNotFound, PermissionTarget, Right};
 use service_keyspace::KeySummary;
 
@@ -47,16 +47,16 @@ impl KeyReference<'_> {
         match str::from_utf8(self.key).ok().filter(|text| !text.contains(char::is_control)) {
             Some(text) => action
                 .json(json!({"db": self.db, "key": text}))
-                .command(cli.command(&["-n", &db, "del", text])),
-            None => action.json(json!({"db": self.db, "key": hex::encode(self.key), "hex": true})).command(
-                cli.command(&[
+                .command_line(cli.command(&["-n", &db, "del", text])),
+            None => action
+                .json(json!({"db": self.db, "key": hex::encode(self.key), "hex": true}))
+                .command_line(cli.command(&[
                     "-n",
                     &db,
                     "--quoted-input",
                     "del",
                     &format!("\"{}\"", self.key.escape_ascii()),
-                ]),
-            ),
+                ])),
         }
     }
 }
@@ -87,5 +87,5 @@ pub(super) fn format_size(summary: &KeySummary) -> String {
 }
 
 pub(super) fn format_ttl(summary: &KeySummary) -> String {
-    summary.ttl_ms.map_or("none".to_owned(), format_age)
+    summary.ttl_ms.map_or("none".to_owned(), format_duration_ms)
 }

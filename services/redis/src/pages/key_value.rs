@@ -1,9 +1,9 @@
 //! The page of one Redis key, which shows its value a part at a time.
 
 use super::key_reference::{KeyReference, database_url, format_size, format_ttl, requested_database};
-use super::redis_cli::RedisCli;
 use crate::activity::preview;
 use crate::node::RedisNodeState;
+use crate::redis_cli::RedisCli;
 use maud::{Markup, html};
 use service_cli::escape::escape_multiline;
 use service_host::html::{ROWS_PER_PAGE, breadcrumbs, facts, live_region, render_table, url_encode};
