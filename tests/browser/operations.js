@@ -40,7 +40,7 @@ test("navigation, search and Connect", { timeout: 3 * HANGS_MS }, async (t) => {
     }
     const moved = { "/held": "/locks", "/log?words=x": "/logs/log?words=x", "/pubsub": "/topics/pubsub", "/learn/raft": "/lab/learn/raft", "/sample": "/connect" };
     for (const [old, path] of Object.entries(moved)) {
-      const { status, url } = await fetch(cluster.url(1) + old);
+      const { status, url } = await fetch(cluster.url(1) + old, { headers: { accept: "text/html" } });
       assert.deepEqual([status, url], [200, cluster.url(1) + path]);
     }
   });
@@ -128,6 +128,15 @@ test("Nodes and Access, with tokens", { timeout: 3 * HANGS_MS }, async (t) => {
     await page.getByRole("link", { name: "Audit log" }).click();
     await page.getByRole("row", { name: "DELETE /v1/tokens/app" }).filter({ hasText: "first" }).first().waitFor();
     await audit(page, "access-audit");
+  });
+
+  await t.test("the sign-in form says why a token cannot open the console", async () => {
+    const { token } = await cluster.api("POST", "/v1/tokens", { name: "queue", role: "write", services: ["redis"] });
+    const { page: refused } = await open(cluster.url(1));
+    await refused.getByLabel("Token").fill(token);
+    await refused.getByRole("button", { name: "Sign in" }).click();
+    await refused.getByRole("alert").filter({ hasText: "the token queue" }).waitFor();
+    assert.deepEqual(await refused.context().cookies(), []);
   });
 
   await t.test("a reader sees no tokens and can drain no node, and its page notices the revocation", async () => {

@@ -63,17 +63,23 @@ pub(crate) async fn show_service_page(
 ) -> Result<Response, Problem> {
     let pages = console.host.pages();
     let matches = pages.iter().filter_map(|page| Some((page, path_below(&page_path(page), uri.path())?)));
-    let Some((page, path)) = matches.max_by_key(|(page, _)| page.parent().is_some()) else {
-        let tab = pages.iter().find(|page| path_below(page.name(), &uri.path()[1..]).is_some());
-        return match tab.and_then(|tab| tab.parent()) {
-            Some(parent) => Ok(redirect(&uri, &format!("/{parent}{}", uri.path()))),
-            None if uri.path() == "/sample" => Ok(redirect(&uri, "/connect")),
+    let (page, path) = match matches.max_by_key(|(page, _)| page.parent().is_some()) {
+        Some(found) => found,
+        None => match pages.iter().find_map(|tab| Some((tab, path_below(tab.name(), &uri.path()[1..])?))) {
+            Some((tab, _)) if accepts_html(&headers) => {
+                let rest = &uri.path()[1 + tab.name().len()..];
+                return Ok(redirect(&uri, &format!("{}{rest}", page_path(tab))));
+            }
+            Some(found) => found,
+            None if uri.path() == "/sample" => return Ok(redirect(&uri, "/connect")),
             None if accepts_html(&headers) => {
                 let error = PageNotFound::new(format!("Nothing is served at {}.", uri.path()));
-                Ok(console.respond(&uri, "No such page", Box::pin(async { Err(error.into()) })).await)
+                return Ok(console
+                    .respond(&uri, "No such page", Box::pin(async { Err(error.into()) }))
+                    .await);
             }
-            None => Err(Problem::unknown_path()),
-        };
+            None => return Err(Problem::unknown_path()),
+        },
     };
     let admission = page.admit(&caller).map_err(Problem::from);
     if !accepts_html(&headers) {
@@ -101,7 +107,8 @@ pub(crate) fn redirect(uri: &Uri, path: &str) -> Response {
     Redirect::to(&relative_url(uri.path(), &format!("{path}{query}"))).into_response()
 }
 
-fn accepts_html(headers: &HeaderMap) -> bool {
+/// Whether a browser sent the request. Only browsers are redirected from a page's old address: programs may not follow.
+pub(crate) fn accepts_html(headers: &HeaderMap) -> bool {
     let kinds = headers.get(ACCEPT).and_then(|kinds| kinds.to_str().ok());
     kinds.is_some_and(|kinds| kinds.contains("text/html"))
 }

@@ -3,7 +3,7 @@
 use crate::assets::serve_asset;
 use crate::context::ConsoleContext;
 use crate::form::FormFields;
-use crate::page_response::{redirect, show_service_page};
+use crate::page_response::show_service_page;
 use crate::pages::{access, connect, keys, locks, nodes, search};
 use crate::{live, log_collector, sign_in};
 use axum::extract::Query;
@@ -39,7 +39,6 @@ pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
             layout.render_response(StatusCode::OK, &maud::html! {}, &live)
         }
     };
-    let moved_to = |path: &'static str| move |uri: Uri| async move { redirect(&uri, path) };
     let routes = Routes::new()
         .route(
             "GET /",
@@ -53,8 +52,7 @@ pub(crate) fn page_routes(desk: &ConsoleContext) -> Routes {
         .route("GET /connect", Read, connect::show, "getConnect", "The addresses of all endpoints")
         .route("GET /access", Read, access::show, "getAccess", "Tokens and the audit log, for admins")
         .route("GET /search", Read, search::show, "getSearch", "Find things by name")
-        .route("GET /log", Read, moved_to("/logs/log"), "getLog", "Redirects to the nodes' log")
-        .route("GET /held", Read, moved_to("/locks"), "getHeld", "Redirects to locks and leases");
+        .route("GET /log", Read, show_service_page, "getLog", "The nodes' log; browsers are redirected");
     keys::add_routes(locks::add_routes(routes))
         .route("GET /{page}", Read, show_service_page, "getServicePage", "A service's page")
         .route(

@@ -3,14 +3,15 @@
 
 use crate::assets;
 use crate::form::FormFields;
-use access::COOKIE;
+use crate::page_response::accepts_html;
+use access::{COOKIE, PermissionTarget};
 use axum::extract::State;
 use axum::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use bytes::Bytes;
 use maud::{DOCTYPE, html};
-use service_host::{Caller, Host, SIGN_IN, relative_url, with_relative_urls};
+use service_host::{Caller, Host, Right, SIGN_IN, relative_url, with_relative_urls};
 
 /// The cookie's lifetime, in seconds.
 const KEPT_S: u32 = 30 * 24 * 3_600;
@@ -61,7 +62,15 @@ pub(crate) async fn sign_in(State(host): State<Host>, headers: HeaderMap, sent: 
     let sent = FormFields::parse(sent);
     let (token, to) = (sent.field_text("token").trim(), local_redirect_target(sent.field_text("to")));
     match host.identify(token) {
-        Ok(Caller::Holder(_)) => {}
+        Ok(caller @ Caller::Holder(_)) => {
+            // Another target may be the page of a service that admits the token.
+            if to == "/"
+                && accepts_html(&headers)
+                && let Err(error) = caller.may(Right::Read, PermissionTarget::Service(host.name()))
+            {
+                return sign_in_form(to, Some(&error.message));
+            }
+        }
         Ok(_) => return redirect_to_page(to).into_response(),
         Err(error) => return sign_in_form(to, Some(&error.message)),
     }

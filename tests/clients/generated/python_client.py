@@ -12,7 +12,7 @@ from flotilla_client.types import File
 
 URL = os.environ["FLOTILLA_URL"]
 BYTES = bytes(range(256))
-admin = AuthenticatedClient(URL, token=os.environ["FLOTILLA_TOKEN"], follow_redirects=True)
+admin = AuthenticatedClient(URL, token=os.environ["FLOTILLA_TOKEN"])
 # The node's operations are in the package `default`, a service's in the package of its name.
 operations = {
     module.name.rpartition(".")[2]: importlib.import_module(module.name)

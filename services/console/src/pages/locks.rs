@@ -7,17 +7,18 @@ use crate::context::ConsoleContext;
 use crate::form::build_url_in_space;
 use crate::format::format_count;
 use crate::notation::render_preview;
-use crate::page_response::page_request;
+use crate::page_response::{accepts_html, page_request, redirect};
 use crate::pages::keys::{SpaceKind, list_spaces};
 use axum::Extension;
-use axum::http::Uri;
+use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use cluster_health::status::ActiveLeaseStatus;
+use common::units::format_duration_ms;
 use futures_util::future::join_all;
 use lease_owners::{LeaseOwner, LeaseUsage, SHOWN_KEYS_MAX, look_up_leases};
 use maud::{Markup, html};
 use service_host::html::{
-    ActionForm, Listing, Tone, badge, copyable, empty_state, format_age, live_region, render_table,
+    ActionForm, Listing, Tone, badge, copyable, empty_state, live_region, render_table,
 };
 use service_host::{Caller, ConsolePageRequest, Failure, Host, PermissionTarget, Problem, Right, Routes};
 use service_recipes::{HeldClaimInfo, claims};
@@ -38,13 +39,19 @@ pub(crate) fn add_routes(routes: Routes) -> Routes {
     routes
         .route("GET /locks", Right::Read, show_locks, "getLocks", "Locks, leases and watches")
         .count_scans("console reads")
+        .route("GET /held", Right::Read, show_locks, "getHeld", "The same; browsers are redirected")
+        .count_scans("console reads")
 }
 
 async fn show_locks(
     desk: Extension<ConsoleContext>,
     uri: Uri,
     Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
 ) -> Response {
+    if uri.path() == "/held" && accepts_html(&headers) {
+        return redirect(&uri, "/locks");
+    }
     desk.respond(&uri, "Locks and leases", Box::pin(render_page(&desk, page_request(caller, "", &uri)))).await
 }
 
@@ -181,8 +188,8 @@ fn render_lease(lease: &ActiveLeaseStatus, usage: &LeaseUsage, caller: &Caller) 
                 }
                 @if usage.keys.len() > SHOWN_KEYS_MAX { div.soft { "and more" } }
             } }
-            td.nowrap { (format_age(lease.ttl_ms)) }
-            td.nowrap { (format_age(lease.left_ms)) }
+            td.nowrap { (format_duration_ms(lease.ttl_ms)) }
+            td.nowrap { (format_duration_ms(lease.left_ms)) }
             // A lease without keys may be the cluster clock's.
             td { @if usage.owner == LeaseOwner::User { (revoke_action(lease.lease, caller)) } }
         }

@@ -46,9 +46,15 @@ pub(crate) fn render_overview(
     let (fleet, report) = (&scene.fleet, checks.report());
     html! {
         (problems::render_headline(fleet, &report))
-        (problems::render_problems(&report))
-        @if let Some(strokes) = &scene.write_probe { (render_write_timeline(fleet, strokes)) }
-        section { (render_cluster_table(scene, own)) }
+        @if let Some(timeline) = &scene.write_probe {
+            // In `flotilla dev`, the table's buttons cause problems, which must not move them.
+            (render_write_timeline(fleet, timeline))
+            section { (render_cluster_table(scene, own)) }
+            (problems::render_problems(&report))
+        } @else {
+            (problems::render_problems(&report))
+            section { (render_cluster_table(scene, own)) }
+        }
         section { (traffic::render_traffic(scene, checks.stored_traffic(), charts, own)) }
         @if scene.events.newest_first().next().is_some() {
             section.moments {
