@@ -54,6 +54,8 @@ function remember() {
 }
 
 function connect() {
+  // A secret from the node could be lost with its reply, and the name that it claimed would then count as taken.
+  if (!store.get("secret")) store.set("secret", crypto.getRandomValues(new Uint32Array(4)).join("-"));
   isWelcomed = false;
   socket = new WebSocket(new URL("socket", import.meta.url).href.replace(/^http/, "ws"));
   socket.onopen = () => send({ do: "hello", nick, secret: store.get("secret") });

@@ -41,7 +41,7 @@ pub(super) fn render_problems(report: &ProblemReport) -> Markup {
 
 fn render_problem(ListedProblem { tone, source, summary, remedy, url }: &ListedProblem) -> Markup {
     html! {
-        li {
+        li data-name={ (source) (url.as_deref().unwrap_or_default()) } {
             (badge(*tone, if *tone == Tone::Critical { "critical" } else { "warning" }))
             div {
                 p { b { (source) } " · " @if let Some(url) = url { a href=(url) { (summary) } } @else { (summary) } }
