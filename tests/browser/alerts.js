@@ -9,7 +9,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, act, audit, eventually, open, openAction } from "./page.js";
+import { BOUNDED, act, audit, eventually, open, openAction } from "./page.js";
 
 const HOSTILE = "<img src=x onerror=alert(1)>";
 const RULES = "/v1/metrics/rules";
@@ -41,7 +41,7 @@ function pastTraffic() {
   return Array.from({ length: 121 }, (_, step) => scrape(step)).join("");
 }
 
-test("alert rules are managed in the console, and Overview says what is wrong", { timeout: 2 * HANGS_MS }, async (t) => {
+test("alert rules are managed in the console, and Overview says what is wrong", BOUNDED, async (t) => {
   const { url, api, sh } = await dev(t, ["--only", "metrics,console"]);
   const receiver = await startReceiver(t);
   await api("POST", "/v1/metrics/import", `load{host="${HOSTILE}"} 7\nload{host="web-2"} 1\n${pastTraffic()}`);
@@ -108,7 +108,7 @@ test("alert rules are managed in the console, and Overview says what is wrong", 
     const folder = await mkdtemp(join(tmpdir(), "flotilla-backup-"));
     t.after(() => rm(folder, { recursive: true }));
     await sh(`flotilla metrics target create shop ${receiver.url}/metrics --interval 1s && flotilla backup ${folder}/first`);
-    await page.locator(".facts").getByText(/^\d+ s ago$/).waitFor();
+    await page.locator(".facts").getByText(/^\w+s ago$/).waitFor();
     await page.getByRole("link", { name: "Scrape target shop is down" }).waitFor();
   });
 

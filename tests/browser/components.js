@@ -4,9 +4,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, act, open, openAction } from "./page.js";
+import { BOUNDED, act, open, openAction } from "./page.js";
 
-test("components", { timeout: 4 * HANGS_MS }, async (t) => {
+test("components", BOUNDED, async (t) => {
   const { url, api, sh } = await dev(t, ["--nodes", "1", "--only", "topics,console"]);
   const { page, faults } = await open(`${url(1)}/topics`);
   const dialog = page.locator("#action");

@@ -197,7 +197,7 @@ async function redisKeys(page, cluster) {
   await page.getByRole("button", { name: "Filter" }).click();
   await page.waitForURL(/img/);
   assert.deepEqual(await readAllPages(page), [MARKUP]);
-  await row(page, " min").getByRole("link").click();
+  await row(page, "1h").getByRole("link").click();
   await eventually(async () => assert.equal(await page.getByRole("region", { name: "Value" }).textContent(), MARKUP));
 
   assert.equal((await page.goto(`${list}?db=9&key=absent`))?.status(), 404);

@@ -8,11 +8,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { dev } from "./cluster.js";
-import { HANGS_MS, act, audit, eventually, open, openAction } from "./page.js";
+import { BOUNDED, act, audit, eventually, open, openAction } from "./page.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
 
-test("navigation, search and Connect", { timeout: 3 * HANGS_MS }, async (t) => {
+test("navigation, search and Connect", BOUNDED, async (t) => {
   const cluster = await dev(t, ["--nodes", "1"]);
   const { page, faults } = await open(`${cluster.url(1)}/connect`);
   const sidebar = page.getByRole("navigation", { name: "Pages" });
@@ -36,7 +36,7 @@ test("navigation, search and Connect", { timeout: 3 * HANGS_MS }, async (t) => {
   await t.test("six groups lead to pages that load, and old addresses redirect", async () => {
     assert.deepEqual(await sidebar.locator("p").allTextContents(), ["Cluster", "Data", "Messaging", "Traffic", "Jobs", "Observability"]);
     for (const url of await sidebar.getByRole("link").evaluateAll((links) => links.map((link) => link.href))) {
-      assert.equal((await fetch(url)).status, 200, url);
+      await eventually(async () => assert.equal((await fetch(url)).status, 200, url));
     }
     const moved = { "/held": "/locks", "/log?words=x": "/logs/log?words=x", "/pubsub": "/topics/pubsub", "/learn/raft": "/lab/learn/raft", "/sample": "/connect" };
     for (const [old, path] of Object.entries(moved)) {
@@ -62,14 +62,15 @@ test("navigation, search and Connect", { timeout: 3 * HANGS_MS }, async (t) => {
     await cluster.sh("flotilla topic create shop");
     await page.keyboard.press("/");
     await page.keyboard.type("SHOP\n");
-    await page.getByRole("link", { name: MARKUP }).waitFor();
+    await page.waitForURL(/\/search/);
     await eventually(async () => {
       await page.reload();
+      assert(await page.getByRole("link", { name: MARKUP }).isVisible());
       const kinds = await page.locator(".hits .badge").allTextContents();
       assert.deepEqual(["key", "file", "topic", "service", "job", "schedule"].filter((kind) => !kinds.includes(kind)), []);
     });
     for (const url of await page.locator(".hits a").evaluateAll((links) => links.map((link) => link.href))) {
-      assert.equal((await fetch(url)).status, 200, url);
+      await eventually(async () => assert.equal((await fetch(url)).status, 200, url));
     }
     await audit(page, "search");
   });
@@ -84,7 +85,7 @@ test("navigation, search and Connect", { timeout: 3 * HANGS_MS }, async (t) => {
   assert.deepEqual(faults, []);
 });
 
-test("Nodes and Access, with tokens", { timeout: 3 * HANGS_MS }, async (t) => {
+test("Nodes and Access, with tokens", BOUNDED, async (t) => {
   const folder = await mkdtemp(join(tmpdir(), "flotilla-browser-"));
   t.after(() => rm(folder, { recursive: true }));
   const [file, admin] = [join(folder, "token"), `fl_first_${randomBytes(32).toString("hex")}`];

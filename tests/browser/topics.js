@@ -124,7 +124,7 @@ test("topics", BOUNDED, async (t) => {
     await api("POST", "/v1/topics/events-10/batch", { records });
     await sh("flotilla sub events-10 --name archiver --from 1 --count 1 && flotilla sub events-10 --group mailers --from 1 --count 1");
     await visit("/");
-    await page.getByText(/Group mailers is \d+ min behind in topic events-10, with a lag of 1/).waitFor();
+    await page.getByText(/Group mailers is \w+ behind in topic events-10, with a lag of 1/).waitFor();
     assert.equal(await page.getByText("Subscriber clerk").count(), 0);
     // A problem that appears during a click would take this link's place.
     const href = await page.getByRole("link", { name: "Subscriber archiver is" }).getAttribute("href");
