@@ -171,7 +171,9 @@ fn parse_and_run_command() -> Result<ExitCode, Failure> {
     let (name, matches) = matches.remove_subcommand().expect("clap requires a command");
     let command = commands.into_iter().find(|command| command.definition.get_name() == name);
     let command = command.expect("clap knows no other command");
-    if command.is_client {
+    // It contacts no node, and creates the file that `FLOTILLA_TOKEN_FILE` may already name.
+    let is_first_token = name == "token" && matches.subcommand_name() == Some("first");
+    if command.is_client && !is_first_token {
         init_client_process(&invocation)?;
     }
     command.run(matches, invocation)
