@@ -1,5 +1,7 @@
 //! `flotilla token …` and `flotilla audit`: access tokens and the admin audit log.
 
+mod logins;
+
 use crate::admin::{self, AdminCommandArgs, AdminConnectionArgs, AdminRequest, EXIT_CODES};
 use crate::atomic_file::{AtomicFile, SECRET};
 use crate::ownership::print_required_owner;
@@ -10,6 +12,7 @@ use kvserver::service::{
     TokenListJson, TokenReachJson,
 };
 use kvserver::{RecoveryKey, fresh_token};
+use logins::ChosenLoginArgs;
 use serde_json::json;
 use service_cli::Failure;
 use service_cli::arguments::{parse_duration, to_millis};
@@ -33,7 +36,8 @@ pub(crate) enum TokenCommand {
     /// Create a token and print it; it is shown only once
     #[command(after_long_help = "Examples:
   flotilla token create ci --role write --keys default/builds/ --lasts 90d --to ci-token
-  flotilla token create photos --role read --keys files/photos/ --s3")]
+  flotilla token create photos --role read --keys files/photos/ --s3
+  flotilla token create shop --role write --service s3 --s3-key-from shop.env")]
     Create {
         /// The token's name: lowercase letters, digits and dashes
         #[arg(value_parser = parse_token_name)]
@@ -55,6 +59,8 @@ pub(crate) enum TokenCommand {
         /// Also print the token as an S3 key, in the form of environment variables
         #[arg(long)]
         s3: bool,
+        #[command(flatten)]
+        logins: ChosenLoginArgs,
         #[command(flatten)]
         goal: TokenOutputArgs,
     },
@@ -80,7 +86,7 @@ pub(crate) enum TokenCommand {
         /// The token's name
         #[arg(value_parser = parse_token_name)]
         name: String,
-        /// How long the old secret stays valid: 10m, 1h
+        /// How long the old secret and its chosen logins stay valid: 10m, 1h
         #[arg(long, value_name = "TIME", value_parser = parse_duration, default_value = "0")]
         keep: Duration,
         /// How long the new secret is valid, 0 for ever; by default the old one's lifetime, counted from now
@@ -89,6 +95,8 @@ pub(crate) enum TokenCommand {
         /// Also print the new secret as an S3 key, in the form of environment variables
         #[arg(long)]
         s3: bool,
+        #[command(flatten)]
+        logins: ChosenLoginArgs,
         #[command(flatten)]
         goal: TokenOutputArgs,
     },
@@ -162,8 +170,11 @@ fn parse_any_name(name: &str) -> Result<String, String> {
 pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Failure> {
     let AdminCommandArgs { admin, command } = args;
     match command {
-        TokenCommand::Create { name, role, keys, service: services, lasts, s3, goal } => {
-            let new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
+        TokenCommand::Create { name, role, keys, service: services, lasts, s3, logins, goal } => {
+            let mut new = json!({"name": name, "role": role, "keys": keys, "services": services, "lasts_ms": lasts.map(to_millis)});
+            if let Some(logins) = logins.read(&admin).await? {
+                new["logins"] = logins;
+            }
             issue_token(&admin, AdminRequest::new_post("/v1/tokens", new), s3, goal).await
         }
         TokenCommand::List => {
@@ -172,8 +183,9 @@ pub(crate) async fn run(args: AdminCommandArgs<TokenCommand>) -> Result<(), Fail
         TokenCommand::Show { name } => show_token(&admin, &name).await,
         TokenCommand::Delete(args) => delete_token(&admin, args).await,
         TokenCommand::Revoke(args) => delete_token(&admin, args).await.map_err(Failure::missing_as_failed),
-        TokenCommand::Rotate { name, keep, lasts, s3, goal } => {
-            let asking = AdminRequest::new_post(format!("/v1/tokens/{name}/rotate"), None)
+        TokenCommand::Rotate { name, keep, lasts, s3, logins, goal } => {
+            let logins = logins.read(&admin).await?;
+            let asking = AdminRequest::new_post(format!("/v1/tokens/{name}/rotate"), logins)
                 .with_param("keep", to_millis(keep));
             let asking = match lasts {
                 Some(lasts) => asking.with_param("lasts", to_millis(lasts)),
@@ -206,6 +218,7 @@ async fn show_token(admin: &AdminConnectionArgs, name: &str) -> Result<(), Failu
         list.listed.tokens.first().ok_or_else(|| Failure::Missing(format!("there is no token {name}")))?;
     let mut json = json!(token);
     json["reach"] = json!(reach_of(token, list.reach.get(name)));
+    json["logins"] = json!(list.logins.get(name).cloned().unwrap_or_default());
     admin::print_response(admin, &json.to_string(), || Ok(format_tokens(&list)))
 }
 
@@ -325,7 +338,14 @@ fn format_tokens(list: &TokenListJson) -> String {
         let until = token.until_ms.iter().map(|until| until.map_or("for ever".to_owned(), format_timestamp));
         vec![token.name.clone(), reach.role, keys, services, files, topics, Vec::from_iter(until).join(", ")]
     });
-    terminal::format_table(&["TOKEN", "ROLE", "KEYS", "SERVICES", "FILES", "TOPICS", "GOOD UNTIL"], rows)
+    let mut text =
+        terminal::format_table(&["TOKEN", "ROLE", "KEYS", "SERVICES", "FILES", "TOPICS", "GOOD UNTIL"], rows);
+    for TokenJson { name, .. } in &list.listed.tokens {
+        text.extend(
+            list.logins.get(name).map(|logins| format!("{name} has the logins {}\n", logins.join(" "))),
+        );
+    }
+    text
 }
 
 /// The reach that the node `reported`. A node of an earlier release reports none, so the token's grant alone decides.

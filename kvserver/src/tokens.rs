@@ -1,7 +1,7 @@
 //! The cluster's access tokens: ordinary values in a dedicated space, cached on every node.
 //!
 //! ```text
-//!   api::tokens ── TokenStore ──▶ space `access`: {tokens}/<name>, founded/<digest>, audit/<number>, sealed-signing-key
+//!   api::tokens ── TokenStore ──▶ space `access`: {tokens}/<name>, {tokens}logins, founded/<digest>, audit/<number>, sealed-signing-key
 //!                                       │ a watch on every node
 //!                                       ▼
 //!                                 TokenSyncTask ──▶ Authenticator: who asks
@@ -11,6 +11,7 @@
 
 mod leases;
 mod loaded;
+mod logins;
 mod recovery_key;
 mod signing;
 mod store;

@@ -3,6 +3,7 @@
 mod access;
 mod guests;
 mod isolation;
+mod logins;
 
 mod permissions;
 

@@ -1,5 +1,7 @@
 //! `/v1/tokens`, `/v1/signing-key` and `/v1/audit`: access tokens, the key behind their S3 keys, and the audit log.
 
+mod requests;
+
 use crate::api::controller;
 use crate::api::error_responses::{GROUP_ERRORS, NO_TOKEN, TOKEN_NAME_USED};
 use crate::api::parameters::TIMEOUT;
@@ -8,24 +10,25 @@ use crate::http::json;
 use crate::http::response::{self, Response};
 use crate::http::route::{DELETE, GET, POST, PUT, Route, limited_handler};
 use crate::http::state::HttpServerState;
-use crate::json_integer::deserialize_optional_integer;
 use crate::service::{
-    AuditEntryJson, AuditLogJson, CreateTokenRequestJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson,
-    TokenJson, TokenListJson, TokenReachJson, TokensJson,
+    AuditEntryJson, AuditLogJson, IssuedCredentialsJson, IssuedTokenJson, S3KeyJson, TokenJson,
+    TokenListJson, TokenReachJson, TokensJson,
 };
 use crate::tokens::{IssuedToken, NAME_USED, NO_SUCH_TOKEN, RecoveryKey, StoredAuditEntry, TokenStore};
 use access::{
-    AssignableTokenRole, Authenticator, Caller, Grant, NODE_PREFIX, S3Key, SigningKey, TokenMode,
-    TokenRecord, is_token_name, redact_audit_entry,
+    AssignableTokenRole, Authenticator, Caller, Grant, NODE_PREFIX, S3Key, SealedLogin, SigningKey,
+    TokenMode, TokenRecord, is_token_name, redact_audit_entry,
 };
 use futures_util::FutureExt;
 use http_routes::RoutePermission::Cluster;
 use http_routes::{BodyContentDoc, ParameterDoc, Problem, ResponseDoc, RouteDoc};
 use hyper::StatusCode;
 use proto::{Code, Error, NodeId, Right};
+use requests::{ChosenLogins, CreateTokenRequest};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -55,7 +58,7 @@ pub(super) fn routes() -> Vec<Route> {
                      optional, a caller without a token may create the first admin token, and no further ones.",
                 )
                 .with_parameters(&[S3, TIMEOUT])
-                .with_required_body(BodyContentDoc::json_request_body::<CreateTokenRequestJson>())
+                .with_required_body(BodyContentDoc::json_request_body::<CreateTokenRequest>())
                 .with_responses(&[created, TOKEN_NAME_USED])
                 .with_responses(GROUP_ERRORS),
         ),
@@ -72,6 +75,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(POST, "/v1/tokens/{name}/rotate", Cluster(Right::Admin), limited_handler(rotate_token)).with_doc(
             RouteDoc::new("rotateToken", "Give a token a new secret")
                 .with_parameters(&[NAME, KEEP, LASTS, S3, TIMEOUT])
+                .with_optional_body(BodyContentDoc::json_request_body::<ChosenLogins>())
                 .with_responses(&[created, NO_TOKEN])
                 .with_responses(GROUP_ERRORS),
         ),
@@ -130,18 +134,10 @@ const LIMIT: ParameterDoc =
         json::integer_schema(1..=AUDIT_ENTRIES_MAX)
     });
 
-/// A [`CreateTokenRequestJson`] as the node reads it: that type has no value for the roles `backup`, `send` and `append`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct CreateTokenRequest {
-    name: String,
-    role: AssignableTokenRole,
-    #[serde(default)]
-    keys: Vec<String>,
-    #[serde(default)]
-    services: Vec<String>,
-    #[serde(default, deserialize_with = "deserialize_optional_integer")]
-    lasts_ms: Option<u64>,
+/// Each login as `PROTOCOL:ID`, once.
+fn login_labels<'a>(logins: impl Iterator<Item = &'a SealedLogin>) -> Vec<String> {
+    let labels = logins.map(|login| format!("{}:{}", login.protocol.service(), login.id));
+    BTreeSet::from_iter(labels).into_iter().collect()
 }
 
 fn token_json(name: &str, record: &TokenRecord) -> TokenJson {
@@ -168,14 +164,19 @@ async fn list_tokens(context: RequestContext<'_>) -> Result<Response, Problem> {
         Err(error) if error.code == Code::UnknownSpace => Vec::new(),
         records => records?,
     };
-    let tokens = records.iter().map(|(name, record)| token_json(name, record)).collect();
-    let reach = records.into_iter().map(|(name, record)| (name, reach_json(context.server, &record.grant)));
-    Ok(json::json_response(&TokenListJson { listed: TokensJson { tokens }, reach: reach.collect() }))
+    let tokens = records.iter().map(|(name, stored)| token_json(name, &stored.record)).collect();
+    let now_ms = store.majority_wall_clock_ms();
+    let logins =
+        records.iter().map(|(name, stored)| (name.clone(), login_labels(stored.chosen_logins(now_ms))));
+    let logins = logins.filter(|(_, labels)| !labels.is_empty()).collect();
+    let reach =
+        records.into_iter().map(|(name, stored)| (name, reach_json(context.server, &stored.record.grant)));
+    Ok(json::json_response(&TokenListJson { listed: TokensJson { tokens }, reach: reach.collect(), logins }))
 }
 
 async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let (store, deadline) = authorized_token_store(&context)?;
-    let CreateTokenRequest { name, role, keys, services, lasts_ms } =
+    let CreateTokenRequest { name, role, keys, services, lasts_ms, logins } =
         controller::parse_body(&mut context).await?;
     check_token_name(&name)?;
     if [Caller::Anybody.name(), Caller::Nobody.name()].contains(&name.as_str()) {
@@ -192,7 +193,8 @@ async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Probl
     let lasts = lasts_ms.map(Duration::from_millis);
     context.add_audit_detail(&format_grant_flags(&name, &grant, lasts));
     let signing_key = requested_signing_key(&context, &store, deadline).await?;
-    let made = store.create_token(&name, grant, lasts, deadline).await;
+    let chosen = logins.unwrap_or_default().seal(&context, &store, deadline).await?;
+    let made = store.create_token(&name, grant, lasts, &chosen, deadline).await;
     let made = made.map_err(|error| match error.code {
         Code::VersionMismatch { .. } => Error { message: NAME_USED.to_owned(), ..error },
         _ => error,
@@ -200,15 +202,17 @@ async fn create_token(mut context: RequestContext<'_>) -> Result<Response, Probl
     Ok(new_token_response(&context, made, signing_key).await)
 }
 
-async fn rotate_token(context: RequestContext<'_>) -> Result<Response, Problem> {
+async fn rotate_token(mut context: RequestContext<'_>) -> Result<Response, Problem> {
     let (store, deadline) = authorized_token_store(&context)?;
+    let logins = ChosenLogins::read(&mut context).await?;
     let (name, query) = (context.path_parameter("name"), context.parse_query()?);
     check_token_name(name)?;
     let time = |name| Ok::<_, Problem>(query.number(name, 0, u64::MAX)?.map(Duration::from_millis));
     let (keeps, lasts) = (time("keep")?.unwrap_or_default(), time("lasts")?);
     context.add_audit_detail(&format_lifetime_flag(lasts));
     let signing_key = requested_signing_key(&context, &store, deadline).await?;
-    let made = store.rotate(name, keeps, lasts, deadline).await.map_err(map_token_not_found)?;
+    let chosen = logins.seal(&context, &store, deadline).await?;
+    let made = store.rotate(name, keeps, lasts, &chosen, deadline).await.map_err(map_token_not_found)?;
     Ok(new_token_response(&context, made, signing_key).await)
 }
 
@@ -355,7 +359,7 @@ async fn requested_signing_key(
 /// Responds with the new secret once this node accepts it.
 async fn new_token_response(
     context: &RequestContext<'_>,
-    IssuedToken { token, record }: IssuedToken,
+    IssuedToken { token, record, ending_logins }: IssuedToken,
     signing_key: Option<SigningKey>,
 ) -> Response {
     let text = token.reveal();
@@ -365,11 +369,13 @@ async fn new_token_response(
         S3KeyJson { access_key_id, secret_access_key }
     });
     let issued = IssuedTokenJson { token: text, about: token_json(token.name(), &record) };
-    json::json_response(&IssuedCredentialsJson {
-        issued,
-        s3,
-        reach: Some(reach_json(context.server, &record.grant)),
-    })
+    let mut reach = reach_json(context.server, &record.grant);
+    for label in login_labels(ending_logins.iter()) {
+        reach.warnings.push(format!(
+            "the login {label} ends with the old secret: to keep it, rotate again and choose it"
+        ));
+    }
+    json::json_response(&IssuedCredentialsJson { issued, s3, reach: Some(reach) })
 }
 
 /// Waits until this node sees a token change, so that the caller reads its own write here. The change holds even on timeout.

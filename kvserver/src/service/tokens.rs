@@ -104,6 +104,9 @@ pub struct TokenListJson {
     /// By the tokens' names. Earlier releases omit it.
     #[serde(default)]
     pub reach: BTreeMap<String, TokenReachJson>,
+    /// The valid chosen logins as `s3:ID` or `kafka:USER`, by the names of the tokens that have some.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub logins: BTreeMap<String, Vec<String>>,
 }
 
 /// What a token reaches, by the node's own permission checks. In each list, `*` means all.

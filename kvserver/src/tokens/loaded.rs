@@ -9,7 +9,7 @@
 use super::store::{TOKENS, imported_marker_key};
 use crate::machine::RecreatedEntry;
 use crate::startup::disk_cell::{decode_checksummed, encode_checksummed, run_disk_task};
-use access::{SECRET_BYTES, SIGNING_KEY_NAME, Token, TokenRecord};
+use access::{SECRET_BYTES, SIGNING_KEY_NAME, StoredToken, Token};
 use bincode::{Decode, Encode};
 use proto::{FormatLevel, SpaceId, Version};
 use raftstore::Disk;
@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// See the module. It has no `Debug`, because of the signing key.
 #[derive(Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct LoadedTokens {
-    /// Each token's name and its record as JSON, which has only the digests of secrets.
+    /// Each token's name and its record as JSON, which has secrets only as digests or sealed.
     records: Option<Vec<(String, Vec<u8>)>>,
     pub(super) signing_secret: Option<[u8; SECRET_BYTES]>,
     /// The key that marks this node's first token as imported, once it exists.
@@ -45,13 +45,13 @@ impl LoadedTokens {
             .unwrap_or_default()
     }
 
-    pub(super) fn records(&self) -> Option<Vec<(String, TokenRecord)>> {
+    pub(super) fn records(&self) -> Option<Vec<(String, StoredToken)>> {
         let parse =
             |(name, json): &(String, Vec<u8>)| Some((name.clone(), serde_json::from_slice(json).ok()?));
         Some(self.records.as_ref()?.iter().filter_map(parse).collect())
     }
 
-    pub(super) fn set_records(&mut self, records: &[(String, TokenRecord)]) {
+    pub(super) fn set_records(&mut self, records: &[(String, StoredToken)]) {
         let json = |record| serde_json::to_vec(record).expect("a record is JSON");
         self.records = Some(records.iter().map(|(name, record)| (name.clone(), json(record))).collect());
     }

@@ -2,8 +2,8 @@
 
 use crate::service::{NodeApi, Operation, Reply, SequencedKey, WriteLeaseOptions};
 use access::{
-    AdminAuditEvent, Authenticator, Grant, NODE_PREFIX, Role, SECRET_BYTES, SPACE, StoredSecret, Token,
-    TokenRecord, is_last_admin,
+    AdminAuditEvent, Authenticator, Grant, NODE_PREFIX, Role, SECRET_BYTES, SPACE, SealedLogin, StoredSecret,
+    StoredToken, Token, TokenRecord, is_last_admin,
 };
 use bytes::Bytes;
 use proto::request::{self, Request};
@@ -53,6 +53,8 @@ pub(crate) struct TokenStore {
 pub(crate) struct IssuedToken {
     pub(crate) token: Token,
     pub(crate) record: TokenRecord,
+    /// The chosen logins of earlier secrets, in protocols for which the new one has none.
+    pub(crate) ending_logins: Vec<SealedLogin>,
 }
 
 /// A stored audit entry.
@@ -66,7 +68,7 @@ pub(crate) struct StoredAuditEntry {
 
 impl TokenStore {
     /// The time of day that most nodes agree on, in milliseconds since 1970.
-    pub(super) fn majority_wall_clock_ms(&self) -> u64 {
+    pub(crate) fn majority_wall_clock_ms(&self) -> u64 {
         self.authenticator.corrected_time_ms(self.clock.now_ms())
     }
 
@@ -91,7 +93,7 @@ impl TokenStore {
     }
 
     /// All records, by token name. A malformed record is skipped, so its token is unknown.
-    pub(crate) async fn list(&self, deadline: Instant) -> Result<Vec<(String, TokenRecord)>, Error> {
+    pub(crate) async fn list(&self, deadline: Instant) -> Result<Vec<(String, StoredToken)>, Error> {
         let mut records = Vec::new();
         let mut after = None;
         loop {
@@ -119,6 +121,7 @@ impl TokenStore {
         name: &str,
         grant: Grant,
         lasts: Option<Duration>,
+        chosen: &[SealedLogin],
         deadline: Instant,
     ) -> Result<IssuedToken, Error> {
         self.ensure_space(SPACE, deadline).await?;
@@ -131,8 +134,8 @@ impl TokenStore {
         let token = fresh_token(name);
         let record = self.new_token_record(&token, grant, lasts);
         self.mark_secret_imported(&token, &record.grant, deadline).await?;
-        self.put_token_record(name, &record, WritePrecondition::Absent, deadline).await?;
-        Ok(IssuedToken { token, record })
+        self.put_issued(&token, record.clone().into(), chosen, WritePrecondition::Absent, deadline).await?;
+        Ok(IssuedToken { token, record, ending_logins: Vec::new() })
     }
 
     /// Gives a token a new secret. The old one stays valid for `keeps`, so that clients can switch. The new one is valid for
@@ -142,11 +145,15 @@ impl TokenStore {
         name: &str,
         keeps: Duration,
         lasts: Option<Duration>,
+        chosen: &[SealedLogin],
         deadline: Instant,
     ) -> Result<IssuedToken, Error> {
         loop {
-            let (mut record, version) = self.read_token_record(name, deadline).await?;
+            let (mut stored, version) = self.read_token_record(name, deadline).await?;
             let (token, now_ms) = (fresh_token(name), self.majority_wall_clock_ms());
+            let is_ending = |old: &&SealedLogin| chosen.iter().all(|new| new.protocol != old.protocol);
+            let ending_logins = stored.chosen_logins(now_ms).filter(is_ending).cloned().collect();
+            let record = &mut stored.record;
             let lasts_ms = match lasts {
                 Some(lasts) => Some(saturating_millis(lasts)).filter(|lasts_ms| *lasts_ms > 0),
                 None => record.lifetime_ms(),
@@ -159,8 +166,10 @@ impl TokenStore {
             record.secrets.push(new_stored_secret(&token, now_ms, lasts_ms));
             record.created_ms = now_ms;
             self.mark_secret_imported(&token, &record.grant, deadline).await?;
-            match self.put_token_record(name, &record, WritePrecondition::Version(version), deadline).await {
-                Ok(()) => return Ok(IssuedToken { token, record }),
+            let record = stored.record.clone();
+            match self.put_issued(&token, stored, chosen, WritePrecondition::Version(version), deadline).await
+            {
+                Ok(()) => return Ok(IssuedToken { token, record, ending_logins }),
                 // Another admin changed it in between.
                 Err(Error { code: Code::VersionMismatch { .. }, .. }) => {}
                 Err(error) => return Err(error),
@@ -170,7 +179,8 @@ impl TokenStore {
 
     /// Fails if this is the last token that can create others.
     pub(crate) async fn check_not_last_admin(&self, name: &str, deadline: Instant) -> Result<(), Error> {
-        match is_last_admin(name, &self.list(deadline).await?, self.majority_wall_clock_ms()) {
+        let records = self.list(deadline).await?.into_iter().map(|(name, stored)| (name, stored.record));
+        match is_last_admin(name, &Vec::from_iter(records), self.majority_wall_clock_ms()) {
             true => Err(Error::new(Code::BadRequest, LAST_ADMIN)),
             false => Ok(()),
         }
@@ -190,7 +200,7 @@ impl TokenStore {
         deadline: Instant,
     ) -> Result<(), Error> {
         let (name, record) = self.local_token_record(token, grant);
-        self.put_token_record(&name, &record, WritePrecondition::Any, deadline).await
+        self.put_token_record(&name, &record.into(), &[], WritePrecondition::Any, deadline).await
     }
 
     /// Builds a token's name and record without storing them.
@@ -221,7 +231,7 @@ impl TokenStore {
         }
         let record = self.new_token_record(token, grant, None);
         let is_new = match self
-            .put_token_record(token.name(), &record, WritePrecondition::Absent, deadline)
+            .put_issued(token, record.into(), &[], WritePrecondition::Absent, deadline)
             .await
         {
             Ok(()) => {
@@ -229,8 +239,8 @@ impl TokenStore {
                 true
             }
             Err(Error { code: Code::VersionMismatch { .. }, .. }) => {
-                let known = self.read_token_record(token.name(), deadline).await?.0;
-                if known.secrets.iter().all(|known| known.sha256 != record.secrets[0].sha256) {
+                let known = self.read_token_record(token.name(), deadline).await?.0.record;
+                if known.secrets.iter().all(|known| known.sha256 != token.digest()) {
                     tracing::warn!(token = token.name(), "first token was not imported: its name is in use");
                     return Ok(None);
                 }
@@ -314,7 +324,7 @@ impl TokenStore {
         &self,
         name: &str,
         deadline: Instant,
-    ) -> Result<(TokenRecord, Version), Error> {
+    ) -> Result<(StoredToken, Version), Error> {
         match self.execute_operation(Operation::Get { key: prefixed_key(TOKENS, name) }, deadline).await? {
             Reply::Value { value, version, .. } => {
                 let why = |error| Error::new(Code::Internal, format!("malformed token record: {error}"));
@@ -324,14 +334,33 @@ impl TokenStore {
         }
     }
 
+    /// Writes a record whose latest secret is `token`, with that secret's logins if the cluster's level allows them.
+    async fn put_issued(
+        &self,
+        token: &Token,
+        mut stored: StoredToken,
+        chosen: &[SealedLogin],
+        expect: WritePrecondition,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        if self.can_store_logins() {
+            stored.add_logins(token, chosen);
+        }
+        self.put_token_record(token.name(), &stored, chosen, expect, deadline).await
+    }
+
     async fn put_token_record(
         &self,
         name: &str,
-        record: &TokenRecord,
+        record: &StoredToken,
+        chosen: &[SealedLogin],
         expect: WritePrecondition,
         deadline: Instant,
     ) -> Result<(), Error> {
         let value = serde_json::to_vec(record).expect("a record is JSON").into();
+        if !chosen.is_empty() {
+            return self.put_with_unique_ids(name, value, expect, chosen, deadline).await;
+        }
         self.execute_operation(Operation::Put { key: prefixed_key(TOKENS, name), value, expect }, deadline)
             .await
             .map(drop)
@@ -354,7 +383,11 @@ impl TokenStore {
         }
     }
 
-    async fn execute_operation(&self, operation: Operation, deadline: Instant) -> Result<Reply, Error> {
+    pub(super) async fn execute_operation(
+        &self,
+        operation: Operation,
+        deadline: Instant,
+    ) -> Result<Reply, Error> {
         self.service.execute_operation(SPACE, operation, deadline, random_request_id()).await
     }
 }
@@ -365,7 +398,7 @@ fn new_stored_secret(token: &Token, now_ms: u64, lasts_ms: Option<u64>) -> Store
     StoredSecret { sha256: token.digest(), until_ms }
 }
 
-fn unexpected_reply_error() -> Error {
+pub(super) fn unexpected_reply_error() -> Error {
     Error::unknown(Code::Internal, "unexpected reply type")
 }
 
@@ -375,7 +408,7 @@ pub(super) fn imported_marker_key(token: &Token) -> Bytes {
     prefixed_key(IMPORTED_PREFIX, digest.trim_matches('"'))
 }
 
-fn prefixed_key(prefix: &str, name: &str) -> Bytes {
+pub(super) fn prefixed_key(prefix: &str, name: &str) -> Bytes {
     format!("{prefix}{name}").into()
 }
 

@@ -4,8 +4,8 @@ use super::loaded::{LoadedTokens, save_changes};
 use super::store::{TOKENS, TokenStore};
 use crate::service::{WatchNotification, WatchOptions, WatchStream, WatchTarget};
 use access::{
-    AdminAuditEvent, Authenticator, Grant, Role, SIGNING_SPACE, SPACE, SigningKey, Token, TokenMode,
-    TokenRecord,
+    AdminAuditEvent, Authenticator, Grant, Role, SIGNING_SPACE, SPACE, SigningKey, StoredToken, Token,
+    TokenMode,
 };
 use bytes::Bytes;
 use proto::request::Request;
@@ -94,7 +94,7 @@ impl TokenSyncTask {
                 tracing::warn!(
                     "the group that holds the tokens does not answer: until it does, those of this node's last run are valid"
                 );
-                return self.authenticator.learn(saved, self.store.majority_wall_clock_ms());
+                return self.authenticator.learn_stored(saved, self.store.majority_wall_clock_ms());
             }
             sleep(PAUSE).await;
             if !is_loaded() && self.store.list(request_deadline()).await.is_ok() {
@@ -196,7 +196,7 @@ impl TokenSyncTask {
                 is_written = false;
             }
             self.loaded.send_modify(|loaded| loaded.set_records(&records));
-            self.authenticator.learn(records, self.store.majority_wall_clock_ms());
+            self.authenticator.learn_stored(records, self.store.majority_wall_clock_ms());
             if !is_written {
                 map.mark_unchanged();
                 is_written = self.try_register_tokens().await?;
@@ -261,10 +261,12 @@ impl TokenSyncTask {
     }
 
     /// Whether the stored record matches this node's current token, and not an earlier one, as after a restore.
-    fn contains_own_token(&self, records: &[(String, TokenRecord)]) -> bool {
+    fn contains_own_token(&self, records: &[(String, StoredToken)]) -> bool {
         let Some(own) = self.authenticator.own() else { return true };
         let record = records.iter().find(|(name, _)| name == own.name());
-        record.is_some_and(|(_, record)| record.secrets.iter().any(|secret| secret.sha256.is(&own.digest())))
+        record.is_some_and(|(_, stored)| {
+            stored.record.secrets.iter().any(|secret| secret.sha256.is(&own.digest()))
+        })
     }
 }
 

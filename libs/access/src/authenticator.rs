@@ -1,18 +1,22 @@
 //! Holds all of the cluster's tokens in memory, and identifies callers by them.
 
+mod logins;
+
 use crate::NODE_PREFIX;
 use crate::audited_spaces::AuditedSpaces;
 use crate::caller::{Caller, TokenHolder};
 use crate::clock::TokenExpiryClock;
 use crate::grant::{CLUSTER, Grant, Role};
+use crate::login::{LoginProtocol, SealedLogin};
 use crate::rate_limiter::ClusterRateLimiter;
 use crate::reach::{ServiceAdmission, TokenReach};
 use crate::record::TokenRecord;
 use crate::redaction::redact_audit_entry;
 use crate::s3_key::{S3Key, SigningKey, token_name_of};
+use crate::stored_token::{SecretLogins, StoredToken};
 use crate::token::Token;
 use proto::{Code, Error};
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use tokio::sync::{Notify, mpsc, watch};
 
@@ -82,15 +86,22 @@ enum SigningKeyState {
 struct TokenSecretTable {
     /// By token name. Expired secrets stay: they become valid again if `now_ms` came from a clock that was ahead.
     secrets: HashMap<Box<str>, Vec<TokenHolderWithExpiry>>,
+    /// The tokens that have a chosen login with this id, in any protocol and valid or not.
+    names_by_login_id: HashMap<String, BTreeSet<String>>,
     now_ms: u64,
 }
 
 impl TokenSecretTable {
     /// The holders of the valid secrets of the token `name`.
     fn valid_holders(&self, name: &str) -> impl Iterator<Item = &Arc<TokenHolder>> {
+        self.valid_secrets(name).map(|secret| &secret.holder)
+    }
+
+    /// Oldest first.
+    fn valid_secrets(&self, name: &str) -> impl Iterator<Item = &TokenHolderWithExpiry> {
         let is_valid =
             |secret: &&TokenHolderWithExpiry| secret.until_ms.is_none_or(|until_ms| self.now_ms < until_ms);
-        self.secrets.get(name).into_iter().flatten().filter(is_valid).map(|secret| &secret.holder)
+        self.secrets.get(name).into_iter().flatten().filter(is_valid)
     }
 }
 
@@ -100,6 +111,13 @@ struct TokenHolderWithExpiry {
     holder: Arc<TokenHolder>,
     /// The expiry, in milliseconds since 1970.
     until_ms: Option<u64>,
+    logins: Option<SecretLogins>,
+}
+
+impl TokenHolderWithExpiry {
+    fn chosen_logins(&self) -> impl Iterator<Item = &SealedLogin> {
+        self.logins.iter().flat_map(|logins| &logins.chosen)
+    }
 }
 
 impl Default for Authenticator {
@@ -232,7 +250,15 @@ impl Authenticator {
             SigningKeyState::Absent => return Ok(Vec::new()),
             SigningKeyState::Loaded(key) => key.clone(),
         };
-        let Some(name) = token_name_of(access_key_id) else { return Ok(Vec::new()) };
+        let Some(name) = token_name_of(access_key_id) else {
+            let keys = self.chosen_candidates(LoginProtocol::S3, access_key_id)?.into_iter().filter_map(
+                |(caller, secret)| {
+                    let secret_access_key = String::from_utf8(secret?).ok()?;
+                    Some((caller, S3Key { access_key_id: access_key_id.to_owned(), secret_access_key }))
+                },
+            );
+            return Ok(keys.collect());
+        };
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         let holders = known.as_ref().ok_or_else(tokens_not_loaded_error)?.valid_holders(name);
         let with_key = |holder: &Arc<TokenHolder>| {
@@ -282,18 +308,27 @@ impl Authenticator {
 
     /// Replaces all token records, keyed by name, and evaluates their expiry at `now_ms`.
     pub fn learn(&self, records: impl IntoIterator<Item = (String, TokenRecord)>, now_ms: u64) {
-        let entry = |(name, record): (String, TokenRecord)| {
-            let name: Box<str> = name.into();
-            let good = record.secrets.iter();
-            let holder = |digest| TokenHolder::new(&name, record.grant.clone(), digest);
-            let good = good.map(|secret| TokenHolderWithExpiry {
-                holder: Arc::new(holder(secret.sha256)),
+        self.learn_stored(
+            records.into_iter().map(|(name, record)| (name, StoredToken::from(record))),
+            now_ms,
+        );
+    }
+
+    /// As [`learn`](Self::learn), for records with their logins.
+    pub fn learn_stored(&self, tokens: impl IntoIterator<Item = (String, StoredToken)>, now_ms: u64) {
+        let mut known =
+            TokenSecretTable { secrets: HashMap::new(), names_by_login_id: HashMap::new(), now_ms };
+        for (name, stored) in tokens {
+            let secrets = Vec::from_iter(stored.record.secrets.iter().map(|secret| TokenHolderWithExpiry {
+                holder: Arc::new(TokenHolder::new(&name, stored.record.grant.clone(), secret.sha256)),
                 until_ms: secret.until_ms,
-            });
-            let good = good.collect();
-            (name, good)
-        };
-        let known = TokenSecretTable { secrets: records.into_iter().map(entry).collect(), now_ms };
+                logins: stored.logins_of(secret).cloned(),
+            }));
+            for login in secrets.iter().flat_map(TokenHolderWithExpiry::chosen_logins) {
+                known.names_by_login_id.entry(login.id.clone()).or_default().insert(name.clone());
+            }
+            known.secrets.insert(name.into(), secrets);
+        }
         *self.known.write().unwrap_or_else(PoisonError::into_inner) = Some(known);
         self.changes.send_modify(|changes| *changes += 1);
     }

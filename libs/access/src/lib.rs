@@ -3,7 +3,8 @@
 //!
 //! # Vocabulary
 //! A **token** has a public name and a secret. The cluster stores a **record** of each token: its **grant** and a digest of
-//! its secret. A **caller** is the sender of a request, identified by its token.
+//! its secret. A **caller** is the sender of a request, identified by its token. A **chosen login** is an id and a secret
+//! from another system that stand for a token.
 //!
 //! ```text
 //!   a request with a token ──▶ Authenticator ── by its name, then by its secret's digest ──▶ Caller
@@ -31,6 +32,7 @@ mod files;
 mod forbidden_message;
 mod grant;
 mod http_token;
+mod login;
 mod quota;
 mod rate_limiter;
 mod reach;
@@ -39,6 +41,8 @@ mod redaction;
 mod resource_scope;
 mod role_grant;
 mod s3_key;
+mod scram;
+mod stored_token;
 mod token;
 mod token_role;
 mod topic_scope;
@@ -56,6 +60,7 @@ pub use exhaustion_log::ExhaustionLog;
 pub use forbidden_message::display_key;
 pub use grant::{Grant, KeyScope, Role};
 pub use http_token::{COOKIE, token_from_headers};
+pub use login::{LoginProtocol, SealedLogin};
 pub use quota::{StreamPermit, StreamQuota, StreamQuotaKey};
 pub use rate_limiter::{ClusterRateLimiter, RateLimitCounters, RateLimitUsage};
 pub use reach::{ServiceAdmission, TokenReach};
@@ -63,6 +68,8 @@ pub use record::{StoredSecret, TokenRecord, is_last_admin};
 pub use redaction::{redact_audit_entry, redact_secrets};
 pub use resource_scope::ResourceScope;
 pub use s3_key::{S3Key, SIGNING_KEY_NAME, SIGNING_SPACE, SigningKey};
+pub use scram::{SCRAM_ITERATIONS, ScramHash, scram_salt};
+pub use stored_token::StoredToken;
 pub use token::{Digest, SECRET_BYTES, Token, is_token_name};
 pub use token_role::AssignableTokenRole;
 pub use topic_scope::TopicScope;

@@ -27,9 +27,9 @@ pub struct SigningKey([u8; SECRET_BYTES]);
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct S3Key {
-    /// The public part: `fl_` and the token's name.
+    /// The public part: `fl_` and the token's name, unless it was chosen.
     pub access_key_id: String,
-    /// The secret part: 64 hexadecimal digits, which logs redact like a token's secret.
+    /// The secret part: 64 hexadecimal digits, which logs redact like a token's secret, unless it was chosen.
     pub secret_access_key: String,
 }
 
@@ -47,6 +47,12 @@ impl SigningKey {
             access_key_id: format!("{PREFIX}{name}"),
             secret_access_key: hex::encode(&secret.into_bytes()),
         }
+    }
+
+    /// The key that encrypts chosen logins.
+    pub(crate) fn derive_sealing_key(&self) -> Vec<u8> {
+        let mac = Hmac::<Sha256>::new_from_slice(&self.0).expect("HMAC takes a key of any length");
+        mac.chain_update(b"logins").finalize().into_bytes().to_vec()
     }
 }
 

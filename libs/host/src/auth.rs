@@ -81,7 +81,20 @@ impl ConnectionAuth {
     /// # Errors
     /// [`Code::Unauthorized`] if the token is unknown, [`Code::Forbidden`] if it does not cover this listener.
     pub fn show(&self, token: &str) -> Result<(), Error> {
-        let caller = self.policy.authenticate_and_authorize(Some(token))?;
+        self.admit(self.authenticator().identify(Some(token))?)
+    }
+
+    /// Identifies callers, for a protocol in which they do not send their token. Pass the result to [`admit`](Self::admit).
+    pub fn authenticator(&self) -> &Authenticator {
+        &self.policy.access.authenticator
+    }
+
+    /// Authenticates as `caller`, until its token is revoked or expires.
+    ///
+    /// # Errors
+    /// [`Code::Forbidden`] if its token does not cover this listener.
+    pub fn admit(&self, caller: Caller) -> Result<(), Error> {
+        self.policy.permission.check_caller(&caller, || DEFAULT_SPACE)?;
         self.caller.send_replace(Some(caller));
         Ok(())
     }

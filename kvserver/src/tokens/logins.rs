@@ -1,0 +1,95 @@
+//! Writes records that have chosen logins, so that no two tokens get the same id.
+//!
+//! The records are the only list of ids, so a revocation has nothing to clean up. A writer reads [`GUARD`], checks all records,
+//! and then writes its record and the guard in one transaction, unless the guard has changed.
+
+use super::store::{TOKENS, TokenStore, prefixed_key, random_request_id, unexpected_reply_error};
+use crate::service::{Operation, Reply};
+use access::{SPACE, SealedLogin};
+use bytes::Bytes;
+use proto::request::{self, KeyAction, KeyCondition, QualifiedKey, Request, Transaction, TransactionResult};
+use proto::{Code, Error, FormatLevel, KeyExpiry, Version, WritePrecondition};
+use tokio::time::Instant;
+
+/// An empty key whose version counts the writes of chosen logins. It is in the records' shard, but outside their prefix.
+const GUARD: &str = "{tokens}logins";
+
+impl TokenStore {
+    /// Whether records may have logins. A node of an earlier level would refuse such a token.
+    pub(crate) fn can_store_logins(&self) -> bool {
+        self.service.level() >= FormatLevel::CLUSTER_SETTINGS
+    }
+
+    /// Writes the record `value` if it meets `expect`, which is `Absent` or a version, and no other token has an id of `chosen`.
+    pub(super) async fn put_with_unique_ids(
+        &self,
+        name: &str,
+        value: Bytes,
+        expect: WritePrecondition,
+        chosen: &[SealedLogin],
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let [guard, record]: [QualifiedKey; 2] =
+            [Bytes::from(GUARD), prefixed_key(TOKENS, name)].map(|key| QualifiedKey { space: None, key });
+        // A round is repeated only if another writer has succeeded, and until the deadline.
+        loop {
+            let guard_version = self.read_version(&guard, deadline).await?;
+            let record_version = self.read_version(&record, deadline).await?;
+            if unchanged_since(record_version) != expect {
+                let code = Code::VersionMismatch { current: record_version.unwrap_or(Version(0)) };
+                return Err(Error::new(code, "another request has changed the token"));
+            }
+            self.check_ids_are_free(name, chosen, deadline).await?;
+            let write = request::Operation::Transaction(Transaction {
+                conditions: vec![
+                    (guard.clone(), KeyCondition::Is(unchanged_since(guard_version))),
+                    (record.clone(), KeyCondition::Is(expect)),
+                ],
+                then: vec![
+                    KeyAction::Put(guard.clone(), Bytes::new(), KeyExpiry::Forever),
+                    KeyAction::Put(record.clone(), value.clone(), KeyExpiry::Forever),
+                ],
+                ..Transaction::default()
+            });
+            let result: TransactionResult =
+                self.service.send_typed(Request::new(SPACE, deadline, random_request_id(), write)).await?;
+            if result.held {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn check_ids_are_free(
+        &self,
+        name: &str,
+        chosen: &[SealedLogin],
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let (tokens, now_ms) = (self.list(deadline).await?, self.majority_wall_clock_ms());
+        for (owner, stored) in tokens.iter().filter(|(owner, _)| owner != name) {
+            let is_wanted =
+                |taken: &&SealedLogin| chosen.iter().any(|new| new.is_for(taken.protocol, &taken.id));
+            if let Some(taken) = stored.chosen_logins(now_ms).find(is_wanted) {
+                let service = taken.protocol.service();
+                let why = format!(
+                    "the id chosen for {service} belongs to the token {owner}: revoke or rotate that first"
+                );
+                return Err(Error::new(Code::BadRequest, why));
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_version(&self, key: &QualifiedKey, deadline: Instant) -> Result<Option<Version>, Error> {
+        match self.execute_operation(Operation::Get { key: key.key.clone() }, deadline).await {
+            Ok(Reply::Value { version, .. }) => Ok(Some(version)),
+            Ok(_) => Err(unexpected_reply_error()),
+            Err(error) if error.code == Code::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+fn unchanged_since(version: Option<Version>) -> WritePrecondition {
+    version.map_or(WritePrecondition::Absent, WritePrecondition::Version)
+}

@@ -1,0 +1,109 @@
+//! A token's record together with the logins of its secrets.
+//!
+//! Both are one JSON value, so they are written, revoked, backed up and restored together. Without logins it is a plain
+//! [`TokenRecord`]. Logins belong to format level 4: an earlier build refuses a record that has them.
+
+use crate::grant::Grant;
+use crate::login::SealedLogin;
+use crate::record::{StoredSecret, TokenRecord};
+use crate::scram::derive_verifiers;
+use crate::token::{Digest, Token};
+use common::hex;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Everything that the cluster stores of a token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredTokenJson", into = "StoredTokenJson")]
+pub struct StoredToken {
+    /// Its grant and secrets.
+    pub record: TokenRecord,
+    logins: Vec<SecretLogins>,
+}
+
+/// The other ways to prove one secret of a token. They are valid as long as that secret.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SecretLogins {
+    sha256: Digest,
+    /// The SCRAM verifiers of the token itself, in hexadecimal.
+    pub(crate) scram: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) chosen: Vec<SealedLogin>,
+}
+
+/// It repeats the record's fields, because serde cannot both flatten and deny unknown fields.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct StoredTokenJson {
+    grant: Grant,
+    secrets: Vec<StoredSecret>,
+    created_ms: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    logins: Vec<SecretLogins>,
+}
+
+impl StoredToken {
+    /// Gives the record's secret `token` SCRAM verifiers and the `chosen` logins. Drops the logins of removed secrets.
+    pub fn add_logins(&mut self, token: &Token, chosen: &[SealedLogin]) {
+        let secrets = &self.record.secrets;
+        self.logins.retain(|logins| secrets.iter().any(|secret| secret.sha256 == logins.sha256));
+        let scram = hex::encode(&derive_verifiers(token.name(), &token.reveal()));
+        self.logins.push(SecretLogins { sha256: token.digest(), scram, chosen: chosen.to_vec() });
+    }
+
+    /// The chosen logins that are valid at `now_ms`.
+    pub fn chosen_logins(&self, now_ms: u64) -> impl Iterator<Item = &SealedLogin> {
+        let valid = self.record.secrets.iter().filter(move |secret| secret.is_good(now_ms));
+        valid.filter_map(|secret| self.logins_of(secret)).flat_map(|logins| &logins.chosen)
+    }
+
+    pub(crate) fn logins_of(&self, secret: &StoredSecret) -> Option<&SecretLogins> {
+        self.logins.iter().find(|logins| logins.sha256 == secret.sha256)
+    }
+}
+
+impl From<TokenRecord> for StoredToken {
+    fn from(record: TokenRecord) -> Self {
+        Self { record, logins: Vec::new() }
+    }
+}
+
+impl From<StoredTokenJson> for StoredToken {
+    fn from(StoredTokenJson { grant, secrets, created_ms, logins }: StoredTokenJson) -> Self {
+        Self { record: TokenRecord { grant, secrets, created_ms }, logins }
+    }
+}
+
+impl From<StoredToken> for StoredTokenJson {
+    fn from(StoredToken { record, logins }: StoredToken) -> Self {
+        Self { grant: record.grant, secrets: record.secrets, created_ms: record.created_ms, logins }
+    }
+}
+
+impl fmt::Debug for SecretLogins {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the logins of a secret")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A plain record keeps its bytes, the layout of logins is stable, and an unknown field is rejected.
+    #[test]
+    fn golden_stored_token() {
+        let sha256 = format!(r#""sha256":"{}""#, "0".repeat(64));
+        let record = format!(r#""grant":{{"role":"read"}},"secrets":[{{{sha256}}}],"created_ms":7"#);
+        let chosen = r#"{"protocol":"kafka","id":"a","sealed":"02"}"#;
+        let full = format!(r#"{{{record},"logins":[{{{sha256},"scram":"01","chosen":[{chosen}]}}]}}"#);
+        for golden in [format!("{{{record}}}"), full] {
+            let stored: StoredToken = serde_json::from_str(&golden).unwrap();
+            assert_eq!(serde_json::to_string(&stored).unwrap(), golden);
+        }
+        assert!(
+            serde_json::from_str::<StoredToken>(&format!(r#"{{{record},"only_at_night":true}}"#)).is_err()
+        );
+    }
+}
