@@ -52,7 +52,7 @@ impl Encoder {
         }
     }
 
-    pub(super) fn put_slice(&mut self, bytes: &[u8]) {
+    pub(crate) fn put_slice(&mut self, bytes: &[u8]) {
         self.tail.put_slice(bytes);
     }
 
