@@ -313,6 +313,57 @@ def check_minio_python(cluster: Cluster) -> None:
     client.remove_bucket("minio-python")
 
 
+def check_lifecycle(cluster: Cluster) -> None:
+    s3, bucket = cluster.boto(), {"Bucket": "lifecycle"}
+    s3.create_bucket(**bucket)
+    for key, tags in ("a/kept", "class=final"), ("a/old", "class=draft"), ("b/kept", "class=draft"):
+        s3.put_object(**bucket, Key=key, Body=b"text", Tagging=tags)
+    drafts = {"And": {"Prefix": "a/", "Tags": [{"Key": "class", "Value": "draft"}], "ObjectSizeGreaterThan": 3}}
+    rules = [
+        {
+            "ID": "drafts",
+            "Status": "Enabled",
+            "Filter": drafts,
+            "Expiration": {"Date": datetime(2020, 1, 1, tzinfo=timezone.utc)},
+        },
+        {"ID": "all", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 1}},
+    ]
+    s3.put_bucket_lifecycle_configuration(**bucket, LifecycleConfiguration={"Rules": rules})
+    with refused("NotImplemented"):
+        transition = rules[1] | {"Transitions": [{"Days": 1, "StorageClass": "GLACIER"}]}
+        s3.put_bucket_lifecycle_configuration(**bucket, LifecycleConfiguration={"Rules": [transition]})
+    assert s3.get_bucket_lifecycle_configuration(**bucket)["Rules"] == rules
+    cluster.wait_until("the draft expires", lambda: s3.list_objects_v2(**bucket)["KeyCount"] < 3)
+    assert [item["Key"] for item in s3.list_objects_v2(**bucket)["Contents"]] == ["a/kept", "b/kept"]
+    announced = '00:00:00 GMT", rule-id="all"'
+    cluster.wait_until(
+        "the expiry is announced", lambda: announced in s3.head_object(**bucket, Key="a/kept").get("Expiration", "")
+    )
+
+
+def check_quota(cluster: Cluster) -> None:
+    """`flotilla file` also recognizes its download of a file that S3 stored in parts, and shows unfinished uploads."""
+
+    def file(*words: str) -> Any:
+        return json.loads(cluster.command("file", "--output", "json", *words))
+
+    s3, place = cluster.boto(), {"Bucket": "quota", "Key": "parts"}
+    s3.create_bucket(Bucket="quota")
+    file("quota", "quota", "10")
+    upload = place | {"UploadId": s3.create_multipart_upload(**place)["UploadId"]}
+    part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"12345678")["ETag"]}
+    assert file("upload", "list", "quota")["stored_bytes"] == file("show", "quota")["upload_bytes"] == 8
+    with refused("InsufficientStorage"):
+        s3.put_object(Bucket="quota", Key="more", Body=b"abc")
+    s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+    copy = cluster.folder / "quota-copy"
+    assert [file("get", "quota/parts", str(copy))["status"] for _ in range(2)] == ["fetched", "unchanged"]
+    copy.write_bytes(b"87654321")
+    assert "has other contents" in cluster.try_command("file", "get", "quota/parts", str(copy)).stderr
+    file("quota", "quota", "none")
+    s3.put_object(Bucket="quota", Key="more", Body=b"abc")
+
+
 def check_minio_node(cluster: Cluster) -> None:
     script = str(Path(__file__).resolve().with_name("s3_minio.cjs"))
     cluster.run_with_key("node", script, cluster.address("s3", 3), json.dumps(["large", "empty", *ODD_NAMES]))

@@ -30,13 +30,15 @@ FILES = ["s3tests/functional/test_s3.py", "s3tests/functional/test_headers.py"]
 LEFT_OUT_MARKS = {
     "bucket_encryption",
     "bucket_logging",
-    "bucket_policy",
     "cloud_restore",
     "cloud_transition",
     "encryption",
-    "lifecycle",
+    "lifecycle_transition",
     "sse_s3",
 }
+
+# The suite's tests of expiry sleep through days of this length, so they run only in the long rounds.
+DAY_S = 5
 
 # Every bucket and object has this owner.
 OWNER = "flotilla"
@@ -45,6 +47,8 @@ OWNER = "flotilla"
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     marked = [item for item in items if any(mark.name in LEFT_OUT_MARKS for mark in item.iter_markers())]
+    if os.environ.get("FLOTILLA_FULL_ROUNDS") != "1":
+        marked += [item for item in items if item.get_closest_marker("lifecycle_expiration") and item not in marked]
     items[:] = [item for item in items if item not in marked]
     config.hook.pytest_deselected(items=marked)
     leave_out(config, items, "s3.left-out")
@@ -66,6 +70,7 @@ def write_configuration(cluster: Cluster) -> Path:
             "email": "nobody@example.com",
             "tenant": "tenant",
             "api_name": "us-east-1",
+            "lc_debug_interval": str(DAY_S),
         }
     path = cluster.folder / "s3tests.conf"
     with path.open("w", encoding="utf-8") as file:
@@ -85,7 +90,7 @@ def main() -> int:
         return 0
     ports = {"http": arguments.port, "peer": arguments.port + 10, "s3": arguments.port + 20}
     with Cluster(arguments.binary, ports, arguments.nodes) as cluster:
-        cluster.start_test_nodes(tokens="required")
+        cluster.start_test_nodes([f"services.s3.lifecycle_day_ms={DAY_S * 1000}"], tokens="required")
         cluster.wait_until("the S3 port is open", lambda: is_listening(ports["s3"]))
         environment = cluster.client_environment() | {"S3TEST_CONF": str(write_configuration(cluster)), "PYTHONPATH": str(HERE)}
         environment |= {"AWS_ENDPOINT_URL": f"http://{cluster.address('s3')}", "AWS_DEFAULT_REGION": "us-east-1"}

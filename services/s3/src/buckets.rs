@@ -1,5 +1,6 @@
 //! Operations on buckets, and the fixed answers for configurations that no bucket here can change.
 
+use crate::canned_acl::{ACL_ATTRIBUTE, new_bucket_attributes};
 use crate::error::{ErrorCode, S3Error};
 use crate::owner::write_owner;
 use crate::request::S3Request;
@@ -71,7 +72,11 @@ pub(crate) async fn create_bucket(request: &S3Request, body: Body) -> Result<Res
             return Err(S3Error::not_implemented(format_args!("{} in CreateBucket", option.name())));
         }
     }
-    request.objects.create_bucket(name).await?;
+    let attributes = new_bucket_attributes(&request.head.headers)?;
+    if attributes.contains_key(ACL_ATTRIBUTE) {
+        request.authorized_bucket(Right::Write, "")?;
+    }
+    request.objects.create_bucket_with(name, attributes).await?;
     Ok([(LOCATION, format!("/{name}"))].into_response())
 }
 
@@ -85,13 +90,10 @@ pub(crate) async fn delete_bucket(request: &S3Request) -> Result<Response, S3Err
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-/// An empty document, which means `us-east-1` for the location and "never enabled" for versioning.
-pub(crate) async fn get_empty_configuration(
-    request: &S3Request,
-    root: &'static str,
-) -> Result<Response, S3Error> {
+/// An empty document, which means `us-east-1`.
+pub(crate) async fn get_location(request: &S3Request) -> Result<Response, S3Error> {
     read_bucket(request).await?;
-    Ok(XmlWriter::new(root).into_response())
+    Ok(XmlWriter::new("LocationConstraint").into_response())
 }
 
 pub(crate) async fn get_absent(request: &S3Request, code: ErrorCode) -> Result<Response, S3Error> {
@@ -121,6 +123,6 @@ pub(crate) async fn read_bucket(request: &S3Request) -> Result<Bucket, S3Error> 
     Ok(request.objects.bucket(request.visible_bucket()?).await?)
 }
 
-fn absent_configuration(code: ErrorCode) -> S3Error {
+pub(crate) fn absent_configuration(code: ErrorCode) -> S3Error {
     S3Error::new(code, "the bucket has no such configuration")
 }

@@ -10,12 +10,24 @@ use crate::commit::{Backoff, Stored};
 use crate::listing::{PAGE_BYTES, SCAN_COST_BYTES};
 use crate::memory::ReservationPurpose;
 use crate::metadata::check_length;
-use crate::record::{self, BucketRecord, ObjectRecord};
+use crate::record::{self, BucketRecord};
 use crate::{
     BUCKET_ATTRIBUTE_BYTES_MAX, Error, ListRequest, ObjectPath, Objects, UploadId, check_bucket_name, keys,
 };
 use client::{Range, WritePrecondition};
+use proto::{Code, FormatLevel};
 use std::collections::BTreeMap;
+
+/// The attribute that holds a bucket's [`Lifecycle`](crate::Lifecycle).
+pub(crate) const LIFECYCLE: &str = "lifecycle";
+
+/// The attribute that holds a bucket's quota in bytes.
+pub(crate) const QUOTA: &str = "quota";
+
+/// The attributes that a node below [`CONFIGURATION_LEVEL`] would ignore.
+pub(crate) const CONFIGURATIONS: [&str; 5] = ["acl", LIFECYCLE, "policy", QUOTA, "versioning"];
+
+pub(crate) const CONFIGURATION_LEVEL: FormatLevel = FormatLevel::CLUSTER_SETTINGS;
 
 /// The memory of a bucket in a list.
 const LISTED_BUCKET_BYTES: usize = 256;
@@ -33,7 +45,7 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    fn new(name: &str, record: BucketRecord) -> Self {
+    pub(crate) fn new(name: &str, record: BucketRecord) -> Self {
         Self { name: name.to_owned(), created_ms: record.created_ms, attributes: record.attributes }
     }
 }
@@ -44,11 +56,24 @@ impl Objects {
     /// # Errors
     /// [`Error::InvalidBucketName`] or [`Error::BucketExists`].
     pub async fn create_bucket(&self, name: &str) -> Result<Bucket, Error> {
+        self.create_bucket_with(name, BTreeMap::new()).await
+    }
+
+    /// Creates a bucket that has `attributes` from the start.
+    ///
+    /// # Errors
+    /// As [`create_bucket`](Self::create_bucket) and [`set_bucket_attribute`](Self::set_bucket_attribute).
+    pub async fn create_bucket_with(
+        &self,
+        name: &str,
+        attributes: BTreeMap<String, Vec<u8>>,
+    ) -> Result<Bucket, Error> {
         check_bucket_name(name)?;
+        self.check_attributes(&attributes)?;
         // Earlier builds do not protect the space, so there are no files until all nodes are upgraded.
         self.chunks.check_supported()?;
         let created_ms = self.client.time().await?.agreed_unix_ms();
-        let record = BucketRecord { created_ms, is_deleting: false, attributes: BTreeMap::new() };
+        let record = BucketRecord { created_ms, is_deleting: false, attributes };
         match self.replace_bucket(name, WritePrecondition::Absent, &record).await? {
             Some(_) => Ok(Bucket::new(name, record)),
             None => Err(Error::BucketExists),
@@ -118,7 +143,7 @@ impl Objects {
     /// Sets one attribute of a bucket, or removes it if `value` is `None`.
     ///
     /// # Errors
-    /// As [`bucket`](Self::bucket), and [`Error::AttributesTooLarge`].
+    /// As [`bucket`](Self::bucket) and [`check_format_level`](Self::check_format_level), and [`Error::AttributesTooLarge`].
     pub async fn set_bucket_attribute(
         &self,
         name: &str,
@@ -132,16 +157,45 @@ impl Objects {
                 Some(value) => record.attributes.insert(attribute.to_owned(), value.clone()),
                 None => record.attributes.remove(attribute),
             };
-            let bytes = record.attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
-            check_length(bytes, BUCKET_ATTRIBUTE_BYTES_MAX)?;
-            if self.replace_bucket(name, guard, &record).await?.is_some() {
+            if value.is_some() {
+                self.check_attributes(&record.attributes)?;
+            }
+            // A transaction, so that a rule can be withdrawn while the nodes refuse new data.
+            let key = keys::bucket(name);
+            if self
+                .commit_put(self.client.transaction().when(&key, guard), &key, &proto::encode(&record))
+                .await?
+            {
                 return Ok(());
             }
             backoff.wait().await?;
         }
     }
 
-    /// Deletes a bucket that holds no objects, and aborts its open uploads.
+    /// Checks that every node knows `feature`, which belongs to format level 4.
+    ///
+    /// # Errors
+    /// [`Error::Store`] with `BadRequest` until the upgrade is finished.
+    pub fn check_format_level(&self, feature: &str) -> Result<(), Error> {
+        if self.chunks.format_level()? >= CONFIGURATION_LEVEL {
+            return Ok(());
+        }
+        let why = format!(
+            "{feature} needs format level {}; finish the cluster's upgrade first",
+            CONFIGURATION_LEVEL.0
+        );
+        Err(proto::Error::new(Code::BadRequest, why).into())
+    }
+
+    fn check_attributes(&self, attributes: &BTreeMap<String, Vec<u8>>) -> Result<(), Error> {
+        if let Some(name) = CONFIGURATIONS.iter().find(|name| attributes.contains_key(**name)) {
+            self.check_format_level(&format!("a bucket's {name}"))?;
+        }
+        let bytes = attributes.iter().map(|(name, value)| name.len() + value.len()).sum();
+        check_length(bytes, BUCKET_ATTRIBUTE_BYTES_MAX)
+    }
+
+    /// Deletes a bucket that holds no objects, versions or delete markers, and aborts its open uploads.
     ///
     /// # Errors
     /// As [`bucket`](Self::bucket), and [`Error::BucketNotEmpty`].
@@ -216,19 +270,17 @@ impl Objects {
     /// Deletes an object if its bucket does not exist; returns whether the object is gone. This rare transaction spans two
     /// shards, so that it cannot hit an object in a new bucket of the same name.
     async fn delete_orphan(&self, path: &ObjectPath) -> Result<bool, Error> {
-        let key = keys::object(path);
-        let Some(orphan) = self.load::<ObjectRecord>(&key).await? else { return Ok(true) };
-        let transaction = self.begin_release(path, Some(&orphan)).await?.delete(key);
+        let Some(transaction) = Box::pin(self.begin_latest_removal(path)).await? else { return Ok(true) };
         Ok(transaction.when(keys::bucket(path.bucket()), WritePrecondition::Absent).commit().await?.held)
     }
 
-    async fn load_bucket(&self, name: &str) -> Result<Stored<BucketRecord>, Error> {
+    pub(crate) async fn load_bucket(&self, name: &str) -> Result<Stored<BucketRecord>, Error> {
         check_bucket_name(name)?;
         self.load(&keys::bucket(name)).await?.ok_or(Error::NoSuchBucket)
     }
 
     /// Writes a bucket if `guard` holds; returns the condition that it is unchanged since.
-    async fn replace_bucket(
+    pub(crate) async fn replace_bucket(
         &self,
         name: &str,
         guard: WritePrecondition,
@@ -244,8 +296,13 @@ impl Objects {
     }
 
     async fn check_empty(&self, name: &str) -> Result<(), Error> {
-        let first =
-            self.client.scan(Range::prefix(keys::in_bucket(keys::OBJECTS, name, ""))).collect(1).await?;
-        if first.is_empty() { Ok(()) } else { Err(Error::BucketNotEmpty) }
+        // In this order, because a deletion turns an unversioned object into a version.
+        for table in [keys::OBJECTS, keys::VERSIONS] {
+            if !self.client.scan(Range::prefix(keys::in_bucket(table, name, ""))).collect(1).await?.is_empty()
+            {
+                return Err(Error::BucketNotEmpty);
+            }
+        }
+        Ok(())
     }
 }

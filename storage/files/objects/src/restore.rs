@@ -1,14 +1,16 @@
 //! The order in which files are restored, and the times that decide when they expire.
 
-use crate::record::{self, ObjectRecord, UploadRecord};
-use crate::{SPACE, keys};
-use proto::{Code, Error};
+use crate::bucket::{CONFIGURATION_LEVEL, CONFIGURATIONS, LIFECYCLE};
+use crate::record::{self, BucketRecord, ObjectRecord, UploadRecord};
+use crate::{Lifecycle, SPACE, keys};
+use proto::{Code, Error, FormatLevel};
 use service_host::{RestoreGap, RestorePlan, RestoreStage};
 
 /// See the module.
 pub(crate) struct FileRestorePlan {
     /// The bucket whose files expire by their time of modification.
     pub(crate) expiring_bucket: Option<&'static str>,
+    pub(crate) level: FormatLevel,
 }
 
 impl FileRestorePlan {
@@ -17,6 +19,14 @@ impl FileRestorePlan {
             let mut record: UploadRecord = record::decode(value)?;
             record.upload.expires_ms = gap.shift_cluster_ms(record.upload.expires_ms);
             *value = proto::encode(&record);
+        } else if key.starts_with(keys::BUCKETS.as_bytes()) {
+            let mut record: BucketRecord = record::decode(value)?;
+            if let Some(rules) = record.attributes.get_mut(LIFECYCLE) {
+                let mut lifecycle: Lifecycle = record::decode(rules)?;
+                lifecycle.clock.shift(gap);
+                *rules = proto::encode(&lifecycle);
+                *value = proto::encode(&record);
+            }
         } else if keys::parse_object(key).is_some_and(|path| Some(path.bucket()) == self.expiring_bucket) {
             let mut record: ObjectRecord = record::decode(value)?;
             record.info.modified_ms = gap.shift_unix_ms(record.info.modified_ms);
@@ -24,6 +34,20 @@ impl FileRestorePlan {
         }
         Ok(())
     }
+}
+
+fn is_configured_bucket(key: &[u8], value: &[u8]) -> bool {
+    let is_configured =
+        |bucket: BucketRecord| CONFIGURATIONS.iter().any(|name| bucket.attributes.contains_key(*name));
+    key.starts_with(keys::BUCKETS.as_bytes()) && record::decode(value).is_ok_and(is_configured)
+}
+
+/// A completed upload names its version, and may outlive it.
+fn names_version(key: &[u8], value: &[u8]) -> bool {
+    let has_version =
+        |record: UploadRecord| record.upload.completed.is_some_and(|info| info.position.is_some());
+    keys::is_in_history(key)
+        || (key.starts_with(keys::UPLOADS.as_bytes()) && record::decode(value).is_ok_and(has_version))
 }
 
 impl RestorePlan for FileRestorePlan {
@@ -36,8 +60,20 @@ impl RestorePlan for FileRestorePlan {
         match key {
             _ if key.starts_with(keys::BUCKETS.as_bytes()) => RestoreStage::Catalog,
             _ if key.starts_with(keys::UPLOADS.as_bytes()) => RestoreStage::Triggers,
+            // A write to a bucket must find each history whole.
+            _ if keys::is_in_history(key) => RestoreStage::Supporting,
             _ => RestoreStage::Contents,
         }
+    }
+
+    fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
+        if is_restored && space == SPACE && (names_version(key, value) || is_configured_bucket(key, value)) {
+            self.level = CONFIGURATION_LEVEL;
+        }
+    }
+
+    fn format_level(&self) -> FormatLevel {
+        self.level
     }
 
     fn shift_times(

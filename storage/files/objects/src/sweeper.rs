@@ -23,9 +23,8 @@ impl Objects {
     /// would write keys in clusters that have no files.
     pub fn sweeper_task() -> Task {
         Task::on_every_node("sweep-uploads", |host: Host| async move {
-            match host.chunks() {
-                // This client creates no space, so a cluster without files gets none.
-                Ok(chunks) => match Self::new(host.client().clone(), chunks.clone()).run_sweeper().await {},
+            match Self::existing(&host) {
+                Ok(objects) => match objects.run_sweeper().await {},
                 Err(_) => std::future::pending().await,
             }
         })

@@ -1,0 +1,149 @@
+//! Decides when a node applies each bucket's lifecycle rules.
+//!
+//! Every node does so on its own, because electing one would write keys in clusters that have no files. Random pauses spread the
+//! nodes' passes over the day.
+
+use crate::{Bucket, Error, Objects};
+use common::backoff::Backoff;
+use proto::Code;
+use service_host::prometheus_client::metrics::counter::Counter;
+use service_host::{Host, Task};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// Each pause lasts one to two such parts of a day.
+const PAUSES_PER_DAY_MAX: u64 = 24;
+
+/// How often a node looks for rules that were set at another node.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The least time between rounds, however often rules are set.
+const ROUND_PAUSE: Duration = Duration::from_millis(300);
+
+#[derive(Default)]
+struct RuleChanges(Notify);
+
+#[derive(Clone, Default)]
+struct ExpiryMetrics {
+    expired: Counter,
+    failures: Counter,
+}
+
+/// One edition of a bucket's rules.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RulesId {
+    bucket: String,
+    set_ms: u64,
+    day_ms: u64,
+}
+
+impl Objects {
+    /// The task that applies lifecycle rules.
+    pub fn lifecycle_task(host: &Host) -> Task {
+        let metrics = ExpiryMetrics::default();
+        let help = "Objects, versions, delete markers and uploads that lifecycle rules expired at this node";
+        host.register_metric("lifecycle_expired", help, metrics.expired.clone());
+        host.register_metric(
+            "lifecycle_failures",
+            "Passes of lifecycle rules that failed",
+            metrics.failures.clone(),
+        );
+        Task::on_every_node("lifecycle", move |host: Host| {
+            let metrics = metrics.clone();
+            async move {
+                let Ok(objects) = Self::existing(&host) else { return Ok(()) };
+                match objects.run_expiry(&host.shared::<RuleChanges>(), &metrics).await {}
+            }
+        })
+    }
+
+    /// Makes this node's task apply new rules now.
+    pub fn wake_lifecycle_task(host: &Host) {
+        host.shared::<RuleChanges>().0.notify_one();
+    }
+
+    async fn run_expiry(&self, changes: &RuleChanges, metrics: &ExpiryMetrics) -> Infallible {
+        let new_backoff = || Backoff::new(Duration::from_secs(1), POLL_INTERVAL);
+        let (mut next_passes, mut backoff, mut delay) = (BTreeMap::new(), new_backoff(), POLL_INTERVAL);
+        loop {
+            let next_round = next_passes.values().copied().fold(Instant::now() + delay, Instant::min);
+            tokio::select! {
+                biased;
+                () = changes.0.notified() => {}
+                () = sleep_until(next_round) => {}
+            }
+            sleep(ROUND_PAUSE).await;
+            if self.run_round(&mut next_passes, metrics).await {
+                (backoff, delay) = (new_backoff(), POLL_INTERVAL);
+            } else {
+                delay = backoff.next_delay();
+            }
+        }
+    }
+
+    /// Runs the passes that are due; returns whether all have reached their end.
+    async fn run_round(&self, next_passes: &mut BTreeMap<RulesId, Instant>, metrics: &ExpiryMetrics) -> bool {
+        next_passes.retain(|_, next| *next > Instant::now());
+        let mut all_rules = match self.find_rules().await {
+            Ok(all_rules) => all_rules,
+            Err(Error::Store(proto::Error { code: Code::UnknownSpace, .. })) => Vec::new(),
+            Err(error) => {
+                metrics.failures.inc();
+                tracing::warn!(%error, "cannot read the lifecycle rules; retrying");
+                return false;
+            }
+        };
+        next_passes.retain(|rules, _| all_rules.binary_search(rules).is_ok());
+        all_rules.retain(|rules| !next_passes.contains_key(rules));
+        let mut is_complete = true;
+        for rules in all_rules {
+            if self.run_pass(&rules.bucket, metrics).await {
+                let pause = Duration::from_millis(rules.day_ms / PAUSES_PER_DAY_MAX);
+                next_passes.insert(rules, Instant::now() + pause.mul_f64(1.0 + self.random::<f64>()));
+            } else {
+                is_complete = false;
+            }
+        }
+        is_complete
+    }
+
+    /// In order; none during a restore, of which this node's map may not know yet.
+    async fn find_rules(&self) -> Result<Vec<RulesId>, Error> {
+        let select = |bucket: Bucket| {
+            // The pass reports rules that cannot be read.
+            let (set_ms, day_ms) =
+                bucket.lifecycle().transpose()?.map_or((0, 0), |rules| (rules.set_ms, rules.day_ms.get()));
+            Some(RulesId { bucket: bucket.name, set_ms, day_ms })
+        };
+        let found = self.find_buckets("", usize::MAX, select).await?;
+        if found.is_empty() {
+            return Ok(found);
+        }
+        match self.client.space(chunks::RESTORE_SPACE).get("note").await {
+            Ok(_) => Ok(Vec::new()),
+            Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => Ok(found),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns whether the pass reached its end.
+    async fn run_pass(&self, bucket: &str, metrics: &ExpiryMetrics) -> bool {
+        let expired_before = metrics.expired.get();
+        let result = self.apply_lifecycle(bucket, metrics.expired.inner()).await;
+        let expired = metrics.expired.get() - expired_before;
+        if expired > 0 {
+            tracing::info!(bucket, expired, "lifecycle rules have expired objects, versions or uploads");
+        }
+        match &result {
+            Ok(()) | Err(Error::NoSuchBucket | Error::Store(proto::Error { code: Code::Contended, .. })) => {}
+            Err(error) => {
+                metrics.failures.inc();
+                tracing::warn!(bucket, %error, "cannot apply the lifecycle rules; retrying");
+            }
+        }
+        result.is_ok()
+    }
+}

@@ -1,0 +1,123 @@
+//! Lifecycle rules under pauses, kills and lost replies.
+
+use super::crashes::{for_each_step, interrupt};
+use super::{
+    BLOB_BYTES, any_node, check_nothing_remains, create, put, put_part, read_after_collection, start, within,
+};
+use crate::model::path;
+use crate::{SimulatedCluster, run, wait};
+use service_objects::{
+    Condition, CountUrgency, Error, Expiration, LifecycleRule, Objects, UploadKind, Versioning,
+};
+use std::num::NonZeroU64;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+const DAY_S: u64 = 100;
+
+/// Everything below `tmp/` expires after a day, unless `change` says otherwise.
+async fn set_rule(objects: &Objects, change: impl FnOnce(&mut LifecycleRule)) {
+    let mut rule = LifecycleRule::default();
+    (rule.is_enabled, rule.filter.prefix) = (true, Some("tmp/".to_owned()));
+    (rule.expiration, rule.noncurrent_days, rule.upload_days) = (Some(Expiration::Days(1)), Some(1), Some(1));
+    change(&mut rule);
+    objects.set_lifecycle("bucket", vec![rule], NonZeroU64::new(DAY_S * 1_000).unwrap()).await.unwrap();
+}
+
+async fn expire(objects: &Objects) -> Result<u64, Error> {
+    let expired = AtomicU64::new(0);
+    objects.apply_lifecycle("bucket", &expired).await?;
+    Ok(expired.into_inner())
+}
+
+/// Stores a file that stays, and a file and an upload that are due.
+async fn fill(cluster: &SimulatedCluster) -> Objects {
+    let objects = cluster.objects(1);
+    set_rule(&objects, |_| {}).await;
+    for name in ["kept", "tmp/a"] {
+        put(&objects, name, &cluster.random_bytes(BLOB_BYTES), &Condition::NONE).await.unwrap();
+    }
+    put_part(&objects, &create(&objects, "tmp/b", UploadKind::Numbered).await, 1, b"part").await.unwrap();
+    assert_eq!(expire(&objects).await, Ok(0));
+    wait(DAY_S + 1).await;
+    objects
+}
+
+#[test]
+fn expiry_survives_a_kill_at_each_step() {
+    for_each_step(async |cluster, step| {
+        let objects = fill(cluster).await;
+        let has_ended = interrupt(cluster, step, expire(&objects)).await;
+        expire(&any_node(cluster)).await.unwrap();
+        assert!(read_after_collection(cluster, "kept").await.is_some());
+        assert_eq!(cluster.settle().await, 1);
+        has_ended
+    });
+}
+
+#[test]
+fn concurrent_passes_never_delete_a_new_write() {
+    for seed in 0..24 {
+        run(async {
+            let cluster = &start(seed).await;
+            let (objects, others) = (fill(cluster).await, [cluster.objects(2), cluster.objects(3)]);
+            set_rule(&objects, |rule| rule.upload_days = None).await;
+            cluster.lose_replies(30);
+            cluster.apply_lost_transactions_late();
+            let pass = async |objects| while expire(objects).await.is_err() {};
+            let write = async { while put(&objects, "tmp/a", b"new", &Condition::NONE).await.is_err() {} };
+            tokio::join!(pass(&others[0]), within(cluster, 10, pass(&others[1])), within(cluster, 15, write));
+            cluster.lose_replies(0);
+            assert_eq!(read_after_collection(cluster, "tmp/a").await.unwrap(), "new", "seed {seed}");
+            check_nothing_remains(cluster).await;
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_paused_pass_does_not_apply_a_withdrawn_rule() {
+    let cluster = &start(1).await;
+    let objects = fill(cluster).await;
+    for (table, blobs) in [("i/bucket/tmp/", 3), ("o/bucket/tmp/", 2)] {
+        set_rule(&objects, |_| {}).await;
+        cluster.stall_next_read(table, Duration::from_secs(20));
+        let withdraw = async {
+            wait(5).await;
+            set_rule(&objects, |rule| rule.is_enabled = false).await;
+        };
+        assert!(tokio::join!(expire(&objects), withdraw).0.is_err());
+        assert_eq!((expire(&objects).await, cluster.settle().await), (Ok(0), blobs));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_expires_during_a_restore() {
+    let cluster = &start(1).await;
+    let objects = fill(cluster).await;
+    cluster.track_spaces(&[service_objects::SPACE, chunks::SPACE, chunks::RESTORE_SPACE]);
+    assert!(expire(&objects).await.is_err());
+    cluster.remove_space(chunks::RESTORE_SPACE);
+    assert_eq!(expire(&objects).await, Ok(2));
+}
+
+/// A version's days count from its replacement, and a delete marker goes last.
+#[tokio::test(start_paused = true)]
+async fn a_history_expires_step_by_step() {
+    let cluster = &start(1).await;
+    let objects = cluster.objects(1);
+    objects.set_versioning("bucket", Versioning::Enabled).await.unwrap();
+    for size in [1, 20, 300, BLOB_BYTES] {
+        put(&objects, "tmp/a", &cluster.random_bytes(size), &Condition::NONE).await.unwrap();
+    }
+    for (days, kept, expected) in
+        [(0, None, (0, 321)), (1, Some(2), (3, 5_300)), (0, None, (1, 5_000)), (1, None, (2, 0))]
+    {
+        wait(days * (DAY_S + 1)).await;
+        set_rule(&objects, |rule| rule.noncurrent_versions_kept = kept).await;
+        let expired = expire(&objects).await.unwrap();
+        objects.count_bucket("bucket", 0, CountUrgency::Urgent).await.unwrap();
+        assert_eq!((expired, objects.bucket_usage("bucket", 0).version_bytes), expected);
+    }
+    assert_eq!(objects.get(&path("tmp/a")).await.err(), Some(Error::NoSuchKey));
+    check_nothing_remains(cluster).await;
+}
