@@ -133,6 +133,9 @@ test("the Files page", BOUNDED, async (t) => {
     await assert.rejects(sh(created.command), /already exists/);
     await page.goto(`${url(1)}/files`);
     await assert.rejects(act(page.getByRole("row", { name: "photos" }), "Delete"), /not empty/);
+    const limited = await act(page.getByRole("row", { name: "reports" }), "Quota", { Size: "500" });
+    await page.getByRole("row", { name: "reports 0 B of 500 B" }).waitFor();
+    await sh(limited.command);
     const deleted = await act(page.getByRole("row", { name: "reports" }), "Delete");
     await assert.rejects(sh("flotilla file show reports"), { code: 3 });
     await sh(`${created.command} && ${deleted.command}`);

@@ -12,7 +12,9 @@ mod download;
 mod error;
 mod list;
 mod local_target;
+mod open_uploads;
 mod partial_file;
+mod quota;
 mod remote_path;
 mod remove;
 mod report;
@@ -21,6 +23,7 @@ mod show;
 mod sources;
 mod transfer;
 mod upload;
+mod versions;
 
 use api::FilesApi;
 use clap::{Args, Subcommand};
@@ -107,6 +110,28 @@ enum FileCommand {
   flotilla file delete docs/report.pdf
   flotilla file delete --recursive docs\n\n{EXIT_CODES}"))]
     Delete(remove::RemoveArgs),
+    /// Limit the size of a bucket
+    ///
+    /// Files, old versions and unfinished uploads count. It needs an admin token; `flotilla file show BUCKET` prints the quota.
+    #[command(after_long_help = format!("Examples:
+  flotilla file quota docs 10GiB
+  flotilla file quota docs none\n\n{EXIT_CODES}"))]
+    Quota(quota::QuotaArgs),
+    /// List and discard unfinished uploads
+    #[command(subcommand)]
+    Upload(open_uploads::UploadCommand),
+    /// Show or set whether a bucket keeps replaced and deleted files
+    ///
+    /// Old versions take disk space until you delete them or a lifecycle rule expires them. Suspending keeps those that exist.
+    #[command(after_long_help = format!("Example:
+  flotilla file versioning docs enabled\n\n{EXIT_CODES}"))]
+    Versioning(versions::VersioningArgs),
+    /// Bring back a deleted file, or an earlier version
+    #[command(after_long_help = format!("Examples:
+  flotilla file restore docs/report.pdf
+  flotilla file list --versions docs/report.pdf
+  flotilla file restore docs/report.pdf --version-id 1a2c5e0b7d34f981\n\n{EXIT_CODES}"))]
+    Restore(versions::RestoreArgs),
     /// Print a link that reads a file without a token
     ///
     /// The link works at every node, until it expires or the token that made it is revoked.
@@ -174,8 +199,12 @@ async fn run(args: FileArgs) -> Result<(), Failure> {
         FileCommand::List(args) => list::list(context, args).await,
         FileCommand::Show(args) => show::show(context, args).await,
         FileCommand::Create(args) => create::create(context, args).await,
+        FileCommand::Quota(args) => quota::set(context, args).await,
+        FileCommand::Upload(command) => open_uploads::run(context, command).await,
         FileCommand::Share(args) => share::share(context, args).await,
         FileCommand::Delete(args) => remove::remove(context, args).await,
+        FileCommand::Versioning(args) => versions::versioning(context, args).await,
+        FileCommand::Restore(args) => versions::restore(context, args).await,
         FileCommand::Send(args) => transfer::send(context, args).await,
         FileCommand::Receive(args) => transfer::receive(context, args).await,
     }

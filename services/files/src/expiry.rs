@@ -21,9 +21,7 @@ const SWEEP_INTERVAL_MS_MAX: u64 = 60_000;
 
 /// Safe on several nodes at once: each deletion is conditional.
 pub(crate) async fn expire_transfers(host: Host) -> Result<(), Failure> {
-    let Ok(chunks) = host.chunks() else { return Ok(()) };
-    // This client creates no space, so a cluster without files gets none.
-    let objects = Objects::new(host.client().clone(), chunks.clone());
+    let Ok(objects) = Objects::existing(&host) else { return Ok(()) };
     let ttl_ms = host.custom_setting::<NonZeroU64>(&TRANSFER_TTL_MS).get();
     loop {
         tokio::time::sleep(Duration::from_millis(ttl_ms.clamp(SWEEP_INTERVAL_MS_MIN, SWEEP_INTERVAL_MS_MAX)))

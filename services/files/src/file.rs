@@ -89,6 +89,7 @@ pub(crate) async fn put(
     if let Some(current) = &current {
         objects.check_may_replace(&path, current, body.remaining_bytes())?;
     }
+    objects.check_quota(&path, body.remaining_bytes()).await?;
     // `curl -T -` has no file name to append to such a URL. An empty file is how S3's clients mark a folder.
     if path.key().ends_with('/') && !body.read_expecting_end().await? {
         return Err(Problem::bad_request("the URL ends with a slash: add the file's name"));
@@ -116,6 +117,16 @@ pub(crate) async fn get(
 ) -> Result<Response, Problem> {
     let objects = Objects::of(&host)?.with_holder(Some(&holder));
     let object = objects.get(&url.authorize(&caller, Right::Read)?).await?;
+    read_response(objects, object, method, headers).await
+}
+
+/// Answers a `GET` or `HEAD` of `object`.
+pub(crate) async fn read_response(
+    objects: Objects,
+    object: Object,
+    method: Method,
+    headers: HeaderMap,
+) -> Result<Response, Problem> {
     let (validators, size) = (validators(&object.info), object.info.size);
     let plan = plan_read(&headers, &validators, size);
     let version = [(ETAG, validators.etag), (LAST_MODIFIED, http_date(validators.modified_ms))];
@@ -159,7 +170,7 @@ impl FileUrl {
         format!("{}/{}", self.bucket, self.key)
     }
 
-    fn authorize(&self, caller: &Caller, needs: Right) -> Result<ObjectPath, Problem> {
+    pub(crate) fn authorize(&self, caller: &Caller, needs: Right) -> Result<ObjectPath, Problem> {
         caller.may_access_file(needs, &self.path())?;
         Ok(ObjectPath::new(&self.bucket, &self.key)?)
     }

@@ -26,6 +26,7 @@ mod file;
 mod media_type;
 mod page;
 mod parallel;
+mod parts;
 mod request;
 mod routes;
 mod share;
@@ -33,6 +34,7 @@ mod share;
 mod testing;
 mod tus;
 mod usage;
+mod versions;
 pub mod wire;
 
 use service_cli::CliCommand;
@@ -71,11 +73,12 @@ impl Service for Files {
         vec![Box::new(FileData::with_expiring_bucket(wire::TRANSFERS_BUCKET))]
     }
 
-    fn parts(&self, _host: &Host) -> Parts {
+    fn parts(&self, host: &Host) -> Parts {
         Parts::new()
             .routes(routes::routes())
             .task(Objects::sweeper_task())
             .task(Task::on_every_node("expire-transfers", expiry::expire_transfers))
+            .task(usage::metering_task(host))
             .page(page::console_page())
     }
 }

@@ -5,14 +5,14 @@
 
 use crate::file::FileUrl;
 use crate::wire::{FileInfo, PartInfo, PartQuery};
-use crate::{archive, bucket, file, page, parallel, share, tus};
+use crate::{archive, bucket, file, page, parallel, parts, share, tus, usage, versions};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::routing::MethodFilter;
 use serde_json::{Value, json};
-use service_host::Right::{Read, Write};
+use service_host::Right::{Admin, Read, Write};
 use service_host::{BodyContentDoc, BudgetHolder, Caller, Host, ParameterDoc, ResponseDoc, RouteDoc, Routes};
 
 const FILE: &str = "/{bucket}/{*key}";
@@ -31,7 +31,7 @@ const TUS_RESUMABLE: ParameterDoc = header("Tus-Resumable", "`1.0.0`.").required
 
 const CONDITION_FAILED: ResponseDoc = ResponseDoc::problem(412, "A condition does not hold.");
 const WRONG_DIGEST: ResponseDoc = ResponseDoc::problem(422, "The bytes do not have the stated SHA-256.");
-const DISK_FULL: ResponseDoc = ResponseDoc::problem(507, "The disks have no room.");
+const DISK_FULL: ResponseDoc = ResponseDoc::problem(507, "The disks or the bucket's quota have no room.");
 
 pub(crate) fn routes() -> Routes {
     let routes = Routes::new()
@@ -42,6 +42,21 @@ pub(crate) fn routes() -> Routes {
         .admit_add_only()
         .route("GET /{bucket}", Read, bucket::list_files, "list", "List the files of a bucket")
         .route("DELETE /{bucket}", Write, bucket::delete, "deleteBucket", "Delete an empty bucket")
+        .route(
+            "GET /-/size/{bucket}",
+            Read,
+            usage::get_size,
+            "getBucketSize",
+            "Show a bucket's size and quota",
+        )
+        .route("PUT /-/quota/{bucket}", Admin, usage::set_quota, "setQuota", "Set or remove a bucket's quota")
+        .route(
+            &format!("GET /-/parts{FILE}"),
+            Read,
+            parts::list_file_parts,
+            "listParts",
+            "List the parts of a file",
+        )
         .route(
             "GET /-/archive",
             Read,
@@ -59,7 +74,52 @@ pub(crate) fn routes() -> Routes {
             "The console's script for selected files",
         )
         .with_response_doc(BodyContentDoc::text("text/javascript"));
-    with_tus_routes(with_parallel_routes(with_link_routes(with_file_routes(routes))))
+    with_tus_routes(with_parallel_routes(with_link_routes(with_file_routes(with_version_routes(routes)))))
+}
+
+fn with_version_routes(routes: Routes) -> Routes {
+    let version = format!("/-/versions{FILE}");
+    let get =
+        read_doc("getVersion", "Read a version of a file").with_query_type::<versions::FileVersionQuery>();
+    routes
+        .route(
+            "GET /-/versioning/{bucket}",
+            Read,
+            versions::get_versioning,
+            "getVersioning",
+            "Show whether a bucket keeps versions",
+        )
+        .route(
+            "PUT /-/versioning/{bucket}",
+            Write,
+            versions::set_versioning,
+            "setVersioning",
+            "Enable or suspend versioning",
+        )
+        .route(
+            "GET /-/versions/{bucket}",
+            Read,
+            versions::list,
+            "listVersions",
+            "List versions and delete markers",
+        )
+        .get(&version, Read, versions::get)
+        .extend_route_doc(|_| get)
+        .route(
+            &format!("DELETE {version}"),
+            Write,
+            versions::delete,
+            "deleteVersion",
+            "Remove a version for good",
+        )
+        .route(
+            &format!("POST {version}"),
+            Write,
+            versions::restore,
+            "restore",
+            "Bring back a deleted file or an earlier version",
+        )
+        .long_running()
 }
 
 fn with_link_routes(routes: Routes) -> Routes {
@@ -84,16 +144,7 @@ fn with_file_routes(routes: Routes) -> Routes {
         .with_json_response::<FileInfo>(200, "The file was replaced.")
         .with_json_response::<FileInfo>(201, "The file was created.")
         .with_responses(&[CONDITION_FAILED, WRONG_DIGEST, DISK_FULL]);
-    let get = RouteDoc::new("get", "Read a file")
-        .with_path_type::<FileUrl>()
-        .with_parameters(&[RANGE, IF_RANGE, IF_MATCH, IF_NONE_MATCH])
-        .with_responses(&[
-            ResponseDoc::new(206, "The requested range.").with_content(BodyContentDoc::BYTES),
-            ResponseDoc::new(304, "The file has not changed."),
-            ResponseDoc::problem(404, "The file does not exist."),
-            CONDITION_FAILED,
-            ResponseDoc::problem(416, "The range is outside the file."),
-        ]);
+    let get = read_doc("get", "Read a file");
     routes
         .put(FILE, Write, file::put)
         .admit_add_only()
@@ -103,6 +154,19 @@ fn with_file_routes(routes: Routes) -> Routes {
         .extend_route_doc(|_| get)
         .route(&format!("DELETE {FILE}"), Write, file::delete, "delete", "Delete a file")
         .extend_route_doc(|doc| doc.with_parameters(&[IF_MATCH]).with_responses(&[CONDITION_FAILED]))
+}
+
+fn read_doc(id: &'static str, summary: &'static str) -> RouteDoc {
+    RouteDoc::new(id, summary)
+        .with_path_type::<FileUrl>()
+        .with_parameters(&[RANGE, IF_RANGE, IF_MATCH, IF_NONE_MATCH])
+        .with_responses(&[
+            ResponseDoc::new(206, "The requested range.").with_content(BodyContentDoc::BYTES),
+            ResponseDoc::new(304, "The file has not changed."),
+            ResponseDoc::problem(404, "The file does not exist."),
+            CONDITION_FAILED,
+            ResponseDoc::problem(416, "The range is outside the file."),
+        ])
 }
 
 fn with_parallel_routes(routes: Routes) -> Routes {
@@ -120,6 +184,7 @@ fn with_parallel_routes(routes: Routes) -> Routes {
     routes
         .route("POST /-/uploads", Write, parallel::create, "createUpload", "Start or join an upload in parts")
         .admit_add_only()
+        .route("GET /-/uploads", Read, parts::list_uploads, "listUploads", "List unfinished uploads")
         .route("GET /-/uploads/{id}", Read, parallel::get, "getUpload", "Show an upload and its parts")
         .put("/-/uploads/{id}", Write, parallel::put_part)
         .admit_add_only()

@@ -1,149 +1,181 @@
-//! Counts the files and bytes of buckets for the console.
-//!
-//! No total is stored, because every write would have to update it in another shard. Each view of the page instead continues the
-//! counts of its buckets for a bounded time, so a large bucket shows a lower bound until its first count ends.
+//! The sizes and quotas of buckets: their routes and their metrics.
 
-use crate::wire::BucketInfo;
-use futures_util::{StreamExt, stream};
-use parking_lot::Mutex;
-use service_host::Failure;
-use service_objects::{Error, ListRequest, Objects};
-use std::collections::HashMap;
+use crate::wire::{ROOT_URL, percent_encode};
+use axum::extract::{Path, State};
+use axum::response::NoContent;
+use axum::{Extension, Json};
+use proto::Code;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use service_cli::arguments::to_millis;
+use service_host::prometheus_client::metrics::family::Family;
+use service_host::prometheus_client::metrics::gauge::Gauge;
+use service_host::{Caller, Failure, Host, JsonBody, Problem, Right, Task, with_state};
+use service_objects::{Bucket, CountUrgency, Error, Objects};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
-/// A view starts no listing after this time.
-const COUNTING_TIME: Duration = Duration::from_millis(120);
-const LISTINGS_IN_FLIGHT_MAX: usize = 4;
-const BUCKETS_MAX: usize = 4_096;
+const METRICS_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A view abandons its listings after this time. The pages that it has counted stay counted.
-const COUNTING_TIMEOUT: Duration = Duration::from_secs(3);
+/// Each bucket adds series. Those with a quota come first.
+const METERED_BUCKETS_MAX: usize = 500;
 
-/// A bucket is counted again after this long for each of its files, which bounds the load of an open page.
-const PAUSE_MS_PER_FILE: u64 = 2;
+/// A background count rests this many times as long as it has worked.
+const REST_FACTOR: u32 = 4;
 
-/// A number of files and their total size.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Usage {
+/// The size of a bucket, as one node has counted it.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct BucketSize {
+    /// The number of current files.
     pub files: u64,
-    pub bytes: u64,
+    /// Their bytes.
+    pub size: u64,
+    /// The bytes of old versions.
+    pub version_bytes: u64,
+    /// The bytes of unfinished uploads.
+    pub upload_bytes: u64,
+    /// The limit for those three together; null for none.
+    pub quota_bytes: Option<u64>,
+    /// How long ago the count began; null if none has ended, so that the figures are lower bounds.
+    pub age_ms: Option<u64>,
+    /// Whether a newer count is unfinished. Each request continues it.
+    pub counting: bool,
 }
 
-/// What a node knows of one bucket's size.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct BucketUsageScan {
-    /// The last complete count, and when it began.
-    pub complete: Option<(Usage, Instant)>,
-    /// The running count, up to the key `after`.
-    pub partial: Usage,
-    after: String,
-    began: Option<Instant>,
-    /// When to continue. The bucket that has waited longest goes first.
-    due: Option<Instant>,
+/// A bucket's quota.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct BucketQuota {
+    /// The most bytes of files, old versions and unfinished uploads; null for no limit.
+    pub bytes: Option<u64>,
 }
 
-/// A node's counts, by each bucket's name and creation time.
-#[derive(Default)]
-pub(crate) struct UsageCache(Mutex<HashMap<(String, u64), BucketUsageScan>>);
-
-impl Usage {
-    pub(crate) fn add_file(&mut self, size: u64) {
-        self.files += 1;
-        self.bytes += size;
-    }
+/// A bucket without its other attributes, which may be large.
+pub(crate) struct BucketSummary {
+    pub name: String,
+    pub created_ms: u64,
+    pub quota_bytes: Option<u64>,
 }
 
-impl UsageCache {
-    pub(crate) fn get(&self, bucket: &BucketInfo) -> BucketUsageScan {
-        self.0.lock().get(&(bucket.name.clone(), bucket.created_ms)).cloned().unwrap_or_default()
-    }
+type BucketGauges = Family<[(&'static str, String); 1], Gauge>;
 
-    /// Continues the counts that are due. Concurrent calls may repeat work, but each stores a consistent count.
-    pub(crate) async fn advance(
-        &self,
-        objects: &Objects,
-        mut buckets: Vec<&BucketInfo>,
-    ) -> Result<(), Failure> {
-        let deadline = Instant::now() + COUNTING_TIME;
-        buckets.sort_by_cached_key(|bucket| self.get(bucket).due);
-        let counts =
-            Vec::from_iter(buckets.into_iter().map(|bucket| self.advance_bucket(objects, bucket, deadline)));
-        run_counts(counts).await
-    }
+#[derive(Clone, Default)]
+struct UsageMetrics {
+    files: BucketGauges,
+    bytes: BucketGauges,
+    quota_bytes: BucketGauges,
+}
 
-    async fn advance_bucket(
-        &self,
-        objects: &Objects,
-        bucket: &BucketInfo,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        let mut count = self.get(bucket);
-        let mut has_more = count.due <= Some(Instant::now());
-        while has_more && Instant::now() < deadline {
-            let request = ListRequest { after: &count.after, ..ListRequest::default() };
-            let page = objects.list(&bucket.name, &request).await?;
-            has_more = page.next.is_some();
-            count.add_page(page.entries.iter().map(|file| file.info.size), page.next, Instant::now());
-            self.store(bucket, count.clone());
+pub(crate) fn size_url(bucket: &str) -> String {
+    format!("{ROOT_URL}/-/size/{}", percent_encode(bucket))
+}
+
+pub(crate) fn quota_url(bucket: &str) -> String {
+    format!("{ROOT_URL}/-/quota/{}", percent_encode(bucket))
+}
+
+pub(crate) async fn get_size(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+) -> Result<Json<BucketSize>, Problem> {
+    caller.may_access_file(Right::Read, &name)?;
+    let objects = Objects::of(&host)?;
+    let bucket = objects.bucket(&name).await?;
+    let has_ended = objects.count_bucket(&name, bucket.created_ms, CountUrgency::Urgent).await?;
+    let usage = objects.bucket_usage(&name, bucket.created_ms);
+    Ok(Json(BucketSize {
+        files: usage.files,
+        size: usage.file_bytes,
+        version_bytes: usage.version_bytes,
+        upload_bytes: usage.upload_bytes,
+        quota_bytes: bucket.quota_bytes()?,
+        age_ms: usage.counted_at.map(|began| to_millis(began.elapsed())),
+        counting: !has_ended,
+    }))
+}
+
+pub(crate) async fn set_quota(
+    State(host): State<Host>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+    JsonBody(quota): JsonBody<BucketQuota>,
+) -> Result<NoContent, Problem> {
+    caller.may_access_file(Right::Write, &name)?;
+    Objects::of(&host)?.set_quota(&name, quota.bytes).await?;
+    Ok(NoContent)
+}
+
+/// The buckets that `caller` may see.
+pub(crate) async fn summarize_buckets(
+    objects: &Objects,
+    caller: &Caller,
+) -> Result<Vec<BucketSummary>, Error> {
+    let summarize = |bucket: Bucket| {
+        caller.may_see_bucket(&bucket.name).ok()?;
+        Some(bucket.quota_bytes().map(|quota_bytes| BucketSummary {
+            name: bucket.name,
+            created_ms: bucket.created_ms,
+            quota_bytes,
+        }))
+    };
+    objects.find_buckets("", usize::MAX, summarize).await?.into_iter().collect()
+}
+
+/// The task that counts buckets in the background, for the metrics and for quotas.
+pub(crate) fn metering_task(host: &Host) -> Task {
+    let metrics = UsageMetrics::default();
+    for (name, help, gauges) in [
+        ("bucket_files", "Current files in a bucket", &metrics.files),
+        ("bucket_bytes", "Bytes of a bucket's files, old versions and unfinished uploads", &metrics.bytes),
+        ("bucket_quota_bytes", "The quota of a bucket that has one", &metrics.quota_bytes),
+    ] {
+        host.register_metric(name, help, gauges.clone());
+    }
+    Task::on_every_node("count-buckets", with_state(&metrics, UsageMetrics::run))
+}
+
+impl UsageMetrics {
+    async fn run(self, host: Host) -> Result<(), Failure> {
+        let Ok(objects) = Objects::existing(&host) else { return Ok(()) };
+        loop {
+            sleep(METRICS_INTERVAL).await;
+            match count_buckets(&objects).await {
+                Ok(buckets) => self.publish(&objects, buckets),
+                Err(Error::Store(proto::Error { code: Code::UnknownSpace, .. })) => {
+                    self.publish(&objects, Vec::new())
+                }
+                Err(error) => tracing::warn!(%error, "cannot count the buckets; retrying in a minute"),
+            }
         }
-        Ok(())
     }
 
-    fn store(&self, bucket: &BucketInfo, count: BucketUsageScan) {
-        let mut counts = self.0.lock();
-        if counts.len() == BUCKETS_MAX {
-            counts.clear();
-        }
-        counts.insert((bucket.name.clone(), bucket.created_ms), count);
-    }
-}
-
-impl BucketUsageScan {
-    fn add_page(&mut self, sizes: impl IntoIterator<Item = u64>, next: Option<String>, now: Instant) {
-        let began = *self.began.get_or_insert(now);
-        sizes.into_iter().for_each(|size| self.partial.add_file(size));
-        match next {
-            Some(after) => (self.after, self.due) = (after, Some(now)),
-            None => {
-                let due = Some(now + Duration::from_millis(self.partial.files * PAUSE_MS_PER_FILE));
-                *self = Self { complete: Some((self.partial, began)), due, ..Self::default() };
+    fn publish(&self, objects: &Objects, buckets: Vec<BucketSummary>) {
+        let families = [&self.files, &self.bytes, &self.quota_bytes];
+        families.iter().for_each(|family| family.clear());
+        for BucketSummary { name, created_ms, quota_bytes } in buckets {
+            let (usage, labels) = (objects.bucket_usage(&name, created_ms), [("bucket", name)]);
+            for (family, value) in
+                families.iter().zip([usage.files, usage.bytes()].into_iter().chain(quota_bytes))
+            {
+                family.get_or_create(&labels).set(value.try_into().unwrap_or(i64::MAX));
             }
         }
     }
 }
 
-async fn run_counts(counts: Vec<impl Future<Output = Result<(), Error>>>) -> Result<(), Failure> {
-    let results = stream::iter(counts).buffer_unordered(LISTINGS_IN_FLIGHT_MAX).collect::<Vec<_>>();
-    let Ok(results) = timeout(COUNTING_TIMEOUT, results).await else {
-        return Err(format!("listing the files took over {} s", COUNTING_TIMEOUT.as_secs()).into());
-    };
-    let failure =
-        results.into_iter().filter_map(Result::err).find(|error| !matches!(error, Error::NoSuchBucket));
-    failure.map_or(Ok(()), |error| Err(error.into()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A total appears with the last page, and stays until the next count ends.
-    #[test]
-    fn only_a_finished_count_is_a_total() {
-        let mut count = BucketUsageScan::default();
-        for (size, next, total) in
-            [(1, Some("a"), None), (2, None, Some(3)), (4, Some("a"), Some(3)), (8, None, Some(12))]
-        {
-            count.add_page([size], next.map(str::to_owned), Instant::now());
-            assert_eq!(count.complete.map(|(usage, _)| usage.bytes), total);
+async fn count_buckets(objects: &Objects) -> Result<Vec<BucketSummary>, Error> {
+    let mut buckets = summarize_buckets(objects, &Caller::Anybody).await?;
+    buckets.sort_by_key(|bucket| bucket.quota_bytes.is_none());
+    buckets.truncate(METERED_BUCKETS_MAX);
+    for bucket in &buckets {
+        let mut has_ended = false;
+        while !has_ended {
+            let began = Instant::now();
+            has_ended =
+                objects.count_bucket(&bucket.name, bucket.created_ms, CountUrgency::Background).await?;
+            sleep(began.elapsed() * REST_FACTOR).await;
         }
     }
-
-    /// A listing that never answers does not block the page, and a deleted bucket is no failure.
-    #[tokio::test(start_paused = true)]
-    async fn a_stuck_listing_times_out() {
-        let failure = run_counts(vec![std::future::pending()]).await.unwrap_err();
-        assert_eq!(failure.to_string(), "listing the files took over 3 s");
-        run_counts(vec![std::future::ready(Err(Error::NoSuchBucket))]).await.unwrap();
-    }
+    Ok(buckets)
 }

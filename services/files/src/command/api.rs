@@ -4,7 +4,12 @@ use super::connection::{FailoverClient, Request, RequestBody};
 use super::error::Error;
 use super::remote_path::RemotePath;
 use crate::bucket::NewBucket;
+use crate::parts::{FileParts, OpenUpload, OpenUploadList};
 use crate::share::{LINKS_URL, NewShareLink, ShareLink};
+use crate::usage::{BucketQuota, BucketSize, quota_url, size_url};
+use crate::versions::{
+    BucketVersioning, FileVersion, FileVersionList, VERSIONING_URL, VERSIONS_URL, VersioningStatus,
+};
 use crate::wire::{self, BucketInfo, BucketList, FileInfo, FileList, NewUpload, Sha256Digest, UploadInfo};
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt, stream};
@@ -128,6 +133,97 @@ impl FilesApi {
         }
     }
 
+    /// Asks until the node has finished a count. `None` if the bucket is missing, or the node too old to count.
+    pub(super) async fn bucket_size(&self, bucket: &str) -> Result<Option<BucketSize>, Error> {
+        let began = tokio::time::Instant::now();
+        let is_new =
+            |size: &BucketSize| size.age_ms.is_some_and(|ms| Duration::from_millis(ms) <= began.elapsed());
+        loop {
+            match self.json_if_known::<BucketSize>(size_url(bucket)).await? {
+                Some(size) if size.counting && !is_new(&size) => {}
+                counted => return Ok(counted),
+            }
+        }
+    }
+
+    pub(super) async fn set_quota(&self, bucket: &str, quota: &BucketQuota) -> Result<(), Error> {
+        self.connection
+            .send(&Request { method: Method::PUT, ..post_json(&quota_url(bucket), quota) })
+            .await
+            .map(drop)
+    }
+
+    /// The lengths of the parts of `file`, if the node can tell them.
+    pub(super) async fn part_lengths(&self, file: &FileInfo) -> Result<Option<Vec<u64>>, Error> {
+        let url = wire::file_url(&file.path).replacen(wire::ROOT_URL, "/v1/files/-/parts", 1);
+        let parts = self.json_if_known::<FileParts>(url).await?;
+        Ok(parts.filter(|parts| parts.etag == file.etag).map(|parts| parts.lengths))
+    }
+
+    pub(super) fn open_uploads(
+        &self,
+        prefix: &RemotePath,
+    ) -> impl Stream<Item = Result<Vec<OpenUpload>, Error>> {
+        stream::try_unfold(Some(String::new()), move |cursor| async move {
+            let Some(cursor) = cursor else { return Ok(None) };
+            let url =
+                format!("{}?prefix={}{cursor}", wire::UPLOADS_URL, wire::percent_encode(&prefix.to_string()));
+            let page: OpenUploadList = self.json(Request::new(Method::GET, url)).await?;
+            Ok(Some((
+                page.uploads,
+                page.next.map(|after| format!("&after={}", wire::percent_encode(&after))),
+            )))
+        })
+    }
+
+    /// A node that lacks a route below `/-/` takes `-` for a bucket, which is invalid or outside the token's scope.
+    async fn json_if_known<T: DeserializeOwned>(&self, url: String) -> Result<Option<T>, Error> {
+        match self.json(Request::new(Method::GET, url)).await {
+            Err(
+                Error::Denied(_)
+                | Error::Refused { status: StatusCode::BAD_REQUEST | StatusCode::NOT_FOUND, .. },
+            ) => Ok(None),
+            reply => reply.map(Some),
+        }
+    }
+
+    /// Returns the bucket's versioning, after setting it to `status`.
+    pub(super) async fn versioning(
+        &self,
+        bucket: &str,
+        status: Option<VersioningStatus>,
+    ) -> Result<VersioningStatus, Error> {
+        let url = format!("{VERSIONING_URL}/{bucket}");
+        let request = match status {
+            Some(status) => Request { method: Method::PUT, ..post_json(&url, &BucketVersioning { status }) },
+            None => Request::new(Method::GET, url),
+        };
+        Ok(self.json::<BucketVersioning>(request).await?.status)
+    }
+
+    /// Lists the versions of the keys that start with the key of `prefix`.
+    pub(super) fn versions(&self, prefix: &RemotePath) -> impl Stream<Item = Result<FileVersion, Error>> {
+        let pages = stream::try_unfold(Some(String::new()), move |after| async move {
+            let Some(after) = after else { return Ok::<_, Error>(None) };
+            let url = format!("{}&after={}", versions_url(&list_url(prefix)), wire::percent_encode(&after));
+            let page: FileVersionList = self.json(Request::new(Method::GET, url)).await?;
+            Ok(Some((stream::iter(page.versions.into_iter().map(Ok::<_, Error>)), page.next)))
+        });
+        pages.try_flatten()
+    }
+
+    /// Copies `version` over the file, or without one undoes its deletion.
+    pub(super) async fn restore(&self, path: &str, version: Option<&FileVersion>) -> Result<(), Error> {
+        let request = version_request(Method::POST, path, version.map(|version| &*version.version_id))?;
+        let extra_wait =
+            Duration::from_secs(version.map_or(0, |version| version.size) / VERIFY_BYTES_PER_SECOND_MIN);
+        self.connection.send(&Request { extra_wait, ..request }).await.map(drop)
+    }
+
+    pub(super) async fn delete_version(&self, path: &str, id: &str) -> Result<(), Error> {
+        self.delete_if_present(version_request(Method::DELETE, path, Some(id))?).await
+    }
+
     /// Returns a link whose URL is absolute.
     pub(super) async fn share(&self, file: &NewShareLink) -> Result<ShareLink, Error> {
         let request = post_json(LINKS_URL, file);
@@ -162,8 +258,8 @@ impl FilesApi {
         self.connection.send(&request).await.map(drop)
     }
 
-    pub(super) async fn abort_upload(&self, upload: &UploadInfo) -> Result<(), Error> {
-        self.delete_if_present(Request::new(Method::DELETE, wire::upload_url(&upload.id))).await
+    pub(super) async fn abort_upload(&self, id: &str) -> Result<(), Error> {
+        self.delete_if_present(Request::new(Method::DELETE, wire::upload_url(id))).await
     }
 
     async fn send_data(
@@ -209,6 +305,16 @@ fn parse_reply<T: DeserializeOwned>(request: &Request, reply: &[u8]) -> Result<T
 
 fn list_url(prefix: &RemotePath) -> String {
     format!("{}?prefix={}", wire::bucket_url(&prefix.bucket), wire::percent_encode(&prefix.key))
+}
+
+/// The URL for the versions of the bucket or file at `url`.
+fn versions_url(url: &str) -> String {
+    url.replacen(wire::ROOT_URL, VERSIONS_URL, 1)
+}
+
+fn version_request(method: Method, path: &str, id: Option<&str>) -> Result<Request, Error> {
+    let (request, query) = (file_request(method, path)?, id.map(|id| format!("?version_id={id}")));
+    Ok(Request { url: versions_url(&request.url) + &query.unwrap_or_default(), ..request })
 }
 
 /// Refuses the keys whose URL would be normalized to that of their bucket or of the bucket list.

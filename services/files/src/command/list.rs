@@ -4,8 +4,9 @@ use super::CommandContext;
 use super::api::ListDepth;
 use super::error::not_found;
 use super::remote_path::RemotePath;
+use super::versions;
 use crate::wire::FileInfo;
-use futures_util::TryStreamExt;
+use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 use service_cli::Failure;
 use service_cli::escape::escape_line;
@@ -19,11 +20,20 @@ pub(super) struct ListArgs {
     /// List the files in all subfolders
     #[arg(long, short)]
     recursive: bool,
+    /// List every version and delete marker, newest first, also in subfolders
+    #[arg(long, requires = "path")]
+    versions: bool,
+    /// Show the size of each bucket, with its old versions and unfinished uploads
+    #[arg(long, conflicts_with = "path")]
+    sizes: bool,
 }
 
 pub(super) async fn list(context: &CommandContext, args: ListArgs) -> Result<(), Failure> {
     let depth = if args.recursive { ListDepth::Recursive } else { ListDepth::OneLevel };
-    let Some(path) = args.path else { return list_buckets(context, depth).await };
+    let Some(path) = args.path else { return list_buckets(context, depth, args.sizes).await };
+    if args.versions {
+        return list_versions(context, &path).await;
+    }
     let file = context.api.stat_unless_folder(&path).await?;
     if let Some(file) = &file {
         ListRow::file(file).print(context)?;
@@ -35,11 +45,32 @@ pub(super) async fn list(context: &CommandContext, args: ListArgs) -> Result<(),
     Ok(())
 }
 
-async fn list_buckets(context: &CommandContext, depth: ListDepth) -> Result<(), Failure> {
+async fn list_versions(context: &CommandContext, path: &RemotePath) -> Result<(), Failure> {
+    let (folder, mut exists) = (path.as_folder(), path.key.is_empty());
+    let mut versions = std::pin::pin!(versions::of_file(context, path).chain(context.api.versions(&folder)));
+    while let Some(version) = versions.try_next().await? {
+        let (state, size) = match (version.delete_marker, version.latest) {
+            (true, _) => ("deleted", None),
+            (false, true) => ("current", Some(version.size)),
+            (false, false) => ("old", Some(version.size)),
+        };
+        let path = &format!("{:<16}  {state:<7}  {}", version.version_id, version.path);
+        ListRow { time_ms: Some(version.modified_ms), size, path, json: json!(version) }.print(context)?;
+        exists = true;
+    }
+    if exists { Ok(()) } else { Err(not_found(format!("no such file or folder: {path}"))) }
+}
+
+async fn list_buckets(context: &CommandContext, depth: ListDepth, has_sizes: bool) -> Result<(), Failure> {
     for bucket in context.api.buckets().await? {
         let path = format!("{}/", bucket.name);
-        let json = json!({ "type": "bucket", "path": path, "created_ms": bucket.created_ms });
-        ListRow { time_ms: Some(bucket.created_ms), size: None, path: &path, json }.print(context)?;
+        let mut json = json!({ "type": "bucket", "path": path, "created_ms": bucket.created_ms });
+        let mut size = None;
+        if has_sizes && let Some(counted) = context.api.bucket_size(&bucket.name).await? {
+            size = Some(counted.size + counted.version_bytes + counted.upload_bytes);
+            json["usage"] = json!(counted);
+        }
+        ListRow { time_ms: Some(bucket.created_ms), size, path: &path, json }.print(context)?;
         if depth == ListDepth::Recursive {
             list_folder(context, &RemotePath { bucket: bucket.name, key: String::new() }, depth).await?;
         }

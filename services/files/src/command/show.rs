@@ -4,7 +4,7 @@ use super::CommandContext;
 use super::api::ListDepth;
 use super::error::not_found;
 use super::remote_path::RemotePath;
-use crate::usage::Usage;
+use crate::usage::BucketSize;
 use futures_util::TryStreamExt;
 use serde_json::{Value, json};
 use service_cli::Failure;
@@ -20,6 +20,11 @@ pub(super) struct ShowArgs {
 }
 
 pub(super) async fn show(context: &CommandContext, ShowArgs { path }: ShowArgs) -> Result<(), Failure> {
+    if path.key.is_empty()
+        && let Some(size) = context.api.bucket_size(&path.bucket).await?
+    {
+        return show_bucket(context, &path, &size);
+    }
     let Some(file) = context.api.stat_unless_folder(&path).await? else {
         return show_folder(context, &path).await;
     };
@@ -35,19 +40,40 @@ pub(super) async fn show(context: &CommandContext, ShowArgs { path }: ShowArgs) 
     print(context, &fields, &json)
 }
 
+fn show_bucket(context: &CommandContext, path: &RemotePath, size: &BucketSize) -> Result<(), Failure> {
+    let mut json =
+        json!({ "type": "bucket", "path": path.to_string(), "files": size.files, "size": size.size });
+    let mut fields = vec![
+        ("bucket", path.to_string()),
+        ("files", size.files.to_string()),
+        ("size", format_bytes(size.size)),
+    ];
+    for (label, member, bytes) in [
+        ("versions", "version_bytes", Some(size.version_bytes).filter(|bytes| *bytes > 0)),
+        ("uploads", "upload_bytes", Some(size.upload_bytes).filter(|bytes| *bytes > 0)),
+        ("quota", "quota_bytes", size.quota_bytes),
+    ] {
+        if let Some(bytes) = bytes {
+            json[member] = bytes.into();
+            fields.push((label, format_bytes(bytes)));
+        }
+    }
+    print(context, &fields, &json)
+}
+
 async fn show_folder(context: &CommandContext, path: &RemotePath) -> Result<(), Failure> {
-    let (folder, mut usage) = (path.as_folder(), Usage::default());
+    let (folder, mut files, mut bytes) = (path.as_folder(), 0, 0);
     let mut pages = std::pin::pin!(context.api.pages(&folder, ListDepth::Recursive));
     while let Some(page) = pages.try_next().await? {
-        page.files.iter().for_each(|file| usage.add_file(file.size));
+        files += page.files.len();
+        bytes += page.files.iter().map(|file| file.size).sum::<u64>();
     }
-    if usage.files == 0 && !path.key.is_empty() {
+    if files == 0 && !path.key.is_empty() {
         return Err(not_found(format!("no such file or folder: {path}")));
     }
     let kind = if path.key.is_empty() { "bucket" } else { "folder" };
-    let json = json!({ "type": kind, "path": folder.to_string(), "files": usage.files, "size": usage.bytes });
-    let fields =
-        [(kind, folder.to_string()), ("files", usage.files.to_string()), ("size", format_bytes(usage.bytes))];
+    let json = json!({ "type": kind, "path": folder.to_string(), "files": files, "size": bytes });
+    let fields = [(kind, folder.to_string()), ("files", files.to_string()), ("size", format_bytes(bytes))];
     print(context, &fields, &json)
 }
 

@@ -1,9 +1,9 @@
 //! The list of buckets, with their sizes.
 
 use super::{folder_url, render_uploader};
-use crate::bucket::visible_buckets;
-use crate::usage::{BucketUsageScan, UsageCache};
-use crate::wire::{BucketInfo, ROOT_URL, bucket_url};
+use crate::usage::{BucketSummary, quota_url, summarize_buckets};
+use crate::wire::{ROOT_URL, bucket_url};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use maud::{Markup, html};
 use serde_json::json;
 use service_cli::arguments::to_millis;
@@ -12,7 +12,13 @@ use service_host::html::{
     ActionForm, FormField, Listing, copyable, empty_state, format_time, live_region, render_table,
 };
 use service_host::{Caller, ConsolePageRequest, Host, PermissionTarget, Problem, Right};
-use service_objects::Objects;
+use service_objects::{BucketUsage, CountUrgency, Error, Objects};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A view starts no count after this time.
+const COUNTING_TIME: Duration = Duration::from_millis(120);
+const COUNTS_IN_FLIGHT_MAX: usize = 4;
 
 /// Where this page uploads to.
 const DEFAULT_FOLDER: &str = "uploads/";
@@ -25,12 +31,12 @@ const INTRODUCTION: &str = "Buckets hold files of any size, for HTTP, S3 and the
 pub(super) async fn render(host: &Host, request: &ConsolePageRequest) -> Result<Markup, Problem> {
     let (caller, listing) = (&request.caller, Listing::new("/files", request));
     let objects = Objects::of(host)?;
-    let buckets = visible_buckets(&objects, caller).await?;
+    let buckets = summarize_buckets(&objects, caller).await?;
     let content = if buckets.is_empty() {
         empty_state(INTRODUCTION, copyable("flotilla file put report.pdf docs"))
     } else {
         let (buckets, pager) = listing.select(buckets, |bucket| &bucket.name);
-        let table = render_buckets(&objects, &host.shared::<UsageCache>(), caller, &buckets).await;
+        let table = render_buckets(&objects, caller, &buckets).await;
         html! { (table) (pager) }
     };
     Ok(html! {
@@ -40,23 +46,18 @@ pub(super) async fn render(host: &Host, request: &ConsolePageRequest) -> Result<
     })
 }
 
-async fn render_buckets(
-    objects: &Objects,
-    usage: &UsageCache,
-    caller: &Caller,
-    buckets: &[BucketInfo],
-) -> Markup {
-    let may = |right, bucket: &BucketInfo| caller.may_access_file(right, &bucket.name).is_ok();
+async fn render_buckets(objects: &Objects, caller: &Caller, buckets: &[BucketSummary]) -> Markup {
+    let may = |right, bucket: &BucketSummary| caller.may_access_file(right, &bucket.name).is_ok();
     let readable = buckets.iter().filter(|bucket| may(Right::Read, bucket)).collect();
-    let counted = usage.advance(objects, readable).await;
+    let counted = advance_counts(objects, readable).await;
     let rows = html! {
         @for bucket in buckets {
             tr data-name=(bucket.name) {
                 td { a href=(folder_url(&bucket.name)) { (bucket.name) } }
-                @if may(Right::Read, bucket) { (render_count(&usage.get(bucket))) }
+                @if may(Right::Read, bucket) { (render_count(&objects.bucket_usage(&bucket.name, bucket.created_ms), bucket.quota_bytes)) }
                 @else { td.number.soft { "restricted" } td {} }
                 td.nowrap { (format_time(bucket.created_ms)) }
-                td { @if may(Right::Write, bucket) { (delete_action(&bucket.name)) } }
+                td.nowrap { @if may(Right::Write, bucket) { (quota_action(caller, bucket)) " " (delete_action(&bucket.name)) } }
             }
         }
     };
@@ -66,15 +67,40 @@ async fn render_buckets(
     }
 }
 
-fn render_count(count: &BucketUsageScan) -> Markup {
+/// The bucket that has waited longest goes first.
+async fn advance_counts(objects: &Objects, mut buckets: Vec<&BucketSummary>) -> Result<(), Error> {
+    let deadline = Instant::now() + COUNTING_TIME;
+    buckets.sort_by_cached_key(|bucket| {
+        let usage = objects.bucket_usage(&bucket.name, bucket.created_ms);
+        (usage.counted_at, usage.files)
+    });
+    let counts = Vec::from_iter(buckets.into_iter().map(|bucket| advance_count(objects, bucket, deadline)));
+    stream::iter(counts).buffer_unordered(COUNTS_IN_FLIGHT_MAX).try_collect().await
+}
+
+async fn advance_count(objects: &Objects, bucket: &BucketSummary, deadline: Instant) -> Result<(), Error> {
+    if Instant::now() < deadline {
+        objects.count_bucket(&bucket.name, bucket.created_ms, CountUrgency::Normal).await?;
+    }
+    Ok(())
+}
+
+fn render_count(usage: &BucketUsage, quota_bytes: Option<u64>) -> Markup {
+    let size = html! {
+        (format_bytes(usage.bytes()))
+        @if let Some(bytes) = quota_bytes { " of " (format_bytes(bytes)) }
+        @for (bytes, place) in [(usage.version_bytes, "old versions"), (usage.upload_bytes, "unfinished uploads")] {
+            @if bytes > 0 { div.small.soft { (format_bytes(bytes)) " in " (place) } }
+        }
+    };
     html! {
-        @if let Some((usage, began)) = count.complete {
+        @if let Some(began) = usage.counted_at {
             @let age_ms = to_millis(began.elapsed());
-            td.number { (format_bytes(usage.bytes)) }
+            td.number { (size) }
             td.number { (usage.files) @if age_ms > FRESH_MS_MAX { span.small.soft { " (" (format_duration_ms(age_ms)) " ago)" } } }
-        } @else if count.partial.files > 0 {
-            td.number { "at least " (format_bytes(count.partial.bytes)) }
-            td.number { "at least " (count.partial.files) }
+        } @else if usage.files > 0 {
+            td.number { "at least " (size) }
+            td.number { "at least " (usage.files) }
         } @else {
             td.number.soft { "counting" } td.number.soft { "counting" }
         }
@@ -90,6 +116,19 @@ fn create_action(caller: &Caller) -> ActionForm {
         .command(["flotilla", "file", "create"])
         .field(name.required().in_json("/name").argument())
         .then_open("/files?folder={name}")
+}
+
+fn quota_action(caller: &Caller, bucket: &BucketSummary) -> ActionForm {
+    let size = FormField::text("size", "Size").hint("such as 10GiB, or none");
+    ActionForm::new("Quota", "PUT", quota_url(&bucket.name))
+        .title(format!("Limit the bucket {}", bucket.name))
+        .description(
+            "Files, old versions and unfinished uploads count. A bucket that is larger keeps its files.",
+        )
+        .requires(caller, Right::Admin, PermissionTarget::Service("files"))
+        .json(json!({}))
+        .command(["flotilla", "file", "quota", bucket.name.as_str()])
+        .field(size.required().bytes().in_json("/bytes").argument())
 }
 
 fn delete_action(bucket: &str) -> ActionForm {

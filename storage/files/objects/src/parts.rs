@@ -55,6 +55,9 @@ impl Objects {
                 self.begin_part(&mut open, time)?.when(&key, Stored::guard_of(earlier.as_ref()));
             self.check_upload_owner(upload).await?;
             self.check_may_upload(&upload.path).await?;
+            let replaced_bytes = earlier.as_ref().map_or(0, |earlier| earlier.record.part.size);
+            let _admission =
+                self.admit_part(&upload.path, staged.size().saturating_sub(replaced_bytes)).await?;
             let replaced = earlier.and_then(|earlier| earlier.record.blob).into_iter().collect();
             let transaction = self.add_blob_release(transaction, &upload.path, replaced).await?;
             let record = new_part(&staged, number, 0, time);
@@ -93,6 +96,7 @@ impl Objects {
                 _ => self.begin_insert(&mut open, time, &new, &mut compared).await?,
             };
             let Some(transaction) = transaction else { return Ok(open.record.into_upload(time)) };
+            let _admission = self.admit_part(&upload.path, staged.size()).await?;
             let key = keys::part(upload.id, new.part.end());
             if self.commit_put(staged.commit_in(transaction), &key, &proto::encode(&new)).await? {
                 staged.mark_committed();

@@ -27,6 +27,7 @@ impl Objects {
         size: Option<u64>,
         condition: &Condition,
     ) -> Result<(), Error> {
+        self.check_quota(path, size).await?;
         if *condition == Condition::NONE && self.check_may_change(path).is_ok() {
             return self.bucket(path.bucket()).await.map(drop);
         }
@@ -91,8 +92,12 @@ impl Objects {
     ) -> Result<Option<ObjectRecord>, Error> {
         let current = self.load::<ObjectRecord>(&keys::object(path)).await?.map(|stored| stored.record);
         Ok(current.filter(|ObjectRecord { info, attributes, .. }| {
-            let repeated =
-                ObjectInfo { modified_ms: info.modified_ms, version: info.version, ..new.info.clone() };
+            let repeated = ObjectInfo {
+                modified_ms: info.modified_ms,
+                version: info.version,
+                position: info.position,
+                ..new.info.clone()
+            };
             *info == repeated && *attributes == new.attributes
         }))
     }

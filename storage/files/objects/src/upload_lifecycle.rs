@@ -41,6 +41,7 @@ impl Objects {
                 self.discard_upload(earlier).await?;
             }
             self.check_may_upload(&request.path).await?;
+            self.check_quota(&request.path, request.size).await?;
             let mut transaction = self.client.transaction().when(&key, WritePrecondition::Absent);
             if !request.is_partial {
                 let entry = proto::encode(&UploadIndexRecord { id, kind, created_ms });

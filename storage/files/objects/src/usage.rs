@@ -1,0 +1,279 @@
+//! Counts the files and bytes of buckets.
+//!
+//! No total is stored, because every write would have to update it in another shard. Each node counts for itself instead. Whoever
+//! needs a size continues the count for a bounded time, so a large bucket has a lower bound until its first count ends.
+//!
+//! Bytes move from uploads to objects to versions. A count visits them in that order, so it may see bytes twice, but misses none.
+
+use crate::history::StoredVersion;
+use crate::listing::{PAGE_BYTES, SCAN_COST_BYTES};
+use crate::memory::ReservationPurpose;
+use crate::record::{self, PartRecord, UploadIndexRecord};
+use crate::{Error, Objects, keys};
+use bytes::Bytes;
+use client::{Range, Record};
+use parking_lot::Mutex;
+use proto::Code;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// The tables of a count, each with the records of a page. Every upload costs a further scan.
+const TABLES: [(&str, u32); 3] = [(keys::UPLOAD_INDEX, 16), (keys::OBJECTS, 1_000), (keys::VERSIONS, 1_000)];
+
+/// What the scan of an upload's parts costs, in records.
+const UPLOAD_COST_RECORDS: u32 = 50;
+
+/// One call counts a bucket of fewer records to its end.
+const SMALL_BUCKET_RECORDS: u32 = 1_000;
+
+/// In a larger bucket, a call starts no page after this time.
+const COUNTING_TIME: Duration = Duration::from_millis(120);
+
+/// A call abandons its page after this time. The earlier pages stay counted.
+const COUNTING_TIMEOUT: Duration = Duration::from_secs(3);
+
+const BUCKETS_MAX: usize = 4_096;
+
+/// The size of a bucket, without the copies that replication makes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BucketUsage {
+    /// The current objects.
+    pub files: u64,
+    /// Their bytes.
+    pub file_bytes: u64,
+    /// The bytes of noncurrent versions.
+    pub version_bytes: u64,
+    /// The bytes of the parts of open uploads.
+    pub upload_bytes: u64,
+    /// When the count began. `None` until the first count ends; the figures are then lower bounds.
+    pub counted_at: Option<Instant>,
+}
+
+/// How soon a bucket is counted again. The pause grows with its records, which bounds the load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CountUrgency {
+    /// After 10 s per 1,000 records.
+    Background,
+    /// After 2 s per 1,000 records.
+    Normal,
+    /// After 0.1 s per full 1,000 records, so a small bucket's size is exact.
+    Urgent,
+}
+
+/// A node's meters, by each bucket's name and creation time.
+#[derive(Default)]
+pub(crate) struct UsageMeters(Mutex<HashMap<(String, u64), Arc<UsageMeter>>>);
+
+/// What a node knows of one bucket's size.
+#[derive(Default)]
+pub(crate) struct UsageMeter {
+    running: tokio::sync::Mutex<Option<RunningCount>>,
+    pub(crate) reading: Mutex<MeterReading>,
+}
+
+#[derive(Default)]
+pub(crate) struct MeterReading {
+    pub(crate) usage: BucketUsage,
+    /// When the last count ended, and its records.
+    ended: Option<(Instant, u32)>,
+    /// Admitted writes of this node that have not ended.
+    pub(crate) in_flight_bytes: u64,
+    /// Those that have ended since `usage` began to be counted.
+    pub(crate) written_bytes: u64,
+    /// After a failure, writes do not wait for a count until then.
+    pub(crate) retry_at: Option<Instant>,
+}
+
+#[derive(Clone)]
+struct RunningCount {
+    began: Instant,
+    /// [`MeterReading::written_bytes`] at that time.
+    covered_bytes: u64,
+    /// An index of [`TABLES`].
+    table: usize,
+    after: Option<Bytes>,
+    records: u32,
+    usage: BucketUsage,
+    /// The bytes of current objects that the count will meet again as versions.
+    repeated_bytes: u64,
+}
+
+impl BucketUsage {
+    /// All bytes, as a quota counts them.
+    pub fn bytes(&self) -> u64 {
+        self.file_bytes + self.version_bytes + self.upload_bytes
+    }
+}
+
+impl UsageMeters {
+    pub(crate) fn of(&self, bucket: &str, created_ms: u64) -> Arc<UsageMeter> {
+        let mut meters = self.0.lock();
+        if meters.len() >= BUCKETS_MAX {
+            // Forgets the half that is the cheapest to count again.
+            let files = |meter: &Arc<UsageMeter>| meter.reading.lock().usage.files;
+            let mut sizes = Vec::from_iter(meters.values().map(files));
+            let median = *sizes.select_nth_unstable(BUCKETS_MAX / 2).1;
+            meters.retain(|_, meter| Arc::strong_count(meter) > 1 || files(meter) > median);
+        }
+        meters.entry((bucket.to_owned(), created_ms)).or_default().clone()
+    }
+}
+
+impl UsageMeter {
+    pub(crate) fn is_being_counted(&self) -> bool {
+        self.running.try_lock().is_err()
+    }
+}
+
+impl MeterReading {
+    fn is_fresh(&self, urgency: CountUrgency, asked: Instant) -> bool {
+        let Some((ended, records)) = self.ended else { return false };
+        let pause = match urgency {
+            CountUrgency::Background => Duration::from_millis(10) * records,
+            CountUrgency::Normal => Duration::from_millis(2) * records,
+            CountUrgency::Urgent => Duration::from_millis(100) * (records / SMALL_BUCKET_RECORDS),
+        };
+        self.usage.counted_at > Some(asked) || ended.elapsed() < pause
+    }
+
+    /// Takes in the progress of `count`, and returns it unless it has ended.
+    fn update(&mut self, count: RunningCount) -> Option<RunningCount> {
+        if count.table < TABLES.len() {
+            if self.ended.is_none() {
+                self.usage = count.usage;
+            }
+            return Some(count);
+        }
+        self.usage = BucketUsage { counted_at: Some(count.began), ..count.usage };
+        self.ended = Some((Instant::now(), count.records));
+        self.written_bytes -= count.covered_bytes;
+        None
+    }
+}
+
+impl RunningCount {
+    fn new(covered_bytes: u64) -> Self {
+        let (began, usage) = (Instant::now(), BucketUsage::default());
+        Self { began, covered_bytes, table: 0, after: None, records: 0, usage, repeated_bytes: 0 }
+    }
+}
+
+impl Objects {
+    /// The size that this node has last [counted](Self::count_bucket) for the bucket with this name and creation time.
+    pub fn bucket_usage(&self, bucket: &str, created_ms: u64) -> BucketUsage {
+        self.meters.of(bucket, created_ms).reading.lock().usage
+    }
+
+    /// Continues the count of a bucket for about 0.1 s, if one is due. Returns whether the count has ended.
+    ///
+    /// # Errors
+    /// [`Error::Store`], after 3 s at the latest.
+    pub async fn count_bucket(
+        &self,
+        bucket: &str,
+        created_ms: u64,
+        urgency: CountUrgency,
+    ) -> Result<bool, Error> {
+        let (meter, asked) = (self.meters.of(bucket, created_ms), Instant::now());
+        let counting = async {
+            let mut running = meter.running.lock().await;
+            while running.is_some() || !meter.reading.lock().is_fresh(urgency, asked) {
+                let count =
+                    running.clone().unwrap_or_else(|| RunningCount::new(meter.reading.lock().written_bytes));
+                if count.records >= SMALL_BUCKET_RECORDS && asked.elapsed() >= COUNTING_TIME {
+                    return Ok(false);
+                }
+                let count = self.count_page(bucket, count).await?;
+                let is_current = count.began >= asked;
+                *running = meter.reading.lock().update(count);
+                if running.is_none() && is_current {
+                    break;
+                }
+            }
+            Ok(true)
+        };
+        timeout(COUNTING_TIMEOUT, counting).await.unwrap_or_else(|_| {
+            let why = format!("listing the files took over {} s", COUNTING_TIMEOUT.as_secs());
+            Err(Error::Store(proto::Error::new(Code::Unavailable, why)))
+        })
+    }
+
+    async fn count_page(&self, bucket: &str, mut count: RunningCount) -> Result<RunningCount, Error> {
+        let _memory = self.reserve(ReservationPurpose::Listing, SCAN_COST_BYTES).await?;
+        let (table, page_records) = TABLES[count.table];
+        let all = Range::prefix(keys::in_bucket(table, bucket, ""));
+        let range = Range { after: count.after.take(), page_records, page_bytes: PAGE_BYTES, ..all };
+        if let Some(page) = self.client.scan(range).next_page().await? {
+            for entry in &page.records {
+                self.count_entry(table, entry, &mut count).await?;
+            }
+            count.after = page.cursor;
+        }
+        count.table += usize::from(count.after.is_none());
+        Ok(count)
+    }
+
+    async fn count_entry(&self, table: &str, entry: &Record, count: &mut RunningCount) -> Result<(), Error> {
+        count.records = count.records.saturating_add(1);
+        match table {
+            keys::UPLOAD_INDEX => {
+                let UploadIndexRecord { id, .. } = record::decode(&entry.value)?;
+                let mut scan = self.client.scan(Range::prefix(keys::parts(id)));
+                count.records = count.records.saturating_add(UPLOAD_COST_RECORDS);
+                while let Some(page) = scan.next_page().await? {
+                    for entry in &page.records {
+                        count.records = count.records.saturating_add(1);
+                        count.usage.upload_bytes += record::decode::<PartRecord>(&entry.value)?.part.size;
+                    }
+                }
+            }
+            keys::OBJECTS => {
+                let info = record::decode_object_info(&entry.value)?;
+                count.usage.files += 1;
+                count.usage.file_bytes += info.size;
+                count.repeated_bytes += info.version_id().map_or(0, |_| info.size);
+            }
+            _ => {
+                let size =
+                    StoredVersion::from_entry(entry)?.record.object().map_or(0, |object| object.info.size);
+                count.usage.version_bytes += size.saturating_sub(count.repeated_bytes);
+                count.repeated_bytes = count.repeated_bytes.saturating_sub(size);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A total appears with the last page, and stays until the next count ends. Writes during a count stay on top of it.
+    #[test]
+    fn only_a_finished_count_is_a_total() {
+        let mut reading = MeterReading { written_bytes: 9, ..MeterReading::default() };
+        for (files, table, expected) in
+            [(1, 1, (1, false, 9)), (3, 3, (3, true, 5)), (4, 1, (3, true, 5)), (8, 3, (8, true, 1))]
+        {
+            let usage = BucketUsage { files, ..BucketUsage::default() };
+            reading.update(RunningCount { table, usage, ..RunningCount::new(4) });
+            assert_eq!(
+                (reading.usage.files, reading.usage.counted_at.is_some(), reading.written_bytes),
+                expected
+            );
+        }
+    }
+
+    #[test]
+    fn large_buckets_outlast_any_number_of_small_ones() {
+        let meters = UsageMeters::default();
+        meters.of("large", 0).reading.lock().usage.files = 7;
+        (0..50_000).for_each(|created_ms| drop(meters.of("small", created_ms)));
+        assert!(meters.0.lock().len() <= BUCKETS_MAX);
+        assert_eq!(meters.of("large", 0).reading.lock().usage.files, 7);
+    }
+}
