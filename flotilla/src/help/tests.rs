@@ -11,6 +11,7 @@ const WITHOUT_VERBS: &[(&str, &str, &str)] = &[
     ("bench", ALL_VERBS, "its subcommands are benchmarks"),
     ("controller", ALL_VERBS, "it is the group g0"),
     ("damage", "show create delete", "`list` takes names, and `give-up` deletes the data, not the finding"),
+    ("file upload", "show create", "`put` starts them, and `list` shows all that is known"),
     ("inspect", "create delete", "it only reads"),
     ("lab", "show create delete", "its subcommands are demonstrations"),
     ("lab exercise", "create delete", "they are built in"),

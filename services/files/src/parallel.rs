@@ -127,11 +127,15 @@ pub(crate) async fn abort(
     Ok(NoContent)
 }
 
-/// Finds only uploads of this interface: those of S3 are of another kind, and those of tus have a note.
+/// Whether an upload is of this interface: those of S3 are of another kind, and those of tus have a note.
+pub(crate) fn is_parallel(upload: &Upload) -> bool {
+    upload.kind == UploadKind::Offset && upload.note.is_empty()
+}
+
 async fn load(objects: &Objects, id: &str) -> Result<Upload, Problem> {
     let (stored_id, _) = id.split_once('-').ok_or(Error::NoSuchUpload)?;
     let upload = objects.upload(stored_id.parse()?).await?;
-    if public_id(&upload) != id || upload.kind != UploadKind::Offset || !upload.note.is_empty() {
+    if public_id(&upload) != id || !is_parallel(&upload) {
         return Err(Error::NoSuchUpload.into());
     }
     Ok(upload)
@@ -145,7 +149,7 @@ async fn load_for_writing(objects: &Objects, caller: &Caller, id: &str) -> Resul
 
 /// The id in URLs. Uploads of one name share the stored id, so the creation time keeps the writers of an aborted upload away
 /// from its successor.
-fn public_id(upload: &Upload) -> String {
+pub(crate) fn public_id(upload: &Upload) -> String {
     format!("{}-{:x}", upload.id, upload.created_ms)
 }
 

@@ -76,6 +76,18 @@ impl Verifier {
     }
 }
 
+/// The entity tag, with its quotes, that `file` gets if it is stored in parts of these lengths.
+pub(super) fn multipart_etag(file: &File, lengths: &[u64]) -> io::Result<String> {
+    let (mut whole, mut start) = (Md5::new(), 0_u64);
+    for length in lengths {
+        let (mut part, end) = (Md5::new(), start.saturating_add(*length));
+        read_in_pieces(file, start..end, |piece| part.update(piece))?;
+        whole.update(part.finalize());
+        start = end;
+    }
+    Ok(format!("\"{}-{}\"", hex::encode(&whole.finalize()), lengths.len()))
+}
+
 /// Cuts `range` into ranges of `length` bytes; the last may be shorter.
 pub(super) fn split_range(range: Range<u64>, length: u64) -> impl Iterator<Item = Range<u64>> {
     let count = (range.end - range.start).div_ceil(length);

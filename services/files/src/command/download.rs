@@ -3,7 +3,7 @@
 //! Every range is requested with `If-Match`, so all of them belong to one version of the file. Ranges go to a partial file,
 //! which gets the final name only after its checksum is verified.
 
-use super::digest::{Verifier, split_range};
+use super::digest::{Verifier, multipart_etag, split_range};
 use super::error::{Error, not_found};
 use super::local_target::LocalTarget;
 use super::partial_file::{PartialFile, RANGE_BYTES};
@@ -134,9 +134,13 @@ async fn download_file(
     force: bool,
 ) -> Result<CopiedFile, Error> {
     let Download { remote, target } = download;
+    let needs_parts = Verifier::for_file(remote).algorithm().is_none() && target.path().exists();
+    let part_lengths = if needs_parts { context.api.part_lengths(remote).await? } else { None };
     let (owned_target, owned_remote) = (target.clone(), remote.clone());
     let (status, transferred_bytes) =
-        match run_blocking(move || prepare(&owned_target, owned_remote, force)).await? {
+        match run_blocking(move || prepare(&owned_target, owned_remote, part_lengths.as_deref(), force))
+            .await?
+        {
             None => {
                 context.report.skip_bytes(remote.size);
                 ("unchanged", 0)
@@ -160,14 +164,16 @@ async fn download_file(
 fn prepare(
     target: &LocalTarget,
     remote: FileInfo,
+    part_lengths: Option<&[u64]>,
     force: bool,
 ) -> Result<Option<(PartialFile, Option<File>)>, Error> {
     let (folder, path) = (target.open_parent()?, target.path());
     let existing = target.open_existing(&folder)?;
     if let Some(existing) = &existing {
-        let is_same = existing.metadata().and_then(|metadata| match metadata.len() == remote.size {
-            true => Verifier::for_file(&remote).check_file(existing, remote.size),
-            false => Ok(Some(false)),
+        let is_same = existing.metadata().and_then(|metadata| match part_lengths {
+            _ if metadata.len() != remote.size => Ok(Some(false)),
+            Some(lengths) => Ok(Some(multipart_etag(existing, lengths)? == remote.etag)),
+            None => Verifier::for_file(&remote).check_file(existing, remote.size),
         });
         let why = match is_same.map_err(|error| Error::on_path("read", &path, error))? {
             Some(true) => return Ok(None),

@@ -160,7 +160,7 @@ async fn upload_in_parts(
     };
     if let Err(changed) = file.check_unchanged() {
         // The new contents will have another upload.
-        context.api.abort_upload(&upload).await?;
+        context.api.abort_upload(&upload.id).await?;
         return Err(changed);
     }
     match error {
@@ -168,7 +168,7 @@ async fn upload_in_parts(
         Error::Refused { .. } if !force && is_stored(context, file, remote).await? => Ok(missing_bytes),
         // Somebody else has written parts of this upload, which would block every later run too.
         Error::Refused { status: StatusCode::CONFLICT, detail } => {
-            context.api.abort_upload(&upload).await?;
+            context.api.abort_upload(&upload.id).await?;
             Err(Error::File(format!("{detail}; the upload was discarded, so run the command again")))
         }
         error => Err(error),
