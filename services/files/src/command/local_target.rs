@@ -94,10 +94,11 @@ impl LocalTarget {
 
 /// A backslash is an ordinary character here, but separates folders on a Windows share. A partial file's name could replace
 /// another download after its verification.
-fn is_safe_segment(segment: &str) -> bool {
+pub(super) fn is_safe_segment(segment: &str) -> bool {
     !segment.contains('\0')
         && !is_partial_name(segment)
-        && segment.split('\\').all(|piece| !matches!(piece, "" | "." | ".."))
+        && !matches!(segment.chars().next(), None | Some('\\'))
+        && segment.split('\\').all(|piece| !matches!(piece, "." | ".."))
 }
 
 fn open_subfolder(parent: &File, name: &str) -> Result<File, Errno> {
@@ -137,7 +138,9 @@ mod tests {
         ] {
             assert!(!is_accepted(key), "{key}");
         }
-        for key in ["a", "a/b", "..a", "...", ".hidden", r"dev-sda\x2d1.device", "new\nline", "ü/é"] {
+        for key in
+            ["a", "a/b", "..a", "...", ".hidden", r"a\\b", r"a\", r"dev-sda\x2d1.device", "new\nline", "ü/é"]
+        {
             assert!(is_accepted(key), "{key}");
         }
     }

@@ -1,6 +1,7 @@
 //! Finds the local files that `put` and `send` store, and reports everything that they leave out.
 
 use super::error::Error;
+use super::local_target::is_safe_segment;
 use super::partial_file::is_partial_name;
 use super::remote_path::RemotePath;
 use super::report::Report;
@@ -13,6 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 const NOT_UTF8: &str = "the name is not UTF-8, so it cannot be a key; rename it, or store an archive";
+const NOT_FETCHABLE: &str = "`get` and `receive` would refuse this name; rename it, or store an archive";
 
 /// A local file and where it goes.
 pub(super) struct SourceFile {
@@ -41,6 +43,9 @@ pub(super) fn find_sources(
         // `.` and `..` have no name, and stand for their contents as they do for cp.
         let remote = match local.file_name().filter(|_| keeps_name) {
             None => destination.clone(),
+            Some(name) if name.to_str().is_some_and(|name| !is_safe_segment(name)) => {
+                return Err(Failure::on_path("store", local, NOT_FETCHABLE));
+            }
             Some(name) => {
                 destination.join(name.to_str().ok_or_else(|| Failure::on_path("store", local, NOT_UTF8))?)
             }
@@ -92,8 +97,11 @@ fn walk(
                     skip(&local, "a special file")
                 }
                 (None, _) => report.failed(&shown(&local), Error::File(NOT_UTF8.to_owned()))?,
-                (Some(name), Ok(metadata)) if metadata.is_dir() => folders.push((local, remote.join(name))),
                 (Some(name), _) if is_partial_name(name) => skip(&local, "an unfinished download"),
+                (Some(name), _) if !is_safe_segment(name) => {
+                    report.failed(&shown(&local), Error::File(NOT_FETCHABLE.to_owned()))?
+                }
+                (Some(name), Ok(metadata)) if metadata.is_dir() => folders.push((local, remote.join(name))),
                 (Some(name), Ok(metadata)) => {
                     files.push(SourceFile { local, remote: remote.join(name), size: metadata.len() })
                 }
