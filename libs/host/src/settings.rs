@@ -107,7 +107,8 @@ impl Settings {
 impl ListenerSettings {
     /// The address of the listener `door`; `None` if it stays closed.
     pub fn address(&self, listener_name: &str) -> Option<&str> {
-        self.addresses().find(|(of, _)| of.is_none_or(|of| of == listener_name)).map(|(_, address)| address)
+        let find = |name: Option<&str>| self.addresses().find(|(of, _)| *of == name);
+        find(Some(listener_name)).or_else(|| find(None)).map(|(_, address)| address)
     }
 
     /// The addresses in order, each with its listener's name if it has one.
@@ -154,6 +155,7 @@ mod tests {
         let each = listening("dns=127.0.0.1:1, http=[::1]:2");
         assert_eq!((each.address("http"), each.address("dns")), (Some("[::1]:2"), Some("127.0.0.1:1")));
         assert_eq!(each.address("lines"), None);
+        assert_eq!(listening("127.0.0.1:1,dns=127.0.0.1:2").address("dns"), Some("127.0.0.1:2"));
     }
 
     /// A bad value is refused by the name of its field.
