@@ -1,19 +1,17 @@
 //! A topic's settings, with Kafka's names and defaults.
 //!
-//! Tools such as Kafka Streams and Connect send settings that tune Kafka's own storage. Those whose promise
-//! the log keeps anyway are accepted, and their descriptions say so. All others are refused.
+//! Tools such as Kafka Streams and Connect send settings that tune Kafka's own storage. Those that change no
+//! record are accepted and reported back, and their descriptions say that they have no effect.
 
+mod definitions;
+
+pub use definitions::{MESSAGE_BYTES_MAX, SettingType};
+
+use definitions::{DEFINITIONS, SettingDefinition, find_definition};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
-
-/// The largest value of `max.message.bytes`.
-pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
-
-const VALUE_BYTES_MAX: usize = 64;
-const UNLIMITED: &str = "9223372036854775807";
-const WEEK_MS: &str = "604800000";
 
 /// The settings in which a topic differs from the defaults.
 ///
@@ -43,30 +41,12 @@ pub struct TopicSetting {
     pub doc: &'static str,
 }
 
-/// The type of a setting's value, with its number in Kafka's `DescribeConfigs`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum SettingType {
-    /// `true` or `false`.
-    Boolean = 1,
-    /// One of a few words.
-    String = 2,
-    /// An integer of 32 bits.
-    Int = 3,
-    /// An integer of 64 bits.
-    Long = 5,
-    /// A fraction.
-    Double = 6,
-    /// Words separated by commas.
-    List = 7,
-}
-
 impl TopicConfig {
     /// Sets one value. The error is a sentence for the user.
     pub fn with(mut self, name: &str, value: &str) -> Result<Self, String> {
         let allowed = &find_definition(name)?.allowed;
         let value = value.trim();
-        if value.len() > VALUE_BYTES_MAX {
+        if value.len() > allowed.bytes_max() {
             return Err(format!("{name} must be {}", allowed.describe()));
         }
         let value = allowed
@@ -176,187 +156,6 @@ impl TopicConfig {
     }
 }
 
-struct SettingDefinition {
-    name: &'static str,
-    default: &'static str,
-    allowed: SettingValueConstraint,
-    doc: &'static str,
-}
-
-enum SettingValueConstraint {
-    Boolean(&'static [&'static str]),
-    OneOf(&'static [&'static str]),
-    ListOf(&'static [&'static str]),
-    Int { min: i32, max: i32 },
-    Long { min: i64 },
-    Ratio,
-}
-
-impl SettingValueConstraint {
-    /// The form in which `value` is stored, if it is allowed.
-    fn normalize(&self, value: &str) -> Option<String> {
-        let integer_in = |range: RangeInclusive<i64>| {
-            value.parse().ok().filter(|number| range.contains(number)).map(|number: i64| number.to_string())
-        };
-        match *self {
-            Self::Boolean(words) => Some(value.to_lowercase()).filter(|word| words.contains(&word.as_str())),
-            Self::OneOf(words) => words.contains(&value).then(|| value.to_owned()),
-            Self::ListOf(words) => {
-                let items: Vec<_> = value.split(',').map(str::trim).collect();
-                items.iter().all(|item| words.contains(item)).then(|| items.join(","))
-            }
-            Self::Int { min, max } => integer_in(min.into()..=max.into()),
-            Self::Long { min } => integer_in(min..=i64::MAX),
-            Self::Ratio => {
-                value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio)).then(|| value.to_owned())
-            }
-        }
-    }
-
-    fn describe(&self) -> String {
-        match self {
-            Self::Boolean(words) | Self::OneOf(words) => words.join(" or "),
-            Self::ListOf(words) => format!("one or more of {}, separated by commas", words.join(" and ")),
-            Self::Int { min, max } => format!("an integer from {min} to {max}"),
-            Self::Long { min } => format!("an integer of at least {min}"),
-            Self::Ratio => "a number from 0 to 1".to_owned(),
-        }
-    }
-
-    fn value_type(&self) -> SettingType {
-        match self {
-            Self::Boolean(_) => SettingType::Boolean,
-            Self::OneOf(_) => SettingType::String,
-            Self::ListOf(_) => SettingType::List,
-            Self::Int { .. } => SettingType::Int,
-            Self::Long { .. } => SettingType::Long,
-            Self::Ratio => SettingType::Double,
-        }
-    }
-}
-
-fn find_definition(name: &str) -> Result<&'static SettingDefinition, String> {
-    DEFINITIONS.iter().find(|definition| definition.name == name).ok_or_else(|| {
-        format!("unknown topic setting: {}", name.chars().take(VALUE_BYTES_MAX).collect::<String>())
-    })
-}
-
-/// Ordered by name.
-static DEFINITIONS: &[SettingDefinition] = {
-    use SettingValueConstraint::{Boolean, Int, ListOf, Long, OneOf, Ratio};
-    const fn define(
-        name: &'static str,
-        default: &'static str,
-        allowed: SettingValueConstraint,
-        doc: &'static str,
-    ) -> SettingDefinition {
-        SettingDefinition { name, default, allowed, doc }
-    }
-    const ALWAYS_SYNCED: &str = "Always met: a write is synced before it is acknowledged.";
-    const NO_FILES: &str = "Has no effect: partitions are stored in keys and chunks, not in segment files.";
-    &[
-        define(
-            "cleanup.policy",
-            "delete",
-            ListOf(&["compact", "delete"]),
-            "delete removes old records by age and size; compact keeps the last record of each key.",
-        ),
-        define(
-            "compression.type",
-            "producer",
-            OneOf(&["producer"]),
-            "Batches are stored as their producer compressed them.",
-        ),
-        define(
-            "delete.retention.ms",
-            "86400000",
-            Long { min: 0 },
-            "How long a tombstone stays after compaction has first reached it.",
-        ),
-        define("file.delete.delay.ms", "60000", Long { min: 0 }, NO_FILES),
-        define("flush.messages", UNLIMITED, Long { min: 1 }, ALWAYS_SYNCED),
-        define("flush.ms", UNLIMITED, Long { min: 0 }, ALWAYS_SYNCED),
-        define("index.interval.bytes", "4096", Int { min: 0, max: i32::MAX }, NO_FILES),
-        define(
-            "max.compaction.lag.ms",
-            UNLIMITED,
-            Long { min: 1 },
-            "The age at which a record is compacted even if min.cleanable.dirty.ratio is not reached.",
-        ),
-        define(
-            "max.message.bytes",
-            "1048588",
-            Int { min: 0, max: MESSAGE_BYTES_MAX as i32 },
-            "The size of the largest record batch, after compression.",
-        ),
-        define(
-            "message.timestamp.after.max.ms",
-            UNLIMITED,
-            Long { min: 0 },
-            "How far a producer's timestamp may be ahead of the cluster's time.",
-        ),
-        define(
-            "message.timestamp.before.max.ms",
-            UNLIMITED,
-            Long { min: 0 },
-            "How far a producer's timestamp may be behind the cluster's time.",
-        ),
-        define(
-            "message.timestamp.difference.max.ms",
-            UNLIMITED,
-            Long { min: 0 },
-            "How far a producer's timestamp may be from the cluster's time in either direction.",
-        ),
-        define(
-            "message.timestamp.type",
-            "CreateTime",
-            OneOf(&["CreateTime", "LogAppendTime"]),
-            "CreateTime keeps the producer's timestamps; LogAppendTime replaces them with the cluster's time.",
-        ),
-        define(
-            "min.cleanable.dirty.ratio",
-            "0.5",
-            Ratio,
-            "The share of a partition's bytes that must be new before compaction runs.",
-        ),
-        define("min.compaction.lag.ms", "0", Long { min: 0 }, "How long compaction leaves a record alone."),
-        define(
-            "min.insync.replicas",
-            "1",
-            Int { min: 1, max: 2 },
-            "A majority of the replicas always has a write before it is acknowledged.",
-        ),
-        define("preallocate", "false", Boolean(&["true", "false"]), NO_FILES),
-        define(
-            "retention.bytes",
-            "-1",
-            Long { min: -1 },
-            "The size above which a partition's oldest records are deleted; -1 for no limit.",
-        ),
-        define(
-            "retention.ms",
-            WEEK_MS,
-            Long { min: -1 },
-            "The age at which records are deleted; -1 for no limit.",
-        ),
-        define("segment.bytes", "1073741824", Int { min: 14, max: i32::MAX }, NO_FILES),
-        define("segment.index.bytes", "10485760", Int { min: 4, max: i32::MAX }, NO_FILES),
-        define("segment.jitter.ms", "0", Long { min: 0 }, NO_FILES),
-        define(
-            "segment.ms",
-            WEEK_MS,
-            Long { min: 1 },
-            "The longest time that a segment covers. Compaction leaves records alone for this long, or for a minute if that is less.",
-        ),
-        define(
-            "unclean.leader.election.enable",
-            "false",
-            Boolean(&["false"]),
-            "A replica that lacks acknowledged records never becomes the leader.",
-        ),
-    ]
-};
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -398,8 +197,11 @@ mod tests {
             ("cleanup.policy", ""),
             ("max.message.bytes", "16777217"),
             ("min.cleanable.dirty.ratio", "NaN"),
-            ("compression.type", "gzip"),
-            ("unclean.leader.election.enable", "true"),
+            ("compression.type", "brotli"),
+            ("compression.zstd.level", "23"),
+            ("leader.replication.throttled.replicas", "0:1,2"),
+            ("message.format.version", "latest"),
+            ("remote.storage.enable", "true"),
         ] {
             let error = TopicConfig::default().with(name, value).unwrap_err();
             assert!(error.contains(name), "{error}");
