@@ -8,10 +8,11 @@ use crate::topic::Partition;
 use bytes::Bytes;
 use client::WatchTarget;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -33,9 +34,18 @@ pub(crate) struct AppendWatchers {
 #[derive(Default)]
 struct WatcherRegistry {
     /// By the key of the head, and then by the watcher's id.
-    by_head: HashMap<Bytes, BTreeMap<u64, Arc<Notify>>>,
+    by_head: HashMap<Bytes, BTreeMap<u64, Arc<WakeSignal>>>,
     last_id: u64,
     is_following: bool,
+}
+
+/// Wakes one reader, and keeps the reasons.
+#[derive(Default)]
+struct WakeSignal {
+    notify: Notify,
+    changed_heads: Mutex<BTreeSet<Bytes>>,
+    /// Set when changes may have been missed.
+    has_gap: AtomicBool,
 }
 
 /// Tells of appends to some partitions.
@@ -43,13 +53,20 @@ pub struct AppendWatch {
     watchers: Arc<AppendWatchers>,
     id: u64,
     heads: Vec<Bytes>,
-    wake: Arc<Notify>,
+    wake: Arc<WakeSignal>,
 }
 
 impl AppendWatch {
     /// Returns when one of the partitions may have grown or been deleted since the watch was made or this last returned.
     pub async fn changed(&self) {
-        self.wake.notified().await;
+        self.wake.notify.notified().await;
+    }
+
+    /// For each partition, whether it may have changed since the last call. Call it before reading their bounds.
+    pub fn take_changes(&self) -> Vec<bool> {
+        let has_gap = self.wake.has_gap.swap(false, Ordering::AcqRel);
+        let changed = std::mem::take(&mut *self.wake.changed_heads.lock());
+        self.heads.iter().map(|head| has_gap || changed.contains(head)).collect()
     }
 }
 
@@ -80,7 +97,7 @@ impl AppendWatchers {
 
     pub(crate) fn watch(self: &Arc<Self>, partitions: &[Partition]) -> AppendWatch {
         let heads: Vec<Bytes> = partitions.iter().map(|partition| keys::head(partition).into()).collect();
-        let (mut registry, wake) = (self.registry.lock(), Arc::new(Notify::new()));
+        let (mut registry, wake) = (self.registry.lock(), Arc::new(WakeSignal::default()));
         registry.last_id += 1;
         let id = registry.last_id;
         for head in &heads {
@@ -104,20 +121,22 @@ impl AppendWatchers {
     }
 
     fn notify_head(&self, head: &[u8]) {
-        self.registry
-            .lock()
-            .by_head
-            .get(head)
-            .into_iter()
-            .flat_map(BTreeMap::values)
-            .for_each(|wake| wake.notify_one());
+        let registry = self.registry.lock();
+        let Some((head, watchers)) = registry.by_head.get_key_value(head) else { return };
+        for wake in watchers.values() {
+            wake.changed_heads.lock().insert(head.clone());
+            wake.notify.notify_one();
+        }
     }
 
     fn notify_all(&self) {
         let registry = self.registry.lock();
         // In the order of their ids, so that a simulation is repeatable.
         let all: BTreeMap<_, _> = registry.by_head.values().flatten().collect();
-        all.into_values().for_each(|wake| wake.notify_one());
+        for wake in all.into_values() {
+            wake.has_gap.store(true, Ordering::Release);
+            wake.notify.notify_one();
+        }
     }
 
     async fn wait_until_idle(&self) {

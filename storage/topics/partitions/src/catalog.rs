@@ -66,6 +66,7 @@ async fn read_topic(store: &LogStore, name: &str) -> Result<(Arc<Topic>, WritePr
 pub(crate) async fn fresh_topic(store: &LogStore, name: &str) -> Result<Arc<Topic>, Error> {
     let began = Instant::now();
     let (topic, _) = read_topic(store, name).await?;
+    store.remember_name(&topic);
     let mut cache = store.topic_cache.lock();
     if cache.len() >= store.cache_entries_max() {
         cache.clear();
@@ -158,10 +159,13 @@ pub(crate) async fn change_topic(
     Err(contended(name))
 }
 
-pub(crate) async fn delete_topic(store: &LogStore, name: &str) -> Result<(), Error> {
+pub(crate) async fn delete_topic(store: &LogStore, name: &str, id: Option<u64>) -> Result<(), Error> {
     let key = keys::topic(name);
     for _ in 0..ATTEMPTS_MAX {
         let (topic, unchanged) = read_topic(store, name).await?;
+        if id.is_some_and(|id| id != topic.id) {
+            return Err(Error::UnknownTopic(name.to_owned()));
+        }
         let now_ms = store.client.time().await?.latest_ms();
         let delete = |transaction: Transaction, partition: Partition| {
             transaction.delete(keys::head(&partition)).delete(keys::tail(&partition))

@@ -29,6 +29,7 @@
 //! are not forwarded to one node.
 
 mod abort_removal;
+mod active_producers;
 mod append_plan;
 mod append_request;
 mod append_watch;
@@ -51,6 +52,7 @@ mod lag;
 mod log;
 mod lost_shards;
 mod maintenance;
+mod max_timestamp;
 mod producer;
 mod purge;
 mod read_memory;
@@ -64,7 +66,9 @@ mod segments;
 mod state;
 mod store;
 mod topic;
+mod topic_ids;
 
+pub use active_producers::ActiveProducer;
 pub use append_request::{AppendOrderingGuard, Appended, PendingAppend};
 pub use append_watch::AppendWatch;
 pub use config::*;
@@ -82,4 +86,6 @@ pub use reader::{AbortedTransaction, FetchedBatches, Isolation};
 pub use record_batch::*;
 pub use record_reader::RecordPage;
 pub use state::PartitionBounds;
-pub use topic::{PARTITIONS_MAX, Partition, TOPIC_NAME_BYTES_MAX, Topic, check_topic_name};
+pub use topic::{
+    PARTITIONS_MAX, Partition, TOPIC_NAME_BYTES_MAX, Topic, check_not_internal, check_topic_name,
+};

@@ -1,5 +1,6 @@
 //! The interface of the log.
 
+use crate::active_producers::{self, ActiveProducer};
 use crate::append_request::{AppendOrderingGuard, AppendPayload, PendingAppend};
 use crate::append_watch::{AppendWatch, AppendWatchers};
 use crate::appender::PartitionAppenders;
@@ -14,8 +15,8 @@ use crate::reader::{self, FetchedBatches, Isolation};
 use crate::record_reader::{self, RecordPage};
 use crate::state::PartitionBounds;
 use crate::store::LogStore;
-use crate::topic::{Partition, Topic};
-use crate::{catalog, damage, reservation, retention};
+use crate::topic::{Partition, Topic, check_not_internal};
+use crate::{catalog, damage, max_timestamp, reservation, retention, topic_ids};
 use chunks::Chunks;
 use client::{Client, Transaction};
 use proto::NodeId;
@@ -102,6 +103,7 @@ impl Log {
         config: TopicConfig,
     ) -> Result<Arc<Topic>, Error> {
         self.check_supported()?;
+        check_not_internal(name)?;
         let topic = Topic { name: name.to_owned(), partitions, config, ..Topic::default() };
         catalog::create_topic(&self.store, topic).await
     }
@@ -114,6 +116,7 @@ impl Log {
         owner: &str,
     ) -> Result<Arc<Topic>, Error> {
         self.check_supported()?;
+        check_not_internal(name)?;
         let (name, owner) = (name.to_owned(), Some(owner.to_owned()));
         catalog::create_topic(&self.store, Topic { name, partitions: 1, config, owner, ..Topic::default() })
             .await
@@ -171,6 +174,11 @@ impl Log {
         catalog::fresh_topic(&self.store, name).await
     }
 
+    /// The topics with these ids, in the same order, each as from [`topic`](Self::topic).
+    pub async fn topics_by_id(&self, ids: &[u64]) -> Result<Vec<Option<Arc<Topic>>>, Error> {
+        topic_ids::find_topics(&self.store, ids).await
+    }
+
     /// Finds a partition.
     ///
     /// # Errors
@@ -216,7 +224,12 @@ impl Log {
 
     /// Deletes a topic. Its name is free at once, and maintenance removes its data.
     pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
-        catalog::delete_topic(&self.store, name).await
+        catalog::delete_topic(&self.store, name, None).await
+    }
+
+    /// As [`delete_topic`](Self::delete_topic), but never deletes a later topic of the same name.
+    pub async fn delete_exact_topic(&self, topic: &Topic) -> Result<(), Error> {
+        catalog::delete_topic(&self.store, &topic.name, Some(topic.id)).await
     }
 
     /// Queues a batch, behind those of earlier calls. The caller has validated its records, and bounds the bytes in flight.
@@ -293,6 +306,11 @@ impl Log {
     pub async fn new_producer_id(&self) -> Result<i64, Error> {
         self.check_supported()?;
         producer::new_producer_id(&self.store).await
+    }
+
+    /// The producers with open transactions in a partition, and about 10,000 of the others that it remembers.
+    pub async fn active_producers(&self, partition: &Partition) -> Result<Vec<ActiveProducer>, Error> {
+        active_producers::list(&self.store, partition).await
     }
 
     /// A partition's current bounds.
@@ -376,6 +394,15 @@ impl Log {
         isolation: Isolation,
     ) -> Result<Option<(u64, i64)>, Error> {
         record_reader::offset_for_time(&self.store, partition, timestamp_ms, isolation).await
+    }
+
+    /// The offset and timestamp of the first record with the highest timestamp. As in Kafka, it may be a transaction's marker.
+    pub async fn offset_of_max_timestamp(
+        &self,
+        partition: &Partition,
+        isolation: Isolation,
+    ) -> Result<Option<(u64, i64)>, Error> {
+        max_timestamp::find(&self.store, partition, isolation).await
     }
 
     /// Deletes the records below the offset `before`, and returns the partition's start.

@@ -67,6 +67,10 @@ pub(crate) struct SequencedBatch {
 }
 
 impl SequencedBatch {
+    pub(crate) fn last_sequence(&self) -> i32 {
+        (self.next_sequence() - 1) & i32::MAX
+    }
+
     /// Sequences wrap to 0 after `i32::MAX`.
     fn next_sequence(&self) -> i32 {
         ((self.base_sequence as u64).wrapping_add(self.count) % (1 << 31)) as i32
@@ -85,6 +89,10 @@ pub(crate) enum SequenceCheck {
 impl ProducerState {
     pub(crate) fn new(epoch: i16) -> Self {
         Self { epoch, recent: Vec::new() }
+    }
+
+    pub(crate) fn last_batch(&self) -> Option<SequencedBatch> {
+        self.recent.last().copied()
     }
 }
 

@@ -25,7 +25,7 @@ const RECORD_COPIES: usize = 3;
 const EVICTION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The size of a page of entries.
-const SCAN_BYTES: usize = client::PAGE_BYTES as usize;
+pub(crate) const SCAN_BYTES: usize = client::PAGE_BYTES as usize;
 
 /// Committed records.
 #[derive(Clone, Debug, Default)]
@@ -91,7 +91,7 @@ pub(crate) async fn read_records(
 }
 
 /// Ends early once another reader has decoded the batch.
-async fn wait_for_memory(
+pub(crate) async fn wait_for_memory(
     store: &LogStore,
     memory: &mut ReadMemory,
     is_decoded: impl Fn() -> bool,

@@ -79,6 +79,10 @@ pub(crate) struct LogStore {
     pub(crate) batch_cache: Arc<BatchCache>,
     /// By name, with the time at which the read began.
     pub(crate) topic_cache: Mutex<HashMap<String, (Instant, Arc<Topic>)>>,
+    /// By topic id. An id never gets another name, so no entry is ever wrong.
+    pub(crate) topic_names: Mutex<HashMap<u64, String>>,
+    /// Held during a scan for ids that `topic_names` lacks.
+    pub(crate) name_scan: tokio::sync::Mutex<()>,
     hints: Mutex<HashMap<PartitionId, PartitionHints>>,
     random: Mutex<StdRng>,
 }
@@ -110,6 +114,8 @@ impl LogStore {
             read_account,
             batch_cache,
             topic_cache: Mutex::default(),
+            topic_names: Mutex::default(),
+            name_scan: tokio::sync::Mutex::default(),
             hints: Mutex::default(),
             random,
         }
@@ -117,6 +123,14 @@ impl LogStore {
 
     pub(crate) fn cache_entries_max(&self) -> usize {
         self.memory.cache_bytes(CACHE_BYTES_MAX) / CACHE_ENTRY_BYTES
+    }
+
+    pub(crate) fn remember_name(&self, topic: &Topic) {
+        let mut names = self.topic_names.lock();
+        if names.len() >= self.cache_entries_max() {
+            names.clear();
+        }
+        names.entry(topic.id).or_insert_with(|| topic.name.clone());
     }
 
     pub(crate) fn hints(&self, partition: &Partition) -> PartitionHints {

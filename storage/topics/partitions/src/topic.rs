@@ -11,6 +11,10 @@ pub const PARTITIONS_MAX: u32 = 500;
 /// The longest name of a topic, as in Kafka.
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 
+/// The topics in which Kafka keeps its own state.
+const INTERNAL_NAMES: [&str; 4] =
+    ["__cluster_metadata", "__consumer_offsets", "__share_group_state", "__transaction_state"];
+
 /// A topic, as it was when it was read.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
@@ -124,6 +128,17 @@ pub fn check_topic_name(name: &str) -> Result<(), Error> {
         let rule =
             "a topic's name consists of ASCII letters, digits, '.', '_' and '-', and is not '.' or '..'";
         return Err(Error::InvalidName(format!("{rule}: {}", name.escape_debug())));
+    }
+    Ok(())
+}
+
+/// Checks that a new topic does not take the name of an internal topic of Kafka. Tools would trust what they read there.
+///
+/// # Errors
+/// [`Error::InvalidName`].
+pub fn check_not_internal(name: &str) -> Result<(), Error> {
+    if INTERNAL_NAMES.contains(&name) {
+        return Err(Error::InvalidName(format!("the names of Kafka's internal topics are reserved: {name}")));
     }
     Ok(())
 }

@@ -1,0 +1,67 @@
+//! Finds topics by id. Their records are stored by name, so an id that this node has not seen costs a scan of them.
+
+use crate::catalog::{cached_topic, decode_listed_topic, fresh_topic};
+use crate::error::Error;
+use crate::keys;
+use crate::store::LogStore;
+use crate::topic::Topic;
+use client::Range;
+use service_recipes::missing_space_as_empty;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// The ids that are wanted, with the names found so far.
+type NamesById = BTreeMap<u64, Option<String>>;
+
+pub(crate) async fn find_topics(store: &LogStore, ids: &[u64]) -> Result<Vec<Option<Arc<Topic>>>, Error> {
+    let mut names: NamesById = ids.iter().map(|id| (*id, None)).collect();
+    if !fill_from_cache(store, &mut names) {
+        store.reader.unless_group_is_down(keys::TOPICS, fill_from_scan(store, &mut names)).await??;
+    }
+    let mut topics = BTreeMap::new();
+    for (id, name) in names {
+        let Some(name) = name else { continue };
+        topics.extend(find_named(store, id, &name).await?.map(|topic| (id, topic)));
+    }
+    Ok(ids.iter().map(|id| topics.get(id).cloned()).collect())
+}
+
+/// Returns whether all ids have names then.
+fn fill_from_cache(store: &LogStore, names: &mut NamesById) -> bool {
+    let cache = store.topic_names.lock();
+    for (id, name) in names.iter_mut().filter(|(_, name)| name.is_none()) {
+        *name = cache.get(id).cloned();
+    }
+    names.values().all(Option::is_some)
+}
+
+async fn fill_from_scan(store: &LogStore, names: &mut NamesById) -> Result<(), Error> {
+    // After a failover, many consumers arrive at once, and one scan serves them all.
+    let _turn = store.name_scan.lock().await;
+    if fill_from_cache(store, names) {
+        return Ok(());
+    }
+    let mut scan = store.reader.scan(Range::prefix(keys::TOPICS));
+    while let Some(page) = missing_space_as_empty(scan.next_page().await)? {
+        // One unreadable record must not stop the consumers of all other topics.
+        for topic in page.records.iter().flat_map(decode_listed_topic) {
+            if store.topic_names.lock().len() < store.cache_entries_max() / 2 {
+                store.remember_name(&topic);
+            }
+            names.entry(topic.id).and_modify(|name| *name = Some(topic.name.clone()));
+        }
+    }
+    Ok(())
+}
+
+async fn find_named(store: &LogStore, id: u64, name: &str) -> Result<Option<Arc<Topic>>, Error> {
+    let found = match cached_topic(store, name).await {
+        // The cache may still hold the topic's predecessor.
+        Ok(topic) if topic.id != id => fresh_topic(store, name).await,
+        found => found,
+    };
+    match found {
+        Err(Error::UnknownTopic(_)) => Ok(None),
+        found => Ok(Some(found?).filter(|topic| topic.id == id)),
+    }
+}
