@@ -22,6 +22,7 @@ mod group_expiry;
 mod groups;
 mod inbox;
 mod lag;
+mod lag_metrics;
 mod lines;
 mod lookup;
 mod page;
@@ -69,12 +70,13 @@ impl Service for TopicsService {
         vec![Box::new(TopicData::default())]
     }
 
-    fn parts(&self, _host: &Host) -> Parts {
+    fn parts(&self, host: &Host) -> Parts {
         Parts::new()
             .routes(routes::routes())
             .task(Log::maintenance_task())
             .task(Task::on_every_node("deliver-inboxes", inbox::deliver_inboxes))
             .task(Task::on_every_node("maintain-groups", group_expiry::maintain_groups))
+            .task(lag_metrics::register(host))
             .page(page::page())
     }
 }
