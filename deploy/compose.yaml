@@ -42,7 +42,7 @@ x-settings: &settings
   FLOTILLA_SERVICES_GRAPHITE_ENABLED: "true"
   FLOTILLA_SERVICES_GRAPHITE_LISTEN: 0.0.0.0:2003
   FLOTILLA_SERVICES_KAFKA_ENABLED: "true"
-  FLOTILLA_SERVICES_KAFKA_LISTEN: 0.0.0.0:9092
+  FLOTILLA_SERVICES_KAFKA_LISTEN: 0.0.0.0:9092,external=0.0.0.0:9094
   FLOTILLA_SERVICES_MEMBERS_ENABLED: "true"
   FLOTILLA_SERVICES_MEMBERS_LISTEN: 0.0.0.0:7400
   FLOTILLA_SERVICES_PUBSUB_ENABLED: "true"
@@ -64,15 +64,15 @@ x-settings: &settings
   FLOTILLA_TRACES_SHARE: 1
 
 services:
-  # Kafka clients connect to the addresses that the nodes advertise. These suit clients on the host; for clients in
-  # containers, remove FLOTILLA_SERVICES_KAFKA_ADVERTISE.
+  # Kafka clients connect to the addresses that the nodes advertise. Those in containers start at n1:9092, and
+  # those on the host at 127.0.0.1:7231, which is the listener `external`.
   n1:
     <<: *node
     # Only this service builds: parallel builds would contend for the image name.
     build:
       context: ..
       dockerfile: deploy/Dockerfile
-    environment: { <<: *settings, FLOTILLA_NODE: 1, FLOTILLA_SERVICES_KAFKA_ADVERTISE: "127.0.0.1:7231" }
+    environment: { <<: *settings, FLOTILLA_NODE: 1, FLOTILLA_SERVICES_KAFKA_ADVERTISE: "external=127.0.0.1:7231" }
     ports:
       - 127.0.0.1:7101:7101
       - 127.0.0.1:7111:7301 # sample
@@ -86,7 +86,7 @@ services:
       - 127.0.0.1:7181:7304 # pubsub
       - 127.0.0.1:7191:7305 # chat
       - 127.0.0.1:7211:9000 # s3
-      - 127.0.0.1:7231:9092 # kafka
+      - 127.0.0.1:7231:9094 # kafka
       - 127.0.0.1:7241:5514 # syslog
       - 127.0.0.1:7241:5514/udp # syslog
       - 127.0.0.1:7251:2003 # graphite
@@ -96,7 +96,7 @@ services:
     volumes: ["n1:/var/lib/flotilla"]
   n2:
     <<: *node
-    environment: { <<: *settings, FLOTILLA_NODE: 2, FLOTILLA_SERVICES_KAFKA_ADVERTISE: "127.0.0.1:7232" }
+    environment: { <<: *settings, FLOTILLA_NODE: 2, FLOTILLA_SERVICES_KAFKA_ADVERTISE: "external=127.0.0.1:7232" }
     ports:
       - 127.0.0.1:7102:7101
       - 127.0.0.1:7112:7301
@@ -110,7 +110,7 @@ services:
       - 127.0.0.1:7182:7304
       - 127.0.0.1:7192:7305
       - 127.0.0.1:7212:9000
-      - 127.0.0.1:7232:9092
+      - 127.0.0.1:7232:9094
       - 127.0.0.1:7242:5514
       - 127.0.0.1:7242:5514/udp
       - 127.0.0.1:7252:2003
@@ -120,7 +120,7 @@ services:
     volumes: ["n2:/var/lib/flotilla"]
   n3:
     <<: *node
-    environment: { <<: *settings, FLOTILLA_NODE: 3, FLOTILLA_SERVICES_KAFKA_ADVERTISE: "127.0.0.1:7233" }
+    environment: { <<: *settings, FLOTILLA_NODE: 3, FLOTILLA_SERVICES_KAFKA_ADVERTISE: "external=127.0.0.1:7233" }
     ports:
       - 127.0.0.1:7103:7101
       - 127.0.0.1:7113:7301
@@ -134,7 +134,7 @@ services:
       - 127.0.0.1:7183:7304
       - 127.0.0.1:7193:7305
       - 127.0.0.1:7213:9000
-      - 127.0.0.1:7233:9092
+      - 127.0.0.1:7233:9094
       - 127.0.0.1:7243:5514
       - 127.0.0.1:7243:5514/udp
       - 127.0.0.1:7253:2003

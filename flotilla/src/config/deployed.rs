@@ -91,7 +91,9 @@ fn ports_as_in_dev(config: &Config) -> BTreeSet<String> {
     );
     let mut ports = BTreeSet::from([format!("127.0.0.1:710{}:7101", config.node)]);
     assert!(config.services.0.iter().all(|(name, service)| service.is_enabled == mapped.contains(name)));
-    for ((name, outside), (_, inside)) in dev.listen_addresses().zip(config.services.listen_addresses()) {
+    // That listener is for Kafka's clients in containers.
+    let published = config.services.listen_addresses().filter(|it| *it != ("kafka", "0.0.0.0:9092"));
+    for ((name, outside), (_, inside)) in dev.listen_addresses().zip(published) {
         let port =
             inside.strip_prefix("0.0.0.0:").expect("published ports arrive at the container's address");
         ports.extend(protocols_of(name).iter().map(|protocol| format!("{outside}:{port}{protocol}")));

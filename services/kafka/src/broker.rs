@@ -6,9 +6,12 @@
 use crate::error_code::ErrorCode;
 use client::ClusterTopology;
 use proto::NodeId;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use service_host::Host;
 use service_partitions::{GroupQuota, Log};
 use service_recipes::stable_hash;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -26,8 +29,19 @@ pub(crate) struct Broker {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BrokerInfo {
     pub(crate) id: i32,
+    /// For clients of the listener that every broker has.
+    pub(crate) address: ListenerAddress,
+    /// For those of its other listeners, by name.
+    pub(crate) listeners: BTreeMap<String, ListenerAddress>,
+}
+
+/// Where the clients of one listener reach a broker.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub(crate) struct ListenerAddress {
+    /// The host that they connect to.
     pub(crate) host: String,
-    pub(crate) port: i32,
+    /// The port that they connect to.
+    pub(crate) port: u16,
 }
 
 /// The cluster as this node last saw it.
@@ -89,6 +103,14 @@ impl Broker {
 }
 
 impl BrokerClusterView {
+    /// The [leader](Self::leader_of) for the key, and then the other nodes of its shard's Raft group.
+    pub(crate) fn replicas_of(&self, key: &[u8]) -> Vec<i32> {
+        let leader = self.leader_of(key).map(|leader| leader.id);
+        let group = self.topology.group(self.topology.group_of(self.topology.shard_of(key)));
+        let members = group.into_iter().flat_map(|group| &group.replicas).map(|node| broker_id(*node));
+        leader.into_iter().chain(members.filter(|id| Some(*id) != leader)).collect()
+    }
+
     /// The leader of the key's shard if it is a live broker, and otherwise a live broker on which all nodes agree.
     pub(crate) fn leader_of(&self, key: &[u8]) -> Option<&BrokerInfo> {
         let shard = self.topology.shard_of(key);

@@ -83,7 +83,7 @@ macro_rules! big_endian {
     )+};
 }
 // A `u128` is a UUID.
-big_endian!(i8, i16, i32, i64, u128);
+big_endian!(i8, i16, i32, i64, u128, f64);
 
 impl WireField for bool {
     fn decode(decoder: &mut Decoder) -> Result<Self, DecodeError> {

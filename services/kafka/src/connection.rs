@@ -7,6 +7,7 @@
 //! as all do in Kafka. Reading continues meanwhile, so a waiting request learns that its client has gone.
 
 mod framing;
+mod refusal_log;
 
 pub(crate) use framing::RequestBudget;
 
@@ -43,6 +44,7 @@ type PendingResponse = BoxFuture<'static, Result<Option<Encoder>, Failure>>;
 pub(crate) async fn serve_connection(
     broker: Arc<Broker>,
     budget: RequestBudget,
+    listener: &'static str,
     connection: Connection,
 ) -> Result<(), Failure> {
     broker.wait_for_settled_view().await;
@@ -59,7 +61,8 @@ pub(crate) async fn serve_connection(
     let (sasl, pipeline) = Default::default();
     let pause_count = broker.host.pause_count();
     let session = ClientSession {
-        broker,
+        broker: broker.clone(),
+        listener,
         auth: auth.clone(),
         peer,
         response_account,
@@ -80,7 +83,9 @@ pub(crate) async fn serve_connection(
     // Requests that were read are served even if the input has ended: a producer with acks=0 does not wait before it closes.
     tokio::select! {
         never = read_and_start => never,
-        written = write_responses(output, response_receiver, holder.download()) => written,
+        written = write_responses(output, response_receiver, holder.download()) => {
+            written.inspect_err(|failure| refusal_log::log_refusal(&broker.host, peer, failure))
+        }
     }
 }
 
@@ -116,6 +121,7 @@ struct ClientSession {
     broker: Arc<Broker>,
     auth: ConnectionAuth,
     peer: SocketAddr,
+    listener: &'static str,
     response_account: MemoryAccount,
     /// How often the process had been paused when the client connected.
     pause_count: u64,
@@ -144,10 +150,11 @@ impl ClientSession {
         drop(self.enqueue(ready(ended)).await);
     }
 
-    async fn start_request(&mut self, Frame { bytes, memory }: Frame) -> Result<(), Failure> {
-        if self.sasl == SaslState::AwaitsBareCredentials {
-            self.sasl.check_credentials(&self.auth, &bytes)?;
-            return self.enqueue(ready(Ok(Some(Encoder::new(0, false))))).await;
+    async fn start_request(&mut self, Frame { bytes, memory, is_trimmed }: Frame) -> Result<(), Failure> {
+        if self.sasl.awaits_bare_frame() {
+            let mut reply = Encoder::new(0, false);
+            reply.put_slice(self.sasl.advance(&self.auth, &bytes)?.as_bytes());
+            return self.enqueue(ready(Ok(Some(reply)))).await;
         }
         let (header, request) = decode_request(bytes)?;
         if header.is_rate_limited() {
@@ -163,19 +170,20 @@ impl ClientSession {
                 self.respond(&header, &supported_versions(error_code)).await
             }
             Request::SaslHandshake(request) => {
-                let response = self.sasl.handshake(header.version, &request);
+                let response = self.sasl.handshake(&self.auth, header.version, &request);
                 self.respond_to_sasl(&header, &response, response.error_code).await
             }
             Request::SaslAuthenticate(request) => {
                 let response = self.sasl.authenticate(&self.auth, &request)?;
                 self.respond_to_sasl(&header, &response, response.error_code).await
             }
-            _ if !self.auth.is_good() || self.sasl == SaslState::AwaitsAuthenticate => {
-                Err("client sent a request before it authenticated with SASL PLAIN".into())
+            _ if !self.auth.is_good() || self.sasl.is_in_progress() => {
+                Err("client sent a request before it authenticated with SASL".into())
             }
             Request::Produce(request) => {
                 let (mut encoder, record) = (header.start_response(), self.measure(&header));
-                let response = self.pipeline.start(&self.context(header), request, memory).await?;
+                let response =
+                    self.pipeline.start(&self.context(header), request, is_trimmed, memory).await?;
                 let response = async move {
                     Ok(response.await?.map(|response| {
                         response.encode(&mut encoder);
@@ -234,6 +242,7 @@ impl ClientSession {
             caller: self.auth.caller(),
             client_id: header.client_id,
             peer: self.peer,
+            listener: self.listener,
             memory: ResponseMemory::new(self.response_account.clone()),
             input_open: self.input_open.clone(),
         }
@@ -247,7 +256,7 @@ impl ClientSession {
         error_code: ErrorCode,
     ) -> Result<(), Failure> {
         self.respond(header, response).await?;
-        if error_code != ErrorCode::None && self.sasl != SaslState::Complete {
+        if error_code != ErrorCode::None && !self.sasl.is_complete() {
             return Err("client failed to authenticate".into());
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! What a handler knows about its request besides the body: the broker, the version and the client.
 
-use crate::broker::Broker;
+use crate::broker::{Broker, BrokerInfo};
 use crate::error_code::ErrorCode;
 use crate::response_memory::ResponseMemory;
 use service_host::{Caller, Right};
@@ -24,12 +24,20 @@ pub(crate) struct RequestContext {
     /// The name that the client gives itself; empty if it gives none.
     pub(crate) client_id: String,
     pub(crate) peer: SocketAddr,
+    /// The name of the listener that accepted the connection.
+    pub(crate) listener: &'static str,
     pub(crate) memory: ResponseMemory,
     /// The connection drops the sender when its input ends.
     pub(crate) input_open: watch::Receiver<()>,
 }
 
 impl RequestContext {
+    /// The host and port at which this client reaches `broker`: its main address if it lacks the client's listener.
+    pub(crate) fn address_of(&self, broker: &BrokerInfo) -> (String, i32) {
+        let address = broker.listeners.get(self.listener).unwrap_or(&broker.address);
+        (address.host.clone(), address.port.into())
+    }
+
     /// Checks that the caller has `right` for the topic, whether or not it exists.
     pub(crate) fn authorize_topic(&self, right: Right, topic: &str) -> Result<(), ErrorCode> {
         self.caller.may_access_topic(right, topic).map_err(|_| ErrorCode::TopicAuthorizationFailed)

@@ -8,14 +8,18 @@ use crate::codec::message;
 use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{PartitionLookup, isolation, wire_offset};
+use crate::topic_id::{find_topics_by_uuid, topic_uuid};
 use bytes::Bytes;
 use reading::{FetchCursor, read_partitions};
-use service_partitions::{Isolation, Partition};
+use service_partitions::{Isolation, Log, Partition};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// A longer wait ends early, with what there is. The connection's later requests wait for this one.
 const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The first version that names topics by id.
+const TOPIC_ID_VERSION: i16 = 13;
 
 message! {
     struct FetchRequest {
@@ -30,7 +34,7 @@ message! {
         forgotten_topics: Vec<ForgottenTopic> [7..],
         rack_id: String [11..],
     }
-    struct FetchTopic { topic: String, partitions: Vec<FetchPartition> }
+    struct FetchTopic { topic: String [..=12], topic_id: u128 [13..], partitions: Vec<FetchPartition> }
     struct FetchPartition {
         partition: i32,
         current_leader_epoch: i32 [9..] = -1,
@@ -39,14 +43,14 @@ message! {
         log_start_offset: i64 [5..] = -1,
         partition_max_bytes: i32,
     }
-    struct ForgottenTopic { topic: String, partitions: Vec<i32> }
+    struct ForgottenTopic { topic: String [..=12], topic_id: u128 [13..], partitions: Vec<i32> }
     struct FetchResponse {
         throttle_time_ms: i32,
         error_code: ErrorCode [7..],
         session_id: i32 [7..],
         topics: Vec<FetchedTopic>,
     }
-    struct FetchedTopic { topic: String, partitions: Vec<FetchedPartition> }
+    struct FetchedTopic { topic: String [..=12], topic_id: u128 [13..], partitions: Vec<FetchedPartition> }
     struct FetchedPartition {
         partition_index: i32,
         error_code: ErrorCode,
@@ -67,10 +71,18 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> Fe
     }
     let (mut lookup, mut cursors) = (PartitionLookup::new(context, TopicClientRole::Consumer), Vec::new());
     let (isolation, mut refusals) = (isolation(request.isolation_level), Vec::new());
-    for topic in &request.topics {
+    let names = topic_names(context, &request.topics).await;
+    for (topic, name) in request.topics.iter().zip(names) {
         for wanted in &topic.partitions {
-            let partition = lookup.find(&topic.topic, wanted.partition, wanted.current_leader_epoch).await;
+            let partition = match &name {
+                Ok(name) => lookup.find(name, wanted.partition, wanted.current_leader_epoch).await,
+                Err(error_code) => Err(*error_code),
+            };
             let cursor = partition.and_then(|partition| {
+                // The name may have passed to another topic meanwhile.
+                if context.version >= TOPIC_ID_VERSION && topic_uuid(&partition.topic) != topic.topic_id {
+                    return Err(ErrorCode::UnknownTopicId);
+                }
                 let offset = u64::try_from(wanted.fetch_offset).map_err(|_| ErrorCode::OffsetOutOfRange)?;
                 Ok(FetchCursor::new(partition, offset, byte_count(wanted.partition_max_bytes), isolation?))
             });
@@ -92,9 +104,21 @@ pub(crate) async fn fetch(context: &RequestContext, request: FetchRequest) -> Fe
     };
     let topics = request.topics.into_iter().map(|topic| FetchedTopic {
         topic: topic.topic,
+        topic_id: topic.topic_id,
         partitions: topic.partitions.into_iter().map(&mut answer).collect(),
     });
     FetchResponse { topics: topics.collect(), ..Default::default() }
+}
+
+async fn topic_names(context: &RequestContext, topics: &[FetchTopic]) -> Vec<Result<String, ErrorCode>> {
+    if context.version < TOPIC_ID_VERSION {
+        return topics.iter().map(|topic| Ok(topic.topic.clone())).collect();
+    }
+    let uuids: Vec<u128> = topics.iter().map(|topic| topic.topic_id).collect();
+    let Ok(found) = find_topics_by_uuid(&context.broker.log, &uuids).await else {
+        return vec![Err(ErrorCode::NotLeaderOrFollower); topics.len()];
+    };
+    found.into_iter().map(|topic| Ok(topic.ok_or(ErrorCode::UnknownTopicId)?.name.clone())).collect()
 }
 
 /// Fills the cursors, as soon as they have `min_bytes` or an error, or else after `wait`.
@@ -111,10 +135,9 @@ async fn long_poll(
     let mut is_last_round = wait.is_zero() || min_bytes == 0;
     // Reading again is worthwhile once the partitions have grown to this size.
     let mut awaited_size = 0;
+    let mut changes = vec![true; cursors.len()];
     loop {
-        for (cursor, bounds) in cursors.iter_mut().zip(broker.log.available_bounds_of(&partitions).await) {
-            cursor.set_bounds(bounds);
-        }
+        refresh_bounds(&broker.log, cursors, &changes).await;
         is_last_round |= cursors.iter().any(FetchCursor::has_failed);
         let size: u64 = cursors.iter().map(FetchCursor::partition_bytes).sum();
         if is_last_round || (size >= awaited_size && cursors.iter().any(FetchCursor::has_more)) {
@@ -133,9 +156,21 @@ async fn long_poll(
         tokio::select! {
             biased;
             () = context.closed() => return,
-            () = sleep_until(deadline) => is_last_round = true,
-            () = watch.changed() => {}
+            () = sleep_until(deadline) => {
+                is_last_round = true;
+                changes.fill(true);
+            }
+            () = watch.changed() => changes = watch.take_changes(),
         }
+    }
+}
+
+/// Reads the bounds of the partitions that may have changed or will be read. A consumer may wait on hundreds of idle ones.
+async fn refresh_bounds(log: &Log, cursors: &mut [FetchCursor], changes: &[bool]) {
+    let stale: Vec<usize> = (0..cursors.len()).filter(|at| changes[*at] || cursors[*at].has_more()).collect();
+    let partitions: Vec<Partition> = stale.iter().map(|at| cursors[*at].partition.clone()).collect();
+    for (at, bounds) in stale.into_iter().zip(log.available_bounds_of(&partitions).await) {
+        cursors[at].set_bounds(bounds);
     }
 }
 

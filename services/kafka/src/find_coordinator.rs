@@ -1,6 +1,5 @@
 //! FindCoordinator: the broker for a consumer group or a transactional id.
 
-use crate::broker::BrokerInfo;
 use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
@@ -31,8 +30,9 @@ pub(crate) async fn find_coordinator(
     };
     context.broker.wait_for_settled_view().await;
     match key.and_then(|key| context.broker.coordinator_of(key.as_bytes())) {
-        Ok(BrokerInfo { id, host, port }) => {
-            FindCoordinatorResponse { node_id: id, host, port, ..Default::default() }
+        Ok(broker) => {
+            let (host, port) = context.address_of(&broker);
+            FindCoordinatorResponse { node_id: broker.id, host, port, ..Default::default() }
         }
         Err(error_code) => FindCoordinatorResponse { error_code, ..Default::default() },
     }

@@ -11,7 +11,7 @@
 //! So a broker holds nothing that another would have to take over.
 //!
 //! # What is missing
-//! - The protocol is about that of Kafka 2.8: no requests by topic id, fetch sessions, share groups or server-side assignment.
+//! - Fetch sessions and share groups.
 //! - Message formats from before Kafka 0.11, SASL mechanisms other than PLAIN, and client quotas.
 
 mod admin;
@@ -30,6 +30,7 @@ mod group;
 mod list_offsets;
 mod liveness;
 mod metadata;
+mod oversized_produce;
 mod partition_lookup;
 mod pending_offsets;
 mod produce;
@@ -38,6 +39,7 @@ mod response_memory;
 mod restore;
 mod sasl;
 mod settings;
+mod topic_id;
 mod transaction;
 
 use broker::Broker;
@@ -66,7 +68,7 @@ impl Service for KafkaService {
     }
 
     fn description(&self) -> &'static str {
-        "Serves topics to Kafka clients. `message_bytes_max` bounds a whole request; `message_timeout_ms` bounds the time \
+        "Serves topics to Kafka clients. `message_bytes_max` bounds a request, or a producer's batches in one; `message_timeout_ms` bounds the time \
          until a client has authenticated, where tokens are required."
     }
 
@@ -84,7 +86,7 @@ impl Service for KafkaService {
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::new(restore::KafkaRestorePlan))
+        Some(Box::new(restore::KafkaRestorePlan::default()))
     }
 
     fn connect_hints(&self) -> Vec<ConnectHint> {
@@ -112,12 +114,15 @@ impl Service for KafkaService {
                 |broker, _| async move { match transaction::sweep_forever(&broker).await {} },
             );
         let budget = RequestBudget::new(host.memory());
-        let listener = Listener::tcp(settings::LISTENER, Right::Read, move |_, connection| {
-            serve_connection(broker.clone(), budget.clone(), connection)
+        let listeners = settings::listener_names(host).map(|name| {
+            let (broker, budget) = (broker.clone(), budget.clone());
+            let serve =
+                move |_, connection| serve_connection(broker.clone(), budget.clone(), name, connection);
+            Listener::tcp(name, Right::Read, serve).asking_itself().admit_add_only()
         });
-        Parts::new()
+        listeners
+            .fold(Parts::new(), Parts::listener)
             .routes(liveness::routes())
-            .listener(listener.asking_itself().admit_add_only())
             .task(monitor.survive_pauses())
             .task(Log::maintenance_task())
             .task(Task::on_every_node("offsets", expiry))

@@ -12,6 +12,9 @@ use std::collections::HashMap;
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 
+/// Asks for the record with the highest timestamp.
+const MAX_TIMESTAMP: i64 = -3;
+
 message! {
     struct ListOffsetsRequest { replica_id: i32, isolation_level: i8 [2..], topics: Vec<ListOffsetsTopic> }
     struct ListOffsetsTopic { name: String, partitions: Vec<ListOffsetsPartition> }
@@ -132,6 +135,7 @@ async fn find_offset(
     let isolation = isolation(isolation_level)?;
     let offset = match (timestamp, isolation) {
         (0.., _) => return Ok(log.offset_for_time(partition, timestamp, isolation).await?),
+        (MAX_TIMESTAMP, _) => return Ok(log.offset_of_max_timestamp(partition, isolation).await?),
         (EARLIEST, _) => log.bounds(partition).await?.start_offset,
         (LATEST, Isolation::ReadCommitted) => log.bounds(partition).await?.stable_offset,
         (LATEST, _) => log.bounds(partition).await?.end_offset,

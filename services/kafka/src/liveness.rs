@@ -3,8 +3,8 @@
 //! Nothing is stored. A registration under a lease would take the lease's time and an election to disappear, while a killed
 //! process refuses the very next probe. A node that is cut off says so, and is not advertised either.
 
-use crate::broker::{Broker, BrokerClusterView, BrokerInfo, broker_id};
-use crate::settings::{ADVERTISE, AdvertisedAddress, LISTENER};
+use crate::broker::{Broker, BrokerClusterView, BrokerInfo, ListenerAddress, broker_id};
+use crate::settings::{ADVERTISE, AdvertisedAddresses, LISTENER, listener_names};
 use axum::Json;
 use axum::extract::State;
 use client::{ClusterTopology, TopologyGroup, TopologyNode};
@@ -45,6 +45,9 @@ struct KafkaBrokerStatus {
     port: u16,
     /// Whether the node accepts clients and reaches the cluster.
     is_serving: bool,
+    /// The addresses for clients of the listeners `internal` and `external`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    listeners: BTreeMap<String, ListenerAddress>,
 }
 
 /// This node's status, which its task writes and its route reads.
@@ -74,18 +77,31 @@ pub(crate) async fn monitor_brokers(broker: Arc<Broker>, host: Host) -> Result<(
     let topology = host.client().cluster().await?;
     let listed = topology.nodes.iter().find(|node| node.id == host.node());
     let http = &listed.ok_or("the cluster does not list this node yet")?.http;
-    let listen = host.door_address(LISTENER).unwrap_or_default();
-    let address = host.custom_setting::<AdvertisedAddress>(&ADVERTISE).resolve(listen, http);
-    let (name, port) = address.ok_or("services.kafka.listen has no address for the listener `kafka`")?;
     if broker.id() < 0 {
         return Err(format!("a Kafka broker's node id must be at most {}", i32::MAX).into());
     }
-    *own.0.lock() = KafkaBrokerStatus { host: name, port, is_serving: true };
+    *own.0.lock() = serving_status(&host, http)?;
     tokio::select! {
         () = host.stopping() => own.0.lock().is_serving = false,
         never = probe_brokers(&broker, &own, topology) => match never {},
     }
     Ok(())
+}
+
+/// The status of this node, whose HTTP address is `http`.
+fn serving_status(host: &Host, http: &str) -> Result<KafkaBrokerStatus, Failure> {
+    let advertised: AdvertisedAddresses = host.custom_setting(&ADVERTISE);
+    let resolve = |name: &str| {
+        let (host, port) = advertised.resolve(name, host.door_address(name)?, http)?;
+        Some((name.to_owned(), ListenerAddress { host, port }))
+    };
+    let mut listeners: BTreeMap<_, _> = listener_names(host).filter_map(resolve).collect();
+    for listener in advertised.listeners().filter(|name| !listeners.contains_key(*name)) {
+        tracing::warn!(node = %host.node(), listener, "services.kafka.advertise names a listener that services.kafka.listen lacks");
+    }
+    let ListenerAddress { host, port } =
+        listeners.remove(LISTENER).ok_or("services.kafka.listen has no address for the listener `kafka`")?;
+    Ok(KafkaBrokerStatus { host, port, is_serving: true, listeners })
 }
 
 async fn probe_brokers(
@@ -144,8 +160,9 @@ impl LiveBrokers {
         let mut before = std::mem::take(&mut self.0);
         for (node, status) in statuses {
             let entry = match status {
-                Some(KafkaBrokerStatus { host, port, is_serving }) => {
-                    is_serving.then(|| (BrokerInfo { id: broker_id(node), host, port: port.into() }, 0))
+                Some(KafkaBrokerStatus { host, port, is_serving, listeners }) => {
+                    let address = ListenerAddress { host, port };
+                    is_serving.then(|| (BrokerInfo { id: broker_id(node), address, listeners }, 0))
                 }
                 None => before.remove(&node).map(|(broker, failures)| (broker, failures + 1)),
             };
@@ -174,7 +191,12 @@ mod tests {
     fn brokers_come_and_go() {
         let mut live = LiveBrokers::default();
         let mut round = |answers: &[Option<bool>]| {
-            let status = |is_serving| KafkaBrokerStatus { host: "h".into(), port: 1, is_serving };
+            let status = |is_serving| KafkaBrokerStatus {
+                host: "h".into(),
+                port: 1,
+                is_serving,
+                ..Default::default()
+            };
             live.update((1..).map(NodeId).zip(answers.iter().map(|answer| answer.map(status))).collect());
             Vec::from_iter(live.list().iter().map(|broker| broker.id))
         };

@@ -1,19 +1,23 @@
 //! Metadata and DescribeCluster: the brokers, the topics, and the leader of each partition.
 
-use crate::broker::{BrokerClusterView, BrokerInfo, broker_id};
+use crate::broker::BrokerClusterView;
 use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::partition_lookup::{CONCURRENT_READS_MAX, LEADER_EPOCH};
 use crate::settings::{AUTO_CREATE_TOPICS, BooleanSetting, DEFAULT_PARTITIONS, PartitionCount};
+use crate::topic_id::{NO_TOPIC_UUID, find_topics_by_uuid, topic_uuid};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use service_host::{Failure, Right, count_scans};
-use service_partitions::{Error, Partition, Topic, TopicConfig, check_topic_name};
+use service_partitions::{Error, Partition, Topic, TopicConfig, check_not_internal, check_topic_name};
 use std::collections::HashSet;
 use std::sync::Arc;
 
 /// How many topics one request creates. The client asks again for the others.
 const CREATIONS_MAX: usize = 100;
+
+/// The first version in which a request may name topics by id.
+const TOPIC_ID_VERSION: i16 = 12;
 
 /// The memory for describing and encoding one partition. A topic takes twice as much.
 const PARTITION_BYTES: usize = 256;
@@ -36,22 +40,22 @@ message! {
     struct MetadataRequest {
         topics: Option<Vec<MetadataRequestTopic>>,
         allow_auto_topic_creation: bool [4..] = true,
-        include_cluster_authorized_operations: bool [8..],
+        include_cluster_authorized_operations: bool [8..=10],
         include_topic_authorized_operations: bool [8..],
     }
-    struct MetadataRequestTopic { topic_id: u128 [10..], name: String }
+    struct MetadataRequestTopic { topic_id: u128 [10..], name: Option<String> }
     struct MetadataResponse {
         throttle_time_ms: i32 [3..],
         brokers: Vec<BrokerMetadata>,
         cluster_id: Option<String> [2..],
         controller_id: i32 [1..],
         topics: Vec<TopicMetadata>,
-        cluster_authorized_operations: i32 [8..],
+        cluster_authorized_operations: i32 [8..=10],
     }
     struct BrokerMetadata { node_id: i32, host: String, port: i32, rack: Option<String> [1..] }
     struct TopicMetadata {
         error_code: ErrorCode,
-        name: String,
+        name: Option<String>,
         /// Tells clients that a topic was created anew. librdkafka accepts fewer partitions only then.
         topic_id: u128 [10..],
         is_internal: bool [1..],
@@ -88,39 +92,40 @@ pub(crate) async fn metadata(
     request: MetadataRequest,
 ) -> Result<MetadataResponse, Failure> {
     // Version 0 has no null, and asks for all topics with an empty list.
-    let topics = match request.topics.filter(|topics| context.version > 0 || !topics.is_empty()) {
-        Some(topics) => named_topics(context, topics, request.allow_auto_topic_creation).await?,
-        None => visible_topics(context).await?,
-    };
+    let (topics, refused_ids) =
+        match request.topics.filter(|topics| context.version > 0 || !topics.is_empty()) {
+            Some(topics) => requested_topics(context, topics, request.allow_auto_topic_creation).await?,
+            None => (visible_topics(context).await?, Vec::new()),
+        };
     context.broker.wait_for_settled_view().await;
     let entries =
         topics.iter().map(|(_, topic)| topic.as_ref().map_or(1, |topic| 2 + topic.partitions as usize));
-    let bytes = entries.sum::<usize>() * PARTITION_BYTES;
+    let bytes = (entries.sum::<usize>() + refused_ids.len()) * PARTITION_BYTES;
     context.memory.reserve(bytes).await?;
     let view = connected_view(context)?;
     let describe = |(name, topic): FoundTopic| match topic {
         Ok(topic) => TopicMetadata {
-            // In the upper half, because Kafka reserves small UUIDs.
-            topic_id: u128::from(topic.id) << 64,
+            topic_id: topic_uuid(&topic),
             partitions: describe_partitions(&view, &topic),
             topic_authorized_operations: match request.include_topic_authorized_operations {
                 true => topic_operations(context, &name),
                 false => NOT_REQUESTED,
             },
-            name,
+            name: Some(name),
             ..Default::default()
         },
-        Err(error_code) => TopicMetadata { error_code, name, ..Default::default() },
+        Err(error_code) => TopicMetadata { error_code, name: Some(name), ..Default::default() },
     };
-    let brokers = view.recent_brokers.iter().cloned();
+    let brokers = view.recent_brokers.iter().map(|broker| {
+        let (host, port) = context.address_of(broker);
+        BrokerMetadata { node_id: broker.id, host, port, rack: None }
+    });
     Ok(MetadataResponse {
         throttle_time_ms: 0,
-        brokers: brokers
-            .map(|BrokerInfo { id, host, port }| BrokerMetadata { node_id: id, host, port, rack: None })
-            .collect(),
+        brokers: brokers.collect(),
         cluster_id: Some(view.topology.name.clone()),
         controller_id: controller_id(&view),
-        topics: topics.into_iter().map(describe).collect(),
+        topics: topics.into_iter().map(describe).chain(refused_ids).collect(),
         cluster_authorized_operations: cluster_operations(
             context,
             request.include_cluster_authorized_operations,
@@ -133,13 +138,14 @@ pub(crate) async fn describe_cluster(
     request: DescribeClusterRequest,
 ) -> Result<DescribeClusterResponse, Failure> {
     let view = connected_view(context)?;
-    let brokers = view.brokers.iter().cloned();
+    let brokers = view.brokers.iter().map(|broker| {
+        let (host, port) = context.address_of(broker);
+        DescribedBroker { broker_id: broker.id, host, port, rack: None }
+    });
     Ok(DescribeClusterResponse {
         cluster_id: view.topology.name.clone(),
         controller_id: controller_id(&view),
-        brokers: brokers
-            .map(|BrokerInfo { id, host, port }| DescribedBroker { broker_id: id, host, port, rack: None })
-            .collect(),
+        brokers: brokers.collect(),
         cluster_authorized_operations: cluster_operations(
             context,
             request.include_cluster_authorized_operations,
@@ -148,7 +154,7 @@ pub(crate) async fn describe_cluster(
     })
 }
 
-fn connected_view(context: &RequestContext) -> Result<Arc<BrokerClusterView>, Failure> {
+pub(crate) fn connected_view(context: &RequestContext) -> Result<Arc<BrokerClusterView>, Failure> {
     context.broker.view().ok_or_else(|| "this node cannot reach the cluster".into())
 }
 
@@ -160,7 +166,7 @@ fn controller_id(view: &BrokerClusterView) -> i32 {
 type FoundTopic = (String, Result<Arc<Topic>, ErrorCode>);
 
 /// The topics that the caller may see, except those whose names only other interfaces allow.
-async fn visible_topics(context: &RequestContext) -> Result<Vec<FoundTopic>, Error> {
+pub(crate) async fn visible_topics(context: &RequestContext) -> Result<Vec<FoundTopic>, Error> {
     let (topics, memory) = count_scans(&context.memory.account, context.broker.log.list_topics()).await;
     context.memory.keep(memory).await;
     let mut topics = topics?;
@@ -168,14 +174,47 @@ async fn visible_topics(context: &RequestContext) -> Result<Vec<FoundTopic>, Err
     Ok(topics.into_iter().map(|topic| (topic.name.clone(), Ok(topic))).collect())
 }
 
-async fn named_topics(
+/// Also returns the answers for the ids that are unknown or forbidden. These tell no name.
+async fn requested_topics(
     context: &RequestContext,
-    mut topics: Vec<MetadataRequestTopic>,
+    topics: Vec<MetadataRequestTopic>,
+    allows_creation: bool,
+) -> Result<(Vec<FoundTopic>, Vec<TopicMetadata>), Error> {
+    let (mut names, mut uuids) = (Vec::new(), Vec::new());
+    for topic in topics {
+        if context.version < TOPIC_ID_VERSION || topic.topic_id == NO_TOPIC_UUID {
+            names.push(topic.name.unwrap_or_default());
+        } else {
+            uuids.push(topic.topic_id);
+        }
+    }
+    uuids.sort_unstable();
+    uuids.dedup();
+    let (mut found, mut refused) = (named_topics(context, names, allows_creation).await?, Vec::new());
+    let cached = find_topics_by_uuid(&context.broker.log, &uuids).await?;
+    for (topic_id, cached) in uuids.into_iter().zip(cached) {
+        let current = match cached {
+            Some(topic) => find_topic(context, topic.name.clone()).await?.1,
+            None => Err(ErrorCode::UnknownTopicId),
+        };
+        let refusal = |error_code| TopicMetadata { error_code, topic_id, ..Default::default() };
+        match current {
+            Ok(topic) if topic_uuid(&topic) == topic_id => found.push((topic.name.clone(), Ok(topic))),
+            Err(code @ ErrorCode::TopicAuthorizationFailed) => refused.push(refusal(code)),
+            _ => refused.push(refusal(ErrorCode::UnknownTopicId)),
+        }
+    }
+    Ok((found, refused))
+}
+
+pub(crate) async fn named_topics(
+    context: &RequestContext,
+    mut names: Vec<String>,
     allows_creation: bool,
 ) -> Result<Vec<FoundTopic>, Error> {
     let mut seen = HashSet::new();
-    topics.retain(|topic| seen.insert(topic.name.clone()));
-    let lookups = stream::iter(topics).map(|topic| find_topic(context, topic.name));
+    names.retain(|name| seen.insert(name.clone()));
+    let lookups = stream::iter(names).map(|name| find_topic(context, name));
     let mut found: Vec<FoundTopic> = lookups.buffered(CONCURRENT_READS_MAX).try_collect().await?;
     if allows_creation && context.broker.host.custom_setting::<BooleanSetting>(&AUTO_CREATE_TOPICS).0 {
         let missing =
@@ -184,6 +223,7 @@ async fn named_topics(
         for (name, topic) in missing {
             *topic = match context.caller.may_create_topic(name) {
                 Err(_) => Err(ErrorCode::TopicAuthorizationFailed),
+                Ok(()) if check_not_internal(name).is_err() => Err(ErrorCode::InvalidTopicException),
                 Ok(()) if creations_left == 0 => Err(ErrorCode::LeaderNotAvailable),
                 Ok(()) => {
                     let created = create_topic(context, name).await;
@@ -232,7 +272,7 @@ fn describe_partitions(view: &BrokerClusterView, topic: &Arc<Topic>) -> Vec<Part
     partitions.zip(0..).map(|(partition, index)| describe_partition(view, &partition, index)).collect()
 }
 
-/// The replicas are the nodes of the shard's Raft group, after the leader. Those that are live brokers count as in sync.
+/// The replicas that are live brokers count as in sync.
 fn describe_partition(
     view: &BrokerClusterView,
     partition: &Partition,
@@ -240,10 +280,7 @@ fn describe_partition(
 ) -> PartitionMetadata {
     let key = partition.routing_key();
     let leader = view.leader_of(key.as_bytes()).map(|leader| leader.id);
-    let group = view.topology.group(view.topology.group_of(view.topology.shard_of(&key)));
-    let members = group.into_iter().flat_map(|group| &group.replicas).map(|node| broker_id(*node));
-    let replica_nodes: Vec<i32> =
-        leader.into_iter().chain(members.filter(|id| Some(*id) != leader)).collect();
+    let replica_nodes = view.replicas_of(key.as_bytes());
     let (isr_nodes, offline_replicas) =
         replica_nodes.iter().partition(|id| view.brokers.iter().any(|broker| broker.id == **id));
     PartitionMetadata {

@@ -1,5 +1,6 @@
 //! The checks that every request for a partition passes: permission, existence and the leader epoch.
 
+use crate::codec::message;
 use crate::context::{RequestContext, TopicClientRole};
 use crate::error_code::ErrorCode;
 use service_partitions::{Isolation, Partition, check_topic_name};
@@ -10,6 +11,10 @@ pub(crate) const LEADER_EPOCH: i32 = 0;
 
 /// How many topics or partitions of one request are read at once.
 pub(crate) const CONCURRENT_READS_MAX: usize = 32;
+
+message! {
+    struct TopicPartitions { name: String, partitions: Vec<i32> }
+}
 
 /// Finds the partitions that one request names.
 pub(crate) struct PartitionLookup<'a> {

@@ -63,16 +63,18 @@ impl ProducePipeline {
         drop(self.is_broken.subscribe().wait_for(|is_broken| *is_broken).await);
     }
 
-    /// Enqueues the request's batches. The returned future gives the response, if the client wants one.
+    /// Enqueues the request's batches. The returned future gives the response, if the client wants one. In a request that
+    /// [is trimmed](crate::oversized_produce), null stands for a batch that was too large.
     pub(crate) async fn start<M: Send + 'static>(
         &self,
         context: &RequestContext,
         request: ProduceRequest,
+        is_trimmed: bool,
         memory: M,
     ) -> Result<impl Future<Output = Result<Option<ProduceResponse>, Failure>> + use<M>, Failure> {
         let timeout = Duration::from_millis(request.timeout_ms.try_into().unwrap_or(0)).max(TIMEOUT_MIN);
         let (deadline, acks) = (Instant::now() + timeout, request.acks);
-        let enqueued = self.enqueue(context, &request).await?;
+        let enqueued = self.enqueue(context, &request, is_trimmed).await?;
         let (pipeline, log, (sender, outcomes)) =
             (self.clone(), context.broker.log.clone(), oneshot::channel());
         // The log holds the batches until it answers, so their memory stays reserved after a timeout or a disconnection.
@@ -110,6 +112,7 @@ impl ProducePipeline {
         &self,
         context: &RequestContext,
         request: &ProduceRequest,
+        is_trimmed: bool,
     ) -> Result<Vec<EnqueuedAppend>, Failure> {
         let (mut lookup, mut batches) =
             (PartitionLookup::new(context, TopicClientRole::Producer), Vec::new());
@@ -124,6 +127,7 @@ impl ProducePipeline {
                     // librdkafka does not compress for a broker that lacks them.
                     _ if context.version < 3 => Err(ErrorCode::UnsupportedVersion),
                     _ if is_foreign_transaction => Err(ErrorCode::TransactionalIdAuthorizationFailed),
+                    _ if is_trimmed && records.is_none() => Err(ErrorCode::MessageTooLarge),
                     -1..=1 => lookup.find(&topic.name, *index, -1).await,
                     _ => Err(ErrorCode::InvalidRequiredAcks),
                 };

@@ -8,13 +8,33 @@ use bytes::Bytes;
 
 const API_VERSIONS_KEY: i16 = 18;
 
+const LOGGED_CLIENT_ID_CHARS_MAX: usize = 100;
+
 /// Why a frame is not a request. The connection closes without a response, as Kafka's does.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RequestError {
     #[error(transparent)]
     Malformed(#[from] DecodeError),
-    #[error("request has an unsupported API key or version: key {key}, version {version}")]
-    Unsupported { key: i16, version: i16 },
+    #[error("client {client_id:?} sent {}", describe_unsupported(*.key, *.version))]
+    Unsupported { key: i16, version: i16, client_id: String },
+    #[error("request has {length} bytes, and services.kafka.message_bytes_max is {limit}")]
+    TooLong { length: usize, limit: usize },
+    #[error(
+        "request is far too long, or the client speaks another protocol, such as TLS or HTTP; length: {0}"
+    )]
+    ImplausibleLength(i32),
+}
+
+fn describe_unsupported(key: i16, version: i16) -> String {
+    let Some(api) = APIS.iter().find(|api| api.key == key) else {
+        return format!("a request with the unsupported API key {key}");
+    };
+    format!(
+        "{} version {version}; the broker supports {} to {}",
+        api.name,
+        api.versions.start(),
+        api.versions.end()
+    )
 }
 
 pub(crate) struct RequestHeader {
@@ -29,8 +49,9 @@ impl RequestHeader {
     /// Whether a late copy of the request would do harm. `OffsetCommit` would move offsets back, and the requests of
     /// transactions, which do not name their transaction, would reach the producer's next one. `JoinGroup` and `LeaveGroup`
     /// would fence a static member, and deletions and changes of settings would undo what came after them.
+    /// `ConsumerGroupHeartbeat` would remove a member that has joined again, or restore its old subscription.
     pub(crate) fn must_be_recent(&self) -> bool {
-        matches!(self.key, 8 | 11 | 13 | 19..=22 | 24..=26 | 28 | 33 | 42 | 44 | 47)
+        matches!(self.key, 8 | 11 | 13 | 19..=22 | 24..=26 | 28 | 33 | 42 | 44 | 47 | 68)
     }
 
     /// Rate limits delay `Produce` and `Fetch`, as Kafka's quotas do, and never a group's heartbeats.
@@ -75,7 +96,10 @@ pub(crate) fn decode_request(frame: Bytes) -> Result<(RequestHeader, Request), R
         }
         // The response has version 0, and tells the client which version to try next.
         None if key == API_VERSIONS_KEY => Ok((header, Request::ApiVersions(None))),
-        None => Err(RequestError::Unsupported { key, version }),
+        None => {
+            let client_id = header.client_id.chars().take(LOGGED_CLIENT_ID_CHARS_MAX).collect();
+            Err(RequestError::Unsupported { key, version, client_id })
+        }
     }
 }
 
@@ -113,6 +137,13 @@ mod tests {
             1 => vec(any::<u8>(), 1..6),
         ];
         vec(piece, 0..60).prop_map(|pieces| pieces.concat())
+    }
+
+    /// The log line for an unsupported version names the client, the API and the versions that would work.
+    #[test]
+    fn an_unsupported_version_is_explained() {
+        let error = decode_request(Bytes::from_static(b"\0\x01\0\x02corr\0\x03old")).err().unwrap();
+        assert_eq!(error.to_string(), r#"client "old" sent Fetch version 2; the broker supports 4 to 13"#);
     }
 
     /// The table has one row per key, in order.

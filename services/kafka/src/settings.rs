@@ -1,18 +1,23 @@
-//! The service's settings, and the address under which this node is advertised to clients.
+//! The service's settings, and the addresses under which this node is advertised to clients.
 
-use service_host::{CustomSetting, ListenerSettings, Settings};
+use service_host::{CustomSetting, Host, ListenerSettings, Settings};
 use service_partitions::PARTITIONS_MAX;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// The name of the service's listener.
+/// The name of the listener that every broker has.
 pub(crate) const LISTENER: &str = "kafka";
 
-pub(crate) const ADVERTISE: CustomSetting = CustomSetting::new::<AdvertisedAddress>(
+/// The others open if `listen` names them. They differ only in the addresses that their clients are given.
+const LISTENERS: [&str; 3] = [LISTENER, "internal", "external"];
+
+pub(crate) const ADVERTISE: CustomSetting = CustomSetting::new::<AdvertisedAddresses>(
     "advertise",
     "",
     "The host:port at which clients reach this node. If empty, it is `listen`, with the host of the node's HTTP address
-     in place of 0.0.0.0.",
+     in place of 0.0.0.0. For clients in other networks, add `internal=host:port` or `external=host:port` here and to
+     `listen`, after a comma.",
 );
 
 pub(crate) const AUTO_CREATE_TOPICS: CustomSetting = CustomSetting::new::<BooleanSetting>(
@@ -38,29 +43,48 @@ pub(crate) fn default_settings() -> Settings {
     Settings { doors, ..settings }
 }
 
-/// A host and a port, if the operator gave them.
-pub(crate) struct AdvertisedAddress(Option<(String, u16)>);
+/// The listeners of this node.
+pub(crate) fn listener_names(host: &Host) -> impl Iterator<Item = &'static str> {
+    LISTENERS.into_iter().filter(|name| *name == LISTENER || host.names_door(name))
+}
 
-impl AdvertisedAddress {
-    /// The host and port for clients of a node that listens at `listen` and is a member with the address `http`.
-    pub(crate) fn resolve(self, listen: &str, http: &str) -> Option<(String, u16)> {
-        self.0.or_else(|| {
+/// The hosts and ports that the operator gave, by listener.
+pub(crate) struct AdvertisedAddresses(BTreeMap<&'static str, (String, u16)>);
+
+impl AdvertisedAddresses {
+    /// The host and port for clients of the `listener` at `listen`, on a node that is a member with the address `http`.
+    pub(crate) fn resolve(&self, listener: &str, listen: &str, http: &str) -> Option<(String, u16)> {
+        self.0.get(listener).cloned().or_else(|| {
             let (host, port) = proto::split_address(listen)?;
             let host = if is_wildcard(host) { proto::split_address(http)?.0 } else { host };
             Some((host.to_owned(), port))
         })
     }
+
+    pub(crate) fn listeners(&self) -> impl Iterator<Item = &'static str> {
+        self.0.keys().copied()
+    }
 }
 
-impl FromStr for AdvertisedAddress {
+impl FromStr for AdvertisedAddresses {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        match proto::split_address(text) {
-            None if text.is_empty() => Ok(Self(None)),
-            Some((host, port @ 1..)) if !is_wildcard(host) => Ok(Self(Some((host.to_owned(), port)))),
-            _ => Err(format!("must be a host:port that clients can connect to, not {text:?}")),
+        let mut addresses = BTreeMap::new();
+        for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+            let (name, address) = part.split_once('=').unwrap_or((LISTENER, part));
+            let Some(listener) = LISTENERS.into_iter().find(|known| *known == name.trim()) else {
+                return Err(format!("must name one of the listeners {}, not {name:?}", LISTENERS.join(", ")));
+            };
+            let address = match proto::split_address(address.trim()) {
+                Some((host, port @ 1..)) if !is_wildcard(host) => (host.to_owned(), port),
+                _ => return Err(format!("must be a host:port that clients can connect to, not {address:?}")),
+            };
+            if addresses.insert(listener, address).is_some() {
+                return Err(format!("must have one address for each listener, but has two for {listener}"));
+            }
         }
+        Ok(Self(addresses))
     }
 }
 
@@ -100,13 +124,15 @@ mod tests {
             ("", "127.0.0.1:9092", "127.0.0.1", 9092),
             ("", "0.0.0.0:9092", "n1", 9092),
             ("", "[::]:9093", "n1", 9093),
+            ("external=a:1", "0.0.0.0:9092", "n1", 9092),
+            ("external=a:1, b:2", "0.0.0.0:9092", "b", 2),
             ("[::1]:7231", "0.0.0.0:9092", "::1", 7231),
         ] {
-            let setting: AdvertisedAddress = setting.parse().unwrap();
-            assert_eq!(setting.resolve(listen, "n1:7101"), Some((host.to_owned(), port)));
+            let setting: AdvertisedAddresses = setting.parse().unwrap();
+            assert_eq!(setting.resolve(LISTENER, listen, "n1:7101"), Some((host.to_owned(), port)));
         }
-        for bad in ["n1", "n1:0", "0.0.0.0:9092", "PLAINTEXT://n1:9092"] {
-            assert!(bad.parse::<AdvertisedAddress>().is_err(), "{bad}");
+        for bad in ["n1", "n1:0", "0.0.0.0:9092", "PLAINTEXT://n1:9092", "a:1,b:2", "outer=a:1"] {
+            assert!(bad.parse::<AdvertisedAddresses>().is_err(), "{bad}");
         }
     }
 }

@@ -88,7 +88,8 @@ async fn malformed_frames_close_the_connection(brokers: &KafkaTestCluster) {
     let fields = EncodedFields::default;
     for (what, input) in [
         ("a negative length", fields().i32(-1).0),
-        ("a length over the limit", fields().i32((16 << 20) + 1).0),
+        ("a length over the limit", fields().i32((16 << 20) + 1).i16(3).0),
+        ("a length that not even Produce may have", fields().i32((100 << 20) + 1).0),
         ("an empty frame", fields().i32(0).0),
         ("HTTP", b"GET / HTTP/1.1\r\nhost: a\r\n\r\n".to_vec()),
         ("TLS", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".to_vec()),
@@ -116,6 +117,7 @@ async fn bad_batches_get_their_error_codes(brokers: &KafkaTestCluster) {
         ("a wrong checksum", altered(good.len() - 2, b'!'), CORRUPT_MESSAGE),
         ("a batch that is cut short", good[..good.len() - 1].to_vec(), CORRUPT_MESSAGE),
         ("a batch over the topic's limit", batch(&vec![0; 1_100_000], 1, 1), MESSAGE_TOO_LARGE),
+        ("a request over the broker's limit", vec![0; 17 << 20], MESSAGE_TOO_LARGE),
         ("more offsets than records", batch(b"value", 2, 1), INVALID_RECORD),
         ("two batches", good.repeat(2), INVALID_RECORD),
         ("an old format", altered(16, 1), INVALID_RECORD),
@@ -228,9 +230,9 @@ async fn tokens_limit_topics(brokers: &KafkaTestCluster) {
     let mut anonymous = RawClient::connect(&address).await;
     anonymous.send(&EncodedFields::default().i32(0).frame(3, 0, 1)).await;
     assert_eq!(anonymous.next_frame().await, None);
-    let mut scram = RawClient::connect(&address).await;
+    let mut kerberos = RawClient::connect(&address).await;
     assert_eq!(
-        scram.call(17, 1, EncodedFields::default().string("SCRAM-SHA-256")).await.get_i16(),
+        kerberos.call(17, 1, EncodedFields::default().string("GSSAPI")).await.get_i16(),
         UNSUPPORTED_SASL_MECHANISM
     );
     assert_eq!(RawClient::authenticate(&address, "guess").await.err(), Some(SASL_AUTHENTICATION_FAILED));

@@ -14,7 +14,7 @@ pub(super) const TOPIC_RESOURCE: i8 = 2;
 pub(super) const BROKER_RESOURCE: i8 = 4;
 
 /// The memory for describing and encoding a topic's settings.
-const SETTINGS_BYTES: usize = 12 << 10;
+const SETTINGS_BYTES: usize = 20 << 10;
 
 /// Where a value comes from.
 const TOPIC_SOURCE: i8 = 1;

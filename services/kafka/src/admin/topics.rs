@@ -11,9 +11,11 @@ use crate::codec::message;
 use crate::context::RequestContext;
 use crate::error_code::ErrorCode;
 use crate::settings::{DEFAULT_PARTITIONS, PartitionCount};
+use crate::topic_id::{NO_TOPIC_UUID, find_topics_by_uuid, topic_uuid};
 use futures_util::{StreamExt, stream};
 use service_host::Right;
-use service_partitions::{Error as LogError, PARTITIONS_MAX, check_topic_name};
+use service_partitions::{Error as LogError, PARTITIONS_MAX, Topic, check_not_internal, check_topic_name};
+use std::sync::Arc;
 
 /// Asks for the broker's number of partitions or replicas.
 const DEFAULT: i16 = -1;
@@ -34,6 +36,7 @@ message! {
     struct CreateTopicsResponse { throttle_time_ms: i32 [2..], topics: Vec<CreateTopicResult> }
     struct CreateTopicResult {
         name: String,
+        topic_id: u128 [7..],
         error_code: ErrorCode,
         error_message: Option<String> [1..],
         num_partitions: i32 [5..] = -1,
@@ -48,9 +51,15 @@ message! {
     struct CreatePartitionsResponse { throttle_time_ms: i32, results: Vec<CreatePartitionsResult> }
     struct CreatePartitionsResult { name: String, error_code: ErrorCode, error_message: Option<String> }
 
-    struct DeleteTopicsRequest { names: Vec<String>, timeout_ms: i32 }
+    struct DeleteTopicsRequest { topics: Vec<TopicSelector> [6..], names: Vec<String> [..=5], timeout_ms: i32 }
+    struct TopicSelector { name: Option<String>, topic_id: u128 }
     struct DeleteTopicsResponse { throttle_time_ms: i32 [1..], results: Vec<DeleteTopicResult> }
-    struct DeleteTopicResult { name: String, error_code: ErrorCode, error_message: Option<String> [5..] }
+    struct DeleteTopicResult {
+        name: Option<String>,
+        topic_id: u128 [6..],
+        error_code: ErrorCode,
+        error_message: Option<String> [5..],
+    }
 }
 
 pub(crate) async fn create_topics(
@@ -94,18 +103,58 @@ pub(crate) async fn delete_topics(
     context: &RequestContext,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
-    let checks = check_names(request.names.iter());
-    let results = stream::iter(request.names.into_iter().zip(checks)).map(|(name, check)| async move {
-        let result = match check.and_then(|()| authorize(context, Right::Write, &name)) {
-            Ok(()) => context.broker.log.delete_topic(&name).await.map_err(AdminError::from),
-            refused => refused,
-        };
-        let (error_code, error_message) = code_and_message(result.err());
-        DeleteTopicResult { name, error_code, error_message }
-    });
+    let mut topics = request.topics;
+    topics.extend(
+        request.names.into_iter().map(|name| TopicSelector { name: Some(name), topic_id: NO_TOPIC_UUID }),
+    );
+    let checks = check_names(topics.iter().map(|topic| (&topic.name, topic.topic_id)));
+    let uuids: Vec<u128> = topics.iter().map(|topic| topic.topic_id).collect();
+    let found = &find_topics_by_uuid(&context.broker.log, &uuids).await.map_err(AdminError::from);
+    let results =
+        stream::iter(topics.into_iter().zip(checks).enumerate()).map(|(at, (topic, check))| async move {
+            let result = match (check, found) {
+                (Ok(()), Ok(found)) => delete(context, &topic, found[at].clone()).await,
+                (Ok(()), Err(error)) => Err(error.clone()),
+                (Err(error), _) => Err(error),
+            };
+            let (error_code, error_message) = code_and_message(result.as_ref().err().cloned());
+            DeleteTopicResult {
+                name: result.ok().or(topic.name),
+                topic_id: topic.topic_id,
+                error_code,
+                error_message,
+            }
+        });
     DeleteTopicsResponse {
         results: results.buffered(CONCURRENT_CHANGES_MAX).collect().await,
         ..Default::default()
+    }
+}
+
+/// Returns the topic's name, which no error reveals. `found` is the topic with the selector's id.
+async fn delete(
+    context: &RequestContext,
+    selector: &TopicSelector,
+    found: Option<Arc<Topic>>,
+) -> Result<String, AdminError> {
+    let log = &context.broker.log;
+    if selector.name.is_some() != (selector.topic_id == NO_TOPIC_UUID) {
+        return Err(AdminError::new(ErrorCode::InvalidRequest, "give either a topic's name or its id"));
+    }
+    if let Some(name) = &selector.name {
+        authorize(context, Right::Write, name)?;
+        log.delete_topic(name).await?;
+        return Ok(name.clone());
+    }
+    let unknown = || AdminError::new(ErrorCode::UnknownTopicId, "no topic has this id");
+    let topic = found.ok_or_else(unknown)?;
+    context
+        .authorize_topic(Right::Write, &topic.name)
+        .map_err(|code| AdminError::new(code, "the token may not delete this topic"))?;
+    match log.delete_exact_topic(&topic).await {
+        Ok(()) => Ok(topic.name.clone()),
+        Err(LogError::UnknownTopic(_)) => Err(unknown()),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -118,6 +167,7 @@ async fn create(
     let denied = |error: proto::Error| AdminError::new(ErrorCode::TopicAuthorizationFailed, error.message);
     context.caller.may_create_topic(name).map_err(denied)?;
     check_topic_name(name)?;
+    check_not_internal(name)?;
     refuse_assignments(&topic.assignments)?;
     let partitions = match topic.num_partitions {
         count if count == i32::from(DEFAULT) => {
@@ -128,23 +178,24 @@ async fn create(
     let replicas = replication_factor(broker)?;
     check_replication_factor(topic.replication_factor, replicas)?;
     let config = new_config(&topic.settings)?;
-    service_partitions::Topic::authorize_config(&context.caller, &config).map_err(denied)?;
+    Topic::authorize_config(&context.caller, &config).map_err(denied)?;
     let to_created = |SettingDescription { name, value, read_only, source, is_sensitive, .. }| {
         CreatedSetting { name, value, read_only, source, is_sensitive }
     };
     let settings = describe_topic(&config).into_iter().map(to_created).collect();
-    if validate_only {
+    let topic_id = if validate_only {
         broker.log.check_supported()?;
         match broker.log.fresh_topic(name).await {
             Ok(_) => return Err(LogError::TopicExists(name.clone()).into()),
-            Err(LogError::UnknownTopic(_)) => {}
+            Err(LogError::UnknownTopic(_)) => NO_TOPIC_UUID,
             Err(error) => return Err(error.into()),
         }
     } else {
-        broker.log.create_topic(name, partitions, config).await?;
-    }
+        topic_uuid(&*broker.log.create_topic(name, partitions, config).await?)
+    };
     let num_partitions = partitions.cast_signed();
     Ok(CreateTopicResult {
+        topic_id,
         num_partitions,
         replication_factor: replicas,
         settings,

@@ -2,6 +2,9 @@
 //!
 //! A frame's body is read only once its memory is reserved. Until then it stays in the socket, and TCP slows the client down.
 
+use crate::codec::DecodeError;
+use crate::oversized_produce::{FIELD_BYTES_MAX, FrameInput, read_trimmed};
+use crate::request::RequestError;
 use bytes::{BufMut, Bytes};
 use service_host::{
     BudgetHolder, Failure, MemoryAccount, MemoryClass, RequestMemory, Reservation, TransferPace,
@@ -15,6 +18,9 @@ use tokio::time::timeout;
 
 /// The size of one connection's unanswered requests. It exceeds the largest frame that settings allow.
 const CONNECTION_BYTES_MAX: usize = 32 << 20;
+
+/// A longer frame is not even trimmed. It is the default of Kafka's `socket.request.max.bytes`.
+const CLAIMED_BYTES_MAX: usize = 100 << 20;
 
 /// Each connection may hold one frame of this size outside the node's budget, so that producers cannot starve heartbeats. A
 /// client that has not authenticated gets no more.
@@ -58,6 +64,8 @@ pub(super) struct Frame {
     pub(super) bytes: Bytes,
     /// Hold it for as long as the request takes memory.
     pub(super) memory: FrameMemory,
+    /// Whether it is a Produce request with null in place of the batches that exceeded the limit.
+    pub(super) is_trimmed: bool,
 }
 
 /// A frame's place in its connection's memory and, unless it has the slot for a small frame, in the node's.
@@ -97,28 +105,25 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
             claimed => claimed?,
         };
-        let Some(length) = usize::try_from(claimed).ok().filter(|length| *length <= self.frame_bytes_max)
-        else {
-            return Err(
-                format!("request length is not within 0 to {}: {claimed}", self.frame_bytes_max).into()
-            );
-        };
-        let (memory, key) = self.reserve(length, is_authenticated).await?;
-        let mut bytes = Vec::with_capacity(length);
+        let length = usize::try_from(claimed).ok().filter(|length| *length <= CLAIMED_BYTES_MAX);
+        let (length, limit) = (length.ok_or(RequestError::ImplausibleLength(claimed))?, self.frame_bytes_max);
+        let kept_bytes_max = length.min(PRODUCE_KEY.len() + FIELD_BYTES_MAX + limit);
+        let (memory, key) = self.reserve(kept_bytes_max, is_authenticated).await?;
+        let (is_trimmed, too_long) = (length > limit, RequestError::TooLong { length, limit });
+        if is_trimmed && key != Some(PRODUCE_KEY) {
+            return Err(too_long.into());
+        }
+        let mut bytes = Vec::with_capacity(kept_bytes_max);
         bytes.extend(key.into_iter().flatten());
-        let pace = self.holder.upload();
-        pace.restart();
-        timeout(READ_TIMEOUT, async {
-            while let missing @ 1.. = length - bytes.len() {
-                let mut room = (&mut bytes).limit(missing);
-                if timeout(STALL_TIMEOUT, pace.measure(self.input.read_buf(&mut room))).await?? == 0 {
-                    return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
-                }
-            }
-            Ok(())
-        })
-        .await??;
-        Ok(Some(Frame { bytes: bytes.into(), memory }))
+        let unread = length - bytes.len();
+        self.holder.upload().restart();
+        if is_trimmed {
+            let read = timeout(READ_TIMEOUT, Box::pin(read_trimmed(self, &mut bytes, unread, limit))).await?;
+            read.map_err(|error| if error.is::<DecodeError>() { too_long.into() } else { error })?;
+        } else {
+            timeout(READ_TIMEOUT, self.append_to(&mut bytes, unread)).await??;
+        }
+        Ok(Some(Frame { bytes: bytes.into(), memory, is_trimmed }))
     }
 
     /// Also returns the API's key, if it had to read that.
@@ -159,6 +164,19 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             slot = self.small_frame_slot.clone().acquire_owned(), if is_small => Ok(((slot?, None), Some(key))),
             memory = budgeted => memory,
         }
+    }
+}
+
+impl<R: AsyncRead + Unpin> FrameInput for FrameReader<R> {
+    async fn append_to(&mut self, output: &mut Vec<u8>, count: usize) -> Result<(), Failure> {
+        let (end, pace) = (output.len() + count, self.holder.upload());
+        while let missing @ 1.. = end - output.len() {
+            let mut room = (&mut *output).limit(missing);
+            if timeout(STALL_TIMEOUT, pace.measure(self.input.read_buf(&mut room))).await?? == 0 {
+                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+            }
+        }
+        Ok(())
     }
 }
 
