@@ -1,8 +1,10 @@
 //! Who may use a group. Tokens name topics and not groups, so a group belongs to its topics: those that its members subscribe
 //! to, or did when it last had members, and those committed since. A request needs a token that reads all of them.
 
-use super::coordinator::{LoadedGroup, with_group};
-use super::machine::{ClaimedMemberIdentity, Group};
+use super::coordinator::with_group;
+use super::loaded::LoadedGroup;
+use super::machine::ClaimedMemberIdentity;
+use super::protocols::GroupMachine;
 use super::quota::{GroupGrowth, to_commit_error};
 use super::store::GroupFence;
 use super::subscription::names_bytes;
@@ -53,11 +55,11 @@ pub(super) async fn with_authorized_group<T: Send + 'static>(
 pub(super) async fn with_growing_group<T: Send + 'static>(
     context: &RequestContext,
     group_id: &str,
-    added_bytes: impl FnOnce(&Group) -> usize + Send + 'static,
+    added_bytes: impl FnOnce(&GroupMachine) -> usize + Send + 'static,
     work: impl FnOnce(&mut LoadedGroup) -> Result<T, ErrorCode> + Send + 'static,
 ) -> Result<(T, GroupFence), ErrorCode> {
     let caller = context.caller.clone();
-    let added_bytes = move |group: &Group| {
+    let added_bytes = move |group: &GroupMachine| {
         authorize_group(&caller, &group.summary().topics).map_or(0, |()| added_bytes(group))
     };
     let growth = GroupGrowth { caller: context.caller.clone(), added_bytes: Box::new(added_bytes) };
@@ -96,7 +98,8 @@ pub(crate) async fn admit_commit(
     };
     let admitted = match added_topics {
         Some(topics) => {
-            let added_bytes = move |group: &Group| names_bytes(topics.difference(&group.summary().topics));
+            let added_bytes =
+                move |group: &GroupMachine| names_bytes(topics.difference(&group.summary().topics));
             with_growing_group(context, group_id, added_bytes, admit).await
         }
         None => with_authorized_group(context, group_id, admit).await,

@@ -1,8 +1,8 @@
 //! DescribeGroups, ListGroups and DeleteGroups. A group that has offsets but no record, as a Rust program's does, is empty.
 
 use super::access::{authorize_deletion, authorize_group, with_authorized_group};
-use super::machine::Group;
 use super::offsets::{OffsetStore, StoredOffset};
+use super::protocols::GroupMachine;
 use super::quota::delete_with_charge;
 use super::record::{GroupState, GroupSummary, MemberRecord};
 use super::store::{GroupStore, routing_key, store_failure};
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const DEAD: &str = "Dead";
 
 /// The bits of the operations READ, DELETE and DESCRIBE. A token has all of them for a group, or none.
-const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8;
+pub(super) const GROUP_OPERATIONS: i32 = 1 << 3 | 1 << 6 | 1 << 8;
 
 message! {
     struct DescribeGroupsRequest { groups: Vec<String>, include_authorized_operations: bool [3..] }
@@ -40,9 +40,9 @@ message! {
         member_assignment: Bytes,
     }
 
-    struct ListGroupsRequest { states_filter: Vec<String> [4..] }
+    struct ListGroupsRequest { states_filter: Vec<String> [4..], types_filter: Vec<String> [5..] }
     struct ListGroupsResponse { throttle_time_ms: i32 [1..], error_code: ErrorCode, groups: Vec<ListedGroup> }
-    struct ListedGroup { group_id: String, protocol_type: String, group_state: String [4..] }
+    struct ListedGroup { group_id: String, protocol_type: String, group_state: String [4..], group_type: String [5..] }
 
     struct DeleteGroupsRequest { groups_names: Vec<String> }
     struct DeleteGroupsResponse { throttle_time_ms: i32, results: Vec<DeletedGroup> }
@@ -69,7 +69,7 @@ pub(crate) async fn describe_groups(
 }
 
 /// Drops repeated ids, each of which would copy a whole group into the response.
-fn distinct(mut group_ids: Vec<String>) -> Vec<String> {
+pub(super) fn distinct(mut group_ids: Vec<String>) -> Vec<String> {
     let mut seen = BTreeSet::new();
     group_ids.retain(|group_id| seen.insert(group_id.clone()));
     group_ids
@@ -91,8 +91,12 @@ async fn describe_group(context: &RequestContext, group_id: &str) -> Result<Desc
 }
 
 /// As in Kafka, only a stable group shows its protocol, and its members' metadata and assignments.
-fn describe(group: &Group) -> DescribedGroup {
+fn describe(group: &GroupMachine) -> DescribedGroup {
     let summary = group.summary();
+    let state = match summary.state {
+        GroupState::Reconciling => GroupState::CompletingRebalance,
+        state => state,
+    };
     let protocol = summary.protocol.as_deref().filter(|_| summary.state == GroupState::Stable);
     let member = |member: &MemberRecord| DescribedMember {
         member_id: member.id.clone(),
@@ -105,10 +109,13 @@ fn describe(group: &Group) -> DescribedGroup {
         member_assignment: Bytes::copy_from_slice(&member.assignment),
     };
     DescribedGroup {
-        group_state: summary.state.name().to_owned(),
+        group_state: state.name().to_owned(),
         protocol_type: summary.protocol_type.clone(),
         protocol_data: protocol.unwrap_or_default().to_owned(),
-        members: group.members().map(member).collect(),
+        members: match group.as_consumer() {
+            Some(group) => group.classic_view().iter().map(member).collect(),
+            None => group.members().map(member).collect(),
+        },
         ..DescribedGroup::default()
     }
 }
@@ -125,9 +132,11 @@ async fn authorized_offsets(
 
 /// Clients ask every broker and concatenate the lists, so each lists only the groups that it coordinates.
 pub(crate) async fn list_groups(context: &RequestContext, request: ListGroupsRequest) -> ListGroupsResponse {
+    let passes = |filter: &[String], value: &str| {
+        filter.is_empty() || filter.iter().any(|each| each.eq_ignore_ascii_case(value))
+    };
     let is_wanted = |group: &ListedGroup| {
-        let filter = &request.states_filter;
-        filter.is_empty() || filter.iter().any(|state| state.eq_ignore_ascii_case(&group.group_state))
+        passes(&request.states_filter, &group.group_state) && passes(&request.types_filter, &group.group_type)
     };
     let (error_code, groups) = match coordinated_groups(context).await {
         Ok(groups) => (ErrorCode::None, groups.into_iter().filter(is_wanted).collect()),
@@ -151,16 +160,18 @@ async fn coordinated_groups(context: &RequestContext) -> Result<Vec<ListedGroup>
         for record in records.into_iter().filter(|record| is_coordinated(&record.group_id)) {
             let GroupSummary { state, protocol_type, topics, .. } = record.summary;
             match authorize_group(caller, &topics) {
-                Ok(()) => groups.insert(record.group_id, (state, protocol_type)),
+                Ok(()) => groups.insert(record.group_id, (state, protocol_type, record.consumer.is_some())),
                 Err(_) => groups.remove(&record.group_id),
             };
         }
     }
-    let listed = |(group_id, (state, protocol_type)): (String, (GroupState, String))| ListedGroup {
-        group_id,
-        protocol_type,
-        group_state: state.name().to_owned(),
-    };
+    let listed =
+        |(group_id, (state, protocol_type, is_consumer)): (String, (GroupState, String, bool))| ListedGroup {
+            group_id,
+            protocol_type,
+            group_state: state.name().to_owned(),
+            group_type: if is_consumer { "consumer" } else { "classic" }.to_owned(),
+        };
     Ok(groups.into_iter().map(listed).collect())
 }
 

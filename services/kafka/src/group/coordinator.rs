@@ -5,18 +5,20 @@
 //! round reads the token. A task that finds another one, or cannot reach the store, ends without replying; its clients get
 //! `NOT_COORDINATOR` and look again. So a node evicts a member only if no other node has answered that member's heartbeats.
 
-use super::machine::{
-    Group, GroupEffects, JoinRequest, JoinedGeneration, MemberAssignment, ReplyTicket, SyncRequest,
-};
+use super::loaded::{LoadedGroup, WaitingReplies};
+use super::machine::GroupEffects;
+use super::protocols::GroupMachine;
 use super::quota::{GroupGrowth, charge_failure, charge_for, charge_key, delete_with_charge};
 use super::record::GroupRecord;
 use super::settings::GroupSettings;
 use super::store::{GroupFence, GroupStore, routing_key, store_failure};
+use super::topic_refresh::TopicRefresh;
 use crate::broker::Broker;
 use crate::error_code::ErrorCode;
 use futures_util::TryFutureExt;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, HashMap};
+use service_host::Caller;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -39,9 +41,6 @@ struct QueuedRequest {
 /// A request's work on the group, or its refusal. It returns its reply, which is sent once the round's changes are stored.
 type GroupWork = Box<dyn FnOnce(Result<&mut LoadedGroup, ErrorCode>) -> DeferredReply + Send>;
 type DeferredReply = Box<dyn FnOnce(&GroupFence) + Send>;
-
-type ReplySender<T> = oneshot::Sender<Result<T, ErrorCode>>;
-type ReplyReceiver<T> = oneshot::Receiver<Result<T, ErrorCode>>;
 
 /// The queues of a node's group tasks, by group id.
 #[derive(Default)]
@@ -86,56 +85,10 @@ fn enqueue(broker: &Arc<Broker>, group_id: &str, request: QueuedRequest) -> Resu
         group_id: group_id.to_owned(),
         requests,
         started: Instant::now(),
+        topic_refresh: TopicRefresh::new(GroupSettings::of(&broker.host).consumer_heartbeat_interval_ms),
     };
     tokio::spawn(task.run());
     Ok(())
-}
-
-/// A group in its task's memory, with the requests that wait for a rebalance.
-pub(super) struct LoadedGroup {
-    pub group: Group,
-    /// The time of this round.
-    pub now_ms: u64,
-    fence: GroupFence,
-    /// The size that is paid for. A group that an earlier release has stored pays only when it grows.
-    charged_bytes: u64,
-    /// Set while the group has members and the stored fencing token is another task's.
-    must_claim: bool,
-    pause_count: u64,
-    last_ticket: u64,
-    joins: BTreeMap<ReplyTicket, ReplySender<JoinedGeneration>>,
-    syncs: BTreeMap<ReplyTicket, ReplySender<MemberAssignment>>,
-}
-
-impl LoadedGroup {
-    pub(super) fn join(&mut self, request: JoinRequest) -> ReplyReceiver<JoinedGeneration> {
-        let (ticket, (sender, receiver)) = (self.next_ticket(), oneshot::channel());
-        self.joins.insert(ticket, sender);
-        self.group.join(ticket, request, self.now_ms);
-        receiver
-    }
-
-    pub(super) fn sync(&mut self, request: SyncRequest) -> ReplyReceiver<MemberAssignment> {
-        let (ticket, (sender, receiver)) = (self.next_ticket(), oneshot::channel());
-        self.syncs.insert(ticket, sender);
-        self.group.sync(ticket, request, self.now_ms);
-        receiver
-    }
-
-    fn next_ticket(&mut self) -> ReplyTicket {
-        self.last_ticket += 1;
-        ReplyTicket(self.last_ticket)
-    }
-}
-
-fn send_replies<T>(
-    waiting: &mut BTreeMap<ReplyTicket, ReplySender<T>>,
-    replies: Vec<(ReplyTicket, Result<T, ErrorCode>)>,
-) {
-    for (ticket, reply) in replies {
-        // A member that has closed its connection stays until its session ends.
-        drop(waiting.remove(&ticket).expect("each ticket gets one reply").send(reply));
-    }
 }
 
 struct GroupTask {
@@ -144,6 +97,7 @@ struct GroupTask {
     group_id: String,
     requests: mpsc::Receiver<QueuedRequest>,
     started: Instant,
+    topic_refresh: TopicRefresh,
 }
 
 impl GroupTask {
@@ -193,10 +147,10 @@ impl GroupTask {
             self.broker.group_quota.read(&key).map_err(charge_failure),
         )?;
         let fence = GroupFence::of(&self.group_id, record.as_ref());
-        let GroupRecord { summary, members, .. } = record.unwrap_or_default();
         let (pause_count, now_ms) = (self.broker.host.pause_count(), self.now_ms());
-        let must_claim = !members.is_empty();
-        let group = Group::restore(GroupSettings::of(&self.broker.host), summary, members, now_ms);
+        let group =
+            GroupMachine::restore(GroupSettings::of(&self.broker.host), record.unwrap_or_default(), now_ms);
+        let must_claim = group.members().next().is_some();
         let uncharged_bytes = if fence.is_stored() { charge_for(group.content_bytes()) } else { 0 };
         Ok(LoadedGroup {
             must_claim,
@@ -206,8 +160,10 @@ impl GroupTask {
             fence,
             pause_count,
             last_ticket: 0,
-            joins: BTreeMap::new(),
-            syncs: BTreeMap::new(),
+            joins: WaitingReplies::new(),
+            syncs: WaitingReplies::new(),
+            heartbeats: WaitingReplies::new(),
+            subscribers: Vec::new(),
         })
     }
 
@@ -243,27 +199,59 @@ impl GroupTask {
             };
             let grown =
                 content_bytes.unwrap_or_else(|| loaded.group.content_bytes()) + added_bytes(&loaded.group);
-            let (needed, mut verdict) = (charge_for(grown), Ok(()));
-            if needed > loaded.charged_bytes {
-                let key = charge_key(&self.group_id);
-                verdict = self
-                    .broker
-                    .group_quota
-                    .charge(&key, &caller, needed)
-                    .await
-                    .map(drop)
-                    .map_err(charge_failure);
+            let is_paid = self.raise_charge(&mut loaded.charged_bytes, &caller, grown).await?;
+            if is_paid {
+                content_bytes = Some(grown);
             }
-            match verdict {
-                Ok(()) => {
-                    (content_bytes, loaded.charged_bytes) = (Some(grown), loaded.charged_bytes.max(needed))
-                }
-                Err(ErrorCode::GroupMaxSizeReached) => {}
-                Err(code) => return Err(code),
-            }
-            admitted.push((work, verdict));
+            admitted.push((work, is_paid.then_some(()).ok_or(ErrorCode::GroupMaxSizeReached)));
         }
         Ok(admitted)
+    }
+
+    /// Has `caller` pay for a group of this size, unless it is paid for; false if that exceeds its quota.
+    async fn raise_charge(
+        &mut self,
+        charged_bytes: &mut u64,
+        caller: &Caller,
+        content_bytes: usize,
+    ) -> Result<bool, ErrorCode> {
+        let needed = charge_for(content_bytes);
+        if needed > *charged_bytes {
+            let key = charge_key(&self.group_id);
+            match self.broker.group_quota.charge(&key, caller, needed).await.map_err(charge_failure) {
+                Ok(_) => *charged_bytes = needed,
+                Err(ErrorCode::GroupMaxSizeReached) => return Ok(false),
+                Err(code) => return Err(code),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Gives a group of the consumer protocol its topics, if they are due. A subscriber of this round pays for their partitions.
+    async fn refresh_topics(&mut self, loaded: &mut LoadedGroup) -> Result<(), ErrorCode> {
+        let subscribers = std::mem::take(&mut loaded.subscribers);
+        let (GroupMachine::Consumer(group), Some(payer)) = (&mut loaded.group, subscribers.last()) else {
+            return Ok(());
+        };
+        let Some((topics, is_complete)) = self.topic_refresh.read(&self.broker, group, &subscribers).await
+        else {
+            return Ok(());
+        };
+        let fits = topics.stored_bytes() <= group.topics().stored_bytes()
+            || (group.has_room_for(&topics)
+                && self
+                    .raise_charge(&mut loaded.charged_bytes, &payer.caller, group.content_bytes(&topics))
+                    .await?);
+        if fits {
+            group.set_topics(topics, is_complete);
+        } else {
+            group.refuse_new_subscribers();
+            tracing::warn!(
+                group = self.group_id,
+                "new partitions stay unassigned: the consumer group exceeds its size limit or its token's quota"
+            );
+        }
+        Ok(())
     }
 
     async fn run_round(
@@ -282,12 +270,18 @@ impl GroupTask {
         let replies: Vec<_> =
             requests.into_iter().map(|(work, verdict)| work(verdict.and(Ok(&mut *loaded)))).collect();
         loaded.group.expire(loaded.now_ms);
+        self.refresh_topics(loaded).await?;
+        let heartbeats = match &mut loaded.group {
+            GroupMachine::Consumer(group) => group.reconcile(self.now_ms()),
+            GroupMachine::Classic(_) => Vec::new(),
+        };
         let GroupEffects { must_store, joins, syncs, evicted } = loaded.group.take_effects();
         if std::mem::take(&mut loaded.must_claim) || must_store {
             self.save(loaded).await?;
         }
-        send_replies(&mut loaded.joins, joins);
-        send_replies(&mut loaded.syncs, syncs);
+        loaded.joins.send(joins);
+        loaded.syncs.send(syncs);
+        loaded.heartbeats.send(heartbeats);
         replies.into_iter().for_each(|reply| reply(&loaded.fence));
         let group = self.group_id.as_str();
         for member in evicted {
@@ -303,13 +297,11 @@ impl GroupTask {
     async fn save(&mut self, loaded: &mut LoadedGroup) -> Result<(), ErrorCode> {
         // Older nodes do not protect the space.
         self.broker.log.check_supported().map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
-        let (summary, members) = loaded.group.stored_form();
         let record = GroupRecord {
             group_id: self.group_id.clone(),
             fencing_token: format!("{:032x}", rand::random::<u128>()),
             written_ms: self.broker.host.cluster_time().await.map_err(store_failure)?.latest_ms(),
-            summary,
-            members,
+            ..loaded.group.stored_form()
         };
         if !self.store.save(&loaded.fence, &record).await.map_err(store_failure)? {
             return Err(ErrorCode::NotCoordinator);

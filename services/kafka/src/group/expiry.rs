@@ -4,7 +4,7 @@
 use super::coordinator::with_group;
 use super::offsets::{OffsetStore, StoredOffset};
 use super::quota::{charge_failure, charged_groups, delete_with_charge};
-use super::record::GroupRecord;
+use super::record::{GroupRecord, GroupState};
 use super::settings::{GroupSettings, OFFSETS_RETENTION};
 use super::store::{GroupFence, GroupStore, routing_key, store_failure};
 use crate::broker::Broker;
@@ -59,7 +59,7 @@ async fn sweep(broker: &Arc<Broker>) -> Result<(), proto::Error> {
 }
 
 async fn visit(broker: &Arc<Broker>, record: &GroupRecord, retention_ms: u64) -> Result<(), ErrorCode> {
-    if record.members.is_empty() {
+    if record.summary.state == GroupState::Empty {
         return expire_empty_group(broker, record, retention_ms).await;
     }
     // If the members died with their coordinator, nothing else loads the group and ends their sessions.

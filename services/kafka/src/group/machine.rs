@@ -1,4 +1,4 @@
-//! One group's membership as a pure state machine. It takes requests and the time, in milliseconds from any origin, and
+//! A classic group's membership as a pure state machine. It takes requests and the time, in milliseconds from any origin, and
 //! collects [`GroupEffects`]. Its driver must store the group, if the effects say so, before it sends any reply.
 //!
 //! ```text
@@ -14,9 +14,9 @@ mod join;
 #[cfg(test)]
 mod properties;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
-pub(super) use join::{JoinRequest, JoinedGeneration};
+pub(super) use join::{JoinRequest, JoinedGeneration, are_protocols_bounded};
 
 use super::record::{GROUP_BYTES_MAX, GroupState, GroupSummary, MemberRecord};
 use super::settings::GroupSettings;
@@ -24,7 +24,7 @@ use super::subscription::{add_topics, names_bytes};
 use crate::error_code::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Identifies a `JoinGroup` or `SyncGroup` that waits for its reply. Each gets exactly one.
+/// Identifies a request that waits for its reply. Each gets exactly one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReplyTicket(pub u64);
 
@@ -35,6 +35,13 @@ pub(crate) struct ClaimedMemberIdentity {
     pub(crate) instance_id: Option<String>,
     /// Negative for a client that commits offsets without being a member.
     pub(crate) generation: i32,
+}
+
+impl ClaimedMemberIdentity {
+    /// Before version 3, a transactional commit does not name its consumer.
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.generation < 0 && self.member_id.is_empty() && self.instance_id.is_none()
+    }
 }
 
 /// A `SyncGroup`. Only the leader's assignments count.
@@ -96,7 +103,7 @@ impl Member {
 
 /// A group at its coordinator.
 pub(super) struct Group {
-    settings: GroupSettings,
+    pub settings: GroupSettings,
     summary: GroupSummary,
     members: BTreeMap<String, Member>,
     /// The ids that were handed out with `MEMBER_ID_REQUIRED`, and when each expires. A rebalance does not wait for them.
@@ -105,7 +112,7 @@ pub(super) struct Group {
     phase_deadline_ms: u64,
     /// Set while the first rebalance of an empty group waits for more members; at most `phase_deadline_ms`.
     initial_delay_end_ms: Option<u64>,
-    effects: GroupEffects,
+    pub effects: GroupEffects,
 }
 
 impl Group {
@@ -246,17 +253,10 @@ impl Group {
         now_ms: u64,
     ) -> Result<(), ErrorCode> {
         if self.summary.state == GroupState::Empty && claim.generation < 0 {
-            let before = self.summary.topics.clone();
-            add_topics(&mut self.summary.topics, topics);
-            self.effects.must_store |= self.summary.topics != before;
+            self.effects.must_store |= add_topics(&mut self.summary.topics, topics);
             return Ok(());
         }
-        // Before version 3, a transactional commit does not name its consumer.
-        if is_transactional
-            && claim.generation < 0
-            && claim.member_id.is_empty()
-            && claim.instance_id.is_none()
-        {
+        if is_transactional && claim.is_anonymous() {
             return Ok(());
         }
         if self.summary == GroupSummary::default() {

@@ -1,7 +1,8 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup: the requests with which members share out their work.
 
 use super::access::{authorize_group, with_authorized_group, with_growing_group};
-use super::machine::{ClaimedMemberIdentity, Group, JoinRequest, JoinedGeneration, SyncRequest};
+use super::machine::{ClaimedMemberIdentity, JoinRequest, JoinedGeneration, SyncRequest};
+use super::protocols::GroupMachine;
 use super::record::{GROUP_BYTES_MAX, MEMBERS_BYTES_MAX, MemberProtocol, MemberRecord};
 use super::subscription::{names_bytes, subscribed_topics};
 use crate::codec::message;
@@ -121,7 +122,7 @@ async fn join_generation(
     let member_bytes =
         (protocols.sum::<usize>() + names_bytes(names) + MEMBER_OVERHEAD_BYTES).min(GROUP_BYTES_MAX);
     let (member_id, offered) = (join.member_id.clone(), (join.client_id.clone(), join.protocols.clone()));
-    let added_bytes = move |group: &Group| {
+    let added_bytes = move |group: &GroupMachine| {
         let previous = group.members().find(|member| member.id == member_id);
         match previous
             .is_some_and(|member| (&member.client_id, &member.protocols) == (&offered.0, &offered.1))
@@ -132,8 +133,9 @@ async fn join_generation(
             }
         }
     };
+    let caller = context.caller.clone();
     let (reply, _) =
-        with_growing_group(context, group_id, added_bytes, |loaded| Ok(loaded.join(join))).await?;
+        with_growing_group(context, group_id, added_bytes, |loaded| Ok(loaded.join(join, caller))).await?;
     wait_for_reply(context, reply).await
 }
 
@@ -209,9 +211,8 @@ pub(crate) async fn heartbeat(context: &RequestContext, request: HeartbeatReques
     let HeartbeatRequest { group_id, generation_id: generation, member_id, group_instance_id: instance_id } =
         request;
     let claim = ClaimedMemberIdentity { member_id, instance_id, generation };
-    let result = with_authorized_group(context, &group_id, move |loaded| {
-        loaded.group.heartbeat(&claim, loaded.now_ms)
-    });
+    let caller = context.caller.clone();
+    let result = with_authorized_group(context, &group_id, move |loaded| loaded.heartbeat(&claim, caller));
     HeartbeatResponse { throttle_time_ms: 0, error_code: result.await.err().unwrap_or_default() }
 }
 

@@ -3,7 +3,7 @@
 use super::access::{
     admit_commit, authorize_consumer, authorize_deletion, check_group_id, with_authorized_group,
 };
-use super::coordinator::LoadedGroup;
+use super::loaded::LoadedGroup;
 use super::machine::ClaimedMemberIdentity;
 use super::offsets::{OffsetChange, OffsetStore};
 use super::quota::charge_offsets;
@@ -19,12 +19,17 @@ use service_host::Right;
 use service_partitions::{Error, Topic};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Kafka's default for `offset.metadata.max.bytes`.
 const METADATA_BYTES_MAX: usize = 4096;
 
 /// How often a commit checks its member, when the group keeps changing between the check and the write.
 const COMMIT_ATTEMPTS_MAX: usize = 5;
+
+/// How long one OffsetFetch starts on further groups. The client asks again for the others.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 message! {
     struct OffsetCommitRequest {
@@ -42,9 +47,26 @@ message! {
     struct TopicErrors { name: String, partitions: Vec<PartitionError> }
     struct PartitionError { index: i32, error_code: ErrorCode }
 
-    struct OffsetFetchRequest { group_id: String, topics: Option<Vec<TopicIndexes>>, require_stable: bool [7..] }
+    struct OffsetFetchRequest {
+        group_id: String [..=7],
+        topics: Option<Vec<TopicIndexes>> [..=7],
+        groups: Vec<FetchedGroup> [8..],
+        require_stable: bool [7..],
+    }
+    struct FetchedGroup {
+        group_id: String,
+        member_id: Option<String> [9..],
+        member_epoch: i32 [9..] = -1,
+        topics: Option<Vec<TopicIndexes>>,
+    }
     struct TopicIndexes { name: String, indexes: Vec<i32> }
-    struct OffsetFetchResponse { throttle_time_ms: i32 [3..], topics: Vec<TopicOffsets>, error_code: ErrorCode [2..] }
+    struct OffsetFetchResponse {
+        throttle_time_ms: i32 [3..],
+        topics: Vec<TopicOffsets> [..=7],
+        error_code: ErrorCode [2..=7],
+        groups: Vec<GroupOffsets> [8..],
+    }
+    struct GroupOffsets { group_id: String, topics: Vec<TopicOffsets>, error_code: ErrorCode }
     struct TopicOffsets { name: String, partitions: Vec<PartitionOffset> }
     struct PartitionOffset {
         index: i32,
@@ -166,21 +188,42 @@ impl<'a> FreshTopicLookup<'a> {
     }
 }
 
-/// Any node answers: the offsets are read from the store.
+/// Any node answers: the offsets are read from the store. Only the coordinator checks a member's epoch.
 pub(crate) async fn offset_fetch(
     context: &RequestContext,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
-    match fetch(context, &request).await {
+    if context.version >= 8 {
+        return OffsetFetchResponse { groups: fetch_groups(context, request).await, ..Default::default() };
+    }
+    let group = FetchedGroup { group_id: request.group_id, topics: request.topics, ..Default::default() };
+    match fetch(&mut FreshTopicLookup::new(context), &group, request.require_stable).await {
         Ok(topics) => OffsetFetchResponse { topics, ..OffsetFetchResponse::default() },
         Err(error_code) => {
             // Version 1 has error codes only for partitions.
-            let topics = request.topics.filter(|_| context.version < 2).unwrap_or_default();
+            let topics = group.topics.filter(|_| context.version < 2).unwrap_or_default();
             let topics =
                 topics.into_iter().map(|topic| without_offsets(topic.name, topic.indexes, error_code));
-            OffsetFetchResponse { throttle_time_ms: 0, topics: topics.collect(), error_code }
+            OffsetFetchResponse { topics: topics.collect(), error_code, ..Default::default() }
         }
     }
+}
+
+async fn fetch_groups(context: &RequestContext, request: OffsetFetchRequest) -> Vec<GroupOffsets> {
+    let (mut lookup, mut groups, started) = (FreshTopicLookup::new(context), Vec::new(), Instant::now());
+    for group in request.groups {
+        let fetched = match started.elapsed() < BATCH_TIMEOUT {
+            true => fetch(&mut lookup, &group, request.require_stable).await,
+            false => Err(ErrorCode::CoordinatorLoadInProgress),
+        };
+        let error_code = fetched.as_ref().err().copied().unwrap_or_default();
+        groups.push(GroupOffsets {
+            group_id: group.group_id,
+            topics: fetched.unwrap_or_default(),
+            error_code,
+        });
+    }
+    groups
 }
 
 fn without_offsets(
@@ -193,13 +236,22 @@ fn without_offsets(
 }
 
 async fn fetch(
-    context: &RequestContext,
-    request: &OffsetFetchRequest,
+    lookup: &mut FreshTopicLookup<'_>,
+    request: &FetchedGroup,
+    requires_stable: bool,
 ) -> Result<Vec<TopicOffsets>, ErrorCode> {
+    let context = lookup.context;
     let (host, group_id) = (&context.broker.host, request.group_id.as_str());
     authorize_consumer(&context.caller)?;
     check_group_id(group_id)?;
-    let unstable = match request.require_stable {
+    if let (Some(member_id), generation @ 1..) = (request.member_id.clone(), request.member_epoch) {
+        let claim = ClaimedMemberIdentity { member_id, instance_id: None, generation };
+        let check = move |loaded: &mut LoadedGroup| {
+            loaded.group.as_consumer().map_or(Ok(()), |group| group.check_epoch(&claim))
+        };
+        with_authorized_group(context, group_id, check).await?;
+    }
+    let unstable = match requires_stable {
         true => unstable_partitions(&space_client(host.client(), crate::SPACE), group_id)
             .await
             .map_err(store_failure)?,
@@ -214,9 +266,9 @@ async fn fetch(
             wanted.entry(stored.key.topic).or_default().insert(stored.key.partition.cast_signed());
         }
     }
-    let (mut lookup, mut topics) = (FreshTopicLookup::new(context), Vec::new());
+    let mut topics = Vec::new();
     for (name, indexes) in wanted {
-        topics.push(fetch_topic(&mut lookup, group_id, name, indexes, &unstable).await?);
+        topics.push(fetch_topic(lookup, group_id, name, indexes, &unstable).await?);
     }
     if request.topics.is_none() {
         let is_shown =
@@ -317,6 +369,9 @@ async fn delete(
 
 /// The topics whose offsets the group's members are using.
 fn current_subscriptions(loaded: &mut LoadedGroup) -> Result<BTreeSet<String>, ErrorCode> {
+    if let Some(group) = loaded.group.as_consumer() {
+        return Ok(group.used_topics(&group.topics().matches));
+    }
     let summary = loaded.group.summary();
     if summary.state != GroupState::Empty && summary.protocol_type != CONSUMER {
         return Err(ErrorCode::NonEmptyGroup);

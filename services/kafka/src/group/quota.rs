@@ -1,7 +1,8 @@
 //! What a group's members, assignments and topics cost their token. `group-charges/{GROUP}` holds the
 //! [charge](service_partitions::GroupCharge), which is raised before the group grows, and goes with its record.
 
-use super::machine::{ClaimedMemberIdentity, Group};
+use super::machine::ClaimedMemberIdentity;
+use super::protocols::GroupMachine;
 use super::store::{GroupFence, GroupStore, space_client};
 use crate::broker::Broker;
 use crate::context::RequestContext;
@@ -21,7 +22,7 @@ const GROUP_OVERHEAD_BYTES: usize = 5 << 10;
 /// The most that a request adds to its group, and who pays.
 pub(super) struct GroupGrowth {
     pub caller: Caller,
-    pub added_bytes: Box<dyn FnOnce(&Group) -> usize + Send>,
+    pub added_bytes: Box<dyn FnOnce(&GroupMachine) -> usize + Send>,
 }
 
 /// The charge for a group whose contents are both stored and loaded. It doubles, so that few requests change it.

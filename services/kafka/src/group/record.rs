@@ -1,8 +1,19 @@
 //! The stored form of a group: all that another coordinator needs to continue without a rebalance. It is one value, in the
 //! encoding of [`proto::encode`], so the order of fields and variants is a format.
 
+mod consumer;
+
+pub(super) use consumer::{
+    AssignmentState, Assignor, ConsumerGroupRecord, ConsumerProfile, MemberStatus, PartitionId, PartitionSet,
+    Subscription, TopicMetadata, TopicSnapshot, indexes_by_topic,
+};
+
 use bincode::{Decode, Encode};
+use proto::{DecodeError, FormatLevel};
 use std::collections::BTreeSet;
+
+/// The level from which a record may end with a [`ConsumerGroupRecord`].
+pub(super) const CONSUMER_PROTOCOL_LEVEL: FormatLevel = FormatLevel(4);
 
 /// The most bytes of members and assignments. With the topics and the group's own names, a record stays below 1 MiB.
 pub(super) const GROUP_BYTES_MAX: usize = 960 << 10;
@@ -13,7 +24,7 @@ pub(super) const MEMBERS_BYTES_MAX: usize = 704 << 10;
 /// An upper bound for the encoding of a length or a timeout.
 const NUMBER_BYTES_MAX: usize = 5;
 
-/// The phases of the classic group protocol, as Kafka names them.
+/// The states of a group, as Kafka names them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) enum GroupState {
     /// The group has no members, but may have offsets.
@@ -25,6 +36,8 @@ pub(super) enum GroupState {
     CompletingRebalance,
     /// Every member has an assignment.
     Stable,
+    /// In the consumer protocol: some member has not reached its target assignment.
+    Reconciling,
 }
 
 impl GroupState {
@@ -34,6 +47,7 @@ impl GroupState {
             Self::PreparingRebalance => "PreparingRebalance",
             Self::CompletingRebalance => "CompletingRebalance",
             Self::Stable => "Stable",
+            Self::Reconciling => "Reconciling",
         }
     }
 }
@@ -92,7 +106,7 @@ impl MemberRecord {
 }
 
 /// The value of a group's key.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct GroupRecord {
     pub group_id: String,
     /// A value that no other write of this group has. The group's fence key holds the same.
@@ -100,7 +114,30 @@ pub(super) struct GroupRecord {
     /// The cluster time of the write. An empty group expires counting from here.
     pub written_ms: u64,
     pub summary: GroupSummary,
+    /// Those of a classic group.
     pub members: Vec<MemberRecord>,
+    /// Set for a group of the consumer protocol. A classic group's value ends before it.
+    pub consumer: Option<ConsumerGroupRecord>,
+}
+
+impl GroupRecord {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let classic = (&self.group_id, &self.fencing_token, self.written_ms, &self.summary, &self.members);
+        match &self.consumer {
+            Some(consumer) => proto::encode(&(classic, consumer)),
+            None => proto::encode(&classic),
+        }
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let ((group_id, fencing_token, written_ms, summary, members), consumer) = match proto::decode(bytes) {
+            Err(DecodeError::Trailing(_)) => {
+                proto::decode(bytes).map(|(classic, consumer)| (classic, Some(consumer)))?
+            }
+            classic => (classic?, None),
+        };
+        Ok(Self { group_id, fencing_token, written_ms, summary, members, consumer })
+    }
 }
 
 #[cfg(test)]
@@ -135,11 +172,12 @@ mod tests {
             written_ms: 5,
             summary,
             members: vec![member],
+            consumer: None,
         };
         let golden = b"\x01\x01g\x01f\x05\x03\x04\x01p\x01\x01r\x01\x01m\x01\x01t\
             \x01\x01m\x01\x01i\x01c\x01h\x07\x08\x01\x01r\x01\x09\x01\x0a";
-        assert_eq!(proto::encode(&record), golden);
-        assert_eq!(proto::decode(golden), Ok(record));
+        assert_eq!(record.encode(), golden);
+        assert_eq!(GroupRecord::decode(golden), Ok(record));
     }
 
     /// A reset of offsets reads from the record whether the group has members.
@@ -147,8 +185,7 @@ mod tests {
     fn the_log_reads_the_state() {
         for state in [GroupState::Empty, GroupState::PreparingRebalance, GroupState::Stable] {
             let summary = GroupSummary { state, ..GroupSummary::default() };
-            let record =
-                proto::encode(&GroupRecord { written_ms: 1 << 40, summary, ..GroupRecord::default() });
+            let record = GroupRecord { written_ms: 1 << 40, summary, ..GroupRecord::default() }.encode();
             let has_members = service_partitions::KafkaMembership::record_has_members(&record).unwrap();
             assert_eq!(has_members, state != GroupState::Empty);
         }

@@ -2,7 +2,7 @@
 //! so that a heartbeat or a commit can check it without moving the record. Both share a shard with the group's offsets, and
 //! change together, on condition of the old token.
 
-use super::record::GroupRecord;
+use super::record::{CONSUMER_PROTOCOL_LEVEL, GroupRecord};
 use crate::SPACE;
 use crate::error_code::ErrorCode;
 use client::{Client, Code, Consistency, Error, Range, Scan, Transaction, WritePrecondition};
@@ -26,9 +26,15 @@ pub(crate) fn routing_key(group_id: &str) -> String {
 pub(crate) fn restart_retention(key: &[u8], value: &mut Vec<u8>, now_ms: u64) -> Result<(), proto::Error> {
     if key.starts_with(RECORDS.as_bytes()) {
         let record = decode(value).map_err(proto::IntoError::into_error)?;
-        *value = proto::encode(&GroupRecord { written_ms: now_ms, ..record });
+        *value = GroupRecord { written_ms: now_ms, ..record }.encode();
     }
     Ok(())
+}
+
+/// The format level that a restored key needs, if it is the record of a group of the consumer protocol.
+pub(crate) fn required_level(key: &[u8], value: &[u8]) -> Option<proto::FormatLevel> {
+    (key.starts_with(RECORDS.as_bytes()) && decode(value).ok()?.consumer.is_some())
+        .then_some(CONSUMER_PROTOCOL_LEVEL)
 }
 
 /// A linearizable client for `space`, with the deadline of all requests for groups.
@@ -102,7 +108,7 @@ impl GroupStore {
     /// Replaces the state that `fence` stands for; false if another has replaced it before.
     pub(super) async fn save(&self, fence: &GroupFence, record: &GroupRecord) -> Result<bool, Error> {
         let transaction = self.transaction(fence).put(&fence.key, &record.fencing_token);
-        Ok(transaction.put(key(RECORDS, &record.group_id), proto::encode(record)).commit().await?.held)
+        Ok(transaction.put(key(RECORDS, &record.group_id), record.encode()).commit().await?.held)
     }
 
     /// A transaction that deletes the state that `fence` stands for.
@@ -126,7 +132,7 @@ impl GroupScan {
 }
 
 fn decode(bytes: &[u8]) -> Result<GroupRecord, Error> {
-    proto::decode(bytes).map_err(|error| Error::Rejected {
+    GroupRecord::decode(bytes).map_err(|error| Error::Rejected {
         code: Code::Internal,
         message: format!("the record of a consumer group is unreadable: {error}"),
     })
@@ -136,11 +142,22 @@ fn decode(bytes: &[u8]) -> Result<GroupRecord, Error> {
 mod tests {
     use super::*;
 
+    /// A restore keeps a group's protocol, and only the consumer protocol needs a newer cluster.
+    #[test]
+    fn a_restore_knows_the_level_of_groups() {
+        for (consumer, level) in [(None, None), (Some(Default::default()), Some(CONSUMER_PROTOCOL_LEVEL))] {
+            let (key, mut value) =
+                (routing_key("g"), GroupRecord { consumer, ..GroupRecord::default() }.encode());
+            restart_retention(key.as_bytes(), &mut value, 900).unwrap();
+            assert_eq!(required_level(key.as_bytes(), &value), level);
+        }
+    }
+
     /// A restored group counts as just written, and its fence is left alone.
     #[test]
     fn a_restore_restarts_the_retention_of_groups() {
         let record = GroupRecord { group_id: "g".into(), written_ms: 7, ..GroupRecord::default() };
-        let (mut value, mut token) = (proto::encode(&record), b"token".to_vec());
+        let (mut value, mut token) = (record.encode(), b"token".to_vec());
         restart_retention(routing_key("g").as_bytes(), &mut value, 900).unwrap();
         restart_retention(key(FENCES, "g").as_bytes(), &mut token, 900).unwrap();
         assert_eq!(

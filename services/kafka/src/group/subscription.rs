@@ -1,7 +1,10 @@
 //! The topics that a group uses, which decide who may use the group. Consumers name theirs at the start of their protocol
-//! metadata: a version of two bytes, a count of four, and each name behind a length of two.
+//! metadata: a version of two bytes, a count of four, and each name behind a length of two. A classic member in a group
+//! of the consumer protocol also needs the rest of that metadata read, and its assignment written.
 
 use super::record::MemberProtocol;
+use crate::codec::{Decoder, Encoder, WireField, message};
+use bytes::Bytes;
 use std::collections::BTreeSet;
 
 /// The protocol type of consumers.
@@ -14,6 +17,37 @@ pub(super) const ANY_TOPIC: &str = "";
 /// The most bytes of a group's stored topic names; a group with more needs a token for all topics.
 const TOPICS_BYTES_MAX: usize = 48 << 10;
 
+/// Partition indexes, by topic name.
+pub(super) type NamedPartitions = Vec<(String, Vec<i32>)>;
+
+message! {
+    struct ClassicSubscription { version: i16, topics: Vec<String>, user_data: Option<Bytes>, owned: Vec<ClassicPartitions> [1..] }
+    struct ClassicAssignment { version: i16, topics: Vec<ClassicPartitions>, user_data: Bytes }
+    struct ClassicPartitions { topic: String, indexes: Vec<i32> }
+}
+
+/// A classic consumer's topics, and the partitions that it holds while it joins.
+pub(super) fn parse_subscription(metadata: &[u8]) -> Option<(Vec<String>, NamedPartitions)> {
+    let decode = |version| {
+        ClassicSubscription::decode(&mut Decoder::new(Bytes::copy_from_slice(metadata), version, false))
+    };
+    // Some clients put their assignor's version in front of the fields of version 0.
+    let subscription = decode(i16::from_be_bytes(*metadata.first_chunk()?)).or_else(|_| decode(0)).ok()?;
+    Some((
+        subscription.topics,
+        subscription.owned.into_iter().map(|each| (each.topic, each.indexes)).collect(),
+    ))
+}
+
+pub(super) fn encode_subscription(topics: &BTreeSet<String>) -> Vec<u8> {
+    encode(&ClassicSubscription { topics: topics.iter().cloned().collect(), ..Default::default() })
+}
+
+pub(super) fn encode_assignment(partitions: NamedPartitions) -> Vec<u8> {
+    let topics = partitions.into_iter().map(|(topic, indexes)| ClassicPartitions { topic, indexes });
+    encode(&ClassicAssignment { topics: topics.collect(), ..Default::default() })
+}
+
 /// The topics that a member subscribes to in any of its protocols.
 pub(super) fn subscribed_topics(protocol_type: &str, protocols: &[MemberProtocol]) -> BTreeSet<String> {
     let topics_of = |protocol: &MemberProtocol| {
@@ -23,19 +57,27 @@ pub(super) fn subscribed_topics(protocol_type: &str, protocols: &[MemberProtocol
     protocols.iter().flat_map(topics_of).collect()
 }
 
-/// Adds to a group's topics, within the bound of their size.
-pub(super) fn add_topics(topics: &mut BTreeSet<String>, added: impl IntoIterator<Item = String>) {
+/// Adds to a group's topics, within the bound of their size. Returns whether they have changed.
+pub(super) fn add_topics(topics: &mut BTreeSet<String>, added: impl IntoIterator<Item = String>) -> bool {
+    let before = (topics.len(), topics.contains(ANY_TOPIC));
     topics.extend(added);
     if topics.contains(ANY_TOPIC)
         || topics.iter().map(|name| name.len() + 3).sum::<usize>() > TOPICS_BYTES_MAX
     {
         *topics = [ANY_TOPIC.to_owned()].into();
     }
+    before != (topics.len(), topics.contains(ANY_TOPIC))
 }
 
 /// About the memory that names take in a set.
 pub(super) fn names_bytes<'a>(names: impl IntoIterator<Item = &'a String>) -> usize {
     names.into_iter().map(|name| name.len() + 2 * size_of::<String>()).sum()
+}
+
+fn encode(message: &impl WireField) -> Vec<u8> {
+    let mut encoder = Encoder::new(0, false);
+    message.encode(&mut encoder);
+    encoder.into_segments().concat()
 }
 
 fn parse_topics(metadata: &[u8]) -> Option<Vec<String>> {

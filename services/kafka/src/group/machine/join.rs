@@ -3,6 +3,7 @@
 use super::{Group, Member, ReplyTicket};
 use crate::error_code::ErrorCode;
 use crate::group::record::{GroupState, MEMBERS_BYTES_MAX, MemberProtocol, MemberRecord};
+use crate::group::settings::GroupSettings;
 use crate::group::subscription::{add_topics, subscribed_topics};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -34,6 +35,31 @@ pub(in crate::group) struct JoinRequest {
     pub rebalance_timeout_ms: i32,
     pub protocol_type: String,
     pub protocols: Vec<MemberProtocol>,
+}
+
+impl JoinRequest {
+    pub(in crate::group) fn into_record(self, settings: &GroupSettings) -> Result<MemberRecord, ErrorCode> {
+        let allowed = settings.min_session_timeout_ms..=SESSION_TIMEOUT_MS_MAX;
+        let session_timeout_ms =
+            u32::try_from(self.session_timeout_ms).ok().filter(|ms| allowed.contains(ms));
+        let session_timeout_ms = session_timeout_ms.ok_or(ErrorCode::InvalidSessionTimeout)?;
+        let rebalance_timeout_ms = u32::try_from(self.rebalance_timeout_ms).ok().filter(|ms| *ms > 0);
+        Ok(MemberRecord {
+            id: if self.member_id.is_empty() { self.unused_member_id } else { self.member_id },
+            instance_id: self.instance_id,
+            client_id: self.client_id,
+            client_host: self.client_host,
+            session_timeout_ms,
+            rebalance_timeout_ms: rebalance_timeout_ms.unwrap_or(session_timeout_ms),
+            protocols: self.protocols,
+            assignment: Vec::new(),
+        })
+    }
+}
+
+pub(in crate::group) fn are_protocols_bounded(protocols: &[MemberProtocol]) -> bool {
+    protocols.len() <= PROTOCOLS_MAX
+        && protocols.iter().all(|protocol| protocol.name.len() <= PROTOCOL_NAME_BYTES_MAX)
 }
 
 /// The reply to a `JoinGroup`.
@@ -84,7 +110,7 @@ impl Group {
     fn admit(&mut self, ticket: ReplyTicket, request: JoinRequest, now_ms: u64) -> Result<(), ErrorCode> {
         let has_id = !request.member_id.is_empty();
         let (protocol_type, learns_id_first) = (request.protocol_type.clone(), request.learns_id_first);
-        let record = self.member_record(request)?;
+        let record = request.into_record(&self.settings)?;
         let is_pending = record.instance_id.is_none() && self.pending_ids.contains_key(&record.id);
         let previous_id = if !has_id {
             record.instance_id.as_deref().and_then(|id| self.static_member_id(id)).cloned()
@@ -109,24 +135,6 @@ impl Group {
         Ok(())
     }
 
-    fn member_record(&self, request: JoinRequest) -> Result<MemberRecord, ErrorCode> {
-        let allowed = self.settings.min_session_timeout_ms..=SESSION_TIMEOUT_MS_MAX;
-        let session_timeout_ms =
-            u32::try_from(request.session_timeout_ms).ok().filter(|ms| allowed.contains(ms));
-        let session_timeout_ms = session_timeout_ms.ok_or(ErrorCode::InvalidSessionTimeout)?;
-        let rebalance_timeout_ms = u32::try_from(request.rebalance_timeout_ms).ok().filter(|ms| *ms > 0);
-        Ok(MemberRecord {
-            id: if request.member_id.is_empty() { request.unused_member_id } else { request.member_id },
-            instance_id: request.instance_id,
-            client_id: request.client_id,
-            client_host: request.client_host,
-            session_timeout_ms,
-            rebalance_timeout_ms: rebalance_timeout_ms.unwrap_or(session_timeout_ms),
-            protocols: request.protocols,
-            assignment: Vec::new(),
-        })
-    }
-
     /// Keeps the invariant that some protocol is supported by every member.
     fn check_protocols(
         &self,
@@ -136,8 +144,7 @@ impl Group {
     ) -> Result<(), ErrorCode> {
         let others = || self.members().filter(|member| Some(&member.id) != previous_id);
         let is_consistent = (1..=PROTOCOL_NAME_BYTES_MAX).contains(&protocol_type.len())
-            && protocols.len() <= PROTOCOLS_MAX
-            && protocols.iter().all(|protocol| protocol.name.len() <= PROTOCOL_NAME_BYTES_MAX)
+            && are_protocols_bounded(protocols)
             && (self.members.is_empty() || protocol_type == self.summary.protocol_type)
             && protocols
                 .iter()
@@ -178,7 +185,7 @@ impl Group {
             && match self.summary.state {
                 GroupState::CompletingRebalance => true,
                 GroupState::Stable => self.summary.leader.as_ref() != Some(&id),
-                GroupState::Empty | GroupState::PreparingRebalance => false,
+                GroupState::Empty | GroupState::PreparingRebalance | GroupState::Reconciling => false,
             };
         member.refuse_waiting(ErrorCode::RebalanceInProgress, &mut self.effects);
         if !keeps_generation {

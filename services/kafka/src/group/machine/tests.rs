@@ -8,13 +8,15 @@ use ErrorCode::{
     InvalidSessionTimeout, MemberIdRequired, RebalanceInProgress, UnknownMemberId, UnknownServerError,
 };
 
-pub(super) const SETTINGS: GroupSettings = GroupSettings {
+pub(in crate::group) const SETTINGS: GroupSettings = GroupSettings {
     initial_rebalance_delay_ms: 100,
     min_session_timeout_ms: 1000,
     max_size: 4,
+    consumer_session_timeout_ms: SESSION_MS as u32,
+    consumer_heartbeat_interval_ms: 1000,
     offsets_retention_ms: 0,
 };
-pub(super) const SESSION_MS: u64 = 10_000;
+pub(in crate::group) const SESSION_MS: u64 = 10_000;
 pub(super) const REBALANCE_MS: u64 = 30_000;
 
 pub(super) fn protocols(names: &[&str], user_data: &[u8]) -> Vec<MemberProtocol> {
@@ -23,7 +25,7 @@ pub(super) fn protocols(names: &[&str], user_data: &[u8]) -> Vec<MemberProtocol>
 }
 
 /// The first request of a member, which gets the id `id`.
-pub(super) fn first_join(id: &str) -> JoinRequest {
+pub(in crate::group) fn first_join(id: &str) -> JoinRequest {
     JoinRequest {
         member_id: String::new(),
         unused_member_id: id.into(),
