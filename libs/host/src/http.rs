@@ -78,7 +78,7 @@ impl Listener {
     /// As [`http`](Self::http), with a summary and a link for each route in `/openapi.json`.
     pub fn documented_http(name: &'static str, needs: Right, routes: ListenerRoutes<()>) -> Self {
         let routes = routes.map_router(|router| router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)));
-        Self::from_routes(name, needs, routes, false)
+        Self::from_routes(name, needs, routes, RequestChecks::Host)
     }
 
     /// As [`documented_http`](Self::documented_http), for a protocol with its own authentication and bodies of any size. The
@@ -86,20 +86,33 @@ impl Listener {
     /// nothing of it arrives within the message timeout.
     pub fn self_authenticating_http(name: &'static str, needs: Right, routes: ListenerRoutes<()>) -> Self {
         let routes = routes.map_router(|router| router.layer(DefaultBodyLimit::disable()));
-        Self::from_routes(name, needs, routes, true)
+        Self::from_routes(name, needs, routes, RequestChecks::ServiceAuthenticates)
+    }
+
+    /// As [`self_authenticating_http`](Self::self_authenticating_http), for a port that pages of other sites use. The host
+    /// does not check a request's host and site either: a handler must call [`RequestAuthorizer::check_host_and_site`] before
+    /// it trusts a request without credentials. `error_response` puts the host's own failures in the protocol's form.
+    pub fn cross_site_http(
+        name: &'static str,
+        needs: Right,
+        routes: ListenerRoutes<()>,
+        error_response: fn(StatusCode, String) -> Response,
+    ) -> Self {
+        let routes = routes.map_router(|router| router.layer(DefaultBodyLimit::disable()));
+        Self::from_routes(name, needs, routes, RequestChecks::Service { error_response })
     }
 
     fn from_routes(
         name: &'static str,
         needs: Right,
         routes: ListenerRoutes<()>,
-        is_self_authenticating: bool,
+        checks: RequestChecks,
     ) -> Self {
         let state = Arc::new(HttpListenerState {
             router: routes.router,
             quota: Arc::default(),
             memory: OnceLock::new(),
-            is_self_authenticating,
+            checks,
         });
         Self::tcp(name, needs, move |host, connection| serve_http_connection(host, connection, state.clone()))
             .with_request_auth(routes.docs)
@@ -156,7 +169,18 @@ struct HttpListenerState {
     quota: Arc<RequestQuota>,
     /// Set by the first connection: a listener is declared without a host.
     memory: OnceLock<ListenerMemory>,
-    is_self_authenticating: bool,
+    checks: RequestChecks,
+}
+
+/// Who checks a request's host, site and credentials.
+#[derive(Clone, Copy)]
+enum RequestChecks {
+    Host,
+    /// The host checks all but the credentials.
+    ServiceAuthenticates,
+    Service {
+        error_response: fn(StatusCode, String) -> Response,
+    },
 }
 
 struct ListenerMemory {
@@ -166,6 +190,23 @@ struct ListenerMemory {
 }
 
 impl HttpListenerState {
+    fn is_self_authenticating(&self) -> bool {
+        !matches!(self.checks, RequestChecks::Host)
+    }
+
+    fn error_response(&self, status: StatusCode, message: String) -> Response {
+        match self.checks {
+            RequestChecks::Service { error_response } => error_response(status, message),
+            RequestChecks::Host | RequestChecks::ServiceAuthenticates => (status, message).into_response(),
+        }
+    }
+
+    fn report_panic(&self, host: &Host, panic: &Failure) -> Response {
+        tracing::error!(node = %host.node(), service = host.name(), "request failed: {panic}");
+        let message = "the service failed while handling this request";
+        self.error_response(StatusCode::INTERNAL_SERVER_ERROR, message.to_owned())
+    }
+
     fn memory(&self, host: &Host) -> &ListenerMemory {
         self.memory.get_or_init(|| ListenerMemory {
             read_buffers: ReadBufferPool::new(host.memory()),
@@ -179,7 +220,7 @@ impl HttpListenerState {
         let (memory, holder) =
             (self.memory(host), head.extensions.get::<BudgetHolder>().cloned().unwrap_or_default());
         let mut body_memory = memory.bodies.with_holder(&holder).empty();
-        if !self.is_self_authenticating {
+        if !self.is_self_authenticating() {
             // An extractor holds the pieces, and then the whole.
             let bytes = body.size_hint().exact().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
             grow_to(&mut body_memory, 2 * bytes as usize).await?;
@@ -195,7 +236,7 @@ impl HttpListenerState {
         let progress = body.progress();
         let response = call(head, Body::new(body)).await?;
         match progress.failure_behind(&response) {
-            Some(problem) if !self.is_self_authenticating => Err(problem),
+            Some(problem) if !self.is_self_authenticating() => Err(problem),
             _ => memory.responses.count(&holder, response, outcome, repeat).await,
         }
     }
@@ -203,7 +244,7 @@ impl HttpListenerState {
     /// Other systems' clients all repeat a request after a 503, and few after a 408.
     async fn respond(&self, host: &Host, head: Parts, body: Incoming) -> Response {
         let response = self.call_router(host, head, body).await.map_err(Problem::retried_with_503);
-        response.unwrap_or_else(|problem| (problem.status, problem.detail).into_response())
+        response.unwrap_or_else(|problem| self.error_response(problem.status, problem.detail))
     }
 }
 
@@ -234,7 +275,7 @@ async fn serve_http_connection(
         .timer(TokioTimer::new())
         .header_read_timeout(message_timeout(&host))
         .max_buf_size(HEAD_BYTES_MAX);
-    if state.is_self_authenticating {
+    if state.is_self_authenticating() {
         server.max_buf_size(BULK_BUFFER_BYTES_MAX).max_header_size(HEAD_BYTES_MAX);
     }
     Ok(server.serve_connection(TokioIo::new(connection), answer).with_upgrades().await?)
@@ -282,12 +323,13 @@ async fn handle_request(
     request: Request<Incoming>,
 ) -> Response {
     let (mut head, body) = request.into_parts();
-    if let Some(guard) = host.request_guard()
+    if !matches!(state.checks, RequestChecks::Service { .. })
+        && let Some(guard) = host.request_guard()
         && let Err(why) = guard(&head).await
     {
         return reject_and_close((StatusCode::FORBIDDEN, why));
     }
-    if state.is_self_authenticating {
+    if state.is_self_authenticating() {
         head.extensions.insert(HttpPeer { caller: Caller::Nobody, ..visitor });
         return handle_unidentified(host, state, &pass, head, body).await;
     }
@@ -320,7 +362,7 @@ async fn handle_request(
         Ok(stream) => stream.map(|body| {
             interrupt_body(body, pass.wait_for_revocation(caller), "the token is no longer valid")
         }),
-        Err(panic) => report_panic(host, &panic),
+        Err(panic) => state.report_panic(host, &panic),
     }
 }
 
@@ -338,13 +380,8 @@ async fn handle_unidentified(
     match catch_panic(async { Ok(state.respond(host, head, body).await) }).await {
         Ok(response) if authorizer.has_admitted() => response,
         Ok(response) => reject_and_close(response),
-        Err(panic) => report_panic(host, &panic),
+        Err(panic) => state.report_panic(host, &panic),
     }
-}
-
-fn report_panic(host: &Host, panic: &Failure) -> Response {
-    tracing::error!(node = %host.node(), service = host.name(), "request failed: {panic}");
-    (StatusCode::INTERNAL_SERVER_ERROR, "the service failed while handling this request").into_response()
 }
 
 /// A refusal that also closes the connection, so that a client without a token cannot hold a slot by repeating requests.

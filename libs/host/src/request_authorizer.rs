@@ -10,13 +10,13 @@ use axum::extract::{Extension, FromRequestParts};
 use axum::http::Method;
 use axum::http::request::Parts;
 use client::AuditPrincipal;
-use proto::{DEFAULT_SPACE, Error};
+use proto::{Code, DEFAULT_SPACE, Error};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 /// Authorizes one request at a [self-authenticating listener](crate::Listener::self_authenticating_http): an extractor, also
-/// in each request's extensions. Serve nothing before [`anonymous`](Self::anonymous) or [`authorize`](Self::authorize) has
-/// succeeded. If neither has, the host closes the connection after the response.
+/// in each request's extensions. Serve nothing before [`anonymous`](Self::anonymous), [`authorize`](Self::authorize) or
+/// [`admit_public`](Self::admit_public) has succeeded. If none has, the host closes the connection after the response.
 #[derive(Clone)]
 pub struct RequestAuthorizer(Arc<AuthorizerState>);
 
@@ -42,17 +42,39 @@ impl RequestAuthorizer {
     /// Admits a request without credentials, if tokens are off or `access.public` names the service.
     ///
     /// # Errors
-    /// [`Code::Unauthorized`](proto::Code::Unauthorized) otherwise.
+    /// [`Code::Unauthorized`] otherwise.
     pub fn anonymous(&self) -> Result<Caller, Error> {
         let caller = self.0.policy.authenticate_and_authorize(None)?;
         self.admit(&caller).map(|()| caller)
     }
 
+    /// Whether [`anonymous`](Self::anonymous) admits requests.
+    pub fn allows_anonymous(&self) -> bool {
+        self.0.policy.allows_anonymous()
+    }
+
+    /// Admits a request for something that the service offers to everybody.
+    ///
+    /// # Errors
+    /// [`Code::Overloaded`] if the request exceeds the service's rate limit.
+    pub fn admit_public(&self) -> Result<(), Error> {
+        self.admit(&Caller::Anybody)
+    }
+
+    /// Applies the node's protection against web pages, at a [cross-site listener](crate::Listener::cross_site_http).
+    ///
+    /// # Errors
+    /// [`Code::Forbidden`] if a page of another site may have made a browser send this request.
+    pub async fn check_host_and_site(&self, head: &Parts) -> Result<(), Error> {
+        let Some(guard) = self.0.host.request_guard() else { return Ok(()) };
+        guard(head).await.map_err(|why| Error::new(Code::Forbidden, why))
+    }
+
     /// Admits `caller`, whom the service has authenticated, if the token has the listener's right and covers the service.
     ///
     /// # Errors
-    /// [`Code::Unauthorized`](proto::Code::Unauthorized) or [`Code::Forbidden`](proto::Code::Forbidden) if it does not;
-    /// [`Code::Overloaded`](proto::Code::Overloaded) if the token has too many requests in flight, or exceeds a rate limit.
+    /// [`Code::Unauthorized`] or [`Code::Forbidden`] if it does not;
+    /// [`Code::Overloaded`] if the token has too many requests in flight, or exceeds a rate limit.
     pub fn authorize(&self, caller: &Caller) -> Result<(), Error> {
         self.0.policy.permission.check_caller(caller, || DEFAULT_SPACE)?;
         self.admit(caller)
