@@ -7,6 +7,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use crc_fast::CrcAlgorithm;
 use std::fmt;
+use std::hash::Hasher as _;
+use twox_hash::{XxHash3_64, XxHash3_128, XxHash64};
+
+/// The first byte of a packed SHA-512. No name of an algorithm begins with it.
+const PACKED_SHA512: u8 = 1;
 
 /// Headers that begin like a checksum's and carry none.
 const OPTION_HEADERS: [&str; 3] = ["x-amz-checksum-algorithm", "x-amz-checksum-mode", "x-amz-checksum-type"];
@@ -18,6 +23,11 @@ pub(crate) enum ChecksumAlgorithm {
     Crc64Nvme,
     Sha1,
     Sha256,
+    Sha512,
+    Md5,
+    XxHash64,
+    XxHash3,
+    XxHash128,
 }
 
 /// A checksum. Its text form is base64, with `-N` appended if it is a checksum of N parts' checksums.
@@ -39,10 +49,26 @@ enum HasherState {
     Crc(Box<crc_fast::Digest>),
     Sha1(sha1::Sha1),
     Sha256(sha2::Sha256),
+    Sha512(Box<sha2::Sha512>),
+    Md5(md5::Md5),
+    XxHash64(XxHash64),
+    XxHash3(Box<XxHash3_64>),
+    XxHash128(Box<XxHash3_128>),
 }
 
 impl ChecksumAlgorithm {
-    pub(crate) const ALL: [Self; 5] = [Self::Crc32, Self::Crc32c, Self::Crc64Nvme, Self::Sha1, Self::Sha256];
+    pub(crate) const ALL: [Self; 10] = [
+        Self::Crc32,
+        Self::Crc32c,
+        Self::Crc64Nvme,
+        Self::Sha1,
+        Self::Sha256,
+        Self::Sha512,
+        Self::Md5,
+        Self::XxHash64,
+        Self::XxHash3,
+        Self::XxHash128,
+    ];
 
     /// Parses a name such as `CRC32`, in either case.
     pub(crate) fn parse(name: &str) -> Result<Self, S3Error> {
@@ -69,6 +95,11 @@ impl ChecksumAlgorithm {
             Self::Crc64Nvme => "ChecksumCRC64NVME",
             Self::Sha1 => "ChecksumSHA1",
             Self::Sha256 => "ChecksumSHA256",
+            Self::Sha512 => "ChecksumSHA512",
+            Self::Md5 => "ChecksumMD5",
+            Self::XxHash64 => "ChecksumXXHASH64",
+            Self::XxHash3 => "ChecksumXXHASH3",
+            Self::XxHash128 => "ChecksumXXHASH128",
         }
     }
 
@@ -79,6 +110,11 @@ impl ChecksumAlgorithm {
             Self::Crc64Nvme => "x-amz-checksum-crc64nvme",
             Self::Sha1 => "x-amz-checksum-sha1",
             Self::Sha256 => "x-amz-checksum-sha256",
+            Self::Sha512 => "x-amz-checksum-sha512",
+            Self::Md5 => "x-amz-checksum-md5",
+            Self::XxHash64 => "x-amz-checksum-xxhash64",
+            Self::XxHash3 => "x-amz-checksum-xxhash3",
+            Self::XxHash128 => "x-amz-checksum-xxhash128",
         }
     }
 
@@ -92,16 +128,18 @@ impl ChecksumAlgorithm {
             Self::Crc32 => Some(CrcAlgorithm::Crc32IsoHdlc),
             Self::Crc32c => Some(CrcAlgorithm::Crc32Iscsi),
             Self::Crc64Nvme => Some(CrcAlgorithm::Crc64Nvme),
-            Self::Sha1 | Self::Sha256 => None,
+            _ => None,
         }
     }
 
     fn digest_bytes(self) -> usize {
         match self {
             Self::Crc32 | Self::Crc32c => 4,
-            Self::Crc64Nvme => 8,
+            Self::Crc64Nvme | Self::XxHash64 | Self::XxHash3 => 8,
+            Self::Md5 | Self::XxHash128 => 16,
             Self::Sha1 => 20,
             Self::Sha256 => 32,
+            Self::Sha512 => 64,
         }
     }
 }
@@ -109,7 +147,10 @@ impl ChecksumAlgorithm {
 fn unsupported_algorithm() -> S3Error {
     S3Error::new(
         ErrorCode::InvalidRequest,
-        "the checksum algorithm must be CRC32, CRC32C, CRC64NVME, SHA1 or SHA256",
+        format!(
+            "the checksum algorithm must be one of {}",
+            ChecksumAlgorithm::ALL.map(ChecksumAlgorithm::name).join(", ")
+        ),
     )
 }
 
@@ -175,6 +216,24 @@ impl Checksum {
         Some(Self::from_crc(algorithm, whole))
     }
 
+    /// The stored form of a SHA-512, of which 10,000 in base64 would not fit an object's record: [`PACKED_SHA512`], the number of
+    /// parts or 0 in two big-endian bytes, and the digest. `None` for other algorithms.
+    pub(crate) fn pack_sha512(&self) -> Option<Vec<u8>> {
+        let digest = self.digest_for(ChecksumAlgorithm::Sha512)?;
+        let [high, low] = u16::try_from(self.part_count.unwrap_or(0)).ok()?.to_be_bytes();
+        Some([&[PACKED_SHA512, high, low][..], digest].concat())
+    }
+
+    pub(crate) fn unpack_sha512(stored: &[u8]) -> Option<Self> {
+        let [PACKED_SHA512, high, low, digest @ ..] = stored else { return None };
+        let (algorithm, count) = (ChecksumAlgorithm::Sha512, u32::from(u16::from_be_bytes([*high, *low])));
+        (digest.len() == algorithm.digest_bytes()).then(|| Self {
+            algorithm,
+            digest: digest.to_vec(),
+            part_count: (count > 0).then_some(count),
+        })
+    }
+
     /// Whether it is a checksum of checksums.
     pub(crate) fn is_composite(&self) -> bool {
         self.part_count.is_some()
@@ -208,10 +267,17 @@ impl fmt::Display for Checksum {
 
 impl Hasher {
     pub(crate) fn new(algorithm: ChecksumAlgorithm) -> Self {
-        let state = match algorithm.crc() {
-            Some(crc) => HasherState::Crc(Box::new(crc_fast::Digest::new(crc))),
-            None if algorithm == ChecksumAlgorithm::Sha1 => HasherState::Sha1(sha1::Sha1::default()),
-            None => HasherState::Sha256(sha2::Sha256::default()),
+        let state = match algorithm {
+            ChecksumAlgorithm::Crc32 | ChecksumAlgorithm::Crc32c | ChecksumAlgorithm::Crc64Nvme => {
+                HasherState::Crc(Box::new(crc_fast::Digest::new(algorithm.crc().expect("these are CRCs"))))
+            }
+            ChecksumAlgorithm::Sha1 => HasherState::Sha1(sha1::Sha1::default()),
+            ChecksumAlgorithm::Sha256 => HasherState::Sha256(sha2::Sha256::default()),
+            ChecksumAlgorithm::Sha512 => HasherState::Sha512(Box::default()),
+            ChecksumAlgorithm::Md5 => HasherState::Md5(md5::Md5::default()),
+            ChecksumAlgorithm::XxHash64 => HasherState::XxHash64(XxHash64::default()),
+            ChecksumAlgorithm::XxHash3 => HasherState::XxHash3(Box::default()),
+            ChecksumAlgorithm::XxHash128 => HasherState::XxHash128(Box::default()),
         };
         Self { algorithm, state }
     }
@@ -221,6 +287,11 @@ impl Hasher {
             HasherState::Crc(state) => state.update(data),
             HasherState::Sha1(state) => sha1::Digest::update(state, data),
             HasherState::Sha256(state) => sha2::Digest::update(state, data),
+            HasherState::Sha512(state) => sha2::Digest::update(state.as_mut(), data),
+            HasherState::Md5(state) => md5::Digest::update(state, data),
+            HasherState::XxHash64(state) => state.write(data),
+            HasherState::XxHash3(state) => state.write(data),
+            HasherState::XxHash128(state) => state.write(data),
         }
     }
 
@@ -229,6 +300,11 @@ impl Hasher {
             HasherState::Crc(state) => return Checksum::from_crc(self.algorithm, state.finalize()),
             HasherState::Sha1(state) => sha1::Digest::finalize(state).to_vec(),
             HasherState::Sha256(state) => sha2::Digest::finalize(state).to_vec(),
+            HasherState::Sha512(state) => sha2::Digest::finalize(*state).to_vec(),
+            HasherState::Md5(state) => md5::Digest::finalize(state).to_vec(),
+            HasherState::XxHash64(state) => state.finish().to_be_bytes().to_vec(),
+            HasherState::XxHash3(state) => state.finish().to_be_bytes().to_vec(),
+            HasherState::XxHash128(state) => state.finish_128().to_be_bytes().to_vec(),
         };
         Checksum { algorithm: self.algorithm, digest, part_count: None }
     }
@@ -254,6 +330,11 @@ mod tests {
             "rosUhgp5mIg=",
             "98O8HYCOBHMq32eZZczDTKeuNEE=",
             "FeKw08M4keuw8e9gnsQZQgwg4yDOlMZfvIwzEkSOsiU=",
+            "2eZ2LdHI6vbWGzxhkvxAjU1tXxF20MKRabwk5xw/J0rSf81YEbMT1oH35V7ALXPUmclUVba1u1A6z1dPuo/+hQ==",
+            "JfnnlDI7RTiF9RgfG2JNCw==",
+            "jLhB20DmroM=",
+            "ctyxi2ehff8=",
+            "MxGUd+3l3NXpcWQnaB1YYA==",
         ];
         for (algorithm, text) in ChecksumAlgorithm::ALL.into_iter().zip(expected) {
             let computed = checksum(algorithm, b"123456789");
@@ -285,7 +366,7 @@ mod tests {
         assert_eq!(parse(&[("x-amz-checksum-mode", "ENABLED")]), Some(false));
         assert_eq!(parse(&[("x-amz-checksum-crc32", "AAAAAA==")]), Some(true));
         assert_eq!(parse(&[("x-amz-checksum-crc32", "AAAA")]), None);
-        assert_eq!(parse(&[("x-amz-checksum-xxhash3", "AAAAAA==")]), None);
+        assert_eq!(parse(&[("x-amz-checksum-blake3", "AAAAAA==")]), None);
         assert_eq!(
             parse(&[("x-amz-checksum-crc32", "AAAAAA=="), ("x-amz-checksum-crc32c", "AAAAAA==")]),
             None
