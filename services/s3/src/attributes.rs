@@ -1,9 +1,11 @@
 //! Translates between S3's headers and what is stored with an object: attributes, checksum, entity tag and time.
 
+use crate::canned_acl::{ACL_HEADER, Acl};
 use crate::checksum::{Checksum, ChecksumAlgorithm};
-use crate::error::{ErrorCode, S3Error};
+use crate::error::{ErrorCode, S3Error, VERSION_ID};
 use crate::headers::{header, header_name, header_value, set_header};
 use crate::tagging::parse_tagging_header;
+use crate::versioning::version_header;
 use crate::xml::XmlWriter;
 use axum::http::header::{CONTENT_TYPE, ETAG, LAST_MODIFIED};
 use axum::http::{HeaderMap, HeaderValue};
@@ -51,6 +53,7 @@ pub(crate) fn parse_attributes(headers: &HeaderMap) -> Result<Attributes, S3Erro
         return Err(S3Error::new(ErrorCode::MetadataTooLarge, why));
     }
     attributes.tags = parse_tagging_header(header(headers, "x-amz-tagging")?.unwrap_or_default())?;
+    Acl::from_headers(headers)?.unwrap_or_default().store_in(&mut attributes);
     attributes.check()?;
     Ok(attributes)
 }
@@ -68,7 +71,11 @@ fn remove_aws_chunked(headers: &mut BTreeMap<String, String>) {
 /// such entries in `x-amz-missing-meta`.
 pub(crate) fn add_attribute_headers(headers: &mut HeaderMap, attributes: &Attributes) {
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("binary/octet-stream"));
-    let standard = attributes.headers.iter().map(|(name, value)| (header_name(name), value));
+    let standard = attributes
+        .headers
+        .iter()
+        .filter(|(name, _)| *name != ACL_HEADER)
+        .map(|(name, value)| (header_name(name), value));
     let metadata = attributes
         .metadata
         .iter()
@@ -87,8 +94,9 @@ pub(crate) fn add_attribute_headers(headers: &mut HeaderMap, attributes: &Attrib
     }
 }
 
-/// Adds `ETag` and `Last-Modified`.
+/// Adds `ETag`, `Last-Modified` and the version id.
 pub(crate) fn add_validators(headers: &mut HeaderMap, info: &ObjectInfo) -> Result<(), S3Error> {
+    headers.extend(version_header(VERSION_ID, info.version_id()));
     set_header(headers, ETAG, &quoted(info.etag))?;
     set_header(headers, LAST_MODIFIED, &http_date(info.modified_ms))
 }
@@ -102,13 +110,17 @@ pub(crate) fn part_etag(md5: [u8; 16]) -> String {
     quoted(ETag { md5, parts: 0 })
 }
 
-/// The stored form of a checksum: the algorithm's name, a colon and S3's text form, as in `CRC32:NhCmhg==`.
+/// The stored form of a checksum: the algorithm's name, a colon and S3's text form, as in `CRC32:NhCmhg==`. A SHA-512
+/// is [packed](Checksum::pack_sha512).
 pub(crate) fn encode_checksum(checksum: &Checksum) -> Vec<u8> {
-    format!("{}:{checksum}", checksum.algorithm.name()).into_bytes()
+    checksum.pack_sha512().unwrap_or_else(|| format!("{}:{checksum}", checksum.algorithm.name()).into_bytes())
 }
 
 /// `None` if there is no checksum, or one of an algorithm that this release does not know.
 pub(crate) fn decode_checksum(stored: Option<&[u8]>) -> Option<Checksum> {
+    if let Some(checksum) = Checksum::unpack_sha512(stored?) {
+        return Some(checksum);
+    }
     let (name, text) = str::from_utf8(stored?).ok()?.split_once(':')?;
     Checksum::parse(ChecksumAlgorithm::parse(name).ok()?, text).ok()
 }
@@ -168,7 +180,10 @@ mod tests {
     fn stored_checksums_keep_their_form() {
         let longest = b"SHA256:uWBwpe1dxI4Vw8Gf0X9ynOdw/SS6VBzfWm9giiv1sf4=-10000";
         assert!(longest.len() <= service_objects::CHECKSUM_BYTES_MAX);
-        for stored in [&b"CRC32:NhCmhg=="[..], longest] {
+        let packed = [&[1, 0x27, 0x10][..], &[7; 64]].concat();
+        assert!(packed.len() <= service_objects::CHECKSUM_BYTES_MAX);
+        assert!(decode_checksum(Some(&packed)).unwrap().to_string().ends_with("Bw==-10000"));
+        for stored in [&b"CRC32:NhCmhg=="[..], longest, &packed] {
             assert_eq!(encode_checksum(&decode_checksum(Some(stored)).unwrap()), stored);
         }
         assert_eq!(decode_checksum(Some(b"FUTURE:AAAA")), None);

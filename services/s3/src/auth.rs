@@ -15,6 +15,7 @@ pub(crate) use v4::{CONTENT_SHA256, ChunkSignatureVerifier, UNSIGNED_PAYLOAD};
 
 use crate::error::{ErrorCode, S3Error};
 use crate::query::Query;
+use crate::unsigned;
 use access::{Caller, TokenMode};
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
@@ -26,7 +27,7 @@ use std::ops::RangeInclusive;
 /// How far a client's clock may be from the cluster's, in seconds.
 const CLOCK_SKEW_S_MAX: i64 = 15 * 60;
 
-/// The sender of a request, whose token covers this service.
+/// The sender of a request. If it has a token, that covers this service.
 pub(crate) struct AuthenticatedCaller {
     pub(crate) caller: Caller,
     /// `None` if no signature was checked.
@@ -62,18 +63,25 @@ enum Validity {
 }
 
 /// Authenticates a request as it arrived, before any header is added or changed. `host_bucket` is the bucket that its `Host`
-/// header names.
+/// header names. If an unsigned request is refused, its caller has no rights, and the refusal comes with it.
 pub(crate) async fn authenticate(
     host: &Host,
     head: &Parts,
     query: &Query,
     host_bucket: Option<&str>,
-) -> Result<AuthenticatedCaller, S3Error> {
+) -> Result<(AuthenticatedCaller, Option<S3Error>), S3Error> {
     let claim = match host.authenticator().mode() {
         TokenMode::Off => None,
         TokenMode::Optional | TokenMode::Required => UnverifiedSignature::parse(head, query, host_bucket)?,
     };
-    admit(host, head, claim).await
+    let is_unsigned = claim.is_none();
+    match admit(host, head, claim).await {
+        Err(refusal) if is_unsigned && refusal.code == ErrorCode::AccessDenied => Ok((
+            AuthenticatedCaller { caller: Caller::Nobody, authorizer: None, chunk_verifier: None },
+            Some(refusal),
+        )),
+        admitted => Ok((admitted?, None)),
+    }
 }
 
 /// Verifies `claim`, and checks the caller against the listener's policy.
@@ -82,15 +90,9 @@ async fn admit(
     head: &Parts,
     claim: Option<UnverifiedSignature>,
 ) -> Result<AuthenticatedCaller, S3Error> {
-    let authorizer = head.extensions.get::<RequestAuthorizer>();
-    let authorizer = authorizer.expect("a self-authenticating listener adds an authorizer to each request");
+    let authorizer = unsigned::authorizer(head);
     let Some(claim) = claim else {
-        let caller = authorizer.anonymous().map_err(|error| match error.code {
-            proto::Code::Unauthorized => {
-                access_denied("sign the request with a key from `flotilla token create --s3`")
-            }
-            _ => error.into(),
-        })?;
+        let caller = unsigned::admit(head).await?;
         return Ok(AuthenticatedCaller { caller, authorizer: None, chunk_verifier: None });
     };
     let keys = host.authenticator().s3_keys(&claim.access_key_id)?;

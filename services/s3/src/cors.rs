@@ -1,7 +1,6 @@
 //! A bucket's CORS rules, which let pages of other origins read its responses.
 //!
-//! The rules grant no right: a request still needs its signature. They also come second: the host rejects a cross-site
-//! request unless `http.allowed_hosts` names the page's host, because a cluster without tokens trusts whoever reaches it.
+//! The rules grant no right: a request still needs its signature or a public object, or must pass the checks of `unsigned.rs`.
 
 use crate::buckets::get_attribute;
 use crate::error::{ErrorCode, S3Error};

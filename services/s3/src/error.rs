@@ -4,11 +4,17 @@
 //! to change.
 
 use crate::xml::XmlWriter;
+use axum::http::header::{ALLOW, LAST_MODIFIED};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
+use http_routes::conditions::http_date;
 use proto::Code;
+use service_objects::VersionId;
 use std::borrow::Cow;
 use std::fmt::Display;
+
+pub(crate) const VERSION_ID: HeaderName = HeaderName::from_static("x-amz-version-id");
+pub(crate) const DELETE_MARKER: HeaderName = HeaderName::from_static("x-amz-delete-marker");
 
 macro_rules! error_codes {
     ($($code:ident = $status:ident,)*) => {
@@ -35,6 +41,7 @@ macro_rules! error_codes {
 }
 
 error_codes! {
+    AccessControlListNotSupported = BAD_REQUEST,
     AccessDenied = FORBIDDEN,
     AccessForbidden = FORBIDDEN,
     AuthorizationHeaderMalformed = BAD_REQUEST,
@@ -49,6 +56,7 @@ error_codes! {
     InternalError = INTERNAL_SERVER_ERROR,
     InvalidAccessKeyId = FORBIDDEN,
     InvalidArgument = BAD_REQUEST,
+    InvalidBucketAclWithObjectOwnership = BAD_REQUEST,
     InvalidBucketName = BAD_REQUEST,
     InvalidDigest = BAD_REQUEST,
     InvalidPart = BAD_REQUEST,
@@ -61,6 +69,7 @@ error_codes! {
     InvalidURI = BAD_REQUEST,
     KeyTooLongError = BAD_REQUEST,
     MalformedPOSTRequest = BAD_REQUEST,
+    MalformedPolicy = BAD_REQUEST,
     MalformedTrailerError = BAD_REQUEST,
     MalformedXML = BAD_REQUEST,
     MaxMessageLengthExceeded = BAD_REQUEST,
@@ -72,10 +81,13 @@ error_codes! {
     NoSuchCORSConfiguration = NOT_FOUND,
     NoSuchKey = NOT_FOUND,
     NoSuchLifecycleConfiguration = NOT_FOUND,
+    NoSuchPublicAccessBlockConfiguration = NOT_FOUND,
     NoSuchTagSet = NOT_FOUND,
     NoSuchUpload = NOT_FOUND,
+    NoSuchVersion = NOT_FOUND,
     NotImplemented = NOT_IMPLEMENTED,
     ObjectLockConfigurationNotFoundError = NOT_FOUND,
+    OwnershipControlsNotFoundError = NOT_FOUND,
     PreconditionFailed = PRECONDITION_FAILED,
     RequestTimeTooSkewed = FORBIDDEN,
     RequestTimeout = BAD_REQUEST,
@@ -120,6 +132,11 @@ impl S3Error {
     pub(crate) fn with_header(mut self, name: HeaderName, text: String) -> Self {
         self.headers.extend(HeaderValue::try_from(text).ok().map(|value| (name, value)));
         self
+    }
+
+    /// Says that the request met the delete marker `id`.
+    pub(crate) fn with_delete_marker(self, id: VersionId) -> Self {
+        self.with_header(DELETE_MARKER, "true".to_owned()).with_header(VERSION_ID, id.to_string())
     }
 
     /// The error document. An internal error is also logged, under the id that the client sees.
@@ -170,6 +187,13 @@ impl From<service_objects::Error> for S3Error {
             Error::NoSuchBucket => ErrorCode::NoSuchBucket,
             Error::BucketExists => ErrorCode::BucketAlreadyOwnedByYou,
             Error::BucketNotEmpty => ErrorCode::BucketNotEmpty,
+            Error::DeleteMarker { id, modified_ms } => {
+                return Self::new(ErrorCode::MethodNotAllowed, "the version is a delete marker")
+                    .with_delete_marker(id)
+                    .with_header(LAST_MODIFIED, http_date(modified_ms))
+                    .with_header(ALLOW, "DELETE".to_owned());
+            }
+            Error::NoSuchVersion => ErrorCode::NoSuchVersion,
             Error::NoSuchKey => ErrorCode::NoSuchKey,
             Error::NoSuchUpload | Error::UploadCompleted => ErrorCode::NoSuchUpload,
             Error::PreconditionFailed => ErrorCode::PreconditionFailed,

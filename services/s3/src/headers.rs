@@ -86,13 +86,10 @@ pub(crate) fn refuse_unsupported_headers(headers: &HeaderMap) -> Result<(), S3Er
         headers.iter().filter(|(name, value)| name.as_str().starts_with("x-amz-") && !value.is_empty());
     for (name, value) in options {
         let is_supported = match name.as_str() {
-            // All buckets and objects have one owner, so these three mean the same.
-            "x-amz-acl" => {
-                ["private", "bucket-owner-read", "bucket-owner-full-control"].iter().any(|acl| value == acl)
-            }
-            "x-amz-object-ownership" => value == "BucketOwnerEnforced",
+            "x-amz-grant-read" | "x-amz-grant-full-control" => true,
             "x-amz-bucket-object-lock-enabled" => value.as_bytes().eq_ignore_ascii_case(b"false"),
-            "x-amz-storage-class" if value != STORAGE_CLASS => {
+            // That class permits fewer copies, and does not demand them.
+            "x-amz-storage-class" if value != STORAGE_CLASS && value != "REDUCED_REDUNDANCY" => {
                 return Err(S3Error::new(
                     ErrorCode::InvalidStorageClass,
                     "the only storage class is STANDARD",
@@ -124,7 +121,8 @@ mod tests {
         for (line, expected) in [
             ("x-amz-acl: private", None),
             ("x-amz-user-agent: any", None),
-            ("x-amz-acl: public-read", Some(ErrorCode::NotImplemented)),
+            ("x-amz-storage-class: REDUCED_REDUNDANCY", None),
+            ("x-amz-grant-write: id=a", Some(ErrorCode::NotImplemented)),
             ("x-amz-server-side-encryption-customer-key: a", Some(ErrorCode::NotImplemented)),
             ("x-amz-storage-class: GLACIER", Some(ErrorCode::InvalidStorageClass)),
             ("x-amz-expected-bucket-owner: 123", Some(ErrorCode::AccessDenied)),

@@ -10,15 +10,18 @@
 //! ```
 //!
 //! `dispatch.rs` is that path, and names the function of each operation. A body streams to the chunk store while it is
-//! verified, and gets its name only afterwards.
+//! verified, and gets its name only afterwards. A read that lacks permission gets a second chance in `public.rs`.
 //!
-//! What is missing: versioning, ACLs and policies, encryption, lifecycle rules, object lock, notifications and replication.
+//! What is missing: ACLs and policies beyond public reads, encryption, lifecycle transitions, object lock, notifications and replication.
 //! A request for any of them fails; none is accepted and ignored.
 
+mod access_block;
 mod acl;
 mod attributes;
 mod auth;
+mod bucket_policy;
 mod buckets;
+mod canned_acl;
 mod checksum;
 mod completion;
 mod conditions;
@@ -29,26 +32,35 @@ mod dispatch;
 mod error;
 mod form;
 mod headers;
+mod health;
 mod keep_alive;
+mod lifecycle;
+mod lifecycle_xml;
 mod listing;
 mod lock_folders;
 mod multipart;
 mod operation;
 mod owner;
+mod ownership;
 mod payload;
+mod policy;
 mod post;
+mod public;
 mod query;
 mod range;
 mod read;
+mod refusal_log;
 mod request;
 mod tagging;
 mod target;
 #[cfg(test)]
 mod testing;
+mod unsigned;
+mod versioning;
 mod write;
 mod xml;
 
-use dispatch::{Endpoint, handle};
+use dispatch::{Endpoint, handle, host_error_response};
 #[cfg(feature = "fuzzing")]
 pub use payload::fuzzing;
 use service_host::{
@@ -91,7 +103,7 @@ impl Service for S3Service {
     }
 
     fn custom_settings(&self) -> Vec<CustomSetting> {
-        vec![DOMAIN, lock_folders::LOCK_FOLDERS]
+        vec![DOMAIN, lock_folders::LOCK_FOLDERS, lifecycle::DAY_MS]
     }
 
     fn connect_hints(&self) -> Vec<ConnectHint> {
@@ -102,14 +114,15 @@ impl Service for S3Service {
     }
 
     fn parts(&self, host: &Host) -> Parts {
-        let endpoint = Arc::new(Endpoint { host: host.clone(), domain: host.custom_setting(&DOMAIN) });
+        let endpoint = Arc::new(Endpoint::new(host.clone(), host.custom_setting(&DOMAIN)));
         let routes = ListenerRoutes::new(API_REFERENCE)
             .route("ANY /", handle, "List the buckets, or call an S3 operation on the host's bucket")
             .route("ANY /{*path}", handle, "Call an S3 operation on a bucket or an object")
             .map_router(|router| router.with_state(endpoint));
         // Each operation that writes checks that right itself.
         Parts::new()
-            .listener(Listener::self_authenticating_http("http", Right::Read, routes))
+            .listener(Listener::cross_site_http("http", Right::Read, routes, host_error_response))
             .task(Objects::sweeper_task())
+            .task(Objects::lifecycle_task(host))
     }
 }

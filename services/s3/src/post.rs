@@ -1,12 +1,15 @@
 //! PostObject: a browser's upload from an HTML form. The fields before the file carry the key, the attributes and a signed
 //! policy. As in S3, fields after the file are ignored.
 
+use crate::acl::check_may_set;
 use crate::attributes::{STORED_HEADERS, encode_checksum, parse_attributes, quoted};
 use crate::auth::{AuthenticatedCaller, authenticate_post_policy};
+use crate::canned_acl::Acl;
 use crate::checksum::{Checksum, ChecksumAlgorithm, Hasher};
 use crate::error::{ErrorCode, S3Error};
 use crate::form::{FormEvent, FormParser, malformed_form};
 use crate::headers::{header, header_name, refuse_unsupported_headers, set_header};
+use crate::lifecycle::add_expiration_header;
 use crate::payload::body_error;
 use crate::query::url_encode;
 use crate::request::{S3Request, reserve_for_document};
@@ -73,6 +76,7 @@ pub(crate) async fn post_object(request: &S3Request, mut form: Form) -> Result<R
     let headers = fields_as_headers(&form.fields)?;
     refuse_unsupported_headers(&headers)?;
     let mut attributes = parse_attributes(&headers)?;
+    check_may_set(request, key, Acl::of_object(&attributes)).await?;
     if let Some(tagging) = form.fields.get("tagging") {
         attributes.tags = parse_object_tagging(tagging.as_bytes())?;
     }
@@ -80,7 +84,7 @@ pub(crate) async fn post_object(request: &S3Request, mut form: Form) -> Result<R
     let writer = request.objects.stage(&path, None, Hashes::Md5).await?;
     let staged = request.run_unless_revoked(form.stage_file(writer, &headers)).await?;
     let object = request.objects.put(&path, staged, attributes, &Condition::NONE).await?;
-    success_response(request, &form.fields, &object)
+    success_response(request, &form.fields, &object).await
 }
 
 /// The fields that stand for the headers of PutObject.
@@ -95,9 +99,14 @@ fn fields_as_headers(fields: &Fields) -> Result<HeaderMap, S3Error> {
     Ok(headers)
 }
 
-fn success_response(request: &S3Request, fields: &Fields, object: &Object) -> Result<Response, S3Error> {
+async fn success_response(
+    request: &S3Request,
+    fields: &Fields,
+    object: &Object,
+) -> Result<Response, S3Error> {
     let (bucket, key, etag) = (object.path.bucket(), object.path.key(), quoted(object.info.etag));
     let mut headers = written_headers(&object.info)?;
+    add_expiration_header(request, &mut headers, object.path.key(), &object.info, &object.attributes).await?;
     let is_url = |url: &&String| url.starts_with("http") && url.bytes().all(|byte| byte.is_ascii_graphic());
     if let Some(url) = fields.get("success_action_redirect").or(fields.get("redirect")).filter(is_url) {
         let separator = if url.contains('?') { '&' } else { '?' };

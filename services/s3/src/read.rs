@@ -7,14 +7,17 @@ use crate::attributes::{
 use crate::conditions::{ObjectValidators, is_modified};
 use crate::error::{ErrorCode, S3Error};
 use crate::headers::{STORAGE_CLASS, set_header};
+use crate::lifecycle::add_expiration_header;
 use crate::multipart::{PAGE_PARTS_MAX, part_number};
 use crate::query::parse_number;
 use crate::range::parse_read_range;
 use crate::request::S3Request;
+use crate::versioning::read_object;
 use crate::xml::XmlWriter;
 use axum::body::Body;
 use axum::http::header::{
-    ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY, ETAG, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -23,6 +26,14 @@ use service_host::{ReservedBody, Right};
 use service_objects::Object;
 use std::collections::BTreeSet;
 use std::ops::Range;
+
+/// A page keeps its own styles, and loads images and styles only from this endpoint.
+const DOCUMENT_POLICY: &str =
+    "sandbox; default-src 'none'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; font-src data:";
+
+/// The browser's player fetches a sound or video again, and must keep the origin for that.
+const MEDIA_POLICY: &str = "sandbox allow-same-origin; default-src 'none'; media-src 'self'";
+const MEDIA_TYPE_PREFIXES: [&str; 3] = ["audio/", "video/", "application/ogg"];
 
 /// The bytes that a read asks for.
 struct Selection {
@@ -34,7 +45,12 @@ struct Selection {
 }
 
 pub(crate) async fn get_object(request: &S3Request) -> Result<Response, S3Error> {
-    let object = request.objects.get(&request.authorized_path(Right::Read)?).await?;
+    let object = read_object(request, &request.authorized_path(Right::Read)?).await?;
+    object_response(request, object).await
+}
+
+/// The response of GetObject, for an object that the caller may read.
+pub(crate) async fn object_response(request: &S3Request, object: Object) -> Result<Response, S3Error> {
     let info = &object.info;
     let mut headers = HeaderMap::with_capacity(16);
     add_validators(&mut headers, info)?;
@@ -43,6 +59,7 @@ pub(crate) async fn get_object(request: &S3Request) -> Result<Response, S3Error>
         return Ok((StatusCode::NOT_MODIFIED, headers).into_response());
     }
     add_attribute_headers(&mut headers, &object.attributes);
+    add_expiration_header(request, &mut headers, object.path.key(), info, &object.attributes).await?;
     for (name, value) in request.query.iter() {
         if let Some(name) =
             STORED_HEADERS.into_iter().find(|stored| name.strip_prefix("response-") == Some(stored))
@@ -64,8 +81,7 @@ pub(crate) async fn get_object(request: &S3Request) -> Result<Response, S3Error>
     }
     headers.insert(CONTENT_LENGTH, (range.end - range.start).into());
     headers.insert(ACCEPT_RANGES, HeaderValue::from_static("bytes"));
-    // Cookies ignore ports, so an uploaded page could otherwise act with the console's cookie.
-    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox; default-src 'none'"));
+    headers.insert(CONTENT_SECURITY_POLICY, sandbox_policy(&headers));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     let body = if request.head.method == Method::HEAD {
         Body::empty()
@@ -77,6 +93,13 @@ pub(crate) async fn get_object(request: &S3Request) -> Result<Response, S3Error>
     *response.headers_mut() = headers;
     response.extensions_mut().insert(ReservedBody);
     Ok(response)
+}
+
+/// Forbids scripts and forms: cookies ignore ports, so an uploaded page could otherwise act with the console's cookie.
+fn sandbox_policy(headers: &HeaderMap) -> HeaderValue {
+    let content_type = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
+    let is_media = MEDIA_TYPE_PREFIXES.iter().any(|prefix| content_type.starts_with(prefix.as_bytes()));
+    HeaderValue::from_static(if is_media { MEDIA_POLICY } else { DOCUMENT_POLICY })
 }
 
 /// A 304 repeats the headers that renew a cache's copy.
@@ -127,7 +150,7 @@ async fn read_body(request: &S3Request, object: &Object, range: Range<u64>) -> R
 
 pub(crate) async fn get_object_attributes(request: &S3Request) -> Result<Response, S3Error> {
     const SELECTOR: &str = "x-amz-object-attributes";
-    let object = request.objects.get(&request.authorized_path(Right::Read)?).await?;
+    let object = read_object(request, &request.authorized_path(Right::Read)?).await?;
     let info = &object.info;
     let mut headers = HeaderMap::new();
     add_validators(&mut headers, info)?;

@@ -48,6 +48,12 @@ impl FromStr for VirtualHostDomain {
 }
 
 impl VirtualHostDomain {
+    /// Whether a `Host` header names the domain or one of its buckets.
+    pub(crate) fn contains(&self, host: &str) -> bool {
+        let name = host.split_once(':').map_or(host, |(name, _port)| name);
+        !self.0.is_empty() && (name.eq_ignore_ascii_case(&self.0) || self.bucket_of(host).is_some())
+    }
+
     /// The bucket that a `Host` header names.
     pub(crate) fn bucket_of<'a>(&self, host: &'a str) -> Option<&'a str> {
         let name = host.split_once(':').map_or(host, |(name, _port)| name);

@@ -72,7 +72,7 @@ impl Endpoint {
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_input_gets_the_documented_response() {
     let settings = [
-        "services.s3.domain=s3.localhost",
+        "services.s3.domain=s3.test",
         "services.s3.message_timeout_ms=5000",
         "http.allowed_hosts=app.example",
         "chunks.bytes_max=268435456",
@@ -92,6 +92,7 @@ async fn bad_input_gets_the_documented_response() {
     check_keys(&s3).await;
     check_parts(&s3).await;
     check_cors(&s3).await;
+    check_foreign_pages(&s3).await;
     check_page_and_self_copy(&s3).await;
     assert_eq!(S3Response::read_from(stalled).await.outcome(), "400 RequestTimeout");
     assert_eq!(s3.outcome("GET /pail/stalled").await, "404 NoSuchKey");
@@ -145,9 +146,9 @@ async fn check_unsupported_requests(s3: &Endpoint) {
         ("PUT /pail/key", "content-length: 9999999999999999", "400 EntityTooLarge"),
         ("PUT /pail/key", "content-length: 999999999", "507 InsufficientStorage"),
         ("PUT /pail/key", "content-length: 1\r\nx-amz-server-side-encryption: AES256", "501 NotImplemented"),
-        ("PUT /pail/key", "content-length: 1\r\nx-amz-acl: public-read", "501 NotImplemented"),
+        ("PUT /pail/key", "content-length: 1\r\nx-amz-acl: public-read-write", "501 NotImplemented"),
         ("PUT /pail/key?retention", "content-length: 1", "501 NotImplemented"),
-        ("PUT /pail?versioning", "content-length: 1", "501 NotImplemented"),
+        ("PUT /pail?replication", "content-length: 1", "501 NotImplemented"),
         ("DELETE /pail/key?versionId=3", "content-length: 1", "400 InvalidArgument"),
     ] {
         let answer = s3.send_raw(line, &format!("expect: 100-continue\r\n{headers}\r\n"), b"").await;
@@ -172,7 +173,7 @@ async fn check_keys(s3: &Endpoint) {
     for key in keys {
         assert_eq!(s3.send_raw(&format!("PUT /pail/{key}"), "content-length: 1\r\n", b"x").await.status, 200);
     }
-    let listing = s3.send("GET /", &[("host", "pail.s3.localhost")], "").await.body;
+    let listing = s3.send("GET /", &[("host", "pail.s3.test")], "").await.body;
     let listed: Vec<&str> =
         listing.split("<Key>").skip(1).filter_map(|rest| rest.split('<').next()).collect();
     assert_eq!(listed, keys);
@@ -214,7 +215,7 @@ async fn check_parts(s3: &Endpoint) {
     assert_eq!(s3.outcome(&format!("PUT {path}&partNumber=1")).await, "404 NoSuchUpload");
 }
 
-/// A page of another origin needs both a rule of the bucket and the operator's consent.
+/// A page of another origin needs a rule of the bucket.
 async fn check_cors(s3: &Endpoint) {
     let preflight = async |origin| {
         s3.send("OPTIONS /pail/key", &[("origin", origin), ("access-control-request-method", "GET")], "")
@@ -225,9 +226,37 @@ async fn check_cors(s3: &Endpoint) {
     let document = format!("<CORSConfiguration><CORSRule>{rule}</CORSRule></CORSConfiguration>");
     assert_eq!(s3.send("PUT /pail?cors", &[], document).await.status, 200);
     assert_eq!(preflight("https://app.example").await.header("access-control-allow-methods"), "GET");
-    assert_eq!(preflight("https://other.example").await.status, 403);
+    assert_eq!(preflight("https://other.test").await.status, 403);
     let answer = s3.send("GET /pail/absent", &[("origin", "https://app.example")], "").await;
     assert_eq!((answer.status, answer.header("access-control-allow-origin")), (404, "https://app.example"));
+}
+
+/// Without tokens, a page that the operator has not allowed reads what is public, and does nothing else.
+async fn check_foreign_pages(s3: &Endpoint) {
+    assert_eq!(s3.send("PUT /pail/open", &[("x-amz-acl", "public-read")], "a").await.status, 200);
+    assert_eq!(s3.outcome("PUT /pail/closed").await, "200");
+    let embedded_by = |page| [("sec-fetch-site", "cross-site"), ("referer", page)];
+    for headers in [
+        &[("origin", "https://other.example")][..],
+        &[("origin", "null"), ("sec-fetch-site", "cross-site"), ("referer", "http://localhost/")],
+        &[("host", "rebound.example")],
+        &[("host", "s3.test"), ("sec-fetch-site", "same-site")],
+        &embedded_by("https://localhost.example/"),
+    ] {
+        for line in ["GET /pail/open", "HEAD /pail/open"] {
+            assert_eq!(s3.send(line, headers, "").await.outcome(), "200", "{line} {headers:?}");
+        }
+        let presigned = "GET /pail/closed?AWSAccessKeyId=a&Signature=b&Expires=9999999999";
+        for line in
+            [presigned, "GET /pail/absent", "GET /pail", "GET /", "PUT /pail/open", "POST /pail?delete"]
+        {
+            assert_eq!(s3.send(line, headers, "").await.outcome(), "403 AccessDenied", "{line} {headers:?}");
+        }
+    }
+    for headers in ["https://app.example/a", "http://localhost:3000/"].map(embedded_by) {
+        assert_eq!(s3.send("GET /pail/closed", &headers, "").await.status, 200);
+        assert_eq!(s3.send("PUT /pail/closed", &headers, "").await.status, 403);
+    }
 }
 
 /// A page is served in a sandbox, and a copy onto itself never undoes a concurrent write.

@@ -17,7 +17,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 17] = [
+pub const TARGETS: [Target; 18] = [
     Target { name: "backup", check: backup::read_entries, samples: backup::sample_entries },
     Target { name: "batch", check: batch::check, samples: batch::samples },
     Target {
@@ -45,13 +45,19 @@ pub const TARGETS: [Target; 17] = [
     Target { name: "messages", check: proto::fuzzing::read, samples: proto::fuzzing::samples },
     Target { name: "pieces", check: machine::load, samples: machine::pieces },
     Target {
+        name: "redis",
+        check: service_keyspace::fuzzing::check,
+        samples: service_keyspace::fuzzing::samples,
+    },
+    Target {
         name: "s3",
         check: service_s3::fuzzing::check,
         samples: || {
             let chunks =
                 "4\r\n1234\r\n5;chunk-signature=ab\r\n56789\r\n0\r\nx-amz-checksum-crc32:y/Q5Jg==\r\n\r\n";
             let xml = "<?xml version=\"1.0\"?><Delete><Object><Key>a&amp;&#xA;<![CDATA[<]]></Key></Object></Delete>";
-            vec![chunks.into(), xml.into()]
+            let policy = r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"s3:GetObject","Resource":"arn:aws:s3:::abc/a*/*g"}}"#;
+            vec![policy.into(), chunks.into(), xml.into()]
         },
     },
     Target {

@@ -14,8 +14,8 @@ use subtle::ConstantTimeEq;
 
 /// The query parameters that belong to the signed resource, besides those that begin with `response-`.
 const SUBRESOURCES: &str = "accelerate acl analytics cors delete inventory lifecycle location logging metrics notification \
-    object-lock partNumber policy replication requestPayment restore select select-type tagging torrent uploadId uploads \
-    versionId versioning versions website";
+    object-lock ownershipControls partNumber policy policyStatus publicAccessBlock replication requestPayment restore select \
+    select-type tagging torrent uploadId uploads versionId versioning versions website";
 
 const SHA1_BLOCK_BYTES: usize = 64;
 
