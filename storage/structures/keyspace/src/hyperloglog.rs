@@ -1,0 +1,53 @@
+//! HyperLogLog commands.
+
+mod sketch;
+
+pub(crate) use sketch::HyperLogLog;
+
+use crate::error::{CommandError, CommandResult, collect_all};
+use crate::reply::Reply;
+use crate::view::TxnView;
+use bytes::Bytes;
+use std::collections::BTreeSet;
+
+/// Each key costs a pass over all registers, however short its string is.
+const MERGED_KEYS_MAX: usize = 10_000;
+
+pub(crate) fn pfadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let (mut sketch, expires_at_ms, mut has_changed) = match view.read_string(&arguments[0])? {
+        Some((string, expires_at_ms)) => (HyperLogLog::decode(&string)?, expires_at_ms, false),
+        None => (HyperLogLog::default(), 0, true),
+    };
+    for element in &arguments[1..] {
+        has_changed |= sketch.add(element);
+    }
+    if has_changed {
+        view.put_string(&arguments[0], sketch.encode(), expires_at_ms)?;
+    }
+    Ok(Reply::Integer(has_changed.into()))
+}
+
+pub(crate) fn pfcount(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    Ok(Reply::Integer(read_union(view, arguments)?.estimate()))
+}
+
+pub(crate) fn pfmerge(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    let union = read_union(view, arguments)?;
+    let expires_at_ms = view.read_head(&arguments[0])?.map_or(0, |head| head.expires_at_ms);
+    view.put_string(&arguments[0], union.encode(), expires_at_ms)?;
+    Ok(Reply::OK)
+}
+
+fn read_union(view: &mut TxnView<'_>, keys: &[Bytes]) -> Result<HyperLogLog, CommandError> {
+    if keys.len() > MERGED_KEYS_MAX {
+        return Err(CommandError::LimitExceeded(
+            format!("ERR at most {MERGED_KEYS_MAX} keys can be merged").into(),
+        ));
+    }
+    let mut union = HyperLogLog::default();
+    let strings = collect_all(BTreeSet::from_iter(keys).into_iter().map(|key| view.read_string(key)))?;
+    for (string, _) in strings.into_iter().flatten() {
+        union.merge(&HyperLogLog::decode(&string)?);
+    }
+    Ok(union)
+}
