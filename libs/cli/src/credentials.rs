@@ -28,6 +28,7 @@ static LOADED: OnceLock<ProcessCredentials> = OnceLock::new();
 /// How this process reaches the cluster.
 struct ProcessCredentials {
     credentials: Credentials,
+    token: Option<String>,
     ca_file: Option<PathBuf>,
     is_token_in_environment: bool,
     /// The value of `FLOTILLA_NODES`.
@@ -37,6 +38,11 @@ struct ProcessCredentials {
 /// The credentials of this process.
 pub fn process_credentials() -> Credentials {
     LOADED.get().map(|loaded| loaded.credentials.clone()).unwrap_or_default()
+}
+
+/// The token of this process, for a protocol that takes it as a password.
+pub fn process_token() -> Option<&'static str> {
+    LOADED.get()?.token.as_deref()
 }
 
 /// The file that `--ca-file` or `FLOTILLA_CA_FILE` names.
@@ -58,21 +64,26 @@ pub fn load_credentials(invocation: &GlobalFlagsAndEnv) -> Result<(), Failure> {
     let file = |flag: &Option<PathBuf>, name| flag.clone().or(invocation.env_var(name).map(PathBuf::from));
     let inherited = invocation.env_var("FLOTILLA_TOKEN").filter(|token| !is_fencing_token(token));
     let wrong = |error: client::Error| Failure::Usage(error.to_string());
-    let mut credentials = Credentials::default();
+    let (mut credentials, mut token) = (Credentials::default(), None);
     if let Some(file) = file(&invocation.token_file, "FLOTILLA_TOKEN_FILE") {
         let refused = |error: client::Error| Failure::Usage(format!("{}: {error}", file.display()));
-        credentials = credentials.with_token(&read_token(&file)?).map_err(refused)?;
-    } else if let Some(token) = inherited {
-        let token = trim_token(token).map_err(|why| Failure::Usage(format!("FLOTILLA_TOKEN: {why}")))?;
-        credentials = credentials.with_token(token).map_err(wrong)?;
+        credentials = credentials.with_token(token.insert(read_token(&file)?).as_str()).map_err(refused)?;
+    } else if let Some(text) = inherited {
+        let text = trim_token(text).map_err(|why| Failure::Usage(format!("FLOTILLA_TOKEN: {why}")))?;
+        credentials = credentials.with_token(token.insert(text.to_owned()).as_str()).map_err(wrong)?;
     }
     let ca_file = file(&invocation.ca_file, "FLOTILLA_CA_FILE");
     if let Some(file) = &ca_file {
         credentials = credentials.with_authority(file).map_err(wrong)?;
     }
     let nodes = invocation.env_var("FLOTILLA_NODES").map(str::to_owned);
-    let loaded =
-        ProcessCredentials { credentials, ca_file, is_token_in_environment: inherited.is_some(), nodes };
+    let loaded = ProcessCredentials {
+        credentials,
+        token,
+        ca_file,
+        is_token_in_environment: inherited.is_some(),
+        nodes,
+    };
     assert!(LOADED.set(loaded).is_ok(), "credentials are loaded once");
     Ok(())
 }

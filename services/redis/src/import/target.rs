@@ -1,0 +1,156 @@
+//! Writes imported keys to the cluster. Every step replaces whole keys, so it can be repeated after an unknown outcome.
+
+use super::connection::RedisServer;
+use super::source::DumpedKey;
+use redis::{Cmd, Connection, RedisError, RedisResult, Value, cmd};
+use service_cli::Failure;
+use service_cli::output::write_stderr;
+use service_keyspace::{CommandError, VALUE_BYTES_MAX, dump_to_commands};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A pipeline's replies must fit the sockets' buffers, because they are read after it is sent.
+const PIPELINE_COMMANDS: usize = 256;
+
+/// A larger payload is decoded here and written in steps, so that its size does not depend on a node's memory for requests.
+const RESTORE_BYTES_MAX: usize = 64 << 10;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) struct ImportTarget {
+    server: RedisServer,
+    timeout: Duration,
+    connection: Connection,
+    db: u16,
+    batch: Vec<DumpedKey>,
+    /// How many were copied, and how many of both were not.
+    pub(super) keys: u64,
+    pub(super) libraries: u64,
+    pub(super) refused: u64,
+}
+
+impl ImportTarget {
+    pub(super) fn connect(server: RedisServer, timeout: Duration) -> Result<Self, Failure> {
+        let connection = server.connect(timeout).map_err(|error| server.failure(&error))?;
+        Ok(Self { server, timeout, connection, db: 0, batch: Vec::new(), keys: 0, libraries: 0, refused: 0 })
+    }
+
+    pub(super) fn select(&mut self, db: u16) -> Result<(), Failure> {
+        self.db = db;
+        self.retry(|connection| cmd("SELECT").arg(db).exec(connection))
+    }
+
+    pub(super) fn has_keys(&mut self, db: u16) -> Result<bool, Failure> {
+        self.select(db)?;
+        Ok(self.retry(|connection| cmd("RANDOMKEY").query::<Value>(connection))? != Value::Nil)
+    }
+
+    /// A small key is written by the next [`Self::flush`] at the latest.
+    pub(super) fn write(&mut self, key: DumpedKey) -> Result<(), Failure> {
+        if key.payload.len() > RESTORE_BYTES_MAX {
+            self.flush()?;
+            return self.write_in_steps(&key);
+        }
+        self.batch.push(key);
+        if self.batch.len() < PIPELINE_COMMANDS { Ok(()) } else { self.flush() }
+    }
+
+    pub(super) fn flush(&mut self) -> Result<(), Failure> {
+        let batch = std::mem::take(&mut self.batch);
+        let restore = |key: &DumpedKey| {
+            cmd("RESTORE")
+                .arg((&key.name[..], key.remaining_ms().unwrap_or(0), &key.payload[..], "REPLACE"))
+                .take()
+        };
+        let refusals = self.retry(|connection| run_pipeline(connection, batch.iter().map(restore)))?;
+        batch.iter().zip(refusals).try_for_each(|(key, refusal)| self.count_key(key, refusal))
+    }
+
+    fn write_in_steps(&mut self, key: &DumpedKey) -> Result<(), Failure> {
+        let commands = match dump_to_commands(&key.name, &key.payload) {
+            Ok(commands) => commands,
+            Err(CommandError::Rejected(why) | CommandError::LimitExceeded(why)) => {
+                return self.count_key(key, Some(why.into()));
+            }
+            Err(CommandError::MissingData) => unreachable!("decoding reads no key"),
+        };
+        // A node closes the connection for a command far beyond the limit, which would look like an outage.
+        if commands.iter().flatten().any(|word| word.len() > VALUE_BYTES_MAX) {
+            return self.count_key(key, Some("it has a value above 16 MiB".into()));
+        }
+        let delete = cmd("DEL").arg(&key.name[..]).take();
+        let refusal = self.retry(|connection| {
+            delete.exec(connection)?;
+            for part in commands.chunks(PIPELINE_COMMANDS) {
+                let part = part
+                    .iter()
+                    .map(|words| Cmd::new().arg(Vec::from_iter(words.iter().map(|word| &word[..]))).take());
+                if let Some(refusal) = run_pipeline(connection, part)?.into_iter().flatten().next() {
+                    return delete.exec(connection).map(|()| Some(refusal));
+                }
+            }
+            if let Some(ms) = key.remaining_ms() {
+                cmd("PEXPIRE").arg((&key.name[..], ms)).exec(connection)?;
+            }
+            Ok(None)
+        })?;
+        self.count_key(key, refusal)
+    }
+
+    pub(super) fn load_library(&mut self, name: &str, code: &[u8], replaces: bool) -> Result<(), Failure> {
+        let load = cmd("FUNCTION").arg("LOAD").arg(replaces.then_some("REPLACE")).arg(code).take();
+        let refusal =
+            self.retry(|connection| run_pipeline(connection, [load.clone()].into_iter()))?.pop().flatten();
+        self.libraries += u64::from(refusal.is_none());
+        refusal.map_or(Ok(()), |why| self.report_refusal(&format!("library {name}"), &why))
+    }
+
+    fn count_key(&mut self, key: &DumpedKey, refusal: Option<String>) -> Result<(), Failure> {
+        self.keys += u64::from(refusal.is_none());
+        refusal.map_or(Ok(()), |why| {
+            self.report_refusal(&format!("key {} of database {}", key.name.escape_ascii(), self.db), &why)
+        })
+    }
+
+    fn report_refusal(&mut self, what: &str, why: &str) -> Result<(), Failure> {
+        self.refused += 1;
+        Ok(write_stderr(&format!("{what} was not copied: {why}\n"))?)
+    }
+
+    /// Repeats `step` on a new connection while the cluster is unavailable.
+    fn retry<T>(&mut self, step: impl Fn(&mut Connection) -> RedisResult<T>) -> Result<T, Failure> {
+        let (mut result, first_failure) = (step(&mut self.connection), Instant::now());
+        while result.as_ref().is_err_and(is_transient) && first_failure.elapsed() < self.timeout {
+            tokio::runtime::Handle::current().block_on(tokio::time::sleep(RETRY_INTERVAL));
+            result = self.server.connect(self.timeout).and_then(|connection| {
+                self.connection = connection;
+                cmd("SELECT").arg(self.db).exec(&mut self.connection)?;
+                step(&mut self.connection)
+            });
+        }
+        result.map_err(|error| self.server.failure(&error))
+    }
+}
+
+/// Not a timeout: a node that only hangs would later run the commands that it holds, amid their repetition.
+fn is_transient(error: &RedisError) -> bool {
+    error.is_io_error() && !error.is_timeout()
+        || matches!(error.code(), Some("TRYAGAIN" | "CLUSTERDOWN" | "UNCERTAIN" | "BUSY"))
+}
+
+/// Why each command was refused, if it was. An error that is not the command's own fails the pipeline, once all have ended.
+fn run_pipeline(
+    connection: &mut Connection,
+    commands: impl ExactSizeIterator<Item = Cmd>,
+) -> RedisResult<Vec<Option<String>>> {
+    let count = commands.len();
+    connection.send_packed_command(
+        &Vec::from_iter(commands.map(|command| command.get_packed_command())).concat(),
+    )?;
+    let replies = (0..count).map(|_| connection.recv_response()).collect::<RedisResult<Vec<_>>>()?;
+    let refusal = |reply: Value| match reply.extract_error() {
+        Err(error) if error.code() == Some("ERR") => Ok(Some(error.detail().unwrap_or_default().to_owned())),
+        result => result.map(|_| None),
+    };
+    replies.into_iter().map(refusal).collect()
+}
