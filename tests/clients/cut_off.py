@@ -14,7 +14,6 @@ from __future__ import annotations
 import argparse
 import itertools
 import json
-import multiprocessing
 import os
 import socket
 import subprocess
@@ -29,53 +28,20 @@ import confluent_kafka
 import consul
 import redis
 import requests
-from harness import TIMEOUT_S, Cluster, installed, wait_for
+from harness import TIMEOUT_S, RelayedCluster, installed, wait_for
 from websockets.sync.client import connect
 
 NODES = {1: "127.0.0.11", 2: "127.0.0.12", 3: "127.0.0.13"}
 VICTIM, HEALTHY, BALANCER, NAME = NODES[1], NODES[2], "127.0.0.10", "flotilla.test"
-HTTP, PEER, HIDDEN_PEER = 8670, 8671, 8672
+HTTP, PEER = 8670, 8671
 PORTS = {"kafka": 8673, "redis": 8674, "s3": 8675, "consul": 8676, "pubsub": 8677, "chat": 8678, "syslog": 8679, "dns": 8680}
 BROKERS = ",".join(f"{address}:{PORTS['kafka']}" for address in NODES.values())
-# Where a connection's first frame has the id of the calling node.
-CALLER = slice(37, 45)
 STEP_INTERVAL_S = 0.1
 # By then the node has sent its clients away, so a later step was served by another.
 SETTLE_S = 4
 
 # A client yields after each acknowledged step. After an error it is started again, as an application would do.
 Client = Callable[[], Iterator[object]]
-
-
-def relay_peers(is_cut) -> None:
-    """Carries the traffic between nodes, and holds that of node 1 while `is_cut` is set."""
-
-    def copy(source: socket.socket, target: socket.socket, data: bytes, can_be_cut: bool) -> None:
-        with suppress(OSError):
-            while data := data or source.recv(1 << 16):
-                while can_be_cut and is_cut.value:
-                    time.sleep(0.05)
-                target.sendall(data)
-                data = b""
-            target.shutdown(socket.SHUT_WR)
-
-    def relay(caller: socket.socket, node: int) -> None:
-        with suppress(OSError), caller, socket.create_connection((NODES[node], HIDDEN_PEER)) as called:
-            hello = caller.recv(CALLER.stop, socket.MSG_WAITALL)
-            can_be_cut = 1 in (node, int.from_bytes(hello[CALLER], "little"))
-            for end in (caller, called):
-                end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            threading.Thread(target=copy, args=(called, caller, b"", can_be_cut)).start()
-            copy(caller, called, hello, can_be_cut)
-
-    def accept(node: int) -> None:
-        with socket.create_server((NODES[node], PEER)) as listener:
-            while True:
-                threading.Thread(target=relay, args=(listener.accept()[0], node)).start()
-
-    for node in NODES:
-        threading.Thread(target=accept, args=(node,)).start()
-    threading.Event().wait()
 
 
 def resolve_name_to_all_nodes() -> None:
@@ -86,16 +52,6 @@ def resolve_name_to_all_nodes() -> None:
         return [found for address in (NODES.values() if host == NAME else [host]) for found in resolve(address, *rest, **options)]
 
     socket.getaddrinfo = resolve_all
-
-
-class RelayedCluster(Cluster):
-    """Each node has an address of its own, and its peers reach it through the relay."""
-
-    def address(self, listener: str, node: int = 1) -> str:
-        return f"{NODES[node]}:{self.ports[listener]}"
-
-    def node_settings(self, node: int) -> dict[str, object]:
-        return super().node_settings(node) | {"peer_listen": f"{NODES[node]}:{HIDDEN_PEER}", "peer_advertise": self.address("peer", node)}
 
 
 def haproxy_command(folder: Path) -> list:
@@ -324,10 +280,7 @@ def main() -> None:
     os.environ["no_proxy"] = "*"
     resolve_name_to_all_nodes()
     with RelayedCluster(options.binary, {"http": HTTP, "peer": PEER, **PORTS}) as cluster:
-        folder, is_cut = cluster.folder, multiprocessing.RawValue("b")
-        relay = multiprocessing.Process(target=relay_peers, args=(is_cut,))
-        relay.start()
-        cluster.cleanup.callback(relay.kill)
+        folder = cluster.folder
         cluster.start_test_nodes([f"http.allowed_hosts={NAME}"])
         wait_for("n1 to lead", lambda: cluster.try_command("group", "lead", "g1", "n1").returncode == 0)
         call("POST", VICTIM, "/v1/topics", json={"name": "orders", "partitions": 2})
@@ -344,7 +297,8 @@ def main() -> None:
             print("cut-off: Java's Kafka clients are skipped: they need a JDK and --jars")
         progress.wait_for_steps(time.monotonic(), TIMEOUT_S)
 
-        is_cut.value, cut_at = True, time.monotonic()
+        cluster.cut_off(1)
+        cut_at = time.monotonic()
         wait_for("n1 to notice", lambda: "\nflotilla_cut_off 1" in call("GET", VICTIM, "/metrics").text)
         print(f"{time.monotonic() - cut_at:5.1f} s  until the node is cut off")
         progress.wait_for_steps(max(time.monotonic(), cut_at + SETTLE_S), options.limit)

@@ -6,12 +6,14 @@ A folder of scripts imports this package through a symbolic link named `harness`
 from .cluster import Cluster, S3Key
 from .network import fetch, free_port, is_listening, is_ok, request
 from .processes import Process, Sandbox, cpu_seconds, installed
+from .relay import RelayedCluster
 from .wait import TIMEOUT_S, retry, wait_for
 
 __all__ = [
     "TIMEOUT_S",
     "Cluster",
     "Process",
+    "RelayedCluster",
     "S3Key",
     "Sandbox",
     "cpu_seconds",
