@@ -28,7 +28,7 @@ impl ScriptEndpoint for NodeScriptEndpoint {
                 return Reply::Error("CLUSTERDOWN this node is about to stop".into());
             };
             let name = String::from_utf8_lossy(&command[0]).to_lowercase();
-            match execute_node_command(&node, &channels, &name, &command).await {
+            match execute_node_command(&node, 0, &channels, &name, &command).await {
                 Some(result) => result.unwrap_or_else(CommandError::into_reply),
                 None => wrong_arity_error(&command[0]),
             }

@@ -45,6 +45,11 @@ impl<'a> KeyIterator<'a> {
         Self { page_records: records.min(PAGE_RECORDS), ..self }
     }
 
+    /// The store key at which the next page begins; `None` at the end.
+    pub(crate) fn position(&self) -> Option<&[u8]> {
+        (!self.is_over).then_some(&self.starting_at[..])
+    }
+
     /// The next page of keys, possibly empty; `None` at the end.
     pub(crate) async fn next_page(
         &mut self,
