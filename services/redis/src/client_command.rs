@@ -3,8 +3,8 @@
 //! Job queues find their workers by `CLIENT LIST`, so it queries every node, as does `CLIENT KILL`. The result omits nodes that
 //! time out.
 
-use crate::clients::{ClientRegistry, ConnectedClient, is_id_of_node};
-use crate::context::ConnectionContext;
+use crate::clients::{ClientRegistry, ConnectedClient, UnblockReply, is_id_of_node};
+use crate::context::{ConnectionContext, ReplyMode};
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::NoContent;
@@ -16,14 +16,31 @@ use serde::{Deserialize, Serialize};
 use service_host::Right::Write;
 use service_host::{Failure, Host, JsonBody, Problem, Routes};
 use service_keyspace::{
-    CommandError, CommandResult, Reply, is_keyword, parse_integer, reject_command, syntax_error,
-    unknown_subcommand_error,
+    CommandError, CommandResult, Reply, cluster_error_reply, help_reply, is_keyword, parse_integer,
+    reject_command, syntax_error, unknown_subcommand_error,
 };
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// How long the other nodes may take to answer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The same for a request about one connection, which fails without its node's answer.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(10);
+
+const SUBCOMMANDS: &[(&str, &str)] = &[
+    ("GETNAME", "This connection's name."),
+    ("ID", "This connection's ID, which is unique in the cluster."),
+    ("INFO", "Describe this connection."),
+    ("KILL <ip:port> | (ID|ADDR|LADDR|TYPE|USER|SKIPME <value>) ...", "Close connections at any node."),
+    ("LIST [TYPE <type> | ID <id> ...]", "Describe the connections of all nodes."),
+    ("NO-EVICT (ON|OFF)", "Has no effect."),
+    ("NO-TOUCH (ON|OFF)", "Has no effect."),
+    ("REPLY (ON|OFF|SKIP)", "Send replies, send none, or omit that of the next command."),
+    ("SETINFO (LIB-NAME|LIB-VER) <value>", "Name this connection's library."),
+    ("SETNAME <name>", "Name this connection."),
+    ("UNBLOCK <id> [TIMEOUT|ERROR]", "End a connection's blocking command, at any node."),
+];
 
 /// The longest name of a client or its library, in bytes.
 const ATTRIBUTE_BYTES_MAX: usize = 4_096;
@@ -39,6 +56,10 @@ struct ClientConnectionFilter {
     kind: Option<String>,
     /// Whether the selected connections are closed.
     kill: bool,
+    /// If set, only blocked connections are selected, and their commands end.
+    // Earlier releases refuse the field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unblock: Option<UnblockReply>,
 }
 
 /// The routes that query and close connections. They need the same permission as the Redis port.
@@ -52,22 +73,10 @@ pub(crate) fn client_routes() -> Routes {
 async fn close_client(State(host): State<Host>, Path(id): Path<u64>) -> Result<NoContent, Problem> {
     let query =
         ClientConnectionFilter { ids: Some(vec![id]), kill: true, ..ClientConnectionFilter::default() };
-    if !query.run_locally(&host.shared::<ClientRegistry>()).is_empty() {
-        return Ok(NoContent);
+    match query.run_on_owner(&host, id).await? {
+        true => Ok(NoContent),
+        false => Err(Problem::not_found(format!("client {id} is not connected"))),
     }
-    let mut nodes = host.nodes().await?;
-    nodes.retain(|node| node.id != host.node() && is_id_of_node(id, node.id));
-    for node in nodes {
-        let closed = query.run_on_peer(&host, &node.http, Instant::now() + PEER_TIMEOUT).await;
-        let unanswered = |error| client::Error::Indeterminate {
-            attempts: 1,
-            last: format!("node {}: {error}", node.id.0),
-        };
-        if !closed.map_err(unanswered)?.is_empty() {
-            return Ok(NoContent);
-        }
-    }
-    Err(Problem::not_found(format!("client {id} is not connected")))
 }
 
 async fn handle_peer_query(
@@ -78,12 +87,23 @@ async fn handle_peer_query(
 }
 
 pub(crate) async fn execute(
-    caller: &ConnectionContext,
+    caller: &mut ConnectionContext,
     subcommand: &[u8],
     arguments: &[Bytes],
 ) -> CommandResult {
     let (own, host) = (&caller.registered.client, &caller.node.host);
     match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
+        (b"help", []) => Ok(help_reply("CLIENT", SUBCOMMANDS)),
+        (b"reply", [mode]) => {
+            caller.reply_mode = match (mode.to_ascii_lowercase().as_slice(), caller.reply_mode) {
+                (b"on", _) => ReplyMode::On,
+                (b"off", _) | (b"skip", ReplyMode::Off) => ReplyMode::Off,
+                (b"skip", _) => ReplyMode::SkipNext,
+                _ => return syntax_error(),
+            };
+            Ok(Reply::OK)
+        }
+        (b"unblock", [id, reason @ ..]) => unblock(host, id, reason).await,
         (b"id", []) => Ok(Reply::Integer(i64::try_from(own.id).unwrap_or(i64::MAX))),
         (b"getname", []) => {
             let name = own.lock_attributes().name.clone();
@@ -138,6 +158,21 @@ pub(crate) fn set_name(caller: &ConnectionContext, name: &[u8]) -> CommandResult
     Ok(Reply::OK)
 }
 
+async fn unblock(host: &Host, id: &[u8], reason: &[Bytes]) -> CommandResult {
+    let unblock = Some(match reason {
+        [] => UnblockReply::Timeout,
+        [word] if is_keyword(word, "TIMEOUT") => UnblockReply::Timeout,
+        [word] if is_keyword(word, "ERROR") => UnblockReply::Error,
+        _ => return reject_command("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
+    });
+    let Ok(id) = u64::try_from(parse_integer(id)?) else { return Ok(Reply::Integer(0)) };
+    let query = ClientConnectionFilter { ids: Some(vec![id]), unblock, ..ClientConnectionFilter::default() };
+    Ok(match query.run_on_owner(host, id).await {
+        Ok(was_blocked) => Reply::Integer(was_blocked.into()),
+        Err(error) => cluster_error_reply(&error),
+    })
+}
+
 impl ClientConnectionFilter {
     fn parse_list_arguments(arguments: &[Bytes]) -> Result<Self, CommandError> {
         match arguments {
@@ -184,7 +219,9 @@ impl ClientConnectionFilter {
     /// The lines of `CLIENT LIST` for this node's selected connections.
     fn run_locally(&self, clients: &ClientRegistry) -> Vec<String> {
         let mut selected = clients.all_clients();
-        selected.retain(|client| self.matches_client(client));
+        selected.retain(|client| {
+            self.matches_client(client) && self.unblock.is_none_or(|reply| client.unblock(reply))
+        });
         if self.kill {
             selected.iter().for_each(|client| client.kill.notify_one());
         }
@@ -205,6 +242,26 @@ impl ClientConnectionFilter {
         [self.run_locally(&host.shared::<ClientRegistry>()), remote].concat()
     }
 
+    /// [`run_locally`](Self::run_locally) at the node of the connection `id`. Returns whether it was selected.
+    async fn run_on_owner(&self, host: &Host, id: u64) -> Result<bool, client::Error> {
+        if !self.run_locally(&host.shared::<ClientRegistry>()).is_empty() {
+            return Ok(true);
+        }
+        let mut nodes = host.nodes().await?;
+        nodes.retain(|node| node.id != host.node() && is_id_of_node(id, node.id));
+        for node in nodes {
+            let selected = self.run_on_peer(host, &node.http, Instant::now() + OWNER_TIMEOUT).await;
+            let unanswered = |error| client::Error::Indeterminate {
+                attempts: 1,
+                last: format!("node {}: {error}", node.id.0),
+            };
+            if !selected.map_err(unanswered)?.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     async fn run_on_peer(
         &self,
         host: &Host,
@@ -212,8 +269,8 @@ impl ClientConnectionFilter {
         deadline: Instant,
     ) -> Result<Vec<String>, Failure> {
         let body = Some(serde_json::to_vec(self)?.into());
-        let path = "/v1/redis/clients";
-        let request = Request { address, path, body, request_id: rand::random(), timeout: PEER_TIMEOUT };
+        let (path, timeout) = ("/v1/redis/clients", deadline.saturating_duration_since(Instant::now()));
+        let request = Request { address, path, body, request_id: rand::random(), timeout };
         let response = timeout_at(deadline, host.transport().send(request)).await??;
         match response.status {
             200 => Ok(serde_json::from_slice(&response.body)?),

@@ -2,6 +2,8 @@
 
 use client::NodeId;
 use parking_lot::{Mutex, MutexGuard};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -34,6 +36,16 @@ pub(crate) struct ConnectedClient {
     attributes: Mutex<ClientAttributes>,
     /// Notified to close the connection.
     pub(crate) kill: Notify,
+    /// Notified to end a blocking command.
+    pub(crate) unblocked: Notify,
+}
+
+/// What a client receives after `CLIENT UNBLOCK`.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum UnblockReply {
+    Timeout,
+    Error,
 }
 
 /// A connection's mutable attributes.
@@ -47,6 +59,8 @@ pub(crate) struct ClientAttributes {
     pub(crate) is_resp3: bool,
     /// Whether the connection is blocked in a command such as `BLPOP`.
     pub(crate) is_blocked: bool,
+    /// Set from `CLIENT UNBLOCK` until the blocking command ends.
+    pub(crate) unblock_reply: Option<UnblockReply>,
     /// How many commands wait for `EXEC`; `None` outside of a transaction.
     pub(crate) queued: Option<usize>,
     /// The numbers of subscribed channels and patterns.
@@ -83,9 +97,15 @@ impl ClientRegistry {
             since: Instant::now(),
             attributes: known,
             kill: Notify::new(),
+            unblocked: Notify::new(),
         });
         self.all_clients.lock().insert(id, client.clone());
         RegistrationGuard { clients: self.clone(), client }
+    }
+
+    /// The number of connections since the node started.
+    pub(crate) fn accepted_count(&self) -> u64 {
+        self.last.load(Relaxed)
     }
 
     pub(crate) fn all_clients(&self) -> Vec<Arc<ConnectedClient>> {
@@ -96,6 +116,17 @@ impl ClientRegistry {
 impl ConnectedClient {
     pub(crate) fn lock_attributes(&self) -> MutexGuard<'_, ClientAttributes> {
         self.attributes.lock()
+    }
+
+    /// Ends its blocking command; false if it is not blocked.
+    pub(crate) fn unblock(&self, reply: UnblockReply) -> bool {
+        let mut attributes = self.lock_attributes();
+        let is_waiting = attributes.is_blocked && attributes.unblock_reply.is_none();
+        if is_waiting {
+            attributes.unblock_reply = Some(reply);
+            self.unblocked.notify_waiters();
+        }
+        is_waiting
     }
 
     /// The address that it connected to; empty where that is unknown.
@@ -116,6 +147,7 @@ impl ConnectedClient {
             queued,
             channels,
             last,
+            ..
         } = self.lock_attributes().clone();
         let (age, idle) = (self.since.elapsed().as_secs(), last.map_or(0, |last| last.elapsed().as_secs()));
         let local = self.local_address();

@@ -1,6 +1,6 @@
 //! The state of a connection that its commands run with.
 
-use crate::clients::RegistrationGuard;
+use crate::clients::{RegistrationGuard, UnblockReply};
 use crate::node::RedisNodeState;
 use bytes::Bytes;
 use client::AuditPrincipal;
@@ -20,6 +20,26 @@ pub(crate) struct ConnectionContext {
     pub(crate) db: u16,
     /// Whether the client uses RESP3.
     pub(crate) is_resp3: bool,
+    pub(crate) reply_mode: ReplyMode,
+}
+
+/// The state of `CLIENT REPLY`. Only `On` sends replies; pushes are always sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplyMode {
+    On,
+    Off,
+    SkipNext,
+    SkipCurrent,
+}
+
+impl ReplyMode {
+    pub(crate) fn begin_command(&mut self) {
+        match self {
+            Self::SkipNext => *self = Self::SkipCurrent,
+            Self::SkipCurrent => *self = Self::On,
+            Self::On | Self::Off => {}
+        }
+    }
 }
 
 impl ConnectionContext {
@@ -44,8 +64,19 @@ impl ConnectionContext {
 
     /// Executes a blocking command, and shows the client as blocked while it waits.
     pub(crate) async fn execute_blocking(&self, command: ValidatedCommand, timeout_ms: u64) -> Reply {
-        let set_blocked = |is_blocked| self.registered.client.lock_attributes().is_blocked = is_blocked;
-        execute_blocking(&self.node.engine, command, timeout_ms, || self.audit_principal(), set_blocked).await
+        let (client, engine) = (&self.registered.client, &self.node.engine);
+        let set_blocked = |is_blocked| client.lock_attributes().is_blocked = is_blocked;
+        let unblocked = client.unblocked.notified();
+        let reply =
+            execute_blocking(engine, command, timeout_ms, unblocked, || self.audit_principal(), set_blocked)
+                .await;
+        // An item that was popped meanwhile must reach the client.
+        match (client.lock_attributes().unblock_reply.take(), reply) {
+            (Some(UnblockReply::Error), Reply::NoArray) => {
+                Reply::Error("UNBLOCKED client unblocked via CLIENT UNBLOCK".into())
+            }
+            (_, reply) => reply,
+        }
     }
 
     /// The principal for the audit log; `None` if the node audits no space.

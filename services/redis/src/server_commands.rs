@@ -1,92 +1,32 @@
-//! Server and connection commands, such as `HELLO`, `AUTH`, `INFO`, `SLOWLOG` and `COMMAND`.
+//! Server and connection commands, such as `HELLO`, `AUTH` and `SLOWLOG`.
 
 use crate::client_command::{self, set_name};
 use crate::config_command;
 use crate::context::ConnectionContext;
 use crate::node::RedisNodeState;
-use crate::subscriptions;
+use crate::server_command_table::is_server_command;
+use crate::{command_info, info, sentinel, subscriptions};
 use bytes::Bytes;
 use service_host::TopicScope;
 use service_keyspace::{
-    COMMANDS, CommandEffect, CommandError, CommandResult, CommandSpec, DATABASES, REDIS_VERSION as VERSION,
-    Reply, count_keys, error_text, find_command, invalid_subcommand_error, is_keyword, matches_arity,
-    parse_integer, reject_command, unknown_subcommand_error,
+    CommandError, CommandResult, REDIS_VERSION as VERSION, Reply, error_text, help_reply,
+    invalid_subcommand_error, is_help_request, is_keyword, parse_integer, reject_command,
 };
 use std::fmt::Write;
-use std::sync::atomic::Ordering::Relaxed;
-use tokio::time::Instant;
 
 const DEFAULT_USER: &[u8] = b"default";
 
-/// The commands that do not operate on one key's data. This module or its caller handles them.
-const SERVER_COMMANDS: &[&str] = &[
-    "auth",
-    "bgrewriteaof",
-    "bgsave",
-    "client",
-    "command",
-    "config",
-    "dbsize",
-    "discard",
-    "echo",
-    "evalsha",
-    "evalsha_ro",
-    "exec",
-    "flushall",
-    "flushdb",
-    "hello",
-    "info",
-    "keys",
-    "lastsave",
-    "multi",
-    "ping",
-    "quit",
-    "randomkey",
-    "reset",
-    "role",
-    "save",
-    "psubscribe",
-    "publish",
-    "pubsub",
-    "punsubscribe",
-    "scan",
-    "script",
-    "select",
-    "slowlog",
-    "time",
-    "spublish",
-    "ssubscribe",
-    "subscribe",
-    "sunsubscribe",
-    "unsubscribe",
-    "unwatch",
-    "wait",
-    "watch",
-    "lolwut",
+const CONFIG_SUBCOMMANDS: &[(&str, &str)] = &[
+    ("GET <pattern> ...", "The settings whose names match."),
+    ("RESETSTAT", "Reset this node's counters in INFO."),
+    ("SET <name> <value> ...", "Change settings. Most accept only the value that they have."),
 ];
 
-pub(crate) fn is_server_command(name: &[u8]) -> bool {
-    find_server_command(name).is_some()
-}
-
-pub(crate) fn find_server_command(name: &[u8]) -> Option<&'static str> {
-    SERVER_COMMANDS.iter().copied().find(|known| is_keyword(name, known))
-}
-
-/// Whether a lower-case command of [`SERVER_COMMANDS`] accepts this many words, including its name.
-pub(crate) fn accepts_word_count(name: &str, count: usize) -> bool {
-    let arity = match name {
-        "bgrewriteaof" | "dbsize" | "discard" | "exec" | "lastsave" | "multi" | "randomkey" | "reset"
-        | "role" | "save" | "time" | "unwatch" => 1,
-        "echo" | "keys" | "select" => 2,
-        "publish" | "spublish" | "wait" => 3,
-        "auth" | "client" | "config" | "psubscribe" | "pubsub" | "scan" | "script" | "slowlog"
-        | "ssubscribe" | "subscribe" | "watch" => -2,
-        "evalsha" | "evalsha_ro" => -3,
-        _ => -1,
-    };
-    matches_arity(arity, count)
-}
+const SLOWLOG_SUBCOMMANDS: &[(&str, &str)] = &[
+    ("GET [<count>]", "This node's latest slow commands: 10 by default, all for -1."),
+    ("LEN", "The number of entries."),
+    ("RESET", "Delete all entries."),
+];
 
 pub(crate) fn unknown_command_error(command: &[Bytes]) -> Reply {
     const SHOWN_MAX: usize = 128;
@@ -111,7 +51,8 @@ pub(crate) async fn execute_server_command(
     name: &str,
     command: &[Bytes],
 ) -> CommandResult {
-    if let Some(reply) = execute_node_command(&caller.node, &caller.channels, name, command).await {
+    if let Some(reply) = execute_node_command(&caller.node, caller.db, &caller.channels, name, command).await
+    {
         return reply;
     }
     let arguments = &command[1..];
@@ -124,11 +65,15 @@ pub(crate) async fn execute_server_command(
         ("auth", [token]) => authenticate(caller, DEFAULT_USER, token).map(|()| Reply::OK),
         ("auth", [user, token]) => authenticate(caller, user, token).map(|()| Reply::OK),
         ("client", [subcommand, rest @ ..]) => client_command::execute(caller, subcommand, rest).await,
+        ("sentinel", [subcommand, rest @ ..]) => {
+            sentinel::command::execute(&caller.node.sentinel, subcommand, rest).await
+        }
+        ("config", _) if is_help_request(arguments) => Ok(help_reply("CONFIG", CONFIG_SUBCOMMANDS)),
         ("config", [set, pairs @ ..]) if is_keyword(set, "SET") => match pairs.as_chunks::<2>() {
-            (pairs @ [_, ..], []) => config_command::set(&caller.node, pairs),
+            (pairs @ [_, ..], []) => config_command::set(caller, pairs).await,
             _ => Ok(wrong_arity_error(b"config|set")),
         },
-        ("config", [_, ..]) => config_command::execute(&caller.node, arguments),
+        ("config", [_, ..]) => config_command::execute(caller, arguments).await,
         // Acknowledged writes are already on a quorum's disks.
         ("save", []) => Ok(Reply::OK),
         ("bgsave", _) => Ok(Reply::Simple("Background saving started".into())),
@@ -139,6 +84,7 @@ pub(crate) async fn execute_server_command(
             let majority = i64::try_from(others.div_ceil(2)).unwrap_or_default();
             Ok(Reply::Integer(majority.min(parse_integer(count)?.max(majority))))
         }
+        // Every node accepts writes, whichever of them Sentinel names.
         ("role", []) => Ok(Reply::Array(vec![
             Reply::bulk_from_text("master"),
             Reply::Integer(0),
@@ -152,6 +98,7 @@ pub(crate) async fn execute_server_command(
 /// Answers a command that needs no connection; `None` for any other, and for a wrong number of arguments.
 pub(crate) async fn execute_node_command(
     node: &RedisNodeState,
+    db: u16,
     channels: &TopicScope,
     name: &str,
     command: &[Bytes],
@@ -160,8 +107,8 @@ pub(crate) async fn execute_node_command(
     Some(match (name, arguments) {
         ("ping", []) => Ok(Reply::Simple("PONG".into())),
         ("ping" | "echo", [text]) => Ok(Reply::Bulk(text.clone())),
-        ("command", _) => handle_command_subcommand(arguments),
-        ("info", _) => Ok(Reply::Text(info(node, arguments).await)),
+        ("command", _) => command_info::execute(arguments),
+        ("info", _) => Ok(Reply::Text(info::render(node, db, arguments).await)),
         ("pubsub", _) => subscriptions::pubsub_command(&node.bus, channels, arguments),
         ("time", []) => wall_ms(node).await.map(|now| {
             Reply::Array(
@@ -250,53 +197,6 @@ fn hello(caller: &mut ConnectionContext, arguments: &[Bytes]) -> CommandResult {
     ]))
 }
 
-fn describe_command(entry: &CommandSpec) -> Reply {
-    let flag = match entry.effect {
-        CommandEffect::Reads => "readonly",
-        CommandEffect::Writes | CommandEffect::Blocks => "write",
-    };
-    let (first, last, step) = entry.keys;
-    Reply::Array(vec![
-        Reply::bulk_from_text(entry.name),
-        Reply::Integer(entry.arity.into()),
-        Reply::Set(vec![Reply::Simple(flag.into())]),
-        Reply::Integer(first.into()),
-        Reply::Integer(last.into()),
-        Reply::Integer(step.into()),
-        Reply::Set(vec![]),
-        Reply::Array(vec![]),
-        Reply::Array(vec![]),
-        Reply::Array(vec![]),
-    ])
-}
-
-fn handle_command_subcommand(arguments: &[Bytes]) -> CommandResult {
-    match arguments {
-        [] => Ok(Reply::Array(COMMANDS.iter().map(describe_command).collect())),
-        [what] if is_keyword(what, "COUNT") => {
-            Ok(Reply::integer_from_count(COMMANDS.len() + SERVER_COMMANDS.len()))
-        }
-        [what] if is_keyword(what, "LIST") => {
-            let all = COMMANDS.iter().map(|entry| entry.name).chain(SERVER_COMMANDS.iter().copied());
-            Ok(Reply::Array(all.map(Reply::bulk_from_text).collect()))
-        }
-        [what, names @ ..] if is_keyword(what, "INFO") => {
-            let describe = |name: &Bytes| find_command(name).map_or(Reply::Nothing, describe_command);
-            Ok(Reply::Array(names.iter().map(describe).collect()))
-        }
-        // Without documentation, clients only show less help.
-        [what, ..] if is_keyword(what, "DOCS") => Ok(Reply::Map(Vec::new())),
-        [what, name, rest @ ..] if is_keyword(what, "GETKEYS") => {
-            match find_command(name).map(|entry| entry.key_arguments(rest)) {
-                None => reject_command("ERR Invalid command specified"),
-                Some(keys) if keys.is_empty() => reject_command("ERR The command has no key arguments"),
-                Some(keys) => Ok(Reply::bulk_array(keys.into_iter().cloned())),
-            }
-        }
-        [what, ..] => unknown_subcommand_error("COMMAND", what),
-    }
-}
-
 async fn slowlog(
     node: &RedisNodeState,
     channels: &TopicScope,
@@ -305,6 +205,7 @@ async fn slowlog(
 ) -> CommandResult {
     const COUNT_DEFAULT: usize = 10;
     let count = match (subcommand.to_ascii_lowercase().as_slice(), arguments) {
+        (b"help", []) => return Ok(help_reply("SLOWLOG", SLOWLOG_SUBCOMMANDS)),
         (b"len", []) => return Ok(Reply::integer_from_count(node.slow_log.entry_count())),
         (b"reset", []) => {
             node.slow_log.reset();
@@ -320,83 +221,4 @@ async fn slowlog(
     let entries = node.slow_log.latest(count);
     let now_ms = if entries.is_empty() { 0 } else { wall_ms(node).await? };
     Ok(Reply::Array(entries.iter().map(|entry| entry.to_reply(now_ms, channels)).collect()))
-}
-
-async fn info(node: &RedisNodeState, sections: &[Bytes]) -> String {
-    let wants = |section: &str| {
-        sections.is_empty()
-            || sections.iter().any(|wanted| {
-                ["all", "default", "everything", section].iter().any(|known| is_keyword(wanted, known))
-            })
-    };
-    let mut text = String::new();
-    let mut add = |section: &str, lines: &[(&str, String)]| {
-        if wants(&section.to_lowercase()) {
-            write!(text, "{}# {section}\r\n", if text.is_empty() { "" } else { "\r\n" })
-                .and_then(|()| lines.iter().try_for_each(|(name, value)| write!(text, "{name}:{value}\r\n")))
-                .expect("text can be written to a string");
-        }
-    };
-    let port = node.host.door_address("redis").and_then(|address| address.rsplit(':').next()).unwrap_or("0");
-    let (up, clients) = (node.started_at.elapsed().as_secs(), node.clients.all_clients());
-    add(
-        "Server",
-        &[
-            ("redis_version", VERSION.into()),
-            ("redis_mode", "standalone".into()),
-            ("os", std::env::consts::OS.into()),
-            ("arch_bits", usize::BITS.to_string()),
-            ("process_id", std::process::id().to_string()),
-            ("run_id", format!("{:040x}", node.host.node().0)),
-            ("tcp_port", port.into()),
-            ("uptime_in_seconds", up.to_string()),
-            ("uptime_in_days", (up / 86_400).to_string()),
-        ],
-    );
-    add(
-        "Clients",
-        &[
-            ("connected_clients", clients.len().to_string()),
-            ("maxclients", "10000".into()),
-            (
-                "blocked_clients",
-                clients.iter().filter(|client| client.lock_attributes().is_blocked).count().to_string(),
-            ),
-        ],
-    );
-    add(
-        "Memory",
-        &[("used_memory", "0".into()), ("maxmemory", "0".into()), ("maxmemory_policy", "noeviction".into())],
-    );
-    add(
-        "Persistence",
-        &[
-            ("loading", "0".into()),
-            ("rdb_bgsave_in_progress", "0".into()),
-            ("rdb_last_bgsave_status", "ok".into()),
-            ("aof_enabled", "1".into()),
-        ],
-    );
-    add(
-        "Stats",
-        &[
-            ("total_commands_processed", node.clients.commands.load(Relaxed).to_string()),
-            ("instantaneous_ops_per_sec", node.command_rate.history(Instant::now())[0].to_string()),
-        ],
-    );
-    add("Replication", &[("role", "master".into()), ("connected_slaves", "0".into())]);
-    add("Cluster", &[("cluster_enabled", "0".into())]);
-    // Counting keys takes linear time, so it needs an explicit `keyspace` or `everything`.
-    if sections.iter().any(|wanted| is_keyword(wanted, "keyspace") || is_keyword(wanted, "everything")) {
-        let mut lines = Vec::new();
-        for (db, keys) in (0..DATABASES).zip(&node.engine.maintenance_clients(&node.host)) {
-            if let Ok(keys @ 1..) = count_keys(keys).await {
-                lines.push((format!("db{db}"), format!("keys={keys},expires=0,avg_ttl=0")));
-            }
-        }
-        let lines: Vec<(&str, String)> =
-            lines.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
-        add("Keyspace", &lines);
-    }
-    text
 }

@@ -1,10 +1,12 @@
 //! One connection's session: dispatches its commands, and handles pipelines, transactions and subscriptions.
 
 use crate::clients::RegistrationGuard;
-use crate::context::ConnectionContext;
+use crate::context::{ConnectionContext, ReplyMode};
 use crate::memory::{ConnectionMemory, memory_error_reply};
 use crate::multi::MultiCommandQueue;
 use crate::node::RedisNodeState;
+use crate::sentinel::events::is_event_channel;
+use crate::server_command_table::{accepts_word_count, find_server_command, is_server_command};
 use crate::server_commands;
 use crate::slow_log::CommandExcerpt;
 use crate::subscriptions::{ChannelSubscriptions, is_subscription_command, publish};
@@ -89,7 +91,15 @@ impl RedisSession {
         memory: ConnectionMemory,
     ) -> Self {
         let channels = pass.caller().topic_scope();
-        let caller = ConnectionContext { node, registered, pass, channels, db: 0, is_resp3: false };
+        let caller = ConnectionContext {
+            node,
+            registered,
+            pass,
+            channels,
+            db: 0,
+            is_resp3: false,
+            reply_mode: ReplyMode::On,
+        };
         Self {
             caller,
             memory,
@@ -153,19 +163,20 @@ impl RedisSession {
                 commands.push_front(command);
                 return ConnectionNextStep::Flush;
             }
+            self.caller.reply_mode.begin_command();
             if is_keyword(&command[0], "quit") {
-                Reply::OK.encode(self.caller.is_resp3, out);
+                self.write_reply(&Reply::OK, out);
                 return ConnectionNextStep::Close;
             }
             if self.has_departed.load(Relaxed) {
-                NOT_EXECUTED.encode(self.caller.is_resp3, out);
+                self.write_reply(&NOT_EXECUTED, out);
                 continue;
             }
             if !self.caller.pass.is_good()
                 && !is_keyword(&command[0], "auth")
                 && !is_keyword(&command[0], "hello")
             {
-                Reply::Error("NOAUTH Authentication required.".into()).encode(self.caller.is_resp3, out);
+                self.write_reply(&Reply::Error("NOAUTH Authentication required.".into()), out);
                 self.caller.node.host.operation_metrics("other").record(true, None);
                 continue;
             }
@@ -174,7 +185,7 @@ impl RedisSession {
                     self.discard_transaction();
                     self.memory.transaction.shrink_to(0);
                 }
-                refusal.encode(self.caller.is_resp3, out);
+                self.write_reply(&refusal, out);
                 self.caller.node.host.operation_metrics(operation_name(&command[0])).record(true, None);
                 continue;
             }
@@ -233,7 +244,7 @@ impl RedisSession {
         let command = match self.resolve_script(command).await {
             Ok(command) => command,
             Err(refusal) => {
-                refusal.encode(self.caller.is_resp3, out);
+                self.write_reply(&refusal, out);
                 record(self, out);
                 return None;
             }
@@ -328,6 +339,7 @@ impl RedisSession {
 
     pub(crate) fn write_reply(&self, reply: &Reply, out: &mut Vec<u8>) {
         match reply.approximate_bytes() {
+            _ if self.caller.reply_mode != ReplyMode::On => {}
             ..=BufferMemory::FREE_BYTES => reply.encode(self.caller.is_resp3, out),
             bytes if bytes <= REPLY_BYTES_MAX => {
                 out.reserve_exact(bytes);
@@ -354,9 +366,7 @@ impl RedisSession {
     /// replied.
     async fn handle_subscriber_command(&mut self, command: &[Bytes], out: &mut Vec<u8>) -> bool {
         let name = String::from_utf8_lossy(&command[0]).to_lowercase();
-        if is_subscription_command(&name)
-            && self.queued.is_none()
-            && server_commands::accepts_word_count(&name, command.len())
+        if is_subscription_command(&name) && self.queued.is_none() && accepts_word_count(&name, command.len())
         {
             for reply in self.change_subscriptions(&name, &command[1..]).await {
                 reply.encode(self.caller.is_resp3, out);
@@ -385,12 +395,18 @@ impl RedisSession {
 
     /// Executes `SUBSCRIBE` or a related command, which has a reply for each name.
     async fn change_subscriptions(&mut self, command: &str, names: &[Bytes]) -> Vec<Reply> {
-        if let Some(refusal) = channel_access_error(&self.caller.channels, command.as_bytes(), names) {
+        // Any token may follow Sentinel's events.
+        let mut scoped = names.iter().filter(|name| command != "subscribe" || !is_event_channel(name));
+        let check = |name| {
+            channel_access_error(&self.caller.channels, command.as_bytes(), std::slice::from_ref(name))
+        };
+        if let Some(refusal) = scoped.find_map(check) {
             return vec![refusal];
         }
-        let bus = &self.caller.node.bus;
-        let listening =
-            self.subscriptions.get_or_insert_with(|| ChannelSubscriptions::new(bus, &self.caller.channels));
+        let (bus, events) = (&self.caller.node.bus, &self.caller.node.sentinel.events);
+        let listening = self
+            .subscriptions
+            .get_or_insert_with(|| ChannelSubscriptions::new(bus, events, &self.caller.channels));
         let replies = listening.update_subscriptions(command, names).await;
         self.caller.registered.client.lock_attributes().channels = listening.channel_and_pattern_counts();
         replies
@@ -417,6 +433,7 @@ impl RedisSession {
         let mut row = Vec::with_capacity(self.batch_commands.min(1 + commands.len()));
         row.push(first);
         while row.len() < self.batch_commands
+            && self.caller.reply_mode != ReplyMode::SkipCurrent
             && commands.front().is_some_and(|next| size.add_and_check_fit(next))
         {
             // An invalid or refused command or a script ends the batch, and is handled in its turn.
@@ -451,12 +468,10 @@ impl RedisSession {
         }
         let refusal = match self.parse_data_command(command) {
             Ok(validated) => Ok(validated.words),
-            Err(Ok(command)) if !server_commands::is_server_command(&name) => {
+            Err(Ok(command)) if !is_server_command(&name) => {
                 Err(server_commands::unknown_command_error(&command))
             }
-            Err(Ok(command))
-                if server_commands::accepts_word_count(&String::from_utf8_lossy(&name), command.len()) =>
-            {
+            Err(Ok(command)) if accepts_word_count(&String::from_utf8_lossy(&name), command.len()) => {
                 channel_access_error(&self.caller.channels, &name, &command[1..]).map_or(Ok(command), Err)
             }
             Err(Ok(_)) => Err(server_commands::wrong_arity_error(&name)),
@@ -604,15 +619,13 @@ impl RedisSession {
             ("reset", []) => {
                 self.discard_transaction();
                 (self.caller.db, self.caller.is_resp3, self.subscriptions) = (0, false, None);
+                self.caller.reply_mode = ReplyMode::On;
                 self.caller.registered.client.lock_attributes().reset();
                 self.caller.node.bus.wait_for_propagation().await;
                 Ok(Reply::Simple("RESET".into()))
             }
             // Reached only in a transaction, which has one slot for the replies.
-            (name, _)
-                if is_subscription_command(name)
-                    && server_commands::accepts_word_count(name, command.len()) =>
-            {
+            (name, _) if is_subscription_command(name) && accepts_word_count(name, command.len()) => {
                 let replies = self.change_subscriptions(name, arguments).await;
                 Ok(<[Reply; 1]>::try_from(replies).map_or_else(Reply::Array, |[reply]| reply))
             }
@@ -657,17 +670,14 @@ impl RedisSession {
 
 /// A command's label in metrics.
 fn operation_name(name: &[u8]) -> &'static str {
-    find_command(name)
-        .map(|spec| spec.name)
-        .or_else(|| server_commands::find_server_command(name))
-        .unwrap_or("other")
+    find_command(name).map(|spec| spec.name).or_else(|| find_server_command(name)).unwrap_or("other")
 }
 
 /// The entry of a valid data command that neither blocks nor runs a script.
 fn find_batchable_command(command: &[Bytes]) -> Option<&'static CommandSpec> {
     find_command(&command[0]).filter(|entry| {
         entry.effect != CommandEffect::Blocks
-            && !entry.name.starts_with("eval")
+            && !entry.runs_lua()
             && validation_error(entry, command).is_none()
     })
 }

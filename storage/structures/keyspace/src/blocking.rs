@@ -4,6 +4,7 @@
 //! such a key and keeps waiting. The exceptions are the destination of a move, and the stream of `XREADGROUP`, whose group
 //! is gone then.
 
+use crate::command_events::run_with_events;
 use crate::command_table::{CommandEffect, CommandSpec, find_command};
 use crate::consumer_groups::retry_xreadgroup;
 use crate::engine::CommandEngine;
@@ -15,15 +16,14 @@ use crate::store::cluster_error_reply;
 use crate::streams::{XReadRequest, resolve_last_ids};
 use crate::unit::{RESUME_NAME, ValidatedCommand};
 use crate::view::TxnView;
+use crate::wait_order::WaitTicket;
 use bytes::Bytes;
 use client::AuditPrincipal;
-use futures_util::FutureExt;
 use futures_util::future::select_all;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::unconstrained;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 
 /// Replies with the arguments of an `XREAD` in which `$` is replaced by the streams' last IDs.
 static RESOLVE_IDS: CommandSpec = CommandSpec {
@@ -34,13 +34,16 @@ static RESOLVE_IDS: CommandSpec = CommandSpec {
     run: resolve_last_ids,
 };
 
-/// Checks the wrapped command for errors, for a client that has to queue behind others.
-static CHECK: CommandSpec = CommandSpec {
-    name: "check",
+/// The reply to an attempt whose items belong to earlier clients.
+const DEFERRED: Reply = Reply::OK;
+
+/// Runs the wrapped command, for a client that has just arrived behind others.
+static ARRIVE: CommandSpec = CommandSpec {
+    name: RESUME_NAME,
     arity: -2,
-    effect: CommandEffect::Reads,
+    effect: CommandEffect::Blocks,
     keys: (0, 0, 0),
-    run: check_for_errors,
+    run: try_new_command,
 };
 
 /// Runs the wrapped command, for a client that is already blocked.
@@ -52,58 +55,60 @@ static RESUME: CommandSpec = CommandSpec {
     run: retry_blocked_command,
 };
 
-/// Executes a command once it has data, or times out after `timeout_ms`; 0 waits forever. Each attempt writes as the current
-/// `principal`, and `set_blocked` reports whether the command is waiting.
+/// Executes a command once it has data, or times out after `timeout_ms` or at `unblocked`; 0 waits forever. Each attempt
+/// writes as the current `principal`, and `set_blocked` reports whether the command is waiting.
 pub async fn execute_blocking(
     engine: &CommandEngine,
     command: ValidatedCommand,
     timeout_ms: u64,
+    unblocked: impl Future<Output = ()>,
     principal: impl Fn() -> Option<AuditPrincipal>,
     set_blocked: impl Fn(bool),
 ) -> Reply {
     let deadline = (timeout_ms > 0).then(|| Instant::now() + Duration::from_millis(timeout_ms));
     let mut expiry = pin!(async {
         match deadline {
-            Some(deadline) => sleep_until(deadline).await,
-            None => std::future::pending().await,
+            Some(deadline) => timeout_at(deadline, unblocked).await.unwrap_or_default(),
+            None => unblocked.await,
         }
     });
-    let mut attempt = match resolve_stream_ids(engine, command).await {
+    let command = match resolve_stream_ids(engine, command).await {
         Ok(command) => command,
         Err(error) => return error,
     };
-    let resumed = wrap_command(&RESUME, &attempt);
-    let keys = source_keys(attempt.spec, attempt.arguments());
+    let keys = source_keys(command.spec, command.arguments());
     let mut legacy_keys = Vec::new();
     for key in &keys {
-        match engine.find_legacy_head(attempt.db, key).await {
+        match engine.find_legacy_head(command.db, key).await {
             Ok(found) => legacy_keys.extend(found.map(|(at, _)| engine.waiting.register_key(at))),
             Err(error) => return cluster_error_reply(&error),
         }
     }
     let keys: Vec<_> =
-        keys.iter().map(|key| engine.waiting.register_key((attempt.db, encode_head_key(key)))).collect();
-    // The clients of one key are served in FIFO order. Readers of streams take nothing from each other.
-    let (mut has_expired, mut turn) = (false, None);
-    if let ([key], false) = (keys.as_slice(), source_collection_type(attempt.spec) == CollectionType::Stream)
-    {
-        let mut queued = pin!(key.wait_for_turn());
-        turn = unconstrained(&mut queued).now_or_never();
-        if turn.is_none() {
-            if let error @ Reply::Error(_) = engine.execute_read(&wrap_command(&CHECK, &attempt)).await {
-                return error;
-            }
-            attempt = resumed.clone();
-            set_blocked(true);
-            tokio::select! {
-                own = queued => turn = Some(own),
-                () = &mut expiry => has_expired = true,
-            }
-        }
-    }
+        keys.iter().map(|key| engine.waiting.register_key((command.db, encode_head_key(key)))).collect();
+    let lines = keys.iter().map(|key| &key.line).collect();
+    let ticket = match command.spec.name {
+        // These readers take nothing from each other.
+        "xread" => WaitTicket::join(Vec::new(), None),
+        "xreadgroup" => match XReadRequest::parse_xread_arguments("xreadgroup", command.arguments()) {
+            Ok(read) => WaitTicket::join(lines, read.group.map(|(group, _)| group)),
+            Err(error) => return error.into_reply(),
+        },
+        _ => WaitTicket::join(lines, None),
+    };
+    let takes_items = source_collection_type(command.spec) != CollectionType::Stream;
+    let (mut is_new, mut has_expired) = (true, false);
     let mut changes: Vec<_> = keys.iter().chain(&legacy_keys).map(|key| key.subscribe_changes()).collect();
     let reply = loop {
         changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
+        // A client must not time out while its keys have items.
+        let reserved =
+            if takes_items && !has_expired { ticket.reserved_items().collect() } else { Vec::new() };
+        let attempt = match std::mem::take(&mut is_new) {
+            true if reserved.iter().all(|count| *count == 0) => command.clone(),
+            true => wrap_command(&ARRIVE, &command, &reserved),
+            false => wrap_command(&RESUME, &command, &reserved),
+        };
         // The timeout does not interrupt this: the item that it pops would be lost.
         let mut replies =
             AuditPrincipal::run_as_principal(principal(), engine.execute_writes(vec![attempt], Vec::new()))
@@ -111,17 +116,19 @@ pub async fn execute_blocking(
                 .unwrap_or_default();
         match replies.pop() {
             Some(Reply::Nothing | Reply::NoArray) | None if has_expired => break Reply::NoArray,
-            Some(Reply::Nothing | Reply::NoArray) | None => attempt = resumed.clone(),
+            Some(Reply::Nothing | Reply::NoArray) | None => ticket.mark_starved(),
+            Some(reply) if reply == DEFERRED => {}
             Some(reply) => break reply,
         }
         set_blocked(true);
         let changed = changes.iter_mut().map(|changes| Box::pin(changes.changed()));
         tokio::select! {
-            _ = select_all(changed) => {}
+            _ = select_all(changed), if !ticket.is_behind_others() => {}
+            () = ticket.wait_for_promotion() => {}
             () = &mut expiry => has_expired = true,
         }
     };
-    drop(turn);
+    drop(ticket);
     set_blocked(false);
     reply
 }
@@ -131,7 +138,7 @@ pub fn blocking_timeout_ms(command: &ValidatedCommand) -> Result<Option<u64>, Co
     let arguments = command.arguments();
     let seconds = match command.spec.name {
         "xread" | "xreadgroup" => {
-            return Ok(XReadRequest::parse_xread_arguments(arguments)?.block_ms);
+            return Ok(XReadRequest::parse_xread_arguments(command.spec.name, arguments)?.block_ms);
         }
         "blmpop" | "bzmpop" => arguments.first(),
         _ => arguments.last(),
@@ -144,6 +151,7 @@ pub fn blocking_timeout_ms(command: &ValidatedCommand) -> Result<Option<u64>, Co
             let ms = (seconds * 1_000.0).ceil();
             Ok(Some(ms as u64))
         }
+        Some(seconds) if seconds.is_finite() => reject_command("ERR timeout is out of range"),
         _ => reject_command("ERR timeout is not a float or out of range"),
     }
 }
@@ -165,9 +173,14 @@ async fn resolve_stream_ids(
     }
 }
 
-/// Wraps `command` as the arguments of `entry`.
-fn wrap_command(entry: &'static CommandSpec, command: &ValidatedCommand) -> ValidatedCommand {
-    let words = [&[Bytes::from_static(entry.name.as_bytes())], &command.words[..]].concat();
+/// Wraps `command` as the arguments of `entry`, followed by one word with each key's number of reserved items.
+fn wrap_command(
+    entry: &'static CommandSpec,
+    command: &ValidatedCommand,
+    reserved: &[u64],
+) -> ValidatedCommand {
+    let reserved = reserved.iter().flat_map(|count| count.to_be_bytes()).collect();
+    let words = [&[Bytes::from_static(entry.name.as_bytes())], &command.words[..], &[reserved]].concat();
     ValidatedCommand { spec: entry, words, channels: command.channels.clone(), ..*command }
 }
 
@@ -187,46 +200,54 @@ fn source_collection_type(entry: &CommandSpec) -> CollectionType {
     }
 }
 
-/// The indexes of the keys that exist and have the type that the command takes from.
+/// The indexes of the keys that exist and have the type that the command takes from; `None` if all items of the first one
+/// are reserved. The client then waits, because a later key has a lower priority.
 fn usable_key_indexes(
     view: &mut TxnView<'_>,
     entry: &CommandSpec,
     keys: &[&Bytes],
-) -> Result<Vec<usize>, CommandError> {
+    reserved: &[[u8; 8]],
+) -> Result<Option<Vec<usize>>, CommandError> {
     // Collected first, so that all missing heads are read at once.
     let heads: Vec<_> = keys.iter().map(|key| view.read_head(key)).collect();
     let mut usable = Vec::new();
     for (index, head) in heads.into_iter().enumerate() {
-        if head?.is_some_and(
-            |head| matches!(head.value, StringOrCollection::Collection(many) if many.kind == source_collection_type(entry)),
-        ) {
+        if let Some(StringOrCollection::Collection(many)) = head?.map(|head| head.value)
+            && many.kind == source_collection_type(entry)
+        {
+            if usable.is_empty()
+                && reserved.get(index).is_some_and(|count| many.count <= u64::from_be_bytes(*count))
+            {
+                return Ok(None);
+            }
             usable.push(index);
         }
     }
-    Ok(usable)
+    Ok(Some(usable))
 }
 
-fn unwrap_command(command: &[Bytes]) -> (&'static CommandSpec, &[Bytes]) {
-    (find_command(&command[0]).expect("only known commands block"), &command[1..])
+fn unwrap_command(command: &[Bytes]) -> (&'static CommandSpec, &[Bytes], &[[u8; 8]]) {
+    let [name, arguments @ .., reserved] = command else { unreachable!("the command was wrapped") };
+    (find_command(name).expect("only known commands block"), arguments, reserved.as_chunks().0)
 }
 
-/// Runs a command only if it has no data to consume, so that it can fail but not write.
-fn check_for_errors(view: &mut TxnView<'_>, command: &[Bytes]) -> CommandResult {
-    let (entry, arguments) = unwrap_command(command);
-    match usable_key_indexes(view, entry, &source_keys(entry, arguments))?.is_empty() {
-        true => (entry.run)(view, arguments),
-        false => Ok(Reply::OK),
+/// Runs a command on all of its keys, unless it would take an earlier client's item.
+fn try_new_command(view: &mut TxnView<'_>, command: &[Bytes]) -> CommandResult {
+    let (entry, arguments, reserved) = unwrap_command(command);
+    match usable_key_indexes(view, entry, &source_keys(entry, arguments), reserved)? {
+        Some(_) => run_with_events(view, entry, arguments),
+        None => Ok(DEFERRED),
     }
 }
 
 /// Runs a command on those of its keys that have the right type.
 fn retry_blocked_command(view: &mut TxnView<'_>, command: &[Bytes]) -> CommandResult {
-    let (entry, arguments) = unwrap_command(command);
+    let (entry, arguments, reserved) = unwrap_command(command);
     if entry.name == "xreadgroup" {
         return retry_xreadgroup(view, arguments);
     }
     let keys = source_keys(entry, arguments);
-    let usable = usable_key_indexes(view, entry, &keys)?;
+    let Some(usable) = usable_key_indexes(view, entry, &keys, reserved)? else { return Ok(DEFERRED) };
     if usable.is_empty() {
         return Ok(Reply::NoArray);
     }
@@ -244,5 +265,5 @@ fn retry_blocked_command(view: &mut TxnView<'_>, command: &[Bytes]) -> CommandRe
         }
         _ => [&select(0), &arguments[keys.len()..]].concat(),
     };
-    (entry.run)(view, &narrowed)
+    run_with_events(view, entry, &narrowed)
 }

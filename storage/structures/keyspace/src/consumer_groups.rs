@@ -7,7 +7,10 @@ use crate::arguments::{is_keyword, parse_integer};
 use crate::error::{
     CommandError, CommandResult, collect_all, invalid_subcommand_error, reject_command, syntax_error,
 };
+use crate::events::EventClass;
+use crate::group_lag::count_passed_entries;
 use crate::head::CollectionType;
+use crate::help::{self, help_reply, is_help_request};
 use crate::limits::check_length;
 use crate::lists::parse_count;
 use crate::read_cache::prefix_end;
@@ -18,35 +21,38 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// The stream's sections for groups, consumers and pending entries.
-const GROUPS: u8 = b'g';
+pub(crate) const GROUPS: u8 = b'g';
 const CONSUMERS: u8 = b'c';
 const PENDING: u8 = b'p';
 
 /// The maximum length of a group's or consumer's name, in bytes.
 const NAME_BYTES_MAX: usize = 900;
 
+/// The highest `COUNT` that Redis accepts in `XAUTOCLAIM`.
+const AUTOCLAIM_COUNT_MAX: usize = usize::MAX >> 5;
+
 /// A consumer group's position in its stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ConsumerGroupPosition {
-    last: StreamId,
+pub(crate) struct ConsumerGroupPosition {
+    pub(crate) last: StreamId,
     /// How many entries it has read, if known.
-    read: Option<u64>,
+    pub(crate) read: Option<u64>,
 }
 
 /// An entry that a consumer has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct PendingEntry {
+pub(crate) struct PendingEntry {
     /// When it was last delivered, in ms since 1970, and how often.
-    delivered_ms: u64,
-    deliveries: u64,
-    consumer: Bytes,
+    pub(crate) delivered_ms: u64,
+    pub(crate) deliveries: u64,
+    pub(crate) consumer: Bytes,
 }
 
 /// When a consumer last read, and when it last received an entry; 0 for never.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct ConsumerTimestamps {
-    seen_ms: u64,
-    active_ms: u64,
+pub(crate) struct ConsumerTimestamps {
+    pub(crate) seen_ms: u64,
+    pub(crate) active_ms: u64,
 }
 
 fn encode_u64s<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
@@ -58,7 +64,7 @@ fn decode_u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 impl ConsumerGroupPosition {
-    fn decode_group_position(bytes: &[u8]) -> Self {
+    pub(crate) fn decode_group_position(bytes: &[u8]) -> Self {
         let read = decode_u64_at(bytes, 2);
         Self {
             last: StreamId(decode_u64_at(bytes, 0), decode_u64_at(bytes, 1)),
@@ -92,7 +98,7 @@ fn check_name_length(name: &Bytes) -> Result<&Bytes, CommandError> {
     check_length("a name", name.len(), NAME_BYTES_MAX).map(|()| name)
 }
 
-fn load_group(
+pub(crate) fn load_group(
     view: &mut TxnView<'_>,
     stream: &CollectionHandle,
     name: &[u8],
@@ -129,10 +135,10 @@ fn open_stream_group(
 }
 
 /// All ids.
-const ALL: (StreamId, StreamId) = (StreamId(0, 0), StreamId::LAST);
+pub(crate) const ALL: (StreamId, StreamId) = (StreamId(0, 0), StreamId::LAST);
 
 /// Reads at most `count` pending entries of a group within a range of ids.
-fn load_pending(
+pub(crate) fn load_pending(
     view: &mut TxnView<'_>,
     stream: &CollectionHandle,
     name: &[u8],
@@ -174,7 +180,7 @@ fn load_pending_matching(
 }
 
 /// The consumers of a group.
-fn load_consumers(
+pub(crate) fn load_consumers(
     view: &mut TxnView<'_>,
     stream: &CollectionHandle,
     name: &[u8],
@@ -215,28 +221,45 @@ fn touch_consumer(
         before.as_ref().map_or(0, |bytes| decode_u64_at(bytes, 1))
     };
     view.put_item(stream, CONSUMERS, &place, encode_u64s([view.time().latest_ms(), active_ms]));
+    if before.is_none() {
+        view.notify_about(stream, EventClass::Stream, "xgroup-createconsumer")?;
+    }
     Ok(true)
 }
 
+pub(crate) fn no_group_error(key: &[u8], group: &[u8]) -> CommandResult {
+    let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
+    reject_command(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
+}
+
 pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    if is_help_request(arguments) {
+        return Ok(help_reply("XGROUP", help::XGROUP));
+    }
     let [word, key, name, rest @ ..] = arguments else {
-        return reject_command("ERR wrong number of arguments for 'xgroup' command");
+        let subcommand = String::from_utf8_lossy(&arguments[0]).to_lowercase();
+        return reject_command(format!("ERR wrong number of arguments for 'xgroup|{subcommand}' command"));
     };
-    let (begins, rest) = match rest {
-        [id, make, rest @ ..] if is_keyword(make, "MKSTREAM") => {
-            (true, [std::slice::from_ref(id), rest].concat())
+    let (rest, options) = rest.split_at(rest.len().min(1));
+    let (mut begins, mut read, mut options) = (false, None, options.iter());
+    while let Some(option) = options.next() {
+        if is_keyword(word, "CREATE") && is_keyword(option, "MKSTREAM") {
+            begins = true;
+        } else if (is_keyword(word, "CREATE") || is_keyword(word, "SETID"))
+            && is_keyword(option, "ENTRIESREAD")
+            && let Some(count) = options.next()
+        {
+            read = match parse_integer(count)? {
+                ..-1 => return reject_command("ERR value for ENTRIESREAD must be positive or -1"),
+                count => u64::try_from(count).ok(),
+            };
+        } else {
+            return invalid_subcommand_error("XGROUP", word);
         }
-        rest => (false, rest.to_vec()),
-    };
-    let read = match rest.as_slice() {
-        [_, word, read] if is_keyword(word, "ENTRIESREAD") => {
-            Some(parse_integer(read)?).filter(|read| *read >= 0).map(i64::unsigned_abs)
-        }
-        _ => None,
-    };
+    }
     let stream = match (view.open_for_write(key, CollectionType::Stream)?, begins) {
         (Some(stream), _) => stream,
-        (None, true) if is_keyword(word, "CREATE") => view.create_collection(key, CollectionType::Stream)?,
+        (None, true) => view.create_collection(key, CollectionType::Stream)?,
         (None, _) => {
             return reject_command(
                 "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the \
@@ -245,8 +268,12 @@ pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         }
     };
     let found = load_group(view, &stream, check_name_length(name)?)?;
-    let at = |id: &Bytes| if &**id == b"$" { Ok(stream.last_id()) } else { StreamId::parse_stream_id(id, 0) };
-    let answer = match (found, rest.as_slice()) {
+    let at = |id: &Bytes| match &**id {
+        b"$" => Ok(stream.last_id()),
+        b"-" | b"+" if is_keyword(word, "SETID") => parse_id_bound(id, true),
+        _ => StreamId::parse_stream_id(id, 0),
+    };
+    let answer = match (found, rest) {
         (Some(_), [_, ..]) if is_keyword(word, "CREATE") => {
             return reject_command("BUSYGROUP Consumer Group name already exists");
         }
@@ -255,10 +282,7 @@ pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             Reply::OK
         }
         (None, []) if is_keyword(word, "DESTROY") => return Ok(Reply::Integer(0)),
-        (None, _) => {
-            let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
-            return reject_command(format!("NOGROUP No such consumer group '{name}' for key name '{key}'"));
-        }
+        (None, _) => return no_group_error(key, name),
         (Some(_), [id, ..]) if is_keyword(word, "SETID") => {
             put_group(view, &stream, name, ConsumerGroupPosition { last: at(id)?, read });
             Reply::OK
@@ -286,7 +310,11 @@ pub(crate) fn xgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             let own: Vec<StreamId> =
                 all.iter().filter(|(_, pending)| pending.consumer == *consumer).map(|(id, _)| *id).collect();
             own.iter().for_each(|id| view.remove_item(&stream, PENDING, &group_item_key(name, &id.to_key())));
-            view.remove_item(&stream, CONSUMERS, &group_item_key(name, consumer));
+            let place = group_item_key(name, check_name_length(consumer)?);
+            if view.read_item(&stream, CONSUMERS, &place)?.is_some() {
+                view.remove_item(&stream, CONSUMERS, &place);
+                view.notify_about(&stream, EventClass::Stream, "xgroup-delconsumer")?;
+            }
             Reply::integer_from_count(own.len())
         }
         _ => return invalid_subcommand_error("XGROUP", word),
@@ -306,7 +334,7 @@ pub(crate) fn retry_xreadgroup(view: &mut TxnView<'_>, arguments: &[Bytes]) -> C
 }
 
 fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> CommandResult {
-    let read = XReadRequest::parse_xread_arguments(arguments)?;
+    let read = XReadRequest::parse_xread_arguments("xreadgroup", arguments)?;
     let Some((name, consumer)) = &read.group else {
         return reject_command("ERR Missing GROUP option for XREADGROUP");
     };
@@ -328,12 +356,13 @@ fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> Co
             }
             let is_changed = touch_consumer(view, &stream, name, consumer, !new.is_empty())?;
             if let Some((last, _)) = new.last() {
-                group.read = group.read.map(|read| read + new.len() as u64).or_else(|| {
-                    let is_first =
-                        group.last == StreamId::default() && stream.meta.count == stream.meta.extra[2];
-                    is_first.then_some(new.len() as u64)
-                });
-                group.last = StreamId::from_key(last);
+                let last = StreamId::from_key(last);
+                group.read = match last == stream.last_id() {
+                    true => Some(stream.entries_added()),
+                    false => count_passed_entries(view, &stream, group.last, group.read)?
+                        .map(|passed| passed + new.len() as u64),
+                };
+                group.last = last;
                 put_group(view, &stream, name, group);
             }
             for (place, bytes) in new {
@@ -360,25 +389,34 @@ fn read_group(view: &mut TxnView<'_>, arguments: &[Bytes], is_retry: bool) -> Co
                 continue;
             }
         } else {
-            // The consumer's own unacknowledged entries.
             let Some(from) = StreamId::parse_stream_id(after, 0)?.next() else { continue };
-            if touch_consumer(view, &stream, name, consumer, false)? {
-                view.save_head(&stream);
-            }
-            let is_own = |pending: &PendingEntry| pending.consumer == *consumer;
-            let own = load_pending_matching(view, (&stream, name), (from, StreamId::LAST), most, is_own)?;
-            let entries =
-                collect_all(own.iter().map(|(id, _)| view.read_value(&stream, ENTRIES, &id.to_key())))?;
-            for ((id, _), entry) in own.into_iter().zip(entries) {
-                given.push(match entry {
-                    Some(bytes) => entry_reply(&id.to_key(), bytes),
-                    None => Reply::Array(vec![id.to_reply(), Reply::NoArray]),
-                });
-            }
+            given = redeliver_pending(view, (&stream, name), consumer, from, most)?;
         }
         streams.push((Reply::Bulk(key.clone()), Reply::Array(given)));
     }
     Ok(if streams.is_empty() { Reply::NoArray } else { Reply::Named(streams) })
+}
+
+/// Delivers a consumer's own unacknowledged entries again, from an id on.
+fn redeliver_pending(
+    view: &mut TxnView<'_>,
+    (stream, name): (&CollectionHandle, &[u8]),
+    consumer: &Bytes,
+    from: StreamId,
+    count: usize,
+) -> Result<Vec<Reply>, CommandError> {
+    let is_own = |pending: &PendingEntry| pending.consumer == *consumer;
+    let own = load_pending_matching(view, (stream, name), (from, StreamId::LAST), count, is_own)?;
+    let entries = collect_all(own.iter().map(|(id, _)| view.read_value(stream, ENTRIES, &id.to_key())))?;
+    if touch_consumer(view, stream, name, consumer, false)? || entries.iter().any(Option::is_some) {
+        view.save_head(stream);
+    }
+    collect_all(own.into_iter().zip(entries).map(|((id, before), entry)| {
+        let Some(bytes) = entry else { return Ok(Reply::Array(vec![id.to_reply(), Reply::NoArray])) };
+        let (delivered_ms, deliveries) = (view.time().latest_ms(), before.deliveries + 1);
+        claim_entry(view, (stream, name), id, PendingEntry { delivered_ms, deliveries, ..before })?;
+        Ok(entry_reply(&id.to_key(), bytes))
+    }))
 }
 
 pub(crate) fn xack(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -537,7 +575,7 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
         if before.as_ref().map_or(!forces, |before| !is_idle(before)) {
             continue;
         }
-        let known = before.map_or(0, |before| before.deliveries);
+        let known = before.map_or(1, |before| before.deliveries);
         let deliveries = deliveries.unwrap_or(if ids_alone { known } else { known + 1 });
         let claimed = PendingEntry { delivered_ms, deliveries, consumer: consumer.clone() };
         if let Some(bytes) = claim_entry(view, (&stream, name), id, claimed)? {
@@ -560,7 +598,7 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
             [] => break,
             [word, most, rest @ ..] if is_keyword(word, "COUNT") => {
                 count = parse_count(most)?;
-                if count == 0 {
+                if count == 0 || count > AUTOCLAIM_COUNT_MAX {
                     return reject_command("ERR COUNT must be > 0");
                 }
                 rest
@@ -609,103 +647,6 @@ pub(crate) fn xautoclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
     Ok(Reply::Array(vec![next.to_reply(), Reply::Array(collect_all(replies)?), Reply::Array(gone)]))
 }
 
-fn integer_reply(ms: u64) -> Reply {
+pub(crate) fn integer_reply(ms: u64) -> Reply {
     Reply::Integer(i64::try_from(ms).unwrap_or(i64::MAX))
-}
-
-pub(crate) fn xinfo(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let [what, key, rest @ ..] = arguments else {
-        return reject_command("ERR wrong number of arguments for 'xinfo' command");
-    };
-    let Some(stream) = view.open_collection(key, CollectionType::Stream)? else {
-        return reject_command("ERR no such key");
-    };
-    match rest {
-        [] if is_keyword(what, "STREAM") => xinfo_stream(view, &stream),
-        [full, ..] if is_keyword(what, "STREAM") && is_keyword(full, "FULL") => xinfo_stream(view, &stream),
-        [] if is_keyword(what, "GROUPS") => xinfo_groups(view, &stream),
-        [name] if is_keyword(what, "CONSUMERS") => {
-            if load_group(view, &stream, name)?.is_none() {
-                let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
-                return reject_command(format!(
-                    "NOGROUP No such consumer group '{name}' for key name '{key}'"
-                ));
-            }
-            let all = load_pending(view, &stream, name, ALL, usize::MAX)?;
-            let now = view.time().earliest_ms();
-            let rows = load_consumers(view, &stream, name)?.into_iter().map(|(consumer, known)| {
-                let own = all.iter().filter(|(_, pending)| pending.consumer == consumer).count();
-                Reply::Map(vec![
-                    (Reply::bulk_from_text("name"), Reply::Bulk(consumer)),
-                    (Reply::bulk_from_text("pending"), Reply::integer_from_count(own)),
-                    (Reply::bulk_from_text("idle"), integer_reply(now.saturating_sub(known.seen_ms))),
-                    (
-                        Reply::bulk_from_text("inactive"),
-                        if known.active_ms == 0 {
-                            Reply::Integer(-1)
-                        } else {
-                            integer_reply(now.saturating_sub(known.active_ms))
-                        },
-                    ),
-                ])
-            });
-            Ok(Reply::Array(rows.collect()))
-        }
-        _ => syntax_error(),
-    }
-}
-
-fn xinfo_stream(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandResult {
-    let mut first = view.first_items(stream, ENTRIES, &[], 1)?.into_iter().next();
-    let mut last = view.last_items(stream, ENTRIES, None, 1)?.into_iter().next();
-    view.load_values(stream, first.iter_mut().chain(&mut last).map(|(_, stored)| stored))?;
-    let groups = view.first_items(stream, GROUPS, &[], usize::MAX)?.len();
-    let entry_or_nil = |found: Option<(Vec<u8>, Bytes)>| {
-        found.map_or(Reply::Nothing, |(place, bytes)| entry_reply(&place, bytes))
-    };
-    let first_id = first.as_ref().map_or_else(StreamId::default, |(place, _)| StreamId::from_key(place));
-    Ok(Reply::Map(vec![
-        (Reply::bulk_from_text("length"), Reply::integer_from_count(stream.item_count())),
-        (Reply::bulk_from_text("radix-tree-keys"), Reply::Integer(1)),
-        (Reply::bulk_from_text("radix-tree-nodes"), Reply::Integer(2)),
-        (Reply::bulk_from_text("last-generated-id"), stream.last_id().to_reply()),
-        (Reply::bulk_from_text("max-deleted-entry-id"), stream.max_deleted_id().to_reply()),
-        (Reply::bulk_from_text("entries-added"), integer_reply(stream.meta.extra[2])),
-        (Reply::bulk_from_text("recorded-first-entry-id"), first_id.to_reply()),
-        (Reply::bulk_from_text("groups"), Reply::integer_from_count(groups)),
-        (Reply::bulk_from_text("first-entry"), entry_or_nil(first)),
-        (Reply::bulk_from_text("last-entry"), entry_or_nil(last)),
-    ]))
-}
-
-fn xinfo_groups(view: &mut TxnView<'_>, stream: &CollectionHandle) -> CommandResult {
-    let mut rows = Vec::new();
-    for (name, bytes) in view.first_items(stream, GROUPS, &[], usize::MAX)? {
-        let group = ConsumerGroupPosition::decode_group_position(&bytes);
-        let consumers = load_consumers(view, stream, &name)?.len();
-        let pending = load_pending(view, stream, &name, ALL, usize::MAX)?.len();
-        // Without the group's read count, the lag is still known at either end of the stream.
-        let count = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
-        let lag = match group.read {
-            Some(read) => Some(count(stream.meta.extra[2]) - count(read)),
-            None if group.last >= stream.last_id() => Some(0),
-            None => {
-                let first = view
-                    .first_items(stream, ENTRIES, &[], 1)?
-                    .first()
-                    .map(|(place, _)| StreamId::from_key(place));
-                first.filter(|first| group.last < *first).map(|_| count(stream.meta.count))
-            }
-        };
-        let lag = lag.map_or(Reply::Nothing, Reply::Integer);
-        rows.push(Reply::Map(vec![
-            (Reply::bulk_from_text("name"), Reply::Bulk(name.into())),
-            (Reply::bulk_from_text("consumers"), Reply::integer_from_count(consumers)),
-            (Reply::bulk_from_text("pending"), Reply::integer_from_count(pending)),
-            (Reply::bulk_from_text("last-delivered-id"), group.last.to_reply()),
-            (Reply::bulk_from_text("entries-read"), group.read.map_or(Reply::Nothing, integer_reply)),
-            (Reply::bulk_from_text("lag"), lag),
-        ]));
-    }
-    Ok(Reply::Array(rows))
 }

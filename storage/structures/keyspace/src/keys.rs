@@ -3,14 +3,14 @@
 use crate::arguments::{is_keyword, parse_integer};
 use crate::deadline;
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error, unknown_subcommand_error};
+use crate::eviction_policy::EvictionOrder;
 use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
+use crate::help::{self, help_reply, is_help_request};
+use crate::limits::DATABASES;
 use crate::reply::Reply;
 use crate::view::TxnView;
 use bytes::Bytes;
 use client::ClusterTime;
-
-/// The number of databases; Redis' default.
-pub const DATABASES: u16 = 16;
 
 pub(crate) fn del(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let heads: Vec<_> = arguments.iter().map(|key| view.read_head(key)).collect();
@@ -40,6 +40,55 @@ pub(crate) fn type_name(head: &KeyHeadRecord) -> &'static str {
     }
 }
 
+/// The options `NX`, `XX`, `GT` and `LT`.
+#[derive(Default)]
+pub(crate) struct ExpiryCondition {
+    only_new: bool,
+    only_old: bool,
+    only_later: bool,
+    only_sooner: bool,
+}
+
+impl ExpiryCondition {
+    pub(crate) fn parse(options: &[Bytes]) -> Result<Self, CommandError> {
+        let mut parsed = Self::default();
+        for option in options {
+            match () {
+                () if is_keyword(option, "NX") => parsed.only_new = true,
+                () if is_keyword(option, "XX") => parsed.only_old = true,
+                () if is_keyword(option, "GT") => parsed.only_later = true,
+                () if is_keyword(option, "LT") => parsed.only_sooner = true,
+                () => {
+                    return reject_command(format!(
+                        "ERR Unsupported option {}",
+                        String::from_utf8_lossy(option)
+                    ));
+                }
+            }
+        }
+        if parsed.only_new && (parsed.only_old || parsed.only_later || parsed.only_sooner) {
+            return reject_command("ERR NX and XX, GT or LT options at the same time are not compatible");
+        }
+        if parsed.only_later && parsed.only_sooner {
+            return reject_command("ERR GT and LT options at the same time are not compatible");
+        }
+        Ok(parsed)
+    }
+
+    /// Whether a deadline may replace the current one, which is 0 for never.
+    pub(crate) fn allows(&self, current_ms: u64, new_ms: u64) -> bool {
+        let is_refused = match current_ms {
+            0 => self.only_old || self.only_later,
+            _ => {
+                self.only_new
+                    || (self.only_later && new_ms <= current_ms)
+                    || (self.only_sooner && new_ms >= current_ms)
+            }
+        };
+        !is_refused
+    }
+}
+
 fn set_expiry(
     view: &mut TxnView<'_>,
     arguments: &[Bytes],
@@ -53,31 +102,9 @@ fn set_expiry(
     let Some(until) = until else {
         return reject_command(format!("ERR invalid expire time in '{command}' command"));
     };
-    let (mut new, mut old, mut later, mut sooner) = (false, false, false, false);
-    for option in &arguments[2..] {
-        match () {
-            () if is_keyword(option, "NX") => new = true,
-            () if is_keyword(option, "XX") => old = true,
-            () if is_keyword(option, "GT") => later = true,
-            () if is_keyword(option, "LT") => sooner = true,
-            () => {
-                return reject_command(format!("ERR Unsupported option {}", String::from_utf8_lossy(option)));
-            }
-        }
-    }
-    if new && (old || later || sooner) {
-        return reject_command("ERR NX and XX, GT or LT options at the same time are not compatible");
-    }
-    if later && sooner {
-        return reject_command("ERR GT and LT options at the same time are not compatible");
-    }
+    let condition = ExpiryCondition::parse(&arguments[2..])?;
     let Some(head) = view.read_head(&arguments[0])? else { return Ok(Reply::Integer(0)) };
-    let before = if head.expires_at_ms == 0 { u64::MAX } else { head.expires_at_ms };
-    let is_refused = (new && head.expires_at_ms != 0)
-        || (old && head.expires_at_ms == 0)
-        || (later && until <= before)
-        || (sooner && until >= before);
-    if is_refused {
+    if !condition.allows(head.expires_at_ms, until) {
         return Ok(Reply::Integer(0));
     }
     match view.time().has_passed(until) {
@@ -229,9 +256,14 @@ pub(crate) fn move_command(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Comma
 
 /// `OBJECT`, which administration tools use to inspect keys.
 pub(crate) fn object(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
+    if is_help_request(arguments) {
+        return Ok(help_reply("OBJECT", help::OBJECT));
+    }
     let [word, key] = arguments else { return syntax_error() };
     let head = view.read_head(key)?;
+    let is_lfu = view.settings.policy(view.db).order == Some(EvictionOrder::LeastFrequentlyUsed);
     match () {
+        () if is_keyword(word, "FREQ") && is_lfu => reject_command("ERR OBJECT FREQ is not supported"),
         () if is_keyword(word, "ENCODING") => {
             Ok(head.map_or(Reply::Nothing, |head| Reply::bulk_from_text(object_encoding(&head))))
         }

@@ -11,6 +11,7 @@
 //! A service that keeps its data in these types uses [`InProcessRedisClient`]. The Redis endpoint drives a [`CommandEngine`]
 //! itself. Connections and subscriptions are the endpoint's, and scripts reach them through [`ScriptEndpoint`].
 
+mod active_expiry;
 mod arguments;
 mod bitfield;
 mod bitmaps;
@@ -19,22 +20,45 @@ mod budget;
 mod change_feed;
 mod channels;
 mod collections;
+mod command_events;
 mod command_table;
 mod consumer_groups;
 #[cfg(test)]
 mod cost_tests;
 mod deadline;
+mod decimal;
 mod dispatch;
+mod dump;
+mod endpoint;
 mod engine;
 mod error;
+mod events;
+mod eviction;
+mod eviction_policy;
+mod expiry_timers;
 #[cfg(test)]
 mod fake_store;
+mod field_deadlines;
+#[cfg(test)]
+mod field_expiry_tests;
 mod footprint;
+mod functions;
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod fuzzing;
 mod gc_marker;
+mod geo;
+mod group_lag;
+mod hash_expiry;
 mod hashes;
 mod head;
+mod head_scan;
+mod help;
+mod hyperloglog;
+mod key_census;
 mod key_layout;
+mod key_monitor;
 mod key_summary;
+mod key_usage;
 mod keys;
 mod keyspace;
 mod lane;
@@ -48,8 +72,11 @@ mod member_key;
 mod memory;
 mod outage;
 mod overflow_ref;
+mod peers;
 mod pipeline;
 mod placeholder;
+mod quota;
+mod rdb;
 mod read_cache;
 mod reply;
 mod reservation;
@@ -62,15 +89,18 @@ mod script_host;
 mod script_keys;
 mod scripts;
 mod sets;
+mod settings;
 mod size;
 mod sort;
 mod sorted_sets;
 mod store;
+mod stream_info;
 mod streams;
 mod strings;
 mod sweep;
 mod unit;
 mod view;
+mod wait_order;
 mod waiters;
 mod watch;
 mod watch_condition;
@@ -89,14 +119,20 @@ pub use error::{
     CommandError, CommandResult, NOT_EXECUTED, invalid_subcommand_error, reject_command, syntax_error,
     unknown_subcommand_error,
 };
+pub use events::EventFlags;
+pub use eviction_policy::EvictionPolicy;
+pub use help::{help_reply, is_help_request};
+pub use key_census::KeyCensus;
 pub use key_layout::KeyLayout;
 pub use key_summary::KeySummary;
-pub use keys::{DATABASES, parse_db_index};
+pub use keys::parse_db_index;
 pub use keyspace::{
     count_keys, find_matching_keys, is_keyspace_command, random_key, remove_all_keys, scan_page,
 };
-pub use limits::VALUE_BYTES_MAX;
+pub use limits::{DATABASES, VALUE_BYTES_MAX};
 pub use pipeline::{PipelineBatchTally, execute_read_batch, execute_write_batch};
+pub use quota::DatabaseUsage;
+pub use rdb::dump_to_commands;
 pub use reply::{REPLY_BYTES_MAX, Reply, encode_pushes};
 pub use restore::{RedisRestorePlan, redis_key_of_head};
 pub use scan::{ScanRequest, check_pattern};
@@ -105,7 +141,6 @@ pub use script_context::ScriptEndpoint;
 pub use script_host::register_script_endpoint;
 pub use scripts::{NO_SCRIPT, ScriptCache, is_evalsha};
 pub use store::{cluster_error_reply, error_text};
-pub use sweep::sweep_task;
 pub use unit::{AtomicCommandBatch, ValidatedCommand};
 pub use watch::WatchedKeys;
 pub use watch_condition::{WatchCondition, WatchConditions};
