@@ -10,11 +10,16 @@ mod activity;
 mod api;
 mod client_command;
 mod clients;
+mod command;
+mod command_info;
 mod command_rate;
 mod compat;
 mod config_command;
 mod context;
+mod dataset_stats;
 mod disconnect;
+mod import;
+mod info;
 mod listener;
 mod memory;
 mod multi;
@@ -23,6 +28,8 @@ mod pages;
 mod redis_cli;
 mod request;
 mod script_endpoint;
+mod sentinel;
+mod server_command_table;
 mod server_commands;
 mod session;
 mod slow_log;
@@ -33,9 +40,10 @@ pub use service_recipes::now_ms;
 
 use node::RedisNodeState;
 use service_host::{
-    ConnectHint, Host, Listener, ListenerSettings, Parts, RestorePlan, Right, Service, Settings,
+    ConnectHint, CustomSetting, Host, Listener, ListenerSettings, Parts, RestorePlan, Right, Service,
+    Settings,
 };
-use service_keyspace::{DATABASES, RedisRestorePlan, sweep_task};
+use service_keyspace::RedisRestorePlan;
 use std::sync::Arc;
 
 #[doc(hidden)]
@@ -76,8 +84,16 @@ impl Service for RedisService {
         Settings { doors, ..settings }
     }
 
+    fn custom_settings(&self) -> Vec<CustomSetting> {
+        vec![sentinel::settings::ADVERTISE, sentinel::settings::MASTER_NAME]
+    }
+
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
         Some(Box::new(RedisRestorePlan::new(self.name())))
+    }
+
+    fn commands(&self) -> Vec<service_cli::CliCommand> {
+        vec![command::command()]
     }
 
     fn connect_hints(&self) -> Vec<ConnectHint> {
@@ -89,15 +105,17 @@ impl Service for RedisService {
     fn parts(&self, host: &Host) -> Parts {
         let node = Arc::new(RedisNodeState::new(host));
         script_endpoint::register(&node);
-        let writes = node.engine.writer_task();
+        let [writes, sweep, caches] = node.engine.endpoint_tasks();
         let parts = Parts::new()
-            .routes(api::routes(&node))
+            .routes(node.sentinel.add_route(api::routes(&node)))
+            .task(node.sentinel.task())
+            .task(node.dataset_stats_task())
             .page(pages::endpoint_page())
             .page(pages::keys_page(&node));
         let listener = Listener::tcp("redis", Right::Write, move |_, connection| {
             listener::serve_connection(node.clone(), connection)
         })
         .asking_itself();
-        parts.listener(listener).task(writes).task(sweep_task(DATABASES))
+        parts.listener(listener).task(writes).task(sweep).task(caches)
     }
 }

@@ -186,6 +186,7 @@ impl RedisConnection {
             return Ok(0);
         };
         self.socket.holder().download().restart();
+        subscriptions.encode_sentinel_events(caller.is_resp3, &mut self.out);
         let (count, long) =
             subscriptions.encode_next_messages(caller.is_resp3, &mut memory.output, &mut self.out)?;
         if let Some(payload) = long {

@@ -2,10 +2,12 @@
 
 use crate::clients::ClientRegistry;
 use crate::command_rate::CommandRate;
+use crate::dataset_stats::DatasetStatsCache;
+use crate::sentinel::monitor::Sentinel;
 use crate::slow_log::SlowLog;
 use client::Client;
 use service_bus::Bus;
-use service_host::{BudgetHolder, Host, Problem, TopicScope};
+use service_host::{BudgetHolder, Host, Problem, Task, TopicScope, with_state};
 use service_keyspace::{
     CommandEngine, DATABASES, KeyLayout, Reply, ReplyMemory, ScriptCache, ValidatedCommand, build_command,
     execute_read_batch, execute_write_batch, find_command, reply_to_problem,
@@ -22,6 +24,8 @@ pub(crate) struct RedisNodeState {
     pub(crate) clients: Arc<ClientRegistry>,
     pub(crate) command_rate: CommandRate,
     pub(crate) slow_log: SlowLog,
+    pub(crate) dataset_stats: DatasetStatsCache,
+    pub(crate) sentinel: Arc<Sentinel>,
     /// Channels are topics on the node's bus.
     pub(crate) bus: Arc<Bus>,
     pub(crate) started_at: Instant,
@@ -36,9 +40,18 @@ impl RedisNodeState {
             clients: host.shared(),
             command_rate: CommandRate::new(Instant::now()),
             slow_log: SlowLog::default(),
+            dataset_stats: DatasetStatsCache::default(),
+            sentinel: Arc::new(Sentinel::new(host)),
             bus: Bus::of(host),
             started_at: Instant::now(),
         }
+    }
+
+    pub(crate) fn dataset_stats_task(self: &Arc<Self>) -> Task {
+        let run = with_state(self, async |node: Arc<Self>, host: Host| {
+            node.dataset_stats.serve(&host, &node.engine).await
+        });
+        Task::on_every_node("statistics", run)
     }
 
     /// A client that does not create the space of an unused database; `None` if `db` is out of range.

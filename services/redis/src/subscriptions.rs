@@ -1,6 +1,7 @@
 //! `SUBSCRIBE` and related commands: a connection's channel subscriptions.
 
 use crate::context::ConnectionContext;
+use crate::sentinel::events::{EVENT_CHANNELS, SentinelEventLog, is_event_channel};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use service_bus::{
@@ -9,8 +10,8 @@ use service_bus::{
 };
 use service_host::{Problem, Right, TopicScope};
 use service_keyspace::{
-    CommandResult, Reply, SHARDED, check_pattern, encode_pushes, invalid_subcommand_error, is_keyword,
-    reject_command, sharded_topic,
+    CommandResult, Reply, SHARDED, check_pattern, encode_pushes, help_reply, invalid_subcommand_error,
+    is_keyword, reject_command, sharded_topic,
 };
 use std::collections::BTreeMap;
 use std::io;
@@ -25,6 +26,14 @@ const BATCH_BYTES: usize = 128 << 10;
 /// The same while the node has no memory free. A longer payload is sent in pieces.
 const SMALL_BATCH_BYTES: usize = BufferMemory::FREE_BYTES / 2;
 
+const PUBSUB_SUBCOMMANDS: &[(&str, &str)] = &[
+    ("CHANNELS [<pattern>]", "The channels that have subscribers at any node."),
+    ("NUMPAT", "The number of subscribed patterns."),
+    ("NUMSUB [<channel> ...]", "The number of subscribers of each channel."),
+    ("SHARDCHANNELS [<pattern>]", "As CHANNELS, for SSUBSCRIBE."),
+    ("SHARDNUMSUB [<channel> ...]", "As NUMSUB, for SSUBSCRIBE."),
+];
+
 type SubscribedNames = BTreeMap<Bytes, SubscriptionPermit>;
 
 /// A connection's subscribed channels and patterns.
@@ -37,6 +46,9 @@ pub(crate) struct ChannelSubscriptions {
     patterns: SubscribedNames,
     /// The channels of `SSUBSCRIBE`, which have their own namespace.
     sharded: SubscribedNames,
+    sentinel_events: SentinelEventLog,
+    /// The position in that log, from the first subscription that matches one of its channels.
+    sentinel_position: Option<usize>,
 }
 
 /// Whether a command, in lower case, changes a connection's subscriptions.
@@ -48,7 +60,7 @@ pub(crate) fn is_subscription_command(command: &str) -> bool {
 }
 
 impl ChannelSubscriptions {
-    pub(crate) fn new(bus: &Arc<Bus>, scope: &TopicScope) -> Self {
+    pub(crate) fn new(bus: &Arc<Bus>, sentinel_events: &SentinelEventLog, scope: &TopicScope) -> Self {
         let bounds = QueueLimits {
             messages: usize::MAX,
             bytes: WAITING_BYTES_MAX,
@@ -63,6 +75,8 @@ impl ChannelSubscriptions {
             channels: BTreeMap::new(),
             patterns: BTreeMap::new(),
             sharded: BTreeMap::new(),
+            sentinel_events: sentinel_events.clone(),
+            sentinel_position: None,
         }
     }
 
@@ -73,7 +87,11 @@ impl ChannelSubscriptions {
         }
         self.scope = scope.clone();
         self.subscriber.limit_patterns_to(scope.clone());
-        self.channels.keys().chain(self.sharded.keys()).all(|channel| scope.contains(channel))
+        self.channels
+            .keys()
+            .filter(|channel| !is_event_channel(channel))
+            .chain(self.sharded.keys())
+            .all(|channel| scope.contains(channel))
     }
 
     /// The numbers of subscribed channels and patterns.
@@ -111,7 +129,14 @@ impl ChannelSubscriptions {
             };
             if let Some(permit) = permits.next() {
                 self.name_set_for(name).insert(text.clone(), permit);
-                added.push(interest);
+                let is_event = name == "subscribe" && is_event_channel(text);
+                if is_event
+                    || (name == "psubscribe"
+                        && EVENT_CHANNELS.iter().any(|channel| matches(text, channel.as_bytes())))
+                {
+                    self.sentinel_position.get_or_insert_with(|| self.sentinel_events.end());
+                }
+                added.extend((!is_event).then_some(interest));
             } else {
                 self.name_set_for(name).remove(text);
                 self.subscriber.leave(&interest);
@@ -139,7 +164,28 @@ impl ChannelSubscriptions {
 
     /// Waits until there are messages, or some were lost.
     pub(crate) async fn wait_readable(&self) {
-        self.subscriber.wait_readable().await;
+        let Some(position) = self.sentinel_position else { return self.subscriber.wait_readable().await };
+        tokio::select! {
+            biased;
+            () = self.subscriber.wait_readable() => {}
+            () = self.sentinel_events.wait_beyond(position) => {}
+        }
+    }
+
+    /// Appends Sentinel's new events to `out`, as far as they are subscribed.
+    pub(crate) fn encode_sentinel_events(&mut self, is_resp3: bool, out: &mut Vec<u8>) {
+        let Some(position) = &mut self.sentinel_position else { return };
+        for (channel, payload) in self.sentinel_events.read_from(position) {
+            let channel = channel.as_bytes();
+            let mut push =
+                |prefix: &[&[u8]]| encode_pushes(prefix, [payload.as_bytes()].into_iter(), is_resp3, out);
+            if self.channels.contains_key(channel) {
+                push(&[b"message", channel]);
+            }
+            for pattern in self.patterns.keys().filter(|pattern| matches(pattern, channel)) {
+                push(&[b"pmessage", pattern, channel]);
+            }
+        }
     }
 
     pub(crate) fn queued_count(&self) -> usize {
@@ -167,7 +213,11 @@ impl ChannelSubscriptions {
         {
             batch.extend(take(BATCH_BYTES - 2 * SMALL_BATCH_BYTES)?);
         }
-        let (count, long) = (batch.len(), batch.pop_if(|last| is_long(last)));
+        let count = batch.len();
+        if self.sentinel_position.is_some() {
+            batch.retain(|queued| !is_event_channel(&queued.message.topic));
+        }
+        let long = batch.pop_if(|last| is_long(last));
         let is_alike = |one: &QueuedMessage, next: &QueuedMessage| {
             one.message.topic == next.message.topic && one.pattern == next.pattern
         };
@@ -236,6 +286,7 @@ pub(crate) fn pubsub_command(bus: &Bus, scope: &TopicScope, arguments: &[Bytes])
                 .filter(|interest| matches!(interest, TopicFilter::Glob(pattern) if scope.contains(pattern)))
                 .count(),
         )),
+        [what] if is_keyword(what, "HELP") => Ok(help_reply("PUBSUB", PUBSUB_SUBCOMMANDS)),
         [what, ..] => invalid_subcommand_error("PUBSUB", what),
         [] => reject_command("ERR wrong number of arguments for 'pubsub' command"),
     }
@@ -251,7 +302,8 @@ mod tests {
     #[tokio::test]
     async fn queued_messages_share_a_write() {
         let (bus, channel) = (Arc::new(Bus::default()), Bytes::from_static(b"a"));
-        let mut listening = ChannelSubscriptions::new(&bus, &TopicScope::default());
+        let mut listening =
+            ChannelSubscriptions::new(&bus, &SentinelEventLog::default(), &TopicScope::default());
         for command in ["subscribe", "psubscribe", "ssubscribe"] {
             listening.update_subscriptions(command, std::slice::from_ref(&channel)).await;
         }
