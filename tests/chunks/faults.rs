@@ -207,10 +207,10 @@ async fn the_only_holder_is_not_removable() {
     assert!(refusal.message.contains("the only copies of 1 chunks"), "{refusal}");
 }
 
-const FAULT_KINDS: usize = 8;
+pub(super) const FAULT_KINDS: usize = 8;
 
 /// Injects one fault of this kind at a random node, and ends it.
-async fn inject_fault(cluster: &SimulatedCluster, kind: usize) {
+pub(super) async fn inject_fault(cluster: &SimulatedCluster, kind: usize) {
     let (node, seconds) = (1 + cluster.below(5) as u64, 1 + cluster.below(12) as u64);
     let files: Vec<_> = cluster.files().into_iter().filter(|(path, _)| !path.starts_with("tmp")).collect();
     match kind {

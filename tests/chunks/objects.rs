@@ -3,11 +3,14 @@
 
 mod crashes;
 mod damage;
+mod expiry;
 mod listings;
 mod memory;
 mod protection;
+mod quotas;
 mod races;
 mod uploads;
+mod versions;
 
 use crate::model::{path, read};
 use crate::{SimulatedCluster, run};
@@ -102,6 +105,10 @@ async fn check_nothing_remains(cluster: &SimulatedCluster) {
         for entry in objects.list(&bucket.name, &all).await.unwrap().entries {
             let path = ObjectPath::new(&bucket.name, &entry.key).unwrap();
             assert_eq!(objects.delete(&path, &Condition::NONE).await, Ok(true));
+        }
+        for version in objects.list_versions(&bucket.name, &all, None).await.unwrap().entries {
+            let path = ObjectPath::new(&bucket.name, &version.key).unwrap();
+            objects.delete_version(&path, Some(version.id), &Condition::NONE).await.unwrap();
         }
         objects.delete_bucket(&bucket.name).await.unwrap();
     }

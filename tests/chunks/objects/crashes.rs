@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Runs `scenario` with a kill at step 0, 1, 2 and so on, until it reports that its work ended before the kill.
-fn for_each_step(scenario: impl AsyncFn(&SimulatedCluster, u64) -> bool) {
+pub(super) fn for_each_step(scenario: impl AsyncFn(&SimulatedCluster, u64) -> bool) {
     let run_once = async |step| {
         println!("killing at step {step}");
         let cluster = start(step).await;
@@ -24,7 +24,7 @@ fn for_each_step(scenario: impl AsyncFn(&SimulatedCluster, u64) -> bool) {
 }
 
 /// Kills all nodes at `step` of `work` and restarts them; returns whether `work` ended first.
-async fn interrupt<T>(
+pub(super) async fn interrupt<T>(
     cluster: &SimulatedCluster,
     step: u64,
     work: impl Future<Output = Result<T, Error>>,

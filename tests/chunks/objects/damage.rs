@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 const BYTES: [u8; BLOB_BYTES] = [7; BLOB_BYTES];
 
 /// The keys that own blobs, with their descriptions.
-async fn owners(cluster: &SimulatedCluster) -> Vec<(String, Record)> {
+pub(super) async fn owners(cluster: &SimulatedCluster) -> Vec<(String, Record)> {
     let (kind, client) = (FileData::default(), cluster.client(1).space(SPACE));
     let records = client.scan(Range::default()).collect(usize::MAX).await.unwrap().into_iter();
     let owners = records.filter(|it| !kind.blobs_of(&it.key, &it.value).unwrap().is_empty());

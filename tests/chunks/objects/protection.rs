@@ -9,7 +9,7 @@ use access::{
 use proto::Code;
 use service_objects::{Attributes, CompleteUploadRequest, Condition, Error, Hashes, NewUpload, UploadKind};
 
-fn appender() -> Caller {
+pub(super) fn appender() -> Caller {
     appender_named("backup")
 }
 
@@ -22,7 +22,7 @@ fn appender_named(name: &str) -> Caller {
     authenticator.identify(Some(&token.reveal())).unwrap()
 }
 
-fn is_forbidden(error: Option<&Error>) -> bool {
+pub(super) fn is_forbidden(error: Option<&Error>) -> bool {
     matches!(error, Some(Error::Store(error)) if error.code == Code::Forbidden)
 }
 

@@ -193,7 +193,19 @@ impl Objects {
         let size = assembly.size();
         check_size(size)?;
         let (id, path) = (record.upload.id, record.upload.path.clone());
-        let (transaction, modified_ms) = match self.begin_replacement(&path, condition).await {
+        let AssembledParts { extents, etag, sha256, checksum, used } = assembly;
+        let info = ObjectInfo {
+            size,
+            modified_ms: 0,
+            version: self.random(),
+            etag,
+            sha256,
+            checksum,
+            position: None,
+        };
+        let attributes = record.upload.attributes.clone();
+        let mut object = ObjectRecord { info, attributes, content: ObjectContent::Extents(extents) };
+        let (transaction, _) = match self.begin_replacement(&path, condition, &mut object, 0).await {
             // The object that fails the condition may be the work of a concurrent completion of this upload.
             Err(error)
                 if (error == Error::PreconditionFailed || error.is_forbidden())
@@ -203,17 +215,13 @@ impl Objects {
             }
             begun => begun?,
         };
-        let AssembledParts { extents, etag, sha256, checksum, used } = assembly;
-        let info = ObjectInfo { size, modified_ms, version: self.random(), etag, sha256, checksum };
-        let attributes = record.upload.attributes.clone();
-        let object =
-            ObjectRecord { info: info.clone(), attributes, content: ObjectContent::Extents(extents) };
+        let Some(transaction) = transaction else { return Ok(None) };
         record.state = UploadState::Completed(used);
         record.upload = Upload {
             size: Some(size),
             received: size,
             expires_ms: time.latest_ms() + COMPLETED_UPLOAD_TTL.as_millis() as u64,
-            completed: Some(info.clone()),
+            completed: Some(object.info.clone()),
             ..record.upload
         };
         let transaction = transaction
@@ -221,8 +229,8 @@ impl Objects {
             .when(keys::change_marker(id), marker)
             .put(keys::upload(id), proto::encode(&record))
             .delete(keys::upload_index(&path, id));
-        let held = self.commit_put(transaction, &keys::object(&path), &proto::encode(&object)).await?;
-        Ok(held.then_some(info))
+        let held = self.commit_put(transaction, &keys::object(&path), &object.encode_as_current()).await?;
+        Ok(held.then_some(object.info))
     }
 
     /// Also runs for a repeated call, because the first may have died right after its commit.

@@ -1,10 +1,12 @@
-//! Files in the lifecycle of stored data: objects and the parts of uploads own blobs.
+//! Files in the lifecycle of stored data: objects, versions and the parts of uploads own blobs.
 //!
-//! A blob changes its owner once at most, from a part to the object that completes the upload; copies and concatenations write
-//! new blobs. The part's key outlives that transaction until cleanup, so both keys name the blob for a moment.
+//! A blob passes from a part to what completes the upload, and from an unversioned object to its version. Both steps lead to a
+//! later key, so a scan misses no blob; copies and concatenations write new ones. The part's key outlives its step until
+//! cleanup, so two keys name the blob for a moment.
 
 use crate::commit::{Backoff, Stored, guard_of_entry};
-use crate::record::{self, ObjectRecord, PartRecord, UploadRecord, UploadState};
+use crate::history::StoredVersion;
+use crate::record::{self, ObjectRecord, PartRecord, UploadRecord, UploadState, VersionRecord};
 use crate::restore::FileRestorePlan;
 use crate::{Error, ObjectPath, Objects, SPACE, UploadId, keys};
 use chunks::Blob;
@@ -12,6 +14,7 @@ use client::{Client, Range, Record};
 use futures_util::future::BoxFuture;
 use proto::{Code, IntoError};
 use service_host::{DamagedKey, DataKind, DataSpace, Host, LostShards, RestorePlan};
+use std::collections::BTreeSet;
 
 /// The kind of data `files`, which all file interfaces share.
 #[derive(Clone, Copy, Debug, Default)]
@@ -38,7 +41,9 @@ impl DataKind for FileData {
 
     fn blobs_of(&self, key: &[u8], value: &[u8]) -> Result<Vec<Blob>, proto::Error> {
         let blobs = if key.starts_with(keys::OBJECTS.as_bytes()) {
-            record::decode(value).map(|object: ObjectRecord| object.content.blobs())
+            record::decode(value).map(|object: ObjectRecord| object.blobs_owned_as_current())
+        } else if key.starts_with(keys::VERSIONS.as_bytes()) {
+            record::decode(value).map(|version: VersionRecord| version.blobs())
         } else if keys::parse_part(key).is_some() {
             record::decode(value).map(|part: PartRecord| Vec::from_iter(part.blob))
         } else {
@@ -48,6 +53,11 @@ impl DataKind for FileData {
     }
 
     fn describe(&self, key: &[u8], value: &[u8]) -> String {
+        if let Some(path) = keys::parse_version(key)
+            && let Ok(position) = record::decode(value).and_then(|version: VersionRecord| version.position())
+        {
+            return format!("{path}, version {}", position.id());
+        }
         match (keys::parse_object(key), keys::parse_part(key), record::decode(value)) {
             (Some(path), ..) => path.to_string(),
             (_, Some(id), Ok(PartRecord { part, .. })) if part.number > 0 => {
@@ -68,7 +78,7 @@ impl DataKind for FileData {
     ) -> BoxFuture<'a, Result<Vec<String>, proto::Error>> {
         Box::pin(async move {
             let missing = match find_missing_buckets(&client.space(SPACE)).await {
-                Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => Vec::new(),
+                Err(client::Error::Rejected { code: Code::UnknownSpace, .. }) => BTreeSet::new(),
                 found => found.map_err(IntoError::into_error)?,
             };
             Ok(missing
@@ -81,7 +91,10 @@ impl DataKind for FileData {
     }
 
     fn restore_plan(&self) -> Option<Box<dyn RestorePlan>> {
-        Some(Box::new(FileRestorePlan { expiring_bucket: self.expiring_bucket }))
+        Some(Box::new(FileRestorePlan {
+            expiring_bucket: self.expiring_bucket,
+            level: proto::FormatLevel::FIRST,
+        }))
     }
 
     fn has_passed_blobs_on<'a>(
@@ -106,7 +119,7 @@ impl DataKind for FileData {
 }
 
 impl Objects {
-    /// Deletes the object, or aborts the upload of the part, that `damaged` holds: a key of [`SPACE`] whose blobs have lost
+    /// Deletes the object or version, or aborts the upload of the part, that `damaged` holds: a key of [`SPACE`] whose blobs have lost
     /// chunks. Does nothing if the key has changed since it was read.
     ///
     /// # Errors
@@ -115,6 +128,9 @@ impl Objects {
         match (keys::parse_object(&damaged.key), keys::parse_part(&damaged.key)) {
             (Some(path), _) => self.give_up_object(&path, damaged).await,
             (_, Some(id)) => self.give_up_part(id, damaged).await,
+            _ if damaged.key.starts_with(keys::VERSIONS.as_bytes()) => {
+                self.give_up_version(&StoredVersion::from_entry(damaged)?).await
+            }
             _ => Err(Error::InvalidRequest("the key is neither a file nor a part of an upload")),
         }
     }
@@ -159,17 +175,21 @@ fn existing_objects(host: &Host) -> Result<Objects, proto::Error> {
     Ok(Objects::new(host.client().clone(), host.chunks()?.clone()))
 }
 
-/// The buckets that have files and no record.
-async fn find_missing_buckets(client: &Client) -> Result<Vec<String>, client::Error> {
-    let (mut range, mut missing) = (Range { page_records: 1, ..Range::prefix(keys::OBJECTS) }, Vec::new());
-    while let Some(page) = client.scan(range.clone()).next_page().await?
-        && let Some(path) = page.records.first().and_then(|record| keys::parse_object(&record.key))
-    {
-        if client.get(keys::bucket(path.bucket())).await?.is_none() {
-            missing.push(path.bucket().to_owned());
+/// The buckets that have files or versions, and no record.
+async fn find_missing_buckets(client: &Client) -> Result<BTreeSet<String>, client::Error> {
+    let mut missing = BTreeSet::new();
+    for table in [keys::OBJECTS, keys::VERSIONS] {
+        let mut range = Range { page_records: 1, ..Range::prefix(table) };
+        while let Some(page) = client.scan(range.clone()).next_page().await?
+            && let Some(Record { key, .. }) = page.records.first()
+            && let Some(path) = keys::parse_object(key).or_else(|| keys::parse_version(key))
+        {
+            if client.get(keys::bucket(path.bucket())).await?.is_none() {
+                missing.insert(path.bucket().to_owned());
+            }
+            // `0` follows the slash that ends the bucket's name.
+            range.start = format!("{table}{}0", path.bucket()).into();
         }
-        // `0` follows the slash that ends the bucket's name.
-        range.start = format!("{}{}0", keys::OBJECTS, path.bucket()).into();
     }
     Ok(missing)
 }

@@ -1,5 +1,6 @@
 //! Why a call failed, in enough detail for each interface to choose its own status and code.
 
+use crate::VersionId;
 use http::StatusCode;
 use proto::{Code, FailureOutcome, IntoError};
 use service_host::{MemoryError, Problem};
@@ -104,6 +105,17 @@ pub enum Error {
     /// The key/value store or the chunk store failed.
     #[error(transparent)]
     Store(#[from] proto::Error),
+    /// The key has no such version.
+    #[error("the file has no such version")]
+    NoSuchVersion,
+    /// The requested version is a delete marker.
+    #[error("the file was deleted; delete marker: {id}")]
+    DeleteMarker {
+        /// The marker's id.
+        id: VersionId,
+        /// When it was added, as Unix time in ms.
+        modified_ms: u64,
+    },
 }
 
 impl Error {
@@ -161,7 +173,9 @@ impl From<Error> for Problem {
             Error::NoSuchBucket => (StatusCode::NOT_FOUND, "no_such_bucket"),
             Error::BucketExists => (StatusCode::CONFLICT, "bucket_exists"),
             Error::BucketNotEmpty => (StatusCode::CONFLICT, "bucket_not_empty"),
-            Error::NoSuchKey => (StatusCode::NOT_FOUND, "not_found"),
+            Error::NoSuchKey | Error::NoSuchVersion | Error::DeleteMarker { .. } => {
+                (StatusCode::NOT_FOUND, "not_found")
+            }
             Error::NoSuchUpload => (StatusCode::NOT_FOUND, "no_such_upload"),
             Error::UploadCompleted => (StatusCode::CONFLICT, "upload_completed"),
             Error::UploadMismatch => (StatusCode::CONFLICT, "upload_mismatch"),

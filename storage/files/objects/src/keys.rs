@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `b/BUCKET` | bucket |
 //! | `o/BUCKET/KEY` | object |
+//! | `v/BUCKET/KEY` NUL `{TAG}` 8 bytes | version or delete marker, by its inverted sequence number; format level 4 |
+//! | `h/BUCKET/KEY` NUL `{TAG}` | the head of those versions |
 //! | `i/BUCKET/KEY` NUL `{TAG}ID` | an open upload, for listings |
 //! | `u/{TAG}ID` | upload |
 //! | `d/{TAG}ID/m` | the upload's change marker |
@@ -20,6 +22,8 @@ use crate::{KEY_BYTES_MAX, ObjectPath, UploadId};
 
 pub(crate) const BUCKETS: &str = "b/";
 pub(crate) const OBJECTS: &str = "o/";
+pub(crate) const VERSIONS: &str = "v/";
+const HISTORY_HEADS: &str = "h/";
 pub(crate) const UPLOAD_INDEX: &str = "i/";
 pub(crate) const UPLOADS: &str = "u/";
 const UPLOAD_DATA: &str = "d/";
@@ -40,7 +44,35 @@ pub(crate) fn parse_object(key: &[u8]) -> Option<ObjectPath> {
     unescape(key.strip_prefix(OBJECTS.as_bytes())?).parse().ok()
 }
 
-/// The key, prefix or cursor for `name` in [`OBJECTS`] or [`UPLOAD_INDEX`]. `{`, `|` and `}` are neighbours in ASCII, so
+/// The prefix of all versions of `path`.
+pub(crate) fn history(path: &ObjectPath) -> Vec<u8> {
+    beside_object(VERSIONS, path)
+}
+
+/// A cursor behind all versions of `name`.
+pub(crate) fn behind_history(bucket: &str, name: &str) -> Vec<u8> {
+    [in_bucket(VERSIONS, bucket, name), vec![1]].concat()
+}
+
+pub(crate) fn history_head(path: &ObjectPath) -> Vec<u8> {
+    beside_object(HISTORY_HEADS, path)
+}
+
+pub(crate) fn version(path: &ObjectPath, sequence: u64) -> Vec<u8> {
+    [&history(path)[..], &(!sequence).to_be_bytes()].concat()
+}
+
+/// Whether `key` is a version's or a head's.
+pub(crate) fn is_in_history(key: &[u8]) -> bool {
+    key.starts_with(VERSIONS.as_bytes()) || key.starts_with(HISTORY_HEADS.as_bytes())
+}
+
+/// The path, if `key` is a version's.
+pub(crate) fn parse_version(key: &[u8]) -> Option<ObjectPath> {
+    unescape(key.strip_prefix(VERSIONS.as_bytes())?).parse().ok()
+}
+
+/// The key, prefix or cursor for `name` in a table such as [`OBJECTS`]. `{`, `|` and `}` are neighbours in ASCII, so
 /// writing them as `|1`, `|2` and `|3` keeps the order of names.
 pub(crate) fn in_bucket(table: &str, bucket: &str, name: &str) -> Vec<u8> {
     let mut key = [table.as_bytes(), clip(bucket), b"/"].concat();
@@ -132,6 +164,10 @@ pub(crate) fn shard_hash(path: &ObjectPath) -> u32 {
     crc32fast::hash(&object(path))
 }
 
+fn beside_object(table: &str, path: &ObjectPath) -> Vec<u8> {
+    [&in_bucket(table, path.bucket(), path.key())[..], b"\0", &braced_tag(shard_hash(path))].concat()
+}
+
 fn of_upload(table: &str, UploadId(id): UploadId, suffix: &[u8]) -> Vec<u8> {
     let hash = u32::from_be_bytes([id[0], id[1], id[2], id[3]]);
     [table.as_bytes(), &braced_tag(hash), &id[4..], suffix].concat()
@@ -178,6 +214,9 @@ mod tests {
     fn golden_keys() {
         let path = ObjectPath::new("abc", "a{|}/").unwrap();
         assert_eq!((bucket("abc"), object(&path)), (b"b/abc".into(), b"o/abc/a|1|2|3/".into()));
+        let name = [&b"abc/a|1|2|3/\0"[..], &blob_owner(&path)].concat();
+        assert_eq!(history_head(&path), [b"h/", &name[..]].concat());
+        assert_eq!(version(&path, 258), [b"v/", &name[..], b"\xff\xff\xff\xff\xff\xff\xfe\xfd"].concat());
         let id = UploadId(*b"\x12\x34\x56\x78twelve-bytes");
         let tagged = &b"{\x00\x3f\xe8\x1c\x65}twelve-bytes"[..];
         assert_eq!(upload(id), [b"u/", tagged].concat());
@@ -213,9 +252,15 @@ mod tests {
             assert_eq!((parse_part(&part(id, 7)), parse_part(&stripe(id, b'p'))), (Some(id), None));
             assert_eq!(parse_object(&object(&path)).as_ref(), Some(&path));
             let shards = random.random_range(1..=proto::SHARDS_MAX);
-            for key in
-                [upload(id), upload_index(&path, id), part(id, 125), stripe(id, 123), blob_owner(&path)]
-            {
+            for key in [
+                upload(id),
+                upload_index(&path, id),
+                part(id, 125),
+                stripe(id, 123),
+                version(&path, 130),
+                history_head(&path),
+                blob_owner(&path),
+            ] {
                 assert_eq!(proto::shard_of(&key, shards), proto::shard_of(&object(&path), shards), "{path}");
             }
         }

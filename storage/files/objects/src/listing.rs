@@ -76,7 +76,7 @@ impl Default for ListRequest<'_> {
 }
 
 impl ListRequest<'_> {
-    fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         SCAN_COST_BYTES + self.limit.min(LIST_ENTRIES_MAX) * ENTRY_COST_BYTES
     }
 
@@ -143,7 +143,7 @@ impl Objects {
         Ok(try_join(self.bucket(bucket), listing).await?.1)
     }
 
-    async fn list_keys<T>(
+    pub(crate) async fn list_keys<T>(
         &self,
         table: &str,
         bucket: &str,

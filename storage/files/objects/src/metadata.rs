@@ -1,15 +1,22 @@
 //! An object's metadata, and the conditions that a write can put on it.
 //!
-//! The types that derive `Encode` are stored: see `record.rs` before changing their fields.
+//! The types that implement `Encode` are stored: see `record.rs` before changing their fields.
 
-use crate::{ATTRIBUTE_BYTES_MAX, Error};
+use crate::version_id::VersionPosition;
+use crate::{ATTRIBUTE_BYTES_MAX, Error, VersionId};
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use http_routes::conditions::split_etags;
 use std::collections::BTreeMap;
 use std::fmt;
 
+/// No object has this size. In a stored [`ObjectInfo`], it announces a position, which the real size follows.
+const VERSIONED_SIZE_MARK: u64 = u64::MAX;
+
 /// What a listing shows of an object.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ObjectInfo {
     /// Its length in bytes.
@@ -24,6 +31,8 @@ pub struct ObjectInfo {
     pub sha256: Option<[u8; 32]>,
     /// The writer's checksum, which this crate does not interpret.
     pub checksum: Option<Vec<u8>>,
+    /// `None` for an unversioned object.
+    pub(crate) position: Option<VersionPosition>,
 }
 
 /// S3's entity tag. It is displayed without quotes: 32 hex digits, then `-N` for an object of N parts.
@@ -67,6 +76,35 @@ pub enum ETagMatch {
     /// An object with one of these tags, which have no quotes.
     OneOf(Vec<String>),
 }
+
+impl ObjectInfo {
+    /// `None` if it was written without versioning and is still current; [`VersionId::NULL`] names it then.
+    pub fn version_id(&self) -> Option<VersionId> {
+        self.position.map(VersionPosition::id)
+    }
+}
+
+impl Encode for ObjectInfo {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        if let Some(position) = self.position {
+            (VERSIONED_SIZE_MARK, position).encode(encoder)?;
+        }
+        (self.size, self.modified_ms, self.version, self.etag, self.sha256, &self.checksum).encode(encoder)
+    }
+}
+
+impl<Context> Decode<Context> for ObjectInfo {
+    fn decode<D: Decoder<Context = Context>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (position, size) = match u64::decode(decoder)? {
+            VERSIONED_SIZE_MARK => (Some(VersionPosition::decode(decoder)?), u64::decode(decoder)?),
+            size => (None, size),
+        };
+        let (modified_ms, version, etag, sha256, checksum) = Decode::decode(decoder)?;
+        Ok(Self { size, modified_ms, version, etag, sha256, checksum, position })
+    }
+}
+
+bincode::impl_borrow_decode!(ObjectInfo);
 
 impl fmt::Display for ETag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

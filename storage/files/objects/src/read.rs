@@ -1,8 +1,8 @@
 //! Reads objects. A read follows the extents of the version that it was given, so it never mixes two versions.
 
-use crate::commit::Stored;
+use crate::commit::Backoff;
 use crate::memory::ReservationPurpose;
-use crate::record::{Extent, ObjectContent, ObjectRecord};
+use crate::record::{Extent, ObjectContent, ObjectRecord, VersionRecord};
 use crate::{Error, Object, ObjectPath, Objects, keys};
 use bytes::{Bytes, BytesMut};
 use chunks::Blob;
@@ -26,7 +26,11 @@ impl Objects {
     /// # Errors
     /// [`Error::NoSuchKey`] or [`Error::NoSuchBucket`].
     pub async fn get(&self, path: &ObjectPath) -> Result<Object, Error> {
-        Ok(Object::new(path.clone(), self.load_object(path).await?.record))
+        match self.load_current(path).await? {
+            Some(record) => Ok(Object::new(path.clone(), record)),
+            // The bucket is read only to tell why an object is missing, so a hit costs one round trip.
+            None => self.bucket(path.bucket()).await.and(Err(Error::NoSuchKey)),
+        }
     }
 
     /// As [`read`](Self::read), for a client, which may be slow. It needs little memory, but **each piece must be dropped** for
@@ -76,12 +80,21 @@ impl Objects {
         Ok(all.freeze())
     }
 
-    /// Reads the bucket only to tell why an object is missing, so a hit costs one round trip.
-    pub(crate) async fn load_object(&self, path: &ObjectPath) -> Result<Stored<ObjectRecord>, Error> {
-        match self.load(&keys::object(path)).await? {
-            Some(object) => Ok(object),
-            None => self.bucket(path.bucket()).await.and(Err(Error::NoSuchKey)),
+    /// The current object with all its extents.
+    pub(crate) async fn load_current(&self, path: &ObjectPath) -> Result<Option<ObjectRecord>, Error> {
+        let mut backoff = Backoff::new(self);
+        while let Some(current) = self.load::<ObjectRecord>(&keys::object(path)).await? {
+            let Some(position) = current.record.info.position.filter(|_| current.record.has_many_parts())
+            else {
+                return Ok(Some(current.record));
+            };
+            let version = self.load::<VersionRecord>(&keys::version(path, position.sequence)).await?;
+            if let Some(VersionRecord::Object(object)) = version.map(|version| version.record) {
+                return Ok(Some(*object));
+            }
+            backoff.wait().await?;
         }
+        Ok(None)
     }
 
     /// `range` of the concatenation of `extents`.

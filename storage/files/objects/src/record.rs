@@ -2,11 +2,15 @@
 //!
 //! The order and types of the fields are a stored format, including those of the public types that the records contain.
 
+use crate::version_id::VersionPosition;
 use crate::{Attributes, Error, ObjectInfo, Part, Upload, UploadId, UploadKind};
 use bincode::{BorrowDecode, Decode, Encode};
 use chunks::Blob;
 use client::ClusterTime;
 use std::collections::BTreeMap;
+
+/// The copy of a version with more parts omits its extents, because no transaction holds two of the largest records.
+const COPIED_PARTS_MAX: u32 = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct BucketRecord {
@@ -29,6 +33,21 @@ pub(crate) enum ObjectContent {
     Inline(Vec<u8>),
     /// One for each part. No blob appears twice.
     Extents(Vec<Extent>),
+}
+
+/// An entry of a key's history; see `history.rs`.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub(crate) enum VersionRecord {
+    Object(Box<ObjectRecord>),
+    DeleteMarker { position: VersionPosition, modified_ms: u64 },
+}
+
+/// Sequence numbers in a history. It exists as long as the history has an entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(crate) struct HistoryHead {
+    pub(crate) latest: u64,
+    /// The last null version, which may have been removed since.
+    pub(crate) null: Option<u64>,
 }
 
 /// The bytes of a blob from `skip` to its end.
@@ -96,6 +115,64 @@ pub(crate) fn decode_object_info(value: &[u8]) -> Result<ObjectInfo, Error> {
 
 fn unreadable(error: proto::DecodeError) -> Error {
     Error::internal(format!("cannot read a file's record; a later build may have written it: {error}"))
+}
+
+impl ObjectRecord {
+    pub(crate) fn has_many_parts(&self) -> bool {
+        self.info.etag.parts > COPIED_PARTS_MAX
+    }
+
+    pub(crate) fn without_content(&self) -> Self {
+        Self {
+            info: self.info.clone(),
+            attributes: self.attributes.clone(),
+            content: ObjectContent::Extents(Vec::new()),
+        }
+    }
+
+    /// The value of the object's key.
+    pub(crate) fn encode_as_current(&self) -> Vec<u8> {
+        if self.info.position.is_some() && self.has_many_parts() {
+            proto::encode(&self.without_content())
+        } else {
+            proto::encode(self)
+        }
+    }
+
+    /// The blobs that the object's key owns: none if it holds the copy of a version.
+    pub(crate) fn blobs_owned_as_current(&self) -> Vec<Blob> {
+        if self.info.position.is_some() { Vec::new() } else { self.content.blobs() }
+    }
+}
+
+impl VersionRecord {
+    /// `None` for a delete marker.
+    pub(crate) fn object(&self) -> Option<&ObjectRecord> {
+        match self {
+            Self::Object(object) => Some(object),
+            Self::DeleteMarker { .. } => None,
+        }
+    }
+
+    pub(crate) fn position(&self) -> Result<VersionPosition, Error> {
+        match self {
+            Self::Object(object) => {
+                object.info.position.ok_or_else(|| Error::internal("a version's record has no id"))
+            }
+            Self::DeleteMarker { position, .. } => Ok(*position),
+        }
+    }
+
+    pub(crate) fn modified_ms(&self) -> u64 {
+        match self {
+            Self::Object(object) => object.info.modified_ms,
+            Self::DeleteMarker { modified_ms, .. } => *modified_ms,
+        }
+    }
+
+    pub(crate) fn blobs(&self) -> Vec<Blob> {
+        self.object().map_or_else(Vec::new, |object| object.content.blobs())
+    }
 }
 
 impl ObjectContent {
@@ -176,7 +253,15 @@ mod tests {
 
     fn info() -> ObjectInfo {
         let etag = ETag { md5: [5; 16], parts: 0 };
-        ObjectInfo { size: 2, modified_ms: 3, version: 4, etag, sha256: None, checksum: Some(vec![6]) }
+        ObjectInfo {
+            size: 2,
+            modified_ms: 3,
+            version: 4,
+            etag,
+            sha256: None,
+            checksum: Some(vec![6]),
+            position: None,
+        }
     }
 
     const INFO: &[u8] = &[2, 3, 4, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 5, 0, 0, 1, 1, 6];
@@ -202,6 +287,19 @@ mod tests {
         let extents = object(ObjectContent::Extents(vec![Extent { blob: blob(9), skip: 8, checksum: None }]));
         assert_eq!(proto::encode(&extents), [&[1], INFO, &[0, 0, 0, 1, 1, 1], &[7; 16], &[9, 8, 0]].concat());
         assert!(decode_object_info(&[&[2], INFO].concat()).is_err());
+    }
+
+    /// Versions, delete markers and heads keep their bytes.
+    #[test]
+    fn golden_versions() {
+        let (position, mut object) =
+            (VersionPosition { sequence: 9, is_null: true }, object(ObjectContent::Inline(vec![8])));
+        object.info.position = Some(position);
+        let golden = [&[253][..], &[255; 8], &[9, 1], INFO, &[0, 0, 0, 0, 1, 8]].concat();
+        assert_eq!(object.encode_as_current(), [&[1], &golden[..]].concat());
+        assert_eq!(decode(&[&[1, 0], &golden[..]].concat()), Ok(VersionRecord::Object(object.into())));
+        assert_eq!(proto::encode(&VersionRecord::DeleteMarker { position, modified_ms: 3 }), [1, 1, 9, 1, 3]);
+        assert_eq!(proto::encode(&HistoryHead { latest: 9, null: Some(4) }), [1, 9, 1, 4]);
     }
 
     /// Buckets, uploads and parts keep their bytes.

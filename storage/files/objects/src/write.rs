@@ -1,10 +1,14 @@
-//! Writes, replaces and deletes objects. Each change reads the object's key and commits on condition that it is unchanged,
+//! Writes and replaces objects. Each change reads the object's key and commits on condition that it is unchanged,
 //! so the blobs that it releases are exactly those of the object that it replaces.
 
 use crate::commit::{Backoff, Stored};
+use crate::history::{StoredVersion, effective_versioning, put_version};
+use crate::quota::QuotaAdmission;
 use crate::record::{Extent, ObjectContent, ObjectRecord};
+use crate::version_access::into_object;
 use crate::{
-    Attributes, Condition, ETag, Error, Hashes, Object, ObjectInfo, ObjectPath, Objects, Staged, keys,
+    Attributes, Condition, ETag, Error, Hashes, Object, ObjectInfo, ObjectPath, Objects, Staged, VersionId,
+    Versioning, keys,
 };
 use bytes::Bytes;
 use client::Transaction;
@@ -38,19 +42,22 @@ impl Objects {
             etag: ETag { md5: staged.md5(), parts: 0 },
             sha256: staged.sha256(),
             checksum: staged.checksum.take(),
+            position: None,
         };
         let (key, mut record) = (keys::object(path), ObjectRecord { info, attributes, content });
         let mut backoff = Backoff::new(self);
         loop {
-            let (transaction, now_ms) = match self.begin_replacement(path, condition).await {
-                Err(denial) if denial.is_forbidden() => {
-                    record = self.load_if_equal(path, &record).await?.ok_or(denial)?;
-                    break;
-                }
-                begun => begun?,
-            };
-            record.info.modified_ms = now_ms;
-            if self.commit_put(staged.commit_in(transaction), &key, &proto::encode(&record)).await? {
+            let (transaction, _admission) =
+                match self.begin_replacement(path, condition, &mut record, staged.size()).await {
+                    Err(denial) if denial.is_forbidden() => {
+                        record = self.load_if_equal(path, &record).await?.ok_or(denial)?;
+                        break;
+                    }
+                    begun => begun?,
+                };
+            if let Some(transaction) = transaction
+                && self.commit_put(staged.commit_in(transaction), &key, &record.encode_as_current()).await?
+            {
                 staged.mark_committed();
                 break;
             }
@@ -76,7 +83,7 @@ impl Objects {
     }
 
     /// Copies the bytes of `source` to an object in one piece with `attributes`. The copy keeps the source's checksum unless
-    /// the source has parts. A copy onto itself changes only the attributes and the time.
+    /// the source has parts. Without versioning, a copy onto itself changes only the attributes and the time.
     ///
     /// # Errors
     /// As [`put`](Self::put); `condition` applies to `target`.
@@ -87,22 +94,22 @@ impl Objects {
         attributes: Attributes,
         condition: &Condition,
     ) -> Result<Object, Error> {
-        if source.path == *target {
+        let is_versioned = self.bucket(target.bucket()).await?.versioning().is_some();
+        if source.path == *target && !is_versioned && source.info.position.is_none() {
             let now_ms = self.client.time().await?.agreed_unix_ms();
             let change = |record: &mut ObjectRecord| {
-                condition.check(Some(&record.info))?;
                 if record.info.version != source.info.version {
                     let why = "the file was overwritten while it was copied onto itself; retry";
                     return Err(proto::Error::new(Code::Contended, why).into());
                 }
+                condition.check(Some(&record.info))?;
                 record.attributes = attributes.clone();
                 record.info.modified_ms = now_ms;
                 Ok(())
             };
-            return self.update(target, change).await;
+            return self.update(target, None, change).await;
         }
         attributes.check()?;
-        self.bucket(target.bucket()).await?;
         let ObjectInfo { size, etag, sha256, checksum, .. } = &source.info;
         let hashes = if sha256.is_some() { Hashes::Md5AndSha256 } else { Hashes::Md5 };
         let staged = self.stage_stream(target, Some(*size), hashes, self.read(source, 0..*size)).await?;
@@ -119,48 +126,74 @@ impl Objects {
         path: &ObjectPath,
         change: impl Fn(&mut Attributes),
     ) -> Result<Object, Error> {
+        self.set_version_attributes(path, None, change).await
+    }
+
+    /// As [`set_attributes`](Self::set_attributes), for the version `id` or the current object.
+    ///
+    /// # Errors
+    /// As [`get_version`](Self::get_version), and [`Error::AttributesTooLarge`].
+    pub async fn set_version_attributes(
+        &self,
+        path: &ObjectPath,
+        id: Option<VersionId>,
+        change: impl Fn(&mut Attributes),
+    ) -> Result<Object, Error> {
         let change = move |record: &mut ObjectRecord| {
             change(&mut record.attributes);
             Ok(())
         };
-        self.update(path, change).await
+        self.update(path, id, change).await
     }
 
-    /// Deletes an object. Returns `false` if there is none, whatever the condition.
-    ///
-    /// # Errors
-    /// [`Error::NoSuchBucket`] or [`Error::PreconditionFailed`].
-    pub async fn delete(&self, path: &ObjectPath, condition: &Condition) -> Result<bool, Error> {
-        self.check_may_change(path)?;
-        let key = keys::object(path);
-        let mut backoff = Backoff::new(self);
-        loop {
-            let Some(current) = self.load::<ObjectRecord>(&key).await? else {
-                return self.bucket(path.bucket()).await.map(|_| false);
-            };
-            condition.check(Some(&current.record.info))?;
-            if self.begin_release(path, Some(&current)).await?.delete(&key).commit().await?.held {
-                return Ok(true);
-            }
-            backoff.wait().await?;
-        }
-    }
-
-    /// Checks the bucket and `condition`, and starts the transaction that replaces the object. Also returns the Unix time.
+    /// Checks the bucket and `condition`, gives `record` its time and position, and starts the transaction that makes it the
+    /// current object. The caller must add the write of the object's key, or retry after `None`. `new_bytes` are those
+    /// that the bucket's quota has not admitted as parts.
     pub(crate) async fn begin_replacement(
         &self,
         path: &ObjectPath,
         condition: &Condition,
-    ) -> Result<(Transaction, u64), Error> {
+        record: &mut ObjectRecord,
+        new_bytes: u64,
+    ) -> Result<(Option<Transaction>, Option<QuotaAdmission>), Error> {
         let key = keys::object(path);
         let reads =
             (self.load::<ObjectRecord>(&key), self.bucket(path.bucket()), self.client.time().err_into());
-        let (current, _, time) = try_join3(reads.0, reads.1, reads.2).await?;
+        let (current, bucket, time) = try_join3(reads.0, reads.1, reads.2).await?;
         condition.check(current.as_ref().map(|current| &current.record.info))?;
         if current.is_some() {
             self.check_may_change(path)?;
         }
-        Ok((self.begin_release(path, current.as_ref()).await?, time.agreed_unix_ms()))
+        (record.info.modified_ms, record.info.position) = (time.agreed_unix_ms(), None);
+        let growth_bytes =
+            bucket.growth_bytes(current.as_ref().map(|current| &current.record.info), new_bytes);
+        let admission = self.admit(&bucket, growth_bytes).await?;
+        let transaction = match effective_versioning(bucket.versioning(), current.as_ref()) {
+            Some(versioning) => {
+                Box::pin(self.begin_versioned_put(versioning, path, current.as_ref(), record)).await
+            }
+            None => self.begin_release(path, current.as_ref()).await.map(Some),
+        };
+        Ok((transaction?, admission))
+    }
+
+    async fn begin_versioned_put(
+        &self,
+        versioning: Versioning,
+        path: &ObjectPath,
+        current: Option<&Stored<ObjectRecord>>,
+        record: &mut ObjectRecord,
+    ) -> Result<Option<Transaction>, Error> {
+        let now_ms = record.info.modified_ms;
+        if let Some(current) = current
+            .filter(|current| current.record.info.position.is_none() && current.record.has_many_parts())
+            && record.has_many_parts()
+        {
+            // The two records may not fit one transaction.
+            return self.adopt(path, current, now_ms).await.map(|()| None);
+        }
+        let (transaction, position) = self.begin_version(versioning, path, current, now_ms).await?;
+        Ok(Some(put_version(transaction, path, position, record)))
     }
 
     /// Starts a transaction that requires the object to be `current` and releases its blobs. The caller must add a write that
@@ -171,28 +204,61 @@ impl Objects {
         current: Option<&Stored<ObjectRecord>>,
     ) -> Result<Transaction, Error> {
         let transaction = self.client.transaction().when(keys::object(path), Stored::guard_of(current));
-        let blobs = current.map_or_else(Vec::new, |current| current.record.content.blobs());
+        let blobs = current.map_or_else(Vec::new, |current| current.record.blobs_owned_as_current());
         self.add_blob_release(transaction, path, blobs).await
     }
 
-    /// Rewrites an object's record. `change` must keep its content.
+    /// Rewrites the record of the version `id` or the current object. `change` must keep its content.
     async fn update(
         &self,
         path: &ObjectPath,
+        id: Option<VersionId>,
         change: impl Fn(&mut ObjectRecord) -> Result<(), Error>,
     ) -> Result<Object, Error> {
         self.check_may_change(path)?;
         let key = keys::object(path);
         let mut backoff = Backoff::new(self);
         loop {
-            let Stored { mut record, guard } = self.load_object(path).await?;
-            change(&mut record)?;
-            record.attributes.check()?;
-            let transaction = self.client.transaction().when(&key, guard);
-            if self.commit_put(transaction, &key, &proto::encode(&record)).await? {
-                return Ok(Object::new(path.clone(), record));
+            let current = self.load::<ObjectRecord>(&key).await?;
+            let transaction = self.client.transaction().when(&key, Stored::guard_of(current.as_ref()));
+            let is_named = |current: &Stored<ObjectRecord>| {
+                id.is_none_or(|id| id == current.record.info.version_id().unwrap_or(VersionId::NULL))
+            };
+            let current_position = current.as_ref().and_then(|current| current.record.info.position);
+            let found = match (current.filter(is_named), id, current_position) {
+                (Some(current), _, None) => Some((transaction, current.record)),
+                (Some(_), _, Some(position)) => {
+                    let version = self.load_version_at(path, Some(position.sequence)).await?;
+                    version.map(|version| require_version(transaction, version)).transpose()?
+                }
+                (None, Some(id), _) => {
+                    Some(require_version(transaction, self.find_version(path, id).await?)?)
+                }
+                (None, None, _) => return self.bucket(path.bucket()).await.and(Err(Error::NoSuchKey)),
+            };
+            if let Some((mut transaction, mut record)) = found {
+                change(&mut record)?;
+                record.attributes.check()?;
+                if let Some(position) = record.info.position {
+                    transaction = put_version(transaction, path, position, &mut record);
+                }
+                let held = match record.info.position == current_position {
+                    true => self.commit_put(transaction, &key, &record.encode_as_current()).await?,
+                    false => transaction.commit().await?.held,
+                };
+                if held {
+                    return Ok(Object::new(path.clone(), record));
+                }
             }
             backoff.wait().await?;
         }
     }
+}
+
+/// Adds the condition that `version` is unchanged, and returns its object.
+fn require_version(
+    transaction: Transaction,
+    version: StoredVersion,
+) -> Result<(Transaction, ObjectRecord), Error> {
+    Ok((transaction.when(version.key(), version.guard), into_object(version)?))
 }
