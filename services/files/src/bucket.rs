@@ -69,15 +69,8 @@ pub(crate) async fn visible_files(
     bucket: &str,
     query: &ListQuery,
 ) -> Result<FileList, Problem> {
-    let [prefix, delimiter, after] =
-        [&query.prefix, &query.delimiter, &query.after].map(|text| text.as_deref().unwrap_or_default());
-    caller.may_access_file(Right::Read, &format!("{bucket}/{prefix}"))?;
-    check_bucket_name(bucket)?;
-    let limit = query.limit.unwrap_or(LIST_LIMIT_MAX);
-    if !(1..=LIST_LIMIT_MAX).contains(&limit) {
-        return Err(Problem::bad_request(format!("limit must be from 1 to {LIST_LIMIT_MAX}, not {limit}")));
-    }
-    let page = Objects::of(host)?.list(bucket, &ListRequest { prefix, delimiter, after, limit }).await?;
+    let request = authorized_list_request(caller, bucket, query)?;
+    let page = Objects::of(host)?.list(bucket, &request).await?;
     Ok(FileList {
         files: page
             .entries
@@ -87,4 +80,21 @@ pub(crate) async fn visible_files(
         folders: page.prefixes.iter().map(|prefix| format!("{bucket}/{prefix}")).collect(),
         next: page.next,
     })
+}
+
+/// Checks `query`, and that `caller` may read every file with its prefix.
+pub(crate) fn authorized_list_request<'a>(
+    caller: &Caller,
+    bucket: &str,
+    query: &'a ListQuery,
+) -> Result<ListRequest<'a>, Problem> {
+    let [prefix, delimiter, after] =
+        [&query.prefix, &query.delimiter, &query.after].map(|text| text.as_deref().unwrap_or_default());
+    caller.may_access_file(Right::Read, &format!("{bucket}/{prefix}"))?;
+    check_bucket_name(bucket)?;
+    let limit = query.limit.unwrap_or(LIST_LIMIT_MAX);
+    if !(1..=LIST_LIMIT_MAX).contains(&limit) {
+        return Err(Problem::bad_request(format!("limit must be from 1 to {LIST_LIMIT_MAX}, not {limit}")));
+    }
+    Ok(ListRequest { prefix, delimiter, after, limit })
 }

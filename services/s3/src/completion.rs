@@ -7,10 +7,13 @@ use crate::attributes::{decode_checksum, encode_checksum, quoted, write_object_c
 use crate::checksum::{Checksum, ChecksumAlgorithm};
 use crate::conditions::write_condition;
 use crate::error::{ErrorCode, S3Error};
+use crate::lifecycle::add_expiration_header;
 use crate::multipart::{UploadChecksum, find_upload};
 use crate::request::S3Request;
+use crate::versioning::new_version_header;
 use crate::xml::{Element, XmlWriter, malformed_xml};
 use axum::body::Body;
+use axum::http::HeaderMap;
 use axum::response::Response;
 use service_objects::{CompleteUploadRequest, Error, ObjectPath, Part, Upload};
 use std::sync::Arc;
@@ -43,7 +46,7 @@ async fn complete(
     request: Arc<S3Request>,
     path: ObjectPath,
     listed: Vec<ListedPart>,
-) -> Result<XmlWriter, S3Error> {
+) -> Result<(HeaderMap, XmlWriter), S3Error> {
     let upload = find_upload(&request, path).await?;
     let claims = ObjectClaims::parse(&request, &upload)?;
     let mut completion =
@@ -61,7 +64,9 @@ async fn complete(
     let mut xml = XmlWriter::new("CompleteMultipartUploadResult");
     xml.text("Location", &request.url()?).text("Bucket", upload.path.bucket()).text("Key", upload.path.key());
     write_object_checksum(xml.text("ETag", &quoted(info.etag)), &info);
-    Ok(xml)
+    let mut headers = HeaderMap::from_iter(new_version_header(&info));
+    add_expiration_header(&request, &mut headers, upload.path.key(), &info, &upload.attributes).await?;
+    Ok((headers, xml))
 }
 
 fn parse_parts(document: &[u8]) -> Result<Vec<ListedPart>, S3Error> {

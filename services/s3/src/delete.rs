@@ -1,18 +1,19 @@
-//! DeleteObject and DeleteObjects. Deleting a key that does not exist succeeds, whatever the conditions.
+//! DeleteObject and DeleteObjects. Deleting a key or version that does not exist succeeds, whatever the conditions.
 
 use crate::buckets::read_bucket;
 use crate::conditions::write_condition;
-use crate::error::S3Error;
+use crate::error::{DELETE_MARKER, S3Error, VERSION_ID};
 use crate::lock_folders::{LOCK_FOLDERS, LockFolders};
-use crate::request::{S3Request, check_version_id};
+use crate::request::S3Request;
+use crate::versioning::{parse_version_id, version_header};
 use crate::xml::{Element, XmlWriter, malformed_xml};
 use axum::body::Body;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use http_routes::conditions::parse_http_date;
 use service_host::Right;
-use service_objects::{Condition, Error, ObjectPath, Objects};
+use service_objects::{Condition, DeletionOutcome, ETagMatch, Error, ObjectPath, Objects, VersionId};
 use std::sync::Arc;
 
 /// The most keys in one request.
@@ -37,13 +38,16 @@ pub(crate) async fn delete_object(request: &S3Request) -> Result<Response, S3Err
         |text: &str| text.parse().map_err(|_| S3Error::invalid_argument(SIZE, "must be a number"));
     let deletion = DeleteObjectsEntry {
         key: request.target.key.clone(),
-        version_id: None,
+        version_id: request.query.get("versionId").map(str::to_owned),
         condition: write_condition(&request.head.headers)?,
         size: request.header(SIZE)?.map(parse_size).transpose()?,
         modified_s: request.header(TIME)?.map(|text| parse_time(TIME, text)).transpose()?,
     };
-    deletion.execute(request).await?;
-    Ok(StatusCode::NO_CONTENT.into_response())
+    let marker = deletion.execute(request).await?;
+    let id = marker.or(parse_version_id(deletion.version_id.as_deref())?);
+    let mut headers = HeaderMap::from_iter(version_header(VERSION_ID, id));
+    headers.extend(marker.map(|_| (DELETE_MARKER, HeaderValue::from_static("true"))));
+    Ok((StatusCode::NO_CONTENT, headers).into_response())
 }
 
 pub(crate) async fn delete_objects(request: &Arc<S3Request>, body: Body) -> Result<Response, S3Error> {
@@ -64,22 +68,27 @@ async fn delete_all(
     request: Arc<S3Request>,
     deletions: Vec<DeleteObjectsEntry>,
     is_quiet: bool,
-) -> Result<XmlWriter, S3Error> {
+) -> Result<(HeaderMap, XmlWriter), S3Error> {
     let request = &*request;
     let execute = |deletion: DeleteObjectsEntry| async move { (deletion.execute(request).await, deletion) };
     let mut results = stream::iter(deletions).map(execute).buffered(CONCURRENT_DELETIONS);
     let mut xml = XmlWriter::new("DeleteResult");
     while let Some((result, DeleteObjectsEntry { key, version_id, .. })) = results.next().await {
         match result {
-            Ok(()) if is_quiet => continue,
-            Ok(()) => xml.element("Deleted", |xml| xml.text("Key", &key).optional("VersionId", version_id)),
+            Ok(_) if is_quiet => continue,
+            Ok(marker) => xml.element("Deleted", |xml| {
+                xml.text("Key", &key)
+                    .optional("VersionId", version_id)
+                    .optional("DeleteMarker", marker.map(|_| "true"))
+                    .optional("DeleteMarkerVersionId", marker.map(|id| id.to_string()))
+            }),
             Err(error) => xml.element("Error", |xml| {
                 xml.text("Key", &key).optional("VersionId", version_id);
                 xml.text("Code", error.code.name()).text("Message", &error.message)
             }),
         };
     }
-    Ok(xml)
+    Ok((HeaderMap::new(), xml))
 }
 
 impl DeleteObjectsEntry {
@@ -97,13 +106,18 @@ impl DeleteObjectsEntry {
         })
     }
 
-    async fn execute(&self, request: &S3Request) -> Result<(), S3Error> {
+    /// Returns the delete marker that it added or removed.
+    async fn execute(&self, request: &S3Request) -> Result<Option<VersionId>, S3Error> {
         let (objects, path) = authorize_deletion(request, &self.key)?;
-        check_version_id(self.version_id.as_deref())?;
+        let id = parse_version_id(self.version_id.as_deref())?;
         let mut condition = self.condition.clone();
-        if self.size.is_some() || self.modified_s.is_some() {
-            let info = match objects.get(&path).await {
-                Err(Error::NoSuchKey) => return Ok(()),
+        if self.size.is_some()
+            || self.modified_s.is_some()
+            || matches!(condition.if_match, Some(ETagMatch::OneOf(_)))
+        {
+            let info = match objects.get_version(&path, id).await {
+                Err(Error::NoSuchKey | Error::NoSuchVersion) => return Ok(None),
+                Err(Error::DeleteMarker { .. }) => return Err(Error::PreconditionFailed.into()),
                 found => found?.info,
             };
             if self.size.is_some_and(|size| size != info.size)
@@ -111,10 +125,12 @@ impl DeleteObjectsEntry {
             {
                 return Err(Error::PreconditionFailed.into());
             }
-            condition.version = Some(info.version);
+            condition.version = self.size.or(self.modified_s).map(|_| info.version);
         }
-        objects.delete(&path, &condition).await?;
-        Ok(())
+        Ok(match objects.delete_version(&path, id, &condition).await? {
+            DeletionOutcome::Marker(marker) => Some(marker),
+            _ => None,
+        })
     }
 }
 

@@ -6,6 +6,7 @@
 use crate::error::S3Error;
 use crate::xml::{DECLARATION, XmlWriter, xml_response};
 use axum::body::Body;
+use axum::http::HeaderMap;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use std::convert::Infallible;
@@ -15,10 +16,10 @@ use tokio::time::timeout;
 /// The shortest default read timeout among the SDKs is 30 s.
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// The response to `operation`. A failure within the first interval keeps its own status.
+/// The response to `operation`. Only a result within the first interval keeps its own status and headers.
 pub(crate) async fn respond_when_done(
     request_id: String,
-    operation: impl Future<Output = Result<XmlWriter, S3Error>> + Send + 'static,
+    operation: impl Future<Output = Result<(HeaderMap, XmlWriter), S3Error>> + Send + 'static,
 ) -> Result<Response, S3Error> {
     let mut operation = Box::pin(operation);
     if let Ok(result) = timeout(INTERVAL, &mut operation).await {
@@ -29,7 +30,8 @@ pub(crate) async fn respond_when_done(
         let Ok(result) = timeout(INTERVAL, &mut operation).await else {
             return Some((" ".to_owned(), Some((operation, request_id))));
         };
-        let mut document = result.unwrap_or_else(|error| error.to_document(&request_id)).finish();
+        let mut document =
+            result.map_or_else(|error| error.to_document(&request_id), |(_, xml)| xml).finish();
         Some((document.split_off(DECLARATION.len()), None))
     });
     let pieces = stream::iter([DECLARATION.to_owned()]).chain(rest);

@@ -6,13 +6,14 @@ use crate::error::S3Error;
 use crate::headers::STORAGE_CLASS;
 use crate::owner::write_owner;
 use crate::query::{Query, url_encode};
-use crate::request::{S3Request, check_version_id};
+use crate::request::S3Request;
+use crate::versioning::parse_version_id;
 use crate::xml::{XmlWriter, iso_time};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use service_host::Right;
-use service_objects::{ListRequest, ListedObject, Listing, UploadKind};
+use service_objects::{ListRequest, Listing, ObjectInfo, UploadKind};
 use std::borrow::Cow;
 
 /// The most entries and common prefixes in one response.
@@ -40,7 +41,7 @@ pub(crate) async fn list_objects(request: &S3Request) -> Result<Response, S3Erro
     xml.text("Marker", &page.encoding.apply(marker))
         .optional("NextMarker", listing.next.as_ref().map(|key| page.encoding.apply(key)))
         .list("Contents", &listing.entries, |xml, object| {
-            page.write_object(xml, object).element("Owner", write_owner)
+            page.write_object(xml, &object.key, &object.info).element("Owner", write_owner)
         });
     Ok(page.finish_document(xml, &listing))
 }
@@ -61,30 +62,39 @@ pub(crate) async fn list_objects_v2(request: &S3Request) -> Result<Response, S3E
         .optional("ContinuationToken", query.get("continuation-token"))
         .optional("NextContinuationToken", listing.next.as_ref().map(|key| BASE64.encode(key)))
         .list("Contents", &listing.entries, |xml, object| match has_owner {
-            true => page.write_object(xml, object).element("Owner", write_owner),
-            false => page.write_object(xml, object),
+            true => page.write_object(xml, &object.key, &object.info).element("Owner", write_owner),
+            false => page.write_object(xml, &object.key, &object.info),
         });
     Ok(page.finish_document(xml, &listing))
 }
 
-/// Each object is its own only version, as in an S3 bucket that was never versioned.
 pub(crate) async fn list_object_versions(request: &S3Request) -> Result<Response, S3Error> {
     let marker = request.query.get("key-marker").unwrap_or_default();
     let version_marker = request.query.non_empty("version-id-marker");
-    check_version_id(version_marker)?;
+    let after_id = parse_version_id(version_marker)?;
+    if after_id.is_some() && marker.is_empty() {
+        return Err(S3Error::invalid_argument("version-id-marker", "needs a key-marker"));
+    }
     let page = PageRequest::parse(request, "max-keys", marker)?;
-    let listing = request.objects.list(page.bucket, &page.list).await?;
+    let listing = request.objects.list_versions(page.bucket, &page.list, after_id).await?;
     let mut xml = page.begin_document("ListVersionsResult", ["Name", "MaxKeys"], &listing);
     xml.text("KeyMarker", &page.encoding.apply(marker))
         .text("VersionIdMarker", version_marker.unwrap_or_default())
         .optional("NextKeyMarker", listing.next.as_ref().map(|key| page.encoding.apply(key)))
-        .optional("NextVersionIdMarker", listing.next.as_ref().map(|_| "null"))
-        .list("Version", &listing.entries, |xml, object| {
-            page.write_object(xml, object)
-                .text("VersionId", "null")
-                .value("IsLatest", true)
+        .optional("NextVersionIdMarker", listing.next_id().map(|id| id.to_string()));
+    for version in &listing.entries {
+        xml.element(if version.info.is_some() { "Version" } else { "DeleteMarker" }, |xml| {
+            let xml = match &version.info {
+                Some(info) => page.write_object(xml, &version.key, info),
+                None => xml
+                    .text("Key", &page.encoding.apply(&version.key))
+                    .text("LastModified", &iso_time(version.modified_ms)),
+            };
+            xml.value("VersionId", version.id)
+                .value("IsLatest", version.is_latest)
                 .element("Owner", write_owner)
         });
+    }
     Ok(page.finish_document(xml, &listing))
 }
 
@@ -171,10 +181,9 @@ impl<'a> PageRequest<'a> {
         xml
     }
 
-    fn write_object<'x>(&self, xml: &'x mut XmlWriter, object: &ListedObject) -> &'x mut XmlWriter {
-        let info = &object.info;
+    fn write_object<'x>(&self, xml: &'x mut XmlWriter, key: &str, info: &ObjectInfo) -> &'x mut XmlWriter {
         let checksum = decode_checksum(info.checksum.as_deref());
-        xml.text("Key", &self.encoding.apply(&object.key))
+        xml.text("Key", &self.encoding.apply(key))
             .text("LastModified", &iso_time(info.modified_ms))
             .text("ETag", &quoted(info.etag))
             .optional("ChecksumAlgorithm", checksum.as_ref().map(|checksum| checksum.algorithm.name()))

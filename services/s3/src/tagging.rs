@@ -4,11 +4,13 @@ use crate::buckets::get_attribute;
 use crate::error::{ErrorCode, S3Error};
 use crate::query::Query;
 use crate::request::S3Request;
+use crate::versioning::{read_object, requested_version, version_headers};
 use crate::xml::{Element, XmlWriter};
 use axum::body::Body;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use service_host::Right;
+use service_objects::ObjectPath;
 use std::collections::BTreeMap;
 
 /// The bucket's attribute that holds its `Tagging` document.
@@ -22,23 +24,28 @@ const VALUE_CHARACTERS_MAX: usize = 256;
 type Tags = BTreeMap<String, String>;
 
 pub(crate) async fn get_object_tagging(request: &S3Request) -> Result<Response, S3Error> {
-    let object = request.objects.get(&request.authorized_path(Right::Read)?).await?;
-    Ok(tagging_document(&object.attributes.tags).into_response())
+    let object = read_object(request, &request.authorized_path(Right::Read)?).await?;
+    Ok((version_headers(&object.info), tagging_document(&object.attributes.tags)).into_response())
 }
 
 pub(crate) async fn put_object_tagging(request: &S3Request, body: Body) -> Result<Response, S3Error> {
     let path = request.authorized_path(Right::Write)?;
     let tags = parse_object_tagging(&request.read_document(body).await?)?;
-    request.objects.set_attributes(&path, |attributes| attributes.tags.clone_from(&tags)).await?;
-    Ok(().into_response())
+    Ok(set_object_tags(request, &path, &tags).await?.into_response())
 }
 
 pub(crate) async fn delete_object_tagging(request: &S3Request) -> Result<Response, S3Error> {
-    request
+    let headers = set_object_tags(request, &request.authorized_path(Right::Write)?, &Tags::new()).await?;
+    Ok((StatusCode::NO_CONTENT, headers).into_response())
+}
+
+async fn set_object_tags(request: &S3Request, path: &ObjectPath, tags: &Tags) -> Result<HeaderMap, S3Error> {
+    let id = requested_version(&request.query)?;
+    let object = request
         .objects
-        .set_attributes(&request.authorized_path(Right::Write)?, |attributes| attributes.tags.clear())
+        .set_version_attributes(path, id, |attributes| attributes.tags.clone_from(tags))
         .await?;
-    Ok(StatusCode::NO_CONTENT.into_response())
+    Ok(version_headers(&object.info))
 }
 
 pub(crate) async fn get_bucket_tagging(request: &S3Request) -> Result<Response, S3Error> {

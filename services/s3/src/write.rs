@@ -8,8 +8,10 @@ use crate::attributes::{
 use crate::conditions::write_condition;
 use crate::error::{ErrorCode, S3Error};
 use crate::headers::set_header;
+use crate::lifecycle::add_expiration_header;
 use crate::payload::Payload;
 use crate::request::S3Request;
+use crate::versioning::new_version_header;
 use axum::body::Body;
 use axum::http::HeaderMap;
 use axum::http::header::{ETAG, TRANSFER_ENCODING};
@@ -31,7 +33,9 @@ pub(crate) async fn put_object(request: &S3Request, body: Body) -> Result<Respon
     };
     let staged = stage_payload(writer, payload).await?;
     let object = objects.put(&path, staged, attributes, &condition).await?;
-    Ok(written_headers(&object.info)?.into_response())
+    let mut headers = written_headers(&object.info)?;
+    add_expiration_header(request, &mut headers, object.path.key(), &object.info, &object.attributes).await?;
+    Ok(headers.into_response())
 }
 
 /// The body's length; `None` for a chunked body that does not announce it.
@@ -58,6 +62,7 @@ pub(crate) async fn stage_payload(mut writer: ObjectWriter, mut payload: Payload
 /// The headers that acknowledge a new object.
 pub(crate) fn written_headers(info: &ObjectInfo) -> Result<HeaderMap, S3Error> {
     let mut headers = HeaderMap::new();
+    headers.extend(new_version_header(info));
     set_header(&mut headers, ETAG, &quoted(info.etag))?;
     add_checksum_header(&mut headers, info.checksum.as_deref())?;
     add_checksum_type_header(&mut headers, info);

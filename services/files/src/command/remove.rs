@@ -3,12 +3,13 @@
 use super::api::ListDepth;
 use super::error::{Error, not_found};
 use super::remote_path::RemotePath;
-use super::{CommandContext, run_blocking};
+use super::{CommandContext, run_blocking, versions};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use reqwest::StatusCode;
 use serde_json::json;
 use service_cli::escape::escape_line;
 use service_cli::{Failure, terminal};
+use service_objects::VersionId;
 use std::io::{self, IsTerminal};
 
 #[derive(Debug, clap::Args)]
@@ -19,6 +20,12 @@ pub(super) struct RemoveArgs {
     /// Delete folders and buckets with all their files
     #[arg(long, short)]
     recursive: bool,
+    /// Remove this version or delete marker for good
+    #[arg(long, value_name = "ID", conflicts_with_all = ["recursive", "all_versions"])]
+    version_id: Option<VersionId>,
+    /// Remove all versions and delete markers for good
+    #[arg(long)]
+    all_versions: bool,
     /// Do not ask for confirmation; --recursive needs this without a terminal
     #[arg(long, short)]
     yes: bool,
@@ -29,7 +36,13 @@ pub(super) async fn remove(context: &CommandContext, args: RemoveArgs) -> Result
         confirm(&args.paths).await?;
     }
     for path in &args.paths {
-        if context.api.stat_unless_folder(path).await?.is_some() {
+        if let Some(id) = args.version_id {
+            versions::remove_one(context, path, id).await?;
+        } else if args.all_versions && versions::remove_all(context, path, args.recursive).await? {
+            if path.key.is_empty() {
+                remove_bucket(context, path).await?;
+            }
+        } else if context.api.stat_unless_folder(path).await?.is_some() {
             context.api.delete(&path.to_string()).await?;
             print_deleted(context, &path.to_string())?;
         } else {
@@ -66,10 +79,14 @@ async fn remove_folder(
     if !path.key.is_empty() {
         return if has_files { Ok(()) } else { Err(not_found(format!("no such file or folder: {path}"))) };
     }
+    remove_bucket(context, path).await
+}
+
+async fn remove_bucket(context: &CommandContext, path: &RemotePath) -> Result<(), Failure> {
     match context.api.delete_bucket(&path.bucket).await {
-        Err(Error::Refused { status: StatusCode::CONFLICT, detail }) => {
-            Err(Failure::from_error(format!("{detail}; another client may still be writing to it")))
-        }
+        Err(Error::Refused { status: StatusCode::CONFLICT, detail }) => Err(Failure::from_error(format!(
+            "{detail}; another client may still be writing to it, or it has versions, which --all-versions deletes"
+        ))),
         Err(error) => Err(error.into()),
         Ok(()) => print_deleted(context, &path.to_string()),
     }

@@ -1,27 +1,33 @@
 //! The kinds of data. To add one, implement [`Kind`] and list it in [`ALL`]: every procedure then covers it.
 
 mod balancer;
+mod caches;
 mod documents;
 mod files;
 mod keys;
 mod kind;
+mod lifecycle;
 mod redis;
 mod rooms;
 mod settings;
 mod telemetry;
 mod topics;
+mod versions;
 
 pub use keys::USER_SPACE;
 pub use kind::{Items, Kind};
 
-pub const ALL: [&dyn Kind; 13] = [
+pub const ALL: [&dyn Kind; 16] = [
     &keys::Keys,
     &files::Files,
+    &versions::Versions,
+    &lifecycle::LifecycleRules,
     &topics::Topics,
     &telemetry::Logs,
     &telemetry::Metrics,
     &settings::Settings,
     &redis::Databases,
+    &caches::Caches,
     &rooms::Rooms,
     &documents::SCHEDULES,
     &documents::BATCHES,
