@@ -23,12 +23,15 @@ from typing import Any
 import aiokafka
 import confluent_kafka
 import kafka
+import kafka_cluster_checks
+import kafka_consumer_protocol
 import kafka_groups
 from confluent_kafka.admin import AdminClient
 from harness import TIMEOUT_S, wait_for
 from kafka.protocol.consumer import FetchRequest
 from kafka.record import MemoryRecords
 from kafka_cluster import Cluster, running_cluster
+from kafka_logins import scram
 
 # In the order of their numbers in a batch.
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
@@ -221,7 +224,8 @@ def killed_coordinator(cluster: Cluster) -> None:
         return admin.describe_consumer_groups([topic])[topic].result(TIMEOUT_S)
 
     before, events = describe(), [list(member.events) for member in members]
-    cluster.nodes[before.coordinator.id].send_signal(signal.SIGKILL)
+    with kafka_consumer_protocol.surviving_group(cluster):
+        cluster.nodes[before.coordinator.id].send_signal(signal.SIGKILL)
     producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap, "enable.idempotence": True, "log_level": 2})
     for partition in range(2):
         producer.produce(topic, b"after", partition=partition)
@@ -239,7 +243,8 @@ def killed_coordinator(cluster: Cluster) -> None:
 
 
 Check = Callable[[Cluster], None]
-CONCURRENT_CHECKS: list[Check] = [kcat, confluent, cooperative, kafka_python, aio_kafka, kafkajs, *kafka_groups.CHECKS]
+CONCURRENT_CHECKS: list[Check] = [kcat, confluent, cooperative, kafka_python, aio_kafka, kafkajs, scram, *kafka_groups.CHECKS]
+CONCURRENT_CHECKS += kafka_cluster_checks.CHECKS + kafka_consumer_protocol.CHECKS
 FAULT_CHECKS: list[Check] = [kafka_groups.paused_coordinator, killed_coordinator]
 
 
@@ -273,7 +278,7 @@ def main() -> int:
     if not wanted <= set(names):
         parser.error(f"the checks are: {', '.join(names)}")
     logging.basicConfig(level=logging.ERROR)
-    with running_cluster(arguments.binary, arguments.port, *kafka_groups.SETTINGS) as cluster:
+    with running_cluster(arguments.binary, arguments.port, *kafka_groups.SETTINGS, *kafka_consumer_protocol.SETTINGS) as cluster:
         rounds = [CONCURRENT_CHECKS, *([check] for check in FAULT_CHECKS)]
         results = [run_together([check for check in checks if check.__name__ in wanted], cluster) for checks in rounds]
     return 0 if all(results) else 1
