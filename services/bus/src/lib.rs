@@ -36,7 +36,7 @@ pub use queue::{OverflowPolicy, QueueLimits, QueuedMessage, SharedQueueByteBudge
 pub use quota::{SubscriptionPermit, SubscriptionQuota};
 pub use service_host::{close_for_shutdown, close_websocket, is_private_topic};
 pub use subscriber::Subscriber;
-pub use topic_filter::{TopicFilter, is_internal_topic};
+pub use topic_filter::{KEYSPACE_EVENT_PREFIXES, TopicFilter, is_internal_topic, is_keyspace_event_topic};
 pub use websocket::{ClientMessage, ClientWebSocket, WebSocketEnd, WebSocketHandshake};
 
 use service_host::{Host, Parts, Service, Task};

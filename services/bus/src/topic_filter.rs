@@ -13,6 +13,14 @@ pub fn is_internal_topic(topic: &[u8]) -> bool {
     INTERNAL_PREFIXES.iter().any(|own| topic.starts_with(own))
 }
 
+/// The prefixes of the channels of Redis' keyspace notifications.
+pub const KEYSPACE_EVENT_PREFIXES: [&[u8]; 2] = [b"__keyspace@", b"__keyevent@"];
+
+/// Whether a topic carries Redis' keyspace notifications. They name keys, so only Redis clients may receive them.
+pub fn is_keyspace_event_topic(topic: &[u8]) -> bool {
+    KEYSPACE_EVENT_PREFIXES.iter().any(|prefix| topic.starts_with(prefix))
+}
+
 /// Selects the topics of a subscription. Topics are arbitrary bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TopicFilter {
@@ -29,6 +37,7 @@ impl TopicFilter {
     pub fn wants(&self, topic: &[u8]) -> bool {
         match self {
             Self::Topic(wanted) => wanted == topic,
+            Self::Words(_) if is_keyspace_event_topic(topic) => false,
             Self::Words(pattern) => is_visible_to_pattern(pattern, topic) && matches_words(pattern, topic),
             Self::Glob(pattern) => is_visible_to_pattern(pattern, topic) && matches(pattern, topic),
         }
@@ -94,6 +103,13 @@ mod tests {
             assert!(matches_words(pattern.as_bytes(), yes.as_bytes()), "{pattern} {yes}");
             assert!(pattern == ">" || !matches_words(pattern.as_bytes(), no.as_bytes()), "{pattern} {no}");
         }
+    }
+
+    /// Keyspace notifications reach Redis' patterns, and not those of pub/sub.
+    #[test]
+    fn only_globs_match_keyspace_events() {
+        let topic = b"__keyevent@0__:set";
+        assert!(TopicFilter::Glob("*".into()).wants(topic) && !TopicFilter::Words(">".into()).wants(topic));
     }
 
     /// Wildcard subscriptions do not match services' internal topics.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use service_bus::{TopicFilter, is_private_topic};
+use service_bus::{TopicFilter, is_keyspace_event_topic, is_private_topic};
 use service_host::Problem;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -81,6 +81,9 @@ pub(crate) fn validate_topic_name(name: &str, may_be_pattern: bool) -> Result<()
         return Err(Problem::bad_request(format!(
             "a topic is dot-separated words, at most {NAME_BYTES_MAX} bytes, as orders.eu, not {name:?}"
         )));
+    }
+    if is_keyspace_event_topic(name.as_bytes()) {
+        return Err(Problem::bad_request(format!("this topic is reserved for Redis clients: {name}")));
     }
     if is_private_topic(name.as_bytes()) {
         return Err(Problem::bad_request(format!("this topic is reserved for the chat: {name}")));

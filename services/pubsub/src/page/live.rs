@@ -5,7 +5,7 @@ use crate::topics::{TopicBroker, parse_retained_message_key, retained_message_ke
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use maud::{Markup, html};
-use service_bus::is_internal_topic;
+use service_bus::{is_internal_topic, is_keyspace_event_topic};
 use service_cli::escape::escape_line;
 use service_host::html::{Listing, copyable, empty_state, render_table};
 use service_host::{Caller, Failure, Problem, Right};
@@ -42,7 +42,9 @@ pub(super) async fn list_live_topics(
     }
     // The name of a request's inbox is the permission to answer it.
     topics.retain(|name, _| {
-        !is_internal_topic(name.as_bytes()) && caller.may_access_topic(Right::Read, name).is_ok()
+        !is_internal_topic(name.as_bytes())
+            && !is_keyspace_event_topic(name.as_bytes())
+            && caller.may_access_topic(Right::Read, name).is_ok()
     });
     let omission = is_truncated.then(|| format!("Only {RETAINED_MESSAGES_MAX} retained messages were read."));
     Ok((topics.into_iter().map(|(name, topic)| LiveTopic { name, ..topic }).collect(), omission))
