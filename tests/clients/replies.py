@@ -38,7 +38,7 @@ class Connection:
     def call(self, line):
         """All replies to a line of commands, with those that were pushed."""
         for command in [*line.split(" ; "), f"PING '{END}'"]:
-            words = shlex.split(command)
+            words = shlex.split(command.replace("<LF>", "\n"))
             self.socket.sendall((f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode())
         replies = []
         while END not in repr(reply := self.read()):
@@ -87,6 +87,9 @@ def main(port, redis_server):
     commands = [command.split() for line in lines for command in line.split(" ; ")]
     # QUIT would end the connection, and FLUSHALL the other tests.
     covered = {words[words[0] in COMPARISONS].lower() for words in commands} | {"quit", "flushall"}
+    # Redis 7.0 lacks the commands for the expiry of hash fields, whose replies are recorded from Valkey.
+    recorded = (Path(__file__).resolve().parents[1] / "e2e/redis/redis_events.txt").read_text(encoding="utf-8")
+    covered |= {line.split()[0] for line in recorded.splitlines() if " fields " in line}
     found += [f"replies.txt lacks {name}" for _, name in names if name not in covered]
     if found:
         sys.exit("\n".join(found))

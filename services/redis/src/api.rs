@@ -21,6 +21,13 @@ struct ActivityQuery {
     filter: String,
 }
 
+/// Keys that another node may evict.
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct KeyUsageQuery {
+    hashes: Vec<u64>,
+}
+
 /// The key to delete.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -45,6 +52,20 @@ pub(crate) fn routes(node: &Arc<RedisNodeState>) -> Routes {
         )
         .serve_while_cut_off()
         .route("POST /delete-key", Write, delete_key, "deleteKey", "Delete a Redis key of any type")
+        .route(
+            "POST /key-usage",
+            Write,
+            query_key_usage,
+            "queryKeyUsage",
+            "Between nodes: how keys were used",
+        )
+        .route(
+            "POST /reload-settings",
+            Write,
+            reload_settings,
+            "reloadSettings",
+            "Between nodes: apply CONFIG SET",
+        )
         .with_handler_extension(node)
 }
 
@@ -56,6 +77,18 @@ async fn get_activity(
     // Slow commands show keys, values and messages. `SLOWLOG` at the port needs the right to write too.
     caller.may(Read, PermissionTarget::AllKeys)?;
     Ok(Json(NodeActivity::of(&node, &query.filter)))
+}
+
+async fn query_key_usage(
+    Extension(node): Extension<Arc<RedisNodeState>>,
+    JsonBody(query): JsonBody<KeyUsageQuery>,
+) -> Json<Vec<Option<[u64; 2]>>> {
+    Json(node.engine.key_usage(&query.hashes))
+}
+
+async fn reload_settings(Extension(node): Extension<Arc<RedisNodeState>>) -> Result<NoContent, Problem> {
+    node.engine.reload_settings().await?;
+    Ok(NoContent)
 }
 
 async fn delete_key(

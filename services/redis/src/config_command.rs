@@ -1,42 +1,64 @@
-//! `CONFIG`. Only the slow log's settings can change, for one node and until it restarts.
+//! `CONFIG`. Keyspace events and eviction policies change for the cluster; the slow log's settings for one node, until it restarts.
 
-use crate::node::RedisNodeState;
+use crate::context::ConnectionContext;
 use bytes::Bytes;
-use service_bus::matches;
+use service_bus::{KEYSPACE_EVENT_PREFIXES, matches};
 use service_keyspace::{
-    CommandError, CommandResult, Reply, check_pattern, invalid_subcommand_error, is_keyword, parse_integer,
-    reject_command, syntax_error,
+    CommandError, CommandResult, EventFlags, EvictionPolicy, Reply, check_pattern, error_text,
+    invalid_subcommand_error, is_keyword, parse_integer, reject_command, syntax_error,
 };
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::time::timeout;
 
 /// The fixed settings that clients read with `CONFIG GET`.
-const SETTINGS: [(&str, &str); 10] = [
+const SETTINGS: [(&str, &str); 7] = [
     ("appendfsync", "always"),
     ("appendonly", "yes"),
     ("databases", "16"),
     ("list-max-listpack-size", "128"),
-    ("maxmemory", "0"),
-    ("maxmemory-policy", "noeviction"),
-    ("notify-keyspace-events", ""),
     ("proto-max-bulk-len", "16777216"),
     ("save", ""),
     ("timeout", "0"),
 ];
 
+const EVENTS: &str = "notify-keyspace-events";
+const POLICY: &str = "maxmemory-policy";
+const QUOTA: &str = "maxmemory";
+
+/// How long `CONFIG GET` waits for the cluster's settings.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
+
 const SETTINGS_ARE_FIXED: &str =
     "ERR settings are those of flotilla's nodes: see `flotilla server --sample-config`";
 
 /// The subcommands other than `SET`.
-pub(crate) fn execute(node: &RedisNodeState, arguments: &[Bytes]) -> CommandResult {
+pub(crate) async fn execute(caller: &ConnectionContext, arguments: &[Bytes]) -> CommandResult {
+    let node = &caller.node;
     match arguments {
         [what, patterns @ ..] if is_keyword(what, "GET") && !patterns.is_empty() => {
             patterns.iter().try_for_each(|pattern| check_pattern(pattern))?;
             let wanted = |name: &str| {
                 patterns.iter().any(|pattern| matches(&pattern.to_ascii_lowercase(), name.as_bytes()))
             };
+            if (wanted(EVENTS) || wanted(POLICY))
+                && !matches!(
+                    timeout(RELOAD_TIMEOUT, Box::pin(node.engine.reload_settings())).await,
+                    Ok(Ok(()))
+                )
+            {
+                tracing::debug!("cannot read the Redis settings; CONFIG GET reports the node's copy");
+            }
+            let mut shared = vec![
+                (EVENTS, node.engine.event_flags().to_string()),
+                (POLICY, node.engine.eviction_policy(caller.db).name().to_owned()),
+            ];
+            if wanted(QUOTA) {
+                shared.push((QUOTA, quota_bytes(caller).await?.to_string()));
+            }
             let fixed = SETTINGS.map(|(name, value)| (name, value.to_owned()));
             let slow_log = node.slow_log.settings().map(|(name, value)| (name, value.to_string()));
-            let found = fixed.into_iter().chain(slow_log).filter(|(name, _)| wanted(name));
+            let found = fixed.into_iter().chain(shared).chain(slow_log).filter(|(name, _)| wanted(name));
             Ok(Reply::Map(
                 found
                     .map(|(name, value)| (Reply::bulk_from_text(name), Reply::bulk_from_text(value)))
@@ -44,6 +66,7 @@ pub(crate) fn execute(node: &RedisNodeState, arguments: &[Bytes]) -> CommandResu
             ))
         }
         [what] if is_keyword(what, "RESETSTAT") => {
+            node.engine.reset_evicted_keys();
             node.clients.commands.store(0, Relaxed);
             Ok(Reply::OK)
         }
@@ -54,8 +77,9 @@ pub(crate) fn execute(node: &RedisNodeState, arguments: &[Bytes]) -> CommandResu
 }
 
 /// `CONFIG SET`, which changes all settings or none.
-pub(crate) fn set(node: &RedisNodeState, pairs: &[[Bytes; 2]]) -> CommandResult {
-    let mut changes = Vec::new();
+pub(crate) async fn set(caller: &ConnectionContext, pairs: &[[Bytes; 2]]) -> CommandResult {
+    let node = &caller.node;
+    let (mut changes, mut events, mut policy, mut quota) = (Vec::new(), None, None, None);
     for [name, value] in pairs {
         match (node.slow_log.find_setting(name), parse_integer(value)) {
             (Some((setting, range)), Ok(value)) if range.contains(&value) => changes.push((setting, value)),
@@ -63,21 +87,61 @@ pub(crate) fn set(node: &RedisNodeState, pairs: &[[Bytes; 2]]) -> CommandResult 
                 let (name, (min, max)) = (name.escape_ascii(), range.into_inner());
                 return reject_command(format!("ERR CONFIG SET failed: {name} must be from {min} to {max}"));
             }
+            (None, _) if is_keyword(name, EVENTS) => events = Some(parse_events(caller, value)?),
+            (None, _) if is_keyword(name, POLICY) => policy = Some((caller.db, parse_policy(value)?)),
+            (None, _) if is_keyword(name, QUOTA) => quota = Some(value),
             (None, _) => reject_config_change(name, value)?,
         }
     }
+    if let Some(quota) = quota
+        && *quota != quota_bytes(caller).await?.to_string()
+    {
+        let space = node.engine.space_name(caller.db);
+        let why = format!("an admin sets this quota with `flotilla space set {space} --bytes-max SIZE`");
+        return invalid_setting_error(QUOTA, &why);
+    }
+    if events.is_some() || policy.is_some() {
+        let change = caller.with_audit_principal(node.engine.change_settings(&node.host, events, policy));
+        change.await.or_else(|error| reject_command(error_text(&error)))?;
+    }
     changes.into_iter().for_each(|(setting, value)| setting.store(value, Relaxed));
     Ok(Reply::OK)
+}
+
+/// The quota of the selected database; 0 for none.
+async fn quota_bytes(caller: &ConnectionContext) -> Result<u64, CommandError> {
+    let usage = Box::pin(caller.node.engine.database_usage())
+        .await
+        .or_else(|error| reject_command(error_text(&error)))?;
+    Ok(usage[usize::from(caller.db)].bytes_max.unwrap_or(0))
+}
+
+fn parse_events(caller: &ConnectionContext, letters: &[u8]) -> Result<EventFlags, CommandError> {
+    let Some(events) = EventFlags::parse(letters) else {
+        return invalid_setting_error(EVENTS, "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
+    };
+    let reaches_all = KEYSPACE_EVENT_PREFIXES.iter().all(|prefix| caller.channels.contains(prefix));
+    if !reaches_all && events != caller.node.engine.event_flags() {
+        return reject_command(
+            "NOPERM this user has no permissions to access the channels of keyspace events",
+        );
+    }
+    Ok(events)
+}
+
+fn parse_policy(name: &[u8]) -> Result<EvictionPolicy, CommandError> {
+    let why = || format!("argument(s) must be one of the following: {}", EvictionPolicy::names().join(", "));
+    EvictionPolicy::parse(name).map_or_else(|| invalid_setting_error(POLICY, &why()), Ok)
+}
+
+fn invalid_setting_error<T>(name: &str, why: &str) -> Result<T, CommandError> {
+    reject_command(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}"))
 }
 
 /// A fixed setting accepts only the value that it has already.
 fn reject_config_change(name: &[u8], value: &[u8]) -> Result<(), CommandError> {
     if SETTINGS.iter().any(|(known, current)| is_keyword(name, known) && is_keyword(value, current)) {
         Ok(())
-    } else if is_keyword(name, "notify-keyspace-events") {
-        reject_command(
-            "ERR CONFIG SET failed: flotilla does not send keyspace notifications (notify-keyspace-events)",
-        )
     } else {
         reject_command(SETTINGS_ARE_FIXED)
     }

@@ -101,6 +101,7 @@ async fn scopes_hold_on_lines(node: &PubsubTestNode, shop: &str) {
     for line in ["SUB >", "SUB _inbox.>", "SUB shop.jobs.* GROUP g"] {
         assert_eq!(shop.ask(line).await, "OK");
     }
+    assert!(admin.ask("SUB __keyevent@0__:set").await.contains("reserved for Redis clients"));
     assert_eq!(admin.ask("PUB hr.b secret").await, "OK 0");
     admin.send("REQ shop.price paint").await;
     let request = shop.line().await;
@@ -123,6 +124,8 @@ async fn scopes_hold_in_redis(node: &PubsubTestNode, token: &str) {
     for (command, expected) in [
         ("SUBSCRIBE shop.a hr.a", "-NOPERM"),
         ("SSUBSCRIBE hr.a", "-NOPERM"),
+        ("SUBSCRIBE __keyevent@0__:set", "-NOPERM"),
+        ("CONFIG SET notify-keyspace-events EA", "-NOPERM"),
         ("PUBLISH hr.a x", "-NOPERM"),
         ("SPUBLISH hr.a x", "-NOPERM"),
         (r#"EVAL "return redis.pcall('publish', 'hr.a', 'x')" 0"#, "-NOPERM"),

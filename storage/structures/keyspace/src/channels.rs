@@ -9,7 +9,7 @@ use bytes::Bytes;
 use service_host::{TopicScope, is_private_topic};
 
 /// The longest channel name, in bytes: each is matched against all patterns.
-const CHANNEL_BYTES_MAX: usize = 4_096;
+pub(crate) const CHANNEL_BYTES_MAX: usize = 4_096;
 
 /// The longest message, in bytes: what the bus carries between nodes.
 const PAYLOAD_BYTES_MAX: usize = 16 << 20;

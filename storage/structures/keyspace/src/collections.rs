@@ -1,17 +1,15 @@
 //! Redis' data types (strings, lists, streams and the rest) for services, each with its own keys in its own space.
 
-use crate::budget::ReplyMemory;
 use crate::command_table::{find_command, matches_arity};
 use crate::engine::CommandEngine;
 use crate::key_layout::KeyLayout;
 use crate::reply::Reply;
-use crate::sweep;
 use crate::unit::ValidatedCommand;
 use crate::waiters::KeyWaitQueue;
 use crate::watch_condition::WatchCondition;
 use bytes::Bytes;
 use client::{Code, WritePrecondition};
-use service_host::{BudgetHolder, Host, Problem, Task};
+use service_host::{Host, Problem, Task, with_state};
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -68,12 +66,8 @@ impl InProcessRedisClient {
 
     /// The tasks that the service must run: the first on every node, the second on one.
     pub fn tasks(&self) -> [Task; 2] {
-        [self.engine.writer_task(), sweep::sweep_task(1)]
-    }
-
-    /// The memory of one call.
-    fn call_memory(&self) -> ReplyMemory {
-        ReplyMemory::new(&self.engine.memory, &BudgetHolder::default())
+        let sweep = with_state(&self.engine, async |engine, host| engine.run_sweep(&host).await);
+        [self.engine.writer_task(), Task::on_one_node("sweep", sweep)]
     }
 
     fn parse_command(words: Vec<Bytes>) -> ValidatedCommand {
@@ -105,9 +99,10 @@ impl InProcessRedisClient {
     pub async fn ask(&self, words: Vec<Bytes>) -> Reply {
         let command = Self::parse_command(words);
         if command.is_read_only() {
-            return self.call_memory().scope(self.engine.execute_read(&command)).await;
+            return self.engine.call_memory().scope(self.engine.execute_read(&command)).await;
         }
-        let replies = self.call_memory().scope(self.engine.execute_writes(vec![command], Vec::new())).await;
+        let replies =
+            self.engine.call_memory().scope(self.engine.execute_writes(vec![command], Vec::new())).await;
         replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing)
     }
 
@@ -117,7 +112,8 @@ impl InProcessRedisClient {
     /// As [`call`](Self::call).
     pub async fn together(&self, commands: Vec<Vec<Bytes>>, unless: Option<&[u8]>) -> Option<Vec<Reply>> {
         let watched = unless.map(|key| ((0, KeyLayout::Verbatim.head_key(key)), ABSENT));
-        self.call_memory()
+        self.engine
+            .call_memory()
             .scope(self.engine.execute_writes(
                 commands.into_iter().map(Self::parse_command).collect(),
                 watched.into_iter().collect(),
@@ -138,7 +134,8 @@ impl InProcessRedisClient {
     ) -> Option<Vec<Reply>> {
         let mut watched = vec![((0, fence.to_vec()), WatchCondition::Stored(unchanged))];
         watched.extend(unless.map(|key| ((0, KeyLayout::Verbatim.head_key(key)), ABSENT)));
-        self.call_memory()
+        self.engine
+            .call_memory()
             .scope(
                 self.engine.execute_writes(commands.into_iter().map(Self::parse_command).collect(), watched),
             )
@@ -151,6 +148,7 @@ impl InProcessRedisClient {
     /// Those of the client.
     pub async fn keys(&self, pattern: &[u8]) -> Result<Vec<Bytes>, client::Error> {
         let found = self
+            .engine
             .call_memory()
             .scope(crate::keyspace::find_matching_keys(self.engine.store.database_client(0), pattern))
             .await?;

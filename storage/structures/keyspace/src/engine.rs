@@ -10,20 +10,28 @@
 //!
 //! Reads and a single plain `SET` bypass the lanes. Pipelined `SET`s need one: separate writes could take effect out of order.
 
-use crate::budget::{MemoryCharge, MemoryMeter};
+mod obstacles;
+
+use crate::budget::{MemoryCharge, MemoryMeter, ReplyMemory};
 use crate::error::NOT_EXECUTED;
+use crate::events::EventClass;
+use crate::eviction::EvictionQueue;
 use crate::footprint::Footprint;
 use crate::head::{KeyHeadRecord, StringOrCollection};
 use crate::key_layout::{KeyLayout, encode_head_key};
+use crate::key_monitor::KeyMonitor;
 use crate::lane::LaneContext;
 use crate::lane_router::{LaneRouter, NewLane};
 use crate::lane_tasks::run_lanes;
 use crate::outage::{OutageDetector, UNAVAILABLE_TIMEOUT};
 use crate::placeholder::Placeholder;
+use crate::quota::StoredSize;
 use crate::read_cache::{ReadCache, ReadRequest, StoreKey};
 use crate::reply::{REPLY_BYTES_MAX, Reply, total_reply_bytes};
+use crate::script_host::SharedScriptState;
 use crate::size::KEYS_MAX;
-use crate::store::{RedisStore, cluster_error_reply, unanswered_error};
+use crate::store::{RedisStore, cluster_error_reply, unanswered_error, within};
+use crate::sweep::run_sweep;
 use crate::unit::{
     AtomicCommandBatch, AtomicWriteRequest, BATCHED_SCRIPT_TIME_MAX, LaneOutcome, UnitReplies,
     ValidatedCommand, execute_command,
@@ -34,7 +42,7 @@ use crate::watch_condition::WatchConditions;
 use bytes::Bytes;
 use client::{AuditPrincipal, Client, ClusterTime, Error, Value, WritePrecondition};
 use futures_util::future::try_join_all;
-use service_host::{Host, RequestMemory, Task, with_state};
+use service_host::{BudgetHolder, Failure, Host, RequestMemory, Task, with_state};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -47,12 +55,21 @@ const READ_ATTEMPTS_MAX: usize = 3;
 /// How often a unit's batch may stall although the unit's own probes succeed. Its read timeout doubles each time.
 const STALLS_MAX: u32 = 5;
 
+/// How long a node's first writes wait for the settings, whose group may be down.
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Executes a node's commands against the store.
 #[derive(Debug)]
 pub struct CommandEngine {
     pub(crate) store: RedisStore,
     pub(crate) waiting: KeyWakeupHub,
     pub(crate) memory: RequestMemory,
+    pub(crate) monitor: Arc<KeyMonitor>,
+    /// By database.
+    pub(crate) eviction_queues: Vec<EvictionQueue>,
+    /// Whether the engine has settings, and has not tried to read them yet.
+    pub(crate) awaits_settings: AtomicBool,
+    last_full_sweep: Mutex<Instant>,
     router: LaneRouter,
     new_lanes: Mutex<mpsc::UnboundedReceiver<NewLane>>,
     outage: Arc<OutageDetector>,
@@ -62,18 +79,18 @@ pub struct CommandEngine {
 fn read_ahead_count(name: &str) -> usize {
     match name {
         "hgetall" | "hkeys" | "hvals" | "smembers" | "lrange" | "zrange" | "zrevrange" | "zrangebyscore"
-        | "xrange" | "hscan" | "sscan" | "zscan" | "sort_ro" => 1_000,
+        | "xrange" | "hscan" | "sscan" | "zscan" | "sort_ro" | "dump" => 1_000,
         "get" | "strlen" | "getrange" | "getbit" | "bitcount" | "bitfield_ro" | "mget" | "exists"
-        | "touch" | "type" | "ttl" | "pttl" => 0,
+        | "touch" | "type" | "ttl" | "pttl" | "probe" => 0,
         _ => 24,
     }
 }
 
-/// Whether a key of the store is the head of a key that expires. Only the keys of items have a zero byte.
+/// Whether a key of the store is the head of a key that expires, or whose fields do. Only the keys of items have a zero byte.
 fn has_deadline((key, value): (&[u8], &Value)) -> bool {
     !key.contains(&0)
         && Placeholder::decode(&value.bytes).is_none()
-        && KeyHeadRecord::decode(&value.bytes).is_some_and(|head| head.expires_at_ms != 0)
+        && KeyHeadRecord::decode(&value.bytes).is_some_and(|head| head.first_deadline_ms().is_some())
 }
 
 fn head_key_of_get(get: &ValidatedCommand) -> Vec<u8> {
@@ -93,7 +110,13 @@ impl CommandEngine {
     pub fn new(host: &Host, databases: u16) -> Self {
         let store = RedisStore::new(host, databases);
         let (sender, new_lanes) = mpsc::unbounded_channel();
+        let scripts = SharedScriptState::for_host(host);
+        let publisher = Box::new(move |channel, payload| scripts.publish(channel, payload));
         Self {
+            monitor: Arc::new(KeyMonitor::new(host, publisher)),
+            eviction_queues: (0..databases).map(|_| EvictionQueue::new()).collect(),
+            awaits_settings: AtomicBool::new(false),
+            last_full_sweep: Mutex::new(Instant::now()),
             waiting: KeyWakeupHub::new(host, &store),
             store,
             memory: host.memory().clone(),
@@ -120,12 +143,35 @@ impl CommandEngine {
 
     /// The task that executes writes. It survives pauses because its callers wait for the outcome of a transaction in
     /// flight; the lane itself discards what it computed before a pause.
-    pub fn writer_task(self: &Arc<Self>) -> Task {
+    pub(crate) fn writer_task(self: &Arc<Self>) -> Task {
         let run = with_state(self, async |engine, host| {
-            let context = LaneContext::new(host, engine.store.clone(), engine.outage.clone());
+            if engine.awaits_settings.load(Ordering::Relaxed)
+                && let Err(error) = within(SETTINGS_TIMEOUT, engine.monitor.settings.reload()).await
+            {
+                tracing::debug!(%error, "writes begin before the Redis settings are known");
+            }
+            engine.awaits_settings.store(false, Ordering::Release);
+            let context =
+                LaneContext::new(host, engine.store.clone(), engine.outage.clone(), engine.monitor.clone());
             run_lanes(Arc::new(context), &engine.router, &mut *engine.new_lanes.lock().await).await
         });
         Task::on_every_node("writes", run).survive_pauses()
+    }
+
+    /// Collects garbage until that fails. One node at a time runs it.
+    pub(crate) async fn run_sweep(&self, host: &Host) -> Result<(), Failure> {
+        let mut last_round = self.last_full_sweep.lock().await;
+        run_sweep(host, &self.maintenance_clients(host), &self.monitor, &mut last_round).await
+    }
+
+    /// The memory of one call that belongs to no connection.
+    pub(crate) fn call_memory(&self) -> ReplyMemory {
+        ReplyMemory::new(&self.memory, &BudgetHolder::default())
+    }
+
+    /// Whether a plain `SET` may bypass the lanes, which derive the events.
+    pub(crate) fn may_bypass_lanes(&self) -> bool {
+        !self.awaits_settings.load(Ordering::Acquire) && !self.monitor.settings.get().events.is_enabled()
     }
 
     /// Executes commands atomically and returns their replies.
@@ -207,6 +253,9 @@ impl CommandEngine {
             if stalls > STALLS_MAX || commands.is_overdue() {
                 return Err(stall.unwrap_or_else(unanswered_error));
             }
+            if let Some(error) = Box::pin(self.remove_obstacles(&mut commands)).await? {
+                return Ok(Some(vec![error; count]));
+            }
             Box::pin(commands.meter.wait_for_memory()).await?;
             commands.meter.restart();
             commands.script_time_left = BATCHED_SCRIPT_TIME_MAX;
@@ -244,7 +293,12 @@ impl CommandEngine {
     /// Sets a key to a string, replacing any value.
     pub(crate) async fn set_string(&self, db: u16, key: &[u8], text: &Bytes) -> Reply {
         let head = KeyHeadRecord { expires_at_ms: 0, value: StringOrCollection::Text(text.clone()) };
-        match self.store.database_client(db).put(encode_head_key(key), head.encode()).await {
+        let (keys, place, head) = (self.store.database_client(db), encode_head_key(key), head.encode());
+        if self.monitor.settings.get().policy(db).tracks_usage() {
+            self.monitor.record_use(db, &place);
+        }
+        match self.write_evicting(db, StoredSize::of_record(&place, &head), || keys.put(&place, &head)).await
+        {
             Ok(_) => Reply::OK,
             Err(error) => cluster_error_reply(&error),
         }
@@ -308,8 +362,13 @@ impl CommandEngine {
     /// Executes read-only commands of one database concurrently; only the first if memory is short.
     pub(crate) async fn execute_reads(&self, mut batch: &[ValidatedCommand]) -> Vec<Reply> {
         let meter = MemoryMeter::for_read();
+        let settings = self.monitor.settings.get();
+        for read in batch.iter().filter(|read| settings.policy(read.db).tracks_usage() && read.uses_keys()) {
+            read.named_heads().for_each(|(db, place)| self.monitor.record_use(db, &place));
+        }
+        let reports_misses = settings.events.selects(EventClass::KeyMiss);
         loop {
-            let replies = match batch.iter().all(ValidatedCommand::is_plain_get) {
+            let replies = match !reports_misses && batch.iter().all(ValidatedCommand::is_plain_get) {
                 true => self.execute_gets(batch, &meter.new_charge()).await,
                 false => self.read_concurrently(batch.iter().collect(), &meter.new_charge()).await,
             };
@@ -354,29 +413,44 @@ impl CommandEngine {
             "xpending" | "xinfo" => Some(self.store.database_client(command.db).time().await?),
             _ => None,
         };
-        let mut may_remove = true;
+        let (mut may_remove, mut unconfirmed) = (true, None);
         for attempt in 0..READ_ATTEMPTS_MAX {
             let mut known = self.read_ahead(command, meter, attempt > 0).await?;
-            let (reply, ViewChangesAndReads { heads, expired, .. }) =
+            let (reply, ViewChangesAndReads { heads, expired, has_expired_fields, events, .. }) =
                 self.execute_read_only(command, &mut known, &mut time).await?;
             meter.check()?;
             if may_remove && !expired.is_empty() {
-                match self.store.remove_expired(&expired, &known).await {
+                match self.store.remove_expired(&expired, &known, &self.monitor).await {
                     // In a read-only space, nothing renews a key.
                     Err(Error::Rejected { .. }) => may_remove = false,
                     removed => removed?,
                 }
             } else if self.store.is_snapshot(&heads, &known, heads.len() > 1).await? {
+                if has_expired_fields {
+                    // Only a lane can remove them.
+                    unconfirmed = Some(reply);
+                    break;
+                }
+                let misses = events.into_iter().filter(|event| event.class == EventClass::KeyMiss);
+                misses.for_each(|event| self.monitor.publish(event));
                 return Ok(reply);
             }
         }
+        let unconfirmed_memory = meter.new_charge();
+        unconfirmed_memory.add(unconfirmed.as_ref().map_or(0, Reply::approximate_bytes))?;
         meter.release_unused();
         let unit = AtomicCommandBatch {
             meter: MemoryMeter::for_read(),
             ..AtomicCommandBatch::new(vec![command.clone()], Vec::new())
         };
         let replies = self.execute_in_lane(None, unit).await?;
-        Ok(replies.and_then(|mut replies| replies.pop()).unwrap_or(Reply::Nothing))
+        Ok(match (replies.and_then(|mut replies| replies.pop()), unconfirmed) {
+            // A store that refuses the removal also refuses to renew the fields.
+            (Some(Reply::Error(why)), Some(reply)) if why.starts_with("ERR") || why.starts_with("OOM") => {
+                reply
+            }
+            (reply, _) => reply.unwrap_or(Reply::Nothing),
+        })
     }
 
     /// Reads the heads of a command's keys: with their first items, or atomically if the command needs nothing else.
@@ -431,6 +505,7 @@ impl CommandEngine {
             let (reply, effects) = {
                 let mut view = TxnView::new(known, time.unwrap_or(ClusterTime::from_exact_ms(0)));
                 view.random_seed = luck;
+                view.settings = self.monitor.settings.get();
                 (execute_command(&mut view, command), view.into_effects())
             };
             match reply {

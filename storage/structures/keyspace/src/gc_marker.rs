@@ -16,6 +16,9 @@ pub(crate) const MARKERS: &str = "x";
 /// The due time of a standing marker: never.
 pub(crate) const STANDING_DUE_MS: u64 = 0xffff_ffff_ffff;
 
+/// How long after a collection's expiry its marker is due, in ms.
+pub(crate) const GRACE_MS: u64 = 5_000;
+
 /// The condition that the sweep has not claimed a marker, which it does by rewriting it.
 pub(crate) const UNCLAIMED: WritePrecondition = WritePrecondition::Version(Version(1));
 
@@ -25,6 +28,11 @@ pub(crate) fn encode_marker(place: &[u8], id: u64, due_ms: u64) -> (Vec<u8>, Byt
     let key =
         [format!("{MARKERS}{due_ms:012x}").as_bytes(), &place[braces..], &[0], &id.to_be_bytes()].concat();
     (key, [place, &id.to_be_bytes()].concat().into())
+}
+
+/// The key of the marker of a collection that expires.
+pub(crate) fn expiry_marker_key(place: &[u8], id: u64, expires_at_ms: u64) -> Vec<u8> {
+    encode_marker(place, id, expires_at_ms + GRACE_MS).0
 }
 
 /// The marker for the records with a prefix: that of a collection, or of one value's parts.

@@ -29,8 +29,8 @@ fn field_length(view: &mut TxnView<'_>, key: &[u8], name: &[u8]) -> Result<Optio
     Ok(view.read_item(&hash, NAMES, &encode_member_key(name))?.map(|stored| value_length(&stored)))
 }
 
-/// Sets a field's value; returns whether the field is new.
-fn set_field(
+/// Sets a field's value and keeps its deadline; returns whether the field is new.
+pub(crate) fn set_field(
     view: &mut TxnView<'_>,
     of: &mut CollectionHandle,
     name: &Bytes,
@@ -53,11 +53,15 @@ fn set_fields(view: &mut TxnView<'_>, arguments: &[Bytes], command: &str) -> Res
         return reject_command(format!("ERR wrong number of arguments for '{command}' command"));
     };
     let mut hash = view.open_or_create(&arguments[0], CollectionType::Hash)?;
-    // Collect first, so that all missing records are fetched at once.
-    let put: Vec<_> = pairs.iter().map(|[name, value]| set_field(view, &mut hash, name, value)).collect();
-    let new = put.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().filter(|is_new| *is_new).count();
-    view.save_head(&hash);
-    Ok(new)
+    let are_new = collect_all(pairs.iter().map(|[name, value]| {
+        let is_new = set_field(view, &mut hash, name, value);
+        if !hash.meta.extra.is_empty() {
+            view.set_field_deadline(&mut hash, &encode_member_key(name), 0)?;
+        }
+        is_new
+    }))?;
+    view.save_hash(&mut hash)?;
+    Ok(are_new.into_iter().filter(|is_new| *is_new).count())
 }
 
 pub(crate) fn hset(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -101,10 +105,15 @@ pub(crate) fn hexists(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandRes
 }
 
 pub(crate) fn hdel(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let Some(hash) = view.open_for_write(&arguments[0], CollectionType::Hash)? else {
+    let Some(mut hash) = view.open_for_write(&arguments[0], CollectionType::Hash)? else {
         return Ok(Reply::Integer(0));
     };
-    remove_members(view, hash, &arguments[1..], |view, hash, _, stored| view.release_value(hash, stored))
+    let removals = arguments[1..].iter().map(|name| view.remove_field(&mut hash, &encode_member_key(name)));
+    let count = collect_all(removals)?.into_iter().filter(|existed| *existed).count();
+    if count > 0 {
+        view.save_hash(&mut hash)?;
+    }
+    Ok(Reply::integer_from_count(count))
 }
 
 /// Removes members from a collection, passes each with its value to the closure, and replies with their count.
@@ -138,7 +147,10 @@ pub(crate) fn hlen(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
     ))
 }
 
-fn read_all_fields(view: &mut TxnView<'_>, key: &[u8]) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
+pub(crate) fn read_all_fields(
+    view: &mut TxnView<'_>,
+    key: &[u8],
+) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
     let Some(hash) = view.open_collection(key, CollectionType::Hash)? else { return Ok(Vec::new()) };
     let mut all = read_members(view, &hash, usize::MAX)?;
     view.load_values(&hash, all.iter_mut().map(|(_, stored)| stored))?;

@@ -86,6 +86,24 @@ impl KeyHeadRecord {
         self.expires_at_ms == 0 || !time.has_passed(self.expires_at_ms)
     }
 
+    /// When the first [field of a hash](crate::field_deadlines) expires.
+    pub(crate) fn first_field_deadline_ms(&self) -> Option<u64> {
+        match &self.value {
+            StringOrCollection::Collection(meta) if meta.kind == CollectionType::Hash => {
+                meta.extra.first().copied()
+            }
+            _ => None,
+        }
+    }
+
+    /// When the key or its first field expires.
+    pub(crate) fn first_deadline_ms(&self) -> Option<u64> {
+        self.first_field_deadline_ms()
+            .into_iter()
+            .chain((self.expires_at_ms != 0).then_some(self.expires_at_ms))
+            .min()
+    }
+
     pub(crate) fn collection_id(&self) -> Option<u64> {
         match &self.value {
             StringOrCollection::Text(_) => None,
@@ -161,6 +179,11 @@ impl KeyHeadRecord {
             }),
         })
     }
+}
+
+/// Whether these bytes begin like the head of a hash, and are long enough for its extra fields. It is cheaper than decoding them.
+pub(crate) fn may_have_field_deadlines(head: &[u8]) -> bool {
+    matches!(split_long_key(head).map_or(head, |(_, rest)| rest), [b'h' | b'H', numbers @ ..] if numbers.len() >= 32)
 }
 
 /// Splits the head of a long key into that key and the rest; `None` for any other head.

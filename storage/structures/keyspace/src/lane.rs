@@ -11,12 +11,14 @@ mod clock;
 mod commit;
 mod context;
 mod evaluation;
+mod growth;
 mod prewrite;
 mod stamp;
 
 pub(crate) use context::LaneContext;
 
 use crate::outage::STALL_TIME;
+use crate::quota::is_quota_refusal;
 use crate::read_cache::{ReadCache, StoreKey};
 use crate::reply::Reply;
 use crate::reservation::{HeldKeyReservations, find_reserved_heads};
@@ -100,7 +102,7 @@ enum BatchAttemptOutcome {
     Reserved(Vec<(usize, StoreKey)>),
     /// The units have had too many conflicts.
     Contended,
-    /// The units at these indexes, in ascending order, need a probe or another lane.
+    /// The units at these indexes, in ascending order, need a probe, another lane or the removal of an obstacle.
     Misplaced(Vec<usize>),
     Again,
     /// The unit at this index does not belong in a batch.
@@ -233,10 +235,13 @@ impl WriteLaneExecutor {
         on_stall: &mut (dyn FnMut() + Send),
     ) -> Result<BatchAttemptOutcome, Error> {
         let read_timeout = units.iter().map(|unit| unit.commands.read_timeout).max().unwrap_or(STALL_TIME);
-        let store = self.context.store.with_read_timeout(read_timeout);
+        let settings = self.context.monitor.settings.get();
+        let store =
+            self.context.store.with_read_timeout(read_timeout).with_expiry_grace(settings.expiry_grace_ms());
         let (context, schedule, only_group) = (&*self.context, self.schedule, self.only_group);
         let known = if known.read_count == 0 { ReadCache::new(&units[0].commands.meter) } else { known };
-        let evaluator = BatchEvaluator { context, store: &store, schedule, only_group, read_timeout };
+        let evaluator =
+            BatchEvaluator { context, store: &store, schedule, only_group, read_timeout, settings };
         let tried = match evaluator.evaluate_batch(units, known, &attempts.rewrites).await? {
             EvaluationOutcome::Evaluated(tried) => tried,
             EvaluationOutcome::Slow(index, known) => return Ok(BatchAttemptOutcome::Slow(index, known)),
@@ -262,11 +267,19 @@ impl WriteLaneExecutor {
             }
         };
         viewed.memory.add(transaction_memory(viewed, &ahead))?;
+        growth::record_uses(units, &settings, &context.monitor);
         let yields = self.reservations.is_empty();
         let recomputes = attempts.recomputes;
         let committer =
             BatchCommitter { context, store: &store, tried: &tried, units, recomputes, yields, read_timeout };
-        Ok(match committer.commit_batch(&ahead, on_stall).await? {
+        let outcome = committer.commit_batch(&ahead, on_stall).await;
+        if outcome.as_ref().is_err_and(is_quota_refusal) {
+            let growing = growth::mark_growing_units(units, &tried, &settings);
+            if !growing.is_empty() {
+                return Ok(BatchAttemptOutcome::Misplaced(growing));
+            }
+        }
+        Ok(match outcome? {
             CommitOutcome::Applied => BatchAttemptOutcome::Committed(tried),
             CommitOutcome::Conflict => self.resolve_conflict(&store, &tried, attempts, on_stall).await?,
             CommitOutcome::Abandoned => BatchAttemptOutcome::Again,
@@ -279,6 +292,9 @@ impl WriteLaneExecutor {
 
     fn complete_batch(&self, tried: UncommittedBatch, units: impl Iterator<Item = AtomicWriteRequest>) {
         let not_before = tried.commit_wait_end();
+        let monitor = &self.context.monitor;
+        monitor.record_commit(tried.effects.changes.iter().map(|(at, change)| (at, change.value.as_ref())));
+        tried.effects.events.into_iter().for_each(|event| monitor.publish(event));
         self.context.scripts.flush_output(tried.effects.script);
         units.zip(tried.replies).for_each(|(unit, unit_replies)| unit.send_replies(unit_replies, not_before));
     }

@@ -2,6 +2,9 @@
 
 use crate::error::CommandError;
 
+/// The number of databases; Redis' default.
+pub const DATABASES: u16 = 16;
+
 /// The longest key, in bytes.
 pub(crate) const KEY_BYTES_MAX: usize = 64 << 10;
 

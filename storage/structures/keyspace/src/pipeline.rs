@@ -65,7 +65,9 @@ pub async fn execute_write_batch(
     };
     let write_one = |one| write(AtomicCommandBatch::new(vec![one], Vec::new()));
     match batch.as_slice() {
-        [one] if one.is_plain_set() => vec![engine.set_string(one.db, &one.words[1], &one.words[2]).await],
+        [one] if one.is_plain_set() && engine.may_bypass_lanes() => {
+            vec![engine.set_string(one.db, &one.words[1], &one.words[2]).await]
+        }
         [one] if needs_splitting(one) => {
             let write_part = |part| async move { write_one(part).await.pop().unwrap_or(Reply::Nothing) };
             vec![execute_in_chunks(one, write_part).await]

@@ -1,22 +1,27 @@
 //! Restored Redis keys keep their remaining TTL, which their heads store as a deadline in cluster time.
 
-use crate::head::{KeyHeadRecord, STRING_PAGES, split_long_key};
+use crate::field_deadlines::shift_field_deadlines;
+use crate::functions::catalog::CATALOG_KEY;
+use crate::head::{
+    KeyHeadRecord, STRING_PAGES, StringOrCollection, may_have_field_deadlines, split_long_key,
+};
 use crate::key_layout::{decode_head_key, is_redis_head, split_item_key};
 use crate::member_key::LONG_NAMES;
 use crate::overflow_ref::PARTS;
+use crate::settings::SETTINGS_SPACE_SUFFIX;
 use proto::{Error, FormatLevel};
 use service_host::{RestoreGap, RestorePlan};
 
 /// The plan for the databases of the service `name`.
 pub struct RedisRestorePlan {
     name: &'static str,
-    has_large_layouts: bool,
+    needs_level_4: bool,
 }
 
 impl RedisRestorePlan {
     /// The service's `name` is also the space of database 0.
     pub fn new(name: &'static str) -> Self {
-        Self { name, has_large_layouts: false }
+        Self { name, needs_level_4: false }
     }
 }
 
@@ -27,16 +32,20 @@ impl RestorePlan for RedisRestorePlan {
     }
 
     fn collect(&mut self, space: &str, is_restored: bool, key: &[u8], value: &[u8]) {
-        self.has_large_layouts |= is_restored
+        self.needs_level_4 |= is_restored && space.strip_prefix(self.name) == Some(SETTINGS_SPACE_SUFFIX);
+        self.needs_level_4 |= is_restored
             && self.covers(space)
             && match split_item_key(key) {
                 Some((.., name)) => matches!(name, [STRING_PAGES | LONG_NAMES | PARTS, ..]),
-                None => is_redis_head(key) && split_long_key(value).is_some(),
+                None if key == CATALOG_KEY => true,
+                None => {
+                    is_redis_head(key) && (split_long_key(value).is_some() || may_have_field_deadlines(value))
+                }
             };
     }
 
     fn format_level(&self) -> FormatLevel {
-        if self.has_large_layouts { FormatLevel::LARGE_REDIS_DATA } else { FormatLevel::FIRST }
+        if self.needs_level_4 { FormatLevel::LARGE_REDIS_DATA } else { FormatLevel::FIRST }
     }
 
     fn shift_times(
@@ -47,13 +56,22 @@ impl RestorePlan for RedisRestorePlan {
         gap: &RestoreGap,
     ) -> Result<(), Error> {
         let (long_key, rest) = split_long_key(value).unzip();
-        if rest.unwrap_or(value).first().is_some_and(u8::is_ascii_uppercase)
+        if (rest.unwrap_or(value).first().is_some_and(u8::is_ascii_uppercase)
+            || may_have_field_deadlines(value))
             && is_redis_head(key)
-            && let Some(head) = KeyHeadRecord::decode(&value.clone().into())
+            && let Some(mut head) = KeyHeadRecord::decode(&value.clone().into())
         {
             // 0 would mean never.
-            let expires_at_ms = gap.shift_cluster_ms(head.expires_at_ms).max(1);
-            *value = KeyHeadRecord { expires_at_ms, ..head }.encode_with_key(long_key).into();
+            let shift = |deadline_ms| gap.shift_cluster_ms(deadline_ms).max(1);
+            if head.expires_at_ms != 0 {
+                head.expires_at_ms = shift(head.expires_at_ms);
+            }
+            if let (Some(first_ms), StringOrCollection::Collection(meta)) =
+                (head.first_field_deadline_ms(), &mut head.value)
+            {
+                shift_field_deadlines(&mut meta.extra, shift(first_ms));
+            }
+            *value = head.encode_with_key(long_key).into();
         }
         Ok(())
     }

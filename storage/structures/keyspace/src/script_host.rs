@@ -4,6 +4,7 @@ use crate::budget::MemoryCharge;
 use crate::keyspace;
 use crate::script_context::{FixedScriptInputs, MissingScriptInput, ScriptContext, ScriptEndpoint};
 use crate::store::RedisStore;
+use bytes::Bytes;
 use client::{ClusterTime, Error};
 use common::escape::escape_controls;
 use parking_lot::Mutex;
@@ -91,16 +92,20 @@ impl SharedScriptState {
         Ok(())
     }
 
+    pub(crate) fn publish(&self, topic: Bytes, payload: Bytes) {
+        let endpoint = self.endpoint.lock().clone();
+        if let Some(endpoint) = endpoint {
+            endpoint.publish(topic, payload);
+        }
+    }
+
     /// Sends the messages and writes the log lines of a run that has committed.
     pub(crate) fn flush_output(&self, context: ScriptContext) {
         if let Some(time_us) = context.last_time_us {
             self.last_time_us.store(time_us, Relaxed);
         }
         let (messages, log_lines) = context.into_output();
-        let endpoint = self.endpoint.lock().clone();
-        if let Some(endpoint) = endpoint {
-            messages.into_iter().for_each(|message| endpoint.publish(message.topic, message.payload));
-        }
+        messages.into_iter().for_each(|message| self.publish(message.topic, message.payload));
         for (level, line) in log_lines {
             let line = escape_controls(&line);
             match level {

@@ -6,7 +6,8 @@
 use crate::arguments::is_keyword;
 use crate::error::{CommandError, CommandResult, collect_all, syntax_error};
 use crate::key_layout::{ORDER_BITS, format_hash_prefix, is_redis_head, parse_hash_prefix};
-use crate::keys::{DATABASES, type_name};
+use crate::keys::type_name;
+use crate::limits::DATABASES;
 use crate::reply::Reply;
 use crate::scan::{ScanRequest, check_pattern};
 use crate::script_context::{FetchedKeyListing, MissingScriptInput};

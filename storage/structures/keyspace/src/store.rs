@@ -2,6 +2,7 @@
 
 use crate::budget::{MemoryCharge, MemoryMeter};
 use crate::footprint::group_of_key;
+use crate::key_monitor::KeyMonitor;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey, cached_bytes};
 use crate::reply::Reply;
 use crate::view::PendingWrite;
@@ -32,6 +33,8 @@ pub(crate) struct RedisStore {
     databases: Arc<[(String, Client)]>,
     /// How long one round of reads may take, if less than the client allows.
     read_timeout: Option<Duration>,
+    /// How long the store keeps a head after its deadline.
+    expiry_grace_ms: u64,
 }
 
 impl RedisStore {
@@ -42,12 +45,16 @@ impl RedisStore {
             _ => format!("{}.{db}", host.name()),
         };
         let database = |db| (space(db), host.space().space(space(db)));
-        Self { databases: (0..databases).map(database).collect(), read_timeout: None }
+        Self { databases: (0..databases).map(database).collect(), read_timeout: None, expiry_grace_ms: 0 }
     }
 
     /// The same store, whose reads fail as unavailable after `limit`.
     pub(crate) fn with_read_timeout(&self, limit: Duration) -> Self {
-        Self { databases: self.databases.clone(), read_timeout: Some(limit) }
+        Self { read_timeout: Some(limit), ..self.clone() }
+    }
+
+    pub(crate) fn with_expiry_grace(self, expiry_grace_ms: u64) -> Self {
+        Self { expiry_grace_ms, ..self }
     }
 
     /// Awaits a round of reads.
@@ -224,6 +231,7 @@ impl RedisStore {
         &self,
         heads: &BTreeSet<StoreKey>,
         known: &ReadCache,
+        monitor: &KeyMonitor,
     ) -> Result<(), Error> {
         for heads in Vec::from_iter(heads).chunks(CONCURRENT_READS_MAX) {
             let mut removals = Vec::new();
@@ -231,12 +239,15 @@ impl RedisStore {
                 let unchanged = Value::unchanged(known.cached_value(at).flatten());
                 removals.push(self.database_client(at.0).delete_if(&at.1, unchanged));
             }
-            for removal in join_all(removals).await {
-                match removal {
-                    Ok(_) | Err(Error::VersionMismatch { .. } | Error::NotFound) => {}
-                    Err(error) => return Err(without_effect(error)),
+            let (removals, mut failure) = (join_all(removals).await, None);
+            for (at, removal) in heads.iter().zip(removals) {
+                match (removal, known.cached_value(at).flatten()) {
+                    (Ok(_), Some(head)) => monitor.publish_expiry(at.0, &at.1, &head.bytes),
+                    (Ok(_) | Err(Error::VersionMismatch { .. } | Error::NotFound), _) => {}
+                    (Err(error), _) => failure = Some(without_effect(error)),
                 }
             }
+            failure.map_or(Ok(()), Err)?;
         }
         Ok(())
     }
@@ -294,7 +305,8 @@ impl RedisStore {
             (None, _) => transaction.delete(&at.1),
             (Some(value), 0) => transaction.put(&at.1, value),
             // The store's TTL starts at the commit, so it removes the key no sooner than the head's expiry.
-            (Some(value), until) => match until.saturating_sub(time.earliest_ms()) + 1 {
+            (Some(value), until) => match until.saturating_sub(time.earliest_ms()) + 1 + self.expiry_grace_ms
+            {
                 left @ ..=TTL_MS_MAX => transaction.put_for(&at.1, value, Duration::from_millis(left)),
                 _ => transaction.put(&at.1, value),
             },

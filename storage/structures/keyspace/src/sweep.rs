@@ -14,18 +14,16 @@
 //! [written-ahead](crate::lane) collection fail.
 
 use crate::gc_marker::{MARKERS, STANDING_DUE_MS, decode_marker, encode_marker, marked_value};
-use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection};
+use crate::head::{CollectionType, KeyHeadRecord, StringOrCollection, may_have_field_deadlines};
 use crate::key_layout::{is_redis_head, split_item_key};
+use crate::key_monitor::KeyMonitor;
 use crate::placeholder::Placeholder;
 use crate::read_cache::prefix_end;
-use crate::store::RedisStore;
 use bytes::Bytes;
 use client::{Client, ClusterTime, Code, Error, PAGE_RECORDS, Range, Record, Value, WritePrecondition};
 use futures_util::future::try_join_all;
-use service_host::{Failure, Host, Task};
-use std::sync::Arc;
+use service_host::{Failure, Host};
 use std::time::Duration;
-use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 /// The intervals of the check for markers, and of the full scan for leftovers without one.
@@ -53,25 +51,20 @@ const CHECKED_STRINGS_MAX: usize = 128;
 /// How long the pages of a string without a head stay, in ms. A restore may write its marker just before its head.
 const HEADLESS_PAGES_GRACE_MS: u64 = 15_000;
 
-/// The task that sweeps this many databases. It restarts after a pause.
-pub fn sweep_task(databases: u16) -> Task {
-    // Outside the task, so that restarts do not postpone the full scan forever.
-    let last_round = Arc::new(Mutex::new(Instant::now()));
-    Task::on_one_node("sweep", move |host| {
-        let last_round = last_round.clone();
-        async move { run_sweep(host, databases, &mut *last_round.lock().await).await }
-    })
-}
-
-async fn run_sweep(host: Host, databases: u16, last_round: &mut Instant) -> Result<(), Failure> {
-    let databases = RedisStore::new(&host, databases).maintenance_clients(&host);
+/// Sweeps the databases until it fails. The time of the last full scan outlives it, so that restarts do not postpone that forever.
+pub(crate) async fn run_sweep(
+    host: &Host,
+    databases: &[Client],
+    monitor: &KeyMonitor,
+    last_round: &mut Instant,
+) -> Result<(), Failure> {
     let mut standing_cursors = vec![None; databases.len()];
     loop {
         // Read before the markers, so that a full scan removes nothing whose marker was not claimed.
         let round_time =
             if last_round.elapsed() > FULL_SCAN_INTERVAL { Some(host.cluster_time().await?) } else { None };
-        for (keys, cursor) in databases.iter().zip(&mut standing_cursors) {
-            let is_complete = match process_due_markers(keys).await {
+        for ((db, keys), cursor) in (0..).zip(databases).zip(&mut standing_cursors) {
+            let is_complete = match process_due_markers(keys, db, monitor).await {
                 // The database has not been used yet.
                 Err(Error::Rejected { code: Code::UnknownSpace, .. }) => continue,
                 done => done?,
@@ -83,7 +76,7 @@ async fn run_sweep(host: Host, databases: u16, last_round: &mut Instant) -> Resu
                 checked => checked?,
             }
             if let Some(time) = round_time.filter(|_| is_complete) {
-                scan_for_orphans(keys, time).await?;
+                scan_for_orphans(keys, db, monitor, time).await?;
             }
         }
         if round_time.is_some() {
@@ -94,7 +87,7 @@ async fn run_sweep(host: Host, databases: u16, last_round: &mut Instant) -> Resu
 }
 
 /// Processes the markers that are due. Returns false if one changed meanwhile, leaving some for the next pass.
-async fn process_due_markers(keys: &Client) -> Result<bool, Error> {
+pub(crate) async fn process_due_markers(keys: &Client, db: u16, monitor: &KeyMonitor) -> Result<bool, Error> {
     let mut markers = keys.scan(Range::prefix(MARKERS));
     while let Some(page) = markers.next_page().await? {
         let markers: Vec<_> =
@@ -117,7 +110,7 @@ async fn process_due_markers(keys: &Client) -> Result<bool, Error> {
             for (record, (_, place, id)) in chunk {
                 match marked_value(&record.key) {
                     Some(parts) => remove_items(keys, place, *id, parts).await?,
-                    None => remove_dead_items(keys, place, *id, time).await?,
+                    None => remove_dead_items(keys, place, *id, time, Some((db, monitor))).await?,
                 }
             }
             delete_keys(keys, &chunk.iter().map(|(record, _)| record.key.clone()).collect::<Vec<_>>())
@@ -180,7 +173,7 @@ async fn replace_standing_markers(
     }
 }
 
-fn unchanged_precondition(record: &Record) -> WritePrecondition {
+pub(crate) fn unchanged_precondition(record: &Record) -> WritePrecondition {
     WritePrecondition::Exactly { version: record.version, revision: record.revision }
 }
 
@@ -189,15 +182,21 @@ pub(crate) async fn sweep_collections(keys: &Client, collections: &[(Vec<u8>, u6
     for chunk in collections.chunks(CONCURRENT_COLLECTIONS_MAX) {
         let (time, mut removals) = (keys.time().await?, Vec::new());
         for (place, id) in chunk {
-            removals.push(remove_dead_items(keys, place, *id, time));
+            removals.push(remove_dead_items(keys, place, *id, time, None));
         }
         try_join_all(removals).await?;
     }
     Ok(())
 }
 
-/// Removes a collection's items, or only the popped ones if it is still live at its key.
-async fn remove_dead_items(keys: &Client, place: &[u8], id: u64, time: ClusterTime) -> Result<(), Error> {
+/// Removes a collection's items, or only the popped ones if it is still live at its key. The monitor learns of an expiry.
+async fn remove_dead_items(
+    keys: &Client,
+    place: &[u8],
+    id: u64,
+    time: ClusterTime,
+    monitor: Option<(u16, &KeyMonitor)>,
+) -> Result<(), Error> {
     while let Some(value) = keys.get(place).await?
         && let Some(head) =
             KeyHeadRecord::decode(&value.bytes).filter(|head| head.collection_id() == Some(id))
@@ -210,6 +209,9 @@ async fn remove_dead_items(keys: &Client, place: &[u8], id: u64, time: ClusterTi
         }
         let removal = keys.transaction().when(place, Value::unchanged(Some(&value))).delete(place);
         if removal.commit().await?.held {
+            if let Some((db, monitor)) = monitor {
+                monitor.publish_expiry(db, place, &value.bytes);
+            }
             break;
         }
     }
@@ -269,8 +271,13 @@ async fn delete_keys(keys: &Client, names: &[Bytes]) -> Result<(), Error> {
     removal.commit().await.map(drop)
 }
 
-/// Scans all keys for leftovers that have no marker.
-async fn scan_for_orphans(keys: &Client, time: ClusterTime) -> Result<(), Error> {
+/// Scans all keys for leftovers that have no marker, and for hash fields whose timers are lost.
+async fn scan_for_orphans(
+    keys: &Client,
+    db: u16,
+    monitor: &KeyMonitor,
+    time: ClusterTime,
+) -> Result<(), Error> {
     let mut from = Vec::new();
     loop {
         let mut pages = keys.scan(Range { start: from.clone().into(), ..Range::default() });
@@ -295,13 +302,18 @@ async fn scan_for_orphans(keys: &Client, time: ClusterTime) -> Result<(), Error>
                         .transaction()
                         .when(&record.key, unchanged_precondition(&record))
                         .delete(&record.key);
-                    removal.commit().await?;
+                    if removal.commit().await?.held {
+                        monitor.publish_expiry(db, &record.key, &record.value);
+                    }
+                } else if may_have_field_deadlines(&record.value) {
+                    let next_scan = time.advanced_by(FULL_SCAN_INTERVAL);
+                    monitor.set_timer(db, &record.key, &record.value, next_scan.latest_ms());
                 }
                 continue;
             };
 
             if time.has_passed(((u64::MAX - id) >> 20) + GARBAGE_AGE_MS_MIN) {
-                remove_dead_items(keys, place, id, time).await?;
+                remove_dead_items(keys, place, id, time, Some((db, monitor))).await?;
             }
             // Checking a collection's first item is enough.
             from = prefix_end(&[place, &[0], &id.to_be_bytes()].concat());

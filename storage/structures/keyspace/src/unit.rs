@@ -1,6 +1,7 @@
 //! A unit: one caller's commands that the engine executes atomically.
 
 use crate::budget::MemoryMeter;
+use crate::command_events::run_with_events;
 use crate::command_table::{CommandEffect, CommandSpec, find_command};
 use crate::dispatch;
 use crate::error::{CommandError, CommandResult};
@@ -8,6 +9,7 @@ use crate::footprint::{Dependency, Footprint};
 use crate::key_layout::KeyLayout;
 use crate::limits::{INLINE_STRING_BYTES_MAX, SHORT_KEY_BYTES_MAX};
 use crate::outage::STALL_TIME;
+use crate::quota::StoredSize;
 use crate::read_cache::StoreKey;
 use crate::reply::{REPLY_BYTES_MAX, Reply};
 use crate::view::TxnView;
@@ -15,7 +17,7 @@ use crate::watch_condition::WatchConditions;
 use bytes::Bytes;
 use client::{AuditPrincipal, Error};
 use service_host::TopicScope;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -28,7 +30,7 @@ pub(crate) const BATCHED_SCRIPT_TIME_MAX: Duration = Duration::from_millis(25);
 /// A unit that is this old is not tried again, whatever has held it up.
 const UNIT_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// The name of the internal command that runs a blocking command, given as its arguments, for a client that is already blocked.
+/// The name of the internal command that runs a blocking command, given as all its arguments but the last, in its client's turn.
 pub(crate) const RESUME_NAME: &str = "resume";
 
 /// A validated command and its database.
@@ -63,6 +65,11 @@ pub struct AtomicCommandBatch {
     pub(crate) is_pipeline: bool,
     /// Covers its replies, and the work of a batch that it leads.
     pub(crate) meter: MemoryMeter,
+    /// The hashes whose expired fields must be removed before the next attempt, by database and key.
+    pub(crate) field_backlog: BTreeSet<(u16, Bytes)>,
+    /// What it adds to each database that evicts, if a quota has refused the last attempt.
+    pub(crate) refused_growth: BTreeMap<u16, StoredSize>,
+    pub(crate) eviction_rounds: u32,
 }
 
 /// Commands that execute atomically, with the channel for their replies.
@@ -79,7 +86,7 @@ pub(crate) struct AtomicWriteRequest {
 pub(crate) enum LaneOutcome {
     /// The replies, and the end of their [commit wait](crate::deadline::commit_wait_duration) if they have one.
     Answered(UnitReplies, Option<Instant>),
-    /// The unit had no effect, and needs a probe, memory or another lane. An error says what has not answered its batch.
+    /// The unit had no effect, and needs a probe, memory, another lane or the removal of an obstacle. An error says what has not answered its batch.
     Returned(Box<(AtomicCommandBatch, Option<Error>)>),
 }
 
@@ -99,6 +106,9 @@ impl AtomicCommandBatch {
             arrived_at: Instant::now(),
             is_pipeline: false,
             meter: MemoryMeter::for_write(),
+            field_backlog: BTreeSet::new(),
+            refused_growth: BTreeMap::new(),
+            eviction_rounds: 0,
         }
     }
 
@@ -108,7 +118,7 @@ impl AtomicCommandBatch {
     }
 
     pub(crate) fn has_script(&self) -> bool {
-        self.requests.iter().any(|request| matches!(request.spec.name, "eval" | "eval_ro" | "script"))
+        self.requests.iter().any(|request| request.spec.runs_lua())
     }
 
     pub(crate) fn is_overdue(&self) -> bool {
@@ -200,7 +210,7 @@ fn try_execute_command(view: &mut TxnView<'_>, command: &ValidatedCommand) -> Co
     view.commands = dispatch::call_from_script;
     view.script.channels.clone_from(&command.channels);
     view.script.check_permission = Some(dispatch::check_permission);
-    let result = (command.spec.run)(view, command.arguments());
+    let result = run_with_events(view, command.spec, command.arguments());
     // Some read-only commands share code with writes; the lane must not commit the changes that this code makes.
     if result.is_err() || command.is_read_only() {
         view.roll_back();
@@ -209,6 +219,18 @@ fn try_execute_command(view: &mut TxnView<'_>, command: &ValidatedCommand) -> Co
 }
 
 impl ValidatedCommand {
+    /// A command of the engine itself, on one key of the Redis endpoint.
+    pub(crate) fn internal(spec: &'static CommandSpec, db: u16, key: Bytes) -> Self {
+        let words = vec![spec.name.into(), key];
+        Self { db, spec, words, channels: TopicScope::default(), layout: KeyLayout::Digested }
+    }
+
+    /// Whether it counts as a use of its keys for eviction. Looking at their metadata does not.
+    pub(crate) fn uses_keys(&self) -> bool {
+        let name = self.spec.name;
+        !matches!(name, "exists" | "type" | "ttl" | "pttl" | "object" | "memory" | "probe" | "purge")
+    }
+
     /// The words after the command's name.
     pub(crate) fn arguments(&self) -> &[Bytes] {
         &self.words[1..]
@@ -218,7 +240,7 @@ impl ValidatedCommand {
     pub(crate) fn named_heads(&self) -> impl Iterator<Item = StoreKey> {
         let resumed = (self.spec.name == RESUME_NAME).then(|| find_command(&self.words[1])).flatten();
         let keys = match resumed {
-            Some(spec) => spec.key_arguments(&self.words[2..]),
+            Some(spec) => spec.key_arguments(&self.words[2..self.words.len() - 1]),
             None => self.spec.key_arguments(self.arguments()),
         };
         keys.into_iter().map(|key| (self.db, self.layout.head_key(key)))

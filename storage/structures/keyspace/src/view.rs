@@ -9,16 +9,20 @@
 //! No reply says that a key has expired until its head is deleted, on condition that it is unchanged. A renewal since the
 //! read prevents that deletion, and a node whose clock lags cannot bring the key back.
 
+mod event_log;
+mod field_expiry;
 mod item_ranges;
 mod lifecycle;
 mod overflow;
 mod string_pages;
 
+pub(crate) use event_log::KeyChange;
 pub(crate) use item_ranges::{ITEM_OVERHEAD_BYTES, NamedItems, ScanDirection};
 pub(crate) use lifecycle::SWEPT_ITEMS_MIN;
 
 use crate::budget::MemoryCharge;
 use crate::error::{CommandError, CommandResult, reject_command};
+use crate::events::{EventClass, KeyEvent};
 use crate::footprint::Footprint;
 use crate::head::{CollectionMeta, KeyHeadRecord, decode_head_record};
 use crate::key_layout::{KeyLayout, key_in_head};
@@ -26,9 +30,12 @@ use crate::limits::{KEY_BYTES_MAX, SHORT_KEY_BYTES_MAX, check_length, needs_upgr
 use crate::placeholder::Placeholder;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::script_context::ScriptContext;
+use crate::settings::KeyspaceSettings;
 use crate::watch_condition::WatchCondition;
 use bytes::Bytes;
 use client::{ClusterTime, Value};
+use event_log::EventLog;
+use field_expiry::FieldExpiryState;
 use item_ranges::KnownEmptyRanges;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -152,6 +159,9 @@ pub(crate) struct TxnView<'a> {
     /// Whether all nodes read long keys, long members and values in several records. Reading them does not depend on it.
     pub(crate) has_large_layouts: bool,
     pub(crate) layout: KeyLayout,
+    pub(crate) settings: KeyspaceSettings,
+    event_log: EventLog,
+    field_expiry: FieldExpiryState,
     /// The memory of the changes and messages, and that of the current command's copies.
     pub(crate) effects_memory: MemoryCharge,
     pub(crate) command_memory: MemoryCharge,
@@ -165,6 +175,9 @@ pub(crate) struct ViewChangesAndReads {
     pub(crate) needs: BTreeSet<ReadRequest>,
     /// The expired heads that the replies depend on, and that `changes` do not replace.
     pub(crate) expired: BTreeSet<StoreKey>,
+    /// Whether the replies depend on the removal of expired hash fields.
+    pub(crate) has_expired_fields: bool,
+    pub(crate) events: Vec<KeyEvent>,
     pub(crate) starts_duration: bool,
     pub(crate) script: ScriptContext,
     /// Every change in its order, with the one that it has replaced.
@@ -200,6 +213,9 @@ impl<'a> TxnView<'a> {
             command_memory: known.memory.meter().new_charge(),
             has_large_layouts: true,
             layout: KeyLayout::default(),
+            settings: KeyspaceSettings::default(),
+            event_log: EventLog::default(),
+            field_expiry: FieldExpiryState::default(),
             cache: known,
             db: 0,
             time,
@@ -238,6 +254,8 @@ impl<'a> TxnView<'a> {
             ..
         } = self;
         ViewChangesAndReads {
+            has_expired_fields: !self.field_expiry.purged.is_empty(),
+            events: self.event_log.into_events(),
             changes,
             created: begun,
             heads,
@@ -272,6 +290,7 @@ impl<'a> TxnView<'a> {
 
     /// Ends a unit: deletes the expired heads that it has met, and adds what it has used to its footprint.
     pub(crate) fn end_unit(&mut self, footprint: &mut Footprint) {
+        self.repeat_purges();
         for at in std::mem::take(&mut self.expired) {
             if !self.changes.contains_key(&at) {
                 self.record_write(at, None, 0);
@@ -336,6 +355,7 @@ impl<'a> TxnView<'a> {
 
     /// Undoes all changes but the first `mark`.
     pub(crate) fn roll_back_to(&mut self, mark: usize) {
+        self.discard_events_after(mark);
         for (at, before) in self.undo.drain(mark..).rev() {
             let undone = match before {
                 Some(before) => self.changes.insert(at, before),
@@ -350,6 +370,7 @@ impl<'a> TxnView<'a> {
 
     fn record_write(&mut self, at: StoreKey, value: Option<Bytes>, until: u64) {
         if !at.1.contains(&0) {
+            self.note_head_write(&at);
             self.note_used_head(&at);
         }
         let bytes = at.1.len() + value.as_ref().map_or(0, Bytes::len);
@@ -374,12 +395,28 @@ impl<'a> TxnView<'a> {
             && match condition {
                 WatchCondition::Stored(expect) => Value::unchanged(found) == expect,
                 WatchCondition::Live(expect) => {
-                    Value::unchanged(found) == expect && !matches!(self.read_head_at(at), Ok(None))
+                    Value::unchanged(found) == expect
+                        && !matches!(self.read_head_at(at), Ok(None))
+                        && !self.changes.contains_key(at)
                 }
                 WatchCondition::Untouched(id) => found
                     .and_then(|found| Placeholder::decode(&found.bytes))
                     .is_some_and(|found| found.id == id),
             }
+    }
+
+    /// Reads a record that belongs to no Redis key. The commit depends on it as on a head.
+    pub(crate) fn read_record(&mut self, at: &StoreKey) -> Result<Option<Bytes>, CommandError> {
+        if !self.changes.contains_key(at) {
+            self.heads.insert(at.clone());
+        }
+        self.note_used_head(at);
+        self.read_raw(at)
+    }
+
+    /// Writes or deletes a record that belongs to no Redis key.
+    pub(crate) fn write_record(&mut self, at: StoreKey, value: Option<Bytes>) {
+        self.record_write(at, value, 0);
     }
 
     fn read_raw(&mut self, at: &StoreKey) -> Result<Option<Bytes>, CommandError> {
@@ -406,13 +443,22 @@ impl<'a> TxnView<'a> {
         }
         let Some(bytes) = self.read_raw(at)? else { return Ok(None) };
         match KeyHeadRecord::decode(&bytes) {
-            Some(head) if head.expires_at_ms == 0 => Ok(Some(head)),
             Some(_) if Placeholder::decode(&bytes).is_some() => Ok(None),
-            Some(head) if head.is_live(self.time()) => Ok(Some(head)),
-            Some(_) => {
-                self.expired.extend(is_stored.then(|| at.clone()));
+            Some(head) if head.expires_at_ms != 0 && !head.is_live(self.time()) => {
+                if is_stored
+                    && self.expired.insert(at.clone())
+                    && let Some((key, _)) = decode_head_record(&at.1, &bytes)
+                {
+                    self.notify(EventClass::Expired, "expired", at.0, &key)?;
+                }
                 Ok(None)
             }
+            Some(head) if self.has_expired_fields(&head) => match self.purge_hash(at, &bytes) {
+                // An incomplete hash keeps its fields, and can still be deleted.
+                Err(CommandError::Rejected(_)) if !self.field_expiry.is_partial => Ok(Some(head)),
+                purged => purged,
+            },
+            Some(head) => Ok(Some(head)),
             None => reject_command("ERR this key holds what was not written by way of Redis' protocol"),
         }
     }

@@ -4,12 +4,13 @@ use crate::engine::CommandEngine;
 use crate::head::KeyHeadRecord;
 use crate::key_layout::encode_head_key;
 use crate::placeholder::{PLACEHOLDER_TTL, Placeholder};
+use crate::quota::StoredSize;
 use crate::read_cache::StoreKey;
 use crate::reply::Reply;
 use crate::store::{cluster_error_reply, without_effect};
 use crate::watch_condition::{WatchCondition, WatchConditions};
 use bytes::Bytes;
-use client::{Client, ClusterTime, Error, Value, WritePrecondition};
+use client::{ClusterTime, Error, Value, WritePrecondition};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +57,7 @@ impl WatchedKeys {
         }
         let mut watches = Vec::new();
         for (db, head) in &new {
-            watches.push(begin_watch(engine.database_client(*db), head));
+            watches.push(begin_watch(engine, *db, head));
         }
         let begun = try_join_all(watches).await.map_err(error_reply)?;
         for ((condition, refusal), at) in begun.into_iter().zip(new) {
@@ -84,7 +85,12 @@ impl WatchedKeys {
 }
 
 /// The condition that a key stays as it is, and the store's refusal if that condition is too weak.
-async fn begin_watch(keys: &Client, head: &[u8]) -> Result<(WatchCondition, Option<Reply>), Error> {
+async fn begin_watch(
+    engine: &CommandEngine,
+    db: u16,
+    head: &[u8],
+) -> Result<(WatchCondition, Option<Reply>), Error> {
+    let keys = engine.database_client(db);
     for _ in 0..ATTEMPTS_MAX {
         let found = keys.get(head).await?;
         let unchanged = Value::unchanged(found.as_ref());
@@ -105,8 +111,15 @@ async fn begin_watch(keys: &Client, head: &[u8]) -> Result<(WatchCondition, Opti
         }
         let id = known.map_or_else(rand::random, |known| known.id);
         let placeholder = Placeholder { id, renewed_ms: now_ms.unwrap_or(0) }.encode();
-        let write = keys.transaction().when(head, unchanged).put_for(head, placeholder, PLACEHOLDER_TTL);
-        match (write.commit().await, known) {
+        let write =
+            || keys.transaction().when(head, unchanged).put_for(head, &placeholder, PLACEHOLDER_TTL).commit();
+        let written = engine.write_evicting(db, StoredSize::of_record(head, &placeholder), write).await;
+        if let (Some(expired), None) = (&found, known)
+            && written.as_ref().is_ok_and(|done| done.held)
+        {
+            engine.monitor.publish_expiry(db, head, &expired.bytes);
+        }
+        match (written, known) {
             (Ok(done), None) if !done.held => {}
             // A renewal that fails leaves the placeholder to another watcher's renewal, or to the `EXEC` that misses it.
             (Ok(_), _) | (Err(Error::Rejected { .. }), Some(_)) => {

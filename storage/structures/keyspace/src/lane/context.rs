@@ -2,6 +2,7 @@
 
 use super::clock::LaneClock;
 use super::stamp::StampPool;
+use crate::key_monitor::KeyMonitor;
 use crate::outage::OutageDetector;
 use crate::script_host::SharedScriptState;
 use crate::store::RedisStore;
@@ -16,6 +17,7 @@ pub(crate) struct LaneContext {
     pub(crate) store: RedisStore,
     pub(super) outage: Arc<OutageDetector>,
     pub(super) scripts: Arc<SharedScriptState>,
+    pub(super) monitor: Arc<KeyMonitor>,
     pub(super) clock: LaneClock,
     pub(super) stamps: StampPool,
     /// Stays set, because the level only rises.
@@ -23,13 +25,19 @@ pub(crate) struct LaneContext {
 }
 
 impl LaneContext {
-    pub(crate) fn new(host: Host, store: RedisStore, outage: Arc<OutageDetector>) -> Self {
+    pub(crate) fn new(
+        host: Host,
+        store: RedisStore,
+        outage: Arc<OutageDetector>,
+        monitor: Arc<KeyMonitor>,
+    ) -> Self {
         let (clock, stamps, has_large_layouts) = Default::default();
         Self {
             scripts: SharedScriptState::for_host(&host),
             host,
             store,
             outage,
+            monitor,
             clock,
             stamps,
             has_large_layouts,

@@ -7,10 +7,11 @@ use crate::deadline::commit_wait_duration;
 use crate::read_cache::{ReadCache, ReadRequest, ReadResult, StoreKey};
 use crate::reservation::RESERVED_HEADS_MAX;
 use crate::script_context::MissingScriptInput;
+use crate::settings::KeyspaceSettings;
 use crate::size::{KEYS_MAX, TAG_BYTES_MAX, is_head_key};
 use crate::store::RedisStore;
 use crate::unit::{AtomicCommandBatch, AtomicWriteRequest, UnitReplies, ValidatedCommand, execute_unit};
-use crate::view::{TxnView, ViewChangesAndReads, ViewWorkCounters};
+use crate::view::{PendingWrite, TxnView, ViewChangesAndReads, ViewWorkCounters};
 use client::{ClusterTime, Error};
 use proto::GroupId;
 use std::collections::BTreeSet;
@@ -36,6 +37,7 @@ pub(super) struct BatchEvaluator<'a> {
     pub(super) schedule: LaneExecutionMode,
     /// The group to which the lane is confined, if any.
     pub(super) only_group: Option<GroupId>,
+    pub(super) settings: KeyspaceSettings,
 }
 
 /// What has become of a batch.
@@ -70,6 +72,7 @@ struct EvaluationContext {
     /// How many evaluations came before in this attempt.
     round: usize,
     has_large_layouts: bool,
+    settings: KeyspaceSettings,
 }
 
 /// The result of one evaluation.
@@ -113,11 +116,13 @@ impl BatchEvaluator<'_> {
                 schedule,
                 round,
                 has_large_layouts,
+                settings: self.settings,
             };
             let evaluated = match &mut isolated {
                 Some(unit) => {
                     let evaluated = self.evaluate_off_runtime(unit, &mut known, context).await;
                     units[0].commands.footprint.clone_from(&unit.footprint);
+                    units[0].commands.field_backlog.clone_from(&unit.field_backlog);
                     evaluated?
                 }
                 None => evaluate_units(
@@ -161,18 +166,24 @@ impl BatchEvaluator<'_> {
         }
     }
 
-    /// The units that have turned out to need a group outside the lane's, or during an outage something that was not probed.
+    /// The units that have turned out to need a group outside the lane's, the removal of expired fields, or during an outage
+    /// something that was not probed.
     fn find_misplaced(&self, units: &[AtomicWriteRequest], is_time_estimated: bool) -> Vec<usize> {
         let is_outage = self.context.outage.is_suspected();
-        if !is_outage && !is_time_estimated && self.only_group.is_none() {
+        let has_backlog = units.iter().any(|unit| !unit.commands.field_backlog.is_empty());
+        if !has_backlog && !is_outage && !is_time_estimated && self.only_group.is_none() {
             return Vec::new();
         }
         let cluster = self.store.cluster();
-        let is_misplaced = |AtomicCommandBatch { footprint, probed, .. }: &AtomicCommandBatch| {
-            (is_time_estimated && footprint.uses_clock)
-                || self.only_group.is_some_and(|only| footprint.groups(&cluster).any(|group| group != only))
-                || (is_outage && footprint.dependencies(&cluster).any(|needed| !probed.contains(&needed)))
-        };
+        let is_misplaced =
+            |AtomicCommandBatch { footprint, probed, field_backlog, .. }: &AtomicCommandBatch| {
+                !field_backlog.is_empty()
+                    || (is_time_estimated && footprint.uses_clock)
+                    || self
+                        .only_group
+                        .is_some_and(|only| footprint.groups(&cluster).any(|group| group != only))
+                    || (is_outage && footprint.dependencies(&cluster).any(|needed| !probed.contains(&needed)))
+            };
         (0..units.len()).filter(|index| is_misplaced(&units[*index].commands)).collect()
     }
 
@@ -219,7 +230,7 @@ impl BatchEvaluator<'_> {
 
 /// The heads of the `KEYS` of a unit's scripts that were not read yet.
 fn unread_script_keys(unit: &AtomicCommandBatch, known: &ReadCache) -> BTreeSet<ReadRequest> {
-    let scripts = unit.requests.iter().filter(|request| request.spec.name.starts_with("eval"));
+    let scripts = unit.requests.iter().filter(|request| request.spec.runs_lua());
     let heads = scripts.flat_map(ValidatedCommand::named_heads);
     heads.filter(|at| known.cached_value(at).is_none()).take(KEYS_MAX).map(ReadRequest::Key).collect()
 }
@@ -232,6 +243,7 @@ fn evaluate_units<'a>(
 ) -> Result<EvaluationResult, SlowUnitPosition> {
     (view.rewrites, view.random_seed) = (context.rewrites, context.random_seed);
     view.has_large_layouts = context.has_large_layouts;
+    view.settings = context.settings;
     let (mut replies, mut unit_ends) = (Vec::new(), Vec::new());
     for (index, unit) in units.enumerate() {
         let before = view.work_counters();
@@ -239,6 +251,7 @@ fn evaluate_units<'a>(
         let listings = count_listing_queries(&view);
         replies.push(execute_unit(&mut view, unit));
         view.end_unit(&mut unit.footprint);
+        unit.field_backlog = view.take_field_backlog();
         unit.footprint.lists_keys |= count_listing_queries(&view) > listings;
         unit.script_time_left = view.script_time_left;
         let after = view.work_counters();
@@ -304,10 +317,15 @@ impl UncommittedBatch {
         if heads.len() <= RESERVED_HEADS_MAX { heads.into_iter().cloned().collect() } else { Vec::new() }
     }
 
+    /// Each unit's part of the undo log.
+    pub(super) fn changes_by_unit(&self) -> impl Iterator<Item = &[(StoreKey, Option<PendingWrite>)]> {
+        let starts = [0].iter().chain(&self.unit_ends);
+        starts.zip(&self.unit_ends).map(|(start, end)| &self.effects.undo[*start..*end])
+    }
+
     /// The indexes of the units that change one of `heads`, in their order, each with that head.
     pub(super) fn units_changing(&self, heads: &BTreeSet<StoreKey>) -> Vec<(usize, StoreKey)> {
-        let starts = [0].iter().chain(&self.unit_ends);
-        let changes = starts.zip(&self.unit_ends).map(|(start, end)| &self.effects.undo[*start..*end]);
+        let changes = self.changes_by_unit();
         let changed_head =
             |changes: &[(StoreKey, _)]| changes.iter().find_map(|(at, _)| heads.get(at).cloned());
         changes.enumerate().filter_map(|(index, changes)| Some((index, changed_head(changes)?))).collect()
@@ -351,6 +369,7 @@ mod tests {
             schedule,
             round: 0,
             has_large_layouts: true,
+            settings: KeyspaceSettings::default(),
         };
         evaluate_units(units.iter_mut(), TxnView::new(known, time), context)
     }

@@ -2,18 +2,16 @@
 
 use super::{CollectionHandle, TxnView, item_key_prefix};
 use crate::error::{CommandError, WRONG_TYPE, reject_command};
-use crate::gc_marker::{STANDING_DUE_MS, encode_marker};
+use crate::gc_marker::{GRACE_MS, STANDING_DUE_MS, encode_marker, expiry_marker_key};
 use crate::head::{CollectionMeta, CollectionType, KeyHeadRecord, StringOrCollection};
 use crate::key_layout::key_in_head;
+use crate::read_cache::StoreKey;
 
 /// From this many items on, a commit leaves their removal to the [sweep](crate::run_sweep) if it can.
 pub(crate) const SWEPT_ITEMS_MIN: usize = 512;
 
 /// The markers of a repeatedly popped list are due at multiples of this, in ms, so that they share one key.
 const POPPED_MARKER_STEP_MS: u64 = 1_000;
-
-/// How long after a collection's expiry its marker is due, in ms.
-const GRACE_MS: u64 = 5_000;
 
 impl TxnView<'_> {
     /// Opens the collection at a key.
@@ -143,6 +141,15 @@ impl TxnView<'_> {
         self.record_write((left.head_key.0, marker), Some(value), 0);
     }
 
+    /// Deletes the marker for a deadline that no longer applies, in a database that evicts. Such markers would displace its keys.
+    fn cancel_expiry_marker(&mut self, (db, place): &StoreKey, head: &KeyHeadRecord) {
+        if let (Some(id), 1..) = (head.collection_id(), head.expires_at_ms)
+            && self.settings.policy(*db).evicts()
+        {
+            self.record_write((*db, expiry_marker_key(place, id, head.expires_at_ms)), None, 0);
+        }
+    }
+
     /// Writes a collection's head. An empty collection is deleted, unless it is a stream.
     pub(crate) fn save_head(&mut self, saved: &CollectionHandle) {
         let is_gone = saved.meta.count == 0 && saved.meta.kind != CollectionType::Stream;
@@ -153,6 +160,9 @@ impl TxnView<'_> {
         if saved.meta.kind == CollectionType::PagedString && self.is_newly_created(saved) {
             self.schedule_removal(saved, STANDING_DUE_MS);
         }
+        if is_gone {
+            self.cancel_expiry_marker(&saved.head_key, &head);
+        }
         let value = (!is_gone).then(|| head.encode_with_key(saved.long_key.as_deref()));
         self.record_write(saved.head_key.clone(), value, saved.expires_at_ms);
     }
@@ -161,6 +171,7 @@ impl TxnView<'_> {
     pub(crate) fn remove_key(&mut self, key: &[u8]) -> Result<bool, CommandError> {
         let at = self.locate_head(key)?;
         let Some(head) = self.read_head_at(&at)? else { return Ok(false) };
+        self.cancel_expiry_marker(&at, &head);
         if let StringOrCollection::Collection(many) = head.value {
             self.schedule_removal(
                 &CollectionHandle::new(key, at.clone(), head.expires_at_ms, many),
@@ -216,6 +227,7 @@ impl TxnView<'_> {
     ) -> Result<(), CommandError> {
         let at = self.locate_head(key)?;
         let long_key = key_in_head(key, &at.1);
+        self.cancel_expiry_marker(&at, &head);
         if let (StringOrCollection::Collection(many), 1..) = (&head.value, until) {
             self.schedule_removal(
                 &CollectionHandle::new(key, at.clone(), until, many.clone()),

@@ -100,6 +100,7 @@ impl TxnView<'_> {
         let at = self.locate_new_head(key)?;
         let long_key = key_in_head(key, &at.1);
         self.check_string_length(text.len())?;
+        self.read_head_for_events(&at)?;
         if text.len() + long_key.map_or(0, <[u8]>::len) > INLINE_STRING_BYTES_MAX {
             self.remove_key(key)?;
             let paged = self.create_pages(key, &text, until)?;

@@ -1,0 +1,179 @@
+//! Expires the keys and hash fields that no client reads.
+//!
+//! The node that commits a deadline sets a [timer](crate::expiry_timers), and reads the key when that is due. Like any read, this
+//! removes what has expired by a conditional write, and only the node whose write succeeds publishes the event. While such events
+//! are on, one node also scans the databases for deadlines whose timers are lost.
+
+use crate::command_table::{CommandEffect, CommandSpec};
+use crate::engine::CommandEngine;
+use crate::events::EventClass;
+use crate::head_scan::{ScannedHead, scan_heads};
+use crate::key_layout::encode_head_key;
+use crate::keys;
+use crate::reply::Reply;
+use crate::settings::KeyspaceSettings;
+use crate::sweep::unchanged_precondition;
+use crate::unit::ValidatedCommand;
+use crate::view::PendingWrite;
+use bytes::Bytes;
+use client::{ClusterTime, Error};
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use service_host::Host;
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// `EXISTS`, which counts neither as a use nor as a miss.
+static PROBE: CommandSpec =
+    CommandSpec { name: "probe", arity: 2, effect: CommandEffect::Reads, keys: (1, 1, 1), run: keys::exists };
+
+const CONCURRENT_EXPIRIES_MAX: usize = 64;
+
+/// A timer fires this late, in ms, so that the read's own estimate of the time has passed the deadline too.
+const TIMER_DELAY_MS: u64 = 5;
+
+/// The longest sleep before the cluster time is read again, and the delay after that has failed.
+const TIMER_SLEEP_MAX: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// The delays between two scans, and between two pages of one.
+const SCAN_INTERVAL: Duration = Duration::from_secs(10);
+const PAGE_DELAY: Duration = Duration::from_millis(50);
+
+/// A scan sets timers for the deadlines within this many ms.
+const SCAN_HORIZON_MS: u64 = 30_000;
+
+/// Reads each key whose timer is due.
+pub(crate) async fn run_timers(engine: &CommandEngine, host: &Host) -> Infallible {
+    let mut reads = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            biased;
+            Some(()) = reads.next() => {}
+            (db, key) = next_due_key(engine, host), if reads.len() < CONCURRENT_EXPIRIES_MAX => {
+                reads.push(expire_key(engine, host, db, key));
+            }
+        }
+    }
+}
+
+/// Cancelling it loses no timer.
+async fn next_due_key(engine: &CommandEngine, host: &Host) -> (u16, Bytes) {
+    let monitor = &engine.monitor;
+    loop {
+        let first_ms = monitor.timers.lock().first_deadline_ms();
+        let Some(first_ms) = first_ms else {
+            monitor.earlier_timer.notified().await;
+            continue;
+        };
+        let Ok(time) = host.cluster_time().await else {
+            sleep(RETRY_DELAY).await;
+            continue;
+        };
+        let now_ms = time.earliest_ms().saturating_sub(TIMER_DELAY_MS);
+        if let Some(due) = monitor.timers.lock().pop_due(now_ms) {
+            return due;
+        }
+        tokio::select! {
+            biased;
+            () = monitor.earlier_timer.notified() => {}
+            () = sleep(Duration::from_millis(first_ms.saturating_sub(now_ms)).min(TIMER_SLEEP_MAX)) => {}
+        }
+    }
+}
+
+async fn expire_key(engine: &CommandEngine, host: &Host, db: u16, key: Bytes) {
+    // A command would create the space again if it was deleted. The key's tag keeps this read in the key's own group.
+    let (keys, absent) =
+        (host.client().space(engine.space_name(db)), [encode_head_key(&key), vec![0]].concat());
+    if keys.get(absent).await.is_err() {
+        return;
+    }
+    let probe = ValidatedCommand::internal(&PROBE, db, key);
+    if let Reply::Error(error) = engine.call_memory().scope(engine.execute_read(&probe)).await {
+        tracing::debug!(db, %error, "cannot expire a key; a later scan finds it");
+    }
+}
+
+/// Scans the databases while the expiry of keys or fields causes events.
+pub(crate) async fn run_deadline_scans(engine: &CommandEngine, host: &Host) -> Infallible {
+    let mut changes = engine.monitor.settings.subscribe();
+    loop {
+        let events = changes.borrow_and_update().events;
+        let is_needed = events.selects(EventClass::Expired) || events.selects(EventClass::Hash);
+        if is_needed && let Err(error) = scan_deadlines(engine, host).await {
+            tracing::warn!(%error, "cannot scan Redis keys for deadlines; expiry events may be late");
+        }
+        tokio::select! {
+            biased;
+            _ = changes.changed() => {}
+            () = sleep(SCAN_INTERVAL), if is_needed => {}
+        }
+    }
+}
+
+async fn scan_deadlines(engine: &CommandEngine, host: &Host) -> Result<(), Error> {
+    let (settings, unchanged) = engine.monitor.settings.read().await?;
+    for (db, keys) in (0..).zip(engine.maintenance_clients(host)) {
+        let mut cursor = Vec::new();
+        loop {
+            let heads = match scan_heads(&keys, &mut cursor).await {
+                // A closed space must not hold up the others.
+                Err(error @ Error::Rejected { .. }) if !error.retryable() => break,
+                heads => heads?,
+            };
+            let time = host.cluster_time().await?;
+            if settings.needs_backfill {
+                add_grace_periods(engine, db, &heads, settings.expiry_grace_ms(), time).await?;
+            }
+            for ScannedHead { record, .. } in heads {
+                engine.monitor.set_timer(db, &record.key, &record.value, time.latest_ms() + SCAN_HORIZON_MS);
+            }
+            if cursor.is_empty() {
+                break;
+            }
+            sleep(PAGE_DELAY).await;
+        }
+    }
+    if settings.needs_backfill {
+        engine
+            .monitor
+            .settings
+            .write_if(KeyspaceSettings { needs_backfill: false, ..settings }, unchanged)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Rewrites the heads that have a deadline, so that the store does not remove them without an event.
+async fn add_grace_periods(
+    engine: &CommandEngine,
+    db: u16,
+    heads: &[ScannedHead],
+    grace_ms: u64,
+    time: ClusterTime,
+) -> Result<(), Error> {
+    let store = engine.store.clone().with_expiry_grace(grace_ms);
+    for heads in heads.chunks(CONCURRENT_EXPIRIES_MAX) {
+        let mut writes = Vec::new();
+        for ScannedHead { head, record, .. } in heads.iter().filter(|found| found.head.expires_at_ms != 0) {
+            let write =
+                store.database_client(db).transaction().when(&record.key, unchanged_precondition(record));
+            let (at, mut current_db) = ((db, record.key.to_vec()), db);
+            let change =
+                PendingWrite { value: Some(record.value.clone()), expires_at_ms: head.expires_at_ms };
+            writes.push(store.add_change(write, &mut current_db, (&at, &change), time).commit());
+        }
+        for written in join_all(writes).await {
+            match written {
+                Err(error @ Error::Rejected { .. }) if !error.retryable() => {
+                    tracing::debug!(db, %error, "a key will expire without an event");
+                }
+                written => drop(written?),
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,109 @@
+//! What only the Redis endpoint asks of its engine: the cluster's settings, and the tasks that act on them.
+
+use crate::active_expiry::{run_deadline_scans, run_timers};
+use crate::engine::CommandEngine;
+use crate::events::EventFlags;
+use crate::eviction::Evictor;
+use crate::eviction_policy::EvictionPolicy;
+use crate::quota::{DatabaseUsage, read_usage};
+use client::Error;
+use futures_util::future::join_all;
+use service_host::{Failure, Host, Task, with_state};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+impl CommandEngine {
+    /// The tasks that the endpoint must run.
+    pub fn endpoint_tasks(self: &Arc<Self>) -> [Task; 3] {
+        self.awaits_settings.store(true, Relaxed);
+        let sweep = with_state(self, async |engine, host| {
+            tokio::select! {
+                biased;
+                failed = engine.run_sweep(&host) => failed,
+                never = run_deadline_scans(&engine, &host) => match never {},
+            }
+        });
+        let caches = with_state(self, async |engine, host| engine.maintain_caches(&host).await);
+        [self.writer_task(), Task::on_one_node("sweep", sweep), Task::on_every_node("caches", caches)]
+    }
+
+    async fn maintain_caches(&self, host: &Host) -> Result<(), Failure> {
+        let mut evictors = Vec::new();
+        for ((db, queue), keys) in (0..).zip(&self.eviction_queues).zip(self.maintenance_clients(host)) {
+            evictors.push(
+                Evictor { host, monitor: &self.monitor, queue, db, space: self.space_name(db), keys }.run(),
+            );
+        }
+        tokio::select! {
+            biased;
+            () = host.stopping() => Ok(()),
+            never = self.monitor.settings.follow() => match never {},
+            _ = join_all(evictors) => Err("the eviction queues have closed".into()),
+            never = run_timers(self, host) => match never {},
+        }
+    }
+
+    /// The keyspace events that the cluster publishes.
+    pub fn event_flags(&self) -> EventFlags {
+        self.monitor.settings.get().events
+    }
+
+    /// What a database does at its quota.
+    pub fn eviction_policy(&self, db: u16) -> EvictionPolicy {
+        self.monitor.settings.get().policy(db)
+    }
+
+    /// Changes the events, the policy of a database, or both atomically, for all nodes.
+    ///
+    /// # Errors
+    /// Those of the client, and [`Error::Rejected`] below format level 4.
+    ///
+    /// # Panics
+    /// If there is no such database.
+    pub async fn change_settings(
+        &self,
+        host: &Host,
+        events: Option<EventFlags>,
+        policy: Option<(u16, EvictionPolicy)>,
+    ) -> Result<(), Error> {
+        let update = self.monitor.settings.update(host, |settings| {
+            settings.set_events(events.unwrap_or(settings.events));
+            if let Some((db, policy)) = policy {
+                settings.policies[usize::from(db)] = policy;
+            }
+        });
+        Box::pin(update).await
+    }
+
+    /// Reads the settings that another node has changed. The endpoint serves this as `POST /reload-settings`.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub async fn reload_settings(&self) -> Result<(), Error> {
+        self.monitor.settings.reload().await
+    }
+
+    /// The idle time in ms and the recent uses of each key that this node knows. The endpoint serves this as `POST /key-usage`.
+    pub fn key_usage(&self, hashes: &[u64]) -> Vec<Option<[u64; 2]>> {
+        hashes.iter().map(|hash| self.monitor.usage.look_up(*hash)).collect()
+    }
+
+    /// The size and the quota of each database.
+    ///
+    /// # Errors
+    /// Those of the client.
+    pub async fn database_usage(&self) -> Result<Vec<DatabaseUsage>, Error> {
+        let names: Vec<_> = self.store.space_names().collect();
+        read_usage(self.database_client(0), &names).await
+    }
+
+    /// How many keys this node has evicted.
+    pub fn evicted_keys(&self) -> u64 {
+        self.eviction_queues.iter().map(|queue| queue.evicted_keys.load(Relaxed)).sum()
+    }
+
+    /// Sets [`evicted_keys`](Self::evicted_keys) to 0.
+    pub fn reset_evicted_keys(&self) {
+        self.eviction_queues.iter().for_each(|queue| queue.evicted_keys.store(0, Relaxed));
+    }
+}

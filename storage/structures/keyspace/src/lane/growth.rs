@@ -1,0 +1,51 @@
+//! What a lane tells [eviction](crate::eviction): which keys its units use, and how much room they need.
+
+use super::evaluation::UncommittedBatch;
+use crate::eviction::EVICTION_ROUNDS_MAX;
+use crate::key_monitor::KeyMonitor;
+use crate::quota::StoredSize;
+use crate::settings::KeyspaceSettings;
+use crate::unit::{AtomicWriteRequest, ValidatedCommand};
+use std::collections::BTreeSet;
+
+/// Call it before the commit, so that no node finds a new key unused.
+pub(super) fn record_uses(units: &[AtomicWriteRequest], settings: &KeyspaceSettings, monitor: &KeyMonitor) {
+    if !settings.policies.iter().any(|policy| policy.tracks_usage()) {
+        return;
+    }
+    for unit in units.iter().filter(|unit| unit.commands.requests.iter().any(ValidatedCommand::uses_keys)) {
+        let tracked =
+            unit.commands.footprint.heads.iter().filter(|(db, _)| settings.policy(*db).tracks_usage());
+        tracked.for_each(|(db, place)| monitor.record_use(*db, place));
+    }
+}
+
+/// After a quota has refused a batch, notes the growth of the units that should wait for eviction, and returns their indexes.
+///
+/// A unit that has waited twice does so again only once it is refused alone, because the batch may never fit.
+pub(super) fn mark_growing_units(
+    units: &mut [AtomicWriteRequest],
+    tried: &UncommittedBatch,
+    settings: &KeyspaceSettings,
+) -> Vec<usize> {
+    let rounds_max = if units.len() == 1 { EVICTION_ROUNDS_MAX } else { 2 };
+    for (unit, changes) in units.iter_mut().zip(tried.changes_by_unit()) {
+        if unit.commands.eviction_rounds >= rounds_max {
+            continue;
+        }
+        let keys: BTreeSet<_> =
+            changes.iter().map(|(at, _)| at).filter(|at| settings.policy(at.0).evicts()).collect();
+        for at in keys {
+            let Some(value) = tried.effects.changes.get(at).and_then(|change| change.value.as_ref()) else {
+                continue;
+            };
+            let before =
+                tried.cache.cached_value(at).flatten().map(|old| StoredSize::of_record(&at.1, &old.bytes));
+            let growth = StoredSize::of_record(&at.1, value).saturating_sub(before.unwrap_or_default());
+            if !growth.is_zero() {
+                *unit.commands.refused_growth.entry(at.0).or_default() += growth;
+            }
+        }
+    }
+    (0..units.len()).filter(|index| !units[*index].commands.refused_growth.is_empty()).collect()
+}
