@@ -185,11 +185,13 @@ pub enum Workload {
     MapReduce,
     /// A stream job.
     Streams,
+    /// A Redis database that evicts.
+    RedisCache,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::RedisExpiry,
         Self::RedisLocks,
         Self::ConsulLocks,
@@ -205,5 +207,6 @@ impl Workload {
         Self::Dns,
         Self::MapReduce,
         Self::Streams,
+        Self::RedisCache,
     ];
 }

@@ -9,6 +9,7 @@ mod members;
 mod probes;
 mod recipe_lock;
 mod redis;
+mod redis_cache;
 mod registry;
 mod schedules;
 mod topics;
@@ -29,6 +30,7 @@ pub(crate) async fn prepare(kind: Workload, context: &Context) -> io::Result<()>
         Workload::Balancer => probes::prepare_balancer(context).await,
         Workload::Dns => probes::prepare_dns(context).await,
         Workload::Streams => jobs::prepare_stream(context).await,
+        Workload::RedisCache => redis_cache::prepare(context).await,
         Workload::RedisExpiry
         | Workload::RedisLocks
         | Workload::ConsulLocks
@@ -45,6 +47,7 @@ pub(crate) async fn run(kind: Workload, context: &Context) -> io::Result<Report>
     Ok(match kind {
         Workload::RedisExpiry => redis::run_expiry(context).await,
         Workload::RedisLocks => redis::run_locks(context).await,
+        Workload::RedisCache => redis_cache::run(context).await,
         Workload::ConsulLocks => consul::run(context).await,
         Workload::RecipeLocks => recipe_lock::run(context).await,
         Workload::Registry => Report::merge(<[Report; 2]>::from(

@@ -85,12 +85,18 @@ fn large_reads(key: &str) -> [(String, String); 4] {
     ]
 }
 
-/// The reply to a command, which is repeated after an error, except for the refusal of a long member.
 async fn call(at: &Installation, command: &str) -> String {
+    call_in(at, 0, command).await
+}
+
+/// The reply to a command, which is repeated after an error, except for the refusal of a long member.
+pub async fn call_in(at: &Installation, db: u16, command: &str) -> String {
     until_some(&format!("Redis answers {command}"), async || {
         let mut redis = RedisConnection::open(at.next_address_of("redis")).await;
-        redis.send(&format!("AUTH {}\r\n{command}", at.credentials.token)).await;
-        redis.try_reply().await.filter(|reply| reply == "+OK")?;
+        redis.send(&format!("AUTH {}\r\nSELECT {db}\r\n{command}", at.credentials.token)).await;
+        for _ in 0..2 {
+            redis.try_reply().await.filter(|reply| reply == "+OK")?;
+        }
         redis.try_reply().await.filter(|reply| {
             !reply.starts_with('-') || (command.starts_with("SADD") && reply.contains(OLD_MEMBER_LIMIT))
         })
