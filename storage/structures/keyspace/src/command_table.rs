@@ -3,8 +3,8 @@
 use crate::error::CommandResult;
 use crate::view::TxnView;
 use crate::{
-    bitfield, bitmaps, consumer_groups, hashes, keys, lists, memory, script, sets, sort, sorted_sets,
-    streams, strings, zset_ranges,
+    bitfield, bitmaps, consumer_groups, dump, functions, geo, hash_expiry, hashes, hyperloglog, keys, lists,
+    memory, script, sets, sort, sorted_sets, stream_info, streams, strings, zset_ranges,
 };
 use bytes::Bytes;
 
@@ -75,12 +75,26 @@ pub static COMMANDS: &[CommandSpec] = &[
     command_spec("decr", 2, Writes, ONE, strings::decr),
     command_spec("decrby", 3, Writes, ONE, strings::decrby),
     command_spec("del", -2, Writes, ALL, keys::del),
+    command_spec("dump", 2, Reads, ONE, dump::dump),
     command_spec("eval", -3, Writes, MOVABLE, script::eval),
     command_spec("eval_ro", -3, Writes, MOVABLE, script::eval_ro),
     command_spec("exists", -2, Reads, ALL, keys::exists),
     command_spec("expire", -3, Writes, ONE, keys::expire),
     command_spec("expireat", -3, Writes, ONE, keys::expireat),
     command_spec("expiretime", 2, Reads, ONE, keys::expiretime),
+    command_spec("fcall", -3, Writes, MOVABLE, functions::fcall::<false>),
+    command_spec("fcall_ro", -3, Writes, MOVABLE, functions::fcall::<true>),
+    command_spec("function", -2, Writes, (0, 0, 0), functions::function),
+    command_spec("geoadd", -5, Writes, ONE, geo::geoadd),
+    command_spec("geodist", -4, Reads, ONE, geo::geodist),
+    command_spec("geohash", -2, Reads, ONE, geo::geohash),
+    command_spec("geopos", -2, Reads, ONE, geo::geopos),
+    command_spec("georadius", -6, Writes, ONE, geo::georadius::<true>),
+    command_spec("georadius_ro", -6, Reads, ONE, geo::georadius::<false>),
+    command_spec("georadiusbymember", -5, Writes, ONE, geo::georadiusbymember::<true>),
+    command_spec("georadiusbymember_ro", -5, Reads, ONE, geo::georadiusbymember::<false>),
+    command_spec("geosearch", -7, Reads, ONE, geo::geosearch),
+    command_spec("geosearchstore", -8, Writes, TWO, geo::geosearchstore),
     command_spec("get", 2, Reads, ONE, strings::get),
     command_spec("getbit", 3, Reads, ONE, bitmaps::getbit),
     command_spec("getdel", 2, Writes, ONE, strings::getdel),
@@ -89,19 +103,31 @@ pub static COMMANDS: &[CommandSpec] = &[
     command_spec("getset", 3, Writes, ONE, strings::getset),
     command_spec("hdel", -3, Writes, ONE, hashes::hdel),
     command_spec("hexists", 3, Reads, ONE, hashes::hexists),
+    command_spec("hexpire", -6, Writes, ONE, hash_expiry::hexpire),
+    command_spec("hexpireat", -6, Writes, ONE, hash_expiry::hexpireat),
+    command_spec("hexpiretime", -5, Reads, ONE, hash_expiry::hexpiretime),
     command_spec("hget", 3, Reads, ONE, hashes::hget),
     command_spec("hgetall", 2, Reads, ONE, hashes::hgetall),
+    command_spec("hgetdel", -5, Writes, ONE, hash_expiry::hgetdel),
+    command_spec("hgetex", -5, Writes, ONE, hash_expiry::hgetex),
     command_spec("hincrby", 4, Writes, ONE, hashes::hincrby),
     command_spec("hincrbyfloat", 4, Writes, ONE, hashes::hincrbyfloat),
     command_spec("hkeys", 2, Reads, ONE, hashes::hkeys),
     command_spec("hlen", 2, Reads, ONE, hashes::hlen),
     command_spec("hmget", -3, Reads, ONE, hashes::hmget),
     command_spec("hmset", -4, Writes, ONE, hashes::hmset),
+    command_spec("hpersist", -5, Writes, ONE, hash_expiry::hpersist),
+    command_spec("hpexpire", -6, Writes, ONE, hash_expiry::hpexpire),
+    command_spec("hpexpireat", -6, Writes, ONE, hash_expiry::hpexpireat),
+    command_spec("hpexpiretime", -5, Reads, ONE, hash_expiry::hpexpiretime),
+    command_spec("hpttl", -5, Reads, ONE, hash_expiry::hpttl),
     command_spec("hrandfield", -2, Reads, ONE, hashes::hrandfield),
     command_spec("hscan", -3, Reads, ONE, hashes::hscan),
     command_spec("hset", -4, Writes, ONE, hashes::hset),
+    command_spec("hsetex", -6, Writes, ONE, hash_expiry::hsetex),
     command_spec("hsetnx", 4, Writes, ONE, hashes::hsetnx),
     command_spec("hstrlen", 3, Reads, ONE, hashes::hstrlen),
+    command_spec("httl", -5, Reads, ONE, hash_expiry::httl),
     command_spec("hvals", 2, Reads, ONE, hashes::hvals),
     command_spec("incr", 2, Writes, ONE, strings::incr),
     command_spec("incrby", 3, Writes, ONE, strings::incrby),
@@ -129,10 +155,14 @@ pub static COMMANDS: &[CommandSpec] = &[
     command_spec("pexpire", -3, Writes, ONE, keys::pexpire),
     command_spec("pexpireat", -3, Writes, ONE, keys::pexpireat),
     command_spec("pexpiretime", 2, Reads, ONE, keys::pexpiretime),
+    command_spec("pfadd", -2, Writes, ONE, hyperloglog::pfadd),
+    command_spec("pfcount", -2, Reads, ALL, hyperloglog::pfcount),
+    command_spec("pfmerge", -2, Writes, ALL, hyperloglog::pfmerge),
     command_spec("psetex", 4, Writes, ONE, strings::psetex),
     command_spec("pttl", 2, Reads, ONE, keys::pttl),
     command_spec("rename", 3, Writes, TWO, keys::rename),
     command_spec("renamenx", 3, Writes, TWO, keys::renamenx),
+    command_spec("restore", -4, Writes, ONE, dump::restore),
     command_spec("rpop", -2, Writes, ONE, lists::rpop),
     command_spec("rpoplpush", 3, Writes, TWO, lists::rpoplpush),
     command_spec("rpush", -3, Writes, ONE, lists::rpush),
@@ -173,7 +203,7 @@ pub static COMMANDS: &[CommandSpec] = &[
     command_spec("xclaim", -6, Writes, ONE, consumer_groups::xclaim),
     command_spec("xdel", -3, Writes, ONE, streams::xdel),
     command_spec("xgroup", -2, Writes, (2, 2, 1), consumer_groups::xgroup),
-    command_spec("xinfo", -2, Reads, (2, 2, 1), consumer_groups::xinfo),
+    command_spec("xinfo", -2, Reads, (2, 2, 1), stream_info::xinfo),
     command_spec("xlen", 2, Reads, ONE, streams::xlen),
     command_spec("xpending", -3, Reads, ONE, consumer_groups::xpending),
     command_spec("xrange", -4, Reads, ONE, streams::xrange),
@@ -230,6 +260,11 @@ pub fn matches_arity(arity: i32, count: usize) -> bool {
 }
 
 impl CommandSpec {
+    /// Whether it may run Lua code.
+    pub fn runs_lua(&self) -> bool {
+        matches!(self.name, "eval" | "eval_ro" | "fcall" | "fcall_ro" | "function" | "script")
+    }
+
     /// Selects the keys from a command's arguments, which exclude its name.
     pub fn key_arguments<'a>(&self, arguments: &'a [Bytes]) -> Vec<&'a Bytes> {
         let (first, last, step) = self.keys;
@@ -251,7 +286,7 @@ impl CommandSpec {
                 let streams = from.map_or(&[][..], |from| &arguments[from + 1..]);
                 streams[..streams.len() / 2].iter().collect()
             }
-            "blmpop" | "bzmpop" | "eval" | "eval_ro" => numbered(1),
+            "blmpop" | "bzmpop" | "eval" | "eval_ro" | "fcall" | "fcall_ro" => numbered(1),
             _ => numbered(0),
         }
     }

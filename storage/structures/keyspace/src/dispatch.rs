@@ -2,6 +2,7 @@
 
 use crate::arguments::{is_keyword, parse_integer};
 use crate::channels::{self, sharded_topic};
+use crate::command_events::run_with_events;
 use crate::command_table::CommandEffect::{Reads, Writes};
 use crate::command_table::{self, CommandEffect, CommandHandler, CommandSpec, matches_arity};
 use crate::error::{CommandError, CommandResult, reject_command};
@@ -60,19 +61,19 @@ pub(crate) fn call_from_script(view: &mut TxnView<'_>, words: &[Bytes]) -> Comma
         check_write_allowed(view, entry)?;
         return (entry.run)(view, arguments);
     }
-    if let Some(entry) = command_table::find_command(name).filter(|entry| !entry.name.starts_with("eval")) {
+    if let Some(entry) = command_table::find_command(name).filter(|entry| !entry.runs_lua()) {
         check_arity(entry.arity, words)?;
         check_write_allowed(view, entry)?;
         check_keys(entry, arguments)?;
         if entry.name.starts_with("xread")
-            && streams::XReadRequest::parse_xread_arguments(arguments)?.block_ms.is_some()
+            && streams::XReadRequest::parse_xread_arguments(entry.name, arguments)?.block_ms.is_some()
         {
             let name = String::from_utf8_lossy(name);
             return reject_command(format!(
                 "ERR {name} command is not allowed with BLOCK option from scripts"
             ));
         }
-        (entry.run)(view, arguments)
+        run_with_events(view, entry, arguments)
     } else if let Some(arity) = node_command_arity(name) {
         check_arity(arity, words)?;
         request_node_reply(view, words)

@@ -1,5 +1,6 @@
 //! What a client can make the keyspace decode: a payload of `RESTORE` or `FUNCTION RESTORE`, and a string as a HyperLogLog.
 
+use crate::events::EventFlags;
 use crate::functions::source::{LibrarySource, decode_libraries, encode_libraries};
 use crate::hyperloglog::HyperLogLog;
 use crate::rdb::{RdbReader, RdbWriter, decode_value, encode_value};
@@ -7,6 +8,9 @@ use bytes::Bytes;
 
 /// Panics if the input shows a fault. What decodes must survive encoding.
 pub fn check(input: &[u8]) {
+    if let Some(flags) = EventFlags::parse(input) {
+        assert_eq!(EventFlags::parse(flags.to_string().as_bytes()), Some(flags));
+    }
     check_libraries(input);
     if let Ok(sketch) = HyperLogLog::decode(input) {
         assert_eq!(HyperLogLog::decode(&sketch.encode()).map(|copy| copy.estimate()), Ok(sketch.estimate()));

@@ -51,6 +51,11 @@ impl Reply {
         "ERR the command was executed, but its reply exceeds the limit of 256 MiB",
     ));
 
+    /// A map with fixed names.
+    pub(crate) fn from_fields(fields: impl IntoIterator<Item = (&'static str, Self)>) -> Self {
+        Self::Map(fields.into_iter().map(|(name, value)| (Self::Bulk(name.into()), value)).collect())
+    }
+
     /// The reply's approximate size in bytes, in memory or encoded.
     pub fn approximate_bytes(&self) -> usize {
         let content = match self {

@@ -1,4 +1,4 @@
-//! Lua scripts: `EVAL` and `EVAL_RO`, with the globals, conversions and error texts of Redis 7.
+//! Lua scripts: `EVAL`, `EVAL_RO` and the code of functions, with the globals, conversions and error texts of Redis 7.
 //!
 //! A script sees the data as any command does. When it needs data that was not read yet, its run is discarded and restarts
 //! after the read. So a run has no effect outside of the [`TxnView`]: messages and log lines wait there for the commit, and the
@@ -12,6 +12,7 @@ mod api;
 mod bit;
 mod failure;
 mod json;
+mod library;
 mod meter;
 mod msgpack;
 mod native;
@@ -25,6 +26,7 @@ mod values;
 
 pub use api::REDIS_VERSION;
 pub(crate) use api::sha1_hex;
+pub(crate) use library::{FunctionMetadata, parse_library_identifier};
 
 use crate::arguments::parse_integer;
 use crate::error::{CommandError, CommandResult, reject_command};
@@ -33,19 +35,24 @@ use crate::script_context::MESSAGE_BYTES_MAX;
 use crate::view::TxnView;
 use api::RedisCallBridge;
 use bytes::Bytes;
+use library::LoadedLibrary;
 use meter::{AbortReason, ScriptMeter};
 use mlua::Function;
+use native::ChunkKind;
 use std::rc::Rc;
 use std::time::Duration;
 use values::{BoundedLuaValueReader, RespVersion, replies_to_lua_array};
 
-/// The arguments of `EVAL`.
-struct EvalArguments<'a> {
-    script: &'a [u8],
+/// A call of a script, or of a function in a library.
+pub(crate) struct ScriptInvocation<'a> {
+    pub(crate) script: &'a [u8],
     /// The script without its shebang.
-    code: &'a [u8],
-    keys: &'a [Bytes],
-    arguments: &'a [Bytes],
+    pub(crate) code: &'a [u8],
+    pub(crate) function: Option<&'a str>,
+    /// Whether its flags allow writes; `None` for a script without a shebang.
+    pub(crate) declares_writes: Option<bool>,
+    pub(crate) keys: &'a [Bytes],
+    pub(crate) arguments: &'a [Bytes],
 }
 
 pub(crate) fn eval(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
@@ -64,21 +71,52 @@ pub(crate) fn check_script_compiles(view: &mut TxnView<'_>, arguments: &[Bytes])
     })
 }
 
+/// Runs the top level of a library, and returns what it registers.
+pub(crate) fn list_library_functions(
+    view: &mut TxnView<'_>,
+    code: &[u8],
+) -> Result<Vec<FunctionMetadata>, CommandError> {
+    run_metered(view, |view, meter| {
+        let (lua, bridge) = (sandbox::new_lua_state()?, RedisCallBridge::new(view, meter));
+        lua.set_app_data(ChunkKind::Library);
+        lua.scope(|scope| {
+            let redis = bridge.create_redis_table(&lua, scope)?;
+            let chunk = sandbox::load_script(&lua, meter, code)?;
+            let library = LoadedLibrary::load(&lua, &chunk, &redis, redis.raw_get("log")?);
+            lua.remove_global_hook();
+            library.map(LoadedLibrary::into_metadata)
+        })
+    })
+}
+
+/// Splits the words after a call's number of keys into keys and arguments.
+pub(crate) fn split_keys(key_count: i64, words: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), CommandError> {
+    match usize::try_from(key_count).map(|count| words.split_at_checked(count)) {
+        Ok(Some(parts)) => Ok(parts),
+        Ok(None) => reject_command("ERR Number of keys can't be greater than number of args"),
+        Err(_) => reject_command("ERR Number of keys can't be negative"),
+    }
+}
+
 fn evaluate_script(view: &mut TxnView<'_>, words: &[Bytes], is_read_only: bool) -> CommandResult {
-    let Ok(key_count) = usize::try_from(parse_integer(&words[1])?) else {
-        return reject_command("ERR Number of keys can't be negative");
-    };
-    let Some((keys, arguments)) = words[2..].split_at_checked(key_count) else {
-        return reject_command("ERR Number of keys can't be greater than number of args");
-    };
-    let source = shebang::strip_shebang(&words[0])?;
-    if is_read_only && source.declares_writes == Some(true) {
+    let (keys, arguments) = split_keys(parse_integer(&words[1])?, &words[2..])?;
+    let shebang::ShebangStrippedScript { code, declares_writes } = shebang::strip_shebang(&words[0])?;
+    let invocation =
+        ScriptInvocation { script: &words[0], code, function: None, declares_writes, keys, arguments };
+    invoke(view, &invocation, is_read_only)
+}
+
+pub(crate) fn invoke(
+    view: &mut TxnView<'_>,
+    invocation: &ScriptInvocation<'_>,
+    is_read_only: bool,
+) -> CommandResult {
+    if is_read_only && invocation.declares_writes == Some(true) {
         return reject_command("ERR Can not execute a script with write flag using *_ro command.");
     }
     let (db, mark) = (view.db, view.script.output_savepoint());
-    view.script.is_read_only = is_read_only || source.declares_writes == Some(false);
-    let invocation = EvalArguments { script: &words[0], code: source.code, keys, arguments };
-    let done = run_metered(view, |view, meter| run_script(view, meter, &invocation));
+    view.script.is_read_only = is_read_only || invocation.declares_writes == Some(false);
+    let done = run_metered(view, |view, meter| run_script(view, meter, invocation));
     view.db = db;
     if view.script.message_bytes() > MESSAGE_BYTES_MAX {
         // The messages may be those of other units, so the script gets a transaction of its own.
@@ -88,10 +126,10 @@ fn evaluate_script(view: &mut TxnView<'_>, words: &[Bytes], is_read_only: bool) 
 }
 
 /// Runs `body` within the time that scripts have left. Any error of it undoes the script.
-fn run_metered(
+fn run_metered<T>(
     view: &mut TxnView<'_>,
-    body: impl FnOnce(&mut TxnView<'_>, &Rc<ScriptMeter>) -> mlua::Result<Reply>,
-) -> CommandResult {
+    body: impl FnOnce(&mut TxnView<'_>, &Rc<ScriptMeter>) -> mlua::Result<T>,
+) -> Result<T, CommandError> {
     let meter = ScriptMeter::new(view.script_time_left, view.effects_memory.meter());
     view.script.deadline = Some(meter.deadline());
     // A transaction's earlier scripts may have used up the time.
@@ -108,15 +146,19 @@ fn run_metered(
 fn run_script(
     view: &mut TxnView<'_>,
     meter: &Rc<ScriptMeter>,
-    invocation: &EvalArguments<'_>,
+    invocation: &ScriptInvocation<'_>,
 ) -> mlua::Result<Reply> {
     let lua = sandbox::new_lua_state()?;
     let globals = lua.globals();
-    for (name, values) in [("KEYS", invocation.keys), ("ARGV", invocation.arguments)] {
-        globals.set(
-            name,
-            replies_to_lua_array(&lua, values.iter().cloned().map(Reply::Bulk), RespVersion::Resp2)?,
-        )?;
+    let to_array = |words: &[Bytes]| {
+        replies_to_lua_array(&lua, words.iter().cloned().map(Reply::Bulk), RespVersion::Resp2)
+    };
+    let (keys, arguments) = (to_array(invocation.keys)?, to_array(invocation.arguments)?);
+    if invocation.function.is_some() {
+        lua.set_app_data(ChunkKind::Library);
+    } else {
+        globals.set("KEYS", &keys)?;
+        globals.set("ARGV", &arguments)?;
     }
     random::install_random(&lua, meter, view.random_seed)?;
     view.random_seed = view.random_seed.wrapping_mul(0x9e37_79b1).wrapping_add(1);
@@ -124,15 +166,25 @@ fn run_script(
     let xpcall: Function = globals.get("xpcall")?;
     let bridge = RedisCallBridge::new(view, meter);
     lua.scope(|scope| {
-        globals.set("redis", bridge.create_redis_table(&lua, scope)?)?;
-        let script = sandbox::load_script(&lua, meter, invocation.code)?;
+        let redis = bridge.create_redis_table(&lua, scope)?;
+        globals.set("redis", &redis)?;
+        let mut script = sandbox::load_script(&lua, meter, invocation.code)?;
+        if let Some(name) = invocation.function {
+            // `FUNCTION LOAD` has logged the top level's lines.
+            let no_log = lua.create_function(|_, ()| Ok(()))?;
+            script =
+                LoadedLibrary::load(&lua, &script, &redis, no_log)?.into_script(name, keys, arguments)?;
+        }
         let result = failure::call_script(&lua, &xpcall, script)?;
         lua.remove_global_hook();
         match result {
             Ok(value) => BoundedLuaValueReader::new(meter).read_reply(value, bridge.resp_version(), 0),
             Err(failure) if failure.is_out_of_memory() => Err(meter.abort_script(AbortReason::OUT_OF_MEMORY)),
             // Without this check, every run that stops for missing data would hash the script.
-            Err(failure) => meter.charge_steps(0).map(|()| failure.into_reply(&sha1_hex(invocation.script))),
+            Err(failure) => meter.charge_steps(0).map(|()| {
+                let name = invocation.function.map_or_else(|| sha1_hex(invocation.script), str::to_owned);
+                failure.into_reply(&lua, &name)
+            }),
         }
     })
 }

@@ -2,7 +2,7 @@
 //!
 //! mlua raises the errors of Rust functions as userdata. A script must see what Redis raises: a string, or a table with `err`.
 
-use super::native::{script_line, type_name};
+use super::native::{ChunkKind, script_line, type_name};
 use crate::reply::Reply;
 use mlua::{Error, Function, Lua, Value};
 use std::cell::Cell;
@@ -47,12 +47,12 @@ impl UncaughtScriptError {
         self.text.strip_prefix("ERR ") == Some(OUT_OF_MEMORY)
     }
 
-    pub(super) fn into_reply(self, sha: &str) -> Reply {
-        let text = self.text;
+    pub(super) fn into_reply(self, lua: &Lua, name: &str) -> Reply {
+        let (text, chunk) = (self.text, ChunkKind::of(lua).name());
         Reply::Error(match self.line {
-            Some(line) => format!("{text} script: {sha}, on @user_script:{line}.").into(),
+            Some(line) => format!("{text} script: {name}, on @{chunk}:{line}.").into(),
             // A tail call has replaced the script's frame.
-            None => format!("{text} script: {sha}.").into(),
+            None => format!("{text} script: {name}.").into(),
         })
     }
 }
@@ -118,7 +118,9 @@ fn uncaught_error_text(lua: &Lua, error: Value, line: Option<usize>) -> mlua::Re
             let Some(text) = lua.coerce_string(other)? else { return Ok(format!("ERR {name}")) };
             let text = text.as_bytes();
             match (strip_sandbox_line(&text), line) {
-                (Some(rest), Some(line)) => format!("ERR user_script:{line}: {}", truncate_message(rest)),
+                (Some(rest), Some(line)) => {
+                    format!("ERR {}:{line}: {}", ChunkKind::of(lua).name(), truncate_message(rest))
+                }
                 (rest, _) => format!("ERR {}", truncate_message(rest.unwrap_or(&text))),
             }
         }

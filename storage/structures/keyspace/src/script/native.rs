@@ -63,8 +63,31 @@ pub(super) fn type_name(value: &Value) -> &'static str {
 /// The current line of the function `level` frames up the stack, if that is the script's own code.
 pub(super) fn script_line(lua: &Lua, level: usize) -> Option<usize> {
     lua.inspect_stack(level, |frame| {
-        frame.current_line().filter(|_| frame.source().short_src.as_deref() == Some("user_script"))
+        frame
+            .current_line()
+            .filter(|_| frame.source().short_src.as_deref() == Some(ChunkKind::of(lua).name()))
     })?
+}
+
+/// The code that a Lua state runs.
+#[derive(Clone, Copy)]
+pub(super) enum ChunkKind {
+    Script,
+    Library,
+}
+
+impl ChunkKind {
+    pub(super) fn of(lua: &Lua) -> Self {
+        lua.app_data_ref::<Self>().map_or(Self::Script, |kind| *kind)
+    }
+
+    /// Its name in error messages.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Script => "user_script",
+            Self::Library => "user_function",
+        }
+    }
 }
 
 impl NativeCallContext<'_> {
@@ -106,7 +129,9 @@ impl NativeCallContext<'_> {
     /// An error that starts with the caller's line.
     pub(super) fn error_at_caller_line(&self, message: impl Display) -> mlua::Error {
         match script_line(self.lua, 1) {
-            Some(line) => mlua::Error::runtime(format!("user_script:{line}: {message}")),
+            Some(line) => {
+                mlua::Error::runtime(format!("{}:{line}: {message}", ChunkKind::of(self.lua).name()))
+            }
             None => mlua::Error::runtime(message),
         }
     }

@@ -174,15 +174,16 @@ function table.remove(list, position)
   return value
 end
 
--- Lua 5.1 does not verify bytecode, and parses some sources in quadratic time. The chunk name is always this constant: the
+-- Lua 5.1 does not verify bytecode, and parses some sources in quadratic time. The chunk name is never the script's choice: the
 -- parser does not protect it from the garbage collector, and the argument of `load` does.
+local chunk_name
 local function compile(source)
   if byte(source) == 27 then return nil, "bytecode is not accepted" end
   local done = 0
   return load(function()
     done = done + SOURCE_PIECE_BYTES
     return sub(source, done - SOURCE_PIECE_BYTES + 1, done)
-  end, "@user_script")
+  end, chunk_name)
 end
 loadstring = compile
 
@@ -198,22 +199,38 @@ end
 for _, name in ipairs({"coroutine", "math", "redis", "string", "table"}) do
   globals[name] = globals[name] and read_only(globals[name])
 end
+globals.server = globals.redis
 getmetatable("").__metatable = read_only({__index = string})
 
 local environment = read_only(globals)
 globals._G = environment
 setfenv(0, environment)
-setmetatable(globals, {
-  __index = function(_, name)
-    local loaded = library(name)
+local strict = {
+  __index = function(list, name)
+    local loaded = list == globals and library(name)
     if loaded then return loaded end
     if type(name) ~= "string" and type(name) ~= "number" then name = type(name) end
     error("Script attempted to access nonexistent global variable '" .. name .. "'", 2)
   end,
-})
+}
+setmetatable(globals, strict)
 
--- The script returns one value, for the same reason as `call_and_pack`.
-return function(source)
+-- A function or a script returns one value, for the same reason as `call_and_pack`.
+local function bind_call(callback, keys, arguments)
+  return function() return (callback(keys, arguments)) end
+end
+
+-- See library.rs. The top level of a function library sees only `api`, and its functions see the globals.
+local function run_top_level(script, api)
+  api = read_only(setmetatable(api, strict))
+  local access = {__index = setmetatable({redis = api, server = api}, strict), __newindex = refuse_write}
+  setfenv(script, setmetatable({}, access))()
+  access.__index = globals
+  return bind_call
+end
+
+return function(source, name)
+  chunk_name = "@" .. name
   local script, why = compile(source)
-  return script and function() return (script()) end, why
+  return script and function(api) return api and run_top_level(script, api) or script() end, why
 end

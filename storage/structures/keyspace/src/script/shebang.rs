@@ -2,8 +2,11 @@
 
 use crate::error::{CommandError, reject_command};
 
-/// Flags that are accepted and ignored: they concern Redis' memory limit, replicas and slots.
-const OTHER_FLAGS: [&str; 4] = ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+pub(super) const NO_WRITES: &str = "no-writes";
+
+/// The flags of scripts and functions. Only the first has an effect: the others concern Redis' memory limit, replicas and slots.
+pub(super) const FLAGS: [&str; 5] =
+    [NO_WRITES, "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// A script without its shebang.
 pub(super) struct ShebangStrippedScript<'a> {
@@ -32,8 +35,8 @@ pub(super) fn strip_shebang(script: &[u8]) -> Result<ShebangStrippedScript<'_>, 
         };
         for flag in flags.split(',').filter(|_| !flags.is_empty()) {
             match flag {
-                "no-writes" => declares_writes = false,
-                _ if OTHER_FLAGS.contains(&flag) => {}
+                NO_WRITES => declares_writes = false,
+                _ if FLAGS.contains(&flag) => {}
                 _ => return reject_command(format!("ERR Unexpected flag in script shebang: {flag}")),
             }
         }

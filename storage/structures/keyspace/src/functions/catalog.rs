@@ -1,0 +1,105 @@
+//! The stored function libraries. Their records are in database 0, in one shard, and sort after all Redis keys.
+//!
+//! ```text
+//!   library/{functions}         {"libraries":{"NAME":[{"name":"f","description":null,"flags":[]}]}}
+//!   library/{functions}/NAME    the library's source
+//! ```
+
+use crate::error::{CommandError, reject_command};
+use crate::limits::check_length;
+use crate::read_cache::StoreKey;
+use crate::script::FunctionMetadata;
+use crate::script_context::TOO_SLOW;
+use crate::view::TxnView;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::time::Instant;
+
+pub(crate) const CATALOG_KEY: &[u8] = b"library/{functions}";
+
+/// Every call reads the catalog.
+const CATALOG_BYTES_MAX: usize = 256 << 10;
+
+/// The functions of each library. No two functions have the same name, ignoring case.
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct FunctionCatalog {
+    libraries: BTreeMap<String, Vec<FunctionMetadata>>,
+}
+
+impl FunctionCatalog {
+    /// Decoding counts as script time, because a transaction can repeat it 100,000 times.
+    pub(super) fn read(view: &mut TxnView<'_>) -> Result<Self, CommandError> {
+        let Some(record) = view.read_record(&(0, CATALOG_KEY.to_vec()))? else { return Ok(Self::default()) };
+        if view.script_time_left.is_zero() {
+            return Err(CommandError::LimitExceeded(TOO_SLOW.into()));
+        }
+        let began = Instant::now();
+        let catalog = serde_json::from_slice(&record);
+        view.script_time_left = view.script_time_left.saturating_sub(began.elapsed());
+        catalog.or_else(|error| reject_command(format!("ERR the list of functions is damaged: {error}")))
+    }
+
+    pub(super) fn save(&self, view: &mut TxnView<'_>) -> Result<(), CommandError> {
+        let record = serde_json::to_vec(self).expect("the catalog's keys are strings");
+        check_length("the list of functions", record.len(), CATALOG_BYTES_MAX)?;
+        view.write_record((0, CATALOG_KEY.to_vec()), (!self.libraries.is_empty()).then(|| record.into()));
+        Ok(())
+    }
+
+    pub(super) fn libraries(&self) -> &BTreeMap<String, Vec<FunctionMetadata>> {
+        &self.libraries
+    }
+
+    /// Each function, with the name of its library.
+    pub(super) fn functions(&self) -> impl Iterator<Item = (&str, &FunctionMetadata)> {
+        self.libraries
+            .iter()
+            .flat_map(|(library, all)| all.iter().map(|function| (library.as_str(), function)))
+    }
+
+    pub(super) fn find_function(&self, name: &[u8]) -> Option<(&str, &FunctionMetadata)> {
+        self.functions().find(|(_, function)| name.eq_ignore_ascii_case(function.name.as_bytes()))
+    }
+
+    pub(super) fn add_library(
+        &mut self,
+        view: &mut TxnView<'_>,
+        name: String,
+        functions: Vec<FunctionMetadata>,
+        source: Bytes,
+    ) -> Result<(), CommandError> {
+        let new: BTreeSet<_> = functions.iter().map(|function| function.name.to_lowercase()).collect();
+        if let Some((_, old)) = self.functions().find(|(_, old)| new.contains(&old.name.to_lowercase())) {
+            return reject_command(format!("ERR Function {} already exists", old.name));
+        }
+        if self.functions().count() + functions.len() > FunctionMetadata::COUNT_MAX {
+            return Err(CommandError::LimitExceeded(FunctionMetadata::too_many_error().into()));
+        }
+        view.write_record(source_key(&name), Some(source));
+        self.libraries.insert(name, functions);
+        Ok(())
+    }
+
+    /// Returns whether the library existed.
+    pub(super) fn remove_library(&mut self, view: &mut TxnView<'_>, name: &str) -> bool {
+        let existed = self.libraries.remove(name).is_some();
+        if existed {
+            view.write_record(source_key(name), None);
+        }
+        existed
+    }
+}
+
+pub(super) fn read_source(view: &mut TxnView<'_>, library: &str) -> Result<Bytes, CommandError> {
+    match view.read_record(&source_key(library))? {
+        Some(source) => Ok(source),
+        None => reject_command(format!(
+            "ERR the code of library '{library}' is missing; wait if a restore is running, or load it again"
+        )),
+    }
+}
+
+fn source_key(library: &str) -> StoreKey {
+    (0, [CATALOG_KEY, b"/", library.as_bytes()].concat())
+}
