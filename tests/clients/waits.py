@@ -121,6 +121,19 @@ def wrong_types_do_not_end_a_wait() -> None:
     assert fails(mover, "WRONGTYPE") and other.lrange("a", 0, -1) == ["item"], "a wrong destination ends the wait"
 
 
+def waiters_are_served_in_order() -> None:
+    """The client that has waited longest gets the next item, whichever other keys it waits for."""
+    other = caller()
+    other.xgroup_create("jobs", "workers", mkstream=True)
+    for commands, fill in [
+        (["BRPOP high low 0", "BRPOP low 0", "BLMPOP 0 2 low high LEFT"], "LPUSH low"),
+        ([f"XREADGROUP GROUP workers {name} BLOCK 0 STREAMS jobs >" for name in "abc"], "XADD jobs * job"),
+    ]:
+        for number, waiter in enumerate([block(command) for command in commands * 2]):
+            other.execute_command(*fill.split(), f"item-{number}")
+            assert f"item-{number}" in repr(waiter.read_response()), fill
+
+
 def transactions_called_off() -> None:
     """If a watched key has changed, no command of a transaction runs; otherwise all run in order."""
     one, other = caller(), caller()
@@ -147,6 +160,7 @@ pops_lose_nothing()
 readers_do_not_queue()
 idle_consumers_are_idle()
 wrong_types_do_not_end_a_wait()
+waiters_are_served_in_order()
 transactions_called_off()
 caller().flushdb()
 print("redis: waits and transactions come to their right ends")

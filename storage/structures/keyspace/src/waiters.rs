@@ -10,6 +10,7 @@
 use crate::change_feed::{self, WakeupScope, WatchScope};
 use crate::read_cache::StoreKey;
 use crate::store::RedisStore;
+use crate::wait_order::WaitLine;
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, select_all};
 use parking_lot::Mutex;
@@ -19,7 +20,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{Notify, OwnedMutexGuard, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 /// How often a watch checks whether it can narrow or end. Clients that block again at once keep the watch they had.
@@ -41,7 +42,7 @@ pub(crate) struct KeyWaitQueue {
     place: Vec<u8>,
     watch: Arc<SharedDatabaseWatch>,
     changes: watch::Sender<()>,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) line: WaitLine,
 }
 
 type FeedOpener = dyn Fn(WatchScope) -> BoxStream<'static, WakeupScope> + Send + Sync;
@@ -84,11 +85,6 @@ impl KeyWaitQueue {
     pub(crate) fn subscribe_changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
-
-    /// Waits for the earlier waiters, in FIFO order.
-    pub(crate) async fn wait_for_turn(&self) -> OwnedMutexGuard<()> {
-        self.turn.clone().lock_owned().await
-    }
 }
 
 impl Drop for KeyWaitQueue {
@@ -123,7 +119,7 @@ impl SharedDatabaseWatch {
             registry.recent_keys.insert(place.clone());
         }
         let changes = watch::Sender::new(());
-        let key = Arc::new(KeyWaitQueue { place, watch: self.clone(), changes, turn: Arc::default() });
+        let key = Arc::new(KeyWaitQueue { place, watch: self.clone(), changes, line: WaitLine::default() });
         registry.keys.insert(key.place.clone(), (Arc::downgrade(&key), key.changes.clone()));
         key
     }
