@@ -2,8 +2,9 @@
 
 use crate::arguments::{is_keyword, parse_float, parse_integer};
 use crate::deadline;
+use crate::decimal::add_decimals;
 use crate::error::{CommandError, CommandResult, collect_all, reject_command, syntax_error};
-use crate::reply::{Reply, format_double};
+use crate::reply::Reply;
 use crate::size::check_key_count;
 use crate::view::TxnView;
 use bytes::Bytes;
@@ -241,20 +242,19 @@ pub(crate) fn decrby(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
     }
 }
 
-/// Adds to a stored number, rounding to 16 digits so that 0.1 plus 0.2 is 0.3.
+/// Adds to a stored number: in decimal, or with 16 significant digits if it is too large for that.
 pub(crate) fn add_float(
     before: Option<&Bytes>,
     by: &[u8],
     what: &'static str,
 ) -> Result<String, CommandError> {
-    let by = parse_float(by)?;
-    let before = before.map_or(Ok(0.0), |before| parse_float(before)).or_else(|_| reject_command(what))?;
-    let sum = before + by;
+    let before = before.map_or(&b"0"[..], |before| before);
+    let sum = parse_float(by)? + parse_float(before).or_else(|_| reject_command(what))?;
     if !sum.is_finite() {
         return reject_command("ERR increment would produce NaN or Infinity");
     }
-    let rounded: f64 = format!("{sum:.15e}").parse().unwrap_or(sum);
-    Ok(if rounded.abs() < 1e21 { rounded.to_string() } else { format_double(rounded) })
+    let rounded = || format!("{sum:.15e}").parse().ok().filter(|sum: &f64| sum.is_finite()).unwrap_or(sum);
+    Ok(add_decimals(before, by).unwrap_or_else(|| rounded().to_string()))
 }
 
 pub(crate) fn incrbyfloat(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
