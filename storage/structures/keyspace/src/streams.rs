@@ -3,7 +3,6 @@
 use crate::arguments::{is_keyword, parse_integer};
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::head::CollectionType;
-use crate::lists::parse_count;
 use crate::reply::Reply;
 use crate::view::{CollectionHandle, NamedItems, ScanDirection, TxnView};
 use bytes::{Buf, Bytes};
@@ -96,6 +95,10 @@ impl CollectionHandle {
     }
 
     /// How many entries were ever added.
+    pub(crate) fn entries_added(&self) -> u64 {
+        self.meta.extra[2]
+    }
+
     pub(crate) fn entries_added_mut(&mut self) -> &mut u64 {
         &mut self.meta.extra[2]
     }
@@ -115,14 +118,18 @@ fn encode_fields(fields: &[Bytes]) -> Bytes {
     bytes.into()
 }
 
-/// Builds an entry's reply: its id, and its fields with their values.
-pub(crate) fn entry_reply(place: &[u8], mut bytes: Bytes) -> Reply {
+pub(crate) fn decode_fields(mut bytes: Bytes) -> Vec<Bytes> {
     let mut fields = Vec::new();
     while bytes.len() >= 4 {
         let length = (bytes.get_u32() as usize).min(bytes.len());
         fields.push(bytes.split_to(length));
     }
-    Reply::Array(vec![StreamId::from_key(place).to_reply(), Reply::bulk_array(fields)])
+    fields
+}
+
+/// Builds an entry's reply: its id, and its fields with their values.
+pub(crate) fn entry_reply(place: &[u8], bytes: Bytes) -> Reply {
+    Reply::Array(vec![StreamId::from_key(place).to_reply(), Reply::bulk_array(decode_fields(bytes))])
 }
 
 /// The options for trimming a stream.
@@ -222,11 +229,12 @@ fn trim_stream(
 }
 
 pub(crate) fn xadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let (begins, rest) = match &arguments[1..] {
-        [word, rest @ ..] if is_keyword(word, "NOMKSTREAM") => (false, rest),
-        rest => (true, rest),
-    };
-    let (trim, rest) = parse_trim_options(rest)?;
+    // `NOMKSTREAM` may precede or follow the trimming options.
+    let flag_count = |words: &[Bytes]| words.iter().take_while(|word| is_keyword(word, "NOMKSTREAM")).count();
+    let before = flag_count(&arguments[1..]);
+    let (trim, rest) = parse_trim_options(&arguments[1 + before..])?;
+    let after = flag_count(rest);
+    let (begins, rest) = (before + after == 0, &rest[after..]);
     let [id, fields @ ..] = rest else {
         return reject_command("ERR wrong number of arguments for 'xadd' command");
     };
@@ -239,6 +247,9 @@ pub(crate) fn xadd(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult
         (None, false) => return Ok(Reply::Nothing),
     };
     let last = stream.last_id();
+    if last == StreamId::LAST {
+        return reject_command("ERR The stream has exhausted the last possible ID, unable to add more items");
+    }
     let too_low = "ERR The ID specified in XADD is equal or smaller than the target stream top item";
     let next = |time: u64| match last.0 == time {
         true => last.1.checked_add(1).map(|number| StreamId(time, number)),
@@ -340,7 +351,7 @@ fn parse_count_option(options: &[Bytes]) -> Result<usize, CommandError> {
     }
 }
 
-fn entries_reply(entries: NamedItems) -> Reply {
+pub(crate) fn entries_reply(entries: NamedItems) -> Reply {
     Reply::Array(entries.into_iter().map(|(place, bytes)| entry_reply(&place, bytes)).collect())
 }
 
@@ -381,7 +392,7 @@ pub(crate) struct XReadRequest {
 }
 
 impl XReadRequest {
-    pub(crate) fn parse_xread_arguments(arguments: &[Bytes]) -> Result<Self, CommandError> {
+    pub(crate) fn parse_xread_arguments(command: &str, arguments: &[Bytes]) -> Result<Self, CommandError> {
         let (mut read, mut rest) = (Self::default(), arguments);
         loop {
             rest = match rest {
@@ -397,6 +408,14 @@ impl XReadRequest {
                     read.block_ms = Some(time);
                     rest
                 }
+                [word, ..]
+                    if command == "xread" && (is_keyword(word, "GROUP") || is_keyword(word, "NOACK")) =>
+                {
+                    let option = String::from_utf8_lossy(word).to_uppercase();
+                    return reject_command(format!(
+                        "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
+                    ));
+                }
                 [word, group, consumer, rest @ ..] if is_keyword(word, "GROUP") => {
                     read.group = Some((group.clone(), consumer.clone()));
                     rest
@@ -407,9 +426,10 @@ impl XReadRequest {
                 }
                 [word, rest @ ..] if is_keyword(word, "STREAMS") => {
                     if rest.is_empty() || !rest.len().is_multiple_of(2) {
-                        return reject_command(
-                            "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.",
-                        );
+                        let newest = if command == "xread" { '$' } else { '>' };
+                        return reject_command(format!(
+                            "ERR Unbalanced '{command}' list of streams: for each stream key an ID or '{newest}' must be specified."
+                        ));
                     }
                     let (keys, ids) = rest.split_at(rest.len() / 2);
                     read.streams = keys.iter().cloned().zip(ids.iter().cloned()).collect();
@@ -422,7 +442,7 @@ impl XReadRequest {
 }
 
 pub(crate) fn xread(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let read = XReadRequest::parse_xread_arguments(arguments)?;
+    let read = XReadRequest::parse_xread_arguments("xread", arguments)?;
     let streams: Vec<_> =
         read.streams.iter().map(|(key, _)| view.open_collection(key, CollectionType::Stream)).collect();
     let mut replies = Vec::new();
@@ -450,7 +470,7 @@ pub(crate) fn xread(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResul
 
 /// The arguments of a blocking `XREAD`, with each `$` replaced by the stream's last id.
 pub(crate) fn resolve_last_ids(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
-    let read = XReadRequest::parse_xread_arguments(arguments)?;
+    let read = XReadRequest::parse_xread_arguments("xread", arguments)?;
     let keys = read.streams.len();
     let mut now = arguments.to_vec();
     let ids = now.len() - keys;
@@ -465,29 +485,45 @@ pub(crate) fn resolve_last_ids(view: &mut TxnView<'_>, arguments: &[Bytes]) -> C
     Ok(Reply::bulk_array(now))
 }
 
+/// The values of `ENTRIESADDED` and `MAXDELETEDID`.
+fn parse_xsetid_options(options: &[Bytes]) -> Result<(Option<u64>, Option<StreamId>), CommandError> {
+    let (mut added, mut deleted) = (None, None);
+    for option in options.chunks(2) {
+        match option {
+            [word, count] if is_keyword(word, "ENTRIESADDED") => match u64::try_from(parse_integer(count)?) {
+                Ok(count) => added = Some(count),
+                Err(_) => return reject_command("ERR entries_added must be positive"),
+            },
+            [word, id] if is_keyword(word, "MAXDELETEDID") => {
+                deleted = Some(StreamId::parse_stream_id(id, 0)?)
+            }
+            _ => return syntax_error(),
+        }
+    }
+    Ok((added, deleted.filter(|id| *id != StreamId::default())))
+}
+
 pub(crate) fn xsetid(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResult {
     let id = StreamId::parse_stream_id(&arguments[1], 0)?;
+    let (added, deleted) = parse_xsetid_options(&arguments[2..])?;
+    let check_not_below = |bound: Option<StreamId>, what: &str| match bound.is_some_and(|bound| id < bound) {
+        true => reject_command(format!("ERR The ID specified in XSETID is smaller than {what}")),
+        false => Ok(()),
+    };
+    check_not_below(deleted, "the provided max_deleted_entry_id")?;
     let Some(mut stream) = view.open_for_write(&arguments[0], CollectionType::Stream)? else {
         return reject_command("ERR no such key");
     };
-    let last =
-        view.last_items(&stream, ENTRIES, None, 1)?.first().map(|(place, _)| StreamId::from_key(place));
-    if last.is_some_and(|last| id < last) {
-        return reject_command("ERR The ID specified in XSETID is smaller than the target stream top item");
+    check_not_below(Some(stream.max_deleted_id()), "current max_deleted_entry_id")?;
+    let last = view.last_items(&stream, ENTRIES, None, 1)?;
+    check_not_below(last.first().map(|(place, _)| StreamId::from_key(place)), "the target stream top item")?;
+    if added.is_some_and(|added| added < stream.meta.count) {
+        return reject_command(
+            "ERR The entries_added specified in XSETID is smaller than the target stream length",
+        );
     }
-    let (options, []) = arguments[2..].as_chunks::<2>() else { return syntax_error() };
-    for [option, value] in options {
-        match () {
-            () if is_keyword(option, "ENTRIESADDED") => {
-                *stream.entries_added_mut() = parse_count(value)? as u64
-            }
-            () if is_keyword(option, "MAXDELETEDID") => {
-                let removed = StreamId::parse_stream_id(value, 0)?;
-                (stream.meta.extra[3], stream.meta.extra[4]) = (removed.0, removed.1);
-            }
-            () => return syntax_error(),
-        }
-    }
+    *stream.entries_added_mut() = added.unwrap_or(stream.entries_added());
+    StreamId(stream.meta.extra[3], stream.meta.extra[4]) = deleted.unwrap_or(stream.max_deleted_id());
     stream.set_last_id(id);
     view.save_head(&stream);
     Ok(Reply::OK)
