@@ -26,7 +26,7 @@ def supports(server, command):
 
 def fill(source):
     noise = random.Random(1).randbytes
-    texts = [b"", b"007", b"\xff\0", noise(64), noise(300), noise(5_000), noise(16_378), b"ab" * 9_000]
+    texts = [b"", b"007", b"\xff\0", noise(64), noise(300), noise(5_000), noise(16_379), b"ab" * 9_000]
     for index, value in enumerate(NUMBERS + texts):
         source.set(b"string\xff%d" % index, value, px=DAY_MS if index % 2 else None)
     # The last size is imported in steps.
@@ -43,6 +43,8 @@ def fill(source):
         source.pexpire(f"list {size}", DAY_MS)
         fill_stream(source, f"stream {size}", (items * 2)[:900])
     source.xadd("stream empty", {"a": 1}, id="7-7", maxlen=0, approximate=False)
+    # Versions of Redis differ in how a listpack states the size of this element.
+    source.rpush("list boundary", noise(16_378), "next")
     source.pfadd("visitors", *range(5_000))
     if supports(source, "hpexpire"):
         for size, value in {"small": b"1", "long": noise(300)}.items():

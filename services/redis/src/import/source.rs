@@ -92,6 +92,9 @@ impl ImportSource {
 
     /// A transaction makes a value and its TTL fit together. Each key has its own, as Redis Cluster requires.
     fn dump(&mut self, names: Vec<Vec<u8>>) -> RedisResult<Vec<DumpedKey>> {
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
         let (mut request, requested_at, mut keys) = (pipe(), Instant::now(), Vec::new());
         for name in &names {
             request.cmd("MULTI").cmd("PTTL").arg(name).cmd("DUMP").arg(name).cmd("EXEC");

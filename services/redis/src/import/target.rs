@@ -56,6 +56,9 @@ impl ImportTarget {
     }
 
     pub(super) fn flush(&mut self) -> Result<(), Failure> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
         let batch = std::mem::take(&mut self.batch);
         let restore = |key: &DumpedKey| {
             cmd("RESTORE")
