@@ -278,7 +278,7 @@ def main() -> int:
     if not wanted <= set(names):
         parser.error(f"the checks are: {', '.join(names)}")
     logging.basicConfig(level=logging.ERROR)
-    with running_cluster(arguments.binary, arguments.port, *kafka_groups.SETTINGS, *kafka_consumer_protocol.SETTINGS) as cluster:
+    with running_cluster(arguments.binary, arguments.port, *kafka_groups.SETTINGS) as cluster:
         rounds = [CONCURRENT_CHECKS, *([check] for check in FAULT_CHECKS)]
         results = [run_together([check for check in checks if check.__name__ in wanted], cluster) for checks in rounds]
     return 0 if all(results) else 1

@@ -19,6 +19,13 @@ class Cluster(harness.Cluster):
         super().__init__(binary, {"http": port, "peer": port + 10, "kafka": port + 20})
         self.bootstrap = ",".join(self.addresses("kafka"))
 
+    def external_address(self, node: int) -> str:
+        return f"127.0.0.1:{self.port_of('kafka', node) + 5}"
+
+    def node_settings(self, node: int) -> dict[str, object]:
+        listen = f"{self.address('kafka', node)},external={self.external_address(node)}"
+        return super().node_settings(node) | {"services.kafka.listen": listen}
+
     def is_ready(self) -> bool:
         return super().is_ready() and all(map(self.knows_all_brokers, self.ids))
 

@@ -19,8 +19,8 @@ import pytest
 from kafka_cluster import running_cluster
 from left_out import expect_failures
 
-# The release whose protocol versions flotilla speaks. The suite sends those without asking, and skips the tests of later features.
-KAFKA_VERSION = "2.8.0"
+# The release that the client infers from flotilla's versions. The suite skips the tests of later features.
+KAFKA_VERSION = "3.1.0"
 
 # The suite's tests of SASL and TLS start brokers of their own.
 FILES = [f"test/integration/test_{name}_integration.py" for name in ("admin", "consumer", "producer")]
