@@ -85,6 +85,16 @@ async fn a_group_without_a_quorum_fails_only_its_own_keys() {
     assert_eq!(pipeline.reply().await, ":1");
     assert!(pipeline.reply().await.starts_with("-CLUSTERDOWN"));
     assert_eq!(pipeline.reply().await, ":2");
+    // `INFO` answers, without the sums that lack a group. Its text arrives line by line.
+    redis.send("INFO ALL\r\nQUIT").await;
+    let mut info = String::new();
+    while let Some(line) = redis.0.try_line().await {
+        info += &line;
+    }
+    assert!(
+        info.contains("role:master") && !info.contains("used_memory:") && !info.contains("db0"),
+        "{info}"
+    );
 }
 
 /// On slow links, a consumer at a follower gets its turn within a few commits of a producer at the leader that never pauses.

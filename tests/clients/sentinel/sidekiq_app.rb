@@ -1,0 +1,22 @@
+# A Sidekiq application that is configured for Sentinel. `ruby sidekiq_app.rb COUNT` enqueues its jobs.
+
+require "json"
+require "sidekiq"
+
+Redis.silence_deprecations = true
+password = ENV.fetch("TOKEN")
+sentinels = JSON.parse(ENV.fetch("SENTINELS"), symbolize_names: true).map { |at| at.merge(password:) }
+options = { url: "redis://mymaster/1", sentinels:, role: :master, password:, network_timeout: 120 }
+Sidekiq.configure_server { |config| config.redis = options }
+Sidekiq.configure_client { |config| config.redis = options }
+
+class Record
+  include Sidekiq::Job
+
+  def perform(number)
+    File.write("sidekiq.runs", "#{number}\n", mode: "a")
+    sleep 0.05 until File.exist?("gate")
+  end
+end
+
+Record.perform_bulk((0...Integer(ARGV[0])).map { |number| [number] }) unless Sidekiq.server?

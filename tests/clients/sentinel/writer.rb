@@ -1,0 +1,17 @@
+# redis-rb writes through Sentinel, and prints its connection's ID after each write. failover.py sets the environment.
+
+require "json"
+require "redis"
+
+$stdout.sync = true
+password = ENV.fetch("TOKEN")
+sentinels = JSON.parse(ENV.fetch("SENTINELS"), symbolize_names: true).map { |at| at.merge(password:) }
+tls = ENV.fetch("CA_FILE").empty? ? {} : { ssl: true, ssl_params: { ca_file: ENV.fetch("CA_FILE") } }
+store = Redis.new(host: "mymaster", sentinels:, role: :master, password:, timeout: ENV.fetch("TIMEOUT_S").to_f, **tls)
+loop do
+  sleep 0.05
+  store.incr("redis-rb")
+  puts store.call("CLIENT", "ID")
+rescue Redis::BaseError, OpenSSL::SSL::SSLError => error
+  warn "redis-rb: #{error}"
+end
