@@ -11,7 +11,6 @@ from confluent_kafka.admin import AdminClient
 from harness import TIMEOUT_S, retry, wait_for
 from kafka_cluster import Cluster
 
-SETTINGS = ["services.kafka.group_consumer_heartbeat_interval_ms=500"]
 PARTITIONS = 6
 CLASSIC = {
     "group.protocol": "classic",

@@ -1,4 +1,4 @@
-//! A Kafka client that shares no code with the broker, and can send what no stock client would. It speaks classic versions only.
+//! A Kafka client that shares no code with the broker, and can send what no stock client would. It speaks mostly classic versions.
 
 use bytes::{Buf, Bytes};
 use tests::TEST_TIMEOUT;
@@ -99,6 +99,14 @@ fn crc32c(bytes: &[u8]) -> u32 {
 pub fn sasl_frames(token: &str) -> Vec<u8> {
     let credentials = EncodedFields::default().bytes(format!("\0user\0{token}").as_bytes());
     [EncodedFields::default().string("PLAIN").frame(17, 1, 1), credentials.frame(36, 0, 2)].concat()
+}
+
+/// The body of a ConsumerGroupHeartbeat v0 that joins, behind the header's tagged fields. The error code is at byte 5 of the response.
+pub fn consumer_join_request(group: &str, topic: &str) -> EncodedFields {
+    let compact = |text: &str| [&[text.len() as u8 + 1], text.as_bytes()].concat();
+    let member =
+        EncodedFields::default().raw(&[0]).raw(&compact(group)).raw(&compact("")).i32(0).raw(&[0, 0]);
+    member.i32(60_000).raw(&[2]).raw(&compact(topic)).raw(&[0, 1, 0])
 }
 
 /// The body of Produce v3 for partition 0.

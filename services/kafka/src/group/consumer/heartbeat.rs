@@ -12,8 +12,9 @@ pub(in crate::group) const JOIN_EPOCH: i32 = 0;
 /// A static member leaves with this epoch if it will be back. Any member leaves for good with -1.
 pub(in crate::group) const STATIC_LEAVE_EPOCH: i32 = -2;
 
-/// The heartbeat interval of a member that waits for partitions, which nobody consumes between their release and its heartbeat.
-const RECONCILING_INTERVAL_MS: u32 = 500;
+/// The heartbeat interval of a member that waits for its first partitions, which nobody consumes between their release and its
+/// heartbeat. Others keep the long one: librdkafka closes the connection after one interval without a reply, which fails commits.
+const WAITING_INTERVAL_MS: u32 = 1000;
 
 /// A `ConsumerGroupHeartbeat`. What is `None` has not changed.
 #[derive(Clone, Debug, Default)]
@@ -134,21 +135,22 @@ impl ConsumerGroup {
         wants_assignment: bool,
         now_ms: u64,
     ) -> HeartbeatReply {
+        let state = &mut self.checked_member(member_id).state;
+        let (is_current, has_rejoined) = (epoch == state.epoch, state.status == MemberStatus::Rejoined);
+        state.status = MemberStatus::Active;
+        self.effects.must_store |= has_rejoined;
         // A member at an older epoch first gets the reply that it has missed.
-        if epoch == self.members[member_id].state.epoch {
-            self.advance(member_id, owned, now_ms);
+        if is_current {
+            self.advance(member_id, owned.or(has_rejoined.then_some(&PartitionSet::new())), now_ms);
         } else if epoch == JOIN_EPOCH {
-            self.restart_revocation(member_id, now_ms);
+            self.rejoin(member_id, now_ms);
         }
         let (state, interval_ms) =
             (&self.members[member_id].state, self.settings.consumer_heartbeat_interval_ms);
+        let is_waiting = state.assigned.is_empty() && state.revoking.is_empty() && !state.target.is_empty();
         HeartbeatReply {
             epoch: state.epoch,
-            interval_ms: if state.is_reconciled() {
-                interval_ms
-            } else {
-                interval_ms.min(RECONCILING_INTERVAL_MS)
-            },
+            interval_ms: if is_waiting { interval_ms.min(WAITING_INTERVAL_MS) } else { interval_ms },
             assignment: (wants_assignment || state.epoch != epoch).then(|| state.assigned.clone()),
         }
     }

@@ -27,6 +27,8 @@ enum Step {
     Subscribe(usize, u8),
     /// The client restarts, and leaves first if the flag is set.
     Restart(usize, bool),
+    /// The client drops its partitions, and joins under the same id.
+    Rejoin(usize),
     AddPartition,
     RecreateTopic,
     Failover,
@@ -40,6 +42,7 @@ fn steps() -> impl Strategy<Value = Step> {
         4 => any::<usize>().prop_map(Step::Repeat),
         2 => (0..FIRST_CLASSIC, 0..8_u8).prop_map(|(client, bits)| Step::Subscribe(client, bits)),
         1 => (0..CLIENTS, any::<bool>()).prop_map(|(client, leaves)| Step::Restart(client, leaves)),
+        1 => (0..FIRST_CLASSIC).prop_map(Step::Rejoin),
         1 => Just(Step::AddPartition),
         1 => Just(Step::RecreateTopic),
         2 => Just(Step::Failover),
@@ -134,6 +137,9 @@ impl Harness {
                 if leaves && self.group.leave_by_heartbeat(&request, now_ms).is_ok() {
                     self.end_round();
                 }
+            }
+            Step::Rejoin(index) => {
+                self.clients[index] = Client { id: self.clients[index].id.clone(), ..Client::default() }
             }
             Step::AddPartition => self.catalog.get_mut("t").unwrap().partitions += 1,
             Step::RecreateTopic => self.catalog.get_mut("u").unwrap().id += 1,

@@ -41,13 +41,16 @@ impl ConsumerGroup {
         member.restart_timeouts(now_ms);
     }
 
-    /// For a known member that joins. It has dropped its partitions and would never confirm a revocation, unless the request
-    /// is a delayed copy and it still has them. Returning them to the member is right in both cases.
-    pub(super) fn restart_revocation(&mut self, member_id: &str, now_ms: u64) {
+    /// For a known member that joins. It has dropped its partitions and will not confirm a revocation, unless the request is a
+    /// delayed copy and it still has them. The epoch of its next heartbeat tells which.
+    pub(super) fn rejoin(&mut self, member_id: &str, now_ms: u64) {
         let member = self.checked_member(member_id);
-        if !member.state.revoking.is_empty() {
-            member.state.assigned.append(&mut member.state.revoking);
-            member.restart_timeouts(now_ms);
+        let state = &mut member.state;
+        state.revoking.extend(&state.assigned - &state.target);
+        if !state.revoking.is_empty() {
+            state.assigned = &state.assigned & &state.target;
+            state.status = MemberStatus::Rejoined;
+            member.start_rebalance_timeout(now_ms);
             self.raise_epoch(member_id);
         }
     }

@@ -75,6 +75,21 @@ fn a_partition_moves_after_its_release() {
     assert_eq!((group.summary.state, group.effects.must_store), (GroupState::Stable, false));
 }
 
+/// A member whose leave was lost joins without the partitions that it must release. A delayed copy of a join releases none.
+#[test]
+fn a_second_join_releases_partitions_unless_it_is_a_copy() {
+    let quiet = |epoch| ConsumerHeartbeat { owned: None, ..report("a", epoch, &[]) };
+    for is_copy in [false, true] {
+        let mut group = revoking_group();
+        assert_eq!(send(&mut group, join("a")), Ok((3, Some(vec![0]))));
+        if is_copy {
+            assert_eq!(send(&mut group, quiet(2)), Ok((3, Some(vec![0]))));
+        }
+        send(&mut group, quiet(3)).unwrap();
+        assert_eq!(send(&mut group, report("b", 2, &[])).unwrap().1, (!is_copy).then(|| vec![1]));
+    }
+}
+
 /// An epoch commits until its member releases a partition.
 #[test]
 fn commits_are_fenced_by_the_member_epoch() {

@@ -125,6 +125,8 @@ pub(in crate::group) enum MemberStatus {
     Departed,
     /// The member comes from a classic generation, and has not yet said which partitions it holds.
     Migrating,
+    /// The member has joined again with partitions to revoke, and only the reply to that join has carried its epoch.
+    Rejoined,
 }
 
 /// A member's way to its target assignment. No partition is in the `assigned` or `revoking` of two members.
