@@ -6,12 +6,12 @@ use tests::{Shape, rounds};
 
 async fn subscribe(address: &str) -> RedisConnection {
     let mut subscriber = RedisConnection::open(address).await;
-    subscriber.call("PSUBSCRIBE *").await;
+    subscriber.call("PSUBSCRIBE ?*").await;
     subscriber
 }
 
 async fn next_event(subscriber: &mut RedisConnection) -> String {
-    subscriber.reply().await.replace("pmessage * ", "").replace("__keyevent@0__:", "")
+    subscriber.reply().await.replace("pmessage ?* ", "").replace("__keyevent@0__:", "")
 }
 
 /// The events that the node of `redis` has published so far.

@@ -2,14 +2,11 @@
 
 use crate::arguments::is_keyword;
 use crate::error::{CommandError, reject_command};
-use crate::limits::check_length;
+use crate::limits::{CHANNEL_BYTES_MAX, check_length};
 use crate::reply::Reply;
 use crate::scan::check_pattern;
 use bytes::Bytes;
 use service_host::{TopicScope, is_private_topic};
-
-/// The longest channel name, in bytes: each is matched against all patterns.
-pub(crate) const CHANNEL_BYTES_MAX: usize = 4_096;
 
 /// The longest message, in bytes: what the bus carries between nodes.
 const PAYLOAD_BYTES_MAX: usize = 16 << 20;

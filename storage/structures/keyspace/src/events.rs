@@ -1,6 +1,6 @@
 //! Keyspace events, and the flags of `notify-keyspace-events` that select them.
 
-use crate::channels::CHANNEL_BYTES_MAX;
+use crate::limits::CHANNEL_BYTES_MAX;
 use bytes::Bytes;
 use std::fmt;
 

@@ -1,4 +1,5 @@
-//! What a client can make the keyspace decode: a payload of `RESTORE` or `FUNCTION RESTORE`, and a string as a HyperLogLog.
+//! What a client can make the keyspace decode: a payload of `RESTORE` or `FUNCTION RESTORE`, the flags of keyspace events,
+//! and a string as a HyperLogLog.
 
 use crate::events::EventFlags;
 use crate::functions::source::{LibrarySource, decode_libraries, encode_libraries};

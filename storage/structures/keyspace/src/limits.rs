@@ -5,6 +5,9 @@ use crate::error::CommandError;
 /// The number of databases; Redis' default.
 pub const DATABASES: u16 = 16;
 
+/// The longest channel name, in bytes: each is matched against all patterns.
+pub(crate) const CHANNEL_BYTES_MAX: usize = 4_096;
+
 /// The longest key, in bytes.
 pub(crate) const KEY_BYTES_MAX: usize = 64 << 10;
 
