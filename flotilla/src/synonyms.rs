@@ -54,7 +54,6 @@ const COMMANDS: &[(&str, &[&str], &[&str])] = &[
     ("node", &["evict", "cordon"], &["node drain"]),
     ("", &["upload", "download", "cp"], &["file put", "file get"]),
     ("", &["send", "receive"], &["file send", "file receive"]),
-    ("file", &["upload"], &["file put"]),
     ("file", &["mb"], &["file create"]),
     ("file", &["download", "cat"], &["file get"]),
     ("file", &["cp", "copy", "sync"], &["file put", "file get"]),

@@ -20,6 +20,7 @@ const WITHOUT_VERBS: &[(&str, &str, &str)] = &[
     ("members", "create delete", "members come and go with their heartbeats"),
     ("metrics", ALL_VERBS, "its resources are `alert` and `target`"),
     ("node", "create", "a node joins when it starts"),
+    ("redis", ALL_VERBS, "Redis clients manage its keys"),
     ("replicas", "list create delete", "it is one number"),
     ("setting", "create delete", "the services define them"),
     ("shard", "create delete", "their number is fixed"),

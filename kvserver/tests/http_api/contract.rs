@@ -180,7 +180,7 @@ async fn keep_tokens(stand: &Stand, document: &Value, served: &mut Served) {
         note(document, served, line, &stand.ask(line, &[json], body).await);
         refuse(stand, document, served, (line, &[json], body), [Code::NoLeader]).await;
     }
-    for line in ["POST /v1/tokens", "PUT /v1/signing-key"] {
+    for line in ["POST /v1/tokens", "POST /v1/tokens/t/rotate", "PUT /v1/signing-key"] {
         note(document, served, line, &stand.ask(line, &[GZIP], new).await);
         note(document, served, line, &stand.ask(line, &[json], &vec![b' '; 1 << 20]).await);
         let mut wire = Wire::connect(stand.address).await;
