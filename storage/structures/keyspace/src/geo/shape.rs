@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::f64::consts::FRAC_PI_2;
 use std::ops::Range;
 
-/// Absorbs rounding errors at an area's edge.
-const MARGIN_DEGREES: f64 = 1e-6;
+/// Absorbs rounding errors at an area's edge, which are largest half way around a pole. It is 11 m at most.
+const MARGIN_DEGREES: f64 = 1e-4;
 
 /// In metres, around a centre.
 #[derive(Clone, Copy, Debug)]
