@@ -47,8 +47,6 @@ OWNER = "flotilla"
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     marked = [item for item in items if any(mark.name in LEFT_OUT_MARKS for mark in item.iter_markers())]
-    if os.environ.get("FLOTILLA_FULL_ROUNDS") != "1":
-        marked += [item for item in items if item.get_closest_marker("lifecycle_expiration") and item not in marked]
     items[:] = [item for item in items if item not in marked]
     config.hook.pytest_deselected(items=marked)
     leave_out(config, items, "s3.left-out")
@@ -95,6 +93,8 @@ def main() -> int:
         environment = cluster.client_environment() | {"S3TEST_CONF": str(write_configuration(cluster)), "PYTHONPATH": str(HERE)}
         environment |= {"AWS_ENDPOINT_URL": f"http://{cluster.address('s3')}", "AWS_DEFAULT_REGION": "us-east-1"}
         command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "--timeout=300", "-W", "ignore"]
+        if os.environ.get("FLOTILLA_FULL_ROUNDS") != "1":
+            command += ["-m", "not lifecycle_expiration"]
         command += ["-p", "no:cacheprovider", "-p", "s3_suite", *pytest_options, *FILES]
         return subprocess.run(command, cwd=checkout, env=environment, check=False).returncode
 

@@ -234,7 +234,7 @@ async fn check_cors(s3: &Endpoint) {
 /// Without tokens, a page that the operator has not allowed reads what is public, and does nothing else.
 async fn check_foreign_pages(s3: &Endpoint) {
     assert_eq!(s3.send("PUT /pail/open", &[("x-amz-acl", "public-read")], "a").await.status, 200);
-    assert_eq!(s3.outcome("PUT /pail/closed").await, "200");
+    assert_eq!(s3.send("PUT /pail/closed", &[], "a").await.status, 200);
     let embedded_by = |page| [("sec-fetch-site", "cross-site"), ("referer", page)];
     for headers in [
         &[("origin", "https://other.example")][..],
