@@ -38,5 +38,7 @@ pub async fn links_follow_their_token(cluster: &SecuredCluster) {
     visitor.get(ANONYMOUS_LINK).await.expect(401);
     until("the link has expired", async || visitor.get(&brief).await.text().contains("has expired")).await;
     cluster.cli().expect(0, "token revoke sharer").await;
-    until("the link is revoked", async || visitor.get(&lasting).await.status == 403).await;
+    // Not through the valid link, whose download the revocation would cut.
+    until("the node knows", async || !visitor.get(&brief).await.text().contains("link has expired")).await;
+    visitor.get(&lasting).await.expect(403);
 }
