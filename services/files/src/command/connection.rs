@@ -296,6 +296,8 @@ fn classify_refusal(node: &str, status: StatusCode, body: &[u8]) -> AttemptError
         _ if problem["code"] == "unknown_path" => {
             AttemptError::Unavailable("does not run the service `files` (services.files.enabled)".to_owned())
         }
+        // That refusal has its own advice.
+        StatusCode::INSUFFICIENT_STORAGE if detail.contains("`flotilla file quota`") => fatal(detail),
         StatusCode::INSUFFICIENT_STORAGE => {
             fatal(format!("{detail}; delete files or add disk space, then try again"))
         }

@@ -78,7 +78,7 @@ pub(crate) struct UsageMeter {
 #[derive(Default)]
 pub(crate) struct MeterReading {
     pub(crate) usage: BucketUsage,
-    /// When the last count ended, and its records.
+    /// When the last count would have ended without its breaks, and its records.
     ended: Option<(Instant, u32)>,
     /// Admitted writes of this node that have not ended.
     pub(crate) in_flight_bytes: u64,
@@ -91,6 +91,7 @@ pub(crate) struct MeterReading {
 #[derive(Clone)]
 struct RunningCount {
     began: Instant,
+    worked: Duration,
     /// [`MeterReading::written_bytes`] at that time.
     covered_bytes: u64,
     /// An index of [`TABLES`].
@@ -149,7 +150,7 @@ impl MeterReading {
             return Some(count);
         }
         self.usage = BucketUsage { counted_at: Some(count.began), ..count.usage };
-        self.ended = Some((Instant::now(), count.records));
+        self.ended = Some((count.began + count.worked, count.records));
         self.written_bytes -= count.covered_bytes;
         None
     }
@@ -158,7 +159,16 @@ impl MeterReading {
 impl RunningCount {
     fn new(covered_bytes: u64) -> Self {
         let (began, usage) = (Instant::now(), BucketUsage::default());
-        Self { began, covered_bytes, table: 0, after: None, records: 0, usage, repeated_bytes: 0 }
+        Self {
+            began,
+            worked: Duration::ZERO,
+            covered_bytes,
+            table: 0,
+            after: None,
+            records: 0,
+            usage,
+            repeated_bytes: 0,
+        }
     }
 }
 
@@ -188,9 +198,9 @@ impl Objects {
                     return Ok(false);
                 }
                 let count = self.count_page(bucket, count).await?;
-                let is_current = count.began >= asked;
+                let suffices = count.began >= asked || urgency != CountUrgency::Urgent;
                 *running = meter.reading.lock().update(count);
-                if running.is_none() && is_current {
+                if running.is_none() && suffices {
                     break;
                 }
             }
@@ -203,6 +213,7 @@ impl Objects {
     }
 
     async fn count_page(&self, bucket: &str, mut count: RunningCount) -> Result<RunningCount, Error> {
+        let began = Instant::now();
         let _memory = self.reserve(ReservationPurpose::Listing, SCAN_COST_BYTES).await?;
         let (table, page_records) = TABLES[count.table];
         let all = Range::prefix(keys::in_bucket(table, bucket, ""));
@@ -213,6 +224,7 @@ impl Objects {
             }
             count.after = page.cursor;
         }
+        count.worked += began.elapsed();
         count.table += usize::from(count.after.is_none());
         Ok(count)
     }
