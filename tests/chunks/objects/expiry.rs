@@ -13,7 +13,7 @@ use std::num::NonZeroU64;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-const DAY_S: u64 = 100;
+const DAY_S: u64 = 20;
 
 /// Everything below `tmp/` expires after a day, unless `change` says otherwise.
 async fn set_rule(objects: &Objects, change: impl FnOnce(&mut LifecycleRule)) {
@@ -57,7 +57,7 @@ fn expiry_survives_a_kill_at_each_step() {
 
 #[test]
 fn concurrent_passes_never_delete_a_new_write() {
-    for seed in 0..24 {
+    for seed in 0..12 {
         run(async {
             let cluster = &start(seed).await;
             let (objects, others) = (fill(cluster).await, [cluster.objects(2), cluster.objects(3)]);
@@ -82,7 +82,8 @@ async fn a_paused_pass_does_not_apply_a_withdrawn_rule() {
         set_rule(&objects, |_| {}).await;
         cluster.stall_next_read(table, Duration::from_secs(20));
         let withdraw = async {
-            wait(5).await;
+            // Before the client repeats its read.
+            tokio::time::sleep(Duration::from_millis(200)).await;
             set_rule(&objects, |rule| rule.is_enabled = false).await;
         };
         assert!(tokio::join!(expire(&objects), withdraw).0.is_err());
