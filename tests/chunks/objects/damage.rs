@@ -2,8 +2,9 @@
 
 use super::{BLOB_BYTES, create, for_seeds, put, put_at, put_part, read_after_collection};
 use crate::model::path;
-use crate::{SimulatedCluster, seeds};
+use crate::{SimulatedCluster, seeds, wait};
 use client::{Range, Record};
+use futures_util::FutureExt;
 use service_host::DataKind;
 use service_objects::{CompleteUploadRequest, Condition, Error, FileData, NewUpload, SPACE, UploadKind};
 use std::collections::BTreeSet;
@@ -75,8 +76,10 @@ fn only_an_unchanged_file_is_given_up() {
 #[test]
 fn an_upload_never_completes_without_a_part() {
     let outcomes = std::cell::RefCell::new(std::collections::BTreeSet::new());
-    // The race has its rarer outcome first with seed 27.
-    for_seeds(seeds(12, 6).chain([27]), async |cluster| {
+    // Each side is late once, so both outcomes occur whatever the seeds.
+    let delays_s = std::cell::RefCell::new(vec![(0, 2), (2, 0)]);
+    for_seeds((0..2).chain(seeds(12, 6)), async |cluster| {
+        let (completion_s, give_up_s) = delays_s.borrow_mut().pop().unwrap_or_default();
         let (objects, other) = (cluster.objects(1), cluster.objects(2));
         let upload = create(&objects, "a", UploadKind::Numbered).await;
         put_part(&objects, &upload, 1, b"old").await.unwrap();
@@ -91,8 +94,8 @@ fn an_upload_never_completes_without_a_part() {
         let ((_, damaged), request) = (owners(cluster).await.remove(0), CompleteUploadRequest::new(parts));
         assert_eq!(other.is_part_of_object(&damaged).await, Ok(false));
         let (completed, given_up) = tokio::join!(
-            objects.complete_parts(&upload, &request),
-            super::within(cluster, 60, other.give_up(&damaged))
+            wait(completion_s).then(|()| objects.complete_parts(&upload, &request)),
+            wait(give_up_s).then(|()| super::within(cluster, 30, other.give_up(&damaged)))
         );
         given_up.unwrap();
         outcomes.borrow_mut().insert(completed.is_ok());
