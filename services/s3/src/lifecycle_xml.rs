@@ -129,7 +129,7 @@ fn add_condition(filter: &mut LifecycleFilter, element: &Element) -> Result<(), 
         "Prefix" if element.text().len() > KEY_BYTES_MAX || element.text().contains('\0') => {
             return Err(S3Error::invalid_argument("Prefix", "must have at most 1024 bytes, and no NUL"));
         }
-        "Prefix" => filter.prefix.replace(text_of(element)?).is_some_and(|other| other != element.text()),
+        "Prefix" => filter.prefix.replace(text_of(element)?).is_some(),
         LARGER => filter.larger_than.replace(element.value()?).is_some(),
         SMALLER => filter.smaller_than.replace(element.value()?).is_some(),
         "Tag" => {
