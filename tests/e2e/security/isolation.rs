@@ -10,6 +10,7 @@ use client::{Client, ClusterTopology, GroupId};
 use futures_util::future::{BoxFuture, join_all, pending};
 use serde_json::{Value, json};
 use service_work::{AttemptContext, AttemptError, TaskExecutor, WorkClient, Worker, WorkerConfig};
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 use tests::{Cluster, Ports, Shape, eventually};
@@ -95,11 +96,14 @@ async fn busy_consumers_give_way() {
     producer.call(33, 0, config.string("9000000").raw(&[0])).await;
     assert_eq!(produce(&mut producer, "backlog", &[0], &vec![0; 8 << 20]).await, Some(vec![0]));
     assert_eq!(produce(&mut producer, "live", &[0], b"hello").await, Some(vec![0]));
-    let mut busy = Vec::new();
-    for _ in 0..40 {
-        let mut consumer = brokers.connect(1).await;
+    let (busy, address) = (RefCell::new(Vec::new()), brokers.ports.address(0));
+    let add_busy_consumer = async || {
+        let mut consumer = RawClient::connect(&address).await;
         consumer.send(&fetch_request("backlog", [500, 1, 50 << 20], &[(0, 1 << 20)]).frame(1, 4, 1)).await;
-        busy.push(consumer);
+        busy.borrow_mut().push(consumer);
+    };
+    for _ in 0..40 {
+        add_busy_consumer().await;
     }
     let names_budget =
         |log: String, line| log.lines().any(|it| it.contains(line) && it.contains("request memory"));
@@ -113,7 +117,12 @@ async fn busy_consumers_give_way() {
         .await;
     }
     let node = &*brokers.cluster.node(1);
-    until("the node names the evictions", async || names_budget(node.log(), "closing the connections")).await;
+    // A slow node refuses some of the first consumers before their turn, and evicts nobody while that leaves room.
+    until("the node names the evictions", async || {
+        add_busy_consumer().await;
+        names_budget(node.log(), "closing the connections")
+    })
+    .await;
     // The timeout for writes would free the memory too, but only after a minute.
     // Either the listener or the blocked write notices the eviction first.
     let lines = ["closing a slow client's connection", "client disconnected: connection aborted"];
