@@ -6,6 +6,7 @@ use kvserver::service::UpgradeJson;
 use proto::FormatLevel;
 use serde_json::{Map, Value, json};
 use service_cli::Failure;
+use std::collections::HashMap;
 use std::path::PathBuf;
 
 const FILE_BYTES_MAX: usize = 64 << 10;
@@ -22,20 +23,29 @@ pub(crate) struct ChosenLoginArgs {
 }
 
 impl ChosenLoginArgs {
-    /// The logins as the API takes them; `None` if there are none.
-    pub(super) async fn read(&self, admin: &AdminConnectionArgs) -> Result<Option<Value>, Failure> {
-        let mut logins = Map::new();
+    /// The logins by protocol. A file that both flags name is read once, because it may be a pipe.
+    fn read_files(&self) -> Result<Map<String, Value>, Failure> {
+        let (mut logins, mut texts) = (Map::new(), HashMap::new());
         for (protocol, file, id, secret) in [
             ("s3", &self.s3_key_from, "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
             ("kafka", &self.kafka_login_from, "KAFKA_USERNAME", "KAFKA_PASSWORD"),
         ] {
             let Some(file) = file else { continue };
-            let text = read_text_file(file, FILE_BYTES_MAX)
+            let text = texts
+                .remove(file)
+                .map_or_else(|| read_text_file(file, FILE_BYTES_MAX), Ok)
                 .map_err(|error| Failure::on_path("read", file, error))?;
             let [id, secret] = [id, secret]
                 .map(|name| find_variable(&text, name).map_err(|why| Failure::on_path("use", file, why)));
             logins.insert(protocol.to_owned(), json!({"id": id?, "secret": secret?}));
+            texts.insert(file, text);
         }
+        Ok(logins)
+    }
+
+    /// The logins as the API takes them; `None` if there are none.
+    pub(super) async fn read(&self, admin: &AdminConnectionArgs) -> Result<Option<Value>, Failure> {
+        let logins = self.read_files()?;
         if logins.is_empty() {
             return Ok(None);
         }
@@ -73,6 +83,25 @@ fn find_variable<'a>(text: &'a str, name: &str) -> Result<&'a str, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::Write;
+    use std::os::fd::AsRawFd;
+
+    /// Both logins can come through one pipe.
+    #[test]
+    fn a_pipe_serves_both_flags() {
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer
+            .write_all(b"AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\nKAFKA_USERNAME=c\nKAFKA_PASSWORD=d")
+            .unwrap();
+        drop(writer);
+        let file = Some(PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd())));
+        let logins =
+            ChosenLoginArgs { s3_key_from: file.clone(), kafka_login_from: file }.read_files().unwrap();
+        assert_eq!(
+            Value::Object(logins),
+            json!({"s3": {"id": "a", "secret": "b"}, "kafka": {"id": "c", "secret": "d"}})
+        );
+    }
 
     /// Values come from the usual files unchanged, and an ambiguous file is refused without repeating it.
     #[test]
