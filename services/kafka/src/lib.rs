@@ -12,7 +12,7 @@
 //!
 //! # What is missing
 //! - Fetch sessions and share groups.
-//! - Message formats from before Kafka 0.11, SASL mechanisms other than PLAIN, and client quotas.
+//! - Message formats from before Kafka 0.11, SASL mechanisms other than PLAIN and SCRAM, and client quotas.
 
 mod admin;
 mod api_versions;
