@@ -289,8 +289,9 @@ impl RedisSession {
         if !may_stay {
             return Some(ConnectionNextStep::Close);
         }
-        // The transaction may have unsubscribed.
-        (name == "exec" && was_subscribed).then_some(ConnectionNextStep::InsertMessages(start))
+        // The transaction may have unsubscribed. Otherwise its own messages follow its reply.
+        (name == "exec" && was_subscribed && !self.is_subscribed())
+            .then_some(ConnectionNextStep::InsertMessages(start))
     }
 
     /// Executes `first` in a batch with the following commands that have the same effect.
@@ -468,6 +469,9 @@ impl RedisSession {
         }
         let refusal = match self.parse_data_command(command) {
             Ok(validated) => Ok(validated.words),
+            Err(Ok(_)) if name == b"save" => {
+                Err(Reply::Error("ERR Command not allowed inside a transaction".into()))
+            }
             Err(Ok(command)) if !is_server_command(&name) => {
                 Err(server_commands::unknown_command_error(&command))
             }

@@ -564,7 +564,6 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
     let entries = view.prefetch_items(&stream, ENTRIES, ids.iter().map(|id| id.to_key()));
     view.prefetch_items(&stream, PENDING, ids.iter().map(|id| group_item_key(name, &id.to_key())))
         .and(entries)?;
-    touch_consumer(view, &stream, name, consumer, true)?;
     let mut replies = Vec::new();
     for id in ids {
         let before = view.read_item(&stream, PENDING, &group_item_key(name, &id.to_key()))?;
@@ -582,6 +581,7 @@ pub(crate) fn xclaim(view: &mut TxnView<'_>, arguments: &[Bytes]) -> CommandResu
             replies.push(claimed_reply(view, &stream, id, (!ids_alone).then_some(bytes)));
         }
     }
+    touch_consumer(view, &stream, name, consumer, !replies.is_empty())?;
     view.save_head(&stream);
     Ok(Reply::Array(collect_all(replies)?))
 }

@@ -7,6 +7,7 @@ use crate::arguments::is_keyword;
 use crate::dispatch::COMPILE;
 use crate::engine::CommandEngine;
 use crate::outage::STALL_TIME;
+use crate::quota::StoredSize;
 use crate::reply::Reply;
 use crate::script::sha1_hex;
 use crate::store::{cluster_error_reply, within};
@@ -126,7 +127,9 @@ impl ScriptCache {
         let (keys, key, lease_end) =
             (engine.database_client(0), format!("{PREFIX}{sha}"), Instant::now() + LEASE);
         if keys.get(&key).await?.is_none() {
-            keys.put(key, script).await?;
+            engine
+                .write_evicting(0, StoredSize::of_record(key.as_bytes(), script), || keys.put(&key, script))
+                .await?;
         }
         self.0.lock().cache_script_copy(
             engine.memory.cache_bytes(COPIED_BYTES_MAX),

@@ -1,6 +1,6 @@
 //! Set commands.
 
-use crate::arguments::{is_keyword, parse_integer};
+use crate::arguments::is_keyword;
 use crate::error::{CommandError, CommandResult, reject_command, syntax_error};
 use crate::hashes::{parse_sample_count, remove_members};
 use crate::head::CollectionType;
@@ -213,7 +213,7 @@ pub(crate) fn sdiffstore(view: &mut TxnView<'_>, arguments: &[Bytes]) -> Command
 pub(crate) fn parse_limit(options: &[Bytes]) -> Result<usize, CommandError> {
     match options {
         [] => Ok(usize::MAX),
-        [word, limit] if is_keyword(word, "LIMIT") => match usize::try_from(parse_integer(limit)?) {
+        [word, limit] if is_keyword(word, "LIMIT") => match parse_count(limit) {
             Ok(0) => Ok(usize::MAX),
             Ok(limit) => Ok(limit),
             Err(_) => reject_command("ERR LIMIT can't be negative"),

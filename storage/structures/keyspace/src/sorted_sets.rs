@@ -364,7 +364,7 @@ fn combine_and_reply(view: &mut TxnView<'_>, arguments: &[Bytes], of: SetOperati
 }
 
 fn combine_and_store(view: &mut TxnView<'_>, arguments: &[Bytes], of: SetOperation) -> CommandResult {
-    let (all, _) = combine_sets(view, &arguments[1..], of)?;
+    let (all, false) = combine_sets(view, &arguments[1..], of)? else { return syntax_error() };
     replace_sorted_set(view, &arguments[0], all)
 }
 

@@ -196,10 +196,12 @@ fn trim_stream(
     trim: TrimOptions,
 ) -> Result<usize, CommandError> {
     let length = stream.item_count();
-    // Removing all entries needs no rounding.
+    // As in Redis, blocks count from the first entry ever added. Removing all entries needs no rounding.
+    let offset =
+        (stream.entries_added().saturating_sub(stream.meta.count) % TRIM_BLOCK_ENTRIES as u64) as usize;
     let rounded = |count: usize| {
         if trim.is_approximate && count < length {
-            count / TRIM_BLOCK_ENTRIES * TRIM_BLOCK_ENTRIES
+            count.saturating_sub((offset + count) % TRIM_BLOCK_ENTRIES)
         } else {
             count
         }

@@ -31,7 +31,12 @@ pub(super) fn read_stream(reader: &mut RdbReader<'_>, revision: usize) -> Result
     } else {
         Default::default()
     };
-    let groups = reader.sequence(|it| read_group(it, revision))?;
+    let mut groups = reader.sequence(|it| read_group(it, revision))?;
+    if revision < 2 {
+        for group in groups.iter_mut().filter(|group| group.last_id <= last_id) {
+            group.entries_read = Some(entries.partition_point(|entry| entry.0 <= group.last_id) as u64);
+        }
+    }
     if revision >= 4 {
         let _producer_settings = (reader.length()?, reader.length()?);
         require_none(reader, "idempotent producers")?;

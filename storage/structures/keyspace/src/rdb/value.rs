@@ -138,7 +138,7 @@ impl RebuildPlan<'_> {
         let pending = stream.groups.iter().flat_map(RdbGroup::pending_entries).map(|entry| entry.id);
         let removed = BTreeSet::from_iter(pending.filter(|id| !entries.contains_key(id)));
         entries.extend(removed.iter().map(|id| (*id, vec![Bytes::new(); 2])));
-        let added = decimal(stream.entries_added.max(entries.len() as u64));
+        let added = decimal(stream.entries_added.max(length as u64));
         if entries.is_empty() {
             self.push("XGROUP CREATE", ["", "0", "MKSTREAM"].map(Bytes::from));
             self.push("XGROUP DESTROY", [Bytes::new()]);
@@ -146,11 +146,11 @@ impl RebuildPlan<'_> {
         for (id, fields) in entries {
             self.push("XADD", [decimal(id)].into_iter().chain(fields));
         }
-        let [last_id, max_deleted_id] = [stream.last_id, stream.max_deleted_id].map(decimal);
-        self.push("XSETID", [last_id, "ENTRIESADDED".into(), added, "MAXDELETEDID".into(), max_deleted_id]);
         stream.groups.into_iter().for_each(|group| self.push_group(group));
         self.push_batches("XDEL", removed.range(first_id..).map(|id| [decimal(id)]));
         self.push("XTRIM", ["MAXLEN".into(), decimal(length)]);
+        let [last_id, max_deleted_id] = [stream.last_id, stream.max_deleted_id].map(decimal);
+        self.push("XSETID", [last_id, "ENTRIESADDED".into(), added, "MAXDELETEDID".into(), max_deleted_id]);
     }
 
     fn push_group(&mut self, group: RdbGroup) {
