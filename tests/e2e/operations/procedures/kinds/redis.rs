@@ -1,4 +1,4 @@
-//! Redis keys, with a TTL that is shorter than the wait before the late restore.
+//! Redis keys, with a TTL that is shorter than the wait before the late restore, and functions.
 
 use super::kind::{Items, Kind, content};
 use crate::operations::procedures::installation::Installation;
@@ -38,6 +38,10 @@ impl Kind for Databases {
             assert_eq!(call(to, &format!("SET {key} {value} EX {TTL_SECONDS}")).await, "+OK");
             let mut items = vec![(key, value.clone().into())];
             if to.format_level().await >= 4 {
+                let code =
+                    format!("redis.register_function('get_{round}', function() return 'of {round}' end)");
+                call(to, &format!(r##"FUNCTION LOAD REPLACE "#!lua name=round_{round}\n{code}""##)).await;
+                items.push((format!("get_{round}"), format!("of {round}").into()));
                 let key = format!("large:{round}");
                 assert_eq!(
                     call(to, &format!("EVAL \"{WRITE_LARGE}\" 1 {key} {value} {TTL_SECONDS}")).await,
@@ -63,6 +67,13 @@ impl Kind for Databases {
             for key in call(from, "KEYS cart:*").await.split_whitespace() {
                 let value = call(from, &format!("GET {key}")).await;
                 items.push((key.to_owned(), value.into()));
+            }
+            if from.format_level().await >= 4 {
+                for name in
+                    call(from, "FUNCTION LIST").await.split(' ').filter(|word| word.starts_with("get_"))
+                {
+                    items.push((name.to_owned(), call(from, &format!("FCALL {name} 0")).await.into()));
+                }
             }
             for key in call(from, "KEYS large:*").await.split_whitespace().filter(|key| key.len() < 100) {
                 for (name, command) in large_reads(key) {
