@@ -6,10 +6,13 @@ use super::{
 };
 use crate::model::path;
 use crate::{SimulatedCluster, run, wait};
+use client::{Client, ClusterTime, ClusterTimeSource};
+use futures_util::future::BoxFuture;
 use service_objects::{
     Condition, CountUrgency, Error, Expiration, LifecycleRule, Objects, UploadKind, Versioning,
 };
 use std::num::NonZeroU64;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -99,6 +102,44 @@ async fn nothing_expires_during_a_restore() {
     assert!(expire(&objects).await.is_err());
     cluster.remove_space(chunks::RESTORE_SPACE);
     assert_eq!(expire(&objects).await, Ok(2));
+}
+
+/// A clock whose time of day is an hour later than that of the other handles.
+#[derive(Debug)]
+struct LaterClock(Client);
+
+impl ClusterTimeSource for LaterClock {
+    fn time_if_known(&self) -> Option<ClusterTime> {
+        None
+    }
+
+    fn fetch_time(&self) -> BoxFuture<'_, Result<ClusterTime, client::Error>> {
+        Box::pin(async {
+            let time = self.0.time().await?;
+            Ok(ClusterTime::new(time.earliest_ms(), time.latest_ms(), 3_600_000))
+        })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_is_behind_between_two_passes_ages_nothing() {
+    for deletes in [false, true] {
+        let cluster = &start(1).await;
+        let (behind, client) = (cluster.objects(1), cluster.client(2));
+        let objects =
+            Objects::new(client.with_time_source(Arc::new(LaterClock(client.clone()))), cluster.chunks(2));
+        objects.set_versioning("bucket", Versioning::Enabled).await.unwrap();
+        set_rule(&objects, |_| {}).await;
+        put(&objects, "tmp/a", b"old", &Condition::NONE).await.unwrap();
+        if deletes {
+            behind.delete(&path("tmp/a"), &Condition::NONE).await.unwrap();
+        } else {
+            put(&behind, "tmp/a", b"new", &Condition::NONE).await.unwrap();
+        }
+        assert_eq!(expire(&objects).await, Ok(0));
+        wait(DAY_S + 1).await;
+        assert_eq!(expire(&objects).await, Ok(2));
+    }
 }
 
 /// A version's days count from its replacement, and a delete marker goes last.

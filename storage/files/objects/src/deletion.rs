@@ -88,6 +88,9 @@ impl Objects {
                 None => return Ok(DeletionOutcome::NotFound),
             }
             let (transaction, marker) = self.begin_deletion(versioning, path, current.as_ref()).await?;
+            if let (Some(bucket), Some(_)) = (&bucket, marker) {
+                self.note_clock_setback(bucket, self.client.time().await?).await?;
+            }
             if transaction.commit().await?.held {
                 if current.is_none() {
                     self.keep_bucket_or_undo_put(path).await?;

@@ -3,9 +3,11 @@
 //! The types that derive `Encode` are stored, as one attribute of the bucket.
 
 use crate::bucket::LIFECYCLE;
+use crate::commit::{Backoff, Stored};
 use crate::rule_clock::RuleClock;
-use crate::{Attributes, Bucket, Error, ObjectInfo, Objects, record};
+use crate::{Attributes, Bucket, Error, ObjectInfo, Objects, keys, record};
 use bincode::{Decode, Encode};
+use client::ClusterTime;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -179,6 +181,11 @@ impl Bucket {
     pub fn lifecycle(&self) -> Result<Option<Lifecycle>, Error> {
         self.attributes.get(LIFECYCLE).map(|value| record::decode(value)).transpose()
     }
+
+    /// Its rules, if `time` is a step back for them. Rules that cannot be read must not stop writes.
+    fn lifecycle_ahead_of(&self, time: ClusterTime) -> Option<Lifecycle> {
+        self.lifecycle().ok()?.filter(|lifecycle| lifecycle.clock.is_ahead_of(time))
+    }
 }
 
 impl Objects {
@@ -204,12 +211,37 @@ impl Objects {
         let lifecycle = Lifecycle { rules, day_ms, set_ms: time.agreed_unix_ms(), clock };
         self.set_bucket_attribute(bucket, LIFECYCLE, Some(proto::encode(&lifecycle))).await
     }
+
+    /// Call this before a write that is stamped with `time`. A clock that steps back and returns between two passes would
+    /// otherwise leave no pause, and the write would look old.
+    pub(crate) async fn note_clock_setback(&self, bucket: &Bucket, time: ClusterTime) -> Result<(), Error> {
+        if bucket.lifecycle_ahead_of(time).is_none() {
+            return Ok(());
+        }
+        Box::pin(self.store_clock_setback(&bucket.name, time)).await
+    }
+
+    async fn store_clock_setback(&self, name: &str, time: ClusterTime) -> Result<(), Error> {
+        let (key, mut backoff) = (keys::bucket(name), Backoff::new(self));
+        loop {
+            let Stored { mut record, guard } = self.load_bucket(name).await?;
+            let Some(mut lifecycle) = Bucket::new(name, record.clone()).lifecycle_ahead_of(time) else {
+                return Ok(());
+            };
+            lifecycle.clock.follow(time);
+            record.attributes.insert(LIFECYCLE.to_owned(), proto::encode(&lifecycle));
+            let transaction = self.client.transaction().when(&key, guard);
+            if self.commit_put(transaction, &key, &proto::encode(&record)).await? {
+                return Ok(());
+            }
+            backoff.wait().await?;
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use client::ClusterTime;
 
     const DAY: u64 = Lifecycle::DAY_MS.get();
 

@@ -27,6 +27,11 @@ impl RuleClock {
         Self { wall_offset_ms: time.wall_offset_ms(), pauses: Vec::new() }
     }
 
+    /// Whether the time of day has stepped back since this clock last followed it.
+    pub(crate) fn is_ahead_of(&self, time: ClusterTime) -> bool {
+        self.wall_offset_ms.saturating_sub(time.wall_offset_ms()) >= STEP_MS_MIN.cast_signed()
+    }
+
     /// Accounts for a step of the time of day; returns whether there was one.
     pub(crate) fn follow(&mut self, time: ClusterTime) -> bool {
         let (now_ms, step_ms) =

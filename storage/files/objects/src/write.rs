@@ -94,9 +94,11 @@ impl Objects {
         attributes: Attributes,
         condition: &Condition,
     ) -> Result<Object, Error> {
-        let is_versioned = self.bucket(target.bucket()).await?.versioning().is_some();
-        if source.path == *target && !is_versioned && source.info.position.is_none() {
-            let now_ms = self.client.time().await?.agreed_unix_ms();
+        let bucket = self.bucket(target.bucket()).await?;
+        if source.path == *target && bucket.versioning().is_none() && source.info.position.is_none() {
+            let time = self.client.time().await?;
+            self.note_clock_setback(&bucket, time).await?;
+            let now_ms = time.agreed_unix_ms();
             let change = |record: &mut ObjectRecord| {
                 if record.info.version != source.info.version {
                     let why = "the file was overwritten while it was copied onto itself; retry";
@@ -109,6 +111,7 @@ impl Objects {
             };
             return self.update(target, None, change).await;
         }
+        drop(bucket);
         attributes.check()?;
         let ObjectInfo { size, etag, sha256, checksum, .. } = &source.info;
         let hashes = if sha256.is_some() { Hashes::Md5AndSha256 } else { Hashes::Md5 };
@@ -164,6 +167,7 @@ impl Objects {
         if current.is_some() {
             self.check_may_change(path)?;
         }
+        self.note_clock_setback(&bucket, time).await?;
         (record.info.modified_ms, record.info.position) = (time.agreed_unix_ms(), None);
         let growth_bytes =
             bucket.growth_bytes(current.as_ref().map(|current| &current.record.info), new_bytes);
