@@ -2,10 +2,12 @@
 
 use super::connection::RedisServer;
 use super::source::DumpedKey;
+use bytes::Bytes;
 use redis::{Cmd, Connection, RedisError, RedisResult, Value, cmd};
 use service_cli::Failure;
 use service_cli::output::write_stderr;
 use service_keyspace::{CommandError, VALUE_BYTES_MAX, dump_to_commands};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -84,18 +86,11 @@ impl ImportTarget {
         let delete = cmd("DEL").arg(&key.name[..]).take();
         let refusal = self.retry(|connection| {
             delete.exec(connection)?;
-            for part in commands.chunks(PIPELINE_COMMANDS) {
-                let part = part
-                    .iter()
-                    .map(|words| Cmd::new().arg(Vec::from_iter(words.iter().map(|word| &word[..]))).take());
-                if let Some(refusal) = run_pipeline(connection, part)?.into_iter().flatten().next() {
-                    return delete.exec(connection).map(|()| Some(refusal));
-                }
+            let refusal = rebuild_key(connection, key, &commands)?;
+            if refusal.is_some() {
+                delete.exec(connection)?;
             }
-            if let Some(ms) = key.remaining_ms() {
-                cmd("PEXPIRE").arg((&key.name[..], ms)).exec(connection)?;
-            }
-            Ok(None)
+            Ok(refusal)
         })?;
         self.count_key(key, refusal)
     }
@@ -133,6 +128,45 @@ impl ImportTarget {
         }
         result.map_err(|error| self.server.failure(&error))
     }
+}
+
+/// Returns why the key is incomplete, if it is. The first item gets the TTL, so that an interrupted import's key expires too.
+fn rebuild_key(
+    connection: &mut Connection,
+    key: &DumpedKey,
+    commands: &[Vec<Bytes>],
+) -> RedisResult<Option<String>> {
+    let (first, rest) = commands.split_at(1);
+    for part in [first].into_iter().chain(rest.chunks(PIPELINE_COMMANDS)) {
+        let to_command =
+            |words: &Vec<Bytes>| Cmd::new().arg(Vec::from_iter(words.iter().map(|word| &word[..]))).take();
+        if let Some(refusal) =
+            run_pipeline(connection, part.iter().map(to_command))?.into_iter().flatten().next()
+        {
+            return Ok(Some(refusal));
+        }
+        if let Some(ms) = key.remaining_ms() {
+            cmd("PEXPIRE").arg((&key.name[..], ms)).exec(connection)?;
+        }
+    }
+    let Some((length_command, expected)) = expected_length(commands) else { return Ok(None) };
+    let length = cmd(length_command).arg(&key.name[..]).query(connection)?;
+    Ok((!expected.contains(&length))
+        .then(|| "it expired, or was evicted or changed, while it was written".into()))
+}
+
+/// The command that counts the items which `commands` leave, and its possible replies. `None` for a string, which takes one step.
+fn expected_length(commands: &[Vec<Bytes>]) -> Option<(&'static str, RangeInclusive<usize>)> {
+    let named = |name: &'static str| commands.iter().filter(move |words| words[0] == name);
+    let arguments = |name| named(name).map(|words| words.len() - 2).sum::<usize>();
+    let (command, length) = match &commands[0][0][..] {
+        b"RPUSH" => ("LLEN", arguments("RPUSH")),
+        b"SADD" => ("SCARD", arguments("SADD")),
+        b"ZADD" => ("ZCARD", arguments("ZADD") / 2),
+        b"HSET" => ("HLEN", arguments("HSET") / 2),
+        _ => ("XLEN", str::from_utf8(named("XTRIM").next()?.last()?).ok()?.parse().ok()?),
+    };
+    Some((command, length - named("HPEXPIREAT").count()..=length))
 }
 
 /// Not a timeout: a node that only hangs would later run the commands that it holds, amid their repetition.
