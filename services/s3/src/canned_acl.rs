@@ -8,7 +8,7 @@ use service_objects::{Attributes, Bucket};
 use std::collections::BTreeMap;
 
 /// The request's header, and the entry among an object's stored headers. No response repeats it.
-pub(crate) const ACL_HEADER: &str = "x-amz-acl";
+pub(crate) const ACL_HEADER: &str = Attributes::ACL_HEADER;
 
 /// The bucket's attribute that holds its ACL.
 pub(crate) const ACL_ATTRIBUTE: &str = "acl";

@@ -114,6 +114,9 @@ impl fmt::Display for ETag {
 }
 
 impl Attributes {
+    /// The entry of [`headers`](Self::headers) that makes an object public. A copy must not inherit it.
+    pub const ACL_HEADER: &str = "x-amz-acl";
+
     /// Attributes with only a `content-type`.
     pub fn with_content_type(content_type: impl Into<String>) -> Self {
         Self { headers: [("content-type".to_owned(), content_type.into())].into(), ..Self::default() }

@@ -3,7 +3,7 @@
 use crate::commit::{Backoff, Stored};
 use crate::history::StoredVersion;
 use crate::record::{ObjectRecord, VersionRecord};
-use crate::{Condition, Error, Object, ObjectPath, Objects, VersionId, keys};
+use crate::{Attributes, Condition, Error, Object, ObjectPath, Objects, VersionId, keys};
 
 /// The most delete markers that one call of `undelete` removes.
 const UNDELETE_MARKERS_MAX: usize = 100;
@@ -49,19 +49,21 @@ impl Objects {
         }
     }
 
-    /// Writes a copy of the version `id` as the current object, unless that is equal already.
+    /// Writes a copy of the version `id` as the current object, unless that is equal already. The copy has no ACL.
     ///
     /// # Errors
     /// As [`get_version`](Self::get_version) and [`copy`](Self::copy).
     pub async fn revert(&self, path: &ObjectPath, id: VersionId) -> Result<Object, Error> {
         let source = self.get_version(path, Some(id)).await?;
+        let mut attributes = source.attributes.clone();
+        attributes.headers.remove(Attributes::ACL_HEADER);
         let is_equal = |current: &ObjectRecord| {
             (current.info.etag, current.info.sha256) == (source.info.etag, source.info.sha256)
-                && current.attributes == source.attributes
+                && (current.attributes == attributes || current.attributes == source.attributes)
         };
         match self.load_current(path).await?.filter(is_equal) {
             Some(current) => Ok(Object::new(path.clone(), current)),
-            None => self.copy(&source, path, source.attributes.clone(), &Condition::NONE).await,
+            None => self.copy(&source, path, attributes, &Condition::NONE).await,
         }
     }
 
