@@ -104,6 +104,22 @@ async fn nothing_expires_during_a_restore() {
     assert_eq!(expire(&objects).await, Ok(2));
 }
 
+/// A file that a restore has brought back above its delete marker keeps its blobs.
+#[tokio::test(start_paused = true)]
+async fn a_restored_file_does_not_expire_as_noncurrent() {
+    let cluster = &start(1).await;
+    let (objects, client) = (cluster.objects(1), cluster.client(1).space(service_objects::SPACE));
+    objects.set_versioning("bucket", Versioning::Enabled).await.unwrap();
+    set_rule(&objects, |rule| rule.expiration = None).await;
+    put(&objects, "tmp/a", &cluster.random_bytes(BLOB_BYTES), &Condition::NONE).await.unwrap();
+    let copy = client.get("o/bucket/tmp/a").await.unwrap().unwrap().bytes;
+    objects.delete(&path("tmp/a"), &Condition::NONE).await.unwrap();
+    client.put("o/bucket/tmp/a", copy).await.unwrap();
+    wait(DAY_S + 1).await;
+    assert_eq!(expire(&objects).await, Ok(0));
+    assert!(read_after_collection(cluster, "tmp/a").await.is_some());
+}
+
 /// A clock whose time of day is an hour later than that of the other handles.
 #[derive(Debug)]
 struct LaterClock(Client);

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use service_objects::Versioning::{Enabled, Suspended};
 use service_objects::{
-    Condition, DeletionOutcome, Error, INLINE_BYTES_MAX, ListRequest, ListedVersion, VersionId,
+    Attributes, Condition, DeletionOutcome, Error, INLINE_BYTES_MAX, ListRequest, ListedVersion, VersionId,
 };
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -197,6 +197,46 @@ fn objects_of_many_parts_have_versions() {
             objects.delete_version(&path, object.info.version_id(), ALWAYS).await.unwrap();
         }
     });
+}
+
+/// Reverting to a public version leaves the file private, and a retry adds no version.
+#[test]
+fn a_reverted_file_inherits_no_acl() {
+    for_seeds(0..1, async |cluster| {
+        let (objects, path) = (cluster.objects(1), path("a"));
+        enable(cluster).await;
+        let private = Attributes::with_content_type("text/plain");
+        let mut public = private.clone();
+        public.headers.insert(Attributes::ACL_HEADER.to_owned(), "public-read".to_owned());
+        let id = objects.put_bytes(&path, "old".into(), public).await.unwrap().info.version_id().unwrap();
+        put_blob(cluster, "a").await;
+        let reverted = objects.revert(&path, id).await.unwrap();
+        assert_eq!(reverted.attributes, private);
+        assert_eq!(objects.revert(&path, id).await.unwrap().info, reverted.info);
+    });
+}
+
+/// A history stays as it is until the restore has written its current object. Other files do not wait.
+#[tokio::test(start_paused = true)]
+async fn a_half_restored_file_refuses_changes() {
+    let cluster = &start(1).await;
+    let (objects, client) = (cluster.objects(1), cluster.client(1).space(service_objects::SPACE));
+    enable(cluster).await;
+    let (id, _) = put_blob(cluster, "a").await;
+    let copy = client.get("o/bucket/a").await.unwrap().unwrap().bytes;
+    client.delete("o/bucket/a").await.unwrap();
+    cluster.track_spaces(&[service_objects::SPACE, chunks::SPACE, chunks::RESTORE_SPACE]);
+    for error in [
+        objects.delete_version(&path("a"), None, ALWAYS).await.err(),
+        objects.delete_version(&path("a"), Some(id), ALWAYS).await.err(),
+        put(&objects, "a", b"new", ALWAYS).await.err(),
+    ] {
+        assert!(error.unwrap().to_string().contains("being restored"));
+    }
+    put(&objects, "b", b"new", ALWAYS).await.unwrap();
+    client.put("o/bucket/a", copy).await.unwrap();
+    assert_eq!(objects.delete(&path("a"), ALWAYS).await, Ok(true));
+    put(&objects, "a", b"new", ALWAYS).await.unwrap();
 }
 
 /// A caller that only adds destroys no version, not even the null version below a marker.

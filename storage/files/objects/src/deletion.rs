@@ -134,6 +134,7 @@ impl Objects {
     pub(crate) async fn begin_version_removal(&self, version: &StoredVersion) -> Result<Transaction, Error> {
         let (path, sequence) = (&version.path, version.position.sequence);
         let (current, head) = try_join(self.load(&keys::object(path)), self.load_head(path)).await?;
+        self.check_restored(path, current.as_ref()).await?;
         let mut transaction = self.begin_history_change(path, current.as_ref(), head.as_ref());
         let (head, is_current) = (
             head.map_or_else(HistoryHead::default, |head| head.record),

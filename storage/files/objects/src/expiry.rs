@@ -173,7 +173,8 @@ impl ExpiryPass<'_> {
             let is_exempt = cursor.noncurrent_kept < rule.noncurrent_versions_kept.unwrap_or(0);
             rule.noncurrent_days.filter(|_| !is_exempt).map(Expiration::Days)
         });
-        if is_due {
+        // A restore into a bucket that has deleted the file since makes a version below the marker current.
+        if is_due && !version.is_copied_in(self.objects.load(&keys::object(&version.path)).await?.as_ref()) {
             return self.commit(self.objects.begin_noncurrent_removal(&version, &cursor.kept).await?).await;
         }
         cursor.noncurrent_kept =

@@ -17,6 +17,7 @@ use crate::record::{HistoryHead, ObjectRecord, VersionRecord};
 use crate::version_id::VersionPosition;
 use crate::{Error, ObjectPath, Objects, VersionId, Versioning, keys};
 use client::{Range, Transaction, WritePrecondition};
+use proto::Code;
 
 /// A sequence number is at least the time in ms, shifted by this many random bits, so the id of a deleted version does not
 /// return. The order of versions does not depend on the clock.
@@ -70,6 +71,7 @@ impl Objects {
         current: Option<&Stored<ObjectRecord>>,
         now_ms: u64,
     ) -> Result<(Transaction, VersionPosition), Error> {
+        self.check_restored(path, current).await?;
         let stored_head = self.load_head(path).await?;
         let mut transaction = self.begin_history_change(path, current, stored_head.as_ref());
         let mut head = stored_head.map_or_else(HistoryHead::default, |head| head.record);
@@ -113,6 +115,24 @@ impl Objects {
         let mut object = current.record.clone();
         let transaction = put_version(transaction, path, position, &mut object);
         self.commit_put(transaction, &keys::object(path), &object.encode_as_current()).await.map(drop)
+    }
+
+    /// Fails if a restore has written the history of `path`, but not yet the copy of its latest version. The restore writes that
+    /// copy wherever the key is absent, so it would undo a deletion, also one that follows a put.
+    pub(crate) async fn check_restored(
+        &self,
+        path: &ObjectPath,
+        current: Option<&Stored<ObjectRecord>>,
+    ) -> Result<(), Error> {
+        if current.is_none()
+            && self.chunks.is_restoring()
+            && let Some(latest) = Box::pin(self.load_newest_version(path, None)).await?
+            && latest.record.object().is_some()
+        {
+            let why = "the file is being restored from a backup; retry when the restore has ended";
+            return Err(proto::Error::new(Code::Contended, why).into());
+        }
+        Ok(())
     }
 
     /// Starts a transaction that requires the latest version of `path` to be unchanged.
