@@ -46,6 +46,28 @@ fn concurrent_writers_at_one_node_do_not_overshoot() {
     });
 }
 
+/// A count ends even if the parts of one page of uploads take longer than a call may.
+#[tokio::test(start_paused = true)]
+async fn a_count_resumes_among_slow_uploads() {
+    let cluster = start(1).await;
+    let objects = cluster.objects(1);
+    for _ in 0..16 {
+        put_part(&objects, &create(&objects, "a", UploadKind::Numbered).await, 1, b"abc").await.unwrap();
+    }
+    let stall = async {
+        for _ in 0..300 {
+            cluster.stall_next_read("d/{", Duration::from_millis(200));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    let count = async { while objects.count_bucket("bucket", 0, CountUrgency::Normal).await != Ok(true) {} };
+    tokio::select! {
+        biased;
+        () = stall => panic!("the count does not advance"),
+        () = count => assert_eq!(objects.bucket_usage("bucket", 0).upload_bytes, 48),
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_stuck_count_blocks_neither_views_nor_writes() {
     let cluster = start(1).await;

@@ -9,7 +9,7 @@ use crate::history::StoredVersion;
 use crate::listing::{PAGE_BYTES, SCAN_COST_BYTES};
 use crate::memory::ReservationPurpose;
 use crate::record::{self, PartRecord, UploadIndexRecord};
-use crate::{Error, Objects, keys};
+use crate::{Error, Objects, UploadId, keys};
 use bytes::Bytes;
 use client::{Range, Record};
 use parking_lot::Mutex;
@@ -97,6 +97,8 @@ struct RunningCount {
     /// An index of [`TABLES`].
     table: usize,
     after: Option<Bytes>,
+    /// The uploads whose parts come before the next page of a table, each with its cursor.
+    uploads: Vec<(UploadId, Option<Bytes>)>,
     records: u32,
     usage: BucketUsage,
     /// The bytes of current objects that the count will meet again as versions.
@@ -165,10 +167,41 @@ impl RunningCount {
             covered_bytes,
             table: 0,
             after: None,
+            uploads: Vec::new(),
             records: 0,
             usage,
             repeated_bytes: 0,
         }
+    }
+
+    fn add_part(&mut self, entry: &Record) -> Result<(), Error> {
+        self.records = self.records.saturating_add(1);
+        self.usage.upload_bytes += record::decode::<PartRecord>(&entry.value)?.part.size;
+        Ok(())
+    }
+
+    fn add_entry(&mut self, table: &str, entry: &Record) -> Result<(), Error> {
+        self.records = self.records.saturating_add(1);
+        match table {
+            keys::UPLOAD_INDEX => {
+                let UploadIndexRecord { id, .. } = record::decode(&entry.value)?;
+                self.records = self.records.saturating_add(UPLOAD_COST_RECORDS);
+                self.uploads.push((id, None));
+            }
+            keys::OBJECTS => {
+                let info = record::decode_object_info(&entry.value)?;
+                self.usage.files += 1;
+                self.usage.file_bytes += info.size;
+                self.repeated_bytes += info.version_id().map_or(0, |_| info.size);
+            }
+            _ => {
+                let size =
+                    StoredVersion::from_entry(entry)?.record.object().map_or(0, |object| object.info.size);
+                self.usage.version_bytes += size.saturating_sub(self.repeated_bytes);
+                self.repeated_bytes = self.repeated_bytes.saturating_sub(size);
+            }
+        }
+        Ok(())
     }
 }
 
@@ -212,51 +245,28 @@ impl Objects {
         })
     }
 
+    /// Reads a single page, so that a timeout loses no more than that.
     async fn count_page(&self, bucket: &str, mut count: RunningCount) -> Result<RunningCount, Error> {
         let began = Instant::now();
         let _memory = self.reserve(ReservationPurpose::Listing, SCAN_COST_BYTES).await?;
-        let (table, page_records) = TABLES[count.table];
-        let all = Range::prefix(keys::in_bucket(table, bucket, ""));
-        let range = Range { after: count.after.take(), page_records, page_bytes: PAGE_BYTES, ..all };
-        if let Some(page) = self.client.scan(range).next_page().await? {
-            for entry in &page.records {
-                self.count_entry(table, entry, &mut count).await?;
+        if let Some((id, after)) = count.uploads.pop() {
+            let range = Range { after, page_bytes: PAGE_BYTES, ..Range::prefix(keys::parts(id)) };
+            if let Some(page) = self.client.scan(range).next_page().await? {
+                page.records.iter().try_for_each(|entry| count.add_part(entry))?;
+                count.uploads.extend(page.cursor.map(|cursor| (id, Some(cursor))));
             }
-            count.after = page.cursor;
+        } else {
+            let (table, page_records) = TABLES[count.table];
+            let all = Range::prefix(keys::in_bucket(table, bucket, ""));
+            let range = Range { after: count.after.take(), page_records, page_bytes: PAGE_BYTES, ..all };
+            if let Some(page) = self.client.scan(range).next_page().await? {
+                page.records.iter().try_for_each(|entry| count.add_entry(table, entry))?;
+                count.after = page.cursor;
+            }
+            count.table += usize::from(count.after.is_none());
         }
         count.worked += began.elapsed();
-        count.table += usize::from(count.after.is_none());
         Ok(count)
-    }
-
-    async fn count_entry(&self, table: &str, entry: &Record, count: &mut RunningCount) -> Result<(), Error> {
-        count.records = count.records.saturating_add(1);
-        match table {
-            keys::UPLOAD_INDEX => {
-                let UploadIndexRecord { id, .. } = record::decode(&entry.value)?;
-                let mut scan = self.client.scan(Range::prefix(keys::parts(id)));
-                count.records = count.records.saturating_add(UPLOAD_COST_RECORDS);
-                while let Some(page) = scan.next_page().await? {
-                    for entry in &page.records {
-                        count.records = count.records.saturating_add(1);
-                        count.usage.upload_bytes += record::decode::<PartRecord>(&entry.value)?.part.size;
-                    }
-                }
-            }
-            keys::OBJECTS => {
-                let info = record::decode_object_info(&entry.value)?;
-                count.usage.files += 1;
-                count.usage.file_bytes += info.size;
-                count.repeated_bytes += info.version_id().map_or(0, |_| info.size);
-            }
-            _ => {
-                let size =
-                    StoredVersion::from_entry(entry)?.record.object().map_or(0, |object| object.info.size);
-                count.usage.version_bytes += size.saturating_sub(count.repeated_bytes);
-                count.repeated_bytes = count.repeated_bytes.saturating_sub(size);
-            }
-        }
-        Ok(())
     }
 }
 
