@@ -58,7 +58,7 @@ impl Sentinel {
         routes
             .route(
                 "GET /sentinel",
-                Right::Read,
+                Right::Write,
                 get_status,
                 "getSentinel",
                 "Read which node Sentinel clients use",
