@@ -9,6 +9,7 @@ use crate::query::Query;
 use crate::target::Target;
 use crate::xml::XmlWriter;
 use axum::body::{Body, HttpBody};
+use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
@@ -107,7 +108,7 @@ impl S3Request {
     /// The response to an operation that may outlast the client's read timeout.
     pub(crate) async fn respond_when_done(
         self: &Arc<Self>,
-        operation: impl Future<Output = Result<XmlWriter, S3Error>> + Send + 'static,
+        operation: impl Future<Output = Result<(HeaderMap, XmlWriter), S3Error>> + Send + 'static,
     ) -> Result<Response, S3Error> {
         let (request, operation) = (self.clone(), Box::pin(operation));
         let guarded = async move { request.run_as_caller(request.run_unless_revoked(operation)).await };
@@ -121,14 +122,4 @@ pub(crate) async fn reserve_for_document(
     bytes: usize,
 ) -> Result<Reservation, proto::Error> {
     Ok(objects.memory_account("s3 documents", MemoryClass::Write).reserve(DOCUMENT_COPIES * bytes).await?)
-}
-
-/// Buckets are unversioned, so each object has only the version `null`.
-pub(crate) fn check_version_id(version_id: Option<&str>) -> Result<(), S3Error> {
-    match version_id {
-        None | Some("null") => Ok(()),
-        Some(_) => {
-            Err(S3Error::invalid_argument("the version id", "must be null: buckets are not versioned"))
-        }
-    }
 }
