@@ -8,7 +8,7 @@
 
 use crate::events::{EventClass, KeyEvent};
 use crate::eviction_policy::{EvictionOrder, EvictionPolicy};
-use crate::gc_marker::expiry_marker_key;
+use crate::gc_marker::{encode_marker, expiry_marker_key};
 use crate::head_scan::{ScannedHead, scan_heads};
 use crate::key_layout::{ORDER_BITS, format_hash_prefix};
 use crate::key_monitor::KeyMonitor;
@@ -54,7 +54,7 @@ const SAMPLE_NAME_BYTES_MAX: usize = 1 << 20;
 /// How many collections' items are removed at a time. Each holds a page.
 const CONCURRENT_COLLECTIONS_MAX: usize = 16;
 
-/// A round ignores the usage that a slower node has seen.
+/// A round ignores the usage that a slower node has seen, and a slower reading of the time.
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What a write adds, and the channel for whether it should be tried again.
@@ -143,16 +143,19 @@ impl Evictor<'_> {
             return Ok(quota);
         }
         let (required, target) = (usage.excess_with(&[need]), usage.excess_with(&[need, headroom]));
+        // Without the time, no key counts as expired.
+        let time = timeout(PEER_TIMEOUT, self.host.cluster_time()).await;
+        let now_ms = if let Ok(Ok(time)) = time { time.earliest_ms() } else { 0 };
         let (began, mut freed) = (Instant::now(), StoredSize::default());
         loop {
-            let victims = self.select_victims(target.saturating_sub(freed), cursor).await?;
+            let victims = self.select_victims(target.saturating_sub(freed), cursor, now_ms).await?;
             if victims.is_empty() {
                 let held = StoredSize { records: usage.keys, bytes: usage.bytes };
                 return Ok(if freed.is_zero() { quota.saturating_sub(held) } else { quota });
             }
             let (collections, mut evictions) = (Semaphore::new(CONCURRENT_COLLECTIONS_MAX), Vec::new());
             for victim in victims {
-                evictions.push(self.evict(victim, &collections));
+                evictions.push(self.evict(victim, &collections, now_ms));
             }
             for size in join_all(evictions).await {
                 freed += size?;
@@ -169,6 +172,7 @@ impl Evictor<'_> {
         &self,
         target: StoredSize,
         cursor: &mut Vec<u8>,
+        now_ms: u64,
     ) -> Result<Vec<Candidate>, Error> {
         let policy = self.monitor.settings.get().policy(self.db);
         let mut sample = self.sample_keys(policy, target, cursor).await?;
@@ -177,7 +181,7 @@ impl Evictor<'_> {
         }
         // The node's copy may be out of date.
         let (settings, _) = self.monitor.settings.read().await?;
-        Ok(worst_candidates(sample, settings.policy(self.db), target))
+        Ok(worst_candidates(sample, settings.policy(self.db), target, now_ms))
     }
 
     async fn sample_keys(
@@ -228,31 +232,52 @@ impl Evictor<'_> {
         }
     }
 
-    /// Returns what is freed. A full space takes no marker, so if the node dies here, the sweep's full scan finds the items.
-    async fn evict(&self, victim: Candidate, collections: &Semaphore) -> Result<StoredSize, Error> {
-        let Candidate { key, place, unchanged, collection_id, expires_at_ms, size, .. } = victim;
-        let _permit = collections.acquire_many(collection_id.is_some().into()).await;
-        match self.keys.delete_if(&place, unchanged).await {
-            Ok(_) => {}
-            // Nodes that evict at the same time choose the same keys.
-            Err(Error::NotFound) => return Ok(size),
-            Err(Error::VersionMismatch { .. }) => return Ok(StoredSize::default()),
-            Err(error) => return Err(error),
+    /// Returns what is freed. If no marker fits and the node dies here, the sweep's full scan finds the items.
+    async fn evict(
+        &self,
+        victim: Candidate,
+        collections: &Semaphore,
+        now_ms: u64,
+    ) -> Result<StoredSize, Error> {
+        let _permit = collections.acquire_many(victim.collection_id.is_some().into()).await;
+        let marker = self.delete_with_marker(&victim, now_ms).await?;
+        if marker.is_none() {
+            match self.keys.delete_if(&victim.place, victim.unchanged).await {
+                Ok(_) => {}
+                // Nodes that evict at the same time choose the same keys.
+                Err(Error::NotFound) => return Ok(victim.size),
+                Err(Error::VersionMismatch { .. }) => return Ok(StoredSize::default()),
+                Err(error) => return Err(error),
+            }
         }
-        self.queue.evicted_keys.fetch_add(1, Relaxed);
-        self.monitor.publish(KeyEvent {
-            class: EventClass::Evicted,
-            name: "evicted",
-            db: self.db,
-            key: key.into(),
-        });
+        let (class, name) = if victim.has_expired(now_ms) {
+            (EventClass::Expired, "expired")
+        } else {
+            self.queue.evicted_keys.fetch_add(1, Relaxed);
+            (EventClass::Evicted, "evicted")
+        };
+        let Candidate { key, place, collection_id, expires_at_ms, size, .. } = victim;
+        self.monitor.publish(KeyEvent { class, name, db: self.db, key: key.into() });
         if let Some(id) = collection_id {
             remove_items(&self.keys, &place, id, &[]).await?;
-            if expires_at_ms != 0 {
-                self.keys.transaction().delete(expiry_marker_key(&place, id, expires_at_ms)).commit().await?;
+            let expiry_marker = (expires_at_ms != 0).then(|| expiry_marker_key(&place, id, expires_at_ms));
+            for marker in marker.into_iter().chain(expiry_marker) {
+                self.keys.transaction().delete(marker).commit().await?;
             }
         }
         Ok(size)
+    }
+
+    /// Replaces a collection's head with a due marker, and returns that marker's key; `None` if this has changed nothing.
+    async fn delete_with_marker(&self, victim: &Candidate, now_ms: u64) -> Result<Option<Vec<u8>>, Error> {
+        let Some(id) = victim.collection_id else { return Ok(None) };
+        let (marker, value) = encode_marker(&victim.place, id, now_ms);
+        let removal = self.keys.transaction().when(&victim.place, victim.unchanged).delete(&victim.place);
+        match removal.put(&marker, value).commit().await {
+            // A quota counts the marker, but not what the same transaction deletes.
+            Err(Error::Rejected { .. }) => Ok(None),
+            outcome => Ok(outcome?.held.then_some(marker)),
+        }
     }
 }
 
@@ -269,6 +294,7 @@ fn worst_candidates(
     mut sample: Vec<Candidate>,
     policy: EvictionPolicy,
     mut target: StoredSize,
+    now_ms: u64,
 ) -> Vec<Candidate> {
     sample.retain(|candidate| candidate.is_eligible(policy));
     sample.sort_by_cached_key(|candidate| match policy.order {
@@ -277,6 +303,7 @@ fn worst_candidates(
         Some(EvictionOrder::NearestDeadline) => (candidate.expires_at_ms, Reverse(0)),
         Some(EvictionOrder::Random) | None => (rand::random(), Reverse(0)),
     });
+    sample.sort_by_key(|candidate| !candidate.has_expired(now_ms));
     sample.truncate(sample.len().div_ceil(SAMPLES_PER_VICTIM));
     sample.retain(|candidate| {
         let is_needed = !target.is_zero();
@@ -287,6 +314,10 @@ fn worst_candidates(
 }
 
 impl Candidate {
+    fn has_expired(&self, now_ms: u64) -> bool {
+        (1..=now_ms).contains(&self.expires_at_ms)
+    }
+
     fn is_eligible(&self, policy: EvictionPolicy) -> bool {
         policy.evicts() && (self.expires_at_ms != 0 || !policy.is_volatile)
     }
@@ -311,7 +342,7 @@ impl From<ScannedHead> for Candidate {
 mod tests {
     use super::*;
 
-    /// Each policy takes its own worst key, and `noeviction` none.
+    /// Each policy takes an expired key or else its own worst, and `noeviction` none.
     #[test]
     fn policies_choose_their_victims() {
         let size = StoredSize { records: 1, bytes: 1 };
@@ -322,13 +353,16 @@ mod tests {
             ("rare ttl", 9, 1, 1),
             ("due", 1, 1, 5),
         ];
-        for (policy, expected) in [
-            ("allkeys-lru", "idle"),
-            ("allkeys-lfu", "rare"),
-            ("volatile-lru", "idle ttl"),
-            ("volatile-lfu", "rare ttl"),
-            ("volatile-ttl", "due"),
-            ("noeviction", ""),
+        for (policy, now_ms, expected) in [
+            ("allkeys-lru", 0, "idle"),
+            ("allkeys-lfu", 0, "rare"),
+            ("volatile-lru", 0, "idle ttl"),
+            ("volatile-lfu", 0, "rare ttl"),
+            ("volatile-ttl", 0, "due"),
+            ("allkeys-lru", 1, "due"),
+            ("allkeys-random", 1, "due"),
+            ("volatile-lfu", 1, "due"),
+            ("noeviction", 1, ""),
         ] {
             let sample = keys.map(|(key, expires_at_ms, idle_ms, uses)| {
                 let (place, unchanged) = (Vec::new(), WritePrecondition::Absent);
@@ -343,8 +377,12 @@ mod tests {
                     uses,
                 }
             });
-            let victims =
-                worst_candidates(sample.into(), EvictionPolicy::parse(policy.as_bytes()).unwrap(), size);
+            let victims = worst_candidates(
+                sample.into(),
+                EvictionPolicy::parse(policy.as_bytes()).unwrap(),
+                size,
+                now_ms,
+            );
             assert_eq!(
                 victims.into_iter().flat_map(|victim| victim.key).collect::<Vec<_>>(),
                 expected.as_bytes()
