@@ -16,11 +16,12 @@ use crate::sweep::unchanged_precondition;
 use crate::unit::ValidatedCommand;
 use crate::view::PendingWrite;
 use bytes::Bytes;
-use client::{ClusterTime, Error};
+use client::{ClusterTime, Code, Error, WritePrecondition};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use service_host::Host;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -44,6 +45,35 @@ const PAGE_DELAY: Duration = Duration::from_millis(50);
 
 /// A scan sets timers for the deadlines within this many ms.
 const SCAN_HORIZON_MS: u64 = 30_000;
+
+/// Which databases have their grace periods, so that one that refuses does not have every scan rewrite the others.
+#[derive(Default)]
+struct BackfillProgress {
+    /// The settings record that this applies to.
+    settings: Option<WritePrecondition>,
+    done: BTreeSet<u16>,
+    refused: BTreeSet<u16>,
+}
+
+impl BackfillProgress {
+    /// Starts over if the settings have changed: the events may have been off in between.
+    fn begin_scan(&mut self, settings: WritePrecondition) {
+        if self.settings != Some(settings) {
+            *self = Self { settings: Some(settings), ..Self::default() };
+        }
+    }
+
+    fn record(&mut self, db: u16, refusal: Option<Error>) {
+        let Some(error) = refusal else {
+            self.refused.remove(&db);
+            self.done.insert(db);
+            return;
+        };
+        if self.refused.insert(db) {
+            tracing::warn!(db, %error, "older Redis keys expire without events until their space accepts writes");
+        }
+    }
+}
 
 /// Reads each key whose timer is due.
 pub(crate) async fn run_timers(engine: &CommandEngine, host: &Host) -> Infallible {
@@ -100,10 +130,11 @@ async fn expire_key(engine: &CommandEngine, host: &Host, db: u16, key: Bytes) {
 /// Scans the databases while the expiry of keys or fields causes events.
 pub(crate) async fn run_deadline_scans(engine: &CommandEngine, host: &Host) -> Infallible {
     let mut changes = engine.monitor.settings.subscribe();
+    let mut backfill = BackfillProgress::default();
     loop {
         let events = changes.borrow_and_update().events;
         let is_needed = events.selects(EventClass::Expired) || events.selects(EventClass::Hash);
-        if is_needed && let Err(error) = scan_deadlines(engine, host).await {
+        if is_needed && let Err(error) = scan_deadlines(engine, host, &mut backfill).await {
             tracing::warn!(%error, "cannot scan Redis keys for deadlines; expiry events may be late");
         }
         tokio::select! {
@@ -114,19 +145,28 @@ pub(crate) async fn run_deadline_scans(engine: &CommandEngine, host: &Host) -> I
     }
 }
 
-async fn scan_deadlines(engine: &CommandEngine, host: &Host) -> Result<(), Error> {
+async fn scan_deadlines(
+    engine: &CommandEngine,
+    host: &Host,
+    backfill: &mut BackfillProgress,
+) -> Result<(), Error> {
     let (settings, unchanged) = engine.monitor.settings.read().await?;
+    backfill.begin_scan(unchanged);
     for (db, keys) in (0..).zip(engine.maintenance_clients(host)) {
-        let mut cursor = Vec::new();
+        let needs_backfill = settings.needs_backfill && !backfill.done.contains(&db);
+        let (mut cursor, mut refusal) = (Vec::new(), None);
         loop {
             let heads = match scan_heads(&keys, &mut cursor).await {
                 // A closed space must not hold up the others.
-                Err(error @ Error::Rejected { .. }) if !error.retryable() => break,
+                Err(error @ Error::Rejected { .. }) if !error.retryable() => {
+                    refusal = Some(error);
+                    break;
+                }
                 heads => heads?,
             };
             let time = host.cluster_time().await?;
-            if settings.needs_backfill {
-                add_grace_periods(engine, db, &heads, settings.expiry_grace_ms(), time).await?;
+            if needs_backfill && refusal.is_none() {
+                refusal = add_grace_periods(engine, db, &heads, settings.expiry_grace_ms(), time).await?;
             }
             for ScannedHead { record, .. } in heads {
                 engine.monitor.set_timer(db, &record.key, &record.value, time.latest_ms() + SCAN_HORIZON_MS);
@@ -136,8 +176,11 @@ async fn scan_deadlines(engine: &CommandEngine, host: &Host) -> Result<(), Error
             }
             sleep(PAGE_DELAY).await;
         }
+        if needs_backfill {
+            backfill.record(db, refusal);
+        }
     }
-    if settings.needs_backfill {
+    if settings.needs_backfill && backfill.refused.is_empty() {
         engine
             .monitor
             .settings
@@ -147,14 +190,16 @@ async fn scan_deadlines(engine: &CommandEngine, host: &Host) -> Result<(), Error
     Ok(())
 }
 
-/// Rewrites the heads that have a deadline, so that the store does not remove them without an event.
+/// Rewrites the heads that have a deadline, so that the store does not remove them without an event. Returns the refusal of a space
+/// that takes no writes.
 async fn add_grace_periods(
     engine: &CommandEngine,
     db: u16,
     heads: &[ScannedHead],
     grace_ms: u64,
     time: ClusterTime,
-) -> Result<(), Error> {
+) -> Result<Option<Error>, Error> {
+    let mut key_refusal = None;
     let store = engine.store.clone().with_expiry_grace(grace_ms);
     for heads in heads.chunks(CONCURRENT_EXPIRIES_MAX) {
         let mut writes = Vec::new();
@@ -168,12 +213,35 @@ async fn add_grace_periods(
         }
         for written in join_all(writes).await {
             match written {
-                Err(error @ Error::Rejected { .. }) if !error.retryable() => {
-                    tracing::debug!(db, %error, "a key will expire without an event");
-                }
+                Err(error @ Error::Rejected { code: Code::Forbidden, .. }) => return Ok(Some(error)),
+                Err(error @ Error::Rejected { .. }) if !error.retryable() => key_refusal = Some(error),
                 written => drop(written?),
             }
         }
     }
-    Ok(())
+    if let Some(error) = key_refusal {
+        tracing::warn!(db, %error, "some Redis keys will expire without events");
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use client::Version;
+
+    /// Only a database that has refused stays pending, until the settings change.
+    #[test]
+    fn a_refused_backfill_stays_pending() {
+        let mut backfill = BackfillProgress::default();
+        backfill.begin_scan(WritePrecondition::Version(Version(1)));
+        backfill.record(0, None);
+        backfill.record(1, Some(Error::Rejected { code: Code::Forbidden, message: String::new() }));
+        backfill.begin_scan(WritePrecondition::Version(Version(1)));
+        assert_eq!((&backfill.done, &backfill.refused), (&BTreeSet::from([0]), &BTreeSet::from([1])));
+        backfill.record(1, None);
+        assert!(backfill.refused.is_empty());
+        backfill.begin_scan(WritePrecondition::Version(Version(2)));
+        assert!(backfill.done.is_empty());
+    }
 }
