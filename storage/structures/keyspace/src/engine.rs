@@ -148,7 +148,7 @@ impl CommandEngine {
             if engine.awaits_settings.load(Ordering::Relaxed)
                 && let Err(error) = within(SETTINGS_TIMEOUT, engine.monitor.settings.reload()).await
             {
-                tracing::debug!(%error, "writes begin before the Redis settings are known");
+                tracing::warn!(%error, "reading the Redis settings was slow or failed; no keyspace events or eviction here until it succeeds");
             }
             engine.awaits_settings.store(false, Ordering::Release);
             let context =
