@@ -245,7 +245,7 @@ impl GroupTask {
         if fits {
             group.set_topics(topics, is_complete);
         } else {
-            group.refuse_new_subscribers();
+            group.set_topics_without_growth(topics);
             tracing::warn!(
                 group = self.group_id,
                 "new partitions stay unassigned: the consumer group exceeds its size limit or its token's quota"

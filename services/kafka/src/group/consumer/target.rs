@@ -40,9 +40,42 @@ impl ConsumerGroup {
         self.members_stored_bytes() + topics.stored_bytes() <= GROUP_BYTES_MAX
     }
 
-    /// Removes the members whose subscriptions of this round are more than the group can store or pay for.
-    pub(in crate::group) fn refuse_new_subscribers(&mut self) {
-        self.members.retain(|id, _| !self.new_subscribers.contains(id));
+    /// Takes only what was deleted or replaced from `topics`, which are more than the group can store or pay for.
+    pub(in crate::group) fn set_topics_without_growth(&mut self, mut topics: TopicSnapshot) {
+        self.refuse_wider_subscribers(&topics);
+        topics.by_name.retain(|name, topic| {
+            let Some(known) = self.topics.by_name.get(name) else { return false };
+            topic.partitions = topic.partitions.min(known.partitions);
+            true
+        });
+        topics.matches.retain(|pattern, names| {
+            let Some(known) = self.topics.matches.get(pattern) else { return false };
+            names.retain(|name| known.contains(name));
+            true
+        });
+        self.set_topics(topics, false);
+    }
+
+    /// Removes this round's subscribers that add a pattern or one of `topics` to the group. A restarted member adds neither.
+    fn refuse_wider_subscribers(&mut self, topics: &TopicSnapshot) {
+        let mut names: BTreeSet<_> = self.topics.by_name.keys().collect();
+        let mut patterns: BTreeSet<_> = self.topics.matches.keys().collect();
+        let (new, established): (Vec<_>, Vec<_>) =
+            self.members.iter().partition(|(id, _)| self.new_subscribers.contains(*id));
+        for (_, member) in established {
+            names.extend(&member.profile.subscription.names);
+            patterns.extend(&member.profile.subscription.pattern);
+        }
+        let wider = new.into_iter().filter(|(_, member)| {
+            let subscription = &member.profile.subscription;
+            subscription.pattern.as_ref().is_some_and(|pattern| !patterns.contains(pattern))
+                || subscription
+                    .names
+                    .iter()
+                    .any(|name| topics.by_name.contains_key(name) && !names.contains(name))
+        });
+        let refused: BTreeSet<_> = wider.map(|(id, _)| id.clone()).collect();
+        self.members.retain(|id, _| !refused.contains(id));
     }
 
     /// Takes those of the [used topics](Self::used_topics) that exist. `is_complete` says that all could be read.

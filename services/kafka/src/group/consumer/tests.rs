@@ -35,6 +35,17 @@ fn topics(partitions: u32) -> TopicSnapshot {
     }
 }
 
+/// `t` has grown, and `u` has been created.
+fn oversized_topics() -> TopicSnapshot {
+    let mut grown = topics(41_000);
+    grown.by_name.insert("u".into(), TopicMetadata { id: 2, partitions: 1 });
+    grown
+}
+
+fn wide_join(id: &str) -> ConsumerHeartbeat {
+    ConsumerHeartbeat { names: Some(["t".to_owned(), "u".to_owned()].into()), ..join(id) }
+}
+
 fn empty_group() -> ConsumerGroup {
     ConsumerGroup::restore(SETTINGS, GroupSummary::default(), ConsumerGroupRecord::default(), 0)
 }
@@ -144,13 +155,38 @@ fn a_static_member_keeps_its_partitions() {
 fn a_full_group_refuses_new_members() {
     let mut group = revoking_group();
     assert!(group.has_room_for(&topics(40_000)) && !group.has_room_for(&topics(41_000)));
-    group.heartbeat(ReplyTicket(0), join("refused"), 0).unwrap();
-    group.refuse_new_subscribers();
-    assert_eq!(group.reconcile(0), [(ReplyTicket(0), Err(GroupMaxSizeReached))]);
+    for request in [wide_join("refused"), ConsumerHeartbeat { pattern: Some(".*".into()), ..join("refused") }]
+    {
+        group.heartbeat(ReplyTicket(0), request, 0).unwrap();
+        group.set_topics_without_growth(oversized_topics());
+        assert_eq!(group.reconcile(0), [(ReplyTicket(0), Err(GroupMaxSizeReached))]);
+    }
     assert_eq!(
         ["c", "d", "e"].map(|id| send(&mut group, join(id)).err()),
         [None, None, Some(GroupMaxSizeReached)]
     );
+}
+
+/// A group whose topics have outgrown it still replaces its members and notices deletions.
+#[test]
+fn an_outgrown_group_survives_a_rolling_restart() {
+    let mut group = empty_group();
+    for id in ["a", "b"] {
+        send(&mut group, wide_join(id)).unwrap();
+    }
+    for (old, new) in [("a", "c"), ("b", "d")] {
+        group.leave(old, None).unwrap();
+        group.reconcile(0);
+        group.heartbeat(ReplyTicket(0), wide_join(new), 0).unwrap();
+        group.set_topics_without_growth(oversized_topics());
+        assert_eq!(group.reconcile(0).remove(0).1.err(), None);
+        assert_eq!(group.topics(), &topics(2));
+        assert_eq!(group.members[new].state.target.len(), 1);
+    }
+    let mut remaining = oversized_topics();
+    remaining.by_name.remove("t");
+    group.set_topics_without_growth(remaining);
+    assert_eq!(group.topics(), &TopicSnapshot::default());
 }
 
 /// A group such as Connect's is never converted.
