@@ -53,6 +53,7 @@ mod log;
 mod lost_shards;
 mod maintenance;
 mod max_timestamp;
+mod name_scans;
 mod producer;
 mod purge;
 mod read_memory;

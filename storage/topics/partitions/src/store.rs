@@ -4,6 +4,7 @@ use crate::batch_cache::BatchCache;
 use crate::entry::{Entry, IndexedBatchRange, assign_offsets};
 use crate::error::Error;
 use crate::keys::{self, SPACE};
+use crate::name_scans::NameScans;
 use crate::state::{CompactionProgress, PartitionHead, PartitionState, PartitionTail};
 use crate::topic::{Partition, PartitionId, Topic};
 use bincode::Decode;
@@ -81,8 +82,8 @@ pub(crate) struct LogStore {
     pub(crate) topic_cache: Mutex<HashMap<String, (Instant, Arc<Topic>)>>,
     /// By topic id. An id never gets another name, so no entry is ever wrong.
     pub(crate) topic_names: Mutex<HashMap<u64, String>>,
-    /// Held during a scan for ids that `topic_names` lacks.
-    pub(crate) name_scan: tokio::sync::Mutex<()>,
+    /// The scans for ids that `topic_names` lacks.
+    pub(crate) name_scans: NameScans,
     hints: Mutex<HashMap<PartitionId, PartitionHints>>,
     random: Mutex<StdRng>,
 }
@@ -115,7 +116,7 @@ impl LogStore {
             batch_cache,
             topic_cache: Mutex::default(),
             topic_names: Mutex::default(),
-            name_scan: tokio::sync::Mutex::default(),
+            name_scans: NameScans::default(),
             hints: Mutex::default(),
             random,
         }

@@ -3,6 +3,7 @@
 use crate::catalog::{cached_topic, decode_listed_topic, fresh_topic};
 use crate::error::Error;
 use crate::keys;
+use crate::name_scans::NamesById;
 use crate::store::LogStore;
 use crate::topic::Topic;
 use client::Range;
@@ -10,13 +11,11 @@ use service_recipes::missing_space_as_empty;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The ids that are wanted, with the names found so far.
-type NamesById = BTreeMap<u64, Option<String>>;
-
 pub(crate) async fn find_topics(store: &LogStore, ids: &[u64]) -> Result<Vec<Option<Arc<Topic>>>, Error> {
     let mut names: NamesById = ids.iter().map(|id| (*id, None)).collect();
     if !fill_from_cache(store, &mut names) {
-        store.reader.unless_group_is_down(keys::TOPICS, fill_from_scan(store, &mut names)).await??;
+        let scan = store.name_scans.fill(&mut names, |wanted| scan_names(store, wanted));
+        store.reader.unless_group_is_down(keys::TOPICS, scan).await??;
     }
     let mut topics = BTreeMap::new();
     for (id, name) in names {
@@ -35,11 +34,10 @@ fn fill_from_cache(store: &LogStore, names: &mut NamesById) -> bool {
     names.values().all(Option::is_some)
 }
 
-async fn fill_from_scan(store: &LogStore, names: &mut NamesById) -> Result<(), Error> {
-    // After a failover, many consumers arrive at once, and one scan serves them all.
-    let _turn = store.name_scan.lock().await;
-    if fill_from_cache(store, names) {
-        return Ok(());
+async fn scan_names(store: &LogStore, mut names: NamesById) -> Result<NamesById, Error> {
+    // The previous scan may have found them.
+    if fill_from_cache(store, &mut names) {
+        return Ok(names);
     }
     let mut scan = store.reader.scan(Range::prefix(keys::TOPICS));
     while let Some(page) = missing_space_as_empty(scan.next_page().await)? {
@@ -51,7 +49,7 @@ async fn fill_from_scan(store: &LogStore, names: &mut NamesById) -> Result<(), E
             names.entry(topic.id).and_modify(|name| *name = Some(topic.name.clone()));
         }
     }
-    Ok(())
+    Ok(names)
 }
 
 async fn find_named(store: &LogStore, id: u64, name: &str) -> Result<Option<Arc<Topic>>, Error> {
