@@ -21,7 +21,7 @@ impl RefusalLog {
     pub(crate) fn record(&self, request_id: &str, operation: &str, error: &S3Error) {
         if self.is_due(error.code) {
             let reason: String = error.message.chars().take(MESSAGE_CHARS_MAX).collect();
-            tracing::info!(request_id, operation, code = error.code.name(), ?reason, "refused an S3 request");
+            tracing::info!(request_id, operation, code = error.code.name(), reason, "refused an S3 request");
         }
     }
 
