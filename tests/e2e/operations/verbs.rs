@@ -7,6 +7,7 @@ use tests::run;
 /// The arguments with which a resource's `show` and `delete` name something missing, where `nothing` is no valid name.
 const MISSING_NAMES: &[(&str, &str)] = &[
     ("balancer", "99"),
+    ("file upload", "orders/nothing"),
     ("group", "g99"),
     ("kv lease", "99"),
     ("node", "n99"),
@@ -31,8 +32,9 @@ async fn all_resources_share_the_verbs() {
     let dev = DevCluster::start(&["--nodes", "1"]).await;
     let (cli, completions) = (dev.cli(1), run(["completions", "zsh"]).await.text());
     cli.expect(0, "topic create orders").await;
+    cli.expect(0, "file create orders").await;
     for resource in resources_with(&completions, "list") {
-        let parent = if resource == "topic group" { "orders" } else { "" };
+        let parent = if matches!(resource, "file upload" | "topic group") { "orders" } else { "" };
         for line in cli.text(&format!("{resource} list {parent} --output json")).await.lines() {
             assert!(serde_json::from_str::<Value>(line).is_ok(), "{resource}: {line}");
         }
