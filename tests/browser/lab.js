@@ -49,7 +49,7 @@ test("the lab", BOUNDED, async (t) => {
 
   await t.test("/learn redirects to the tab, and unknown names get 404", async () => {
     for (const path of ["learn", "learn/paxos"]) {
-      const response = await fetch(`${cluster.url(1)}/${path}`);
+      const response = await fetch(`${cluster.url(1)}/${path}`, { headers: { accept: "text/html" } });
       assert.equal(response.url, `${cluster.url(1)}/lab/${path}`);
       assert.match(await response.text(), /Paxos/);
     }
