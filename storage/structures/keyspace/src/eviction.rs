@@ -79,7 +79,7 @@ pub(crate) struct Evictor<'a> {
 }
 
 /// A sampled key, without its value.
-struct Candidate {
+struct EvictionCandidate {
     key: Vec<u8>,
     place: Vec<u8>,
     unchanged: WritePrecondition,
@@ -173,7 +173,7 @@ impl Evictor<'_> {
         target: StoredSize,
         cursor: &mut Vec<u8>,
         now_ms: u64,
-    ) -> Result<Vec<Candidate>, Error> {
+    ) -> Result<Vec<EvictionCandidate>, Error> {
         let policy = self.monitor.settings.get().policy(self.db);
         let mut sample = self.sample_keys(policy, target, cursor).await?;
         if policy.tracks_usage() && !sample.is_empty() {
@@ -189,12 +189,13 @@ impl Evictor<'_> {
         policy: EvictionPolicy,
         target: StoredSize,
         cursor: &mut Vec<u8>,
-    ) -> Result<Vec<Candidate>, Error> {
+    ) -> Result<Vec<EvictionCandidate>, Error> {
         let (began, start, mut has_wrapped) = (Instant::now(), cursor.clone(), false);
         let (mut sample, mut total, mut name_bytes) = (BTreeMap::new(), StoredSize::default(), 0);
         loop {
             let heads = scan_heads(&self.keys, cursor).await?;
-            for candidate in heads.into_iter().map(Candidate::from).filter(|found| found.is_eligible(policy))
+            for candidate in
+                heads.into_iter().map(EvictionCandidate::from).filter(|found| found.is_eligible(policy))
             {
                 total += candidate.size;
                 name_bytes += candidate.key.len();
@@ -216,7 +217,7 @@ impl Evictor<'_> {
     }
 
     /// Combines what all nodes know of the keys' use.
-    async fn add_usage(&self, sample: &mut [Candidate]) {
+    async fn add_usage(&self, sample: &mut [EvictionCandidate]) {
         let hashes: Vec<u64> = sample.iter().map(|candidate| usage_hash(self.db, &candidate.place)).collect();
         let own: Vec<_> = hashes.iter().map(|hash| self.monitor.usage.look_up(*hash)).collect();
         let query = serde_json::json!({ "hashes": hashes }).to_string();
@@ -235,7 +236,7 @@ impl Evictor<'_> {
     /// Returns what is freed. If no marker fits and the node dies here, the sweep's full scan finds the items.
     async fn evict(
         &self,
-        victim: Candidate,
+        victim: EvictionCandidate,
         collections: &Semaphore,
         now_ms: u64,
     ) -> Result<StoredSize, Error> {
@@ -256,7 +257,7 @@ impl Evictor<'_> {
             self.queue.evicted_keys.fetch_add(1, Relaxed);
             (EventClass::Evicted, "evicted")
         };
-        let Candidate { key, place, collection_id, expires_at_ms, size, .. } = victim;
+        let EvictionCandidate { key, place, collection_id, expires_at_ms, size, .. } = victim;
         self.monitor.publish(KeyEvent { class, name, db: self.db, key: key.into() });
         if let Some(id) = collection_id {
             remove_items(&self.keys, &place, id, &[]).await?;
@@ -269,7 +270,11 @@ impl Evictor<'_> {
     }
 
     /// Replaces a collection's head with a due marker, and returns that marker's key; `None` if this has changed nothing.
-    async fn delete_with_marker(&self, victim: &Candidate, now_ms: u64) -> Result<Option<Vec<u8>>, Error> {
+    async fn delete_with_marker(
+        &self,
+        victim: &EvictionCandidate,
+        now_ms: u64,
+    ) -> Result<Option<Vec<u8>>, Error> {
         let Some(id) = victim.collection_id else { return Ok(None) };
         let (marker, value) = encode_marker(&victim.place, id, now_ms);
         let removal = self.keys.transaction().when(&victim.place, victim.unchanged).delete(&victim.place);
@@ -291,11 +296,11 @@ fn joint_need(needs: &[StoredSize], quota: StoredSize) -> StoredSize {
 }
 
 fn worst_candidates(
-    mut sample: Vec<Candidate>,
+    mut sample: Vec<EvictionCandidate>,
     policy: EvictionPolicy,
     mut target: StoredSize,
     now_ms: u64,
-) -> Vec<Candidate> {
+) -> Vec<EvictionCandidate> {
     sample.retain(|candidate| candidate.is_eligible(policy));
     sample.sort_by_cached_key(|candidate| match policy.order {
         Some(EvictionOrder::LeastRecentlyUsed) => (0, Reverse(candidate.idle_ms)),
@@ -313,7 +318,7 @@ fn worst_candidates(
     sample
 }
 
-impl Candidate {
+impl EvictionCandidate {
     fn has_expired(&self, now_ms: u64) -> bool {
         (1..=now_ms).contains(&self.expires_at_ms)
     }
@@ -323,7 +328,7 @@ impl Candidate {
     }
 }
 
-impl From<ScannedHead> for Candidate {
+impl From<ScannedHead> for EvictionCandidate {
     fn from(ScannedHead { key, head, record, size }: ScannedHead) -> Self {
         Self {
             key,
@@ -366,7 +371,7 @@ mod tests {
         ] {
             let sample = keys.map(|(key, expires_at_ms, idle_ms, uses)| {
                 let (place, unchanged) = (Vec::new(), WritePrecondition::Absent);
-                Candidate {
+                EvictionCandidate {
                     key: key.into(),
                     place,
                     unchanged,

@@ -62,7 +62,7 @@ fn parse_deadline(
 }
 
 /// A field that exists.
-struct Field {
+struct StoredHashField {
     place: Vec<u8>,
     stored: Bytes,
     /// 0 for none.
@@ -75,7 +75,7 @@ fn visit_fields(
     hash: Option<CollectionHandle>,
     names: &[Bytes],
     absent: Reply,
-    visit: impl Fn(&mut TxnView<'_>, &mut CollectionHandle, Field) -> CommandResult,
+    visit: impl Fn(&mut TxnView<'_>, &mut CollectionHandle, StoredHashField) -> CommandResult,
 ) -> CommandResult {
     let Some(mut hash) = hash else { return Ok(Reply::Array(vec![absent; names.len()])) };
     let changes = view.work_counters().changes;
@@ -83,7 +83,9 @@ fn visit_fields(
         let place = encode_member_key(name);
         let deadline_ms = view.read_field_deadline(&hash, &place);
         match (view.read_item(&hash, NAMES, &place)?, deadline_ms?) {
-            (Some(stored), deadline_ms) => visit(view, &mut hash, Field { place, stored, deadline_ms }),
+            (Some(stored), deadline_ms) => {
+                visit(view, &mut hash, StoredHashField { place, stored, deadline_ms })
+            }
             (None, _) => Ok(absent.clone()),
         }
     }))?;

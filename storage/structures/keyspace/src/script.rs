@@ -38,7 +38,7 @@ use bytes::Bytes;
 use library::LoadedLibrary;
 use meter::{AbortReason, ScriptMeter};
 use mlua::Function;
-use native::ChunkKind;
+use native::LuaChunkKind;
 use std::rc::Rc;
 use std::time::Duration;
 use values::{BoundedLuaValueReader, RespVersion, replies_to_lua_array};
@@ -78,7 +78,7 @@ pub(crate) fn list_library_functions(
 ) -> Result<Vec<FunctionMetadata>, CommandError> {
     run_metered(view, |view, meter| {
         let (lua, bridge) = (sandbox::new_lua_state()?, RedisCallBridge::new(view, meter));
-        lua.set_app_data(ChunkKind::Library);
+        lua.set_app_data(LuaChunkKind::Library);
         lua.scope(|scope| {
             let redis = bridge.create_redis_table(&lua, scope)?;
             let chunk = sandbox::load_script(&lua, meter, code)?;
@@ -155,7 +155,7 @@ fn run_script(
     };
     let (keys, arguments) = (to_array(invocation.keys)?, to_array(invocation.arguments)?);
     if invocation.function.is_some() {
-        lua.set_app_data(ChunkKind::Library);
+        lua.set_app_data(LuaChunkKind::Library);
     } else {
         globals.set("KEYS", &keys)?;
         globals.set("ARGV", &arguments)?;

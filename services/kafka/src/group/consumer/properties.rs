@@ -51,7 +51,7 @@ fn steps() -> impl Strategy<Value = Step> {
 }
 
 #[derive(Default)]
-struct Client {
+struct SimulatedConsumer {
     id: String,
     epoch: i32,
     /// Bits: not `t`, `u`, the range assignor.
@@ -64,18 +64,18 @@ struct Client {
     is_evicted: bool,
 }
 
-struct Harness {
+struct ConsumerGroupSimulation {
     group: GroupMachine,
     stored: Vec<u8>,
     catalog: BTreeMap<String, TopicMetadata>,
-    clients: Vec<Client>,
+    clients: Vec<SimulatedConsumer>,
     sent: Vec<ConsumerHeartbeat>,
     /// Every epoch that a client has learned, with its partitions.
     learned: BTreeSet<(String, i32, PartitionSet)>,
     now_ms: u64,
 }
 
-fn classic_join(client: &Client) -> JoinRequest {
+fn classic_join(client: &SimulatedConsumer) -> JoinRequest {
     let owned: Vec<_> = client.consuming.iter().map(|each| each.index.cast_signed()).collect();
     let owned = encode_assignment(if owned.is_empty() { Vec::new() } else { vec![("t".into(), owned)] });
     let metadata = [&[0, 1][..], &encode_subscription(&["t".to_owned()].into())[2..], &owned[2..]].concat();
@@ -86,10 +86,11 @@ fn classic_join(client: &Client) -> JoinRequest {
     }
 }
 
-impl Harness {
+impl ConsumerGroupSimulation {
     fn new() -> Self {
-        let mut clients: Vec<_> =
-            (0..CLIENTS).map(|index| Client { id: index.to_string(), ..Client::default() }).collect();
+        let mut clients: Vec<_> = (0..CLIENTS)
+            .map(|index| SimulatedConsumer { id: index.to_string(), ..SimulatedConsumer::default() })
+            .collect();
         let topic = TopicMetadata { id: 1, partitions: 6 };
         let mut record = GroupRecord::default();
         for (client, parity) in clients[FIRST_CLASSIC..].iter_mut().zip(0..) {
@@ -132,14 +133,16 @@ impl Harness {
             }
             Step::Restart(index, leaves) => {
                 let id = self.clients[index].id.clone();
-                self.clients[index] = Client { id: format!("{id}+"), ..Client::default() };
+                self.clients[index] =
+                    SimulatedConsumer { id: format!("{id}+"), ..SimulatedConsumer::default() };
                 let request = ConsumerHeartbeat { epoch: STATIC_LEAVE_EPOCH, ..join(&id) };
                 if leaves && self.group.leave_by_heartbeat(&request, now_ms).is_ok() {
                     self.end_round();
                 }
             }
             Step::Rejoin(index) => {
-                self.clients[index] = Client { id: self.clients[index].id.clone(), ..Client::default() }
+                self.clients[index] =
+                    SimulatedConsumer { id: self.clients[index].id.clone(), ..SimulatedConsumer::default() }
             }
             Step::AddPartition => self.catalog.get_mut("t").unwrap().partitions += 1,
             Step::RecreateTopic => self.catalog.get_mut("u").unwrap().id += 1,
@@ -246,9 +249,10 @@ impl Harness {
     }
 
     fn lose_partitions(&mut self, index: usize, error: ErrorCode) {
-        let Client { id, subscription, is_evicted, epoch, .. } = std::mem::take(&mut self.clients[index]);
+        let SimulatedConsumer { id, subscription, is_evicted, epoch, .. } =
+            std::mem::take(&mut self.clients[index]);
         assert!(is_evicted || epoch == 0, "the live member {id} got {error:?}");
-        self.clients[index] = Client { id, subscription, ..Client::default() };
+        self.clients[index] = SimulatedConsumer { id, subscription, ..SimulatedConsumer::default() };
     }
 
     /// No two members consume a partition, and no epoch can commit for a partition that another member consumes.
@@ -293,7 +297,7 @@ proptest! {
     /// group becomes stable with every partition consumed, and classic again once only classic members are left.
     #[test]
     fn groups_are_safe_and_converge(steps in prop::collection::vec(steps(), 0..200)) {
-        let mut harness = Harness::new();
+        let mut harness = ConsumerGroupSimulation::new();
         for step in steps.into_iter().chain((0..FIRST_CLASSIC).map(|client| Step::Subscribe(client, 2))) {
             harness.run(step);
         }

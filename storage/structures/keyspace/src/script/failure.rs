@@ -2,7 +2,7 @@
 //!
 //! mlua raises the errors of Rust functions as userdata. A script must see what Redis raises: a string, or a table with `err`.
 
-use super::native::{ChunkKind, script_line, type_name};
+use super::native::{LuaChunkKind, script_line, type_name};
 use crate::reply::Reply;
 use mlua::{Error, Function, Lua, Value};
 use std::cell::Cell;
@@ -48,7 +48,7 @@ impl UncaughtScriptError {
     }
 
     pub(super) fn into_reply(self, lua: &Lua, name: &str) -> Reply {
-        let (text, chunk) = (self.text, ChunkKind::of(lua).name());
+        let (text, chunk) = (self.text, LuaChunkKind::of(lua).name());
         Reply::Error(match self.line {
             Some(line) => format!("{text} script: {name}, on @{chunk}:{line}.").into(),
             // A tail call has replaced the script's frame.
@@ -119,7 +119,7 @@ fn uncaught_error_text(lua: &Lua, error: Value, line: Option<usize>) -> mlua::Re
             let text = text.as_bytes();
             match (strip_sandbox_line(&text), line) {
                 (Some(rest), Some(line)) => {
-                    format!("ERR {}:{line}: {}", ChunkKind::of(lua).name(), truncate_message(rest))
+                    format!("ERR {}:{line}: {}", LuaChunkKind::of(lua).name(), truncate_message(rest))
                 }
                 (rest, _) => format!("ERR {}", truncate_message(rest.unwrap_or(&text))),
             }

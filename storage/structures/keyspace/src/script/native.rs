@@ -65,18 +65,18 @@ pub(super) fn script_line(lua: &Lua, level: usize) -> Option<usize> {
     lua.inspect_stack(level, |frame| {
         frame
             .current_line()
-            .filter(|_| frame.source().short_src.as_deref() == Some(ChunkKind::of(lua).name()))
+            .filter(|_| frame.source().short_src.as_deref() == Some(LuaChunkKind::of(lua).name()))
     })?
 }
 
 /// The code that a Lua state runs.
 #[derive(Clone, Copy)]
-pub(super) enum ChunkKind {
+pub(super) enum LuaChunkKind {
     Script,
     Library,
 }
 
-impl ChunkKind {
+impl LuaChunkKind {
     pub(super) fn of(lua: &Lua) -> Self {
         lua.app_data_ref::<Self>().map_or(Self::Script, |kind| *kind)
     }
@@ -130,7 +130,7 @@ impl NativeCallContext<'_> {
     pub(super) fn error_at_caller_line(&self, message: impl Display) -> mlua::Error {
         match script_line(self.lua, 1) {
             Some(line) => {
-                mlua::Error::runtime(format!("{}:{line}: {message}", ChunkKind::of(self.lua).name()))
+                mlua::Error::runtime(format!("{}:{line}: {message}", LuaChunkKind::of(self.lua).name()))
             }
             None => mlua::Error::runtime(message),
         }

@@ -2,7 +2,7 @@
 
 use super::failure::{self, RaisedRedisError};
 use super::meter::{AbortReason, ScriptMeter};
-use super::native::{ChunkKind, NativeCallContext, create_native_function};
+use super::native::{LuaChunkKind, NativeCallContext, create_native_function};
 use super::{bit, json, msgpack, pattern, structs};
 use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
 use std::rc::Rc;
@@ -36,14 +36,14 @@ pub(super) fn load_script(lua: &Lua, meter: &Rc<ScriptMeter>, code: &[u8]) -> ml
     let code = lua.create_string(code)?;
     lua.set_memory_limit(MEMORY_BYTES_MAX)?;
     meter.install_hook(lua)?;
-    match compile.call((code, ChunkKind::of(lua).name()))? {
+    match compile.call((code, LuaChunkKind::of(lua).name()))? {
         (Some(script), _) => Ok(script),
         (None, why) => {
             let why: Value = why;
             let why = why.as_string().map(LuaString::to_string_lossy).unwrap_or_default();
-            let what = match ChunkKind::of(lua) {
-                ChunkKind::Script => "script (new function)",
-                ChunkKind::Library => "function",
+            let what = match LuaChunkKind::of(lua) {
+                LuaChunkKind::Script => "script (new function)",
+                LuaChunkKind::Library => "function",
             };
             Err(RaisedRedisError::to_lua_error(&format!("ERR Error compiling {what}: {why}")))
         }
