@@ -60,14 +60,15 @@ impl Authenticator {
         if self.mode == TokenMode::Off || password.parse::<Token>().is_ok() {
             return self.identify(Some(password));
         }
-        let (chosen, hash) = (self.chosen_candidates(LoginProtocol::Kafka, user)?, ScramHash::Sha256);
-        // The derivation is slow by design, so an unknown user does not get one.
-        if chosen.is_empty() {
-            return Err(login_error(&chosen));
-        }
-        let presented = hash.derive_verifier(&scram_salt(user), password);
+        // The slow derivation comes before the lookup, so that the time of a refusal does not tell whether the user exists.
+        let hash = ScramHash::Sha256;
+        self.identify_by_verifier(hash, user, &hash.derive_verifier(&scram_salt(user), password))
+    }
+
+    fn identify_by_verifier(&self, hash: ScramHash, user: &str, presented: &[u8]) -> Result<Caller, Error> {
+        let chosen = self.chosen_candidates(LoginProtocol::Kafka, user)?;
         let verify = |(caller, verifiers): &LoginCandidate| {
-            bool::from(hash.select_verifier(verifiers.as_ref()?)?.ct_eq(&presented)).then(|| caller.clone())
+            bool::from(hash.select_verifier(verifiers.as_ref()?)?.ct_eq(presented)).then(|| caller.clone())
         };
         chosen.iter().find_map(verify).ok_or_else(|| login_error(&chosen))
     }
@@ -145,6 +146,22 @@ mod tests {
         assert_eq!((keys.len(), keys[0].1.secret_access_key.as_str()), (1, "s3-secret"));
         authenticator.expire(10);
         assert!(log_in("password").is_err() && authenticator.s3_keys("shop").unwrap().is_empty());
+    }
+
+    /// An unknown user's password is derived too. No machine does its 8,192 SHA-256 blocks in 50 µs, and a slow one only takes longer.
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the real time is what must not differ")]
+    fn an_unknown_user_is_not_refused_sooner() {
+        let authenticator = Authenticator::new(TokenMode::Required, None);
+        authenticator.learn_stored([], 0);
+        for _ in 0..10 {
+            let began = std::time::Instant::now();
+            assert_eq!(
+                authenticator.identify_by_password("nobody", "password").unwrap_err().message,
+                WRONG_LOGIN
+            );
+            assert!(began.elapsed().as_micros() >= 50);
+        }
     }
 
     /// A token without verifiers is told how to get them.
