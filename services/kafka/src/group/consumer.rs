@@ -284,6 +284,10 @@ impl ConsumerGroup {
         }
         let predecessor = self.static_member(profile.client.instance_id.as_deref());
         let previous_id = predecessor.map_or(&id, |member| &member.profile.client.id).clone();
+        if self.members.is_empty() && !self.has_room_beside_topics(profile.stored_bytes()) {
+            // The topics of an empty group must not keep out a member that may want others.
+            (self.topics, self.is_target_stale) = (TopicSnapshot::default(), true);
+        }
         self.check_room(&profile, &previous_id)?;
         let previous = self.members.remove(&previous_id);
         self.effects.must_store |= previous.as_ref().is_none_or(|previous| previous.profile != profile);
@@ -314,8 +318,12 @@ impl ConsumerGroup {
             - previous.map_or(0, ConsumerProfile::stored_bytes);
         let fits = (previous.is_some() || self.members.len() < self.settings.max_size)
             && bytes <= MEMBERS_BYTES_MAX
-            && bytes + self.topics.stored_bytes() <= GROUP_BYTES_MAX;
+            && self.has_room_beside_topics(bytes);
         if fits { Ok(()) } else { Err(ErrorCode::GroupMaxSizeReached) }
+    }
+
+    fn has_room_beside_topics(&self, members_bytes: usize) -> bool {
+        members_bytes + self.topics.stored_bytes() <= GROUP_BYTES_MAX
     }
 
     fn members_stored_bytes(&self) -> usize {

@@ -233,6 +233,10 @@ impl GroupTask {
         let (GroupMachine::Consumer(group), Some(payer)) = (&mut loaded.group, subscribers.last()) else {
             return Ok(());
         };
+        // The sender was refused or has left, and an empty group keeps its topics.
+        if group.members().next().is_none() {
+            return Ok(());
+        }
         let Some((topics, is_complete)) = self.topic_refresh.read(&self.broker, group, &subscribers).await
         else {
             return Ok(());

@@ -57,17 +57,24 @@ impl ConsumerGroup {
     }
 
     /// Removes this round's subscribers that add a pattern or one of `topics` to the group. A restarted member adds neither.
+    /// An empty group no longer knows what its members subscribed to, so it admits those that continue with one of its topics.
     fn refuse_wider_subscribers(&mut self, topics: &TopicSnapshot) {
         let mut names: BTreeSet<_> = self.topics.by_name.keys().collect();
         let mut patterns: BTreeSet<_> = self.topics.matches.keys().collect();
         let (new, established): (Vec<_>, Vec<_>) =
             self.members.iter().partition(|(id, _)| self.new_subscribers.contains(*id));
+        let was_empty = established.is_empty();
         for (_, member) in established {
             names.extend(&member.profile.subscription.names);
             patterns.extend(&member.profile.subscription.pattern);
         }
         let wider = new.into_iter().filter(|(_, member)| {
             let subscription = &member.profile.subscription;
+            if was_empty
+                && self.topics.subscribed(subscription).any(|name| self.topics.by_name.contains_key(name))
+            {
+                return false;
+            }
             subscription.pattern.as_ref().is_some_and(|pattern| !patterns.contains(pattern))
                 || subscription
                     .names
@@ -133,7 +140,11 @@ impl ConsumerGroup {
         self.effects.must_store = true;
     }
 
+    /// An empty group keeps its topics. If they have outgrown it, its next member gets the partitions that the last one had.
     fn drop_unused_topics(&mut self) {
+        if self.members.is_empty() {
+            return;
+        }
         let patterns: BTreeSet<_> = self.patterns().into_iter().cloned().collect();
         self.topics.matches.retain(|pattern, _| patterns.contains(pattern));
         let used = self.used_topics(&self.topics.matches);

@@ -189,6 +189,22 @@ fn an_outgrown_group_survives_a_rolling_restart() {
     assert_eq!(group.topics(), &TopicSnapshot::default());
 }
 
+/// An outgrown group that has emptied gives its next member the partitions that it had, also at another coordinator.
+#[test]
+fn an_outgrown_group_survives_a_full_restart() {
+    let mut group = empty_group();
+    send(&mut group, wide_join("a")).unwrap();
+    group.leave("a", None).unwrap();
+    group.reconcile(0);
+    let mut group = ConsumerGroup::restore(SETTINGS, group.summary.clone(), group.stored_form(), 0);
+    let stranger = ConsumerHeartbeat { names: Some(["u".to_owned()].into()), ..join("stranger") };
+    for (request, expected) in [(stranger, Err(GroupMaxSizeReached)), (wide_join("b"), Ok(2))] {
+        group.heartbeat(ReplyTicket(0), request, 0).unwrap();
+        group.set_topics_without_growth(oversized_topics());
+        assert_eq!(group.reconcile(0).remove(0).1.map(|reply| reply.assignment.unwrap().len()), expected);
+    }
+}
+
 /// A group such as Connect's is never converted.
 #[test]
 fn other_protocols_stay_classic() {

@@ -40,7 +40,7 @@ impl TopicMetadata {
 /// The topics as the coordinator last read them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub(in crate::group) struct TopicSnapshot {
-    /// The existing topics that members subscribe to or still hold partitions of.
+    /// The existing topics that members subscribe to or still hold partitions of. An empty group has those of its last members.
     pub by_name: BTreeMap<String, TopicMetadata>,
     /// The names that each of the members' regular expressions matches.
     pub matches: BTreeMap<String, BTreeSet<String>>,
